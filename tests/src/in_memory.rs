@@ -93,6 +93,8 @@ pub struct Node {
     mail: VecDeque<(usize, ShardId, PeerMessage)>,
     /// Whether messages between the shards are held back.
     pub holds_mail: bool,
+    /// The same for the messages to one shard.
+    pub holds_mail_to: Option<usize>,
     /// Whether clients stop before the last byte of each write, and never end their input.
     pub truncates_writes: bool,
     /// Whether new clients read nothing, until [`Node::resume_reading`].
@@ -153,6 +155,7 @@ impl Node {
             sockets,
             mail,
             holds_mail: false,
+            holds_mail_to: None,
             truncates_writes: false,
             stalls_new_clients: false,
             may_drop_messages: false,
@@ -454,7 +457,7 @@ impl Node {
     fn settle(&mut self) {
         loop {
             let now = self.now;
-            if let Some((shard, peer, message)) = self.mail.pop_front_if(|_| !self.holds_mail) {
+            if let Some((shard, peer, message)) = self.next_mail() {
                 self.handle(shard, Input::Peer { peer, message });
             } else if let Some(index) = self.sockets.iter().position(|socket| socket.needs_flush && !socket.is_closed) {
                 let (conn, socket) = (Conn(index), &mut self.sockets[index]);
@@ -470,6 +473,14 @@ impl Node {
                 return;
             }
         }
+    }
+
+    fn next_mail(&mut self) -> Option<(usize, ShardId, PeerMessage)> {
+        if self.holds_mail {
+            return None;
+        }
+        let index = self.mail.iter().position(|(shard, ..)| Some(*shard) != self.holds_mail_to)?;
+        self.mail.remove(index)
     }
 
     fn hang_up(&mut self, conn: Conn) {

@@ -122,6 +122,7 @@ faults! {
         DropsRefusedRecords, "records that the feed has refused are not sent again";
         AdvancesBeforeStored, "a position advances before the feed has stored the copies";
         ExpiresAwaitedSource, "a source expires while its messages wait for a feed";
+        PurgesAwaitedSource, "the data of an expired source is deleted while its messages wait for a feed";
         SnapshotLacksFeeds, "a snapshot has no feeds";
         SkipsResync, "a feed gets no resync after a change of the live nodes";
         KeepsEvictedSubscribers, "the subscribers of an evicted node stay in a feed's occupancy";

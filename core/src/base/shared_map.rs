@@ -339,6 +339,10 @@ impl<K: Ord + Clone> SharedSet<K> {
         self.0.iter().map(|(key, ())| key)
     }
 
+    pub(crate) fn contains(&self, key: &K) -> bool {
+        self.0.contains_key(key)
+    }
+
     pub(crate) fn insert(&mut self, key: K) {
         self.0.insert(key, ());
     }

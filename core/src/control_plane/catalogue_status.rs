@@ -1,12 +1,13 @@
-//! What the control plane knows about the catalogue. It reports when every live node has applied a named channel's creation.
+//! What the control plane knows about the catalogue. It reports when every live node has applied a named channel's creation,
+//! or a channel's expiry.
 
 use super::{Cluster, Directive};
 use crate::model::channel::Channel;
 
 #[derive(Debug, Default)]
 pub(super) struct CatalogueStatus {
-    /// The number of the last change that may have added a channel that needs confirmation.
-    last_creation: u64,
+    /// The number of the last change that may need confirmation.
+    last_change: u64,
     /// The number in the last [`Directive::Confirmed`].
     confirmed: u64,
     has_revocations: bool,
@@ -22,8 +23,13 @@ impl CatalogueStatus {
     /// The change or snapshot with this number contains a channel.
     pub(super) fn note_channel(&mut self, number: u64, channel: &Channel) {
         if !channel.is_basic() {
-            self.last_creation = number;
+            self.last_change = number;
         }
+    }
+
+    /// The change with this number deletes an expired channel.
+    pub(super) fn note_expiry(&mut self, number: u64) {
+        self.last_change = number;
     }
 }
 
@@ -35,7 +41,7 @@ impl Cluster {
 
     pub(super) fn report_confirmed(&mut self) {
         let confirmed = self.base + self.proposals.confirmed().min(self.dispatched);
-        if self.catalogue.confirmed < self.catalogue.last_creation.min(confirmed) {
+        if self.catalogue.confirmed < self.catalogue.last_change.min(confirmed) {
             self.catalogue.confirmed = confirmed;
             self.output.push_back(Directive::Confirmed(confirmed));
         }

@@ -9,7 +9,7 @@ use super::convert::{raft_id, raft_time};
 use super::wire::{ControlMessage, Refusal};
 use super::{Cluster, Directive, Founders, Leadership, StartError, Transfers, codec, draw, handover};
 use crate::base::id::{NodeId, NodeSession};
-use crate::model::catalogue::Command;
+use crate::model::catalogue::{Command, Removal};
 use crate::model::members::{Member, NodeChange};
 use crate::settings::NodeAddress;
 use crate::telemetry::event::{Event, Plain};
@@ -234,6 +234,7 @@ impl Cluster {
         match &logged.command {
             Command::Node(change) => self.apply_node_change(change),
             Command::Create { channel, .. } => self.catalogue.note_channel(number, channel),
+            Command::Delete { why: Removal::TimedOut, .. } => self.catalogue.note_expiry(number),
             _ => {}
         }
         self.output.push_back(Directive::Apply { number, command: logged.command, own });

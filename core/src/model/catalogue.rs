@@ -186,6 +186,8 @@ pub(crate) struct Catalogue {
     feeds: Feeds,
     /// Every live node has applied the changes up to this number.
     confirmed: u64,
+    /// The number of the last change that has deleted an expired channel.
+    last_expiry: u64,
 }
 
 impl Catalogue {
@@ -199,7 +201,12 @@ impl Catalogue {
         let outcome = match command {
             Command::Create { id, channel, limits } => self.create(now, number, *id, channel, *limits),
             Command::Update { id, base, channel } => self.update(now, *id, *base, channel),
-            Command::Delete { id, .. } => return self.delete(*id),
+            Command::Delete { id, why } => {
+                if *why == Removal::TimedOut {
+                    self.last_expiry = self.last_expiry.max(number);
+                }
+                return self.delete(*id);
+            }
             Command::Reset => return (Outcome::Emptied, Removed::All(Box::new(self.take_channels()))),
             Command::Hook { channel, .. } | Command::Admit { channel, .. } if !self.channels.contains_key(channel) => {
                 Outcome::Absent
@@ -340,6 +347,16 @@ impl Catalogue {
     /// Every live node has applied the changes up to this number.
     pub(crate) fn confirm(&mut self, number: u64) {
         self.confirmed = self.confirmed.max(number);
+    }
+
+    /// Whether every live node has applied the change with this number, which must be a creation or an expiry.
+    pub(crate) fn is_change_confirmed(&self, number: u64) -> bool {
+        number <= self.confirmed
+    }
+
+    /// The number of the last change that has deleted an expired channel, or 0.
+    pub(crate) fn last_expiry(&self) -> u64 {
+        self.last_expiry
     }
 
     pub(crate) fn channel(&self, id: ChannelId) -> Option<&Channel> {

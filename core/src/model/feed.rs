@@ -1,5 +1,7 @@
 //! A feed's settings.
 
+use std::time::Duration;
+
 use crate::auth::channel_pattern::ChannelPattern;
 use crate::base::name::NAME_BYTES_MAX;
 use crate::base::text::shorten;
@@ -9,6 +11,12 @@ use crate::codec::members;
 pub(crate) const FEEDS_MAX: usize = 16;
 /// The most patterns of a feed.
 pub(crate) const PATTERNS_MAX: usize = 16;
+/// The longest time by which waiting messages delay a source's expiry, and then the deletion of its data.
+pub(crate) const EXPIRY_DELAY_MAX: Duration = Duration::from_secs(24 * 3_600);
+/// The name of the record for messages that were not copied.
+pub(crate) const GAP_NAME: &str = "wrs.feed.gap";
+/// The name of the record after which changes of occupancy may be missing.
+pub(crate) const RESYNC_NAME: &str = "wrs.feed.resync";
 /// The fields of `feed`.
 pub(crate) const FEED_FIELDS: [&str; 2] = ["channels", "events"];
 

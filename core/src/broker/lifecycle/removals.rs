@@ -49,6 +49,9 @@ impl Broker {
         }
         expiry::disown(bus, channel);
         if let Some(key) = bus.router.durable.remove(&channel) {
+            if why == Removal::Deleted {
+                self.durable.discard(bus, key);
+            }
             self.durable.remove_channel(bus, key);
             self.unused.remove_durable(channel);
         }
@@ -57,7 +60,8 @@ impl Broker {
             self.durable.unfollow_shared(bus, channel, u64::MAX);
         }
         self.publisher_reports.remove_channel(bus, channel);
-        self.feeds.remove_source(&self.replication, channel);
+        let expired = name.as_ref().filter(|_| why == Removal::TimedOut).map(|it| &it.name);
+        self.feeds.remove_source(bus, &self.replication, channel, expired);
         self.replication.remove_channel(bus, channel);
         self.webhooks.remove_channel(bus, channel);
         self.presence.remove_channel(channel);

@@ -20,6 +20,7 @@ use crate::broker::bus::interface::{Key, Notification};
 use crate::broker::clients::publishes::{BatchOptions, Publisher};
 use crate::codec::message::Kind;
 use crate::codec::meta::{DEAD_LETTER_NAME, MetaRef};
+use crate::model::feed::GAP_NAME;
 use crate::model::name::ChannelRef;
 use crate::model::storage::{StorageRequest, StorageResponse};
 use crate::protocol::io::Io;
@@ -57,14 +58,17 @@ pub(super) struct Reports {
     next_cleanup: Time,
 }
 
-/// A report that becomes a dead letter causes none, which prevents loops.
-fn report(queue: &str, letter: &TaskInfo) -> Option<String> {
+/// A report that becomes a dead letter causes none, which prevents loops. If a feed copies the reports, its gap record may stand for
+/// one, so that causes none either.
+fn report(queue: &str, letter: &TaskInfo, is_copied: bool) -> Option<String> {
+    let name = encode::meta(&letter.frame).name;
+    let may_be_report = name == Some(DEAD_LETTER_NAME) || is_copied && name == Some(GAP_NAME);
     let TaskStatus::Dead(reason) = letter.status else { return None };
     let (cursor, reason) = (task_cursor(letter.cursor).to_string(), encode::reason_text(reason));
     let report = json!({
         "queue": queue, "cursor": cursor, "reason": reason, "attempts": letter.attempts, "error": letter.error, "group": letter.group,
     });
-    (encode::meta(&letter.frame).name != Some(DEAD_LETTER_NAME)).then(|| report.to_string())
+    (!may_be_report).then(|| report.to_string())
 }
 
 impl Reports {
@@ -141,7 +145,8 @@ impl Reports {
 
     fn publish(&mut self, io: &mut Io, queue: ChannelId, target: ChannelId, letters: &[TaskInfo]) {
         let label = io.channel_label(queue).unwrap_or_default();
-        let reports: Vec<String> = letters.iter().filter_map(|letter| report(&label, letter)).collect();
+        let is_copied = io.broker.catalogue().feeds_of(target).any(|(_, feed)| feed.events.message);
+        let reports: Vec<String> = letters.iter().filter_map(|letter| report(&label, letter, is_copied)).collect();
         let marks = letters.iter().map(|letter| (letter.cursor, letter.leases)).collect();
         if reports.is_empty() {
             return self.unmark(io, queue, marks);

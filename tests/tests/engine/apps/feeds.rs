@@ -214,6 +214,79 @@ fn dead_letters_that_are_reported_to_a_source_cause_no_loop() {
 }
 
 #[test]
+fn a_dead_gap_record_that_stands_for_a_report_causes_no_loop() {
+    let mut app = start(json!({"history": true}), &[]);
+    let (queue, feed) = (json!({"deadLetters": "room:failures", "bytes": 80}), json!({"channels": "room:*"}));
+    app.manage("PUT", FEED, &json!({"pattern": "work-queue", "queue": queue, "feed": feed}).to_string());
+    publish(&mut app, "room:a", "poison");
+    for expected in ["room:a poison", r#"room:failures gap {"lost":1}"#] {
+        app.wait(20 * SECOND);
+        let task = app.manage("POST", &format!("{FEED}/leases"), "")[0].take();
+        assert_eq!(summary(&task), expected);
+        app.manage("POST", &format!("{FEED}/leases/{}/nack?dead=true", task["lease"].as_str().unwrap()), "");
+    }
+    app.wait(20 * SECOND);
+    assert_eq!(app.manage("GET", "/channels/room:failures/messages?since=all", "").as_array().unwrap().len(), 1);
+}
+
+#[test]
+fn lowering_the_bytes_of_a_feed_replaces_waiting_records_with_notices() {
+    let mut app = start(json!({"history": true, "presence": true}), &[]);
+    let feed = json!({"channels": "room:*", "events": ["message", "presence"]});
+    app.manage("PUT", FEED, &json!({"pattern": "work-queue", "queue": {"size": 1}, "feed": feed}).to_string());
+    app.wait(MOMENT);
+    for text in ["x".repeat(500), "small".to_owned(), "y".repeat(500)] {
+        publish(&mut app, "room:a", &text);
+    }
+    app.socket("/channels/room:b/connect", &app.jwt("ada", &json!({"wrs": {"info": "z".repeat(500)}})));
+    app.wait(MOMENT);
+    app.manage("PATCH", FEED, r#"{"queue":{"bytes":100}}"#);
+    let (resyncs, copies): (Vec<_>, Vec<_>) = work(&mut app).iter().map(summary).partition(|it| it == "resync");
+    assert_eq!(copies, [r#"room:a gap {"lost":1}"#, "room:a small", r#"room:a gap {"lost":1}"#]);
+    assert_eq!((resyncs.len(), metric(&mut app, "wrs_feed_lost_total")), (2, 2));
+}
+
+#[test]
+fn a_message_that_is_confirmed_as_its_source_expires_is_copied_and_not_counted_as_lost() {
+    let mut app = start(json!({"history": true, "timeout": "2s"}), &["WRS_CLIENT_MEMORY=16MiB"]);
+    let settings = json!({"pattern": "work-queue", "queue": {"size": 1}, "feed": {"channels": "room:*"}});
+    app.manage("PUT", FEED, &settings.to_string());
+    // These fill the queue and the outbox of each shard.
+    for number in 0..12 {
+        publish(&mut app, &format!("room:large{number}"), &"x".repeat(150 << 10));
+        app.wait(MOMENT);
+    }
+    // If shard 1 owns the source and has the publisher, it confirms the message while its proposal waits for shard 0.
+    let (mut confirmed, mut overtaken) = (Vec::new(), 0);
+    for number in 0..16 {
+        let source = format!("room:{number}");
+        app.manage("PUT", &format!("/channels/{source}"), "");
+        app.node.advance(SECOND);
+        // It first asks shard 0 about the last use, which asks it in turn.
+        app.node.holds_mail_to = Some(1);
+        app.wait(SECOND + MOMENT);
+        for shard in [0, 1, 0] {
+            app.node.holds_mail_to = Some(shard);
+            app.node.advance(Duration::ZERO);
+        }
+        let posts =
+            ["a", "b"].map(|it| (it, app.send("POST", &format!("/channels/{source}/messages"), API_TOKEN, "", it)));
+        app.wait(MOMENT);
+        let is_early = posts.iter().any(|(_, post)| app.node.response(*post).is_some_and(|it| it.status == 200));
+        app.node.holds_mail_to = None;
+        app.wait(MOMENT);
+        let stored = posts.iter().filter(|(_, post)| app.node.response(*post).unwrap().status == 200);
+        confirmed.extend(stored.map(|(text, _)| format!("{source} {text}")));
+        let has_expired = outcome(&mut app, "GET", &format!("/channels/{source}"), API_TOKEN, "") != "200";
+        overtaken += usize::from(is_early && has_expired);
+    }
+    assert!(overtaken > 0, "no confirmed message has met the expiry of its source");
+    let copies: Vec<_> = work(&mut app).iter().map(summary).collect();
+    assert!(confirmed.iter().all(|message| copies.contains(message)), "{confirmed:?}");
+    assert_eq!((metric(&mut app, "wrs_feed_lost_total"), metric(&mut app, "wrs_feed_lag_messages")), (0, 0));
+}
+
+#[test]
 fn durable_sources_and_feeds_behave_the_same() {
     with_durable_histories(&[
         a_record_is_the_message_with_its_source,
@@ -221,6 +294,8 @@ fn durable_sources_and_feeds_behave_the_same() {
         messages_wait_for_a_full_queue_and_keep_their_source_from_expiring,
         a_webhook_gets_the_messages_of_a_source_that_expires_and_is_created_again,
         a_deleted_feed_leaves_nothing_behind,
+        lowering_the_bytes_of_a_feed_replaces_waiting_records_with_notices,
+        a_message_that_is_confirmed_as_its_source_expires_is_copied_and_not_counted_as_lost,
     ]);
 }
 

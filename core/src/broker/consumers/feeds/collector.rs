@@ -21,7 +21,7 @@ use crate::broker::bus::Bus;
 use crate::broker::bus::interface::ShardAddr;
 use crate::broker::bus::retired::Retired;
 use crate::codec::source::Source;
-use crate::model::feed::Feed;
+use crate::model::feed::{Feed, RESYNC_NAME};
 use crate::model::occupancy::{OccupancyPage, Occupant, Row};
 use crate::peer_message::LIST_MAX;
 use crate::peer_message::feeds::{FeedMessage, Report, Watch};
@@ -242,7 +242,7 @@ impl Collector {
                 return false;
             }
             if std::mem::take(&mut self.needs_resync) {
-                outbox.push_change(None, None, "wrs.feed.resync", "{}");
+                outbox.push_change(None, None, RESYNC_NAME, "{}");
             }
             let Some((row, time)) = self.next_change() else { return false };
             let source = Some(Source { channel: row.source.as_str(), cursor: None, time });

@@ -6,10 +6,7 @@ use crate::base::id::ChannelId;
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
 use crate::broker::store::memory::Replication;
-use crate::model::feed::FeedKey;
-
-/// The longest time by which waiting messages delay a source's expiry.
-const DELAY_MAX: Duration = Duration::from_secs(24 * 3_600);
+use crate::model::feed::{EXPIRY_DELAY_MAX, FeedKey};
 
 /// Whether a channel that has timed out may be deleted.
 #[derive(PartialEq, Eq, Debug)]
@@ -30,7 +27,7 @@ pub(in crate::broker) fn check(
     let feeds: Vec<_> =
         bus.catalogue.feeds_of(channel).filter(|(_, it)| it.events.message).map(|(_, it)| it.key).collect();
     let timeout = Duration::from_millis(bus.catalogue.channel(channel).and_then(|it| it.timeout_ms).unwrap_or(0));
-    let is_overdue = bus.now.since(active) >= timeout + DELAY_MAX || mutant!(ExpiresAwaitedSource);
+    let is_overdue = bus.now.since(active) >= timeout + EXPIRY_DELAY_MAX || mutant!(ExpiresAwaitedSource);
     if feeds.is_empty() || is_overdue || bus.retention(channel).is_none() {
         return Verdict::Expires;
     }

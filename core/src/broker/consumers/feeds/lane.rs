@@ -123,7 +123,16 @@ impl Lane {
         self.memory.check(replication, source);
     }
 
-    pub(super) fn remove_source(&mut self, replication: &Replication, source: ChannelId) {
+    pub(super) fn remove_source(
+        &mut self,
+        bus: &Bus,
+        replication: &Replication,
+        source: ChannelId,
+        expired: Option<&ChannelName>,
+    ) {
+        if let Some(name) = expired {
+            self.memory.copy_rest(bus, replication, &mut self.outbox, (source, name));
+        }
         self.outbox.count_lost(self.memory.remove(replication, source));
     }
 

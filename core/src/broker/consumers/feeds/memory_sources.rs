@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::outbox::{Origin, Outbox};
 use crate::base::cursor::{Cursor, Resume, Since};
 use crate::base::id::ChannelId;
+use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::ShardAddr;
@@ -86,6 +87,17 @@ impl MemorySources {
         !self.behind.is_empty()
     }
 
+    /// Copies the messages of an expired source that were committed since its last check, even if the outbox is full.
+    pub(super) fn copy_rest(
+        &mut self,
+        bus: &Bus,
+        replication: &Replication,
+        outbox: &mut Outbox,
+        source: (ChannelId, &ChannelName),
+    ) {
+        while outbox.has_reserve(bus) && self.copy_page(bus, replication, outbox, source) == Some(true) {}
+    }
+
     /// Forgets a deleted source, and returns how many of its messages the feed will not get.
     pub(super) fn remove(&mut self, replication: &Replication, source: ChannelId) -> u64 {
         let lost = self.unqueued(replication, source);
@@ -125,7 +137,8 @@ impl MemorySources {
             let Some(&source) = next.filter(|_| outbox.has_room(bus)) else { break };
             self.last = Some(source);
             // A history that is not served is checked again when it is.
-            if self.copy_page(bus, replication, outbox, source) != Some(true) {
+            let name = bus.catalogue.name_of(source);
+            if name.and_then(|name| self.copy_page(bus, replication, outbox, (source, name))) != Some(true) {
                 self.behind.remove(&source);
             }
         }
@@ -142,9 +155,9 @@ impl MemorySources {
         bus: &Bus,
         replication: &Replication,
         outbox: &mut Outbox,
-        source: ChannelId,
+        (source, name): (ChannelId, &ChannelName),
     ) -> Option<bool> {
-        let (committed, channel) = (replication.committed(source)?, bus.catalogue.name_of(source)?.as_str());
+        let (committed, channel) = (replication.committed(source)?, name.as_str());
         let next = self.next(replication, source).filter(|next| next.offset < committed)?;
         let wanted = Wanted { limit: TURN_MESSAGES, ..position_of(Since::Cursor(next)) };
         let page = replication.log(source)?.page(Ticket(0), &wanted, committed, bus.now);

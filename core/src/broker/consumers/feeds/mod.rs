@@ -32,6 +32,7 @@ use wrs_storage::protocol::Waiting;
 use crate::auth::identity::Identity;
 use crate::base::allowance::next_iteration;
 use crate::base::id::ChannelId;
+use crate::base::name::ChannelName;
 use crate::base::time::{Time, earlier};
 use crate::broker::bus::interface::{Key, ShardAddr, Tag};
 use crate::broker::bus::retired::Retired;
@@ -142,9 +143,18 @@ impl Feeds {
         std::mem::take(&mut self.lanes).into_values().for_each(|lane| lane.retire(retired));
     }
 
-    /// Call this before the channel's log is removed.
-    pub(in crate::broker) fn remove_source(&mut self, replication: &Replication, channel: ChannelId) {
-        self.lanes.values_mut().for_each(|lane| lane.remove_source(replication, channel));
+    /// Call this before the channel's log is removed. `expired` is its name unless a client has deleted it.
+    pub(in crate::broker) fn remove_source(
+        &mut self,
+        bus: &mut Bus,
+        replication: &Replication,
+        channel: ChannelId,
+        expired: Option<&ChannelName>,
+    ) {
+        if !self.lanes.is_empty() {
+            self.lanes.values_mut().for_each(|lane| lane.remove_source(bus, replication, channel, expired));
+            self.wake_soon(bus);
+        }
     }
 
     pub(in crate::broker) fn update_metrics(&self, replication: &Replication, metrics: &mut Metrics) {

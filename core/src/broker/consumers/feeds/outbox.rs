@@ -18,6 +18,7 @@ use crate::client_memory::Charge;
 use crate::codec::end::END_NAME;
 use crate::codec::frame::{self, OpCode};
 use crate::codec::source::Source;
+use crate::model::feed::{GAP_NAME, RESYNC_NAME};
 use crate::model::storage::StorageError;
 
 /// A batch ends once it has this many bytes.
@@ -25,6 +26,8 @@ const BATCH_BYTES: usize = 256 << 10;
 /// The range of the size from which the outbox takes no further records. `WRS_CLIENT_MEMORY` decides within it.
 const CAPACITY_MIN: usize = 16 << 10;
 const CAPACITY_MAX: usize = 1 << 20;
+/// The messages of a source that has expired are taken up to this many times the capacity.
+const RESERVE_FACTOR: usize = 4;
 /// The pause after the feed has refused a single record. It doubles with each refusal.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -46,6 +49,8 @@ struct Record {
     /// What it counts towards the feed's `bytes`.
     size: u64,
     origin: Origin,
+    /// Whether it reports that others are missing. Nothing can replace it, so it waits until the feed has room.
+    is_notice: bool,
 }
 
 /// The batch that the feed has yet to confirm.
@@ -74,6 +79,10 @@ pub(super) struct Outbox {
     charge: Charge,
 }
 
+fn capacity(bus: &Bus) -> usize {
+    (pending_bytes_max(bus) / 2 / usize::from(bus.shards())).clamp(CAPACITY_MIN, CAPACITY_MAX)
+}
+
 impl Outbox {
     pub(super) fn new(bus: &Bus, feed: ChannelId) -> Self {
         Outbox {
@@ -97,8 +106,12 @@ impl Outbox {
 
     /// Whether it takes another batch or page, of whatever size.
     pub(super) fn has_room(&self, bus: &Bus) -> bool {
-        let capacity = || pending_bytes_max(bus) / 2 / usize::from(bus.shards());
-        self.bytes() < CAPACITY_MIN || self.bytes() < capacity().min(CAPACITY_MAX)
+        self.bytes() < CAPACITY_MIN || self.bytes() < capacity(bus)
+    }
+
+    /// The same for messages that cannot wait in their source.
+    pub(super) fn has_reserve(&self, bus: &Bus) -> bool {
+        self.bytes() < RESERVE_FACTOR * capacity(bus)
     }
 
     pub(super) fn has_changes(&self) -> bool {
@@ -128,7 +141,8 @@ impl Outbox {
             None => frame::encode_annotated(&mut self.frames, [user, name, &[]], opcode, payload),
         }
         let size = (user.len() + name.len() + payload.len()) as u64;
-        self.records.push_back(Record { bytes: self.frames.len() - start, size, origin });
+        let is_notice = name == GAP_NAME.as_bytes() || name == RESYNC_NAME.as_bytes();
+        self.records.push_back(Record { bytes: self.frames.len() - start, size, origin, is_notice });
     }
 
     /// Adds a record about occupancy.
@@ -144,7 +158,7 @@ impl Outbox {
         self.push(
             origin,
             Some(source),
-            [b"", b"wrs.feed.gap"],
+            [b"", GAP_NAME.as_bytes()],
             OpCode::Text,
             format!("{{\"lost\":{lost}}}").as_bytes(),
         );
@@ -175,6 +189,30 @@ impl Outbox {
         cursor
     }
 
+    /// Replaces each record above this size, because the feed's `bytes` was lowered since it was made. A message becomes a gap, and
+    /// a change of occupancy a resync. No batch may be pending.
+    fn replace_larger_than(&mut self, size_max: u64) {
+        let mut frames = std::mem::take(&mut self.frames);
+        for record in std::mem::take(&mut self.records) {
+            let frame = frames.split_to(record.bytes);
+            if record.size <= size_max || record.is_notice {
+                self.frames.extend_from_slice(&frame);
+                self.records.push_back(record);
+                continue;
+            }
+            let source = frame::annotated(&frame).next().and_then(|([_, _, source], ..)| Source::decode(source));
+            match source.filter(|_| record.origin != Origin::Change) {
+                Some(source) => self.push_gap(record.origin, source, 1),
+                None => self.push(record.origin, None, [b"", RESYNC_NAME.as_bytes()], OpCode::Text, b"{}"),
+            }
+        }
+    }
+
+    /// The size of the first record, unless it is a notice.
+    fn replaceable_size(&self) -> Option<u64> {
+        self.records.front().filter(|record| !record.is_notice).map(|record| record.size)
+    }
+
     /// Sends the next batch if the previous one is finished. Returns when to try again.
     pub(super) fn send(&mut self, bus: &mut Bus) -> Option<Time> {
         self.charge.resize(self.bytes());
@@ -185,6 +223,9 @@ impl Outbox {
         // A primary that does not know the feed yet would ignore the batch.
         if !bus.catalogue.is_confirmed(self.feed) {
             return Some(bus.now + REPEAT / 10);
+        }
+        if self.replaceable_size().is_some_and(|size| size > limits.bytes) {
+            self.replace_larger_than(limits.bytes);
         }
         let (mut records, mut bytes, mut size) = (0, 0, 0);
         let count_max = self.batch_max.min(usize::try_from(limits.size).unwrap_or(usize::MAX));
@@ -221,8 +262,11 @@ impl Outbox {
                 self.stored += records as u64;
                 (self.batch_max, self.pause) = (self.batch_max.saturating_mul(2), PAUSE_MIN);
             }
-            // The feed's `bytes` was lowered since the record was made, or is smaller than a gap record.
-            Err(StorageError::Refused(Refusal::TooLarge)) if records == 1 => self.lost += 1,
+            // The partition has other settings than this shard's catalogue.
+            Err(StorageError::Refused(Refusal::TooLarge)) if records == 1 && self.replaceable_size().is_some() => {
+                self.replace_larger_than(self.replaceable_size().unwrap_or(0).saturating_sub(1));
+                return true;
+            }
             Err(_) if mutant!(DropsRefusedRecords) => {}
             Err(_) if records > 1 => {
                 self.batch_max = records / 2;

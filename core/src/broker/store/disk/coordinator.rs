@@ -3,7 +3,7 @@
 //! It tells the thread who the members are, records the thread's founding in the control log, tells all nodes and shards who
 //! leads, and has the data of deleted channels removed. It does nothing until the first durable channel exists.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use wrs_storage::protocol::{DiskStatus, Founding, Health, Input, Member, Status, View};
@@ -11,6 +11,7 @@ use wrs_storage::protocol::{DiskStatus, Founding, Health, Input, Member, Status,
 use super::CHECK_INTERVAL;
 use super::messages;
 use super::monitor::{self, Monitor, STALL_AFTER};
+use super::tombstones::{Step, Tombstones};
 use crate::base::id::{FIRST_SHARD, NodeId, NodeSession};
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
@@ -22,8 +23,6 @@ use crate::peer_message::storage::StorageNotice;
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Counter;
 
-/// The most channels whose data is being deleted at once.
-const DELETIONS_MAX: usize = 1_024;
 /// How long a node that the operator is removing is marked as leaving. It gets a replica again if the removal has failed.
 const REMOVAL_TIME: Duration = Duration::from_secs(20);
 
@@ -38,9 +37,7 @@ pub(super) struct Coordinator {
     /// A founding that the control log may not have yet.
     founded: Option<Founding>,
     is_proposing: bool,
-    /// The tombstones that are being processed, and those of them whose data is gone.
-    deleting: BTreeSet<u64>,
-    deleted: Vec<u64>,
+    tombstones: Tombstones,
     /// Until when each node is marked as leaving.
     removing: BTreeMap<u64, Time>,
 }
@@ -197,23 +194,14 @@ impl Coordinator {
         monitor::update_gauges(bus, &self.overview, bytes_max);
     }
 
-    /// The next keys whose data the leader's node has to delete.
-    pub(super) fn next_deletions(&mut self, bus: &Bus) -> Vec<u64> {
-        if self.overview.local.leadership.is_none() || !self.deleting.is_empty() || self.is_proposing {
-            return Vec::new();
-        }
-        self.deleting = bus.catalogue.storage().tombstones.iter().copied().take(DELETIONS_MAX).collect();
-        if mutant!(PurgesWithoutDeleting) {
-            self.deleted.extend(std::mem::take(&mut self.deleting));
-        }
-        self.deleting.iter().copied().collect()
+    /// The next requests of the leader's node about the data of deleted channels.
+    pub(super) fn next_deletions(&mut self, bus: &Bus) -> Vec<Step> {
+        let may_start = self.overview.local.leadership.is_some() && !self.is_proposing;
+        self.tombstones.step(bus.now, bus.catalogue, may_start)
     }
 
-    /// A deletion that has failed is repeated, because its tombstone stays.
-    pub(super) fn on_deleted(&mut self, key: u64, has_succeeded: bool) {
-        if self.deleting.remove(&key) && has_succeeded {
-            self.deleted.push(key);
-        }
+    pub(super) fn tombstones(&mut self) -> &mut Tombstones {
+        &mut self.tombstones
     }
 
     /// Proposes what the control log lacks, one change at a time.
@@ -224,10 +212,10 @@ impl Coordinator {
         let command = match self.founded {
             _ if self.is_proposing => return,
             Some(founding) => StorageCommand::Found(founding),
-            None if self.deleting.is_empty() && !self.deleted.is_empty() => {
-                StorageCommand::Purged(std::mem::take(&mut self.deleted))
-            }
-            None => return,
+            None => match self.tombstones.take_purged() {
+                Some(keys) => StorageCommand::Purged(keys),
+                None => return,
+            },
         };
         self.is_proposing = true;
         control.propose(bus, Proposer::Storage, Command::Storage(command), None);
@@ -239,6 +227,6 @@ impl Coordinator {
 
     /// The node session has ended, and its pending deletions have no result.
     pub(super) fn reset(&mut self) {
-        self.deleting.clear();
+        self.tombstones.reset();
     }
 }

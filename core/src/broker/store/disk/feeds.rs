@@ -2,6 +2,7 @@
 
 use wrs_storage::protocol::{ChannelKey, Cursor, Operation, Request};
 
+use super::tombstones::Step;
 use super::{Durable, QueryFor, WriteFor};
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
@@ -43,5 +44,29 @@ impl Durable {
         let (ticket, channel) = (bus.next_ticket().0, ChannelKey(bus.router.durable.get(&id).copied().unwrap_or(0)));
         let feeds = feeds.iter().map(|feed| ChannelKey(feed.0)).collect();
         self.query(bus, ticket, Request::IsAwaited { ticket, channel, feeds }, QueryFor::Expiry(id, asked));
+    }
+
+    /// A client has deleted the channel with this storage key, so its messages no longer wait for feeds.
+    pub(in crate::broker) fn discard(&mut self, bus: &Bus, key: u64) {
+        if bus.is_first_shard() {
+            self.coordinator.tombstones().discard(bus.catalogue, key);
+        }
+    }
+
+    pub(super) fn purge(&mut self, bus: &mut Bus, step: Step) {
+        match step {
+            Step::Delete(key) => self.write(bus, ChannelKey(key), Operation::Delete, WriteFor::Tombstone(key)),
+            Step::Check(key) => {
+                let feeds = bus.catalogue.feeds().all().iter().map(|(_, feed)| ChannelKey(feed.key.0)).collect();
+                let (ticket, channel) = (bus.next_ticket().0, ChannelKey(key));
+                self.query(bus, ticket, Request::IsAwaited { ticket, channel, feeds }, QueryFor::Tombstone(key));
+            }
+        }
+    }
+
+    pub(super) fn on_tombstone_checked(&mut self, bus: &mut Bus, key: u64, is_awaited: bool) {
+        if self.coordinator.tombstones().on_checked(bus.now, key, is_awaited) {
+            self.purge(bus, Step::Delete(key));
+        }
     }
 }

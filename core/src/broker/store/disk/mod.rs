@@ -12,6 +12,7 @@
 //! | `following` | the channels whose new messages the leader sends here |
 //! | `session` | this shard's pending requests to the leader |
 //! | `coordinator` | on shard 0: the link between the storage thread and the control plane |
+//! | `tombstones` | on shard 0: when the data of deleted channels is removed |
 //! | `monitor` | on shard 0: a stalled storage thread, and the metrics |
 //! | `backups` | the node's one backup, and its requests to the storage thread |
 //! | `messages` | messages between shards, nodes and storage threads |
@@ -35,13 +36,14 @@ mod responses;
 mod session;
 mod settings_sync;
 mod survey;
+mod tombstones;
 mod undecodable;
 mod wildcards;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use wrs_storage::protocol::{ChannelKey, Input, Leadership, Operation, Output, QueueStats, Response, Size, Waiting};
+use wrs_storage::protocol::{ChannelKey, Input, Leadership, Output, QueueStats, Response, Size, Waiting};
 
 use crate::base::allowance::next_iteration;
 use crate::base::cursor::Cursor;
@@ -102,6 +104,8 @@ enum QueryFor {
     Feed(FeedKey),
     /// Of a source that was found to be unused at this time.
     Expiry(ChannelId, Time),
+    /// Whether messages of the deleted channel with this storage key wait for a feed.
+    Tombstone(u64),
     /// With the queues that it asks about.
     Survey(Vec<ChannelId>),
     FollowAll,
@@ -294,8 +298,8 @@ impl Durable {
             self.coordinator.update_view(bus, self.bytes_max);
             self.coordinator.check_thread(bus, self.bytes_max);
             self.coordinator.propose(bus, control);
-            for key in self.coordinator.next_deletions(bus) {
-                self.write(bus, ChannelKey(key), Operation::Delete, WriteFor::Tombstone(key));
+            for step in self.coordinator.next_deletions(bus) {
+                self.purge(bus, step);
             }
             for (id, key, operation) in self.settings_sync.step(bus, self.coordinator.overview().local.leadership) {
                 self.write_newer(bus, key, operation, WriteFor::Settings(id));
@@ -317,6 +321,7 @@ impl Durable {
             QueryFor::Reader(..) => readers.is_for_subscribers(Ticket(ticket)),
             QueryFor::Feed(_) | QueryFor::FollowAll => true,
             QueryFor::Expiry(..)
+            | QueryFor::Tombstone(_)
             | QueryFor::Adapter(..)
             | QueryFor::Survey(_)
             | QueryFor::Latest(..)

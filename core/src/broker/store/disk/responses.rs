@@ -54,7 +54,7 @@ impl Durable {
                 self.respond(bus, tag, result.map_or_else(StorageResponse::Failed, StorageResponse::Written))
             }
             WriteFor::Tombstone(key) => {
-                self.coordinator.on_deleted(key, result != Err(StorageError::Unavailable));
+                self.coordinator.tombstones().on_deleted(key, result != Err(StorageError::Unavailable));
                 self.on_control_change(bus);
             }
             WriteFor::Settings(channel) => {
@@ -90,6 +90,7 @@ impl Durable {
                 self.completions.push_back(Completion::Wildcards(ForWildcards::Unavailable(step, channel)))
             }
             QueryFor::Survey(_) => self.survey.on_failed(),
+            QueryFor::Tombstone(key) => self.on_tombstone_checked(bus, key, true),
         }
     }
 
@@ -221,6 +222,9 @@ impl Durable {
             }
             (QueryFor::Expiry(channel, asked), Response::IsAwaited { is_awaited, .. }) => {
                 Completion::Awaited { channel, asked, is_awaited }
+            }
+            (QueryFor::Tombstone(key), Response::IsAwaited { is_awaited, .. }) => {
+                return self.on_tombstone_checked(bus, key, is_awaited);
             }
             (QueryFor::FollowAll, Response::FollowsAll { .. }) => {
                 self.follows_all = FollowsAll::Yes;

@@ -25,7 +25,12 @@ pub(super) struct Messages {
 
 impl Messages {
     pub(super) fn publish_any(&mut self, cx: &mut Context) {
-        let (source, message) = (format!("{}:{}", cx.pick(&["memory", "disk"]), cx.below(SOURCES)), cx.new_message());
+        let source = format!("{}:{}", cx.pick(&["memory", "disk"]), cx.below(SOURCES));
+        self.publish(cx, source);
+    }
+
+    pub(super) fn publish(&mut self, cx: &mut Context, source: String) {
+        let message = cx.new_message();
         self.pending.push((
             cx.request(&format!("POST /channels/{source}/messages?{AUTH}"), "", &message),
             source,
@@ -44,6 +49,8 @@ impl Messages {
                 Some(reply) if reply.status == 200 => {
                     self.confirm(&source, &text(&reply.body["data"]["cursor"]), &message)
                 }
+                // It has met the expiry of its channel.
+                Some(reply) if reply.status == 404 && source.starts_with("idle:") => {}
                 Some(reply) => ensure!(reply.is_temporary(), "a publish to {source} got {reply:?}"),
             }
         }

@@ -32,6 +32,8 @@ const TICK: u64 = 20 * MILLI;
 const PATIENCE: u64 = 60 * SECOND;
 /// Longer than a subscriber counts after it has left.
 const LINGERED: u64 = 4 * SECOND;
+/// The timeout of the sources in the namespace `idle`.
+const IDLE_TIMEOUT: u64 = 250 * MILLI;
 const FAULTS: [Fault; 10] = [
     Fault::Kill,
     Fault::Kill,
@@ -189,6 +191,28 @@ impl Run {
         Ok(())
     }
 
+    /// Publishers pause for about the timeout of their sources, so some confirmed messages meet the expiry.
+    fn check_expiry(&mut self) -> Result<(), String> {
+        const SOURCES: u64 = 12;
+        let mut messages = Messages::default();
+        for _ in 0..4 {
+            let spread = self.driver.cx.pick(&[MILLI / 4, MILLI, 4 * MILLI]);
+            for source in 0..SOURCES {
+                messages.publish(&mut self.driver.cx, format!("idle:{source}"));
+                let pause = self.driver.cx.below(spread);
+                self.tick(pause)?;
+            }
+            let pause = IDLE_TIMEOUT - SOURCES * spread / 2 + self.driver.cx.below(SOURCES * spread);
+            self.tick(pause)?;
+            messages.poll(&mut self.driver.cx)?;
+        }
+        while !messages.is_idle() {
+            self.tick(TICK)?;
+            messages.poll(&mut self.driver.cx)?;
+        }
+        self.eventually(|run| messages.check(run.consumer.records()).map(drop))
+    }
+
     /// Works on the queue until it has had a copy of every message. Returns its records in the order in which it stored them.
     fn empty_queue(&mut self) -> Result<Vec<Value>, String> {
         let (mut tasks, mut deadline) = (std::collections::BTreeMap::new(), self.driver.cx.now() + PATIENCE);
@@ -213,12 +237,13 @@ impl Run {
         // It has subscribed before the feed exists.
         self.subscribers.add(&mut self.driver.cx, "room:early", None);
         self.driver.pass(SECOND)?;
-        let feed = json!({"channels": ["memory:*", "disk:*", "brief:*", "room:*"], "events": ["message", "occupancy", "presence"]});
+        let feed = json!({"channels": ["memory:*", "disk:*", "brief:*", "room:*", "idle:*"], "events": ["message", "occupancy", "presence"]});
         self.request(
             "PUT /channels/feed:log",
             &json!({"pattern": "pub-sub", "durable": true, "feed": feed}).to_string(),
         )?;
-        let (queue, feed) = (json!({"size": 8, "lease": "2s", "attempts": -1}), json!({"channels": feed["channels"]}));
+        let queue = json!({"size": 8, "lease": "2s", "attempts": -1});
+        let feed = json!({"channels": ["memory:*", "disk:*", "brief:*", "room:*"]});
         self.request(
             "PUT /channels/feed:queue",
             &json!({"pattern": "work-queue", "queue": queue, "feed": feed}).to_string(),
@@ -230,6 +255,7 @@ impl Run {
             self.round(number, fault)?;
         }
         self.check_reconnect()?;
+        self.check_expiry()?;
         self.eventually(|run| if run.messages.is_idle() { Ok(()) } else { Err("a publish is stuck".to_owned()) })?;
         for source in self.messages.memory_sources() {
             let channel = self.request(&format!("GET /channels/{source}/messages?since=all&limit=1000"), "")?;
@@ -249,6 +275,7 @@ fn options() -> Result<Options, String> {
         "memory": {"pattern": "pub-sub", "history": history, "timeout": -1},
         "disk": {"pattern": "pub-sub", "history": history, "durable": true},
         "brief": {"pattern": "pub-sub", "history": history, "durable": true, "timeout": "10s"},
+        "idle": {"pattern": "pub-sub", "history": history, "durable": true, "timeout": IDLE_TIMEOUT / MILLI},
         "room": {"pattern": "pub-sub", "presence": true, "timeout": -1, "allow": allow},
     });
     let variables = [
