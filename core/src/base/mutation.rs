@@ -140,6 +140,7 @@ faults! {
         DropsWithoutGap, "a slow wildcard gets no gap for the messages that were dropped";
         DeliversAfterRemoval, "a wildcard gets the batches of a channel that was removed";
         HidesRemoval, "a wildcard is not told that a channel was removed";
+        OvertakesWildcardBacklog, "a wildcard's events and snapshots overtake the messages that wait for it";
         SnapshotsUncommitted, "a snapshot has messages that the replica lacks";
         SkipsMovingHistories, "a snapshot leaves out the histories that are moving to a new primary";
         DropsValueBeingReplaced, "an uncommitted message displaces the latest value of a history";

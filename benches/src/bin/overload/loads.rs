@@ -46,6 +46,9 @@ const SINGLE: &[(&str, Load)] = &[
     ("wildcard-fanout-history", |setup| crate::wildcards::fanout(setup, 100, true)),
     ("wildcard-snapshot", crate::wildcards::snapshot),
     ("wildcard-slow", crate::wildcards::slow),
+    ("wildcard-reset", crate::wildcard_storms::reset),
+    ("wildcard-expiry", crate::wildcard_storms::expiry),
+    ("wildcard-burst", crate::wildcard_storms::burst),
 ];
 
 /// Returns every load with its name.

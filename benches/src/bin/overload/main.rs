@@ -34,6 +34,8 @@ mod transport;
 #[cfg(target_os = "linux")]
 mod users;
 #[cfg(target_os = "linux")]
+mod wildcard_storms;
+#[cfg(target_os = "linux")]
 mod wildcards;
 
 use std::process::ExitCode;

@@ -40,9 +40,33 @@ pub fn measure_with_token<T>(
     let path = Channel::parse(&created)?.path("connect", "");
     let clients: Vec<Client> =
         (0..2 * shards).map(|_| Client::websocket(server.address, &path)).collect::<io::Result<_>>()?;
+    run(server, clients, "ping", load)
+}
+
+/// Like [`measure_with_token`], with pings on `/connect`. They need no channel, so the load may delete all of them.
+pub fn measure_with_pings<T>(
+    server: &Server,
+    shards: usize,
+    api_token: &str,
+    load: impl FnOnce() -> io::Result<T>,
+) -> io::Result<(Measurement, T)> {
+    let connect = |_| {
+        let mut client = Client::websocket(server.address, &format!("/connect?auth={api_token}"))?;
+        client.message().map(|_hello| client)
+    };
+    run(server, (0..2 * shards).map(connect).collect::<io::Result<_>>()?, r#"{"op":"ping","id":1}"#, load)
+}
+
+fn run<T>(
+    server: &Server,
+    clients: Vec<Client>,
+    ping: &str,
+    load: impl FnOnce() -> io::Result<T>,
+) -> io::Result<(Measurement, T)> {
     let is_over = &AtomicBool::new(false);
     let (stall, outcome) = thread::scope(|scope| {
-        let threads: Vec<_> = clients.into_iter().map(|client| scope.spawn(|| longest_trip(client, is_over))).collect();
+        let threads: Vec<_> =
+            clients.into_iter().map(|client| scope.spawn(|| longest_trip(client, ping, is_over))).collect();
         let outcome = load();
         is_over.store(true, Ordering::Relaxed);
         let mut stall = Duration::ZERO;
@@ -54,11 +78,11 @@ pub fn measure_with_token<T>(
     Ok((Measurement { peak_mib: peak_mib(server)?, stall }, outcome))
 }
 
-fn longest_trip(mut client: Client, is_over: &AtomicBool) -> io::Result<Duration> {
+fn longest_trip(mut client: Client, ping: &str, is_over: &AtomicBool) -> io::Result<Duration> {
     let mut longest = Duration::ZERO;
     while !is_over.load(Ordering::Relaxed) {
         let start = Instant::now();
-        client.write(&frame("ping"))?;
+        client.write(&frame(ping))?;
         client.message()?;
         longest = longest.max(start.elapsed());
         thread::sleep(INTERVAL);

@@ -37,12 +37,12 @@ fn start(setup: &Setup) -> io::Result<Server> {
     setup.start_one(&[&AUTH[..], &[("WRS_NAMESPACES", &namespaces(true))]].concat())
 }
 
-fn wildcard_path(since: &str) -> String {
+pub fn wildcard_path(since: &str) -> String {
     format!("/connect?token={}&channels=device:*&since={since}", jwt("ada", Value::Null))
 }
 
 /// Publishes `data` to each channel, and waits for the receipts.
-fn publish_to_all(server: &Server, channels: usize, data: &str) -> io::Result<()> {
+pub fn publish_to_all(server: &Server, channels: usize, data: &str) -> io::Result<()> {
     let mut backend = Client::connect(server.address)?;
     for first in (0..channels).step_by(BATCH) {
         let names: Vec<String> = (first..channels.min(first + BATCH)).map(|index| format!("device:{index}")).collect();

@@ -2,6 +2,7 @@
 
 use crate::auth::grant::Denied;
 use crate::auth::tokens::May;
+use crate::base::id::ConnId;
 use crate::base::name::ChannelName;
 use crate::broker::Broker;
 use crate::broker::bus::interface::{AdapterId, Key, WildcardRefusal};
@@ -35,6 +36,11 @@ impl Broker {
 
     pub(crate) fn unsubscribe_wildcard(&mut self, cx: &mut Cx, key: Key) {
         self.wildcards.unsubscribe(&mut self.shared.bus(cx), &mut self.durable, key);
+    }
+
+    /// After `Notification::MatchedWaits`.
+    pub(crate) fn set_matched_publisher(&mut self, position: u64, conn: ConnId) {
+        self.wildcards.set_publisher(position, conn);
     }
 
     /// The subscriber's connection has room for the next step of its snapshot.

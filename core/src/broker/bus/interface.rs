@@ -314,14 +314,33 @@ pub(crate) enum Publication {
     Key(Key),
 }
 
-/// A batch for the subscribers of one pattern.
+/// What has happened on a channel that a wildcard matches.
+#[derive(Clone, Debug)]
+pub(crate) enum MatchedContent {
+    /// The publication is `None` if they were published on another shard.
+    Messages(Option<Publication>, Batch),
+    /// The channel with this id had a history, and has left the catalogue.
+    Removed(ChannelId),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct MatchedItem {
+    pub(crate) name: ChannelName,
+    pub(crate) content: MatchedContent,
+}
+
+impl MatchedItem {
+    /// Whether both are messages, or both are removals.
+    pub(crate) fn shares_write_with(&self, next: &MatchedItem) -> bool {
+        std::mem::discriminant(&self.content) == std::mem::discriminant(&next.content)
+    }
+}
+
+/// Messages and removals for the subscribers of one pattern, in order.
 #[derive(Debug)]
 pub(crate) struct MatchedBatch {
-    pub(crate) name: ChannelName,
     pub(crate) pattern: ChannelName,
-    /// `None` if it was published on another shard.
-    pub(crate) publisher: Option<Publication>,
-    pub(crate) batch: Batch,
+    pub(crate) items: Arc<[MatchedItem]>,
     pub(crate) recipients: Vec<Key>,
 }
 
@@ -339,7 +358,6 @@ pub(crate) enum WildcardEvent {
     Synced {
         is_truncated: bool,
     },
-    Removed(ChannelId, ChannelName),
     /// A node without wildcards has joined, so the subscription must end.
     Unsupported,
 }
@@ -418,6 +436,9 @@ pub(crate) enum Notification {
     Wildcard(WildcardEvent),
     /// For several subscribers of one adapter.
     Matched(Box<MatchedBatch>),
+    /// The messages of this key wait at this position of the wildcards' backlog, and the key may be gone when they are delivered.
+    /// Call `Broker::set_matched_publisher` if it belongs to a connection.
+    MatchedWaits(Key, u64),
 }
 
 /// One period in which this shard delivers the webhooks of a durable channel.

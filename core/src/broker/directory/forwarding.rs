@@ -48,6 +48,10 @@ impl Recipients {
     pub(in crate::broker) fn send(&self, bus: &mut Bus, source: Option<ConnId>, batch: &Matched) {
         for to in &self.0 {
             bus.unicast(source, *to, WildcardMessage::Batch(Box::new(batch.clone())));
+            if *to == bus.addr() {
+                // Only the backlog of this shard's wildcards counts towards its window to itself.
+                bus.router.charge(PeerId::Shard(to.1), 0, source, bus.out);
+            }
         }
     }
 }

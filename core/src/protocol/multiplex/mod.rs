@@ -13,6 +13,7 @@ mod execute;
 mod fixtures;
 mod formats;
 mod handshake;
+mod matched;
 mod opening;
 mod operation;
 mod output;
@@ -58,7 +59,7 @@ use crate::base::allowance::Allowance;
 use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::access::rights::Holder;
-use crate::broker::bus::interface::{AdapterId, Batch, Key, MatchedBatch, Notification, Replay, Tag};
+use crate::broker::bus::interface::{AdapterId, Batch, Key, MatchedBatch, MatchedItem, Notification, Replay, Tag};
 use crate::broker::presence::{PresenceChange, PresenceUpdate};
 use crate::broker::router::Sender;
 use crate::codec::frame::CloseCode;
@@ -240,10 +241,12 @@ impl Multiplex {
     }
 
     fn on_matched(&mut self, io: &mut Io, matched: &MatchedBatch) {
-        let mut delivery = wildcards::Delivery::new(io, matched, |key| self.index.conn(key));
-        for key in &matched.recipients {
-            if let Some(conn) = self.index.conn(*key) {
-                self.with_output(io, conn, |session| delivery.send(session, *key));
+        for items in matched.items.chunk_by(MatchedItem::shares_write_with) {
+            let mut delivery = matched::Delivery::new(&matched.pattern, items, |key| self.index.conn(key));
+            for key in &matched.recipients {
+                if let Some(conn) = self.index.conn(*key) {
+                    self.with_output(io, conn, |session| delivery.send(session, *key));
+                }
             }
         }
     }
@@ -310,6 +313,11 @@ impl Adapter for Multiplex {
         match notification {
             Notification::Messages(batch) if !is_request => self.on_messages(io, key, &batch),
             Notification::Matched(matched) => self.on_matched(io, &matched),
+            Notification::MatchedWaits(publisher, position) => {
+                if let Some(conn) = self.index.conn(publisher) {
+                    io.broker.set_matched_publisher(position, conn);
+                }
+            }
             Notification::Wildcard(event) => self.with_key(io, key, |session| session.on_wildcard_event(key, event)),
             Notification::PresenceChanged(update) => self.on_presence(io, &update),
             notification if is_request => self.with_key(io, key, |session| session.on_response(key, notification)),

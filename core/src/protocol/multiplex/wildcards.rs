@@ -1,7 +1,5 @@
 //! Wildcard subscriptions of a multiplexed connection: their rights, their events, and subscribers that are too slow.
 
-use std::cell::LazyCell;
-
 use ::http::{Method, StatusCode};
 use bytes::BytesMut;
 
@@ -9,8 +7,8 @@ use super::ID;
 use super::event::{Event, Start};
 use super::execute::Started;
 use super::operation::{ChannelOperation, Options, Reply};
-use super::output::{self, Piece};
-use super::session::{Format, Session, Stage};
+use super::output::Piece;
+use super::session::{Session, Stage};
 use super::wildcard_state::{Flow, Wildcard};
 use crate::api::json_message::malformed;
 use crate::api::problem::Problem;
@@ -18,17 +16,14 @@ use crate::api::{self, RETRY_AFTER};
 use crate::auth::grant::Denied;
 use crate::auth::tokens::May;
 use crate::base::cursor::Since;
-use crate::base::id::{ChannelId, ConnId};
+use crate::base::id::ChannelId;
 use crate::broker::access::rights::{Hold, Holder};
-use crate::broker::bus::interface::{
-    Batch, Key, MatchedBatch, Publication, RightsChange, Tag, WildcardEvent, WildcardRefusal,
-};
-use crate::codec::frame::{self, CloseCode};
+use crate::broker::bus::interface::{Batch, Key, RightsChange, Tag, WildcardEvent, WildcardRefusal};
+use crate::codec::frame::CloseCode;
 use crate::model::channel::Slow;
 use crate::model::name::{ChannelName, ChannelRef};
 use crate::protocol::io::Io;
 use crate::protocol::refusals::{RECEIVE_WITHDRAWN, RECHECK_FAILED};
-use crate::telemetry::metrics::Counter;
 use crate::telemetry::refusals::Subject;
 
 /// The most wildcards of a connection.
@@ -38,61 +33,23 @@ const SNAPSHOT_BELOW: usize = 64 << 10;
 /// The routes through which a single channel's messages can be received on a connection like this.
 const RESOURCES: [&str; 3] = ["/connect", "/events", "/stream"];
 
-/// Whether `WRS_AUTH_RESOURCES` keeps a channel's messages from the wildcards without the API token.
-fn is_guarded(io: &Io, channel: impl FnOnce() -> ChannelRef) -> bool {
-    let (config, channel) = (io.cx.config, LazyCell::new(channel));
-    config.auth.as_ref().is_some_and(|auth| auth.rules.has_custom())
-        && RESOURCES.iter().any(|it| api::is_guarded(config, io.broker.catalogue(), &Method::GET, &channel, it))
+/// Whether `WRS_AUTH_RESOURCES` may protect single channels.
+pub(super) fn has_custom_rules(io: &Io) -> bool {
+    io.cx.config.auth.as_ref().is_some_and(|auth| auth.rules.has_custom())
 }
 
-fn encode(format: &Format, name: &ChannelName, pattern: &ChannelName, batch: &Batch) -> Vec<Piece> {
-    output::encode(batch.messages(), format.has_event_ids, |out, message| {
-        format.behavior.put_matched(out, name, pattern, message)
-    })
-}
-
-/// One batch on its way to the subscribers of one pattern. It is encoded once per format.
-pub(super) struct Delivery<'a> {
-    matched: &'a MatchedBatch,
-    publisher: Option<ConnId>,
-    is_guarded: bool,
-    messages: u64,
-    encoded: Vec<(&'static Format, Vec<Piece>)>,
-}
-
-impl<'a> Delivery<'a> {
-    /// `find` returns the connection of a key.
-    pub(super) fn new(io: &Io, matched: &'a MatchedBatch, find: impl FnOnce(Key) -> Option<ConnId>) -> Self {
-        let publisher = match matched.publisher {
-            Some(Publication::Connection(conn)) => Some(conn),
-            Some(Publication::Key(key)) => find(key),
-            None => None,
-        };
-        let is_guarded = is_guarded(io, || ChannelRef::Name(matched.name.clone()));
-        let messages = frame::count(&matched.batch.frames) as u64;
-        Delivery { matched, publisher, is_guarded, messages, encoded: Vec::new() }
-    }
-
-    pub(super) fn send(&mut self, session: &mut Session, key: Key) {
-        let (format, is_own) = (session.client.format, self.publisher == Some(session.client.conn()));
-        let is_allowed = !self.is_guarded || session.client.principal.has_api_token();
-        let Some(wildcard) = session.wildcard(key).filter(|it| is_allowed && (it.echo || !is_own)) else { return };
-        if !wildcard.accept() {
-            return session.io.broker.metrics_mut().increase(Counter::WildcardMessagesDropped, self.messages);
-        }
-        let MatchedBatch { name, pattern, batch, .. } = self.matched;
-        if self.encoded.iter().all(|(known, _)| *known != format) {
-            self.encoded.push((format, encode(format, name, pattern, batch)));
-        }
-        if let Some((_, pieces)) = self.encoded.iter().find(|(known, _)| *known == format) {
-            session.io.broker.metrics_mut().messages_out(self.messages, batch.frames.len());
-            session.write_pieces(Some(key), pieces);
-        }
-    }
+/// Whether it keeps a channel from the wildcards without the API token. `removed` is the id of a channel that the catalogue no longer
+/// has.
+pub(super) fn is_guarded(io: &Io, name: &ChannelName, removed: Option<ChannelId>) -> bool {
+    let protects = |channel: ChannelRef| {
+        RESOURCES.iter().any(|it| api::is_guarded(io.cx.config, io.broker.catalogue(), &Method::GET, &channel, it))
+    };
+    has_custom_rules(io)
+        && (protects(ChannelRef::Name(name.clone())) || removed.map(ChannelRef::Id).is_some_and(protects))
 }
 
 impl Session<'_, '_> {
-    fn wildcard(&mut self, key: Key) -> Option<&mut Wildcard> {
+    pub(super) fn wildcard(&mut self, key: Key) -> Option<&mut Wildcard> {
         self.client.wildcards.iter_mut().find(|wildcard| wildcard.key == key)
     }
 
@@ -237,9 +194,6 @@ impl Session<'_, '_> {
     }
 
     pub(super) fn on_wildcard_event(&mut self, key: Key, event: WildcardEvent) {
-        if matches!(&event, WildcardEvent::Removed(id, name) if self.hides(Some(*id), name)) {
-            return;
-        }
         let Some(wildcard) = self.wildcard(key) else { return };
         let pattern = wildcard.pattern.clone();
         match event {
@@ -252,18 +206,8 @@ impl Session<'_, '_> {
             WildcardEvent::Synced { is_truncated } => {
                 self.send(&Event::Synced { channel: pattern.as_str(), truncated: is_truncated })
             }
-            WildcardEvent::Removed(_, name) => {
-                return self.send(&Event::Removed { channel: name.as_str(), pattern: pattern.as_str() });
-            }
         }
         self.pace();
-    }
-
-    /// `removed` is the id of a channel that the catalogue no longer has.
-    fn hides(&self, removed: Option<ChannelId>, name: &ChannelName) -> bool {
-        !self.client.principal.has_api_token()
-            && (is_guarded(self.io, || ChannelRef::Name(name.clone()))
-                || removed.is_some_and(|id| is_guarded(self.io, || ChannelRef::Id(id))))
     }
 
     fn open_wildcard(&mut self, key: Key) {
@@ -295,7 +239,7 @@ impl Session<'_, '_> {
     fn send_latest(&mut self, key: Key, pattern: &ChannelName, values: &[(ChannelName, Batch)]) {
         let (format, mut out, mut pieces) = (self.client.format, BytesMut::new(), Vec::new());
         for (name, batch) in values {
-            if self.hides(None, name) {
+            if !self.client.principal.has_api_token() && is_guarded(self.io, name, None) {
                 continue;
             }
             self.io.broker.metrics_mut().messages_out(1, batch.frames.len());

@@ -114,6 +114,102 @@ fn a_snapshot_is_followed_by_messages_and_removals() {
     assert_eq!((lines(&mut app, &mut socket).len(), metric(&mut app, "wrs_wildcard_subscriptions")), (0, 0));
 }
 
+/// Runs `act` and then iterations until the subscribers get nothing more. Returns the most bytes that one iteration has sent, and the
+/// number of writes and of distinct buffers.
+fn measure_output(app: &mut App, act: impl FnOnce(&mut App)) -> (usize, usize, usize) {
+    let (mut bytes_max, mut all) = (0, Vec::new());
+    app.node.advance(MOMENT);
+    app.node.sent = Some(Vec::new());
+    act(app);
+    for _ in 0..200 {
+        let sent = app.node.sent.replace(Vec::new()).unwrap();
+        bytes_max = bytes_max.max(sent.iter().map(|bytes| bytes.len()).sum());
+        all.extend(sent);
+        app.node.advance(MOMENT);
+    }
+    app.node.sent = None;
+    (bytes_max, all.len(), all.iter().map(|bytes| bytes.as_ptr()).collect::<BTreeSet<_>>().len())
+}
+
+#[test]
+fn a_burst_a_reset_and_an_expiry_reach_many_subscribers_in_bounded_steps() {
+    const CHANNELS: usize = 1_000;
+    const SUBSCRIBERS: usize = 300;
+    let names: Vec<_> = (0..CHANNELS).map(|number| format!("few:{}:{number}", "x".repeat(60))).collect();
+    let burst = json!({"messages": [{"channels": names, "data": "1"}]}).to_string();
+    let mut app = start(&[]);
+    let mut sockets: Vec<_> = (0..SUBSCRIBERS).map(|_| app.socket("/connect?channels=few:*", API_TOKEN)).collect();
+    let mut last = sockets.pop().unwrap();
+    let ends: [&dyn Fn(&mut App); 2] =
+        [&|app| _ = app.send("DELETE", "/reset", API_TOKEN, "", ""), &|app| app.node.advance(Duration::from_secs(21))];
+    for end in ends {
+        for name in &names {
+            app.manage("PUT", &format!("/channels/{name}"), "");
+        }
+        let publish = |app: &mut App| _ = app.send("POST", "/messages", API_TOKEN, "", &burst);
+        for (act, expected) in [(&publish as &dyn Fn(&mut App), "few:"), (end, "removed few:")] {
+            lines(&mut app, &mut last);
+            let (bytes_max, writes, buffers) = measure_output(&mut app, act);
+            // Each of the two shards may write about 8 MiB. All at once would be over 35 MB, in one write per delivery.
+            assert!(bytes_max < 17 << 20 && writes < CHANNELS * SUBSCRIBERS / 4, "{bytes_max} bytes, {writes} writes");
+            assert!(buffers < CHANNELS, "{buffers} buffers");
+            let received: BTreeSet<_> = lines(&mut app, &mut last).into_iter().collect();
+            assert!(received.len() == CHANNELS && received.iter().all(|line| line.starts_with(expected)));
+            sockets.iter().for_each(|socket| _ = app.node.take_received(socket.conn));
+        }
+    }
+}
+
+/// Uses up the allowance of both shards for the current iteration, with subscribers of `live:big:*`.
+fn fill_iteration(app: &mut App) {
+    for _ in 0..20 {
+        subscribed(app, "live:big:*");
+    }
+    post(app, "live:big:1", &"x".repeat(900 << 10));
+}
+
+#[test]
+fn a_backlog_keeps_the_order_and_leaves_out_a_publishers_own_messages() {
+    let mut app = start(&[]);
+    let [mut publisher, mut other] = [(); 2].map(|()| app.socket("/connect", API_TOKEN));
+    call(&mut app, &mut publisher, &json!({"op": "subscribe", "channel": "device:*", "echo": false}));
+    call(&mut app, &mut other, &json!({"op": "subscribe", "channel": "device:*"}));
+    app.manage("PUT", "/channels/device:a", "");
+    fill_iteration(&mut app);
+    post(&mut app, "device:a", "first");
+    app.node.write_text(publisher.conn, &json!({"op": "publish", "channel": "device:a", "data": "own"}).to_string());
+    app.manage("DELETE", "/channels/device:a", "");
+    post(&mut app, "device:a", "again");
+    assert_eq!(app.frames(&mut other), [Value::Null; 0], "the deliveries wait");
+    assert_eq!(lines(&mut app, &mut other), ["device:a first", "device:a own", "removed device:a", "device:a again"]);
+    assert_eq!(lines(&mut app, &mut publisher), ["device:a first", "removed device:a", "device:a again"]);
+}
+
+#[test]
+fn a_long_backlog_pauses_publishers_and_one_that_overflows_becomes_a_gap() {
+    let mut app = start(&[]);
+    let (mut socket, publisher) = (subscribed(&mut app, "live:small:*"), app.socket("/connect", API_TOKEN));
+    let text = "x".repeat(500 << 10);
+    let publish = json!({"op": "publish", "channel": "live:small:1", "data": text}).to_string();
+    fill_iteration(&mut app);
+    let sent = (1..40).find(|_| {
+        app.node.write_text(publisher.conn, &publish);
+        app.node.is_paused(publisher.conn)
+    });
+    assert_eq!((Some(lines(&mut app, &mut socket).len()), app.node.is_paused(publisher.conn)), (sent, false));
+
+    // Each of these is only paused after its message.
+    fill_iteration(&mut app);
+    for _ in 0..40 {
+        app.send("POST", "/channels/live:small:1/messages", API_TOKEN, "", &text);
+    }
+    let mut received = lines(&mut app, &mut socket);
+    assert_eq!(received.pop().unwrap(), "gap live:small:*");
+    assert_eq!(received.len() + metric(&mut app, "wrs_wildcard_messages_dropped_total"), 40);
+    post(&mut app, "live:small:1", "later");
+    assert_eq!(lines(&mut app, &mut socket), ["live:small:1 later"]);
+}
+
 #[test]
 fn a_closed_stream_keeps_its_last_message() {
     let mut app = start(&[]);

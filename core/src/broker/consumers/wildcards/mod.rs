@@ -8,9 +8,12 @@
 //! |---|---|
 //! | `patterns` | this shard's patterns, and their announcement |
 //! | `versions` | on shard 0: the node's table |
+//! | `delivery`, `backlog` | passes messages and events to the adapters, in bounded steps |
 //! | `snapshots`, `walk` | the latest message of each matching history |
 //! | `broker/directory/forwarding` | on the publisher's side: passes on the batches that match |
 
+mod backlog;
+mod delivery;
 mod patterns;
 mod snapshots;
 mod versions;
@@ -24,7 +27,8 @@ use crate::base::id::{ChannelId, FIRST_SHARD, ShardId};
 use crate::base::name::{ChannelName, SEPARATOR};
 use crate::base::time::{Time, earlier};
 use crate::broker::bus::interface::{
-    AdapterId, Batch, Key, MatchedBatch, Notification, Publication, ShardAddr, Tag, WildcardEvent, WildcardRefusal,
+    AdapterId, Batch, Key, MatchedContent, MatchedItem, Notification, Publication, ShardAddr, Tag, WildcardEvent,
+    WildcardRefusal,
 };
 use crate::broker::bus::{Bus, Timer};
 use crate::broker::directory::forwarding;
@@ -36,6 +40,8 @@ use crate::client_memory::Charge;
 use crate::model::wildcard_table::{WILDCARDS_SINCE, WildcardTable};
 use crate::peer_message::wildcards::{Matched, Origin, WildcardMessage, WildcardOrder};
 use crate::peer_message::{Order, PeerId};
+use backlog::Backlog;
+use delivery::Work;
 use patterns::Patterns;
 use snapshots::Snapshots;
 use versions::Versions;
@@ -63,6 +69,10 @@ struct Subscriber {
     /// `maxSnapshot`, if it wants snapshots.
     snapshot: Option<u64>,
     status: Status,
+    /// Whether `Open` has left the backlog.
+    is_open: bool,
+    /// How often its adapter has restarted the snapshot.
+    restarts: u32,
     _charge: Charge,
 }
 
@@ -79,6 +89,8 @@ pub(in crate::broker) struct Wildcards {
     to_connect: BTreeSet<Key>,
     snapshots: Snapshots,
     versions: Versions,
+    backlog: Backlog,
+    work: Work,
     timer: Option<Time>,
 }
 
@@ -112,7 +124,8 @@ impl Wildcards {
         let bytes = SUBSCRIPTION_BYTES + SEGMENT_BYTES * pattern.as_str().split(SEPARATOR).count();
         let charge = bus.env.memory.has_room_for_subscriptions(bytes).then(|| bus.env.memory.try_charge(bytes).ok());
         let (_charge, key) = (charge.flatten().ok_or(WildcardRefusal::MemoryExhausted)?, Key::of(bus.next_client()));
-        let subscriber = Subscriber { adapter, pattern: pattern.clone(), snapshot, status: Status::Pending, _charge };
+        let (status, is_open, restarts) = (Status::Pending, false, 0);
+        let subscriber = Subscriber { adapter, pattern: pattern.clone(), snapshot, status, is_open, restarts, _charge };
         self.subscribers.insert(key, subscriber);
         self.patterns.add(pattern, key);
         *self.namespaces.entry(pattern.namespace().to_owned()).or_default() += 1;
@@ -144,8 +157,11 @@ impl Wildcards {
 
     /// The adapter has dropped messages of a subscriber. One that is interrupted gets its snapshot after the next `Gap`.
     pub(in crate::broker) fn restart_snapshot(&mut self, bus: &mut Bus, key: Key) {
-        if let Some(&Subscriber { adapter, ref pattern, snapshot: Some(names_max), .. }) = self.subscribers.get(&key) {
-            self.snapshots.start(bus, Tag { adapter, key }, pattern, names_max, bus.now);
+        let Some(subscriber) = self.subscribers.get_mut(&key) else { return };
+        subscriber.restarts = subscriber.restarts.wrapping_add(1);
+        if let Some(names_max) = subscriber.snapshot {
+            let tag = Tag { adapter: subscriber.adapter, key };
+            self.snapshots.start(bus, tag, &subscriber.pattern, names_max, bus.now);
         }
     }
 
@@ -184,15 +200,19 @@ impl Wildcards {
         if let Some(names_max) = subscriber.snapshot {
             self.snapshots.start(bus, tag, &subscriber.pattern, names_max, bus.now + Duration::from_millis(delay));
         }
-        bus.notify(tag, Notification::Wildcard(event));
+        self.report(bus, key, event);
     }
 
     // The timer.
 
     /// Sets the timer if there is work. Call it also when an epoch has opened.
     pub(in crate::broker) fn schedule(&mut self, bus: &mut Bus) {
+        for (key, event) in self.snapshots.take_events() {
+            self.report(bus, key, event);
+        }
         let has_work = self.patterns.can_announce() || !self.to_connect.is_empty();
         let at = earlier(has_work.then_some(bus.now), self.snapshots.deadline()).filter(|_| bus.is_epoch_open());
+        let at = earlier(at, (!self.backlog.is_empty()).then_some(bus.now));
         let at = earlier(self.timer, at.map(|at| at.max(next_iteration(bus.now))));
         if at != self.timer {
             bus.set_timer(&mut self.timer, Timer::Wildcards, at);
@@ -201,15 +221,18 @@ impl Wildcards {
 
     pub(in crate::broker) fn on_timer(&mut self, bus: &mut Bus, durable: &mut Durable) {
         self.timer = None;
+        self.continue_backlog(bus);
         if !bus.is_epoch_open() {
-            return;
+            return self.schedule(bus);
         }
         self.patterns.announce(bus);
         for _ in 0..bus.step_size() {
             let Some(key) = self.to_connect.pop_first() else { break };
             self.connect(bus, durable, key);
         }
-        self.snapshots.start_steps(bus, durable);
+        if backlog::full_window(bus).is_none() {
+            self.snapshots.start_steps(bus, durable);
+        }
         self.schedule(bus);
     }
 
@@ -241,55 +264,33 @@ impl Wildcards {
     }
 
     /// A channel with a history has left the catalogue.
-    pub(in crate::broker) fn on_removed(&self, bus: &mut Bus, channel: ChannelId, name: &ChannelName) {
-        for tag in self.matches(bus, name).into_iter().flat_map(|(_, tags)| tags).filter(|_| !mutant!(HidesRemoval)) {
-            bus.notify(tag, Notification::Wildcard(WildcardEvent::Removed(channel, name.clone())));
+    pub(in crate::broker) fn on_removed(&mut self, bus: &mut Bus, channel: ChannelId, name: &ChannelName) {
+        if !self.subscribers.is_empty() && !mutant!(HidesRemoval) {
+            self.deliver(bus, &MatchedItem { name: name.clone(), content: MatchedContent::Removed(channel) });
         }
     }
 
     // Messages.
 
-    /// The patterns that match a name, each with its open subscriptions.
-    fn matches(&self, bus: &Bus, name: &ChannelName) -> Vec<(ChannelName, Vec<Tag>)> {
-        let mut matches = Vec::new();
-        bus.router.wildcards.for_each_match(name, |interest| {
-            let tags = self.patterns.keys(&interest.pattern).filter_map(|key| {
-                let subscriber = self.subscribers.get(&key).filter(|it| it.status != Status::Pending)?;
-                Some(Tag { adapter: subscriber.adapter, key })
-            });
-            let tags: Vec<Tag> = tags.collect();
-            matches.extend((!tags.is_empty()).then(|| (interest.pattern.clone(), tags)));
-        });
-        matches
-    }
-
-    fn deliver(&self, bus: &mut Bus, name: &ChannelName, publisher: Option<Publication>, mut batch: Batch) {
+    fn deliver_batch(&mut self, bus: &mut Bus, name: &ChannelName, publisher: Option<Publication>, mut batch: Batch) {
         if batch.before.is_some() && take_end_of_batch(&mut batch.frames) && batch.frames.is_empty() {
             return;
         }
-        for (pattern, tags) in self.matches(bus, name) {
-            for tags in tags.chunk_by(|one, next| one.adapter == next.adapter) {
-                let Some(first) = tags.first() else { continue };
-                let (name, pattern, recipients) =
-                    (name.clone(), pattern.clone(), tags.iter().map(|it| it.key).collect());
-                let matched = MatchedBatch { name, pattern, publisher, batch: batch.clone(), recipients };
-                bus.notify(*first, Notification::Matched(Box::new(matched)));
-            }
-        }
+        self.deliver(bus, &MatchedItem { name: name.clone(), content: MatchedContent::Messages(publisher, batch) });
     }
 
-    fn deliver_committed(&self, bus: &mut Bus, name: &ChannelName, batch: StoredBatch) {
+    fn deliver_committed(&mut self, bus: &mut Bus, name: &ChannelName, batch: StoredBatch) {
         let StoredBatch { before, time, from, frames } = batch;
         let publisher = ((from.life, from.shard) == bus.addr()).then(|| Publication::Key(Key::of(from)));
-        self.deliver(bus, name, publisher, Batch { frames, before: Some(before), time, is_repeated: false });
+        self.deliver_batch(bus, name, publisher, Batch { frames, before: Some(before), time, is_repeated: false });
     }
 
-    fn on_batch(&self, bus: &mut Bus, Matched { name, origin, time, frames }: Matched) {
+    fn on_batch(&mut self, bus: &mut Bus, Matched { name, origin, time, frames }: Matched) {
         match origin {
             Origin::Live(publisher) => {
                 let publisher = publisher.filter(|(shard, _)| *shard == bus.shard());
                 let batch = Batch { frames, before: None, time, is_repeated: false };
-                self.deliver(bus, &name, publisher.map(|(_, conn)| Publication::Connection(conn)), batch);
+                self.deliver_batch(bus, &name, publisher.map(|(_, conn)| Publication::Connection(conn)), batch);
             }
             // It could arrive after a later message from the next primary.
             Origin::Committed { epoch, .. } if epoch != bus.epoch() => {}
@@ -301,7 +302,7 @@ impl Wildcards {
         }
     }
 
-    /// Returns a peer whose window is full, if the message was passed on.
+    /// Returns a peer whose window is full, if the message was passed on or has to wait.
     pub(in crate::broker) fn on_message(
         &mut self,
         bus: &mut Bus,
@@ -313,7 +314,7 @@ impl Wildcards {
             WildcardMessage::Batch(batch) => {
                 let full = (from.0 != bus.life()).then(|| forwarding::pass_to_siblings(bus, &batch)).flatten();
                 self.on_batch(bus, *batch);
-                return full;
+                return full.or_else(|| backlog::full_window(bus));
             }
             // The sender starts over in the next epoch.
             WildcardMessage::Announce(epoch, ..) | WildcardMessage::Read(epoch, ..) if epoch != bus.epoch() => {}

@@ -48,6 +48,10 @@ impl Patterns {
         self.groups.get(pattern).is_some_and(|group| group.is_known)
     }
 
+    pub(super) fn subscriber_count(&self, pattern: &ChannelName) -> usize {
+        self.groups.get(pattern).map_or(0, |group| group.keys.len())
+    }
+
     pub(super) fn keys(&self, pattern: &ChannelName) -> impl Iterator<Item = Key> {
         self.groups.get(pattern).into_iter().flat_map(|group| group.keys.iter().copied())
     }

@@ -11,7 +11,7 @@ use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
-use crate::broker::bus::interface::{Batch, Key, Notification, ShardAddr, Tag, WildcardEvent};
+use crate::broker::bus::interface::{Batch, Key, ShardAddr, Tag, WildcardEvent};
 use crate::broker::history::latest::STEP_BYTES;
 use crate::broker::store::disk::Durable;
 use crate::client_memory::Charge;
@@ -64,6 +64,8 @@ pub(super) struct Snapshots {
     turns: BTreeSet<(Time, Key)>,
     /// By ticket.
     steps: BTreeMap<u64, Step>,
+    /// What has to be reported to the subscribers.
+    events: Vec<(Key, WildcardEvent)>,
 }
 
 impl Snapshots {
@@ -106,6 +108,11 @@ impl Snapshots {
         {
             self.turns.insert((*snapshot.turn.insert(snapshot.not_before.max(now)), key));
         }
+    }
+
+    /// Call this after each step and each response.
+    pub(super) fn take_events(&mut self) -> Vec<(Key, WildcardEvent)> {
+        std::mem::take(&mut self.events)
     }
 
     /// When the next step can start.
@@ -171,7 +178,7 @@ impl Snapshots {
             latest.push((name.clone(), Batch { frames: frame, before: Some(before), time, is_repeated: false }));
         }
         if !latest.is_empty() {
-            bus.notify(snapshot.tag, Notification::Wildcard(WildcardEvent::Latest(latest)));
+            self.events.push((snapshot.tag.key, WildcardEvent::Latest(latest)));
         }
         step.missing -= 1;
         if step.missing == 0
@@ -192,10 +199,10 @@ impl Snapshots {
         }
         snapshot.unread.extend(step.again);
         if !snapshot.unread.is_empty() || !snapshot.walk.is_done() {
-            return bus.notify(snapshot.tag, Notification::Wildcard(WildcardEvent::AwaitsRoom));
+            return self.events.push((snapshot.tag.key, WildcardEvent::AwaitsRoom));
         }
         let event = WildcardEvent::Synced { is_truncated: snapshot.walk.is_truncated() };
-        bus.notify(snapshot.tag, Notification::Wildcard(event));
+        self.events.push((snapshot.tag.key, event));
         self.running.remove(&step.key);
     }
 }

@@ -93,6 +93,8 @@ impl Format {
     }
 }
 
+impl Eq for Format {}
+
 impl PartialEq for Format {
     fn eq(&self, other: &Self) -> bool {
         std::ptr::eq(self, other)

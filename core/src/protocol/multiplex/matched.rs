@@ -1,0 +1,110 @@
+//! Writes messages and removals to the wildcard subscribers of one pattern. They are encoded once per format.
+
+use bytes::BytesMut;
+
+use super::event::Event;
+use super::output::Piece;
+use super::session::{Format, Session};
+use super::wildcards::{has_custom_rules, is_guarded};
+use crate::base::id::ConnId;
+use crate::broker::bus::interface::{Key, MatchedContent, MatchedItem, Publication};
+use crate::model::name::ChannelName;
+use crate::protocol::io::Io;
+use crate::telemetry::metrics::Counter;
+
+/// What decides the bytes that a subscriber gets.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct View {
+    format: &'static Format,
+    /// Whether it lacks the API token, which `WRS_AUTH_RESOURCES` may require for some of the channels.
+    is_restricted: bool,
+    /// Its connection, if that has published some of the messages and wants no echo.
+    excluded: Option<ConnId>,
+}
+
+#[derive(Default)]
+struct Encoded {
+    pieces: Vec<Piece>,
+    messages: u64,
+    frame_bytes: usize,
+}
+
+/// Items that share a write, on their way to the subscribers.
+pub(super) struct Delivery<'a> {
+    pattern: &'a ChannelName,
+    items: &'a [MatchedItem],
+    /// The connection on this shard that has published each item.
+    publishers: Vec<Option<ConnId>>,
+    encoded: Vec<(View, Encoded)>,
+}
+
+impl<'a> Delivery<'a> {
+    /// `find` returns the connection of a key.
+    pub(super) fn new(
+        pattern: &'a ChannelName,
+        items: &'a [MatchedItem],
+        find: impl Fn(Key) -> Option<ConnId>,
+    ) -> Self {
+        let publisher = |item: &MatchedItem| match item.content {
+            MatchedContent::Messages(Some(Publication::Connection(conn)), _) => Some(conn),
+            MatchedContent::Messages(Some(Publication::Key(key)), _) => find(key),
+            MatchedContent::Messages(None, _) | MatchedContent::Removed(_) => None,
+        };
+        Delivery { pattern, items, publishers: items.iter().map(publisher).collect(), encoded: Vec::new() }
+    }
+
+    pub(super) fn send(&mut self, session: &mut Session, key: Key) {
+        let Some(echo) = session.wildcard(key).map(|wildcard| wildcard.echo) else { return };
+        let conn = Some(session.client.conn());
+        let view = View {
+            format: session.client.format,
+            is_restricted: has_custom_rules(session.io) && !session.client.principal.has_api_token(),
+            excluded: conn.filter(|_| !echo && self.publishers.contains(&conn)),
+        };
+        if view.excluded.is_some() {
+            return write(session, key, &self.encode(session.io, view));
+        }
+        if self.encoded.iter().all(|(known, _)| *known != view) {
+            self.encoded.push((view, self.encode(session.io, view)));
+        }
+        if let Some((_, encoded)) = self.encoded.iter().find(|(known, _)| *known == view) {
+            write(session, key, encoded);
+        }
+    }
+
+    fn encode(&self, io: &Io, view: View) -> Encoded {
+        let (behavior, mut out, mut encoded) = (view.format.behavior, BytesMut::new(), Encoded::default());
+        for (MatchedItem { name, content }, publisher) in self.items.iter().zip(&self.publishers) {
+            let removed = if let MatchedContent::Removed(id) = content { Some(*id) } else { None };
+            if publisher.is_some() && *publisher == view.excluded || view.is_restricted && is_guarded(io, name, removed)
+            {
+                continue;
+            }
+            let MatchedContent::Messages(_, batch) = content else {
+                behavior
+                    .put_event(&mut out, &Event::Removed { channel: name.as_str(), pattern: self.pattern.as_str() });
+                continue;
+            };
+            encoded.frame_bytes += batch.frames.len();
+            for message in batch.messages() {
+                encoded.messages += 1;
+                behavior.put_matched(&mut out, name, self.pattern, &message);
+                if view.format.has_event_ids {
+                    encoded.pieces.push(Piece { bytes: out.split().freeze(), cursor: None });
+                }
+            }
+        }
+        encoded.pieces.extend((!out.is_empty()).then(|| Piece { bytes: out.freeze(), cursor: None }));
+        encoded
+    }
+}
+
+fn write(session: &mut Session, key: Key, encoded: &Encoded) {
+    let Some(wildcard) = session.wildcard(key).filter(|_| !encoded.pieces.is_empty()) else { return };
+    if !wildcard.accept() {
+        return session.io.broker.metrics_mut().increase(Counter::WildcardMessagesDropped, encoded.messages);
+    }
+    session.io.broker.metrics_mut().messages_out(encoded.messages, encoded.frame_bytes);
+    // Only messages have an `id` in an event stream.
+    session.write_pieces((encoded.messages > 0).then_some(key), &encoded.pieces);
+}
