@@ -178,6 +178,7 @@ faults! {
         KeepsPendingSubscriptions, "a subscription that waits for admission during a recheck is admitted";
         ConfirmsRecheckEarly, "a shard confirms a recheck before the backend has answered";
         RechecksOnlyHere, "a recheck does not reach the other nodes";
+        IgnoresCutOffNode, "a recheck or a revocation is confirmed while an evicted node still has clients";
         KeepsAnswersWhenEvicted, "an evicted node keeps its cached answers";
     }
 

@@ -180,6 +180,9 @@ pub(super) struct Leadership {
     pub(super) is_stepping_down: bool,
     /// The index that all live nodes have applied, as last broadcast.
     confirmed: u64,
+    /// The index of the last eviction. No earlier index is confirmed from then on, so a node that learns that a change is confirmed
+    /// also knows who has missed it.
+    pub(super) last_eviction: u64,
     /// Membership changes that Raft has not accepted yet.
     pub(super) queued_changes: VecDeque<NodeChange>,
     pub(super) membership: MembershipState,
@@ -201,6 +204,7 @@ impl Leadership {
             failing_disks: BTreeMap::new(),
             is_stepping_down: false,
             confirmed: 0,
+            last_eviction: 0,
             queued_changes: VecDeque::new(),
             membership: MembershipState::default(),
             contact: Contact::new(now),
@@ -401,7 +405,7 @@ impl Leadership {
             if life == own_life { own } else { self.lives.get(&life).map_or(0, |record| record.applied) }
         };
         let confirmed = lives.map(of).min().unwrap_or(own).min(own);
-        (confirmed > self.confirmed).then(|| {
+        (confirmed > self.confirmed && confirmed >= self.last_eviction).then(|| {
             self.confirmed = confirmed;
             confirmed
         })

@@ -650,6 +650,9 @@ impl Cluster {
             }
             if let Some(leadership) = &mut self.leadership {
                 leadership.remove_session(self.links.node_of(life), life);
+                if self.members.is_lingering(life) {
+                    leadership.last_eviction = self.dispatched;
+                }
             }
             if life == self.me.life {
                 self.proposals.session_ended();

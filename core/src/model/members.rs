@@ -188,6 +188,11 @@ impl Members {
         self.lingering.iter().copied()
     }
 
+    /// Whether a session has ended, and its clients may still be connected.
+    pub(crate) fn is_lingering(&self, session: NodeSession) -> bool {
+        self.lingering.contains(&session)
+    }
+
     /// Returns the live nodes that are handing their channels over.
     pub(crate) fn stopping(&self) -> &BTreeSet<NodeSession> {
         &self.stopping

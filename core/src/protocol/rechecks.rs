@@ -1,4 +1,6 @@
 //! `POST /rechecks`: makes every node ask the backend again, and responds when all of them have finished.
+//!
+//! An evicted node may only be cut off, and serves its clients until it notices. The response waits for that too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -6,7 +8,7 @@ use std::time::Duration;
 use ::http::StatusCode;
 
 use super::adapter::{Adapter, NodeEvent};
-use super::io::Io;
+use super::io::{AdapterTimer, Io};
 use super::request::HttpRequest;
 use crate::api::create::check_content_type;
 use crate::api::problem::Problem;
@@ -19,12 +21,16 @@ use crate::peer_message::rights::RecheckCounts;
 pub(super) const ID: AdapterId = AdapterId(16);
 
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a recheck that waits only for evicted nodes looks at them.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 struct Pending {
     conn: ConnId,
     /// The nodes that have not finished.
     nodes: BTreeSet<NodeSession>,
+    /// The evicted nodes that have missed it.
+    evicted: Vec<NodeSession>,
     counts: RecheckCounts,
 }
 
@@ -50,7 +56,8 @@ impl Rechecks {
         let key = io.broker.next_key(&mut io.cx);
         io.defer(request.stream, Tag { adapter: ID, key }, ChannelId::NONE, io.cx.now + TIMEOUT);
         let nodes = io.broker.recheck(&mut io.cx, key, &scope);
-        self.pending.insert(key, Pending { conn: request.conn(), nodes, counts: RecheckCounts::default() });
+        let evicted = io.broker.members().lingering().collect();
+        self.pending.insert(key, Pending { conn: request.conn(), nodes, evicted, counts: RecheckCounts::default() });
         Ok(())
     }
 
@@ -63,10 +70,22 @@ impl Rechecks {
         };
         pending.nodes.remove(&node);
         pending.counts += counts;
-        if pending.nodes.is_empty() {
-            let response = Answer::data("Success: the rights were checked again.", &pending.counts);
-            self.finish(io, key, Ok(response));
+        if io.broker.members().is_lingering(node) {
+            pending.evicted.push(node);
         }
+        if pending.nodes.is_empty() {
+            self.confirm(io, key);
+        }
+    }
+
+    /// Responds once no evicted node has clients left.
+    fn confirm(&mut self, io: &mut Io, key: Key) {
+        let Some(pending) = self.pending.get(&key) else { return };
+        if pending.evicted.iter().any(|node| io.broker.members().is_lingering(*node)) && !mutant!(IgnoresCutOffNode) {
+            return io.set_timer(&mut None, ID, AdapterTimer::Client(key), Some(io.cx.now + CHECK_INTERVAL));
+        }
+        let response = Answer::data("Success: the rights were checked again.", &pending.counts);
+        self.finish(io, key, Ok(response));
     }
 
     fn finish(&mut self, io: &mut Io, key: Key, response: Result<Answer, Problem>) {
@@ -89,6 +108,12 @@ impl Adapter for Rechecks {
                 NodeEvent::LastCall | NodeEvent::Evicted => self.finish(io, key, Err(unconfirmed())),
                 NodeEvent::Draining | NodeEvent::Stopped | NodeEvent::Unavailable => return,
             }
+        }
+    }
+
+    fn on_timer(&mut self, io: &mut Io, timer: AdapterTimer) {
+        if let AdapterTimer::Client(key) = timer {
+            self.confirm(io, key);
         }
     }
 

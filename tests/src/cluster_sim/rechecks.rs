@@ -13,7 +13,7 @@ use super::world::World;
 use crate::backend::{AUTHORIZE_SECRET, BOTH};
 use crate::jwt;
 use crate::sim::{MILLI, Partition, Random, SECOND};
-use crate::wire::{Piece, Stream, upgrade};
+use crate::wire::{Piece, Stream, frame, upgrade};
 
 const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 const JWT_SECRET: &str = "a secret of at least thirty-two bytes";
@@ -224,6 +224,34 @@ impl Run {
         self.verify(first_late)
     }
 
+    /// A node is cut off while its clients stay connected. One of them publishes after the other's right was withdrawn elsewhere.
+    fn withdraw_from_cut_off_node(&mut self) -> Result<(), String> {
+        self.channel = "room:cut".to_owned();
+        USERS.iter().for_each(|user| self.backend().memberships.set(user, "room:cut", BOTH));
+        let victim = self.any_node();
+        self.subscribe(victim, USERS[0], 0);
+        let publisher = self.open(victim, upgrade(&format!("/channels/room:cut/connect?auth={API_TOKEN}"), ""));
+        self.world.pass(SECOND);
+        self.world.trouble(&[victim]);
+        self.world.state.network.partition(&Partition::Isolate(victim));
+        // The request comes before or after the eviction.
+        let pause = self.world.state.random.below(4 * SECOND);
+        self.world.pass(pause);
+        self.backend().memberships.set(USERS[0], "room:cut", &[]);
+        let (path, body) =
+            (pick(&mut self.world.state.random, &["/rechecks", "/revocations"]), json!({"user": USERS[0]}));
+        let slot = (victim + 1) % self.world.state.plan.nodes;
+        let conn = self.post(slot, path, &body.to_string());
+        self.complete((slot, conn), path, &body.to_string())?;
+        if let Some(conn) = publisher.filter(|conn| self.world.state.model.clients[*conn].lasts()) {
+            let mut bytes = Vec::new();
+            frame(&mut bytes, 0x81, SECRET_TEXT.as_bytes(), [1, 2, 3, 4]);
+            self.world.state.program_sends(conn, bytes);
+        }
+        self.world.pass(500 * MILLI);
+        self.verify(usize::MAX).map_err(|why| format!("after POST {path} with node {victim} cut off, {why}"))
+    }
+
     /// The clients from `first_late` on have connected to a healthy cluster.
     fn verify(&mut self, first_late: usize) -> Result<(), String> {
         for (index, Client { user, conn }) in std::mem::take(&mut self.clients).into_iter().enumerate() {
@@ -291,7 +319,7 @@ pub fn run(seed: u64) -> Result<u64, String> {
         Run { world: World::of(plan(seed, &root)?, &root), channel: String::new(), clients: Vec::new(), ended: 0 };
     run.world.state.backend = Some(Backend::default());
     run.world.form();
-    let result = (0..ROUNDS).try_for_each(|round| run.round(round));
+    let result = (0..ROUNDS).try_for_each(|round| run.round(round)).and_then(|()| run.withdraw_from_cut_off_node());
     match run.world.state.model.broken.clone().or(result.err()) {
         Some(why) => Err(format!("seed {seed} at {:.3} s: {why}", run.world.state.now() as f64 / 1e9)),
         None => Ok(run.ended),

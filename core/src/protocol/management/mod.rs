@@ -14,6 +14,7 @@ mod search;
 mod storage;
 mod tokens;
 mod updates;
+mod withdrawal;
 
 use std::collections::BTreeMap;
 
@@ -69,8 +70,8 @@ enum Pending {
     },
     RevokeToken(PassId),
     Revoke(Revoking),
-    /// The revocation is applied, and its second has not started yet.
-    Revoked(Revoking),
+    /// The revocation is applied, and is not in effect everywhere yet.
+    Withdrawn(withdrawal::Withdrawal),
     LiftRevocation,
     Cluster(ClusterQuery),
     /// The node leaves the partition before it leaves the cluster.
@@ -134,7 +135,10 @@ impl Management {
             (Pending::CreateToken { channel, token, secret }, _) => {
                 tokens::created(io, channel, &token, &secret, outcome)
             }
-            (Pending::RevokeToken(id), _) => tokens::revoked(id, outcome),
+            (Pending::RevokeToken(id), _) => match tokens::revoked(id, outcome) {
+                Ok(response) => return self.confirm_withdrawal(io, stream, response, io.cx.now),
+                Err(problem) => Err(problem),
+            },
             (other, _) => return debug_assert!(false, "{other:?} has proposed nothing"),
         };
         io.respond(stream, response);
@@ -196,7 +200,7 @@ impl Adapter for Management {
     fn on_timer(&mut self, io: &mut Io, timer: AdapterTimer) {
         let AdapterTimer::Client(key) = timer else { return };
         match self.pending.remove(&key) {
-            Some((stream, Pending::Revoked(revoking))) => io.respond(stream, Ok(revoking.response())),
+            Some((stream, Pending::Withdrawn(withdrawal))) => self.check_withdrawal(io, stream, withdrawal),
             Some((stream, Pending::Remove(removal))) => self.check_removal(io, stream, removal),
             Some((stream, Pending::StartRecovery(request))) => self.start_recovery(io, stream, request),
             Some((stream, Pending::RecoverStorage)) => io.respond(stream, Err(change_unconfirmed())),
@@ -217,8 +221,9 @@ impl Adapter for Management {
         }
         for (_, (stream, pending)) in self.pending.extract_if(.., is_due) {
             let problem = match pending {
-                Pending::Revoked(revoking) => {
-                    io.respond(stream, Ok(revoking.response()));
+                Pending::Withdrawn(withdrawal) => {
+                    let response = withdrawal.into_response(io);
+                    io.respond(stream, response);
                     continue;
                 }
                 Pending::Create(_)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{ID, Management, Pending, too_new};
+use super::{Management, Pending, too_new};
 use crate::api::create::check_content_type;
 use crate::api::operator::row_limit;
 use crate::api::problem::Problem;
@@ -14,7 +14,7 @@ use crate::base::time::Time;
 use crate::control_plane::APPS_SINCE;
 use crate::model::catalogue::{Command, Outcome};
 use crate::model::revocations::{FOREVER, REVOCATIONS_MAX, Revocation};
-use crate::protocol::io::{AdapterTimer, Io};
+use crate::protocol::io::Io;
 use crate::protocol::request::HttpRequest;
 use crate::transport::http1::StreamId;
 use crate::users::authenticator::Current;
@@ -29,7 +29,7 @@ pub(super) struct Revoking {
 }
 
 impl Revoking {
-    pub(super) fn response(&self) -> Answer {
+    fn response(&self) -> Answer {
         let row = RevocationRow { user: &self.user, not_before: self.not_before };
         Answer::data("Success: the user's tokens were revoked.", &row)
     }
@@ -86,9 +86,7 @@ impl Management {
             Outcome::Noted => {
                 let stored = io.broker.current().not_before(&revoking.user);
                 revoking.not_before = stored.unwrap_or(0).max(revoking.not_before);
-                let at = revoking.respond_at.max(io.cx.now);
-                let key = self.wait(stream, Pending::Revoked(revoking)).key;
-                return io.set_timer(&mut None, ID, AdapterTimer::Client(key), Some(at));
+                return self.confirm_withdrawal(io, stream, revoking.response(), revoking.respond_at);
             }
             Outcome::TooNew => too_new(io.broker, APPS_SINCE, "revocations"),
             _ => Problem::unavailable(
