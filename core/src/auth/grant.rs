@@ -104,8 +104,14 @@ impl Grant {
     /// The backend's answer, if it was asked, and the right without which the client cannot continue.
     #[inline]
     pub(crate) fn answer(&self) -> Option<(May, May)> {
+        Some((self.answer?, self.needs()))
+    }
+
+    /// The right without which the client cannot continue.
+    #[inline]
+    pub(crate) fn needs(&self) -> May {
         let receive = self.permissions.receive && !self.is_for_publishing;
-        Some((self.answer?, May { receive, send: !receive }))
+        May { receive, send: !receive }
     }
 
     /// All permissions, and no limits per user.

@@ -207,6 +207,7 @@ impl Broker {
         }
         if !Arc::ptr_eq(&before, &self.namespaces) {
             self.rights.clear(&mut self.shared.bus(cx), &self.namespaces);
+            self.rights.review(&mut self.shared.bus(cx), &self.users);
         }
         self.update_bridged_namespaces(cx);
         if self.shared.common.quotas.set_namespaces(&self.namespaces) {

@@ -109,6 +109,14 @@ pub(crate) trait Adapter {
         io.broker.channel_by_rights(&client.sender).map(|name| (name.clone(), intent)).into_iter().collect()
     }
 
+    /// The rules of the namespaces have changed. Passes what a client uses by its JWT to `Broker::review_right`. The default is for a
+    /// client of a single channel.
+    fn review_rights(&mut self, io: &mut Io, client: ClientInfo) {
+        let Sender { conn, channel, form, .. } = client.sender;
+        let may_send = !form.is_stream() && io.transport.restriction(conn) != Some(Only::Receives);
+        io.broker.review_grant(conn, channel, may_send);
+    }
+
     /// How the broker refers to a client's subscription to a channel. The default is for a client of a single channel.
     fn subscription_to(&self, client: ClientInfo, channel: ChannelId) -> Option<(Holder, Sender)> {
         (client.sender.channel == channel).then(|| (client.sender.conn.into(), client.sender))

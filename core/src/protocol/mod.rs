@@ -379,6 +379,7 @@ impl Adapters {
                 (None, _) => Task::Close(conn, CloseCode::TOKEN_OVER, TOKEN_EXPIRED),
             }),
             BrokerEvent::RightsChanged(conn, change) => self.on_rights_changed(io, conn, change),
+            BrokerEvent::RulesChanged(conn) => self.review_rights(io, conn),
             BrokerEvent::Rechecked(node, key, counts) => self.rechecks.on_report(io, node, key, counts),
             BrokerEvent::RevocationReported => io.spawn(Task::EndRevocation),
             BrokerEvent::ChannelRemoved { channel, name, why, conns } => {
@@ -551,6 +552,15 @@ impl Adapters {
         }
         io.broker.refresh_presence_state(&mut io.cx, conn.into(), &client.sender, identity);
         true
+    }
+
+    #[cold]
+    fn review_rights(&mut self, io: &mut Io, conn: ConnId) {
+        if let Some(client) = io.transport.client(conn) {
+            self.with(client.adapter, |adapter| adapter.review_rights(io, client));
+        } else if let Some(channel) = io.services.requests.caller(conn).and_then(|caller| caller.channel) {
+            io.broker.review_grant(conn, channel, false);
+        }
     }
 
     /// Applies a recheck to a connection's own client or pending request.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::auth::grant::Grant;
 use crate::auth::identity::Identity;
+use crate::auth::tokens::May;
 use crate::base::id::ConnId;
 use crate::base::time::Time;
 use crate::broker::bus::interface::BrokerEvent;
@@ -15,8 +16,8 @@ use crate::broker::bus::{Bus, Common, Timer};
 struct Connection {
     identity: Arc<Identity>,
     expiry: Option<Time>,
-    /// Whether its access to its channel depends on the user's rights, and not on another token.
-    is_by_rights: bool,
+    /// The right that it needs on its channel. `None` if its access depends on another token, and not on the user's rights.
+    needs: Option<May>,
 }
 
 #[derive(Debug, Default)]
@@ -31,8 +32,12 @@ impl UserConnections {
         if self.by_conn.is_empty() { None } else { self.by_conn.get(&conn).map(|it| &it.identity) }
     }
 
-    pub(in crate::broker) fn is_by_rights(&self, conn: ConnId) -> bool {
-        self.by_conn.get(&conn).is_some_and(|it| it.is_by_rights)
+    pub(in crate::broker) fn needs(&self, conn: ConnId) -> Option<May> {
+        self.by_conn.get(&conn)?.needs
+    }
+
+    pub(in crate::broker) fn all(&self) -> impl Iterator<Item = ConnId> {
+        self.by_conn.keys().copied()
     }
 
     pub(in crate::broker) fn of(&self, user: &Arc<str>) -> impl Iterator<Item = ConnId> {
@@ -46,11 +51,11 @@ impl UserConnections {
         bus: &mut Bus,
         conn: ConnId,
         identity: &Arc<Identity>,
-        is_by_rights: bool,
+        needs: Option<May>,
     ) {
         self.unwatch(bus.common, conn);
         self.by_user.insert((identity.user().clone(), conn));
-        self.by_conn.insert(conn, Connection { identity: identity.clone(), expiry: None, is_by_rights });
+        self.by_conn.insert(conn, Connection { identity: identity.clone(), expiry: None, needs });
         self.check(bus, conn);
     }
 
@@ -58,7 +63,7 @@ impl UserConnections {
     #[inline]
     pub(in crate::broker) fn watch_grant(&mut self, bus: &mut Bus, conn: ConnId, grant: &Grant) {
         if let Some(identity) = grant.identity().filter(|_| !self.by_conn.contains_key(&conn)) {
-            self.watch(bus, conn, identity, grant.is_by_rights());
+            self.watch(bus, conn, identity, grant.is_by_rights().then(|| grant.needs()));
         }
     }
 

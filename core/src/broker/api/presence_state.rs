@@ -92,8 +92,9 @@ impl Broker {
     ) -> Result<Option<May>, Denied> {
         self.shared.current().check(identity).map_err(Denied::Token)?;
         let hold = holder.and_then(|holder| self.hold_of(holder));
-        let (send, answer) = match hold.filter(|it| !it.is_for_state() && it.identity.token() == identity.token()) {
-            Some(hold) if self.needs_answer(identity, name, Intent::Publish) => (hold.answer.send, Some(hold.answer)),
+        let hold = hold.filter(|it| !it.is_for_state() && it.identity.token() == identity.token());
+        let (send, answer) = match hold.and_then(|hold| hold.answer) {
+            Some(answer) if self.needs_answer(identity, name, Intent::Publish) => (answer.send, Some(answer)),
             _ => self.decide(Some(identity), name, Intent::Publish).map(|it| (it.may.send, it.answer))?,
         };
         match (send, answer) {

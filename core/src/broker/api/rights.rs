@@ -7,7 +7,7 @@ use crate::auth::answer::{Answers, BackendError, Scope};
 use crate::auth::grant::{Denied, Intent};
 use crate::auth::identity::Identity;
 use crate::auth::tokens::May;
-use crate::base::id::{ConnId, FIRST_SHARD, NodeSession};
+use crate::base::id::{ChannelId, ConnId, FIRST_SHARD, NodeSession};
 use crate::broker::Broker;
 use crate::broker::access::rights::{Hold, Holder};
 use crate::broker::bus::interface::{Key, Tag};
@@ -113,8 +113,27 @@ impl Broker {
         needs: May,
     ) -> Option<May> {
         let Decision { may, answer } = self.decide(Some(identity), &channel, intent).ok()?;
-        self.set_hold(conn.into(), answer.map(|answer| Hold { identity: identity.clone(), channel, answer, needs }));
+        self.set_hold(conn.into(), answer.map(|_| Hold { identity: identity.clone(), channel, answer, needs }));
         Some(may)
+    }
+
+    /// Lets rechecks find a holder whose rights `had` came from a rule that no longer grants them. It keeps them until then, and ends if
+    /// it loses what it `needs`.
+    pub(crate) fn review_right(&mut self, holder: Holder, channel: &ChannelName, had: May, needs: May) {
+        let Some(identity) = self.users.identity(holder.conn) else { return };
+        let is_held =
+            self.hold(holder.conn, holder.subscription.map(|tag| tag.key)).is_some_and(|it| !it.is_for_state());
+        if !is_held && !authorization::permissions(&self.namespaces, Some(identity), channel).includes(had) {
+            let hold = Hold { identity: identity.clone(), channel: channel.clone(), answer: None, needs };
+            self.set_hold(holder, Some(hold));
+        }
+    }
+
+    /// Like [`Broker::review_right`], for a connection's own client or pending request.
+    pub(crate) fn review_grant(&mut self, conn: ConnId, channel: ChannelId, may_send: bool) {
+        if let Some((needs, name)) = self.users.needs(conn).zip(self.catalogue().name_of(channel).cloned()) {
+            self.review_right(conn.into(), &name, May { send: needs.send || may_send, ..needs }, needs);
+        }
     }
 
     pub(crate) fn supports_rechecks(&self) -> bool {

@@ -72,15 +72,15 @@ impl Broker {
 
     /// The channel of a client that has a single one. `None` if its access rests on another token than its JWT.
     pub(crate) fn channel_by_rights(&self, sender: &Sender) -> Option<&ChannelName> {
-        self.catalogue().name_of(sender.channel).filter(|_| self.users.is_by_rights(sender.conn))
+        self.catalogue().name_of(sender.channel).filter(|_| self.users.needs(sender.conn).is_some())
     }
 
     /// Reports [`BrokerEvent::IdentityEnded`] when the JWT expires or is revoked. It replaces the connection's earlier one, and
     /// applies until [`Broker::unwatch_token`].
     pub(crate) fn watch_user(&mut self, cx: &mut Cx, conn: ConnId, identity: &Arc<Identity>) {
         quotas::add_user(&mut self.shared.bus(cx), conn, identity.user());
-        let is_by_rights = self.users.is_by_rights(conn);
-        self.users.watch(&mut self.shared.bus(cx), conn, identity, is_by_rights);
+        let needs = self.users.needs(conn);
+        self.users.watch(&mut self.shared.bus(cx), conn, identity, needs);
     }
 
     #[inline]

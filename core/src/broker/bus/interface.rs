@@ -573,6 +573,8 @@ pub(crate) enum BrokerEvent {
     IdentityEnded(ConnId, TokenError),
     /// A connection's own client or pending request was rechecked.
     RightsChanged(ConnId, RightsChange),
+    /// The namespaces were reloaded since this connection got its JWT. Call `Broker::review_right` for what it uses.
+    RulesChanged(ConnId),
     /// A node has finished the recheck with this key, or has refused it.
     Rechecked(NodeSession, Key, Option<RecheckCounts>),
     /// All connections that a revocation ends have been reported. Call `Broker::end_revocation` once they are closed.

@@ -174,7 +174,7 @@ impl Session<'_, '_> {
             .broker
             .hold(self.client.conn(), Some(subscription.key))
             .filter(|it| !it.is_for_state())
-            .map(|hold| hold.answer)
+            .and_then(|hold| hold.answer)
     }
 
     /// A JWT in the place of a channel token would be ignored without a word.

@@ -436,6 +436,10 @@ impl Adapter for Multiplex {
             .unwrap_or_default()
     }
 
+    fn review_rights(&mut self, io: &mut Io, client: ClientInfo) {
+        self.with_output(io, client.sender.conn, |session| session.review_rights());
+    }
+
     fn subscription_to(&self, client: ClientInfo, channel: ChannelId) -> Option<(Holder, Sender)> {
         self.clients.get(&client.sender.conn)?.subscription_to(channel)
     }

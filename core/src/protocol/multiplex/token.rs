@@ -21,7 +21,7 @@ use crate::model::name::{ChannelName, ChannelRef};
 use crate::protocol::io::AdapterTimer;
 use crate::protocol::request::wall_clock;
 use crate::settings::Auth;
-use crate::users::Access;
+use crate::users::{Access, NOTHING};
 
 /// How long before expiry `expiring` is sent, unless the token has less than twice this time left.
 const EXPIRING_BEFORE: Duration = Duration::from_secs(60);
@@ -155,6 +155,23 @@ impl Session<'_, '_> {
             }
         }
         self.check_wildcards(code, reason);
+    }
+
+    /// See `Adapter::review_rights`.
+    pub(super) fn review_rights(&mut self) {
+        for subscription in self.client.subscriptions.iter().filter(|it| it.token_grant.is_none()) {
+            // The connection may have other credentials than its JWT.
+            let had = subscription.permissions;
+            let grant = self.still_allowed(&subscription.reference(), had, Some(NOTHING));
+            if let Some(name) =
+                subscription.name.as_ref().filter(|_| !grant.is_ok_and(|it| it.permissions().includes(had)))
+            {
+                let subscription = Some(Tag { adapter: ID, key: subscription.key });
+                let needs = May { receive: had.receive, send: !had.receive };
+                self.io.broker.review_right(Holder { conn: self.client.conn(), subscription }, name, had, needs);
+            }
+        }
+        self.review_wildcards();
     }
 
     /// Makes the broker end the connection when its JWT expires or is revoked.

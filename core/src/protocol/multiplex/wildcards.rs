@@ -127,7 +127,7 @@ impl Session<'_, '_> {
         let hold = self.client.principal.identity().zip(answer).map(|(identity, answer)| Hold {
             identity: identity.clone(),
             channel: pattern.clone(),
-            answer,
+            answer: Some(answer),
             needs: May { receive: true, send: false },
         });
         self.io
@@ -178,6 +178,17 @@ impl Session<'_, '_> {
                 Ok(answer) => self.hold_answer(key, &pattern, answer),
                 Err(denied) => self.end_wildcard(key, denied, code, reason),
             }
+        }
+    }
+
+    /// See `Adapter::review_rights`.
+    pub(super) fn review_wildcards(&mut self) {
+        let (conn, needs) = (self.client.conn(), May { receive: true, send: false });
+        for Wildcard { key, pattern, .. } in
+            self.client.wildcards.iter().filter(|_| !self.client.principal.has_api_token())
+        {
+            let holder = Holder { conn, subscription: Some(Tag { adapter: ID, key: *key }) };
+            self.io.broker.review_right(holder, pattern, needs, needs);
         }
     }
 

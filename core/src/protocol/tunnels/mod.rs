@@ -178,6 +178,12 @@ impl Adapter for Tunnels {
         tunnel.and_then(|it| settings::Tunnel::right(&it.name)).map(|it| (it, Intent::Connect)).into_iter().collect()
     }
 
+    fn review_rights(&mut self, io: &mut Io, client: ClientInfo) {
+        if let Some((name, _)) = self.rights_in_use(io, client).pop() {
+            io.broker.review_right(client.sender.conn.into(), &name, May::ALL, May::ALL);
+        }
+    }
+
     fn on_refresh(&mut self, io: &mut Io, client: ClientInfo, identity: &Arc<Identity>) -> bool {
         let right = self.rights_in_use(io, client).pop();
         right.is_none_or(|right| {

@@ -69,7 +69,8 @@ impl Tunnels {
             };
             is_allowed = decision.may == May::ALL;
             let held = identity.clone().zip(decision.answer);
-            hold = held.map(|(identity, answer)| Hold { identity, channel: right, answer, needs: May::ALL });
+            hold =
+                held.map(|(identity, answer)| Hold { identity, channel: right, answer: Some(answer), needs: May::ALL });
         }
         if !is_allowed {
             return Err(match identity {

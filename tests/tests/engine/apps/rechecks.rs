@@ -1,11 +1,13 @@
 //! `POST /rechecks` on one node. `guards` has every transport, and the simulator has clusters.
 
 use serde_json::{Value, json};
+use wrs_core::access::Reload;
+use wrs_core::config::Config;
 use wrs_tests::backend::BOTH;
 use wrs_tests::in_memory::{Conn, Node};
 
 use super::app::{API_TOKEN, App, body};
-use super::authorize::{Rig, SECOND, channels_of};
+use super::authorize::{Rig, SECOND, channels_of, namespaces};
 
 impl Rig {
     fn begin_recheck(&mut self, scope: &Value) -> Conn {
@@ -41,6 +43,61 @@ fn a_recheck_ends_only_what_it_names_and_the_backend_refuses() {
             assert_eq!(rig.app.close_code(socket), None);
         }
     }
+}
+
+/// Reloads the namespaces, with a rule that lets every user do this in `fresh`, which asks the backend, and in `open`, which does not.
+fn allow(rig: &mut Rig, may: &[&str]) {
+    let mut all = namespaces();
+    for name in ["fresh", "open"] {
+        all[name]["wildcards"] = true.into();
+        all[name]["allow"] =
+            if may.is_empty() { json!([]) } else { json!({"channels": format!("{name}:*"), "may": may}) };
+    }
+    let reload = Reload::namespaces(Ok(all.to_string().as_bytes()), &Config::default()).for_authorize(true);
+    assert!(reload.is_ok());
+    rig.app.node.reload(&reload);
+}
+
+#[test]
+fn a_recheck_includes_what_a_removed_rule_has_admitted() {
+    let mut rig = Rig::start(&["fresh:kept"], &[]);
+    allow(&mut rig, BOTH);
+    let (ada, channels) = (rig.jwt("ada"), ["fresh:1", "fresh:kept", "fresh:*", "open:1", "news:1"]);
+    let target = format!("/connect?channels={}", channels.join(","));
+    let [mut many, mut of_bob] = [&ada, &rig.jwt("bob")].map(|token| rig.app.socket(&target, token));
+    rig.app.wait(SECOND);
+    assert_eq!([&mut many, &mut of_bob].map(|socket| rig.events(socket).len()), [1 + channels.len(); 2]);
+    let single = rig.app.socket("/channels/fresh:1/connect", &ada);
+    let stream = rig.app.send("GET", "/channels/open:1/events", &ada, "", "");
+    let poll = rig.app.send("GET", "/channels/fresh:1/messages?since=now&wait=20s", &ada, "", "");
+    assert_eq!(rig.recheck(&json!({"user": "ada"})), [0, 0]);
+
+    allow(&mut rig, &[]);
+    rig.app.wait(SECOND);
+    assert_eq!((rig.events(&mut many).len(), rig.app.close_code(&single), rig.app.node.calls.len()), (0, None, 0));
+    assert_eq!(rig.recheck(&json!({"user": "ada"})), [7, 6]);
+    let mut events = rig.events(&mut many);
+    events.sort();
+    assert_eq!(events, ["fresh:*", "fresh:1", "open:1"].map(|it| format!("unsubscribed {it} 4403")));
+    assert_eq!((rig.app.close_code(&single), rig.response(poll).status), (Some(4403), 403));
+    assert!(rig.app.node.text(stream).contains("4403"));
+    assert_eq!(rig.events(&mut of_bob), [""; 0]);
+    assert_eq!(rig.recheck(&json!({"channel": "open:1"})), [1, 1]);
+}
+
+#[test]
+fn a_recheck_right_after_a_reload_withdraws_send_that_a_rule_has_granted() {
+    let mut rig = Rig::start(&[], &[]);
+    allow(&mut rig, BOTH);
+    let mut socket = rig.app.socket("/channels/open:1/connect", &rig.jwt("ada"));
+    allow(&mut rig, &["receive"]);
+    let recheck = rig.begin_recheck(&json!({"channel": "open:1"}));
+    rig.app.wait(SECOND);
+    assert_eq!(body(&rig.response(recheck))["data"], json!({"checked": 1, "ended": 0}));
+    rig.app.node.write_text(socket.conn, "mine");
+    rig.app.manage("POST", "/channels/open:1/messages", "other");
+    let texts = rig.app.texts(&mut socket);
+    assert!(texts.contains(&"other".to_owned()) && !texts.contains(&"mine".to_owned()), "{texts:?}");
 }
 
 #[test]

@@ -33,7 +33,8 @@ impl From<ConnId> for Holder {
 pub(crate) struct Hold {
     pub(crate) identity: Arc<Identity>,
     pub(crate) channel: ChannelName,
-    pub(crate) answer: May,
+    /// `None` if a rule has admitted the holder and was removed since. The next recheck asks for an answer.
+    pub(crate) answer: Option<May>,
     /// Its holder ends when it loses one of these rights.
     pub(crate) needs: May,
 }
@@ -41,7 +42,7 @@ pub(crate) struct Hold {
 impl Hold {
     /// For a subscription that needs the answer only for its presence state. It makes rechecks ask, and authorizes nothing.
     pub(crate) fn for_state(identity: Arc<Identity>, channel: ChannelName, answer: May) -> Hold {
-        Hold { identity, channel, answer, needs: May { receive: false, send: false } }
+        Hold { identity, channel, answer: Some(answer), needs: May { receive: false, send: false } }
     }
 
     pub(crate) fn is_for_state(&self) -> bool {
@@ -53,7 +54,7 @@ impl Hold {
     pub(crate) fn of(grant: &Grant, catalogue: &Catalogue) -> Option<Hold> {
         let (answer, needs) = grant.answer()?;
         let (identity, channel) = (grant.identity()?.clone(), catalogue.name_of(grant.channel())?.clone());
-        Some(Hold { identity, channel, answer, needs })
+        Some(Hold { identity, channel, answer: Some(answer), needs })
     }
 }
 

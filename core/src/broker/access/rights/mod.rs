@@ -216,6 +216,12 @@ impl BackendRights {
         }
     }
 
+    /// The namespaces have changed, so rules that have admitted subscriptions may be gone.
+    pub(in crate::broker) fn review(&mut self, bus: &mut Bus, users: &UserConnections) {
+        self.runs.start_review(users.all().collect());
+        self.schedule(bus);
+    }
+
     pub(in crate::broker) fn on_response(
         &mut self,
         bus: &mut Bus,
@@ -232,6 +238,7 @@ impl BackendRights {
         self.timer = None;
         self.requests.on_timer(bus);
         self.requests.start_queued(bus);
+        self.runs.continue_review(bus);
         self.runs.advance(bus, &self.holds, &mut self.questions);
         self.cache.remove_expired(bus.now, SWEEP_MAX);
         self.schedule(bus);

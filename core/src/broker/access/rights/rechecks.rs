@@ -1,4 +1,7 @@
 //! The rechecks that a node runs. Each shard asks again for its holds, and shard 0 reports when all shards have finished.
+//!
+//! A subscription that a rule has admitted holds no answer. After a reload, a *review* gives a hold to those whose rule is gone.
+//! Rechecks wait for it.
 
 use std::collections::BTreeMap;
 
@@ -20,6 +23,8 @@ use crate::users::union;
 const RECHECKS_MAX: usize = 1_024;
 /// The most connections of a shard that one recheck asks about at once.
 const QUESTIONS_MAX: usize = 32;
+/// The work of reviewing the subscriptions of one connection, in the unit of an [`Allowance`].
+const REVIEW_COST: usize = 32 << 10;
 
 /// The connections that a recheck has yet to look at.
 #[derive(Debug)]
@@ -58,6 +63,8 @@ impl Run {
 #[derive(Debug, Default)]
 pub(super) struct Runs {
     by_number: BTreeMap<u64, Run>,
+    /// The connections that the review has yet to look at. `None` once the adapters have handled all of them.
+    review: Option<Vec<ConnId>>,
     allowance: Allowance,
 }
 
@@ -70,11 +77,31 @@ impl Runs {
 
     /// Whether a recheck only waits for the next iteration.
     pub(super) fn has_work(&self) -> bool {
-        self.by_number.values().any(Run::can_continue)
+        self.review.is_some() || self.by_number.values().any(Run::can_continue)
+    }
+
+    /// The namespaces have changed while these connections had a JWT.
+    pub(super) fn start_review(&mut self, conns: Vec<ConnId>) {
+        if !conns.is_empty() {
+            self.review = Some(conns);
+        }
+    }
+
+    pub(super) fn continue_review(&mut self, bus: &mut Bus) {
+        self.review.take_if(|conns| conns.is_empty());
+        while self.allowance.is_left(bus.now)
+            && let Some(conn) = self.review.as_mut().and_then(Vec::pop)
+        {
+            self.allowance.spend(bus.now, REVIEW_COST);
+            bus.emit(BrokerEvent::RulesChanged(conn));
+        }
     }
 
     /// Asks about further connections, and reports the rechecks that have finished.
     pub(super) fn advance(&mut self, bus: &mut Bus, holds: &Holds, questions: &mut Questions) {
+        if self.review.is_some() {
+            return;
+        }
         self.by_number.retain(|number, run| {
             while run.can_continue()
                 && self.allowance.is_left(bus.now)
@@ -115,7 +142,7 @@ impl Runs {
             let by_rules = permissions(namespaces, Some(&hold.identity), &hold.channel);
             let change = match answer.clone() {
                 Ok(answer) if union(by_rules, answer).includes(hold.needs) => {
-                    holds.insert(holder, Hold { answer, ..hold });
+                    holds.insert(holder, Hold { answer: Some(answer), ..hold });
                     RightsChange::Kept(union(by_rules, answer))
                 }
                 Ok(_) => RightsChange::Lost { is_receiver: hold.needs.receive },

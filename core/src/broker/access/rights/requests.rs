@@ -8,7 +8,7 @@ use super::limits::{Backend, Pace, UserRates};
 use super::questions::WAIT_MAX;
 use super::{cache_answer, send, unavailable};
 use crate::auth::answer::{Answer, BackendError, Scope};
-use crate::auth::identity::{Identity, TokenId};
+use crate::auth::identity::{Identity, Rights, TokenId};
 use crate::auth::tokens::May;
 use crate::base::id::ShardId;
 use crate::base::time::Time;
@@ -119,8 +119,9 @@ impl Requests {
         waiter: Waiter,
         is_metered: bool,
     ) {
-        // The namespaces may have been reloaded since the question was asked.
-        let Some(endpoint) = namespaces.endpoint(&channel) else {
+        // The namespaces may have been reloaded since the question was asked. A token that lists its rights gets no others.
+        let Some(endpoint) = namespaces.endpoint(&channel).filter(|_| matches!(identity.rights(), Rights::Rules(_)))
+        else {
             return waiter.respond(bus, &channel, Ok(NOTHING), bus.now);
         };
         let token = identity.token();
