@@ -123,6 +123,7 @@ faults! {
         AdvancesBeforeStored, "a position advances before the feed has stored the copies";
         ExpiresAwaitedSource, "a source expires while its messages wait for a feed";
         PurgesAwaitedSource, "the data of an expired source is deleted while its messages wait for a feed";
+        ResignsWithoutHandover, "a shard that no longer collects a feed's occupancy forgets it";
         SnapshotLacksFeeds, "a snapshot has no feeds";
         SkipsResync, "a feed gets no resync after a change of the live nodes";
         KeepsEvictedSubscribers, "the subscribers of an evicted node stay in a feed's occupancy";

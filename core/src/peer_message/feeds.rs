@@ -31,6 +31,21 @@ pub(crate) struct Report {
     pub(crate) is_settled: bool,
 }
 
+impl Report {
+    /// No collector has this round, so version 0.4.0 ignores the report.
+    const INHERITED: u64 = 0;
+
+    /// From a former collector to the primary: rows that it had, which may have ended without a record.
+    pub(crate) fn inherited(rows: Vec<Row>) -> Self {
+        let changed = rows.into_iter().map(|row| (row, None)).collect();
+        Report { round: Report::INHERITED, changed, listed: Vec::new(), is_complete: false, is_settled: false }
+    }
+
+    pub(crate) fn is_inherited(&self) -> bool {
+        self.round == Report::INHERITED
+    }
+}
+
 /// A message to one shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum FeedMessage {
@@ -40,7 +55,7 @@ pub(crate) enum FeedMessage {
     Report(FeedKey, Box<Report>),
     /// The sender has dropped changes in this round.
     Overflow(FeedKey, u64),
-    /// From the standby to a primary that has just joined: these rows have changed recently.
+    /// From the standby or a former collector to the primary: these rows have changed recently.
     Changed(FeedKey, Vec<Row>),
     /// To the feed's primary, with a ticket: asks for up to so many rows after one.
     List(FeedKey, u64, Option<Box<Row>>, usize),

@@ -75,7 +75,7 @@ impl Dispatcher<'_> {
             return;
         }
         let is_up = self.io.broker.has_left() || self.io.cx.now >= last_call;
-        if !is_up && self.adapters.is_flushing(&self.io) {
+        if !is_up && (self.adapters.is_flushing(&self.io) || self.io.broker.is_handing_over_feeds()) {
             return;
         }
         if let Some(control) = &mut self.control {

@@ -13,5 +13,6 @@ fn a_feed_has_every_message_in_order_and_its_occupancy_converges() {
     let records: usize = runs.iter().map(|run| run.records).sum();
     let vacated: u64 = runs.iter().map(|run| run.vacated_by_failure).sum();
     println!("{} seeds: {messages} messages, {records} records, {vacated} sources vacated by a failure", runs.len());
+    println!("{} rolling restarts", runs.iter().map(|run| run.restarts).sum::<u64>());
     assert!(messages > 0 && records > messages);
 }

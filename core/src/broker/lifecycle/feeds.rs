@@ -13,6 +13,11 @@ impl Broker {
         self.schedule_steps(cx);
     }
 
+    /// Whether this shard must not stop yet, because it has to pass on the occupancy of a feed.
+    pub(crate) fn is_handing_over_feeds(&self) -> bool {
+        self.feeds.is_handing_over(self.members(), self.addr().0)
+    }
+
     /// The catalogue has changed, or an epoch has opened.
     pub(super) fn update_feeds(&mut self, cx: &mut Cx) {
         if !(self.feeds.is_empty() && self.catalogue().feeds().is_empty()) {

@@ -5,13 +5,15 @@
 //! an evicted node. A record always shows the row's state when it is written, so a consumer converges whatever it has read between.
 //!
 //! The standby does the same without writing. It remembers its recent changes, and writes them if it becomes the primary. If a
-//! node that has just joined becomes the primary instead, the standby passes them on.
+//! node that has just joined becomes the primary instead, the standby passes them on. A shard that is no collector any more
+//! passes on what it knows too (see `handover`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::handover::Handover;
 use super::outbox::Outbox;
 use super::rows::{Holder, Rows};
 use super::{CHANGE_BYTES, LINGER, REPEAT, pending_bytes_max};
@@ -52,6 +54,8 @@ pub(super) struct Collector {
     needs_resync: bool,
     /// When the holders of earlier rounds are removed, and the last one that was visited.
     sweep: Option<(Time, Option<(Row, Holder)>)>,
+    /// The rows of former collectors that no shard had reported when they arrived, and when to look at them again.
+    inherited: (Rows, Time),
     changes: Changes,
     /// The row that was written last, so that all rows get their turn while the feed is slow.
     written: Option<Row>,
@@ -74,6 +78,7 @@ impl Collector {
             was_complete: false,
             needs_resync: false,
             sweep: None,
+            inherited: (Rows::new(bus.env.memory.empty_charge()), bus.now),
             changes: Changes::new(),
             written: None,
             older: (Changes::new(), bus.now),
@@ -82,7 +87,44 @@ impl Collector {
 
     pub(super) fn retire(self, retired: &mut Retired) {
         self.rows.retire(retired);
+        self.inherited.0.retire(retired);
         retired.add(self.changes.into_iter().chain(self.older.0));
+    }
+
+    /// This shard is no longer one of the two. A standby knows nothing that its primary lacks, if that still collects.
+    pub(super) fn resign(self, collectors: &[ShardAddr], handover: &mut Handover, retired: &mut Retired) {
+        let is_covered = self.successor.is_none() && self.collectors.first().is_some_and(|it| collectors.contains(it));
+        if is_covered && self.inherited.0.is_empty() || mutant!(ResignsWithoutHandover) {
+            return self.retire(retired);
+        }
+        handover.add_rows(self.rows);
+        handover.add_rows(self.inherited.0);
+        handover.add_changes(self.changes.into_keys().chain(self.older.0.into_keys()));
+    }
+
+    pub(super) fn is_primary(&self) -> bool {
+        self.watch.is_primary
+    }
+
+    /// Handles a report of a former collector. A subscriber that has moved to another node gets time to appear.
+    pub(super) fn inherit(&mut self, now: Time, report: &Report) {
+        for (row, _) in report.changed.iter().filter(|(row, _)| self.rows.get(row).is_none()) {
+            self.inherited.0.insert_bare(row);
+            self.inherited.1 = now + LINGER;
+        }
+    }
+
+    /// Notes the inherited rows that nobody has as changes. Returns when to continue.
+    fn check_inherited(&mut self, bus: &Bus) -> Option<Time> {
+        if !self.incomplete.is_empty() {
+            return None;
+        }
+        let count = if bus.now >= self.inherited.1 { bus.step_size() } else { 0 };
+        for _ in 0..count {
+            let row = self.inherited.0.pop_first()?;
+            self.compare(bus, &row, self.state(&row), true);
+        }
+        (!self.inherited.0.is_empty()).then_some(self.inherited.1)
     }
 
     pub(super) fn suspend(&mut self) {
@@ -177,7 +219,7 @@ impl Collector {
         if !self.is_active {
             return None;
         }
-        let asks_at = self.ask(bus);
+        let asks_at = earlier(self.ask(bus), self.check_inherited(bus));
         self.sweep(bus);
         let next = match self.successor {
             _ if self.watch.is_primary => self.write(bus, outbox).then_some(bus.now),
@@ -215,7 +257,7 @@ impl Collector {
 
     /// Waits for the sweep, whose changes the new primary cannot know.
     fn hand_over(&mut self, bus: &mut Bus, primary: ShardAddr) -> Option<Time> {
-        if !self.incomplete.is_empty() || self.sweep.is_some() {
+        if !self.incomplete.is_empty() || self.sweep.is_some() || !self.inherited.0.is_empty() {
             return None;
         }
         if !bus.router.has_room_toward(primary) {

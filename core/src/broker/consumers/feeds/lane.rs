@@ -7,9 +7,11 @@ use wrs_storage::protocol::Waiting;
 use super::Parts;
 use super::collector::Collector;
 use super::durable_sources::DurableSources;
+use super::handover::Handover;
 use super::memory_sources::MemorySources;
 use super::outbox::{Origin, Outbox};
 use super::reporter::Reporter;
+use super::rows::Rows;
 use crate::auth::identity::Identity;
 use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
@@ -38,6 +40,7 @@ pub(super) struct Lane {
     reporter: Option<Reporter>,
     /// `None` in addition unless this shard is the feed's primary or stands by.
     collector: Option<Collector>,
+    handover: Handover,
 }
 
 impl Lane {
@@ -52,6 +55,7 @@ impl Lane {
             durable: DurableSources::new(feed.key),
             reporter: feed.events.follows_subscribers().then(|| Reporter::new(bus, feed)),
             collector: None,
+            handover: Handover::default(),
         }
     }
 
@@ -63,6 +67,12 @@ impl Lane {
     pub(super) fn retire(self, retired: &mut Retired) {
         self.reporter.into_iter().for_each(|reporter| reporter.retire(retired));
         self.collector.into_iter().for_each(|collector| collector.retire(retired));
+        self.handover.retire(retired);
+    }
+
+    /// Whether this shard knows of subscribers that would get no `leave` if it stopped now.
+    pub(super) fn is_handing_over(&self) -> bool {
+        self.collector.is_some() || !self.handover.is_empty()
     }
 
     /// The epoch has ended. The records in the outbox are still sent.
@@ -81,7 +91,10 @@ impl Lane {
         if self.reporter.is_some() && (is_primary || is_standby && !mutant!(HasNoStandby)) {
             self.collector.get_or_insert_with(|| Collector::new(bus, &self.feed)).take_role(bus, primary, standby);
         } else if let Some(collector) = self.collector.take() {
-            collector.retire(parts.retired);
+            let collectors: Vec<_> = [primary].into_iter().chain(standby).collect();
+            collector.resign(&collectors, &mut self.handover, parts.retired);
+            // The feed may be full for longer than this node runs.
+            self.handover.add_changes(self.outbox.changed_rows());
         }
     }
 
@@ -91,7 +104,9 @@ impl Lane {
             self.take_role(bus, parts);
         }
         let is_settled = !self.outbox.has_changes();
+        let primary = self.reporter.as_ref().and_then(Reporter::primary);
         let deadlines = [
+            primary.and_then(|primary| self.handover.step(bus, self.feed.key, primary)),
             self.reporter.as_mut().and_then(|reporter| reporter.step(bus, parts.presence, is_settled)),
             self.collector.as_mut().and_then(|collector| collector.step(bus, &mut self.outbox)),
             self.memory.step(bus, parts.replication, &mut self.outbox),
@@ -178,12 +193,25 @@ impl Lane {
         self.reporter.iter_mut().for_each(|reporter| reporter.on_watch(bus, from, watch));
     }
 
+    /// A handover that finds no primary here any more is passed on.
     pub(super) fn on_report(&mut self, bus: &Bus, from: ShardAddr, report: &Report) {
-        self.collector.iter_mut().for_each(|collector| collector.on_report(bus, from, report));
+        match &mut self.collector {
+            Some(collector) if !report.is_inherited() => collector.on_report(bus, from, report),
+            Some(collector) if collector.is_primary() => collector.inherit(bus.now, report),
+            _ if report.is_inherited() => {
+                let mut rows = Rows::new(bus.env.memory.empty_charge());
+                report.changed.iter().for_each(|(row, _)| rows.insert_bare(row));
+                self.handover.add_rows(rows);
+            }
+            _ => {}
+        }
     }
 
     pub(super) fn on_changed(&mut self, bus: &Bus, rows: &[Row]) {
-        self.collector.iter_mut().for_each(|collector| collector.on_changed(bus, rows));
+        match self.collector.as_mut().filter(|collector| collector.is_primary()) {
+            Some(collector) => collector.on_changed(bus, rows),
+            None => self.handover.add_changes(rows.iter().cloned()),
+        }
     }
 
     pub(super) fn on_overflow(&mut self, bus: &mut Bus, round: u64) {

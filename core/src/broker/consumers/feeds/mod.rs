@@ -10,6 +10,7 @@
 //! | `durable_sources` | at the feed's primary: copies the histories in the partition |
 //! | `reporter` | on every shard: its subscribers of the sources |
 //! | `collector` | at the feed's primary and its standby: the sum of those reports |
+//! | `handover` | passes on what a former collector knew |
 //! | `rows` | the set of subscribers that both of these keep |
 //! | `listings` | requests for a page of that sum |
 //! | `expiry` | whether waiting messages keep a source from expiring |
@@ -17,6 +18,7 @@
 mod collector;
 mod durable_sources;
 pub(in crate::broker) mod expiry;
+mod handover;
 mod lane;
 mod listings;
 mod memory_sources;
@@ -31,7 +33,7 @@ use wrs_storage::protocol::Waiting;
 
 use crate::auth::identity::Identity;
 use crate::base::allowance::next_iteration;
-use crate::base::id::ChannelId;
+use crate::base::id::{ChannelId, NodeSession};
 use crate::base::name::ChannelName;
 use crate::base::time::{Time, earlier};
 use crate::broker::bus::interface::{Key, ShardAddr, Tag};
@@ -43,6 +45,7 @@ use crate::broker::router::Sender;
 use crate::broker::store::disk::Durable;
 use crate::broker::store::memory::Replication;
 use crate::model::feed::FeedKey;
+use crate::model::members::Members;
 use crate::model::occupancy::Row;
 use crate::model::storage::StorageError;
 use crate::peer_message::feeds::FeedMessage;
@@ -136,6 +139,12 @@ impl Feeds {
 
     pub(in crate::broker) fn on_epoch_ended(&mut self) {
         self.lanes.values_mut().for_each(|lane| lane.suspend());
+    }
+
+    /// Whether a stopping node has to wait for this shard, because another node can take over what it knows.
+    pub(in crate::broker) fn is_handing_over(&self, members: &Members, own: NodeSession) -> bool {
+        self.lanes.values().any(|lane| lane.is_handing_over())
+            && members.lives().any(|other| other != own && !members.stopping().contains(&other))
     }
 
     /// The node was evicted. Its logs and its clients are gone.

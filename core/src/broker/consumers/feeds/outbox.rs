@@ -12,6 +12,7 @@ use wrs_storage::protocol::{APPEND_BYTES_MAX, Refusal};
 use super::{REPEAT, WRITER, pending_bytes_max};
 use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
+use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
 use crate::client_memory::Charge;
@@ -19,6 +20,7 @@ use crate::codec::end::END_NAME;
 use crate::codec::frame::{self, OpCode};
 use crate::codec::source::Source;
 use crate::model::feed::{GAP_NAME, RESYNC_NAME};
+use crate::model::occupancy::Row;
 use crate::model::storage::StorageError;
 
 /// A batch ends once it has this many bytes.
@@ -116,6 +118,15 @@ impl Outbox {
 
     pub(super) fn has_changes(&self) -> bool {
         self.changes > 0
+    }
+
+    /// The rows of the records about occupancy.
+    pub(super) fn changed_rows(&self) -> impl Iterator<Item = Row> {
+        let frames = frame::annotated(&self.frames).zip(&self.records);
+        frames.filter(|(_, record)| record.origin == Origin::Change).filter_map(|(([user, _, source], ..), _)| {
+            let source = ChannelName::parse(Source::decode(source)?.channel).ok()?;
+            Some(Row { source, user: std::str::from_utf8(user).ok().filter(|it| !it.is_empty()).map(Into::into) })
+        })
     }
 
     /// The records that were stored, and the messages that were lost.

@@ -100,6 +100,11 @@ impl Reporter {
         }
     }
 
+    /// The feed's primary, once it collects in this epoch.
+    pub(super) fn primary(&self) -> Option<ShardAddr> {
+        self.watchers.iter().find(|watcher| watcher.watch.is_primary).map(|watcher| watcher.addr)
+    }
+
     /// `is_settled`: the feed has stored all changes that this shard has written. Returns when to continue.
     pub(super) fn step(&mut self, bus: &mut Bus, presence: &Presence, is_settled: bool) -> Option<Time> {
         self.expire(bus);
@@ -163,7 +168,7 @@ impl Reporter {
     /// Sends each watcher at most one report. Returns whether more are due.
     fn report(&mut self, bus: &mut Bus, is_settled: bool) -> bool {
         // The first report of a change must reach the shard that writes its record.
-        if !self.watchers.iter().any(|watcher| watcher.watch.is_primary) {
+        if self.primary().is_none() {
             return false;
         }
         let size = bus.step_size().min(LIST_MAX);

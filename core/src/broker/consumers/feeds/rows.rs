@@ -52,6 +52,22 @@ impl Rows {
         }
     }
 
+    /// Adds a row without a holder or a state.
+    pub(super) fn insert_bare(&mut self, row: &Row) {
+        self.insert(row, FIRST, Occupant::default());
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Removes the first entry, and returns its row.
+    pub(super) fn pop_first(&mut self) -> Option<Row> {
+        let ((row, _), occupant) = self.entries.pop_first()?;
+        self.charge.shrink(bytes(&row, &occupant));
+        Some(row)
+    }
+
     /// Removes what one shard holds of a row.
     pub(super) fn remove_shard(&mut self, row: &Row, shard: ShardAddr) {
         let held = (row.clone(), (shard, 0))..=(row.clone(), (shard, u64::MAX));

@@ -56,6 +56,8 @@ pub struct Report {
     pub records: usize,
     /// How often a source's only subscriber was on a node that was killed.
     pub vacated_by_failure: u64,
+    /// The rolling restarts during which no node failed.
+    pub restarts: u64,
 }
 
 struct Run {
@@ -64,6 +66,7 @@ struct Run {
     subscribers: Subscribers,
     consumer: Consumer,
     vacated_by_failure: u64,
+    restarts: u64,
 }
 
 impl Run {
@@ -191,6 +194,37 @@ impl Run {
         Ok(())
     }
 
+    /// Each node is restarted as soon as the previous one is back. All their subscribers must leave, whatever `resync` would repair.
+    fn check_rolling_restart(&mut self) -> Result<(), String> {
+        let slots = self.driver.cx.world.state.up();
+        let rooms: Vec<_> = slots.iter().map(|slot| format!("room:restarted{slot}")).collect();
+        for (slot, room) in slots.iter().zip(&rooms) {
+            self.subscribers.add(&mut self.driver.cx, room, Some(*slot));
+        }
+        self.pass(SECOND, false)?;
+        self.converge()?;
+        let evictions = |run: &Run| run.driver.cx.world.state.nodes.iter().map(|node| node.evictions).sum::<u64>();
+        let (before, were_there) = (evictions(self), rooms.iter().all(|room| self.subscribers.has(room)));
+        for slot in &slots {
+            self.driver.cx.world.drain(*slot);
+            self.heal()?;
+        }
+        if slots.len() < 3 || !were_there || evictions(self) != before {
+            return Ok(());
+        }
+        self.restarts += 1;
+        self.eventually(|run| {
+            for (room, name) in
+                rooms.iter().flat_map(|room| ["wrs.feed.leave", "wrs.feed.vacated"].map(|it| (room, it)))
+            {
+                let mut records = run.consumer.records().iter();
+                let is_there = records.any(|record| record["name"] == name && record["source"]["channel"] == **room);
+                ensure!(is_there, "the feed has no {name} for {room} after a rolling restart");
+            }
+            Ok(())
+        })
+    }
+
     /// Publishers pause for about the timeout of their sources, so some confirmed messages meet the expiry.
     fn check_expiry(&mut self) -> Result<(), String> {
         const SOURCES: u64 = 12;
@@ -254,6 +288,7 @@ impl Run {
             let fault = self.driver.cx.pick(&FAULTS);
             self.round(number, fault)?;
         }
+        self.check_rolling_restart()?;
         self.check_reconnect()?;
         self.check_expiry()?;
         self.eventually(|run| if run.messages.is_idle() { Ok(()) } else { Err("a publish is stuck".to_owned()) })?;
@@ -264,7 +299,7 @@ impl Run {
         self.eventually(|run| run.messages.check(run.consumer.records()).map(drop))?;
         let tasks = self.empty_queue()?;
         let (messages, records) = (self.messages.check(&tasks)?, self.consumer.records().len());
-        Ok(Report { messages, records, vacated_by_failure: self.vacated_by_failure })
+        Ok(Report { messages, records, vacated_by_failure: self.vacated_by_failure, restarts: self.restarts })
     }
 }
 
@@ -305,7 +340,13 @@ pub fn run(seed: u64) -> Result<Report, String> {
     let mut world = World::of(plan, &root);
     world.form();
     let (messages, subscribers, consumer) = Default::default();
-    let mut run =
-        Run { driver: Driver::new(Context::new(world)), messages, subscribers, consumer, vacated_by_failure: 0 };
+    let mut run = Run {
+        driver: Driver::new(Context::new(world)),
+        messages,
+        subscribers,
+        consumer,
+        vacated_by_failure: 0,
+        restarts: 0,
+    };
     run.play().map_err(|why| format!("seed {seed} at {:.3} s: {why}", run.driver.cx.now() as f64 / 1e9))
 }
