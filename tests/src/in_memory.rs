@@ -42,7 +42,8 @@ impl Conn {
         ConnId { index: self.0 as u32, generation: 0 }
     }
 
-    fn shard(self) -> usize {
+    /// The shard that has the connection.
+    pub fn shard(self) -> usize {
         self.0 % SHARDS
     }
 }

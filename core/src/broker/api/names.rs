@@ -1,6 +1,7 @@
 //! Authorizes channel names, and creates their channels on first use.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use crate::auth::account::Account;
 use crate::auth::grant::Grant;
@@ -22,6 +23,8 @@ use crate::model::pattern::Routing;
 use crate::model::refusal::PublishError;
 
 impl Broker {
+    pub(crate) const CREATION_WAIT_MAX: Duration = creations::PATIENT_WAIT_MAX;
+
     /// After [`Access::Create`]: creates the channel if it is absent. [`Notification::Created`] follows once every node knows it.
     /// `from` is the address that the creation counts towards, and `account` the user, if limits per user apply.
     pub(crate) fn create_on_use(
@@ -32,8 +35,24 @@ impl Broker {
         from: IpAddr,
         account: Option<Account>,
     ) {
+        self.await_creation(cx, name, Waiter { tag, from, account, is_patient: false });
+    }
+
+    /// The same for one of many subscriptions of a connection. It waits behind other requests, for up to [`Broker::CREATION_WAIT_MAX`].
+    pub(crate) fn create_for_subscription(
+        &mut self,
+        cx: &mut Cx,
+        tag: Tag,
+        name: &ChannelName,
+        from: IpAddr,
+        account: Option<Account>,
+    ) {
+        self.await_creation(cx, name, Waiter { tag, from, account, is_patient: true });
+    }
+
+    fn await_creation(&mut self, cx: &mut Cx, name: &ChannelName, waiter: Waiter) {
         let bus = &mut self.shared.bus(cx);
-        self.creations.add(bus, name, Waiter { tag, from, account });
+        self.creations.add(bus, name, waiter);
         self.creations.advance(bus, &mut self.control, &self.namespaces);
     }
 

@@ -1,7 +1,8 @@
 //! Clients that wait for a named channel: it is created on their first use, or its creation is not confirmed yet.
 //!
-//! A shard proposes each name once, however many clients wait for it. Every client is notified exactly once, within
-//! [`WAIT_MAX`], and in bounded steps.
+//! A shard proposes each name once, however many clients wait for it. Every client is notified exactly once, and in bounded steps.
+//! That takes at most [`WAIT_MAX`], unless the client is *patient*. Thousands of subscriptions can arrive at once, and each would only
+//! be repeated after a refusal. They wait behind all others, and for as long as the shard's creations make progress.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
@@ -24,6 +25,8 @@ use crate::telemetry::metrics::Limit;
 use crate::users::namespaces::Namespaces;
 
 const WAIT_MAX: Duration = Duration::from_secs(10);
+/// The longest wait of a patient client.
+pub(crate) const PATIENT_WAIT_MAX: Duration = Duration::from_secs(120);
 /// The most proposals of one shard that await their outcome. Further names are queued.
 const PROPOSALS_MAX: usize = 256;
 /// How often a name is proposed. Another attempt is needed if the random id is in use.
@@ -44,6 +47,7 @@ pub(in crate::broker) struct Waiter {
     /// The address and the user that the creation counts towards.
     pub(in crate::broker) from: IpAddr,
     pub(in crate::broker) account: Option<Account>,
+    pub(in crate::broker) is_patient: bool,
 }
 
 #[derive(Debug)]
@@ -51,7 +55,10 @@ struct Pending {
     waiters: Vec<Waiter>,
     stage: Stage,
     attempts: u32,
+    /// The earliest deadline of its waiters, which is also its place in the queue.
     deadline: Time,
+    /// When it fails, unless it has a later deadline and other creations have made progress.
+    timeout: Time,
 }
 
 #[derive(Debug, Default)]
@@ -60,7 +67,9 @@ pub(in crate::broker) struct Creations {
     queued: BTreeSet<(Time, ChannelName)>,
     proposals: usize,
     unconfirmed: BTreeSet<(u64, ChannelName)>,
-    deadlines: BTreeSet<(Time, ChannelName)>,
+    timeouts: BTreeSet<(Time, ChannelName)>,
+    /// When a name last became usable.
+    progress: Time,
     /// The results that are not reported yet.
     results: VecDeque<(Tag, Result<ChannelId, CreateError>)>,
     allowance: Allowance,
@@ -87,13 +96,18 @@ pub(in crate::broker) fn is_publish_dropped(
 impl Creations {
     /// Call [`Creations::advance`] after this and the following methods.
     pub(in crate::broker) fn add(&mut self, bus: &Bus, name: &ChannelName, waiter: Waiter) {
+        let deadline = bus.now + if waiter.is_patient { PATIENT_WAIT_MAX } else { WAIT_MAX };
         if let Some(pending) = self.pending.get_mut(name) {
+            if deadline < pending.deadline && self.queued.remove(&(pending.deadline, name.clone())) {
+                self.queued.insert((deadline, name.clone()));
+            }
+            pending.deadline = pending.deadline.min(deadline);
             return pending.waiters.push(waiter);
         }
-        let deadline = bus.now + WAIT_MAX;
-        let pending = Pending { waiters: vec![waiter], stage: Stage::Queued, attempts: 0, deadline };
+        let timeout = bus.now + WAIT_MAX;
+        let pending = Pending { waiters: vec![waiter], stage: Stage::Queued, attempts: 0, deadline, timeout };
         self.pending.insert(name.clone(), pending);
-        self.deadlines.insert((deadline, name.clone()));
+        self.timeouts.insert((timeout, name.clone()));
         if !self.follow_catalogue(bus.catalogue, name) {
             self.queued.insert((deadline, name.clone()));
         }
@@ -141,10 +155,18 @@ impl Creations {
     pub(in crate::broker) fn on_timer(&mut self, now: Time) {
         self.timer = None;
         while self.allowance.is_left(now)
-            && let Some((_, name)) = self.deadlines.first().filter(|(deadline, _)| *deadline <= now).cloned()
+            && let Some((_, name)) = self.timeouts.first().filter(|(timeout, _)| *timeout <= now).cloned()
         {
             self.allowance.spend(now, 0);
-            self.finish(&name, Err(CreateError::Unavailable));
+            let is_progressing = now.since(self.progress) < WAIT_MAX;
+            match self.pending.get_mut(&name).filter(|pending| is_progressing && now < pending.deadline) {
+                Some(pending) => {
+                    self.timeouts.remove(&(pending.timeout, name.clone()));
+                    pending.timeout = pending.deadline.min(now + WAIT_MAX);
+                    self.timeouts.insert((pending.timeout, name));
+                }
+                None => self.finish(&name, Err(CreateError::Unavailable)),
+            }
         }
     }
 
@@ -153,6 +175,9 @@ impl Creations {
         while self.has_work() && self.allowance.is_left(bus.now) {
             self.allowance.spend(bus.now, 0);
             if let Some((tag, result)) = self.results.pop_front() {
+                if result.is_ok() {
+                    self.progress = bus.now;
+                }
                 bus.notify(tag, Notification::Created(result));
             } else if let Some((_, name)) = self.queued.pop_first() {
                 self.propose(bus, control, namespaces, name);
@@ -161,7 +186,7 @@ impl Creations {
         if self.results.is_empty() {
             self.results.shrink_to(16);
         }
-        let deadline = self.deadlines.first().map(|(deadline, _)| *deadline);
+        let deadline = self.timeouts.first().map(|(timeout, _)| *timeout);
         let at = if self.has_work() { Some(Time::ZERO) } else { deadline };
         bus.set_timer(&mut self.timer, Timer::Creations, at.map(|at| at.max(next_iteration(bus.now))));
     }
@@ -218,10 +243,10 @@ impl Creations {
     }
 
     fn finish(&mut self, name: &ChannelName, result: Result<ChannelId, CreateError>) {
-        let Some(Pending { waiters, stage, deadline, .. }) = self.pending.remove(name) else {
+        let Some(Pending { waiters, stage, deadline, timeout, .. }) = self.pending.remove(name) else {
             return debug_assert!(false, "{name} is not pending");
         };
-        self.deadlines.remove(&(deadline, name.clone()));
+        self.timeouts.remove(&(timeout, name.clone()));
         match stage {
             Stage::Queued => _ = self.queued.remove(&(deadline, name.clone())),
             Stage::Unconfirmed(number, _) => _ = self.unconfirmed.remove(&(number, name.clone())),

@@ -14,6 +14,7 @@ use crate::auth::grant::{Denied, Intent};
 use crate::auth::tokens::May;
 use crate::base::allowance::is_overdue;
 use crate::base::id::ChannelId;
+use crate::broker::Broker;
 use crate::broker::bus::interface::{Key, Notification, Rejection};
 use crate::model::name::{ChannelName, ChannelRef};
 use crate::protocol::io::Io;
@@ -23,8 +24,8 @@ use crate::users::Access;
 
 /// How long a publish, the creation of a channel, the loading of keys or the backend may take.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a subscription may wait for its turn.
-const TURN_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a subscription may wait for its turn. The queue always advances, and a refusal would only add a retry to it.
+const TURN_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The work of one delivery, in the unit of an `Allowance`.
 const DELIVERY_COST: usize = 64;
@@ -109,14 +110,15 @@ impl Session<'_, '_> {
                 Ok(()) => {
                     let tag = self.new_tag();
                     let from = self.client.info.from;
-                    self.io.broker.create_on_use(
-                        &mut self.io.cx,
-                        tag,
-                        &name,
-                        from,
-                        self.client.principal.account(from),
-                    );
-                    return self.begin_request(tag.key, Stage::Creating(operation), true, REQUEST_TIMEOUT);
+                    let (account, Io { broker, cx, .. }) = (self.client.principal.account(from), &mut *self.io);
+                    let timeout = if matches!(operation.action, ChannelAction::Subscribe(_)) {
+                        broker.create_for_subscription(cx, tag, &name, from, account);
+                        Broker::CREATION_WAIT_MAX
+                    } else {
+                        broker.create_on_use(cx, tag, &name, from, account);
+                        REQUEST_TIMEOUT
+                    };
+                    return self.begin_request(tag.key, Stage::Creating(operation), true, timeout);
                 }
                 Err(problem) => problem,
             },

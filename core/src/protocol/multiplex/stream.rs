@@ -30,7 +30,6 @@ pub(super) fn took_too_long() -> Problem {
 impl Session<'_, '_> {
     pub(super) fn begin_stream(&mut self, request: StreamRequest, listed: &[Listed]) {
         let tag = Tag { adapter: ID, key: self.client.key() };
-        // Each channel has an earlier deadline of its own.
         self.io.defer(request.stream, tag, self.client.info.sender.channel, self.io.cx.now + OPENING_TIMEOUT);
         let positions = self.client.positions.insert(Positions::new(listed.iter().map(|listed| listed.cursor)));
         for (index, listed) in listed.iter().enumerate() {

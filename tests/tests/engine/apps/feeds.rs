@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use wrs_tests::in_memory::Node;
 
-use super::app::{API_TOKEN, App, body, choose_storage, with_durable_histories};
+use super::app::{API_TOKEN, App, Socket, body, choose_storage, with_durable_histories};
 use super::webhook_options::{header, status};
 
 const FEED: &str = "/channels/feed:app";
@@ -363,6 +363,54 @@ fn occupancy_and_presence_follow_the_subscribers() {
     expected.extend(["room:early leave bob", "room:early vacated", "user:ada vacated"]);
     assert_eq!(summaries(&mut app), expected);
     assert_eq!(app.manage("GET", &format!("{FEED}/occupancy"), ""), json!([]));
+}
+
+#[test]
+fn subscriptions_to_more_new_channels_than_a_busy_node_creates_in_ten_seconds_all_occupy_their_sources() {
+    const ROOMS: usize = 5_000;
+    let mut app = start(json!({}), &[]);
+    create(&mut app, &json!({"channels": "room:*", "events": "occupancy"}));
+    // Connections alternate between the shards. These are on shard 1, whose proposals wait for shard 0.
+    let token = app.jwt("ada", &json!({}));
+    let sockets: Vec<_> = (0..2 * ROOMS / 250).map(|_| app.socket("/connect", &token)).collect();
+    let is_on_sibling = |socket: &Socket| socket.conn.shard() == 1;
+    let mut sockets: Vec<_> = sockets.into_iter().filter(is_on_sibling).collect();
+    app.wait(MOMENT);
+    app.node.holds_mail = true;
+    for room in 0..ROOMS {
+        let subscribe = json!({"op": "subscribe", "channel": format!("room:{room}")});
+        app.node.write_text(sockets[room / 250].conn, &subscribe.to_string());
+        app.node.advance(Duration::from_micros(1));
+    }
+    app.node.holds_mail = false;
+    // An iteration creates about 1,000 channels, and takes 4 seconds here. Other requests do not wait behind them.
+    let urgent = loop {
+        let conn = app.send("GET", "/channels/room:urgent/events", &token, "", "");
+        if conn.shard() == 1 {
+            break conn;
+        }
+        app.node.disconnect(conn);
+    };
+    (0..2).for_each(|_| app.node.advance(4 * SECOND));
+    assert!(app.node.text(urgent).starts_with("HTTP/1.1 200"), "{}", app.node.text(urgent));
+    (0..8).for_each(|_| app.node.advance(4 * SECOND));
+    app.wait(2 * SECOND);
+    let frames: Vec<_> = sockets.iter_mut().flat_map(|socket| app.frames(socket)).collect();
+    assert_eq!(frames.iter().filter(|frame| frame["event"] == "open").count(), ROOMS);
+    // One record is the resync.
+    assert_eq!(metric(&mut app, "wrs_feed_records_total"), ROOMS as u64 + 2);
+}
+
+#[test]
+fn a_subscription_to_a_new_channel_is_refused_after_ten_seconds_without_progress() {
+    let mut app = start(json!({}), &[]);
+    let token = app.jwt("ada", &json!({}));
+    let sockets = [(); 2].map(|()| app.socket("/connect", &token));
+    let mut socket = sockets.into_iter().find(|socket| socket.conn.shard() == 1).unwrap();
+    app.node.holds_mail = true;
+    app.call(&mut socket, &json!({"op": "subscribe", "channel": "room:a"}));
+    app.wait(11 * SECOND);
+    assert_eq!(app.frames(&mut socket)[0]["status"], 503);
 }
 
 #[test]
