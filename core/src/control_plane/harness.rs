@@ -520,6 +520,8 @@ impl Sim {
 
     fn perform(&mut self, n: usize) {
         let mut relink = false;
+        let dropped = self.nodes[&n].cluster.output.iter().find(|it| matches!(it, super::Directive::Undecodable(_)));
+        assert!(dropped.is_none(), "node {n} reports {dropped:?}");
         while let Some(deed) = self.nodes.get_mut(&n).unwrap().cluster.next_deed() {
             relink |= self.execute(n, deed);
         }

@@ -67,6 +67,8 @@ mod disk_tests;
 #[cfg(test)]
 mod harness;
 #[cfg(test)]
+mod limit_tests;
+#[cfg(test)]
 mod merge_tests;
 #[cfg(test)]
 mod seeds_tests;

@@ -24,6 +24,8 @@ pub(crate) mod field;
 mod history;
 mod history_codec;
 #[cfg(test)]
+mod limit_tests;
+#[cfg(test)]
 mod link_tests;
 mod macros;
 mod mail;

@@ -69,3 +69,11 @@ pub(crate) enum Effect {
 pub(crate) fn generation_entry(generation: u64) -> Bytes {
     protocol::encode(&<Entry>::Generation(generation))
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn every_entry_round_trips() {
+        crate::protocol::round_trips::check::<super::Entry>();
+    }
+}

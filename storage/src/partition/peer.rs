@@ -99,3 +99,11 @@ pub(super) struct Chunk {
     /// Present in the last chunk.
     pub(super) position: Option<Position>,
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn every_message_round_trips() {
+        crate::protocol::round_trips::check::<super::PeerMessage>();
+    }
+}

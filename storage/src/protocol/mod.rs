@@ -7,6 +7,8 @@ mod blob;
 mod node;
 mod request;
 mod response;
+#[cfg(test)]
+pub(crate) mod round_trips;
 mod tasks;
 
 use bytes::Bytes;

@@ -1,6 +1,7 @@
 //! Tests of gates on a simulated network with connection failures.
 
 mod harness;
+mod limits;
 mod secrets;
 
 use std::time::Duration;
