@@ -7,6 +7,8 @@ import { fileURLToPath } from 'node:url';
 export const BINARY = process.env.WRS_BIN ?? fileURLToPath(new URL('../../target/debug/wrs', import.meta.url));
 const START_MS_MAX = 15000;
 const STOP_MS_MAX = 5000;
+// Nodes that work correctly never drop a message of another node or of their store.
+const DROPPED = /\b(message-(undecodable|unknown|unsendable)|storage-undecodable)\b.*/;
 
 export async function startNode(settings = {}, binary = BINARY) {
   const inherited = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith('WRS_')));
@@ -48,6 +50,7 @@ export async function startNode(settings = {}, binary = BINARY) {
       child.kill('SIGTERM');
       const [code, signal] = await once(child, 'exit');
       clearTimeout(late);
+      if (DROPPED.test(said)) throw new Error(`the server has dropped a message: ${DROPPED.exec(said)[0]}`);
       if (code !== 0) throw new Error(`the server ended with ${signal ?? code}; it said: ${said}`);
     },
   };

@@ -14,6 +14,8 @@ from contextlib import ExitStack
 import pytest
 
 PATIENCE = 60
+# Nodes that work correctly never drop a message of another node or of their store.
+DROPPED = re.compile(r"\b(message-(undecodable|unknown|unsendable)|storage-undecodable)\b")
 
 
 def installed(program: str) -> str:
@@ -66,6 +68,7 @@ class Process:
             os.killpg(self.process.pid, how)
         self.process.wait(PATIENCE)
         self.reader.join()
+        assert not [line for line in self.lines if DROPPED.search(line)]
 
 
 class Broker:
