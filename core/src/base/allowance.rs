@@ -19,6 +19,12 @@ pub(crate) fn step_size(list_chunk: usize) -> usize {
     (list_chunk * list_chunk.min(CHUNKS_PER_STEP)).max(1)
 }
 
+/// The limit of a step, page or list. It is unchanged on a server. With the small chunks of the simulators it is at most a step, so
+/// that their few clients and channels exceed it.
+pub(crate) fn scaled(limit: usize, list_chunk: usize) -> usize {
+    if list_chunk < CHUNKS_PER_STEP { limit.min(step_size(list_chunk)) } else { limit }
+}
+
 /// The work that was done in the current iteration.
 #[derive(Debug, Default)]
 pub(crate) struct Allowance {

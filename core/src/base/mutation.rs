@@ -132,6 +132,12 @@ faults! {
         VacatesAtOnce, "a source is vacated as soon as its last subscriber leaves";
     }
 
+    /// Faults that show only with long lists in peer messages, with their descriptions.
+    OF_LISTS {
+        RefusesLongLists, "senders split their lists at 16,384 entries, and the decoder refuses more than 256";
+        DropsLongLists, "the same, and the message is dropped without a log event";
+    }
+
     /// Faults of wildcard subscriptions, with their descriptions.
     OF_WILDCARDS {
         OpensBeforeSiblingsKnow, "a wildcard opens before all shards of a node have its pattern";

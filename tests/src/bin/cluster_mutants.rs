@@ -30,6 +30,7 @@ fn faults() -> Vec<Fault> {
         (mutation::OF_DURABLE, |seed| durable::run(seed).err()),
         (mutation::OF_FEEDS, |seed| durable::feeds::run(seed).err()),
         (mutation::OF_WILDCARDS, |seed| durable::wildcards::run(seed).err()),
+        (mutation::OF_LISTS, |seed| durable::crowd::run(seed).err()),
         (mutation::OF_SHARED, |seed| wrs_tests::shared_sim::run(seed).err()),
         (mutation::OF_CLOSING, |seed| closing::run(seed).err()),
         (mutation::OF_NAMES, |seed| names::run(seed).err()),

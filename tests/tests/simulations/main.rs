@@ -2,6 +2,7 @@
 
 mod closing_simulation;
 mod cluster_simulation;
+mod crowd_simulation;
 mod durable_simulation;
 mod feed_simulation;
 mod history_simulation;

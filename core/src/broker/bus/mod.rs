@@ -19,7 +19,7 @@ use super::router::membership::Membership;
 use super::router::table::{FirstHop, Local, Receiver, SlotIndex};
 use super::router::{Router, Sender};
 use crate::auth::tokens::PassId;
-use crate::base::allowance::step_size;
+use crate::base::allowance::{scaled, step_size};
 use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::base::timers::Timers;
@@ -36,7 +36,7 @@ use crate::model::pattern::envelope;
 use crate::model::refusal::PublishError;
 use crate::model::revocations::EngineRevocations;
 use crate::peer_message::directory::DirectoryMessage;
-use crate::peer_message::field::Tagged;
+use crate::peer_message::field::{Tagged, sent_list_max};
 use crate::peer_message::{Broadcast, Mail, Message, Order, Parcel, PeerId, Ticket, Unicast};
 use crate::redis::{Content, Request};
 use crate::settings::Config;
@@ -314,6 +314,16 @@ impl<'a> Bus<'a> {
     /// The items in one step of a pass over channels or subscriptions.
     pub(super) fn step_size(&self) -> usize {
         step_size(self.config.list_chunk)
+    }
+
+    /// The limit of a step or page, which the simulators shrink.
+    pub(super) fn scaled(&self, limit: usize) -> usize {
+        scaled(limit, self.config.list_chunk)
+    }
+
+    /// The length at which the lists of peer messages are split.
+    pub(super) fn list_max(&self) -> usize {
+        self.step_size().min(sent_list_max())
     }
 
     /// Advances a pass over the subscription table by one step, and returns the slots of that step.

@@ -12,7 +12,7 @@ use crate::broker::bus::{Bus, Timer};
 use crate::broker::router::registrations::Registrations;
 use crate::broker::router::table::{Local, Told};
 use crate::peer_message::directory::{DirectoryMessage, USAGE_SINCE, Usage};
-use crate::peer_message::{LIST_MAX, Mail, Message, PeerId, Unicast};
+use crate::peer_message::{Mail, Message, PeerId, Unicast};
 
 /// How long a report waits for others. The manual allows 250 ms until it has arrived.
 const REPORT_DELAY: Duration = Duration::from_millis(100);
@@ -160,7 +160,8 @@ pub(in crate::broker) fn flush(bus: &mut Bus) {
 /// Reports the next channels, and continues in the next iteration if more are left.
 pub(in crate::broker) fn on_timer(bus: &mut Bus) {
     bus.common.report_timer = None;
-    let channels = std::iter::from_fn(|| bus.common.unreported.pop_first()).take(LIST_MAX);
+    let limit = bus.list_max();
+    let channels = std::iter::from_fn(|| bus.common.unreported.pop_first()).take(limit);
     let usage = |(channel, with_count): (ChannelId, bool)| {
         let clients = with_count.then(|| bus.router.table.get(channel).map_or(0, on_this_node));
         Some(Usage { channel, clients, active: bus.router.table.last_use(channel)?.as_nanos() })

@@ -11,7 +11,6 @@ use crate::base::time::{Time, earlier};
 use crate::broker::bus::interface::Key;
 use crate::broker::bus::{Bus, Timer};
 use crate::peer_message::Unicast;
-use crate::peer_message::field::LIST_MAX;
 
 /// A channel is reported a second time after this long, for the subscriptions that were pending when its limit was set.
 const REPEAT_AFTER: Duration = Duration::from_secs(1);
@@ -48,7 +47,7 @@ impl Recounts {
 
     pub(in crate::broker) fn on_timer(&mut self, bus: &mut Bus) {
         self.timer = None;
-        for _ in 0..bus.step_size().div_ceil(LIST_MAX) {
+        for _ in 0..bus.step_size().div_ceil(bus.list_max()) {
             let Some(entry) = self.due.first_entry().filter(|it| it.key().0 <= bus.now && bus.is_epoch_open()) else {
                 break;
             };
@@ -66,13 +65,14 @@ impl Recounts {
 
     /// Reports the next part of a channel's subscribers.
     fn report(&mut self, bus: &mut Bus, channel: ChannelId, progress: Progress) {
+        let limit = bus.list_max();
         let (Some(owner), Some(local)) = (bus.membership().owner_address(channel), bus.local(channel)) else { return };
         let serials: Vec<u64> =
-            local.receivers.iter_after(progress.after).map(|(serial, _)| *serial).take(LIST_MAX).collect();
+            local.receivers.iter_after(progress.after).map(|(serial, _)| *serial).take(limit).collect();
         for serial in &serials {
             local.receivers.get_mut(serial).into_iter().for_each(|subscriber| subscriber.seated = true);
         }
-        if serials.len() == LIST_MAX {
+        if serials.len() == limit {
             self.due.insert((bus.now, channel), Progress { after: serials.last().copied(), ..progress });
         } else if !progress.is_repeat {
             self.due.insert((bus.now + REPEAT_AFTER, channel), Progress { after: None, is_repeat: true });

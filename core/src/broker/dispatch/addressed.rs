@@ -29,6 +29,7 @@ impl Broker {
     ) -> Handled {
         match Unicast::from_bytes(payload) {
             Some(body) => self.route_unicast(cx, peer, to, from, body),
+            None if mutant!(DropsLongLists) => Handled::Done,
             None => self.drop_undecodable(cx, Undecodable::new(from.0, "unicast", payload, Unicast::is_known(payload))),
         }
     }

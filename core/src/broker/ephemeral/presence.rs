@@ -18,7 +18,6 @@ use crate::broker::presence::member_list::{BATCH_BYTES_MAX, BYTES_PER_WORK, MEMB
 use crate::codec::frame;
 use crate::codec::frame::{OpCode, text_frame};
 use crate::model::presence::Member;
-use crate::peer_message::named;
 use crate::peer_message::named::{Whisper, Word};
 
 /// The most clients that are added in one batch.
@@ -87,7 +86,7 @@ impl NamedChannels {
     pub(super) fn send_members(&self, bus: &mut Bus, to: ShardAddr, ticket: u64, channel: ChannelId) {
         let mut rest = self.get(channel).map(|named| named.members_on(bus.addr())).unwrap_or_default().into_iter();
         loop {
-            let part = rest.by_ref().take(named::LIST_MAX).collect();
+            let part = rest.by_ref().take(bus.list_max()).collect();
             bus.unicast(None, to, Word::Who(ticket, channel, rest.len() > 0, part));
             if rest.len() == 0 {
                 return;
@@ -157,7 +156,7 @@ impl NamedChannels {
         self.apply_membership(bus, channel);
         let named = self.channels.get_mut(&channel).filter(|named| named.list.is_complete())?;
         let free = MEMBERS_MAX.saturating_sub(named.list.present_count());
-        let size = (BATCH_BYTES_MAX / (named.list.members().text_bytes() + 1)).clamp(1, ADMIT_BATCH_MAX);
+        let size = (BATCH_BYTES_MAX / (named.list.members().text_bytes() + 1)).clamp(1, bus.scaled(ADMIT_BATCH_MAX));
         let (mut admitted, mut released) = (Vec::new(), 0);
         for (key, waiting) in std::iter::from_fn(|| named.waiting.pop_first()).take(size) {
             match waiting.and_then(|waiting| Some((waiting.member.clone()?, waiting))) {

@@ -109,7 +109,7 @@ impl PresenceChannel {
     }
 
     fn request_members(&self, bus: &mut Bus, to: ShardAddr, after: Position) {
-        let request = MembersRequest { id: self.sync_id, channel: self.id, after, limit: PAGE_MEMBERS_MAX };
+        let request = MembersRequest { id: self.sync_id, channel: self.id, after, limit: bus.scaled(PAGE_MEMBERS_MAX) };
         bus.unicast(None, to, PresenceUnicast::Request(request));
     }
 

@@ -388,7 +388,7 @@ impl Presence {
 
     pub(super) fn on_timer(&mut self, bus: &mut Bus) {
         self.timer = None;
-        for _ in 0..STEP_WORK {
+        for _ in 0..bus.scaled(STEP_WORK) {
             let Some((_, id, client)) = self.lingering.pop_front_if(|(until, ..)| *until <= bus.now) else { break };
             self.channels.get_mut(&id).into_iter().for_each(|channel| channel.stop_lingering(client));
             self.defer(id);
@@ -396,7 +396,7 @@ impl Presence {
         if self.lingering.is_empty() {
             self.lingering = VecDeque::new();
         }
-        for _ in 0..STEP_WORK {
+        for _ in 0..bus.scaled(STEP_WORK) {
             let Some(&(_, id, task)) = self.delayed.first().filter(|(at, ..)| *at <= bus.now) else { break };
             self.delayed.pop_first();
             self.scheduler.push(Task::State(id, task));

@@ -13,6 +13,7 @@
 //! | `finish` | the checks on the healed cluster |
 //! | `feeds` | a run of its own, about feeds |
 //! | `wildcards` | a run of its own, about wildcard subscriptions |
+//! | `crowd` | a run of its own, with more entries than the limits of a real server |
 //! | `narrow` | a run of its own, with saturated links |
 //! | `pushed` | a run of its own, in which a webhook is the worker of a queue with groups |
 
@@ -27,6 +28,7 @@ macro_rules! ensure {
 
 mod connection;
 mod context;
+pub mod crowd;
 mod driver;
 mod faults;
 pub mod feeds;

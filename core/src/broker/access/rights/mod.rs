@@ -240,7 +240,7 @@ impl BackendRights {
         self.requests.start_queued(bus);
         self.runs.continue_review(bus);
         self.runs.advance(bus, &self.holds, &mut self.questions);
-        self.cache.remove_expired(bus.now, SWEEP_MAX);
+        self.cache.remove_expired(bus.now, bus.scaled(SWEEP_MAX));
         self.schedule(bus);
     }
 

@@ -98,7 +98,7 @@ impl Search {
 
     fn step(&mut self, bus: &mut Bus, parts: &mut Parts) {
         let total = bus.catalogue.count_names(self.namespace.as_deref());
-        let sample = self.sample(bus, parts, total.saturating_sub(self.seen).min(NAMES_PER_STEP));
+        let sample = self.sample(bus, parts, total.saturating_sub(self.seen).min(bus.scaled(NAMES_PER_STEP)));
         if !sample.is_empty() {
             self.inspection = Some(Inspection::start(bus, parts, sample, IDLE_MIN, self.waiting.len()));
         } else if self.seen < total {

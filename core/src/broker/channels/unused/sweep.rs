@@ -60,7 +60,8 @@ impl Sweep {
 
     fn step(&mut self, bus: &mut Bus, parts: &mut Parts) {
         let start = self.after.map_or(Bound::Unbounded, Bound::Excluded);
-        let mut sample: Vec<_> = self.channels.range((start, Bound::Unbounded)).take(CHANNELS_MAX).copied().collect();
+        let mut sample: Vec<_> =
+            self.channels.range((start, Bound::Unbounded)).take(bus.scaled(CHANNELS_MAX)).copied().collect();
         // Without a lease, the queries would pile up.
         self.after = sample.last().copied().filter(|_| bus.is_epoch_open());
         self.next_step = match self.after {

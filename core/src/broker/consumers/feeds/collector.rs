@@ -25,7 +25,6 @@ use crate::broker::bus::retired::Retired;
 use crate::codec::source::Source;
 use crate::model::feed::{Feed, RESYNC_NAME};
 use crate::model::occupancy::{OccupancyPage, Occupant, Row};
-use crate::peer_message::LIST_MAX;
 use crate::peer_message::feeds::{FeedMessage, Report, Watch};
 
 /// The standby keeps a change for once to twice this time, which is longer than the eviction of a failed primary takes.
@@ -264,8 +263,8 @@ impl Collector {
             return Some(bus.now + REPEAT);
         }
         let next = || self.older.0.pop_first().or_else(|| self.changes.pop_first());
-        let rows: Vec<_> = std::iter::from_fn(next).map(|(row, _)| row).take(LIST_MAX).collect();
-        self.successor = (rows.len() == LIST_MAX).then_some(primary);
+        let rows: Vec<_> = std::iter::from_fn(next).map(|(row, _)| row).take(bus.list_max()).collect();
+        self.successor = (rows.len() == bus.list_max()).then_some(primary);
         bus.unicast(None, primary, FeedMessage::Changed(self.feed.key, rows));
         Some(bus.now)
     }
@@ -331,7 +330,7 @@ impl Collector {
         let mut all = std::iter::successors(next(after), |row| next(Some(row)));
         let state = |row: &Row| self.rows.get(row).cloned().unwrap_or_else(Occupant::default);
         let rows =
-            all.by_ref().take(limit.min(LIST_MAX)).map(|row| (state(&row), row)).map(|(state, row)| (row, state));
+            all.by_ref().take(limit.min(bus.list_max())).map(|row| (state(&row), row)).map(|(state, row)| (row, state));
         Some(OccupancyPage { rows: rows.collect(), more: all.next().is_some() })
     }
 }

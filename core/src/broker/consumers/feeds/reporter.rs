@@ -20,7 +20,6 @@ use crate::broker::router::table::SlotIndex;
 use crate::model::feed::Feed;
 use crate::model::occupancy::{Occupant, Row};
 use crate::model::presence::Attendee;
-use crate::peer_message::LIST_MAX;
 use crate::peer_message::feeds::{FeedMessage, Report, Watch};
 
 /// Stands for this shard in its own rows, whose node session may change.
@@ -118,7 +117,7 @@ impl Reporter {
         let report = match self.scan {
             Some(_) => Some(bus.now),
             None if self.watchers.iter().all(|watcher| bus.router.has_room_toward(watcher.addr)) => {
-                (0..bus.step_size().div_ceil(LIST_MAX)).all(|_| self.report(bus, is_settled)).then_some(bus.now)
+                (0..bus.step_size().div_ceil(bus.list_max())).all(|_| self.report(bus, is_settled)).then_some(bus.now)
             }
             None => Some(bus.now + REPEAT / 10),
         };
@@ -171,7 +170,7 @@ impl Reporter {
         if self.primary().is_none() {
             return false;
         }
-        let size = bus.step_size().min(LIST_MAX);
+        let size = bus.list_max();
         let changes = std::iter::from_fn(|| self.changed.pop_first()).take(size);
         let changed: Vec<_> =
             changes.map(|row| (self.rows.get(&row).cloned(), row)).map(|(state, row)| (row, state)).collect();

@@ -6,7 +6,6 @@ use crate::base::id::FIRST_SHARD;
 use crate::base::name::ChannelName;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::Key;
-use crate::peer_message::LIST_MAX;
 use crate::peer_message::wildcards::WildcardMessage;
 
 /// The subscribers of one pattern.
@@ -86,7 +85,7 @@ impl Patterns {
         if !self.can_announce() {
             return;
         }
-        let changes: Vec<_> = std::iter::from_fn(|| self.changes.pop_first()).take(LIST_MAX).collect();
+        let changes: Vec<_> = std::iter::from_fn(|| self.changes.pop_first()).take(bus.list_max()).collect();
         let added: Vec<_> = changes.iter().filter(|(_, is_added)| *is_added).map(|(it, _)| it.clone()).collect();
         for pattern in &added {
             self.groups.get_mut(pattern).into_iter().for_each(|group| group.is_sent = true);

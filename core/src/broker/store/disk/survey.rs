@@ -71,9 +71,9 @@ impl Survey {
     /// Returns the named queues among the next durable channels.
     fn next_queues(&mut self, bus: &Bus) -> (Vec<ChannelId>, Vec<ChannelKey>) {
         let from = self.pass_after.map_or(Bound::Unbounded, Bound::Excluded);
-        let next = bus.catalogue.storage_keys().iter_from(from.as_ref()).take(STEP_CHANNELS);
+        let next = bus.catalogue.storage_keys().iter_from(from.as_ref()).take(bus.scaled(STEP_CHANNELS));
         let next: Vec<_> = next.map(|(id, key)| (*id, ChannelKey(*key))).collect();
-        self.pass_after = next.last().filter(|_| next.len() == STEP_CHANNELS).map(|(id, _)| *id);
+        self.pass_after = next.last().filter(|_| next.len() == bus.scaled(STEP_CHANNELS)).map(|(id, _)| *id);
         next.into_iter()
             .filter(|(id, _)| bus.catalogue.is(*id, |it| it.name.is_some() && it.queue_features().is_some()))
             .unzip()

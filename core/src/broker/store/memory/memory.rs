@@ -56,7 +56,8 @@ impl Replication {
         let Some(limits) = bus.retention(channel) else { return false };
         let committed = self.histories.keepers.get(&channel).map_or(u64::MAX, |primary| primary.released);
         let mut continues = false;
-        self.histories.change(channel, |log| continues = log.trim_some(limits, bus.now, committed, TRIM_STEP));
+        self.histories
+            .change(channel, |log| continues = log.trim_some(limits, bus.now, committed, bus.scaled(TRIM_STEP)));
         if continues && let Some(log) = self.histories.copies.get_mut(&channel) {
             bus.set_timer(&mut log.timer, Timer::History(channel), Some(next_iteration(bus.now)));
         }
