@@ -5,6 +5,8 @@ import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
+import { setTimeout as pause } from 'node:timers/promises';
+import { Relay } from '../../clients/js/backend/index.js';
 import { eventually, startBrowser, withoutChromium } from './browser.mjs';
 import { openGate } from './gate.mjs';
 import { ROOT, createProject } from './installed.mjs';
@@ -88,6 +90,19 @@ describe('wrs-client/react', { skip: withoutChromium, concurrency: 4 }, () => {
     return tab;
   }
 
+  // A server with a data directory, behind a proxy that keeps its address. `start` starts it again.
+  async function startDurable(t) {
+    const folder = mkdtempSync(join(tmpdir(), 'wrs-react-'));
+    const start = async () => {
+      const server = await startNode({ ...SETTINGS, WRS_NAMESPACES: namespaces(true), WRS_DATA_DIR: folder });
+      await soon(async () => (await fetch(`${server.origin}/readyz`)).status, 200);
+      return server;
+    };
+    const gate = await openGate(await start());
+    t.after(() => gate.close().then(() => gate.node.stop()).then(() => rmSync(folder, { recursive: true })));
+    return { gate, start };
+  }
+
   test('the example of the manual shows messages and users', async (t) => {
     const example = read('clients/js/Room.tsx');
     assert.ok(read('docs/react.md').includes(`\`\`\`tsx\n${example}\`\`\``), 'docs/react.md differs from clients/js/Room.tsx');
@@ -107,14 +122,7 @@ describe('wrs-client/react', { skip: withoutChromium, concurrency: 4 }, () => {
   });
 
   test('messages, presence and a stream survive a reload and a killed server', async (t) => {
-    const folder = mkdtempSync(join(tmpdir(), 'wrs-react-'));
-    const start = async () => {
-      const server = await startNode({ ...SETTINGS, WRS_NAMESPACES: namespaces(true), WRS_DATA_DIR: folder });
-      await soon(async () => (await fetch(`${server.origin}/readyz`)).status, 200);
-      return server;
-    };
-    const gate = await openGate(await start());
-    t.after(() => gate.close().then(() => gate.node.stop()).then(() => rmSync(folder, { recursive: true })));
+    const { gate, start } = await startDurable(t);
     const write = (fields, path = 'messages') => manage(gate.node, 'POST', `/channels/stream:1/${path}`, JSON.stringify({ attempt: 1, ...fields }));
     const probes = { relay: RELAY, room: messagesOf('room:1', { since: -50 }), online: presenceOf('room:1'), answer: streamOf('stream:1') };
     const tab = await mount(t, 'ada', probes, { url: gate.origin });
@@ -142,6 +150,26 @@ describe('wrs-client/react', { skip: withoutChromium, concurrency: 4 }, () => {
     await tab.shows('online', { users: [{ user: 'ada', info: null }] });
     await tab.shows('answer', { text: 'abc', progress: 1, result: { ok: true }, error: null, status: 'done' });
     await tab.shows('relay', { status: 'open', error: null, user: 'ada' });
+  });
+
+  test("a writer's 2,000 chunks arrive exactly, despite a reload and a killed server", async (t) => {
+    const { gate, start } = await startDurable(t);
+    const probes = { answer: streamOf('stream:1') };
+    const tab = await mount(t, 'ada', probes, { url: gate.origin });
+    const chunks = Array.from({ length: 2000 }, (_, index) => `${index}é `);
+    let restart;
+    await new Relay(gate.origin, SETTINGS.WRS_AUTH_TOKEN, { retryFor: 120 }).stream('stream:1', async (out) => {
+      for (const [index, chunk] of chunks.entries()) {
+        out.write(chunk);
+        if (index === 500) await tab.page.reload().then(() => tab.render(probes));
+        if (index === 1000) await tab.shows('answer', { status: 'streaming' });
+        if (index === 1100) restart = gate.node.kill().then(start).then((server) => { gate.node = server; });
+        await pause(1);
+      }
+      return 'complete';
+    });
+    await restart;
+    await tab.shows('answer', { text: chunks.join(''), result: 'complete', status: 'done' });
   });
 
   test('a page has one connection after 25 hot reloads, and none after it unmounts', async (t) => {

@@ -11,6 +11,7 @@ import { PATIENCE_MS, SETTINGS, manage, sign, startSite } from './users.mjs';
 const soon = (read, wanted) => eventually(read, wanted, PATIENCE_MS);
 const streams = (name, size) => ({ pattern: 'pub-sub', history: { size }, closable: true, allow: [{ channels: `${name}:*`, may: ['receive'] }] });
 const EMPTY = { text: '', progress: null, result: null, error: null };
+const UNREADABLE = 'The stream has a message that is not a JSON object with a valid attempt, text and end.';
 
 describe('readStream', { skip: withoutChromium, concurrency: 4 }, () => {
   let node;
@@ -138,7 +139,7 @@ describe('readStream', { skip: withoutChromium, concurrency: 4 }, () => {
     for (const [index, body] of ['plain text', 'null', '[]', '{"text":1}', '{"attempt":"x"}'].entries()) {
       await manage(node, 'POST', `/channels/stream:unreadable${index}/messages`, body);
       await write(`stream:unreadable${index}`, end);
-      await (await read(t, `stream:unreadable${index}`)).shows({ result: 1, status: 'incomplete' });
+      await (await read(t, `stream:unreadable${index}`)).shows({ result: 1, error: UNREADABLE, status: 'incomplete' });
     }
   });
 

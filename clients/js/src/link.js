@@ -84,7 +84,7 @@ export class Link {
     this.#startNext();
   }
 
-  /** Stops the open transport without an event, and connects again. @param {number} first */
+  /** Stops the open transport without an event, and reconnects. @param {number} first */
   restart(first) {
     this.#deactivate();
     this.connect(first);

@@ -5,7 +5,7 @@ import { STREAM_EVENTS, StreamReader } from './reader.js';
 export function readStream(relay, channel, onChange) {
   const subscription = relay.subscribe(channel, { since: 'all' });
   const reader = new StreamReader(() => {
-    // The channel is free again before the callback runs, so that it can read the stream anew.
+    // The channel is free again before the callback runs, so that it can read the stream again.
     if (reader.hasEnded) subscription.close();
     onChange(reader.view);
   });

@@ -11,6 +11,7 @@ const STALL_MS = 30_000;
 const ATTEMPTS_MAX = 16;
 // The close codes for a channel that was deleted or has expired.
 const CHANNEL_GONE = [4404, 4408];
+const UNREADABLE = 'The stream has a message that is not a JSON object with a valid attempt, text and end.';
 
 export const STREAM_EVENTS = ['open', 'message', 'gap', 'close'];
 
@@ -80,15 +81,15 @@ export class StreamReader {
 
   /** @param {Fields | null} fields */
   #onMessage(fields) {
-    if (!fields) return this.#markIncomplete();
-    const { attempt = 1, text, progress, end, result = null, error = null } = fields;
+    if (!fields) return this.#markIncomplete({ error: UNREADABLE });
+    const { attempt = 1, text, progress, end, result = null, error } = fields;
     const output = this.#outputOf(attempt);
     output.text += text ?? '';
     if (progress !== undefined) output.progress = progress;
     if (!end) return this.#update('streaming', this.#attempts.get(Math.max(...this.#attempts.keys())));
     this.#isIncomplete ||= attempt <= this.#dropped;
     this.stop();
-    this.#update(end, { ...output, result, error });
+    this.#update(end, { ...output, result, error: error ?? this.#view.error });
   }
 
   /** @param {number} attempt */
@@ -110,9 +111,10 @@ export class StreamReader {
     else this.#update('failed', { error: reason || `The subscription was closed with code ${code}.` });
   }
 
-  #markIncomplete() {
+  /** @param {Partial<StreamView>} [changes] */
+  #markIncomplete(changes) {
     this.#isIncomplete = true;
-    this.#update('incomplete');
+    this.#update('incomplete', changes);
   }
 
   /** @param {StreamStatus} status @param {Partial<StreamView>} [changes] */

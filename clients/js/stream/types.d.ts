@@ -16,7 +16,7 @@ export interface StreamView<Result = unknown, Progress = unknown> {
   /** The latest progress of the current attempt. */
   readonly progress: Progress | null;
   readonly result: Result | null;
-  /** The error that the writer has set, or the text of a refusal. */
+  /** The error that the writer has set, or a text that explains a refusal or an unreadable message. */
   readonly error: unknown;
   readonly status: StreamStatus;
 }
