@@ -15,7 +15,7 @@ const rules = {
 
 export default [
   // Pages are put together of their scripts, which none of these rules can see.
-  { ignores: ['target/**', 'benches/**', 'tests/released/**', 'clients/js/cjs/**', 'clients/js/wrs.js', 'core/src/web/*.js'] },
+  { ignores: ['target/**', 'benches/**', 'tests/released/**', 'examples/chat/dist/**', 'clients/js/cjs/**', 'clients/js/wrs.js', 'core/src/web/*.js'] },
   { linterOptions: { reportUnusedDisableDirectives: 'error' }, rules },
   { files: ['clients/js/{src,stream,react}/**/*.js', 'examples/**/*.js'], languageOptions: { ecmaVersion: 2022, globals: globals(EVERYWHERE, IN_PAGES) } },
   { files: ['core/src/web/console/*.js'], languageOptions: { ecmaVersion: 2022, globals: globals(EVERYWHERE, IN_PAGES, IN_CONSOLE) } },

@@ -20,7 +20,7 @@ MODERATORS = {"admin"}
 LOBBY = "general"
 BAN_SECONDS = 3600
 BODY_BYTES_MAX = 65536
-FILES = {"/": ("index.html", "text/html"), "/app.js": ("app.js", "text/javascript"), "/style.css": ("style.css", "text/css")}
+FILES = {"/": ("index.html", "text/html"), "/app.js": ("dist/app.js", "text/javascript"), "/style.css": ("style.css", "text/css")}
 
 relay = Relay(RELAY, os.environ["WRS_AUTH_TOKEN"])
 # A real application keeps these in its database too.
@@ -111,7 +111,7 @@ class Handler(BaseHTTPRequestHandler):
         if self.path not in FILES:
             return self.send_error(404)
         name, content_type = FILES[self.path]
-        return self.respond(200, content_type, (HERE / name).read_text(encoding="utf-8").replace("{{RELAY}}", RELAY))
+        return self.respond(200, content_type, (HERE / name).read_text(encoding="utf-8"))
 
     def do_POST(self) -> None:
         try:

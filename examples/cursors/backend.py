@@ -1,17 +1,15 @@
 """Serves the page, and signs a token with a random name for each visitor. Usage: backend.py PORT RELAY_URL"""
 
-import base64
 import contextlib
-import hmac
 import itertools
-import json
 import os
 import random
 import secrets
 import sys
-import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+
+from wrs_client import sign_token
 
 HERE = Path(__file__).parent
 FILES = {"/": ("text/html", "index.html"), "/style.css": ("text/css", "style.css"), "/app.js": ("text/javascript", "app.js")}
@@ -21,17 +19,6 @@ TOKEN_SECONDS = 24 * 3600
 HUE_STEP = 137
 
 
-def encode(data: bytes) -> bytes:
-    return base64.urlsafe_b64encode(data).rstrip(b"=")
-
-
-def sign(info: dict[str, object]) -> bytes:
-    now = int(time.time())
-    claims = {"sub": secrets.token_hex(8), "iat": now, "exp": now + TOKEN_SECONDS, "wrs": {"info": info}}
-    signed = b".".join(encode(json.dumps(part).encode()) for part in ({"alg": "HS256"}, claims))
-    return signed + b"." + encode(hmac.digest(os.environ["WRS_JWT_SECRET"].encode(), signed, "sha256"))
-
-
 def main(port: str, relay: str) -> None:
     visitors = zip(itertools.cycle(random.sample(ANIMALS, len(ANIMALS))), itertools.count(215, HUE_STEP))
 
@@ -39,7 +26,8 @@ def main(port: str, relay: str) -> None:
         def do_GET(self) -> None:
             if self.path == "/token":
                 name, hue = next(visitors)
-                self.respond("text/plain", sign({"name": name, "hue": hue % 360}))
+                token = sign_token(os.environ["WRS_JWT_SECRET"], secrets.token_hex(8), ttl=TOKEN_SECONDS, info={"name": name, "hue": hue % 360})
+                self.respond("text/plain", token.encode())
             elif self.path in FILES:
                 content_type, file = FILES[self.path]
                 self.respond(content_type, (HERE / file).read_bytes().replace(b"{{RELAY}}", relay.encode()))

@@ -8,9 +8,12 @@ import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from devices import Cluster, Fleet
+from devices import Fleet
+from wrs_client import Relay
 
 HERE = Path(__file__).parent
+# How long the devices wait for the cluster to recover from a failure.
+RETRY_SECONDS = 240
 FILES = {
     "/": ("text/html", HERE / "index.html"),
     "/style.css": ("text/css", HERE / "style.css"),
@@ -21,7 +24,7 @@ FILES = {
 
 
 def main(port: str, size: str, *nodes: str) -> None:
-    fleet = Fleet(Cluster(list(nodes), os.environ["WRS_AUTH_TOKEN"]), int(size))
+    fleet = Fleet(Relay(nodes, os.environ["WRS_AUTH_TOKEN"], retry_for=RETRY_SECONDS), int(size))
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:

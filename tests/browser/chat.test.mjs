@@ -1,15 +1,13 @@
 // Runs examples/chat as its guide says.
 
 import assert from 'node:assert/strict';
-import { spawn } from 'node:child_process';
-import { once } from 'node:events';
-import { mkdtempSync, readFileSync, rmSync, symlinkSync } from 'node:fs';
+import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
-import { join, resolve } from 'node:path';
+import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { fileURLToPath } from 'node:url';
 import { eventually, noSidewaysScroll, startBrowser, withoutChromium } from './browser.mjs';
-import { BINARY } from './node_of_wrs.mjs';
+import { startExample } from './example.mjs';
 import { PATIENCE_MS } from './users.mjs';
 
 const root = fileURLToPath(new URL('../../', import.meta.url));
@@ -20,42 +18,22 @@ const read = (path) => readFileSync(join(root, path), 'utf8');
 const chatGuide = () => read('docs/examples.md').split(/^## /m).find((part) => part.startsWith('A team chat\n'));
 const blocks = (markdown) => [...markdown.matchAll(/^```(\w+)\n([^]*?)^```/gm)].map(([, language, text]) => ({ language, text }));
 
-// Runs commands with `wrs` installed, and stops everything they have started when the test ends. Returns a function for their output.
-function shell(t, commands, env) {
-  const folder = mkdtempSync(join(tmpdir(), 'wrs-chat-'));
-  symlinkSync(resolve(BINARY), join(folder, 'wrs'));
-  const inherited = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith('WRS_')));
-  const installed = { PATH: `${folder}:${process.env.PATH}`, WRS_BIN: join(folder, 'wrs') };
-  const child = spawn('bash', ['--norc', '-euc', commands], { cwd: root, env: { ...inherited, ...installed, ...env }, detached: true });
-  let output = '';
-  for (const stream of [child.stdout, child.stderr]) stream.on('data', (chunk) => { output += chunk; });
-  const closed = once(child, 'close');
-  t.after(async () => {
-    try { process.kill(-child.pid, 'SIGTERM'); } catch { /* All have ended. */ }
-    await closed;
-    rmSync(folder, { recursive: true });
-  });
-  return async (pattern) => {
-    // The first start installs a Python package.
-    await eventually(() => pattern.test(output) || output, true, 3 * PATIENCE_MS);
-    return pattern.exec(output);
-  };
-}
-
 describe('applications with users', { skip: withoutChromium, concurrency: true }, () => {
   let browser;
   before(async () => { browser = await startBrowser(); });
   after(async () => { await browser?.close(); });
 
   test('the code in the chat guide is that of the example', () => {
-    const source = ['start', 'namespaces.json', 'backend.py', 'app.js'].map((file) => read(`examples/chat/${file}`)).join('\n');
+    const source = ['start', 'wrs.toml', 'backend.py', 'app.tsx', 'chat.tsx'].map((file) => read(`examples/chat/${file}`)).join('\n');
     const excerpts = blocks(chatGuide()).slice(1);
     assert.ok(excerpts.length > 3);
     for (const line of excerpts.flatMap(({ text }) => text.split('\n'))) assert.ok(source.includes(line.trim()), line);
   });
 
   test('the chat has login, private rooms, stored messages, last seen, an inbox and bans', async (t) => {
-    const printed = shell(t, blocks(chatGuide())[0].text, { CHAT_PORT: String(PORT) });
+    const folder = mkdtempSync(join(tmpdir(), 'wrs-chat-'));
+    const printed = startExample(t, 'A team chat', { CHAT_PORT: String(PORT), TMPDIR: folder });
+    t.after(() => rmSync(folder, { recursive: true }));
     const [, address] = await printed(/Open the chat at (\S+)/);
     const uncaught = [];
     async function logIn(name, { withoutWebSocket = false, ...options } = {}) {
@@ -71,10 +49,14 @@ describe('applications with users', { skip: withoutChromium, concurrency: true }
 
     const [admin, bob] = await Promise.all([logIn('admin'), logIn('bob', { withoutWebSocket: true, viewport: { width: 360, height: 700 } })]);
     await Promise.all([admin, bob].map(({ shows }) => shows('online', ['admin (moderator)', 'bob'])));
+    await admin.page.getByLabel('Message', { exact: true }).fill('hel');
+    await soon(() => bob.page.textContent('#typing'), 'Typing: admin');
     await admin.type('Message', 'hello');
     await bob.shows('messages', ['admin: hello']);
+    await soon(() => bob.page.textContent('#typing'), '');
     await bob.type('Message', '<b>text stays text</b>');
     const general = ['admin: hello', 'bob: <b>text stays text</b>'];
+    const rust = ['admin: anyone here?', 'admin: still there?'];
     await admin.shows('messages', general);
     assert.ok(await noSidewaysScroll(bob.page));
 
@@ -100,6 +82,11 @@ describe('applications with users', { skip: withoutChromium, concurrency: true }
     await bob.page.getByRole('button', { name: '# rust' }).click();
     await bob.shows('messages', ['admin: anyone here?']);
     await admin.shows('online', ['admin (moderator)', 'bob']);
+    await bob.page.getByRole('button', { name: '# general' }).click();
+    await bob.shows('messages', general);
+    await admin.type('Message', 'still there?');
+    await bob.page.locator('.unread', { hasText: '# rust' }).click();
+    await bob.shows('messages', rust);
     await admin.page.getByLabel('Remove bob').click();
     await rooms(bob, ['# general']);
     await bob.shows('messages', general);
@@ -107,7 +94,7 @@ describe('applications with users', { skip: withoutChromium, concurrency: true }
 
     await soon(async () => (await (await asBob('messages', 'general')).json()).messages.map(({ user, data }) => `${user}: ${data}`), general);
     await admin.page.reload();
-    await admin.shows('messages', ['admin: anyone here?']);
+    await admin.shows('messages', rust);
     await admin.page.getByRole('button', { name: '# general' }).click();
     await admin.shows('messages', general);
 

@@ -1,5 +1,6 @@
 // Starts an example with the command that the manual gives for it.
 
+import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { readFileSync } from 'node:fs';
@@ -19,13 +20,15 @@ export function startExample(t, heading, env) {
   const child = spawn('bash', ['--norc', '-euc', command], { cwd: root, env: { ...inherited, WRS_BIN: resolve(BINARY), ...env }, detached: true });
   let output = '';
   for (const stream of [child.stdout, child.stderr]) stream.on('data', (chunk) => { output += chunk; });
-  const closed = once(child, 'close');
+  let hasEnded = false;
+  const closed = once(child, 'close').then(() => { hasEnded = true; });
   t.after(async () => {
     try { process.kill(-child.pid, 'SIGKILL'); } catch { /* All have ended. */ }
     await closed;
   });
   return async (pattern) => {
-    await eventually(() => pattern.test(output) || output, true, 2 * PATIENCE_MS);
+    await eventually(() => pattern.test(output) || hasEnded || output, true, 2 * PATIENCE_MS);
+    assert.match(output, pattern);
     return pattern.exec(output);
   };
 }

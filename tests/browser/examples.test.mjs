@@ -151,14 +151,16 @@ describe('examples', () => {
       const page = await browser.newPage();
       await page.goto(address);
       const shown = () => page.locator('#news li').allTextContents();
-      await eventually(() => page.textContent('#state'), `Live from http://127.0.0.1:${TICKER_PORT}`);
+      await eventually(() => page.textContent('#state'), 'Live', 20000);
       await news('It works');
       await news('<b>Text stays text</b>');
       await eventually(shown, ['<b>Text stays text</b>', 'It works']);
       await run(kill);
-      await eventually(() => page.textContent('#state'), `Live from http://127.0.0.1:${TICKER_PORT + 1}, no headlines missed`, 20000);
+      await eventually(() => page.textContent('#state'), 'Live again, no headlines missed', 20000);
       await news('Still here');
       await eventually(shown, ['Still here', '<b>Text stays text</b>', 'It works']);
+      await page.reload();
+      await eventually(shown, ['Still here', '<b>Text stays text</b>', 'It works'], 20000);
     } finally {
       await browser.close();
       await ticker.stop();
