@@ -2,12 +2,16 @@
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "a test that cannot run has failed")]
 
+#[allow(dead_code, reason = "these tests use only some of the helpers")]
+#[path = "../../tests/src/real/process.rs"]
+mod process;
+
 use std::process::{Command, Output};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_wrs-glommio");
 
 fn in_shell(script: &str) -> Output {
-    Command::new("sh").args(["-c", script, PROGRAM]).output().unwrap()
+    process::output(Command::new("sh").args(["-c", script, PROGRAM])).unwrap()
 }
 
 #[test]

@@ -22,6 +22,7 @@ fn file(name: &str, content: &[u8]) -> PathBuf {
 fn create_many(node: &Node, count: usize) {
     let authority = node.url.strip_prefix("http://").unwrap();
     let mut stream = TcpStream::connect(authority).unwrap();
+    stream.set_write_timeout(Some(crate::PATIENCE)).unwrap();
     let mut answers = BufReader::new(stream.try_clone().unwrap());
     let reading = std::thread::spawn(move || {
         let mut text = String::new();
@@ -33,7 +34,7 @@ fn create_many(node: &Node, count: usize) {
         let fields = format!("Host: {authority}\r\nConnection: {connection}\r\nContent-Length: 18");
         write!(stream, "POST /channels HTTP/1.1\r\n{fields}\r\n\r\n{{\"pattern\":\"echo\"}}").unwrap();
     }
-    assert_eq!(reading.join().unwrap(), count);
+    assert_eq!(crate::process::join(reading), count);
 }
 
 #[test]
@@ -140,7 +141,7 @@ fn a_channels_url_leads_to_its_node_and_takes_no_token_of_ours_along() {
     let mut command = wrs(&[("WRS_AUTH_TOKEN", "0pen-api")]);
     command.args(["sub", &foreign]);
     Running::start(command).finish().failed(1);
-    let [lookup, head] = heard.join().unwrap();
+    let [lookup, head] = crate::process::join(heard);
     assert!(
         lookup.starts_with(&format!("GET /relay/channels/{id} HTTP/1.1")) && !lookup.contains("0pen-api"),
         "{lookup}"
@@ -172,7 +173,7 @@ fn what_names_no_channel_is_refused_without_its_token() {
 /// The first line that a command says beside its output.
 fn remark(command: &mut Running) -> String {
     let mut said = String::new();
-    BufReader::new(command.child().stderr.take().unwrap()).read_line(&mut said).unwrap();
+    BufReader::new(crate::process::Pipe(command.child().stderr.take().unwrap())).read_line(&mut said).unwrap();
     said
 }
 

@@ -89,5 +89,5 @@ fn create_deletes_a_channel_whose_settings_an_older_server_has_ignored() {
     command.args(["create", "pub-sub", "--durable", "--url", &url]);
     let error = Running::start(command).finish().failed(1);
     assert!(error.contains("does not support --durable") && error.contains("no channel was created"), "{error}");
-    assert_eq!(server.join().unwrap(), ["POST /channels HTTP/1.1", "DELETE /channels/D679-05F5 HTTP/1.1"]);
+    assert_eq!(crate::process::join(server), ["POST /channels HTTP/1.1", "DELETE /channels/D679-05F5 HTTP/1.1"]);
 }

@@ -1,6 +1,6 @@
 //! Histories on the command line, and what works where a proxy lets no WebSocket through.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -145,7 +145,7 @@ fn a_subscriber_that_is_cut_off_goes_on_where_it_was() {
     let proxy = Proxy::before(&node, None);
     let mut sub = proxy.command(&node, &["sub", &id, &token, "--since", "now"]);
     let mut lines = sub.lines();
-    let mut remarks = BufReader::new(sub.child().stderr.take().unwrap()).lines().map(Result::unwrap);
+    let mut remarks = sub.remarks();
     node.await_clients(&id, 1);
     node.run(&["pub", &id, &token, "1"]).done();
     assert_eq!(lines.next().as_deref(), Some("1"));

@@ -9,12 +9,15 @@ mod connect;
 mod history;
 mod hooks;
 mod names;
+#[allow(dead_code, reason = "these tests use only some of the helpers")]
+#[path = "../../../tests/src/real/process.rs"]
+mod process;
 mod queues;
 mod shell;
 mod warnings;
 mod wildcards;
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::process::{Child, ChildStdin, Command, Output, Stdio};
@@ -58,7 +61,7 @@ struct Running(Option<Child>);
 
 impl Running {
     fn start(mut command: Command) -> Running {
-        Running(Some(command.spawn().unwrap()))
+        Running(Some(process::spawn(&mut command).unwrap()))
     }
 
     fn child(&mut self) -> &mut Child {
@@ -70,7 +73,12 @@ impl Running {
     }
 
     fn lines(&mut self) -> impl Iterator<Item = String> + use<> {
-        BufReader::new(self.child().stdout.take().unwrap()).lines().map(Result::unwrap)
+        process::lines(self.child().stdout.take().unwrap())
+    }
+
+    /// The lines of its standard error.
+    fn remarks(&mut self) -> impl Iterator<Item = String> + use<> {
+        process::lines(self.child().stderr.take().unwrap())
     }
 
     #[cfg(unix)]
@@ -81,21 +89,7 @@ impl Running {
 
     /// Its exit code and what it wrote.
     fn finish(mut self) -> Finished {
-        let child = self.0.take().unwrap();
-        let mut guard = Running(Some(child));
-        // Pipes are read while it runs: a full one would keep it from ending.
-        let read = |pipe: Option<Box<dyn Read + Send>>| {
-            std::thread::spawn(move || {
-                let mut bytes = Vec::new();
-                pipe.map(|mut pipe| pipe.read_to_end(&mut bytes));
-                bytes
-            })
-        };
-        let stdout = read(guard.child().stdout.take().map(|pipe| Box::new(pipe) as _));
-        let stderr = read(guard.child().stderr.take().map(|pipe| Box::new(pipe) as _));
-        let status = until("the end of a command", || guard.child().try_wait().unwrap());
-        guard.0 = None;
-        Finished::from(Output { status, stdout: stdout.join().unwrap(), stderr: stderr.join().unwrap() })
+        Finished::from(process::finish(self.child()))
     }
 }
 
@@ -150,10 +144,11 @@ impl Node {
         let mut command = wrs(env);
         command.args(["--port-api", "0", "--port-node", "0", "--shards", "2"]).stderr(Stdio::inherit());
         let mut running = Running::start(command);
-        let mut lines = running.lines();
-        let url = lines.find_map(|line| Some(line.split_once("listening on ")?.1.to_owned())).unwrap();
+        let mut log = running.child().stdout.take().unwrap();
+        let url =
+            process::lines(&mut log).find_map(|line| Some(line.split_once("listening on ")?.1.to_owned())).unwrap();
         // Its log is read, or a full pipe would stop it.
-        std::thread::spawn(move || lines.for_each(drop));
+        std::thread::spawn(move || std::io::copy(&mut log, &mut std::io::sink()));
         Node { running, url }
     }
 
@@ -179,7 +174,7 @@ impl Node {
         // It may end before it has read everything.
         let writing = std::thread::spawn(move || drop(stdin.write_all(&input)));
         let finished = running.finish();
-        writing.join().unwrap();
+        process::join(writing);
         finished
     }
 
@@ -788,4 +783,14 @@ fn a_certificate_is_checked_unless_told_otherwise() {
         ("WRS_SSL_KEY_PATH", key.to_str().unwrap()),
     ]);
     assert!(node.run(&["health", "--ca", trusted.to_str().unwrap()]).failed(1).contains("certificate"));
+}
+
+/// Runs the test for SIGHUP again, in a process that ignores that signal as under `nohup`.
+#[cfg(unix)]
+#[test]
+fn children_do_not_inherit_ignored_signals() {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", "trap '' HUP INT QUIT; exec \"$0\" a_hangup_lets_running_commands_finish"]);
+    let out = Finished::from(process::output(shell.arg(std::env::current_exe().unwrap())).unwrap()).done();
+    assert!(out.contains("1 passed"), "{out}");
 }

@@ -68,7 +68,8 @@ impl Drop for Jobs {
 /// The next line on a worker's standard error.
 fn next_remark(worker: &mut Running) -> String {
     let mut remark = String::new();
-    let mut remarks = std::io::BufReader::with_capacity(1, worker.child().stderr.as_mut().unwrap());
+    let mut remarks =
+        std::io::BufReader::with_capacity(1, crate::process::Pipe(worker.child().stderr.as_mut().unwrap()));
     std::io::BufRead::read_line(&mut remarks, &mut remark).unwrap();
     remark
 }
@@ -306,7 +307,7 @@ fn a_lease_is_extended_and_a_worker_outlasts_a_crash_of_its_node() {
     let port = jobs.node.port().to_owned();
     jobs.node.running = Running(None);
     // Only an extension is sent while the command runs.
-    let mut remarks = std::io::BufReader::new(worker.child().stderr.take().unwrap());
+    let mut remarks = std::io::BufReader::new(crate::process::Pipe(worker.child().stderr.take().unwrap()));
     let mut remark = String::new();
     while !remark.contains("(retrying)") {
         assert!(std::io::BufRead::read_line(&mut remarks, &mut remark).unwrap() > 0, "{remark}");

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-use crate::{Running, wrs};
+use crate::{Running, process, wrs};
 
 fn printed(arguments: &[&str]) -> String {
     // No configuration is needed.
@@ -17,12 +17,12 @@ fn read_by(program: &[&str], script: &str) -> String {
     let (name, arguments) = program.split_first().unwrap();
     let mut command = Command::new(name);
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().map_err(|error| format!("this test needs {name}: {error}")).unwrap();
+    let mut child = process::spawn(&mut command).map_err(|error| format!("this test needs {name}: {error}")).unwrap();
     let mut stdin = child.stdin.take().unwrap();
     let script = script.to_owned();
     let writing = std::thread::spawn(move || stdin.write_all(script.as_bytes()));
-    let output = child.wait_with_output().unwrap();
-    writing.join().unwrap().unwrap();
+    let output = process::finish(&mut child);
+    process::join(writing).unwrap();
     let complaints = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && complaints.is_empty(), "{program:?}: {complaints}");
     String::from_utf8(output.stdout).unwrap()

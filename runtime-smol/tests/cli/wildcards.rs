@@ -1,7 +1,5 @@
 //! `sub` with a wildcard.
 
-use std::io::{BufRead, BufReader};
-
 use serde_json::Value;
 
 use crate::Node;
@@ -34,7 +32,7 @@ fn a_wildcard_prints_the_latest_and_later_messages_with_their_channels() {
     run(&["pub", "device:a+b:2", "new"]).done();
     assert_eq!(lines.next().unwrap(), "device:a+b:2 new");
     run(&["delete", "device:a+b:1"]).done();
-    let remark = BufReader::new(sub.child().stderr.take().unwrap()).lines().next().unwrap().unwrap();
+    let remark = sub.remarks().next().unwrap();
     assert!(remark.ends_with("removed: device:a+b:1"), "{remark}");
 }
 

@@ -20,7 +20,7 @@ impl Library {
         std::fs::write(&source, text).unwrap();
         let mut compiler = Command::new("cc");
         let compiler = compiler.args(["-shared", "-fPIC", "-O1", "-o"]).arg(library.path()).arg(&source).arg("-ldl");
-        let output = compiler.output().map_err(|error| format!("there is no C compiler: {error}"))?;
+        let output = super::process::output(compiler).map_err(|error| format!("there is no C compiler: {error}"))?;
         if output.status.success() { Ok(library) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
     }
 

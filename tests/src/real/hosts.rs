@@ -24,7 +24,7 @@ impl Hosts {
         let directory = Certificate::new();
         let path = directory.directory().join("hosts");
         std::fs::write(&path, lines.join("\n") + "\n").map_err(|error| error.to_string())?;
-        match before(&path, Path::new("true")).output() {
+        match super::process::output(&mut before(&path, Path::new("true"))) {
             Ok(output) if output.status.success() => Ok(Hosts { path, _directory: directory }),
             Ok(output) => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
             Err(error) => Err(format!("unshare: {error}")),

@@ -18,6 +18,7 @@ mod hosts;
 mod http;
 #[cfg(unix)]
 mod links;
+pub mod process;
 mod reader;
 mod receiver;
 mod runtime;

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use serde_json::Value;
 
-use super::{Events, Http, Objects, PATIENCE, Response, Runtime, Stream, Ws, upgrade_request};
+use super::{Events, Http, Objects, PATIENCE, Response, Runtime, Stream, Ws, process, upgrade_request};
 
 /// What a child has written so far.
 #[derive(Default)]
@@ -66,10 +66,9 @@ impl Lines {
 
     /// Waits until the output has been read to its end, unless reading is paused.
     fn wait_for_end(&self) {
-        let mut state = self.0.0.lock().unwrap();
-        while !state.ended && !state.left {
-            state = self.0.1.wait(state).unwrap();
-        }
+        let state = self.0.0.lock().unwrap();
+        let waited = self.0.1.wait_timeout_while(state, PATIENCE, |state| !state.ended && !state.left).unwrap().1;
+        assert!(!waited.timed_out() || std::thread::panicking(), "a child of the server holds its output open");
     }
 }
 
@@ -147,7 +146,7 @@ fn command(runtime: Runtime, settings: &[&str]) -> Command {
 
 /// Runs the program to its end: exit code, standard output, standard error.
 pub fn exit_of(runtime: Runtime, settings: &[&str]) -> (Option<i32>, String, String) {
-    let output = command(runtime, settings).output().unwrap();
+    let output = process::output(&mut command(runtime, settings)).unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     (output.status.code(), text(output.stdout), text(output.stderr))
 }
@@ -159,8 +158,7 @@ pub fn exit_unread(runtime: Runtime, settings: &[&str]) -> Option<i32> {
     command.stdout(writer.try_clone().unwrap()).stderr(writer.try_clone().unwrap());
     // It goes on when the reader is dropped.
     std::thread::spawn(move || while writer.write_all(&[b'x'; 1 << 10]).is_ok() {});
-    let mut child = command.spawn().unwrap();
-    super::until("the program ends", || child.try_wait().unwrap()).code()
+    process::finish(&mut process::spawn(&mut command).unwrap()).status.code()
 }
 
 impl Server {
@@ -179,7 +177,8 @@ impl Server {
     fn start_on(runtime: Runtime, settings: &[&str], port: u16, node_port: u16) -> Result<Server, String> {
         let mut command = command(runtime, settings);
         command.args(["--port-api", &port.to_string(), "--port-node", &node_port.to_string()]);
-        let mut child = command.spawn().map_err(|error| format!("{:?}: {error}", command.get_program()))?;
+        let mut child =
+            process::spawn(&mut command).map_err(|error| format!("{:?}: {error}", command.get_program()))?;
         let (out, err) = (Lines::default(), Lines::default());
         out.follow(child.stdout.take().unwrap());
         err.follow(child.stderr.take().unwrap());

@@ -13,9 +13,10 @@
 /// | `quick` | `cargo test`, if the server's tier is `quick` too |
 /// | `long` | `scripts/test-long` |
 /// | `needs_cc`, `needs_io_uring`, `needs_namespaces`, `needs_released` | `scripts/test-long`, if the prerequisite is present |
+/// | `needs_released_before_0_4`, `needs_released_since_0_4` | Like `needs_released`, but only with those releases |
 /// | `load` | `scripts/test-long load` |
 ///
-/// The tags of the last two rows become the last part of the test's name, so that the script can select them.
+/// The tags of the last three rows become the last part of the test's name, so that the script can select them.
 #[macro_export]
 macro_rules! scenario_test {
     ([quick] [quick $($default:ident)?] $($test:tt)*) => {
@@ -33,6 +34,12 @@ macro_rules! scenario_test {
     ([$tier:ident] [needs_released $default:ident] $($test:tt)*) => {
         $crate::scenario_test! { @tagged needs_released "needs a released server: scripts/test-long" $($test)* }
     };
+    ([$tier:ident] [needs_released_before_0_4 $default:ident] $($test:tt)*) => {
+        $crate::scenario_test! { @tagged needs_released_before_0_4 "needs a released server: scripts/test-long" $($test)* }
+    };
+    ([$tier:ident] [needs_released_since_0_4 $default:ident] $($test:tt)*) => {
+        $crate::scenario_test! { @tagged needs_released_since_0_4 "needs a released server: scripts/test-long" $($test)* }
+    };
     ([$tier:ident] [load $default:ident] $($test:tt)*) => {
         $crate::scenario_test! { @tagged load_test "needs an idle machine: scripts/test-long load" $($test)* }
     };
@@ -49,14 +56,18 @@ macro_rules! scenario_test {
         $(#[$mark])*
         #[test]
         $($ignore)*
-        fn $name() $body
+        fn $name() {
+            $crate::real::process::with_deadline(|| $body);
+        }
     };
     (@tagged $tag:ident $reason:literal $(#[$mark:meta])* $name:ident $body:block) => {
         $(#[$mark])*
         mod $name {
             #[test]
             #[ignore = $reason]
-            fn $tag() $body
+            fn $tag() {
+                $crate::real::process::with_deadline(|| $body);
+            }
         }
     };
 }

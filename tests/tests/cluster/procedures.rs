@@ -92,7 +92,7 @@ impl Site {
         let mut shell = Command::new("timeout");
         shell.args([&PATIENCE.as_secs().to_string(), "bash", "-c", &script]).env("ID", id);
         shell.env("SERVER", self.runtime.kind.binary()).env("WRS_API_PORT", self.cluster.node(node).port.to_string());
-        shell.output().unwrap()
+        wrs_tests::real::process::output(&mut shell).unwrap()
     }
 
     /// Follows a procedure for the node `target`. Its `wrs` commands address the node `asked`.
