@@ -1,4 +1,4 @@
-//! `wrs init`: writes a configuration file and its secret files. It never overwrites a file.
+//! `wrs init`: writes a configuration file and its secret files. It never overwrites a file, and only appends to `.gitignore`.
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write};
@@ -9,10 +9,13 @@ use std::path::{Path, PathBuf};
 use crate::arguments::Arguments;
 use crate::failure::Failure;
 use crate::grammar::Grammar;
+use crate::note::note;
 use crate::program::program;
 use crate::stdio::Output;
 
 const TEMPLATE: &str = include_str!("init.toml");
+/// The line in `.gitignore` for the template's data directory.
+const IGNORED_DATA: &str = "/data/";
 /// The random bytes in each secret.
 const SECRET_BYTES: usize = 32;
 
@@ -21,7 +24,8 @@ pub const GRAMMAR: Grammar = Grammar {
     usage: "init [DIRECTORY]",
     about: "Writes the configuration file wrs.toml, and a random API token and JWT secret in secrets/. The file enables \
             authentication, a data directory, limits, and namespaces for rooms, users, streams and jobs. DIRECTORY \
-            defaults to the current one. If one of the files exists, nothing is written.",
+            defaults to the current one. If one of the files exists, nothing is written. It also adds the data \
+            directory to .gitignore.",
     positionals: 0..=1,
     needs_node: false,
     ..Grammar::PLAIN
@@ -56,7 +60,28 @@ pub async fn run(mut arguments: Arguments) -> Result<(), Failure> {
         files.push(NewFile { path: secrets.join(".gitignore"), content: "*\n".to_owned(), mode: 0o600 });
     }
     write_all(&files)?;
+    let ignore_file = directory.join(".gitignore");
+    if let Err(error) = ignore_data_directory(&ignore_file) {
+        note(&format!(
+            "cannot add {IGNORED_DATA} to {}: {error}; keep it out of version control",
+            ignore_file.display()
+        ));
+    }
     Output::new().last(format!("Created {}.\n\n{}", names.join(", "), next_commands(&config)).as_bytes()).await
+}
+
+/// Adds the data directory to a `.gitignore`, which may exist. Unlike a file inside the directory, the line survives its removal.
+fn ignore_data_directory(path: &Path) -> io::Result<()> {
+    let content = match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        content => content?,
+    };
+    if content.split(|byte| *byte == b'\n').any(|line| line.trim_ascii_end() == IGNORED_DATA.as_bytes()) {
+        return Ok(());
+    }
+    let line_break = if content.is_empty() || content.ends_with(b"\n") { "" } else { "\n" };
+    let mut file = OpenOptions::new().append(true).create(true).open(path)?;
+    file.write_all(format!("{line_break}{IGNORED_DATA}\n").as_bytes())
 }
 
 fn random_secret() -> Result<String, Failure> {

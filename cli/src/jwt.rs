@@ -18,8 +18,8 @@ const TTL_DEFAULT: Duration = Duration::from_secs(3_600);
 pub const GRAMMAR: Grammar = Grammar {
     usage: "jwt USER [--receive PATTERNS] [--send PATTERNS] [--ttl TIME]",
     about: "Signs a token for USER with WRS_JWT_SECRET and prints it, for development. It also uses WRS_JWT_ISSUER, \
-            WRS_JWT_AUDIENCE and WRS_JWT_USER if they are set. Without --receive and --send, the rules in \
-            WRS_NAMESPACES decide what the user may do.\n\n  \
+            WRS_JWT_AUDIENCE and WRS_JWT_USER if they are set. Without --receive and --send, the namespaces' \
+            rules decide what the user may do.\n\n  \
             wrs jwt ada --receive 'room:*,user:ada' --send room:42",
     flags: &[
         flag("--receive", "PATTERNS", "channels to receive from, separated by commas"),

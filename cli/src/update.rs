@@ -1,5 +1,7 @@
 //! `wrs update`.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 use wrs_core::config::Config;
 
@@ -8,9 +10,10 @@ use crate::channel::Channel;
 use crate::create::changeable_settings;
 use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
-use crate::http::{Call, word};
+use crate::http::{Answer, Call, word};
 use crate::limits::{ANSWER_TIMEOUT, CHANNELS_PER_PAGE};
 use crate::node::{Node, within};
+use crate::note::note;
 use crate::stdio::{Input, Output};
 
 /// The grammar of `update`.
@@ -19,60 +22,143 @@ pub const GRAMMAR: Grammar = Grammar {
     about: "Changes a channel's settings, and keeps its data and clients.",
     flags: &[
         flag("--namespace", "NAME", "give all its channels the namespace's current settings"),
+        flag("--recreate", "", "replace those that cannot change, and delete their data"),
         flag("--client-limit", "N", "maximum connected clients; -1 is unlimited"),
         flag("--timeout", "MS", "expire when idle, such as 10m; -1 is never"),
         flag("--history-size", "N", "maximum number of stored messages"),
         flag("--history-ttl", "MS", "maximum age of stored messages; -1 is unlimited"),
         flag("--history-bytes", "N", "maximum total size of stored messages, such as 64K"),
         flag("--queue", "SETTINGS", "for work-queue, such as lease=1m,attempts=3,backoff=5s"),
-        flag("--slow", "POLICY", "close or skip, for slow readers"),
-        flag("--send-buffer", "N", "unsent bytes at which a reader is slow, such as 64K"),
+        flag("--slow", "POLICY", "close or skip readers past --send-buffer N"),
+        flag("--send-buffer", "N", "unsent bytes at which a reader is slow, such as 64K").unlisted(),
         flag("--json", "", "print the changed channel as JSON"),
     ],
     positionals: 0..=2,
     ..Grammar::PLAIN
 };
 
+/// What deleting some channels loses.
+#[derive(Default)]
+struct Loss {
+    channels: u64,
+    messages: u64,
+    clients: u64,
+}
+
+impl Loss {
+    fn add(&mut self, channel: &Value) {
+        let count = |pointer| channel.pointer(pointer).and_then(Value::as_u64).unwrap_or(0);
+        self.channels += 1;
+        self.messages += count("/stored/messages");
+        self.clients += count("/clients");
+    }
+
+    fn describe(&self) -> String {
+        format!(
+            "their stored messages and tasks ({}), client connections ({}), cursors, webhooks and scoped tokens",
+            self.messages, self.clients
+        )
+    }
+}
+
+/// The progress of `--namespace`.
+#[derive(Default)]
+struct Tally {
+    updated: u64,
+    recreated: Loss,
+    /// The ids of the recreated channels, which later pages may list.
+    new_ids: HashSet<String>,
+    failed: u64,
+    first_failure: Option<String>,
+    /// The failed channels that `--recreate` would replace.
+    recreatable: Loss,
+}
+
+impl Tally {
+    /// Counts the response to the update of a listed channel.
+    fn add(&mut self, channel: &Value, response: &Answer) -> Result<(), Failure> {
+        match (response.status, response.success()) {
+            (_, Ok(body)) => match body.get("data").map(|new| word(new, "id")) {
+                Some(id) if id != word(channel, "id") => {
+                    self.recreated.add(channel);
+                    self.new_ids.insert(id);
+                }
+                _ => self.updated += 1,
+            },
+            // It has expired since it was listed.
+            (404, _) => {}
+            (400 | 409, Err(Failure::Refused(failure))) => {
+                self.failed += 1;
+                self.first_failure.get_or_insert(format!("{}: {failure}", word(channel, "name")));
+                let problem: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+                if word(&problem, "code") == "settings-differ" && channel.get("feed").is_none() {
+                    self.recreatable.add(channel);
+                }
+            }
+            (_, Err(failure)) => return Err(failure),
+        }
+        Ok(())
+    }
+
+    fn summary(&self, namespace: &str) -> String {
+        let summary = format!("channels updated in {namespace}: {}", self.updated);
+        match self.recreated.channels {
+            0 => summary,
+            count => format!("{summary}, recreated: {count}, which lost {}", self.recreated.describe()),
+        }
+    }
+}
+
 /// Updates every channel of a namespace. One that cannot be updated does not stop the others.
-async fn update_namespace(node: &Node, namespace: &str, body: &str) -> Result<(), Failure> {
+async fn update_channels(node: &Node, namespace: &str, body: &str, tally: &mut Tally) -> Result<(), Failure> {
     let (prefix, mut after) = (format!("{namespace}:"), String::new());
-    let (mut updated, mut failed, mut first_failure) = (0u64, 0u64, None);
     loop {
         let page = node.ask("GET", &format!("/channels?limit={CHANNELS_PER_PAGE}{after}"), None).await?.success()?;
         let channels = page.get("data").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
         for channel in channels.iter().filter(|channel| word(channel, "name").starts_with(&prefix)) {
-            let response = node.ask("PATCH", &format!("/channels/{}", word(channel, "id")), Some(body)).await?;
-            match (response.status, response.success()) {
-                (_, Ok(_)) => updated += 1,
-                // It has expired since it was listed.
-                (404, _) => {}
-                (400 | 409, Err(Failure::Refused(failure))) => {
-                    failed += 1;
-                    first_failure.get_or_insert(format!("{}: {failure}", word(channel, "name")));
-                }
-                (_, Err(failure)) => return Err(failure),
+            let id = word(channel, "id");
+            if !tally.new_ids.remove(&id) {
+                tally.add(channel, &node.ask("PATCH", &format!("/channels/{id}"), Some(body)).await?)?;
             }
         }
         match channels.last() {
             Some(last) if channels.len() >= CHANNELS_PER_PAGE => after = format!("&after={}", word(last, "id")),
-            _ => break,
+            _ => return Ok(()),
         }
     }
-    let summary = format!("channels updated in {namespace}: {updated}");
-    match first_failure {
-        Some(first) => Err(Failure::refused(format!("{summary}, not updated: {failed}, such as {first}"))),
-        None => Output::new().last(summary.as_bytes()).await,
+}
+
+async fn update_namespace(node: &Node, namespace: &str, body: &str, recreates: bool) -> Result<(), Failure> {
+    let mut tally = Tally::default();
+    let result = update_channels(node, namespace, body, &mut tally).await;
+    let summary = tally.summary(namespace);
+    if result.is_err() && tally.updated + tally.recreated.channels > 0 {
+        note(&summary);
     }
+    result?;
+    let Some(first) = &tally.first_failure else { return Output::new().last(summary.as_bytes()).await };
+    let advice = match tally.recreatable.channels {
+        count if count > 0 && !recreates => {
+            format!(" With --recreate, {count} would be replaced, and lose {}.", tally.recreatable.describe())
+        }
+        _ => String::new(),
+    };
+    Err(Failure::refused(format!("{summary}, not updated: {}, such as {first}{advice}", tally.failed)))
 }
 
 /// Changes the settings of one channel or of a namespace's channels.
 pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
     let mut wanted = changeable_settings(&arguments)?;
+    let recreates = arguments.has("--recreate");
     if let Some(namespace) = arguments.text("--namespace").map(str::to_owned) {
         wanted.insert("inherit".to_owned(), true.into());
+        wanted.extend(recreates.then(|| ("recreate".to_owned(), true.into())));
         let node = Node::of(&arguments, config)?;
         arguments.done()?;
-        return update_namespace(&node, &namespace, &Value::Object(wanted).to_string()).await;
+        return update_namespace(&node, &namespace, &Value::Object(wanted).to_string(), recreates).await;
+    }
+    if recreates {
+        return Err(Failure::usage("--recreate requires --namespace"));
     }
     if wanted.is_empty() {
         return Err(Failure::usage("nothing to change: pass a setting such as --timeout, or --namespace"));

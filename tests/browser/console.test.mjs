@@ -153,6 +153,9 @@ describe('console', { skip: withoutChromium }, () => {
         'Users have the rights that http://backend.example/rights grants']);
     await call('POST', 'channels/news:top/messages', API_TOKEN, 'first use');
     await eventually(() => cells('Namespaces', 'Channels'), ['1 of 5', '0 of 100,000']);
+    assert.deepEqual(await cells('Namespaces', 'Differences'), ['–', '–']);
+    await call('PATCH', 'channels/news:top', API_TOKEN, JSON.stringify({ clientLimit: 7 }));
+    await eventually(async () => (await cells('Namespaces', 'Differences'))[0].includes('Run wrs update --namespace news.'), true);
     await showsOnlyText();
     await page.getByRole('link', { name: 'news', exact: true }).click();
     await eventually(() => cells('Channels', 'Channel'), ['news:top']);

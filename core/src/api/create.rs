@@ -44,7 +44,7 @@ pub(super) const PUT_FIELDS: [&str; 13] = [
     "feed",
     "auth",
 ];
-pub(super) const PATCH_FIELDS: [&str; 14] = [
+pub(super) const PATCH_FIELDS: [&str; 15] = [
     "pattern",
     "clientLimit",
     "timeout",
@@ -58,6 +58,7 @@ pub(super) const PATCH_FIELDS: [&str; 14] = [
     "queue",
     "feed",
     "inherit",
+    "recreate",
     "auth",
 ];
 
@@ -100,16 +101,29 @@ pub(crate) fn put_settings(
     Ok((PartialSettings::parse(fields, send_buffer_max).map_err(Problem::bad_request)?, feed))
 }
 
-/// Reads the body of `PATCH /channels/{id}`, and its fields `feed` and `inherit`.
-pub(crate) fn patch_settings(
-    headers: &impl Fields,
-    body: &[u8],
-    send_buffer_max: usize,
-) -> Result<(PartialSettings, Option<String>, bool), Problem> {
-    let [fields @ .., feed, inherit, _] = members::read(body, is_form(headers)?, PATCH_FIELDS)?;
-    let inherits = inherit.map_or(Some(false), |given| text::switch(text::value(&given)));
-    let inherits = inherits.ok_or(Problem::bad_request("The field \"inherit\" must be true or false."))?;
-    Ok((PartialSettings::parse(fields, send_buffer_max).map_err(Problem::bad_request)?, feed, inherits))
+/// The body of `PATCH /channels/{id}`.
+#[derive(Debug)]
+pub(crate) struct Patch {
+    pub(crate) given: PartialSettings,
+    pub(crate) feed: Option<String>,
+    /// Whether omitted settings come from the namespace.
+    pub(crate) inherits: bool,
+    /// Whether the channel is replaced if it cannot be changed.
+    pub(crate) recreates: bool,
+}
+
+pub(crate) fn patch_settings(headers: &impl Fields, body: &[u8], send_buffer_max: usize) -> Result<Patch, Problem> {
+    let [fields @ .., feed, inherit, recreate, _] = members::read(body, is_form(headers)?, PATCH_FIELDS)?;
+    let switch = |field: &str, given: Option<String>| {
+        let is_on = given.map_or(Some(false), |given| text::switch(text::value(&given)));
+        is_on.ok_or_else(|| Problem::bad_request(format!("The field \"{field}\" must be true or false.")))
+    };
+    let (inherits, recreates) = (switch("inherit", inherit)?, switch("recreate", recreate)?);
+    if recreates && !inherits {
+        return Err(Problem::bad_request("The field \"recreate\" needs \"inherit\":true."));
+    }
+    let given = PartialSettings::parse(fields, send_buffer_max).map_err(Problem::bad_request)?;
+    Ok(Patch { given, feed, inherits, recreates })
 }
 
 /// The content type of HTML forms, and curl's default for any body.

@@ -84,6 +84,10 @@ impl From<BackendError> for Problem {
     }
 }
 
+fn absent_name(detail: &'static str) -> Problem {
+    Problem::not_found(detail).coded("no-channel")
+}
+
 impl From<Denied> for Problem {
     fn from(denied: Denied) -> Self {
         match denied {
@@ -109,7 +113,17 @@ impl From<Denied> for Problem {
             Denied::CannotManage => {
                 Problem::forbidden("This operation requires the channel's own token, not a scoped token.")
             }
-            Denied::NoNamedChannel => Problem::no_channel().coded("no-channel"),
+            Denied::NoNamedChannel => absent_name(
+                "Channel not found. It has not been used yet, or it was deleted or has expired.",
+            ),
+            Denied::NoNamespace => absent_name(
+                "Channel not found. Its namespace is not configured, so first use does not create it. Check the name, add the \
+                 namespace to the server's configuration, or create the channel with PUT.",
+            ),
+            Denied::NoPattern => absent_name(
+                "Channel not found. Its namespace has no \"pattern\", so first use does not create it. Add one to the \
+                 namespace, or create the channel with PUT.",
+            ),
             Denied::MissingForName => Problem::unauthorized(
                 "A token is required. Pass it as \"Authorization: Bearer TOKEN\" or as ?token=TOKEN.",
             )
@@ -120,18 +134,18 @@ impl From<Denied> for Problem {
             }
             Denied::Token(error) => error.into(),
             Denied::UserCannotPublish => Problem::forbidden(
-                "This user may not publish to the channel. Check the token's claim \"wrs.send\", or the rules in \
-                 WRS_NAMESPACES if it has neither \"wrs.send\" nor \"wrs.receive\".",
+                "This user may not publish to the channel. Check the token's claim \"wrs.send\", or the namespace's \
+                 rules in \"allow\" if the token has neither \"wrs.send\" nor \"wrs.receive\".",
             )
             .coded("may-not-send"),
             Denied::UserCannotSubscribe => Problem::forbidden(
-                "This user may not receive from the channel. Check the token's claim \"wrs.receive\", or the rules in \
-                 WRS_NAMESPACES if it has neither \"wrs.send\" nor \"wrs.receive\".",
+                "This user may not receive from the channel. Check the token's claim \"wrs.receive\", or the namespace's \
+                 rules in \"allow\" if the token has neither \"wrs.send\" nor \"wrs.receive\".",
             )
             .coded("may-not-receive"),
             Denied::UncoveredWildcard => Problem::forbidden(
-                "No right covers the wildcard. One pattern with \"receive\", from the JWT or from a rule in \
-                 WRS_NAMESPACES, must match every name that it can match.",
+                "No right covers the wildcard. One pattern with \"receive\", from the JWT or from a rule of \
+                 the namespace, must match every name that it can match.",
             )
             .coded("may-not-receive"),
             Denied::Unanswered => {

@@ -35,6 +35,11 @@ impl SearchText {
     }
 }
 
+/// Whether `GET /namespaces` counts the channels that differ from their namespace.
+pub(crate) fn wants_differing(query: Query<'_>) -> Result<bool, Problem> {
+    Ok(switch(query, "differing")?.unwrap_or(false))
+}
+
 /// The filters of `GET /channels`.
 #[derive(Debug)]
 pub(crate) struct ChannelFilter {

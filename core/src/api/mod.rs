@@ -50,7 +50,7 @@ pub(crate) use channel_object::ChannelObject;
 pub(crate) use content_encoding::decode_body;
 pub use cors::Cors;
 pub use create::{MILLIS_OR_CLIENTS_MAX, TIMEOUT_MS_DEFAULT};
-pub(crate) use create::{patch_settings, post_settings, put_settings, query_settings};
+pub(crate) use create::{Patch, patch_settings, post_settings, put_settings, query_settings};
 pub(crate) use cross_origin::cors_for;
 pub use cross_origin::{effective_method, is_let_in, is_preflight, options};
 pub(crate) use error_body::ErrorBody;

@@ -74,6 +74,11 @@ impl Problem {
         Problem { code: Some(code), ..self }
     }
 
+    /// The same explanation as a plain 404.
+    pub(crate) fn without_route(self) -> Self {
+        Problem { status: StatusCode::NOT_FOUND, code: None, ..self }
+    }
+
     /// Adds a response header.
     #[must_use]
     pub(crate) fn with(mut self, name: &'static str, value: impl Into<Cow<'static, str>>) -> Self {
@@ -107,11 +112,16 @@ impl Problem {
             .because(Reason::NoChannel)
     }
 
-    /// 404 for a path whose channel has the form of neither an id nor a name.
-    pub(crate) fn not_a_channel() -> Self {
-        Problem::not_found(
-            "The channel is neither an id nor a name. A name needs a namespace and a colon, such as room:lobby.",
-        )
+    /// For a path whose channel has the form of neither an id nor a name: 404 if it resembles an id, and otherwise 400.
+    pub(crate) fn not_a_channel(channel: &str) -> Self {
+        let detail =
+            "The channel is neither an id nor a name. A name needs a namespace and a colon, such as room:lobby.";
+        let is_word = !channel.is_empty() && channel.bytes().all(|byte| byte.is_ascii_lowercase());
+        let fits_id = |byte: u8| byte.is_ascii_hexdigit() || byte.is_ascii_uppercase() || byte == b'-';
+        match channel.bytes().all(fits_id) && !is_word {
+            true => Problem::not_found(detail),
+            false => Problem::bad_request(detail).coded("bad-name"),
+        }
     }
 
     /// 413 for a message above `WRS_MAX_MESSAGE_SIZE`.

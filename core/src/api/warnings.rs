@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::answer::put_json_text;
+use crate::base::duration_scale::Scale;
 use crate::base::spelling::nearest;
 use crate::base::text::{self, is_same_name, shorten};
 use crate::codec::http::Query;
@@ -22,28 +23,6 @@ const WARNINGS_MAX: usize = 8;
 const UNKNOWN_NAMES_MAX: usize = 32;
 /// The Unix times of the years 2023 to 2049, in seconds. As milliseconds they are 19 to 29 days.
 const TIMESTAMPS: RangeInclusive<u64> = 1_700_000_000..=2_500_000_000;
-
-/// What a duration is used for. This decides which numbers without a unit are suspicious.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Scale {
-    /// Usually minutes or more, such as a time to live.
-    Long,
-    /// Usually seconds, such as the wait of a long poll.
-    Medium,
-    /// Often a fraction of a second.
-    Short,
-}
-
-impl Scale {
-    fn suggests_seconds(self, number: u64) -> bool {
-        match self {
-            // Such as 3600 and 86400: whole tens of minutes if they are seconds, and odd values otherwise.
-            Scale::Long => (1..1_000).contains(&number) || number.is_multiple_of(600) && !number.is_multiple_of(1_000),
-            Scale::Medium => (1..=60).contains(&number),
-            Scale::Short => (1..10).contains(&number),
-        }
-    }
-}
 
 /// The fields of a body, or the parameters of a query.
 #[derive(Clone, Copy, Debug)]
@@ -215,11 +194,8 @@ impl Warnings {
                 "The {subject} looks like a Unix timestamp, but was read as {number} milliseconds. Write a duration such as \
                  \"90s\", or \"{number}ms\" to confirm."
             ));
-        } else if scale.suggests_seconds(number) {
-            self.push(format!(
-                "The {subject} has no unit and was read as {number} milliseconds. Write \"{number}s\" for seconds, or \
-                 \"{number}ms\" to confirm."
-            ));
+        } else if let Some(warning) = scale.warning(number) {
+            self.push(format!("The {subject} {warning}."));
         }
     }
 

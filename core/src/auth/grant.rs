@@ -37,6 +37,10 @@ pub(crate) enum Denied {
 
     // On named channels.
     NoNamedChannel,
+    /// The same, for a name whose namespace is not configured.
+    NoNamespace,
+    /// The same, for a name whose namespace creates no channels on first use.
+    NoPattern,
     MissingForName,
     InvalidForName,
     Token(TokenError),

@@ -6,6 +6,7 @@ pub mod mutation;
 pub(crate) mod allowance;
 pub mod cursor;
 pub mod dense;
+pub(crate) mod duration_scale;
 pub mod id;
 pub(crate) mod name;
 pub mod random;

@@ -50,6 +50,7 @@ use bus::{Bus, Common};
 use channels::acknowledgements::Acknowledgements;
 use channels::creations::Creations;
 use channels::expiry::Expiries;
+use channels::namespace_check::NamespaceCheck;
 use channels::removals::Removals;
 use channels::statistics::Statistics;
 use channels::unused::UnusedChannels;
@@ -140,6 +141,7 @@ pub(crate) struct Broker {
     step_timer: Option<Time>,
     status: Status,
     summaries: Summaries,
+    namespace_check: NamespaceCheck,
     /// Peer messages for owners that may not decide yet.
     postponed: VecDeque<(PeerId, Mail)>,
 }
@@ -184,6 +186,7 @@ impl Broker {
             step_timer: None,
             status: Status::new(is_alone, config.shards),
             summaries: Summaries::new(0, 0),
+            namespace_check: NamespaceCheck::default(),
             postponed: VecDeque::new(),
         }
     }
@@ -208,6 +211,7 @@ impl Broker {
         if !Arc::ptr_eq(&before, &self.namespaces) {
             self.rights.clear(&mut self.shared.bus(cx), &self.namespaces);
             self.rights.review(&mut self.shared.bus(cx), &self.users);
+            self.namespace_check.start(&mut self.shared.bus(cx), &self.namespaces);
         }
         self.update_bridged_namespaces(cx);
         if self.shared.common.quotas.set_namespaces(&self.namespaces) {

@@ -48,11 +48,13 @@ fn try_reload(
     running: engine::Config,
     read: &impl Fn(&Path, usize) -> Result<Vec<u8>, String>,
 ) -> Result<Reloaded, String> {
-    let (sources, mut new) = options.sources().reread(read).map_err(|error| error.to_string())?;
+    let mut warnings = Vec::new();
+    let (sources, mut new) = options.sources().reread(read, &mut warnings).map_err(|error| error.to_string())?;
     let keys = options.sources().needing_restart(&sources).join(", ");
     let mut reloaded = Reloaded::default();
     if let Some(path) = sources.file() {
-        users::prepare(&mut new, read).map_err(|why| sources.explain(&why))?;
+        let more = users::prepare(&mut new, read).map_err(|why| sources.explain(&why))?;
+        warnings.extend(more.iter().map(|warning| sources.explain(warning)));
         // The other settings stay as they are, so the namespaces must be valid and safe with those too.
         let mut next = engine::Config { namespaces: new.namespaces, ..running };
         users::prepare(&mut next, read)
@@ -60,8 +62,10 @@ fn try_reload(
         let json = next.namespaces.json.as_deref().unwrap_or("{}");
         let bridge = next.bridge.as_ref().map(BridgeSettings::system);
         let namespaces = Reload::parse_namespaces(Ok(json.as_bytes()), &next).for_bridge(bridge);
-        reloaded.events =
-            vec![namespaces.event(), LogEvent(Event::ConfigReloaded { path: path.display().to_string() })];
+        reloaded.events.extend(warnings.into_iter().map(|why| LogEvent(Event::ConfigDoubtful { why })));
+        reloaded
+            .events
+            .extend([namespaces.event(), LogEvent(Event::ConfigReloaded { path: path.display().to_string() })]);
         reloaded.namespaces = Some(namespaces);
     }
     if !keys.is_empty() {

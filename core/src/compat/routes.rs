@@ -122,7 +122,9 @@ impl Resources {
     pub fn call(self, method: &Method, target: &Target) -> Result<Call, Problem> {
         let found = self.routes().find(is_released, method, target, PathName::None).transpose()?;
         let call = found.and_then(|(route, _)| Call::of(route));
-        call.ok_or_else(|| self.routes().explain_missing(target.path(), PathName::None).into())
+        // The released routes have no names, so every path without a call gets 404.
+        let missing = || self.routes().explain_missing(target.path(), PathName::None).without_route();
+        call.ok_or_else(|| missing().into())
     }
 
     /// Example requests for every route, as a method and a path in both spellings. An access rule that covers none of them

@@ -18,6 +18,7 @@ use crate::auth::admission::TokenHash;
 use crate::auth::tokens::{May, Pass, PassId};
 use crate::base::id::{ChannelId, NodeSession};
 use crate::model::catalogue::{Command, CreationLimits, Removal};
+use crate::model::channel::FEATURE_UPDATES_SINCE;
 use crate::model::channel::TASKS_SINCE;
 pub(crate) use crate::model::channel::{APPS_SINCE, STORAGE_SINCE, UPDATES_SINCE};
 use crate::model::members::NodeChange;
@@ -79,6 +80,7 @@ impl Logged {
     pub(super) fn since(&self) -> u8 {
         match &self.command {
             Command::Create { channel, .. } => channel.since(),
+            Command::Update { changes_features: true, .. } => FEATURE_UPDATES_SINCE,
             Command::Update { .. } => UPDATES_SINCE,
             Command::Delete { .. } | Command::Reset | Command::Node(_) => 1,
             Command::Hook { change, .. } if change.sets_push_options() => TASKS_SINCE,
@@ -139,7 +141,8 @@ fn put_command(out: &mut BytesMut, command: &Command) {
             out.put_u64_le(limits.total);
             out.put_u64_le(limits.per_creator);
         }
-        Command::Update { id, base, channel } => {
+        // The entry's version tells whether it changes features.
+        Command::Update { id, base, channel, .. } => {
             out.put_u8(UPDATE);
             put_whole(out, *id, channel);
             out.put_u32_le(*base);
@@ -244,7 +247,8 @@ fn read_command(reader: &mut Reader, version: u8) -> Option<Command> {
         }
         UPDATE => {
             let (id, channel) = read_whole(reader)?;
-            Command::Update { id, channel, base: u32::from_le_bytes(reader.array()?) }
+            let base = u32::from_le_bytes(reader.array()?);
+            Command::Update { id, channel, base, changes_features: version >= FEATURE_UPDATES_SINCE }
         }
         DELETE => {
             let id = read_id(reader)?;
@@ -478,6 +482,7 @@ pub(super) mod tests {
         for command in [
             create(Pattern::PubSub, false, None),
             Command::Update {
+                changes_features: false,
                 id,
                 base: 2,
                 channel: Channel::from(Properties { revision: 3, closable: true, ..Properties::clone(&newest()) }),

@@ -517,7 +517,7 @@ pub(super) mod tests {
         catalogue.apply(Time::ZERO, 1, &Command::create(id, echo()));
         builder.slice(&catalogue);
         let channel = Channel::from(Properties { revision: 1, send_buffer: Some(8_192), ..Properties::clone(&echo()) });
-        let update = Command::Update { id, base: 0, channel: channel.clone() };
+        let update = Command::Update { id, base: 0, channel: channel.clone(), changes_features: false };
         builder.note(&update);
         catalogue.apply(Time::ZERO, 2, &update);
         assert!(builder.slice(&catalogue));

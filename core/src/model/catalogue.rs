@@ -43,6 +43,8 @@ pub(crate) enum Command {
         id: ChannelId,
         base: u32,
         channel: Channel,
+        /// Whether it changes `presence`, `presenceState` or `closable`, which older nodes refuse.
+        changes_features: bool,
     },
     Delete {
         id: ChannelId,
@@ -95,6 +97,11 @@ impl CreationLimits {
 }
 
 impl Command {
+    /// Replaces the revision `old` of a channel.
+    pub(crate) fn update(id: ChannelId, old: &Channel, channel: Channel) -> Self {
+        Command::Update { id, base: old.revision, changes_features: !old.has_same_features(&channel), channel }
+    }
+
     /// Adds a channel without checking the limit of a namespace.
     pub(crate) fn create(id: ChannelId, channel: Channel) -> Self {
         Command::Create { id, channel, limits: CreationLimits::total(u64::MAX) }
@@ -120,6 +127,8 @@ impl RemovedName {
 pub(crate) enum Removed {
     Nothing,
     Name(RemovedName),
+    /// An update has replaced the channel's settings for presence.
+    Presence(ChannelId),
     All(Box<DeletedChannels>),
 }
 
@@ -200,7 +209,7 @@ impl Catalogue {
         let noted_or = |is_applied: bool, otherwise| if is_applied { Outcome::Noted } else { otherwise };
         let outcome = match command {
             Command::Create { id, channel, limits } => self.create(now, number, *id, channel, *limits),
-            Command::Update { id, base, channel } => self.update(now, *id, *base, channel),
+            Command::Update { id, base, channel, .. } => return self.update(now, *id, *base, channel),
             Command::Delete { id, why } => {
                 if *why == Removal::TimedOut {
                     self.last_expiry = self.last_expiry.max(number);
@@ -274,14 +283,16 @@ impl Catalogue {
         Channel { name: channel.name.clone(), properties: Arc::clone(&source.properties) }
     }
 
-    fn update(&mut self, now: Time, id: ChannelId, base: u32, channel: &Channel) -> Outcome {
+    fn update(&mut self, now: Time, id: ChannelId, base: u32, channel: &Channel) -> (Outcome, Removed) {
         match self.channels.get(&id) {
             Some(old) if old.channel.revision == base && old.channel.is_same_channel(channel) => {
+                let removed =
+                    if old.channel.has_same_presence(channel) { Removed::Nothing } else { Removed::Presence(id) };
                 self.channels.insert(id, Entry { channel: channel.clone(), since: now, created: old.created });
-                Outcome::Noted
+                (Outcome::Noted, removed)
             }
-            Some(_) => Outcome::Taken,
-            None => Outcome::Absent,
+            Some(_) => (Outcome::Taken, Removed::Nothing),
+            None => (Outcome::Absent, Removed::Nothing),
         }
     }
 
@@ -553,7 +564,13 @@ mod tests {
             .into()
         };
         let outcomes = [(1, &other), (1, &new), (1, &new), (2, &new)].map(|(n, channel)| {
-            catalogue.apply(Time::ZERO, 2, &Command::Update { id: id(n), base: 0, channel: channel.clone() }).0
+            catalogue
+                .apply(
+                    Time::ZERO,
+                    2,
+                    &Command::Update { id: id(n), base: 0, channel: channel.clone(), changes_features: false },
+                )
+                .0
         });
         assert_eq!(outcomes, [Outcome::Taken, Outcome::Noted, Outcome::Taken, Outcome::Absent]);
         assert_eq!(catalogue.channel(id(1)), Some(&new));

@@ -25,6 +25,8 @@ pub(crate) const TASKS_SINCE: u8 = 7;
 pub(crate) const PRESENCE_STATE_SINCE: u8 = 7;
 /// The version that introduced shared channels.
 pub(crate) const SHARED_SINCE: u8 = 7;
+/// The version that introduced changes of `presence`, `presenceState` and `closable`.
+pub(crate) const FEATURE_UPDATES_SINCE: u8 = 8;
 /// The `ttl` of a history whose messages never expire.
 pub(crate) const TTL_NEVER: u64 = u64::MAX;
 /// In place of a token's hash. No token has this hash.
@@ -252,19 +254,18 @@ impl Channel {
     /// Whether both are revisions of one channel. An id alone does not show that, because ids are reused.
     pub(crate) fn is_same_channel(&self, other: &Channel) -> bool {
         let key = |channel: &Channel| channel.storage.as_ref().map(|storage| storage.key);
-        let fixed = |it: &Channel| {
-            (
-                it.token,
-                it.pattern,
-                it.history.is_some(),
-                it.presence,
-                it.presence_state,
-                it.closable,
-                it.shared,
-                it.creator,
-            )
-        };
+        let fixed = |it: &Channel| (it.token, it.pattern, it.history.is_some(), it.shared, it.creator);
         self.name == other.name && fixed(self) == fixed(other) && key(self) == key(other) && self.feed == other.feed
+    }
+
+    /// Whether both have the same `presence` and `presenceState`.
+    pub(crate) fn has_same_presence(&self, other: &Channel) -> bool {
+        (self.presence, self.presence_state) == (other.presence, other.presence_state)
+    }
+
+    /// Whether both also have the same `closable`.
+    pub(crate) fn has_same_features(&self, other: &Channel) -> bool {
+        self.has_same_presence(other) && self.closable == other.closable
     }
 
     /// Whether the channel is closable or durable.

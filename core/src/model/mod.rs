@@ -5,6 +5,7 @@ pub(crate) mod channel;
 pub(crate) mod durable_names;
 pub(crate) mod feed;
 pub(crate) mod feed_index;
+pub(crate) mod inheritance;
 pub mod members;
 mod names;
 pub(crate) mod occupancy;

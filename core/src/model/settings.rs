@@ -71,6 +71,11 @@ pub(crate) struct PartialQueue {
 }
 
 impl PartialQueue {
+    /// The same with the default `groupLimit` if it has none.
+    pub(super) fn with_group_limit(self) -> Self {
+        PartialQueue { group_limit: self.group_limit.or(Some(QUEUE_DEFAULT.features.group_limit)), ..self }
+    }
+
     pub(crate) fn dead_letters(&self) -> Option<ChannelText> {
         self.dead_letters.flatten()
     }
@@ -284,7 +289,7 @@ impl From<Retention> for PartialRetention {
 
 impl PartialSettings {
     /// Takes omitted settings from an existing channel.
-    fn over(self, old: &Channel) -> Self {
+    pub(super) fn over(self, old: &Channel) -> Self {
         let history = old.history.filter(|_| old.queue().is_none());
         let queue = old.queue().zip(old.history).map(|(settings, limits)| {
             let (QueueSettings { lease_ms, attempts, backoff_ms, features }, limits) =
@@ -305,7 +310,7 @@ impl PartialSettings {
             timeout_ms: self.timeout_ms.or(Some(old.timeout_ms)),
             history: history.map(|limits| Some(self.history.flatten().unwrap_or_default().or(limits).into())),
             presence: self.presence.or(Some(old.presence)),
-            presence_state: self.presence_state.or(Some(old.presence_state)),
+            presence_state: self.presence_state.or(Some(old.presence_state && self.presence != Some(false))),
             slow: self.slow.or(Some(old.slow)),
             send_buffer: self.send_buffer.or(old.send_buffer),
             closable: self.closable.or(Some(old.closable)),
@@ -316,15 +321,12 @@ impl PartialSettings {
     }
 
     /// The given fields that differ from a channel's, and that cannot change.
-    fn fixed_differences(&self, old: &Channel) -> Vec<&'static str> {
+    pub(super) fn fixed_differences(&self, old: &Channel) -> Vec<&'static str> {
         let has_history = old.history.is_some() && old.queue().is_none();
         let group_limits = self.queue.and_then(|queue| queue.group_limit).zip(old.queue_features());
         let fields = [
             ("pattern", self.pattern.is_some_and(|pattern| pattern != old.pattern)),
             ("history", self.history.is_some_and(|history| history.is_some() != has_history)),
-            ("presence", self.presence.is_some_and(|presence| presence != old.presence)),
-            ("presenceState", self.presence_state.is_some_and(|state| state != old.presence_state)),
-            ("closable", self.closable.is_some_and(|closable| closable != old.closable)),
             ("durable", self.durable.is_some_and(|durable| durable != old.is_durable())),
             ("groupLimit", group_limits.is_some_and(|(limit, old)| limit != old.group_limit)),
         ];
@@ -334,28 +336,16 @@ impl PartialSettings {
     /// Returns the next revision of a channel. Omitted settings are those that a new channel would get in `namespace` if that is
     /// given, and otherwise stay as they are.
     pub(crate) fn update(self, old: &Channel, namespace: Option<&PartialSettings>) -> Result<Channel, UpdateError> {
-        let check = |given: &PartialSettings| match given.fixed_differences(old) {
-            fields if fields.is_empty() => Ok(()),
-            fields => Err(UpdateError::Fixed(fields)),
-        };
-        check(&self)?;
+        let check = |fields: Vec<_>| if fields.is_empty() { Ok(()) } else { Err(UpdateError::Fixed(fields)) };
+        check(self.fixed_differences(old))?;
+        if old.name.is_none() && self.presence == Some(true) {
+            return Err(UpdateError::Invalid("The field \"presence\" needs a channel with a name.".to_owned()));
+        }
         let base = match namespace {
             Some(namespace) => {
-                check(namespace)?;
-                // What cannot change stays as it is, also if the namespace does not mention it.
-                let PartialSettings { pattern, presence, presence_state, closable, durable, history, .. } =
-                    Self::default().over(old);
-                let history = history.map(|_| Some(namespace.history.flatten().unwrap_or_default()));
-                let fixed = PartialSettings {
-                    pattern,
-                    presence,
-                    presence_state,
-                    closable,
-                    durable,
-                    history,
-                    ..Self::default()
-                };
-                &fixed.complete(Some(namespace)).map_err(UpdateError::Invalid)?
+                let namespace = namespace.applying_to(old);
+                check(namespace.fixed_differences_as_namespace(old))?;
+                &namespace.features_over(old).complete(Some(&namespace)).map_err(UpdateError::Invalid)?
             }
             None => old,
         };

@@ -22,11 +22,11 @@ impl From<CreateError> for Problem {
         match error {
             CreateError::NoChannel => Denied::NoNamedChannel.into(),
             CreateError::NamespaceFull => {
-                unavailable("The namespace has too many channels (\"maxChannels\" in WRS_NAMESPACES).")
+                unavailable("The namespace has too many channels (its setting \"maxChannels\").")
                     .coded("too-many-channels")
             }
             CreateError::UserFull => Problem::too_many(
-                "This user has created too many channels in the namespace (\"maxChannelsPerUser\" in WRS_NAMESPACES).",
+                "This user has created too many channels in the namespace (its setting \"maxChannelsPerUser\").",
                 RETRY_AFTER,
             )
             .coded("too-many-channels"),
@@ -147,7 +147,7 @@ pub(super) fn wait(
     creates: bool,
 ) -> Result<(), Problem> {
     match io.broker.catalogue().find(name.as_str()) {
-        None if !creates => return Err(Denied::NoNamedChannel.into()),
+        None if !creates => return Err(io.broker.namespaces().explain_absence(name).into()),
         None if io.cx.is_draining() => return Err(shutting_down()),
         _ => {}
     }

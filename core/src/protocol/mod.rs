@@ -398,6 +398,13 @@ impl Adapters {
                 }
                 io.forget_removed_names();
             }
+            BrokerEvent::PresenceReconfigured(conns) => {
+                for conn in conns {
+                    if io.transport.client(conn).is_some() {
+                        io.spawn(Task::Close(conn, CloseCode::RESTART, "presence settings changed"));
+                    }
+                }
+            }
             BrokerEvent::Evicted => {
                 self.on_node(io, NodeEvent::Unavailable);
                 self.on_node(io, NodeEvent::Evicted);

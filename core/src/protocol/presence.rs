@@ -51,7 +51,7 @@ impl PresenceApi {
         list: List,
     ) -> Result<(), Problem> {
         let channel = match ChannelRef::parse(channel, io.cx.config.id_length) {
-            Err(_) if !channel.contains(':') => return Err(Problem::not_a_channel()),
+            Err(_) if !channel.contains(':') => return Err(Problem::not_a_channel(channel)),
             parsed => parsed?,
         };
         let principal = authenticate(io, request.head)?;

@@ -456,7 +456,7 @@ impl Adapters {
             Route::Reset => management.reset(io, stream)?,
             Route::Revocations(call) => return management.revocations(io, request, call),
             Route::Recheck => self.rechecks.start(io, request)?,
-            Route::ListNamespaces => return Management::list_namespaces(io, request.query()).map(Some),
+            Route::ListNamespaces => return self.management.list_namespaces(io, request.stream, request.query()),
             Route::Metrics => management.metrics(io, stream),
             Route::Cluster => management.cluster_status(io, stream),
             Route::Readiness => management.readiness(io, stream)?,

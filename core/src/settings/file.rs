@@ -9,6 +9,7 @@ use serde_json::Value;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use super::expansion::Expansion;
 use super::table;
 use super::toml_json::{KeyLines, LineIndex, scalar};
 use super::variable::{Shape, Variable};
@@ -30,14 +31,14 @@ pub(super) struct Entry {
 }
 
 /// Parses the content of the file at `path`. Returns its settings in order, without empty lists.
-pub(super) fn parse(path: &Path, content: &str) -> Result<Vec<Entry>, String> {
+pub(super) fn parse(path: &Path, content: &str, expansion: &mut Expansion<'_>) -> Result<Vec<Entry>, String> {
     let (file, index) = (path.display().to_string(), LineIndex::new(content));
-    let root = DeTable::parse(content).map_err(|error| {
+    let mut root = DeTable::parse(content).map_err(|error| {
         let line = index.line(error.span().map_or(0, |span| span.start));
         let advice = syntax_advice(content.lines().nth(line - 1).unwrap_or_default(), error.message());
         format!("{file}:{line}: invalid TOML: {}{advice}", error.message().replace('\n', ", "))
     })?;
-    let mut keys: Vec<_> = root.get_ref().iter().collect();
+    let mut keys: Vec<_> = root.get_mut().iter_mut().collect();
     keys.sort_by_key(|(key, _)| key.span().start);
     let mut entries: Vec<Entry> = Vec::new();
     for (key, value) in keys {
@@ -52,6 +53,7 @@ pub(super) fn parse(path: &Path, content: &str) -> Result<Vec<Entry>, String> {
         if let Some(first) = entries.iter().find(|entry| setting(entry.row) == setting(row)) {
             return Err(format!("{file}:{line}: {key} repeats the setting in line {}; remove one of them", first.line));
         }
+        expansion.expand(value).map_err(|(offset, why)| format!("{file}:{}: {key}: {why}", index.line(offset)))?;
         let (mut text, lines) =
             text_of(row, value, &file, &index).map_err(|(line, why)| format!("{file}:{line}: {key}: {why}"))?;
         if text.is_empty() {
@@ -67,8 +69,8 @@ pub(super) fn parse(path: &Path, content: &str) -> Result<Vec<Entry>, String> {
 
 /// Resolves a path in the configuration file.
 pub(super) fn beside(file: &Path, path: &str) -> Result<String, &'static str> {
-    if path.starts_with("~/") || path.contains("${") || path.starts_with('$') {
-        return Err("~ and variables are not expanded; write the full path");
+    if path.starts_with("~/") || path.starts_with('$') {
+        return Err("~ and $NAME are not expanded; write the full path, or a variable in braces such as ${HOME}");
     }
     if path.contains(char::is_control) {
         return Err("the path contains a control character; put a path with backslashes in single quotes");

@@ -110,7 +110,7 @@ fn an_error_has_its_line_and_cause() {
         ("port = 99999999999999999999", "port: the number is too large"),
         ("allowed-origins = ['']", "allowed-origins: the string is empty"),
         ("data-dir = ' '", "data-dir: the string is empty"),
-        ("data-dir = '~/data'", "data-dir: ~ and variables are not expanded"),
+        ("data-dir = '~/data'", "data-dir: ~ and $NAME are not expanded"),
         ("jwt-secret = 's3cr3t'", "jwt-secret: must be at least 32 bytes"),
         ("jwt-secret = s3cr3t", "invalid TOML"),
         ("auth-token = 's3cr3t'\nauth = false", "auth-token has no effect without auth = true"),
@@ -222,6 +222,89 @@ fn a_secret_that_names_a_file_stays_literal_with_a_warning() {
 }
 
 #[test]
+fn variables_are_expanded_in_every_string() {
+    let env = [("PORT", "81"), ("EMPTY", ""), ("HOME", "/home/a"), ("WRS_OWN", "'\nport = 1 ${PORT}"), ("MAY", "send")];
+    let toml = r#"
+        port = "${PORT}"
+        node-port = '${UNSET:-40}${EMPTY:-01}'
+        data-dir = "${HOME}/data"
+        seeds = ["a:${PORT}", "b:2"]
+        cluster-secret = "a$$b$${PORT}$c${WRS_OWN}."
+        # ${IGNORED}
+        [namespaces.room]
+        allow = [{ channels = "room:*", may = ["${MAY}"], anonymous = true }]
+    "#;
+    let started = start("--config a", &env, &[("a", format!("{GUARDED}{toml}").as_bytes())]).unwrap();
+    let Invocation { config, warnings, sources, .. } = started;
+    assert_eq!((config.api_port, config.node_port, config.seeds[0].port), (81, 4001, Some(81)));
+    assert_eq!(config.data_dir.unwrap(), Path::new("/home/a/data"));
+    assert!(config.cluster_secret.unwrap().matches(b"a$$b${PORT}$c'\nport = 1 ${PORT}."));
+    assert!(config.namespaces.json.unwrap().contains(r#"["send"]"#));
+    assert_eq!(warnings, [""; 0]);
+    let (_, reloaded) = sources.reread(&|_, _| Ok(b"port = '1${PORT}'".into()), &mut Vec::new()).unwrap();
+    assert_eq!(reloaded.api_port, 181);
+}
+
+#[test]
+fn a_variable_without_a_value_is_an_error_with_its_line() {
+    let large = "x".repeat(100_000);
+    let with = |toml: &str| start("--config a", &[("EMPTY", ""), ("LARGE", &large)], &[("a", toml.as_bytes())]);
+    for (toml, expected) in [
+        ("\ncluster-secret = 's3cr3t${UNSET}'", "a:2: cluster-secret: the variable UNSET is not set"),
+        ("cluster-secret = 's3cr3t${EMPTY}'", "a:1: cluster-secret: the variable EMPTY is empty"),
+        ("cluster-secret = '${UNSET:-}'", "a:1: cluster-secret: the string is empty"),
+        ("seeds = [\n'a:1',\n'${UNSET}']", "a:3: seeds: the variable UNSET is not set"),
+        ("[namespaces.a]\n\ntimeout = '${UNSET}'", "a:3: namespaces: the variable UNSET is not set"),
+        ("cluster-secret = '${s3cr3t'", "for the text itself, write \"$${\""),
+        ("cluster-secret = '${A-s3cr3t}'", "expected ${NAME} or ${NAME:-default}"),
+        ("cluster-secret = '${A:-${B}}'", "a default cannot contain another variable"),
+        (&format!("domain = '{}'", "${LARGE}".repeat(11)), "a:1: domain: the variables add more than 1 MiB"),
+    ] {
+        assert_refused(with(toml), expected);
+    }
+}
+
+/// The warnings of the settings and of the namespaces.
+fn warnings_of(env: Pairs<'_>, toml: &str) -> Vec<String> {
+    let toml = format!("{GUARDED}{toml}");
+    let Invocation { mut config, mut warnings, .. } = start("--config a", env, &[("a", toml.as_bytes())]).unwrap();
+    warnings.extend(crate::users::prepare(&mut config, |_, _| Err(String::new())).unwrap());
+    warnings
+}
+
+#[test]
+fn a_value_that_is_probably_misread_gets_a_warning() {
+    for (env, toml, expected) in [
+        (&[][..], "cluster-secret = '$SECRET'", "a:4: cluster-secret looks like the name of a variable"),
+        (&[("WRS_CLUSTER_SECRET", "${SECRET}")], "", "WRS_CLUSTER_SECRET looks like the name of a variable"),
+        (&[], "ping-interval = 30", "a:4: ping-interval has no unit and was read as 30 milliseconds. Write \"30s\""),
+        (&[], "keepalive-timeout = '3600'", "a:4: keepalive-timeout has no unit"),
+        (&[("WRS_DRAIN_DELAY", "5")], "", "WRS_DRAIN_DELAY has no unit"),
+        (&[], "[namespaces.r]\npattern = 'echo'\ntimeout = 600", "a:6: namespaces.r.timeout: the value has no unit"),
+        (&[], "[namespaces.r.history]\nsize = 5\nttl = 3600", "a:6: namespaces.r.history.ttl: the value has no unit"),
+        (&[], "[namespaces.r]\n\nmax-channels = 5", "a:6: max-channels applies only to the namespace \"r\""),
+        (&[], "[namespaces.r]\nmax_message_size = '1KiB'", "or write maxMessageSize to confirm"),
+    ] {
+        let warnings = warnings_of(env, toml);
+        assert!(matches!(&warnings[..], [warning] if warning.contains(expected)), "{expected}: {warnings:?}");
+    }
+    let meant = "ping-interval = '30ms'\ndrain-delay = 0\nhandshake-timeout = 5000\nnode-heartbeat = 100\n\
+                 cluster-secret = 'pa$$word'\n[namespaces.r]\nmaxChannels = 5\ntimeout = -1\nclient-limit = 1";
+    assert_eq!(warnings_of(&[], meant), [""; 0]);
+}
+
+#[test]
+fn an_empty_file_is_not_reloaded_unless_the_namespaces_come_from_elsewhere() {
+    let reread = |env: Pairs<'_>, content: &'static str| {
+        let sources = start("--config a --auth --auth-token t --auth-resources manage", env, &[("a", b"port = 1")]);
+        sources.unwrap().sources.reread(&|_, _| Ok(content.into()), &mut Vec::new()).map_err(|why| why.to_string())
+    };
+    assert_refused(reread(&[], ""), "a contains no settings");
+    assert_refused(reread(&[], "# Generated\n"), "a contains no settings");
+    assert!(reread(&[], "[namespaces]").is_ok() && reread(&[("WRS_NAMESPACES", "{}")], "").is_ok());
+}
+
+#[test]
 fn deep_nesting_is_refused() {
     for deep in ["[".repeat(100_000), "{a=".repeat(100_000), format!("{{{}a=1}}", "a.".repeat(100_000))] {
         assert_refused(with_file(&format!("namespaces = {deep}")), "invalid TOML");
@@ -231,7 +314,7 @@ fn deep_nesting_is_refused() {
 proptest! {
     #[test]
     fn no_file_panics(
-        lines in proptest::collection::vec((any::<prop::sample::Index>(), r#"[\[\]{}"'a1=.,é\\ \n]{0,10}"#), 0..4),
+        lines in proptest::collection::vec((any::<prop::sample::Index>(), r#"[\[\]{}"'$a1=.,é\\ \n]{0,10}"#), 0..4),
     ) {
         let keys: Vec<_> = table::rows().map(Variable::key).collect();
         let toml: String = lines.iter().map(|(key, value)| format!("{} = {value}\n", key.get(&keys))).collect();

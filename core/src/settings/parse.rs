@@ -5,9 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
+use std::sync::Arc;
 
 use super::commands::Subcommand;
 use super::error::ConfigError;
+use super::expansion::Environment;
 use super::secret_file::ReadFile;
 use super::sources::{Sources, Texts};
 use super::table;
@@ -77,7 +79,12 @@ pub(crate) fn load(
     if mode.prints_text() {
         return Ok(Invocation { mode, config: Config::default(), sources: Sources::default(), warnings });
     }
-    let sources = Sources::read(flags, read_env(env, &mut warnings)?, *host, read, &mut warnings)?;
+    let environment: Environment = env.into_iter().collect();
+    let variables = read_env(&environment, &mut warnings)?;
+    let sources = Sources::read(flags, variables, Arc::new(environment), *host, read, &mut warnings)?;
+    for warning in sources.expanded().filter(|name| our_name(name.as_ref()).is_some()).map(unknown_variable) {
+        warnings.retain(|other| *other != warning);
+    }
     let config = sources.config(&mut warnings)?;
     Ok(Invocation { mode, config, sources, warnings })
 }
@@ -238,13 +245,10 @@ fn read_flag(arg: &str) -> Result<(&'static Variable, Option<String>), ConfigErr
 }
 
 /// The texts of the environment; what begins with `WRS_` and is no variable is a warning.
-fn read_env(
-    env: impl IntoIterator<Item = (OsString, OsString)>,
-    warnings: &mut Vec<String>,
-) -> Result<Texts, ConfigError> {
+fn read_env(env: &Environment, warnings: &mut Vec<String>) -> Result<Texts, ConfigError> {
     // Sorted, so that warnings come in one order whatever the environment's.
-    let ours: BTreeMap<String, OsString> =
-        env.into_iter().filter_map(|(name, value)| Some((our_name(&name)?, value))).collect();
+    let ours: BTreeMap<String, &OsString> =
+        env.iter().filter_map(|(name, value)| Some((our_name(name)?, value))).collect();
     let mut texts = Texts::new();
     // A variable's own name comes first: it wins over its other spellings.
     for own in [true, false] {

@@ -3,18 +3,20 @@
 //! A flag overrides a variable, which overrides the file. A secret and the path of its file count as one setting, and only the file
 //! that takes effect is read.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::draft::{Conflict, Draft};
 use super::error::ConfigError;
+use super::expansion::{Environment, Expansion, is_placeholder};
 use super::secret_file::{CONFIG_BYTES_MAX, ReadFile, read_secret, read_text};
 use super::table;
 use super::toml_json::KeyLines;
 use super::variable::Variable;
 use super::{Config, HostFacts, file};
+use crate::base::duration_scale::Scale;
 use crate::base::text::{self, shorten};
 
 /// Settings that have no effect without the switch beside them. In the file that is an error, and elsewhere a warning.
@@ -52,8 +54,13 @@ struct Given {
 pub(crate) struct Sources {
     flags: Texts,
     variables: Texts,
+    environment: Arc<Environment>,
     host: HostFacts,
     file: Option<PathBuf>,
+    /// Whether the file has no settings.
+    is_file_empty: bool,
+    /// The variables that the file refers to.
+    expanded: BTreeSet<String>,
     given: BTreeMap<&'static str, Given>,
 }
 
@@ -69,14 +76,15 @@ impl Sources {
     pub(super) fn read(
         flags: Texts,
         variables: Texts,
+        environment: Arc<Environment>,
         host: HostFacts,
         read: ReadFile<'_>,
         warnings: &mut Vec<String>,
     ) -> Result<Self, ConfigError> {
         let file = flags.get(table::CONFIG).or(variables.get(table::CONFIG)).map(|path| text::value(path).into());
-        let mut sources = Sources { file, host, ..Sources::default() };
+        let mut sources = Sources { file, environment, host, ..Sources::default() };
         sources.add_file(read).map_err(ConfigError::Conflict)?;
-        if sources.file.is_some() && sources.given.is_empty() {
+        if sources.is_file_empty {
             warnings.push(format!("{} contains no settings", sources.file_name()));
         }
         sources.add(&variables, Source::Variable, warnings);
@@ -84,20 +92,40 @@ impl Sources {
         sources.check_switches().map_err(ConfigError::Conflict)?;
         warnings.extend(sources.given.values().filter_map(|given| sources.literal_path_warning(given, read)));
         sources.read_secrets(read).map_err(ConfigError::Conflict)?;
+        warnings.extend(sources.given.values().filter_map(|given| sources.placeholder_warning(given)));
+        warnings.extend(sources.given.values().filter_map(|given| sources.unit_warning(given)));
+        warnings
+            .extend(sources.given.values().filter_map(|given| given.lines.as_deref()).flat_map(KeyLines::misplaced));
         Ok(Sources { flags, variables, ..sources })
     }
 
     /// Reads the files again, with the same flags and variables.
-    pub(crate) fn reread(&self, read: ReadFile<'_>) -> Result<(Self, Config), ConfigError> {
-        let sources = Sources::read(self.flags.clone(), self.variables.clone(), self.host, read, &mut Vec::new())?;
-        let config = sources.config(&mut Vec::new())?;
+    pub(crate) fn reread(&self, read: ReadFile<'_>, warnings: &mut Vec<String>) -> Result<(Self, Config), ConfigError> {
+        let (flags, variables) = (self.flags.clone(), self.variables.clone());
+        let sources = Sources::read(flags, variables, self.environment.clone(), self.host, read, warnings)?;
+        // A file is empty while an editor or a template writes it, and after that has failed.
+        if sources.is_file_empty && !sources.given.contains_key(table::NAMESPACES) {
+            return Err(ConfigError::Conflict(format!(
+                "{} contains no settings; to remove all namespaces, write the line [namespaces]",
+                sources.file_name()
+            )));
+        }
+        let config = sources.config(warnings)?;
         Ok((sources, config))
+    }
+
+    /// The variables that the configuration file refers to.
+    pub(super) fn expanded(&self) -> impl Iterator<Item = &str> {
+        self.expanded.iter().map(String::as_str)
     }
 
     fn add_file(&mut self, read: ReadFile<'_>) -> Result<(), String> {
         let Some(path) = &self.file else { return Ok(()) };
         let content = read_text(path, CONFIG_BYTES_MAX, read).map_err(|why| format!("{}: {why}", self.file_name()))?;
-        for file::Entry { row, text, line, lines } in file::parse(path, &content)? {
+        let mut expansion = Expansion::new(&self.environment);
+        let entries = file::parse(path, &content, &mut expansion)?;
+        (self.is_file_empty, self.expanded) = (entries.is_empty(), expansion.into_used());
+        for file::Entry { row, text, line, lines } in entries {
             let given = Given { row, text, source: Source::File { line }, secret_file: None, lines };
             self.given.insert(row.file_of.unwrap_or(row.name), given);
         }
@@ -141,6 +169,29 @@ impl Sources {
             self.label(given),
             given.source.name(file_row)
         ))
+    }
+
+    /// A secret that is the name of a variable is easy to guess.
+    fn placeholder_warning(&self, given: &Given) -> Option<String> {
+        let is_secret = given.row.secret || given.secret_file.is_some();
+        let advice = match given.is_in_file() && given.secret_file.is_none() {
+            true => "write ${NAME} to expand it",
+            false => "wrs expands variables only in the configuration file",
+        };
+        (is_secret && is_placeholder(text::value(&given.text))).then(|| {
+            format!(
+                "{} looks like the name of a variable, but that text itself is the secret; {advice}",
+                self.label(given)
+            )
+        })
+    }
+
+    /// Most other servers read a duration without a unit as seconds.
+    fn unit_warning(&self, given: &Given) -> Option<String> {
+        let number = text::whole(text::value(&given.text)).filter(|_| given.row.placeholder == "MS")?;
+        // The cluster's own timeouts are often tuned to fractions of a second.
+        let scale = if given.row.name.starts_with("WRS_NODE_") { Scale::Short } else { Scale::Long };
+        Some(format!("{} {}", self.label(given), scale.warning(number)?))
     }
 
     fn read_secrets(&mut self, read: ReadFile<'_>) -> Result<(), String> {

@@ -350,7 +350,7 @@ const LIMITS: &[Variable] = &[
         "WRS_MAX_CREATE_RATE",
         "RATE",
         "0 (off)",
-        "Maximum channels created per second from one IP address. Further requests get HTTP 429.",
+        "Maximum channels created per second from one IP address. Further requests get HTTP 429. First use with the API token is exempt.",
         |d, t| put(&mut d.config.create_rate_max, v::whole(t, 0, RATE_MAX)),
     ),
     value(

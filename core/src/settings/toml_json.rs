@@ -96,6 +96,23 @@ impl KeyLines {
         Ok((json.to_string(), KeyLines { file: file.to_owned(), root, is_setting }))
     }
 
+    /// Warns about each field of a namespace that is spelled like a setting of the node, such as `max-channels`. It was probably
+    /// appended to the file, where TOML makes it a part of the last table.
+    pub(super) fn misplaced(&self) -> impl Iterator<Item = String> {
+        self.root.children.iter().flat_map(move |(namespace, table)| {
+            let fields = table.children.iter().filter(move |(key, _)| key.contains(['-', '_']) && (self.is_setting)(key));
+            fields.map(move |(key, Lines { line, .. })| {
+                format!(
+                    "{}:{line}: {key} applies only to the namespace {:?}, because it is below that heading; move it to the \
+                     top of the file to set it for the node, or write {} to confirm",
+                    self.file,
+                    shorten(namespace),
+                    camel_case(key)
+                )
+            })
+        })
+    }
+
     /// Adds the file and line to an error in the namespaces. Such an error starts with a path, as in `room.allow[0]: …`, and may
     /// then name one of the fields there.
     pub(super) fn locate(&self, error: &str) -> String {
@@ -130,4 +147,14 @@ impl Lines {
         });
         steps.min_by_key(|(_, rest)| rest.len()).map_or((self, text), |(child, rest)| child.follow(rest))
     }
+}
+
+fn camel_case(key: &str) -> String {
+    let mut words = key.split(['-', '_']).map(str::to_ascii_lowercase);
+    let mut joined = words.next().unwrap_or_default();
+    for word in words {
+        let mut letters = word.chars();
+        joined.extend(letters.next().map(|first| first.to_ascii_uppercase()).into_iter().chain(letters));
+    }
+    joined
 }

@@ -93,7 +93,7 @@ pub(crate) fn authorize(
         intent != Intent::Manage && namespace.is_some_and(|namespace| namespace.settings.pattern.is_some());
     let absent = |may_create: bool| match is_creatable && may_create {
         true => Ok(Access::Create(name.clone())),
-        false => Err(Denied::NoNamedChannel),
+        false => Err(namespaces.explain_absence(name)),
     };
     let granted = |grant: Grant| match channel {
         ChannelRef::Name(_) if !current.catalogue.is_confirmed(grant.channel()) => Ok(Access::Create(name.clone())),
@@ -294,8 +294,8 @@ mod tests {
         let operator = Principal::default().with_api_token();
         for principal in [&bob, &operator] {
             assert_eq!(ask(principal, "user:bob", Publish), Ok(Allowed::Create));
-            assert_eq!(ask(principal, "room:2", Publish), Err(Denied::NoNamedChannel));
-            assert_eq!(ask(principal, "unknown:1", Publish), Err(Denied::NoNamedChannel));
+            assert_eq!(ask(principal, "room:2", Publish), Err(Denied::NoPattern));
+            assert_eq!(ask(principal, "unknown:1", Publish), Err(Denied::NoNamespace));
         }
         assert_eq!(ask(&operator, "user:bob", Manage), Err(Denied::NoNamedChannel));
         assert_eq!(ask(&operator, "user:ada", Manage), Ok(Allowed::Use(May::ALL)));

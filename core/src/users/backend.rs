@@ -101,12 +101,14 @@ pub(crate) fn read_response<'a>(
     channels: impl Iterator<Item = &'a ChannelName>,
 ) -> Result<Vec<May>, String> {
     match response.status {
-        200 if response.body.len() > AUTHORIZE_BYTES_MAX => return Err("the response exceeds 64 KiB".to_owned()),
-        200 => {}
+        200..300 if response.body.len() > AUTHORIZE_BYTES_MAX => return Err("the response exceeds 64 KiB".to_owned()),
+        status @ 200..300 if response.body.is_empty() => return Err(format!("HTTP status {status} without a body")),
+        200..300 => {}
         status @ 300..400 => return Err(format!("HTTP status {status}; redirects are not followed")),
         status => return Err(format!("HTTP status {status}")),
     }
-    let body: Value = serde_json::from_slice(&response.body).map_err(|_| "the response is not JSON")?;
+    let json = text::decode(&response.body).ok().and_then(|json| serde_json::from_str(&json).ok());
+    let body: Value = json.ok_or("the response is not JSON")?;
     // PHP encodes an empty map as an array.
     let may = body.get("may").filter(|may| may.is_object() || may.as_array().is_some_and(Vec::is_empty));
     let may = may.ok_or("the response has no object \"may\"")?;

@@ -26,6 +26,7 @@ mod secret;
 mod sign;
 mod startup;
 mod summary;
+pub(crate) mod survey;
 mod token_cache;
 mod verifier;
 

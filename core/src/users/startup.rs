@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::key_set::{KEY_SET_BYTES_MAX, KeySet};
-use super::namespaces::{NAMESPACES_BYTES_MAX, Namespaces};
+use super::namespaces::{NAMESPACES_BYTES_MAX, Namespaces, unit_warnings};
 use super::public_key::SUPPORTED;
 use super::{audience, secret};
 use crate::base::text;
@@ -77,6 +77,7 @@ pub(crate) fn prepare(
         namespaces.check_bridge(bridge).map_err(|why| config.namespaces.locate(&why))?;
         namespaces.check_authorize(config.authorize.current.is_some()).map_err(|why| config.namespaces.locate(&why))?;
         namespaces.check_engine(config.engine.is_some()).map_err(|why| config.namespaces.locate(&why))?;
+        warnings.extend(unit_warnings(json).iter().map(|warning| config.namespaces.locate(warning)));
         if config.engine.is_some() && namespaces.first_shared().is_none() {
             warnings.push("WRS_ENGINE is set, but no namespace has \"shared\"".into());
         }

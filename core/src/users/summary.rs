@@ -5,6 +5,7 @@ use serde::Serialize;
 use super::backend::{Endpoint, EndpointSummary};
 use super::namespaces::{Directions, Namespace};
 use super::rules::Rules;
+use super::survey::Differing;
 use crate::model::catalogue::Catalogue;
 use crate::model::pattern::Pattern;
 
@@ -26,13 +27,21 @@ pub(crate) struct NamespaceSummary<'a> {
     wildcards: bool,
     bridge: Option<&'static str>,
     channels: u64,
+    /// Present on request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    differing: Option<Differing>,
     max_channels: u64,
     allow: &'a Rules,
     authorize: Option<EndpointSummary<'a>>,
 }
 
 impl<'a> NamespaceSummary<'a> {
-    pub(crate) fn new(name: &'a str, namespace: &'a Namespace, catalogue: &Catalogue) -> Self {
+    pub(crate) fn new(
+        name: &'a str,
+        namespace: &'a Namespace,
+        catalogue: &Catalogue,
+        differing: Option<Differing>,
+    ) -> Self {
         let settings = &namespace.settings;
         let is_work_queue = settings.pattern == Some(Pattern::WorkQueue);
         let is_durable = settings.durable.unwrap_or(is_work_queue);
@@ -52,6 +61,7 @@ impl<'a> NamespaceSummary<'a> {
                 Directions { is_out, .. } => is_out.then_some("out"),
             },
             channels: catalogue.namespace_len(name),
+            differing,
             max_channels: namespace.max_channels,
             allow: &namespace.rules,
             authorize: namespace.authorize.as_ref().map(Endpoint::summary),

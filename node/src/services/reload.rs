@@ -56,7 +56,7 @@ impl Reloader {
     /// Handles SIGHUP. It waits for the disk.
     pub(crate) fn reload_all(&self) {
         self.send(Cause::Signal);
-        let reloaded = settings::reload(&self.options, &self.config, read_file);
+        let reloaded = settings::reload(&self.options, &self.config, reread_file);
         if let Some(namespaces) = &reloaded.namespaces {
             (self.publish)(namespaces);
         }
@@ -64,7 +64,7 @@ impl Reloader {
         // With a configuration file, the namespaces were reloaded above, from the path that applies now.
         if let Some(path) = self.options.namespaces_path().filter(|_| config_file(&self.options).is_none()) {
             let bridge = self.options.bridge().map(BridgeSettings::system);
-            let loaded = read_file(path, NAMESPACES_BYTES_MAX);
+            let loaded = reread_file(path, NAMESPACES_BYTES_MAX);
             let reload = Reload::namespaces(loaded.as_deref().map_err(String::clone), &self.config).for_bridge(bridge);
             let reload =
                 reload.for_authorize(self.options.has_authorize_secret()).for_engine(self.options.engine().is_some());
@@ -94,7 +94,7 @@ fn load_keys(source: &KeySource, causes: &Receiver<Cause>, log: &Log, publish: &
         if !is_requested || last_requested.is_none_or(|at| at.elapsed() >= KEY_REQUEST_INTERVAL) {
             let loaded = match source {
                 KeySource::Url(url) => download(url, KEY_SET_BYTES_MAX + 1, DOWNLOAD_TIMEOUT),
-                KeySource::File(path) => read_file(path, KEY_SET_BYTES_MAX),
+                KeySource::File(path) => reread_file(path, KEY_SET_BYTES_MAX),
                 _ => Err("this kind of source is not supported".to_owned()),
             };
             if is_requested {
@@ -113,6 +113,14 @@ fn load_keys(source: &KeySource, causes: &Receiver<Cause>, log: &Log, publish: &
             Err(RecvTimeoutError::Disconnected) => None,
         };
     }
+}
+
+/// Like [`read_file`], for a file that was already read at startup. A pipe would be empty now, or would block until it has a writer.
+fn reread_file(path: &Path, limit: usize) -> Result<Vec<u8>, String> {
+    if path.metadata().is_ok_and(|it| !it.is_file() && !it.is_dir()) {
+        return Err("it is a pipe or a device, which is read only at startup; use a regular file".to_owned());
+    }
+    read_file(path, limit)
 }
 
 /// Reads up to one byte more than `limit`, so that the caller can tell that a file is too long.

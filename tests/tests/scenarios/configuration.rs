@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use serde_json::Value;
-use wrs_tests::real::{Response, Runtime, Scratch, Server, exit_of, until};
+use wrs_tests::real::{Response, Runtime, Scratch, Server, exit_of, process, until};
 
 /// A directory with the files from `wrs init`.
 struct Project {
@@ -54,7 +54,7 @@ pub fn the_commands_that_init_prints_work(runtime: &Runtime) {
     let server = project.start();
     let mut shell = Command::new("sh");
     shell.env_clear().env("WRS_API_PORT", server.port.to_string());
-    let output = shell.args(["-ec", &(commands[1..].join("\n") + " --count 1")]).output().unwrap();
+    let output = process::output(shell.args(["-ec", &(commands[1..].join("\n") + " --count 1")])).unwrap();
     assert!(output.status.success() && output.stdout == b"hello\n", "{output:?}");
     let token = project.read("secrets/api-token");
     let history = server.get(&format!("/channels/room:lobby/messages?since=all&auth={token}"));
@@ -111,6 +111,84 @@ pub fn update_changes_a_channel_or_a_namespace(runtime: &Runtime) {
     assert_eq!(["room:a", "room:b", "user:a"].map(size), [100, 100, 5]);
     assert!(run("update room:a").unwrap_err().contains("nothing to change"));
     assert!(run("update room:a --queue attempts=1").unwrap_err().contains("does not support"));
+}
+
+pub fn an_edited_namespace_is_reported_at_startup_and_applied_by_update(runtime: &Runtime) {
+    let project = Project::new(runtime);
+    let plain = project.read("wrs.toml") + "\n[namespaces.ledger]\npattern = 'pub-sub'\nhistory = true\n";
+    project.write("wrs.toml", &plain);
+    let server = project.start();
+    project.run(&server, &["pub", "ledger:a", "lost"]).unwrap();
+    drop(server);
+
+    project.write("wrs.toml", &format!("{plain}durable = true\n"));
+    let server = project.start();
+    let line = server.logged("namespace-channels-differ");
+    assert!(["channels=1", "durable", "wrs update --namespace ledger"].iter().all(|it| line.contains(it)), "{line}");
+    let run = |command: &str| project.run(&server, &command.split(' ').collect::<Vec<_>>());
+    run("pub ledger:a one two").unwrap();
+    run("pub ledger:new kept").unwrap();
+    let refusal = run("update --namespace ledger").unwrap_err();
+    assert!(refusal.contains("With --recreate, 1 would be replaced, and lose their stored messages and tasks (2)"), "{refusal}");
+    let summary = run("update --namespace ledger --recreate").unwrap();
+    assert!(summary.contains("ledger: 1, recreated: 1, which lost their stored messages and tasks (2)"), "{summary}");
+    assert!(run("update ledger:a --recreate").unwrap_err().contains("requires --namespace"));
+    run("pub ledger:a kept").unwrap();
+    drop(server);
+
+    let server = project.start();
+    for channel in ["ledger:a", "ledger:new"] {
+        assert_eq!(project.run(&server, &["history", channel]).unwrap(), "kept");
+    }
+    assert!(!server.log().concat().contains("namespace-channels-differ"));
+}
+
+pub fn with_the_generated_file_the_backend_notifies_many_users_and_streams_to_one(runtime: &Runtime) {
+    let project = Project::new(runtime);
+    let server = project.start();
+    let as_backend = format!("auth={}", project.read("secrets/api-token"));
+    let users: Vec<_> = (0..500).map(|number| format!("user:{number}")).collect();
+    let batch = serde_json::json!({"messages": [{"channels": users, "data": "hi"}]}).to_string();
+    assert_eq!(server.post(&format!("/messages?{as_backend}"), &batch).json()["failed"], 0);
+
+    assert_eq!(server.post(&format!("/channels/stream:ada:42/close?{as_backend}"), "end").status, 200);
+    let read = |user: &str| {
+        let token = project.run(&server, &["jwt", user]).unwrap();
+        server.get(&format!("/channels/stream:ada:42/messages?since=all&token={token}"))
+    };
+    assert_eq!((&read("ada").json()["closed"], read("bob").status), (&Value::from(true), 403));
+    project.run(&server, &["pub", "room:a", "hi"]).unwrap();
+    assert_eq!(server.get(&format!("/channels/room:a?{as_backend}")).json()["data"]["presenceState"], true);
+}
+
+pub fn init_keeps_the_data_directory_out_of_git(runtime: &Runtime) {
+    for (before, after) in [(None, "/data/\n"), (Some("target"), "target\n/data/\n"), (Some("/data/\r\n"), "/data/\r\n")] {
+        let directory = Scratch::new();
+        let ignored = directory.path().join(".gitignore");
+        if let Some(content) = before {
+            fs::write(&ignored, content).unwrap();
+        }
+        assert_eq!(exit_of(*runtime, &["init", directory.path().to_str().unwrap()]).0, Some(0));
+        assert_eq!(fs::read_to_string(ignored).unwrap(), after);
+    }
+}
+
+#[cfg(unix)]
+pub fn sighup_keeps_the_namespaces_of_an_empty_file_or_a_pipe(runtime: &Runtime) {
+    for (is_pipe, cause) in [(false, "contains no settings"), (true, "it is a pipe")] {
+        let project = Project::new(runtime);
+        let server = project.start();
+        project.write("wrs.toml", "");
+        if is_pipe {
+            // Without a writer, opening it would block.
+            fs::remove_file(&project.config).unwrap();
+            assert!(process::output(Command::new("mkfifo").arg(&project.config)).unwrap().status.success());
+        }
+        server.signal("HUP");
+        assert!(server.logged("config-reload-failed").contains(cause));
+        let target = format!("/channels/room:a/messages?auth={}", project.read("secrets/api-token"));
+        assert_eq!(server.post(&target, "hi").status, 200);
+    }
 }
 
 pub fn the_generated_file_keeps_users_out_of_jobs_and_management(runtime: &Runtime) {
@@ -185,11 +263,12 @@ pub fn sighup_reloads_namespaces_and_reports_other_changes(runtime: &Runtime) {
     let is_open = |name: &str| server.post(&format!("/channels/{name}:a/messages"), "x").status < 300;
     assert!(!is_open("news"));
 
-    project.write("wrs.toml", &format!("deflate = true\n{}", with_namespace("news")));
+    project.write("wrs.toml", &format!("deflate = true\n{}max-channels = 5", with_namespace("news")));
     project.write("secrets/api-token", "changed");
     server.signal("HUP");
     let line = server.logged("config-needs-restart");
     assert!(line.contains("auth-token, deflate") && !line.contains("changed"), "{line}");
+    server.logged("max-channels applies only to the namespace");
     until("the new namespace applies", || is_open("news").then_some(()));
     assert_eq!(server.get(&format!("/channels?auth={token}")).status, 200);
 

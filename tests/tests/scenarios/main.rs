@@ -316,6 +316,11 @@ scenarios! {
         the_generated_file_keeps_users_out_of_jobs_and_management
         with_the_generated_file_a_user_at_every_quota_does_not_affect_another
         update_changes_a_channel_or_a_namespace
+        an_edited_namespace_is_reported_at_startup_and_applied_by_update
+        with_the_generated_file_the_backend_notifies_many_users_and_streams_to_one
+        init_keeps_the_data_directory_out_of_git
+        #[cfg(unix)]
+        sighup_keeps_the_namespaces_of_an_empty_file_or_a_pipe
         init_writes_private_secrets_and_overwrites_nothing
         check_prints_sources_and_finds_what_would_stop_a_node
         #[cfg(unix)]

@@ -131,7 +131,7 @@ impl Routes {
         }
     }
 
-    /// The 404 for a path without a route. It names the cause if that is a setting or the channel.
+    /// The error for a path without a route. It names the cause if that is a setting or the channel.
     #[cold]
     pub(crate) fn explain_missing(self, path: &str, name: PathName) -> Problem {
         let mut disabled = TABLE.iter().filter(|row| !self.is_enabled(row) && row.guard != Guard::Health);
@@ -144,8 +144,10 @@ impl Routes {
             Some(Feature::Pusher) => {
                 Problem::not_found("The Pusher protocol is disabled. Set WRS_PUSHER_APP to enable it.")
             }
-            None if split_channel(path).is_some_and(|(channel, _)| is_malformed(channel)) => Problem::not_a_channel(),
-            None => no_route(),
+            None => match split_channel(path) {
+                Some((channel, _)) if is_malformed(channel) => Problem::not_a_channel(channel),
+                _ => no_route(),
+            },
         }
     }
 

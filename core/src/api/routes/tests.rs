@@ -76,7 +76,9 @@ fn allow_lists_the_methods_of_all_rows_with_the_path() {
 
 #[test]
 fn an_invalid_name_is_reported_after_the_preflight() {
-    for request in ["GET /channels/room:/events", "PUT /channels/room:", "PUT /channels/room"] {
+    for request in
+        ["GET /channels/room:/events", "PUT /channels/room:", "PUT /channels/room", "POST /channels/room/close"]
+    {
         assert_eq!(problem(PLAIN, request).code, Some("bad-name"), "{request}");
     }
     with_route(PLAIN, "OPTIONS /channels/room:/events", |route| assert!(matches!(route, Ok(Route::Options(_)))));
@@ -90,7 +92,7 @@ fn a_404_names_its_cause() {
         ("GET /channels/room:1/hooks", "WRS_HOOKS"),
         ("PUT /channels/create", "WRS_BROWSER_ONLY"),
         ("GET /app/key", "WRS_PUSHER_APP"),
-        ("POST /channels/room/close", "neither an id nor a name"),
+        ("POST /channels/D679/close", "neither an id nor a name"),
         ("GET /channels/room:1/x", "Endpoint not found"),
         ("GET /up", "Endpoint not found"),
     ] {

@@ -26,7 +26,7 @@ impl Broker {
     pub(crate) const CREATION_WAIT_MAX: Duration = creations::PATIENT_WAIT_MAX;
 
     /// After [`Access::Create`]: creates the channel if it is absent. [`Notification::Created`] follows once every node knows it.
-    /// `from` is the address that the creation counts towards, and `account` the user, if limits per user apply.
+    /// With an `account`, the creation counts towards the limits of that user and of the address `from`.
     pub(crate) fn create_on_use(
         &mut self,
         cx: &mut Cx,

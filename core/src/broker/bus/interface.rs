@@ -586,6 +586,8 @@ pub(crate) enum BrokerEvent {
         why: Removal,
         conns: Vec<ConnId>,
     },
+    /// A channel has new settings for presence. The subscribers on these connections must subscribe again.
+    PresenceReconfigured(Vec<ConnId>),
     /// The node was evicted. All clients and requests must end.
     Evicted,
     /// Another node has left the cluster.

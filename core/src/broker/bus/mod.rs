@@ -85,6 +85,7 @@ pub(super) enum Timer {
     Imports,
     BridgeWait,
     Recounts,
+    NamespaceCheck,
     MessageRates,
     Feeds,
     Wildcards,

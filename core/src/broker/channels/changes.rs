@@ -23,7 +23,7 @@ pub(in crate::broker) fn channel_changes(catalogue: &Catalogue, wanted: Vec<(Cha
     changes.extend(wanted.into_iter().filter_map(|(id, channel)| match catalogue.channel(id) {
         Some(old) if *old == channel => None,
         // Deleting it would delete its data and close its clients.
-        Some(old) if old.is_same_channel(&channel) => Some(Command::Update { id, base: old.revision, channel }),
+        Some(old) if old.is_same_channel(&channel) => Some(Command::update(id, old, channel)),
         _ => Some(Command::create(id, channel)),
     }));
     changes

@@ -44,7 +44,7 @@ enum Stage {
 #[derive(Debug)]
 pub(in crate::broker) struct Waiter {
     pub(in crate::broker) tag: Tag,
-    /// The address and the user that the creation counts towards.
+    /// The address and the user that the creation counts towards. Without an account, it counts towards neither.
     pub(in crate::broker) from: IpAddr,
     pub(in crate::broker) account: Option<Account>,
     pub(in crate::broker) is_patient: bool,
@@ -123,7 +123,7 @@ impl Creations {
         let Some(pending) = self.pending.get_mut(name) else { return };
         let error = match outcome {
             Outcome::TooOften => {
-                let refused = pending.waiters.extract_if(.., |waiter| waiter.from == from);
+                let refused = pending.waiters.extract_if(.., |waiter| waiter.from == from && waiter.account.is_some());
                 self.results.extend(refused.map(|waiter| (waiter.tag, Err(CreateError::TooOften))));
                 pending.waiters.is_empty().then_some(CreateError::TooOften)
             }
@@ -218,7 +218,7 @@ impl Creations {
             bus.limit_reached(Limit::ChannelsPerUser);
             return self.finish(&name, Err(CreateError::UserFull));
         };
-        let from = waiter.from;
+        let (from, is_limited) = (waiter.from, waiter.account.is_some());
         channel.creator = creator(waiter);
         (pending.stage, pending.attempts) = (Stage::Proposed, pending.attempts + 1);
         self.proposals += 1;
@@ -226,7 +226,7 @@ impl Creations {
         channel.name = Some(name.clone());
         channel.draw_storage_key(&mut bus.env.random);
         let command = Command::Create { id, channel, limits: CreationLimits { total: namespace_max, per_creator } };
-        control.propose(bus, Proposer::FirstUse(name, from), command, Some(from));
+        control.propose(bus, Proposer::FirstUse(name, from), command, is_limited.then_some(from));
     }
 
     /// Finishes or waits for the confirmation if the channel exists. Returns whether it does.

@@ -4,6 +4,7 @@ pub(super) mod acknowledgements;
 pub(super) mod changes;
 pub(super) mod creations;
 pub(super) mod expiry;
+pub(super) mod namespace_check;
 pub(super) mod removals;
 pub(super) mod statistics;
 pub(super) mod unused;

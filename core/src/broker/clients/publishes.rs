@@ -229,10 +229,8 @@ impl Publishes {
         {
             return;
         }
-        debug_assert!(
-            way == FirstHop::Kept && bus.catalogue.is(sender.channel, |it| it.closable),
-            "the channel is not closable"
-        );
+        // `closable` may have been turned off since the request was checked.
+        debug_assert!(way == FirstHop::Kept, "the channel has no history");
         bus.flush();
         let Some(pattern) = bus.router.table.at(sender.slot).map(|local| local.pattern) else { return };
         let mut frames = BytesMut::new();

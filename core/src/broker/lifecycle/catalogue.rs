@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::base::id::{ChannelId, FIRST_SHARD};
 use crate::broker::Broker;
-use crate::broker::bus::interface::BrokerEvent;
+use crate::broker::bus::interface::{BrokerEvent, NO_CONNECTION};
 use crate::broker::channels::{changes, expiry};
 use crate::broker::consumers::webhooks::log as webhook_log;
 use crate::context::Cx;
@@ -64,6 +64,10 @@ impl Broker {
         let &Applied { ref command, outcome, ref removed, .. } = applied;
         let (name, deleted) = match removed {
             Removed::Nothing => (None, 0),
+            Removed::Presence(id) => {
+                self.restart_presence(cx, *id);
+                (None, 0)
+            }
             Removed::Name(name) => (Some(name), 0),
             Removed::All(channels) => {
                 self.start_removals(cx, (**channels).clone());
@@ -118,6 +122,16 @@ impl Broker {
         if channel.name.is_some() {
             self.imports.review(bus, id);
         }
+    }
+
+    /// Users, member ids and feeds learn of a subscription when it starts, so the channel's subscribers must reconnect.
+    fn restart_presence(&mut self, cx: &mut Cx, id: ChannelId) {
+        let bus = &mut self.shared.bus(cx);
+        self.presence.discard(bus, id);
+        let Some(local) = bus.local(id) else { return };
+        let conns = local.receivers.iter().map(|(_, subscriber)| subscriber.conn).filter(|conn| *conn != NO_CONNECTION);
+        let conns = conns.collect();
+        bus.emit(BrokerEvent::PresenceReconfigured(conns));
     }
 
     /// The change counts as a use, so a lower timeout does not delete the channel at once.

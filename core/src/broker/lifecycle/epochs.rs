@@ -112,6 +112,7 @@ impl Broker {
 
     pub(super) fn report_serving(&mut self, cx: &mut Cx) {
         if self.is_serving(cx.now) && self.status.set_serving(self.shared.router.membership.shard()) {
+            self.namespace_check.start(&mut self.shared.bus(cx), &self.namespaces);
             self.send_order(cx, FIRST_SHARD, Order::Serves);
         }
     }

@@ -117,6 +117,10 @@ impl PresenceChannel {
         self.own.get(key)
     }
 
+    pub(super) fn own_keys(&self) -> impl Iterator<Item = Key> {
+        self.own.keys()
+    }
+
     /// Responds with a page of this shard's members.
     pub(super) fn respond(&self, MembersRequest { id, channel, after, limit }: MembersRequest) -> PresenceUnicast {
         let limit = if self.states.is_some() { limit.min(PAGE_STATES_MAX) } else { limit };

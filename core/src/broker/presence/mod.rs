@@ -323,6 +323,16 @@ impl Presence {
         self.channels.remove(&channel);
     }
 
+    /// Drops a channel's list. A shard that has already started a new one may have this shard's members in it, so they leave.
+    pub(super) fn discard(&mut self, bus: &mut Bus, id: ChannelId) {
+        let Some(channel) = self.channels.remove(&id) else { return };
+        for key in channel.own_keys() {
+            bus.broadcast(None, id, bus.client(key), PresenceBroadcast::Left);
+        }
+        self.run_or_queue(bus, Task::Free(channel));
+        self.set_timer(bus);
+    }
+
     pub(super) fn end_nodes(&mut self, bus: &mut Bus, ended: &[NodeSession]) {
         if !ended.is_empty() {
             self.queries.end_nodes(bus, ended);

@@ -37,6 +37,10 @@ impl OwnMembers {
         self.by_position.get(&position(key, self.by_key.get(&key)?))
     }
 
+    pub(super) fn keys(&self) -> impl Iterator<Item = Key> {
+        self.by_key.keys().copied()
+    }
+
     /// Adds a member, or replaces its data.
     pub(super) fn insert(&mut self, key: Key, attendee: Attendee) {
         self.remove(key);

@@ -274,7 +274,7 @@ fn incompatible_versions_and_id_lengths_are_rejected() {
 #[test]
 fn the_newest_common_version_is_negotiated() {
     let mut other = gate(2, "secret");
-    other.versions = Versions { oldest: 1, newest: 7 };
+    other.versions = Versions { oldest: 1, newest: PROTOCOL + 1 };
     let mut harness = Harness::with(vec![gate(1, "secret"), other], 1);
     harness.expect(1, &[2]);
     harness.run_until(500);

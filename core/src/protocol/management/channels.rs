@@ -36,7 +36,8 @@ pub(super) struct NewChannel {
     channel: Channel,
     /// The limit of channels in its namespace.
     namespace_max: u64,
-    token: String,
+    /// `None` if it keeps the token of the channel that it replaces.
+    token: Option<String>,
     from: IpAddr,
     attempts: u32,
 }
@@ -165,9 +166,32 @@ impl Management {
         let (id, mut channel) = (random_id(io), Channel { name, ..wanted });
         channel.token = TokenHash::of(&token);
         channel.draw_storage_key(&mut io.cx.env.random);
-        let new = NewChannel { id, channel, namespace_max, token, from: request.from, attempts: 1 };
+        let new = NewChannel { id, channel, namespace_max, token: Some(token), from: request.from, attempts: 1 };
         self.propose_channel(io, request.stream, new);
         Ok(())
+    }
+
+    /// Deletes the channel `old`, and creates another one with its name. What would refuse the creation is checked first.
+    pub(super) fn replace(
+        &mut self,
+        io: &mut Io,
+        (stream, from): (StreamId, IpAddr),
+        old: ChannelId,
+        mut channel: Channel,
+    ) -> Result<(), Problem> {
+        if io.cx.is_draining() {
+            return Err(shutting_down());
+        }
+        if channel.is_durable() && !io.broker.members().have_data_dirs(io.cx.config) {
+            return Err(CreateError::NeedsDataDir.into());
+        }
+        if io.broker.members().iter().any(|(_, member)| member.version < channel.since()) {
+            return Err(too_new(io.broker, channel.since(), "this kind of channel"));
+        }
+        channel.draw_storage_key(&mut io.cx.env.random);
+        // The number of channels stays the same, so it counts as a repeated attempt, to which no rate applies.
+        let new = NewChannel { id: old, channel, namespace_max: u64::MAX, token: None, from, attempts: 1 };
+        self.propose(io, stream, Pending::Replace(new), Command::Delete { id: old, why: Removal::Deleted })
     }
 
     /// Proposes a channel, unless its name is in use.
@@ -276,7 +300,7 @@ impl Management {
             Pending::Created(new) => {
                 let count = Tally { clients: 0, active: io.cx.now };
                 let object = ChannelObject { size: None, ..object(io, new.id, &new.channel, count, description) };
-                io.respond(stream, Ok(object.response(Some(&new.token), self.rendering)));
+                io.respond(stream, Ok(object.response(new.token.as_deref(), self.rendering)));
             }
             Pending::Get => {
                 let response = objects(io, description).next().map(|object| object.response(None, self.rendering));

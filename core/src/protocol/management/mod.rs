@@ -56,11 +56,15 @@ enum Pending {
     Search(Search),
     /// The state of the channels that a search has found.
     Found,
+    /// The next step of comparing channels with their namespaces.
+    Namespaces(namespaces::SurveyedPage),
     /// The sizes of the next durable channels.
     Largest(largest::Ranking),
     Update(Box<updates::Update>),
     /// The update is committed, and the partition does not have it yet.
     StoreUpdate(ChannelId),
+    /// The deletion of the channel that this one replaces.
+    Replace(NewChannel),
     Delete,
     Reset,
     CreateToken {
@@ -124,10 +128,11 @@ impl Management {
             (_, Outcome::Unknown) => Err(change_unconfirmed()),
             (Pending::Create(new), _) => return self.on_created(io, stream, new, outcome),
             (Pending::Update(update), _) => return self.on_updated(io, stream, update, outcome),
+            (Pending::Replace(new), Outcome::Deleted) => return self.retry_channel(io, stream, new),
             (Pending::Revoke(revoking), _) => return self.on_revoked(io, stream, revoking, outcome),
             (Pending::LiftRevocation, _) => revocations::lifted(io, outcome),
             (Pending::Delete, Outcome::Deleted) => Ok(Answer::message("Success: the channel was deleted.")),
-            (Pending::Delete, _) => Err(Problem::no_channel()),
+            (Pending::Delete | Pending::Replace(_), _) => Err(Problem::no_channel()),
             (Pending::Reset, _) => Ok(Answer::message("Success: every channel was deleted.")),
             (Pending::CreateToken { .. } | Pending::RevokeToken(_), Outcome::TooNew) => {
                 Err(too_new(io.broker, PASSES_SINCE, "scoped tokens"))
@@ -194,7 +199,11 @@ impl Adapter for Management {
     }
 
     fn on_task(&mut self, io: &mut Io, key: Key) -> usize {
-        self.continue_search(io, key)
+        match self.pending.remove(&key).filter(|(stream, _)| io.transport.contains(stream.conn())) {
+            Some((stream, Pending::Search(search))) => self.continue_search(io, stream, search),
+            Some((stream, Pending::Namespaces(request))) => self.continue_survey(io, stream, request),
+            _ => 0,
+        }
     }
 
     fn on_timer(&mut self, io: &mut Io, timer: AdapterTimer) {
@@ -229,6 +238,7 @@ impl Adapter for Management {
                 Pending::Create(_)
                 | Pending::Update(_)
                 | Pending::StoreUpdate(_)
+                | Pending::Replace(_)
                 | Pending::Delete
                 | Pending::Reset
                 | Pending::CreateToken { .. }
@@ -249,7 +259,7 @@ impl Adapter for Management {
                 | Pending::CanStop(_)
                 | Pending::StartRecovery(_)
                 | Pending::Metrics => shutting_down(),
-                Pending::Search(_) | Pending::Largest(_) | Pending::Found => shutting_down(),
+                Pending::Search(_) | Pending::Namespaces(_) | Pending::Largest(_) | Pending::Found => shutting_down(),
             };
             io.respond(stream, Err(problem));
         }

@@ -1,14 +1,24 @@
 //! `GET /namespaces`: the namespaces that this node has loaded.
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 
-use super::Management;
+use super::{Management, Pending};
 use crate::api::Answer;
+use crate::api::inspection::wants_differing;
 use crate::api::operator::row_limit;
 use crate::api::problem::Problem;
 use crate::codec::http::Query;
 use crate::protocol::io::Io;
+use crate::protocol::tasks::Task;
+use crate::transport::http1::StreamId;
 use crate::users::NamespaceSummary;
+use crate::users::namespaces::Namespace;
+use crate::users::survey::{Differing, SURVEY_STEP, Survey};
+
+/// The work of one step, in the copied bytes that tasks are measured in.
+const STEP_WORK: usize = SURVEY_STEP << 11;
 
 #[derive(Debug, Serialize)]
 struct NamespaceList<'a> {
@@ -18,15 +28,64 @@ struct NamespaceList<'a> {
     next: Option<&'a str>,
 }
 
-impl Management {
-    /// The caller has checked the API token.
-    pub(in crate::protocol) fn list_namespaces(io: &Io, query: Query<'_>) -> Result<Answer, Problem> {
-        // A name has no spaces, so a space is a `+` that was not encoded.
-        let (limit, after) = (row_limit(query)?, query.first("after").unwrap_or_default().replace(' ', "+"));
-        let namespaces = io.broker.namespaces().iter().skip_while(|(name, _)| *name <= after.as_str());
-        let mut rows = namespaces.map(|(name, it)| NamespaceSummary::new(name, it, io.broker.catalogue()));
-        let data: Vec<_> = rows.by_ref().take(limit).collect();
+/// The rows that a request asks for.
+#[derive(Debug)]
+struct Page {
+    after: String,
+    limit: usize,
+}
+
+impl Page {
+    /// The namespaces from the start of the page on.
+    fn namespaces<'a>(&self, io: &'a Io) -> impl Iterator<Item = (&'a str, &'a Namespace)> {
+        io.broker.namespaces().iter().skip_while(|(name, _)| *name <= self.after.as_str())
+    }
+
+    fn response(&self, io: &Io, mut found: Option<BTreeMap<String, Differing>>) -> Answer {
+        let mut rows = self.namespaces(io).map(|(name, namespace)| {
+            let differing = found.as_mut().map(|found| found.remove(name).unwrap_or_default());
+            NamespaceSummary::new(name, namespace, io.broker.catalogue(), differing)
+        });
+        let data: Vec<_> = rows.by_ref().take(self.limit).collect();
         let next = rows.next().and(data.last()).map(NamespaceSummary::name);
-        Ok(Answer::document(&NamespaceList { message: "Success: the namespaces.", data, next }))
+        Answer::document(&NamespaceList { message: "Success: the namespaces.", data, next })
+    }
+}
+
+/// A request with `differing=true`, while the channels are compared.
+#[derive(Debug)]
+pub(super) struct SurveyedPage {
+    page: Page,
+    survey: Survey,
+}
+
+impl Management {
+    /// The caller has checked the API token. Returns `None` if the response follows later.
+    pub(in crate::protocol) fn list_namespaces(
+        &mut self,
+        io: &mut Io,
+        stream: StreamId,
+        query: Query<'_>,
+    ) -> Result<Option<Answer>, Problem> {
+        // A name has no spaces, so a space is a `+` that was not encoded.
+        let page = Page { limit: row_limit(query)?, after: query.first("after").unwrap_or_default().replace(' ', "+") };
+        if !wants_differing(query)? {
+            return Ok(Some(page.response(io, None)));
+        }
+        let survey = Survey::new(page.namespaces(io).take(page.limit).map(|(name, _)| name));
+        io.spawn(Task::Adapter(self.wait(stream, Pending::Namespaces(SurveyedPage { page, survey }))));
+        Ok(None)
+    }
+
+    /// Runs one step of a survey. Returns the work done.
+    pub(super) fn continue_survey(&mut self, io: &mut Io, stream: StreamId, mut request: SurveyedPage) -> usize {
+        match request.survey.step(io.broker.namespaces(), io.broker.catalogue(), io.cx.config) {
+            None => io.spawn(Task::Adapter(self.wait(stream, Pending::Namespaces(request)))),
+            found => {
+                let response = request.page.response(io, found);
+                io.respond(stream, Ok(response));
+            }
+        }
+        STEP_WORK
     }
 }

@@ -6,7 +6,6 @@ use super::{Management, Pending};
 use crate::api::Answer;
 use crate::api::inspection::ChannelFilter;
 use crate::base::id::ChannelId;
-use crate::broker::bus::interface::Key;
 use crate::model::catalogue::Catalogue;
 use crate::protocol::io::Io;
 use crate::protocol::tasks::Task;
@@ -58,10 +57,8 @@ impl Management {
         io.spawn(Task::Adapter(self.wait(stream, Pending::Search(search))));
     }
 
-    /// Runs one step of a search, unless its client has left. Returns the work done.
-    pub(super) fn continue_search(&mut self, io: &mut Io, key: Key) -> usize {
-        let pending = self.pending.remove(&key).filter(|(stream, _)| io.transport.contains(stream.conn()));
-        let Some((stream, Pending::Search(mut search))) = pending else { return 0 };
+    /// Runs one step of a search. Returns the work done.
+    pub(super) fn continue_search(&mut self, io: &mut Io, stream: StreamId, mut search: Search) -> usize {
         match search.step(io.broker.catalogue(), io.cx.config.id_length) {
             None => io.spawn(Task::Adapter(self.wait(stream, Pending::Search(search)))),
             Some(found) if found.is_empty() => io.respond(stream, Ok(Answer::data("Success: the channels.", &[(); 0]))),

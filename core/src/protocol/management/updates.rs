@@ -1,7 +1,9 @@
 //! `PATCH /channels/{id}`: changes a channel's settings.
 //!
 //! The cluster commits the next revision. For a durable channel, the response then waits until the partition has it too.
+//! With `recreate`, a channel that cannot get the settings of its namespace is replaced.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use ::http::StatusCode;
@@ -9,11 +11,12 @@ use ::http::StatusCode;
 use super::tokens::authorize_manager;
 use super::{ID, Management, Pending, too_new};
 use crate::api::problem::Problem;
-use crate::api::{self, RETRY_AFTER};
+use crate::api::{self, Patch, RETRY_AFTER};
 use crate::base::id::ChannelId;
 use crate::model::catalogue::{Command, Outcome};
-use crate::model::channel::UPDATES_SINCE;
+use crate::model::channel::{FEATURE_UPDATES_SINCE, UPDATES_SINCE};
 use crate::model::feed::{Feed, FeedKey};
+use crate::model::inheritance::Comparison;
 use crate::model::settings::{PartialSettings, UpdateError};
 use crate::model::storage::{StorageError, StorageRequest, StorageResponse};
 use crate::protocol::io::{AdapterTimer, Io};
@@ -28,9 +31,10 @@ const STORAGE_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(super) struct Update {
     id: ChannelId,
-    given: PartialSettings,
-    /// Whether omitted settings come from the namespace.
-    inherits: bool,
+    patch: Patch,
+    from: IpAddr,
+    /// The protocol version that the last proposal needs.
+    since: u8,
     attempts: u32,
 }
 
@@ -60,35 +64,54 @@ impl Management {
         id: ChannelId,
     ) -> Result<(), Problem> {
         authorize_manager(io, request, id)?;
-        refuse_shared(io.broker, id)?;
-        let (given, feed, inherits) =
-            api::patch_settings(&request.head.headers, request.body, io.cx.config.send_buffer_bytes_max)?;
-        if let Some(feed) = feed.map(|text| Feed::parse(&text, FeedKey(0))).transpose().map_err(Problem::bad_request)?
+        let patch = api::patch_settings(&request.head.headers, request.body, io.cx.config.send_buffer_bytes_max)?;
+        if !patch.inherits || patch.given != PartialSettings::default() {
+            refuse_shared(io.broker, id)?;
+        }
+        let feed = patch.feed.as_deref().map(|text| Feed::parse(text, FeedKey(0)));
+        if let Some(feed) = feed.transpose().map_err(Problem::bad_request)?
             && !channel(io.broker, id)?.feed.as_ref().is_some_and(|old| old.has_same_settings(&feed))
         {
             return Err(UpdateError::Fixed(vec!["feed"]).into());
         }
-        let (current, target) = (channel(io.broker, id)?, given.queue.and_then(|queue| queue.dead_letters()));
+        let (current, target) = (channel(io.broker, id)?, patch.given.queue.and_then(|queue| queue.dead_letters()));
         super::dead_letters::check_target(io, request, current.name.as_ref(), Some(current), target)?;
-        self.propose_update(io, request.stream, Box::new(Update { id, given, inherits, attempts: 0 }))
+        let update = Update { id, patch, from: request.from, since: UPDATES_SINCE, attempts: 0 };
+        self.propose_update(io, request.stream, Box::new(update))
     }
 
     fn propose_update(&mut self, io: &mut Io, stream: StreamId, mut update: Box<Update>) -> Result<(), Problem> {
-        let (id, old) = (update.id, channel(io.broker, update.id)?);
+        let (id, given, old) = (update.id, update.patch.given, channel(io.broker, update.id)?);
         let namespace = match old.name.as_ref().and_then(|name| io.broker.namespaces().get(name.namespace())) {
-            _ if !update.inherits => None,
+            _ if !update.patch.inherits => None,
             Some(namespace) => Some(&namespace.settings),
             None => {
                 return Err(Problem::bad_request("The field \"inherit\" needs a channel in a configured namespace."));
             }
         };
-        let new = update.given.update(old, namespace)?;
+        let new = match namespace {
+            // No setting of a shared channel changes in place.
+            Some(namespace) if old.shared => match Comparison::new(namespace, usize::MAX).difference(old).fields {
+                fields if fields.is_empty() => Ok(old.clone()),
+                fields => Err(UpdateError::Fixed(fields)),
+            },
+            _ => given.update(old, namespace),
+        };
+        let new = match (new, namespace) {
+            // A new feed would lose its position in each source.
+            (Err(UpdateError::Fixed(_)), Some(namespace)) if update.patch.recreates && old.feed.is_none() => {
+                let new = given.replacement(old, namespace).map_err(Problem::bad_request)?;
+                return self.replace(io, (stream, update.from), id, new);
+            }
+            (new, _) => new?,
+        };
         if new.differences(old, usize::MAX).is_empty() {
             self.store_update(io, stream, id);
             return Ok(());
         }
-        let command = Command::Update { id, base: old.revision, channel: new };
+        update.since = if old.has_same_features(&new) { UPDATES_SINCE } else { FEATURE_UPDATES_SINCE };
         update.attempts += 1;
+        let command = Command::update(id, old, new);
         self.propose(io, stream, Pending::Update(update), command)
     }
 
@@ -102,7 +125,10 @@ impl Management {
             Outcome::Taken => {
                 Problem::unavailable("Other requests keep changing this channel. Retry later.", RETRY_AFTER)
             }
-            Outcome::TooNew => too_new(io.broker, UPDATES_SINCE, "changes of settings"),
+            Outcome::TooNew if update.since == FEATURE_UPDATES_SINCE => {
+                too_new(io.broker, update.since, "changes of presence, presenceState and closable")
+            }
+            Outcome::TooNew => too_new(io.broker, update.since, "changes of settings"),
             _ => Problem::no_channel(),
         };
         io.respond(stream, Err(problem));

@@ -154,6 +154,10 @@ pub(super) enum Event<'a> {
         #[serde(flatten)]
         failure: Failure<'a>,
     },
+    /// It has no `id`, because clients take any frame with one for the response.
+    Warning {
+        message: &'a str,
+    },
     Expiring {
         expires: u64,
     },
@@ -209,6 +213,7 @@ impl Event<'_> {
             Event::OpenAll { .. } | Event::Open { .. } => "open",
             Event::Ok { .. } | Event::Login { .. } | Event::Receipt { .. } | Event::Reply { .. } => "ok",
             Event::Error { .. } => "error",
+            Event::Warning { .. } => "warning",
             Event::Expiring { .. } => "expiring",
             Event::Gap { .. } => "gap",
             Event::Synced { .. } => "synced",

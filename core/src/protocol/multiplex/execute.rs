@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use ::http::{Method, StatusCode};
 
+use super::event::Event;
 use super::operation::{ChannelAction, ChannelOperation, Invalid, Operation, Parsed, Reply};
 use super::session::{Attempt, MayWait, Session, Stage};
+use super::unknown_fields::WARNINGS_MAX;
 use crate::api;
 use crate::api::json_message::malformed;
 use crate::api::problem::Problem;
@@ -49,10 +51,22 @@ impl Session<'_, '_> {
             Ok(Operation::SubscribeWithState(operation, value)) => self.subscribe_with_state(*operation, value),
             Ok(Operation::Token(id, token)) => self.set_token(id, token, MayWait::ForTurn),
             Ok(Operation::Ping(id)) => self.send_ok(&id),
+            Ok(Operation::WithWarnings(both)) => {
+                let (warnings, parsed) = *both;
+                self.submit_parsed(parsed);
+                self.warn(&warnings);
+            }
             Err(invalid) => {
                 let Invalid { id, channel, problem } = *invalid;
                 self.fail(&Reply::Frame(id), channel.as_deref(), problem);
             }
+        }
+    }
+
+    fn warn(&mut self, warnings: &[String]) {
+        for message in warnings.iter().take((WARNINGS_MAX - self.client.warnings_sent).into()) {
+            self.client.warnings_sent += 1;
+            self.send(&Event::Warning { message });
         }
     }
 

@@ -34,6 +34,7 @@ mod stream;
 mod subscribe;
 mod subscriptions;
 mod token;
+mod unknown_fields;
 mod unsent;
 mod wildcard_state;
 mod wildcards;

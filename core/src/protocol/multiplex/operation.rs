@@ -3,6 +3,7 @@
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
+use super::unknown_fields;
 use crate::api::json_message::{JsonMessage, MessageFields, malformed, present, str_field, string_field};
 use crate::api::presence_state::read_value;
 use crate::api::problem::Problem;
@@ -85,6 +86,8 @@ pub(super) enum Operation {
     SubscribeWithState(Box<ChannelOperation>, Arc<str>),
     Token(OperationId, String),
     Ping(OperationId),
+    /// The warnings about a frame's unknown fields, and what the frame means without them.
+    WithWarnings(Box<(Vec<String>, Parsed)>),
 }
 
 /// A frame that is no valid operation, with what could be read of it.
@@ -103,8 +106,15 @@ impl From<Problem> for Box<Invalid> {
     }
 }
 
+/// The names of [`Fields`].
+const FIELD_NAMES: [&str; 15] = [
+    "op", "id", "channel", "token", "since", "echo", "pull", "data", "type", "name", "key", "delay", "group",
+    "pipeline", "state",
+];
+
 /// Fields are read in a second step, so that an error can name the operation's `id`.
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct Fields<'a> {
     #[serde(borrow)]
     op: Option<&'a RawValue>,
@@ -132,14 +142,31 @@ pub(super) fn parse(text: &[u8], config: &Config, now: Duration) -> Parsed {
     if !text.trim_ascii_start().starts_with(b"{") {
         return Err(malformed("Each frame must be one JSON object, such as {\"op\":\"ping\",\"id\":1}.").into());
     }
-    let fields: Fields =
-        serde_json::from_slice(text).map_err(|error| malformed(format!("The frame is not valid JSON: {error}.")))?;
+    let fields: Fields = match serde_json::from_slice(text) {
+        Ok(fields) => fields,
+        Err(error) => return parse_refused(text, error, config, now),
+    };
     let id = fields.id.map(check_id).transpose()?;
     fields.operation(id.map(ToOwned::to_owned), config, now).map_err(|problem| {
         let id = id.map(ToOwned::to_owned);
         let channel = string_field("channel", fields.channel).ok().flatten();
         Box::new(Invalid { id, channel: channel.map(|channel| echo_channel(&channel)), problem })
     })
+}
+
+/// Parses a frame that is invalid JSON, repeats a field, or has unknown fields.
+#[cold]
+fn parse_refused(text: &[u8], error: serde_json::Error, config: &Config, now: Duration) -> Parsed {
+    let error = match serde_json::from_slice::<&RawValue>(text) {
+        Ok(object) => match unknown_fields::remove(object.get(), &FIELD_NAMES) {
+            Some((known, warnings)) => {
+                return Ok(Operation::WithWarnings(Box::new((warnings, parse(known.as_bytes(), config, now)))));
+            }
+            None => error,
+        },
+        Err(syntax) => syntax,
+    };
+    Err(malformed(format!("The frame is not valid JSON: {error}.")).into())
 }
 
 /// A channel that a client has written, as it is repeated in an error.
@@ -272,6 +299,16 @@ mod tests {
         assert_eq!((since, echo, pull, omits_namespace), (Since::Now, true, true, false));
         let flags = |fields| (options(fields).echo, options(fields).pull);
         assert_eq!([r#","echo":false"#, r#","pull":false"#].map(flags), [(false, true), (true, false)]);
+    }
+
+    #[test]
+    fn only_unknown_fields_get_warnings() {
+        let all =
+            FIELD_NAMES.map(|name| format!("\"{name}\":{}", if name == "op" { "\"ping\"" } else { "1" })).join(",");
+        assert!(matches!(read(&format!("{{{all}}}")), Ok(Operation::Ping(Some(_)))));
+        let Ok(Operation::WithWarnings(parsed)) = read(&format!("{{\"sinse\":{{}},{all}}}")) else { panic!() };
+        assert!(matches!(&*parsed, (warnings, Ok(Operation::Ping(Some(_)))) if warnings.len() == 1), "{parsed:?}");
+        assert!(read(r#"{"sinse":1,"op":"ping""#).is_err() && read(r#"{"op":"ping","op":"ping"}"#).is_err());
     }
 
     #[test]

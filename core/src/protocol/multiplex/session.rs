@@ -47,6 +47,7 @@ pub(super) struct Client {
     /// Whether its time for that has been extended once.
     pub(super) was_extended: bool,
     pub(super) waits_for_keys: bool,
+    pub(super) warnings_sent: u8,
     pub(super) pipelines: Pipelines,
     /// The channels of the URL, until it is their turn. No operation is read before.
     pub(super) listed: Box<[Listed]>,
@@ -80,6 +81,7 @@ impl Client {
             principal,
             was_extended: false,
             waits_for_keys: false,
+            warnings_sent: 0,
             pipelines: Pipelines::default(),
             listed: Box::default(),
             subscriptions: Subscriptions::default(),

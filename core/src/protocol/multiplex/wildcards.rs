@@ -72,7 +72,7 @@ impl Session<'_, '_> {
         }?;
         let namespace = self.io.broker.namespaces().get(pattern.namespace());
         let Some(settings) = namespace.and_then(|namespace| namespace.wildcards.clone()) else {
-            let detail = "The namespace does not allow wildcards. Set \"wildcards\":true in WRS_NAMESPACES.";
+            let detail = "The namespace does not allow wildcards. Enable \"wildcards\" in its configuration.";
             return Err(Problem::new(StatusCode::CONFLICT, detail).coded("needs-wildcards"));
         };
         if has_snapshots && settings.defaults.history.is_none() {

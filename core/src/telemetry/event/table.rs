@@ -173,6 +173,8 @@ events! {
     Info "namespaces-reloaded" NamespacesReloaded { namespaces: u64 }
     /// `WRS_NAMESPACES` could not be reloaded. The previous namespaces stay in use.
     Warn "namespaces-reload-failed" NamespacesReloadFailed { reason: String }
+    /// At startup or after a reload, this many channels differ from their namespace in these settings.
+    Warn "namespace-channels-differ" NamespaceChannelsDiffer { namespace: String, channels: u64, settings: String, remedy: String }
     /// Another node has other namespaces or JWT settings than this one.
     Warn "node-settings-differ" NodeSettingsDiffer { node: NodeId, settings: String }
     /// It has the same ones again.

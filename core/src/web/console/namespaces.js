@@ -19,6 +19,7 @@ import { badge, code, heading } from './widgets.js';
  * @property {boolean} presence
  * @property {string | null} bridge
  * @property {number} channels
+ * @property {{ channels: number, recreate: number, settings: string[] }} [differing]
  * @property {number} maxChannels
  * @property {Rule[]} allow
  * @property {{ url: string } | null} authorize
@@ -34,6 +35,16 @@ function features({ history, durable, closable, presence, bridge }) {
 function channelCount({ channels, maxChannels }) {
   const text = `${exact(channels)} of ${exact(maxChannels)}`;
   return channels < maxChannels ? text : badge(text, 'warn');
+}
+
+/** @param {Namespace} namespace */
+function differences({ name, differing }) {
+  if (!differing?.channels) return NONE;
+  const { channels, recreate, settings } = differing;
+  const command = `wrs update --namespace ${name}`;
+  return html('span', {},
+    badge(`${exact(channels)} ${channels === 1 ? 'channel' : 'channels'}`, 'warn'), ` in ${settings.join(', ')}. Run `, code(command), '.',
+    ...recreate ? [` For ${exact(recreate)} of them, add `, code('--recreate'), ', which deletes their data.'] : []);
 }
 
 /** @param {Rule} rule */
@@ -60,10 +71,11 @@ export function showNamespaces(root, _params, signal) {
     { title: 'Pattern', cell: ({ pattern }) => pattern ?? NONE },
     { title: 'Features', cell: features },
     { title: 'Channels', kind: 'number', cell: channelCount },
+    { title: 'Differences', kind: 'prose', cell: differences },
     { title: 'Rules', kind: 'prose', cell: rules },
   ]);
   const list = liveList(table, signal, {
-    load: (query, signal) => request('namespaces', { query, signal }),
+    load: (query, signal) => request('namespaces', { query: { ...query, differing: 'true' }, signal }),
     after: ({ name }) => name,
     empty: () => html('span', {}, 'This node has no namespaces. ', html('a', { href: 'readme#namespaces' }, 'Read how to add one'), '.'),
   });

@@ -6,6 +6,11 @@ use super::driver::Driver;
 /// The largest `size` that the history gets.
 const SIZE_MAX: u64 = 6;
 
+/// Each change sets both, so a node that has applied only one of them is noticed.
+fn is_closable(size: u64) -> bool {
+    size % 2 == 1
+}
+
 pub(super) struct Updated {
     pub(super) channel: Channel,
     /// The cursor of its first message.
@@ -21,7 +26,8 @@ impl Updated {
     }
 
     pub(super) fn change(&self, driver: &mut Driver) {
-        let settings = format!(r#"{{"history":{{"size":{}}}}}"#, 1 + driver.cx.below(SIZE_MAX));
+        let size = 1 + driver.cx.below(SIZE_MAX);
+        let settings = format!(r#"{{"history":{{"size":{size}}},"closable":{}}}"#, is_closable(size));
         let request = driver.cx.request(&format!("PATCH {}", self.channel.path("")), "", &settings);
         driver.add(request);
     }
@@ -44,6 +50,8 @@ impl Updated {
                 let shown = &driver.request(Some((slot, 0)), &format!("GET {}", self.channel.path("")), "")?["data"];
                 let log = |cursor: &str| cursor.rsplit_once('-').map(|(log, _)| log.to_owned());
                 ensure!(log(&text(&shown["cursor"])) == log(&self.first), "{shown} is not the log of {}", self.first);
+                let size = shown["history"]["size"].as_u64().unwrap_or_default();
+                ensure!((shown["closable"] == true) == is_closable(size), "{shown} mixes two changes");
                 if shown["history"]["size"] != count {
                     return Ok(Err(format!("the history has {count} messages, and node {slot} shows {shown}")));
                 }

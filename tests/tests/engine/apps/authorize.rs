@@ -298,6 +298,19 @@ fn every_failure_is_a_503_that_is_neither_retried_nor_cached() {
 }
 
 #[test]
+fn any_2xx_status_and_a_byte_order_mark_are_accepted() {
+    let mut rig = Rig::start(&["room:1"], &[]);
+    for (status, mark) in [(201, ""), (202, ""), (200, "\u{FEFF}")] {
+        let conn = rig.post(&rig.jwt(&format!("user{status}")), "room:1");
+        let (call, body) =
+            (rig.app.node.calls.pop_front().unwrap(), format!(r#"{mark}{{"may":{{"room:1":["send"]}}}}"#));
+        rig.app.node.respond(&call, Ok(UrlAnswer { status, retry_after: None, body: body.into() }));
+        rig.app.wait(SECOND);
+        assert_eq!(rig.response(conn).status, 200, "{status}");
+    }
+}
+
+#[test]
 fn keys_are_compared_as_text_and_others_are_ignored() {
     let mut rig = Rig::start(&[], &[]);
     for (number, may) in [json!({"room:*": ["send"], "room:9": 7}), json!({"room:1": []}), json!([])].iter().enumerate()

@@ -20,6 +20,7 @@ mod growth;
 mod latest_values;
 mod meta;
 mod names;
+mod namespace_edits;
 mod namespace_list;
 mod peer_messages;
 mod pipelined;

@@ -147,7 +147,17 @@ fn invalid_names_are_refused() {
     }
     assert_eq!(problem(&put(&mut app, "room", PUB_SUB)), (400, json!("bad-name")));
     assert_eq!(put(&mut app, "D679-05F5", PUB_SUB).status, 405);
-    assert_eq!(status(&mut app, "GET", "/channels/room", API_TOKEN), 404);
+    for (request, expected) in [
+        ("GET /channels/lobby", (400, json!("bad-name"))),
+        ("POST /channels/lobby/messages", (400, json!("bad-name"))),
+        ("GET /channels/feed/presence", (400, json!("bad-name"))),
+        ("POST /channels/lobby/leases", (400, json!("bad-name"))),
+        ("GET /channels/D679-05", (404, Value::Null)),
+    ] {
+        let (method, target) = request.split_once(' ').unwrap();
+        let response = app.request(method, target, API_TOKEN, "", "");
+        assert!(problem(&response) == expected && body(&response).to_string().contains("room:lobby"), "{request}");
+    }
     assert_eq!(status(&mut app, "GET", "/channels/a:b/other", API_TOKEN), 404);
     let allowed = app.request("POST", "/channels/a:b", API_TOKEN, "", "");
     assert_eq!((allowed.status, allowed.field("Allow")), (405, Some("GET, HEAD, DELETE, OPTIONS, PUT, PATCH")));
@@ -292,6 +302,36 @@ fn concurrent_first_uses_count_as_one_creation() {
     assert_eq!(app.manage("GET", "/channels/room:1", "")["clients"], 50);
     let statuses = [2, 3, 4].map(|room| status(&mut app, "GET", &format!("/channels/room:{room}/messages"), &ada));
     assert_eq!((statuses[0], statuses[2]), (200, 429));
+}
+
+#[test]
+fn first_use_with_the_api_token_does_not_count_towards_the_create_rate() {
+    let mut app = start(&["WRS_MAX_CREATE_RATE=1"]);
+    let mut read = |room: u32, token: &str| status(&mut app, "GET", &format!("/channels/room:{room}/messages"), token);
+    assert!((0..50).all(|room| read(room, API_TOKEN) == 200));
+    let ada = app.jwt("ada", &json!({}));
+    let statuses =
+        [50, 51, 52, 53].map(|room| status(&mut app, "GET", &format!("/channels/room:{room}/messages"), &ada));
+    assert_eq!((statuses[0], statuses[3]), (200, 429));
+    assert_eq!(status(&mut app, "GET", "/channels/room:54/messages", API_TOKEN), 200);
+}
+
+#[test]
+fn an_absent_channel_is_explained_by_its_namespace() {
+    let mut app = start(&[]);
+    for (method, target, cause) in [
+        ("POST", "/channels/rooms:1/messages", "Its namespace is not configured"),
+        ("GET", "/channels/rooms:1/events", "Its namespace is not configured"),
+        ("DELETE", "/channels/rooms:1", "Its namespace is not configured"),
+        ("POST", "/channels/manual:1/messages", "Its namespace has no \"pattern\""),
+        ("GET", "/channels/room:1", "It has not been used yet"),
+    ] {
+        let response = app.request(method, target, API_TOKEN, "", "");
+        assert_eq!(problem(&response), (404, json!("no-channel")));
+        assert!(body(&response)["detail"].as_str().unwrap().contains(cause), "{target}: {}", body(&response));
+    }
+    let refused = app.request("POST", "/channels/user:bob/messages", &app.jwt("ada", &json!({})), "", "");
+    assert!(refused.status == 403 && !body(&refused).to_string().contains("WRS_NAMESPACES"));
 }
 
 #[test]

@@ -456,7 +456,7 @@ fn a_state_that_does_not_fit_the_memory_leaves_the_previous_one() {
 }
 
 #[test]
-fn the_setting_needs_presence_and_cannot_change() {
+fn the_setting_needs_presence() {
     let mut app = start(&[]);
     assert_eq!(app.manage("PUT", "/channels/room:1", "")["presenceState"], true);
     assert_eq!(app.manage("PUT", "/channels/room:2", r#"{"presenceState":false}"#).get("presenceState"), None);
@@ -469,7 +469,7 @@ fn the_setting_needs_presence_and_cannot_change() {
         ("PUT", "other:1", r#"{"pattern":"pub-sub","presenceState":true}"#, 400),
         ("PUT", "room:3", r#"{"presenceState":"often"}"#, 400),
         ("PUT", "room:1", r#"{"presenceState":false}"#, 409),
-        ("PATCH", "room:2", r#"{"presenceState":true}"#, 409),
+        ("PATCH", "room:2", r#"{"presence":false,"presenceState":true}"#, 400),
     ] {
         let response = app.request(method, &format!("/channels/{name}"), API_TOKEN, "", text);
         assert!(

@@ -151,7 +151,7 @@ fn fixed_and_invalid_settings_change_nothing() {
         (json!({"pattern": "echo", "timeout": 1}), "409 settings-differ"),
         (json!({"history": false}), "409 settings-differ"),
         (json!({"durable": true}), "409 settings-differ"),
-        (json!({"presence": true}), "409 settings-differ"),
+        (json!({"presenceState": true}), "400"),
         (json!({"queue": {"attempts": 1}}), "400"),
         (json!({"history": {"size": 0}}), "400"),
         (json!({"inherit": "perhaps"}), "400"),

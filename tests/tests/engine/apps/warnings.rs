@@ -194,11 +194,6 @@ fn the_next_link_keeps_the_page_size() {
 fn a_404_names_its_cause() {
     let mut app = App::start(&namespaces(), &[]);
     for (request, cause) in [
-        ("POST /channels/lobby/messages", "such as room:lobby"),
-        ("GET /channels/lobby/events", "such as room:lobby"),
-        ("GET /channels/lobby/presence", "such as room:lobby"),
-        ("POST /channels/lobby/leases", "such as room:lobby"),
-        ("POST /channels/lobby/close", "such as room:lobby"),
         ("POST /channels/room:1/hooks", "WRS_HOOKS"),
         ("DELETE /channels/D679-05F5/hooks/0123456789abcdef", "WRS_HOOKS"),
         ("GET /channels/create", "WRS_BROWSER_ONLY"),
@@ -213,4 +208,18 @@ fn a_404_names_its_cause() {
             "{request}: {problem}"
         );
     }
+}
+
+#[test]
+fn an_operation_with_an_unknown_field_runs_and_gets_a_limited_number_of_warnings() {
+    let mut app = start();
+    let mut socket = app.socket("/connect", API_TOKEN);
+    app.frames(&mut socket);
+    let frames = app.call(&mut socket, &json!({"op": "subscribe", "channel": "room:1", "sinse": "all", "id": 1}));
+    let message = r#"The field "sinse" is unknown and was ignored. Did you mean "since"?"#;
+    assert!(frames.contains(&json!({"event": "warning", "message": message})), "{frames:?}");
+    assert!(frames.iter().any(|frame| frame["event"] == "open" && frame["id"] == 1), "{frames:?}");
+    let frames: Vec<_> =
+        (0..20).flat_map(|id| app.call(&mut socket, &json!({"op": "ping", "id": id, "x": 1}))).collect();
+    assert_eq!(["ok", "warning"].map(|event| frames.iter().filter(|frame| frame["event"] == event).count()), [20, 7]);
 }

@@ -1,0 +1,107 @@
+//! How existing channels relate to the settings of their namespace, which may have been edited since their creation.
+//!
+//! A channel that first use has created is meant to equal a new one. A channel from `PUT` may have features of its own, so only the
+//! settings that the namespace mentions apply to it.
+
+use super::channel::Channel;
+use super::pattern::Pattern;
+use super::settings::{PartialRetention, PartialSettings};
+
+/// How a channel differs from its namespace.
+#[derive(Default, PartialEq, Eq, Debug)]
+pub(crate) struct Difference {
+    /// The names of the settings. Empty if there is no difference.
+    pub(crate) fields: Vec<&'static str>,
+    /// Whether only a new channel can have the namespace's settings.
+    pub(crate) needs_recreation: bool,
+}
+
+/// Compares any number of channels with one namespace.
+pub(crate) struct Comparison {
+    namespace: PartialSettings,
+    /// What first use creates now.
+    on_use: Option<Channel>,
+    send_buffer_max: usize,
+}
+
+impl Comparison {
+    pub(crate) fn new(namespace: &PartialSettings, send_buffer_max: usize) -> Self {
+        let on_use = PartialSettings::default().complete(Some(namespace)).ok();
+        Comparison { namespace: *namespace, on_use, send_buffer_max }
+    }
+
+    /// A feed never differs, because it is created with settings of its own.
+    pub(crate) fn difference(&self, channel: &Channel) -> Difference {
+        if channel.feed.is_some() {
+            return Difference::default();
+        }
+        let compare = |wanted: &Channel| wanted.differences(channel, self.send_buffer_max);
+        let changed = match &self.on_use {
+            Some(wanted) if channel.is_created_on_use() => compare(wanted),
+            _ => self.namespace.over(channel).complete(None).as_ref().map(compare).unwrap_or_default(),
+        };
+        let mut fields = self.namespace.applying_to(channel).fixed_differences_as_namespace(channel);
+        let needs_recreation = !fields.is_empty() || channel.shared && !changed.is_empty();
+        for field in changed {
+            if !fields.contains(&field) {
+                fields.push(field);
+            }
+        }
+        Difference { fields, needs_recreation }
+    }
+}
+
+impl PartialSettings {
+    /// A namespace's settings for one of its channels. For a channel that first use has created, they include the default features.
+    pub(super) fn applying_to(&self, channel: &Channel) -> Self {
+        let Some(pattern) = self.pattern.filter(|_| channel.is_created_on_use()) else { return *self };
+        let is_work_queue = pattern == Pattern::WorkQueue;
+        let is_durable = self.durable.unwrap_or(is_work_queue);
+        PartialSettings {
+            history: self.history.or(Some((is_durable && !is_work_queue).then(PartialRetention::default))),
+            presence: self.presence.or(Some(false)),
+            presence_state: self.presence_state.or(Some(false)),
+            closable: self.closable.or(Some(false)),
+            durable: Some(is_durable),
+            queue: is_work_queue.then(|| self.queue.unwrap_or_default().with_group_limit()),
+            ..*self
+        }
+    }
+
+    /// The settings of a namespace that differ from a channel's, and that cannot change.
+    pub(super) fn fixed_differences_as_namespace(&self, channel: &Channel) -> Vec<&'static str> {
+        let mut fields = self.fixed_differences(channel);
+        fields.extend((self.shared != channel.shared).then_some("shared"));
+        fields
+    }
+
+    /// The pattern and the features of a namespace, without its limits. Those that it does not mention come from `old`.
+    pub(super) fn features_over(&self, old: &Channel) -> Self {
+        let PartialSettings { pattern, presence, presence_state, closable, durable, history, .. } = self.over(old);
+        let history = self.history.or(history.map(|_| Some(PartialRetention::default())));
+        PartialSettings { pattern, presence, presence_state, closable, durable, history, ..Self::default() }
+    }
+
+    /// Returns the channel that replaces `old` in `namespace`. It has the same name, and the same token unless it is shared.
+    pub(crate) fn replacement(self, old: &Channel, namespace: &PartialSettings) -> Result<Channel, String> {
+        let namespace = namespace.applying_to(old);
+        let kept = namespace.features_over(old);
+        let with_old_features = PartialSettings {
+            pattern: kept.pattern,
+            presence: kept.presence,
+            presence_state: kept.presence_state,
+            closable: kept.closable,
+            durable: kept.durable,
+            history: kept.history,
+            ..namespace
+        };
+        // Another pattern may not support the old features.
+        let without = PartialSettings { pattern: kept.pattern, ..namespace };
+        let mut new = self.complete(Some(&with_old_features)).or_else(|_| self.complete(Some(&without)))?;
+        (new.name, new.creator) = (old.name.clone(), old.creator);
+        if !new.shared {
+            new.token = old.token;
+        }
+        Ok(new)
+    }
+}
