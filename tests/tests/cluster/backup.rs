@@ -236,10 +236,16 @@ pub fn a_node_among_released_ones_is_backed_up(runtime: &Runtime) {
     cluster.start(upgraded);
     cluster.ready();
     let (released, file, target) = (cluster.node((upgraded + 1) % 3), scratch.path().join("b"), scratch.path().join("r"));
-    assert!(back_up(runtime, released, &file).unwrap_err().contains("older version"));
     let get = |node: &Server, path: &str| node.get(&format!("{path}auth={API_TOKEN}")).status;
-    assert_eq!([cluster.node(upgraded), released].map(|node| get(node, "/namespaces?")), [200, 404]);
-    assert_eq!(get(cluster.node(upgraded), "/channels?largest=true&"), 503);
+    // Releases before `09994aa` have no backups.
+    if view(released)["version"].as_u64().unwrap() >= 7 {
+        back_up(runtime, released, &file).unwrap();
+        assert_eq!(get(cluster.node(upgraded), "/channels?largest=true&"), 200);
+    } else {
+        assert!(back_up(runtime, released, &file).unwrap_err().contains("older version"));
+        assert_eq!([cluster.node(upgraded), released].map(|node| get(node, "/namespaces?")), [200, 404]);
+        assert_eq!(get(cluster.node(upgraded), "/channels?largest=true&"), 503);
+    }
     if has_storage {
         publish(released, &channel, "mixed");
     }

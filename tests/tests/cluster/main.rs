@@ -127,7 +127,7 @@ scenarios! {
         every_confirmed_message_is_copied_while_each_node_is_killed
         a_killed_node_vacates_its_sources_and_a_consumer_converges
         a_feeds_webhook_gets_the_messages_of_a_source_that_is_created_again
-        no_feed_is_created_beside_a_released_node [needs_released]
+        no_feed_is_created_beside_a_released_node [needs_released_before_0_4]
     }
     webhook_options {
         retry_after_holds_when_the_primary_changes
@@ -142,7 +142,8 @@ scenarios! {
     presence_state {
         states_reach_every_node_and_end_with_their_node
         the_setting_comes_back_from_the_log_and_from_a_snapshot
-        no_state_is_set_beside_a_released_node [needs_released]
+        presence_is_enabled_in_place_once_every_node_supports_that [needs_released_since_0_4]
+        no_state_is_set_beside_a_released_node [needs_released_before_0_4]
     }
     presence {
         everybody_and_the_backend_know_who_is_there_when_a_node_dies
@@ -153,11 +154,11 @@ scenarios! {
     }
     wildcards {
         a_mirror_follows_all_nodes_through_a_failure [quick]
-        wildcards_are_refused_beside_a_released_node [needs_released]
+        wildcards_are_refused_beside_a_released_node [needs_released_before_0_4]
     }
     rechecks {
         a_recheck_removes_a_user_on_every_node [quick]
-        a_recheck_is_refused_until_a_released_node_is_upgraded [needs_released]
+        a_recheck_is_refused_until_a_released_node_is_upgraded [needs_released_before_0_4]
     }
     durable {
         a_history_survives_a_kill_and_a_stop [quick]
@@ -173,7 +174,7 @@ scenarios! {
     tasks {
         groups_and_cancels_hold_through_a_failover
         pushed_tasks_and_reports_survive_the_loss_of_every_node_in_turn
-        a_released_node_keeps_the_new_features_off [needs_released]
+        a_released_node_keeps_the_new_features_off [needs_released_before_0_4]
     }
     backup {
         a_backup_under_load_restores_everything [quick]

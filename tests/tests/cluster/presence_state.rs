@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use serde_json::{Value, json};
 use wrs_tests::jwt;
-use wrs_tests::real::{API_TOKEN, Cluster, Kind, Runtime, Ws, view};
+use wrs_tests::real::{API_TOKEN, Cluster, Got, Kind, Runtime, Ws, until, view};
 
 use crate::catalogue::Dirs;
 
@@ -75,6 +75,33 @@ pub fn the_setting_comes_back_from_the_log_and_from_a_snapshot(runtime: &Runtime
         let again = cluster.node(2).send("PUT", "/channels/room:1", &[], ROOM);
         assert_eq!((again.status, &again.json()["data"]["presenceState"]), (200, &json!(true)), "{snapshots}");
     }
+}
+
+pub fn presence_is_enabled_in_place_once_every_node_supports_that(runtime: &Runtime) {
+    let settings = settings();
+    let mut cluster = Cluster::places(runtime, 3, &settings.each_ref().map(String::as_str));
+    cluster.run_as(2, Runtime { kind: Kind::Released, ..*runtime });
+    cluster.seed(3);
+    (0..3).for_each(|index| cluster.start(index));
+    cluster.ready();
+    assert_eq!(cluster.node(0).send("PUT", &managed("room:1"), &[], r#"{"pattern":"pub-sub"}"#).status, 201);
+    let patch = |cluster: &Cluster, settings| cluster.node(0).send("PATCH", &managed("room:1"), &[], settings);
+    assert!(patch(&cluster, ROOM).problem(503).contains("older version"));
+    assert_eq!(patch(&cluster, r#"{"clientLimit":9}"#).status, 200);
+
+    let mut older = cluster.take(2);
+    older.signal("TERM");
+    older.wait();
+    cluster.run_as(2, *runtime);
+    cluster.start(2);
+    cluster.ready();
+    let mut before = watch(&cluster, 1, "bob");
+    assert_eq!([(); 2].map(|()| before.json()["event"].take()), ["hello", "open"]);
+    until("all nodes are upgraded", || (patch(&cluster, ROOM).status == 200).then_some(()));
+    assert!(matches!(before.recv(), Got::Closed(1012, _)));
+    let (mut ada, mut bob) = (watch(&cluster, 2, "ada"), watch(&cluster, 1, "bob"));
+    bob.send(r#"{"op":"state","channel":"room:1","state":1}"#);
+    assert_eq!(next_state(&mut ada), json!(["bob", 1]));
 }
 
 pub fn no_state_is_set_beside_a_released_node(runtime: &Runtime) {

@@ -131,7 +131,7 @@ fn released_nodes_are_replaced(runtime: &Runtime, own: &[String]) {
     assert!(cluster.running().all(|server| server.runtime.kind == runtime.kind), "no released node is left");
     if let Some(traffic) = traffic {
         traffic.finish(&cluster);
-        // The released version cannot check the new leases.
+        // The released version cannot read the change of `closable`.
         let scratch = Scratch::new();
         older_is_not_let_in(&mut cluster, runtime, &[&format!("WRS_DATA_DIR={}", scratch.path().display())]);
     } else if has_histories {

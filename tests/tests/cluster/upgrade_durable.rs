@@ -6,9 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 
 use serde_json::Value;
-use wrs_tests::real::{Channel, Cluster, Server, attempt, until};
+use wrs_tests::real::{Channel, Cluster, Server, attempt, until, view};
 
 use crate::durable::{await_voters, texts};
+
+/// The version of the cluster protocol of `09994aa`, the first release that changes the settings of channels.
+const UPDATES_SINCE: u64 = 7;
+const CLOSABLE: &str = r#"{"closable":true}"#;
 
 /// What the server has confirmed to a client.
 #[derive(Default)]
@@ -81,9 +85,12 @@ impl DurableTraffic {
             insist(server.port, &self.held.below(&format!("leases/{lease}/extend"), ""), "");
         }
         for server in cluster.running() {
-            // An upgraded node refuses the change, and an older one does not know the method.
-            let status = self.change_history(server, 1);
-            assert!(matches!(status, 405 | 503), "{status}");
+            // An upgraded node refuses a change that an older one could not apply.
+            let statuses = [self.resize_history(server, 500_000), self.change_history(server, CLOSABLE)];
+            match view(server)["version"].as_u64().unwrap() >= UPDATES_SINCE {
+                true => assert!(matches!(statuses, [200, 409 | 503]), "{statuses:?}"),
+                false => assert!(matches!(statuses, [405, 405] | [503, 503]), "{statuses:?}"),
+            }
         }
         let ports = [1, 2].map(|step| cluster.node((replaced + step) % 3).port);
         let (history, jobs, mut confirmed) =
@@ -103,9 +110,13 @@ impl DurableTraffic {
         self.client = Some((stop, client));
     }
 
-    fn change_history(&self, server: &Server, size: u64) -> u16 {
+    fn resize_history(&self, server: &Server, size: u64) -> u16 {
+        self.change_history(server, &format!(r#"{{"history":{{"size":{size}}}}}"#))
+    }
+
+    fn change_history(&self, server: &Server, settings: &str) -> u16 {
         let target = format!("{}?token={}", self.history.resource(), self.history.token);
-        server.send("PATCH", &target, &[], &format!(r#"{{"history":{{"size":{size}}}}}"#)).status
+        server.send("PATCH", &target, &[], settings).status
     }
 
     fn end_client(&mut self) {
@@ -139,7 +150,9 @@ impl DurableTraffic {
             insist(server.port, &self.held.below(&format!("leases/{lease}/ack"), ""), "");
         }
         assert_eq!(server.look(&self.held).unwrap()["leased"], 0);
-        assert_eq!(self.change_history(server, 2), 200);
+        until("the history is closable", || (self.change_history(server, CLOSABLE) == 200).then_some(()));
+        assert!(cluster.running().all(|server| server.look(&self.history).unwrap()["closable"] == true));
+        assert_eq!(self.resize_history(server, 2), 200);
         assert!(cluster.running().all(|server| texts(server, &self.history).len() == 2));
         await_voters(cluster, 3);
         assert!(cluster.running().all(|server| server.metric("wrs_storage_undecodable_total") == 0));

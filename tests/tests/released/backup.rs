@@ -35,9 +35,10 @@ fn the_first_format_is_restored() {
         assert_contains(&call("GET", path), shown);
     }
     let mut tasks = Vec::new();
-    while tasks.len() < 2 {
+    until("both tasks are leased", || {
         tasks.extend(call("POST", "/channels/jobs:mail/leases?limit=10&wait=20s").as_array().unwrap().clone());
-    }
+        (tasks.len() >= 2).then_some(())
+    });
     tasks.sort_by_key(|task| text(&task["data"]));
     assert_contains(&json!(tasks), &json!([{"data": "leased", "attempt": 2}, {"data": "ready", "attempt": 1}]));
     for token in recorded["tokens"].as_array().unwrap() {

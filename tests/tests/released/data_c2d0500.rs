@@ -23,8 +23,7 @@ pub const FOLDER: &str = "c2d0500";
 const PROTOCOL: u64 = 6;
 
 /// What `GET /channels/{id}` must show as it was recorded.
-const SHOWN: &str =
-    "id name pattern timeout clientLimit history presence slow sendBuffer closable closed durable queue";
+const SHOWN: &str = "id name pattern timeout clientLimit history presence presenceState slow sendBuffer closable closed durable queue feed";
 
 #[test]
 #[ignore = "long: scripts/test-long"]
@@ -45,11 +44,8 @@ fn opens(kind: Kind) {
     for name in ["one", "killed", "snapshot", "three"] {
         println!("{name}");
         let store = &stores[name];
-        let env = store["env"].as_object().unwrap().iter().map(|(name, value)| format!("{name}={}", text(value)));
-        // The test harness uses an API token of its own.
-        let env = env.filter(|setting| !setting.starts_with("WRS_AUTH_TOKEN="));
-        let env: Vec<String> = env.chain([format!("WRS_AUTH_TOKEN={API_TOKEN}")]).collect();
-        let settings: Vec<&str> = env.iter().map(String::as_str).chain(earlier::SETTINGS).collect();
+        let env = settings_of(store);
+        let settings: Vec<&str> = env.iter().map(String::as_str).collect();
         CALLS.lock().unwrap().clear();
         let (_directories, mut cluster) =
             start_copy(Runtime { kind, shards: 2 }, &folder.join("data"), store, &settings);
@@ -99,22 +95,29 @@ fn is_restored() {
     }
 }
 
-fn now() -> u64 {
+/// The recorded settings of a store, with webhooks and the test harness's own API token.
+pub fn settings_of(store: &Value) -> Vec<String> {
+    let env = store["env"].as_object().unwrap().iter().filter(|(name, _)| *name != "WRS_AUTH_TOKEN");
+    let env = env.map(|(name, value)| format!("{name}={}", text(value)));
+    env.chain([format!("WRS_AUTH_TOKEN={API_TOKEN}")]).chain(earlier::SETTINGS.map(str::to_owned)).collect()
+}
+
+pub fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
 }
 
-fn offset(cursor: &Value) -> u64 {
+pub fn offset(cursor: &Value) -> u64 {
     text(cursor).rsplit_once('-').unwrap().1.parse().unwrap()
 }
 
-struct Node<'a> {
-    server: &'a Server,
-    env: &'a Value,
+pub struct Node<'a> {
+    pub server: &'a Server,
+    pub env: &'a Value,
 }
 
 impl Node<'_> {
     /// The `data` of a route that needs the API token.
-    fn manage(&self, path: &str) -> Value {
+    pub fn manage(&self, path: &str) -> Value {
         let bearer = format!("Bearer {API_TOKEN}");
         self.server.send("GET", path, &[("Authorization", &bearer)], "").json()["data"].take()
     }
@@ -124,20 +127,21 @@ impl Node<'_> {
         until("all members are upgraded", || (self.manage("/cluster")["version"].as_u64()? > PROTOCOL).then_some(()));
     }
 
-    fn jwt(&self, user: &Value, name: &Value, issued: u64) -> String {
+    pub fn jwt(&self, user: &Value, name: &Value, issued: u64) -> String {
         let claims =
             json!({"sub": user, "iat": issued, "exp": now() + 600, "wrs": {"receive": [name], "send": [name]}});
         jwt::sign(&text(&self.env["WRS_JWT_SECRET"]), &claims)
     }
 
-    fn describe(&self, wanted: &Value) -> Value {
+    pub fn describe(&self, wanted: &Value) -> Value {
         let path = format!("/channels/{}", wanted["name"].as_str().unwrap_or(&text(&wanted["id"])));
         let is_open =
             |found: &Value| wanted["durable"] != true || found["cursor"].is_string() || found["ready"].is_u64();
         until(&format!("{path} is open"), || Some(self.manage(&path)).filter(is_open))
     }
 
-    fn check_channel(&self, wanted: &Value) {
+    /// Checks a channel's settings, and that only its token opens it.
+    pub fn check_settings(&self, wanted: &Value) -> Channel {
         let (server, found) = (self.server, self.describe(wanted));
         for field in SHOWN.split(' ').filter(|field| wanted.get(field).is_some()) {
             assert_contains(&found[field], &wanted[field]);
@@ -151,12 +155,12 @@ impl Node<'_> {
         let channel = Channel { id: text(&wanted["id"]), token };
         let wrong = Channel { id: channel.id.clone(), token: "0".repeat(16) };
         assert_eq!([&channel, &wrong].map(|channel| server.ask(&channel.path("&pull=false"), &[]).status), [101, 401]);
+        channel
+    }
 
-        if let Some(retry) = wanted.get("retry") {
-            let key = [("Idempotency-Key", &*text(&retry["key"]))];
-            let receipt = server.send("POST", &channel.below("messages", ""), &key, &text(&retry["data"])).json();
-            assert_eq!(receipt["data"]["cursor"], retry["cursor"], "{receipt}");
-        }
+    fn check_channel(&self, wanted: &Value) {
+        let (server, channel) = (self.server, self.check_settings(wanted));
+        check_retry(server, &channel, wanted);
         if let Some(tasks) = wanted.get("tasks") {
             check_tasks(server, &channel, tasks);
         } else if wanted["durable"] == true {
@@ -174,13 +178,16 @@ impl Node<'_> {
     }
 
     /// No other channel exists, and revoked users stay out.
-    fn check_catalogue(&self, store: &Value) {
+    pub fn check_catalogue(&self, store: &Value) {
         let channels = items(&store["channels"]);
         assert_eq!(items(&self.manage("/channels?limit=1000")).len(), channels.len());
         for deleted in items(&store["deleted"]) {
             assert_eq!(self.manage(&format!("/channels/{}", text(deleted))), Value::Null);
         }
-        let name = channels.iter().find_map(|channel| channel.get("name")).unwrap();
+        self.check_revocations(store, channels.iter().find_map(|channel| channel.get("name")).unwrap());
+    }
+
+    pub fn check_revocations(&self, store: &Value, name: &Value) {
         // A revocation is forgotten once all the tokens that it covers have expired.
         let lasts = |entry: &&Value| entry["until"] == 0 || entry["until"].as_u64().unwrap() > now() + 3_600;
         for entry in items(&store["revocations"]).iter().filter(lasts) {
@@ -193,8 +200,17 @@ impl Node<'_> {
     }
 }
 
+/// A publish with a stored idempotency key gets the cursor of the first one.
+pub fn check_retry(server: &Server, channel: &Channel, wanted: &Value) {
+    if let Some(retry) = wanted.get("retry") {
+        let key = [("Idempotency-Key", &*text(&retry["key"]))];
+        let receipt = server.send("POST", &channel.below("messages", ""), &key, &text(&retry["data"])).json();
+        assert_eq!(receipt["data"]["cursor"], retry["cursor"], "{receipt}");
+    }
+}
+
 /// Every message is there, and every cursor resumes. An open stream continues with the next offset.
-fn check_messages(server: &Server, channel: &Channel, wanted: &Value) {
+pub fn check_messages(server: &Server, channel: &Channel, wanted: &Value) {
     let read = |query: &str| server.get(&channel.below("messages", query)).json();
     let (messages, page) = (items(&wanted["messages"]), read(""));
     assert_contains(&page, &json!({"data": messages, "cursor": wanted["cursor"]}));
@@ -211,7 +227,7 @@ fn check_messages(server: &Server, channel: &Channel, wanted: &Value) {
 }
 
 /// A webhook delivers exactly what follows its stored position, up to the end of the stream or the message of [`check_messages`].
-fn check_position(webhook: &Value, wanted: &Value) {
+pub fn check_position(webhook: &Value, wanted: &Value) {
     let last = offset(&wanted["cursor"]) + u64::from(wanted["closed"] != true);
     let due: Vec<u64> = (offset(&webhook["cursor"]) + 1..=last).collect();
     let calls = until(&format!("{webhook} delivers"), || {

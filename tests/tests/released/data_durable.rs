@@ -125,16 +125,19 @@ fn write(folder: &Path, name: &str, stops: bool) -> Value {
 }
 
 /// Later versions may add fields.
-pub fn assert_contains(found: &Value, wanted: &Value) {
+pub fn contains(found: &Value, wanted: &Value) -> bool {
     match (found, wanted) {
-        (Value::Object(_), Value::Object(fields)) => {
-            fields.iter().for_each(|(name, value)| assert_contains(&found[name], value))
-        }
+        (Value::Object(_), Value::Object(fields)) => fields.iter().all(|(name, value)| contains(&found[name], value)),
         (Value::Array(found), Value::Array(wanted)) if found.len() == wanted.len() => {
-            found.iter().zip(wanted).for_each(|(found, wanted)| assert_contains(found, wanted))
+            found.iter().zip(wanted).all(|(found, wanted)| contains(found, wanted))
         }
-        _ => assert_eq!(found, wanted),
+        _ => found == wanted,
     }
+}
+
+#[track_caller]
+pub fn assert_contains(found: &Value, wanted: &Value) {
+    assert!(contains(found, wanted), "found {found}\nwanted {wanted}");
 }
 
 fn holds(server: &Server, wanted: &Value) {

@@ -15,11 +15,15 @@
 )]
 
 mod backup;
+mod data_09994aa;
 mod data_81942de;
 mod data_c2d0500;
 mod data_durable;
 mod data_names;
 mod data_tasks;
+#[path = "../../released/09994aa/embed.rs"]
+#[rustfmt::skip]
+mod embed_09994aa;
 #[path = "../../released/81942de/embed.rs"]
 #[expect(deprecated, reason = "a released program may get deprecation warnings")]
 #[rustfmt::skip]
@@ -56,6 +60,11 @@ fn a_program_written_against_c2d0500_builds_and_runs() {
 }
 
 #[test]
+fn a_program_written_against_09994aa_builds_and_runs() {
+    embed_09994aa::main();
+}
+
+#[test]
 fn released_data_directories_open_with_smol() {
     every_folder_opens(Kind::Smol);
 }
@@ -72,6 +81,7 @@ fn every_folder_opens(kind: Kind) {
         let folder = folder.unwrap().path();
         let checked_elsewhere = [
             backup::FOLDER,
+            data_09994aa::FOLDER,
             data_81942de::FOLDER,
             data_c2d0500::FOLDER,
             data_names::FOLDER,

@@ -1,0 +1,368 @@
+//! What `09994aa` has stored: data directories with feeds, groups of tasks, pushed queues, changed settings and quotas, a backup of
+//! the same contents, the keys of shared channels in Redis, and the file of `wrs init`.
+//!
+//! The stored webhooks and cluster members have the same fixed ports as those of `81942de`.
+
+use std::collections::BTreeMap;
+use std::net::TcpListener;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::sync::PoisonError;
+
+use serde_json::{Value, json};
+use wrs_tests::real::{API_TOKEN, Call, Channel, Kind, Runtime, Scratch, Server, exit_of, process, until};
+
+use crate::data_81942de::{self as earlier, CALLS, PORTS, is_for, is_signed, items};
+use crate::data_c2d0500::{Node, check_messages, check_position, check_retry, now, offset, settings_of};
+use crate::data_durable::{assert_contains, contains};
+use crate::{released, start_copy, text};
+
+pub const FOLDER: &str = "09994aa";
+
+const SMOL: Runtime = Runtime { kind: Kind::Smol, shards: 2 };
+const STATES: [&str; 5] = ["ready", "delayed", "leased", "blocked", "dead"];
+
+fn file(name: &str) -> PathBuf {
+    released().join(FOLDER).join(name)
+}
+
+/// What was recorded about one store.
+fn recorded(name: &str) -> Value {
+    serde_json::from_slice::<Value>(&std::fs::read(file("channels.json")).unwrap()).unwrap()[name].take()
+}
+
+fn start(settings: &[String]) -> Server {
+    let server = SMOL.start(&settings.iter().map(String::as_str).collect::<Vec<_>>());
+    until("the node is ready", || (server.get("/readyz").status == 200).then_some(()));
+    server
+}
+
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn opens_with_smol() {
+    opens(Kind::Smol, &["one", "killed", "three"]);
+}
+
+#[test]
+#[ignore = "needs io_uring: scripts/test-long"]
+fn opens_with_glommio() {
+    // Both servers read the files with the same code.
+    opens(Kind::Glommio, &["killed"]);
+}
+
+fn opens(kind: Kind, names: &[&str]) {
+    let _receiver = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    for name in names {
+        println!("{name}");
+        let store = recorded(name);
+        let settings = settings_of(&store);
+        let settings: Vec<&str> = settings.iter().map(String::as_str).collect();
+        CALLS.lock().unwrap().clear();
+        let (_directories, mut cluster) = start_copy(Runtime { kind, shards: 2 }, &file("data"), &store, &settings);
+        check_store(&cluster.running().collect::<Vec<_>>(), &store);
+
+        // What this version has added to the files must open too.
+        let nodes = cluster.up();
+        nodes.iter().for_each(|index| cluster.kill(*index));
+        nodes.iter().for_each(|index| cluster.start(*index));
+        cluster.ready();
+        Node { server: cluster.node(0), env: &store["env"] }.check_catalogue(&store);
+    }
+}
+
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn its_backup_is_restored() {
+    let _receiver = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    CALLS.lock().unwrap().clear();
+    let (store, target, backup) = (recorded("backup"), Scratch::new(), file("wrs.backup"));
+    let [backup, path] = [&backup, target.path()].map(|path| path.to_str().unwrap());
+    let (code, _, error) = exit_of(SMOL, &["restore", backup, "--data-dir", path]);
+    assert_eq!(code, Some(0), "{error}");
+    check_store(&[&start(&[settings_of(&store), vec![format!("WRS_DATA_DIR={path}")]].concat())], &store);
+}
+
+#[test]
+fn its_configuration_file_is_valid() {
+    let directory = Scratch::new();
+    let (config, secrets) = (directory.path().join("wrs.toml"), directory.path().join("secrets"));
+    std::fs::copy(file("wrs.toml"), &config).unwrap();
+    std::fs::create_dir(&secrets).unwrap();
+    for name in ["api-token", "jwt"] {
+        std::fs::write(secrets.join(name), format!("{name}-0123456789abcdef0123456789abcdef")).unwrap();
+    }
+    let (code, out, err) = exit_of(SMOL, &["check", "--config", config.to_str().unwrap()]);
+    assert!(code == Some(0) && out.contains("jobs, room, user") && !err.contains("wrs.toml:"), "{out}{err}");
+}
+
+struct Redis(Child);
+
+impl Drop for Redis {
+    fn drop(&mut self) {
+        _ = self.0.kill();
+        _ = self.0.wait();
+    }
+}
+
+/// Redis has restarted, so the cursors are new. Their offsets, the messages, the keys and the ends of streams remain.
+#[test]
+#[ignore = "needs redis-server: scripts/test-long"]
+fn its_shared_channels_are_read_needs_redis() {
+    let (store, directory) = (recorded("redis"), Scratch::new());
+    std::fs::copy(file("redis.rdb"), directory.path().join("dump.rdb")).unwrap();
+    let port = TcpListener::bind(("127.0.0.1", 0)).unwrap().local_addr().unwrap().port().to_string();
+    let mut command = Command::new("redis-server");
+    command.args(["--bind", "127.0.0.1", "--port", &port, "--save", "", "--dir"]).arg(directory.path());
+    let mut redis = Redis(process::spawn(command.stdout(Stdio::piped())).expect("redis-server"));
+    let mut log = process::lines(redis.0.stdout.take().unwrap());
+    assert!(log.any(|line| line.contains("Ready to accept")), "redis-server has not started");
+
+    let server = start(&[settings_of(&store), vec![format!("WRS_ENGINE=redis://127.0.0.1:{port}")]].concat());
+    let node = Node { server: &server, env: &store["env"] };
+    for wanted in items(&store["shared"]) {
+        let channel = Channel { id: text(&wanted["name"]), token: node.jwt(&json!("reader"), &wanted["name"], now()) };
+        until("the engine answers", || (server.get(&channel.below("messages", "")).status == 200).then_some(()));
+        let wanted = with_new_cursors(&server, &channel, wanted);
+        check_retry(&server, &channel, &wanted);
+        check_messages(&server, &channel, &wanted);
+    }
+    node.check_revocations(&store, &store["shared"][0]["name"]);
+}
+
+/// The order of the channels matters: a feed expects the messages that the checks of its sources have published.
+fn check_store(servers: &[&Server], store: &Value) {
+    let is_restored = store.get("backup").is_some();
+    let node = |number: usize| Node { server: servers[number % servers.len()], env: &store["env"] };
+    for (number, wanted) in items(&store["channels"]).iter().enumerate() {
+        println!("  {}", wanted["name"]);
+        let (server, channel) = (node(number).server, node(number).check_settings(wanted));
+        let is_durable = wanted["durable"] == true;
+        let wanted =
+            &if is_restored && is_durable { with_new_cursors(server, &channel, wanted) } else { wanted.clone() };
+        let stored = Stored { server, channel: &channel, wanted, is_restored };
+        check_retry(server, &channel, wanted);
+        if wanted.get("queue").is_some() {
+            stored.check_queue(store);
+        } else if is_durable {
+            stored.check_durable_history();
+        } else if wanted.get("feed").is_some() {
+            stored.check_occupancy(store);
+        } else {
+            earlier::check_history(server, &channel, wanted);
+        }
+        if let Some(change) = wanted.get("change") {
+            stored.check_change(change);
+        }
+        if let Some(tokens) = wanted.get("tokens") {
+            earlier::check_tokens(server, &channel, items(tokens), false);
+        }
+    }
+    node(0).check_catalogue(store);
+    check_quota(&node(0), &store["quota"]);
+}
+
+/// The channels remember who created them, and their bytes count towards their namespace's limit.
+fn check_quota(node: &Node, quota: &Value) {
+    let publish = |name: &Value, size: u64| {
+        let channel = Channel { id: text(name), token: node.jwt(&quota["user"], name, now()) };
+        node.server.publish(&channel, &"q".repeat(size as usize)).status
+    };
+    assert_eq!(publish(&quota["absent"], 1), 429);
+    let sizes = ["refused", "accepted"].map(|size| quota[size].as_u64().unwrap());
+    assert_eq!(sizes.map(|size| publish(&quota["channel"], size)), [503, 200]);
+}
+
+/// The channel of a store that `matches`.
+fn find(store: &Value, matches: impl Fn(&Value) -> bool) -> (Channel, &Value) {
+    let found = items(&store["channels"]).iter().find(|channel| matches(channel)).unwrap();
+    (Channel { id: text(&found["id"]), token: text(&found["token"]) }, found)
+}
+
+fn calls_to(webhook: &Value, count: usize) -> Vec<Call> {
+    until(&format!("{webhook} is called {count} times"), || {
+        let calls: Vec<Call> = CALLS.lock().unwrap().iter().filter(|call| is_for(call, webhook)).cloned().collect();
+        (calls.len() >= count).then_some(calls)
+    })
+}
+
+fn header(call: &Call, name: &str) -> Value {
+    let mut headers = call.head.lines().filter_map(|line| line.split_once(": "));
+    json!(headers.find(|(found, _)| found.eq_ignore_ascii_case(name)).map(|(_, value)| value))
+}
+
+fn tasks_by_state(server: &Server, channel: &Channel) -> Value {
+    let list = |state| server.get(&channel.below("tasks", &format!("&state={state}"))).json()["data"].take();
+    STATES.into_iter().map(|state| (state, list(state))).collect()
+}
+
+/// Puts the channel's new log id into what was recorded. An old cursor of a history must get a gap.
+fn with_new_cursors(server: &Server, channel: &Channel, wanted: &Value) -> Value {
+    let first_task = |lists: &Value| STATES.iter().find_map(|state| lists[state][0].get("cursor").cloned());
+    let (old, new) = if let Some(push) = wanted.get("push") {
+        (text(&push["held"]), calls_to(&push["hook"], 1)[0].id.replacen("task_", "", 1))
+    } else if let Some(lists) = wanted.get("lists") {
+        (text(&first_task(lists).unwrap()), text(&first_task(&tasks_by_state(server, channel)).unwrap()))
+    } else {
+        let old = text(wanted.get("cursor").unwrap_or(&wanted["records"][0]["cursor"]));
+        let page = server.get(&channel.below("messages", &format!("&since={old}"))).json();
+        assert_eq!(page["resume"], "gap", "{page}");
+        (old, text(&page["cursor"]))
+    };
+    let [old, new] = [old, new].map(|cursor| format!("\"{}-", cursor.rsplit_once('-').unwrap().0));
+    assert_ne!(old, new);
+    let mut renewed: Value = serde_json::from_str(&wanted.to_string().replace(&old, &new)).unwrap();
+    // These must be refused as they were issued.
+    if let Some(leases) = wanted.get("leases") {
+        renewed["leases"] = leases.clone();
+    }
+    renewed
+}
+
+/// One channel, and what was recorded about it.
+struct Stored<'a> {
+    server: &'a Server,
+    channel: &'a Channel,
+    wanted: &'a Value,
+    /// A restore ends all leases.
+    is_restored: bool,
+}
+
+impl Stored<'_> {
+    fn read(&self, route: &str) -> Value {
+        self.server.get(&self.channel.below(route, "")).json()["data"].take()
+    }
+
+    fn post(&self, route: &str) -> u16 {
+        self.server.post(&self.channel.below(route, ""), "").status
+    }
+
+    fn check_durable_history(&self) {
+        let wanted = self.wanted;
+        if let Some(records) = wanted.get("records") {
+            let all = json!([items(records), items(&wanted["further"])].concat());
+            until(&format!("the feed has {all}"), || contains(&self.read("messages"), &all).then_some(()));
+            return;
+        }
+        check_messages(self.server, self.channel, wanted);
+        for webhook in items(&wanted["hooks"]) {
+            if self.is_restored {
+                let due = [&[json!({"lost": null})], items(&wanted["messages"]), &[json!({"data": "more"})]].concat();
+                let delivered: Value = calls_to(webhook, due.len()).iter().map(|it| it.body["data"].clone()).collect();
+                assert_contains(&delivered, &json!(due));
+            } else {
+                check_position(webhook, wanted);
+            }
+        }
+    }
+
+    /// A feed in memory lists a source that has a subscriber.
+    fn check_occupancy(&self, store: &Value) {
+        let (source, recorded) = find(store, |channel| channel["presenceState"] == true);
+        let _subscriber = self.server.join(&source);
+        let is_listed = || items(&self.read("occupancy")).iter().any(|row| row["channel"] == recorded["name"]);
+        until("the source is occupied", || is_listed().then_some(()));
+    }
+
+    /// The store keeps to settings that were changed earlier, and follows another change.
+    fn check_change(&self, change: &Value) {
+        let is_queue = self.wanted.get("queue").is_some();
+        let add = || self.server.publish(self.channel, "more").status;
+        let assert_size =
+            |settings: &Value| assert_eq!(items(&self.read("messages")).len(), settings["history"]["size"]);
+        if is_queue {
+            assert_eq!(add(), 503)
+        } else {
+            assert_size(self.wanted)
+        }
+        let target = format!("{}?auth={API_TOKEN}", self.channel.resource());
+        assert_contains(&self.server.send("PATCH", &target, &[], &change.to_string()).json()["data"], change);
+        if is_queue { assert_eq!([add(), add()], [200, 503]) } else { assert_size(change) }
+    }
+
+    fn check_queue(&self, store: &Value) {
+        if let Some(push) = self.wanted.get("push") {
+            return self.check_push(push);
+        }
+        let mut lists = self.wanted["lists"].clone();
+        if self.is_restored {
+            for mut task in lists["leased"].as_array_mut().unwrap().split_off(0) {
+                task["state"] = "ready".into();
+                lists["ready"].as_array_mut().unwrap().push(task);
+            }
+        }
+        let is_listed = || contains(&tasks_by_state(self.server, self.channel), &lists);
+        until(&format!("the queue lists {lists}"), || is_listed().then_some(()));
+        for (kind, status) in [("valid", if self.is_restored { 409 } else { 200 }), ("ended", 409)] {
+            for lease in items(&self.wanted["leases"][kind]) {
+                assert_eq!(self.post(&format!("leases/{}/extend", text(lease))), status, "{lease}");
+            }
+        }
+        if let Some(order) = self.wanted.get("order") {
+            self.check_order(order);
+        }
+        for report in items(&self.wanted["reports"]) {
+            // The target has room for one report, so the others were still due.
+            let (target, _) = find(store, |channel| channel["name"] == self.wanted["queue"]["deadLetters"]);
+            let lease = || self.server.post(&target.below("leases", "&wait=5s"), "").json()["data"].get(0).cloned();
+            let task = until(&format!("{report} arrives"), lease);
+            assert_contains(&serde_json::from_str(&text(&task["data"])).unwrap(), report);
+            let ack = target.below(&format!("leases/{}/ack", text(&task["lease"])), "");
+            assert_eq!(self.server.post(&ack, "").status, 200);
+        }
+    }
+
+    /// Empties the queue. Each group's tasks come in their order, and never more at once than its limit.
+    fn check_order(&self, order: &Value) {
+        let limit = self.wanted["queue"]["groupLimit"].as_u64().unwrap_or(1) as usize;
+        let valid = if self.is_restored { &[] } else { items(&self.wanted["leases"]["valid"]) };
+        let mut held = Vec::new();
+        for (task, lease) in items(&self.wanted["lists"]["leased"]).iter().zip(valid) {
+            held.push(json!({"cursor": task["cursor"], "group": task["group"], "data": task["data"], "lease": lease}));
+        }
+        let total: usize = order.as_object().unwrap().values().map(|tasks| items(tasks).len()).sum();
+        let mut done: BTreeMap<String, Vec<Value>> = BTreeMap::new();
+        until(&format!("{order} has run"), || {
+            let leased = self.server.post(&self.channel.below("leases", "&limit=100"), "").json();
+            held.extend_from_slice(items(&leased["data"]));
+            held.sort_by_key(|task| offset(&task["cursor"]));
+            for task in &held {
+                let at_once = held.iter().filter(|other| other["group"] == task["group"]).count();
+                assert!(task["group"].is_null() || at_once <= limit, "{held:?}");
+                done.entry(task["group"].as_str().unwrap_or_default().into()).or_default().push(task["data"].clone());
+                assert_eq!(self.post(&format!("leases/{}/ack", text(&task["lease"]))), 200);
+            }
+            held.clear();
+            (done.values().map(Vec::len).sum::<usize>() >= total).then_some(())
+        });
+        assert_eq!(json!(done), *order);
+    }
+
+    /// A worker holds the first task of a group. Once that lease ends, the webhook gets the whole group in order.
+    fn check_push(&self, push: &Value) {
+        let webhook = &push["hook"];
+        let shown: Value =
+            ["id", "url", "format", "concurrency", "timeout"].map(|it| (it, webhook[it].clone())).into_iter().collect();
+        assert_contains(&self.read("hooks"), &json!([shown]));
+        if !self.is_restored {
+            assert!(calls_to(webhook, 0).is_empty(), "the lease of the first task has ended");
+            assert_eq!(self.post(&format!("leases/{}/release", text(&push["held"]))), 200);
+        }
+        let calls = calls_to(webhook, items(&push["tasks"]).len());
+        let pushed = calls.iter().map(|call| {
+            assert!(is_signed(call, &webhook["secret"]), "{call:?}");
+            webhook["fields"]
+                .as_object()
+                .unwrap()
+                .iter()
+                .for_each(|(name, value)| assert_eq!(header(call, name), *value));
+            let data = String::from_utf8_lossy(&call.raw_body);
+            let raw = json!({"cursor": header(call, "WRS-Cursor"), "group": header(call, "WRS-Group"), "data": data});
+            let task = if webhook["format"] == "raw" { raw } else { call.body["data"].clone() };
+            assert_eq!(task["group"], push["group"]);
+            task
+        });
+        assert_contains(&pushed.collect(), &push["tasks"]);
+        let is_empty = |lists: Value| STATES.iter().all(|state| lists[state] == json!([]));
+        until("the pushed tasks are done", || is_empty(tasks_by_state(self.server, self.channel)).then_some(()));
+    }
+}
