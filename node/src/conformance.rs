@@ -359,7 +359,7 @@ impl TestNode {
     /// Stops all shards and returns the node's result.
     fn close(mut self) -> Result<(), Failure> {
         self.actions.iter().for_each(|actions| actions.send(Action::Stop).unwrap());
-        self.thread.take().unwrap().join().unwrap()
+        join(self.thread.take().unwrap()).unwrap()
     }
 }
 
@@ -367,10 +367,19 @@ impl Drop for TestNode {
     fn drop(&mut self) {
         if let Some(thread) = self.thread.take() {
             self.actions.iter().for_each(|actions| drop(actions.send(Action::Stop)));
-            let ended = thread.join();
-            assert!(thread::panicking() || matches!(ended, Ok(Ok(()))), "{ended:?}");
+            let ended = join(thread);
+            assert!(thread::panicking() || matches!(ended, Some(Ok(()))), "{ended:?}");
         }
     }
+}
+
+/// Returns a thread's result, or `None` if it has panicked or has not ended in time.
+fn join<T>(thread: JoinHandle<T>) -> Option<T> {
+    let start = Instant::now();
+    while !thread.is_finished() && start.elapsed() < TIMEOUT {
+        thread::sleep(POLL_INTERVAL);
+    }
+    thread.is_finished().then(|| thread.join().ok())?
 }
 
 fn prepare(config: Config) -> Node {

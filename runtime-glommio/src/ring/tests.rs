@@ -13,6 +13,7 @@ use super::*;
 
 const ID: ConnId = ConnId { index: 7, generation: 3 };
 const SOON: Option<Duration> = Some(Duration::from_secs(5));
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Long enough for the shard to start waiting.
 const MOMENT: Duration = Duration::from_millis(10);
 
@@ -30,6 +31,9 @@ fn with_ring<F: Future<Output = ()>>(test: impl FnOnce(Ring, Buffers, Arc<EventF
 fn pair() -> (TcpStream, Socket) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    // The threads that use the client are joined, so they must not block for good.
+    client.set_read_timeout(Some(CLIENT_TIMEOUT)).unwrap();
+    client.set_write_timeout(Some(CLIENT_TIMEOUT)).unwrap();
     let socket = Socket::from(listener.accept().unwrap().0);
     socket.set_nonblocking(true).unwrap();
     (client, socket)

@@ -443,6 +443,16 @@ mod tests {
 
     const WITHIN: Duration = Duration::from_secs(10);
 
+    #[track_caller]
+    fn join<T>(thread: std::thread::JoinHandle<T>) -> T {
+        let start = std::time::Instant::now();
+        while !thread.is_finished() {
+            assert!(start.elapsed() < WITHIN, "the receiver still waits");
+            std::thread::sleep(Duration::from_millis(2));
+        }
+        thread.join().unwrap()
+    }
+
     /// Starts a sender, and returns it with a notifier and the receiver of its completions.
     fn start_sender(
         own_ports: Vec<u16>,
@@ -507,7 +517,7 @@ mod tests {
         }
         webhooks.send(ShardId(0), CallId(5), challenge(port), notifier);
         assert!(next(&completions).1.unwrap_err().contains("not valid HTTP"));
-        let received = received.join().unwrap();
+        let received = join(received);
         assert_eq!(received.len(), 5, "redirects are not followed");
         assert!(received[0].starts_with("GET /x?challenge=word HTTP/1.1\r\n"));
     }
@@ -532,7 +542,7 @@ mod tests {
             webhooks.send(ShardId(0), CallId(number), challenge(port), notifier.clone());
             assert_eq!(next(&completions).1.unwrap().status, 200, "request {number}");
         }
-        serve.join().unwrap();
+        join(serve);
     }
 
     #[test]
@@ -566,7 +576,7 @@ mod tests {
             let answer = next(&completions).1.unwrap();
             assert_eq!((answer.status, answer.retry_after.as_deref()), (429, Some("7")), "request {number}");
         }
-        serve.join().unwrap();
+        join(serve);
     }
 
     #[test]
@@ -619,7 +629,7 @@ mod tests {
         assert!(call(&shared, Filter::Strict).unwrap_err().contains("not public"));
         assert!(call(&client(vec![port]), Filter::Configured).unwrap_err().contains("relay itself"));
         drop(shared);
-        serve.join().unwrap();
+        join(serve);
     }
 
     #[cfg(target_os = "linux")]
@@ -630,7 +640,7 @@ mod tests {
         let (webhooks, notifier, completions) = on_loopback();
         webhooks.send(ShardId(0), CallId(1), UrlRequest::post(&url, &[], bytes::BytesMut::zeroed(16 << 20)), notifier);
         assert_eq!(next(&completions).1.unwrap().status, 413);
-        received.join().unwrap();
+        join(received);
     }
 
     #[test]
@@ -640,12 +650,15 @@ mod tests {
         for number in 1..=200 {
             webhooks.send(ShardId(1), CallId(number), challenge(silent.local_addr().unwrap().port()), notifier.clone());
         }
-        let (mut held, _) = silent.accept().unwrap();
+        let (mut held, _) = join(std::thread::spawn({
+            let silent = silent.try_clone().unwrap();
+            move || silent.accept().unwrap()
+        }));
         let (port, received) = receiver(vec!["HTTP/1.1 204 No Content\r\n\r\n"]);
         // Call ids are only unique within a shard.
         webhooks.send(ShardId(0), CallId(1), challenge(port), notifier);
         assert_eq!(next(&completions).1.unwrap().status, 204);
-        received.join().unwrap();
+        join(received);
         (1..=200).for_each(|number| webhooks.cancel(ShardId(1), CallId(number)));
         held.set_read_timeout(Some(WITHIN)).unwrap();
         let mut sent = Vec::new();
