@@ -230,6 +230,10 @@ scenarios! {
     five {
         five_nodes_outlive_two
     }
+    application {
+        ten_thousand_users_on_nodes_of_one_shard [load]
+        ten_thousand_users_on_nodes_of_four_shards [load]
+    }
     audit {
         twenty_leaders_are_killed [load]
         ten_thousand_joins_race_for_ten_seats [load]
