@@ -164,17 +164,29 @@ impl Cluster {
         self.greet_all();
     }
 
-    /// Starts joining the cluster of a seed. Returns false if no seed is known to be in a cluster.
-    fn join_any_seed(&mut self) -> bool {
+    /// Returns the addresses of the seeds that are known to be in a cluster.
+    pub(super) fn seeds_in_cluster(&self) -> Vec<NodeAddress> {
         let mut seeds = self.seed_nodes();
         seeds.retain(|(_, who)| {
             let told = self.links.get(who.life).and_then(|linked| linked.introduction.cluster);
             told.is_some() || who.cluster.is_some()
         });
+        seeds.into_iter().map(|(address, _)| address).collect()
+    }
+
+    /// Returns the address of the node that holds this node's promise, if there is no link to it.
+    pub(super) fn unlinked_promise_holder(&self) -> Option<&NodeAddress> {
+        let (holder, address) = self.bootstrap.promise.as_ref()?;
+        address.as_ref().filter(|_| self.links.session_of(*holder).is_none())
+    }
+
+    /// Starts joining the cluster of a seed. Returns false if no seed is known to be in a cluster.
+    fn join_any_seed(&mut self) -> bool {
+        let seeds = self.seeds_in_cluster();
         // Pick one at random, because the first seed's cluster may have lost its majority.
         let at = usize::try_from(self.random.below(seeds.len() as u64)).ok().and_then(|at| seeds.get(at).cloned());
         match at {
-            Some((address, _)) => {
+            Some(address) => {
                 self.release_promises();
                 self.start_join(address, None, false);
                 true

@@ -107,6 +107,11 @@ impl Cluster {
         self.joining.as_ref().is_some_and(|joining| joining.asked)
     }
 
+    /// Returns the address of the join in progress and its most recent error, if it has had one.
+    pub(super) fn join_error(&self) -> Option<(&NodeAddress, &Refused)> {
+        self.joining.as_ref().and_then(|joining| Some((&joining.address, joining.why.as_ref()?)))
+    }
+
     /// Marks the join request as sent, so that this node accepts no more changes.
     pub(super) fn mark_join_requested(&mut self) {
         if let Some(joining) = &mut self.joining {

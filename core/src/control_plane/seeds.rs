@@ -14,7 +14,7 @@ use super::{Cluster, Directive, Introduction};
 use crate::base::id::NodeId;
 use crate::base::time::Time;
 use crate::link::LinkEnd;
-use crate::model::operator::Refused;
+use crate::model::operator::{JoinRefusal, Refused};
 use crate::settings::NodeAddress;
 
 /// The interval between DNS lookups of the seeds' name.
@@ -125,25 +125,72 @@ impl Cluster {
         }
     }
 
-    /// Explains why this node and its seeds have not formed a cluster yet.
+    /// Explains why this node has not joined or bootstrapped a cluster yet, and what the operator can do.
     pub(super) fn describe_seed_status(&self) -> String {
-        let (here, all) = (self.seed_nodes(), self.count_seeds());
-        let mut why = vec![format!("it reaches {} of {all} seeds and needs {}", here.len(), self.majority())];
-        if here.len() >= self.majority() && self.waits_for_all_seeds() {
-            why.push("with a data directory it waits up to 30 s for the others, which may have data".to_owned());
-        }
-        if here.len() < all {
+        // A node bootstraps no cluster while a seed has one, so the number of seeds does not matter then.
+        let mut why = match self.seeds_in_cluster().into_iter().next() {
+            Some(address) => self.describe_join(&address),
+            None => vec![self.describe_bootstrap()],
+        };
+        if self.seed_nodes().len() < self.count_seeds() {
             why.extend(self.unresponsive_seeds());
         }
-        if let Some((address, refused)) = &self.bootstrap.seeds.refused {
-            why.push(format!("{address} rejected the join: {refused}"));
-        }
-        if !here.iter().any(|(_, who)| who.node == self.me.node) {
-            why.push(
-                "this node is not among the seeds that responded, and only seeds can bootstrap a cluster".to_owned(),
-            );
-        }
         why.join("; ")
+    }
+
+    fn describe_join(&self, seed: &NodeAddress) -> Vec<String> {
+        let last = self.bootstrap.seeds.refused.as_ref().map(|(address, refused)| (address, refused));
+        let Some((address, refused)) = self.join_error().or(last) else {
+            return vec![format!("it is joining the cluster of {seed}, which has not responded yet")];
+        };
+        let reason = match refused {
+            Refused::NotAccepted(_) => format!("{address} rejected the join: {refused}"),
+            _ => format!("the join through {address} has failed: {refused}"),
+        };
+        let remedy = match refused {
+            Refused::NotAccepted(JoinRefusal::NoLeader) | Refused::TimedOut => Some(format!(
+                "start a majority of that cluster's nodes; if they have lost their data, run \"wrs cluster recover\" against the \
+                 node at {address}, and with durable channels then \"wrs cluster recover-storage\""
+            )),
+            Refused::NotAccepted(JoinRefusal::IdLength) => {
+                Some("start this node with the cluster's WRS_ID_LENGTH".to_owned())
+            }
+            Refused::NotAccepted(JoinRefusal::Version) => Some(
+                "start this node with the cluster's version of wrs, and with WRS_DATA_DIR if the others have it"
+                    .to_owned(),
+            ),
+            Refused::NotAccepted(JoinRefusal::Full) => Some("remove a node with \"wrs cluster remove\"".to_owned()),
+            _ => None,
+        };
+        [reason].into_iter().chain(remedy).collect()
+    }
+
+    fn describe_bootstrap(&self) -> String {
+        let (here, all, needed) = (self.seed_nodes(), self.count_seeds(), self.majority());
+        let reach = format!("it reaches {} of {all} seeds", here.len());
+        let rest = if here.len() < needed {
+            format!(" and needs {needed}; start the other seeds, or correct WRS_SEEDS")
+        } else if self.waits_for_all_seeds() {
+            "; with a data directory it waits up to 30 s for the others, which may have data; start them to end the wait".to_owned()
+        } else if let Some(address) = self.unlinked_promise_holder() {
+            format!(
+                "; it has agreed that {address} bootstraps the cluster, and has lost contact with it; start that node again, or \
+                 if it is gone for good, restart this one"
+            )
+        } else if let Some((address, _)) =
+            here.iter().min_by_key(|(_, who)| who.node).filter(|(_, who)| who.node != self.me.node)
+        {
+            format!("; it waits for {address} to bootstrap the cluster; if this lasts, the log of that node says why")
+        } else {
+            "; it waits for the other seeds to agree that it bootstraps the cluster; if this lasts, their logs say why"
+                .to_owned()
+        };
+        match here.iter().any(|(_, who)| who.node == self.me.node) {
+            true => reach + &rest,
+            false => format!(
+                "{reach}{rest}; this node is not among the seeds that responded, and only seeds can bootstrap a cluster"
+            ),
+        }
     }
 
     /// Lists the error at each unresponsive seed address, and the settings of this node that may be the cause.

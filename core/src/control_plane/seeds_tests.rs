@@ -114,7 +114,7 @@ fn a_node_logs_its_missing_seeds_soon_and_then_periodically() {
     assert!(log_lines(&sim, n, "not-ready").is_empty(), "others may only be slow to start");
     sim.run_for(millis(3_000));
     let expected = "warn not-ready why=\"the node has not joined a cluster yet: it reaches 1 of 3 seeds and needs 2; \
-                    10.0.0.2:4000: nobody; 10.0.0.3:4000: nobody\"";
+                    start the other seeds, or correct WRS_SEEDS; 10.0.0.2:4000: nobody; 10.0.0.3:4000: nobody\"";
     assert_eq!(log_lines(&sim, n, "not-ready"), [expected]);
     sim.run_for(millis(600_000));
     assert_eq!(log_lines(&sim, n, "not-ready").len(), 11, "one line a minute");
@@ -168,4 +168,43 @@ fn a_node_explains_why_a_seed_rejects_its_join() {
         why.contains("10.0.0.1:4000 rejected the join: the other node refused: its WRS_ID_LENGTH is different"),
         "{why}"
     );
+}
+
+#[test]
+fn a_node_whose_seed_has_lost_its_majority_names_that_and_the_recovery() {
+    let mut sim = Sim::new(7);
+    sim.config.seeds = (0..3).map(Sim::address).collect();
+    (0..3).for_each(|n| sim.start_with_disk(n));
+    sim.converge_within(millis(10_000));
+    sim.create(0);
+    sim.run_for(millis(1_000));
+    for n in [1, 2] {
+        sim.kill(n);
+        sim.disks.remove(&n);
+    }
+    sim.start_with_disk(1);
+    sim.run_for(millis(40_000));
+    let lines = log_lines(&sim, 1, "not-ready");
+    let last = lines.last().unwrap();
+    assert!(
+        last.contains("10.0.0.1:4000") && last.contains("no leader") && last.contains("wrs cluster recover"),
+        "{last}"
+    );
+    assert!(
+        lines.len() < 4 && !lines.iter().any(|line| line.contains("30 s") || line.contains("needs 2")),
+        "{lines:?}"
+    );
+}
+
+#[test]
+fn a_new_reason_for_waiting_is_logged_within_seconds() {
+    let mut sim = Sim::new(8);
+    sim.config.seeds = (0..3).map(Sim::address).collect();
+    sim.start_with_disk(0);
+    sim.run_for(millis(7_000));
+    sim.start_with_disk(1);
+    sim.run_for(millis(12_000));
+    let [first, second] = &log_lines(&sim, 0, "not-ready")[..] else { panic!("{:?}", log_lines(&sim, 0, "not-ready")) };
+    assert!(first.contains("1 of 3 seeds and needs 2; start the other seeds"), "{first}");
+    assert!(second.contains("2 of 3 seeds; with a data directory it waits up to 30 s"), "{second}");
 }

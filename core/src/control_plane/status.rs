@@ -16,8 +16,10 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The logging state of a node that is not ready.
 #[derive(Debug)]
 pub(super) struct NotReadyLog {
-    next_log: Time,
-    is_logged: bool,
+    /// When the reason is examined next.
+    next_check: Time,
+    /// The last line, and when it was logged.
+    logged: Option<(String, Time)>,
 }
 
 impl Cluster {
@@ -93,18 +95,23 @@ impl Cluster {
     pub(super) fn log_readiness(&mut self) {
         let waits = self.not_ready().filter(|why| !matches!(why, NotReady::Leaving | NotReady::Failed));
         let Some(why) = waits else {
-            if self.not_ready_log.take().is_some_and(|waiting| waiting.is_logged) && self.leaving.is_none() {
+            if self.not_ready_log.take().is_some_and(|waiting| waiting.logged.is_some()) && self.leaving.is_none() {
                 self.output.push_back(Directive::Log(Event::Ready));
             }
             return;
         };
         let now = self.now;
-        let waiting = self.not_ready_log.get_or_insert(NotReadyLog { next_log: now + LOG_DELAY, is_logged: false });
-        if now >= waiting.next_log {
-            *waiting = NotReadyLog { next_log: now + LOG_INTERVAL, is_logged: true };
-            let why = self.explain(why);
+        let waiting = self.not_ready_log.get_or_insert(NotReadyLog { next_check: now + LOG_DELAY, logged: None });
+        if now < waiting.next_check {
+            return;
+        }
+        let (mut logged, is_forming, why) = (waiting.logged.take(), why == NotReady::Forming, self.explain(why));
+        // The reason for which a node waits for its seeds changes as they start, and the log must not keep an outdated one.
+        if logged.as_ref().is_none_or(|(last, at)| now.since(*at) >= LOG_INTERVAL || is_forming && *last != why) {
+            logged = Some((why.clone(), now));
             self.output.push_back(Directive::Log(Event::NotReady { why }));
         }
+        self.not_ready_log = Some(NotReadyLog { next_check: now + LOG_DELAY, logged });
     }
 
     /// Returns the address of a node in another cluster that cannot merge with this one because both have channels.
