@@ -25,6 +25,11 @@ fn pushed_tasks_all_arrive_in_the_order_of_their_groups() {
 }
 
 #[test]
+fn no_other_node_may_stop_until_a_restarted_one_has_its_replica() {
+    replay::side_by_side(&replay::seeds(0..4, 0..20), durable::restart::run);
+}
+
+#[test]
 fn saturated_links_evict_no_node_and_depose_no_leader() {
     replay::side_by_side(&replay::seeds(0..2, 0..10), |seed| {
         let is_durable = seed % 2 == 0;

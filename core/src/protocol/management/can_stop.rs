@@ -33,9 +33,11 @@ impl StopQuery {
         !self.nodes.contains(&node) && life.is_some_and(|life| !members.stopping().contains(&life))
     }
 
-    /// Whether a member remains and can vote. The link to a crashed node is down seconds before the cluster evicts it.
+    /// Whether a member remains and can vote. The cluster notices a crash only later, but the link to the node's session is down
+    /// at once. If the node has restarted meanwhile, it has a second link, and nothing is known about its replica yet.
     fn keeps_voting(&self, broker: &Broker, view: &ClusterView, node: NodeId) -> bool {
-        let is_linked = view.links.iter().any(|link| link.up && parse_node(&link.node).is_ok_and(|id| id == node));
+        let links = view.links.iter().filter(|link| parse_node(&link.node).is_ok_and(|id| id == node));
+        let is_linked = links.map(|link| link.up).eq([true]);
         self.remains(broker, node) && (is_linked || broker.own_node() == Some(node))
     }
 

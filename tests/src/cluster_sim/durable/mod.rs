@@ -38,6 +38,7 @@ pub mod narrow;
 mod publishers;
 pub mod pushed;
 mod readers;
+pub mod restart;
 mod setup;
 mod tasks;
 mod updates;

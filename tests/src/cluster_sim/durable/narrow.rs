@@ -35,7 +35,7 @@ pub struct Saturation {
     pub leaderships: usize,
 }
 
-fn world(seed: u64, protocol: u8) -> World {
+pub(super) fn world(seed: u64, protocol: u8) -> World {
     let root = Random::new(seed);
     let mut plan = plan(seed, &root);
     (plan.nodes, plan.slots, plan.shards, plan.drift_ppm) = (NODES, NODES, vec![2; NODES], vec![0; NODES]);

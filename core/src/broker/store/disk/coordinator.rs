@@ -125,7 +125,21 @@ impl Coordinator {
         let view = View { node, session: session.0, is_serving, members: listed.collect(), founding, bytes_max };
         if self.view.as_ref() != Some(&view) {
             messages::send_input(bus, session, &Input::View(view.clone()));
+            self.discount_ended_sessions(&view);
             self.view = Some(view);
+        }
+    }
+
+    /// The leader's last report does not cover a node that has restarted since, whose replica may be closed or gone.
+    fn discount_ended_sessions(&mut self, new: &View) {
+        let Some(old) = &self.view else { return };
+        let session = |view: &View, node| view.members.iter().find(|it| it.node == node).and_then(|it| it.session);
+        let Overview { local, leader, .. } = &mut self.overview;
+        for status in [local, leader].into_iter().filter(|status| status.leadership.is_some()) {
+            for replica in &mut status.replicas {
+                replica.is_voter &=
+                    session(old, replica.node).is_none_or(|old| session(new, replica.node) == Some(old));
+            }
         }
     }
 
