@@ -23,6 +23,8 @@ pub const STANDARD_STREAM: &str = "-";
 const READ_BYTES: usize = 1 << 20;
 /// A download is synced in parts of this size, because a long sync would delay the writes of a node on the same disk.
 const UNSYNCED_BYTES_MAX: usize = 8 << 20;
+/// The most symbolic links that are followed, as on Linux.
+const LINKS_MAX: usize = 40;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 pub const GRAMMAR: Grammar = Grammar {
@@ -178,8 +180,24 @@ fn check_replaceable(path: &Path) -> io::Result<()> {
     if MAGIC.starts_with(&start) { Ok(()) } else { Err(io::Error::other("it exists and is not a backup")) }
 }
 
+/// Returns the file that a write to `path` would reach, even if that does not exist yet. A rename would replace the link itself.
+fn follow_links(path: &Path) -> io::Result<PathBuf> {
+    let mut path = path.to_owned();
+    for _ in 0..LINKS_MAX {
+        if !path.is_symlink() {
+            return Ok(path);
+        }
+        // A relative target starts at the link's directory.
+        path = path.with_file_name(fs::read_link(&path)?);
+    }
+    Err(io::Error::other("it has too many levels of symbolic links"))
+}
+
 impl PartialFile {
-    fn create(target: &Path) -> io::Result<PartialFile> {
+    fn create(name: &Path) -> io::Result<PartialFile> {
+        // The system follows the links here, so its rules for links in shared directories apply.
+        check_replaceable(name)?;
+        let target = &follow_links(name)?;
         check_replaceable(target)?;
         let mut path = target.as_os_str().to_owned();
         path.push(format!(".{:08x}.partial", getrandom::u32().map_err(|error| io::Error::other(error.to_string()))?));
