@@ -10,16 +10,19 @@ use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
 use crate::http::word;
 use crate::stdio::{Input, Output};
-use crate::tasks::{RESPONSE_TIMEOUT, list, request};
+use crate::tasks::{RESPONSE_TIMEOUT, STEPS_TIMEOUT, check_group_support, group_filter, list, request};
 
 /// The grammar of `dead`.
 pub const GRAMMAR: Grammar = Grammar {
-    usage: "dead list CHANNEL | retry CHANNEL CURSOR | discard CHANNEL CURSOR",
+    usage: "dead list CHANNEL | retry CHANNEL CURSOR | discard CHANNEL CURSOR [--group NAME]",
     about: "Manages the dead letters of a work queue: the tasks that have used up their attempts. list prints each \
             one's cursor, reason, attempts and data. retry makes a task ready again, and discard deletes it. Both \
             accept all as the CURSOR, and print the number of tasks. Requires the channel's own token, or for a \
             named queue the API token.",
-    flags: &[flag("--json", "", "print JSON, one object per line")],
+    flags: &[
+        flag("--group", "NAME", "list, retry all or discard all only in this group"),
+        flag("--json", "", "print JSON, one object per line"),
+    ],
     positionals: 2..=4,
     choices: "list|retry|discard",
     ..Grammar::PLAIN
@@ -36,14 +39,18 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
         }
         _ => return Err(Failure::usage("expected dead list CHANNEL, retry CHANNEL CURSOR or discard CHANNEL CURSOR")),
     };
+    let group = group_filter(&arguments, cursor.as_deref())?;
     let (node, channel) = Channel::take(&mut arguments, &mut Input::new(), config).await?;
     arguments.done()?;
+    check_group_support(&node, &channel, &group).await?;
     let as_json = arguments.has("--json");
     let Some(cursor) = cursor else {
         let columns = ["cursor", "reason", "attempts", "data"];
-        return list(&node, &channel, "dead?", u64::MAX, (!as_json).then_some(&columns[..])).await;
+        return list(&node, &channel, &format!("dead?{group}"), u64::MAX, (!as_json).then_some(&columns[..])).await;
     };
-    let response = request(&node, &channel, "POST", &format!("dead/{cursor}/{action}"), RESPONSE_TIMEOUT).await?;
+    let timeout = if cursor == "all" { STEPS_TIMEOUT } else { RESPONSE_TIMEOUT };
+    let path = format!("dead/{cursor}/{action}?{group}");
+    let response = request(&node, &channel, "POST", path.trim_end_matches(['?', '&']), timeout).await?;
     let data = response.get("data").unwrap_or(&Value::Null);
     Output::new().last(if as_json { data.to_string() } else { word(data, "count") }.as_bytes()).await
 }

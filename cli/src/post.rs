@@ -27,15 +27,20 @@ pub struct TaskOptions {
     pub group: Option<String>,
 }
 
+/// The query parameter for a group of tasks.
+pub(crate) fn group_parameter(group: &str) -> String {
+    let escape =
+        |byte: u8| if byte.is_ascii_alphanumeric() { char::from(byte).to_string() } else { format!("%{byte:02X}") };
+    format!("group={}", group.bytes().map(escape).collect::<String>())
+}
+
 impl TaskOptions {
     pub fn is_empty(&self) -> bool {
         self.delay.is_none() && self.group.is_none()
     }
 
     fn query(&self) -> String {
-        let escape =
-            |byte: u8| if byte.is_ascii_alphanumeric() { char::from(byte).to_string() } else { format!("%{byte:02X}") };
-        let group = self.group.as_ref().map(|group| format!("group={}", group.bytes().map(escape).collect::<String>()));
+        let group = self.group.as_deref().map(group_parameter);
         let parameters: Vec<_> = self.delay.iter().map(|delay| format!("delay={delay}")).chain(group).collect();
         if parameters.is_empty() { String::new() } else { format!("?{}", parameters.join("&")) }
     }

@@ -12,17 +12,19 @@ use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
 use crate::http::{Call, word};
 use crate::node::{Node, within};
+use crate::post::group_parameter;
 use crate::stdio::{Input, Output};
 
 /// The grammar of `tasks`.
 pub const GRAMMAR: Grammar = Grammar {
-    usage: "tasks list CHANNEL | show|cancel CHANNEL CURSOR [--state STATE]",
+    usage: "tasks list CHANNEL | show|cancel CHANNEL CURSOR [--state STATE] [--group NAME]",
     about: "Manages the tasks of a work queue. list prints the cursor, state, attempts, group, last error and data of each \
             task in one state. show prints one task as JSON. cancel deletes a task, or with all as the CURSOR every task \
             in --state, and prints the number of tasks. Requires the channel's own token, or for a named queue the API \
             token.",
     flags: &[
         flag("--state", "STATE", "ready (default), delayed, leased, blocked or dead"),
+        flag("--group", "NAME", "list, or cancel all, only in this group"),
         flag("--limit", "N", "list at most N tasks"),
         flag("--json", "", "print JSON, one object per line"),
     ],
@@ -33,8 +35,8 @@ pub const GRAMMAR: Grammar = Grammar {
 
 /// The node itself responds with 504 after 10 s.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
-/// Cancelling all tasks takes many such steps.
-const CANCEL_ALL_TIMEOUT: Duration = Duration::from_secs(600);
+/// Changing all tasks, or searching for those of a group, takes many such steps.
+pub const STEPS_TIMEOUT: Duration = Duration::from_secs(600);
 const PAGE_SIZE: u64 = 1_000;
 const STATES: [&str; 5] = ["ready", "delayed", "leased", "blocked", "dead"];
 
@@ -47,10 +49,11 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     let limit = arguments.number("--limit", 1..=u64::MAX)?;
     let cursor = if matches!(action.as_str(), "show" | "cancel") { arguments.take_last() } else { None };
     let is_cursor = cursor.as_deref().and_then(Cursor::parse).is_some();
+    let group = group_filter(&arguments, cursor.as_deref())?;
     let (method, rest, timeout) = match (action.as_str(), cursor.as_deref().unwrap_or_default(), state) {
-        ("list", ..) => ("GET", format!("tasks?state={}&", state.unwrap_or("ready")), RESPONSE_TIMEOUT),
+        ("list", ..) => ("GET", format!("tasks?state={}&{group}", state.unwrap_or("ready")), STEPS_TIMEOUT),
         _ if limit.is_some() => return Err(Failure::usage("--limit applies only to tasks list")),
-        ("cancel", "all", Some(state)) => ("POST", format!("tasks/all/cancel?state={state}"), CANCEL_ALL_TIMEOUT),
+        ("cancel", "all", Some(state)) => ("POST", format!("tasks/all/cancel?{group}state={state}"), STEPS_TIMEOUT),
         ("cancel", "all", None) => return Err(Failure::usage("cancelling all tasks requires --state")),
         ("show" | "cancel", _, Some(_)) => {
             return Err(Failure::usage("--state applies only to list and to cancel all"));
@@ -61,6 +64,7 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     };
     let (node, channel) = Channel::take(&mut arguments, &mut Input::new(), config).await?;
     arguments.done()?;
+    check_group_support(&node, &channel, &group).await?;
     let as_json = arguments.has("--json");
     if action == "list" {
         let columns = ["cursor", "state", "attempts", "group", "error", "data"];
@@ -71,6 +75,32 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     Output::new()
         .last(if as_json || action == "show" { data.to_string() } else { word(data, "count") }.as_bytes())
         .await
+}
+
+/// Returns the parameter for `--group` and an ampersand, or nothing without the flag.
+pub fn group_filter(arguments: &Arguments, cursor: Option<&str>) -> Result<String, Failure> {
+    match arguments.text("--group") {
+        // An unset variable in a script must not select all groups.
+        None if arguments.has("--group") => Err(Failure::usage("--group is empty")),
+        None => Ok(String::new()),
+        Some(_) if arguments.all("--group").len() > 1 => Err(Failure::usage("--group takes one group at a time")),
+        Some(_) if cursor.is_some_and(|cursor| cursor != "all") => {
+            Err(Failure::usage("--group applies only to list, and with all as the CURSOR"))
+        }
+        Some(group) => Ok(group_parameter(group) + "&"),
+    }
+}
+
+/// Version 0.4.0 ignores the filter, and would change the tasks of all groups. Later versions repeat it in a list.
+pub async fn check_group_support(node: &Node, channel: &Channel, filter: &str) -> Result<(), Failure> {
+    if filter.is_empty() {
+        return Ok(());
+    }
+    let page = request(node, channel, "GET", &format!("tasks?{filter}state=blocked&limit=1"), RESPONSE_TIMEOUT).await?;
+    match page.get("group") {
+        Some(_) => Ok(()),
+        None => Err(Failure::refused(format!("{node} runs an older version without --group; nothing was changed"))),
+    }
 }
 
 /// Sends a request to a path below the channel.
@@ -98,7 +128,14 @@ pub async fn list(
     let (mut output, mut after) = (Output::new(), String::new());
     loop {
         let path = format!("{rest}limit={}&after={after}", limit.min(PAGE_SIZE));
-        let page = request(node, channel, "GET", &path, RESPONSE_TIMEOUT).await?;
+        let page = request(
+            node,
+            channel,
+            "GET",
+            &path,
+            if rest.contains("group=") { STEPS_TIMEOUT } else { RESPONSE_TIMEOUT },
+        )
+        .await?;
         for task in page.get("data").and_then(Value::as_array).into_iter().flatten() {
             let line =
                 columns.map(|fields| fields.iter().map(|field| word(task, field)).collect::<Vec<_>>().join("\t"));

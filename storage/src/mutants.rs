@@ -68,6 +68,8 @@ mod switch {
         CancelSkipsLeased,
         /// Cancelling all tasks of a list includes those that have entered it meanwhile.
         CancelsLaterTasks,
+        /// Listing or cancelling the tasks of a group includes those of other groups.
+        IgnoresGroupFilter,
         /// A row's checksum is not verified.
         IgnoresChecksums,
         /// A page skips missing rows.
@@ -136,11 +138,17 @@ mod switch {
         BacksUpWithoutLeader,
         /// A restored group has the generation of its source.
         RestoreKeepsCursors,
+        /// A restore or a recovery does not record which earlier cursors stay valid.
+        ForgetsEarlierLogs,
+        /// A backup continues until the disk is nearly full.
+        BackupNeverYields,
+        /// The space that the store has gained during a backup does not count as reusable.
+        ForgetsRetainedSpace,
     }
 
     impl Mutant {
         /// The faults of the state machine and the leader's service.
-        pub const MACHINE: [Mutant; 19] = [
+        pub const MACHINE: [Mutant; 20] = [
             Mutant::ReappliesRepeats,
             Mutant::AcceptsGaps,
             Mutant::SkipsSessionFlush,
@@ -156,6 +164,7 @@ mod switch {
             Mutant::UnblocksOnAnyDelete,
             Mutant::UnblocksNewest,
             Mutant::CancelSkipsLeased,
+            Mutant::IgnoresGroupFilter,
             Mutant::IgnoresChecksums,
             Mutant::IgnoresMissingRows,
             Mutant::ReadsWithoutIndex,

@@ -16,6 +16,7 @@ mod cross_origin;
 mod denied;
 mod error_body;
 pub(crate) mod feed;
+pub(crate) mod filters;
 pub(crate) mod grpc;
 mod guarded;
 mod hook_options;

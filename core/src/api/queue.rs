@@ -182,6 +182,13 @@ pub(crate) fn check_group(group: &str) -> Result<(), Problem> {
     }
 }
 
+/// Reads the filter `group`. `filters::check` has refused an empty one on the routes that change tasks.
+fn group_filter(query: Query<'_>, field: Option<String>) -> Result<Option<String>, Problem> {
+    let parameter = query.first("group").filter(|group| !group.is_empty()).map(String::from);
+    let group = either("group", parameter, field)?;
+    group.as_deref().map_or(Ok(()), check_group).map(|()| group)
+}
+
 /// A failed attempt. An empty `error` counts as missing.
 pub(crate) fn nack(lease: Lease, delay_ms: Option<u64>, is_dead: bool, error: Option<String>) -> Operation {
     match error.filter(|error| !error.is_empty()) {
@@ -243,9 +250,20 @@ pub(crate) struct QueueCall<'p> {
 pub(crate) enum QueueRequest {
     Lease { limit: u32, lease_ms: Option<u64>, wait: Duration },
     ListDead { after: Option<storage::Cursor>, limit: u32 },
-    ListTasks { list: TaskList, after: Option<ListPosition>, limit: u32 },
+    ListTasks { list: TaskList, group: Option<String>, after: Option<ListPosition>, limit: u32 },
     GetTask(storage::Cursor),
     Write(Operation),
+}
+
+impl QueueRequest {
+    /// Whether it is limited to one group.
+    pub(crate) fn selects_group(&self) -> bool {
+        match self {
+            QueueRequest::ListTasks { group, .. } => group.is_some(),
+            QueueRequest::Write(operation) => operation.selects_group(),
+            QueueRequest::Lease { .. } | QueueRequest::ListDead { .. } | QueueRequest::GetTask(_) => false,
+        }
+    }
 }
 
 impl QueueAction<'_> {
@@ -274,11 +292,10 @@ impl QueueAction<'_> {
             LeaseText::parse(text)
                 .ok_or_else(|| Problem::bad_request("The lease is invalid. Pass the field \"lease\" of a task."))
         };
-        let dead_letter = |text| match text {
-            "all" => Ok(None),
-            _ => parse_task(text).map(Some).ok_or_else(|| {
+        let dead_letter = |text| {
+            parse_task(text).ok_or_else(|| {
                 Problem::bad_request("The cursor is invalid. Pass the field \"cursor\" of a dead letter, or \"all\".")
-            }),
+            })
         };
         let task = |text| {
             parse_task(text)
@@ -314,40 +331,49 @@ impl QueueAction<'_> {
                 let list = optional(query, "state", STATES_ALLOWED, parse_state)?.unwrap_or(TaskList::Ready);
                 let after =
                     optional(query, "after", "the \"next\" of the previous page", |it| parse_position(list, it))?;
-                QueueRequest::ListTasks { list, after, limit: count(query, "limit")?.unwrap_or(LIST_LIMIT_DEFAULT) }
+                let limit = count(query, "limit")?.unwrap_or(LIST_LIMIT_DEFAULT);
+                QueueRequest::ListTasks { list, group: group_filter(query, None)?, after, limit }
             }
             QueueAction::GetTask(text) => QueueRequest::GetTask(task(text)?),
-            QueueAction::Cancel(text) => {
-                let [state] = fields(body, ["state"])?;
+            QueueAction::Cancel("all") => {
+                let [state, group] = fields(body, ["state", "group"])?;
                 let state = field("state", state, STATES_ALLOWED, parse_state)?;
-                QueueRequest::Write(
-                    match (text, either("state", optional(query, "state", STATES_ALLOWED, parse_state)?, state)?) {
-                        ("all", Some(list)) => Operation::CancelAll(list, None),
-                        ("all", None) => {
-                            return Err(malformed(format!(
-                                "The parameter \"state\" is missing; it must be {STATES_ALLOWED}."
-                            )));
-                        }
-                        (_, None) => Operation::Cancel(task(text)?),
-                        (_, Some(_)) => {
-                            return Err(malformed(
-                                "The parameter \"state\" applies only to /tasks/all/cancel.".to_owned(),
-                            ));
-                        }
-                    },
-                )
+                let list = either("state", optional(query, "state", STATES_ALLOWED, parse_state)?, state)?.ok_or_else(
+                    || malformed(format!("The parameter \"state\" is missing; it must be {STATES_ALLOWED}.")),
+                )?;
+                QueueRequest::Write(match group_filter(query, group)? {
+                    Some(group) => Operation::CancelGroup(list, group, None),
+                    None => Operation::CancelAll(list, None),
+                })
             }
+            QueueAction::Cancel(text) => QueueRequest::Write(Operation::Cancel(task(text)?)),
             QueueAction::Extend(text) => {
                 let [lease_for] = fields(body, ["for"])?;
                 let lease_ms = LEASE_FOR.in_request(query, lease_for, now)?;
                 QueueRequest::Write(Operation::Extend { lease: lease(text)?, lease_ms })
             }
-            QueueAction::ListDead => QueueRequest::ListDead {
-                after: optional(query, "after", "the cursor of a dead letter", parse_task)?,
-                limit: count(query, "limit")?.unwrap_or(LIST_LIMIT_DEFAULT),
-            },
-            QueueAction::Retry(text) => QueueRequest::Write(Operation::Retry(dead_letter(text)?)),
-            QueueAction::Discard(text) => QueueRequest::Write(Operation::Discard(dead_letter(text)?)),
+            QueueAction::ListDead => {
+                let after = optional(query, "after", "the cursor of a dead letter", parse_task)?;
+                let limit = count(query, "limit")?.unwrap_or(LIST_LIMIT_DEFAULT);
+                match group_filter(query, None)? {
+                    None => QueueRequest::ListDead { after, limit },
+                    group => {
+                        QueueRequest::ListTasks { list: TaskList::Dead, group, after: after.map(dead_position), limit }
+                    }
+                }
+            }
+            QueueAction::Retry("all") => {
+                let [group] = fields(body, ["group"])?;
+                let group = group_filter(query, group)?;
+                QueueRequest::Write(group.map_or(Operation::Retry(None), |group| Operation::RetryGroup(group, None)))
+            }
+            QueueAction::Discard("all") => {
+                let [group] = fields(body, ["group"])?;
+                let of_group = |group| Operation::CancelGroup(TaskList::Dead, group, None);
+                QueueRequest::Write(group_filter(query, group)?.map_or(Operation::Discard(None), of_group))
+            }
+            QueueAction::Retry(text) => QueueRequest::Write(Operation::Retry(Some(dead_letter(text)?))),
+            QueueAction::Discard(text) => QueueRequest::Write(Operation::Discard(Some(dead_letter(text)?))),
         })
     }
 }

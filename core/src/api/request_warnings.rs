@@ -139,14 +139,13 @@ const EXTEND: Schema = Schema {
     ..Schema::of(&["for", "auth"])
 };
 
-/// An ack, a retry or a discard.
+/// An ack, or the cancel, retry or discard of one task.
 const NO_OPTIONS: Schema = Schema { hints: &[ONLY_NACK, ONLY_LEASE, ONLY_EXTEND], ..Schema::of(&["auth"]) };
 
 const TASKS: Schema = Schema { durations: NACK.durations, ..Schema::of(&["delay", "group"]) };
 const RELEASE: Schema = Schema { durations: NACK.durations, ..Schema::of(&["delay", "auth"]) };
 const TASK_LIST: Schema =
-    Schema { hints: &[("status", Hint::Use("state"))], ..Schema::of(&["state", "after", "limit"]) };
-const CANCEL: Schema = Schema { hints: TASK_LIST.hints, ..Schema::of(&["state", "auth"]) };
+    Schema { hints: &[("status", Hint::Use("state"))], ..Schema::of(&["state", "group", "after", "limit"]) };
 
 impl Warnings {
     /// For a request other than a publish to one channel or a read from one.
@@ -193,10 +192,15 @@ impl Warnings {
                     QueueAction::Lease => &LEASE,
                     QueueAction::Nack(_) => &NACK,
                     QueueAction::Extend(_) => &EXTEND,
-                    QueueAction::Ack(_) | QueueAction::Retry(_) | QueueAction::Discard(_) => &NO_OPTIONS,
+                    // These refuse what they do not know.
+                    QueueAction::Cancel("all") | QueueAction::Retry("all") | QueueAction::Discard("all") => {
+                        return warnings;
+                    }
+                    QueueAction::Ack(_) | QueueAction::Cancel(_) | QueueAction::Retry(_) | QueueAction::Discard(_) => {
+                        &NO_OPTIONS
+                    }
                     QueueAction::Release(_) => &RELEASE,
                     QueueAction::ListTasks => &TASK_LIST,
-                    QueueAction::Cancel(_) => &CANCEL,
                     QueueAction::ListDead | QueueAction::GetTask(_) => return warnings,
                 };
                 warnings.check_query(query, schema);

@@ -5,10 +5,11 @@
 
 mod file;
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use bytes::Bytes;
-use wrs_storage::protocol::Founding;
+use wrs_storage::protocol::{ChannelKey, Founding};
 
 pub(crate) use file::Writer;
 pub use file::{Header, MAGIC, Reader};
@@ -47,6 +48,19 @@ impl Contents {
 
     fn durable_channels(&self) -> usize {
         self.0.storage_keys().len()
+    }
+
+    /// Has the restored node delete the data in `stored` that belongs to no channel, as if the channel had just been deleted.
+    /// Returns how many such channels there are, apart from those whose deletion was already pending.
+    pub fn delete_unlisted(&mut self, stored: &[ChannelKey]) -> usize {
+        let feeds = self.0.feeds().all().iter().map(|(_, feed)| feed.key.0);
+        let mut storage = self.0.storage().clone();
+        let known = self.0.storage_keys().iter().map(|(_, key)| *key).chain(feeds);
+        let known: BTreeSet<u64> = known.chain(storage.tombstones.iter().copied()).collect();
+        let unlisted: Vec<u64> = stored.iter().map(|key| key.0).filter(|key| !known.contains(key)).collect();
+        storage.tombstones.extend(unlisted.iter().copied());
+        self.0.apply(Time::ZERO, 0, &Command::Storage(StorageCommand::Replace(storage)));
+        unlisted.len()
     }
 
     /// Disables every webhook until it is updated.

@@ -18,9 +18,8 @@ use crate::auth::admission::TokenHash;
 use crate::auth::tokens::{May, Pass, PassId};
 use crate::base::id::{ChannelId, NodeSession};
 use crate::model::catalogue::{Command, CreationLimits, Removal};
-use crate::model::channel::FEATURE_UPDATES_SINCE;
-use crate::model::channel::TASKS_SINCE;
 pub(crate) use crate::model::channel::{APPS_SINCE, STORAGE_SINCE, UPDATES_SINCE};
+use crate::model::channel::{FEATURE_UPDATES_SINCE, GROUP_FILTERS_SINCE, TASKS_SINCE};
 use crate::model::members::NodeChange;
 use crate::model::revocations::{Revocation, is_user};
 use crate::model::storage::StorageCommand;
@@ -89,6 +88,7 @@ impl Logged {
             Command::Admit { .. } | Command::Revoke { .. } => PASSES_SINCE,
             Command::RevokeUser { .. } | Command::LiftRevocation { .. } => APPS_SINCE,
             Command::Storage(StorageCommand::LeaseKeyOffered) => LEASE_KEY_SINCE,
+            Command::Storage(StorageCommand::GroupSelected) => GROUP_FILTERS_SINCE,
             Command::Storage(_) => STORAGE_SINCE,
         }
     }
@@ -274,7 +274,7 @@ fn read_command(reader: &mut Reader, version: u8) -> Option<Command> {
             Command::RevokeUser { user, revocation, at: reader.u64()? }
         }
         LIFT_REVOCATION => Command::LiftRevocation { user: read_user(reader)? },
-        kind @ storage_codec::FOUND..=storage_codec::LEASE_KEY_OFFERED => {
+        kind @ storage_codec::FOUND..=storage_codec::GROUP_SELECTED => {
             Command::Storage(storage_codec::read_command(kind, reader)?)
         }
         JOIN => Command::Node(NodeChange::Join { node: reader.node()?, member: reader.member()? }),

@@ -18,6 +18,11 @@ use crate::model::storage::StorageCommand;
 use crate::settings::Config;
 use crate::webhook::HookChange;
 
+/// The oldest protocol version that can read every catalogue, so that its releases can verify and restore a backup.
+const EXPORT_VERSION: u8 = 7;
+const _: () =
+    assert!(VERSION == 8, "raise EXPORT_VERSION if the new version adds anything to snapshots or to the store's rows");
+
 /// The snapshot of a catalogue, without members, in parts that each take little time.
 #[derive(Debug)]
 pub(crate) struct Export {
@@ -28,7 +33,7 @@ pub(crate) struct Export {
 
 impl Export {
     pub(crate) fn new(catalogue: Catalogue) -> Export {
-        Export { catalogue, builder: Some(Builder::streaming(VERSION)) }
+        Export { catalogue, builder: Some(Builder::streaming(EXPORT_VERSION)) }
     }
 }
 
@@ -42,7 +47,7 @@ impl Iterator for Export {
         }
         builder.add_revocations(&self.catalogue);
         builder.add_storage(&self.catalogue);
-        builder.add_trailer(VERSION, &Members::new(), &BTreeMap::new());
+        builder.add_trailer(EXPORT_VERSION, &Members::new(), &BTreeMap::new());
         self.builder.take().map(|mut builder| builder.take())
     }
 }

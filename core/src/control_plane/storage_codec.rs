@@ -9,7 +9,8 @@ use crate::model::storage::{StorageCommand, StorageState};
 pub(super) const FOUND: u8 = 0x70;
 const PURGED: u8 = 0x71;
 pub(super) const REPLACE: u8 = 0x72;
-pub(super) const LEASE_KEY_OFFERED: u8 = 0x73;
+const LEASE_KEY_OFFERED: u8 = 0x73;
+pub(super) const GROUP_SELECTED: u8 = 0x74;
 
 pub(super) fn put_command(out: &mut BytesMut, command: &StorageCommand) {
     match command {
@@ -22,6 +23,7 @@ pub(super) fn put_command(out: &mut BytesMut, command: &StorageCommand) {
             put_keys(out, keys.len(), keys.iter());
         }
         StorageCommand::LeaseKeyOffered => out.put_u8(LEASE_KEY_OFFERED),
+        StorageCommand::GroupSelected => out.put_u8(GROUP_SELECTED),
         StorageCommand::Replace(state) => {
             out.put_u8(REPLACE);
             put_state(out, state);
@@ -34,6 +36,7 @@ pub(super) fn read_command(kind: u8, reader: &mut Reader) -> Option<StorageComma
         FOUND => StorageCommand::Found(read_founding(reader)?),
         PURGED => StorageCommand::Purged(reader.list(8, Reader::u64)?),
         LEASE_KEY_OFFERED => StorageCommand::LeaseKeyOffered,
+        GROUP_SELECTED => StorageCommand::GroupSelected,
         REPLACE => StorageCommand::Replace(read_state(reader)?),
         _ => return None,
     })

@@ -21,6 +21,8 @@ pub(crate) const STORAGE_SINCE: u8 = 6;
 pub(crate) const UPDATES_SINCE: u8 = 7;
 /// The version that introduced the management of tasks, groups and push delivery.
 pub(crate) const TASKS_SINCE: u8 = 7;
+/// The version that can list, cancel and retry the tasks of one group.
+pub(crate) const GROUP_FILTERS_SINCE: u8 = 8;
 /// The version that introduced `presenceState`.
 pub(crate) const PRESENCE_STATE_SINCE: u8 = 7;
 /// The version that introduced shared channels.

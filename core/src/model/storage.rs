@@ -22,6 +22,8 @@ pub(crate) enum StorageCommand {
     Purged(Vec<u64>),
     /// The partition may have a lease key. It changes no state, but versions that cannot read the key cannot read this either.
     LeaseKeyOffered,
+    /// Likewise, the partition's log may have operations that select a group of tasks.
+    GroupSelected,
     /// Replaces the state with a snapshot's. It is never in the log.
     Replace(StorageState),
 }
@@ -50,7 +52,7 @@ impl StorageState {
             StorageCommand::Found(founding) if founding.generation > self.generation() => {
                 self.founding = Some(*founding)
             }
-            StorageCommand::Found(_) | StorageCommand::LeaseKeyOffered => {}
+            StorageCommand::Found(_) | StorageCommand::LeaseKeyOffered | StorageCommand::GroupSelected => {}
             StorageCommand::Purged(keys) => keys.iter().for_each(|key| self.tombstones.remove(key)),
             StorageCommand::Replace(state) => self.clone_from(state),
         }
@@ -121,6 +123,7 @@ pub(crate) enum StorageRequest {
     },
     ListTasks {
         list: TaskList,
+        group: Option<String>,
         after: Option<ListPosition>,
         limit: u32,
     },
@@ -209,7 +212,9 @@ impl StorageError {
             }
             StorageError::Refused(Refusal::TooLarge) => "the task is larger than the queue's \"bytes\"",
             StorageError::Refused(Refusal::LeaseLost) => "the lease has ended, and another worker may have the task",
-            StorageError::Refused(Refusal::Foreign) => "the lease or cursor does not belong to this channel",
+            StorageError::Refused(Refusal::Foreign) => {
+                "the lease or cursor does not belong to this channel, or is from before a recovery; list the tasks to get their cursors"
+            }
             StorageError::Refused(Refusal::NotDead) => "the task is not a dead letter",
             StorageError::Refused(Refusal::NoTask) => "the task does not exist, or is already finished",
             StorageError::Refused(Refusal::Deleted) => "the channel was deleted",

@@ -1,6 +1,7 @@
 //! `GET /backup`: streams the catalogue and the durable channels. The next part is produced only when the client has read the last.
 //!
-//! The catalogue is copied right after the storage has fixed its rows, so it lists every channel that has data in them.
+//! The catalogue is copied right after the storage has fixed its rows, so it lacks only the channels that were deleted meanwhile.
+//! A restore deletes their data.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -90,7 +91,9 @@ fn describe(error: BackupError) -> &'static str {
         BackupError::Busy => "another backup is in progress",
         BackupError::NoReplica => "the node has closed its replica",
         BackupError::Idle => "the client has read too little for a minute",
-        BackupError::DiskLow => "the node's disk is nearly full",
+        BackupError::DiskLow => {
+            "the node's disk is filling up, and publishers need the space that the backup keeps in use"
+        }
     }
 }
 

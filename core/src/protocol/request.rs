@@ -221,13 +221,14 @@ pub(super) fn task_group(broker: &Broker, id: ChannelId, group: &Arc<str>) -> Re
 
 /// Refuses a feature of work queues that some node lacks.
 pub(super) fn require_tasks(broker: &Broker, what: &str) -> Result<(), Problem> {
-    if broker.supports_tasks() {
-        return Ok(());
-    }
+    if broker.supports_tasks() { Ok(()) } else { Err(needs_upgrade(what)) }
+}
+
+pub(super) fn needs_upgrade(what: &str) -> Problem {
     let detail = format!(
         "A node of the cluster runs an older version without {what}. Retry after all nodes have been upgraded."
     );
-    Err(Problem::unavailable(detail, RETRY_AFTER))
+    Problem::unavailable(detail, RETRY_AFTER)
 }
 
 /// A change that cannot be stored is not made.

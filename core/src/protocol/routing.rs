@@ -362,11 +362,12 @@ impl Adapters {
             io.services.refusals.set_caller(conn, Caller { from: Some(from), ..Caller::default() });
         }
         let request = &HttpRequest { stream, head, body, from };
-        if !matches!(route, Route::Channel(_, ChannelCall::Connect | ChannelCall::Publish | ChannelCall::Close)) {
-            io.transport.response_options().set_warnings(conn, Warnings::of_route(&route, request.query(), body));
-        }
         if checks.needs == Needs::Operator {
             require_api_token(config, request)?;
+        }
+        if !matches!(route, Route::Channel(_, ChannelCall::Connect | ChannelCall::Publish | ChannelCall::Close)) {
+            api::filters::check(&route, request.query(), body)?;
+            io.transport.response_options().set_warnings(conn, Warnings::of_route(&route, request.query(), body));
         }
         if lacks_lease {
             return self.refuse_without_lease(io, stream, checks.needs);

@@ -122,6 +122,28 @@ fn tasks_show_their_groups_and_errors_and_are_cancelled() {
 }
 
 #[test]
+fn a_group_is_selected_and_other_groups_stay() {
+    let jobs = Jobs::start("groups", "attempts=1");
+    for group in ["a+b", "c"] {
+        jobs.run(&["pub"], &["--group", group, "one", "two", "three", "four"]).done();
+    }
+    jobs.work(&["--count", "2"], "exit 1").finish().done();
+    assert_eq!(
+        jobs.run(&["tasks", "list"], &["--group", "a+b"]).done().matches("\tready\t0\ta+b\t-\ttwo\n").count(),
+        1
+    );
+    assert_eq!(jobs.run(&["dead", "list"], &["--group", "c"]).done().lines().count(), 1);
+    assert!(
+        jobs.run(&["tasks", "cancel"], &["all", "--state", "blocked", "--group", ""]).failed(2).contains("--group")
+    );
+    assert!(jobs.run(&["dead", "discard"], &["0a1B2c3D-1", "--group", "c"]).failed(2).contains("--group"));
+    assert_eq!(jobs.run(&["tasks", "cancel"], &["all", "--state", "blocked", "--group", "a+b"]).done(), "2\n");
+    assert_eq!(jobs.run(&["dead", "discard"], &["all", "--group", "a+b"]).done(), "1\n");
+    assert_eq!(jobs.run(&["dead", "retry"], &["all", "--group", "c"]).done(), "1\n");
+    assert_eq!(jobs.run(&["tasks", "list"], &["--state", "blocked"]).done().matches("\tc\t").count(), 3);
+}
+
+#[test]
 fn the_command_of_a_cancelled_task_is_stopped() {
     let jobs = Jobs::start("cancel", "lease=3s");
     jobs.run(&["pub"], &["a"]).done();

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Serialize, Serializer};
 
 use crate::machine::{Command, Entry};
-use crate::protocol::{self, Append, GroupRun, Lease, Operation};
+use crate::protocol::{self, Append, GroupRun, Lease, Operation, Write};
 
 /// The most bytes in an entry, unless its first command alone is larger.
 const ENTRY_BYTES: usize = 256 << 10;
@@ -24,6 +24,8 @@ const MESSAGE_BYTES: usize = 64;
 pub(super) struct Proposals {
     queue: VecDeque<Command>,
     bytes: usize,
+    /// How many commands have been added since the last call of [`Proposals::new_writes`].
+    new_commands: usize,
     /// Whether an entry is needed even without commands.
     needs_entry: bool,
     /// The number of commands and bytes in the entry that was offered last.
@@ -45,6 +47,7 @@ fn bytes(command: &Command) -> usize {
             frames(append) + runs.iter().map(bytes).sum::<usize>()
         }
         Operation::NackWithError { error, .. } => error.len(),
+        Operation::CancelGroup(_, group, _) | Operation::RetryGroup(group, _) => group.len(),
         Operation::Reported(tasks) => tasks.len() * MESSAGE_BYTES,
         Operation::Copied(sources) => sources.len() * MESSAGE_BYTES,
         Operation::Release(leases) => leases.len() * (MESSAGE_BYTES + size_of::<Lease>()),
@@ -66,7 +69,14 @@ impl Serialize for Head<'_> {
 impl Proposals {
     pub(super) fn push(&mut self, command: Command) {
         self.bytes += bytes(&command);
+        self.new_commands += 1;
         self.queue.push_back(command);
+    }
+
+    /// Returns the writes that have been added since the last call. Changes must not affect their size.
+    pub(super) fn new_writes(&mut self) -> impl Iterator<Item = &mut Write> {
+        let commands = self.queue.iter_mut().rev().take(std::mem::take(&mut self.new_commands));
+        commands.filter_map(|command| if let Command::Write { write, .. } = command { Some(write) } else { None })
     }
 
     pub(super) fn is_over_limit(&self) -> bool {

@@ -4,7 +4,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::protocol::{ChannelKey, Cursor, ListPosition, ShardAddr, TaskList, Wanted};
+use crate::machine::Selection;
+use crate::protocol::{ChannelKey, Cursor, ListPosition, ShardAddr, Wanted};
 
 /// The most reads that one shard may have waiting.
 const READS_MAX: usize = 1 << 18;
@@ -23,7 +24,7 @@ pub(super) enum Query {
     },
     Describe,
     Tasks {
-        list: TaskList,
+        selection: Selection,
         after: Option<ListPosition>,
         limit: u32,
     },

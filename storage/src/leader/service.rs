@@ -9,7 +9,7 @@ use super::proposals::Proposals;
 use super::reads::{Query, Read, Reads};
 use super::sessions::Sessions;
 use super::takes::{Take, Takes};
-use crate::machine::{Command, Effect, Machine, Map, StoreError};
+use crate::machine::{Command, Effect, Machine, Map, Selection, StoreError};
 use crate::protocol::{Batch, ChannelKey, Request, Response, ShardAddr};
 
 /// The most reads of one shard that a poll serves.
@@ -103,7 +103,10 @@ impl Leader {
             Request::Waiting { ticket, feed, after, limit } => read(ticket, feed, Query::Waiting { after, limit }),
             Request::IsAwaited { ticket, channel, feeds } => read(ticket, channel, Query::IsAwaited(feeds)),
             Request::ListTasks { ticket, channel, list, after, limit } => {
-                read(ticket, channel, Query::Tasks { list, after, limit })
+                read(ticket, channel, Query::Tasks { selection: list.into(), after, limit })
+            }
+            Request::ListGroup { ticket, channel, list, group, after, limit } => {
+                read(ticket, channel, Query::Tasks { selection: Selection::new(list, Some(&group)), after, limit })
             }
             Request::GetTask { ticket, channel, task } => read(ticket, channel, Query::Task(task)),
             Request::DescribeQueues { ticket, channels } => read(ticket, ChannelKey(0), Query::Queues(channels)),
@@ -152,9 +155,12 @@ impl Leader {
         Ok(())
     }
 
-    /// Serves reads, and queues the leases and the time entry that are due.
+    /// Serves reads, and queues the leases and the time entry that are due. It must follow the requests before their proposal.
     pub(crate) fn poll(&mut self, now: u64, machine: &mut Machine, map: &mut dyn Map) -> Result<(), StoreError> {
         let time = self.log_time.at(now);
+        for write in self.proposals.new_writes().take_while(|_| machine.generation() > 1) {
+            machine.renew_cursors(map, write)?;
+        }
         for channel in self.takes.take_woken() {
             let backlog = machine.backlog(map, channel, time)?;
             self.takes.dispatch(channel, backlog, &mut self.outbox, &mut self.proposals);
@@ -197,8 +203,8 @@ impl Leader {
                 let sizes = channels.into_iter().map(|channel| machine.size(map, channel)).collect::<Result<_, _>>()?;
                 Response::Sizes { ticket, sizes }
             }
-            Query::Tasks { list, after, limit } => {
-                let (tasks, next) = machine.list_tasks(map, channel, (list, after), limit, time)?;
+            Query::Tasks { selection, after, limit } => {
+                let (tasks, next) = machine.list_tasks(map, channel, (selection, after), limit, time)?;
                 Response::Listed { ticket, tasks, next }
             }
             Query::Task(task) => {

@@ -7,7 +7,7 @@ use super::history::MESSAGE_CHARGE;
 use super::idempotency::KEY_CHARGE;
 use super::keys::{Key, Space};
 use super::map::{Direction, Result};
-use super::queue::{Sweep, TASK_CHARGE, group_charge};
+use super::queue::{Selection, Sweep, TASK_CHARGE, group_charge};
 use super::sessions::Outcome;
 use super::update::{Update, effort};
 use super::{feeds, groups, offsets};
@@ -77,7 +77,11 @@ impl Header {
             }
             Operation::GiveBack { lease, delay_ms } => queue.give_back(update, lease, delay_ms),
             Operation::Cancel(task) => queue.cancel(update, task),
-            Operation::CancelAll(list, progress) => queue.cancel_all(update, list, progress),
+            Operation::CancelAll(list, progress) => queue.cancel_all(update, list.into(), progress),
+            Operation::CancelGroup(list, group, progress) => {
+                queue.cancel_all(update, Selection::new(list, Some(&group)), progress)
+            }
+            Operation::RetryGroup(group, progress) => queue.retry_group(update, &group, progress),
             Operation::Reported(tasks) => queue.on_reported(update, &tasks).map(done),
             Operation::Extend { lease, lease_ms } => queue.extend(update, lease, lease_ms),
             Operation::Release(leases) => queue.release(update, &leases).map(done),

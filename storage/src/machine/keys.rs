@@ -42,12 +42,13 @@ pub(super) enum Table {
     Blocked = 12,
     Errors = 13,
     Unreported = 14,
+    EarlierLogs = 15,
     FeedPositions = 32,
     FeedLag = 33,
 }
 
 /// A key, or a prefix of keys.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Key(KeyBytes);
 
 impl Key {

@@ -38,6 +38,7 @@
 //! | 5, channel, 12, digest, sequence | offset: blocked tasks | |
 //! | 5, channel, 13, offset | the task's last error | |
 //! | 5, channel, 14, offset | offset: dead letters that have not been reported | |
+//! | 5, channel, 15, generation | the last offset that has survived a restore or a recovery: see `earlier_logs` | |
 //! | 5, feed, 32, channel | `feeds::Position`: a source with waiting messages | its name |
 //! | 5, feed, 33 | the number of waiting messages | |
 //! | 7, channel | its label: queues that have such dead letters | |
@@ -50,12 +51,14 @@
 mod cache;
 mod channel;
 mod clock;
+mod earlier_logs;
 mod entry;
 mod feeds;
 mod groups;
 mod header;
 mod history;
 mod idempotency;
+mod inventory;
 mod keys;
 mod map;
 mod offsets;
@@ -75,6 +78,7 @@ pub(crate) use entry::{Command, Effect, Entry, generation_entry};
 pub(crate) use keys::KeyBytes;
 pub(crate) use map::{Direction, Map, StoreError};
 pub(crate) use page::PAGE_BYTES;
+pub(crate) use queue::Selection;
 pub(crate) use rows::is_intact;
 #[cfg(test)]
 pub(crate) use state::Totals;

@@ -10,16 +10,16 @@ use super::header::{Content, Header, History, Queue};
 use super::keys::{Key, Space};
 use super::map::{Map, Result, StoreError};
 use super::page::{PAGE_BYTES, Reader};
-use super::queue::TaskReader;
+use super::queue::{Selection, TaskReader};
 use super::removals::MergedRemovals;
 use super::serials::Serials;
 use super::sessions::{Admission, Sessions};
 use super::timers::Timers;
 use super::update::{STEP_ROWS, Update};
-use super::{feeds, groups, offsets, queue, rows};
+use super::{earlier_logs, feeds, groups, inventory, offsets, queue, rows};
 use crate::protocol::{
-    self, Blob, ChannelKey, Cursor, DeadLetter, Description, LeaseKey, ListPosition, Page, QueueCounts, QueueStats,
-    Refusal, ShardAddr, Size, Start, TaskInfo, TaskList, Waiting, Wanted, Write, Written,
+    self, Blob, ChannelKey, Cursor, DeadLetter, Description, LeaseKey, ListPosition, Operation, Page, QueueCounts,
+    QueueStats, Refusal, ShardAddr, Size, Start, TaskInfo, Waiting, Wanted, Write, Written,
 };
 
 /// The version of the storage format.
@@ -185,6 +185,7 @@ impl Machine {
         let admission = self.sessions.admit(from, &write, self.now.time);
         let Write { number, channel, operation, .. } = write;
         let is_from_other_log = operation.lease().is_some_and(|it| it.task != self.now.cursor(channel, it.task.offset));
+        let cancelled = if let Operation::Cancel(task) = operation { Some(task) } else { None };
         let result = match admission {
             Admission::Ignored => return Ok(()),
             // A recovery may have changed the log id.
@@ -204,9 +205,54 @@ impl Machine {
         // A restored backup does not know the logs that came after it, so any other log may be an earlier one of this queue. The
         // session keeps the original result, which is the one that replicas of older versions store.
         let is_lost = result == Err(Refusal::Foreign) && is_from_other_log && self.now.generation > 1;
-        let result = if is_lost { Err(Refusal::LeaseLost) } else { result };
+        let result = match cancelled {
+            _ if is_lost => Err(Refusal::LeaseLost),
+            Some(task) if result == Err(Refusal::NoTask) && self.is_ambiguous(map, channel, task)? => {
+                Err(Refusal::Foreign)
+            }
+            _ => result,
+        };
         effects.push(Effect::Written { to: from, number, result });
         Ok(())
+    }
+
+    /// Returns whether a cursor of another log may name the task that has its offset now.
+    fn is_ambiguous(&self, map: &dyn Map, channel: ChannelKey, task: Cursor) -> Result<bool> {
+        let current = self.now.cursor(channel, task.offset);
+        Ok(self.now.generation > 1 && task != current && self.task(map, channel, current, 0)?.is_some())
+    }
+
+    /// Returns the channels and feeds that have data, unless they have been deleted.
+    pub(crate) fn stored_channels(&mut self, map: &mut dyn Map) -> Result<Vec<ChannelKey>> {
+        self.headers.flush(map)?;
+        let mut stored = Vec::new();
+        for channel in inventory::channels(map)? {
+            if !matches!(self.headers.get(map, channel)?.content, Content::Deleted { .. }) {
+                stored.push(channel);
+            }
+        }
+        Ok(stored)
+    }
+
+    /// Keeps the cursors of the stored tasks, and of the messages that wait for a feed, valid in later generations. Call it only
+    /// on the files that a new group starts from, and only while they have nothing but committed entries.
+    pub(crate) fn preserve_cursors(&mut self, map: &mut dyn Map) -> Result<()> {
+        for channel in self.stored_channels(map)?.into_iter().filter(|_| !mutant!(ForgetsEarlierLogs)) {
+            for candidate in inventory::awaited_sources(map, channel)?.into_iter().chain([channel]) {
+                let last = match self.headers.get(map, candidate)?.content {
+                    Content::Queue(queue) if queue.size > 0 => queue.last,
+                    Content::History(history) if candidate != channel => history.last,
+                    _ => continue,
+                };
+                earlier_logs::record(map, candidate, self.now, last)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Replaces the cursors from before a restore or a recovery in a write that is about to be proposed.
+    pub(crate) fn renew_cursors(&self, map: &dyn Map, write: &mut Write) -> Result<()> {
+        earlier_logs::renew_all(map, write.channel, self.now, &mut write.operation)
     }
 
     /// Changes a channel, and brings its timer and the totals up to date.
@@ -293,9 +339,7 @@ impl Machine {
             let (before, batches) = if is_deleted {
                 (self.now.cursor(source, last), Vec::new())
             } else {
-                let start = Start::After(self.now.cursor(source, copied));
-                let wanted = Wanted { start, before: None, limit: WAITING_PER_SOURCE, newest: false, follow: false };
-                self.page(map, source, &wanted, time).map(|page| (page.before, page.batches))?
+                self.waiting_page(map, source, copied, time).map(|page| (page.before, page.batches))?
             };
             let waiting =
                 Waiting { source, name, lost: before.offset.saturating_sub(copied), is_deleted, before, batches };
@@ -306,6 +350,20 @@ impl Machine {
             }
         }
         Ok(all)
+    }
+
+    /// Reads the messages after `copied` with the cursors that they were published with, so that a feed's consumers recognize
+    /// duplicates after a restore too.
+    fn waiting_page(&self, map: &dyn Map, source: ChannelKey, copied: u64, time: u64) -> Result<Page> {
+        let origin = if self.now.generation > 1 { earlier_logs::origin(map, source, copied)? } else { None };
+        let start = Start::After(self.now.cursor(source, copied));
+        let before = origin.map(|last| self.now.cursor(source, last.offset + 1));
+        let wanted = Wanted { start, before, limit: WAITING_PER_SOURCE, newest: false, follow: false };
+        let mut page = self.page(map, source, &wanted, time)?;
+        if let Some(last) = origin.filter(|last| page.before.offset <= last.offset) {
+            page.before.log = last.log;
+        }
+        Ok(page)
     }
 
     /// Returns whether a history stores a message that waits for one of the feeds.
@@ -364,14 +422,16 @@ impl Machine {
         &self,
         map: &dyn Map,
         channel: ChannelKey,
-        (list, after): (TaskList, Option<ListPosition>),
+        (selection, after): (impl Into<Selection>, Option<ListPosition>),
         limit: u32,
         time: u64,
     ) -> Result<(Vec<TaskInfo>, Option<ListPosition>)> {
-        self.tasks(map, channel, time)?.map_or(Ok(Default::default()), |tasks| tasks.list(list, after, limit))
+        self.tasks(map, channel, time)?
+            .map_or(Ok(Default::default()), |tasks| tasks.list(selection.into(), after, limit))
     }
 
     pub(crate) fn task(&self, map: &dyn Map, channel: ChannelKey, task: Cursor, time: u64) -> Result<Option<TaskInfo>> {
+        let task = earlier_logs::renew(map, channel, self.now, task)?;
         self.tasks(map, channel, time)?.map_or(Ok(None), |tasks| tasks.get(task))
     }
 

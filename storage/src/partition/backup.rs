@@ -14,6 +14,9 @@ use crate::protocol::{self, BackupError, BackupEvent, Blob, Output};
 const READ_INTERVAL_MS: u64 = 250;
 /// A backup is abandoned when no rows are requested for this long, because the store cannot reuse pages meanwhile.
 const IDLE_MS: u64 = 60_000;
+/// The disk space that a backup leaves above the reserve, in multiples of `Sizes::changes`. After it has given way, the file still
+/// grows for two checkpoints, each of which can take twice its changes.
+const HEADROOM_CHECKPOINTS: u64 = 4;
 
 enum Stage {
     Confirming {
@@ -48,6 +51,10 @@ impl Backup {
 
     pub(super) fn has_ended(&self) -> bool {
         matches!(self.stage, Stage::Ended)
+    }
+
+    pub(super) fn is_reading(&self) -> bool {
+        matches!(self.stage, Stage::Reading { .. })
     }
 
     pub(super) fn deadline(&self) -> u64 {
@@ -98,12 +105,18 @@ impl Backup {
         Ok(())
     }
 
-    pub(super) fn send_rows(&mut self, cx: &mut Context<'_>, store: &Store) -> Result<(), StoreError> {
-        let Stage::Reading { rows, allocated } = &mut self.stage else { return Ok(()) };
-        if cx.is_disk_low() && store.allocated()? > *allocated {
+    /// Fails the backup if the store grows and the disk will soon be nearly full, however slowly the client reads.
+    pub(super) fn yield_space(&mut self, cx: &mut Context<'_>, store: &Store) -> Result<(), StoreError> {
+        let Stage::Reading { allocated, .. } = self.stage else { return Ok(()) };
+        let is_short = cx.free_bytes < cx.sizes.low_disk + HEADROOM_CHECKPOINTS * cx.sizes.changes;
+        if is_short && store.allocated()? > allocated && !mutant!(BackupNeverYields) {
             self.fail(cx, BackupError::DiskLow);
-            return Ok(());
         }
+        Ok(())
+    }
+
+    pub(super) fn send_rows(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
+        let Stage::Reading { rows, .. } = &mut self.stage else { return Ok(()) };
         let (rows, is_last) = rows.next_rows(cx.sizes.backup_part)?;
         if is_last {
             self.stage = Stage::Ended;

@@ -85,18 +85,20 @@ pub(super) fn read_log(cx: &mut Context<'_>, checkpoint: &Checkpoint) -> Result<
     Ok(Boot { hard, applied: snapshot.index, snapshot, entries, record })
 }
 
-/// The readable entries after the checkpoint, whether they are known to be committed or not.
-fn salvage_log(cx: &Context<'_>, checkpoint: &Checkpoint) -> Result<Vec<Entry>, StoreError> {
+/// The readable entries after the checkpoint, and the index up to which they are known to be committed.
+fn salvage_log(cx: &Context<'_>, checkpoint: &Checkpoint) -> Result<(Vec<Entry>, u64), StoreError> {
     let has_log = matches!(checkpoint.log, LogState::Started { .. }) && !mutant!(RecoveryIgnoresLog);
     // A segment supersedes the end of the one before it, so the newest one that continues the store is used.
     for segment in SegmentId::list(cx.directory)?.into_iter().rev().filter(|_| has_log) {
         let Some(boot) = segment.salvage(cx.directory, checkpoint)? else { continue };
         match entries_after(&boot, checkpoint.position.index) {
-            Some((term, entries)) if term == checkpoint.position.term => return Ok(entries.to_vec()),
+            Some((term, entries)) if term == checkpoint.position.term => {
+                return Ok((entries.to_vec(), boot.hard.commit));
+            }
             _ => {}
         }
     }
-    Ok(Vec::new())
+    Ok((Vec::new(), 0))
 }
 
 /// The term and index of the last of these entries, or else of the checkpoint before them.
@@ -111,7 +113,7 @@ pub(super) fn take_inventory(cx: &mut Context<'_>) -> Inventory {
         inventory =
             match open_store(cx, Check::First)?.map(|(_, checkpoint)| checkpoint).filter(|found| !found.is_unused()) {
                 Some(own) if Some(own.founding) == cx.view.founding => {
-                    Inventory::Data { last: last_entry(&own, &salvage_log(cx, &own)?), open: None }
+                    Inventory::Data { last: last_entry(&own, &salvage_log(cx, &own)?.0), open: None }
                 }
                 Some(_) => Inventory::Unusable,
                 None => Inventory::Empty,
@@ -125,15 +127,23 @@ pub(super) fn take_inventory(cx: &mut Context<'_>) -> Inventory {
     }
 }
 
-/// Applies every readable entry after the checkpoint. Returns the machine, and the term and index of the last entry.
+/// Applies every readable entry after the checkpoint, for a new group. Returns the machine, and the term and index of the last entry.
 pub(super) fn replay(
     cx: &Context<'_>,
     store: &mut Store,
     checkpoint: &Checkpoint,
 ) -> Result<(Machine, (u64, u64)), StoreError> {
-    let (mut rows, entries) = (store.rows()?, salvage_log(cx, checkpoint)?);
+    let (mut rows, (entries, commit)) = (store.rows()?, salvage_log(cx, checkpoint)?);
     let mut machine = Machine::open(&rows)?;
-    for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Normal && !entry.payload.is_empty()) {
+    // Another leader may have replaced the entries that are not known to be committed, and given their offsets to other tasks.
+    let is_alone = checkpoint.position.members.len() == 1 && entries.iter().all(|it| it.kind == EntryKind::Normal);
+    let commands = entries.iter().filter(|entry| entry.kind == EntryKind::Normal && !entry.payload.is_empty());
+    let mut commands = commands.peekable();
+    while let Some(entry) = commands.next_if(|entry| entry.index <= commit || is_alone) {
+        machine.apply(&mut rows, &entry.payload)?;
+    }
+    machine.preserve_cursors(&mut rows)?;
+    for entry in commands {
         machine.apply(&mut rows, &entry.payload)?;
     }
     Ok((machine, last_entry(checkpoint, &entries)))

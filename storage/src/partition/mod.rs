@@ -54,7 +54,7 @@ pub use disk::{Disk, File};
 pub(crate) use inspect::Inspection;
 use lifecycle::Lifecycle;
 use reporter::Reporter;
-pub use restore::Restore;
+pub use restore::{Restore, Restored};
 pub(crate) use sizes::Sizes;
 
 use crate::machine::StoreError;

@@ -298,7 +298,7 @@ impl Replica {
     ) -> Result<bool, StoreError> {
         match (command, self.backup.as_mut().filter(|backup| backup.ticket() == ticket)) {
             (BackupCommand::Start, _) => self.backup = Some(Backup::start(cx, ticket)),
-            (BackupCommand::Next, Some(backup)) => backup.send_rows(cx, &self.store)?,
+            (BackupCommand::Next, Some(backup)) => backup.send_rows(cx)?,
             (BackupCommand::Cancel, Some(_)) => self.backup = None,
             (_, None) => return Ok(false),
         }
@@ -533,6 +533,11 @@ impl Replica {
         }
         self.store.poll_check()?;
         self.scrub.poll(cx, &self.store)?;
+        self.account_for_readers();
+        if let Some(backup) = &mut self.backup {
+            backup.yield_space(cx, &self.store)?;
+        }
+        self.backup.take_if(|backup| backup.has_ended());
         let has_many_changes = self.store.changed_bytes() >= cx.sizes.changes;
         // Waiting for a slow checkpoint or check limits the memory and the size of a segment.
         let must_wait = has_many_changes || self.wal.segment_bytes() >= 2 * cx.segment_size();
@@ -547,7 +552,7 @@ impl Replica {
             self.take_checkpoint(cx)?;
             cx.warn("compacting the store, because the disk has no room for the log".to_owned());
             self.store.compact()?;
-            self.space.on_compacted();
+            self.space.on_compacted(self.store.allocated()?);
         } else if let Some(pending) = &mut self.next_checkpoint {
             pending.poll_at = cx.now + CHECKPOINT_POLL_MS;
             if self.store.is_writing() && !must_wait && !mutant!(DropsLogBeforeCheckpoint) {
@@ -562,6 +567,19 @@ impl Replica {
         // The checkpoint's own sync may have committed entries that call for new ones.
         self.advance(cx)?;
         self.start_service(cx)
+    }
+
+    /// A backup gives way before the disk is nearly full, so its pages count as reusable at once. Those of other readers count
+    /// when they have finished.
+    fn account_for_readers(&mut self) {
+        let is_copying = self.supervisor.as_ref().is_some_and(|(_, supervisor)| supervisor.reads_store());
+        let keeps_pages = is_copying || self.scrub.is_running();
+        if keeps_pages || self.backup.as_ref().is_some_and(Backup::is_reading) {
+            self.space.retain();
+        }
+        if !keeps_pages {
+            self.space.release();
+        }
     }
 
     /// Saves the next start from replaying the log, unless that would mean waiting for the check.
@@ -615,9 +633,8 @@ impl Replica {
         if !mutant!(DropsLogBeforeCheckpoint) {
             self.store.finish_commit()?;
         }
-        if let Some(bytes) = stored_bytes {
-            self.space.on_checkpoint(bytes, self.store.allocated()?);
-        }
+        self.space.on_checkpoint(stored_bytes, self.store.allocated()?);
+        self.account_for_readers();
         // A new segment needs a log without unwritten entries.
         self.sync_all_entries(cx)?;
         let previous = std::mem::replace(&mut self.checkpoint, checkpoint).position;

@@ -11,7 +11,7 @@ use super::store::{Check, STORE_FILE, Store};
 use super::wal::Wal;
 use super::{Sizes, files, replica};
 use crate::machine::{self, Machine, Map, StoreError};
-use crate::protocol::{self, Blob, Founding, View};
+use crate::protocol::{self, Blob, ChannelKey, Founding, View};
 
 /// The log index of a restored store. The index 1 would mark it as unused.
 const FIRST_INDEX: u64 = 2;
@@ -24,6 +24,15 @@ pub struct Restore {
     directory: Directory,
     sizes: Sizes,
     random: Random,
+}
+
+/// The group that a restore has created.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Restored {
+    pub founding: Founding,
+    /// The channels and feeds that have data in it.
+    pub channels: Vec<ChannelKey>,
 }
 
 impl Restore {
@@ -53,23 +62,25 @@ impl Restore {
     }
 
     /// Turns the added rows, if any, into a group whose only member is `node`.
-    pub fn finish(mut self, node: u64) -> Result<Founding, String> {
+    pub fn finish(mut self, node: u64) -> Result<Restored, String> {
         self.run(|cx, store| {
             let mut store = store.take().map_or_else(|| Store::create(cx), Ok)?;
-            let generation = replica::founding_generation(Machine::open(&store.rows()?)?.generation());
-            let founding = next_founding(cx, generation, node);
-            store.install(cx.directory, &Checkpoint::founded(founding, FIRST_INDEX, 1)).map(|()| founding)
+            let mut machine = Machine::open(&store.rows()?)?;
+            machine.preserve_cursors(&mut store.rows()?)?;
+            let founding = next_founding(cx, replica::founding_generation(machine.generation()), node);
+            let restored = describe(&mut store, founding)?;
+            store.install(cx.directory, &Checkpoint::founded(founding, FIRST_INDEX, 1)).map(|()| restored)
         })
     }
 
     /// Does the same with everything that is readable in a replica's files, which it does not change. `recorded` is the group that
     /// the control log beside them names.
-    pub fn copy_from(mut self, source: impl Disk + 'static, recorded: Founding, node: u64) -> Result<Founding, String> {
+    pub fn copy_from(mut self, source: impl Disk + 'static, recorded: Founding, node: u64) -> Result<Restored, String> {
         let source = Directory::new(Box::new(source));
         if !source.list().map_err(|error| error.to_string())?.iter().any(|name| name == STORE_FILE) {
             return Err(format!("it has no {STORE_FILE}; copy the directory of a node that has a replica"));
         }
-        let founding = self.run(|cx, _| {
+        let restored = self.run(|cx, _| {
             copy(&source, cx.directory, STORE_FILE)?;
             for segment in SegmentId::list(&source)? {
                 copy(&source, cx.directory, &segment.name())?;
@@ -85,9 +96,10 @@ impl Restore {
             let founding = next_founding(cx, recorded.generation.max(old.founding.generation), node);
             files::recover(cx, &mut store, &old, founding)?;
             Wal::remove_files(cx.directory, 0)?;
-            cx.directory.sync().map(|()| Some(founding))
+            cx.directory.sync()?;
+            describe(&mut store, founding).map(Some)
         })?;
-        founding.ok_or_else(|| format!("its {STORE_FILE} belongs to another storage than its list of channels"))
+        restored.ok_or_else(|| format!("its {STORE_FILE} belongs to another storage than its list of channels"))
     }
 
     fn run<T>(
@@ -99,6 +111,11 @@ impl Restore {
         let cx = &mut Context { now: 0, view, directory, sizes, free_bytes: u64::MAX, random, output: &mut drop };
         catch_panic(|| work(cx, store)).map_err(|error| error.to_string())
     }
+}
+
+fn describe(store: &mut Store, founding: Founding) -> Result<Restored, StoreError> {
+    let mut rows = store.rows()?;
+    Ok(Restored { founding, channels: Machine::open(&rows)?.stored_channels(&mut rows)? })
 }
 
 fn next_founding(cx: &mut Context<'_>, generation: u64, node: u64) -> Founding {

@@ -69,6 +69,10 @@ impl Scrub {
         self.running = None;
     }
 
+    pub(super) fn is_running(&self) -> bool {
+        self.running.is_some()
+    }
+
     fn start_if_due(&mut self, cx: &Context<'_>, store: &Store) -> Result<(), StoreError> {
         let elapsed = cx.now.saturating_sub(self.ended_at);
         if elapsed < cx.sizes.scrub_interval_ms || mutant!(NeverScrubs) {

@@ -108,6 +108,16 @@ pub enum Request {
         ticket: u64,
     },
     UnfollowAll,
+    /// Like `ListTasks`, for one group. A page examines a limited number of tasks, so it can be empty although more follow. It needs
+    /// protocol version 8.
+    ListGroup {
+        ticket: u64,
+        channel: ChannelKey,
+        list: TaskList,
+        group: String,
+        after: Option<ListPosition>,
+        limit: u32,
+    },
 }
 
 /// A change. It takes effect once, however often it is sent, and every repetition gets the first result.
@@ -183,6 +193,10 @@ pub enum Operation {
     AppendForFeeds(Append, Option<Quota>, Feeds),
     /// With a feed's key in place of a channel's: the feed has the messages of these sources up to these cursors.
     Copied(Vec<(ChannelKey, Cursor)>),
+    /// Like `CancelAll`, for the tasks of one group. This and the next operation need protocol version 8 on every replica.
+    CancelGroup(TaskList, String, Option<Cancellation>),
+    /// Does one step of retrying the dead letters of a group, and continues like `CancelAll`.
+    RetryGroup(String, Option<Cancellation>),
 }
 
 /// The feeds of a source.
@@ -226,6 +240,21 @@ impl Operation {
                 | Operation::SetOffset { .. }
                 | Operation::Delete
         )
+    }
+
+    /// Whether it changes the tasks of one group, which versions before protocol version 8 cannot apply.
+    pub fn selects_group(&self) -> bool {
+        matches!(self, Operation::CancelGroup(..) | Operation::RetryGroup(..))
+    }
+
+    /// Turns an operation that works in steps into the step after the one that has returned `next`.
+    pub fn continue_after(&mut self, next: Cancellation) {
+        if let Operation::CancelAll(_, progress)
+        | Operation::CancelGroup(_, _, progress)
+        | Operation::RetryGroup(_, progress) = self
+        {
+            *progress = Some(next);
+        }
     }
 
     /// The lease of an operation that ends or extends one.

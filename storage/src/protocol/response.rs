@@ -176,7 +176,7 @@ pub enum Written {
     /// How many dead letters were retried or discarded, or how many tasks were cancelled.
     Count(u64),
     Done,
-    /// A step of `Operation::CancelAll` has deleted this many tasks, and more may remain.
+    /// A step has deleted or retried this many tasks, and more may remain. See `Operation::continue_after`.
     Cancelled(u64, Cancellation),
 }
 
@@ -189,7 +189,7 @@ pub enum Refusal {
     /// A task is larger than its queue's `bytes`.
     TooLarge,
     LeaseLost,
-    /// The lease or cursor belongs to another channel, or was never issued.
+    /// The lease or cursor belongs to another channel or was never issued, or a recovery has made the cursor ambiguous.
     Foreign,
     /// The task is not a dead letter.
     NotDead,

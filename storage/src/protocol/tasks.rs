@@ -57,6 +57,8 @@ pub enum TaskList {
     Dead,
     /// The dead letters that wait for `Operation::Reported`.
     Unreported,
+    /// The former dead letters that a retry or a discard of all has yet to reach. It needs protocol version 8, and cannot be cancelled.
+    Unswept,
 }
 
 /// A place in a [`TaskList`], which stays valid when its task leaves. For dead letters it is their cursor's log and offset, and 0.
@@ -94,7 +96,7 @@ impl TaskInfo {
     }
 }
 
-/// The progress of cancelling all tasks of a list.
+/// The progress of cancelling or retrying the tasks of a list.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Cancellation {
     /// The log time and the queue's sequence number at the first step. Tasks that have entered the list since then stay.

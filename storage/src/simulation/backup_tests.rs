@@ -4,10 +4,13 @@ use std::collections::BTreeSet;
 
 use super::checker::{self, ARCHIVE};
 use super::disk::{SimulatedDisk, Trip};
+use super::shard::Load;
 use super::world::World;
 use super::{random, seeds};
-use crate::partition::{Partition, Restore};
-use crate::protocol::{BackupCommand, BackupError, BackupEvent, Blob, Founding, Input};
+use crate::machine::Machine;
+use crate::machine::tests::{Rows, messages};
+use crate::partition::{Partition, Restore, Restored};
+use crate::protocol::*;
 
 /// The id of the restored node.
 const RESTORED: u64 = 9;
@@ -44,9 +47,9 @@ fn back_up(world: &mut World, id: u64, mut meanwhile: impl FnMut(&mut World)) ->
 }
 
 /// The restored files after a power loss.
-fn restore(world: &mut World, fill: impl FnOnce(Restore) -> Result<Founding, String>) -> (SimulatedDisk, Founding) {
+fn restore(world: &mut World, fill: impl FnOnce(Restore) -> Result<Restored, String>) -> (SimulatedDisk, Founding) {
     let disk = SimulatedDisk::new();
-    let founding = fill(Restore::new(disk.clone(), world.dice.below(u64::MAX))).unwrap();
+    let Restored { founding, .. } = fill(Restore::new(disk.clone(), world.dice.below(u64::MAX))).unwrap();
     (disk.durable_copy(), founding)
 }
 
@@ -151,7 +154,7 @@ fn a_backup_ends_when_it_is_idle_or_the_disk_fills_up() {
 
     let mut world = running(7, 1);
     assert!(matches!(request(&mut world, 1, BackupCommand::Start), Some(BackupEvent::Started { .. })));
-    let load = std::mem::replace(&mut world.clients.load, super::shard::Load::Idle);
+    let load = std::mem::replace(&mut world.clients.load, Load::Idle);
     world.run_for(61_000);
     assert_eq!(world.backup_event, failed(BackupError::Idle));
     assert_eq!(request(&mut world, 1, BackupCommand::Next), failed(BackupError::NoReplica));
@@ -162,9 +165,79 @@ fn a_backup_ends_when_it_is_idle_or_the_disk_fills_up() {
     let (disk, low_disk) = (world.node(1).disk.clone(), world.sizes.low_disk);
     disk.set_capacity(disk.used_bytes() + low_disk / 2);
     world.run_for(1_100);
-    assert_eq!(request(&mut world, 1, BackupCommand::Next), failed(BackupError::DiskLow));
+    assert_eq!(world.backup_event, failed(BackupError::DiskLow));
     world.heal();
     world.verify();
+}
+
+#[test]
+pub(super) fn a_slow_backup_gives_way_to_publishers_and_its_space_is_reused() {
+    let mut world = World::new(8, 1);
+    world.clients.load = Load::Short(2);
+    world.run_for(5_000);
+    let (disk, low_disk) = (world.node(1).disk.clone(), world.sizes.low_disk);
+    // Pages that are free already would hide the growth.
+    let mut capacity = None;
+    assert!(matches!(request(&mut world, 1, BackupCommand::Start), Some(BackupEvent::Started { .. })));
+    let used = disk.used_bytes();
+    world.run_until("the backup gives way", 50_000, |world| {
+        if disk.used_bytes() > used && capacity.is_none() {
+            disk.set_capacity(*capacity.insert(disk.used_bytes() + low_disk + (512 << 10)));
+        }
+        world.backup_event.is_some()
+    });
+    assert_eq!(world.backup_event, Some(BackupEvent::Failed(BackupError::DiskLow)));
+    world.run_for(5_000);
+    assert_eq!((world.clients.checker.refused, world.process(1).unwrap().disk_status.is_low), (0, false));
+
+    let stored = |world: &World| world.process(1).unwrap().status.bytes;
+    let before = stored(&world);
+    world.clients.load = Load::Short(10_000);
+    world.run_until("the disk is full", 60_000, |world| world.clients.checker.refused > 0);
+    world.run_for(1_100);
+    let added = stored(&world) - before;
+    assert!(added > 192 << 10, "only {added} of the 256 KiB that the disk had room for are accepted");
+}
+
+/// Writes to a channel that the clients do not use, from a shard of its own.
+fn write(world: &mut World, id: u64, number: u64, operation: Operation) {
+    let process = world.node(id).process.as_mut().unwrap();
+    let leadership = process.status.leadership.unwrap();
+    let request = Request::Write(Write { number, confirmed: number - 1, channel: ChannelKey(0), operation });
+    process.inbox.push(Input::Request {
+        from: ShardAddr { session: leadership.session, shard: 1 },
+        leadership,
+        request,
+    });
+    world.run_for(2_000);
+}
+
+#[test]
+pub(super) fn a_task_is_cancelled_by_its_cursor_from_before_a_restore() {
+    for (nodes, is_from_files) in [(1, false), (3, false), (1, true), (3, true)] {
+        let mut world = World::new(9, nodes);
+        world.wait_for_write(5_000);
+        world.wait_for_full_group();
+        let (leader, recorded) = (world.leader().unwrap(), world.founding.unwrap());
+        let append = Append { delay_ms: 1 << 30, ..messages(crate::machine::tests::QUEUE, 1, 1) };
+        write(&mut world, leader, 1, Operation::Append(append));
+        let restored = if is_from_files {
+            world.crash(leader, Trip::Kill);
+            let source = world.node(leader).disk.copy();
+            restore(&mut world, |restore| restore.copy_from(source, recorded, RESTORED))
+        } else {
+            let parts = back_up(&mut world, leader, |_| ()).unwrap();
+            restore_rows(&mut world, &parts)
+        };
+        continue_from(&mut world, restored);
+        world.clients.load = Load::Idle;
+        let delayed = |world: &World| world.process(RESTORED).unwrap().status.tasks.delayed;
+        world.run_for(2_000);
+        assert_eq!(delayed(&world), 1);
+        let first_generation = Machine::open(&Rows::new()).unwrap().describe(&Rows::new(), ChannelKey(0)).unwrap().end;
+        write(&mut world, RESTORED, 1, Operation::Cancel(Cursor { offset: 1, ..first_generation }));
+        assert_eq!(delayed(&world), 0, "{nodes} nodes, from files: {is_from_files}");
+    }
 }
 
 #[test]

@@ -73,4 +73,7 @@ caught! {
     backing_up_the_last_checkpoint: BacksUpLastCheckpoint by backup_tests::every_replica_backs_up_what_was_confirmed_while_writes_continue;
     backing_up_without_the_leader: BacksUpWithoutLeader by backup_tests::a_replica_that_is_cut_off_waits_until_it_has_caught_up;
     keeping_cursors_after_a_restore: RestoreKeepsCursors by backup_tests::each_restore_has_new_cursors_and_can_grow;
+    forgetting_earlier_logs: ForgetsEarlierLogs by backup_tests::a_task_is_cancelled_by_its_cursor_from_before_a_restore;
+    a_backup_that_never_yields: BackupNeverYields by backup_tests::a_slow_backup_gives_way_to_publishers_and_its_space_is_reused;
+    forgetting_retained_space: ForgetsRetainedSpace by backup_tests::a_slow_backup_gives_way_to_publishers_and_its_space_is_reused;
 }

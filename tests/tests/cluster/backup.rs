@@ -172,6 +172,95 @@ pub fn bad_sources_and_targets_are_refused_and_nothing_is_left(runtime: &Runtime
     assert_eq!(names(scratch.path()), ["bad", "wrs.backup"]);
 }
 
+pub fn a_backup_through_a_symbolic_link_replaces_its_target(runtime: &Runtime) {
+    let (scratch, server) = (Scratch::new(), runtime.start(&SETTINGS));
+    let [link, next, real, circle] = ["link", "volume/next", "volume/real", "circle"].map(|name| scratch.path().join(name));
+    fs::create_dir(scratch.path().join("volume")).unwrap();
+    for (target, link) in [(text(&next), &link), ("real", &next), ("circle", &circle)] {
+        std::os::unix::fs::symlink(target, link).unwrap();
+    }
+    // The target is missing at first.
+    for count in 1..=2 {
+        server.channel("pub-sub");
+        back_up(runtime, &server, &link).unwrap();
+        assert!(wrs(runtime, &["backup", "--check", text(&real)]).unwrap().contains(&format!("channels      {count}")));
+        assert!(link.is_symlink() && next.is_symlink());
+    }
+    assert!(back_up(runtime, &server, &circle).unwrap_err().contains("symbolic links"));
+    assert_eq!(names(&scratch.path().join("volume")), ["next", "real"]);
+}
+
+pub fn a_restore_keeps_the_cursors_of_tasks_and_feeds(runtime: &Runtime) {
+    let (scratch, (_dirs, cluster)) = (Scratch::new(), with_disks(runtime, "backup-cursors", 1, &SETTINGS));
+    let (server, [file, target]) = (cluster.node(0), ["wrs.backup", "target"].map(|name| scratch.path().join(name)));
+    let call = |server: &Server, method: &str, path: &str, text: &str| {
+        let path = format!("/channels/{path}{}auth={API_TOKEN}", if path.contains('?') { '&' } else { '?' });
+        let response = server.send(method, &path, &[], text);
+        assert!(response.status < 300, "{path}: {}", response.text());
+        response.json()["data"].take()
+    };
+    // The feed is full, so the last two messages wait.
+    call(server, "PUT", "room:1", DURABLE);
+    call(server, "PUT", "feed:all", r#"{"pattern":"work-queue","queue":{"size":1},"feed":{"channels":["room:*"]}}"#);
+    let mut cursors = Vec::from(["a", "b", "c"].map(|text| call(server, "POST", "room:1/messages", text)["cursor"].take()));
+    let queue = server.create(r#"{"pattern":"work-queue"}"#);
+    let task = format!("tasks/{}", publish(server, &queue, "reminder"));
+    back_up(runtime, server, &file).unwrap();
+    let lost = format!("tasks/{}/cancel", publish(server, &queue, "after the backup"));
+
+    restore(runtime, &file, &target, &[]).unwrap();
+    let restored = start_on(runtime, &target);
+    assert_eq!(until("the task is read", || restored.get(&queue.below(&task, "")).json()["data"]["data"].as_str().map(str::to_owned)), "reminder");
+    cursors.push(call(&restored, "POST", "room:1/messages", "d")["cursor"].take());
+    let mut copied = Vec::new();
+    while copied.last() != cursors.last() {
+        let record = call(&restored, "POST", "feed:all/leases?wait=20s", "")[0].take();
+        call(&restored, "POST", &format!("feed:all/leases/{}/ack", record["lease"].as_str().unwrap()), "");
+        copied.push(record["source"]["cursor"].clone());
+    }
+    copied.dedup();
+    assert_eq!(copied, cursors);
+
+    assert_eq!(restored.post(&queue.below(&lost, ""), "").json()["code"], "no-task");
+    publish(&restored, &queue, "has the offset of the lost task");
+    assert_eq!(restored.post(&queue.below(&lost, ""), "").json()["code"], "unknown-task");
+    assert_eq!(restored.post(&queue.below(&format!("{task}/cancel"), ""), "").json()["data"]["count"], 1);
+    assert_eq!(restored.get(&queue.resource()).json()["data"]["ready"], 1);
+}
+
+/// The catalogue is ahead of the rows, as when a channel is deleted just after a backup has fixed those.
+pub fn a_restore_deletes_the_data_of_unlisted_channels(runtime: &Runtime) {
+    let scratch = Scratch::new();
+    let [source, store, target] = ["source", "store", "target"].map(|name| scratch.path().join(name));
+    let stop = |mut server: Server| {
+        server.signal("TERM");
+        assert!(server.wait().success());
+    };
+    let server = start_on(runtime, &source);
+    until("it serves", || (server.get("/readyz").status == 200).then_some(()));
+    let [kept, deleted] = [DURABLE; 2].map(|settings| server.create(settings));
+    publish(&server, &kept, "kept");
+    publish(&server, &deleted, "deleted");
+    stop(server);
+    assert!(std::process::Command::new("cp").arg("-r").args([source.join("partition-0"), store.clone()]).status().unwrap().success());
+    let server = start_on(runtime, &source);
+    let bytes = |server: &Server| view(server)["storage"]["bytes"].as_u64().filter(|bytes| *bytes > 0);
+    let before = until("the storage is open", || bytes(&server));
+    until("the channel is deleted", || (server.delete(&deleted.resource()).status != 503).then_some(()));
+    let after = until("its data is deleted", || bytes(&server).filter(|bytes| *bytes < before));
+    // This change follows the removal of the tombstone in the control log.
+    server.channel("pub-sub");
+    stop(server);
+    fs::remove_dir_all(source.join("partition-0")).unwrap();
+    fs::rename(store, source.join("partition-0")).unwrap();
+
+    let summary = restore(runtime, &source, &target, &[]).unwrap();
+    let restored = start_on(runtime, &target);
+    assert_eq!(texts(&restored, &kept), ["kept"]);
+    until("the data is deleted again", || bytes(&restored).filter(|bytes| *bytes == after));
+    assert!(summary.contains("orphans       1 "), "{summary}");
+}
+
 pub fn any_replica_is_backed_up_and_the_restored_cluster_grows(runtime: &Runtime) {
     let (scratch, (dirs, mut cluster)) = (Scratch::new(), with_disks(runtime, "backup-four", 4, &SETTINGS));
     let channel = cluster.node(0).create(DURABLE);

@@ -175,8 +175,12 @@ scenarios! {
         groups_and_cancels_hold_through_a_failover
         pushed_tasks_and_reports_survive_the_loss_of_every_node_in_turn
         a_released_node_keeps_the_new_features_off [needs_released_before_0_4]
+        the_group_filter_waits_for_released_nodes_and_then_keeps_them_out [needs_released_since_0_4]
     }
     backup {
+        a_backup_through_a_symbolic_link_replaces_its_target [quick]
+        a_restore_keeps_the_cursors_of_tasks_and_feeds [quick]
+        a_restore_deletes_the_data_of_unlisted_channels [quick]
         a_backup_under_load_restores_everything [quick]
         bad_sources_and_targets_are_refused_and_nothing_is_left [quick]
         any_replica_is_backed_up_and_the_restored_cluster_grows

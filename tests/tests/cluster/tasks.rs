@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use serde_json::{Value, json};
-use wrs_tests::real::{API_TOKEN, Channel, Cluster, Kind, Receiver, Runtime, Server, attempt, until};
+use wrs_tests::real::{API_TOKEN, Channel, Cluster, Kind, Receiver, Runtime, Scratch, Server, attempt, exit_of, until};
 
 use crate::catalogue::{Dirs, dir};
 use crate::durable::{DURABLE, await_voters, storage_leader, texts, with_disks};
@@ -169,4 +169,52 @@ pub fn a_released_node_keeps_the_new_features_off(runtime: &Runtime) {
         let status = until(path, || Some(cluster.node(0).send(method, path, &[], body).status).filter(|status| *status != 503));
         assert!(status < 300, "{path}: {status}");
     }
+}
+
+pub fn the_group_filter_waits_for_released_nodes_and_then_keeps_them_out(runtime: &Runtime) {
+    let released = Runtime { kind: Kind::Released, ..*runtime };
+    let mut cluster = Cluster::places(runtime, 3, &SETTINGS);
+    let dirs = Dirs((0..3).map(|index| dir(runtime, "groups-mixed", index)).collect());
+    cluster.seed(3);
+    cluster.run_as(2, released);
+    for (index, dir) in dirs.0.iter().enumerate() {
+        cluster.set(index, &format!("WRS_DATA_DIR={}", dir.display()));
+        cluster.start(index);
+    }
+    cluster.ready();
+    let port = cluster.node(0).port;
+    let queue = cluster.node(0).create(r#"{"pattern":"work-queue"}"#);
+    (0..9).for_each(|number| drop(add(cluster.node(0), &queue, number)));
+    let group = insist(port, "GET", &queue.below("tasks", ""))[0]["group"].as_str().unwrap().to_owned();
+    let cancel = |server: &Server| {
+        let url = format!("http://127.0.0.1:{}", server.port);
+        exit_of(*runtime, &["tasks", "cancel", &queue.id, &queue.token, "all", "--state", "blocked", "--group", &group, "--url", &url])
+    };
+    for server in cluster.running() {
+        let (code, _, error) = cancel(server);
+        assert!(code == Some(1) && error.contains("older version"), "{code:?}: {error}");
+    }
+    for route in ["tasks/all/cancel", "dead/all/retry", "dead/all/discard"] {
+        let state = if route.starts_with("tasks") { "&state=blocked" } else { "" };
+        assert_eq!(cluster.node(0).post(&queue.below(route, &format!("{state}&group={group}")), "").status, 503);
+    }
+    assert_eq!(insist(port, "POST", &queue.below("dead/all/retry", ""))["count"], 0);
+
+    cluster.kill(2);
+    cluster.run_as(2, *runtime);
+    cluster.start(2);
+    cluster.ready();
+    assert_eq!(until("the group is cancelled", || Some(cancel(cluster.node(2))).filter(|it| it.0 == Some(0))).1, "2\n");
+    assert_eq!(insist(port, "GET", &queue.below("tasks", "&state=blocked")).as_array().unwrap().len(), 4);
+
+    let scratch = Scratch::new();
+    let (file, url) = (scratch.path().join("wrs.backup"), format!("http://127.0.0.1:{port}"));
+    let (code, _, error) = exit_of(released, &["backup", file.to_str().unwrap(), "--url", &url, "--auth", API_TOKEN]);
+    assert_eq!(code, Some(0), "the released command cannot read the backup: {error}");
+
+    // This change follows the record of the cancel in the control log.
+    cluster.node(2).channel("pub-sub");
+    cluster.kill(2);
+    let (code, _, error) = exit_of(released, &["-p", "0", "-n", "0", "--data-dir", dirs.0[2].to_str().unwrap()]);
+    assert!(code != Some(0) && error.contains("version"), "{code:?}: {error}");
 }

@@ -10,7 +10,7 @@ use crate::broker::clients::publishes::Publisher;
 use crate::broker::consumers::webhooks::log::DeliveryEvent;
 use crate::broker::store::disk::Durable;
 use crate::context::Cx;
-use crate::model::channel::TASKS_SINCE;
+use crate::model::channel::{GROUP_FILTERS_SINCE, TASKS_SINCE};
 use crate::model::storage::{Overview, StorageRequest};
 use crate::peer_message::{HookState, Mail, Ticket};
 use crate::webhook::{CallId, HookId, UrlRequest};
@@ -19,6 +19,11 @@ impl Broker {
     /// Whether every node supports the management of tasks, groups and push delivery.
     pub(crate) fn supports_tasks(&self) -> bool {
         self.members().iter().all(|(_, member)| member.version >= TASKS_SINCE)
+    }
+
+    /// Whether every node can select the tasks of a group, and list those that a retry of all dead letters has yet to reach.
+    pub(crate) fn supports_group_filters(&self) -> bool {
+        self.members().iter().all(|(_, member)| member.version >= GROUP_FILTERS_SINCE)
     }
 
     /// Puts the tasks that `publisher` has just passed to [`Broker::publish_batch`] into a group, unless they were refused.

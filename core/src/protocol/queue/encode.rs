@@ -104,9 +104,19 @@ pub(super) fn dead_letters(letters: &[DeadLetter], more: bool) -> Answer {
     Answer::json(StatusCode::OK, out)
 }
 
-pub(super) fn task_list(state: TaskList, tasks: &[TaskInfo], next: Option<ListPosition>, now: u64) -> Answer {
+/// It repeats the `group`, by which a client sees that this version applies that filter.
+pub(super) fn task_list(
+    state: TaskList,
+    group: Option<&str>,
+    tasks: &[TaskInfo],
+    next: Option<ListPosition>,
+    now: u64,
+) -> Answer {
     let message = if state == TaskList::Dead { "Success: the dead letters." } else { "Success: the tasks." };
     let mut out = list(message, tasks, |out, task| put_info(out, task, now));
+    if let Some(group) = group {
+        put(&mut out, format_args!(r#","group":{}"#, serde_json::Value::from(group)));
+    }
     match next {
         Some(next) => put(&mut out, format_args!(r#","next":"{}"}}"#, position_text(state, next))),
         None => out.put_slice(br#","next":null}"#),

@@ -185,6 +185,6 @@ impl Adapter for Queues {
     }
 
     fn on_request_cancelled(&mut self, io: &mut Io, key: Key) {
-        self.requests.remove(io, key);
+        self.requests.detach(io, key);
     }
 }

@@ -129,7 +129,7 @@ impl Reports {
         }
         let limit = if self.queues.get(&queue).is_some_and(|progress| progress.has_failed) { 1 } else { BATCH_MAX };
         let request = self.begin_step(io, queue, |_| Step::Listing(target));
-        let list = StorageRequest::ListTasks { list: TaskList::Unreported, after: None, limit };
+        let list = StorageRequest::ListTasks { list: TaskList::Unreported, group: None, after: None, limit };
         io.broker.storage_request(&mut io.cx, tag(request), queue, list);
     }
 

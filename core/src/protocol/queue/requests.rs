@@ -19,12 +19,14 @@ use crate::protocol::adapter::NodeEvent;
 use crate::protocol::first_use;
 use crate::protocol::io::Io;
 use crate::protocol::parked::ParkedRequests;
-use crate::protocol::request::{HttpRequest, authenticate, is_queue, require_tasks, wall_clock};
+use crate::protocol::request::{HttpRequest, authenticate, is_queue, needs_upgrade, require_tasks, wall_clock};
+use crate::telemetry::event::Event;
 use crate::users::{Access, Principal};
 
 #[derive(Debug)]
 struct Pending {
-    conn: ConnId,
+    /// `None` if the client has gone, and the request continues without it.
+    conn: Option<ConnId>,
     /// Whether it waits for a task. At its deadline it stops waiting, and has [`CONFIRM_TIMEOUT`] for the response.
     waits: bool,
     channel: ChannelId,
@@ -35,17 +37,26 @@ struct Pending {
 enum Purpose {
     /// With the `message` of the response, if the request is a write.
     Single(&'static str),
-    List(TaskList),
+    List {
+        list: TaskList,
+        group: Option<String>,
+        limit: u32,
+    },
     /// Reads a task, and then possibly cancels it. With an `owner`, the task must be that user's.
     Task {
         owner: Option<Arc<str>>,
         cancels: bool,
     },
-    /// With the number of tasks that earlier steps have deleted.
-    CancelAll(TaskList, u64),
+    /// A change of many tasks, with the number that its earlier steps have changed. It finishes even without its client.
+    Steps(Box<Operation>, u64),
+    RetryAll,
+    /// Waits until this many retried dead letters have all joined their groups, so that no task that is added after the response
+    /// overtakes them.
+    Sweep(u64),
 }
 
 const CANCELLED: &str = "Success: the tasks are cancelled.";
+const RETRIED: &str = "Success: the dead letters are ready again.";
 
 /// Returns the access of a user who may read and cancel their own tasks, and that user.
 fn own_access(io: &mut Io, principal: &Principal, channel: &ChannelRef) -> Option<(Access, Arc<str>)> {
@@ -73,13 +84,29 @@ fn success(operation: &Operation) -> &'static str {
     match operation {
         Operation::Ack(_) => "Success: the task is done.",
         Operation::GiveBack { .. } => "Success: the task is released.",
-        Operation::Cancel(_) => CANCELLED,
+        Operation::Discard(_) | Operation::CancelGroup(TaskList::Dead, ..) => "Success: the dead letters are deleted.",
+        Operation::Cancel(_) | Operation::CancelAll(..) | Operation::CancelGroup(..) => CANCELLED,
         Operation::Nack { .. } | Operation::NackWithError { .. } => "Success: the attempt is recorded as failed.",
         Operation::Extend { .. } => "Success: the lease is extended.",
-        Operation::Retry(_) => "Success: the dead letters are ready again.",
-        Operation::Discard(_) => "Success: the dead letters are deleted.",
+        Operation::Retry(_) | Operation::RetryGroup(..) => RETRIED,
         _ => "Success.",
     }
+}
+
+fn counted(message: &str, count: u64) -> Answer {
+    Answer::data(message, &json!({"count": count}))
+}
+
+fn first_unswept() -> StorageRequest {
+    StorageRequest::ListTasks { list: TaskList::Unswept, group: None, after: None, limit: 1 }
+}
+
+/// Logs a change of many tasks that ends early, because its client may not be there to retry it.
+fn log_unfinished(io: &mut Io, channel: ChannelId, count: u64, why: &str) {
+    let id = channel.display(io.cx.config.id_length);
+    let message =
+        format!("a cancel or retry in the queue {id} has stopped after {count} tasks, because {why}; repeat it");
+    io.cx.out.log(Event::StorageWarning { message });
 }
 
 impl Requests {
@@ -129,7 +156,10 @@ impl Requests {
         if action.is_new() {
             require_tasks(io.broker, "this route")?;
         }
-        let mut pending = Pending { conn, waits: false, channel, purpose: Purpose::Single("") };
+        if wanted.selects_group() && !io.broker.supports_group_filters() {
+            return Err(needs_upgrade("the filter \"group\""));
+        }
+        let mut pending = Pending { conn: Some(conn), waits: false, channel, purpose: Purpose::Single("") };
         let mut timeout = CONFIRM_TIMEOUT;
         let wanted = match wanted {
             QueueRequest::Lease { limit, lease_ms, wait } => {
@@ -140,13 +170,13 @@ impl Requests {
                 StorageRequest::Take { limit, lease_ms, waits: pending.waits }
             }
             QueueRequest::ListDead { after, limit } if io.broker.supports_tasks() => {
-                pending.purpose = Purpose::List(TaskList::Dead);
-                StorageRequest::ListTasks { list: TaskList::Dead, after: after.map(dead_position), limit }
+                pending.purpose = Purpose::List { list: TaskList::Dead, group: None, limit };
+                StorageRequest::ListTasks { list: TaskList::Dead, group: None, after: after.map(dead_position), limit }
             }
             QueueRequest::ListDead { after, limit } => StorageRequest::ListDead { after, limit },
-            QueueRequest::ListTasks { list, after, limit } => {
-                pending.purpose = Purpose::List(list);
-                StorageRequest::ListTasks { list, after, limit }
+            QueueRequest::ListTasks { list, group, after, limit } => {
+                pending.purpose = Purpose::List { list, group: group.clone(), limit };
+                StorageRequest::ListTasks { list, group, after, limit }
             }
             QueueRequest::GetTask(task) => {
                 pending.purpose = Purpose::Task { owner, cancels: false };
@@ -159,7 +189,10 @@ impl Requests {
             }
             QueueRequest::Write(operation) => {
                 pending.purpose = match operation {
-                    Operation::CancelAll(list, _) => Purpose::CancelAll(list, 0),
+                    Operation::CancelAll(..) | Operation::CancelGroup(..) | Operation::RetryGroup(..) => {
+                        Purpose::Steps(Box::new(operation.clone()), 0)
+                    }
+                    Operation::Retry(None) if io.broker.supports_group_filters() => Purpose::RetryAll,
                     _ => Purpose::Single(success(&operation)),
                 };
                 StorageRequest::Write(supported(io.broker, operation)?)
@@ -180,47 +213,68 @@ impl Requests {
     pub(super) fn on_response(&mut self, io: &mut Io, key: Key, response: StorageResponse) {
         let Some(Pending { conn, channel, purpose, .. }) = self.pending.remove(&key) else { return };
         let now = io.broker.millis();
-        let mut continue_with = |io: &mut Io, purpose, operation| {
+        let mut continue_with = |io: &mut Io, purpose, request| {
             self.pending.insert(key, Pending { conn, waits: false, channel, purpose });
-            io.set_deadline(conn, io.cx.now + CONFIRM_TIMEOUT);
-            io.broker.storage_request(&mut io.cx, tag(key), channel, StorageRequest::Write(operation));
+            if let Some(conn) = conn {
+                io.set_deadline(conn, io.cx.now + CONFIRM_TIMEOUT);
+            }
+            io.broker.storage_request(&mut io.cx, tag(key), channel, request);
         };
         let response = match (purpose, response) {
+            (Purpose::Steps(_, count), StorageResponse::Failed(StorageError::Unavailable))
+                if count > 0 || conn.is_none() =>
+            {
+                log_unfinished(io, channel, count, "the storage is unavailable");
+                Err(not_confirmed())
+            }
+            (Purpose::Sweep(_), StorageResponse::Failed(StorageError::Unavailable)) => Err(not_confirmed()),
             (_, StorageResponse::Failed(error)) => Err(Problem::storage(error)),
             (_, StorageResponse::Tasks(tasks)) => {
                 io.broker.metrics_mut().messages_out(tasks.len() as u64, 0);
                 Ok(encode::tasks(&tasks))
             }
             (_, StorageResponse::DeadLetters { letters, more }) => Ok(encode::dead_letters(&letters, more)),
-            (Purpose::List(list), StorageResponse::Listed { tasks, next }) => {
-                Ok(encode::task_list(list, &tasks, next, now))
+            (Purpose::List { list, group, limit }, StorageResponse::Listed { tasks, next }) => {
+                // The store has examined only tasks of other groups so far.
+                if tasks.is_empty() && next.is_some() {
+                    let request = StorageRequest::ListTasks { list, group: group.clone(), after: next, limit };
+                    return continue_with(io, Purpose::List { list, group, limit }, request);
+                }
+                Ok(encode::task_list(list, group.as_deref(), &tasks, next, now))
             }
             (Purpose::Task { owner, cancels }, StorageResponse::Listed { mut tasks, .. }) => {
                 match tasks.pop().and_then(|task| visible(task, owner.as_deref())) {
                     Some(task) if cancels => {
-                        return continue_with(io, Purpose::Single(CANCELLED), Operation::Cancel(task.cursor));
+                        let request = StorageRequest::Write(Operation::Cancel(task.cursor));
+                        return continue_with(io, Purpose::Single(CANCELLED), request);
                     }
                     Some(task) => Ok(encode::task(&task, now)),
                     None => Err(Problem::storage(StorageError::Refused(Refusal::NoTask))),
                 }
             }
-            (Purpose::CancelAll(list, earlier), StorageResponse::Written(Written::Cancelled(count, progress))) => {
-                return continue_with(
-                    io,
-                    Purpose::CancelAll(list, earlier + count),
-                    Operation::CancelAll(list, Some(progress)),
-                );
+            (Purpose::Steps(mut operation, earlier), StorageResponse::Written(Written::Cancelled(count, progress))) => {
+                operation.continue_after(progress);
+                let request = StorageRequest::Write(Operation::clone(&operation));
+                return continue_with(io, Purpose::Steps(operation, earlier + count), request);
             }
-            (Purpose::CancelAll(_, earlier), StorageResponse::Written(Written::Count(count))) => {
-                Ok(Answer::data(CANCELLED, &json!({"count": earlier + count})))
+            (Purpose::Steps(operation, earlier), StorageResponse::Written(Written::Count(count))) => {
+                Ok(counted(success(&operation), earlier + count))
             }
-            (Purpose::Single(success), StorageResponse::Written(Written::Count(count))) => {
-                Ok(Answer::data(success, &json!({"count": count})))
+            // Even without dead letters, an earlier request may still be at work.
+            (Purpose::RetryAll, StorageResponse::Written(Written::Count(count))) => {
+                return continue_with(io, Purpose::Sweep(count), first_unswept());
             }
+            (Purpose::Sweep(count), StorageResponse::Listed { tasks, .. }) => match tasks.is_empty() {
+                true => Ok(counted(RETRIED, count)),
+                false => return continue_with(io, Purpose::Sweep(count), first_unswept()),
+            },
+            (Purpose::Single(success), StorageResponse::Written(Written::Count(count))) => Ok(counted(success, count)),
             (Purpose::Single(success), StorageResponse::Written(_)) => Ok(Answer::message(success)),
             (purpose, response) => return debug_assert!(false, "{response:?} is no response for {purpose:?}"),
         };
-        io.complete(conn, response);
+        if let Some(conn) = conn {
+            io.complete(conn, response);
+        }
     }
 
     pub(super) fn on_timeout(&mut self, io: &mut Io, key: Key) {
@@ -233,7 +287,14 @@ impl Requests {
         for key in self.pending.keys().copied().collect::<Vec<_>>() {
             match event {
                 NodeEvent::Draining => _ = self.stop_waiting(io, key),
-                NodeEvent::LastCall | NodeEvent::Evicted => self.give_up(io, key),
+                NodeEvent::LastCall | NodeEvent::Stopped | NodeEvent::Evicted => {
+                    if !matches!(event, NodeEvent::Stopped) {
+                        self.give_up(io, key);
+                    }
+                    if let Some(Pending { channel, purpose: Purpose::Steps(_, count), .. }) = self.remove(io, key) {
+                        log_unfinished(io, channel, count, "this node has stopped serving");
+                    }
+                }
                 _ => return,
             }
         }
@@ -241,23 +302,32 @@ impl Requests {
 
     /// Returns whether the request was waiting for a task.
     fn stop_waiting(&mut self, io: &mut Io, key: Key) -> bool {
-        let Some(pending) = self.pending.get_mut(&key).filter(|pending| pending.waits) else { return false };
-        pending.waits = false;
-        io.set_deadline(pending.conn, io.cx.now + CONFIRM_TIMEOUT);
+        let Some(Pending { conn: Some(conn), waits: waits @ true, .. }) = self.pending.get_mut(&key) else {
+            return false;
+        };
+        *waits = false;
+        io.set_deadline(*conn, io.cx.now + CONFIRM_TIMEOUT);
         io.broker.cancel_take(&mut io.cx, tag(key));
         true
     }
 
     fn give_up(&mut self, io: &mut Io, key: Key) {
-        if let Some(conn) = self.remove(io, key) {
+        if let Some(conn) = self.detach(io, key) {
             io.complete(conn, Err(not_confirmed()));
         }
     }
 
-    /// Forgets a request that has no response yet, and returns its connection.
-    pub(super) fn remove(&mut self, io: &mut Io, key: Key) -> Option<ConnId> {
+    /// Separates a request that has no response yet from its connection, and returns that. Only [`Purpose::Steps`] continues.
+    pub(super) fn detach(&mut self, io: &mut Io, key: Key) -> Option<ConnId> {
+        match self.pending.get_mut(&key)? {
+            Pending { conn, purpose: Purpose::Steps(..), .. } => conn.take(),
+            _ => self.remove(io, key)?.conn,
+        }
+    }
+
+    fn remove(&mut self, io: &mut Io, key: Key) -> Option<Pending> {
         let pending = self.pending.remove(&key)?;
         io.broker.end_storage_requests(&mut io.cx, tag(key));
-        Some(pending.conn)
+        Some(pending)
     }
 }

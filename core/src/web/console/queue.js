@@ -4,7 +4,7 @@ import { path, request } from './api.js';
 import { confirmChange } from './dialog.js';
 import { html, update } from './dom.js';
 import { NONE, counted, date, duration, exact } from './format.js';
-import { liveList } from './list.js';
+import { filters, liveList, searchInput } from './list.js';
 import { saveParams } from './route.js';
 import { Table } from './table.js';
 import { badge, card, code, field, rowButton } from './widgets.js';
@@ -45,8 +45,11 @@ const ACTIONS = {
   cancel: { label: 'Cancel', confirm: 'Delete', effect: 'A cancelled task is deleted and cannot be restored. A worker that has it loses its lease.', result: 'Cancelled' },
 };
 
-/** @param {State} state */
-const plural = (state) => state === 'dead' ? 'dead letters' : `${state} tasks`;
+/**
+ * @param {State} state
+ * @param {string} [group]
+ */
+const plural = (state, group) => `${state === 'dead' ? 'dead letters' : `${state} tasks`}${group ? ` of group ${group}` : ''}`;
 
 /** @param {Task} task */
 function content({ type, data, user, name, error }) {
@@ -69,7 +72,7 @@ const DETAILS = {
  * @param {AbortSignal} signal
  * @param {string} id The channel's id.
  * @param {string | undefined} token The channel's token.
- * @param {URLSearchParams} params The view's parameters, of which `state` selects the list.
+ * @param {URLSearchParams} params The view's parameters, of which `state` and `group` select the list.
  * @param {object} callbacks
  * @param {() => void} callbacks.onChange
  * @param {(error: unknown) => void} callbacks.onError
@@ -109,16 +112,17 @@ export function taskCard(signal, id, token, params, { onChange, onError }) {
   /**
    * @param {State} state
    * @param {string} cursor A task, or `all`.
+   * @param {string} [group] Limits `all`.
    */
-  function buttons(state, cursor) {
+  function buttons(state, cursor, group) {
     const isAll = cursor === 'all';
     /** @type {Action[]} */
     const actions = state === 'dead' ? ['retry', 'discard'] : ['cancel'];
     return actions.map((action) => {
       const { confirm, effect, result } = ACTIONS[action];
-      const [label, subject] = isAll ? [`${ACTIONS[action].label} all`, plural(state)] : [ACTIONS[action].label, `task ${cursor}`];
+      const [label, subject] = isAll ? [`${ACTIONS[action].label} all`, plural(state, group)] : [ACTIONS[action].label, `task ${cursor}`];
       const resource = path('channels', id, action === 'cancel' ? 'tasks' : 'dead', cursor, action);
-      const query = { token, state: isAll && action === 'cancel' ? state : undefined };
+      const query = { token, group, state: isAll && action === 'cancel' ? state : undefined };
       return rowButton(label, subject, () => confirmChange({
         title: `${label} ${subject}?`,
         content: [html('p', {}, effect)],
@@ -138,6 +142,7 @@ export function taskCard(signal, id, token, params, { onChange, onError }) {
     shown = new AbortController();
     for (const [index, tab] of tabs.entries()) tab.ariaPressed = String(states[index] === state);
     const details = DETAILS[state];
+    const group = params.get('group') || undefined;
     /** @type {Table<Task>} */
     const table = new Table(`${STATES[state].label} tasks`, ({ cursor }) => cursor, [
       { title: 'Task', kind: 'wide', cell: content },
@@ -147,7 +152,7 @@ export function taskCard(signal, id, token, params, { onChange, onError }) {
       { title: 'Attempts', kind: 'number', cell: ({ attempts }) => exact(attempts) },
       { title: 'Actions', kind: 'actions', cell: ({ cursor }) => html('div', { class: 'buttons' }, ...buttons(state, cursor)) },
     ]);
-    const all = html('div', { class: 'buttons', hidden: true }, ...buttons(state, 'all'));
+    const all = html('div', { class: 'buttons', hidden: true }, ...buttons(state, 'all', group));
     // Dead letters have a route of their own, which also works while a node runs an older version.
     const [resource, filter] = state === 'dead' ? ['dead', {}] : ['tasks', { state }];
     /** @type {string | undefined} */
@@ -155,14 +160,15 @@ export function taskCard(signal, id, token, params, { onChange, onError }) {
     const list = liveList(table, AbortSignal.any([signal, shown.signal]), {
       size: PAGE_SIZE,
       after: () => next,
-      empty: () => `There are no ${plural(state)}.`,
+      empty: () => `There are no ${plural(state, group)}.`,
       async load({ after }, signal) {
-        /** @type {{ data: Task[], next?: string | null }} */
-        const response = await request(path('channels', id, resource), { query: { ...filter, after, limit: PAGE_SIZE, token }, signal }).catch((error) => {
+        /** @type {{ data: Task[], group?: string, next?: string | null }} */
+        const response = await request(path('channels', id, resource), { query: { ...filter, group, after, limit: PAGE_SIZE, token }, signal }).catch((error) => {
           onError(error);
           throw error;
         });
-        all.hidden = response.data.length === 0;
+        // A node of version 0.4.0 ignores the group, and would change the tasks of all groups.
+        all.hidden = response.data.length === 0 || response.group !== group;
         next = response.next ?? undefined;
         return { data: response.data, isCut: next !== undefined };
       },
@@ -178,10 +184,12 @@ export function taskCard(signal, id, token, params, { onChange, onError }) {
     show(state);
   }
 
-  show(states.find((state) => state === params.get('state')) ?? 'ready');
+  const showSelected = () => show(states.find((state) => state === params.get('state')) ?? 'ready');
+  showSelected();
+  const form = filters(params, signal, showSelected, { 'Only this group': searchInput('group', 'Exact name', '[\\w\\-.@\\|=+~:]+') });
   const tools = html('div', { class: 'tools' }, html('button', { type: 'button', class: 'small', click: add }, 'Add a task'));
   return {
-    element: card('Tasks', tools, html('div', { class: 'states', role: 'group', 'aria-label': 'State' }, ...tabs), body),
+    element: card('Tasks', tools, html('div', { class: 'states', role: 'group', 'aria-label': 'State' }, ...tabs), form, body),
     /** @param {import('./channels.js').Channel} channel */
     showCounts(channel) {
       for (const [index, state] of states.entries()) {

@@ -1,7 +1,7 @@
-//! Deletes tasks that have not been acknowledged.
+//! Deletes tasks that have not been acknowledged, and works through the tasks of a list or a group in bounded steps.
 
 use super::dead::Sweep;
-use super::listing::TaskReader;
+use super::listing::{Selection, TaskReader};
 use super::rows::{Position, read_body};
 use crate::machine::header::Queue;
 use crate::machine::map::Result;
@@ -25,40 +25,67 @@ impl Queue {
         Ok(Ok(Written::Count(1)))
     }
 
-    /// Does one step of deleting the tasks that were in a list at the first step.
+    /// Does one step of deleting the tasks that were selected at the first step.
     pub(in crate::machine) fn cancel_all(
         &mut self,
         update: &mut Update,
-        list: TaskList,
+        selection: Selection,
         progress: Option<Cancellation>,
     ) -> Result<Outcome> {
-        if matches!(list, TaskList::Dead | TaskList::Unreported) {
-            return self.sweep(update, Sweep::Discard, None);
+        match (selection.list, selection.group) {
+            (TaskList::Dead | TaskList::Unreported, None) => self.sweep(update, Sweep::Discard, None),
+            (TaskList::Unreported | TaskList::Unswept, _) => Ok(Ok(Written::Count(0))),
+            _ => self.step(update, selection, Sweep::Discard, progress),
         }
+    }
+
+    /// Does one step of retrying the dead letters of a group.
+    pub(in crate::machine) fn retry_group(
+        &mut self,
+        update: &mut Update,
+        group: &str,
+        progress: Option<Cancellation>,
+    ) -> Result<Outcome> {
+        self.step(update, Selection::new(TaskList::Dead, Some(group)), Sweep::Retry, progress)
+    }
+
+    /// Nothing records when a task became a dead letter, so its last lease decides whether it has entered that list meanwhile.
+    fn step(
+        &mut self,
+        update: &mut Update,
+        selection: Selection,
+        sweep: Sweep,
+        progress: Option<Cancellation>,
+    ) -> Result<Outcome> {
         let (time, sequence) = progress.map_or((update.now.time, self.sequence), |it| (it.time, it.sequence));
-        let (limit, mut after, mut count) = (update.budget, progress.map(|it| it.after), 0);
-        for row in self.reader(update).index(list, after, limit + 1)? {
+        let (list, limit, mut after, mut count) = (selection.list, update.budget, progress.map(|it| it.after), 0);
+        let is_judged_by_lease = matches!(list, TaskList::Leased | TaskList::Dead);
+        for row in self.reader(update).index(selection, after, limit + 1)? {
             let ListPosition([first, second, third]) = row.position;
             if list == TaskList::Ready && (first, second) > (time, sequence) && !mutant!(CancelsLaterTasks) {
                 break;
             }
             if let Some(after) = after.filter(|_| update.budget == 0) {
-                self.extra.numbers_leases |= list == TaskList::Leased;
+                self.extra.numbers_leases |= is_judged_by_lease;
                 return Ok(Ok(Written::Cancelled(count, Cancellation { time, sequence, after })));
+            }
+            after = Some(row.position);
+            if !self.reader(update).is_selected(selection, &row)? {
+                update.spend(1);
+                continue;
             }
             let (body, frame) = read_body(update.map, update.channel, row.offset)?;
             let state = self.reader(update).listed_state(list, &row, &body, &frame)?;
             let entered = match list {
-                TaskList::Leased => state.extra.leased_at,
+                _ if is_judged_by_lease => state.extra.leased_at,
                 TaskList::Blocked => third,
                 _ => second,
             };
             if entered <= sequence || mutant!(CancelsLaterTasks) {
-                self.delete(update, row.offset, state)?;
+                self.sweep_task(update, sweep, row.offset, state)?;
                 count += 1;
             }
             update.spend(effort(frame.0.len()));
-            after = Some(row.position);
         }
         Ok(Ok(Written::Count(count)))
     }

@@ -56,7 +56,13 @@ impl Queue {
         Ok(count)
     }
 
-    fn sweep_task(&mut self, update: &mut Update, sweep: Sweep, offset: u64, state: TaskState) -> Result<()> {
+    pub(super) fn sweep_task(
+        &mut self,
+        update: &mut Update,
+        sweep: Sweep,
+        offset: u64,
+        state: TaskState,
+    ) -> Result<()> {
         match sweep {
             Sweep::Retry => {
                 let position = self.join_group(update, state.extra.group, update.now.time)?;

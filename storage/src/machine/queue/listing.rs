@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::dead::Sweep;
 use super::errors::error_key;
-use super::rows::{Body, Position, TaskState, find_body, read_body, state_key};
+use super::rows::{Body, GroupId, Position, TaskState, find_body, read_body, state_key};
 use crate::machine::clock::Moment;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Key, Table};
@@ -21,6 +21,26 @@ pub(in crate::machine) struct TaskReader<'a> {
     pub(in crate::machine) now: Moment,
 }
 
+/// Some tasks of a queue.
+#[derive(Clone, Copy)]
+pub(crate) struct Selection {
+    pub(super) list: TaskList,
+    pub(super) group: Option<GroupId>,
+}
+
+impl Selection {
+    /// The tasks in a list, or only those of one group.
+    pub(crate) fn new(list: TaskList, group: Option<&str>) -> Self {
+        Selection { list, group: group.map(GroupId::of) }
+    }
+}
+
+impl From<TaskList> for Selection {
+    fn from(list: TaskList) -> Self {
+        Selection { list, group: None }
+    }
+}
+
 /// A row of an index.
 pub(super) struct Listed {
     pub(super) position: ListPosition,
@@ -32,7 +52,7 @@ impl TaskReader<'_> {
         Key::table(self.channel, table)
     }
 
-    fn range(&self, list: TaskList, after: Option<ListPosition>) -> Range<Key> {
+    fn range(&self, Selection { list, group }: Selection, after: Option<ListPosition>) -> Range<Key> {
         let index = match list {
             TaskList::Ready => self.key(Table::Ready),
             TaskList::Delayed => self.key(Table::Delayed),
@@ -40,31 +60,51 @@ impl TaskReader<'_> {
             TaskList::Blocked => self.key(Table::Blocked),
             TaskList::Dead => self.key(Table::Dead).with(self.queue.dead_epoch),
             TaskList::Unreported => self.key(Table::Unreported),
+            TaskList::Unswept => self.key(Table::Dead),
         };
-        let all = index.clone().all();
+        let all = match (list, group) {
+            (TaskList::Blocked, Some(group)) => group.key_in(index.clone()).all(),
+            (TaskList::Unswept, _) => index.clone()..index.clone().with(self.queue.dead_epoch),
+            _ => index.clone().all(),
+        };
         let Some(ListPosition([first, second, third])) = after else { return all };
         let last = match list {
-            TaskList::Ready | TaskList::Delayed => index.with(first).with(second),
+            TaskList::Ready | TaskList::Delayed | TaskList::Unswept => index.with(first).with(second),
             TaskList::Leased | TaskList::Blocked => index.with(first).with(second).with(third),
             // After a cursor of another log, the list starts over.
             TaskList::Dead | TaskList::Unreported if first != self.now.cursor(self.channel, second).log => return all,
             TaskList::Dead | TaskList::Unreported => index.with(second),
         };
-        last.all().end..all.end
+        last.all().end.clamp(all.start, all.end.clone())..all.end
     }
 
-    /// Returns the next rows of a list's index.
-    pub(super) fn index(&self, list: TaskList, after: Option<ListPosition>, limit: usize) -> Result<Vec<Listed>> {
+    /// Returns the next rows of a list's index. Only the blocked index is ordered by group, so the others also return the rows of
+    /// other groups. See [`TaskReader::is_selected`].
+    pub(super) fn index(&self, selection: Selection, after: Option<ListPosition>, limit: usize) -> Result<Vec<Listed>> {
+        if let (TaskList::Ready | TaskList::Delayed | TaskList::Leased, Some(group)) = (selection.list, selection.group)
+            && self.map.get(&group.key_in(self.key(Table::Active)))?.is_none()
+        {
+            return Ok(Vec::new());
+        }
         let listed = |(key, offset): (Vec<u8>, u64)| {
             let [first, second, third] = keys::suffix(&key);
-            let position = match list {
-                TaskList::Ready | TaskList::Delayed => [second, third, 0],
+            let position = match selection.list {
+                TaskList::Ready | TaskList::Delayed | TaskList::Unswept => [second, third, 0],
                 TaskList::Leased | TaskList::Blocked => [first, second, third],
                 TaskList::Dead | TaskList::Unreported => [self.now.cursor(self.channel, offset).log, offset, 0],
             };
             Listed { position: ListPosition(position), offset }
         };
-        Ok(rows::first(self.map, &self.range(list, after), limit)?.into_iter().map(listed).collect())
+        Ok(rows::first(self.map, &self.range(selection, after), limit)?.into_iter().map(listed).collect())
+    }
+
+    /// Returns whether a row of [`TaskReader::index`] belongs to the selected group, without reading the task's body.
+    pub(super) fn is_selected(&self, selection: Selection, row: &Listed) -> Result<bool> {
+        if selection.group.is_none() || mutant!(IgnoresGroupFilter) {
+            return Ok(true);
+        }
+        let state = rows::get::<TaskState>(self.map, &state_key(self.channel, row.offset))?;
+        Ok(state.is_some_and(|state| state.extra.group == selection.group))
     }
 
     /// Returns the state of a task that an index lists.
@@ -156,27 +196,34 @@ impl TaskReader<'_> {
     /// Returns a page of a list, and where to continue if there is more.
     pub(in crate::machine) fn list(
         &self,
-        list: TaskList,
+        selection: Selection,
         after: Option<ListPosition>,
         limit: u32,
     ) -> Result<(Vec<TaskInfo>, Option<ListPosition>)> {
         let limit = STEP_ROWS.min(limit as usize);
+        let examined_max = if selection.group.is_some() { STEP_ROWS } else { limit };
         let (mut tasks, mut bytes, mut last) = (Vec::new(), 0, after);
-        for row in self.index(list, after, limit + 1)? {
-            let (body, frame) = read_body(self.map, self.channel, row.offset)?;
-            let task = self.info(row.offset, self.listed_state(list, &row, &body, &frame)?, body, frame)?;
-            bytes += task.bytes();
-            if tasks.len() == limit || (bytes > PAGE_BYTES && !tasks.is_empty()) {
+        for (examined, row) in self.index(selection, after, examined_max + 1)?.into_iter().enumerate() {
+            if examined == examined_max {
                 return Ok((tasks, last));
             }
-            tasks.push(task);
+            if self.is_selected(selection, &row)? {
+                let (body, frame) = read_body(self.map, self.channel, row.offset)?;
+                let task =
+                    self.info(row.offset, self.listed_state(selection.list, &row, &body, &frame)?, body, frame)?;
+                bytes += task.bytes();
+                if tasks.len() == limit || (bytes > PAGE_BYTES && !tasks.is_empty()) {
+                    return Ok((tasks, last));
+                }
+                tasks.push(task);
+            }
             last = Some(row.position);
         }
         Ok((tasks, None))
     }
 
     pub(in crate::machine) fn stats(&self) -> Result<QueueStats> {
-        let next = self.index(TaskList::Ready, None, usize::from(self.queue.counts.ready > 0))?.pop();
+        let next = self.index(TaskList::Ready.into(), None, usize::from(self.queue.counts.ready > 0))?.pop();
         let age = |Listed { position: ListPosition([time, ..]), .. }| self.now.time.saturating_sub(time);
         Ok(QueueStats { counts: self.queue.counts, blocked: self.queue.extra.blocked, oldest_ready_ms: next.map(age) })
     }

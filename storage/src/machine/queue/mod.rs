@@ -15,6 +15,7 @@ mod waiting;
 
 pub(super) use dead::{Sweep, list_dead};
 pub(super) use groups::group_charge;
+pub(crate) use listing::Selection;
 pub(super) use listing::TaskReader;
 pub(super) use reports::{find_unreported, index_unreported};
 pub(super) use rows::TASK_CHARGE;

@@ -115,8 +115,12 @@ impl GroupId {
     }
 
     pub(super) fn key(self, update: &Update, table: Table) -> Key {
+        self.key_in(update.key(table))
+    }
+
+    pub(super) fn key_in(self, table: Key) -> Key {
         let GroupId([high, low]) = self;
-        update.key(table).with(high).with(low)
+        table.with(high).with(low)
     }
 }
 

@@ -95,7 +95,7 @@ impl Store {
         self.write_to(CHANNEL, operation)
     }
 
-    fn write_to(&mut self, channel: ChannelKey, operation: Operation) -> Outcome {
+    pub(super) fn write_to(&mut self, channel: ChannelKey, operation: Operation) -> Outcome {
         self.number += 1;
         let write = Write { number: self.number, confirmed: self.number - 1, channel, operation };
         let Some(Effect::Written { result, .. }) = self.apply(Some(Command::Write { from: SHARD, write })) else {

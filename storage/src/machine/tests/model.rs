@@ -118,6 +118,10 @@ impl Channel {
         Some(TaskInfo { cursor: self.cursor(offset), status, attempts, leases, time, group, error, frame })
     }
 
+    pub(super) fn list_group(&self, list: TaskList, group: &str) -> Vec<TaskInfo> {
+        self.list(list).into_iter().filter(|task| task.group.as_deref() == Some(group)).collect()
+    }
+
     /// Blocked tasks are ordered by their groups' names, unlike in the machine.
     pub(super) fn list(&self, list: TaskList) -> Vec<TaskInfo> {
         let order = |(offset, item): (&u64, &Item)| {
@@ -247,6 +251,16 @@ impl Channel {
             Operation::CancelAll(list, _) => {
                 let tasks = self.list(list);
                 tasks.iter().for_each(|task| self.remove(task.cursor.offset));
+                return Ok(Written::Count(tasks.len() as u64));
+            }
+            Operation::CancelGroup(list, ref group, _) => {
+                let tasks = self.list_group(list, group);
+                tasks.iter().for_each(|task| self.remove(task.cursor.offset));
+                return Ok(Written::Count(tasks.len() as u64));
+            }
+            Operation::RetryGroup(ref group, _) => {
+                let tasks = self.list_group(TaskList::Dead, group);
+                tasks.iter().for_each(|task| _ = self.sweep(Some(task.cursor), true).unwrap());
                 return Ok(Written::Count(tasks.len() as u64));
             }
             Operation::Reported(ref tasks) => {

@@ -11,7 +11,7 @@ use super::model::Channel;
 use super::{Rows, fails_with};
 use crate::machine::clock::log_id;
 use crate::machine::sessions::{Outcome, SESSION_IDLE_MS};
-use crate::machine::{Command, Effect, Entry, Machine, Totals, generation_entry};
+use crate::machine::{Command, Effect, Entry, Machine, Selection, Totals, generation_entry};
 use crate::mutants::Mutant;
 use crate::protocol::*;
 
@@ -206,7 +206,13 @@ impl Run {
             Step::Cancel { channel, back, list } => {
                 let model = &self.channels[channel];
                 let task = model.cursor((model.describe().end.offset + 1).saturating_sub(back));
-                let operation = list.map_or(Operation::Cancel(task), |list| Operation::CancelAll(LISTS[list], None));
+                let group = ["a", "b"][back as usize % 2].to_owned();
+                let operation = match (list.map(|list| LISTS[list]), back) {
+                    (None, _) => Operation::Cancel(task),
+                    (Some(list), 0..2) => Operation::CancelAll(list, None),
+                    (Some(TaskList::Dead), 2..4) => Operation::RetryGroup(group, None),
+                    (Some(list), _) => Operation::CancelGroup(list, group, None),
+                };
                 self.write(shard, channel, operation, true);
             }
             Step::Lease { channel, limit, lease_ms } => {
@@ -320,12 +326,14 @@ impl Run {
     fn compare_tasks(&self, channel: usize) {
         let ((machine, rows), model, key) = (&self.replicas[1], &self.channels[channel], key(channel));
         for list in LISTS {
-            let (mut listed, mut after) = machine.list_tasks(rows, key, (list, None), 3, self.time).unwrap();
-            while after.is_some() {
-                let (page, next) = machine.list_tasks(rows, key, (list, after), 3, self.time).unwrap();
-                listed.extend(page);
-                after = next;
-            }
+            let pages = |group| {
+                let page =
+                    |after| machine.list_tasks(rows, key, (Selection::new(list, group), after), 3, self.time).unwrap();
+                let pages = std::iter::successors(Some(page(None)), |(_, next)| next.map(|next| page(Some(next))));
+                pages.flat_map(|(tasks, _)| tasks).collect::<Vec<_>>()
+            };
+            assert_eq!(pages(Some("a")), model.list_group(list, "a"), "{list:?}");
+            let mut listed = pages(None);
             listed.sort_by_key(|task| task.group.clone().filter(|_| list == TaskList::Blocked));
             assert_eq!(listed, model.list(list), "{list:?}");
         }

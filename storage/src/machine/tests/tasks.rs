@@ -100,6 +100,83 @@ fn cancelling_all_takes_bounded_steps_and_spares_the_tasks_that_enter_meanwhile(
     }
 }
 
+/// A queue in which 2,500 tasks of group `b` surround three of `a` in a list.
+fn with_two_groups(list: TaskList) -> Store {
+    let options = QueueOptions { group_limit: if list == TaskList::Blocked { 1 } else { 9_999 }, report_as: None };
+    let kind = Kind::QueueWithOptions { lease_ms: 1_000, attempts: None, backoff_ms: 0, options };
+    let mut store = store();
+    if list == TaskList::Blocked {
+        add(&mut store, Settings { kind, ..QUEUE }, [("a".into(), 1), ("b".into(), 1)]);
+    }
+    add(
+        &mut store,
+        Settings { kind, ..QUEUE },
+        [("a", 1), ("b", 2_400), ("a", 2), ("b", 100)].map(|(name, count)| (name.into(), count)),
+    );
+    let is_leased = !matches!(list, TaskList::Ready | TaskList::Blocked);
+    for Task { lease, .. } in (0..3).filter(|_| is_leased).flat_map(|_| store.lease(1_000)).collect::<Vec<_>>() {
+        if list != TaskList::Leased {
+            store.write(Operation::Nack { lease, delay_ms: Some(9_000), is_dead: list == TaskList::Dead }).unwrap();
+        }
+    }
+    store
+}
+
+/// The sizes of the pages of a group.
+fn pages(store: &Store, list: TaskList, group: &str) -> Vec<usize> {
+    let selection = Selection::new(list, Some(group));
+    let page = |after| store.machine.list_tasks(&store.map, CHANNEL, (selection, after), 1_000, 0).unwrap();
+    let pages = std::iter::successors(Some(page(None)), |(_, next)| next.map(|next| page(Some(next))));
+    pages.map(|(tasks, _)| tasks.len()).collect()
+}
+
+/// Runs an operation to its end, and returns the count of each step.
+fn steps(store: &mut Store, mut operation: Operation) -> Vec<u64> {
+    let mut counts = Vec::new();
+    loop {
+        match store.write(operation.clone()).unwrap() {
+            Written::Cancelled(count, next) => (_, _) = (counts.push(count), operation.continue_after(next)),
+            Written::Count(count) => return [counts, vec![count]].concat(),
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn a_group_is_listed_and_cancelled_in_bounded_steps_and_other_groups_stay() {
+    for list in [TaskList::Ready, TaskList::Delayed, TaskList::Leased, TaskList::Blocked, TaskList::Dead] {
+        let mut store = with_two_groups(list);
+        let expected = if list == TaskList::Blocked { vec![3] } else { vec![1, 0, 2] };
+        assert_eq!(pages(&store, list, "a"), expected, "{list:?}");
+        assert_eq!(steps(&mut store, Operation::CancelGroup(list, "none".into(), None)).iter().sum::<u64>(), 0);
+        let counts = steps(&mut store, Operation::CancelGroup(list, "a".into(), None));
+        assert!(counts.iter().map(|count| *count as usize).eq(expected), "{list:?}: {counts:?}");
+        assert_eq!(["a", "b"].map(|group| pages(&store, list, group).iter().sum::<usize>()), [0, 2_500], "{list:?}");
+    }
+}
+
+#[test]
+fn a_position_in_another_group_does_not_widen_the_selection() {
+    let store = with_two_groups(TaskList::Blocked);
+    let selection = Selection::new(TaskList::Blocked, Some("a"));
+    let count = |after| store.machine.list_tasks(&store.map, CHANNEL, (selection, Some(after)), 99, 0).unwrap().0.len();
+    assert_eq!([0, u64::MAX].map(|number| count(ListPosition([number; 3]))), [3, 0]);
+}
+
+#[test]
+fn a_dead_letter_that_fails_again_during_the_retry_of_its_group_stays_dead() {
+    let mut store = with_two_groups(TaskList::Dead);
+    let mut operation = Operation::RetryGroup("b".into(), None);
+    let Ok(Written::Cancelled(first, next)) = store.write(operation.clone()) else { panic!() };
+    add(&mut store, QUEUE, [("b".into(), 1)]);
+    for Task { lease, .. } in [store.lease(1_000), store.lease(1_000)].concat() {
+        store.write(Operation::Nack { lease, delay_ms: None, is_dead: true }).unwrap();
+    }
+    operation.continue_after(next);
+    assert_eq!(first + steps(&mut store, operation).iter().sum::<u64>(), 2_500);
+    assert_eq!(store.counts(), [2_500 - first, 0, 0, first + 1 + 3]);
+}
+
 #[test]
 fn a_dead_letter_that_a_sweep_has_yet_to_reach_is_delayed_or_gone() {
     for (operation, status) in
@@ -115,7 +192,12 @@ fn a_dead_letter_that_a_sweep_has_yet_to_reach_is_delayed_or_gone() {
         store.write(operation).unwrap();
         assert_eq!(store.machine.task(&store.map, CHANNEL, last.unwrap(), 0).unwrap().map(|task| task.status), status);
         assert_eq!(store.write(Operation::Cancel(last.unwrap())).is_ok(), status.is_some());
+        let unswept = |store: &Store| {
+            store.machine.list_tasks(&store.map, CHANNEL, (TaskList::Unswept, None), 1, 0).unwrap().0.len()
+        };
+        assert_eq!(unswept(&store), 1);
         (0..4).for_each(|_| _ = store.apply(None));
+        assert_eq!(unswept(&store), 0);
         assert_eq!(store.counts(), [status.map_or(0, |_| 4 * STEP_ROWS as u64 - 1), 0, 0, 0]);
     }
 }

@@ -97,6 +97,116 @@ fn all_tasks_of_one_state_are_cancelled() {
 }
 
 #[test]
+fn tasks_and_dead_letters_are_selected_by_group() {
+    let mut jobs = Jobs::new(json!({}));
+    // More tasks than the store examines at once precede those of the groups.
+    jobs.add_lines("delay=1h", 2_100);
+    for query in ["group=a&delay=1h", "group=b&delay=1h", "group=c", "group=d"] {
+        jobs.add_lines(query, 3);
+    }
+    for _ in 0..2 {
+        jobs.lease("limit=2").iter().for_each(|task| jobs.settle(task, "nack?dead=true"));
+    }
+    let page = jobs.ok("GET", "/tasks?state=delayed&group=b", "");
+    assert_eq!((texts(page["data"].as_array().unwrap(), "group"), &page["group"]), (vec!["b"], &json!("b")));
+    assert_eq!(texts(jobs.ok("GET", "/dead?group=d", "")["data"].as_array().unwrap(), "group"), ["d", "d"]);
+    for (rest, text, count) in [
+        ("/tasks/all/cancel?state=blocked&group=a", "", 2),
+        ("/tasks/all/cancel", r#"{"state":"delayed","group":"a"}"#, 1),
+        ("/dead/all/retry?group=a", "", 0),
+        ("/dead/all/retry", "group=c", 2),
+    ] {
+        assert_eq!(jobs.ok("POST", rest, text)["data"]["count"], count, "{rest} {text}");
+    }
+    let mut blocked = jobs.list("blocked");
+    blocked.sort_by_key(|task| task["group"].to_string());
+    assert_eq!((texts(&blocked, "group"), jobs.counts()), (vec!["b", "b", "c", "c"], [2, 2_101, 0, 2]));
+    assert_eq!(
+        ["c", "d"].map(|it| jobs.ok("POST", &format!("/dead/all/discard?group={it}"), "")["data"]["count"].take()),
+        [0, 2]
+    );
+}
+
+#[test]
+fn a_destructive_request_refuses_a_filter_that_it_would_not_apply() {
+    let mut jobs = Jobs::new(json!({}));
+    let dead = jobs.kill("")["cursor"].as_str().unwrap().to_owned();
+    let (task, queue) = (jobs.add_with("group=a", "task"), jobs.path.clone());
+    let mut requests = vec![
+        ("POST", format!("{queue}{task}/cancel?group=b"), ""),
+        ("POST", format!("{queue}{task}/cancel"), r#"{"state":"dead"}"#),
+        ("POST", format!("{queue}/dead/{dead}/discard?group=b"), ""),
+        ("DELETE", format!("{queue}?state=dead"), ""),
+        ("DELETE", format!("{queue}?dry_run=true"), ""),
+        ("DELETE", format!("{queue}/tokens/0123456789ABCDEF?user=ada"), ""),
+        ("DELETE", format!("{queue}/hooks/0123456789abcdef?before=1h"), ""),
+        ("DELETE", "/reset?namespace=room".to_owned(), ""),
+        ("DELETE", "/reset".to_owned(), r#"{"anything":1}"#),
+        ("POST", "/revocations".to_owned(), r#"{"user":"ada","channel":"room:1"}"#),
+        ("DELETE", "/connections/0123456789abcdef0123456789abcdef?channel=room:1".to_owned(), ""),
+    ];
+    for route in ["/tasks/all/cancel?state=ready&", "/dead/all/discard?", "/dead/all/retry?"] {
+        let queries = ["grup=b", "user=ada", "limit=1", "group=", "group", "group=a&group=b", "group=a%20b"];
+        requests.extend(queries.map(|query| ("POST", format!("{queue}{route}{query}"), "")));
+        let bodies =
+            [r#"{"grup":"b"}"#, r#"{"group":null}"#, r#"{"group":""}"#, r#"{"group":["a"]}"#, r#"{"group":"b""#];
+        let bodies = bodies.into_iter().chain([r#"[{"group":"b"}]"#, "{group:b}", "user=ada", "group="]);
+        requests.extend(bodies.map(|text| ("POST", format!("{queue}{route}"), text)));
+    }
+    for (method, target, text) in requests {
+        let token = if method == "POST" && target.starts_with(&queue) { &jobs.token } else { API_TOKEN };
+        let response = jobs.app.request(method, &target, token, "", text);
+        assert_eq!((response.status, &body(&response)["code"]), (400, &json!("malformed")), "{target} {text}");
+    }
+    assert_eq!(jobs.counts(), [1, 0, 0, 1]);
+    for placeholder in ["{}", "[]", "null", "x"] {
+        jobs.ok("POST", "/tasks/all/cancel?state=leased&_=1&token=other", placeholder);
+    }
+    jobs.ok("POST", &format!("{task}/cancel?traceId=1"), "");
+}
+
+#[test]
+fn cancelling_all_finishes_without_its_client() {
+    let mut jobs = Jobs::new(json!({}));
+    jobs.add_lines("", 3_500);
+    jobs.app.node.holds_storage = true;
+    let conn = jobs.app.send("POST", &format!("{}/tasks/all/cancel?state=ready", jobs.path), &jobs.token, "", "");
+    jobs.app.node.disconnect(conn);
+    jobs.app.node.holds_storage = false;
+    jobs.app.wait(2 * SECOND);
+    assert_eq!(jobs.counts(), [0; 4]);
+}
+
+#[test]
+fn a_cancel_that_its_node_cannot_finish_is_logged() {
+    let mut jobs = Jobs::new(json!({}));
+    jobs.add_lines("", 3_500);
+    jobs.app.node.holds_storage = true;
+    let conn = jobs.app.send("POST", &format!("{}/tasks/all/cancel?state=ready", jobs.path), &jobs.token, "", "");
+    jobs.app.node.disconnect(conn);
+    jobs.app.node.drain();
+    jobs.app.wait(40 * SECOND);
+    assert!(
+        jobs.app.node.lines.iter().any(|line| line.contains("has stopped after 0 tasks")),
+        "{:?}",
+        jobs.app.node.lines
+    );
+}
+
+#[test]
+fn a_task_that_is_added_after_a_retry_of_all_follows_the_dead_letters_of_its_group() {
+    let mut jobs = Jobs::new(json!({"attempts": 1}));
+    (0..3).for_each(|_| jobs.add_lines("", 2_000));
+    jobs.add_with("group=g", "retried");
+    while !jobs.lease("limit=1000&for=1s").is_empty() {}
+    jobs.app.wait(3 * SECOND);
+    assert_eq!(jobs.ok("POST", "/dead/all/retry", "")["data"]["count"], 6_001);
+    jobs.add_with("group=g", "new");
+    jobs.app.wait(SECOND);
+    assert_eq!(texts(&jobs.list("blocked"), "data"), ["new"]);
+}
+
+#[test]
 fn a_release_uses_no_attempt_and_a_nack_leaves_its_error() {
     let mut jobs = Jobs::new(json!({"attempts": 2, "backoff": 0}));
     let path = jobs.add_with("", "task");

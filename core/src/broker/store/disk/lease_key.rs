@@ -26,6 +26,8 @@ pub(super) struct KeyOffers {
     /// Whether the current leader has had one.
     is_offered: bool,
     record: Record,
+    /// Whether the record must also keep out the nodes that cannot select a group of tasks.
+    has_selected_group: bool,
 }
 
 impl KeyOffers {
@@ -43,6 +45,12 @@ impl KeyOffers {
         Some(Request::OfferLeaseKey(key))
     }
 
+    pub(super) fn on_group_selected(&mut self) {
+        if !std::mem::replace(&mut self.has_selected_group, true) {
+            self.record = Record::Needed;
+        }
+    }
+
     pub(super) fn on_new_leader(&mut self) {
         self.is_offered = false;
     }
@@ -50,7 +58,9 @@ impl KeyOffers {
     pub(super) fn propose_record(&mut self, bus: &mut Bus, control: &mut ControlRequests) {
         if self.record == Record::Needed {
             self.record = Record::Proposed;
-            control.propose(bus, Proposer::LeaseKey, Command::Storage(StorageCommand::LeaseKeyOffered), None);
+            let record =
+                if self.has_selected_group { StorageCommand::GroupSelected } else { StorageCommand::LeaseKeyOffered };
+            control.propose(bus, Proposer::LeaseKey, Command::Storage(record), None);
         }
     }
 

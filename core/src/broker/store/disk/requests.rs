@@ -166,6 +166,10 @@ impl Durable {
         let ticket = bus.next_ticket().0;
         let request = match request {
             StorageRequest::Write(operation) if operation.needs_lease_key() => {
+                if operation.selects_group() {
+                    self.session.key_offers().on_group_selected();
+                    self.wake_at(bus, bus.now);
+                }
                 return self.write_newer(bus, channel, operation, WriteFor::Adapter(tag));
             }
             StorageRequest::Write(operation) => return self.write(bus, channel, operation, WriteFor::Adapter(tag)),
@@ -181,7 +185,10 @@ impl Durable {
                 self.session.offer_lease_key(bus);
                 Request::Take { ticket, channel, limit, lease_ms, waits }
             }
-            StorageRequest::ListTasks { list, after, limit } => {
+            StorageRequest::ListTasks { list, group: Some(group), after, limit } => {
+                Request::ListGroup { ticket, channel, list, group, after, limit }
+            }
+            StorageRequest::ListTasks { list, group: None, after, limit } => {
                 Request::ListTasks { ticket, channel, list, after, limit }
             }
             StorageRequest::DescribeQueue => Request::DescribeQueues { ticket, channels: vec![channel] },
