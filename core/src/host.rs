@@ -268,7 +268,7 @@ fn perform_each(actions: &mut Actions, host: &mut impl Host) {
 /// shard itself as the peer.
 #[doc(hidden)]
 pub fn address_storage_output(output: &wrs_storage::protocol::Output) -> (ShardId, PeerMessage) {
-    let (shard, message) = crate::broker::store::disk::messages::address(output);
+    let (shard, message) = crate::broker::store::address(output);
     (shard, message.into())
 }
 

@@ -73,8 +73,7 @@ use ephemeral::NamedChannels;
 use presence::Presence;
 use router::Router;
 use router::table::Local;
-use store::disk::Durable;
-use store::memory::Replication;
+use store::HistoryStore;
 
 /// The optional capabilities that the adapters of a node need.
 #[derive(Clone, Copy, Default, Debug)]
@@ -117,8 +116,7 @@ pub(crate) struct Broker {
     acknowledgements: Acknowledgements,
     publishes: Publishes,
     readers: Readers,
-    replication: Replication,
-    durable: Box<Durable>,
+    store: HistoryStore,
     webhooks: Webhooks,
     feeds: Feeds,
     wildcards: Box<Wildcards>,
@@ -162,8 +160,7 @@ impl Broker {
             acknowledgements: Acknowledgements::default(),
             publishes: Publishes::default(),
             readers: Readers::default(),
-            replication: Replication::new(config, is_alone),
-            durable: Box::new(Durable::new(config.storage_max)),
+            store: HistoryStore::new(config, is_alone),
             webhooks: Webhooks::default(),
             feeds: Feeds::default(),
             wildcards: Box::default(),
@@ -196,7 +193,7 @@ impl Broker {
         self.namespaces = Arc::new(Namespaces::of(config));
         self.shared.common.quotas.set_namespaces(&self.namespaces);
         self.summaries = Summaries::new(self.namespaces.digest(), digest::of_jwt(&config.jwt));
-        *self.durable = Durable::new(config.storage_max);
+        self.store.configure(config);
         self.configure_bridge(config);
         if config.engine.is_some() {
             self.shared.common.engine_revocations = EngineRevocations::Loading;
@@ -215,7 +212,7 @@ impl Broker {
         }
         self.update_bridged_namespaces(cx);
         if self.shared.common.quotas.set_namespaces(&self.namespaces) {
-            self.durable.on_namespaces_changed(&mut self.shared.bus(cx));
+            self.store.partition_mut().on_namespaces_changed(&mut self.shared.bus(cx));
         }
         self.summaries.set_namespaces(&mut self.shared.bus(cx), self.namespaces.digest());
     }

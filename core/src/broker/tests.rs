@@ -21,14 +21,13 @@ use crate::base::cursor::Since;
 use crate::base::id::{ConnId, NodeId, NodeSession, ShardId};
 use crate::base::random::Random;
 use crate::broker::bus::interface::{AdapterId, BrokerEvent, Replay, Sink, Subscribe, Subscribing, Tag};
-use crate::broker::clients::publishes::{BatchOptions, Publisher};
+use crate::broker::clients::publishes::Publisher;
 use crate::broker::consumers::readers::Backlog;
 use crate::broker::router::Sender;
 use crate::client_memory::ClientMemory;
 use crate::codec::encoding::Form;
 use crate::codec::frame::text_frame;
 use crate::codec::message::Kind;
-use crate::codec::meta::MetaRef;
 use crate::codec::payload::Payload;
 use crate::context::Env;
 use crate::effect::{Actions, Effect};
@@ -294,13 +293,13 @@ fn an_expired_message_that_waits_for_its_replica_does_not_spin_the_shard() {
     rig.publish(grant.clone(), "hi");
     // The replica confirms the empty log, and never the message.
     let (to, epoch, end) =
-        (rig.broker.addr(), rig.broker.members().epoch(), rig.broker.replication.log(channel).unwrap().end());
+        (rig.broker.addr(), rig.broker.members().epoch(), rig.broker.store.log(channel).unwrap().end());
     rig.call(|broker, cx| broker.on_mail(cx, PeerId::Node(NodeSession(2)), Mail::Copied { to, channel, epoch, end }));
     rig.now = rig.now + Duration::from_secs(2);
     for _ in 0..10 {
         rig.call(|broker, cx| broker.run_timer(cx, cx.now));
         assert!(rig.notifications().is_empty(), "the message is not confirmed");
     }
-    assert_eq!(rig.broker.replication.log(channel).unwrap().last, 1);
+    assert_eq!(rig.broker.store.log(channel).unwrap().last, 1);
     assert!(rig.broker.deadline().is_some_and(|at| at > rig.now));
 }

@@ -58,6 +58,10 @@ impl std::fmt::Debug for Router {
     }
 }
 
+fn with_key(idempotency_key: Option<u128>) -> router::BatchOptions<'static> {
+    router::BatchOptions { idempotency_key, ..Default::default() }
+}
+
 /// Defines methods that call the engine's method of the same name.
 macro_rules! forward {
     ($(fn $name:ident($($argument:ident: $type:ty),*) $(-> $result:ty)?;)*) => {
@@ -182,7 +186,7 @@ impl Router {
     }
 
     pub fn keep(&mut self, sender: Sender, key: Option<u128>, frames: Bytes, out: &mut Actions) {
-        self.lend(|engine| engine.store(sender, key, 0, frames, out));
+        self.lend(|engine| engine.store(sender, with_key(key), frames, out));
     }
 
     pub fn post<'m>(
@@ -195,7 +199,7 @@ impl Router {
         out: &mut Actions,
     ) {
         let messages = messages.map(|(kind, payload)| NewMessage { kind, payload, meta: MetaRef::default() });
-        self.lend(|engine| engine.post_messages(now, sender, way, (key, 0), messages, out));
+        self.lend(|engine| engine.post_messages(now, sender, way, with_key(key), messages, out));
     }
 
     pub fn spread(

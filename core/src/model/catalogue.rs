@@ -108,17 +108,19 @@ impl Command {
     }
 }
 
-/// The name of a channel that has left the catalogue.
+/// What the shards still need of a channel that has left the catalogue.
 #[derive(Clone, Debug)]
-pub(crate) struct RemovedName {
-    pub(crate) name: ChannelName,
+pub(crate) struct RemovedChannel {
+    pub(crate) name: Option<ChannelName>,
     /// See [`Channel::has_latest_value`].
     pub(crate) had_latest_value: bool,
+    pub(crate) storage_key: Option<u64>,
 }
 
-impl RemovedName {
-    fn of(channel: &Channel) -> Option<Self> {
-        Some(RemovedName { name: channel.name.clone()?, had_latest_value: channel.has_latest_value() })
+impl RemovedChannel {
+    fn of(channel: &Channel) -> Self {
+        let storage_key = channel.storage.as_ref().map(|storage| storage.key);
+        RemovedChannel { name: channel.name.clone(), had_latest_value: channel.has_latest_value(), storage_key }
     }
 }
 
@@ -126,7 +128,7 @@ impl RemovedName {
 #[derive(Debug)]
 pub(crate) enum Removed {
     Nothing,
-    Name(RemovedName),
+    Channel(RemovedChannel),
     /// An update has replaced the channel's settings for presence.
     Presence(ChannelId),
     All(Box<DeletedChannels>),
@@ -313,12 +315,17 @@ impl Catalogue {
             self.delete_positions(feed);
         }
         channel.name.iter().for_each(|name| self.names.remove(name, channel.creator));
-        (Outcome::Deleted, RemovedName::of(&channel).map_or(Removed::Nothing, Removed::Name))
+        (Outcome::Deleted, Removed::Channel(RemovedChannel::of(&channel)))
+    }
+
+    /// Whether a durable channel exists or has existed.
+    pub(crate) fn has_storage(&self) -> bool {
+        self.storage.is_in_use() || !self.durable.is_empty()
     }
 
     /// The partition has a feed's positions in durable sources, and deletes them like the data of a channel.
     fn delete_positions(&mut self, feed: &Feed) {
-        if self.storage.is_in_use() || !self.durable.is_empty() {
+        if self.has_storage() {
             self.storage.tombstones.extend([feed.key.0]);
         }
     }
@@ -491,15 +498,15 @@ impl DeletedChannels {
         self.channels.first_key().copied()
     }
 
-    /// Removes a channel. Returns `None` if it is absent, and otherwise its name if it had one.
-    pub(crate) fn take(&mut self, id: ChannelId) -> Option<Option<RemovedName>> {
-        let name = RemovedName::of(&self.channels.remove(&id)?.channel);
+    /// Removes a channel. Returns `None` if it is absent.
+    pub(crate) fn take(&mut self, id: ChannelId) -> Option<RemovedChannel> {
+        let removed = RemovedChannel::of(&self.channels.remove(&id)?.channel);
         self.hooks.forget(id);
         self.passes.forget(id);
-        if name.is_some() {
+        if removed.name.is_some() {
             self.names.discard_one();
         }
-        Some(name)
+        Some(removed)
     }
 }
 
@@ -540,7 +547,9 @@ mod tests {
             catalogue.apply(Time::ZERO, n, &create(n, name));
         }
         let deletion = catalogue.apply(Time::ZERO, 3, &Command::Delete { id: id(2), why: Removal::Deleted });
-        assert!(matches!(deletion, (Outcome::Deleted, Removed::Name(it)) if it.name.as_str() == "a:2"));
+        assert!(
+            matches!(deletion, (Outcome::Deleted, Removed::Channel(it)) if it.name.as_ref().unwrap().as_str() == "a:2")
+        );
         assert!(catalogue.storage().tombstones.iter().eq(&[2]) && catalogue.find("a:2").is_none());
         catalogue.apply(Time::ZERO, 4, &Command::Reset);
         assert!(catalogue.storage().tombstones.iter().eq(&[1, 2]) && catalogue.namespace_len("a") == 0);

@@ -279,6 +279,11 @@ impl Channel {
         self.storage.is_some()
     }
 
+    /// Whether a shard is the primary of its history. Otherwise every shard writes to the store itself.
+    pub(crate) fn has_primary(&self) -> bool {
+        !self.is_durable() && !self.shared
+    }
+
     /// Its name, if wildcards can match it.
     pub(crate) fn name_for_wildcards(&self) -> Option<&ChannelName> {
         self.name.as_ref().filter(|_| self.pattern == Pattern::PubSub && self.feed.is_none() && !self.shared)

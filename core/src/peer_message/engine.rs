@@ -38,7 +38,6 @@ pub(crate) enum EngineMessage {
 pub(crate) enum HistoryMessage {
     /// The result of the router's batch with this number.
     Written {
-        channel: ChannelId,
         number: u64,
         result: Result<Cursor, StorageError>,
     },

@@ -108,6 +108,8 @@ pub(crate) enum Order {
 
     /// To the same shard: messages for the client with this serial number, whose adapter encodes them.
     Caught(u64, Bytes),
+    /// To the same shard: requests wait for its history store.
+    StoreRequests,
 
     /// Requests the shard's metrics.
     Measure(Ticket),

@@ -25,7 +25,8 @@ use crate::auth::answer::Answers;
 use crate::auth::grant::{Denied, Intent};
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::bus::interface::{AdapterId, Key, Notification, Tag};
-use crate::broker::clients::publishes::{BatchOptions, Publisher};
+use crate::broker::clients::publishes::Publisher;
+use crate::broker::router::BatchOptions;
 use crate::broker::router::table::FirstHop;
 use crate::client_memory::Charge;
 use crate::model::name::{ChannelName, ChannelRef};
@@ -161,7 +162,7 @@ impl Batch {
         }
         let key = key.map(|key| scope_key(key, &grant));
         let publisher = Publisher { tag: new_tag(io), grant, conn: *conn, from: *from };
-        let options = BatchOptions { idempotency_key: key, delay_ms, ..BatchOptions::default() };
+        let options = BatchOptions { idempotency_key: key, delay_ms, group: group.as_deref(), is_receipt_first: false };
         io.broker.publish_batch(
             &mut io.cx,
             &publisher,
@@ -169,9 +170,7 @@ impl Batch {
             meta.borrowed(),
             std::iter::once((kind, &payload[..])),
         );
-        if let Some(group) = &group {
-            io.broker.group_batch(&publisher, group);
-        }
+
         Ok(Started::Sent(publisher, group))
     }
 }

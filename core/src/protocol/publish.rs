@@ -18,7 +18,8 @@ use crate::api::{Answer, AskWorker, Posted, RETRY_AFTER, Warnings, scope_key};
 use crate::auth::grant::Intent;
 use crate::base::id::ChannelId;
 use crate::broker::bus::interface::{AdapterId, Batch, Key, Notification, Tag};
-use crate::broker::clients::publishes::{BatchOptions, Publisher};
+use crate::broker::clients::publishes::Publisher;
+use crate::broker::router::BatchOptions;
 use crate::broker::router::table::FirstHop;
 use crate::client_memory::Charge;
 use crate::codec::meta::MessageMeta;
@@ -233,15 +234,13 @@ fn send_batch(
     posted: &Posted,
     task: Option<&TaskOptions>,
 ) -> Stage {
-    let delay_ms = task.map_or(0, |task| task.delay_ms);
-    let options = BatchOptions { idempotency_key: posted.key, delay_ms, is_receipt_first: true };
+    let (delay_ms, group) = task.map_or((0, None), |task| (task.delay_ms, task.group.as_deref()));
+    let options = BatchOptions { idempotency_key: posted.key, delay_ms, group, is_receipt_first: true };
     match posted.closes() {
         true => io.broker.close_stream(&mut io.cx, publisher, options, meta.borrowed(), posted.messages()),
         false => io.broker.publish_batch(&mut io.cx, publisher, options, meta.borrowed(), posted.messages()),
     }
-    if let Some(TaskOptions { group: Some(group), .. }) = task {
-        io.broker.group_batch(publisher, group);
-    }
+
     Stage::Receipt
 }
 

@@ -24,7 +24,7 @@ use crate::auth::grant::{Grant, Intent};
 use crate::base::cursor::{Cursor, Since};
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::bus::interface::{AdapterId, Key, Notification, Tag};
-use crate::broker::consumers::readers::position_of;
+use crate::broker::history::request::position_of;
 use crate::model::catalogue::{Command, Outcome};
 use crate::peer_message::HookState;
 use crate::webhook;

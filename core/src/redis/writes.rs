@@ -35,7 +35,7 @@ pub(super) struct Writes {
 }
 
 fn respond(cx: &mut Context, Queued { shard, request, .. }: Queued<Append>, result: Result<Cursor, StorageError>) {
-    cx.outbox.send(shard, HistoryMessage::Written { channel: request.history.channel, number: request.number, result });
+    cx.outbox.send(shard, HistoryMessage::Written { number: request.number, result });
 }
 
 impl Writes {

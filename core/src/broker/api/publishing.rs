@@ -8,9 +8,11 @@ use crate::broker::Broker;
 use crate::broker::access::quotas;
 use crate::broker::bus::interface::{Key, Tag};
 use crate::broker::clients::publishes;
-use crate::broker::clients::publishes::{BatchOptions, Publisher};
+use crate::broker::clients::publishes::Publisher;
 use crate::broker::directory::counts;
+use crate::broker::router::BatchOptions;
 use crate::broker::router::{NewMessage, Sender};
+use crate::broker::store;
 use crate::codec::message::Kind;
 use crate::codec::meta::MetaRef;
 use crate::codec::payload::Payload;
@@ -115,16 +117,17 @@ impl Broker {
         self.send_receipts(cx, sent);
     }
 
+    /// Whether [`Broker::prefers_batches`] can hold for any channel.
     #[inline]
-    pub(crate) fn has_durable_channels(&self) -> bool {
-        !self.shared.router.durable.is_empty()
+    pub(crate) fn may_prefer_batches(&self) -> bool {
+        store::may_prefer_batches(&self.shared.catalogue)
     }
 
-    /// Whether a batch costs much less than its single messages, and is accepted like them: in a durable history without quotas.
+    /// Whether a batch costs much less than its single messages, and is accepted like them because no quota applies.
     pub(crate) fn prefers_batches(&self, channel: ChannelId) -> bool {
         let (quotas, catalogue) = (&self.shared.common.quotas, &self.shared.catalogue);
         let limits = quotas.limits_messages().then(|| quotas.of(catalogue, channel)).flatten();
-        catalogue.is(channel, |it| it.is_durable() && it.queue().is_none())
+        store::prefers_batches(catalogue, channel)
             && limits.is_none_or(|(_, limits)| limits.message_size.is_none() && limits.message_rate.is_none())
     }
 

@@ -1,14 +1,10 @@
 //! Work queues, and the store of durable channels.
 
-use wrs_storage::protocol::GroupRun;
-
 use crate::base::id::ChannelId;
 use crate::broker::Broker;
 use crate::broker::bus::calls::Caller;
-use crate::broker::bus::interface::{Key, ShardAddr, Tag};
-use crate::broker::clients::publishes::Publisher;
+use crate::broker::bus::interface::{ShardAddr, Tag};
 use crate::broker::consumers::webhooks::log::DeliveryEvent;
-use crate::broker::store::disk::Durable;
 use crate::context::Cx;
 use crate::model::channel::{GROUP_FILTERS_SINCE, TASKS_SINCE};
 use crate::model::storage::{Overview, StorageRequest};
@@ -26,23 +22,10 @@ impl Broker {
         self.members().iter().all(|(_, member)| member.version >= GROUP_FILTERS_SINCE)
     }
 
-    /// Puts the tasks that `publisher` has just passed to [`Broker::publish_batch`] into a group, unless they were refused.
-    #[cold]
-    pub(crate) fn group_batch(&mut self, publisher: &Publisher, group: &str) {
-        let (outgoing, channel) = (&mut self.shared.router.outgoing, publisher.grant.channel());
-        let number = outgoing.last_number();
-        if let Some((batch, _)) =
-            outgoing.get(channel, number).filter(|(batch, _)| Key::of(batch.from) == publisher.tag.key)
-        {
-            let count = u32::try_from(crate::codec::frame::count(&batch.frames)).unwrap_or(u32::MAX);
-            outgoing.set_groups(channel, number, vec![GroupRun { group: Some(group.to_owned()), count }]);
-        }
-    }
-
     /// [`Notification::Storage`] follows. A tag may have many requests, and its writes complete in order. A write that has reached
     /// a leader has no timeout.
     pub(crate) fn storage_request(&mut self, cx: &mut Cx, tag: Tag, channel: ChannelId, request: StorageRequest) {
-        self.durable.request(&mut self.shared.bus(cx), tag, channel, request);
+        self.store.partition_mut().request(&mut self.shared.bus(cx), tag, channel, request);
     }
 
     /// Whether this shard owns a channel in the current epoch.
@@ -67,39 +50,39 @@ impl Broker {
 
     /// Makes the tag's waiting take respond now, possibly with tasks.
     pub(crate) fn cancel_take(&mut self, cx: &mut Cx, tag: Tag) {
-        self.durable.cancel_takes(&mut self.shared.bus(cx), tag);
+        self.store.partition_mut().cancel_takes(&mut self.shared.bus(cx), tag);
     }
 
     /// No more notifications follow. The tag's writes still go ahead, and tasks that still arrive for it are released.
     pub(crate) fn end_storage_requests(&mut self, cx: &mut Cx, tag: Tag) {
-        self.durable.end_requests(&mut self.shared.bus(cx), tag);
+        self.store.partition_mut().end_requests(&mut self.shared.bus(cx), tag);
     }
 
     pub(crate) fn storage_overview(&self) -> &Overview {
-        self.durable.overview()
+        self.store.partition().overview()
     }
 
     /// Continues the partition from this node's files. [`Notification::StorageRecovered`] follows.
     pub(crate) fn recover_storage(&mut self, cx: &mut Cx, tag: Tag, discards_data: bool) {
-        self.durable.recover(&mut self.shared.bus(cx), tag, discards_data);
+        self.store.partition_mut().recover(&mut self.shared.bus(cx), tag, discards_data);
     }
 
     /// Asks for the node's only backup. [`Notification::Backup`] follows, and [`Broker::end_backup`] must precede the next call.
     pub(crate) fn start_backup(&mut self, cx: &mut Cx, tag: Tag) {
-        self.durable.backups().start(&mut self.shared.bus(cx), tag);
+        self.store.partition_mut().backups().start(&mut self.shared.bus(cx), tag);
     }
 
     /// Asks for the next rows of the backup. [`Notification::Backup`] follows.
     pub(crate) fn request_backup_rows(&mut self, cx: &mut Cx) {
-        self.durable.backups().request_rows(&mut self.shared.bus(cx));
+        self.store.partition_mut().backups().request_rows(&mut self.shared.bus(cx));
     }
 
     pub(crate) fn end_backup(&mut self, cx: &mut Cx) {
-        self.durable.backups().end(&mut self.shared.bus(cx));
+        self.store.partition_mut().backups().end(&mut self.shared.bus(cx));
     }
 
     /// Starts to take a node out of the partition. [`Broker::storage_overview`] shows the result.
     pub(crate) fn remove_replica(&mut self, cx: &mut Cx, node: u64) {
-        Durable::remove_replica(&mut self.shared.bus(cx), node);
+        self.store.partition().remove_replica(&mut self.shared.bus(cx), node);
     }
 }

@@ -31,11 +31,11 @@ impl Broker {
         pattern: &ChannelName,
         snapshot: Option<u64>,
     ) -> Result<Key, WildcardRefusal> {
-        self.wildcards.subscribe(&mut self.shared.bus(cx), &mut self.durable, adapter, pattern, snapshot)
+        self.wildcards.subscribe(&mut self.shared.bus(cx), &mut self.store, adapter, pattern, snapshot)
     }
 
     pub(crate) fn unsubscribe_wildcard(&mut self, cx: &mut Cx, key: Key) {
-        self.wildcards.unsubscribe(&mut self.shared.bus(cx), &mut self.durable, key);
+        self.wildcards.unsubscribe(&mut self.shared.bus(cx), &mut self.store, key);
     }
 
     /// After `Notification::MatchedWaits`.

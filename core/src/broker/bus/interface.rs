@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use wrs_storage::protocol::{Blob, QueueStats, Size};
+use wrs_storage::protocol::{QueueStats, Size};
 
 use crate::auth::answer::{Answers, BackendError};
 use crate::auth::grant::Grant;
@@ -32,10 +32,10 @@ use crate::model::storage::StorageResponse;
 use crate::peer_message::named::{CacheMiss, Whisper, Word};
 use crate::peer_message::operator::OperatorMessage;
 use crate::peer_message::rights::RecheckCounts;
-use crate::peer_message::{HookState, Page, Tally, Ticket, Wanted};
+use crate::peer_message::{HookState, Page, Tally, Ticket};
 use crate::settings::Config;
 use crate::telemetry::metrics::Metrics;
-use crate::webhook::{HookId, UrlAnswer};
+use crate::webhook::UrlAnswer;
 
 /// Identifies a protocol adapter. The broker only passes it back.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
@@ -439,48 +439,6 @@ pub(crate) enum Notification {
     /// The messages of this key wait at this position of the wildcards' backlog, and the key may be gone when they are delivered.
     /// Call `Broker::set_matched_publisher` if it belongs to a connection.
     MatchedWaits(Key, u64),
-}
-
-/// One period in which this shard delivers the webhooks of a durable channel.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::broker) struct SourceId {
-    pub(in crate::broker) channel: ChannelId,
-    pub(in crate::broker) number: u64,
-}
-
-/// What such webhooks read from the partition.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::broker) enum SourceQuery {
-    Positions,
-    Page {
-        hook: HookId,
-        number: u64,
-        wanted: Wanted,
-    },
-    /// The oldest and the newest offset, for the response to `Mail::AskHooks`.
-    Extent {
-        to: ShardAddr,
-        ticket: Ticket,
-    },
-}
-
-#[derive(Clone, Debug)]
-pub(in crate::broker) enum SourceRequest {
-    Query(SourceQuery),
-    /// `None` removes the position.
-    Store {
-        hook: HookId,
-        number: u64,
-        position: Option<Blob>,
-    },
-}
-
-#[derive(Debug)]
-pub(in crate::broker) enum SourceResponse {
-    Positions(BTreeMap<HookId, Blob>),
-    Page { hook: HookId, number: u64, page: Box<Page> },
-    Extent { to: ShardAddr, ticket: Ticket, first: u64, end: Cursor },
-    Stored { hook: HookId, number: u64 },
 }
 
 /// A change of who uses a named channel. It is reported once in the cluster.

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
+use super::history::event::StoreEvent;
 use super::history::page::StoredBatch;
 use super::router::authority::Authority;
 use super::router::flow_control::Credit;
@@ -44,10 +45,7 @@ use crate::telemetry::event::Event;
 use crate::telemetry::metrics::{Counter, Limit, Metrics};
 use crate::users::authenticator::Current;
 use crate::webhook::HookId;
-use interface::{
-    AdapterId, Batch, BrokerEvent, ControlRequest, Description, Key, Notification, ShardAddr, Sink, SourceId,
-    SourceRequest, Tag,
-};
+use interface::{AdapterId, Batch, BrokerEvent, ControlRequest, Description, Key, Notification, ShardAddr, Sink, Tag};
 use quota_state::Quotas;
 
 /// The most events for which the queue keeps memory while it is empty.
@@ -66,20 +64,16 @@ pub(super) enum Timer {
     Creations,
     UnusedChannels,
     Token(ChannelId, PassId),
-    /// Something in a history expires.
-    History(ChannelId),
+    Store(StoreTimer),
     /// The JWT of a connection expires.
     User(ConnId),
     Keys,
     Rights,
     /// The next step of the work that follows a membership change, an eviction or the deletion of all channels.
     Steps,
-    Replication,
     Webhook(ChannelId, HookId),
-    PageRequests,
     NamedChannels,
     Occupancy,
-    Storage,
     Presence,
     UsageReport,
     Imports,
@@ -89,6 +83,15 @@ pub(super) enum Timer {
     MessageRates,
     Feeds,
     Wildcards,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum StoreTimer {
+    /// Something in a history expires.
+    Retention(ChannelId),
+    Handover,
+    Pages,
+    Partition,
 }
 
 /// Work that runs once all earlier events have been handled.
@@ -103,26 +106,14 @@ pub(super) enum Deferred {
     },
     /// Publish this many pub-sub messages, whose receipt has been written.
     Publish(Sender, Bytes, usize),
-    /// Respond to `Mail::AskHooks`.
-    WebhookStates {
-        channel: ChannelId,
-        to: ShardAddr,
-        ticket: Ticket,
-    },
-    /// A request of a durable channel's webhooks to the partition.
-    WebhookSource(SourceId, Box<SourceRequest>),
+    /// Handle the events of the history store.
+    StoreEvents,
     /// Acknowledge the change with this number to shard 0.
     Acknowledge(u64),
     /// Send the questions for the backend to shard 0.
     AskBackend,
     Report(Box<Event>),
     UnfollowIfIdle(ChannelId),
-    /// This shard has started to serve a history that has webhooks or feeds.
-    HistoryOpened(ChannelId),
-    /// Messages were committed to a history that may have webhooks.
-    Committed(ChannelId),
-    /// A batch was committed to a history that may have feeds.
-    SourceCommitted(ChannelId, Box<StoredBatch>),
     /// A channel was last used at `active`, as far as the cluster knew at `asked`.
     Expire {
         channel: ChannelId,
@@ -131,8 +122,6 @@ pub(super) enum Deferred {
     },
     /// The statistics query of this inspection of unused channels is complete.
     Inspected(Ticket, Box<Description>),
-    /// Ask the partition for the sizes in the description with this id.
-    Sizes(Ticket, Vec<ChannelId>),
     /// Tell shard 0 about a connection that counts towards `WRS_MAX_CLIENTS_PER_USER`.
     UserJoined(Arc<str>, ConnId),
     UserLeft(Arc<str>, ConnId),
@@ -156,6 +145,7 @@ pub(super) struct Common {
     timers: Timers<Timer>,
     events: VecDeque<BrokerEvent>,
     deferred: VecDeque<Deferred>,
+    store_events: VecDeque<StoreEvent>,
     last_client: u64,
     last_ticket: u64,
     /// Whether channels may exist that are not in the catalogue.
@@ -261,6 +251,21 @@ impl<'a> Bus<'a> {
         self.common.deferred.push_back(step);
     }
 
+    pub(super) fn report_store(&mut self, event: StoreEvent) {
+        if self.common.store_events.is_empty() && !matches!(self.common.deferred.back(), Some(Deferred::StoreEvents)) {
+            self.defer(Deferred::StoreEvents);
+        }
+        self.common.store_events.push_back(event);
+    }
+
+    pub(super) fn next_store_event(&mut self) -> Option<StoreEvent> {
+        let event = self.common.store_events.pop_front();
+        if event.is_none() && self.common.store_events.capacity() > IDLE_CAPACITY {
+            self.common.store_events = VecDeque::new();
+        }
+        event
+    }
+
     pub(super) fn set_timer(&mut self, slot: &mut Option<Time>, timer: Timer, at: Option<Time>) {
         self.common.set_timer(slot, timer, at);
     }
@@ -345,6 +350,11 @@ impl<'a> Bus<'a> {
     /// Whether owners accept requests of the current epoch.
     pub(super) fn is_epoch_open(&self) -> bool {
         self.authority().is_open(self.epoch())
+    }
+
+    /// Whether primaries serve in this epoch, or will as soon as there is a lease again.
+    pub(super) fn is_current(&self, epoch: u64) -> bool {
+        epoch == self.epoch() && self.authority().is_open_or_suspended(epoch)
     }
 
     /// Whether a message about replicas is older than this shard's last report about them.
@@ -459,7 +469,7 @@ impl<'a> Bus<'a> {
 
     /// Like [`Bus::send`], and pauses the connection `source` while the peer's window is full.
     pub(super) fn send_from(&mut self, source: Option<ConnId>, mail: Mail) {
-        let next = self.router.next_hop(&mail).unwrap_or(PeerId::Shard(self.shard()));
+        let next = self.router.membership.next_hop(&mail).unwrap_or(PeerId::Shard(self.shard()));
         self.router.forward(next, mail, source, self.out);
     }
 

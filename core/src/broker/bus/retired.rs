@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque, btree_map};
 use std::panic::{RefUnwindSafe, UnwindSafe};
 
-use super::{Bus, Timer};
+use super::{Bus, StoreTimer, Timer};
 use crate::base::id::ChannelId;
 use crate::broker::history::Copy;
 
@@ -61,7 +61,7 @@ impl Retired {
     fn free_next(&mut self, bus: &mut Bus) -> Option<usize> {
         if let Some(logs) = self.logs.front_mut() {
             let Some((channel, mut log)) = logs.next() else { return self.logs.pop_front().map(|_| 0) };
-            bus.set_timer(&mut log.timer, Timer::History(channel), None);
+            bus.set_timer(&mut log.timer, Timer::Store(StoreTimer::Retention(channel)), None);
             return Some(1 + log.bytes() / LOG_BYTES_PER_ITEM);
         }
         self.collections.front_mut()?.next().or_else(|| self.collections.pop_front().map(|_| 0))

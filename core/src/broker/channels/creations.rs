@@ -15,6 +15,7 @@ use crate::base::time::Time;
 use crate::broker::bus::control::{ControlRequests, Proposer};
 use crate::broker::bus::interface::{CreateError, Notification, Tag};
 use crate::broker::bus::{Bus, Timer};
+use crate::broker::store;
 use crate::model::catalogue::{Catalogue, Command, CreationLimits, Outcome};
 use crate::model::channel::Channel;
 use crate::model::channel::UPDATES_SINCE;
@@ -202,7 +203,7 @@ impl Creations {
         let Some((mut channel, namespace_max)) = settings_on_use(namespaces, &name) else {
             return self.finish(&name, Err(CreateError::NoChannel));
         };
-        if channel.is_durable() && !bus.members().have_data_dirs(bus.config) {
+        if !store::is_available(bus, &channel) {
             return self.finish(&name, Err(CreateError::NeedsDataDir));
         }
         let Some(pending) = self.pending.get_mut(&name) else { return };

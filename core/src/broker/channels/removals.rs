@@ -1,7 +1,7 @@
 //! The channels that `DELETE /channels` has taken out of the catalogue, until the rest of the shard has removed them too.
 
 use crate::base::id::ChannelId;
-use crate::model::catalogue::{DeletedChannels, RemovedName};
+use crate::model::catalogue::{DeletedChannels, RemovedChannel};
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Removals {
@@ -22,8 +22,8 @@ impl Removals {
         self.deleted.iter().find_map(DeletedChannels::first)
     }
 
-    /// Returns `None` if the channel does not wait for its removal, and otherwise its name if it had one.
-    pub(in crate::broker) fn take(&mut self, id: ChannelId) -> Option<Option<RemovedName>> {
+    /// Returns `None` if the channel does not wait for its removal.
+    pub(in crate::broker) fn take(&mut self, id: ChannelId) -> Option<RemovedChannel> {
         self.deleted.iter_mut().find_map(|channels| channels.take(id))
     }
 

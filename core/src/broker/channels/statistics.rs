@@ -11,12 +11,13 @@ use crate::base::id::{ChannelId, FIRST_SHARD, NodeSession};
 use crate::base::time::Time;
 use crate::broker::bus::interface::{Description, Notification, Tag};
 use crate::broker::bus::{Bus, Deferred};
-use crate::broker::consumers::readers::{Reader, Readers, position_of};
+use crate::broker::consumers::readers::{Reader, Readers};
 use crate::broker::directory::counts::is_kept_by_readers;
+use crate::broker::history::request::position_of;
 use crate::broker::router::table::{Local, Nodes};
+use crate::broker::store;
 use crate::codec::end::has_end;
-use crate::model::channel::UPDATES_SINCE;
-use crate::peer_message::{Mail, Page, PeerId, Tally, Ticket, Unicast};
+use crate::peer_message::{Mail, Page, PeerId, Tally, Ticket};
 
 /// Whom a query is for.
 #[derive(Clone, Copy, Debug)]
@@ -221,8 +222,8 @@ impl Statistics {
         channels: Vec<ChannelId>,
         counts: Vec<Tally>,
     ) {
-        // A shared channel can be evicted whatever its history has.
-        let is_skipped = |channel| matches!(purpose, Purpose::Inspect(_)) && bus.router.is_shared(channel);
+        // A channel whose messages stay can be evicted whatever its history has.
+        let is_skipped = |channel| matches!(purpose, Purpose::Inspect(_)) && !store::deletes_messages(bus, channel);
         let histories: Vec<ChannelId> = channels
             .iter()
             .copied()
@@ -234,17 +235,8 @@ impl Statistics {
         }
         let ticket = bus.next_ticket();
         self.incomplete.insert(ticket, Incomplete { purpose, description, missing: histories.len() });
-        // The sizes are requested first and take the same path, so they arrive before the ends or not at all.
-        let (durable, in_memory): (Vec<_>, Vec<_>) = histories.into_iter().partition(|it| bus.router.is_durable(*it));
-        let has_sizes = bus.all_support(UPDATES_SINCE);
-        if has_sizes && !durable.is_empty() {
-            bus.defer(Deferred::Sizes(ticket, durable.clone()));
-        }
-        for channel in in_memory.into_iter().chain(durable) {
-            let has_primary = has_sizes && !bus.router.is_durable(channel) && !bus.router.is_shared(channel);
-            if let Some(primary) = bus.membership().owner_address(channel).filter(|_| has_primary) {
-                bus.unicast(None, primary, Unicast::HistorySizeQuery(ticket.0, channel));
-            }
+        store::describe(bus, ticket, &histories);
+        for channel in histories {
             readers.query(bus, channel, Reader::Statistics(ticket), position_of(Since::Now));
         }
     }

@@ -21,9 +21,10 @@ use crate::broker::bus::{Bus, Deferred, Recipient};
 use crate::broker::directory::counts;
 use crate::broker::directory::forwarding;
 use crate::broker::directory::forwarding::Recipients;
+use crate::broker::history::NumberedBatch;
 use crate::broker::history::stream_end::REFUSED_OFFSET;
 use crate::broker::router::table::FirstHop;
-use crate::broker::router::{NewMessage, Sender};
+use crate::broker::router::{BatchOptions, NewMessage, Sender};
 use crate::codec::encoding::Form;
 use crate::codec::end::END_FRAME;
 use crate::codec::frame;
@@ -32,6 +33,7 @@ use crate::codec::meta::MetaRef;
 use crate::model::pattern::envelope::Envelope;
 use crate::model::pattern::{To, envelope};
 use crate::model::refusal::PublishError;
+use crate::model::storage::StorageError;
 use crate::peer_message::{Mail, Ticket};
 use crate::telemetry::metrics::Counter;
 
@@ -66,7 +68,7 @@ fn refuse(bus: &mut Bus, tag: Tag, error: PublishError) {
 /// What a receipt waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
-    /// The primary's confirmation.
+    /// The store's confirmation.
     Storage,
     /// The same for the batch with this number, which a subscriber has published.
     SubscriberStorage(u64),
@@ -93,16 +95,6 @@ impl Count {
     fn request(bus: &mut Bus, channel: ChannelId, receipt: Key) -> Self {
         if counts::record_use(bus, channel, Some(receipt)) { Count::Requested } else { Count::Here }
     }
-}
-
-/// What a batch needs apart from its messages.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct BatchOptions {
-    pub(crate) idempotency_key: Option<u128>,
-    /// In a work queue: how long the tasks wait before a worker can take them.
-    pub(crate) delay_ms: u64,
-    /// Whether the receipt may be written before the deliveries. The caller must publish nothing else until it has the receipt.
-    pub(crate) is_receipt_first: bool,
 }
 
 #[derive(Debug)]
@@ -239,7 +231,7 @@ impl Publishes {
             meta.encode(&mut frames, kind.opcode(), payload);
         }
         frames.extend_from_slice(END_FRAME);
-        bus.router.store(sender, options.idempotency_key, options.delay_ms, frames.freeze(), bus.out);
+        bus.router.store(sender, options, frames.freeze(), bus.out);
         let Tag { adapter, key } = publisher.tag;
         let count = Count::request(bus, sender.channel, key);
         self.pending.insert(key, Pending { adapter, channel: sender.channel, stage: Stage::Storage, count });
@@ -296,14 +288,7 @@ impl Publishes {
             }
             origins.remove(&bus.addr());
         } else {
-            bus.router.post_messages(
-                bus.now,
-                sender,
-                way,
-                (options.idempotency_key, options.delay_ms),
-                messages,
-                bus.out,
-            );
+            bus.router.post_messages(bus.now, sender, way, options, messages, bus.out);
         }
         bus.flush();
         if !bus.router.published.is_empty() {
@@ -390,54 +375,32 @@ impl Publishes {
         self.take(key, cursor)
     }
 
-    /// Handles `Mail::Kept`.
+    /// The store has confirmed or refused a batch.
     pub(in crate::broker) fn on_stored(
         &mut self,
         bus: &mut Bus,
-        channel: ChannelId,
-        number: u64,
-        end: Cursor,
+        stored: &NumberedBatch,
+        result: Result<Cursor, StorageError>,
     ) -> Option<Sent> {
-        if end.offset == REFUSED_OFFSET {
-            let error = if bus.catalogue.feeds().is_feed(channel) { PublishError::Feed } else { PublishError::Closed };
-            self.on_refused(bus, channel, number, error);
-            return None;
-        }
-        if bus.router.exports.is_some() {
-            exports::on_stored(bus, channel, number);
-        }
-        let (_, key) = self.confirm(bus, channel, number)?;
-        self.take(key, Some(end))
-    }
-
-    /// The primary has refused a batch. A publisher without a receipt gets one error per message.
-    #[cold]
-    pub(in crate::broker) fn on_refused(
-        &mut self,
-        bus: &mut Bus,
-        channel: ChannelId,
-        number: u64,
-        error: PublishError,
-    ) {
-        let messages = bus.router.outgoing.get(channel, number).map_or(0, |(batch, _)| frame::count(&batch.frames));
-        let Some((publisher, key)) = self.confirm(bus, channel, number) else { return };
-        match self.pending.remove(&key) {
-            Some(Pending { adapter, .. }) => {
-                bus.metrics().increase(Counter::MessagesRefused, 1);
-                bus.notify(Tag { adapter, key }, Notification::Refused(error));
+        let NumberedBatch { channel, number, ref batch } = *stored;
+        let key = self.by_batch.remove(&number).unwrap_or(Key::of(batch.from));
+        let error = match result {
+            Ok(end) if end.offset != REFUSED_OFFSET => {
+                if bus.router.exports.is_some() {
+                    exports::on_stored(bus, channel, batch);
+                }
+                return self.take(key, Some(end));
             }
-            None => (0..messages).for_each(|_| bus.refuse(publisher, error)),
+            Ok(_) if bus.catalogue.feeds().is_feed(channel) => PublishError::Feed,
+            Ok(_) => PublishError::Closed,
+            Err(error) => error.into(),
+        };
+        // A publisher without a receipt gets one error per message.
+        match self.pending.remove(&key) {
+            Some(Pending { adapter, .. }) => refuse(bus, Tag { adapter, key }, error),
+            None => (0..frame::count(&batch.frames)).for_each(|_| bus.refuse(batch.from, error)),
         }
-    }
-
-    /// Stops resending a batch. Returns its publisher, and the key that its receipt would have.
-    #[inline]
-    fn confirm(&mut self, bus: &mut Bus, channel: ChannelId, number: u64) -> Option<(ClientId, Key)> {
-        let publisher = bus.router.outgoing.confirm(channel, number);
-        let resumed = bus.router.outgoing.resumed(channel);
-        bus.unthrottle(resumed);
-        let key = self.by_batch.remove(&number);
-        publisher.map(|publisher| (publisher, key.unwrap_or(Key::of(publisher))))
+        None
     }
 
     pub(in crate::broker) fn on_round_trip(&mut self, ticket: Ticket) -> Option<Sent> {

@@ -5,7 +5,7 @@
 use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
 use crate::broker::channels::expiry;
-use crate::broker::store::memory::Replication;
+use crate::broker::store::HistoryStore;
 
 /// How far the pass through the catalogue has come.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -25,17 +25,17 @@ impl Rebalance {
         self.progress == Progress::Done
     }
 
-    pub(in crate::broker) fn start(&mut self, bus: &mut Bus, replication: &mut Replication) {
+    pub(in crate::broker) fn start(&mut self, bus: &mut Bus, store: &mut HistoryStore) {
         self.progress = Progress::After(None);
-        self.step(bus, replication);
+        self.step(bus, store);
     }
 
-    pub(in crate::broker) fn step(&mut self, bus: &mut Bus, replication: &mut Replication) {
+    pub(in crate::broker) fn step(&mut self, bus: &mut Bus, store: &mut HistoryStore) {
         let size = bus.step_size();
         if let Progress::After(mut last) = self.progress {
             let mut count = 0;
             for (channel, _) in bus.catalogue.range(last).take(size) {
-                replication.forget_ended_publishers(bus, channel);
+                store.forget_ended_publishers(bus, channel);
                 assign(bus, channel);
                 (last, count) = (Some(channel), count + 1);
             }

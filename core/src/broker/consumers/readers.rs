@@ -1,7 +1,7 @@
 //! The reading side of histories: subscribers that catch up, and single reads that may wait for a message.
 //!
-//! A reader asks the channel's primary for a page. Once it has reached the end it joins this shard's live group, to which the
-//! primary sends every new message. Each reader receives every message after its cursor once and in order, or is told of a gap.
+//! A reader asks the store for a page. Once it has reached the end it joins this shard's live group, to which the
+//! store sends every new message. Each reader receives every message after its cursor once and in order, or is told of a gap.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,14 +13,16 @@ use crate::base::id::ChannelId;
 use crate::broker::bus::interface::{AdapterId, BrokerEvent, Key, NewMessages, Notification, Replay, Tag};
 use crate::broker::bus::{Bus, Deferred, Recipient};
 use crate::broker::history::page::{StoredBatch, after, batches, shorten};
+use crate::broker::history::request;
 use crate::broker::history::stream_end::{take_end, take_end_of_batch};
 use crate::broker::history::{Apart, Reading, Standing};
 use crate::broker::router::Sender;
 use crate::broker::router::table::{Receiver, SlotIndex};
+use crate::broker::store;
 use crate::effect::Effect;
 use crate::model::channel::Slow;
 use crate::model::storage::{StorageError, StorageResponse};
-use crate::peer_message::{Live, Mail, Page, PeerId, Question, Ticket, Wanted};
+use crate::peer_message::{Page, Ticket, Wanted};
 use crate::telemetry::metrics::Counter;
 
 /// The most messages in a page for a subscriber that catches up.
@@ -115,11 +117,6 @@ pub(in crate::broker) fn following(since: Since) -> Wanted {
     Wanted { since, before: None, limit: CATCH_UP_MESSAGES, newest: false, follow: true }
 }
 
-/// Asks only for the cursor that `since` stands for.
-pub(crate) fn position_of(since: Since) -> Wanted {
-    Wanted { since, before: None, limit: 0, newest: false, follow: false }
-}
-
 /// Whether the node is short of memory for output. Readers at different cursors share no pages, and thousands of them must fit into
 /// `WRS_MAX_UNSENT`, or into `WRS_CLIENT_MEMORY` if their adapter queues the output.
 fn needs_small_pages(bus: &Bus) -> bool {
@@ -133,7 +130,7 @@ fn reading<'a>(bus: &'a mut Bus, channel: ChannelId) -> Option<(&'a mut Reading,
 }
 
 impl Readers {
-    /// Asks the channel's primary for a page, as soon as an epoch is open.
+    /// Asks the store for a page, as soon as an epoch is open.
     pub(in crate::broker) fn query(
         &mut self,
         bus: &mut Bus,
@@ -143,10 +140,9 @@ impl Readers {
     ) -> Ticket {
         let ticket = bus.next_ticket();
         self.queries.insert(ticket, Query { channel, reader, wanted });
-        if bus.is_epoch_open() {
-            let question = Box::new(Question { from: bus.addr(), ticket, wanted });
-            bus.send(Mail::Read { channel, epoch: bus.epoch(), question });
-        }
+        // Established subscribers wait for as long as it takes.
+        let persists = matches!(reader, Reader::Group | Reader::Subscriber(_));
+        store::read(bus, request::Read { channel, ticket, wanted, persists });
         ticket
     }
 
@@ -156,19 +152,17 @@ impl Readers {
         queries.map(|(_, query)| (query.channel, query.reader)).collect()
     }
 
-    /// Whether a query is for established subscribers, which wait for as long as it takes.
-    pub(in crate::broker) fn is_for_subscribers(&self, ticket: Ticket) -> bool {
-        self.queries.get(&ticket).is_some_and(|query| matches!(query.reader, Reader::Group | Reader::Subscriber(_)))
-    }
-
-    /// A query about a durable history gets no page. Returns whom it was for.
-    pub(in crate::broker) fn fail_query(&mut self, bus: &mut Bus, ticket: Ticket) -> Option<(ChannelId, Reader)> {
+    /// A query gets no page. Returns whom it was for.
+    pub(in crate::broker) fn fail_query(
+        &mut self,
+        bus: &mut Bus,
+        ticket: Ticket,
+        error: StorageError,
+    ) -> Option<(ChannelId, Reader)> {
         let Query { channel, reader, .. } = self.queries.remove(&ticket)?;
         if let Reader::Read(key) = reader
             && let Some(read) = self.reads.get(&key)
         {
-            let is_shared = bus.router.is_shared(channel);
-            let error = if is_shared { StorageError::EngineUnavailable } else { StorageError::Unavailable };
             let response = StorageResponse::Failed(error);
             bus.notify(Tag { adapter: read.adapter, key }, Notification::Storage(response));
         }
@@ -272,18 +266,13 @@ impl Readers {
         }
     }
 
-    /// Handles `Mail::Page`. Returns the page if it is for a pending subscription or a statistics query.
+    /// Returns the page if it is for a pending subscription or a statistics query.
     pub(in crate::broker) fn on_page(
         &mut self,
         bus: &mut Bus,
         channel: ChannelId,
-        epoch: u64,
         page: Box<Page>,
     ) -> Option<(Reader, Box<Page>)> {
-        if epoch != bus.authority().opened() {
-            // The query is repeated in the new epoch.
-            return None;
-        }
         // The reader may be gone together with the channel's entry, and the primary must still be told to stop.
         if page.follows
             && let Some(reading) = bus.local_or_insert(channel).and_then(|local| local.reading.as_deref_mut())
@@ -301,36 +290,16 @@ impl Readers {
         None
     }
 
-    /// Handles `Mail::Live`, which shard 0 passes on to its siblings. Returns a peer whose window is now full.
-    pub(in crate::broker) fn on_live(
-        &mut self,
-        bus: &mut Bus,
-        channel: ChannelId,
-        epoch: u64,
-        live: &Live,
-    ) -> Option<PeerId> {
-        let (here, mut full) = (bus.shard(), None);
-        for shard in live.shards.iter().copied().filter(|shard| *shard != here) {
-            let (peer, live) = (PeerId::Shard(shard), Box::new(Live { shards: vec![shard], ..live.clone() }));
-            bus.send_to(peer, Mail::Live { channel, epoch, live });
-            full = bus.router.windows.is_full(peer).then_some(peer).or(full);
-        }
-        if live.shards.contains(&here) && epoch == bus.authority().opened() {
-            self.deliver_live(bus, channel, live);
-        }
-        full
-    }
-
-    fn deliver_live(&mut self, bus: &mut Bus, channel: ChannelId, live: &Live) {
-        let Live { before, time, from, ref frames, .. } = *live;
+    pub(in crate::broker) fn on_live(&mut self, bus: &mut Bus, channel: ChannelId, mut batch: StoredBatch) {
+        let (before, time) = (batch.before, batch.time);
         let Some(slot) = bus.router.table.find(channel) else { return };
         let reading = bus.router.table.at(slot).and_then(|local| local.reading.as_deref_mut());
         // A group that is elsewhere has a query pending, and receives these messages with its page.
         let Some(reading) = reading.filter(|reading| reading.follows && reading.at == Some(before)) else { return };
-        let end = after(before, frames);
+        let end = after(before, &batch.frames);
         reading.at = Some(end);
         let reads = std::mem::take(&mut reading.polls);
-        let mut batch = StoredBatch { before, time, from, frames: frames.clone() };
+
         let closed = take_end_of_batch(&mut batch.frames).then_some(end);
         if !batch.frames.is_empty() {
             bus.deliver_committed(slot, &batch);
@@ -528,7 +497,7 @@ impl Readers {
         if reading.is_idle(subscribers) && reading.followed != Ticket(0) {
             let ticket = std::mem::replace(&mut reading.followed, Ticket(0));
             (reading.at, reading.follows, reading.asked) = (None, false, None);
-            bus.send(Mail::Unfollow { channel, from: bus.addr(), epoch: bus.authority().opened(), ticket });
+            store::unfollow(bus, channel, ticket);
             self.unpark(bus, channel);
         }
     }

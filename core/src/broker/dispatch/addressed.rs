@@ -1,7 +1,6 @@
 //! Routes and handles unicasts and broadcasts.
 
 use bytes::Bytes;
-use wrs_storage::protocol::Size;
 
 use super::Handled;
 use crate::auth::answer::Scope;
@@ -12,9 +11,11 @@ use crate::broker::clients::bridge;
 use crate::broker::directory::counts;
 use crate::broker::directory::recounts;
 use crate::context::Cx;
+use crate::peer_message::feeds::FeedMessage;
 use crate::peer_message::field::Tagged;
 use crate::peer_message::rights::RecheckCounts;
-use crate::peer_message::{Broadcast, Message, PeerId, Ticket, Unicast};
+use crate::peer_message::wildcards::WildcardMessage;
+use crate::peer_message::{Broadcast, Message, PeerId, Unicast};
 use crate::telemetry::undecodable::Undecodable;
 
 impl Broker {
@@ -82,14 +83,21 @@ impl Broker {
             Unicast::Named(message) => self.named.on_unicast(bus, from, message),
             Unicast::Presence(message) => self.presence.on_unicast(bus, from, message),
             Unicast::Storage(message) => self.on_storage_message(cx, from.0, message),
-            Unicast::History(notice) => self.replication.on_notice(bus, from, notice),
-            Unicast::Feed(message) => self.feeds.on_message(bus, &mut self.replication, from, message),
+            Unicast::History(_)
+            | Unicast::RetryAfter(_)
+            | Unicast::HistorySizeQuery(..)
+            | Unicast::HistorySize(..)
+            | Unicast::Feed(FeedMessage::Positions(..)) => self.store.on_unicast(bus, from, body),
+            Unicast::Wildcard(WildcardMessage::Read(..) | WildcardMessage::Values(..)) => {
+                self.store.on_unicast(bus, from, body)
+            }
+            Unicast::Feed(message) => self.feeds.on_message(bus, from, message),
             Unicast::Wildcard(message) => {
-                return self.wildcards.on_message(bus, &mut self.replication, from, message).into();
+                return self.wildcards.on_message(bus, from, message).into();
             }
             Unicast::TerminateUser(user) => bus.emit(BrokerEvent::Named(NamedEvent::TerminateUser(user))),
             Unicast::Operator(message) => bus.emit(BrokerEvent::Operator(from, message)),
-            Unicast::RetryAfter(wait) => self.replication.retry_afters().on_message(bus, wait),
+
             Unicast::CacheMiss(miss) => bus.emit(BrokerEvent::Named(NamedEvent::CacheMiss(miss))),
             Unicast::Recheck(ticket, user, channel) => {
                 let scope = Scope { user: user.map(Into::into), channel };
@@ -106,13 +114,6 @@ impl Broker {
                 }
             }
             Unicast::Subscribers(channel, epoch, clients) => recounts::on_report(bus, channel, epoch, clients),
-            Unicast::HistorySizeQuery(ticket, channel) => {
-                let Size { messages, bytes } = self.replication.size(channel);
-                bus.unicast(None, from, Unicast::HistorySize(ticket, channel, messages, bytes));
-            }
-            Unicast::HistorySize(ticket, channel, messages, bytes) => {
-                self.statistics.on_sizes(Ticket(ticket), [(channel, Size { messages, bytes })])
-            }
             Unicast::Summary(summary) => self.summaries.on_summary(bus, from.0, summary),
             Unicast::Usage(list) => {
                 if let PeerId::Node(node) = peer {

@@ -15,10 +15,7 @@ impl Broker {
         match step {
             Deferred::Deliver { channel, from, to, parcel } => deliver(bus, channel, from, to, *parcel),
             Deferred::Publish(sender, frames, count) => bus.router.publish(sender, &frames, count, true, bus.out),
-            Deferred::WebhookStates { channel, to, ticket } => {
-                self.webhooks.report_states(bus, &self.replication, channel, to, ticket)
-            }
-            Deferred::WebhookSource(source, request) => self.durable.webhook_request(bus, source, *request),
+            Deferred::StoreEvents => self.run_store_events(cx),
             Deferred::Acknowledge(number) if self.acknowledgements.hold(number) => {}
             Deferred::Acknowledge(number) => bus.send_to_shard(FIRST_SHARD, Order::Applied(number)),
             Deferred::AskBackend => self.rights.flush(bus),
@@ -27,19 +24,11 @@ impl Broker {
                 self.readers.unfollow_if_idle(bus, channel);
                 bus.remove_if_idle(channel);
             }
-            Deferred::HistoryOpened(channel) => {
-                self.webhooks.on_history_opened(bus, &mut self.replication, channel);
-                self.feeds.on_history_opened(bus, &self.replication, channel);
-            }
-            Deferred::SourceCommitted(channel, batch) => {
-                self.feeds.on_committed(bus, &self.replication, channel, &batch)
-            }
-            Deferred::Committed(channel) => self.webhooks.on_committed(bus, &mut self.replication, channel),
             Deferred::Expire { channel, asked, active } => self.expire(cx, channel, asked, active),
             Deferred::Inspected(id, description) => {
                 self.with_unused(cx, |unused, bus, parts| unused.on_described(bus, parts, id, &description))
             }
-            Deferred::Sizes(ticket, channels) => self.durable.query_sizes(bus, ticket, channels),
+
             Deferred::UserJoined(user, conn) => bus.send_to_shard(FIRST_SHARD, Order::UserJoined(user, conn)),
             Deferred::UserLeft(user, conn) => bus.send_to_shard(FIRST_SHARD, Order::UserLeft(user, conn)),
             Deferred::Reset(evictions) => self.reset(cx, evictions),

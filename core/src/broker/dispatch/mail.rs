@@ -1,20 +1,17 @@
 //! Routes and handles the messages about subscriptions, publishing, epochs and histories.
 
 use super::{Handled, deliver};
-use crate::base::cursor::{Cursor, LogId};
 use crate::base::id::ClientId;
 use crate::broker::Broker;
 use crate::broker::bus::Deferred;
 use crate::broker::bus::interface::Key;
 use crate::broker::clients::subscriptions::{Decision, Subscriptions};
 use crate::broker::cluster::barrier::Position;
-use crate::broker::consumers::feeds::WRITER;
 use crate::broker::directory::interest;
-use crate::broker::history::stream_end::REFUSED_OFFSET;
 use crate::broker::router::Addressing;
 use crate::context::Cx;
 use crate::model::refusal::PublishError;
-use crate::peer_message::{Address, Handed, Mail, MarkAt, PeerId};
+use crate::peer_message::{Address, Handed, Mail, PeerId};
 
 impl Broker {
     /// Handles a message from any peer, and gives credit for its data.
@@ -34,7 +31,7 @@ impl Broker {
     /// Drops, postpones, relays or handles a message.
     fn route(&mut self, cx: &mut Cx, peer: PeerId, mail: Mail) -> Handled {
         let router = &mut self.shared.router;
-        let (epoch, next) = (router.membership.members().epoch(), router.next_hop(&mail));
+        let (epoch, next) = (router.membership.members().epoch(), router.membership.next_hop(&mail));
         let must_wait = match (mail.asked_in(), &mail) {
             // Its sender repeats it in the new epoch.
             (Some(asked), _) if asked < epoch => return Handled::Done,
@@ -55,7 +52,7 @@ impl Broker {
             return Handled::Postponed;
         }
         if matches!(mail, Mail::Piece { .. }) {
-            self.replication.record_transfer(cx.now);
+            self.store.record_transfer(cx.now);
         }
         let is_for_ended_node =
             || matches!(mail.address(), Some(Address::Shard(node, _)) if node != router.membership.life());
@@ -81,7 +78,7 @@ impl Broker {
 
     /// Handles a message that is for this shard.
     fn handle(&mut self, cx: &mut Cx, peer: PeerId, mail: Mail) -> Handled {
-        let Broker { subscriptions, readers, replication, webhooks, statistics, .. } = self;
+        let Broker { subscriptions, readers, store, webhooks, statistics, .. } = self;
         let bus = &mut self.shared.bus(cx);
         match mail {
             // Subscriptions.
@@ -133,7 +130,7 @@ impl Broker {
             }
             Mail::Credit { bytes } => {
                 bus.take_credit(peer, bytes);
-                replication.on_credit(bus);
+                store.on_credit(bus);
             }
 
             // Epochs.
@@ -144,72 +141,29 @@ impl Broker {
             Mail::Reported { epoch, ledger, more } => self.epochs.on_report(bus, peer, epoch, *ledger, more),
             Mail::Copies { epoch, copies } => self.epochs.on_logs_reported(bus, epoch, copies),
 
-            // Feeds, to which no client can publish.
-            Mail::Put { channel, put, .. } if bus.catalogue.feeds().is_feed(channel) && Key::of(put.from) != WRITER => {
-                let end = Cursor { edition: LogId::of_bits(0), offset: REFUSED_OFFSET };
-                bus.send(Mail::Kept { to: (put.from.life, put.from.shard), channel, number: put.number, end });
-            }
-            Mail::Kept { number, .. } if self.feeds.is_sending(number) => {
-                self.with_feeds(cx, |feeds, bus, parts| feeds.on_stored(bus, parts, number, Ok(())))
-            }
-
-            // Durable and shared histories, whose requests a shard sends to itself.
-            Mail::Put { channel, put, .. } if bus.router.is_stored_outside(channel) => {
-                self.durable.append(bus, channel, &put);
-                self.complete_durable(cx);
-            }
-            Mail::Read { channel, question, .. } if bus.router.is_stored_outside(channel) => {
-                self.durable.read(bus, channel, &question, readers.is_for_subscribers(question.ticket));
-                self.complete_durable(cx);
-            }
-            Mail::Unfollow { channel, ticket, .. } if bus.router.is_stored_outside(channel) => {
-                if !self.webhooks.sources().has(channel) {
-                    self.durable.unfollow(bus, channel, ticket.0);
-                }
+            // Histories.
+            Mail::Put { .. }
+            | Mail::Kept { .. }
+            | Mail::Read { .. }
+            | Mail::Page { .. }
+            | Mail::Live { .. }
+            | Mail::Unfollow { .. }
+            | Mail::Fetch { .. }
+            | Mail::Piece { .. }
+            | Mail::Copy { .. }
+            | Mail::Copied { .. }
+            | Mail::Drop { .. }
+            | Mail::Dropped { .. }
+            | Mail::Marks { .. }
+            | Mail::Mark { .. }
+            | Mail::Marked { .. } => {
+                let full = store.on_mail(bus, mail);
+                self.run_store_events(cx);
+                return full.into();
             }
 
-            // Writing and reading histories.
-            Mail::Put { channel, epoch, put } => replication.append(bus, channel, epoch, put),
-            Mail::Kept { channel, number, end, .. } => {
-                let sent = self.publishes.on_stored(bus, channel, number, end);
-                self.send_receipts(cx, sent);
-            }
-            Mail::Read { channel, epoch, question } => replication.request_page(bus, channel, epoch, question),
-            Mail::Page { channel, epoch, page, .. } => self.on_page(cx, channel, epoch, page, None),
-            Mail::Live { channel, epoch, live } => return readers.on_live(bus, channel, epoch, &live).into(),
-            Mail::Unfollow { channel, from, ticket, .. } => replication.on_unfollow(channel, from, ticket),
-
-            // Replication. A command from before the last seal is void, and so is a response from another epoch.
-            Mail::Fetch { epoch, .. }
-            | Mail::Piece { epoch, .. }
-            | Mail::Copy { epoch, .. }
-            | Mail::Drop { epoch, .. }
-            | Mail::Marks { epoch, .. }
-            | Mail::Mark { epoch, .. }
-                if bus.is_stale(epoch) => {}
-            Mail::Copied { epoch, .. } | Mail::Dropped { epoch, .. } | Mail::Marked { epoch, .. }
-                if !replication.is_current(bus, epoch) => {}
-            Mail::Fetch { home, channel, .. } => replication.send_log(bus, home, channel),
-            Mail::Piece { from, channel, epoch, piece, .. } => replication.on_piece(bus, from, channel, epoch, &piece),
-            Mail::Copy { channel, epoch, run, .. } => replication.append_to_replica(bus, channel, epoch, &run),
-            Mail::Copied { channel, end, .. } => replication.on_replicated(bus, channel, end),
-            Mail::Drop { home, channel, epoch, .. } => replication.on_drop(bus, home, channel, epoch),
-            Mail::Dropped { from, channel, .. } => replication.on_dropped(bus, from, channel),
-
-            // Webhooks, and the first position of a feed.
-            Mail::Marks { channel, marks, .. } => replication.replace_offsets(channel, marks),
-            Mail::Mark { home, channel, epoch, mark: MarkAt { hook, mark }, .. } => {
-                if bus.retention(channel).is_some() {
-                    replication.set_offset(channel, hook, mark);
-                }
-                bus.send(Mail::Marked { to: home, channel, epoch, hook });
-            }
-            Mail::Marked { channel, hook, .. } => webhooks.on_offset_stored(bus, replication, (channel, hook)),
-            Mail::AskHooks { channel, from, ticket, .. } => match replication.request_queue(bus, channel) {
-                Some(queue) => queue.push(mail),
-                // After the deliveries have started, if the history has just opened.
-                None => bus.defer(Deferred::WebhookStates { channel, to: from, ticket }),
-            },
+            // Webhooks.
+            Mail::AskHooks { channel, from, ticket, .. } => webhooks.report_states(bus, store, channel, from, ticket),
             Mail::HookStates { ticket, states, .. } => webhooks.on_states(bus, ticket, states),
 
             Mail::Whisper { .. } | Mail::Word { .. } => debug_assert!(false, "it was not decoded"),

@@ -6,6 +6,7 @@ mod directory;
 mod mail;
 mod orders;
 mod results;
+mod store_events;
 mod timers;
 
 use std::collections::VecDeque;
@@ -118,8 +119,8 @@ impl Broker {
     }
 
     fn with_unused(&mut self, cx: &mut Cx, run: impl FnOnce(&mut UnusedChannels, &mut Bus, &mut Parts)) {
-        let Broker { unused, shared, control, statistics, durable, readers, namespaces, .. } = self;
-        run(unused, &mut shared.bus(cx), &mut Parts { control, statistics, durable, readers, namespaces });
+        let Broker { unused, shared, control, statistics, store, readers, namespaces, .. } = self;
+        run(unused, &mut shared.bus(cx), &mut Parts { control, statistics, store, readers, namespaces });
     }
 
     /// Returns a message's weight, unless this shard has sent it to itself.

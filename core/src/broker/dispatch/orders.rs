@@ -49,9 +49,9 @@ impl Broker {
                     let is_deleted = matches!(outcome, Outcome::Deleted | Outcome::Absent);
                     self.with_unused(cx, |unused, bus, parts| unused.on_settled(bus, parts, id, is_deleted));
                 }
-                (Some(Proposer::Storage), _) => self.durable.on_settled(bus, outcome == Outcome::Noted),
+                (Some(Proposer::Storage), _) => self.store.partition_mut().on_settled(bus, outcome == Outcome::Noted),
                 (Some(Proposer::LeaseKey), Outcome::Noted) => {}
-                (Some(Proposer::LeaseKey), _) => self.durable.on_lease_key_unrecorded(bus),
+                (Some(Proposer::LeaseKey), _) => self.store.partition_mut().on_lease_key_unrecorded(bus),
                 (Some(Proposer::Expiry(channel)), _) => {
                     self.expiries.finish(bus, channel);
                     if matches!(outcome, Outcome::NoLeader | Outcome::Unknown) {
@@ -97,6 +97,7 @@ impl Broker {
                 self.schedule_steps(cx);
             }
             Order::Opened(epoch, ledger) => self.open_epoch(cx, epoch, *ledger),
+            Order::StoreRequests => self.store.run_requests(bus),
             Order::Caught(serial, frames) => bus.deliver(Key(serial), frames),
             Order::Measure(ticket) => bus.request_control(ControlRequest::Measure { from, ticket }),
             Order::Measured(ticket, metrics) => self.control.on_measured(bus, ticket, &metrics),

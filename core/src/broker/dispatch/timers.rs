@@ -40,20 +40,17 @@ impl Broker {
                 self.creations.advance(bus, &mut self.control, &self.namespaces);
             }
             Timer::UnusedChannels => self.with_unused(cx, UnusedChannels::on_timer),
-            Timer::History(channel) => self.replication.apply_limits(bus, channel),
+            Timer::Store(timer) => self.store.on_timer(bus, &mut self.control, timer),
             Timer::Steps => self.run_steps(cx),
-            Timer::Replication => self.replication.on_timer(bus),
+
             Timer::Webhook(channel, id) => {
-                self.webhooks.on_timer(bus, &mut self.replication, &mut self.control, (channel, id))
+                self.webhooks.on_timer(bus, &mut self.store, &mut self.control, (channel, id))
             }
-            Timer::PageRequests => self.replication.serve_queued_pages(bus),
+
             Timer::NamedChannels => self.named.on_timer(bus),
-            Timer::Storage => {
-                self.durable.on_timer(bus, &mut self.control, &self.readers, self.webhooks.sources());
-                self.complete_durable(cx);
-            }
+
             Timer::Feeds => self.with_feeds(cx, Feeds::on_timer),
-            Timer::Wildcards => self.wildcards.on_timer(bus, &mut self.durable),
+            Timer::Wildcards => self.wildcards.on_timer(bus, &mut self.store),
             Timer::NamespaceCheck => self.namespace_check.on_timer(bus, &self.namespaces),
             Timer::Recounts => self.recounts.on_timer(bus),
             Timer::MessageRates => quotas::on_timer(bus),

@@ -9,7 +9,7 @@
 //! | `log`, `duplicates` | messages and their offsets, and what recognizes a retried batch |
 //! | `usage`, `budget` | eviction at a shard's memory limit, and how shards share `WRS_HISTORY_MEMORY` |
 //! | `replication` | whether all histories in the cluster are replicated in the current epoch |
-//! | `notice` | peer messages about memory and replication |
+//! | `request`, `event` | what the history store is asked, and what it reports |
 //! | `primary` | the primary's state in one epoch: handover, then serving |
 //! | `outgoing` | on the publisher's shard: batches that the primary has not confirmed |
 //! | `reading` | on the subscriber's shard: positions, and who is live or catching up |
@@ -18,6 +18,7 @@
 
 mod budget;
 mod duplicates;
+pub(super) mod event;
 pub(super) mod latest;
 mod log;
 mod outgoing;
@@ -25,6 +26,7 @@ pub(crate) mod page;
 mod primary;
 mod reading;
 mod replication;
+pub(crate) mod request;
 pub(crate) mod stream_end;
 mod usage;
 
@@ -38,6 +40,7 @@ pub(crate) use replication::{ClusterReplication, ReportedLogs, ShardReplication}
 use usage::{Footprint, Usage, Victim};
 
 pub use log::{Copy, Origin, Run};
+pub(super) use outgoing::NumberedBatch;
 pub use outgoing::{Batch, Outgoing};
 pub use primary::{Keeper, Numbered, Repeat, Stage};
 pub use reading::{Apart, Reading, Standing};

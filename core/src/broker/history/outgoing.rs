@@ -3,11 +3,12 @@
 //! A primary can fail before it has replicated a batch. All unconfirmed batches are therefore resent in order after
 //! each epoch change, and the primary deduplicates them by sequence number. Each channel has its own limit, above which
 //! its publishers are paused, so a stalled primary does not block other channels.
+//!
+//! A store without a primary retains its batches itself. They only *reserve* their part of the limit here.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use wrs_storage::protocol::GroupRun;
 
 use crate::base::id::{ChannelId, ClientId, ConnId};
 
@@ -25,15 +26,21 @@ pub struct Batch {
     pub frames: Bytes,
 }
 
+/// A batch that counts towards its channel's backlog in [`Outgoing`].
+#[derive(Debug)]
+pub(in crate::broker) struct NumberedBatch {
+    pub(in crate::broker) channel: ChannelId,
+    pub(in crate::broker) number: u64,
+    pub(in crate::broker) batch: Batch,
+}
+
 /// The unconfirmed batches of one channel.
 #[derive(Debug, Default)]
 struct Backlog {
     /// Sequence numbers and batches, starting at the oldest unconfirmed one. Confirmed batches are `None`.
     batches: VecDeque<(u64, Option<Batch>)>,
-    /// The delay in milliseconds of each batch of tasks that has one, by sequence number.
-    delays: BTreeMap<u64, u64>,
-    /// Likewise, the groups.
-    groups: BTreeMap<u64, Vec<GroupRun>>,
+    /// The number of the batch that started it. Earlier reservations were dropped.
+    since: u64,
     bytes: usize,
 }
 
@@ -70,36 +77,43 @@ impl Outgoing {
 
     /// Adds a batch and returns its sequence number, which increases across the shard.
     pub fn add(&mut self, channel: ChannelId, batch: Batch) -> u64 {
-        self.add_delayed(channel, batch, 0)
+        let (number, backlog) = self.charge(channel, &batch);
+        backlog.batches.push_back((number, Some(batch)));
+        number
     }
 
-    /// Like [`Outgoing::add`], for a batch of tasks with a delay.
-    pub(crate) fn add_delayed(&mut self, channel: ChannelId, batch: Batch, delay_ms: u64) -> u64 {
+    /// Numbers a batch and counts it towards its channel's limit, until [`Outgoing::release`].
+    pub(in crate::broker) fn reserve(&mut self, channel: ChannelId, batch: Batch) -> NumberedBatch {
+        NumberedBatch { channel, number: self.charge(channel, &batch).0, batch }
+    }
+
+    #[inline]
+    fn charge(&mut self, channel: ChannelId, batch: &Batch) -> (u64, &mut Backlog) {
         self.last += 1;
-        let backlog = self.backlogs.entry(channel).or_default();
+        let backlog =
+            self.backlogs.entry(channel).or_insert_with(|| Backlog { since: self.last, ..Backlog::default() });
         backlog.bytes += BATCH_OVERHEAD + batch.frames.len();
         self.bytes += BATCH_OVERHEAD + batch.frames.len();
-        backlog.batches.push_back((self.last, Some(batch)));
-        if delay_ms > 0 {
-            backlog.delays.insert(self.last, delay_ms);
+        (self.last, backlog)
+    }
+
+    /// Whether a batch has not been dropped with its channel or with the node's session.
+    pub(in crate::broker) fn is_reserved(&self, batch: &NumberedBatch) -> bool {
+        self.backlogs.get(&batch.channel).is_some_and(|backlog| backlog.since <= batch.number)
+    }
+
+    /// Ends a reservation. Returns false if it was dropped before.
+    pub(in crate::broker) fn release(&mut self, reserved: &NumberedBatch) -> bool {
+        let NumberedBatch { channel, number, batch } = reserved;
+        let Some(backlog) = self.backlogs.get_mut(channel).filter(|backlog| backlog.since <= *number) else {
+            return false;
+        };
+        backlog.bytes -= BATCH_OVERHEAD + batch.frames.len();
+        self.bytes -= BATCH_OVERHEAD + batch.frames.len();
+        if backlog.bytes == 0 {
+            self.backlogs.remove(channel);
         }
-        self.last
-    }
-
-    /// Returns the delay of an unconfirmed batch in milliseconds.
-    pub(crate) fn delay_ms(&self, channel: ChannelId, number: u64) -> u64 {
-        self.backlogs.get(&channel).and_then(|backlog| backlog.delays.get(&number)).copied().unwrap_or(0)
-    }
-
-    /// Sets the groups of a batch of tasks that was just added.
-    pub(crate) fn set_groups(&mut self, channel: ChannelId, number: u64, groups: Vec<GroupRun>) {
-        if let Some(backlog) = self.backlogs.get_mut(&channel) {
-            backlog.groups.insert(number, groups);
-        }
-    }
-
-    pub(crate) fn groups(&self, channel: ChannelId, number: u64) -> Option<Vec<GroupRun>> {
-        self.backlogs.get(&channel)?.groups.get(&number).cloned()
+        true
     }
 
     /// Returns an unconfirmed batch, and the number up to which all batches of its channel are confirmed.
@@ -112,20 +126,22 @@ impl Outgoing {
 
     /// Marks a batch as committed. Returns its publisher, or `None` if it was already confirmed.
     pub fn confirm(&mut self, channel: ChannelId, number: u64) -> Option<ClientId> {
+        self.take(channel, number).map(|batch| batch.from)
+    }
+
+    /// Like [`Outgoing::confirm`], but returns the batch.
+    pub(in crate::broker) fn take(&mut self, channel: ChannelId, number: u64) -> Option<Batch> {
         let backlog = self.backlogs.get_mut(&channel)?;
         let at = backlog.batches.binary_search_by_key(&number, |(number, _)| *number).ok()?;
         let batch = backlog.batches.get_mut(at)?.1.take()?;
-        if !backlog.delays.is_empty() || !backlog.groups.is_empty() {
-            backlog.delays.remove(&number);
-            backlog.groups.remove(&number);
-        }
+
         backlog.bytes = backlog.bytes.saturating_sub(BATCH_OVERHEAD + batch.frames.len());
         self.bytes -= BATCH_OVERHEAD + batch.frames.len();
         while backlog.batches.pop_front_if(|(_, batch)| batch.is_none()).is_some() {}
-        if backlog.batches.is_empty() {
+        if backlog.bytes == 0 {
             self.backlogs.remove(&channel);
         }
-        Some(batch.from)
+        Some(batch)
     }
 
     /// Returns all unconfirmed batches, in order per channel.
@@ -216,6 +232,18 @@ mod tests {
     fn batch(serial: u64, bytes: usize) -> Batch {
         let from = ClientId { life: NodeSession(1), shard: ShardId(0), serial };
         Batch { from, key: None, frames: Bytes::from(vec![0; bytes]) }
+    }
+
+    #[test]
+    fn a_reservation_counts_towards_the_limit_and_does_not_outlive_its_channel() {
+        let mut outgoing = Outgoing::new(1_000);
+        let [first, second] = [600, 600].map(|bytes| outgoing.reserve(channel(1), batch(1, bytes)));
+        assert!(outgoing.is_full(channel(1)) && outgoing.open().is_empty());
+        assert!(outgoing.release(&first) && !outgoing.is_full(channel(1)));
+        outgoing.remove(channel(1));
+        let third = outgoing.reserve(channel(1), batch(1, 1));
+        assert!(!outgoing.is_reserved(&second) && !outgoing.release(&second), "the id belongs to a new channel");
+        assert!(outgoing.release(&third) && outgoing.bytes() == 0 && outgoing.backlogs.is_empty());
     }
 
     #[test]

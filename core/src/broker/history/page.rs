@@ -25,6 +25,18 @@ impl StoredBatch {
     }
 }
 
+/// The oldest messages of one source that a feed has not taken.
+#[derive(Debug)]
+pub(in crate::broker) struct Waiting {
+    pub(in crate::broker) name: String,
+    /// How many messages before these are no longer stored. Unless the source is deleted, the feed confirms their gap.
+    pub(in crate::broker) lost: u64,
+    pub(in crate::broker) is_deleted: bool,
+    pub(in crate::broker) before: Cursor,
+    /// The time and the frames of each batch.
+    pub(in crate::broker) batches: Vec<(u64, Bytes)>,
+}
+
 /// The cursor after `frames`, which start at `before`.
 pub(crate) fn after(before: Cursor, frames: &Bytes) -> Cursor {
     Cursor { offset: before.offset + frame::count(frames) as u64, ..before }

@@ -35,7 +35,6 @@ impl Broker {
 
     /// On shard 0: sends the catalogue to the siblings if it has changed. They acknowledge it with `number`.
     pub(crate) fn share_catalogue(&mut self, cx: &mut Cx, number: u64) {
-        self.share_durable_index();
         let changes = self.unshared.take();
         if !changes.is_empty() {
             let update = Arc::new(Update { catalogue: self.catalogue().clone(), changes });
@@ -46,29 +45,18 @@ impl Broker {
     pub(in crate::broker) fn on_update(&mut self, cx: &mut Cx, update: &Update) {
         self.shared.catalogue = update.catalogue.clone();
         update.changes.iter().for_each(|applied| self.on_applied(cx, applied));
-        self.share_durable_index();
-    }
-
-    /// Lets the router's index of durable channels share the catalogue's memory, unless it still needs deleted ones.
-    fn share_durable_index(&mut self) {
-        if self.removals.is_empty() {
-            let (index, current) = (&mut self.shared.router.durable, self.shared.catalogue.storage_keys());
-            debug_assert_eq!(index.len(), current.len(), "both have seen the same changes");
-            index.clone_from(current);
-            self.shared.router.shared.clone_from(self.shared.catalogue.shared_channels());
-        }
     }
 
     /// Adjusts this shard to a change. On a sibling, the catalogue may already include later changes.
     fn on_applied(&mut self, cx: &mut Cx, applied: &Applied) {
         let &Applied { ref command, outcome, ref removed, .. } = applied;
-        let (name, deleted) = match removed {
+        let (removed, deleted) = match removed {
             Removed::Nothing => (None, 0),
             Removed::Presence(id) => {
                 self.restart_presence(cx, *id);
                 (None, 0)
             }
-            Removed::Name(name) => (Some(name), 0),
+            Removed::Channel(channel) => (Some(channel), 0),
             Removed::All(channels) => {
                 self.start_removals(cx, (**channels).clone());
                 (None, channels.len())
@@ -78,9 +66,13 @@ impl Broker {
         match (command, outcome) {
             (Command::Create { id, channel, .. }, Outcome::Created) => self.on_created(cx, *id, channel),
             (Command::Update { id, .. }, Outcome::Noted) => self.on_updated(cx, *id),
-            (Command::Delete { id, why }, Outcome::Deleted) => self.remove_channel(cx, *id, name.cloned(), *why),
+            (Command::Delete { id, why }, Outcome::Deleted) => {
+                if let Some(removed) = removed {
+                    self.remove_channel(cx, *id, removed.clone(), *why)
+                }
+            }
             (Command::Hook { channel, id, .. }, Outcome::Hooked) => {
-                self.webhooks.on_changed(bus, &mut self.replication, *channel, *id)
+                self.webhooks.on_changed(bus, &mut self.store, *channel, *id)
             }
             (Command::Revoke { channel, pass }, Outcome::Noted) if self.token_users.end(bus, *channel, *pass) => {
                 self.acknowledgements.begin_revocation();
@@ -90,7 +82,7 @@ impl Broker {
                 self.acknowledgements.begin_revocation();
                 bus.emit(BrokerEvent::RevocationReported);
             }
-            (Command::Storage(_), _) => self.durable.on_control_change(bus),
+            (Command::Storage(_), _) => self.store.partition_mut().on_control_change(bus),
             _ => {}
         }
         if matches!(outcome, Outcome::Created | Outcome::Deleted | Outcome::Emptied) {
@@ -104,16 +96,10 @@ impl Broker {
     fn on_created(&mut self, cx: &mut Cx, id: ChannelId, channel: &Channel) {
         self.complete_removal(cx, id);
         let bus = &mut self.shared.bus(cx);
-        if let Some(storage) = &channel.storage {
-            bus.router.durable.insert(id, storage.key);
-            self.durable.on_control_change(bus);
-            self.unused.add_durable(bus, id, channel);
-            if let Some(name) = channel.name_for_wildcards() {
-                self.wildcards.add_durable_namespace(bus, &mut self.durable, name.namespace());
-            }
-        }
-        if channel.shared {
-            bus.router.shared.insert(id, ());
+        self.store.on_created(bus, channel);
+        self.unused.add(bus, id, channel);
+        if let Some(name) = channel.name_for_wildcards() {
+            self.wildcards.on_created(bus, &mut self.store, name.namespace());
         }
         if bus.membership().is_owner(id) {
             bus.router.homes.insert(id, Default::default());
@@ -142,8 +128,7 @@ impl Broker {
         expiry::set_timer(bus, id, None);
         expiry::start(bus, id);
         self.recounts.add(bus, id);
-        self.replication.apply_limits(bus, id);
-        self.durable.on_updated(bus, id);
+        self.store.on_updated(bus, id);
     }
 
     /// The adapters have closed the connections before a [`BrokerEvent::RevocationReported`].

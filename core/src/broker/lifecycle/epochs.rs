@@ -16,7 +16,7 @@ impl Broker {
         if self.shared.router.membership.apply(change) {
             self.begin_epoch(cx, &before);
         }
-        self.replication.check_cluster(&mut self.shared.bus(cx));
+        self.store.on_members_changed(&mut self.shared.bus(cx));
     }
 
     /// Takes the members from a snapshot. If that is of another cluster, which this node has `switched` to, nobody has ended.
@@ -26,7 +26,7 @@ impl Broker {
         if self.members().epoch() != previous.epoch() || !self.members().lives().eq(previous.lives()) {
             self.begin_epoch(cx, &previous.lives().filter(|_| !switched).collect::<Vec<_>>());
         }
-        self.replication.check_cluster(&mut self.shared.bus(cx));
+        self.store.on_members_changed(&mut self.shared.bus(cx));
     }
 
     /// The set of live nodes is no longer `before`, and this shard decides nothing more in the old epoch.
@@ -46,12 +46,12 @@ impl Broker {
         bus.router.authority.begin(bus.epoch());
         bus.router.asks.hold(true);
         self.epochs.abandon_steps();
-        self.replication.hold(&mut self.retired);
+        self.store.end_epoch(bus, &mut self.retired);
         self.retired.step(bus);
-        self.rebalance.start(bus, &mut self.replication);
-        self.webhooks.stop_all(bus);
+        self.rebalance.start(bus, &mut self.store);
+        self.webhooks.stop_all(bus, &mut self.store);
         self.feeds.on_epoch_ended();
-        self.wildcards.on_epoch_ended(bus, &mut self.durable);
+        self.wildcards.on_epoch_ended(bus);
         self.retry_postponed(cx);
         let bus = &mut self.shared.bus(cx);
         bus.remove_windows_of_ended_nodes();
@@ -59,7 +59,6 @@ impl Broker {
             self.departures.start(bus, &ended);
         }
         self.statistics.forget_nodes(bus, &mut self.readers, false);
-        self.durable.on_epoch(bus);
         // This node may be stopping, and other nodes become owners.
         counts::flush(bus);
         epochs::announce(bus, Step::Decide);
@@ -69,7 +68,7 @@ impl Broker {
     pub(in crate::broker) fn seal_if_ready(&mut self, cx: &mut Cx) {
         let (is_cleaned_up, bus) = (self.is_cleaned_up(), &mut self.shared.bus(cx));
         if self.epochs.pass_barriers(bus) && is_cleaned_up {
-            self.epochs.seal(bus, &self.replication);
+            self.epochs.seal(bus, &self.store);
             self.schedule_steps(cx);
         }
     }
@@ -89,8 +88,7 @@ impl Broker {
         let Some(logs) = self.epochs.continue_opening(bus) else { return };
         bus.router.authority.open(bus.epoch());
         self.summaries.on_epoch_opened(bus);
-        self.durable.on_epoch(bus);
-        self.replication.open_epoch(bus, logs);
+        self.store.open_epoch(bus, logs);
         self.subscriptions.request_again(bus, &mut self.readers);
         self.retry_postponed(cx);
         self.shared.router.ask_again(cx.out);
@@ -101,9 +99,9 @@ impl Broker {
     /// Primaries may have missed this shard's messages, and this shard their responses.
     pub(super) fn resume_histories(&mut self, cx: &mut Cx) {
         let bus = &mut self.shared.bus(cx);
-        bus.router.resend(bus.out);
+        self.store.resume(bus);
         self.readers.resume(bus, |key| self.subscriptions.is_granted(key));
-        self.webhooks.resume(bus, &mut self.replication);
+        self.webhooks.resume(bus, &mut self.store);
         self.imports.review_all(bus);
         self.wildcards.schedule(bus);
         self.update_feeds(cx);

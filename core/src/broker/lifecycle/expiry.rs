@@ -7,8 +7,7 @@ use crate::base::time::Time;
 use crate::broker::Broker;
 use crate::broker::bus::control::Proposer;
 use crate::broker::channels::expiry;
-use crate::broker::consumers::feeds::expiry as awaited;
-use crate::broker::consumers::feeds::expiry::Verdict;
+use crate::broker::consumers::feeds::expiry::waiting_feeds;
 use crate::context::Cx;
 use crate::model::catalogue::{Command, Removal};
 
@@ -25,9 +24,9 @@ impl Broker {
         if !expiry::check(bus, channel, asked, active) {
             return self.expiries.finish(bus, channel);
         }
-        match awaited::check(bus, &mut self.replication, channel, active) {
-            Verdict::Ask(feeds) => self.durable.query_awaited(bus, channel, bus.now, &feeds),
-            verdict => self.finish_expiry(cx, channel, cx.now, verdict == Verdict::Waits),
+        match waiting_feeds(bus, channel, active).as_slice() {
+            [] => self.finish_expiry(cx, channel, cx.now, false),
+            feeds => self.store.query_awaited(bus, channel, feeds),
         }
     }
 

@@ -7,8 +7,8 @@ use crate::context::Cx;
 
 impl Broker {
     pub(in crate::broker) fn with_feeds(&mut self, cx: &mut Cx, run: impl FnOnce(&mut Feeds, &mut Bus, &mut Parts)) {
-        let Broker { feeds, shared, replication, durable, presence, retired, .. } = self;
-        run(feeds, &mut shared.bus(cx), &mut Parts { replication, durable, presence, retired });
+        let Broker { feeds, shared, store, presence, retired, .. } = self;
+        run(feeds, &mut shared.bus(cx), &mut Parts { store, presence, retired });
         // They may have retired something.
         self.schedule_steps(cx);
     }

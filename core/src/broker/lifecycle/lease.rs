@@ -11,16 +11,14 @@ use crate::peer_message::{Order, PeerId};
 impl Broker {
     pub(in crate::broker) fn on_lease(&mut self, cx: &mut Cx, until: Time) {
         self.shared.router.authority.set_lease(until);
-        if cx.now < until && !mutant!(StaysClosed) {
-            // The lease can come back just after this shard has given up on it.
-            let suspended = self.replication.replace_suspended_epoch(0);
-            if suspended > 0 && suspended == self.members().epoch() {
-                self.shared.router.authority.open(suspended);
-                self.resume_histories(cx);
-            }
+        // The lease can come back just after this shard has given up on it.
+        let epoch = self.members().epoch();
+        if cx.now < until && !mutant!(StaysClosed) && self.shared.router.authority.resume(epoch) {
+            self.resume_histories(cx);
         }
         if self.shared.router.may_decide(cx.now) {
             self.retry_postponed(cx);
+            self.store.run_requests(&mut self.shared.bus(cx));
         }
         self.report_serving(cx);
     }
@@ -29,8 +27,7 @@ impl Broker {
     /// reconnect. The control plane reports an eviction too, but after a pause of the process client input can come first.
     #[inline]
     pub(crate) fn check_lease(&mut self, cx: &Cx) -> bool {
-        let suspended = self.shared.router.authority.suspend_if_expired(cx.now, || cx.config.out_after());
-        suspended.map(|epoch| self.replication.replace_suspended_epoch(epoch)).is_some()
+        self.shared.router.authority.suspend_if_expired(cx.now, || cx.config.out_after())
     }
 
     /// Shard 0, or a sibling that has heard of it sooner, reports the node's eviction with this number.
@@ -60,15 +57,14 @@ impl Broker {
                 bus.give_credit(credit);
             }
         }
-        let paused = bus.router.asks.clear().into_iter().chain(bus.router.outgoing.clear());
+        let paused = bus.router.asks.clear();
         bus.unthrottle(paused);
-        self.webhooks.stop_all(bus);
-        self.replication.reset(bus, &mut self.retired);
+        self.webhooks.stop_all(bus, &mut self.store);
+        self.store.reset(bus, &mut self.retired);
         bus.remove_windows(|_, _| true);
-        self.durable.reset();
-        self.durable.reset_shared(bus);
+
         self.feeds.reset(&mut self.retired);
-        self.wildcards.on_epoch_ended(bus, &mut self.durable);
+        self.wildcards.on_epoch_ended(bus);
         self.imports.reset(bus, &mut self.retired);
         self.named.reset(&mut self.retired);
         self.presence.reset(&mut self.retired);
@@ -83,7 +79,7 @@ impl Broker {
         router.authority = Default::default();
         self.departures = Default::default();
         self.retired.step(bus);
-        self.rebalance.start(bus, &mut self.replication);
+        self.rebalance.start(bus, &mut self.store);
         self.statistics.forget_nodes(bus, &mut self.readers, true);
         // What this shard sends from now on belongs to the next node session.
         bus.send_to_siblings(|| Order::Out(evictions));

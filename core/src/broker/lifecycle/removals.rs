@@ -7,7 +7,7 @@ use crate::broker::Broker;
 use crate::broker::bus::interface::{BrokerEvent, Key, NO_CONNECTION};
 use crate::broker::channels::expiry;
 use crate::context::Cx;
-use crate::model::catalogue::{DeletedChannels, Removal, RemovedName};
+use crate::model::catalogue::{DeletedChannels, Removal, RemovedChannel};
 
 impl Broker {
     /// If removing the channels takes more than one step, no change is acknowledged until it is done.
@@ -37,37 +37,27 @@ impl Broker {
 
     /// Removes a channel now if it is waiting for that.
     pub(super) fn complete_removal(&mut self, cx: &mut Cx, channel: ChannelId) {
-        if let Some(name) = self.removals.take(channel) {
-            self.remove_channel(cx, channel, name, Removal::Deleted);
+        if let Some(removed) = self.removals.take(channel) {
+            self.remove_channel(cx, channel, removed, Removal::Deleted);
         }
     }
 
-    pub(super) fn remove_channel(&mut self, cx: &mut Cx, channel: ChannelId, name: Option<RemovedName>, why: Removal) {
+    pub(super) fn remove_channel(&mut self, cx: &mut Cx, channel: ChannelId, removed: RemovedChannel, why: Removal) {
         let bus = &mut self.shared.bus(cx);
-        if let Some(RemovedName { name, had_latest_value: true }) = &name {
+        if let Some(name) = removed.name.as_ref().filter(|_| removed.had_latest_value) {
             self.wildcards.on_removed(bus, channel, name);
         }
         expiry::disown(bus, channel);
-        if let Some(key) = bus.router.durable.remove(&channel) {
-            if why == Removal::Deleted {
-                self.durable.discard(bus, key);
-            }
-            self.durable.remove_channel(bus, key);
-            self.unused.remove_durable(channel);
-        }
-        if bus.router.is_shared(channel) {
-            bus.router.shared.remove(&channel);
-            self.durable.unfollow_shared(bus, channel, u64::MAX);
-        }
+        self.unused.remove(channel);
         self.publisher_reports.remove_channel(bus, channel);
-        let expired = name.as_ref().filter(|_| why == Removal::TimedOut).map(|it| &it.name);
-        self.feeds.remove_source(bus, &self.replication, channel, expired);
-        self.replication.remove_channel(bus, channel);
-        self.webhooks.remove_channel(bus, channel);
+        let expired = removed.name.as_ref().filter(|_| why == Removal::TimedOut);
+        self.feeds.remove_source(bus, &mut self.store, channel, expired);
+        self.store.on_removed(bus, channel, &removed, why);
+        self.webhooks.remove_channel(bus, &mut self.store, channel);
         self.presence.remove_channel(channel);
         self.imports.remove(bus, channel);
         let local = bus.router.table.remove(channel);
-        bus.router.outgoing.remove(channel);
+
         bus.router.encoder.remove_label(channel);
         self.drop_history_queries(cx, Some(channel));
         let (Some(local), bus) = (local, &mut self.shared.bus(cx)) else { return };
@@ -80,7 +70,7 @@ impl Broker {
         let subscribers =
             local.receivers.iter().map(|(_, subscriber)| subscriber.conn).filter(|conn| *conn != NO_CONNECTION);
         let conns = publishers.chain(subscribers).collect();
-        bus.emit(BrokerEvent::ChannelRemoved { channel, name: name.map(|it| it.name), why, conns });
+        bus.emit(BrokerEvent::ChannelRemoved { channel, name: removed.name, why, conns });
     }
 
     /// No primary will respond to the queries about one channel, or about any.

@@ -25,12 +25,13 @@ impl Broker {
 
     /// On shard 0: whether all histories have had their replicas at some time since this node became live.
     pub(crate) fn was_replicated(&self) -> bool {
-        self.replication.was_complete()
+        self.store.was_replicated()
     }
 
     /// On shard 0: whether this node has started, and the replica of the durable channels that it has or needs does not vote yet.
     pub(crate) fn is_replica_starting(&self) -> bool {
-        self.catalogue().storage().founding.is_some() && self.own_node().is_some_and(|it| self.durable.is_starting(it))
+        self.catalogue().storage().founding.is_some()
+            && self.own_node().is_some_and(|it| self.store.partition().is_starting(it))
     }
 
     /// This node's id, while it is live.
@@ -52,7 +53,7 @@ impl Broker {
 
     /// Whether a durable channel exists or has existed.
     pub(crate) fn has_storage(&self) -> bool {
-        !self.shared.router.durable.is_empty() || self.catalogue().storage().is_in_use()
+        self.catalogue().has_storage()
     }
 
     pub(crate) fn evictions(&self) -> u64 {
@@ -76,8 +77,8 @@ impl Broker {
 
     /// Updates the gauges that are computed on demand.
     pub(crate) fn update_gauges(&mut self) {
-        self.replication.update_gauges(&mut self.shared.router);
+        self.store.update_gauges(&mut self.shared.router);
         self.shared.router.metrics.set_gauge(Gauge::Wildcards, self.wildcards.len() as u64);
-        self.feeds.update_metrics(&self.replication, &mut self.shared.router.metrics);
+        self.feeds.update_metrics(&self.store, &mut self.shared.router.metrics);
     }
 }

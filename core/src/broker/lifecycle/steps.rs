@@ -35,13 +35,13 @@ impl Broker {
         self.step_timer = None;
         let (was_cleaned_up, bus) = (self.is_cleaned_up(), &mut self.shared.bus(cx));
         self.readers.continue_resuming(bus, |key| self.subscriptions.is_granted(key));
-        self.webhooks.continue_resuming(bus, &mut self.replication);
+        self.webhooks.continue_resuming(bus, &mut self.store);
         self.epochs.continue_reporting(bus);
-        self.epochs.continue_sealing(bus, &self.replication);
+        self.epochs.continue_sealing(bus, &self.store);
         self.subscriptions.continue_rejecting(bus);
         self.webhooks.continue_stopping(bus);
         self.retired.step(bus);
-        self.rebalance.step(bus, &mut self.replication);
+        self.rebalance.step(bus, &mut self.store);
         if !self.departures.is_done() {
             // Channels that it had not reached yet may have sent messages to those nodes.
             self.departures.step(bus);

@@ -9,6 +9,8 @@ use crate::base::time::Time;
 pub(crate) struct Authority {
     lease: Time,
     opened: u64,
+    /// The epoch that was open when the lease was lost, or 0. It continues if the lease comes back.
+    suspended: u64,
     sealed: u64,
     spent: u64,
 }
@@ -16,7 +18,7 @@ pub(crate) struct Authority {
 impl Authority {
     /// For a node that is alone from the start, and therefore needs no lease.
     pub(crate) fn unlimited(epoch: u64) -> Self {
-        Authority { lease: Time::MAX, opened: epoch, sealed: 0, spent: 0 }
+        Authority { lease: Time::MAX, opened: epoch, ..Authority::default() }
     }
 
     /// When the node's lease expires.
@@ -63,12 +65,29 @@ impl Authority {
         self.lease = until;
     }
 
-    /// Closes the open epoch and returns it, if the lease expired at least `grace()` ago.
+    /// Closes the open epoch and returns true, if the lease expired at least `grace()` ago.
     #[inline]
-    pub(crate) fn suspend_if_expired(&mut self, now: Time, grace: impl FnOnce() -> Duration) -> Option<u64> {
+    pub(crate) fn suspend_if_expired(&mut self, now: Time, grace: impl FnOnce() -> Duration) -> bool {
         // An epoch may open before the first lease.
         let is_lost = now >= self.lease && self.lease > Time::ZERO && self.opened > 0 && now >= self.lease + grace();
-        is_lost.then(|| std::mem::take(&mut self.opened))
+        if is_lost {
+            self.suspended = std::mem::take(&mut self.opened);
+        }
+        is_lost
+    }
+
+    /// The lease is back. Opens the suspended epoch again and returns true, if that is the current one.
+    pub(crate) fn resume(&mut self, epoch: u64) -> bool {
+        let continues = std::mem::take(&mut self.suspended) == epoch && epoch > 0;
+        if continues {
+            self.opened = epoch;
+        }
+        continues
+    }
+
+    /// Whether an epoch is open, or will be as soon as there is a lease again.
+    pub(crate) fn is_open_or_suspended(&self, epoch: u64) -> bool {
+        epoch == self.opened.max(self.suspended)
     }
 
     /// A new epoch has begun. One that is not newer belongs to another cluster, which counts its epochs from the start.
@@ -88,7 +107,7 @@ impl Authority {
     }
 
     pub(crate) fn open(&mut self, epoch: u64) {
-        self.opened = epoch;
+        (self.opened, self.suspended) = (epoch, 0);
     }
 }
 
@@ -114,6 +133,10 @@ mod tests {
     fn an_epoch_is_suspended_once_after_the_grace_period() {
         let mut authority = serving();
         let mut suspend = |ms| authority.suspend_if_expired(Time::from_millis(ms), || Duration::from_millis(50));
-        assert_eq!([suspend(149), suspend(150), suspend(151)], [None, Some(3), None]);
+        assert_eq!([suspend(149), suspend(150), suspend(151)], [false, true, false]);
+        assert!(authority.is_open_or_suspended(3) && !authority.is_open(3));
+        let mut lost = authority;
+        assert!(!lost.resume(4) && !lost.is_open_or_suspended(3), "another epoch has begun");
+        assert!({ authority }.resume(3));
     }
 }

@@ -1,46 +1,107 @@
 //! Routing for channels with a history: to the primary, which assigns offsets, and from there to the subscribers.
 
+use std::collections::VecDeque;
+
 use bytes::Bytes;
 
 use super::{Router, Sender};
 use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, ClientId, ConnId};
 use crate::broker::history::Batch;
+use crate::broker::history::request::{StoreRequest, TaskOptions};
 use crate::broker::router::table::SlotIndex;
 use crate::codec::encoding::{Form, Place};
 use crate::codec::{frame, meta};
 use crate::effect::{Actions, Effect};
+use crate::peer_message::Order;
 use crate::peer_message::{Mail, Put};
 use crate::telemetry::metrics::Counter;
 
+/// The most requests for which the queue keeps memory while it is empty.
+const IDLE_REQUESTS: usize = 64;
+
+/// What a batch needs apart from its messages.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct BatchOptions<'a> {
+    pub(crate) idempotency_key: Option<u128>,
+    /// In a work queue: how long the tasks wait before a worker can take them, and their group.
+    pub(crate) delay_ms: u64,
+    pub(crate) group: Option<&'a str>,
+    /// Whether the receipt may be written before the deliveries. The caller must publish nothing else until it has the receipt.
+    pub(crate) is_receipt_first: bool,
+}
+
 impl Router {
-    /// Sends a batch to the channel's primary, and retains it until the primary confirms it.
-    /// In a work queue, its tasks become available after `delay_ms`.
-    pub(crate) fn store(&mut self, sender: Sender, key: Option<u128>, delay_ms: u64, frames: Bytes, out: &mut Actions) {
+    /// Passes a client's batch to the channel's history, and pauses the client while too many batches are unconfirmed.
+    pub(crate) fn store(&mut self, sender: Sender, options: BatchOptions, frames: Bytes, out: &mut Actions) {
         let accepted = if self.exports.is_some() { self.without_oversized(&sender, frames) } else { Some(frames) };
-        let (Some(frames), Sender { client: from, conn, channel, .. }) = (accepted, sender) else { return };
-        let number = self.outgoing.add_delayed(channel, Batch { from, key, frames }, delay_ms);
+        let (Some(frames), Sender { client: from, conn, channel, slot, .. }) = (accepted, sender) else { return };
+        let batch = Batch { from, key: options.idempotency_key, frames };
+        if self.table.at(slot).is_none_or(|local| local.has_primary) {
+            self.append_at_primary(channel, batch, Some(conn), out);
+        } else {
+            let group = options.group.map(str::to_owned);
+            self.append_here(channel, batch, TaskOptions { delay_ms: options.delay_ms, group });
+        }
         if self.outgoing.is_full(channel) && self.outgoing.pause(conn, channel) {
             self.metrics.increase(Counter::Paused, 1);
             out.emit(Effect::Pause { conn });
         }
-        if self.authority.is_open(self.membership.epoch()) {
-            self.send_to_primary(channel, number, Some(conn), out);
-        }
     }
 
-    /// Like [`Router::store`] for the records of a feed, which have no connection to pause. Returns the batch's number.
-    pub(crate) fn store_records(&mut self, feed: ChannelId, from: ClientId, frames: Bytes, out: &mut Actions) -> u64 {
-        let number = self.outgoing.add(feed, Batch { from, key: None, frames });
+    /// Sends a batch to the channel's primary, and retains it until the primary confirms it. Returns its number.
+    #[inline]
+    pub(in crate::broker) fn append_at_primary(
+        &mut self,
+        channel: ChannelId,
+        batch: Batch,
+        source: Option<ConnId>,
+        out: &mut Actions,
+    ) -> u64 {
+        let number = self.outgoing.add(channel, batch);
         if self.authority.is_open(self.membership.epoch()) {
-            self.send_to_primary(feed, number, None, out);
+            self.send_to_primary(channel, number, source, out);
         }
         number
     }
 
+    /// Hands a batch to this shard's store, which retains and repeats it. Returns its number.
+    pub(in crate::broker) fn append_here(&mut self, channel: ChannelId, batch: Batch, options: TaskOptions) -> u64 {
+        let batch = self.outgoing.reserve(channel, batch);
+        self.request_store(StoreRequest::Append(batch, options));
+        self.outgoing.last_number()
+    }
+
+    pub(in crate::broker) fn request_store(&mut self, request: StoreRequest) {
+        // Earlier requests have an order in the inbox, or wait for an epoch or a lease.
+        if self.store_requests.is_empty() {
+            self.inbox.push_back(Order::StoreRequests.into());
+        }
+        self.store_requests.push_back(request);
+    }
+
+    pub(in crate::broker) fn next_store_request(&mut self) -> Option<StoreRequest> {
+        let request = self.store_requests.pop_front();
+        if request.is_none() && self.store_requests.capacity() > IDLE_REQUESTS {
+            self.store_requests = VecDeque::new();
+        }
+        request
+    }
+
+    /// The epoch has ended, and readers repeat their requests in the next.
+    pub(in crate::broker) fn drop_store_reads(&mut self) {
+        self.store_requests.retain(|request| matches!(request, StoreRequest::Append(..)));
+    }
+
+    /// The node's session has ended. Returns the connections to resume.
+    pub(in crate::broker) fn drop_unconfirmed(&mut self) -> Vec<ConnId> {
+        self.store_requests.clear();
+        self.outgoing.clear()
+    }
+
     /// Sends an unconfirmed batch to its primary in the current epoch.
     fn send_to_primary(&mut self, channel: ChannelId, number: u64, source: Option<ConnId>, out: &mut Actions) {
-        let (epoch, primary) = (self.membership.members().epoch(), self.primary(channel));
+        let (epoch, primary) = (self.membership.members().epoch(), self.membership.owner(channel));
         let batch = self.outgoing.get(channel, number);
         debug_assert!(batch.is_some(), "batch {number} is not awaiting confirmation");
         let (Some((Batch { from, key, frames }, heard)), Some(primary)) = (batch, primary) else {

@@ -25,6 +25,8 @@ pub(super) mod registrations;
 mod relay;
 mod shares;
 mod skipping;
+
+pub(crate) use history::BatchOptions;
 pub(crate) mod table;
 
 use std::collections::VecDeque;
@@ -32,9 +34,9 @@ use std::collections::VecDeque;
 use bytes::{Bytes, BytesMut};
 
 use crate::base::id::{ChannelId, ClientId, ConnId, FIRST_SHARD, NodeSession, ShardId};
-use crate::base::shared_map::SharedMap;
 use crate::base::time::Time;
 use crate::broker::history::Outgoing;
+use crate::broker::history::request::StoreRequest;
 use crate::broker::router::assignments::Assignments;
 use crate::broker::router::authority::Authority;
 use crate::broker::router::flow_control::Windows;
@@ -141,10 +143,8 @@ pub(crate) struct Router {
     /// Local publishers of undeliverable messages. The caller drains this list. A call adds at most one entry per
     /// message in the batches it handles.
     pub(crate) refused: Vec<(ClientId, PublishError)>,
-    /// The durable channels and their storage keys. Requests for their primary go to this shard.
-    pub(crate) durable: SharedMap<ChannelId, u64>,
-    /// The channels whose history is in the engine.
-    pub(crate) shared: SharedMap<ChannelId, ()>,
+    /// What this shard's history store has yet to run.
+    store_requests: VecDeque<StoreRequest>,
     /// Subscribers for which messages are skipped.
     pub(crate) skipping: Skipping,
     /// Set on a node with `WRS_BRIDGE`.
@@ -194,8 +194,7 @@ impl Router {
             metrics: Metrics::default(),
             encoder: Encoder::new(),
             refused: Vec::new(),
-            durable: SharedMap::default(),
-            shared: SharedMap::default(),
+            store_requests: VecDeque::new(),
             skipping: Skipping::default(),
             exports: None,
             wildcards: WildcardTable::default(),
@@ -215,43 +214,6 @@ impl Router {
     #[inline]
     pub(crate) fn may_decide(&self, now: Time) -> bool {
         self.authority.may_decide(now, self.membership.epoch())
-    }
-
-    #[inline]
-    pub(crate) fn is_durable(&self, channel: ChannelId) -> bool {
-        !self.durable.is_empty() && self.durable.contains_key(&channel)
-    }
-
-    #[inline]
-    pub(crate) fn is_shared(&self, channel: ChannelId) -> bool {
-        !self.shared.is_empty() && self.shared.contains_key(&channel)
-    }
-
-    /// Whether the partition or the engine stores the channel's messages.
-    #[inline]
-    pub(crate) fn is_stored_outside(&self, channel: ChannelId) -> bool {
-        self.is_durable(channel) || self.is_shared(channel)
-    }
-
-    /// Like [`Membership::next_hop`]. Every shard takes the place of a durable or shared channel's primary.
-    pub(crate) fn next_hop(&self, message: &Mail) -> Option<PeerId> {
-        match message {
-            Mail::Put { channel, .. } | Mail::Read { channel, .. } | Mail::Unfollow { channel, .. }
-                if self.is_stored_outside(*channel) =>
-            {
-                None
-            }
-            _ => self.membership.next_hop(message),
-        }
-    }
-
-    /// Returns the next hop of a request to write or read a history.
-    fn primary(&self, channel: ChannelId) -> Option<PeerId> {
-        if self.is_stored_outside(channel) {
-            Some(PeerId::Shard(self.membership.shard()))
-        } else {
-            self.membership.owner(channel)
-        }
     }
 
     /// Publishes a message from a local client. After the last message of a read, call [`Router::flush`] and then drain
@@ -416,7 +378,7 @@ impl Router {
     fn send_frames(&mut self, batch: OpenBatch, mut frames: Bytes, messages: usize, out: &mut Actions) {
         let OpenBatch { sender, route, since } = batch;
         match route {
-            Route::Primary => self.store(sender, None, 0, frames, out),
+            Route::Primary => self.store(sender, BatchOptions::default(), frames, out),
             Route::Origins => self.reply(sender, frames, out),
             Route::To(To::Next) => self.assign(since, sender, Wish::Pull, frames, messages, out),
             Route::To(To::NextOther) => self.assign(since, sender, Wish::Request, frames, messages, out),

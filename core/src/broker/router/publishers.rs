@@ -4,6 +4,7 @@
 
 use bytes::{Bytes, BytesMut};
 
+use super::BatchOptions;
 use super::{Addressing, NewMessage, Router, Sender};
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
@@ -46,13 +47,13 @@ impl Router {
         now: Time,
         sender: Sender,
         way: FirstHop,
-        (key, delay_ms): (Option<u128>, u64),
+        options: BatchOptions,
         messages: impl Iterator<Item = NewMessage<'m>>,
         out: &mut Actions,
     ) {
         let Some((frames, count)) = self.encode_batch(now, sender.slot, messages, out) else { return };
         match way {
-            FirstHop::Kept => self.store(sender, key, delay_ms, frames, out),
+            FirstHop::Kept => self.store(sender, options, frames, out),
             FirstHop::Plain(To::Next | To::NextOther) => self.assign(now, sender, Wish::Request, frames, count, out),
             FirstHop::Plain(to @ (To::Everyone | To::Others)) => {
                 self.publish(sender, &frames, count, to == To::Everyone, out)

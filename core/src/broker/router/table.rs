@@ -123,6 +123,8 @@ pub struct Local {
     requests: BTreeSet<u64>,
     /// At the directory: whether other nodes have been told of more than one subscriber.
     pub(in crate::broker) has_several: bool,
+    /// See [`Channel::has_primary`].
+    pub(super) has_primary: bool,
 }
 
 impl Local {
@@ -296,7 +298,11 @@ impl SubscriptionTable {
     pub(crate) fn find_or_insert(&mut self, id: ChannelId, channel: &Channel, since: Time) -> SlotIndex {
         let has_history = channel.history.is_some();
         self.find(id).unwrap_or_else(|| {
-            self.open(id, channel.pattern.routing(), FirstHop::for_channel(channel), has_history, since)
+            let slot = self.open(id, channel.pattern.routing(), FirstHop::for_channel(channel), has_history, since);
+            if let Some(local) = self.at(slot) {
+                local.has_primary = channel.has_primary();
+            }
+            slot
         })
     }
 
@@ -324,6 +330,7 @@ impl SubscriptionTable {
             registrations: None,
             requests: BTreeSet::new(),
             has_several: false,
+            has_primary: true,
         };
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);

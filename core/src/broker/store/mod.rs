@@ -1,4 +1,173 @@
-//! The stores of histories.
+//! One interface to the three stores of histories: memory, disk and Redis.
+//!
+//! A feature never knows which store a channel has, and a store never calls a feature. Each call chooses the store with an
+//! exhaustive match, and results return as [`StoreEvent`]s, in order. Calls that need no state of the store are functions.
+//!
+//! | Module | Calls | Used by |
+//! |---|---|---|
+//! | `requests` | `append`, `read`, `unfollow`, `describe`, `close_if_empty` | publishers, readers, statistics, eviction |
+//! | `consumers` | `consume`, `read_next`, `set_offset` | webhooks |
+//! | `feeds` | `backlog`, `confirm` | feeds |
+//! | `wildcards` | `watch`, `read_latest` | wildcards |
+//! | `lifecycle` | changes of the catalogue and the cluster, peer messages, timers | `broker/lifecycle`, `broker/dispatch` |
+//!
+//! Work queues, backups and recovery exist only on disk, and use [`HistoryStore::partition`].
 
-pub(crate) mod disk;
-pub(super) mod memory;
+mod consumers;
+mod convert;
+mod disk;
+mod feeds;
+mod lifecycle;
+mod memory;
+mod redis;
+mod requests;
+mod wildcards;
+
+use std::collections::BTreeMap;
+
+use super::bus::Bus;
+use super::bus::interface::Key;
+use super::history::NumberedBatch;
+use super::history::event::{ConsumerEvent, StoreEvent};
+use super::history::page::after;
+use super::history::stream_end::REFUSED_OFFSET;
+use crate::base::cursor::{Cursor, LogId};
+use crate::base::id::{ChannelId, ClientId};
+use crate::model::catalogue::Catalogue;
+use crate::model::feed::FeedKey;
+use crate::model::storage::StorageError;
+use crate::peer_message::Ticket;
+use crate::settings::Config;
+use consumers::Consumers;
+use disk::Disk;
+use memory::Memory;
+use redis::Redis;
+
+pub(crate) use disk::messages::address;
+pub(super) use feeds::SourceId;
+pub(super) use requests::*;
+
+/// The publisher of all records of feeds. No client has this key.
+pub(super) const FEED_WRITER: Key = Key(0);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Kind {
+    Memory,
+    Disk,
+    Redis,
+}
+
+impl Kind {
+    /// A deleted channel counts as one in memory, where nothing responds for it.
+    fn of(catalogue: &Catalogue, channel: ChannelId) -> Self {
+        let (on_disk, in_redis) = (catalogue.storage_keys(), catalogue.shared_channels());
+        if !on_disk.is_empty() && on_disk.contains_key(&channel) {
+            Kind::Disk
+        } else if !in_redis.is_empty() && in_redis.contains_key(&channel) {
+            Kind::Redis
+        } else {
+            Kind::Memory
+        }
+    }
+}
+
+/// The histories of one shard.
+#[derive(Debug)]
+pub(super) struct HistoryStore {
+    memory: Memory,
+    disk: Box<Disk>,
+    redis: Redis,
+    consumers: Consumers,
+    /// The messages in `memory` that wait for each feed.
+    backlogs: BTreeMap<FeedKey, memory::Backlog>,
+}
+
+impl HistoryStore {
+    /// `is_alone`: the node serves from the start and has nobody to wait for.
+    pub(super) fn new(config: &Config, is_alone: bool) -> Self {
+        HistoryStore {
+            memory: Memory::new(config, is_alone),
+            disk: Box::new(Disk::new(config.storage_max)),
+            redis: Redis::default(),
+            consumers: Consumers::default(),
+            backlogs: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn partition(&self) -> &Disk {
+        &self.disk
+    }
+
+    pub(super) fn partition_mut(&mut self) -> &mut Disk {
+        &mut self.disk
+    }
+
+    #[cfg(test)]
+    pub(super) fn log(&self, channel: ChannelId) -> Option<&super::history::Copy> {
+        self.memory.log(channel)
+    }
+
+    /// A response of the partition is handled only after the events of the earlier ones. Otherwise a live message that nobody
+    /// wants could cancel the following that a later page has started.
+    pub(super) fn next_event(&mut self, bus: &mut Bus) -> Option<StoreEvent> {
+        loop {
+            match bus.next_store_event() {
+                Some(event) if self.accept(bus, &event) => return Some(event),
+                Some(_) => {}
+                None if self.disk.handle_next_response(bus) => {}
+                None => return None,
+            }
+        }
+    }
+
+    /// Keeps track of an event that is due. Returns false if its requester no longer waits for it.
+    fn accept(&mut self, bus: &mut Bus, event: &StoreEvent) -> bool {
+        let (channel, end) = match *event {
+            StoreEvent::Consumer(channel, ref event) => return self.accept_for_consumers(bus, channel, event),
+            StoreEvent::MayDeliver(channel) => {
+                self.check_backlogs(channel);
+                return true;
+            }
+            StoreEvent::Live(channel, ref batch) => (channel, Some(batch)),
+            StoreEvent::Interrupted(channel) => (channel, None),
+            _ => return true,
+        };
+        let kind = Kind::of(bus.catalogue, channel);
+        // A primary in memory reports to its consumers itself, and forgets its followers in each epoch.
+        if kind == Kind::Memory {
+            return true;
+        }
+        if self.consumers.has(channel) {
+            let end = end.map_or(u64::MAX, |batch| after(batch.before, &batch.frames).offset);
+            bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::Advanced(end)));
+        } else if !has_readers(bus, channel) {
+            self.stop_following(bus, channel, Ticket(u64::MAX));
+        }
+        true
+    }
+}
+
+/// Whether this shard's readers follow a channel. A new epoch makes them forget that they did.
+fn has_readers(bus: &Bus, channel: ChannelId) -> bool {
+    let reading = bus.router.table.get(channel).and_then(|local| local.reading.as_deref());
+    reading.is_some_and(|reading| reading.followed != Ticket(0))
+}
+
+/// The confirmation that refuses a batch, if a client has published it to a feed.
+fn refusal_by_feed(bus: &Bus, channel: ChannelId, from: ClientId) -> Option<Cursor> {
+    let is_refused = bus.catalogue.feeds().is_feed(channel) && Key::of(from) != FEED_WRITER;
+    is_refused.then(|| Cursor { edition: LogId::of_bits(0), offset: REFUSED_OFFSET })
+}
+
+/// Reports the result of a batch that the store has retained, unless its channel or the node's session has ended since.
+fn finish_append(bus: &mut Bus, batch: NumberedBatch, result: Result<Cursor, StorageError>) {
+    if bus.router.outgoing.release(&batch) {
+        report_stored(bus, batch, result);
+    }
+}
+
+fn report_stored(bus: &mut Bus, batch: NumberedBatch, result: Result<Cursor, StorageError>) {
+    let resumed = bus.router.outgoing.resumed(batch.channel);
+    bus.unthrottle(resumed);
+    bus.report_store(StoreEvent::Stored(batch, result));
+}

@@ -46,7 +46,7 @@ fn a_publish_leaves_no_entry() {
 fn a_read_leaves_no_entry() {
     let (mut rig, grant) = shard_with_channel(HISTORY);
     let tag = Tag { adapter: ADAPTER, key: rig.call(|broker, cx| broker.next_key(cx)) };
-    rig.call(|broker, cx| broker.read(cx, tag, &grant, consumers::readers::position_of(Since::Now)));
+    rig.call(|broker, cx| broker.read(cx, tag, &grant, history::request::position_of(Since::Now)));
     assert_eq!(entries(&rig), 1);
     rig.call(|broker, cx| broker.end_read(cx, tag.key));
     assert_eq!(entries(&rig), 0);

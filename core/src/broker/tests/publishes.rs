@@ -30,27 +30,3 @@ fn an_assignment_looks_only_at_the_receipts_of_its_publisher() {
     }
     assert_eq!(LOOKUPS.get(), PUBLISHERS);
 }
-
-#[test]
-fn the_delay_of_a_publish_that_adds_no_batch_does_not_apply_to_another() {
-    let mut rig = Rig::new(1);
-    let grant = rig.create(Pattern::PubSub, None, HISTORY);
-    let deleted = Grant::configured(ChannelId::from_bits(0xDEAD, 4), May::ALL);
-    for (grant, delay_ms) in [(grant.clone(), 0), (deleted, 60_000), (grant.clone(), 5)] {
-        rig.call(|broker, cx| {
-            let publisher =
-                Publisher { tag: Tag { adapter: ADAPTER, key: broker.next_key(cx) }, grant, conn: conn(1), from: FROM };
-            let options = BatchOptions { delay_ms, ..BatchOptions::default() };
-            broker.publish_batch(
-                cx,
-                &publisher,
-                options,
-                MetaRef::default(),
-                std::iter::once((Kind::Text, &b"task"[..])),
-            );
-        });
-    }
-    let outgoing = &rig.broker.shared.router.outgoing;
-    let delays = outgoing.open().into_iter().map(|(channel, number)| outgoing.delay_ms(channel, number));
-    assert_eq!(delays.collect::<Vec<_>>(), [0, 5]);
-}

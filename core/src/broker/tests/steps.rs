@@ -241,7 +241,7 @@ fn pending_reads_are_repeated_in_steps() {
     for _ in 0..MANY {
         rig.call(|broker, cx| {
             let tag = Tag { adapter: ADAPTER, key: broker.next_key(cx) };
-            broker.read(cx, tag, &grant, consumers::readers::position_of(Since::All));
+            broker.read(cx, tag, &grant, history::request::position_of(Since::All));
         });
     }
     rig.change(Command::Node(NodeChange::Gone { life: NodeSession(2), closed: true }));
@@ -275,7 +275,7 @@ fn an_eviction_frees_logs_and_the_subscription_table_in_steps() {
     rig.order(Order::Out(1));
     rig.notifications();
     assert_eq!(rig.broker.locals().count(), 0);
-    assert!(grants.iter().all(|grant| rig.broker.replication.log(grant.channel()).is_none()));
+    assert!(grants.iter().all(|grant| rig.broker.store.log(grant.channel()).is_none()));
     // Each channel has a log and the time of its last use. Unless it is idle, it also has a primary's state and a slot.
     let iterations = rig.iterations_until(|rig| rig.broker.retired.is_empty());
     assert!((2 * MANY / STEP..=4 * MANY / STEP).contains(&iterations), "{iterations}");

@@ -125,28 +125,6 @@ fn a_snapshot_with_a_later_revision_keeps_the_channel_and_its_data() {
 }
 
 #[test]
-fn the_index_of_durable_channels_is_shared_and_keeps_a_channel_until_its_removal() {
-    let mut pair = Pair::new();
-    let is_shared = |pair: &Pair, number| {
-        let [gate, sibling] = [&pair.gate, &pair.sibling].map(|rig| rig.broker.shared.router.durable.get(&id(number)));
-        std::ptr::eq(gate.unwrap(), sibling.unwrap())
-    };
-    pair.change((1..=200).map(create_durable));
-    assert!(is_shared(&pair, 200));
-
-    // Shard 0 removes all channels in one step, and its sibling needs several.
-    pair.sibling.config.list_chunk = 8;
-    pair.change([Command::Reset, create_durable(199)]);
-    assert!(pair.sibling.broker.shared.router.is_durable(id(200)));
-    while !pair.sibling.broker.removals.is_empty() {
-        pair.sibling.call(|broker, cx| broker.run_steps(cx));
-    }
-    pair.change([create_durable(201)]);
-    assert!(is_shared(&pair, 199) && !pair.sibling.broker.shared.router.is_durable(id(200)));
-    pair.assert_channels([199, 201].into_iter());
-}
-
-#[test]
 fn a_revocation_ends_connections_even_if_it_is_lifted_at_once() {
     let (mut pair, user) = (Pair::new(), Arc::<str>::from("ada"));
     let validity = Validity { issued: 0, expires: 1_000, ends_at: 1_000_000 };

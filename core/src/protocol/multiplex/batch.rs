@@ -57,7 +57,7 @@ impl Session<'_, '_> {
     #[inline]
     pub(super) fn submit_or_hold(&mut self, parsed: Parsed) {
         let parsed = match parsed {
-            Ok(Operation::Channel(operation)) if self.io.broker.has_durable_channels() => {
+            Ok(Operation::Channel(operation)) if self.io.broker.may_prefer_batches() => {
                 match self.hold_publish(operation) {
                     Some(operation) => Ok(Operation::Channel(operation)),
                     None => return,

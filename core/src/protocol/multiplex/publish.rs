@@ -17,7 +17,8 @@ use crate::api::scope_key;
 use crate::auth::grant::{Denied, Intent};
 use crate::base::cursor::Cursor;
 use crate::broker::bus::interface::{Key, Notification};
-use crate::broker::clients::publishes::{BatchOptions, Publisher};
+use crate::broker::clients::publishes::Publisher;
+use crate::broker::router::BatchOptions;
 use crate::broker::router::NewMessage;
 use crate::codec::meta::{MessageMeta, MetaRef};
 use crate::model::name::ChannelRef;
@@ -93,13 +94,14 @@ impl Session<'_, '_> {
                 NewMessage { kind, payload, meta },
             ),
             None => {
-                let options =
-                    BatchOptions { idempotency_key: key, delay_ms: message.delay_ms, ..BatchOptions::default() };
+                let options = BatchOptions {
+                    idempotency_key: key,
+                    delay_ms: message.delay_ms,
+                    group: group.as_deref(),
+                    is_receipt_first: false,
+                };
                 let messages = std::iter::once((kind, payload)).chain(joined.messages());
                 self.io.broker.publish_batch(&mut self.io.cx, &publisher, options, meta, messages);
-                if let Some(group) = &group {
-                    self.io.broker.group_batch(&publisher, group);
-                }
             }
         }
         let (key, channel) = (publisher.tag.key, operation.channel.clone());

@@ -1,8 +1,7 @@
 //! Finds out which of some channels are empty and unused in the whole cluster, and deletes them.
 //!
 //! It asks for the ends of their histories first and for their last use second, so a message that arrives in between counts as a
-//! use. A channel about which anything is unknown stays. A durable channel is first closed in the store, which checks in the same step
-//! that it is still empty, so no confirmed message is deleted with it.
+//! use. A channel about which anything is unknown stays. The store closes a channel before it is deleted.
 
 use std::time::Duration;
 
@@ -13,7 +12,7 @@ use crate::broker::bus::Bus;
 use crate::broker::bus::control::Proposer;
 use crate::broker::bus::interface::Description;
 use crate::broker::channels::statistics::{Purpose, local_count};
-use crate::control_plane::LEASE_KEY_SINCE;
+use crate::broker::store;
 use crate::model::catalogue::{Command, Removal};
 use crate::peer_message::Ticket;
 use crate::users::namespaces::Namespaces;
@@ -54,7 +53,7 @@ pub(super) fn is_candidate(bus: &Bus, namespaces: &Namespaces, channel: ChannelI
         && namespace().is_some_and(|namespace| namespace.settings.pattern.is_some())
         && catalogue.hooks().of(channel).next().is_none()
         && catalogue.passes().of(channel).next().is_none()
-        && (!bus.router.is_durable(channel) || bus.members().iter().all(|(_, it)| it.version >= LEASE_KEY_SINCE))
+        && store::can_close(bus, channel)
 }
 
 pub(super) fn delete(bus: &mut Bus, parts: &mut Parts, inspection: Ticket, id: ChannelId) {
@@ -93,8 +92,7 @@ impl Inspection {
             _ if bus.now >= self.deadline => {}
             Stage::HistoryEnds => {
                 let is_empty = |channel: &ChannelId| {
-                    bus.retention(*channel).is_none()
-                        || bus.router.is_shared(*channel)
+                    !store::deletes_messages(bus, *channel)
                         || description.ends.get(channel).is_some_and(|end| end.offset == 0)
                 };
                 let empty = channels.filter(is_empty).collect();
@@ -112,10 +110,7 @@ impl Inspection {
                 unused.truncate(self.wanted);
                 self.stage = Stage::Deleting(unused.len());
                 for (id, _) in unused {
-                    match bus.router.is_durable(id) {
-                        true => parts.durable.close_if_empty(bus, self.id, id),
-                        false => delete(bus, parts, self.id, id),
-                    }
+                    parts.store.close_if_empty(bus, self.id, id);
                 }
             }
             Stage::Deleting(_) => debug_assert!(false, "no query is pending"),

@@ -1,7 +1,7 @@
 //! On shard 0: deletes channels that first use has created and that hold nothing. Their next use creates them again.
 //!
 //! Reading creates a channel, so one user could otherwise take up all channels of a namespace or of the cluster. A creation that
-//! would exceed a limit waits while a [`Search`] looks for such channels, and an [`Inspection`] deletes them. Durable
+//! would exceed a limit waits while a [`Search`] looks for such channels, and an [`Inspection`] deletes them. Some
 //! channels do not expire by default, so a [`Sweep`] looks for empty ones even below the limits.
 
 mod inspection;
@@ -17,7 +17,7 @@ use crate::broker::bus::control::{ControlRequests, Proposal};
 use crate::broker::bus::interface::Description;
 use crate::broker::bus::{Bus, Timer};
 use crate::broker::consumers::readers::Readers;
-use crate::broker::store::disk::Durable;
+use crate::broker::store::{self, HistoryStore};
 use crate::model::catalogue::Command;
 use crate::model::channel::Channel;
 use crate::peer_message::Ticket;
@@ -30,7 +30,7 @@ use sweep::Sweep;
 pub(in crate::broker) struct Parts<'a> {
     pub(in crate::broker) control: &'a mut ControlRequests,
     pub(in crate::broker) statistics: &'a mut Statistics,
-    pub(in crate::broker) durable: &'a mut Durable,
+    pub(in crate::broker) store: &'a mut HistoryStore,
     pub(in crate::broker) readers: &'a mut Readers,
     pub(in crate::broker) namespaces: &'a Namespaces,
 }
@@ -70,15 +70,19 @@ impl UnusedChannels {
         self.advance(bus, parts);
     }
 
-    /// A durable channel was created, or was read from a snapshot.
-    pub(in crate::broker) fn add_durable(&mut self, bus: &mut Bus, id: ChannelId, channel: &Channel) {
-        if bus.is_first_shard() && channel.is_created_on_use() && channel.timeout_ms.is_none() {
+    /// A channel was created, or was read from a snapshot.
+    pub(in crate::broker) fn add(&mut self, bus: &mut Bus, id: ChannelId, channel: &Channel) {
+        if bus.is_first_shard()
+            && store::is_permanent(channel)
+            && channel.is_created_on_use()
+            && channel.timeout_ms.is_none()
+        {
             let at = earlier(self.timer, Some(self.sweep.add(bus.now, id)));
             bus.set_timer(&mut self.timer, Timer::UnusedChannels, at);
         }
     }
 
-    pub(in crate::broker) fn remove_durable(&mut self, channel: ChannelId) {
+    pub(in crate::broker) fn remove(&mut self, channel: ChannelId) {
         self.sweep.remove(channel);
     }
 
@@ -110,7 +114,7 @@ impl UnusedChannels {
         self.advance(bus, parts);
     }
 
-    /// The store has closed a durable channel of an inspection, or has not.
+    /// The store has closed a channel of an inspection, or has not.
     pub(in crate::broker) fn on_inspected(
         &mut self,
         bus: &mut Bus,

@@ -6,6 +6,7 @@ use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{Notification, Tag};
+use crate::broker::history::Batch;
 use crate::broker::history::stream_end::take_end_of_batch;
 use crate::broker::router::export::{BRIDGE, export};
 use crate::codec::message::Kind;
@@ -32,12 +33,11 @@ pub(in crate::broker) fn refuse_oversized<'m>(
     is_refused
 }
 
-/// Exports a batch that its primary has just confirmed. A history may refuse a batch, so it does not go out earlier. The end of a
+/// Exports a batch that the store has just confirmed. A history may refuse a batch, so it does not go out earlier. The end of a
 /// stream stays in this cluster.
 #[inline(never)]
-pub(in crate::broker) fn on_stored(bus: &mut Bus, channel: ChannelId, number: u64) {
+pub(in crate::broker) fn on_stored(bus: &mut Bus, channel: ChannelId, batch: &Batch) {
     if let Some(name) = bus.router.exports.as_ref().and_then(|exports| exports.exported(bus.catalogue, channel))
-        && let Some((batch, _)) = bus.router.outgoing.get(channel, number)
         && batch.from.serial != BRIDGE
     {
         let mut frames = batch.frames.clone();

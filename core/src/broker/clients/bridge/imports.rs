@@ -19,6 +19,7 @@ use crate::bridge::{Control, WINDOW_BYTES};
 use crate::broker::bus::interface::{Key, ShardAddr};
 use crate::broker::bus::retired::Retired;
 use crate::broker::bus::{Bus, Timer};
+use crate::broker::router::BatchOptions;
 use crate::broker::router::Sender;
 use crate::broker::router::export::BRIDGE;
 use crate::codec::encoding::Form;
@@ -198,7 +199,9 @@ fn publish(bus: &mut Bus, channel: ChannelId, key: Option<u128>, frames: Bytes) 
     let (count, bytes) = frame::own(&frames).fold((0, 0), |(count, bytes), (_, it)| (count + 1, bytes + it.len()));
     bus.metrics().messages_in(Routing::PubSub, count as u64, bytes);
     match bus.retention(channel) {
-        Some(_) => bus.router.store(sender, key, 0, frames, bus.out),
+        Some(_) => {
+            bus.router.store(sender, BatchOptions { idempotency_key: key, ..BatchOptions::default() }, frames, bus.out)
+        }
         None => bus.router.publish_in_cluster(sender, &frames, count, true, bus.out),
     }
 }

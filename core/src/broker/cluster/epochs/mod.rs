@@ -21,7 +21,7 @@ use crate::broker::bus::Bus;
 use crate::broker::directory::interest;
 use crate::broker::history::ReportedLogs;
 use crate::broker::router::owner::home_of;
-use crate::broker::store::memory::Replication;
+use crate::broker::store::HistoryStore;
 use crate::peer_message::directory::DirectoryMessage;
 use crate::peer_message::{CopyAt, Ledger, Mail, Order, PeerId, Step};
 use opening::Opening;
@@ -113,14 +113,14 @@ impl Epochs {
     }
 
     /// Starts to collect this shard's subscriptions and logs for shard 0.
-    pub(in crate::broker) fn seal(&mut self, bus: &mut Bus, replication: &Replication) {
+    pub(in crate::broker) fn seal(&mut self, bus: &mut Bus, store: &HistoryStore) {
         bus.router.authority.seal(bus.epoch());
         self.sealing = Some(Sealing::default());
-        self.continue_sealing(bus, replication);
+        self.continue_sealing(bus, store);
     }
 
-    pub(in crate::broker) fn continue_sealing(&mut self, bus: &mut Bus, replication: &Replication) {
-        if let Some(ledger) = self.sealing.as_mut().and_then(|sealing| sealing.step(bus, replication)) {
+    pub(in crate::broker) fn continue_sealing(&mut self, bus: &mut Bus, store: &HistoryStore) {
+        if let Some(ledger) = self.sealing.as_mut().and_then(|sealing| sealing.step(bus, store)) {
             self.sealing = None;
             bus.send_to_shard(FIRST_SHARD, Order::Sealed(bus.epoch(), Box::new(ledger)));
         }

@@ -6,7 +6,7 @@ use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::Key;
 use crate::broker::router::table::SlotIndex;
-use crate::broker::store::memory::Replication;
+use crate::broker::store::HistoryStore;
 use crate::peer_message::{Ledger, Seat};
 
 #[derive(Debug, Default)]
@@ -20,8 +20,8 @@ pub(super) struct Sealing {
 
 impl Sealing {
     /// Returns the result once it is complete.
-    pub(super) fn step(&mut self, bus: &Bus, replication: &Replication) -> Option<Ledger> {
-        let (has_subscriptions, has_logs) = (self.add_subscriptions(bus), self.add_logs(bus, replication));
+    pub(super) fn step(&mut self, bus: &Bus, store: &HistoryStore) -> Option<Ledger> {
+        let (has_subscriptions, has_logs) = (self.add_subscriptions(bus), self.add_logs(bus, store));
         (has_subscriptions && has_logs).then(|| std::mem::take(&mut self.ledger))
     }
 
@@ -48,8 +48,8 @@ impl Sealing {
         true
     }
 
-    fn add_logs(&mut self, bus: &Bus, replication: &Replication) -> bool {
-        let mut logs = replication.inventory(bus, self.last_log);
+    fn add_logs(&mut self, bus: &Bus, store: &HistoryStore) -> bool {
+        let mut logs = store.inventory(bus, self.last_log);
         self.ledger.copies.extend(logs.by_ref().take(bus.step_size()));
         self.last_log = self.ledger.copies.last().map(|log| log.channel);
         logs.next().is_none()

@@ -2,13 +2,9 @@
 
 use std::sync::Arc;
 
-use wrs_storage::protocol::Waiting;
-
 use super::Parts;
 use super::collector::Collector;
-use super::durable_sources::DurableSources;
 use super::handover::Handover;
-use super::memory_sources::MemorySources;
 use super::outbox::{Origin, Outbox};
 use super::reporter::Reporter;
 use super::rows::Rows;
@@ -20,7 +16,7 @@ use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{Key, ShardAddr};
 use crate::broker::bus::retired::Retired;
 use crate::broker::history::page::StoredBatch;
-use crate::broker::store::memory::Replication;
+use crate::broker::store::HistoryStore;
 use crate::model::feed::Feed;
 use crate::model::occupancy::{OccupancyPage, Row};
 use crate::model::storage::StorageError;
@@ -34,8 +30,7 @@ pub(super) struct Lane {
     /// Whether this shard knows its role in the current epoch.
     has_role: bool,
     outbox: Outbox,
-    memory: MemorySources,
-    durable: DurableSources,
+
     /// `None` if the feed collects only messages.
     reporter: Option<Reporter>,
     /// `None` in addition unless this shard is the feed's primary or stands by.
@@ -51,16 +46,14 @@ impl Lane {
             feed: Arc::clone(feed),
             has_role: false,
             outbox: Outbox::new(bus, id),
-            memory: MemorySources::new(feed.key),
-            durable: DurableSources::new(feed.key),
             reporter: feed.events.follows_subscribers().then(|| Reporter::new(bus, feed)),
             collector: None,
             handover: Handover::default(),
         }
     }
 
-    pub(super) fn close(mut self, bus: &mut Bus, parts: &mut Parts) {
-        self.durable.set_primary(bus, parts.durable, false);
+    pub(super) fn close(self, bus: &mut Bus, parts: &mut Parts) {
+        parts.store.remove_feed(bus, self.feed.key);
         self.retire(parts.retired);
     }
 
@@ -87,7 +80,7 @@ impl Lane {
         let Some((primary, standby)) = bus.membership().placement(self.id) else { return };
         let (is_primary, is_standby) = (primary == bus.addr(), standby == Some(bus.addr()));
         self.has_role = true;
-        self.durable.set_primary(bus, parts.durable, is_primary && self.feed.events.message);
+        parts.store.set_feed_owner(bus, self.feed.key, is_primary && self.feed.events.message);
         if self.reporter.is_some() && (is_primary || is_standby && !mutant!(HasNoStandby)) {
             self.collector.get_or_insert_with(|| Collector::new(bus, &self.feed)).take_role(bus, primary, standby);
         } else if let Some(collector) = self.collector.take() {
@@ -105,58 +98,51 @@ impl Lane {
         }
         let is_settled = !self.outbox.has_changes();
         let primary = self.reporter.as_ref().and_then(Reporter::primary);
-        let deadlines = [
-            primary.and_then(|primary| self.handover.step(bus, self.feed.key, primary)),
-            self.reporter.as_mut().and_then(|reporter| reporter.step(bus, parts.presence, is_settled)),
-            self.collector.as_mut().and_then(|collector| collector.step(bus, &mut self.outbox)),
-            self.memory.step(bus, parts.replication, &mut self.outbox),
-            self.outbox.send(bus),
-        ];
-        self.durable.step(bus, parts.durable);
+        let handover = primary.and_then(|primary| self.handover.step(bus, self.feed.key, primary));
+        let reports = self.reporter.as_mut().and_then(|reporter| reporter.step(bus, parts.presence, is_settled));
+        let changes = self.collector.as_mut().and_then(|collector| collector.step(bus, &mut self.outbox));
+        for _ in 0..bus.step_size() {
+            let Some((source, waiting)) = parts.store.backlog(bus, self.feed.key, self.outbox.has_room(bus)) else {
+                break;
+            };
+            self.outbox.push_waiting(bus, source, &waiting);
+        }
+        let (next_batch, has_room) = (self.outbox.send(bus), self.outbox.has_room(bus));
+        let deadlines =
+            [handover, reports, changes, next_batch, parts.store.advance_backlog(bus, self.feed.key, has_room)];
         deadlines.into_iter().fold(None, earlier)
     }
 
     /// The feed's name, its records, its lost messages, and the messages that wait for it.
-    pub(super) fn metrics(&self, replication: &Replication) -> (String, [u64; 3]) {
+    pub(super) fn metrics(&self, store: &HistoryStore) -> (String, [u64; 3]) {
         let (stored, lost) = self.outbox.totals();
-        (self.name.clone(), [stored, lost, self.memory.lag(replication) + self.durable.lag()])
+        (self.name.clone(), [stored, lost, store.lag(self.feed.key)])
     }
 
     // Messages.
 
-    pub(super) fn on_committed(
-        &mut self,
-        bus: &Bus,
-        replication: &Replication,
-        source: ChannelId,
-        batch: &StoredBatch,
-    ) {
-        self.memory.on_committed(bus, replication, &mut self.outbox, source, batch);
+    pub(super) fn on_committed(&mut self, bus: &Bus, store: &mut HistoryStore, source: ChannelId, batch: &StoredBatch) {
+        if let Some(name) = bus.catalogue.name_of(source)
+            && let Some(id) = store.take_committed(self.feed.key, (source, batch), self.outbox.has_room(bus))
+        {
+            self.outbox.push_messages(bus, name.as_str(), (batch.before, batch.time), &batch.frames, id);
+        }
     }
 
-    pub(super) fn check_source(&mut self, replication: &Replication, source: ChannelId) {
-        self.memory.check(replication, source);
-    }
-
+    /// The messages of an `expired` source that were committed since its last check are copied even if the outbox is full.
     pub(super) fn remove_source(
         &mut self,
         bus: &Bus,
-        replication: &Replication,
+        store: &mut HistoryStore,
         source: ChannelId,
         expired: Option<&ChannelName>,
     ) {
-        if let Some(name) = expired {
-            self.memory.copy_rest(bus, replication, &mut self.outbox, (source, name));
+        while let Some(name) = expired.filter(|_| self.outbox.has_reserve(bus))
+            && let Some((id, waiting)) = store.take_rest(bus, self.feed.key, (source, name))
+        {
+            self.outbox.push_waiting(bus, id, &waiting);
         }
-        self.outbox.count_lost(self.memory.remove(replication, source));
-    }
-
-    pub(super) fn on_waiting(&mut self, bus: &Bus, sources: &[Waiting], lag: u64) {
-        self.durable.on_waiting(bus, &mut self.outbox, sources, lag);
-    }
-
-    pub(super) fn on_positions_written(&mut self, is_written: bool) {
-        self.durable.on_written(is_written);
+        self.outbox.count_lost(store.remove_source(self.feed.key, source));
     }
 
     pub(super) fn is_sending(&self, number: u64) -> bool {
@@ -164,18 +150,21 @@ impl Lane {
     }
 
     /// Returns whether more work waits than gathers during one batch.
-    pub(super) fn on_stored(&mut self, bus: &mut Bus, parts: &mut Parts, result: Result<(), StorageError>) -> bool {
-        let Lane { outbox, memory, durable, .. } = self;
-        let is_alone = bus.members().owners().nth(1).is_none();
-        let was_limited = outbox.finish(bus, result, |origin| match origin {
-            Origin::Memory(source, cursor) => memory.on_stored(parts.replication, source, cursor, is_alone),
-            Origin::Durable => durable.on_stored(),
+    pub(super) fn on_stored(
+        &mut self,
+        bus: &mut Bus,
+        store: &mut HistoryStore,
+        result: Result<(), StorageError>,
+    ) -> bool {
+        let feed = self.feed.key;
+        let was_limited = self.outbox.finish(bus, result, |origin| match origin {
+            Origin::Source(source, cursor) => store.confirm(bus, feed, source, cursor),
             Origin::Change => {}
         });
         if result.is_err() {
-            durable.refresh_lag(bus, parts.durable);
+            store.refresh_lag(bus, feed);
         }
-        was_limited || memory.is_behind() || durable.is_due()
+        was_limited || store.is_behind(feed)
     }
 
     // Subscribers.

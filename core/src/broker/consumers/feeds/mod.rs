@@ -1,13 +1,11 @@
 //! Feeds: channels that collect the messages and the occupancy of many sources (ADR 23).
 //!
-//! Every shard has one [`Lane`] per feed, and writes its records to the feed like any publisher.
+//! Every shard has one [`Lane`] per feed. It takes the feed's backlog from the history store, and writes records like any publisher.
 //!
 //! | Module | Contents |
 //! |---|---|
 //! | `lane` | one feed on one shard, and the order of its parts' work |
 //! | `outbox` | the records that the feed has not confirmed |
-//! | `memory_sources` | at a source's primary: copies its history |
-//! | `durable_sources` | at the feed's primary: copies the histories in the partition |
 //! | `reporter` | on every shard: its subscribers of the sources |
 //! | `collector` | at the feed's primary and its standby: the sum of those reports |
 //! | `handover` | passes on what a former collector knew |
@@ -16,20 +14,18 @@
 //! | `expiry` | whether waiting messages keep a source from expiring |
 
 mod collector;
-mod durable_sources;
+
 pub(in crate::broker) mod expiry;
 mod handover;
 mod lane;
 mod listings;
-mod memory_sources;
+
 mod outbox;
 mod reporter;
 mod rows;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::time::Duration;
-
-use wrs_storage::protocol::Waiting;
 
 use crate::auth::identity::Identity;
 use crate::base::allowance::next_iteration;
@@ -42,8 +38,7 @@ use crate::broker::bus::{Bus, Timer};
 use crate::broker::history::page::StoredBatch;
 use crate::broker::presence::Presence;
 use crate::broker::router::Sender;
-use crate::broker::store::disk::Durable;
-use crate::broker::store::memory::Replication;
+use crate::broker::store::HistoryStore;
 use crate::model::feed::FeedKey;
 use crate::model::members::Members;
 use crate::model::occupancy::Row;
@@ -53,8 +48,6 @@ use crate::telemetry::metrics::Metrics;
 use lane::Lane;
 use listings::Listings;
 
-/// The publisher of all records. No client has this key.
-pub(in crate::broker) const WRITER: Key = Key(0);
 /// How long records and changes gather before they are sent.
 const GATHER: Duration = Duration::from_millis(2);
 /// How often a request is repeated that a shard may have ignored, and how often a blocked part tries again.
@@ -71,8 +64,7 @@ fn pending_bytes_max(bus: &Bus) -> usize {
 
 /// The other parts of the broker that feeds use.
 pub(in crate::broker) struct Parts<'a> {
-    pub(in crate::broker) replication: &'a mut Replication,
-    pub(in crate::broker) durable: &'a mut Durable,
+    pub(in crate::broker) store: &'a mut HistoryStore,
     pub(in crate::broker) presence: &'a Presence,
     pub(in crate::broker) retired: &'a mut Retired,
 }
@@ -81,8 +73,6 @@ pub(in crate::broker) struct Parts<'a> {
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Feeds {
     lanes: BTreeMap<FeedKey, Box<Lane>>,
-    /// Deleted feeds whose positions are being removed, each with the last source that was visited.
-    deleted: VecDeque<(FeedKey, Option<ChannelId>)>,
     listings: Listings,
     timer: Option<Time>,
 }
@@ -114,11 +104,7 @@ impl Feeds {
         for lane in self.lanes.values_mut() {
             next = earlier(next, lane.step(bus, parts));
         }
-        if let Some((feed, after)) = self.deleted.front_mut() {
-            *after = parts.replication.remove_positions(*feed, *after, bus.step_size());
-            self.deleted.pop_front_if(|(_, after)| after.is_none());
-            next = Some(bus.now);
-        }
+
         self.wake_at(bus, next.map(|at| at.max(next_iteration(bus.now))));
     }
 
@@ -127,12 +113,14 @@ impl Feeds {
     /// Adds and removes lanes to match the catalogue. Call it also when an epoch has opened.
     pub(in crate::broker) fn follow_catalogue(&mut self, bus: &mut Bus, parts: &mut Parts) {
         let catalogue = bus.catalogue;
-        for (key, lane) in self.lanes.extract_if(.., |key, _| !catalogue.feeds().has(*key)) {
+        for (_, lane) in self.lanes.extract_if(.., |key, _| !catalogue.feeds().has(*key)) {
             lane.close(bus, parts);
-            self.deleted.push_back((key, None));
         }
         for (id, feed) in catalogue.feeds().all() {
-            self.lanes.entry(feed.key).or_insert_with(|| Box::new(Lane::new(bus, *id, feed)));
+            self.lanes.entry(feed.key).or_insert_with(|| {
+                parts.store.add_feed(feed.key);
+                Box::new(Lane::new(bus, *id, feed))
+            });
         }
         self.wake_now(bus);
     }
@@ -156,18 +144,18 @@ impl Feeds {
     pub(in crate::broker) fn remove_source(
         &mut self,
         bus: &mut Bus,
-        replication: &Replication,
+        store: &mut HistoryStore,
         channel: ChannelId,
         expired: Option<&ChannelName>,
     ) {
         if !self.lanes.is_empty() {
-            self.lanes.values_mut().for_each(|lane| lane.remove_source(bus, replication, channel, expired));
+            self.lanes.values_mut().for_each(|lane| lane.remove_source(bus, store, channel, expired));
             self.wake_soon(bus);
         }
     }
 
-    pub(in crate::broker) fn update_metrics(&self, replication: &Replication, metrics: &mut Metrics) {
-        metrics.set_feeds(self.lanes.values().map(|lane| lane.metrics(replication)).collect());
+    pub(in crate::broker) fn update_metrics(&self, store: &HistoryStore, metrics: &mut Metrics) {
+        metrics.set_feeds(self.lanes.values().map(|lane| lane.metrics(store)).collect());
     }
 
     // Messages.
@@ -176,52 +164,33 @@ impl Feeds {
     pub(in crate::broker) fn on_committed(
         &mut self,
         bus: &mut Bus,
-        replication: &Replication,
+        store: &mut HistoryStore,
         source: ChannelId,
         batch: &StoredBatch,
     ) {
-        self.lanes.values_mut().for_each(|lane| lane.on_committed(bus, replication, source, batch));
+        self.lanes.values_mut().for_each(|lane| lane.on_committed(bus, store, source, batch));
         self.wake_soon(bus);
     }
 
-    /// This shard has started to serve a history, whose messages may wait for feeds.
-    pub(in crate::broker) fn on_history_opened(&mut self, bus: &mut Bus, replication: &Replication, source: ChannelId) {
-        if !self.lanes.is_empty() && !mutant!(ForgetsWaitingSources) {
-            self.lanes.values_mut().for_each(|lane| lane.check_source(replication, source));
-            self.wake_soon(bus);
-        }
-    }
-
-    /// Whether the router's batch with this number has a feed's records.
-    #[inline]
-    pub(in crate::broker) fn is_sending(&self, number: u64) -> bool {
-        !self.lanes.is_empty() && self.lanes.values().any(|lane| lane.is_sending(number))
-    }
-
-    /// The feed has stored or refused that batch.
+    /// A feed has stored or refused the batch with this number.
     pub(in crate::broker) fn on_stored(
         &mut self,
         bus: &mut Bus,
-        parts: &mut Parts,
+        store: &mut HistoryStore,
         number: u64,
         result: Result<(), StorageError>,
     ) {
         if let Some(lane) = self.lanes.values_mut().find(|lane| lane.is_sending(number)) {
-            let is_behind = lane.on_stored(bus, parts, result);
+            let is_behind = lane.on_stored(bus, store, result);
             if is_behind { self.wake_now(bus) } else { self.wake_soon(bus) }
         }
     }
 
-    /// The partition has responded with waiting messages.
-    pub(in crate::broker) fn on_waiting(&mut self, bus: &mut Bus, feed: FeedKey, sources: &[Waiting], lag: u64) {
-        self.lanes.get_mut(&feed).into_iter().for_each(|lane| lane.on_waiting(bus, sources, lag));
-        self.wake_now(bus);
-    }
-
-    /// The partition has stored a feed's positions, or was unavailable.
-    pub(in crate::broker) fn on_positions_written(&mut self, bus: &mut Bus, feed: FeedKey, is_written: bool) {
-        self.lanes.get_mut(&feed).into_iter().for_each(|lane| lane.on_positions_written(is_written));
-        self.wake_now(bus);
+    /// The backlog of a feed may have changed.
+    pub(in crate::broker) fn on_backlog(&mut self, bus: &mut Bus) {
+        if !self.lanes.is_empty() {
+            self.wake_now(bus);
+        }
     }
 
     // Subscribers.
@@ -268,17 +237,9 @@ impl Feeds {
         self.listings.cancel(key);
     }
 
-    pub(in crate::broker) fn on_message(
-        &mut self,
-        bus: &mut Bus,
-        replication: &mut Replication,
-        from: ShardAddr,
-        message: FeedMessage,
-    ) {
+    pub(in crate::broker) fn on_message(&mut self, bus: &mut Bus, from: ShardAddr, message: FeedMessage) {
         match message {
-            FeedMessage::Positions(feed, positions) => {
-                return positions.into_iter().for_each(|(source, at)| replication.advance_position(source, feed, at));
-            }
+            FeedMessage::Positions(..) => debug_assert!(false, "it is for the store"),
             FeedMessage::Listed(ticket, rows, more) => return self.listings.on_rows(bus, ticket, rows, more),
             FeedMessage::List(feed, ticket, after, limit) => {
                 let page = self.lanes.get(&feed).and_then(|lane| lane.page(bus, after.as_deref(), limit));

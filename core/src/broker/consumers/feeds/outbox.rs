@@ -9,12 +9,15 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use wrs_storage::protocol::{APPEND_BYTES_MAX, Refusal};
 
-use super::{REPEAT, WRITER, pending_bytes_max};
+use super::{REPEAT, pending_bytes_max};
 use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
+use crate::broker::history::Batch;
+use crate::broker::history::page::Waiting;
+use crate::broker::store::{self, FEED_WRITER, SourceId};
 use crate::client_memory::Charge;
 use crate::codec::end::END_NAME;
 use crate::codec::frame::{self, OpCode};
@@ -37,9 +40,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// What has to know that a record is stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Origin {
-    /// A history in memory, and the position after the record.
-    Memory(ChannelId, Cursor),
-    Durable,
+    /// A message or a gap, and the cursor after it.
+    Source(SourceId, Cursor),
     /// The record is about occupancy.
     Change,
 }
@@ -164,7 +166,7 @@ impl Outbox {
     }
 
     /// Adds the record for `lost` messages up to the source's cursor.
-    pub(super) fn push_gap(&mut self, origin: Origin, source: Source, lost: u64) {
+    fn push_gap(&mut self, origin: Origin, source: Source, lost: u64) {
         self.lost += lost;
         self.push(
             origin,
@@ -175,6 +177,22 @@ impl Outbox {
         );
     }
 
+    pub(super) fn push_waiting(&mut self, bus: &Bus, id: SourceId, waiting: &Waiting) {
+        let (channel, mut end) = (waiting.name.as_str(), waiting.before);
+        if waiting.is_deleted {
+            self.count_lost(waiting.lost);
+        } else if waiting.lost > 0 {
+            self.push_gap(
+                Origin::Source(id, end),
+                Source { channel, cursor: Some(end), time: bus.millis() },
+                waiting.lost,
+            );
+        }
+        for (time, frames) in &waiting.batches {
+            end = self.push_messages(bus, channel, (end, *time), frames, id);
+        }
+    }
+
     /// Adds one record for each message of a stored batch, which follows `before`. Returns the cursor after it.
     pub(super) fn push_messages(
         &mut self,
@@ -182,8 +200,9 @@ impl Outbox {
         channel: &str,
         (before, time): (Cursor, u64),
         frames: &[u8],
-        origin: impl Fn(Cursor) -> Origin,
+        id: SourceId,
     ) -> Cursor {
+        let origin = |cursor| Origin::Source(id, cursor);
         let size_max = bus.retention(self.feed).map_or(0, |limits| limits.bytes.min(APPEND_BYTES_MAX));
         let mut cursor = before;
         for ([user, name, _], opcode, payload) in frame::annotated(frames) {
@@ -247,7 +266,7 @@ impl Outbox {
             (records, bytes, size) = (records + 1, bytes + record.bytes, size + record.size);
         }
         let frames = Bytes::copy_from_slice(self.frames.get(..bytes)?);
-        let number = bus.router.store_records(self.feed, bus.client(WRITER), frames, bus.out);
+        let number = store::append(bus, self.feed, Batch { from: bus.client(FEED_WRITER), key: None, frames });
         self.sending = Some(Sending { number, records, is_limited: records < self.records.len() });
         None
     }
@@ -260,14 +279,11 @@ impl Outbox {
     /// had left records behind.
     pub(super) fn finish(
         &mut self,
-        bus: &mut Bus,
+        bus: &Bus,
         result: Result<(), StorageError>,
         mut on_finished: impl FnMut(Origin),
     ) -> bool {
-        let Some(Sending { number, records, is_limited }) = self.sending.take() else { return false };
-        bus.router.outgoing.confirm(self.feed, number);
-        let resumed = bus.router.outgoing.resumed(self.feed);
-        bus.unthrottle(resumed);
+        let Some(Sending { records, is_limited, .. }) = self.sending.take() else { return false };
         match result {
             Ok(()) => {
                 self.stored += records as u64;

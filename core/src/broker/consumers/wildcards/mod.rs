@@ -1,7 +1,7 @@
 //! Wildcard subscriptions: one subscription to all pub-sub channels whose names match a pattern (ADR 24).
 //!
 //! No state exists per channel. Each node has a table of the cluster's patterns, which starts empty in every epoch. A subscriber is
-//! *connected* while every shard has its pattern and, if it can match durable channels, this shard follows the partition. It gets
+//! *connected* while every shard has its pattern and the store watches its namespace. It gets
 //! `Open` when it is first connected, and `Gap` each further time, so a gap always comes after the messages that were lost.
 //!
 //! | Module | Contents |
@@ -32,10 +32,10 @@ use crate::broker::bus::interface::{
 };
 use crate::broker::bus::{Bus, Timer};
 use crate::broker::directory::forwarding;
+use crate::broker::history::event::WatchEvent;
 use crate::broker::history::page::StoredBatch;
 use crate::broker::history::stream_end::take_end_of_batch;
-use crate::broker::store::disk::{Durable, ForWildcards};
-use crate::broker::store::memory::Replication;
+use crate::broker::store::HistoryStore;
 use crate::client_memory::Charge;
 use crate::model::wildcard_table::{WILDCARDS_SINCE, WildcardTable};
 use crate::peer_message::wildcards::{Matched, Origin, WildcardMessage, WildcardOrder};
@@ -83,8 +83,6 @@ pub(in crate::broker) struct Wildcards {
     patterns: Patterns,
     /// The number of subscribers in each namespace.
     namespaces: BTreeMap<String, usize>,
-    /// Those of the namespaces that have had a durable channel.
-    durable_namespaces: BTreeSet<String>,
     /// Subscribers that may have become connected.
     to_connect: BTreeSet<Key>,
     snapshots: Snapshots,
@@ -109,7 +107,7 @@ impl Wildcards {
     pub(in crate::broker) fn subscribe(
         &mut self,
         bus: &mut Bus,
-        durable: &mut Durable,
+        store: &mut HistoryStore,
         adapter: AdapterId,
         pattern: &ChannelName,
         snapshot: Option<u64>,
@@ -129,15 +127,13 @@ impl Wildcards {
         self.subscribers.insert(key, subscriber);
         self.patterns.add(pattern, key);
         *self.namespaces.entry(pattern.namespace().to_owned()).or_default() += 1;
-        if bus.catalogue.durable_names().has_namespace(pattern.namespace()) {
-            self.add_durable_namespace(bus, durable, pattern.namespace());
-        }
+        store.watch(bus, pattern.namespace());
         self.to_connect.insert(key);
         self.schedule(bus);
         Ok(key)
     }
 
-    pub(in crate::broker) fn unsubscribe(&mut self, bus: &mut Bus, durable: &mut Durable, key: Key) {
+    pub(in crate::broker) fn unsubscribe(&mut self, bus: &mut Bus, store: &mut HistoryStore, key: Key) {
         let Some(Subscriber { pattern, .. }) = self.subscribers.remove(&key) else { return };
         self.patterns.remove(&pattern, key);
         self.to_connect.remove(&key);
@@ -146,12 +142,10 @@ impl Wildcards {
             Some(count @ 2..) => *count -= 1,
             _ => {
                 self.namespaces.remove(pattern.namespace());
-                self.durable_namespaces.remove(pattern.namespace());
+                store.unwatch(bus, pattern.namespace());
             }
         }
-        if self.durable_namespaces.is_empty() {
-            durable.unfollow_all(bus);
-        }
+
         self.schedule(bus);
     }
 
@@ -181,13 +175,11 @@ impl Wildcards {
         }
     }
 
-    fn connect(&mut self, bus: &mut Bus, durable: &Durable, key: Key) {
+    fn connect(&mut self, bus: &mut Bus, store: &HistoryStore, key: Key) {
         let Some(subscriber) = self.subscribers.get_mut(&key).filter(|it| it.status != Status::Connected) else {
             return;
         };
-        let awaits_partition =
-            self.durable_namespaces.contains(subscriber.pattern.namespace()) && !durable.follows_all();
-        if awaits_partition || !self.patterns.is_known(&subscriber.pattern) {
+        if !store.is_watching(subscriber.pattern.namespace()) || !self.patterns.is_known(&subscriber.pattern) {
             return;
         }
         let (event, delay) = match std::mem::replace(&mut subscriber.status, Status::Connected) {
@@ -219,7 +211,7 @@ impl Wildcards {
         }
     }
 
-    pub(in crate::broker) fn on_timer(&mut self, bus: &mut Bus, durable: &mut Durable) {
+    pub(in crate::broker) fn on_timer(&mut self, bus: &mut Bus, store: &mut HistoryStore) {
         self.timer = None;
         self.continue_backlog(bus);
         if !bus.is_epoch_open() {
@@ -228,10 +220,10 @@ impl Wildcards {
         self.patterns.announce(bus);
         for _ in 0..bus.step_size() {
             let Some(key) = self.to_connect.pop_first() else { break };
-            self.connect(bus, durable, key);
+            self.connect(bus, store, key);
         }
         if backlog::full_window(bus).is_none() {
-            self.snapshots.start_steps(bus, durable);
+            self.snapshots.start_steps(bus, store);
         }
         self.schedule(bus);
     }
@@ -239,7 +231,7 @@ impl Wildcards {
     // The cluster and the catalogue.
 
     /// The live nodes have changed, or this node was evicted.
-    pub(in crate::broker) fn on_epoch_ended(&mut self, bus: &mut Bus, durable: &mut Durable) {
+    pub(in crate::broker) fn on_epoch_ended(&mut self, bus: &mut Bus) {
         (bus.router.wildcards, self.versions) = (WildcardTable::default(), Versions::default());
         self.patterns.restart();
         self.interrupt(|_| true);
@@ -247,19 +239,13 @@ impl Wildcards {
             for (&key, &Subscriber { adapter, .. }) in &self.subscribers {
                 bus.notify(Tag { adapter, key }, Notification::Wildcard(WildcardEvent::Unsupported));
             }
-        } else if !self.durable_namespaces.is_empty() {
-            durable.follow_all(bus);
         }
     }
 
-    /// A namespace has a durable channel. Its first messages may be committed before this shard follows the partition.
-    pub(in crate::broker) fn add_durable_namespace(&mut self, bus: &mut Bus, durable: &mut Durable, namespace: &str) {
-        if self.namespaces.contains_key(namespace) && !self.durable_namespaces.contains(namespace) {
-            self.durable_namespaces.insert(namespace.to_owned());
-            if !durable.follows_all() {
-                self.interrupt(|other| other == namespace);
-                durable.follow_all(bus);
-            }
+    /// A namespace has a new channel, which may be in another store than the others.
+    pub(in crate::broker) fn on_created(&self, bus: &mut Bus, store: &mut HistoryStore, namespace: &str) {
+        if self.namespaces.contains_key(namespace) {
+            store.watch(bus, namespace);
         }
     }
 
@@ -306,7 +292,7 @@ impl Wildcards {
     pub(in crate::broker) fn on_message(
         &mut self,
         bus: &mut Bus,
-        replication: &mut Replication,
+
         from: ShardAddr,
         message: WildcardMessage,
     ) -> Option<PeerId> {
@@ -317,11 +303,10 @@ impl Wildcards {
                 return full.or_else(|| backlog::full_window(bus));
             }
             // The sender starts over in the next epoch.
-            WildcardMessage::Announce(epoch, ..) | WildcardMessage::Read(epoch, ..) if epoch != bus.epoch() => {}
+            WildcardMessage::Announce(epoch, ..) if epoch != bus.epoch() => {}
             WildcardMessage::Announce(_, ticket, changes) => self.versions.on_announce(bus, from, ticket, &changes),
             WildcardMessage::Announced(ticket) => self.to_connect.extend(self.patterns.on_announced(ticket)),
-            WildcardMessage::Read(_, ticket, channels) => replication.send_latest(bus, (from, ticket), channels),
-            WildcardMessage::Values(ticket, values, again) => self.snapshots.on_values(bus, ticket, values, again),
+            WildcardMessage::Read(..) | WildcardMessage::Values(..) => debug_assert!(false, "it is for the store"),
         }
         self.schedule(bus);
         None
@@ -340,24 +325,18 @@ impl Wildcards {
         }
     }
 
-    pub(in crate::broker) fn on_storage(&mut self, bus: &mut Bus, durable: &mut Durable, event: ForWildcards) {
+    pub(in crate::broker) fn on_store_event(&mut self, bus: &mut Bus, event: WatchEvent) {
         match event {
-            ForWildcards::Appended(channel, batch) => {
+            WatchEvent::Appended(channel, batch) => {
                 let catalogue = bus.catalogue;
                 return catalogue.name_of(channel).map_or((), |name| self.deliver_committed(bus, name, batch));
             }
-            ForWildcards::Following => {
+            WatchEvent::Watching => {
                 let waiting = self.subscribers.iter().filter(|(_, subscriber)| subscriber.status != Status::Connected);
                 self.to_connect.extend(waiting.map(|(key, _)| *key));
             }
-            ForWildcards::Interrupted if self.durable_namespaces.is_empty() => {}
-            ForWildcards::Interrupted => {
-                let namespaces = self.durable_namespaces.clone();
-                self.interrupt(|namespace| namespaces.contains(namespace));
-                durable.follow_all(bus);
-            }
-            ForWildcards::Value(step, value) => self.snapshots.on_values(bus, step, Vec::from_iter(value), Vec::new()),
-            ForWildcards::Unavailable(step, channel) => self.snapshots.on_values(bus, step, Vec::new(), vec![channel]),
+            WatchEvent::Interrupted(namespaces) => self.interrupt(|namespace| namespaces.contains(namespace)),
+            WatchEvent::Latest(step, values, again) => self.snapshots.on_values(bus, step, values, again),
         }
         self.schedule(bus);
     }

@@ -1,6 +1,6 @@
 //! Sends each subscriber with `since=-1` the latest message of every matching history, in bounded steps.
 //!
-//! A step asks the primaries or the partition about some channels. The subscriber's adapter asks for the next step when its
+//! A step asks the store about some channels. The subscriber's adapter asks for the next step when its
 //! connection has room. Subscribers take turns, and a shard has only a few steps in flight.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,12 +11,12 @@ use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
-use crate::broker::bus::interface::{Batch, Key, ShardAddr, Tag, WildcardEvent};
+use crate::broker::bus::interface::{Batch, Key, Tag, WildcardEvent};
 use crate::broker::history::latest::STEP_BYTES;
-use crate::broker::store::disk::Durable;
+use crate::broker::store::HistoryStore;
 use crate::client_memory::Charge;
 use crate::peer_message::LIST_MAX;
-use crate::peer_message::wildcards::{Value, WildcardMessage};
+use crate::peer_message::wildcards::Value;
 
 /// The most steps that a shard has in flight.
 const STEPS_MAX: usize = 4;
@@ -121,15 +121,15 @@ impl Snapshots {
     }
 
     /// Starts the steps of one iteration.
-    pub(super) fn start_steps(&mut self, bus: &mut Bus, durable: &mut Durable) {
+    pub(super) fn start_steps(&mut self, bus: &mut Bus, store: &mut HistoryStore) {
         for _ in 0..STEPS_MAX {
             let is_due = self.deadline().is_some_and(|at| at <= bus.now);
             let Some((_, key)) = is_due.then(|| self.turns.pop_first()).flatten() else { return };
-            self.start_step(bus, durable, key);
+            self.start_step(bus, store, key);
         }
     }
 
-    fn start_step(&mut self, bus: &mut Bus, durable: &mut Durable, key: Key) {
+    fn start_step(&mut self, bus: &mut Bus, store: &mut HistoryStore, key: Key) {
         let Some(snapshot) = self.running.get_mut(&key) else { return };
         snapshot.turn = None;
         if snapshot.unread.is_empty() && !snapshot.walk.is_done() {
@@ -138,20 +138,8 @@ impl Snapshots {
         }
         let channels: Vec<_> = snapshot.unread.drain(..snapshot.window.min(snapshot.unread.len())).collect();
         snapshot.charge.resize(snapshot.unread.capacity() * size_of::<ChannelId>());
-        let (ticket, mut missing) = (bus.next_ticket().0, 0);
-        let mut by_primary: BTreeMap<ShardAddr, Vec<ChannelId>> = BTreeMap::new();
-        for channel in &channels {
-            if bus.router.is_durable(*channel) {
-                durable.read_latest(bus, ticket, *channel);
-                missing += 1;
-            } else if let Some(primary) = bus.membership().owner_address(*channel) {
-                by_primary.entry(primary).or_default().push(*channel);
-            }
-        }
-        missing += by_primary.len();
-        for (primary, channels) in by_primary {
-            bus.unicast(None, primary, WildcardMessage::Read(bus.epoch(), ticket, channels));
-        }
+        let ticket = bus.next_ticket().0;
+        let missing = store.read_latest(bus, ticket, &channels);
         let step = Step { key, channels, missing, again: Vec::new(), values: 0, bytes: 0 };
         match missing {
             0 => self.finish_step(bus, step),

@@ -1,18 +1,16 @@
-//! Durable histories and work queues, whose data is in the partition (`wrs-storage`).
+//! Disk histories and work queues, whose data is in the partition (`wrs-storage`).
 //!
-//! The router and the readers treat such a channel like any history, but send their requests to their own shard instead of a
-//! primary. This part passes them to the partition's leader, and returns the results as [`Completion`]s.
+//! Every shard passes its requests to the partition's leader, and repeats them when that changes.
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | `requests`, `responses` | what the other parts ask for, and what becomes of the leader's responses |
-//! | `engine` | the same for shared channels, whose data is in Redis or Valkey |
-//! | `feeds` | what feeds ask for |
-//! | `wildcards` | what wildcard subscriptions ask for |
+//! | `requests`, `operations` | appends, reads and the requests of work queues |
+//! | `offsets`, `backlog`, `wildcards` | the requests of consumers, feeds and wildcards |
+//! | `responses` | turns the leader's responses into events |
 //! | `following` | the channels whose new messages the leader sends here |
 //! | `session` | this shard's pending requests to the leader |
 //! | `coordinator` | on shard 0: the link between the storage thread and the control plane |
-//! | `tombstones` | on shard 0: when the data of deleted channels is removed |
+//! | `deletions`, `tombstones` | removes the data of deleted channels, and when |
 //! | `monitor` | on shard 0: a stalled storage thread, and the metrics |
 //! | `backups` | the node's one backup, and its requests to the storage thread |
 //! | `messages` | messages between shards, nodes and storage threads |
@@ -20,17 +18,17 @@
 //! | `settings_sync` | on shard 0: changed settings, and the groups of quotas |
 //! | `survey` | on shard 0: finds unreported dead letters and the largest queues |
 //! | `undecodable` | the count and the log of dropped messages |
-//! | `convert` | the partition's types |
 
+mod backlog;
 mod backups;
-pub(in crate::broker) mod convert;
 mod coordinator;
-mod engine;
-mod feeds;
+mod deletions;
 mod following;
 mod lease_key;
-pub(crate) mod messages;
+pub(super) mod messages;
 mod monitor;
+mod offsets;
+mod operations;
 mod requests;
 mod responses;
 mod session;
@@ -43,28 +41,28 @@ mod wildcards;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use wrs_storage::protocol::{ChannelKey, Input, Leadership, Output, QueueStats, Response, Size, Waiting};
+use wrs_storage::protocol::{ChannelKey, Input, Leadership, Output, Response};
 
 use crate::base::allowance::next_iteration;
-use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, NodeId, NodeSession, ShardId};
 use crate::base::time::{Time, earlier};
 use crate::broker::bus::control::ControlRequests;
-use crate::broker::bus::interface::{
-    ControlRequest, Notification, SourceId, SourceQuery, SourceRequest, SourceResponse, Tag,
-};
-use crate::broker::bus::{Bus, Timer};
-use crate::broker::consumers::readers::Readers;
-use crate::broker::consumers::webhooks::source::Sources;
+use crate::broker::bus::interface::{ControlRequest, Notification, ShardAddr, Tag};
+use crate::broker::bus::{Bus, StoreTimer, Timer};
+use crate::broker::history::NumberedBatch;
+use crate::broker::history::event::{Offset, StoreEvent};
+use crate::broker::history::request::Read;
 use crate::model::feed::FeedKey;
 use crate::model::storage::{Overview, StorageError};
+use crate::peer_message::Ticket;
 use crate::peer_message::field::Tagged;
 use crate::peer_message::storage::{StorageMessage, StorageNotice};
-use crate::peer_message::{Live, Page, Ticket, Wanted};
 use crate::telemetry::event::Event;
+use crate::webhook::HookId;
+use backlog::Backlog;
 use backups::Backups;
 use coordinator::Coordinator;
-use engine::EngineRequests;
+
 use following::Following;
 use session::Session;
 use settings_sync::SettingsSync;
@@ -72,133 +70,88 @@ use survey::Survey;
 use undecodable::Undecodable;
 
 use wildcards::FollowsAll;
-pub(in crate::broker) use wildcards::ForWildcards;
 
 /// How often timeouts and the view are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The most live groups that one iteration restarts after a change of the leader.
 const RESTARTS_PER_ITERATION: usize = 512;
 
+/// A pending write, with what its result needs.
 #[derive(Debug)]
-enum WriteFor {
-    /// The router's batch with this number.
-    Batch(ChannelId, u64),
-    Adapter(Tag),
-    Tombstone(u64),
-    Settings(ChannelId),
-    /// The inspection of unused channels with this id.
-    Inspection(Ticket, ChannelId),
-    Webhooks(SourceId, SourceRequest),
-    Feed(FeedKey),
-    Nobody,
+enum Write {
+    Append(NumberedBatch),
+    Close(Ticket, ChannelId),
+    Offset(ChannelId, HookId, Ticket, Option<Box<Offset>>),
+    Confirm(FeedKey),
+    Configure(ChannelId),
+    Delete(u64),
+    /// Of tasks that nobody waits for.
+    Release,
+    Client(Tag),
 }
 
+/// A pending request that changes nothing, with what its response needs.
 #[derive(Clone, Debug)]
-enum QueryFor {
-    /// The description with this id.
+enum Query {
+    /// `true` once the read is adapted to a closed stream.
+    Page(Read, ChannelKey, bool),
     Sizes(Ticket, Vec<ChannelId>),
-    /// With what it has asked for, until that is adapted to a closed stream.
-    Reader(ChannelId, ChannelKey, Option<Wanted>),
-    Webhooks(SourceId, ChannelKey, SourceQuery),
-    Adapter(Tag, ChannelKey),
-    Feed(FeedKey),
-    /// Of a source that was found to be unused at this time.
-    Expiry(ChannelId, Time),
-    /// Whether messages of the deleted channel with this storage key wait for a feed.
+    Offsets(ChannelId),
+    NextPage(ChannelId, ChannelKey, HookId),
+    Extent(ChannelId, ShardAddr, Ticket),
+    Backlog(FeedKey),
+    /// Whether messages of a channel that was unused at this time wait for a feed.
+    Awaited(ChannelId, Time),
+    /// The same for the deleted channel with this storage key.
     Tombstone(u64),
+    Watch,
+    Latest(u64, ChannelId),
     /// With the queues that it asks about.
     Survey(Vec<ChannelId>),
-    FollowAll,
-    /// For this step of a wildcard's snapshot.
-    Latest(u64, ChannelId),
-}
-
-/// A result that another part of the broker has to handle.
-#[derive(Debug)]
-pub(in crate::broker) enum Completion {
-    Stored {
-        channel: ChannelId,
-        number: u64,
-        result: Result<Cursor, StorageError>,
-    },
-    Page {
-        channel: ChannelId,
-        page: Box<Page>,
-        counts: Option<QueueStats>,
-    },
-    Live {
-        channel: ChannelId,
-        live: Live,
-    },
-    /// The leader no longer sends the channel's messages to this shard.
-    Unfollowed(ChannelId),
-    ReadFailed(Ticket),
-    Wildcards(ForWildcards),
-    Sizes(Ticket, Vec<(ChannelId, Size)>),
-    /// The result of [`Durable::close_if_empty`].
-    Inspected {
-        inspection: Ticket,
-        channel: ChannelId,
-        is_closed: bool,
-    },
-    Webhooks(SourceId, SourceResponse),
-    /// The result of [`Durable::read_waiting`].
-    Waiting {
-        feed: FeedKey,
-        sources: Vec<Waiting>,
-        lag: u64,
-    },
-    /// The result of [`Durable::write_copied`].
-    Copied {
-        feed: FeedKey,
-        is_written: bool,
-    },
-    /// The result of [`Durable::query_awaited`]. It is true if the partition is unavailable.
-    Awaited {
-        channel: ChannelId,
-        asked: Time,
-        is_awaited: bool,
-    },
+    Client(Tag, ChannelKey),
 }
 
 /// The durable channels of one shard.
 #[derive(Debug, Default)]
-pub(in crate::broker) struct Durable {
-    session: Session<WriteFor, QueryFor>,
-    engine: EngineRequests,
+pub(in crate::broker) struct Disk {
+    session: Session<Write, Query>,
+
     /// On shard 0.
     coordinator: Coordinator,
     /// On the other shards.
     overview: Overview,
     /// `WRS_MAX_STORAGE`.
     bytes_max: u64,
-    /// The numbers of the router's batches that the session has. The router repeats them in each epoch.
-    batches: BTreeSet<u64>,
+    /// The readers have repeated their reads up to this ticket, and no longer wait for them.
+    last_repeated: u64,
     /// How many requests each adapter's client has pending.
     requests: BTreeMap<Tag, usize>,
     /// The tickets of the pending takes.
     takes: BTreeSet<(Tag, u64)>,
     following: Following,
     follows_all: FollowsAll,
+    /// The watched namespaces that have had a durable channel.
+    watched: BTreeSet<String>,
+    backlogs: BTreeMap<FeedKey, Backlog>,
     recoveries: BTreeMap<u64, Tag>,
     backups: Backups,
     /// The rest of one output of the leader. It is empty between two inputs of the shard.
     responses: VecDeque<(Leadership, Response)>,
-    completions: VecDeque<Completion>,
+
     settings_sync: SettingsSync,
     survey: Survey,
     undecodable: Undecodable,
     timer: Option<Time>,
 }
 
-/// Whether a durable channel exists or has existed.
-fn is_in_use(bus: &Bus) -> bool {
-    !bus.router.durable.is_empty() || bus.catalogue.storage().is_in_use()
+/// A channel that has been deleted gets the key 0, which has no data.
+fn key_of(bus: &Bus, channel: ChannelId) -> ChannelKey {
+    ChannelKey(bus.catalogue.storage_keys().get(&channel).copied().unwrap_or(0))
 }
 
-impl Durable {
-    pub(in crate::broker) fn new(bytes_max: u64) -> Self {
-        Durable { bytes_max, ..Durable::default() }
+impl Disk {
+    pub(super) fn new(bytes_max: u64) -> Self {
+        Disk { bytes_max, ..Disk::default() }
     }
 
     pub(in crate::broker) fn overview(&self) -> &Overview {
@@ -214,34 +167,36 @@ impl Durable {
         self.coordinator.is_starting(node.0)
     }
 
-    /// A response is handled only after the completions of the earlier ones. Otherwise a live message that nobody wants could
-    /// cancel the following that a later page has started.
-    pub(in crate::broker) fn next_completion(&mut self, bus: &mut Bus) -> Option<Completion> {
-        while self.completions.is_empty() {
-            let (leadership, response) = self.responses.pop_front()?;
-            self.on_response(bus, leadership, response);
-        }
-        self.completions.pop_front()
+    /// Returns false if no response waits.
+    pub(super) fn handle_next_response(&mut self, bus: &mut Bus) -> bool {
+        let Some((leadership, response)) = self.responses.pop_front() else { return false };
+        self.on_response(bus, leadership, response);
+        true
+    }
+
+    /// The readers are about to repeat their pending reads.
+    pub(super) fn on_reads_repeated(&mut self, bus: &Bus) {
+        self.last_repeated = bus.last_ticket().0;
     }
 
     fn wake_at(&mut self, bus: &mut Bus, at: Time) {
         let at = earlier(self.timer, Some(at));
         if at != self.timer {
-            bus.set_timer(&mut self.timer, Timer::Storage, at);
+            bus.set_timer(&mut self.timer, Timer::Store(StoreTimer::Partition), at);
         }
     }
 
     /// The catalogue, the members or the lease have changed.
     pub(in crate::broker) fn on_control_change(&mut self, bus: &mut Bus) {
-        if is_in_use(bus) {
+        if bus.catalogue.has_storage() {
             self.coordinator.check_readiness(bus);
             self.wake_at(bus, bus.now);
         }
     }
 
     /// A channel's settings have changed.
-    pub(in crate::broker) fn on_updated(&mut self, bus: &Bus, channel: ChannelId) {
-        if bus.router.is_durable(channel) {
+    pub(super) fn on_updated(&mut self, bus: &Bus, channel: ChannelId) {
+        if bus.catalogue.storage_keys().contains_key(&channel) {
             self.settings_sync.add(channel);
         }
     }
@@ -252,9 +207,9 @@ impl Durable {
     }
 
     /// The live nodes have changed. The storage thread must know a new node before its first request.
-    pub(in crate::broker) fn on_epoch(&mut self, bus: &mut Bus) {
+    pub(super) fn on_epoch(&mut self, bus: &mut Bus) {
         self.coordinator.check_readiness(bus);
-        if !is_in_use(bus) {
+        if !bus.catalogue.has_storage() {
             return;
         }
         if bus.is_first_shard() {
@@ -277,23 +232,23 @@ impl Durable {
         let leader = self.overview().leadership(bus.members());
         if leader != self.session.leader() {
             self.following.interrupt();
-            self.interrupt_following_all();
             self.session.set_leader(bus, leader);
+            self.interrupt_following_all(bus);
             self.wake_at(bus, bus.now);
         }
     }
 
-    pub(in crate::broker) fn on_timer(
+    /// `is_consumed` says whether the consumers of a channel still wait for the request with a ticket.
+    pub(super) fn on_timer(
         &mut self,
         bus: &mut Bus,
         control: &mut ControlRequests,
-        readers: &Readers,
-        sources: &Sources,
+        is_consumed: impl Fn(ChannelId, Ticket) -> bool,
     ) {
         self.timer = None;
         self.log_undecodable(bus);
         self.session.key_offers().propose_record(bus, control);
-        let is_coordinating = bus.is_first_shard() && is_in_use(bus);
+        let is_coordinating = bus.is_first_shard() && bus.catalogue.has_storage();
         if is_coordinating {
             self.coordinator.update_view(bus, self.bytes_max);
             self.coordinator.check_thread(bus, self.bytes_max);
@@ -302,38 +257,41 @@ impl Durable {
                 self.purge(bus, step);
             }
             for (id, key, operation) in self.settings_sync.step(bus, self.coordinator.overview().local.leadership) {
-                self.write_newer(bus, key, operation, WriteFor::Settings(id));
+                self.write_newer(bus, key, operation, Write::Configure(id));
             }
             for (ticket, request, channels) in self.survey.step(bus, &self.coordinator.overview().local) {
-                self.query(bus, ticket, request, QueryFor::Survey(channels));
+                self.query(bus, ticket, request, Query::Survey(channels));
             }
         }
         for purpose in self.session.expire_writes(bus.now) {
             match purpose {
-                WriteFor::Webhooks(source, request) if sources.is_current(source) => {
-                    self.webhook_request(bus, source, request)
+                Write::Offset(channel, consumer, ticket, offset) if is_consumed(channel, ticket) => {
+                    self.store_offset(bus, (channel, consumer), ticket, offset.map(|it| *it))
                 }
                 purpose => self.finish_write(bus, purpose, Err(StorageError::Unavailable)),
             }
         }
-        // Established subscribers, webhooks and feeds wait for as long as it takes.
-        let persists = |ticket, purpose: &QueryFor| match *purpose {
-            QueryFor::Reader(..) => readers.is_for_subscribers(Ticket(ticket)),
-            QueryFor::Feed(_) | QueryFor::FollowAll => true,
-            QueryFor::Expiry(..)
-            | QueryFor::Tombstone(_)
-            | QueryFor::Adapter(..)
-            | QueryFor::Survey(_)
-            | QueryFor::Latest(..)
-            | QueryFor::Sizes(..)
-            | QueryFor::Webhooks(.., SourceQuery::Extent { .. }) => false,
-            QueryFor::Webhooks(source, ..) => sources.is_current(source),
+        // Established subscribers, consumers, feeds and wildcards wait for as long as it takes.
+        let persists = |ticket, purpose: &Query| match *purpose {
+            Query::Page(read, key, _) => {
+                read.persists && ticket > self.last_repeated && key == key_of(bus, read.channel)
+            }
+            Query::Offsets(channel) | Query::NextPage(channel, ..) => is_consumed(channel, Ticket(ticket)),
+            Query::Backlog(_) | Query::Watch => true,
+            Query::Sizes(..)
+            | Query::Extent(..)
+            | Query::Awaited(..)
+            | Query::Tombstone(_)
+            | Query::Latest(..)
+            | Query::Survey(_)
+            | Query::Client(..) => false,
         };
         for (ticket, purpose) in self.session.expire_queries(bus.now, persists) {
             self.fail_query(bus, ticket, purpose);
         }
-        let channels = std::iter::from_fn(|| self.following.next_interrupted()).take(RESTARTS_PER_ITERATION);
-        self.completions.extend(channels.map(Completion::Unfollowed));
+        for channel in std::iter::from_fn(|| self.following.next_interrupted()).take(RESTARTS_PER_ITERATION) {
+            bus.report_store(StoreEvent::Interrupted(channel));
+        }
         if self.following.has_interrupted() || self.settings_sync.has_work() {
             self.wake_at(bus, next_iteration(bus.now));
         } else if is_coordinating || self.session.is_waiting() {
@@ -367,20 +325,21 @@ impl Durable {
     }
 
     /// The node was evicted.
-    pub(in crate::broker) fn reset(&mut self) {
+    pub(super) fn reset(&mut self, bus: &mut Bus) {
         self.session.reset();
         self.coordinator.reset();
         self.settings_sync = SettingsSync::default();
         self.survey = Survey::default();
-        self.batches.clear();
+        self.backlogs.clear();
         self.requests.clear();
         self.takes.clear();
         self.following = Following::default();
         self.follows_all = FollowsAll::No;
+        self.follow_all(bus);
     }
 
     /// Handles a message from the node `from`, which may be this one.
-    pub(in crate::broker) fn on_message(&mut self, bus: &mut Bus, from: NodeSession, message: StorageMessage) {
+    pub(super) fn on_message(&mut self, bus: &mut Bus, from: NodeSession, message: StorageMessage) {
         match message {
             StorageMessage::Input(input) if self.coordinator.is_started() => bus.out.send_to_storage(input),
             // The sender's Raft repeats it.
@@ -406,7 +365,7 @@ impl Durable {
                 self.follow_leader(bus);
             }
             StorageNotice::StartBackup(ticket) => {
-                self.backups.on_start(bus, ticket, is_in_use(bus), self.coordinator.is_started())
+                self.backups.on_start(bus, ticket, bus.catalogue.has_storage(), self.coordinator.is_started())
             }
             StorageNotice::EndBackup(ticket) => self.backups.on_end(bus, ticket),
             StorageNotice::Removing(node) => {

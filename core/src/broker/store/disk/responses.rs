@@ -1,33 +1,22 @@
-//! Passes the leader's responses on to whoever has asked.
-
-use std::time::Duration;
+//! Turns the leader's responses into events, and into notifications for the clients of work queues.
 
 use wrs_storage::protocol::{
     ChannelKey, Leadership, Operation, Page as StoredPage, QueueStats, Refusal, Request, Response, Written,
 };
 
-use super::wildcards::{FollowsAll, ForWildcards};
-use super::{Completion, Durable, QueryFor, WriteFor, convert};
+use super::wildcards::FollowsAll;
+use super::{Disk, Query, Write, key_of};
 use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
-use crate::broker::bus::interface::{Notification, SourceQuery, SourceRequest, SourceResponse, Tag};
+use crate::broker::bus::interface::{Notification, Tag};
+use crate::broker::history::event::{ConsumerEvent, StoreEvent, WatchEvent};
 use crate::broker::history::latest;
-use crate::broker::history::stream_end::wanted_when_closed;
+use crate::broker::store::{convert, finish_append};
 use crate::model::storage::{StorageError, StorageResponse};
-use crate::peer_message::{Live, Page, Ticket, Wanted};
+use crate::peer_message::{Page, Ticket};
 use crate::telemetry::metrics::Limit;
-use crate::webhook::HookId;
 
-/// What a reader needs instead of this page, if its stream is closed and the page does not show that properly.
-pub(super) fn adapt_to_end(wanted: Wanted, page: &StoredPage) -> Option<Wanted> {
-    // A reader that asks by age starts after the end if that is older.
-    let age = if page.before == page.end { Duration::MAX } else { Duration::ZERO };
-    page.is_closed
-        .then(|| wanted_when_closed(wanted, convert::cursor(page.end), age))
-        .filter(|adapted| *adapted != wanted)
-}
-
-impl Durable {
+impl Disk {
     pub(super) fn respond(&mut self, bus: &mut Bus, tag: Tag, response: StorageResponse) {
         let Some(pending) = self.requests.get_mut(&tag) else { return };
         *pending -= 1;
@@ -37,10 +26,9 @@ impl Durable {
         bus.notify(tag, Notification::Storage(response));
     }
 
-    pub(super) fn finish_write(&mut self, bus: &mut Bus, purpose: WriteFor, result: Result<Written, StorageError>) {
+    pub(super) fn finish_write(&mut self, bus: &mut Bus, purpose: Write, result: Result<Written, StorageError>) {
         match purpose {
-            WriteFor::Batch(channel, number) => {
-                self.batches.remove(&number);
+            Write::Append(batch) => {
                 if result == Err(StorageError::Refused(Refusal::GroupFull)) {
                     bus.limit_reached(Limit::NamespaceStorage);
                 }
@@ -48,49 +36,50 @@ impl Durable {
                     Written::Appended(end) => Ok(convert::cursor(end)),
                     Written::Count(_) | Written::Cancelled(..) | Written::Done => Err(StorageError::Unavailable),
                 });
-                self.completions.push_back(Completion::Stored { channel, number, result });
+                finish_append(bus, batch, result);
             }
-            WriteFor::Adapter(tag) => {
+            Write::Client(tag) => {
                 self.respond(bus, tag, result.map_or_else(StorageResponse::Failed, StorageResponse::Written))
             }
-            WriteFor::Tombstone(key) => {
+            Write::Delete(key) => {
                 self.coordinator.tombstones().on_deleted(key, result != Err(StorageError::Unavailable));
                 self.on_control_change(bus);
             }
-            WriteFor::Settings(channel) => {
+            Write::Configure(channel) => {
                 self.settings_sync.on_written(channel, result != Err(StorageError::Unavailable))
             }
-            WriteFor::Inspection(inspection, channel) => {
-                self.completions.push_back(Completion::Inspected { inspection, channel, is_closed: result.is_ok() })
+            Write::Close(ticket, channel) => bus.report_store(StoreEvent::Closed(ticket, channel, result.is_ok())),
+            Write::Confirm(feed) => self.on_confirmed(bus, feed, result != Err(StorageError::Unavailable)),
+            Write::Offset(channel, consumer, ticket, _) if result.is_ok() => {
+                bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::OffsetStored(consumer, ticket)))
             }
-            WriteFor::Feed(feed) => self
-                .completions
-                .push_back(Completion::Copied { feed, is_written: result != Err(StorageError::Unavailable) }),
-            // A position is refused only if its channel is deleted.
-            WriteFor::Webhooks(source, SourceRequest::Store { hook, number, .. }) if result.is_ok() => {
-                self.completions.push_back(Completion::Webhooks(source, SourceResponse::Stored { hook, number }))
-            }
-            WriteFor::Webhooks(..) | WriteFor::Nobody => {}
+            // An offset is refused only if its channel is deleted.
+            Write::Offset(..) | Write::Release => {}
         }
     }
 
-    pub(super) fn fail_query(&mut self, bus: &mut Bus, ticket: u64, purpose: QueryFor) {
+    pub(super) fn fail_query(&mut self, bus: &mut Bus, ticket: u64, purpose: Query) {
         match purpose {
-            QueryFor::Reader(..) => self.completions.push_back(Completion::ReadFailed(Ticket(ticket))),
-            QueryFor::Adapter(tag, _) => {
+            // Its reader repeats it, or has ended with the channel.
+            Query::Page(read, ..) if read.persists => {}
+            Query::Page(read, ..) => bus.report_store(StoreEvent::ReadFailed(read.ticket, StorageError::Unavailable)),
+            Query::Client(tag, _) => {
                 self.takes.remove(&(tag, ticket));
                 self.respond(bus, tag, StorageResponse::Failed(StorageError::Unavailable));
             }
-            QueryFor::Expiry(channel, asked) => {
-                self.completions.push_back(Completion::Awaited { channel, asked, is_awaited: true })
+            Query::Awaited(channel, asked) => bus.report_store(StoreEvent::Awaited(channel, asked, true)),
+            // The channel is released, or a client's request times out. The last two never fail.
+            Query::Offsets(_)
+            | Query::NextPage(..)
+            | Query::Extent(..)
+            | Query::Sizes(..)
+            | Query::Backlog(_)
+            | Query::Watch => {}
+            Query::Latest(step, channel) => {
+                bus.report_store(StoreEvent::Watch(WatchEvent::Latest(step, Vec::new(), vec![channel])))
             }
-            // The source is closed, or a client's request times out. A feed's read never fails.
-            QueryFor::Webhooks(..) | QueryFor::Sizes(..) | QueryFor::Feed(_) | QueryFor::FollowAll => {}
-            QueryFor::Latest(step, channel) => {
-                self.completions.push_back(Completion::Wildcards(ForWildcards::Unavailable(step, channel)))
-            }
-            QueryFor::Survey(_) => self.survey.on_failed(),
-            QueryFor::Tombstone(key) => self.on_tombstone_checked(bus, key, true),
+            Query::Survey(_) => self.survey.on_failed(),
+            Query::Tombstone(key) => self.on_tombstone_checked(bus, key, true),
         }
     }
 
@@ -107,18 +96,21 @@ impl Durable {
                 }
             }
             Response::Live { channel: key, before, batch } => {
-                let Some((channel, _)) = self.following.get(key) else { return };
-                let (to, shards, before) = (bus.life(), vec![bus.shard()], convert::cursor(before));
-                let (time, from, frames) = (batch.time, convert::client(batch.publisher), batch.frames.0);
-                let live = Live { to, shards, before, time, from, frames };
-                self.completions.push_back(Completion::Live { channel, live });
+                if let Some((channel, _)) = self.following.get(key) {
+                    bus.report_store(StoreEvent::Live(channel, convert::batch(before, batch)));
+                }
             }
             Response::Behind { channel } => {
-                let channel = self.following.remove(channel, u64::MAX);
-                self.completions.extend(channel.map(|(id, _)| Completion::Unfollowed(id)))
+                if let Some((channel, _)) = self.following.remove(channel, u64::MAX) {
+                    bus.report_store(StoreEvent::Interrupted(channel));
+                }
             }
-            Response::Appended { channel, before, batch } => self.on_appended(bus, channel, before, batch),
-            Response::BehindAll => self.interrupt_following_all(),
+            Response::Appended { channel: key, before, batch } => {
+                if let Some(channel) = bus.catalogue.durable_names().find(key.0) {
+                    bus.report_store(StoreEvent::Watch(WatchEvent::Appended(channel, convert::batch(before, batch))));
+                }
+            }
+            Response::BehindAll => self.interrupt_following_all(bus),
             Response::FollowsAll { ticket }
             | Response::Page { ticket, .. }
             | Response::Described { ticket, .. }
@@ -147,95 +139,88 @@ impl Durable {
         ticket: u64,
         page: StoredPage,
     ) -> Box<Page> {
-        if page.follows && bus.router.is_durable(channel) {
+        if page.follows && key_of(bus, channel) == key {
             self.following.add(key, channel, ticket);
         }
         Box::new(convert::page(Ticket(ticket), page, bus.now))
     }
 
-    fn finish_query(&mut self, bus: &mut Bus, ticket: u64, purpose: QueryFor, response: Response) {
-        let completion = match (purpose, response) {
-            (QueryFor::Reader(channel, key, wanted), Response::Page { page, .. }) => {
-                let adapted = wanted.and_then(|wanted| adapt_to_end(wanted, &page));
-                let page = self.accept_page(bus, channel, key, ticket, page);
+    fn finish_query(&mut self, bus: &mut Bus, ticket: u64, purpose: Query, response: Response) {
+        let event = match (purpose, response) {
+            (Query::Page(read, key, is_adapted), Response::Page { page, .. }) => {
+                let adapted = convert::adapt_to_end(read.wanted, &page).filter(|_| !is_adapted);
+                let page = self.accept_page(bus, read.channel, key, ticket, page);
                 if let Some(wanted) = adapted.map(convert::wanted) {
                     let request = Request::Read { ticket, channel: key, wanted };
-                    return self.query(bus, ticket, request, QueryFor::Reader(channel, key, None));
+                    return self.query(bus, ticket, request, Query::Page(read, key, true));
                 }
-                Completion::Page { channel, page, counts: None }
+                StoreEvent::Page(read.channel, page, None)
             }
-            (QueryFor::Reader(channel, ..), Response::Described { description, .. }) => {
-                let page = Box::new(convert::empty_page(Ticket(ticket), description.end));
-                Completion::Page {
-                    channel,
-                    page,
-                    counts: Some(QueueStats { counts: description.counts, ..QueueStats::default() }),
+            (Query::Page(read, ..), Response::Described { description, .. }) => {
+                let stats = QueueStats { counts: description.counts, ..QueueStats::default() };
+                StoreEvent::Page(read.channel, Box::new(convert::empty_page(read.ticket, description.end)), Some(stats))
+            }
+            (Query::Page(read, ..), Response::QueuesDescribed { queues, .. }) => match queues.first() {
+                Some(&(end, stats)) => {
+                    StoreEvent::Page(read.channel, Box::new(convert::empty_page(read.ticket, end)), Some(stats))
                 }
-            }
-            (QueryFor::Reader(channel, ..), Response::QueuesDescribed { queues, .. }) => match queues.first() {
-                Some(&(end, stats)) => Completion::Page {
-                    channel,
-                    page: Box::new(convert::empty_page(Ticket(ticket), end)),
-                    counts: Some(stats),
-                },
-                None => Completion::ReadFailed(Ticket(ticket)),
+                None => StoreEvent::ReadFailed(read.ticket, StorageError::Unavailable),
             },
-            (QueryFor::Survey(channels), response) => return self.survey.on_response(bus, channels, response),
-            (QueryFor::Adapter(tag, _), Response::QueuesDescribed { queues, .. }) => {
+            (Query::Survey(channels), response) => return self.survey.on_response(bus, channels, response),
+            (Query::Client(tag, _), Response::QueuesDescribed { queues, .. }) => {
                 let response = queues.first().map(|(_, stats)| StorageResponse::Queue(*stats));
                 return self.respond(bus, tag, response.unwrap_or(StorageResponse::Failed(StorageError::Unavailable)));
             }
-            (QueryFor::Adapter(tag, _), Response::Listed { tasks, next, .. }) => {
+            (Query::Client(tag, _), Response::Listed { tasks, next, .. }) => {
                 return self.respond(bus, tag, StorageResponse::Listed { tasks, next });
             }
-            (QueryFor::Webhooks(source, _, SourceQuery::Positions), Response::Offsets { offsets, .. }) => {
-                let positions = offsets.into_iter().map(|(hook, position)| (HookId(hook), position)).collect();
-                Completion::Webhooks(source, SourceResponse::Positions(positions))
+            (Query::Offsets(channel), Response::Offsets { offsets, .. }) => {
+                return self.on_offsets(bus, channel, Ticket(ticket), offsets);
             }
-            (QueryFor::Webhooks(source, key, SourceQuery::Page { hook, number, .. }), Response::Page { page, .. }) => {
-                let page = self.accept_page(bus, source.channel, key, ticket, page);
-                Completion::Webhooks(source, SourceResponse::Page { hook, number, page })
+            (Query::NextPage(channel, key, consumer), Response::Page { page, .. }) => {
+                let page = self.accept_page(bus, channel, key, ticket, page);
+                StoreEvent::Consumer(channel, ConsumerEvent::Page(consumer, page))
             }
-            (QueryFor::Webhooks(source, _, SourceQuery::Extent { to, ticket }), Response::Page { page, .. }) => {
-                let (first, end) = (page.first, convert::cursor(page.end));
-                Completion::Webhooks(source, SourceResponse::Extent { to, ticket, first, end })
+            (Query::Extent(channel, to, ticket), Response::Page { page, .. }) => {
+                let extent = (page.first, convert::cursor(page.end));
+                StoreEvent::Consumer(channel, ConsumerEvent::Extent(to, ticket, Some(extent)))
             }
-            (QueryFor::Adapter(tag, key), Response::Tasks { tasks, .. }) => {
+            (Query::Client(tag, key), Response::Tasks { tasks, .. }) => {
                 self.takes.remove(&(tag, ticket));
                 if !self.requests.contains_key(&tag) && !tasks.is_empty() {
                     let leases = tasks.iter().map(|task| task.lease).collect();
-                    return self.write(bus, key, Operation::Release(leases), WriteFor::Nobody);
+                    return self.write(bus, key, Operation::Release(leases), Write::Release);
                 }
                 return self.respond(bus, tag, StorageResponse::Tasks(tasks));
             }
-            (QueryFor::Adapter(tag, _), Response::DeadLetters { letters, more, .. }) => {
+            (Query::Client(tag, _), Response::DeadLetters { letters, more, .. }) => {
                 return self.respond(bus, tag, StorageResponse::DeadLetters { letters, more });
             }
-            (QueryFor::Adapter(tag, _), Response::Sizes { sizes, .. }) => {
+            (Query::Client(tag, _), Response::Sizes { sizes, .. }) => {
                 return self.respond(bus, tag, StorageResponse::Sizes(sizes));
             }
-            (QueryFor::Sizes(description, channels), Response::Sizes { sizes, .. }) => {
-                Completion::Sizes(description, channels.into_iter().zip(sizes).collect())
+            (Query::Sizes(description, channels), Response::Sizes { sizes, .. }) => {
+                StoreEvent::Sizes(description, channels.into_iter().zip(sizes).collect())
             }
-            (QueryFor::Feed(feed), Response::Waiting { sources, lag, .. }) => {
-                Completion::Waiting { feed, sources, lag }
+            (Query::Backlog(feed), Response::Waiting { sources, lag, .. }) => {
+                return self.on_backlog(bus, feed, sources, lag);
             }
-            (QueryFor::Expiry(channel, asked), Response::IsAwaited { is_awaited, .. }) => {
-                Completion::Awaited { channel, asked, is_awaited }
+            (Query::Awaited(channel, asked), Response::IsAwaited { is_awaited, .. }) => {
+                StoreEvent::Awaited(channel, asked, is_awaited)
             }
-            (QueryFor::Tombstone(key), Response::IsAwaited { is_awaited, .. }) => {
+            (Query::Tombstone(key), Response::IsAwaited { is_awaited, .. }) => {
                 return self.on_tombstone_checked(bus, key, is_awaited);
             }
-            (QueryFor::FollowAll, Response::FollowsAll { .. }) => {
+            (Query::Watch, Response::FollowsAll { .. }) => {
                 self.follows_all = FollowsAll::Yes;
-                Completion::Wildcards(ForWildcards::Following)
+                StoreEvent::Watch(WatchEvent::Watching)
             }
-            (QueryFor::Latest(step, channel), Response::Page { page, .. }) => {
+            (Query::Latest(step, channel), Response::Page { page, .. }) => {
                 let value = latest::of_page(channel, convert::page(Ticket(ticket), page, bus.now));
-                Completion::Wildcards(ForWildcards::Value(step, value))
+                StoreEvent::Watch(WatchEvent::Latest(step, Vec::from_iter(value), Vec::new()))
             }
             (purpose, response) => return debug_assert!(false, "{response:?} is no response for {purpose:?}"),
         };
-        self.completions.push_back(completion);
+        bus.report_store(event);
     }
 }

@@ -8,7 +8,7 @@ use std::ops::Bound;
 
 use wrs_storage::protocol::{ChannelKey, Leadership, Operation};
 
-use super::convert;
+use super::operations;
 use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
 
@@ -69,8 +69,8 @@ impl SettingsSync {
         let mut writes = Vec::new();
         for id in channels {
             let Some(&key) = bus.catalogue.storage_keys().get(&id) else { continue };
-            let join = convert::quota(bus, id).map(|quota| Operation::JoinGroup(quota.group));
-            let operations = convert::configuration(bus.catalogue, id).into_iter().chain(join);
+            let join = operations::quota(bus, id).map(|quota| Operation::JoinGroup(quota.group));
+            let operations = operations::configuration(bus.catalogue, id).into_iter().chain(join);
             writes.extend(operations.map(|operation| (id, ChannelKey(key), operation)));
         }
         self.writes += writes.len();

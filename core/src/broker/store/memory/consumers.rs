@@ -5,13 +5,19 @@
 
 use std::ops::{Bound, RangeInclusive};
 
-use super::Replication;
+use super::Memory;
+use super::retry_after::RetryAfter;
+use crate::base::allowance::next_iteration;
 use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
-use crate::broker::bus::{Bus, Deferred};
+use crate::broker::bus::Bus;
+use crate::broker::bus::interface::ShardAddr;
+use crate::broker::history::event::{ConsumerEvent, Offset, StoreEvent};
 use crate::broker::history::page::StoredBatch;
 use crate::model::feed::FeedKey;
 use crate::peer_message::{Mail, MarkAt};
+use crate::peer_message::{Ticket, Wanted};
+use crate::webhook::Hook;
 use crate::webhook::{HookId, Mark};
 
 fn of_channel(channel: ChannelId) -> RangeInclusive<(ChannelId, HookId)> {
@@ -23,16 +29,87 @@ fn consumer(feed: FeedKey) -> HookId {
     HookId(feed.0)
 }
 
-impl Replication {
-    pub(in crate::broker) fn offset(&self, channel: ChannelId, consumer: HookId) -> Option<Mark> {
-        self.offsets.get(&(channel, consumer)).copied()
+impl Memory {
+    /// Starts the history if necessary, and reports the offsets of its webhooks if it is served.
+    pub(in crate::broker::store) fn list_offsets(&mut self, bus: &mut Bus, channel: ChannelId, ticket: Ticket) {
+        self.request_queue(bus, channel);
+        if self.committed(channel).is_none() {
+            return;
+        }
+        let offset = |(id, hook): (HookId, &Hook)| {
+            let wait = self.retry_afters.get(channel, id).filter(|it| it.version == hook.version && it.until > bus.now);
+            (id, Offset { mark: self.offsets.get(&(channel, id)).copied(), wait: wait.map(|it| (it.until, it.status)) })
+        };
+        let offsets = bus.catalogue.hooks().of(channel).map(offset).collect();
+        bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::Offsets(ticket, offsets)));
     }
 
-    pub(in crate::broker) fn set_offset(&mut self, channel: ChannelId, consumer: HookId, offset: Mark) {
-        self.offsets.insert((channel, consumer), offset);
+    pub(in crate::broker::store) fn read_next(
+        &self,
+        bus: &mut Bus,
+        (channel, consumer): (ChannelId, HookId),
+        ticket: Ticket,
+        wanted: Wanted,
+    ) {
+        if let Some((committed, log)) = self.committed(channel).zip(self.log(channel)) {
+            let page = Box::new(log.page(ticket, &wanted, committed, bus.now));
+            bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::Page(consumer, page)));
+        }
     }
 
-    pub(in crate::broker) fn remove_offset(&mut self, channel: ChannelId, consumer: HookId) {
+    /// The offset counts as stored once the replica has it.
+    pub(in crate::broker::store) fn store_offset(
+        &mut self,
+        bus: &mut Bus,
+        (channel, hook): (ChannelId, HookId),
+        ticket: Ticket,
+        offset: Offset,
+    ) {
+        let replica = self.replica(bus, channel);
+        if let Some((until, status)) = offset.wait {
+            let version = bus.catalogue.hooks().get(channel, hook).map_or(0, |hook| hook.version);
+            self.retry_afters.set(bus, replica, channel, hook, RetryAfter { version, until, status });
+        }
+        self.offsets.extend(offset.mark.map(|mark| ((channel, hook), mark)));
+        match replica.zip(offset.mark).filter(|_| !mutant!(CallsUnmarked)) {
+            Some((to, mark)) => {
+                bus.send(Mail::Mark { to, home: bus.addr(), channel, epoch: bus.epoch(), mark: MarkAt { hook, mark } })
+            }
+            None => bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::OffsetStored(hook, ticket))),
+        }
+    }
+
+    /// After a change, a webhook may fail for another day. The primary and the replica both apply this.
+    pub(in crate::broker::store) fn forget_failures(&mut self, channel: ChannelId, consumer: HookId) {
+        if let Some(mark) = self.offsets.get_mut(&(channel, consumer)) {
+            mark.failing_since = 0;
+        }
+    }
+
+    pub(in crate::broker::store) fn query_extent(
+        &mut self,
+        bus: &mut Bus,
+        channel: ChannelId,
+        to: ShardAddr,
+        ticket: Ticket,
+    ) {
+        let epoch = bus.epoch();
+        if let Some(queue) = self.request_queue(bus, channel) {
+            return queue.push(Mail::AskHooks { channel, epoch, from: to, ticket });
+        }
+        let extent = self.log(channel).map(|log| (log.first(), log.at(self.committed(channel).unwrap_or(0))));
+        bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::Extent(to, ticket, extent)));
+    }
+
+    /// Messages may have been committed.
+    pub(super) fn report_to_webhooks(&self, bus: &mut Bus, channel: ChannelId) {
+        if bus.catalogue.hooks().of(channel).next().is_some() {
+            let committed = self.committed(channel).unwrap_or(0);
+            bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::Advanced(committed)));
+        }
+    }
+
+    pub(in crate::broker::store) fn remove_offset(&mut self, channel: ChannelId, consumer: HookId) {
         self.retry_afters.remove(channel, consumer);
         self.offsets.remove(&(channel, consumer));
     }
@@ -42,7 +119,7 @@ impl Replication {
     }
 
     /// Handles `Mail::Marks`, which precedes a log.
-    pub(in crate::broker) fn replace_offsets(&mut self, channel: ChannelId, offsets: Vec<MarkAt>) {
+    pub(in crate::broker::store) fn replace_offsets(&mut self, channel: ChannelId, offsets: Vec<MarkAt>) {
         self.remove_offsets(channel);
         self.offsets.extend(offsets.into_iter().map(|MarkAt { hook, mark }| ((channel, hook), mark)));
     }
@@ -57,39 +134,55 @@ impl Replication {
     }
 
     /// The position up to which a feed has the messages of this shard's log.
-    pub(in crate::broker) fn position(&self, channel: ChannelId, feed: FeedKey) -> Option<Cursor> {
-        let (at, log) = (self.offset(channel, consumer(feed))?.at, self.log(channel)?);
+    pub(in crate::broker::store) fn position(&self, channel: ChannelId, feed: FeedKey) -> Option<Cursor> {
+        let (at, log) = (self.offsets.get(&(channel, consumer(feed)))?.at, self.log(channel)?);
         // A history that was reset since has only messages that the feed needs.
         Some(if at.edition == log.edition { at } else { log.at(0) })
     }
 
     /// The committed messages of a served history that a feed does not have.
-    pub(in crate::broker) fn awaited(&self, channel: ChannelId, feed: FeedKey) -> u64 {
+    pub(in crate::broker::store) fn awaited(&self, channel: ChannelId, feed: FeedKey) -> u64 {
         let ends = self.committed(channel).zip(self.position(channel, feed));
         ends.map_or(0, |(committed, position)| committed.saturating_sub(position.offset))
     }
 
-    pub(in crate::broker) fn advance_position(&mut self, channel: ChannelId, feed: FeedKey, at: Cursor) {
+    pub(in crate::broker::store) fn advance_position(&mut self, channel: ChannelId, feed: FeedKey, at: Cursor) {
         let log = self.histories.copy(channel).filter(|log| log.edition == at.edition);
         if let Some(offset) = log.and_then(|_| self.offsets.get_mut(&(channel, consumer(feed)))) {
             offset.at = if offset.at.edition == at.edition { offset.at.max(at) } else { at };
         }
     }
 
-    /// Removes a deleted feed's positions in up to `count` channels after one. Returns the last of them, unless none was left.
-    pub(in crate::broker) fn remove_positions(
+    /// Whether a history stores messages that wait for one of these feeds, or may do so because its log is on its way here.
+    pub(in crate::broker::store) fn is_awaited(
         &mut self,
-        feed: FeedKey,
-        mut after: Option<ChannelId>,
-        count: usize,
-    ) -> Option<ChannelId> {
-        for _ in 0..count {
+        bus: &mut Bus,
+        channel: ChannelId,
+        feeds: &[FeedKey],
+    ) -> bool {
+        self.request_queue(bus, channel);
+        self.committed(channel).zip(self.log(channel)).is_none_or(|(committed, log)| {
+            log.first() <= committed && feeds.iter().any(|feed| self.awaited(channel, *feed) > 0)
+        })
+    }
+
+    /// Removes a deleted feed's positions, in steps.
+    pub(in crate::broker::store) fn remove_positions(&mut self, bus: &mut Bus, feed: FeedKey) {
+        self.deleted_feeds.push_back((feed, None));
+        self.schedule(bus, next_iteration(bus.now));
+    }
+
+    pub(super) fn continue_removing_positions(&mut self, bus: &mut Bus) {
+        for _ in 0..bus.step_size() {
+            let Some((feed, after)) = self.deleted_feeds.front_mut() else { return };
             let start = after.map_or(Bound::Unbounded, |channel| Bound::Excluded((channel, HookId(u64::MAX))));
-            let (&(channel, _), _) = self.offsets.range((start, Bound::Unbounded)).next()?;
-            self.offsets.remove(&(channel, consumer(feed)));
-            after = Some(channel);
+            *after = self.offsets.range((start, Bound::Unbounded)).next().map(|((channel, _), _)| *channel);
+            match *after {
+                Some(channel) => _ = self.offsets.remove(&(channel, consumer(*feed))),
+                None => _ = self.deleted_feeds.pop_front(),
+            }
         }
-        after
+        self.schedule(bus, next_iteration(bus.now));
     }
 
     /// At the primary, before a batch is appended at `end`: gives each feed a position if it has none.
@@ -100,7 +193,7 @@ impl Replication {
             if self.offsets.contains_key(&(channel, hook)) {
                 continue;
             }
-            self.set_offset(channel, hook, mark);
+            self.offsets.insert((channel, hook), mark);
             if let Some(to) = self.replica(bus, channel).filter(|_| !mutant!(KeepsPositionFromReplica)) {
                 bus.send(Mail::Mark { to, home: bus.addr(), channel, epoch: bus.epoch(), mark: MarkAt { hook, mark } });
             }
@@ -117,7 +210,7 @@ impl Replication {
                 from: batch.from,
                 frames: batch.frames.clone(),
             };
-            bus.defer(Deferred::SourceCommitted(channel, Box::new(batch)));
+            bus.report_store(StoreEvent::Committed(channel, batch));
         }
     }
 }

@@ -2,24 +2,24 @@
 
 use std::collections::BTreeSet;
 
-use super::Replication;
+use super::Memory;
 use super::consumers::has_consumers;
 use crate::base::cursor::LogId;
 use crate::base::id::ChannelId;
+use crate::broker::bus::Bus;
 use crate::broker::bus::interface::ShardAddr;
-use crate::broker::bus::{Bus, Deferred};
+use crate::broker::history::event::StoreEvent;
 use crate::broker::history::{Copy, Keeper, Move, Stage};
 use crate::codec::frame;
 use crate::peer_message::{Mail, Piece};
 
-impl Replication {
+impl Memory {
     /// Starts a history from the logs that were reported for it, if this shard is its primary and has not started it yet.
     pub(super) fn start(&mut self, bus: &mut Bus, channel: ChannelId) {
         if self.histories.keepers.contains_key(&channel)
             || self.histories.idle_log(channel).is_some()
             || bus.retention(channel).is_none()
-            || bus.router.is_durable(channel)
-            || bus.router.is_shared(channel)
+            || !bus.catalogue.is(channel, |it| it.has_primary())
         {
             return;
         }
@@ -76,7 +76,13 @@ impl Replication {
     }
 
     /// Handles `Mail::Drop`.
-    pub(in crate::broker) fn on_drop(&mut self, bus: &mut Bus, primary: ShardAddr, channel: ChannelId, epoch: u64) {
+    pub(in crate::broker::store) fn on_drop(
+        &mut self,
+        bus: &mut Bus,
+        primary: ShardAddr,
+        channel: ChannelId,
+        epoch: u64,
+    ) {
         self.remove_log(bus, channel);
         self.remove_offsets(channel);
         self.retry_afters.remove_channel(channel);
@@ -84,7 +90,7 @@ impl Replication {
     }
 
     /// Handles `Mail::Dropped`.
-    pub(in crate::broker) fn on_dropped(&mut self, bus: &mut Bus, from: ShardAddr, channel: ChannelId) {
+    pub(in crate::broker::store) fn on_dropped(&mut self, bus: &mut Bus, from: ShardAddr, channel: ChannelId) {
         if let Some(Keeper { stage: Stage::Dropping(others), .. }) = self.histories.keepers.get_mut(&channel) {
             others.remove(&from);
             if others.is_empty() {
@@ -102,20 +108,21 @@ impl Replication {
         let requests = std::mem::take(&mut primary.waiting);
         self.finish_move(bus, channel);
         if has_consumers(bus, channel) {
-            bus.defer(Deferred::HistoryOpened(channel));
+            bus.report_store(StoreEvent::MayDeliver(channel));
         }
         for request in requests {
             match request {
                 Mail::Put { epoch, put, .. } => self.append(bus, channel, epoch, put),
                 Mail::Read { epoch, question, .. } => self.request_page(bus, channel, epoch, question),
-                Mail::AskHooks { from, ticket, .. } => bus.defer(Deferred::WebhookStates { channel, to: from, ticket }),
+                // It arrives again once the deliveries have started.
+                Mail::AskHooks { .. } => bus.send(request),
                 other => debug_assert!(false, "{other:?} is not a request to a primary"),
             }
         }
         self.free_if_idle(bus, channel);
     }
 
-    pub(in crate::broker) fn send_log(&mut self, bus: &mut Bus, to: ShardAddr, channel: ChannelId) {
+    pub(in crate::broker::store) fn send_log(&mut self, bus: &mut Bus, to: ShardAddr, channel: ChannelId) {
         self.histories.moving.push_back(Move { to, channel, sent: None });
         self.send_logs(bus);
     }
@@ -147,7 +154,7 @@ impl Replication {
     }
 
     /// Handles `Mail::Piece`, at a primary that has fetched the log or at a replica.
-    pub(in crate::broker) fn on_piece(
+    pub(in crate::broker::store) fn on_piece(
         &mut self,
         bus: &mut Bus,
         from: ShardAddr,

@@ -1,6 +1,6 @@
 //! What a primary gives to wildcards: its committed batches, and the latest message of each history.
 
-use super::Replication;
+use super::Memory;
 use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
 use crate::broker::bus::Bus;
@@ -11,7 +11,7 @@ use crate::broker::history::latest::STEP_BYTES;
 use crate::peer_message::wildcards::{Matched, Origin, WildcardMessage};
 use crate::peer_message::{LIST_MAX, Ticket};
 
-impl Replication {
+impl Memory {
     /// Sends the committed batch after offset `before`.
     pub(super) fn send_to_wildcards(
         &self,
@@ -28,7 +28,7 @@ impl Replication {
     }
 
     /// Handles [`WildcardMessage::Read`]. The response takes the same path as the batches, so it cannot overtake them.
-    pub(in crate::broker) fn send_latest(
+    pub(in crate::broker::store) fn send_latest(
         &mut self,
         bus: &mut Bus,
         (from, ticket): (ShardAddr, u64),

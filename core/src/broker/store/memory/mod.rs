@@ -5,33 +5,38 @@
 //! - No reader or publisher learns of a message that the replica does not have.
 //! - A primary stops at once when the set of live nodes changes. The publishers' shards send uncommitted messages again.
 
+mod backlog;
 mod consumers;
 mod handover;
 mod latest;
-mod memory;
+mod limits;
+mod messages;
 mod pages;
 mod primary;
 mod progress;
 mod retry_after;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
 use crate::broker::bus::interface::ControlRequest;
 use crate::broker::bus::retired::Retired;
-use crate::broker::bus::{Bus, Timer};
+use crate::broker::bus::{Bus, StoreTimer, Timer};
 use crate::broker::history::{Budget, ClusterReplication, Copy, Histories, Place, ShardReplication};
+use crate::model::feed::FeedKey;
 use crate::peer_message::{CopyAt, Mail};
 use crate::settings::Config;
 use crate::webhook::{HookId, Mark};
 use pages::PageRequests;
-pub(in crate::broker) use retry_after::{RetryAfter, RetryAfters};
+use retry_after::RetryAfters;
+
+pub(super) use backlog::Backlog;
 
 /// The logs of one shard, and the state of their replication.
 #[derive(Debug)]
-pub(in crate::broker) struct Replication {
+pub(in crate::broker::store) struct Memory {
     histories: Histories,
     /// The offsets of consumers, which are stored and moved with each log.
     offsets: BTreeMap<(ChannelId, HookId), Mark>,
@@ -43,18 +48,18 @@ pub(in crate::broker) struct Replication {
     shard: ShardReplication,
     /// On shard 0: the same for the cluster.
     cluster: ClusterReplication,
-    /// The epoch that was open when the lease was lost, or 0. It continues if the lease comes back.
-    suspended_epoch: u64,
+    /// Deleted feeds whose positions are being removed, each with the last source that was visited.
+    deleted_feeds: VecDeque<(FeedKey, Option<ChannelId>)>,
     /// When the loss of a latest value was last logged.
     eviction_logged: Option<Time>,
     timer: Option<Time>,
 }
 
-impl Replication {
+impl Memory {
     /// `is_alone`: the node serves from the start and has nobody to wait for.
-    pub(in crate::broker) fn new(config: &Config, is_alone: bool) -> Self {
+    pub(in crate::broker::store) fn new(config: &Config, is_alone: bool) -> Self {
         let budget = Budget::new(config.history_bytes_max, config.shards);
-        Replication {
+        Memory {
             histories: Histories::new(budget.limit()),
             offsets: BTreeMap::new(),
             retry_afters: RetryAfters::default(),
@@ -62,28 +67,18 @@ impl Replication {
             pages: PageRequests::default(),
             shard: ShardReplication::default(),
             cluster: if is_alone { ClusterReplication::alone() } else { ClusterReplication::default() },
-            suspended_epoch: 0,
+            deleted_feeds: VecDeque::new(),
             eviction_logged: None,
             timer: None,
         }
     }
 
-    /// Sets the epoch that is suspended for lack of a lease, and returns the previous one.
-    pub(in crate::broker) fn replace_suspended_epoch(&mut self, epoch: u64) -> u64 {
-        std::mem::replace(&mut self.suspended_epoch, epoch)
-    }
-
-    /// Whether primaries serve in this epoch, or will as soon as there is a lease again.
-    pub(in crate::broker) fn is_current(&self, bus: &Bus, epoch: u64) -> bool {
-        epoch == bus.authority().opened().max(self.suspended_epoch) && epoch == bus.epoch()
-    }
-
-    pub(in crate::broker) fn log(&self, channel: ChannelId) -> Option<&Copy> {
+    pub(super) fn log(&self, channel: ChannelId) -> Option<&Copy> {
         self.histories.copy(channel)
     }
 
     /// The committed offset of a history that this shard serves.
-    pub(in crate::broker) fn committed(&self, channel: ChannelId) -> Option<u64> {
+    fn committed(&self, channel: ChannelId) -> Option<u64> {
         match self.histories.keepers.get(&channel) {
             Some(primary) => primary.is_open().then_some(primary.released),
             None => self.histories.idle_log(channel).map(|log| log.last),
@@ -91,7 +86,7 @@ impl Replication {
     }
 
     /// The replica of a history that this shard serves.
-    pub(in crate::broker) fn replica(&self, bus: &Bus, channel: ChannelId) -> Option<Place> {
+    fn replica(&self, bus: &Bus, channel: ChannelId) -> Option<Place> {
         match self.histories.keepers.get(&channel) {
             Some(primary) => primary.heir.filter(|_| primary.is_open()),
             None => self.histories.idle_log(channel).and_then(|_| bus.membership().placement(channel)?.1),
@@ -107,7 +102,11 @@ impl Replication {
     }
 
     /// The logs that this shard has for the channels after `after`, for their new primaries.
-    pub(in crate::broker) fn inventory(&self, bus: &Bus, after: Option<ChannelId>) -> impl Iterator<Item = CopyAt> {
+    pub(in crate::broker::store) fn inventory(
+        &self,
+        bus: &Bus,
+        after: Option<ChannelId>,
+    ) -> impl Iterator<Item = CopyAt> {
         let (start, place) = (after.map_or(Bound::Unbounded, Bound::Excluded), bus.addr());
         let logs = self.histories.copies.range((start, Bound::Unbounded));
         logs.map(move |(channel, log)| CopyAt { channel: *channel, place, end: log.end() })
@@ -116,17 +115,13 @@ impl Replication {
     /// Starts a history if necessary. Returns the queue for its requests while it is not served yet.
     ///
     /// Queued requests are credited at once, because the log may have to come the other way. Their senders have their own limits.
-    pub(in crate::broker) fn request_queue(&mut self, bus: &mut Bus, channel: ChannelId) -> Option<&mut Vec<Mail>> {
+    fn request_queue(&mut self, bus: &mut Bus, channel: ChannelId) -> Option<&mut Vec<Mail>> {
         self.start(bus, channel);
         if self.histories.idle_log(channel).is_some() {
             self.histories.wake(channel, self.replica(bus, channel));
         }
         let primary = self.histories.keepers.get_mut(&channel)?;
         (!primary.is_open()).then_some(&mut primary.waiting)
-    }
-
-    pub(in crate::broker) fn retry_afters(&mut self) -> &mut RetryAfters {
-        &mut self.retry_afters
     }
 
     fn insert_log(&mut self, bus: &mut Bus, channel: ChannelId, mut log: Copy) {
@@ -138,12 +133,12 @@ impl Replication {
 
     fn remove_log(&mut self, bus: &mut Bus, channel: ChannelId) {
         if let Some(mut log) = self.histories.remove(channel) {
-            bus.set_timer(&mut log.timer, Timer::History(channel), None);
+            bus.set_timer(&mut log.timer, Timer::Store(StoreTimer::Retention(channel)), None);
             self.record_usage(bus);
         }
     }
 
-    pub(in crate::broker) fn remove_channel(&mut self, bus: &mut Bus, channel: ChannelId) {
+    pub(in crate::broker::store) fn remove_channel(&mut self, bus: &mut Bus, channel: ChannelId) {
         self.remove_log(bus, channel);
         self.remove_offsets(channel);
         self.retry_afters.remove_channel(channel);
@@ -154,31 +149,31 @@ impl Replication {
     }
 
     /// The node was evicted: its logs and what it knew about replication are void.
-    pub(in crate::broker) fn reset(&mut self, bus: &mut Bus, retired: &mut Retired) {
+    pub(in crate::broker::store) fn reset(&mut self, bus: &mut Bus, retired: &mut Retired) {
         retired.add_logs(self.histories.take_logs());
         retired.add(std::mem::take(&mut self.offsets));
         self.hold(retired);
         self.retry_afters = RetryAfters::default();
         self.budget = Budget::new(bus.config.history_bytes_max, bus.config.shards);
         self.set_limit(bus, self.budget.limit());
-        (self.cluster, self.suspended_epoch) = (ClusterReplication::default(), 0);
+        self.cluster = ClusterReplication::default();
         bus.request_control(ControlRequest::Replicated(0));
     }
 
     /// A new epoch begins, and no history is served.
-    pub(in crate::broker) fn hold(&mut self, retired: &mut Retired) {
+    pub(in crate::broker::store) fn hold(&mut self, retired: &mut Retired) {
         retired.add(std::mem::take(&mut self.histories.keepers));
         self.histories.hold();
         self.shard = ShardReplication::default();
     }
 
     /// Drops a log's sequence numbers of publishers on nodes that have left.
-    pub(in crate::broker) fn forget_ended_publishers(&mut self, bus: &Bus, channel: ChannelId) {
+    pub(in crate::broker::store) fn forget_ended_publishers(&mut self, bus: &Bus, channel: ChannelId) {
         self.histories.change(channel, |log| log.forget_ended(|node| bus.members().node_of(node).is_some()));
     }
 
     /// A peer's window has room again.
-    pub(in crate::broker) fn on_credit(&mut self, bus: &mut Bus) {
+    pub(in crate::broker::store) fn on_credit(&mut self, bus: &mut Bus) {
         self.send_logs(bus);
         for channel in std::mem::take(&mut self.histories.stalled) {
             self.commit(bus, channel);

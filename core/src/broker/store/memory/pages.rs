@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::time::Duration;
 
-use super::Replication;
+use super::Memory;
 use crate::base::allowance::{Allowance, next_iteration};
 use crate::base::id::ChannelId;
 use crate::base::time::{Time, earlier};
 use crate::broker::bus::interface::ShardAddr;
-use crate::broker::bus::{Bus, Timer};
+use crate::broker::bus::{Bus, StoreTimer, Timer};
 use crate::broker::history::stream_end::wanted_when_closed;
 use crate::peer_message::{Mail, Question, Ticket};
 
@@ -58,14 +58,14 @@ impl PageRequests {
     pub(super) fn schedule(&mut self, bus: &mut Bus) {
         if !self.waiting.is_empty() {
             let at = earlier(self.timer, Some(next_iteration(bus.now)));
-            bus.set_timer(&mut self.timer, Timer::PageRequests, at);
+            bus.set_timer(&mut self.timer, Timer::Store(StoreTimer::Pages), at);
         }
     }
 }
 
-impl Replication {
+impl Memory {
     /// Handles `Mail::Read`.
-    pub(in crate::broker) fn request_page(
+    pub(in crate::broker::store) fn request_page(
         &mut self,
         bus: &mut Bus,
         channel: ChannelId,
@@ -82,14 +82,14 @@ impl Replication {
     }
 
     /// Serves one iteration's worth of queued requests.
-    pub(in crate::broker) fn serve_queued_pages(&mut self, bus: &mut Bus) {
+    pub(in crate::broker::store) fn serve_queued_pages(&mut self, bus: &mut Bus) {
         self.pages.timer = None;
         let (now, mut allowance) = (bus.now, Allowance::default());
         while allowance.is_left(now) {
             let next = bus.router.may_decide(now).then(|| self.pages.pop(|to| bus.router.has_room_toward(to)));
             let Some((channel, epoch, request)) = next.flatten() else {
                 let at = (!self.pages.waiting.is_empty()).then(|| now + BLOCKED_INTERVAL);
-                return bus.set_timer(&mut self.pages.timer, Timer::PageRequests, at);
+                return bus.set_timer(&mut self.pages.timer, Timer::Store(StoreTimer::Pages), at);
             };
             // After a membership change the reader asks again, unless its node has left.
             let is_current = epoch == bus.epoch() && bus.membership().toward(request.from.0, request.from.1).is_some();

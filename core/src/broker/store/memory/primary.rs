@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use super::Replication;
+use super::Memory;
 use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, NodeSession, ShardId};
 use crate::base::time::Time;
+use crate::broker::bus::Bus;
 use crate::broker::bus::interface::ShardAddr;
-use crate::broker::bus::{Bus, Deferred};
 use crate::broker::directory::forwarding::Recipients;
 use crate::broker::history::stream_end::confirmation_after_end;
 use crate::broker::history::{Copy, Histories, Numbered, Origin, Stage};
@@ -24,9 +24,9 @@ fn origin_of(put: &Put) -> Origin {
     Origin { place: (put.from.life, put.from.shard), number: put.number, heard: put.heard, key: put.key }
 }
 
-impl Replication {
+impl Memory {
     /// Handles `Mail::Put`.
-    pub(in crate::broker) fn append(&mut self, bus: &mut Bus, channel: ChannelId, epoch: u64, put: Box<Put>) {
+    pub(in crate::broker::store) fn append(&mut self, bus: &mut Bus, channel: ChannelId, epoch: u64, put: Box<Put>) {
         if let Some(queue) = self.request_queue(bus, channel) {
             return queue.push(Mail::Put { channel, epoch, put });
         }
@@ -80,7 +80,7 @@ impl Replication {
     }
 
     /// At the replica: handles `Mail::Copy`.
-    pub(in crate::broker) fn append_to_replica(
+    pub(in crate::broker::store) fn append_to_replica(
         &mut self,
         bus: &mut Bus,
         channel: ChannelId,
@@ -107,7 +107,7 @@ impl Replication {
     }
 
     /// Handles `Mail::Copied`: the replica has everything up to `end`.
-    pub(in crate::broker) fn on_replicated(&mut self, bus: &mut Bus, channel: ChannelId, end: Cursor) {
+    pub(in crate::broker::store) fn on_replicated(&mut self, bus: &mut Bus, channel: ChannelId, end: Cursor) {
         let Some(primary) = self.histories.keepers.get_mut(&channel) else { return };
         match primary.stage {
             Stage::Giving => self.drop_other_logs(bus, channel),
@@ -159,7 +159,7 @@ impl Replication {
         }
         self.trim(bus, channel);
         if !bus.catalogue.hooks().is_empty() {
-            bus.defer(Deferred::Committed(channel));
+            self.report_to_webhooks(bus, channel);
         }
         self.free_if_idle(bus, channel);
     }
@@ -182,7 +182,7 @@ impl Replication {
     }
 
     /// Handles `Mail::Unfollow`. A later request of the same shard takes precedence.
-    pub(in crate::broker) fn on_unfollow(&mut self, channel: ChannelId, from: ShardAddr, ticket: Ticket) {
+    pub(in crate::broker::store) fn on_unfollow(&mut self, channel: ChannelId, from: ShardAddr, ticket: Ticket) {
         if let Some(primary) = self.histories.keepers.get_mut(&channel)
             && primary.followers.get(&from).is_some_and(|newest| *newest <= ticket)
         {

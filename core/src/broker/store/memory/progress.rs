@@ -2,12 +2,12 @@
 //!
 //! A history that a client asks for is started out of order.
 
-use super::Replication;
+use super::Memory;
 use crate::base::allowance::next_iteration;
 use crate::base::id::{ChannelId, FIRST_SHARD, ShardId};
 use crate::base::time::Time;
 use crate::broker::bus::interface::{ControlRequest, ShardAddr};
-use crate::broker::bus::{Bus, Timer};
+use crate::broker::bus::{Bus, StoreTimer, Timer};
 use crate::broker::history::{ReportedLogs, ShardReplication};
 use crate::control_plane::HANDOVER_SINCE;
 use crate::peer_message::HistoryNotice;
@@ -20,10 +20,10 @@ fn moving_max(bus: &Bus) -> usize {
     bus.config.list_chunk.max(1) * MOVING_CHUNKS_MAX
 }
 
-impl Replication {
+impl Memory {
     /// The epoch is open: the histories that have a log somewhere are started.
-    pub(in crate::broker) fn open_epoch(&mut self, bus: &mut Bus, logs: ReportedLogs) {
-        (self.shard, self.suspended_epoch) = (ShardReplication::new(bus.now, bus.epoch(), logs), 0);
+    pub(in crate::broker::store) fn open_epoch(&mut self, bus: &mut Bus, logs: ReportedLogs) {
+        self.shard = ShardReplication::new(bus.now, bus.epoch(), logs);
         self.cluster.note_transfer(bus.now);
         self.start_next(bus);
         self.schedule(bus, bus.now);
@@ -31,13 +31,14 @@ impl Replication {
 
     pub(super) fn schedule(&mut self, bus: &mut Bus, at: Time) {
         if self.timer.is_none_or(|armed| at < armed) {
-            bus.set_timer(&mut self.timer, Timer::Replication, Some(at));
+            bus.set_timer(&mut self.timer, Timer::Store(StoreTimer::Handover), Some(at));
         }
     }
 
-    pub(in crate::broker) fn on_timer(&mut self, bus: &mut Bus) {
+    pub(in crate::broker::store) fn on_timer(&mut self, bus: &mut Bus) {
         self.timer = None;
         self.start_next(bus);
+        self.continue_removing_positions(bus);
         let gate = (bus.life(), FIRST_SHARD);
         if let Some(epoch) = self.shard.take_report() {
             bus.unicast(None, gate, HistoryNotice::ShardReplicated(epoch));
@@ -68,16 +69,16 @@ impl Replication {
     }
 
     /// Part of a log has passed through this shard.
-    pub(in crate::broker) fn record_transfer(&mut self, now: Time) {
+    pub(in crate::broker::store) fn record_transfer(&mut self, now: Time) {
         self.cluster.note_transfer(now);
     }
 
     /// On shard 0: whether all histories have been replicated at some time since this node became live.
-    pub(in crate::broker) fn was_complete(&self) -> bool {
+    pub(in crate::broker::store) fn was_complete(&self) -> bool {
         self.cluster.was_complete()
     }
 
-    pub(in crate::broker) fn on_notice(&mut self, bus: &mut Bus, from: ShardAddr, notice: HistoryNotice) {
+    pub(in crate::broker::store) fn on_notice(&mut self, bus: &mut Bus, from: ShardAddr, notice: HistoryNotice) {
         let (node, shard) = from;
         match notice {
             HistoryNotice::NodeReplicated(epoch) => self.cluster.node_reported(node, epoch),
@@ -96,7 +97,7 @@ impl Replication {
     }
 
     /// On shard 0: reports to the other nodes when this one is done, and to the control plane when all are.
-    pub(in crate::broker) fn check_cluster(&mut self, bus: &mut Bus) {
+    pub(in crate::broker::store) fn check_cluster(&mut self, bus: &mut Bus) {
         let (own, epoch) = (bus.life(), bus.epoch());
         if !bus.is_first_shard() || !self.cluster.is_node_done(epoch, bus.shards()) {
             return;

@@ -15,25 +15,25 @@ use crate::peer_message::{Unicast, WebhookWait};
 use crate::webhook::{HookId, RETRY_AFTER_MAX};
 
 #[derive(Clone, Copy, Debug)]
-pub(in crate::broker) struct RetryAfter {
+pub(in crate::broker::store) struct RetryAfter {
     /// The version of the webhook. An update ends the wait.
-    pub(in crate::broker) version: u64,
-    pub(in crate::broker) until: Time,
+    pub(in crate::broker::store) version: u64,
+    pub(in crate::broker::store) until: Time,
     /// The status of the response that asked for it.
-    pub(in crate::broker) status: u16,
+    pub(in crate::broker::store) status: u16,
 }
 
 /// The last wait of each webhook whose log this shard has.
 #[derive(Debug, Default)]
-pub(in crate::broker) struct RetryAfters(BTreeMap<ChannelId, BTreeMap<HookId, RetryAfter>>);
+pub(in crate::broker::store) struct RetryAfters(BTreeMap<ChannelId, BTreeMap<HookId, RetryAfter>>);
 
 impl RetryAfters {
-    pub(in crate::broker) fn get(&self, channel: ChannelId, hook: HookId) -> Option<RetryAfter> {
+    pub(in crate::broker::store) fn get(&self, channel: ChannelId, hook: HookId) -> Option<RetryAfter> {
         self.0.get(&channel)?.get(&hook).copied()
     }
 
     /// At the primary: records a wait here and at the replica.
-    pub(in crate::broker) fn set(
+    pub(in crate::broker::store) fn set(
         &mut self,
         bus: &mut Bus,
         replica: Option<ShardAddr>,
@@ -50,7 +50,7 @@ impl RetryAfters {
         self.0.get(&channel).into_iter().flatten().for_each(|(hook, wait)| send(bus, to, channel, *hook, *wait));
     }
 
-    pub(in crate::broker) fn on_message(&mut self, bus: &Bus, wait: WebhookWait) {
+    pub(in crate::broker::store) fn on_message(&mut self, bus: &Bus, wait: WebhookWait) {
         let WebhookWait { channel, hook, version, millis, status } = wait;
         if bus.retention(channel).is_some() {
             let until = bus.now + Duration::from_millis(millis).min(RETRY_AFTER_MAX);

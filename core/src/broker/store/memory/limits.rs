@@ -2,13 +2,11 @@
 
 use std::time::Duration;
 
-use wrs_storage::protocol::Size;
-
-use super::Replication;
+use super::Memory;
 use crate::base::allowance::next_iteration;
 use crate::base::id::ChannelId;
 use crate::base::time::{Time, earlier};
-use crate::broker::bus::{Bus, Timer};
+use crate::broker::bus::{Bus, StoreTimer, Timer};
 use crate::broker::router::Router;
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::{Counter, Gauge};
@@ -20,7 +18,7 @@ const TRIM_STEP: usize = 32_768;
 /// A shard logs the loss of latest values at most this often.
 const EVICTION_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-impl Replication {
+impl Memory {
     /// Arms a history's timer for the next message, idempotency key or sender counter that expires.
     pub(super) fn arm_expiry(&mut self, bus: &mut Bus, channel: ChannelId, not_before: Time) {
         let ttl = bus.retention(channel).map(|limits| Duration::from_millis(limits.ttl_ms));
@@ -29,7 +27,7 @@ impl Replication {
         if let Some(at) = earlier(message, log.next_collection()).map(|at| at.max(not_before))
             && log.timer.is_none_or(|armed| at < armed)
         {
-            bus.set_timer(&mut log.timer, Timer::History(channel), Some(at));
+            bus.set_timer(&mut log.timer, Timer::Store(StoreTimer::Retention(channel)), Some(at));
         }
     }
 
@@ -59,26 +57,20 @@ impl Replication {
         self.histories
             .change(channel, |log| continues = log.trim_some(limits, bus.now, committed, bus.scaled(TRIM_STEP)));
         if continues && let Some(log) = self.histories.copies.get_mut(&channel) {
-            bus.set_timer(&mut log.timer, Timer::History(channel), Some(next_iteration(bus.now)));
+            bus.set_timer(&mut log.timer, Timer::Store(StoreTimer::Retention(channel)), Some(next_iteration(bus.now)));
         }
         self.evict(bus);
         continues
     }
 
     /// A history's timer has fired, or its limits have changed.
-    pub(in crate::broker) fn apply_limits(&mut self, bus: &mut Bus, channel: ChannelId) {
+    pub(in crate::broker::store) fn apply_limits(&mut self, bus: &mut Bus, channel: ChannelId) {
         let Some(log) = self.histories.copies.get_mut(&channel) else { return };
-        bus.set_timer(&mut log.timer, Timer::History(channel), None);
+        bus.set_timer(&mut log.timer, Timer::Store(StoreTimer::Retention(channel)), None);
         let is_primary = self.histories.keepers.contains_key(&channel) || self.histories.idle_log(channel).is_some();
         if !(is_primary && self.trim(bus, channel)) {
             self.expire(bus, channel);
         }
-    }
-
-    /// What this shard stores of a history.
-    pub(in crate::broker) fn size(&self, channel: ChannelId) -> Size {
-        let (messages, bytes) = self.histories.copies.get(&channel).map_or((0, 0), |log| log.size());
-        Size { messages, bytes }
     }
 
     /// Evicts what exceeds this shard's limit.
@@ -126,7 +118,7 @@ impl Replication {
     }
 
     /// Updates the gauges that are computed on demand.
-    pub(in crate::broker) fn update_gauges(&self, router: &mut Router) {
+    pub(in crate::broker::store) fn update_gauges(&self, router: &mut Router) {
         let has_no_replica =
             router.membership.members().owners().count() < 2 && router.membership.members().iter().count() > 1;
         let single = if has_no_replica { self.histories.primaries() } else { self.shard.single_copies() };

@@ -1,0 +1,71 @@
+//! Passes each event of the history store to the feature that waits for it.
+
+use wrs_storage::protocol::QueueStats;
+
+use crate::auth::admission::Verdict;
+use crate::base::id::ChannelId;
+use crate::broker::Broker;
+use crate::broker::bus::Deferred;
+use crate::broker::bus::interface::Key;
+use crate::broker::consumers::readers::Reader;
+use crate::broker::history::event::StoreEvent;
+use crate::broker::store::FEED_WRITER;
+use crate::context::Cx;
+use crate::peer_message::Page;
+
+impl Broker {
+    pub(super) fn run_store_events(&mut self, cx: &mut Cx) {
+        loop {
+            let bus = &mut self.shared.bus(cx);
+            let Some(event) = self.store.next_event(bus) else { return };
+            match event {
+                StoreEvent::Stored(stored, result) if Key::of(stored.batch.from) == FEED_WRITER => {
+                    self.feeds.on_stored(bus, &mut self.store, stored.number, result.map(drop))
+                }
+                StoreEvent::Stored(stored, result) => {
+                    let sent = self.publishes.on_stored(bus, &stored, result);
+                    self.send_receipts(cx, sent);
+                }
+                StoreEvent::Page(channel, page, counts) => {
+                    self.on_page(cx, channel, page, counts);
+                    // A new subscriber is activated by its adapter, and would miss the live messages before that.
+                    return self.shared.common.defer(Deferred::StoreEvents);
+                }
+                StoreEvent::ReadFailed(ticket, error) => {
+                    if let Some((channel, reader)) = self.readers.fail_query(bus, ticket, error) {
+                        self.on_query_dropped(cx, channel, reader, Verdict::Undecided);
+                    }
+                }
+                StoreEvent::Live(channel, batch) => self.readers.on_live(bus, channel, batch),
+                StoreEvent::Interrupted(_) if mutant!(SkipsGroupRestart) => {}
+                StoreEvent::Interrupted(channel) => self.readers.restart_group(bus, channel),
+                StoreEvent::Sizes(ticket, sizes) => self.statistics.on_sizes(ticket, sizes),
+                StoreEvent::Closed(ticket, channel, is_closed) => {
+                    let closed = is_closed.then_some(channel);
+                    self.with_unused(cx, |unused, bus, parts| unused.on_inspected(bus, parts, ticket, closed))
+                }
+                StoreEvent::MayDeliver(channel) => {
+                    self.webhooks.open(bus, &mut self.store, channel);
+                    self.feeds.on_backlog(bus);
+                }
+                StoreEvent::Consumer(channel, event) => self.webhooks.on_event(bus, &mut self.store, channel, event),
+                StoreEvent::Committed(channel, batch) => self.feeds.on_committed(bus, &mut self.store, channel, &batch),
+                StoreEvent::Backlog => self.feeds.on_backlog(bus),
+                StoreEvent::Awaited(channel, asked, is_awaited) => self.finish_expiry(cx, channel, asked, is_awaited),
+                StoreEvent::Watch(event) => self.wildcards.on_store_event(bus, event),
+            }
+        }
+    }
+
+    fn on_page(&mut self, cx: &mut Cx, channel: ChannelId, page: Box<Page>, counts: Option<QueueStats>) {
+        let bus = &mut self.shared.bus(cx);
+        match self.readers.on_page(bus, channel, page) {
+            Some((Reader::Pending(key), page)) => self.subscriptions.on_first_page(bus, key, page),
+            Some((Reader::Statistics(ticket), page)) => {
+                self.statistics.on_queue_counts(ticket, channel, counts);
+                self.statistics.on_history_end(bus, ticket, channel, Some(&page))
+            }
+            Some((Reader::Group | Reader::Subscriber(_) | Reader::Read(_), _)) | None => {}
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! What the history store reports, whichever store a channel has. The events of a shard keep their order.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use wrs_storage::protocol::{QueueStats, Size};
+
+use super::NumberedBatch;
+use super::Place;
+use super::page::StoredBatch;
+use crate::base::cursor::Cursor;
+use crate::base::id::ChannelId;
+use crate::base::time::Time;
+use crate::model::storage::StorageError;
+use crate::peer_message::wildcards::Value;
+use crate::peer_message::{Page, Ticket};
+use crate::webhook::{HookId, Mark};
+
+#[derive(Debug)]
+pub(in crate::broker) enum StoreEvent {
+    /// The result of an append: the cursor after the batch, or why it was refused.
+    Stored(NumberedBatch, Result<Cursor, StorageError>),
+    /// The result of a read. A work queue has no messages in it, but counts.
+    Page(ChannelId, Box<Page>, Option<QueueStats>),
+    ReadFailed(Ticket, StorageError),
+    /// New messages after a page that follows.
+    Live(ChannelId, StoredBatch),
+    /// No further live messages follow until the next read.
+    Interrupted(ChannelId),
+    Sizes(Ticket, Vec<(ChannelId, Size)>),
+    /// Whether a channel was empty, and may be deleted.
+    Closed(Ticket, ChannelId, bool),
+    /// This shard has started to serve a history that has webhooks or feeds.
+    MayDeliver(ChannelId),
+    Consumer(ChannelId, ConsumerEvent),
+    /// This shard has committed a batch that feeds may take at once.
+    Committed(ChannelId, StoredBatch),
+    /// A feed's backlog has changed.
+    Backlog,
+    /// Whether feeds wait for messages of a channel that was unused at this time. It is true if that is unknown.
+    Awaited(ChannelId, Time, bool),
+    Watch(WatchEvent),
+}
+
+/// How far a consumer has got in a history.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::broker) struct Offset {
+    /// `None` until it has stored one.
+    pub(in crate::broker) mark: Option<Mark>,
+    /// Until when its endpoint has asked it to wait, and the status of that response.
+    pub(in crate::broker) wait: Option<(Time, u16)>,
+}
+
+/// For the consumers of a channel. Each ticket is that of the request.
+#[derive(Debug)]
+pub(in crate::broker) enum ConsumerEvent {
+    Offsets(Ticket, BTreeMap<HookId, Offset>),
+    /// The channel's store keeps no offsets.
+    Unsupported,
+    Page(HookId, Box<Page>),
+    OffsetStored(HookId, Ticket),
+    /// The history may have messages up to this offset.
+    Advanced(u64),
+    /// The offset of the oldest message and the end of the history, for the query of another shard.
+    Extent(Place, Ticket, Option<(u64, Cursor)>),
+}
+
+/// For the wildcards of a shard.
+#[derive(Debug)]
+pub(in crate::broker) enum WatchEvent {
+    /// All namespaces are watched again.
+    Watching,
+    /// Messages of these namespaces are missing until then.
+    Interrupted(BTreeSet<String>),
+    Appended(ChannelId, StoredBatch),
+    /// One response to a read of latest values, and the channels that must be read again.
+    Latest(u64, Vec<Value>, Vec<ChannelId>),
+}

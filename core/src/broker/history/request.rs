@@ -1,0 +1,38 @@
+//! What a shard asks of its history store, if no primary on another shard has to respond.
+
+use super::NumberedBatch;
+use crate::base::cursor::Since;
+use crate::base::id::ChannelId;
+use crate::peer_message::{Ticket, Wanted};
+
+/// The options of a batch in a work queue.
+#[derive(Debug, Default)]
+pub(in crate::broker) struct TaskOptions {
+    pub(in crate::broker) delay_ms: u64,
+    pub(in crate::broker) group: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(in crate::broker) struct Read {
+    pub(in crate::broker) channel: ChannelId,
+    /// The page has this ticket.
+    pub(in crate::broker) ticket: Ticket,
+    pub(in crate::broker) wanted: Wanted,
+    /// Whether it waits through an outage of the store instead of failing.
+    pub(in crate::broker) persists: bool,
+}
+
+/// The requests of a shard run in order, while an epoch is open and the node has a lease.
+#[derive(Debug)]
+pub(in crate::broker) enum StoreRequest {
+    Append(NumberedBatch, TaskOptions),
+    Read(Read),
+    /// Stops a channel's live messages, unless a read after this ticket has asked for them.
+    Unfollow(ChannelId, Ticket),
+    Sizes(Ticket, Vec<ChannelId>),
+}
+
+/// Asks only for the cursor that `since` stands for.
+pub(crate) fn position_of(since: Since) -> Wanted {
+    Wanted { since, before: None, limit: 0, newest: false, follow: false }
+}

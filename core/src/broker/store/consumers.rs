@@ -1,0 +1,163 @@
+//! Consumers: readers on a channel's owner that keep their offsets in its store.
+//!
+//! A consumer has one request at a time, so it stores each offset before it reads the messages after it. Responses to a consumer
+//! that has been restarted or released since are dropped here.
+
+use std::collections::BTreeMap;
+
+use super::{HistoryStore, Kind};
+use crate::base::id::ChannelId;
+use crate::broker::bus::Bus;
+use crate::broker::bus::interface::ShardAddr;
+use crate::broker::history::event::{ConsumerEvent, Offset, StoreEvent};
+use crate::peer_message::{Ticket, Wanted};
+use crate::webhook::HookId;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Pending {
+    Page(Ticket),
+    Offset(Ticket),
+}
+
+#[derive(Debug)]
+struct Consumed {
+    /// The request for the offsets. Earlier requests are void.
+    since: Ticket,
+    has_offsets: bool,
+    pending: BTreeMap<HookId, Pending>,
+}
+
+/// The channels whose consumers run on this shard.
+#[derive(Debug, Default)]
+pub(super) struct Consumers(BTreeMap<ChannelId, Consumed>);
+
+impl Consumers {
+    pub(super) fn has(&self, channel: ChannelId) -> bool {
+        self.0.contains_key(&channel)
+    }
+
+    /// Whether a channel has not been released since a request.
+    pub(super) fn is_current(&self, channel: ChannelId, ticket: Ticket) -> bool {
+        self.0.get(&channel).is_some_and(|consumed| consumed.since <= ticket)
+    }
+
+    /// The request with which a consumer is storing its offset.
+    pub(super) fn storing(&self, channel: ChannelId, consumer: HookId) -> Option<Ticket> {
+        match self.0.get(&channel)?.pending.get(&consumer)? {
+            Pending::Offset(ticket) => Some(*ticket),
+            Pending::Page(_) => None,
+        }
+    }
+}
+
+impl HistoryStore {
+    /// Whether this shard runs a channel's consumers in the current epoch. Each delivery also needs the lease.
+    pub(in crate::broker) fn may_deliver(&self, bus: &Bus, channel: ChannelId) -> bool {
+        bus.membership().is_owner(channel) && bus.is_current(bus.epoch())
+    }
+
+    /// Starts to serve a channel's consumers. Returns whether [`ConsumerEvent::Offsets`] has been reported. If the store is not ready
+    /// for that, call this again after [`StoreEvent::MayDeliver`].
+    pub(in crate::broker) fn consume(&mut self, bus: &mut Bus, channel: ChannelId) -> bool {
+        let is_new = !self.consumers.has(channel);
+        let new = || Consumed { since: bus.next_ticket(), has_offsets: false, pending: BTreeMap::new() };
+        let &mut Consumed { since, has_offsets, .. } = self.consumers.0.entry(channel).or_insert_with(new);
+        match Kind::of(bus.catalogue, channel) {
+            Kind::Memory if !has_offsets => self.memory.list_offsets(bus, channel, since),
+            Kind::Disk if is_new => self.disk.list_offsets(bus, channel, since),
+            Kind::Redis if is_new => bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::Unsupported)),
+            Kind::Memory | Kind::Disk | Kind::Redis => {}
+        }
+        has_offsets
+    }
+
+    pub(in crate::broker) fn release(&mut self, channel: ChannelId) {
+        self.consumers.0.remove(&channel);
+    }
+
+    pub(in crate::broker) fn release_all(&mut self) {
+        self.consumers.0.clear();
+    }
+
+    /// A consumer stops or starts again, so the response to its request is dropped.
+    pub(in crate::broker) fn cancel_request(&mut self, channel: ChannelId, consumer: HookId) {
+        if let Some(consumed) = self.consumers.0.get_mut(&channel) {
+            consumed.pending.remove(&consumer);
+        }
+    }
+
+    /// [`ConsumerEvent::Page`] follows, and then [`ConsumerEvent::Advanced`] for new messages. It does nothing while the consumer
+    /// waits for another response.
+    pub(in crate::broker) fn read_next(&mut self, bus: &mut Bus, channel: ChannelId, consumer: HookId, wanted: Wanted) {
+        let consumed = self.consumers.0.get_mut(&channel).filter(|it| !it.pending.contains_key(&consumer));
+        let (Some(consumed), ticket) = (consumed, bus.next_ticket()) else { return };
+        consumed.pending.insert(consumer, Pending::Page(ticket));
+        match Kind::of(bus.catalogue, channel) {
+            Kind::Memory => self.memory.read_next(bus, (channel, consumer), ticket, wanted),
+            Kind::Disk => self.disk.read_next(bus, (channel, consumer), ticket, wanted),
+            Kind::Redis => debug_assert!(false, "Redis has reported no offsets"),
+        }
+    }
+
+    /// [`ConsumerEvent::OffsetStored`] follows once the offset survives the failure of this node.
+    pub(in crate::broker) fn set_offset(
+        &mut self,
+        bus: &mut Bus,
+        channel: ChannelId,
+        consumer: HookId,
+        offset: Offset,
+    ) {
+        let (Some(consumed), ticket) = (self.consumers.0.get_mut(&channel), bus.next_ticket()) else { return };
+        consumed.pending.insert(consumer, Pending::Offset(ticket));
+        match Kind::of(bus.catalogue, channel) {
+            Kind::Memory => self.memory.store_offset(bus, (channel, consumer), ticket, offset),
+            Kind::Disk => self.disk.store_offset(bus, (channel, consumer), ticket, Some(offset)),
+            Kind::Redis => debug_assert!(false, "Redis has reported no offsets"),
+        }
+    }
+
+    /// On every shard: a consumer was changed or deleted in the catalogue.
+    pub(in crate::broker) fn on_consumer_changed(&mut self, bus: &mut Bus, channel: ChannelId, consumer: HookId) {
+        let exists = bus.catalogue.hooks().get(channel, consumer).is_some();
+        match Kind::of(bus.catalogue, channel) {
+            Kind::Memory if exists => self.memory.forget_failures(channel, consumer),
+            Kind::Memory => self.memory.remove_offset(channel, consumer),
+            Kind::Disk if !exists && self.consumers.has(channel) => {
+                let ticket = bus.next_ticket();
+                self.disk.store_offset(bus, (channel, consumer), ticket, None);
+            }
+            Kind::Disk | Kind::Redis => {}
+        }
+    }
+
+    /// [`ConsumerEvent::Extent`] follows, unless the store is unavailable or the epoch ends.
+    pub(in crate::broker) fn query_extent(&mut self, bus: &mut Bus, channel: ChannelId, to: ShardAddr, ticket: Ticket) {
+        match Kind::of(bus.catalogue, channel) {
+            Kind::Memory => self.memory.query_extent(bus, channel, to, ticket),
+            Kind::Disk => self.disk.query_extent(bus, channel, to, ticket),
+            Kind::Redis => bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::Extent(to, ticket, None))),
+        }
+    }
+
+    /// Returns whether the consumers of a channel wait for an event.
+    pub(super) fn accept_for_consumers(&mut self, bus: &mut Bus, channel: ChannelId, event: &ConsumerEvent) -> bool {
+        let Some(consumed) = self.consumers.0.get_mut(&channel) else {
+            return matches!(event, ConsumerEvent::Extent(..));
+        };
+        let (consumer, response) = match *event {
+            ConsumerEvent::Page(consumer, ref page) => (consumer, Pending::Page(page.ticket)),
+            ConsumerEvent::OffsetStored(consumer, ticket) => (consumer, Pending::Offset(ticket)),
+            ConsumerEvent::Offsets(ticket, _) if ticket != consumed.since || consumed.has_offsets => return false,
+            ConsumerEvent::Offsets(_, ref offsets) => {
+                consumed.has_offsets = true;
+                let hooks = bus.catalogue.hooks();
+                for deleted in offsets.keys().filter(|consumer| hooks.get(channel, **consumer).is_none()) {
+                    self.on_consumer_changed(bus, channel, *deleted);
+                }
+                return true;
+            }
+            ConsumerEvent::Unsupported | ConsumerEvent::Advanced(_) | ConsumerEvent::Extent(..) => return true,
+        };
+        consumed.pending.get(&consumer) == Some(&response) && consumed.pending.remove(&consumer).is_some()
+    }
+}

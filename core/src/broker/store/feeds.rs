@@ -1,0 +1,133 @@
+//! The backlog of a feed: the messages of its sources that it has not confirmed.
+//!
+//! A feed takes them when it has room, and confirms each once it has stored the copy. A history in memory offers them on its
+//! primary. The partition offers all of its own on the feed's owner.
+
+use super::{HistoryStore, Kind, memory};
+use crate::base::cursor::Cursor;
+use crate::base::id::ChannelId;
+use crate::base::name::ChannelName;
+use crate::base::time::Time;
+use crate::broker::bus::Bus;
+use crate::broker::history::event::StoreEvent;
+use crate::broker::history::page::{StoredBatch, Waiting};
+use crate::model::feed::FeedKey;
+
+/// Identifies a source in [`HistoryStore::confirm`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::broker) struct SourceId(Source);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Source {
+    Memory(ChannelId),
+    Disk,
+}
+
+impl HistoryStore {
+    pub(in crate::broker) fn add_feed(&mut self, feed: FeedKey) {
+        self.backlogs.insert(feed, memory::Backlog::new(feed));
+    }
+
+    pub(in crate::broker) fn remove_feed(&mut self, bus: &mut Bus, feed: FeedKey) {
+        self.backlogs.remove(&feed);
+        self.memory.remove_positions(bus, feed);
+        self.disk.remove_feed(bus, feed);
+    }
+
+    /// Says whether this shard owns a feed of messages in the current epoch.
+    pub(in crate::broker) fn set_feed_owner(&mut self, bus: &mut Bus, feed: FeedKey, is_owner: bool) {
+        self.disk.set_feed_owner(bus, feed, is_owner);
+    }
+
+    /// Takes the next part of a feed's backlog. Without room, it returns only what has been read already.
+    pub(in crate::broker) fn backlog(
+        &mut self,
+        bus: &Bus,
+        feed: FeedKey,
+        has_room: bool,
+    ) -> Option<(SourceId, Waiting)> {
+        if let Some(waiting) = self.disk.take_backlog(feed) {
+            return Some((SourceId(Source::Disk), waiting));
+        }
+        let (source, waiting) = self.backlogs.get_mut(&feed).filter(|_| has_room)?.take(bus, &self.memory)?;
+        Some((SourceId(Source::Memory(source)), waiting))
+    }
+
+    /// Takes the batch of a [`StoreEvent::Committed`] if it is next for a feed that has room. Otherwise it joins the backlog.
+    pub(in crate::broker) fn take_committed(
+        &mut self,
+        feed: FeedKey,
+        (source, batch): (ChannelId, &StoredBatch),
+        has_room: bool,
+    ) -> Option<SourceId> {
+        let is_taken = self.backlogs.get_mut(&feed)?.take_committed(&self.memory, source, batch, has_room);
+        is_taken.then_some(SourceId(Source::Memory(source)))
+    }
+
+    /// Takes the next part of what a source has for a feed, if it would be lost with the source.
+    pub(in crate::broker) fn take_rest(
+        &mut self,
+        bus: &Bus,
+        feed: FeedKey,
+        (source, name): (ChannelId, &ChannelName),
+    ) -> Option<(SourceId, Waiting)> {
+        let waiting = self.backlogs.get_mut(&feed)?.take_page(bus, &self.memory, source, name)?;
+        Some((SourceId(Source::Memory(source)), waiting))
+    }
+
+    /// Forgets a deleted source before its history is removed. Returns how many of its messages the feed will not get.
+    pub(in crate::broker) fn remove_source(&mut self, feed: FeedKey, source: ChannelId) -> u64 {
+        self.backlogs.get_mut(&feed).map_or(0, |backlog| backlog.remove(&self.memory, source))
+    }
+
+    /// The feed has stored the record for a source's message or gap that ends at `cursor`.
+    pub(in crate::broker) fn confirm(&mut self, bus: &Bus, feed: FeedKey, source: SourceId, cursor: Cursor) {
+        match (source.0, self.backlogs.get_mut(&feed)) {
+            (Source::Memory(source), Some(backlog)) => backlog.confirm(bus, &mut self.memory, source, cursor),
+            (Source::Memory(_), None) => {}
+            (Source::Disk, _) => self.disk.confirm(feed),
+        }
+    }
+
+    /// Stores what a feed has confirmed, and reads ahead. Returns when to call this and [`HistoryStore::backlog`] again, unless
+    /// [`StoreEvent::Backlog`] comes first.
+    pub(in crate::broker) fn advance_backlog(&mut self, bus: &mut Bus, feed: FeedKey, has_room: bool) -> Option<Time> {
+        let has_read = self.disk.advance_backlog(bus, feed);
+        let backlog = self.backlogs.get_mut(&feed)?;
+        let next_save = backlog.save(bus, &self.memory);
+        if has_read || has_room && backlog.is_behind() { Some(bus.now) } else { next_save }
+    }
+
+    /// Whether a feed should continue at once instead of gathering messages.
+    pub(in crate::broker) fn is_behind(&self, feed: FeedKey) -> bool {
+        self.backlogs.get(&feed).is_some_and(memory::Backlog::is_behind) || self.disk.has_confirmed_backlog(feed)
+    }
+
+    /// The number of messages that a feed has not confirmed.
+    pub(in crate::broker) fn lag(&self, feed: FeedKey) -> u64 {
+        self.backlogs.get(&feed).map_or(0, |backlog| backlog.lag(&self.memory)) + self.disk.lag(feed)
+    }
+
+    /// Keeps [`HistoryStore::lag`] current while a feed refuses records.
+    pub(in crate::broker) fn refresh_lag(&mut self, bus: &mut Bus, feed: FeedKey) {
+        self.disk.refresh_lag(bus, feed);
+    }
+
+    /// On a channel's owner: asks whether it stores messages that wait for these feeds. [`StoreEvent::Awaited`] follows.
+    pub(in crate::broker) fn query_awaited(&mut self, bus: &mut Bus, channel: ChannelId, feeds: &[FeedKey]) {
+        let is_awaited = match Kind::of(bus.catalogue, channel) {
+            Kind::Memory => self.memory.is_awaited(bus, channel, feeds),
+            Kind::Disk => return self.disk.query_awaited(bus, channel, feeds),
+            // Its messages outlive the channel.
+            Kind::Redis => false,
+        };
+        bus.report_store(StoreEvent::Awaited(channel, bus.now, is_awaited));
+    }
+
+    /// A history that this shard has started to serve may have messages that wait.
+    pub(super) fn check_backlogs(&mut self, source: ChannelId) {
+        for backlog in self.backlogs.values_mut().filter(|_| !mutant!(ForgetsWaitingSources)) {
+            backlog.check(&self.memory, source);
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! Passes changes of the catalogue and the cluster, peer messages and timers to the stores that they concern.
+
+use super::{Disk, HistoryStore};
+use crate::base::id::{ChannelId, NodeSession};
+use crate::base::time::Time;
+use crate::broker::bus::control::ControlRequests;
+use crate::broker::bus::interface::ShardAddr;
+use crate::broker::bus::retired::Retired;
+use crate::broker::bus::{Bus, StoreTimer};
+use crate::broker::history::ReportedLogs;
+use crate::broker::history::event::{ConsumerEvent, StoreEvent};
+use crate::broker::router::Router;
+use crate::model::catalogue::{Removal, RemovedChannel};
+use crate::model::channel::Channel;
+use crate::peer_message::engine::HistoryMessage;
+use crate::peer_message::storage::StorageMessage;
+use crate::peer_message::{CopyAt, Mail, PeerId, Ticket, Unicast};
+use crate::settings::Config;
+
+impl HistoryStore {
+    pub(in crate::broker) fn configure(&mut self, config: &Config) {
+        *self.disk = Disk::new(config.storage_max);
+    }
+
+    // The catalogue.
+
+    pub(in crate::broker) fn on_created(&mut self, bus: &mut Bus, channel: &Channel) {
+        if channel.is_durable() {
+            self.disk.on_control_change(bus);
+        }
+    }
+
+    pub(in crate::broker) fn on_updated(&mut self, bus: &mut Bus, channel: ChannelId) {
+        self.memory.apply_limits(bus, channel);
+        self.disk.on_updated(bus, channel);
+    }
+
+    pub(in crate::broker) fn on_removed(
+        &mut self,
+        bus: &mut Bus,
+        id: ChannelId,
+        channel: &RemovedChannel,
+        why: Removal,
+    ) {
+        self.memory.remove_channel(bus, id);
+        if let Some(key) = channel.storage_key {
+            self.disk.remove_channel(bus, key, why);
+        }
+        self.redis.unfollow(bus, id, Ticket(u64::MAX));
+        bus.router.outgoing.remove(id);
+    }
+
+    // The cluster.
+
+    /// The members have changed, perhaps without a new epoch.
+    pub(in crate::broker) fn on_members_changed(&mut self, bus: &mut Bus) {
+        self.memory.check_cluster(bus);
+    }
+
+    /// The live nodes have changed. No history is served until [`HistoryStore::open_epoch`].
+    pub(in crate::broker) fn end_epoch(&mut self, bus: &mut Bus, retired: &mut Retired) {
+        self.memory.hold(retired);
+        bus.router.drop_store_reads();
+        self.disk.on_epoch(bus);
+    }
+
+    /// Visits a channel in the pass that follows the end of an epoch.
+    pub(in crate::broker) fn forget_ended_publishers(&mut self, bus: &Bus, channel: ChannelId) {
+        self.memory.forget_ended_publishers(bus, channel);
+    }
+
+    /// The logs that this shard has for the channels after `after`, for their new primaries.
+    pub(in crate::broker) fn inventory(&self, bus: &Bus, after: Option<ChannelId>) -> impl Iterator<Item = CopyAt> {
+        self.memory.inventory(bus, after)
+    }
+
+    /// `logs` are those that all shards have reported for this shard's channels.
+    pub(in crate::broker) fn open_epoch(&mut self, bus: &mut Bus, logs: ReportedLogs) {
+        self.disk.on_epoch(bus);
+        self.memory.open_epoch(bus, logs);
+    }
+
+    /// An epoch has opened, or the lease is back. Unconfirmed batches are sent again, and the readers repeat their reads.
+    pub(in crate::broker) fn resume(&mut self, bus: &mut Bus) {
+        bus.router.resend(bus.out);
+        self.disk.on_reads_repeated(bus);
+        self.run_requests(bus);
+    }
+
+    /// The node was evicted. Its logs and its clients are gone.
+    pub(in crate::broker) fn reset(&mut self, bus: &mut Bus, retired: &mut Retired) {
+        let paused = bus.router.drop_unconfirmed();
+        bus.unthrottle(paused);
+        self.backlogs.clear();
+        self.memory.reset(bus, retired);
+        self.disk.reset(bus);
+        self.redis.reset(bus);
+    }
+
+    /// On shard 0: whether all histories have had their replicas at some time since this node became live.
+    pub(in crate::broker) fn was_replicated(&self) -> bool {
+        self.memory.was_complete()
+    }
+
+    /// Updates the gauges that are computed on demand.
+    pub(in crate::broker) fn update_gauges(&self, router: &mut Router) {
+        self.memory.update_gauges(router);
+    }
+
+    // Messages and timers.
+
+    /// Handles a message about histories. Returns a peer whose window is full, if it was passed on.
+    #[inline]
+    pub(in crate::broker) fn on_mail(&mut self, bus: &mut Bus, mail: Mail) -> Option<PeerId> {
+        let Mail::Marked { channel, hook, epoch, .. } = mail else { return self.memory.on_mail(bus, mail) };
+        // The replica's acknowledgement has no ticket.
+        let ticket = self.consumers.storing(channel, hook).filter(|_| bus.is_current(epoch))?;
+        bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::OffsetStored(hook, ticket)));
+        None
+    }
+
+    pub(in crate::broker) fn on_unicast(&mut self, bus: &mut Bus, from: ShardAddr, message: Unicast) {
+        self.memory.on_unicast(bus, from, message);
+    }
+
+    pub(in crate::broker) fn on_storage_message(&mut self, bus: &mut Bus, from: NodeSession, message: StorageMessage) {
+        self.disk.on_message(bus, from, message);
+    }
+
+    pub(in crate::broker) fn on_link_message(&mut self, bus: &mut Bus, message: HistoryMessage) {
+        self.redis.on_message(bus, message);
+    }
+
+    /// Part of a log has passed through this shard.
+    pub(in crate::broker) fn record_transfer(&mut self, now: Time) {
+        self.memory.record_transfer(now);
+    }
+
+    /// A peer's window has room again.
+    pub(in crate::broker) fn on_credit(&mut self, bus: &mut Bus) {
+        self.memory.on_credit(bus);
+    }
+
+    pub(in crate::broker) fn on_timer(&mut self, bus: &mut Bus, control: &mut ControlRequests, timer: StoreTimer) {
+        match timer {
+            StoreTimer::Retention(channel) => self.memory.apply_limits(bus, channel),
+            StoreTimer::Handover => self.memory.on_timer(bus),
+            StoreTimer::Pages => self.memory.serve_queued_pages(bus),
+            StoreTimer::Partition => {
+                self.disk.on_timer(bus, control, |channel, ticket| self.consumers.is_current(channel, ticket))
+            }
+        }
+    }
+}

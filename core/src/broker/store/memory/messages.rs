@@ -1,0 +1,109 @@
+//! Handles the peer messages between publishers, readers, primaries and replicas.
+
+use wrs_storage::protocol::Size;
+
+use super::Memory;
+use crate::base::id::ChannelId;
+use crate::broker::bus::Bus;
+use crate::broker::bus::interface::ShardAddr;
+use crate::broker::history::NumberedBatch;
+use crate::broker::history::event::{StoreEvent, WatchEvent};
+use crate::broker::history::page::StoredBatch;
+use crate::broker::store::{refusal_by_feed, report_stored};
+use crate::peer_message::feeds::FeedMessage;
+use crate::peer_message::wildcards::WildcardMessage;
+use crate::peer_message::{Live, Mail, MarkAt, PeerId, Ticket, Unicast};
+
+/// Shard 0 passes a batch on to its siblings. Returns a peer whose window is now full.
+fn on_live(bus: &mut Bus, channel: ChannelId, epoch: u64, live: Live) -> Option<PeerId> {
+    let (here, mut full) = (bus.shard(), None);
+    for shard in live.shards.iter().copied().filter(|shard| *shard != here) {
+        let (peer, live) = (PeerId::Shard(shard), Box::new(Live { shards: vec![shard], ..live.clone() }));
+        bus.send_to(peer, Mail::Live { channel, epoch, live });
+        full = bus.router.windows.is_full(peer).then_some(peer).or(full);
+    }
+    if live.shards.contains(&here) && epoch == bus.authority().opened() {
+        let Live { before, time, from, frames, .. } = live;
+        bus.report_store(StoreEvent::Live(channel, StoredBatch { before, time, from, frames }));
+    }
+    full
+}
+
+impl Memory {
+    /// Returns a peer whose window is full, if the message was passed on.
+    pub(in crate::broker::store) fn on_mail(&mut self, bus: &mut Bus, mail: Mail) -> Option<PeerId> {
+        match mail {
+            Mail::Put { channel, epoch, put } => match refusal_by_feed(bus, channel, put.from) {
+                Some(end) => {
+                    bus.send(Mail::Kept { to: (put.from.life, put.from.shard), channel, number: put.number, end })
+                }
+                None => self.append(bus, channel, epoch, put),
+            },
+            Mail::Kept { channel, number, end, .. } => {
+                // A batch that was sent again can be confirmed twice.
+                let batch = bus.router.outgoing.take(channel, number)?;
+                report_stored(bus, NumberedBatch { channel, number, batch }, Ok(end));
+            }
+            Mail::Read { channel, epoch, question } => self.request_page(bus, channel, epoch, question),
+            // The read is repeated in the new epoch.
+            Mail::Page { epoch, .. } if epoch != bus.authority().opened() => {}
+            Mail::Page { channel, page, .. } => bus.report_store(StoreEvent::Page(channel, page, None)),
+            Mail::Live { channel, epoch, live } => return on_live(bus, channel, epoch, *live),
+            Mail::Unfollow { channel, from, ticket, .. } => self.on_unfollow(channel, from, ticket),
+
+            // A command from before the last seal is void, and so is a response from another epoch.
+            Mail::Fetch { epoch, .. }
+            | Mail::Piece { epoch, .. }
+            | Mail::Copy { epoch, .. }
+            | Mail::Drop { epoch, .. }
+            | Mail::Marks { epoch, .. }
+            | Mail::Mark { epoch, .. }
+                if bus.is_stale(epoch) => {}
+            Mail::Copied { epoch, .. } | Mail::Dropped { epoch, .. } if !bus.is_current(epoch) => {}
+
+            Mail::Fetch { home, channel, .. } => self.send_log(bus, home, channel),
+            Mail::Piece { from, channel, epoch, piece, .. } => self.on_piece(bus, from, channel, epoch, &piece),
+            Mail::Copy { channel, epoch, run, .. } => self.append_to_replica(bus, channel, epoch, &run),
+            Mail::Copied { channel, end, .. } => self.on_replicated(bus, channel, end),
+            Mail::Drop { home, channel, epoch, .. } => self.on_drop(bus, home, channel, epoch),
+            Mail::Dropped { from, channel, .. } => self.on_dropped(bus, from, channel),
+            Mail::Marks { channel, marks, .. } => self.replace_offsets(channel, marks),
+            Mail::Mark { home, channel, epoch, mark: MarkAt { hook, mark }, .. } => {
+                if bus.retention(channel).is_some() {
+                    self.offsets.insert((channel, hook), mark);
+                }
+                bus.send(Mail::Marked { to: home, channel, epoch, hook });
+            }
+            other => debug_assert!(false, "{other:?} is not about histories"),
+        }
+        None
+    }
+
+    pub(in crate::broker::store) fn on_unicast(&mut self, bus: &mut Bus, from: ShardAddr, message: Unicast) {
+        match message {
+            Unicast::History(notice) => self.on_notice(bus, from, notice),
+            Unicast::RetryAfter(wait) => self.retry_afters.on_message(bus, wait),
+            Unicast::HistorySizeQuery(ticket, channel) => {
+                let (messages, bytes) = self.log(channel).map_or((0, 0), |log| log.size());
+                bus.unicast(None, from, Unicast::HistorySize(ticket, channel, messages, bytes));
+            }
+            Unicast::HistorySize(ticket, channel, messages, bytes) => {
+                bus.report_store(StoreEvent::Sizes(Ticket(ticket), vec![(channel, Size { messages, bytes })]));
+            }
+            Unicast::Feed(FeedMessage::Positions(feed, positions)) => {
+                for (source, at) in positions {
+                    self.advance_position(source, feed, at);
+                }
+            }
+            // The sender starts over in the next epoch.
+            Unicast::Wildcard(WildcardMessage::Read(epoch, ..)) if epoch != bus.epoch() => {}
+            Unicast::Wildcard(WildcardMessage::Read(_, ticket, channels)) => {
+                self.send_latest(bus, (from, ticket), channels)
+            }
+            Unicast::Wildcard(WildcardMessage::Values(ticket, values, again)) => {
+                bus.report_store(StoreEvent::Watch(WatchEvent::Latest(ticket, values, again)));
+            }
+            other => debug_assert!(false, "{other:?} is not about histories"),
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! Shared histories, which are in Redis or Valkey: passes requests to the node's link, and its responses back.
+//!
+//! The link responds to every request once, and has all timeouts. No write is repeated.
+
+use std::collections::BTreeMap;
+
+use wrs_storage::protocol::{APPEND_BYTES_MAX, Page, Publisher, Resume, ShardAddr};
+
+use super::{Kind, convert, finish_append};
+use crate::base::id::ChannelId;
+use crate::base::name::ChannelName;
+use crate::broker::bus::Bus;
+use crate::broker::history::NumberedBatch;
+use crate::broker::history::event::StoreEvent;
+use crate::broker::history::request::Read;
+use crate::model::storage::StorageError;
+use crate::peer_message::engine::{FollowId, HistoryMessage};
+use crate::peer_message::{Ticket, Wanted};
+use crate::redis::{self, Append, CREDIT_STEP, Content, History};
+use crate::telemetry::metrics::Counter;
+
+/// The most writes of one shard that may wait. The same limit applies to reads.
+const PENDING_MAX: usize = 1 << 16;
+
+#[derive(Debug)]
+struct PendingRead {
+    history: History,
+    persists: bool,
+    /// What it has asked for, until that is adapted to a closed stream.
+    wanted: Option<Wanted>,
+}
+
+#[derive(Debug)]
+struct Followed {
+    name: ChannelName,
+    /// The latest read that has asked for it.
+    ticket: u64,
+    id: FollowId,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Redis {
+    /// The batches that the link has, by their numbers.
+    appends: BTreeMap<u64, NumberedBatch>,
+    reads: BTreeMap<u64, PendingRead>,
+    followed: BTreeMap<ChannelId, Followed>,
+    uncredited: usize,
+}
+
+fn history(bus: &Bus, channel: ChannelId) -> Option<History> {
+    Some(History { channel, name: bus.catalogue.name_of(channel)?.clone(), limits: bus.retention(channel)? })
+}
+
+impl Redis {
+    pub(super) fn append(&mut self, bus: &mut Bus, pending: NumberedBatch) {
+        let NumberedBatch { channel, number, ref batch } = pending;
+        if batch.frames.len() as u64 > APPEND_BYTES_MAX {
+            return finish_append(bus, pending, Err(StorageError::TooLargeToReplicate));
+        }
+        let Some(history) = history(bus, channel).filter(|_| self.appends.len() < PENDING_MAX) else {
+            return finish_append(bus, pending, Err(StorageError::EngineUnavailable));
+        };
+        let shard = ShardAddr { session: batch.from.life.0, shard: batch.from.shard.0 };
+        let publisher = Publisher { shard, serial: batch.from.serial };
+        bus.send_to_engine(Content::Append(Append {
+            history,
+            number,
+            publisher,
+            key: batch.key,
+            frames: batch.frames.clone(),
+        }));
+        self.appends.insert(number, pending);
+    }
+
+    pub(super) fn read(&mut self, bus: &mut Bus, Read { channel, ticket, wanted, persists }: Read) {
+        match history(bus, channel).filter(|_| persists || self.reads.len() < PENDING_MAX) {
+            Some(history) => {
+                self.send_read(bus, ticket.0, wanted, PendingRead { history, persists, wanted: Some(wanted) })
+            }
+            None => bus.report_store(StoreEvent::ReadFailed(ticket, StorageError::EngineUnavailable)),
+        }
+    }
+
+    fn send_read(&mut self, bus: &mut Bus, ticket: u64, wanted: Wanted, pending: PendingRead) {
+        let (history, persists) = (pending.history.clone(), pending.persists);
+        bus.send_to_engine(Content::Read(redis::Read { history, ticket, wanted: convert::wanted(wanted), persists }));
+        self.reads.insert(ticket, pending);
+    }
+
+    /// Stops the channel's live messages, unless a read after `ticket` has asked for them.
+    pub(super) fn unfollow(&mut self, bus: &mut Bus, channel: ChannelId, Ticket(ticket): Ticket) {
+        if self.followed.get(&channel).is_some_and(|followed| followed.ticket <= ticket)
+            && let Some(Followed { name, id, .. }) = self.followed.remove(&channel)
+        {
+            bus.send_to_engine(Content::Unfollow(name, id));
+        }
+    }
+
+    /// The node was evicted. The pending reads stay, so that a page which follows is undone.
+    pub(super) fn reset(&mut self, bus: &mut Bus) {
+        for Followed { name, id, .. } in std::mem::take(&mut self.followed).into_values() {
+            bus.send_to_engine(Content::Unfollow(name, id));
+        }
+    }
+
+    pub(super) fn on_message(&mut self, bus: &mut Bus, message: HistoryMessage) {
+        self.uncredited += message.cost();
+        if self.uncredited >= CREDIT_STEP {
+            bus.send_to_engine(Content::Credit(std::mem::take(&mut self.uncredited)));
+        }
+        let event = match message {
+            HistoryMessage::Written { number, result, .. } => {
+                let Some(batch) = self.appends.remove(&number) else { return };
+                return finish_append(bus, batch, result.map(convert::cursor));
+            }
+            HistoryMessage::Page { ticket, page, follow } => self.on_page(bus, ticket, page, follow),
+            HistoryMessage::ReadFailed { ticket } => self
+                .reads
+                .remove(&ticket)
+                .map(|_| StoreEvent::ReadFailed(Ticket(ticket), StorageError::EngineUnavailable)),
+            HistoryMessage::Live { channel, before, batch } => {
+                self.followed.contains_key(&channel).then(|| StoreEvent::Live(channel, convert::batch(before, batch)))
+            }
+            HistoryMessage::Behind { channel } => {
+                self.followed.remove(&channel).map(|_| StoreEvent::Interrupted(channel))
+            }
+        };
+        if let Some(event) = event {
+            bus.report_store(event);
+        }
+    }
+
+    fn on_page(&mut self, bus: &mut Bus, ticket: u64, page: Page, follow: Option<FollowId>) -> Option<StoreEvent> {
+        let pending = self.reads.remove(&ticket)?;
+        let (channel, name) = (pending.history.channel, pending.history.name.clone());
+        // The id may belong to another channel by now.
+        if Kind::of(bus.catalogue, channel) != Kind::Redis || bus.catalogue.name_of(channel) != Some(&name) {
+            follow.into_iter().for_each(|id| bus.send_to_engine(Content::Unfollow(name.clone(), id)));
+            return None;
+        }
+        if let Some(id) = follow {
+            let followed = self.followed.entry(channel).or_insert(Followed { name, ticket, id });
+            (followed.ticket, followed.id) = (followed.ticket.max(ticket), id);
+        }
+        if let Some(wanted) = pending.wanted.and_then(|wanted| convert::adapt_to_end(wanted, &page)) {
+            self.send_read(bus, ticket, wanted, PendingRead { wanted: None, ..pending });
+            return None;
+        }
+        bus.metrics().increase(Counter::EngineResets, u64::from(page.resume == Resume::Gap(None)));
+        Some(StoreEvent::Page(channel, Box::new(convert::page(Ticket(ticket), page, bus.now)), None))
+    }
+}

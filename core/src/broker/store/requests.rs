@@ -1,0 +1,161 @@
+//! Appends, reads and descriptions, and what a channel's store can do.
+//!
+//! A request about a history in memory is a message to its primary. The others wait in one queue, so a read follows the batches
+//! that were published before it.
+
+use super::{HistoryStore, Kind, finish_append, refusal_by_feed};
+use crate::base::id::ChannelId;
+use crate::broker::bus::Bus;
+use crate::broker::history::Batch;
+use crate::broker::history::NumberedBatch;
+use crate::broker::history::event::StoreEvent;
+use crate::broker::history::request::{Read, StoreRequest, TaskOptions};
+use crate::control_plane::codec::LEASE_KEY_SINCE;
+use crate::model::catalogue::Catalogue;
+use crate::model::channel::{Channel, UPDATES_SINCE};
+use crate::peer_message::{Mail, Question, Ticket, Unicast};
+
+/// Appends a batch that has no connection to pause, and returns its number. [`StoreEvent::Stored`] follows. The batches of clients
+/// take the same path from [`Router::store`](crate::broker::router::Router::store).
+pub(in crate::broker) fn append(bus: &mut Bus, channel: ChannelId, batch: Batch) -> u64 {
+    match Kind::of(bus.catalogue, channel) {
+        Kind::Memory => bus.router.append_at_primary(channel, batch, None, bus.out),
+        Kind::Disk | Kind::Redis => bus.router.append_here(channel, batch, TaskOptions::default()),
+    }
+}
+
+/// [`StoreEvent::Page`] or [`StoreEvent::ReadFailed`] follows, unless no epoch is open. Repeat the read whenever one opens.
+pub(in crate::broker) fn read(bus: &mut Bus, read: Read) {
+    let Read { channel, ticket, wanted, .. } = read;
+    match Kind::of(bus.catalogue, channel) {
+        _ if !bus.is_epoch_open() => {}
+        Kind::Memory => {
+            let question = Box::new(Question { from: bus.addr(), ticket, wanted });
+            bus.send(Mail::Read { channel, epoch: bus.epoch(), question });
+        }
+        Kind::Disk | Kind::Redis => bus.router.request_store(StoreRequest::Read(read)),
+    }
+}
+
+/// The readers no longer need a channel's live messages, unless a read after `ticket` has asked for them.
+pub(in crate::broker) fn unfollow(bus: &mut Bus, channel: ChannelId, ticket: Ticket) {
+    match Kind::of(bus.catalogue, channel) {
+        Kind::Memory => bus.send(Mail::Unfollow { channel, from: bus.addr(), epoch: bus.authority().opened(), ticket }),
+        Kind::Disk | Kind::Redis => bus.router.request_store(StoreRequest::Unfollow(channel, ticket)),
+    }
+}
+
+/// Asks how much some histories store. Each [`StoreEvent::Sizes`] arrives before the pages of later reads, or not at all.
+pub(in crate::broker) fn describe(bus: &mut Bus, ticket: Ticket, channels: &[ChannelId]) {
+    if !bus.all_support(UPDATES_SINCE) {
+        return;
+    }
+    let mut on_disk = Vec::new();
+    for &channel in channels {
+        match Kind::of(bus.catalogue, channel) {
+            Kind::Memory => {
+                if let Some(primary) = bus.membership().owner_address(channel) {
+                    bus.unicast(None, primary, Unicast::HistorySizeQuery(ticket.0, channel));
+                }
+            }
+            Kind::Disk => on_disk.push(channel),
+            // Other relays may have other limits, so no size is reported.
+            Kind::Redis => {}
+        }
+    }
+    if !on_disk.is_empty() {
+        bus.router.request_store(StoreRequest::Sizes(ticket, on_disk));
+    }
+}
+
+/// Whether the cluster has the store that a new channel needs.
+pub(in crate::broker) fn is_available(bus: &Bus, channel: &Channel) -> bool {
+    !channel.is_durable() || bus.members().have_data_dirs(bus.config)
+}
+
+/// Whether deleting a channel deletes messages.
+pub(in crate::broker) fn deletes_messages(bus: &Bus, channel: ChannelId) -> bool {
+    match Kind::of(bus.catalogue, channel) {
+        Kind::Memory | Kind::Disk => bus.retention(channel).is_some(),
+        Kind::Redis => false,
+    }
+}
+
+/// Whether a channel has no timeout by default, because its messages outlive restarts.
+pub(in crate::broker) fn is_permanent(channel: &Channel) -> bool {
+    channel.is_durable()
+}
+
+/// Whether every node supports [`HistoryStore::close_if_empty`] for a channel.
+pub(in crate::broker) fn can_close(bus: &Bus, channel: ChannelId) -> bool {
+    match Kind::of(bus.catalogue, channel) {
+        Kind::Memory | Kind::Redis => true,
+        Kind::Disk => bus.all_support(LEASE_KEY_SINCE),
+    }
+}
+
+/// Whether a batch costs the channel's store much less than its single messages.
+pub(in crate::broker) fn prefers_batches(catalogue: &Catalogue, channel: ChannelId) -> bool {
+    match Kind::of(catalogue, channel) {
+        Kind::Memory | Kind::Redis => false,
+        Kind::Disk => catalogue.is(channel, |it| it.queue().is_none()),
+    }
+}
+
+/// Whether [`prefers_batches`] can hold for any channel.
+#[inline]
+pub(in crate::broker) fn may_prefer_batches(catalogue: &Catalogue) -> bool {
+    !catalogue.storage_keys().is_empty()
+}
+
+impl HistoryStore {
+    /// Runs the requests that wait, if the shard may. Call it again when it has a lease and an open epoch.
+    pub(in crate::broker) fn run_requests(&mut self, bus: &mut Bus) {
+        while bus.router.may_decide(bus.now)
+            && let Some(request) = bus.router.next_store_request()
+        {
+            match request {
+                StoreRequest::Append(batch, options) => self.append(bus, batch, options),
+                StoreRequest::Read(read) => match Kind::of(bus.catalogue, read.channel) {
+                    // The channel is deleted, which ends its readers.
+                    Kind::Memory => {}
+                    Kind::Disk => self.disk.read(bus, read),
+                    Kind::Redis => self.redis.read(bus, read),
+                },
+                StoreRequest::Unfollow(channel, _) if self.consumers.has(channel) => {}
+                StoreRequest::Unfollow(channel, ticket) => self.stop_following(bus, channel, ticket),
+                StoreRequest::Sizes(ticket, channels) => self.disk.query_sizes(bus, ticket, channels),
+            }
+        }
+    }
+
+    fn append(&mut self, bus: &mut Bus, batch: NumberedBatch, options: TaskOptions) {
+        if let Some(refusal) = refusal_by_feed(bus, batch.channel, batch.batch.from) {
+            return finish_append(bus, batch, Ok(refusal));
+        }
+        match Kind::of(bus.catalogue, batch.channel) {
+            // The channel is deleted, which ends its publishers. Its id may belong to another channel by now.
+            _ if !bus.router.outgoing.is_reserved(&batch) => {}
+            Kind::Memory => _ = bus.router.outgoing.release(&batch),
+            Kind::Disk => self.disk.append(bus, batch, options),
+            Kind::Redis => self.redis.append(bus, batch),
+        }
+    }
+
+    pub(super) fn stop_following(&mut self, bus: &mut Bus, channel: ChannelId, ticket: Ticket) {
+        match Kind::of(bus.catalogue, channel) {
+            Kind::Memory => {}
+            Kind::Disk => self.disk.unfollow(bus, channel, ticket),
+            Kind::Redis => self.redis.unfollow(bus, channel, ticket),
+        }
+    }
+
+    /// Prepares the deletion of a channel that was found to be empty and unused. [`StoreEvent::Closed`] follows. A store that
+    /// must never lose a confirmed message checks again, and refuses messages from then on.
+    pub(in crate::broker) fn close_if_empty(&mut self, bus: &mut Bus, ticket: Ticket, channel: ChannelId) {
+        match Kind::of(bus.catalogue, channel) {
+            Kind::Memory | Kind::Redis => bus.report_store(StoreEvent::Closed(ticket, channel, true)),
+            Kind::Disk => self.disk.close_if_empty(bus, ticket, channel),
+        }
+    }
+}
