@@ -123,10 +123,18 @@ pub struct Node {
     pub bridge_commands: Vec<bridge::Command>,
     /// What the shards have sent to the engine's link.
     pub engine_requests: Vec<shared::Request>,
+    /// If set, it responds to those requests without delay.
+    pub engine: Option<Box<dyn EngineHost>>,
     /// If set, it collects the buffers that the shards send.
     pub sent: Option<Vec<Bytes>>,
     /// The number of shards that have stopped.
     pub stopped: usize,
+}
+
+/// A node's link, together with its engine.
+pub trait EngineHost {
+    /// Runs the requests and whatever is due, and returns the messages for the shards.
+    fn run(&mut self, now: Time, requests: Vec<shared::Request>) -> Vec<(ShardId, PeerMessage)>;
 }
 
 impl Node {
@@ -171,6 +179,7 @@ impl Node {
             dials: VecDeque::new(),
             bridge_commands: Vec::new(),
             engine_requests: Vec::new(),
+            engine: None,
             sent: None,
             stopped: 0,
             log,
@@ -470,7 +479,7 @@ impl Node {
                 }
             } else if let Some(shard) = self.shards.iter().position(|s| s.deadline().is_some_and(|at| at <= now)) {
                 self.handle(shard, Input::Timeout);
-            } else if !self.step_storage() {
+            } else if !self.step_storage() && !self.step_engine() {
                 return;
             }
         }
@@ -491,6 +500,15 @@ impl Node {
         } else if !self.sockets.iter().any(|socket| socket.parent == Some(conn) && !socket.is_closed) {
             self.handle(conn.shard(), Input::Ended { conn: conn.id() });
         }
+    }
+
+    /// Returns false if the engine has nothing for the shards.
+    fn step_engine(&mut self) -> bool {
+        let Some(engine) = &mut self.engine else { return false };
+        let messages = engine.run(self.now, std::mem::take(&mut self.engine_requests));
+        let is_busy = !messages.is_empty();
+        self.mail.extend(messages.into_iter().map(|(shard, message)| (shard.0.into(), shard, message)));
+        is_busy
     }
 
     /// Returns false if the store has nothing to do.

@@ -1,12 +1,13 @@
 //! A model of Redis as the link uses it: one primary, Sentinels, or a cluster of three primaries.
 //!
-//! It has the scripts' rules for log ids, offsets and revocations, and no other retention than `size`. The scripts themselves are
+//! It follows the scripts, except that keys never expire and pages have no limit in bytes. The scripts themselves are
 //! tested on real servers, in `tests/interop/test_shared.py`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::BufMut;
 use wrs_core::shared::{Call, Reply};
+
+use super::history::{History, Limits};
 
 pub const REVOCATIONS: &str = "wrs:{revocations}";
 const SLOTS: u16 = 16_384;
@@ -35,19 +36,10 @@ impl Kind {
 /// The value of a key: a history, or the hash of revocations.
 #[derive(Default)]
 struct Value {
-    log: u64,
+    history: History,
     replication_id: u64,
-    /// The messages before the first row.
-    trimmed: u64,
-    rows: Vec<Vec<u8>>,
     /// The time, `notBefore` and expiry of each user.
     users: BTreeMap<String, [u64; 3]>,
-}
-
-impl Value {
-    fn last(&self) -> u64 {
-        self.trimmed + self.rows.len() as u64
-    }
 }
 
 struct Primary {
@@ -101,10 +93,6 @@ fn integers(numbers: impl IntoIterator<Item = u64>) -> Vec<Reply> {
     numbers.into_iter().map(|number| Reply::Integer(number as i64)).collect()
 }
 
-fn join(rows: &[Vec<u8>]) -> Vec<u8> {
-    rows.iter().flat_map(|row| [&(row.len() as u32).to_be_bytes()[..], row].concat()).collect()
-}
-
 /// The payload at the end of a row, if it is ASCII. The simulator's start with `<`.
 fn payload(row: &[u8]) -> String {
     let tail = row.rsplit(|byte| !byte.is_ascii_graphic()).next().unwrap();
@@ -148,7 +136,7 @@ impl Engine {
 
     /// The offset and the text of a history's newest message.
     pub fn newest(&self, key: &str) -> Option<(u64, String)> {
-        self.value(key).and_then(|value| Some((value.last(), payload(value.rows.last()?))))
+        self.value(key).and_then(|value| Some((value.history.last(), payload(value.history.newest()?))))
     }
 
     pub fn banned(&self) -> BTreeSet<String> {
@@ -169,7 +157,7 @@ impl Engine {
         let primary = &mut self.primaries[primary];
         (primary.replication_id, primary.has_scripts) = (self.last_replication_id, false);
         primary.keys.retain(|key, _| lost == 0 || key != REVOCATIONS);
-        primary.keys.values_mut().for_each(|value| value.rows.truncate(value.rows.len().saturating_sub(lost)));
+        primary.keys.values_mut().for_each(|value| value.history.lose(lost));
         let port =
             if self.kind == Kind::Single { primary.port } else { FIRST_PORT + (primary.port - FIRST_PORT + 10) % 20 };
         std::mem::replace(&mut primary.port, port)
@@ -255,20 +243,28 @@ impl Engine {
                     None => vec![text(0), Reply::Array(Vec::new())],
                 })
             }
-            ["EVALSHA", _, "1", key, size, _, _, _, log, ref rest @ ..] => {
+            ["EVALSHA", _, count, key, ..] => {
+                let (key_names, arguments) = words[3..].split_at(count.parse().unwrap());
+                let [size, bytes, ttl, _, log] = [0, 1, 2, 3, 4].map(|at| arguments[at].parse::<f64>().unwrap() as u64);
                 let primary = self.route(port, key, asks, false)?;
-                let Primary { has_scripts: true, replication_id, ref mut keys, .. } = self.primaries[primary] else {
+                let Primary { has_scripts: true, port, replication_id, ref mut keys, .. } = self.primaries[primary]
+                else {
                     return Err(error("NOSCRIPT No matching script"));
                 };
                 let value =
                     keys.entry(key.to_owned()).or_insert(Value { replication_id: u64::MAX, ..Value::default() });
                 if std::mem::replace(&mut value.replication_id, replication_id) != replication_id {
-                    value.log = log.parse().unwrap();
+                    value.history.log = log;
                 }
-                match rest[0] {
-                    "0" => self.append(primary, key, size.parse().unwrap(), &raw[9..]),
-                    _ => read(value, rest),
+                let (history, limits) = (&mut value.history, Limits { size, bytes, ttl, now: self.millis });
+                if arguments[5].parse::<usize>().is_err() {
+                    return Ok(history.read(limits, &arguments[5..]));
                 }
+                let (reply, rows) = history.append(limits, key_names, &raw[8 + key_names.len()..]);
+                self.appended.extend(rows.iter().flat_map(|(rows, _)| rows).map(|row| payload(row)));
+                self.notices
+                    .extend(rows.map(|(_, notification)| (port, key.to_owned(), Notice::Message(notification))));
+                reply
             }
             _ => panic!("the model does not know {words:?}"),
         })
@@ -284,27 +280,6 @@ impl Engine {
             Reply::Array(range)
         };
         Reply::Array(starts.iter().zip(starts.iter().skip(1)).map(range).collect())
-    }
-
-    fn append(&mut self, primary: usize, key: &str, size: usize, mut batches: &[Vec<u8>]) -> Reply {
-        let Primary { port, ref mut keys, .. } = self.primaries[primary];
-        let value = keys.get_mut(key).unwrap();
-        let (before, known, mut results) = (value.last(), value.rows.len(), vec![value.log]);
-        while let [_, _, count, rest @ ..] = batches {
-            let messages;
-            (messages, batches) = rest.split_at(String::from_utf8_lossy(count).parse().unwrap());
-            for message in messages {
-                value.rows.push([&(self.millis as f64).to_be_bytes()[..], &[0; 8], &message[4..]].concat());
-                self.appended.push(payload(message));
-            }
-            results.push(value.last());
-        }
-        let mut notification = Vec::new();
-        [value.log, before].into_iter().for_each(|number| notification.put_f64(number as f64));
-        notification.extend(join(&value.rows[known..]));
-        self.notices.push((port, key.to_owned(), Notice::Message(notification)));
-        value.trimmed += value.rows.drain(..value.rows.len().saturating_sub(size)).count() as u64;
-        Reply::Array(integers(results))
     }
 
     fn change_revocations(&mut self, primary: usize, operation: &str, arguments: &[&str]) -> Reply {
@@ -329,23 +304,4 @@ impl Engine {
         }
         reply
     }
-}
-
-fn read(value: &Value, arguments: &[&str]) -> Reply {
-    let [kind, log, number, "", "", limit, newest] = *arguments else { panic!("the model cannot read {arguments:?}") };
-    let ([log, number, limit], last) = ([log, number, limit].map(|it| it.parse::<u64>().unwrap()), value.last());
-    let (lost, start) = match kind {
-        "after" if log == value.log && number <= last => {
-            (value.trimmed.saturating_sub(number) as i64, number.max(value.trimmed))
-        }
-        "after" => (-2, value.trimmed),
-        "last" => (-1, last.saturating_sub(number).max(value.trimmed)),
-        _ => (-1, value.trimmed),
-    };
-    let count = limit.min(last - start);
-    let before = if newest == "1" { last - count } else { start };
-    let mut page = integers([value.log, value.trimmed + 1, last, 0, 0, before, (count < last - start).into()]);
-    page[4] = Reply::Integer(lost);
-    page.push(Reply::Bytes(join(&value.rows[(before - value.trimmed) as usize..][..count as usize]).into()));
-    Reply::Array(page)
 }

@@ -8,6 +8,7 @@
 
 mod clients;
 pub mod engine;
+mod history;
 pub mod relay;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,13 +1,16 @@
 //! A node in memory with its link, and the network between that and the engine.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use wrs_core::config::{HostFacts, Options};
-use wrs_core::shared::{Call, Link, Push, Reply, SessionId};
+use wrs_core::host::PeerMessage;
+use wrs_core::id::ShardId;
+use wrs_core::shared::{Call, Link, Push, Reply, Request, SessionId};
 use wrs_core::time::Time;
 
-use super::engine::{Engine, Notice, REVOCATIONS};
-use crate::in_memory::Node;
+use super::engine::{Engine, Kind, Notice, REVOCATIONS};
+use crate::in_memory::{EngineHost, Node, START};
 use crate::sim::random::Random;
 
 /// What the network does. The default is to deliver everything at once.
@@ -63,11 +66,42 @@ impl Network {
     }
 }
 
-pub struct Relay {
-    pub node: Node,
+/// A node's link and its connections.
+struct Uplink {
     link: Link,
     sessions: BTreeMap<SessionId, Session>,
     network: Network,
+}
+
+pub struct Relay {
+    pub node: Node,
+    uplink: Uplink,
+}
+
+/// An engine of its own for one node, on a network without faults.
+struct OwnEngine(Uplink, Engine);
+
+/// Starts a node whose shared channels are in an engine that responds at once.
+pub fn start_with_engine(settings: &[&str]) -> Node {
+    let engine = format!("WRS_ENGINE={}", Kind::Single.urls());
+    let Relay { mut node, uplink } = Relay::start(&[settings, &[&engine]].concat(), Random::new(0));
+    node.engine = Some(Box::new(OwnEngine(uplink, Engine::new(Kind::Single))));
+    node.advance(Duration::ZERO);
+    node
+}
+
+impl EngineHost for OwnEngine {
+    fn run(&mut self, now: Time, mut requests: Vec<Request>) -> Vec<(ShardId, PeerMessage)> {
+        let OwnEngine(uplink, engine) = self;
+        uplink.network.now = now.since(Time::ZERO).as_millis() as u64;
+        engine.millis = START * 1_000 + uplink.network.now;
+        while uplink.exchange(&mut requests, engine) || !engine.notices.is_empty() {
+            for (port, key, notice) in engine.notices.drain(..) {
+                uplink.notify(port, &key, &notice);
+            }
+        }
+        uplink.link.take_messages().into_iter().collect()
+    }
 }
 
 impl Relay {
@@ -77,39 +111,58 @@ impl Relay {
         let (_, options) = Options::parse_os([], variables, &HostFacts::default()).unwrap();
         let link = Link::new(options.engine().unwrap(), 2, [0; 32].map(|_| random.bits() as u8), Time::ZERO);
         let network = Network { faults: Faults::default(), random, now: 0 };
-        Relay { node: Node::start(settings), link, sessions: BTreeMap::new(), network }
+        Relay { node: Node::start(settings), uplink: Uplink { link, sessions: BTreeMap::new(), network } }
     }
 
     pub fn set_faults(&mut self, faults: Faults) {
-        self.network.faults = faults;
+        self.uplink.network.faults = faults;
     }
 
     pub fn is_subscribed(&self, key: &str) -> bool {
-        self.sessions.values().any(|session| session.keys.contains(key))
+        self.uplink.sessions.values().any(|session| session.keys.contains(key))
     }
 
     /// Breaks the connections to a port, or to a random one. Calls that are on their way may still run.
     pub fn disconnect(&mut self, engine: &mut Engine, port: Option<u16>) {
-        let ports: Vec<u16> = self.sessions.values().map(|session| session.port).collect();
-        let port = port.or_else(|| self.network.random.pick(&ports).copied());
-        for (id, mut session) in self.sessions.extract_if(.., |_, session| Some(session.port) == port) {
-            if let Some(Packet::Calls(calls)) = session.calls.take(u64::MAX).filter(|_| self.network.random.coin()) {
+        let ports: Vec<u16> = self.uplink.sessions.values().map(|session| session.port).collect();
+        let port = port.or_else(|| self.uplink.network.random.pick(&ports).copied());
+        for (id, mut session) in self.uplink.sessions.extract_if(.., |_, session| Some(session.port) == port) {
+            if let Some(Packet::Calls(calls)) =
+                session.calls.take(u64::MAX).filter(|_| self.uplink.network.random.coin())
+            {
                 engine.run(session.port, &calls);
             }
-            self.link.on_disconnected(Time::from_millis(self.network.now), &id, "the connection was reset");
+            self.uplink.link.on_disconnected(
+                Time::from_millis(self.uplink.network.now),
+                &id,
+                "the connection was reset",
+            );
         }
     }
 
     pub fn advance(&mut self, millis: u64) {
-        self.network.now += millis;
-        self.node.advance(std::time::Duration::from_millis(millis));
+        self.uplink.network.now += millis;
+        self.node.advance(Duration::from_millis(millis));
     }
 
     /// Does what a host does, and lets the engine run the calls that have arrived. Returns whether anything has happened.
     pub fn exchange(&mut self, engine: &mut Engine) -> bool {
-        let (Relay { node, link, sessions, network }, mut is_busy) = (self, false);
+        let mut is_busy = self.uplink.exchange(&mut self.node.engine_requests, engine);
+        let Uplink { link, network, .. } = &mut self.uplink;
+        self.node.log.extend(link.take_log(Time::from_millis(network.now)).iter().map(|event| event.name()));
+        for (shard, message) in link.take_messages() {
+            self.node.send_to_shard(shard, message);
+            is_busy = true;
+        }
+        is_busy
+    }
+}
+
+impl Uplink {
+    fn exchange(&mut self, requests: &mut Vec<Request>, engine: &mut Engine) -> bool {
+        let (Uplink { link, sessions, network }, mut is_busy) = (self, false);
         let now = Time::from_millis(network.now);
-        node.engine_requests.drain(..).for_each(|request| link.push(now, request));
+        requests.drain(..).for_each(|request| link.push(now, request));
         link.tick(now);
         sessions.retain(|id, _| link.is_current(id));
         for (id, port) in link.sessions().map(|(id, server)| (id, server.port())).collect::<Vec<_>>() {
@@ -127,11 +180,6 @@ impl Relay {
                 session.serve(engine, network);
                 is_busy |= session.receive(link, &id, network.now);
             }
-        }
-        node.log.extend(link.take_log(now).iter().map(|event| event.name()));
-        for (shard, message) in link.take_messages() {
-            node.send_to_shard(shard, message);
-            is_busy = true;
         }
         is_busy || link.sessions().any(|(id, _)| !sessions.contains_key(&id))
     }
@@ -211,14 +259,14 @@ impl Session {
 pub fn deliver_notices(engine: &mut Engine, relays: &mut [Relay]) -> bool {
     let notices = std::mem::take(&mut engine.notices);
     for (port, key, notice) in &notices {
-        relays.iter_mut().for_each(|relay| relay.notify(*port, key, notice));
+        relays.iter_mut().for_each(|relay| relay.uplink.notify(*port, key, notice));
     }
     !notices.is_empty()
 }
 
 /// Runs until nothing more happens at the present time.
 pub fn settle(engine: &mut Engine, relays: &mut [Relay]) {
-    engine.millis = crate::in_memory::START * 1_000 + relays[0].network.now;
+    engine.millis = START * 1_000 + relays[0].uplink.network.now;
     for _ in 0..10_000 {
         let mut is_busy = deliver_notices(engine, relays);
         for index in 0..relays.len() {

@@ -1,6 +1,6 @@
 //! A node that is set up for an application, and its clients.
 
-use std::cell::Cell;
+use super::stores::{self, choose_storage};
 use std::time::Duration;
 
 use base64::Engine;
@@ -38,30 +38,12 @@ pub fn body(response: &Response) -> Value {
     serde_json::from_slice(&response.body).unwrap_or_else(|_| panic!("not JSON: {response:?}"))
 }
 
-thread_local! {
-    static IS_DURABLE: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Runs tests again, with durable channels in place of those with a history in memory.
-pub fn with_durable_histories(tests: &[fn()]) {
-    IS_DURABLE.set(true);
-    tests.iter().for_each(|test| test());
-    IS_DURABLE.set(false);
-}
-
-/// Makes a channel's history durable within [`with_durable_histories`].
-pub fn choose_storage(settings: &mut Value) {
-    if IS_DURABLE.get() && settings.get("history").is_some() {
-        settings["durable"] = true.into();
-    }
-}
-
 impl App {
     /// Starts a node with an API token, a JWT secret, these namespaces, and further settings of the form `NAME=value`.
     pub fn start(namespaces: &Value, settings: &[&str]) -> App {
         let mut namespaces = namespaces.clone();
         namespaces.as_object_mut().unwrap().values_mut().for_each(choose_storage);
-        let settings = &[settings, if IS_DURABLE.get() { &["WRS_DATA_DIR=data"] } else { &[] }].concat()[..];
+
         let own = [
             "WRS_AUTH=true".to_owned(),
             format!("WRS_AUTH_TOKEN={API_TOKEN}"),
@@ -70,7 +52,7 @@ impl App {
             format!("WRS_NAMESPACES={namespaces}"),
         ];
         let all: Vec<&str> = own.iter().map(String::as_str).chain(settings.iter().copied()).collect();
-        App { node: Node::start(&all) }
+        App { node: stores::start_node(&all) }
     }
 
     /// A token that is valid for an hour. `claims` are added to its own, or replace them.

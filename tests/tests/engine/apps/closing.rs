@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 use wrs_tests::in_memory::Conn;
 use wrs_tests::wire::Response;
 
-use super::app::{API_TOKEN, App, body, with_durable_histories};
+use super::app::{API_TOKEN, App, body};
+use super::stores::{Store, on_stores};
 
 const A: &str = "/channels/answer:a";
 const B: &str = "/channels/answer:b";
@@ -346,20 +347,26 @@ fn readers_do_not_keep_an_abandoned_stream_from_expiring() {
 }
 
 #[test]
-fn durable_streams_are_closed_in_the_same_way() {
-    with_durable_histories(&[
-        closing_appends_the_last_message_and_can_be_repeated,
-        websockets_get_4410_after_the_last_message,
-        a_slow_reader_gets_every_message_before_the_end,
-        a_reader_has_time_to_read_the_last_page,
-        streams_end_with_the_close_event_and_an_event_source_stops,
-        polls_report_the_end_without_waiting,
-        the_end_counts_towards_no_limit_and_never_expires,
-        a_message_that_looks_like_the_end_is_a_message,
-        publishers_on_every_transport_get_closed,
-        a_listener_ends_its_connections_after_the_last_line,
-        a_multiplexed_websocket_loses_only_the_closed_channel,
-        a_multiplexed_event_stream_ends_with_its_last_channel,
-        readers_do_not_keep_an_abandoned_stream_from_expiring,
-    ]);
+fn streams_are_closed_in_the_same_way_in_every_store() {
+    on_stores(
+        &[Store::Disk, Store::Redis],
+        &[
+            closing_appends_the_last_message_and_can_be_repeated,
+            websockets_get_4410_after_the_last_message,
+            a_slow_reader_gets_every_message_before_the_end,
+            a_reader_has_time_to_read_the_last_page,
+            streams_end_with_the_close_event_and_an_event_source_stops,
+            polls_report_the_end_without_waiting,
+            the_end_counts_towards_no_limit_and_never_expires,
+            a_message_that_looks_like_the_end_is_a_message,
+            a_listener_ends_its_connections_after_the_last_line,
+            a_multiplexed_websocket_loses_only_the_closed_channel,
+            a_multiplexed_event_stream_ends_with_its_last_channel,
+        ],
+    );
+    // A shared channel has no scoped tokens, and no relay knows when it was last written.
+    on_stores(
+        &[Store::Disk],
+        &[publishers_on_every_transport_get_closed, readers_do_not_keep_an_abandoned_stream_from_expiring],
+    );
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use wrs_tests::in_memory::Node;
 
-use super::app::{API_TOKEN, App, Socket, body, choose_storage, with_durable_histories};
+use super::app::{API_TOKEN, App, Socket, body};
+use super::stores::{Store, choose_storage, on_stores};
 use super::webhook_options::{header, status};
 
 const FEED: &str = "/channels/feed:app";
@@ -288,15 +289,18 @@ fn a_message_that_is_confirmed_as_its_source_expires_is_copied_and_not_counted_a
 
 #[test]
 fn durable_sources_and_feeds_behave_the_same() {
-    with_durable_histories(&[
-        a_record_is_the_message_with_its_source,
-        no_client_can_publish_to_a_feed,
-        messages_wait_for_a_full_queue_and_keep_their_source_from_expiring,
-        a_webhook_gets_the_messages_of_a_source_that_expires_and_is_created_again,
-        a_deleted_feed_leaves_nothing_behind,
-        lowering_the_bytes_of_a_feed_replaces_waiting_records_with_notices,
-        a_message_that_is_confirmed_as_its_source_expires_is_copied_and_not_counted_as_lost,
-    ]);
+    on_stores(
+        &[Store::Disk],
+        &[
+            a_record_is_the_message_with_its_source,
+            no_client_can_publish_to_a_feed,
+            messages_wait_for_a_full_queue_and_keep_their_source_from_expiring,
+            a_webhook_gets_the_messages_of_a_source_that_expires_and_is_created_again,
+            a_deleted_feed_leaves_nothing_behind,
+            lowering_the_bytes_of_a_feed_replaces_waiting_records_with_notices,
+            a_message_that_is_confirmed_as_its_source_expires_is_copied_and_not_counted_as_lost,
+        ],
+    );
 }
 
 #[test]

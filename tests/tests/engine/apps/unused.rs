@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::app::{API_TOKEN, App, body, with_durable_histories};
+use super::app::{API_TOKEN, App, body};
+use super::stores::{Store, on_stores};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -94,7 +95,7 @@ fn a_search_passes_many_channels_with_messages() {
 
 #[test]
 fn durable_channels_are_evicted_in_the_same_way() {
-    with_durable_histories(&[only_an_empty_and_unused_channel_is_evicted]);
+    on_stores(&[Store::Disk], &[only_an_empty_and_unused_channel_is_evicted]);
 }
 
 #[test]

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::app::{API_TOKEN, App, body, with_durable_histories};
+use super::app::{API_TOKEN, App, body};
+use super::stores::{Store, on_stores};
 
 const ROOM: &str = "/channels/room:a";
 const SECOND: Duration = Duration::from_secs(1);
@@ -65,10 +66,10 @@ fn a_ttl_can_be_lowered_or_removed() {
 
 #[test]
 fn durable_histories_change_likewise() {
-    with_durable_histories(&[
-        a_lower_limit_trims_the_history_and_keeps_cursors_and_connections,
-        a_ttl_can_be_lowered_or_removed,
-    ]);
+    on_stores(
+        &[Store::Disk],
+        &[a_lower_limit_trims_the_history_and_keeps_cursors_and_connections, a_ttl_can_be_lowered_or_removed],
+    );
 }
 
 #[test]

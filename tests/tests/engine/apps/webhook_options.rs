@@ -9,7 +9,8 @@ use wrs_core::host::UrlAnswer;
 use wrs_core::unstable::webhook::signature;
 use wrs_tests::in_memory::Call;
 
-use super::app::{API_TOKEN, App, body, choose_storage, with_durable_histories};
+use super::app::{API_TOKEN, App, body};
+use super::stores::{Store, choose_storage, on_stores};
 
 const URL: &str = "https://receiver.example/secret-path";
 
@@ -301,12 +302,15 @@ fn many_failing_webhooks_do_not_flood_the_log() {
 
 #[test]
 fn webhooks_of_durable_channels_behave_in_the_same_way() {
-    with_durable_histories(&[
-        the_raw_format_sends_each_message_as_a_signed_body,
-        the_raw_format_logs_a_gap_instead_of_sending_it,
-        a_batch_that_gets_413_is_halved_and_grows_again,
-        a_lowered_batch_size_applies_to_the_failing_request,
-        a_re_enabled_webhook_may_fail_for_another_day,
-        failures_recovery_and_deletion_are_logged_without_the_path,
-    ]);
+    on_stores(
+        &[Store::Disk],
+        &[
+            the_raw_format_sends_each_message_as_a_signed_body,
+            the_raw_format_logs_a_gap_instead_of_sending_it,
+            a_batch_that_gets_413_is_halved_and_grows_again,
+            a_lowered_batch_size_applies_to_the_failing_request,
+            a_re_enabled_webhook_may_fail_for_another_day,
+            failures_recovery_and_deletion_are_logged_without_the_path,
+        ],
+    );
 }

@@ -8,9 +8,10 @@ use wrs_core::access::Reload;
 use wrs_core::config::Config;
 use wrs_tests::backend::{AUTHORIZE_SECRET, Memberships};
 
-use super::app::{API_TOKEN, App, Socket, body, with_durable_histories};
+use super::app::{API_TOKEN, App, Socket, body};
 use super::authorize::{Rig, URL};
 use super::events::received;
+use super::stores::{Store, on_stores};
 
 const MOMENT: Duration = Duration::from_millis(1);
 
@@ -261,12 +262,15 @@ fn echo_applies_to_the_connections_own_messages() {
 
 #[test]
 fn durable_channels_behave_the_same() {
-    with_durable_histories(&[
-        a_snapshot_is_followed_by_messages_and_removals,
-        a_closed_stream_keeps_its_last_message,
-        echo_applies_to_the_connections_own_messages,
-        a_slow_mirror_gets_a_gap_and_another_snapshot,
-    ]);
+    on_stores(
+        &[Store::Disk],
+        &[
+            a_snapshot_is_followed_by_messages_and_removals,
+            a_closed_stream_keeps_its_last_message,
+            echo_applies_to_the_connections_own_messages,
+            a_slow_mirror_gets_a_gap_and_another_snapshot,
+        ],
+    );
 }
 
 #[test]

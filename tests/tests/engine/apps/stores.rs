@@ -1,0 +1,51 @@
+//! Runs the same scenarios on each store of histories.
+//!
+//! A scenario is a test whose histories are in memory. [`on_stores`] runs it again with those histories in other stores. Redis has
+//! no feeds, webhooks, wildcards, scoped tokens or settings per channel, so the scenarios of those features list only [`Store::Disk`].
+
+use std::cell::Cell;
+
+use serde_json::Value;
+use wrs_tests::in_memory::Node;
+use wrs_tests::shared_sim::relay::start_with_engine;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Store {
+    Memory,
+    Disk,
+    /// The simulator's model of it.
+    Redis,
+}
+
+thread_local! {
+    static STORE: Cell<Store> = const { Cell::new(Store::Memory) };
+}
+
+pub fn on_stores(stores: &[Store], scenarios: &[fn()]) {
+    for store in stores {
+        STORE.set(*store);
+        for (index, scenario) in scenarios.iter().enumerate() {
+            eprintln!("scenario {index} on {store:?}");
+            scenario();
+        }
+    }
+    STORE.set(Store::Memory);
+}
+
+/// Puts a channel's history into the current store.
+pub fn choose_storage(settings: &mut Value) {
+    match STORE.get() {
+        Store::Disk if settings.get("history").is_some() => settings["durable"] = true.into(),
+        Store::Redis if settings.get("history").is_some() => settings["shared"] = true.into(),
+        Store::Memory | Store::Disk | Store::Redis => {}
+    }
+}
+
+/// Starts a node that has the current store.
+pub fn start_node(settings: &[&str]) -> Node {
+    match STORE.get() {
+        Store::Memory => Node::start(settings),
+        Store::Disk => Node::start(&[settings, &["WRS_DATA_DIR=data"]].concat()),
+        Store::Redis => start_with_engine(settings),
+    }
+}
