@@ -11,6 +11,7 @@ pub mod relay;
 pub mod report;
 pub mod rest;
 pub mod rights;
+pub mod stores;
 mod tls;
 pub mod wire;
 
@@ -48,7 +49,13 @@ impl Case {
 
 /// All cases, in the order of the table.
 pub fn cases() -> impl Iterator<Item = &'static Case> {
-    wire::CASES.iter().chain(rest::CASES).chain(backend::CASES).chain(rights::CASES).chain(relay::CASES)
+    wire::CASES
+        .iter()
+        .chain(rest::CASES)
+        .chain(backend::CASES)
+        .chain(rights::CASES)
+        .chain(relay::CASES)
+        .chain(stores::CASES)
 }
 
 /// A case, the one that it is compared with, and the most that its instructions may be of the other's.

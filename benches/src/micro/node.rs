@@ -14,6 +14,7 @@ use wrs_core::host::{CallId, Host, PeerMessage, UrlAnswer, UrlRequest, perform};
 use wrs_core::id::{ConnId, DialId, ShardId};
 use wrs_core::input::Input;
 use wrs_core::shard::Shard;
+use wrs_core::shared::Request;
 use wrs_core::time::Time;
 use wrs_core::unstable::codec::frame;
 use wrs_core::unstable::codec::message::Kind;
@@ -74,6 +75,8 @@ struct Hands {
     sends: u64,
     /// The outgoing requests without a response.
     calls: Vec<CallId>,
+    storage_inputs: Vec<Bytes>,
+    engine_requests: Vec<Request>,
 }
 
 impl Hands {
@@ -135,6 +138,14 @@ impl Host for Hands {
     }
 
     fn store(&mut self, _: Store) {}
+
+    fn storage(&mut self, input: Bytes) {
+        self.storage_inputs.push(input);
+    }
+
+    fn engine(&mut self, request: Request) {
+        self.engine_requests.push(request);
+    }
 
     fn fail(&mut self, _: String) {}
 
@@ -228,6 +239,39 @@ impl Node {
         }
     }
 
+    pub(super) fn now(&self) -> Time {
+        self.now
+    }
+
+    /// Moves the clock forward, and runs the timers of shard 0 that are due.
+    pub(super) fn advance(&mut self, by: std::time::Duration) {
+        self.now = self.now + by;
+        self.tell(0, Input::Timeout);
+        self.finish_turn();
+    }
+
+    /// What shard 0 has sent to the storage thread and to the engine's link.
+    pub(super) fn store_requests(&mut self) -> Option<(&mut Vec<Bytes>, &mut Vec<Request>)> {
+        self.sides.first_mut().map(|side| (&mut side.hands.storage_inputs, &mut side.hands.engine_requests))
+    }
+
+    /// Passes the messages of a store to their shards.
+    pub(super) fn deliver(&mut self, messages: Vec<(ShardId, PeerMessage)>) {
+        for (peer, message) in messages {
+            self.tell(usize::from(peer.0), Input::Peer { peer, message });
+        }
+        self.finish_turn();
+    }
+
+    /// Records what is written until [`Node::take_recording`].
+    pub(super) fn record(&mut self) {
+        self.seen = Some(Vec::new());
+    }
+
+    pub(super) fn take_recording(&mut self) -> Vec<u8> {
+        self.seen.take().unwrap_or_default()
+    }
+
     /// The other end is gone.
     pub fn lose(&mut self, conn: Conn) {
         if let Some(side) = self.sides.get_mut(conn.shard) {
@@ -313,9 +357,9 @@ impl Node {
 
     /// The same as bytes.
     pub fn exchange(&mut self, conn: Conn, bytes: &[u8]) -> Vec<u8> {
-        self.seen = Some(Vec::new());
+        self.record();
         self.turn(conn, bytes);
-        self.seen.take().unwrap_or_default()
+        self.take_recording()
     }
 
     /// Creates a channel over a connection.
