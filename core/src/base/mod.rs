@@ -4,6 +4,7 @@
 pub mod mutation;
 
 pub(crate) mod allowance;
+pub(crate) mod backoff;
 pub mod cursor;
 pub mod dense;
 pub(crate) mod duration_scale;
@@ -14,5 +15,6 @@ pub(crate) mod scheduler;
 pub(crate) mod shared_map;
 pub(crate) mod spelling;
 pub mod text;
+pub(crate) mod throttle;
 pub mod time;
 pub mod timers;

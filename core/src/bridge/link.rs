@@ -11,6 +11,7 @@ use super::queue::{Commands, Control, Export, Outgoing, QUEUE_BYTES_MAX};
 use super::reports::{DropReason, Reports};
 use super::subject::subject;
 use super::subscriptions::{Changes, Subscriptions};
+use crate::base::backoff::Backoff;
 use crate::base::id::{FIRST_SHARD, ShardId};
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
@@ -20,9 +21,8 @@ use crate::peer_message::bridge::BridgeMessage;
 use crate::settings::{BridgeServer, BridgeSettings, Config};
 use crate::telemetry::event::LogEvent;
 
-pub(crate) const RECONNECT_DELAY_MIN: Duration = Duration::from_millis(100);
-/// A connection that lasts this long also resets the delay.
-pub(crate) const RECONNECT_DELAY_MAX: Duration = Duration::from_secs(5);
+/// The delay before a reconnect. A connection that lasts as long as the longest one resets it.
+pub(crate) const RECONNECT: Backoff = Backoff { min: Duration::from_millis(100), max: Duration::from_secs(5) };
 
 /// Messages to publish on one subject, in order.
 #[derive(Debug)]
@@ -82,7 +82,7 @@ pub struct Link {
     primary: Option<usize>,
     is_on_replica: bool,
     connected_since: Option<Time>,
-    reconnect_delay: Duration,
+    failures: u32,
     payload_max: usize,
     /// The last channel and the number of the messages that are being written.
     sending: Option<(ChannelName, u64)>,
@@ -103,7 +103,7 @@ impl Link {
             primary: None,
             is_on_replica: false,
             connected_since: None,
-            reconnect_delay: RECONNECT_DELAY_MIN,
+            failures: 0,
             payload_max: PAYLOAD_MAX_DEFAULT,
             sending: None,
             subscriptions: Subscriptions::default(),
@@ -144,13 +144,11 @@ impl Link {
         self.on_published(u64::MAX);
         if let Some(since) = self.connected_since.take() {
             self.subscriptions.reset();
-            if now.since(since) >= RECONNECT_DELAY_MAX {
-                self.reconnect_delay = RECONNECT_DELAY_MIN;
+            if now.since(since) >= RECONNECT.max {
+                self.failures = 0;
             }
         }
-        let delay = self.reconnect_delay;
-        self.reconnect_delay = RECONNECT_DELAY_MAX.min(delay * 2);
-        delay
+        RECONNECT.next(&mut self.failures)
     }
 
     /// The server has reported an error that does not end the connection, such as a missing permission.
@@ -173,7 +171,7 @@ impl Link {
 
     /// The server at this index of [`Link::servers`] is a primary. End the connection, and the next attempt uses that server.
     pub fn on_primary_found(&mut self, index: usize) {
-        (self.primary, self.reconnect_delay) = (Some(index), RECONNECT_DELAY_MIN);
+        (self.primary, self.failures) = (Some(index), 0);
     }
 
     // The shards.

@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::base::name::ChannelName;
+use crate::base::throttle::Unlogged;
 use crate::base::time::Time;
 use crate::peer_message::bridge::LinkMetrics;
 use crate::settings::BridgeServer;
 use crate::telemetry::event::{Event, LogEvent};
 
-/// The time between two log lines of one kind.
-const LOG_INTERVAL: Duration = Duration::from_secs(10);
 const METRICS_INTERVAL: Duration = Duration::from_millis(100);
 /// The most characters of a server's or a client library's error in the log.
 const REASON_CHARS_MAX: usize = 300;
@@ -35,31 +34,6 @@ impl DropReason {
             DropReason::Malformed => "malformed",
             DropReason::Overloaded => "overloaded",
         }
-    }
-}
-
-/// Occurrences of one kind that have not been logged, and the subject of the last.
-#[derive(Debug)]
-pub(crate) struct Unlogged<T> {
-    pending: Option<(T, u64)>,
-    next_line: Time,
-}
-
-impl<T> Default for Unlogged<T> {
-    fn default() -> Self {
-        Unlogged { pending: None, next_line: Time::ZERO }
-    }
-}
-
-impl<T> Unlogged<T> {
-    pub(crate) fn add(&mut self, last: T, count: u64) {
-        self.pending = Some((last, count + self.pending.as_ref().map_or(0, |(_, before)| *before)));
-    }
-
-    pub(crate) fn take_due(&mut self, now: Time) -> Option<(T, u64)> {
-        let due = self.pending.take_if(|_| now >= self.next_line)?;
-        self.next_line = now + LOG_INTERVAL;
-        Some(due)
     }
 }
 

@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::base::backoff::Backoff;
 use crate::base::id::ShardId;
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
 
 /// The most subjects in one [`Changes`].
 const CHANGES_MAX: usize = 1024;
-/// The delay before a refused subscription is sent again. It doubles with each refusal.
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(250);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(8);
+/// The delay before a subscription that the broker has refused is sent again.
+const RETRY: Backoff = Backoff { min: Duration::from_millis(250), max: Duration::from_secs(8) };
 /// Retries pause for the rest of a second once this many have failed in it, because the broker logs each.
 const FAILED_RETRIES_PER_SECOND_MAX: u32 = 100;
 
@@ -119,8 +119,7 @@ impl Subscriptions {
     pub(super) fn refuse(&mut self, now: Time, subject: &str) {
         let is_sent = |it: &&mut Subscription| matches!(it.state, State::Sent | State::Confirmed);
         let Some(subscription) = self.by_subject.get_mut(subject).filter(is_sent) else { return };
-        let factor = 2_u32.saturating_pow(subscription.refusals.into());
-        let due = now + RETRY_DELAY_MAX.min(RETRY_DELAY_MIN.saturating_mul(factor));
+        let due = now + RETRY.delay(subscription.refusals.into());
         self.failed_retries.1 += u32::from(subscription.refusals > 0);
         (subscription.state, subscription.refusals) = (State::Refused(due), subscription.refusals.saturating_add(1));
         self.retries.insert((due, subject.into()));

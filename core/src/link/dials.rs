@@ -6,15 +6,14 @@
 
 use std::time::Duration;
 
+use crate::base::backoff::Backoff;
 use crate::base::id::NodeSession;
 use crate::base::random::Random;
 use crate::base::time::Time;
 use crate::settings::NodeAddress;
 
-/// The average delay after the first failure.
-const BACKOFF_MIN: Duration = Duration::from_millis(100);
-/// The cap on the average delay.
-pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// The delay before a redial, without its jitter.
+pub(super) const REDIAL: Backoff = Backoff { min: Duration::from_millis(100), max: Duration::from_secs(2) };
 /// The extra delay before the node with the higher session id dials.
 const HIGHER_SESSION_DELAY: Duration = Duration::from_millis(1_000);
 
@@ -44,7 +43,7 @@ pub(super) struct ExpectedPeer {
     pub(super) busy: bool,
     /// When the next attempt starts, which is also its key in the timer queue.
     pub(super) timer: Option<Time>,
-    backoff: Duration,
+    failures: u32,
     /// Whether the peer dials first.
     defers: bool,
 }
@@ -52,7 +51,7 @@ pub(super) struct ExpectedPeer {
 impl ExpectedPeer {
     /// Creates the state for a peer at `address`. Set `defers` if the peer has the lower session id and so dials first.
     pub(super) fn new(address: NodeAddress, defers: bool) -> Self {
-        ExpectedPeer { address, busy: false, timer: None, backoff: BACKOFF_MIN, defers }
+        ExpectedPeer { address, busy: false, timer: None, failures: 0, defers }
     }
 
     /// When to dial for the first time.
@@ -62,15 +61,16 @@ impl ExpectedPeer {
 
     /// Returns when to redial after a failure or a closed link, and doubles the backoff.
     pub(super) fn next_at(&mut self, now: Time, random: &mut Random) -> Time {
-        let half = self.backoff / 2;
-        let jitter = Duration::from_nanos(random.below(u64::try_from(self.backoff.as_nanos()).unwrap_or(u64::MAX)));
-        self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
+        let backoff = REDIAL.next(&mut self.failures);
+        let half = backoff / 2;
+        let jitter = Duration::from_nanos(random.below(u64::try_from(backoff.as_nanos()).unwrap_or(u64::MAX)));
+
         now + half + jitter + if self.defers { HIGHER_SESSION_DELAY } else { Duration::ZERO }
     }
 
     /// Resets the backoff. Called when a link closes after it was stable for a while.
     pub(super) fn reset_backoff(&mut self) {
-        self.backoff = BACKOFF_MIN;
+        self.failures = 0;
     }
 }
 
@@ -85,15 +85,15 @@ mod tests {
             let mut expected = ExpectedPeer::new(address.clone(), defers);
             let extra = if defers { HIGHER_SESSION_DELAY } else { Duration::ZERO };
             assert_eq!(expected.first_at(Time::ZERO), Time::ZERO + extra);
-            let mut backoff = BACKOFF_MIN;
+            let mut backoff = REDIAL.min;
             for _ in 0..10 {
                 let wait = expected.next_at(Time::ZERO, &mut random).since(Time::ZERO) - extra;
                 assert!(wait >= backoff / 2 && wait <= backoff * 3 / 2, "{wait:?} for {backoff:?}");
-                backoff = (backoff * 2).min(BACKOFF_MAX);
+                backoff = (backoff * 2).min(REDIAL.max);
             }
-            assert_eq!(backoff, BACKOFF_MAX);
+            assert_eq!(backoff, REDIAL.max);
             expected.reset_backoff();
-            assert!(expected.next_at(Time::ZERO, &mut random) <= Time::ZERO + BACKOFF_MIN * 3 / 2 + extra);
+            assert!(expected.next_at(Time::ZERO, &mut random) <= Time::ZERO + REDIAL.min * 3 / 2 + extra);
         }
     }
 }

@@ -777,7 +777,7 @@ impl PeerLinks {
         self.faults += u64::from(why.is_fault());
         let Some(peer) = self.peers.get_mut(&life) else { return };
         let Some(link) = peer.link.take() else { return };
-        if let Some(expected) = peer.expected.as_mut().filter(|_| now.since(link.since) >= dials::BACKOFF_MAX) {
+        if let Some(expected) = peer.expected.as_mut().filter(|_| now.since(link.since) >= dials::REDIAL.max) {
             expected.reset_backoff();
         }
         let node = peer.introduction.as_ref().map_or(NodeId(0), |introduction| introduction.node);

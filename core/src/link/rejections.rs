@@ -6,11 +6,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::LinkEnd;
+use crate::base::throttle::Throttle;
 use crate::base::time::Time;
 
-/// The maximum number of lines per [`INTERVAL`].
+/// The maximum number of lines in ten seconds.
 const LINES_MAX: u32 = 8;
-const INTERVAL: Duration = Duration::from_secs(10);
 /// The minimum time between two lines with the same peer and reason.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 /// How many lines are remembered for deduplication. An older one may be repeated sooner.
@@ -19,10 +19,7 @@ const RECENT_MAX: usize = 32;
 /// The state of the rate limit.
 #[derive(Debug, Default)]
 pub(super) struct RejectionLog {
-    since: Time,
-    lines: u32,
-    /// The number of rejections that were suppressed since the last line.
-    suppressed: u64,
+    throttle: Throttle<LINES_MAX>,
     recent: VecDeque<(Time, SocketAddr, LinkEnd)>,
 }
 
@@ -31,20 +28,16 @@ impl RejectionLog {
     /// last line. `peer` is a stable address of the peer: the dialed address, or only the IP address of an inbound
     /// connection.
     pub(super) fn admit(&mut self, now: Time, peer: SocketAddr, why: &LinkEnd) -> Option<u64> {
-        if self.lines == 0 || now.since(self.since) >= INTERVAL {
-            (self.since, self.lines) = (now, 0);
-        }
         self.recent.retain(|(at, ..)| now.since(*at) < REPEAT_INTERVAL);
-        if self.lines >= LINES_MAX || self.recent.iter().any(|(_, from, reason)| (*from, reason) == (peer, why)) {
-            self.suppressed = self.suppressed.saturating_add(1);
+        if !self.throttle.is_open(now) || self.recent.iter().any(|(_, from, reason)| (*from, reason) == (peer, why)) {
+            self.throttle.suppress();
             return None;
         }
         if self.recent.len() >= RECENT_MAX {
             self.recent.pop_front();
         }
         self.recent.push_back((now, peer, why.clone()));
-        self.lines += 1;
-        Some(std::mem::take(&mut self.suppressed))
+        self.throttle.admit(now)
     }
 }
 

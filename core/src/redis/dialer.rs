@@ -1,11 +1,10 @@
 //! Tries a list of servers in turn, with growing delays, until one is usable.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use super::reports::Reports;
 use crate::base::time::Time;
-use crate::bridge::{RECONNECT_DELAY_MAX, RECONNECT_DELAY_MIN, redact};
+use crate::bridge::{RECONNECT, redact};
 use crate::settings::BridgeServer;
 use crate::telemetry::event::Event;
 
@@ -14,7 +13,8 @@ pub(super) struct Dialer {
     servers: Vec<BridgeServer>,
     /// The index of the current or next server.
     index: usize,
-    delay: Duration,
+    /// How often all servers have failed in a row.
+    rounds: u32,
     /// The number of the attempt that is in progress or has succeeded.
     attempt: Option<u64>,
     /// When that has started, or when the next one starts.
@@ -25,7 +25,7 @@ pub(super) struct Dialer {
 
 impl Dialer {
     pub(super) fn new(servers: Vec<BridgeServer>, start: Time) -> Self {
-        Dialer { servers, index: 0, delay: RECONNECT_DELAY_MIN, attempt: None, start, failures: BTreeMap::new() }
+        Dialer { servers, index: 0, rounds: 0, attempt: None, start, failures: BTreeMap::new() }
     }
 
     /// Starts an attempt if one is due.
@@ -74,14 +74,14 @@ impl Dialer {
         } else if self.failures.insert(url.clone(), reason.clone()).as_ref() != Some(&reason) {
             reports.add(Event::EngineConnectFailed { url, reason });
         }
-        if now.since(self.start) >= RECONNECT_DELAY_MAX {
-            self.delay = RECONNECT_DELAY_MIN;
+        if now.since(self.start) >= RECONNECT.max {
+            self.rounds = 0;
         }
         self.try_next(now);
         // Each server gets a quick attempt before the delay grows.
-        self.start = now + self.delay / u32::try_from(self.servers.len().max(1)).unwrap_or(1);
+        self.start = now + RECONNECT.delay(self.rounds) / u32::try_from(self.servers.len().max(1)).unwrap_or(1);
         if self.index == 0 {
-            self.delay = RECONNECT_DELAY_MAX.min(self.delay * 2);
+            self.rounds = self.rounds.saturating_add(1);
         }
     }
 

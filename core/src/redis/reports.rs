@@ -1,7 +1,8 @@
 //! The link's log events.
 
+use crate::base::throttle::Unlogged;
 use crate::base::time::Time;
-use crate::bridge::{Unlogged, redact};
+use crate::bridge::redact;
 use crate::settings::BridgeServer;
 use crate::telemetry::event::{Event, LogEvent};
 

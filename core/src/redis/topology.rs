@@ -10,7 +10,7 @@ use super::scripts::{Call, IS_CLUSTER, Reply};
 use super::slots::{Address, Redirect, SlotMap};
 use super::topics::Topics;
 use crate::base::time::Time;
-use crate::bridge::RECONNECT_DELAY_MAX;
+use crate::bridge::RECONNECT;
 use crate::settings::{BridgeServer, BridgeSettings};
 
 /// The most primaries that a node connects to. The slots of further ones are unavailable.
@@ -142,7 +142,7 @@ impl Topology {
     /// Starts the search again if the configured server has turned out to be part of a cluster.
     pub(super) fn on_primary_failed(&mut self, now: Time, reason: &str) {
         if self.locator.is_none() && reason.contains(IS_CLUSTER) {
-            self.locator = Some(Locator::new(&self.settings, now + RECONNECT_DELAY_MAX));
+            self.locator = Some(Locator::new(&self.settings, now + RECONNECT.max));
         }
     }
 

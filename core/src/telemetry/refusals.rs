@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use super::event::{Event, LIMIT_SILENCE};
 use crate::base::id::ClientId;
+use crate::base::throttle::Throttle;
 use crate::base::time::Time;
 
 /// The most entries that a shard keeps.
@@ -94,22 +95,9 @@ pub(crate) struct Entry {
 struct Group {
     /// The oldest comes first.
     entries: VecDeque<Entry>,
-    /// When `lines` is reset.
-    interval_end: Time,
-    lines: u32,
+    throttle: Throttle<LINES_MAX>,
     /// Incidents without a log line since the last summary.
     suppressed: u64,
-}
-
-impl Group {
-    /// Returns whether another line may be logged, and counts it.
-    fn take_line(&mut self, now: Time) -> bool {
-        if self.interval_end <= now {
-            (self.interval_end, self.lines) = (now + LIMIT_SILENCE, 0);
-        }
-        self.lines = self.lines.saturating_add(1);
-        self.lines <= LINES_MAX
-    }
 }
 
 #[derive(Debug, Default)]
@@ -129,7 +117,7 @@ impl RefusalLog {
         let previous = repeated.and_then(|index| group.entries.remove(index));
         self.count += usize::from(previous.is_none());
         let (times, logged) = previous.map_or((0, None), |entry| (entry.times, entry.logged));
-        let is_due = logged.is_none_or(|at| now.since(at) >= LIMIT_SILENCE) && group.take_line(now);
+        let is_due = logged.is_none_or(|at| now.since(at) >= LIMIT_SILENCE) && group.throttle.admit(now).is_some();
         group.suppressed += u64::from(!is_due);
         let event = is_due.then(|| incident.event());
         self.last_sequence += 1;

@@ -1,8 +1,9 @@
 //! Counts and logs the messages from other nodes that are dropped because they cannot be decoded.
 
-use super::event::{Event, Silence};
+use super::event::Event;
 use super::metrics::{Counter, Metrics};
 use crate::base::id::NodeSession;
+use crate::base::throttle::Throttle;
 use crate::base::time::Time;
 
 /// A message that could not be decoded.
@@ -40,8 +41,8 @@ impl Undecodable {
 /// Limits the lines about them, because a sender repeats what gets no response.
 #[derive(Debug, Default)]
 pub(crate) struct UndecodableLog {
-    malformed: Silence,
-    unknown: Silence,
+    malformed: Throttle,
+    unknown: Throttle,
 }
 
 impl UndecodableLog {

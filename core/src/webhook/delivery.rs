@@ -6,13 +6,12 @@
 use std::time::Duration;
 
 use super::{CallId, Contents, Hook, Mark, Parcel};
+use crate::base::backoff::Backoff;
 use crate::base::cursor::{Cursor, Resume};
 use crate::base::time::Time;
 
-/// How long after the first failure it is tried again; twice as long after each further one.
-const BACK_OFF_MIN: Duration = Duration::from_secs(1);
-/// The longest such time.
-const BACK_OFF_MAX: Duration = Duration::from_secs(300);
+/// The delay before a failed request is sent again.
+pub(crate) const RETRY: Backoff = Backoff { min: Duration::from_secs(1), max: Duration::from_secs(300) };
 /// How much of it is left to chance, in percent to either side: receivers that were down get their requests back one by one.
 const BACK_OFF_CHANCE: u64 = 20;
 /// The longest wait that a receiver may ask for.
@@ -305,9 +304,8 @@ pub(crate) fn describe_status(status: u16) -> String {
 
 /// How long to wait after so many failures in a row.
 fn back_off(failures: u32, chance: u64) -> Duration {
-    let doubled = BACK_OFF_MIN * 2u32.saturating_pow(failures.saturating_sub(1).min(16));
     let percent = 100 - BACK_OFF_CHANCE + chance % (2 * BACK_OFF_CHANCE + 1);
-    doubled.min(BACK_OFF_MAX) * percent as u32 / 100
+    RETRY.delay(failures.saturating_sub(1)) * percent as u32 / 100
 }
 
 #[cfg(test)]

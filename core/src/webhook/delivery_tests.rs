@@ -113,7 +113,7 @@ fn a_failure_is_tried_again_later_and_later_until_it_is_a_day_old() {
 fn chance_moves_a_wait_by_a_fifth_at_most() {
     let waits: Vec<u128> = (0..1_000).map(|chance| back_off(4, chance).as_millis()).collect();
     assert_eq!((waits.iter().min(), waits.iter().max()), (Some(&6_400), Some(&9_600)));
-    assert_eq!(back_off(u32::MAX, 20), BACK_OFF_MAX);
+    assert_eq!(back_off(u32::MAX, 20), RETRY.max);
 }
 
 #[test]

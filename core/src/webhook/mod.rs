@@ -54,7 +54,7 @@ pub(crate) use agreed::{HookChange, Hooks};
 pub(crate) use body::{put_closed, put_head};
 pub use body::{put_gap, put_messages};
 pub use delivery::{Ahead, Answered, Delivery, LastTry, Step};
-pub(crate) use delivery::{RETRY_AFTER_MAX, describe_status};
+pub(crate) use delivery::{RETRY, RETRY_AFTER_MAX, describe_status};
 pub(crate) use options::{BasicAuth, BodyFormat, Headers, PushOptions, RequestOptions};
 pub(crate) use pause::Pause;
 pub(crate) use pusher_urls::pusher_urls;

@@ -2,18 +2,16 @@
 
 use std::time::Duration;
 
+use super::delivery::RETRY;
 use crate::base::time::Time;
 
-const PAUSE_MIN: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(300);
 /// A webhook is disabled after an outage of this length.
 const OUTAGE_MAX: Duration = Duration::from_secs(86_400);
 
 #[derive(Clone, Copy, Debug)]
 struct Outage {
     since: Time,
-    /// The length of the last pause, apart from `Retry-After`.
-    length: Duration,
+    pauses: u32,
     until: Time,
 }
 
@@ -47,9 +45,9 @@ impl Pause {
     /// Returns whether the outage has lasted so long that the webhook must be disabled.
     pub(crate) fn on_unavailable(&mut self, now: Time, round: u64, retry_after: Option<Duration>) -> bool {
         if round == self.round {
-            let length = self.outage.map_or(PAUSE_MIN, |outage| PAUSE_MAX.min(2 * outage.length));
-            let since = self.outage.map_or(now, |outage| outage.since);
-            self.outage = Some(Outage { since, length, until: now + retry_after.unwrap_or(length).max(PAUSE_MIN) });
+            let (since, mut pauses) = self.outage.map_or((now, 0), |outage| (outage.since, outage.pauses));
+            let length = RETRY.next(&mut pauses);
+            self.outage = Some(Outage { since, pauses, until: now + retry_after.unwrap_or(length).max(RETRY.min) });
             self.round += 1;
         } else if let Some((outage, wait)) = self.outage.as_mut().zip(retry_after) {
             outage.until = outage.until.max(now + wait);

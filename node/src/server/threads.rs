@@ -2,6 +2,7 @@
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::thread::{self, JoinHandle};
 
@@ -19,13 +20,14 @@ use crate::process::failure::Failure;
 use crate::process::log::Log;
 use crate::server::start::{ControlResources, Node};
 use crate::services::NodeServices;
+use crate::services::thread::Handle;
 use crate::services::usage::Meter;
 use crate::services::webhooks::WebhookSender;
 use crate::shard::driver::{Driver, Parts};
 use crate::shard::envelope::Envelope;
 use crate::shard::io::ShardIo;
 use crate::shard::mesh::Mesh;
-use crate::shard::storage::StorageHandle;
+use crate::shard::storage::LazyStorage;
 
 /// Everything that one shard's thread starts with.
 pub struct ShardSetup {
@@ -40,7 +42,7 @@ pub struct ShardSetup {
     log: Log,
     meter: Meter,
     calls: Option<WebhookSender>,
-    storage: StorageHandle,
+    storage: Handle<LazyStorage>,
     /// The sockets of `WRS_LISTEN`, on shard 0.
     listener_sockets: Vec<Socket>,
     handoffs: Option<Handoffs>,
@@ -51,7 +53,7 @@ impl ShardSetup {
     pub fn for_all_shards(mut node: Node, mesh: &Mesh, inboxes: Vec<Receiver<Envelope>>) -> Vec<ShardSetup> {
         let for_sibling = node.boot.for_sibling();
         let mut handoffs = Handoffs::connect(&node.listeners, inboxes.len());
-        let storage = StorageHandle::new(node.boot.config.data_dir.clone());
+        let storage = Handle::new(Some(Arc::new(LazyStorage::new(node.boot.config.data_dir.clone(), mesh.clone()))));
         let mut for_shard_zero = Some((node.boot, node.control));
         let start = |(index, inbox)| {
             let (boot, control) = match for_shard_zero.take() {

@@ -11,6 +11,7 @@ pub(crate) mod engine;
 pub(crate) mod reload;
 pub(crate) mod restore;
 pub mod storage;
+pub(crate) mod thread;
 pub mod usage;
 pub mod webhooks;
 

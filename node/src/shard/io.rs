@@ -16,8 +16,9 @@ use crate::net::watch::Watched;
 use crate::process::log::Log;
 use crate::process::memory::Memory;
 use crate::services::NodeServices;
-use crate::services::bridge::BridgeHandle;
-use crate::services::engine::EngineHandle;
+use crate::services::bridge::BridgeThread;
+use crate::services::engine::EngineThread;
+use crate::services::thread::Handle;
 use crate::services::usage::Meter;
 use crate::services::webhooks::WebhookSender;
 use crate::shard::backlogs::Backlogs;
@@ -28,7 +29,7 @@ use crate::shard::conns::Conns;
 use crate::shard::envelope::Envelope;
 use crate::shard::mesh::{Mesh, ShardQueue};
 use crate::shard::outbox::Outbox;
-use crate::shard::storage::StorageHandle;
+use crate::shard::storage::LazyStorage;
 
 /// The I/O resources of one shard, and its implementation of [`Host`].
 pub struct ShardIo<W> {
@@ -56,9 +57,9 @@ pub struct ShardIo<W> {
     /// The shards to wake at the end of this iteration.
     needs_wake: Vec<bool>,
     /// It is dropped before `services`, which holds the lock on the data directory.
-    storage: StorageHandle,
-    bridge: BridgeHandle,
-    engine: EngineHandle,
+    storage: Handle<LazyStorage>,
+    bridge: Handle<BridgeThread>,
+    engine: Handle<EngineThread>,
     /// Present on shard 0.
     services: Option<NodeServices>,
     /// Present if webhooks are enabled.
@@ -91,10 +92,10 @@ impl<W: Watched> ShardIo<W> {
             failure: None,
             here,
             needs_wake: vec![false; mesh.queues().len()],
-            bridge: BridgeHandle::new(mesh.bridge()),
-            engine: EngineHandle::new(mesh.engine()),
+            bridge: Handle::new(mesh.bridge()),
+            engine: Handle::new(mesh.engine()),
             mesh,
-            storage: StorageHandle::new(None),
+            storage: Handle::new(None),
             services,
             webhooks,
             log,
@@ -102,7 +103,7 @@ impl<W: Watched> ShardIo<W> {
         }
     }
 
-    pub(crate) fn with_storage(self, storage: StorageHandle) -> Self {
+    pub(crate) fn with_storage(self, storage: Handle<LazyStorage>) -> Self {
         ShardIo { storage, ..self }
     }
 
@@ -190,7 +191,7 @@ impl<W: Watched> ShardIo<W> {
     /// Wakes the storage and bridge threads, and the shards that have new messages or must learn of this shard's
     /// backlog.
     pub fn wake_pending(&mut self) {
-        self.storage.flush(&self.mesh);
+        self.storage.flush();
         self.bridge.flush();
         self.engine.flush();
         for shard in self.backlogs.to_wake() {

@@ -6,11 +6,11 @@ use std::net::SocketAddr;
 use http::StatusCode;
 
 use crate::base::id::ConnId;
-use crate::base::time::Time;
+use crate::base::throttle::Throttle;
 use crate::broker::bus::interface::Rejection;
 use crate::protocol::io::Io;
 use crate::settings::Listener;
-use crate::telemetry::event::{Event, LIMIT_SILENCE};
+use crate::telemetry::event::Event;
 use crate::telemetry::refusals::Subject;
 
 /// Why a connection was rejected.
@@ -73,11 +73,10 @@ impl Reason {
     }
 }
 
-/// Logs each reason at most once per [`LIMIT_SILENCE`] and listener.
+/// Logs each reason at most once in ten seconds for each listener.
 #[derive(Default, Debug)]
 pub(super) struct Rejections {
-    /// When the next event may be logged, and the rejections since the last one.
-    recent: BTreeMap<(SocketAddr, &'static str), (Time, u64)>,
+    recent: BTreeMap<(SocketAddr, &'static str), Throttle>,
 }
 
 impl Rejections {
@@ -94,11 +93,8 @@ impl Rejections {
             reason,
         );
         io.count_refusal(conn, status);
-        let (silent_until, count) = self.recent.entry((listener.address(), reason)).or_default();
-        *count += 1;
-        if *silent_until <= io.cx.now {
-            *silent_until = io.cx.now + LIMIT_SILENCE;
-            let (listener, from, times) = (listener.address().to_string(), from.to_string(), std::mem::take(count));
+        if let Some(times) = self.recent.entry((listener.address(), reason)).or_default().record(io.cx.now) {
+            let (listener, from) = (listener.address().to_string(), from.to_string());
             io.cx.out.log(Event::ListenerRejected { listener, reason, from, times });
         }
     }

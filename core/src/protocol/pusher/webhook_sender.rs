@@ -9,11 +9,13 @@ use bytes::BytesMut;
 use super::ID;
 use super::codec::sign;
 use super::webhook_queue::{QueueLimit, WebhookQueue};
+use crate::base::throttle::{Throttle, Unlogged};
 use crate::base::time::Time;
 use crate::broker::bus::interface::{Key, Tag};
 use crate::protocol::io::Io;
-use crate::telemetry::event::{Event, LIMIT_SILENCE};
+use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Counter;
+use crate::webhook::RETRY;
 use crate::webhook::{Url, UrlAnswer, UrlRequest, describe_status};
 
 /// How often a request is tried: with the pauses in between, for about four minutes.
@@ -41,11 +43,8 @@ pub(super) struct WebhookSender {
     queue: WebhookQueue,
     current: Option<InProgress>,
     /// Events that were dropped because the queue was full, and that have not been logged yet.
-    overflowed: u64,
-    /// Until when such events are counted without being logged.
-    overflow_quiet_until: Time,
-    /// The same for failed requests.
-    failure_quiet_until: Time,
+    overflowed: Unlogged<()>,
+    failures: Throttle,
     drain_failures: u32,
 }
 
@@ -63,9 +62,8 @@ impl WebhookSender {
             url,
             queue: WebhookQueue::default(),
             current: None,
-            overflowed: 0,
-            overflow_quiet_until: Time::ZERO,
-            failure_quiet_until: Time::ZERO,
+            overflowed: Unlogged::default(),
+            failures: Throttle::default(),
             drain_failures: 0,
         }
     }
@@ -90,24 +88,20 @@ impl WebhookSender {
         }
         io.count(Counter::HookFailures);
         io.broker.metrics_mut().increase(Counter::PusherWebhookEventsDropped, 1);
-        self.overflowed += 1;
-        if io.cx.now >= self.overflow_quiet_until {
-            self.log_overflow(io);
-        }
+        self.overflowed.add((), 1);
+        self.log_overflow(io, false);
     }
 
-    /// Logs the events that did not fit into the queue since the last such line, and starts a quiet period.
-    fn log_overflow(&mut self, io: &mut Io) {
-        let count = std::mem::take(&mut self.overflowed);
-        if count > 0 {
+    fn log_overflow(&mut self, io: &mut Io, is_last: bool) {
+        let due = if is_last { self.overflowed.take_now(io.cx.now) } else { self.overflowed.take_due(io.cx.now) };
+        if let Some(((), count)) = due {
             io.cx.out.log(Event::PusherWebhookEventsDropped { count, reason: "queue full" });
-            self.overflow_quiet_until = io.cx.now + LIMIT_SILENCE;
         }
     }
 
     /// The shard stops. Returns the number of events that the backend has not confirmed.
     pub(super) fn stop(&mut self, io: &mut Io) -> u64 {
-        self.log_overflow(io);
+        self.log_overflow(io, true);
         self.queue.clear() as u64 + self.current.take().map_or(0, |current| current.events)
     }
 
@@ -138,9 +132,7 @@ impl WebhookSender {
     pub(super) fn on_response(&mut self, io: &mut Io, response: Result<UrlAnswer, String>) {
         let now = io.cx.now;
         // A request is pending as long as the queue has events, so every overflow is logged here at the latest.
-        if now >= self.overflow_quiet_until || self.queue.is_empty() {
-            self.log_overflow(io);
-        }
+        self.log_overflow(io, self.queue.is_empty());
         let Some(current) = &mut self.current else { return };
         let failure = match response {
             Ok(UrlAnswer { status: 200..300, .. }) => None,
@@ -149,13 +141,12 @@ impl WebhookSender {
         };
         if let Some(reason) = failure {
             io.count(Counter::HookFailures);
-            if let Some(app) = io.cx.config.pusher.get(self.app).filter(|_| now >= self.failure_quiet_until) {
+            if let Some(app) = io.cx.config.pusher.get(self.app).filter(|_| self.failures.admit(now).is_some()) {
                 io.cx.out.log(Event::PusherWebhookFailed { app: app.id.clone(), reason });
-                self.failure_quiet_until = now + LIMIT_SILENCE;
             }
             self.drain_failures += u32::from(io.cx.is_draining());
             if current.attempts < ATTEMPTS_MAX {
-                let pause = if io.cx.is_draining() { DRAIN_PAUSE } else { Duration::from_secs(1 << current.attempts) };
+                let pause = if io.cx.is_draining() { DRAIN_PAUSE } else { RETRY.delay(current.attempts as u32) };
                 current.retry_at = Some(now + pause);
                 return;
             }

@@ -7,6 +7,7 @@ mod table;
 use std::fmt::Display;
 use std::time::Duration;
 
+use crate::base::throttle::Throttle;
 use crate::base::time::{Time, rfc_3339};
 use crate::settings::LogFormat;
 use crate::telemetry::metrics::Limit;
@@ -84,7 +85,7 @@ pub(crate) const LIMIT_SILENCE: Duration = Duration::from_secs(10);
 /// line every ten seconds, with the number of hits since the last one.
 #[derive(Clone, Debug, Default)]
 pub struct LimitLog {
-    silent: [Silence; Limit::COUNT],
+    silent: [Throttle; Limit::COUNT],
 }
 
 impl LimitLog {
@@ -97,28 +98,6 @@ impl LimitLog {
     pub(crate) fn record(&mut self, now: Time, limit: Limit) -> Option<Event> {
         let times = self.silent.get_mut(limit as usize)?.record(now)?;
         Some(Event::LimitReached { limit, times })
-    }
-}
-
-/// The time of the last line about something, and how often it has happened since.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Silence(Option<(Time, u64)>);
-
-impl Silence {
-    /// Counts an occurrence. If a line is due, it returns the number of occurrences that the line stands for.
-    pub(super) fn record(&mut self, now: Time) -> Option<u64> {
-        let times = match &mut self.0 {
-            Some((since, hits)) => {
-                *hits = hits.saturating_add(1);
-                if now.since(*since) < LIMIT_SILENCE {
-                    return None;
-                }
-                *hits
-            }
-            None => 1,
-        };
-        self.0 = Some((now, 0));
-        Some(times)
     }
 }
 

@@ -9,9 +9,7 @@ pub(super) mod redis;
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::mpsc::{self, Receiver, Sender};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::{self, Thread};
+use std::sync::Arc;
 use std::time::Duration;
 
 use driver::{Driver, Inbox, Sink};
@@ -19,6 +17,7 @@ use wrs_core::bridge::{Command, Link};
 use wrs_core::config::{BridgeServer, BridgeSettings, BridgeSystem, Config};
 
 use crate::process::log::Log;
+use crate::services::thread::{Running, Service};
 
 /// How long a stop waits for the queued messages to be published.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,66 +25,31 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The handle of the thread, which all shards share.
 pub(crate) struct BridgeThread {
     inbox: Arc<Inbox>,
-    thread: Thread,
-    /// Disconnects when the thread has ended.
-    ended: Mutex<Option<Receiver<()>>>,
+    thread: Running,
 }
 
 impl BridgeThread {
     /// Starts the thread. It calls `sink` with the messages for the shards, which must not block.
     pub(crate) fn start(settings: &BridgeSettings, config: &Config, log: Log, sink: Sink) -> io::Result<Self> {
         let (link, system, inbox) = (Link::new(settings, config), settings.system(), Arc::<Inbox>::default());
-        let ((running, ended), shared) = (mpsc::channel(), inbox.clone());
-        let thread = thread::Builder::new().name("bridge".to_owned()).spawn(move || {
-            run(&Driver::new(link, shared, sink, log), system);
-            drop::<Sender<()>>(running);
-        })?;
-        Ok(BridgeThread { inbox, thread: thread.thread().clone(), ended: Mutex::new(Some(ended)) })
+        let shared = inbox.clone();
+        let thread = Running::spawn("bridge", move || run(&Driver::new(link, shared, sink, log), system))?;
+        Ok(BridgeThread { inbox, thread })
     }
+}
 
-    fn send(&self, commands: impl Iterator<Item = Command>) {
-        self.inbox.push(commands);
+impl Service for BridgeThread {
+    type Message = Command;
+
+    fn send_all(&self, commands: &mut Vec<Command>) {
+        self.inbox.push(commands.drain(..));
         self.thread.unpark();
     }
 
     fn stop(&self) {
         self.inbox.stop();
         self.thread.unpark();
-        if let Some(ended) = self.ended.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            let _ = ended.recv_timeout(STOP_TIMEOUT);
-        }
-    }
-}
-
-/// A shard's access to the thread. The thread stops when the first shard drops its handle, which happens after all have drained.
-pub(crate) struct BridgeHandle {
-    thread: Option<Arc<BridgeThread>>,
-    /// The commands of this iteration.
-    unsent: Vec<Command>,
-}
-
-impl BridgeHandle {
-    pub(crate) fn new(thread: Option<Arc<BridgeThread>>) -> Self {
-        BridgeHandle { thread, unsent: Vec::new() }
-    }
-
-    pub(crate) fn push(&mut self, command: Command) {
-        self.unsent.extend(self.thread.is_some().then_some(command));
-    }
-
-    /// Passes the pushed commands to the thread.
-    #[inline]
-    pub(crate) fn flush(&mut self) {
-        if let Some(thread) = self.thread.as_ref().filter(|_| !self.unsent.is_empty()) {
-            thread.send(self.unsent.drain(..));
-        }
-    }
-}
-
-impl Drop for BridgeHandle {
-    fn drop(&mut self) {
-        self.flush();
-        self.thread.iter().for_each(|thread| thread.stop());
+        self.thread.wait(STOP_TIMEOUT);
     }
 }
 

@@ -6,9 +6,7 @@ mod client;
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{self, Receiver, Sender};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread;
 use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
@@ -18,6 +16,7 @@ use wrs_core::shared::{Check, Findings, Link, Request};
 use super::bridge::driver::Sink;
 use crate::process::clock::now;
 use crate::process::log::Log;
+use crate::services::thread::{Running, Service};
 use client::Client;
 
 /// How long a stop waits for the queued messages to be written.
@@ -34,58 +33,32 @@ struct Inbox {
 /// The handle of the thread, which all shards share.
 pub(crate) struct EngineThread {
     inbox: Arc<Inbox>,
-    /// Disconnects when the thread has ended.
-    ended: Mutex<Option<Receiver<()>>>,
+    thread: Running,
 }
 
 impl EngineThread {
     /// Starts the thread. It calls `sink` with the messages for the shards, which must not block.
     pub(crate) fn start(settings: &BridgeSettings, shards: u16, log: Log, sink: Sink) -> io::Result<Self> {
-        let (inbox, (running, ended)) = (Arc::<Inbox>::default(), mpsc::channel());
+        let inbox = Arc::<Inbox>::default();
         let (link, client, own) = (Link::new(settings, shards, random()?, now()), Client::new()?, inbox.clone());
-        thread::Builder::new().name("engine".to_owned()).spawn(move || {
-            client.run(link, &own.waker, |link| exchange(link, &own, &sink, &log));
-            drop::<Sender<()>>(running);
-        })?;
-        Ok(EngineThread { inbox, ended: Mutex::new(Some(ended)) })
+        let thread =
+            Running::spawn("engine", move || client.run(link, &own.waker, |link| exchange(link, &own, &sink, &log)))?;
+        Ok(EngineThread { inbox, thread })
     }
 }
 
-/// A shard's access to the thread. The thread stops when the first shard drops its handle, which happens after all have drained.
-pub(crate) struct EngineHandle {
-    thread: Option<Arc<EngineThread>>,
-    /// The requests of this iteration.
-    unsent: Vec<Request>,
-}
+impl Service for EngineThread {
+    type Message = Request;
 
-impl EngineHandle {
-    pub(crate) fn new(thread: Option<Arc<EngineThread>>) -> Self {
-        EngineHandle { thread, unsent: Vec::new() }
+    fn send_all(&self, requests: &mut Vec<Request>) {
+        self.inbox.requests.lock().unwrap_or_else(PoisonError::into_inner).append(requests);
+        self.inbox.waker.wake();
     }
 
-    pub(crate) fn push(&mut self, request: Request) {
-        self.unsent.extend(self.thread.is_some().then_some(request));
-    }
-
-    /// Passes the pushed requests to the thread.
-    #[inline]
-    pub(crate) fn flush(&mut self) {
-        if let Some(thread) = self.thread.as_ref().filter(|_| !self.unsent.is_empty()) {
-            thread.inbox.requests.lock().unwrap_or_else(PoisonError::into_inner).append(&mut self.unsent);
-            thread.inbox.waker.wake();
-        }
-    }
-}
-
-impl Drop for EngineHandle {
-    fn drop(&mut self) {
-        self.flush();
-        let Some(thread) = &self.thread else { return };
-        thread.inbox.is_stopping.store(true, Ordering::SeqCst);
-        thread.inbox.waker.wake();
-        if let Some(ended) = thread.ended.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            let _ = ended.recv_timeout(STOP_TIMEOUT);
-        }
+    fn stop(&self) {
+        self.inbox.is_stopping.store(true, Ordering::SeqCst);
+        self.inbox.waker.wake();
+        self.thread.wait(STOP_TIMEOUT);
     }
 }
 

@@ -2,12 +2,12 @@
 
 mod files;
 
+use crate::services::thread::Running;
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,8 +32,7 @@ enum Command {
 pub struct StorageThread {
     commands: Sender<Command>,
     queued_bytes: Arc<AtomicUsize>,
-    /// Disconnects when the thread has ended.
-    ended: Mutex<Option<Receiver<()>>>,
+    thread: Running,
 }
 
 impl StorageThread {
@@ -45,14 +44,13 @@ impl StorageThread {
         let seed = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
         let directory = PartitionDirectory::new(data_directory);
         let (commands, queue) = mpsc::channel();
-        let (running, ended) = mpsc::channel();
+
         let queued_bytes = Arc::new(AtomicUsize::new(0));
         let queued = queued_bytes.clone();
-        thread::Builder::new().name("storage".to_owned()).spawn(move || {
+        let thread = Running::spawn("storage", move || {
             run(Partition::new(directory, seed), &queue, &queued, &mut |output| sink(output));
-            drop::<Sender<()>>(running);
         })?;
-        Ok(StorageThread { commands, queued_bytes, ended: Mutex::new(Some(ended)) })
+        Ok(StorageThread { commands, queued_bytes, thread })
     }
 
     /// Queues encoded [`Input`]s, which share one sync of the log. It never blocks, and has no effect after a stop.
@@ -69,9 +67,7 @@ impl StorageThread {
     /// Processes the queued inputs, takes a checkpoint and closes the files. It waits for that for at most 10 s.
     pub fn stop(&self) {
         let _ = self.commands.send(Command::Stop);
-        if let Some(ended) = self.ended.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            let _ = ended.recv_timeout(STOP_TIMEOUT);
-        }
+        self.thread.wait(STOP_TIMEOUT);
     }
 }
 

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::base::throttle::Throttle;
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
-use crate::telemetry::event::{Event, LIMIT_SILENCE};
+use crate::telemetry::event::Event;
 use crate::webhook::Url;
 
 /// The most requests in flight to one URL. Rechecks use at most half of them.
@@ -58,9 +59,9 @@ pub(super) struct Backend {
     queued_rechecks: BTreeSet<u64>,
     sent: BTreeSet<u64>,
     sent_rechecks: BTreeSet<u64>,
-    /// Whether the last event in the log is a failure, and when that was logged.
+    /// Whether the last event in the log is a failure.
     is_failing: bool,
-    failure_logged: Option<Time>,
+    failures: Throttle,
 }
 
 impl Backend {
@@ -93,8 +94,8 @@ impl Backend {
     /// Logs the start and the end of failures. A backend that fails now and then is logged at a limited rate.
     pub(super) fn record_outcome(&mut self, bus: &mut Bus, url: &Url, failure: Option<&str>) {
         match failure {
-            Some(reason) if !self.is_failing && self.failure_logged.is_none_or(|at| bus.now >= at + LIMIT_SILENCE) => {
-                (self.is_failing, self.failure_logged) = (true, Some(bus.now));
+            Some(reason) if !self.is_failing && self.failures.admit(bus.now).is_some() => {
+                self.is_failing = true;
                 bus.report(Event::AuthorizeFailed { host: url.authority(), reason: reason.to_owned() });
             }
             None if self.is_failing => {

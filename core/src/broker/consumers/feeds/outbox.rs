@@ -10,6 +10,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use wrs_storage::protocol::{APPEND_BYTES_MAX, Refusal};
 
 use super::{REPEAT, pending_bytes_max};
+use crate::base::backoff::Backoff;
 use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
@@ -33,9 +34,8 @@ const CAPACITY_MIN: usize = 16 << 10;
 const CAPACITY_MAX: usize = 1 << 20;
 /// The messages of a source that has expired are taken up to this many times the capacity.
 const RESERVE_FACTOR: usize = 4;
-/// The pause after the feed has refused a single record. It doubles with each refusal.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The pause after the feed has refused a single record.
+const PAUSE: Backoff = Backoff { min: Duration::from_millis(50), max: Duration::from_secs(1) };
 
 /// What has to know that a record is stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -76,7 +76,7 @@ pub(super) struct Outbox {
     sending: Option<Sending>,
     /// The most records in a batch. A queue takes a batch whole or not at all, so a refusal halves this.
     batch_max: usize,
-    pause: Duration,
+    refusals: u32,
     paused_until: Time,
     stored: u64,
     lost: u64,
@@ -96,7 +96,7 @@ impl Outbox {
             changes: 0,
             sending: None,
             batch_max: usize::MAX,
-            pause: PAUSE_MIN,
+            refusals: 0,
             paused_until: Time::ZERO,
             stored: 0,
             lost: 0,
@@ -287,7 +287,7 @@ impl Outbox {
         match result {
             Ok(()) => {
                 self.stored += records as u64;
-                (self.batch_max, self.pause) = (self.batch_max.saturating_mul(2), PAUSE_MIN);
+                (self.batch_max, self.refusals) = (self.batch_max.saturating_mul(2), 0);
             }
             // The partition has other settings than this shard's catalogue.
             Err(StorageError::Refused(Refusal::TooLarge)) if records == 1 && self.replaceable_size().is_some() => {
@@ -300,8 +300,7 @@ impl Outbox {
                 return true;
             }
             Err(_) => {
-                (self.batch_max, self.paused_until) = (1, bus.now + self.pause);
-                self.pause = (2 * self.pause).min(PAUSE_MAX);
+                (self.batch_max, self.paused_until) = (1, bus.now + PAUSE.next(&mut self.refusals));
                 return true;
             }
         }

@@ -1,13 +1,13 @@
 //! Log events about webhooks. They name an endpoint's host, but not its path, which is often a secret.
 
 use crate::base::id::ChannelId;
-use crate::base::time::Time;
+use crate::base::throttle::Throttle;
 use crate::broker::bus::Bus;
 use crate::model::catalogue::Removal;
-use crate::telemetry::event::{Event, LIMIT_SILENCE};
+use crate::telemetry::event::Event;
 use crate::webhook::{HookChange, HookId};
 
-/// The most lines about deliveries that a shard logs within [`LIMIT_SILENCE`].
+/// The most lines about deliveries that a shard logs in ten seconds.
 const LINES_MAX: u32 = 100;
 
 /// What has happened to a webhook's delivery.
@@ -21,9 +21,7 @@ pub(in crate::broker) enum DeliveryEvent {
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct WebhookLog {
-    period_end: Time,
-    lines: u32,
-    suppressed: u64,
+    throttle: Throttle<LINES_MAX>,
 }
 
 fn label(bus: &Bus, channel: ChannelId) -> String {
@@ -35,17 +33,10 @@ fn label(bus: &Bus, channel: ChannelId) -> String {
 
 impl WebhookLog {
     pub(in crate::broker) fn record(&mut self, bus: &mut Bus, channel: ChannelId, id: HookId, event: DeliveryEvent) {
-        if bus.now >= self.period_end {
-            (self.period_end, self.lines) = (bus.now + LIMIT_SILENCE, 0);
-            if self.suppressed > 0 {
-                bus.out.log(Event::WebhookLinesSuppressed { times: std::mem::take(&mut self.suppressed) });
-            }
+        let Some(suppressed) = self.throttle.admit(bus.now) else { return };
+        if suppressed > 0 {
+            bus.out.log(Event::WebhookLinesSuppressed { times: suppressed });
         }
-        if self.lines >= LINES_MAX {
-            self.suppressed += 1;
-            return;
-        }
-        self.lines += 1;
         let host = bus.catalogue.hooks().get(channel, id).map(|hook| hook.url.authority()).unwrap_or_default();
         let (channel, hook) = (label(bus, channel), id.to_string());
         bus.out.log(match event {

@@ -17,7 +17,6 @@
 //! | `lease_key` | the key that makes leases unguessable |
 //! | `settings_sync` | on shard 0: changed settings, and the groups of quotas |
 //! | `survey` | on shard 0: finds unreported dead letters and the largest queues |
-//! | `undecodable` | the count and the log of dropped messages |
 
 mod backlog;
 mod backups;
@@ -35,7 +34,6 @@ mod session;
 mod settings_sync;
 mod survey;
 mod tombstones;
-mod undecodable;
 mod wildcards;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -45,6 +43,7 @@ use wrs_storage::protocol::{ChannelKey, Input, Leadership, Output, Response};
 
 use crate::base::allowance::next_iteration;
 use crate::base::id::{ChannelId, NodeId, NodeSession, ShardId};
+use crate::base::throttle::Unlogged;
 use crate::base::time::{Time, earlier};
 use crate::broker::bus::control::ControlRequests;
 use crate::broker::bus::interface::{ControlRequest, Notification, ShardAddr, Tag};
@@ -58,6 +57,7 @@ use crate::peer_message::Ticket;
 use crate::peer_message::field::Tagged;
 use crate::peer_message::storage::{StorageMessage, StorageNotice};
 use crate::telemetry::event::Event;
+use crate::telemetry::metrics::Counter;
 use crate::webhook::HookId;
 use backlog::Backlog;
 use backups::Backups;
@@ -67,7 +67,6 @@ use following::Following;
 use session::Session;
 use settings_sync::SettingsSync;
 use survey::Survey;
-use undecodable::Undecodable;
 
 use wildcards::FollowsAll;
 
@@ -140,7 +139,8 @@ pub(in crate::broker) struct Disk {
 
     settings_sync: SettingsSync,
     survey: Survey,
-    undecodable: Undecodable,
+    /// The reasons for which messages were dropped.
+    undecodable: Unlogged<String>,
     timer: Option<Time>,
 }
 
@@ -314,12 +314,16 @@ impl Disk {
 
     /// Counts and logs a storage message that is dropped because it cannot be decoded.
     fn drop_undecodable(&mut self, bus: &mut Bus, reason: String) {
-        self.undecodable.add(bus, reason);
+        bus.metrics().increase(Counter::StorageUndecodable, 1);
+        self.undecodable.add(reason, 1);
         self.log_undecodable(bus);
     }
 
     fn log_undecodable(&mut self, bus: &mut Bus) {
-        if let Some(at) = self.undecodable.log(bus) {
+        if let Some((reason, times)) = self.undecodable.take_due(bus.now) {
+            bus.out.log(Event::StorageUndecodable { reason, times });
+        }
+        if let Some(at) = self.undecodable.deadline() {
             self.wake_at(bus, at);
         }
     }

@@ -15,8 +15,6 @@ use crate::telemetry::metrics::{Counter, Gauge};
 const RETRY_EXPIRY_AFTER: Duration = Duration::from_millis(100);
 /// The most messages that one iteration removes from a history. It exceeds any batch, so only lowered limits need several steps.
 const TRIM_STEP: usize = 32_768;
-/// A shard logs the loss of latest values at most this often.
-const EVICTION_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Memory {
     /// Arms a history's timer for the next message, idempotency key or sender counter that expires.
@@ -88,8 +86,7 @@ impl Memory {
         let emptied = self.histories.take_emptied();
         bus.metrics().increase(Counter::HistoryEvicted, messages);
         bus.metrics().increase(Counter::LatestValuesEvicted, emptied);
-        if emptied > 0 && self.eviction_logged.is_none_or(|at| bus.now.since(at) >= EVICTION_LOG_INTERVAL) {
-            self.eviction_logged = Some(bus.now);
+        if emptied > 0 && self.eviction_log.admit(bus.now).is_some() {
             bus.out.log(Event::LatestValueEvicted { limit: bus.config.history_bytes_max as u64 });
         }
     }

@@ -20,6 +20,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 
 use crate::base::id::ChannelId;
+use crate::base::throttle::Throttle;
 use crate::base::time::Time;
 use crate::broker::bus::interface::ControlRequest;
 use crate::broker::bus::retired::Retired;
@@ -50,8 +51,8 @@ pub(in crate::broker::store) struct Memory {
     cluster: ClusterReplication,
     /// Deleted feeds whose positions are being removed, each with the last source that was visited.
     deleted_feeds: VecDeque<(FeedKey, Option<ChannelId>)>,
-    /// When the loss of a latest value was last logged.
-    eviction_logged: Option<Time>,
+    /// For the loss of latest values.
+    eviction_log: Throttle<1, 60>,
     timer: Option<Time>,
 }
 
@@ -68,7 +69,7 @@ impl Memory {
             shard: ShardReplication::default(),
             cluster: if is_alone { ClusterReplication::alone() } else { ClusterReplication::default() },
             deleted_feeds: VecDeque::new(),
-            eviction_logged: None,
+            eviction_log: Throttle::default(),
             timer: None,
         }
     }
