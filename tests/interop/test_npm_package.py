@@ -110,7 +110,7 @@ def test_the_manual_writes_a_stream(stack: contextlib.ExitStack, binary: str, pr
     [sample] = examples("streams.md", "js", "Write a stream")
     run(project, "node", "--input-type=module", "-e", sample.replace(":8080", f":{node.port}"), WRS_AUTH_TOKEN=API_TOKEN)
     _, rows, end = (json.loads(message["data"]) for message in node.call("GET", "/channels/stream:ada:42/messages"))
-    assert (rows["text"].count("\n"), rows["progress"], end["result"]) == (100, {"percent": 100}, {"url": "/export.csv"})
+    assert (rows["text"].count("\n"), rows["progress"], end["result"]) == (100, {"percent": 100}, {"file": "export.csv"})
 
 
 @pytest.mark.parametrize("crashes", [False, True])
