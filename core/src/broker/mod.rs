@@ -2,7 +2,7 @@
 //!
 //! Adapters call the methods in `api`, and the broker responds with `BrokerEvent`s. [`Broker`] only delegates: each part owns
 //! its state, and receives the parts that it uses as arguments. `dispatch` handles peer messages and timers, and `lifecycle`
-//! coordinates the parts when channels or nodes come and go.
+//! coordinates the parts when channels or nodes come and go. ARCHITECTURE.md lists the layers, which a test enforces.
 
 pub(crate) mod access;
 mod api;

@@ -68,6 +68,39 @@ fn the_broker_and_its_tests_know_no_protocol() {
     assert_eq!(mentions(&broker, &upward), [""; 0]);
 }
 
+/// The folders of the broker. Each imports only those after it.
+const BROKER_LAYERS: [&str; 15] = [
+    "api",
+    "dispatch",
+    "lifecycle",
+    "cluster",
+    "channels",
+    "clients",
+    "consumers",
+    "ephemeral",
+    "presence",
+    "store",
+    "access",
+    "directory",
+    "bus",
+    "router",
+    "history",
+];
+
+#[test]
+fn no_layer_of_the_broker_imports_a_higher_one() {
+    let broker = sources("broker");
+    for (path, text) in broker.iter().filter(|(path, _)| !is_test(path) && *path != "broker/mod.rs") {
+        let layer = BROKER_LAYERS.iter().position(|layer| path.starts_with(&format!("broker/{layer}/")));
+        assert!(layer.is_some(), "{path} is in no layer");
+        let up = "super::".repeat(path.matches('/').count() - usize::from(path.ends_with("/mod.rs")));
+        let higher = BROKER_LAYERS.iter().take(layer.unwrap());
+        let patterns: Vec<String> =
+            higher.flat_map(|name| [format!("broker::{name}::"), format!(" {up}{name}::")]).collect();
+        assert_eq!(mentions([(path, text)], &patterns), [""; 0]);
+    }
+}
+
 /// The modules that convert between released types and the engine's.
 const BOUNDARY: [&str; 7] = ["boot.rs", "compat", "front_page.rs", "host.rs", "input.rs", "lib.rs", "unstable.rs"];
 
