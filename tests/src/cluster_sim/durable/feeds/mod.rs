@@ -16,6 +16,7 @@ mod subscribers;
 use serde_json::{Value, json};
 use wrs_core::config::{Auth, HostFacts, Options, Rules, Secret};
 
+use super::connection::Connection;
 use super::context::{Context, text};
 use super::driver::Driver;
 use super::faults::{self, Fault};
@@ -254,8 +255,11 @@ impl Run {
             let leased = self.request("POST /channels/feed:queue/leases?limit=8&wait=1s", "")?;
             for task in leased["data"].as_array().into_iter().flatten() {
                 tasks.insert(messages::offset(&text(&task["cursor"]))?, task.clone());
+                // An ack to a node that is down would be lost, and the task's backoff could grow beyond the patience.
+                let running = self.driver.cx.world.state.up();
+                let target = (self.driver.cx.pick(&running), 0);
                 let ack = format!("POST /channels/feed:queue/leases/{}/ack?{AUTH}", text(&task["lease"]));
-                let ack = self.driver.cx.request(&ack, "", "");
+                let ack = Connection::request(&mut self.driver.cx.world, target, &ack, "", "");
                 self.driver.add(ack);
                 deadline = self.driver.cx.now() + PATIENCE;
             }
