@@ -79,7 +79,7 @@ use store::HistoryStore;
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Capabilities {
     pub(crate) named_channels: bool,
-    /// Whether [`NamedEvent::Occupancy`] is reported.
+    /// Whether `NamedEvent::Occupancy` is reported.
     pub(crate) occupancy: bool,
 }
 

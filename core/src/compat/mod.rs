@@ -3,22 +3,37 @@
 //! Only the host boundary imports this module. To change an engine type that is released, leave its released shape here with a
 //! conversion. `scripts/check-api` reports what is missing.
 //!
-//! # Released names
+//! # Renamed items
+//!
+//! These released names are re-exports of engine items that have been renamed. `front_page.rs` re-exports `Life` and `GATE`, and
+//! `compat/paths.rs` the others.
+//!
+//! | Released | Engine | Released | Engine |
+//! |---|---|---|---|
+//! | `Life` | `NodeSession` | `GATE` | `FIRST_SHARD` |
+//! | `Gate` | `PeerLinks` | `Roster` | `SubscriptionTable` |
+//! | `Scribe` | `Encoder` | `Homes` | `Owners` |
+//! | `Asks` | `Assignments` | `Way` | `FirstHop` |
+//! | `WayBill` | `Addressing` | `Edition` | `LogId` |
+//! | `Crowd` | `PresenceSet` | `Links` | `Windows` |
+//! | `Member` | `Receiver` | `Pattern` | `Routing` |
+//!
+//! # Other released names
 //!
 //! | Name | Meaning | Name | Meaning |
 //! |---|---|---|---|
-//! | `Roster`, `Local` | subscription table, its entry for a channel | `Home` | owner |
+//! | `Local` | a channel's entry in the subscription table | `Home` | owner |
 //! | `Receiver`, `Seat` | subscriber, subscription | `Keeper`, heir | primary, replica |
-//! | guest | publish-only client | `Copy`, `Edition` | log, log id |
+//! | guest | publish-only client | `Copy` | log |
 //! | `Run` | batch | kept, released | stored, committed |
-//! | `Form`, `Scribe` | encoding, encoder | `Mark` | consumer offset |
+//! | `Form` | encoding | `Mark` | consumer offset |
 //! | `Ask`, `Turns`, stamp | assignment request, assignments, queue position | `Apart` | catching up |
-//! | `Life`, `Place` | node session, shard address | abroad, elsewhere | other nodes, sibling shards |
+//! | `Place` | shard address | abroad, elsewhere | other nodes, sibling shards |
 //! | `Mail`, `Order` | peer message, command within a node | `Whisper`, `Word` | broadcast, unicast |
 //! | `Survey`, `Tally` | statistics query, count | `Ticket` | request id |
-//! | `Pass`, `May` | scoped token, permissions | `Crowd`, `Rooms` | presence set, Pusher's channels |
+//! | `Pass`, `May` | scoped token, permissions | `Rooms` | Pusher's channels |
 //! | `Answer`, `Terms` | response, response options | visitor | overflow connection |
-//! | `Gate` | the links to other nodes | `Deed` | command of the control plane |
+//! | `Deed` | command of the control plane | | |
 
 pub(crate) mod action;
 pub(crate) mod carrier;

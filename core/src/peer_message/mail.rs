@@ -49,7 +49,7 @@ pub enum Mail {
         channel: ChannelId,
     },
 
-    /// This shard or node now has subscribers on a channel. A shard tells the channel's directory and the gate, and the gate
+    /// This shard or node now has subscribers on a channel. A shard tells the channel's directory and shard 0, and shard 0
     /// tells the other nodes. Acknowledged with `InterestNoted`.
     Interest {
         /// The channel.
@@ -137,7 +137,7 @@ pub enum Mail {
         client: ClientId,
     },
 
-    /// Between gates, at an epoch change: the state that the other node needs for the channels it now owns.
+    /// Between nodes, on shard 0, at an epoch change: the state that the other node needs for the channels it now owns.
     Reported {
         /// The new epoch.
         epoch: u64,
@@ -223,7 +223,7 @@ pub enum Mail {
         ticket: Ticket,
     },
 
-    /// Between gates, before the last `Reported`: the logs of histories whose primary is now on the other node.
+    /// Between nodes, on shard 0, before the last `Reported`: the logs of histories whose primary is now on the other node.
     Copies {
         /// The new epoch.
         epoch: u64,
@@ -456,7 +456,7 @@ impl Mail {
             | Mail::HookStates { to, .. }
             | Mail::Word { to, .. }
             | Mail::Trip { to, .. } => Some(Address::Shard(to.0, to.1)),
-            // A message for several shards goes to their gate, which distributes it.
+            // A message for several shards goes to shard 0 of their node, which distributes it.
             Mail::Live { live, .. } => match live.shards[..] {
                 [shard] => Some(Address::Shard(live.to, shard)),
                 _ => Some(Address::Shard(live.to, FIRST_SHARD)),

@@ -5,7 +5,7 @@
 //! cannot, are two of its variants.
 //!
 //! A shard that plays both roles sends the same messages to itself, so behaviour does not depend on the number of
-//! shards or nodes. Messages between nodes pass through the *gate* of each: shard 0, which has the links.
+//! shards or nodes. Messages between nodes pass through shard 0 of each node, which has the links.
 //!
 //! Messages from one shard to another arrive in order. Those with client data count against a flow control window
 //! ([`Mail::data`]). The others are bounded by the number of connections that await their responses.
@@ -58,7 +58,7 @@ pub(crate) use order::{Order, RateUse};
 pub use parts::{Count, Handed, Ledger, MAIL_LIST_MAX, Parcel, Seat, Step, Taken, Tally, Turns, Wish};
 pub use webhooks::{HookState, MarkAt, REASON_BYTES_MAX};
 
-/// The source or destination of a message: a sibling shard, or the gate of another node.
+/// The source or destination of a message: a sibling shard, or shard 0 of another node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum PeerId {
     /// A shard of this node.

@@ -27,23 +27,23 @@ pub(crate) struct RateUse {
     pub(crate) cost: Duration,
 }
 
-/// A command within one node. The *gate* is shard 0, which has the control plane and the links to other nodes.
+/// A command within one node. Shard 0 has the control plane and the links to other nodes.
 #[derive(Clone, Debug)]
 pub(crate) enum Order {
-    /// To the gate: proposes a change for a client address. `Settled` follows once every shard has applied it.
+    /// To shard 0: proposes a change for a client address. `Settled` follows once every shard has applied it.
     Propose(Ticket, Box<Command>, Option<IpAddr>),
-    /// From the gate: applies the membership change with this index.
+    /// From shard 0: applies the membership change with this index.
     Apply(u64, NodeChange),
-    /// From the gate: a new version of the catalogue. The shard acknowledges it with this number.
+    /// From shard 0: a new version of the catalogue. The shard acknowledges it with this number.
     Catalogue(u64, Arc<Update>),
-    /// From the gate: every live node has applied the changes up to this number.
+    /// From shard 0: every live node has applied the changes up to this number.
     Confirmed(u64),
-    /// To the gate: the shard has applied all changes up to this index.
+    /// To shard 0: the shard has applied all changes up to this index.
     Applied(u64),
-    /// From the gate: the outcome of a proposal.
+    /// From shard 0: the outcome of a proposal.
     Settled(Ticket, Outcome),
 
-    /// To the gate: counts a client towards the node's limits, then requests admission from the channel's owner.
+    /// To shard 0: counts a client towards the node's limits, then requests admission from the channel's owner.
     Count {
         /// The new client.
         client: ClientId,
@@ -58,52 +58,52 @@ pub(crate) enum Order {
         /// The epoch of the client's shard, which repeats the request in a later epoch.
         epoch: u64,
     },
-    /// To the gate: a counted client with this address has disconnected or was rejected.
+    /// To shard 0: a counted client with this address has disconnected or was rejected.
     Uncount(IpAddr),
-    /// To the gate: counts a connection towards `WRS_MAX_CLIENTS_PER_USER`. `UserRefused` follows if it exceeds that.
+    /// To shard 0: counts a connection towards `WRS_MAX_CLIENTS_PER_USER`. `UserRefused` follows if it exceeds that.
     UserJoined(Arc<str>, ConnId),
     UserLeft(Arc<str>, ConnId),
     UserRefused(Arc<str>, ConnId),
     /// To the siblings: messages that count towards a namespace's `maxMessageRate`.
     RateUsed(Arc<RateUse>),
-    /// Between the gate and each shard: rights from the backend.
+    /// Between shard 0 and each shard: rights from the backend.
     Rights(Box<RightsMessage>),
     Wildcards(WildcardOrder),
-    /// From the gate, to a channel's directory, or on a req-repl channel to every shard: whether remote nodes have subscribers.
+    /// From shard 0, to a channel's directory, or on a req-repl channel to every shard: whether remote nodes have subscribers.
     /// If so, the shard sends `AbroadNoted`.
     Abroad(ChannelId, bool),
-    /// To the gate: acknowledges the remote interest.
+    /// To shard 0: acknowledges the remote interest.
     AbroadNoted(ChannelId),
 
-    /// From the gate: when this node's lease expires.
+    /// From shard 0: when this node's lease expires.
     Lease(Time),
-    /// From the gate, and from each shard to its siblings: the node has now been evicted this many times, and its
+    /// From shard 0, and from each shard to its siblings: the node has now been evicted this many times, and its
     /// clients are closed. Later messages from the sender belong to the next node session.
     Out(u64),
-    /// From the gate: the node's new session.
+    /// From shard 0: the node's new session.
     NodeSession(NodeSession),
-    /// From the gate: the disk problem that prevents storing changes, if any.
+    /// From shard 0: the disk problem that prevents storing changes, if any.
     Disk(Option<DiskTrouble>),
-    /// From the gate: the membership table from the snapshot at this index.
+    /// From shard 0: the membership table from the snapshot at this index.
     Members(u64, Box<Members>),
-    /// To the gate: this shard is serving clients in the current node session.
+    /// To shard 0: this shard is serving clients in the current node session.
     Serves,
-    /// To the gate: this shard has no connections left and accepts no new ones.
+    /// To shard 0: this shard has no connections left and accepts no new ones.
     Drained,
-    /// From the gate: the node has failed and cannot continue.
+    /// From shard 0: the node has failed and cannot continue.
     Fail,
 
-    /// To the gate: a request from an operator or a status page.
+    /// To shard 0: a request from an operator or a status page.
     Operate(Ticket, Operation),
     /// The response to `Operate`.
     Operated(Ticket, Result<Box<Standing>, Refused>),
 
-    /// From the gate: in this node session, all other nodes have stopped this step for epochs before the given one.
+    /// From shard 0: in this node session, all other nodes have stopped this step for epochs before the given one.
     /// `Mail::Held` reports the same for one node.
     HeldAbroad(Step, NodeSession, u64),
-    /// To the gate: this shard has sealed the epoch before this one, with this state.
+    /// To shard 0: this shard has sealed the epoch before this one, with this state.
     Sealed(u64, Box<Ledger>),
-    /// From the gate: all nodes have reported, so owners may serve. Carries the state for this shard's channels.
+    /// From shard 0: all nodes have reported, so owners may serve. Carries the state for this shard's channels.
     Opened(u64, Box<Ledger>),
 
     /// To the same shard: messages for the client with this serial number, whose adapter encodes them.

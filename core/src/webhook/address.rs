@@ -1,12 +1,12 @@
-//! Which addresses a hook may lead to.
+//! Decides which addresses a webhook may call.
 //!
-//! Anybody who may make a hook makes the relay send requests. So it calls public addresses alone, unless the operator names others
-//! (`WRS_HOOKS_ALLOW`): else it would be a way into the network that it stands in. The rule is asked of the very address that is then
-//! connected to, whatever name led there.
+//! Anyone who can create a webhook can make the relay send requests. To keep them out of its own network, the relay only calls public
+//! addresses, unless the operator allows others with `WRS_HOOKS_ALLOW`. The check applies to the resolved address that the relay
+//! connects to, regardless of the host name.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Ranges of IPv4 that are not public (the IANA registry of special-purpose addresses, RFC 6890), and the length of each prefix.
+/// The IPv4 ranges that are not public, with their prefix lengths. See the IANA registry of special-purpose addresses (RFC 6890).
 const SPECIAL_V4: [([u8; 4], u32); 15] = [
     ([0, 0, 0, 0], 8),
     ([10, 0, 0, 0], 8),
@@ -28,12 +28,12 @@ const SPECIAL_V4: [([u8; 4], u32); 15] = [
 /// Azure's platform address (WireServer). It lies in a public range, but leads to the host of the virtual machine.
 const AZURE_PLATFORM: Ipv4Addr = Ipv4Addr::new(168, 63, 129, 16);
 
-/// What is public in IPv6 lies in 2000::/3. Loopback, local, multicast, NAT64 (64:ff9b::/96) and IPv4 addresses in disguise
-/// (::ffff:0:0/96) lie beyond it. These within it are not public: protocol assignments with Teredo, documentation, 6to4.
+/// Public IPv6 addresses are in 2000::/3, which excludes loopback, local, multicast, NAT64 (64:ff9b::/96) and IPv4-mapped addresses
+/// (::ffff:0:0/96). These ranges are inside it but not public: protocol assignments including Teredo, documentation, and 6to4.
 const SPECIAL_V6: [([u16; 2], u32); 4] =
     [([0x2001, 0], 23), ([0x2001, 0xDB8], 32), ([0x2002, 0], 16), ([0x3FFF, 0], 20)];
 
-/// Whether an address is one of the public internet.
+/// Returns whether an address belongs to the public internet.
 pub fn is_public(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(AZURE_PLATFORM) => false,

@@ -41,25 +41,25 @@ impl HookChange {
     }
 }
 
-/// Why a change has changed nothing.
+/// The reason why a change was not applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unchanged {
-    /// There is no such hook.
+    /// The webhook does not exist.
     Absent,
-    /// The channel has as many as it may.
+    /// The channel already has the maximum number of webhooks.
     Full,
-    /// Somebody else has changed the hook meanwhile.
+    /// The webhook was changed concurrently.
     Late,
 }
 
-/// All hooks.
+/// The webhooks of all channels.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Hooks {
     hooks: SharedMap<(ChannelId, HookId), Arc<Hook>>,
 }
 
 impl Hooks {
-    /// Applies a change to a hook of a channel that exists.
+    /// Applies a change to a webhook of an existing channel.
     pub(crate) fn apply(&mut self, channel: ChannelId, id: HookId, change: &HookChange) -> Result<(), Unchanged> {
         let key = (channel, id);
         let Some(hook) = self.get(channel, id) else {
@@ -88,7 +88,7 @@ impl Hooks {
         Ok(())
     }
 
-    /// A channel has gone, and its hooks with it.
+    /// Removes the webhooks of a channel that was removed.
     #[inline]
     pub(crate) fn forget(&mut self, channel: ChannelId) {
         if !self.hooks.is_empty() {
@@ -99,18 +99,18 @@ impl Hooks {
         }
     }
 
-    /// One hook.
+    /// Returns one webhook.
     pub(crate) fn get(&self, channel: ChannelId, id: HookId) -> Option<&Hook> {
         self.hooks.get(&(channel, id)).map(Arc::as_ref)
     }
 
-    /// The hooks of a channel, by id.
+    /// Returns the webhooks of a channel, ordered by id.
     pub(crate) fn of(&self, channel: ChannelId) -> impl Iterator<Item = (HookId, &Hook)> {
         let hooks = self.hooks.iter_from(Bound::Included(&(channel, HookId(0))));
         hooks.map_while(move |((other, id), hook)| (*other == channel).then_some((*id, &**hook)))
     }
 
-    /// The channels that have hooks, by id.
+    /// Returns the channels that have webhooks, ordered by id.
     pub(crate) fn channels(&self, after: Option<ChannelId>) -> impl Iterator<Item = ChannelId> {
         let next = |after: Option<ChannelId>| {
             let start = after.map_or(Bound::Unbounded, |channel| Bound::Excluded((channel, HookId(u64::MAX))));
@@ -119,7 +119,7 @@ impl Hooks {
         std::iter::successors(next(after), move |channel| next(Some(*channel)))
     }
 
-    /// All hooks of all channels.
+    /// Returns the webhooks of all channels.
     pub(crate) fn all(&self) -> impl Iterator<Item = (ChannelId, HookId, &Hook)> {
         self.hooks.iter().map(|((channel, id), hook)| (*channel, *id, &**hook))
     }

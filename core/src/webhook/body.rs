@@ -1,4 +1,4 @@
-//! What a hook's requests say: JSON objects with `type`, `timestamp` and `data`, as Standard Webhooks recommends.
+//! The bodies of webhook requests: JSON objects with `type`, `timestamp` and `data`, as Standard Webhooks recommends.
 
 use std::time::Duration;
 
@@ -11,11 +11,11 @@ use crate::codec::frame::OpCode;
 use crate::codec::object;
 use crate::codec::source::Source;
 
-/// Writes messages, each as a poll shows it: those behind `before`, by run, each with the time at which it came, in milliseconds since
-/// 1970. `as_list`: as a list, also if there is one alone.
+/// Encodes the messages after `before` in the format of a long poll. Each batch in `runs` has its arrival time in milliseconds since
+/// 1970. If `as_list` is set, `data` is an array, even for a single message.
 pub fn put_messages(before: Cursor, runs: &[(u64, Bytes)], as_list: bool) -> BytesMut {
     let mut out = BytesMut::with_capacity(256);
-    // The same at each try: so is the whole body.
+    // The timestamp is the same in every attempt, so the whole body is too.
     let newest = runs.last().map_or(0, |(time, _)| *time);
     put_head(&mut out, if as_list { "messages" } else { "message" }, newest);
     if as_list {
@@ -35,7 +35,7 @@ pub fn put_messages(before: Cursor, runs: &[(u64, Bytes)], as_list: bool) -> Byt
     out
 }
 
-/// Writes that messages are missing before a place: so many, if that is known. `time` is in milliseconds since 1970.
+/// Encodes a gap that ends at `end`. `lost` is the number of missing messages, if known. `time` is in milliseconds since 1970.
 pub fn put_gap(end: Cursor, lost: Option<u64>, time: u64) -> BytesMut {
     let mut out = BytesMut::with_capacity(96);
     put_head(&mut out, "gap", time);
@@ -78,7 +78,7 @@ fn raw_content_type(opcode: OpCode, payload: &[u8]) -> &'static str {
     }
 }
 
-/// Opens the object, up to the value of `data`.
+/// Writes the start of the object, up to the value of `data`.
 pub(crate) fn put_head(out: &mut BytesMut, kind: &str, time: u64) {
     let time = rfc_3339(Duration::from_millis(time));
     out.put_slice(format!("{{\"type\":\"{kind}\",\"timestamp\":\"{time}\",\"data\":").as_bytes());

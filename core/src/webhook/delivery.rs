@@ -1,7 +1,7 @@
-//! One hook's way through a history: what is sent next, when, and when again.
+//! The delivery state machine of one webhook: what to send next, when to send it, and when to retry.
 //!
-//! Rules guarded: nothing is sent that the heir does not know of, and one request is under way at most. So whoever goes on after a node
-//! has died repeats one request at most, and skips nothing.
+//! Invariants: a request is sent only after the replica has recorded it, and at most one request is in flight. After a node fails,
+//! the next primary therefore repeats at most one request and skips nothing.
 
 use std::time::Duration;
 
@@ -12,101 +12,101 @@ use crate::base::time::Time;
 
 /// The delay before a failed request is sent again.
 pub(crate) const RETRY: Backoff = Backoff { min: Duration::from_secs(1), max: Duration::from_secs(300) };
-/// How much of it is left to chance, in percent to either side: receivers that were down get their requests back one by one.
+/// The jitter of the delay, in percent in either direction. It spreads out the retries to a receiver that was down.
 const BACK_OFF_CHANCE: u64 = 20;
-/// The longest wait that a receiver may ask for.
+/// The maximum delay that a receiver can request.
 pub(crate) const RETRY_AFTER_MAX: Duration = Duration::from_secs(86_400);
-/// After so long with nothing but failures a hook is disabled, in milliseconds.
+/// A webhook is disabled after it has failed continuously for this many milliseconds.
 const FAILING_MS_MAX: u64 = 86_400_000;
 /// After a 413 has reduced the batch size, it doubles again after this many successful requests.
 const SUCCESSES_TO_GROW: u32 = 64;
 
-/// What lies behind a hook's place: as much as one request takes.
+/// The messages after a webhook's cursor, limited to what fits in one request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ahead {
-    /// How the history goes on from there.
+    /// Whether the history continues exactly at the cursor, or after a gap.
     pub resume: Resume,
-    /// The place before the first message.
+    /// The cursor before the first message.
     pub before: Cursor,
-    /// The place behind the last that fits.
+    /// The cursor after the last message that fits.
     pub end: Cursor,
-    /// Whether there is more than fits.
+    /// Whether there are more messages than fit.
     pub more: bool,
 }
 
-/// What is to be done for a hook.
+/// The next action for a webhook.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// Nothing, until then or until something happens.
+    /// Wait until the given time, if any, or until the next event.
     Rest(Option<Time>),
-    /// Give the heir the mark, and say [`Delivery::marked`] when it has it.
+    /// Replicate the mark, and call [`Delivery::marked`] once the replica has it.
     Mark,
-    /// Send this, and say [`Delivery::answered`].
+    /// Send this parcel, and call [`Delivery::answered`] with the result.
     Call(Parcel),
-    /// Its receiver wants no more: delete the hook.
+    /// Delete the webhook, because its receiver has responded with 410.
     Delete,
-    /// Nothing but failures came of it for too long: disable the hook.
+    /// Disable the webhook, because its requests have been failing for too long.
     Disable,
 }
 
-/// What came of a request.
+/// The outcome of a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answered {
-    /// The receiver has answered with this status, and may have said when to come again.
+    /// The receiver responded with this status, and optionally a `Retry-After` delay.
     Status(u16, Option<Duration>),
-    /// There was no answer, for this reason.
+    /// The request got no response, for this reason.
     Nothing(String),
 }
 
-/// The last request of a hook, as its owner is told.
+/// The outcome of a webhook's last request, as reported to the user.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct LastTry {
-    /// The status of the answer, if there was one.
+    /// The status of the response, if there was one.
     pub status: Option<u16>,
-    /// Why it was a failure, if it was.
+    /// The reason for the failure, if the request failed.
     pub error: Option<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
-    /// There is nothing to send, or nobody has looked.
+    /// There is nothing to send, or the history has not been checked yet.
     Idle,
-    /// Messages are there, and wait until then for others: up to the one with this number.
+    /// Waiting for a batch to fill, until this time or until the message with this offset arrives.
     Gathering(Time, u64),
-    /// The heir is being told.
+    /// The mark is being replicated.
     Marking,
-    /// A request is under way.
+    /// A request is in flight.
     Calling,
-    /// It is tried again then.
+    /// Waiting to retry at this time.
     Waiting(Time),
-    /// The hook is being deleted or disabled.
+    /// The webhook is being deleted or disabled.
     Over,
 }
 
-/// One hook at its channel's home.
+/// The delivery state of one webhook on its channel's owner.
 #[derive(Debug)]
 pub struct Delivery {
-    /// How far it has come.
+    /// The delivery progress.
     pub mark: Mark,
-    /// Whether the heir knows the mark.
+    /// Whether the replica has the current mark.
     is_marked: bool,
     stage: Stage,
-    /// Failures in a row.
+    /// The number of consecutive failures.
     failures: u32,
     /// The most messages per request since the endpoint has responded with 413.
     size_limit: u64,
     /// Successful requests since `size_limit` last changed.
     successes: u32,
-    /// What came of the last request.
+    /// The outcome of the last request.
     pub last: LastTry,
-    /// When it is looked at again.
+    /// When the webhook is next checked.
     pub timer: Option<Time>,
-    /// The request that is under way: its home's to keep.
+    /// The request in flight. The caller maintains this field.
     pub call: Option<CallId>,
 }
 
 impl Delivery {
-    /// Goes on from a mark. One that was made before the hook was given a new place to begin at is void.
+    /// Resumes from a mark. A mark that predates the webhook's current start cursor is ignored.
     pub(crate) fn resume(hook: &Hook, mark: Option<Mark>) -> Self {
         let mut mark = mark.filter(|mark| mark.turn == hook.turn).unwrap_or_else(|| Mark::initial(hook));
         // A request that was planned before the batch size was lowered is planned again.
@@ -114,7 +114,7 @@ impl Delivery {
         mark.next = mark.next.filter(|parcel| message_count(mark.at, parcel) <= size);
         Delivery {
             mark,
-            // What is written down here may not have reached the heir.
+            // The stored mark may not have reached the replica.
             is_marked: false,
             stage: Stage::Idle,
             failures: 0,
@@ -126,7 +126,7 @@ impl Delivery {
         }
     }
 
-    /// How many messages behind its place are to be looked at.
+    /// Returns how many messages to read after the webhook's cursor.
     pub(crate) fn lookahead(&self, hook: &Hook) -> u64 {
         match self.mark.next.filter(|_| !mutant!(PlansAnew)) {
             Some(Parcel { end, what: Contents::Messages }) => end.offset.saturating_sub(self.mark.at.offset),
@@ -134,22 +134,22 @@ impl Delivery {
         }
     }
 
-    /// Whether a request is under way.
+    /// Returns whether a request is in flight.
     pub fn is_calling(&self) -> bool {
         self.stage == Stage::Calling
     }
 
-    /// When it is tried again, if it waits for that.
+    /// Returns the time of the next retry, if one is scheduled.
     pub fn next_try(&self) -> Option<Time> {
         if let Stage::Waiting(until) = self.stage { Some(until) } else { None }
     }
 
-    /// Whether its last request was a failure.
+    /// Returns whether the last request failed.
     pub fn is_failing(&self) -> bool {
         self.mark.failing_since > 0
     }
 
-    /// Whether `next_step` can come to anything now that there are messages up to this number: it costs a look into the history.
+    /// Returns whether `next_step` can make progress with messages up to the offset `last`. If not, the history need not be read.
     pub fn is_curious(&self, now: Time, last: u64) -> bool {
         match self.stage {
             Stage::Idle => true,
@@ -159,8 +159,8 @@ impl Delivery {
         }
     }
 
-    /// Says what comes next, when something has happened or a time has come. `ahead` is what lies behind [`Mark::at`], as many messages
-    /// as [`Delivery::lookahead`] says.
+    /// Returns the next action after an event or a timeout. `ahead` describes the messages after [`Mark::at`], up to the number that
+    /// [`Delivery::lookahead`] returns.
     pub(crate) fn next_step(&mut self, now: Time, hook: &Hook, ahead: &Ahead) -> Step {
         match self.stage {
             _ if hook.is_disabled => return Step::Rest(None),
@@ -189,7 +189,7 @@ impl Delivery {
         Step::Mark
     }
 
-    /// What is to be sent; or until when to wait for more messages, if there are some.
+    /// Plans the next request. If none is due, the error holds the deadline of the incomplete batch, or `None` without messages.
     fn plan(&self, now: Time, hook: &Hook, ahead: &Ahead) -> Result<Parcel, Option<Time>> {
         if let Resume::Gap(lost) = ahead.resume {
             return Ok(Parcel { end: ahead.before, what: Contents::Gap(lost) });
@@ -213,14 +213,14 @@ impl Delivery {
         Ok(Parcel { end: ahead.end, what: Contents::Messages })
     }
 
-    /// The heir has the mark. Look again.
+    /// Records that the replica has the mark. The caller should then determine the next step.
     pub fn marked(&mut self) {
         if self.stage == Stage::Marking {
             (self.stage, self.is_marked) = (Stage::Idle, true);
         }
     }
 
-    /// There is no room for its request now: it is looked at again then.
+    /// Postpones the request until the given time, because there is no capacity for it now.
     pub fn postpone(&mut self, until: Time) {
         self.stage = Stage::Waiting(until);
     }
@@ -238,8 +238,8 @@ impl Delivery {
         }
     }
 
-    /// A request has come to its end. `wall` is the time of day in milliseconds since 1970, `chance` is random. Look again after
-    /// [`Step::Rest`].
+    /// Handles the outcome of a request. `wall` is the current time in milliseconds since 1970, and `chance` is a random number.
+    /// After [`Step::Rest`], the caller should determine the next step.
     pub fn answered(&mut self, now: Time, wall: u64, answered: Answered, chance: u64) -> Step {
         let Some(parcel) = self.mark.next.filter(|_| self.is_calling()) else { return Step::Rest(None) };
         let (status, error, retry_after) = match answered {
@@ -281,7 +281,7 @@ impl Delivery {
         Step::Rest(Some(until))
     }
 
-    /// The cluster did not delete or disable the hook: it is tried again then.
+    /// Schedules a retry at the given time, because the cluster did not delete or disable the webhook.
     pub fn goes_on(&mut self, until: Time) {
         if self.stage == Stage::Over {
             self.stage = Stage::Waiting(until);
@@ -302,7 +302,7 @@ pub(crate) fn describe_status(status: u16) -> String {
     }
 }
 
-/// How long to wait after so many failures in a row.
+/// Returns the retry delay after this many consecutive failures.
 fn back_off(failures: u32, chance: u64) -> Duration {
     let percent = 100 - BACK_OFF_CHANCE + chance % (2 * BACK_OFF_CHANCE + 1);
     RETRY.delay(failures.saturating_sub(1)) * percent as u32 / 100

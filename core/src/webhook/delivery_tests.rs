@@ -26,7 +26,7 @@ fn secs(secs: u64) -> Time {
     Time::from_millis(secs * 1_000)
 }
 
-/// A history with messages up to `last`, of which those behind `gone` are kept.
+/// A history with messages up to `last`, of which those after `gone` are retained.
 #[derive(Clone, Copy, Default)]
 struct History {
     gone: u64,
@@ -48,7 +48,7 @@ impl History {
         delivery.next_step(now, hook, &ahead)
     }
 
-    /// Looks with an heir that answers at once.
+    /// Returns the next step, with a replica that acknowledges marks immediately.
     fn step(self, now: Time, delivery: &mut Delivery, hook: &Hook) -> Step {
         loop {
             match self.look(now, delivery, hook) {
@@ -165,7 +165,7 @@ fn a_parcel_stays_what_it_is_whatever_comes_meanwhile() {
     delivery.answered(secs(1), 1, Answered::Nothing("no answer".to_owned()), 20);
     let more = History { gone: 0, last: 9 };
     assert_eq!(more.step(secs(2), &mut delivery, &hook), messages(2));
-    // The home dies, and its heir goes on.
+    // The primary fails, and the replica takes over.
     let mut heir = Delivery::resume(&hook, Some(delivery.mark));
     assert_eq!(more.step(secs(2), &mut heir, &hook), messages(2));
 }
@@ -197,15 +197,15 @@ fn a_new_place_to_begin_at_voids_what_was_marked() {
     assert_eq!(step, Step::Rest(None));
 }
 
-/// What happens to a hook.
+/// An event in a webhook's delivery.
 #[derive(Clone, Copy, Debug)]
 enum Event {
     Arrive(u64),
     Expire(u64),
     Answer(u16),
-    /// The receiver has taken the request, and its answer is lost.
+    /// The receiver has processed the request, but its response is lost.
     Lose,
-    /// The home dies; what the heir was told last may have reached it or not.
+    /// The primary fails. The flag says whether the latest mark has reached the replica.
     Die(bool),
     Time,
 }
@@ -224,17 +224,17 @@ fn event() -> impl Strategy<Value = Event> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 2_000, ..ProptestConfig::default() })]
 
-    /// Whatever happens, a receiver gets each message or is told that it is missing, in order; and what comes again is the request
-    /// before, under the same name. Only if the history has let some of that go meanwhile, a gap stands for it.
+    /// The receiver gets every message, or a gap that covers it, in order. Only the previous request is ever repeated, and it keeps
+    /// its id. A gap replaces it only if the history has evicted some of its messages in the meantime.
     #[test]
     fn nothing_is_skipped_and_only_the_last_request_comes_again(
         events in prop::collection::vec(event(), 1..120), size in 0..4u64,
     ) {
         let hook = hook((size > 0).then_some(Batch { size, delay_ms: 500 }));
         let (mut delivery, mut history, mut now) = (Delivery::resume(&hook, None), History::default(), secs(1));
-        // What the heir has, and what is on its way there.
+        // The replica's mark, and the mark that is in flight to it.
         let (mut heir, mut sent) = (delivery.mark, None);
-        // What the receiver knows, up to which message, and the last request.
+        // The offset that the receiver has reached, and the last request.
         let (mut known, mut last) = (0, None::<(String, Parcel)>);
         let mut began = 0;
         let mut calling = None;
@@ -254,7 +254,7 @@ proptest! {
                         Event::Answer(status) => Answered::Status(status, None),
                         _ => Answered::Nothing("the connection ended".to_owned()),
                     };
-                    // A receiver that has failed may have taken the request all the same.
+                    // A receiver that responds with an error may still have processed the request.
                     if !matches!(event, Event::Answer(302..)) {
                         (known, last, began) = (parcel.end.offset, Some((name, parcel)), place);
                     }

@@ -1,28 +1,28 @@
-//! Hooks: URLs that a channel calls with its messages.
+//! Webhooks: URLs to which a channel's messages are delivered.
 //!
-//! A hook is a reader of a history whose place the cluster keeps. It gets every message behind that place in order and at least once:
-//! there is one request under way, and the next one follows an answer of success. What is asked again comes with the same
-//! `webhook-id`, so that a receiver can tell.
+//! A webhook is a reader of a history whose cursor the cluster stores. It receives every message after that cursor, in order and at
+//! least once. One request is in flight at a time, and the next one is sent after a successful response. A retry has the same
+//! `webhook-id`, so the receiver can detect duplicates.
 //!
-//! | room | what is in it |
+//! | Module | Contents |
 //! |---|---|
-//! | `url` | the URLs that a hook may have |
-//! | `address` | the addresses that may be called: the relay is no way into a private network |
-//! | `agreed` | all hooks, as the nodes have agreed on them |
+//! | `url` | parsing and validation of webhook URLs |
+//! | `address` | the addresses that may be called, which keeps requests out of private networks |
+//! | `agreed` | all webhooks, as stored in the catalogue |
 //! | `options` | custom headers, Basic auth and the body format |
 //! | `pause` | how a work queue's webhook waits out an outage |
 //! | `pusher_urls` | the URLs in `WRS_PUSHER_HOOK` |
-//! | `signing` | keys, and signatures as Standard Webhooks 1.0 has them |
-//! | `body`, `request` | what is sent |
-//! | `delivery`, `retry` | one hook's way: what is sent next, when, and when again |
+//! | `signing` | keys and signatures according to Standard Webhooks 1.0 |
+//! | `body`, `request` | the requests and their bodies |
+//! | `delivery`, `retry` | the state machine of one webhook: what to send next, when to send it, and when to retry |
 //!
-//! **The way of the data.** The catalogue holds what all nodes have agreed on, a `Hook`: where it leads, how it signs, and the place
-//! that it begins at. The channel's *home* delivers, as it has the history. How far it has come is a [`Mark`], which lies beside the two
-//! copies of the history: the home writes down which messages it is about to send, and sends them once its heir knows. So whichever
-//! node dies, the next home sends just these again, under the same `webhook-id`, or goes on behind them.
+//! **Data flow.** The catalogue holds a `Hook`, on which all nodes agree: the URL, the signing keys and the start cursor. The
+//! channel's primary delivers, because it has the history. Its progress is a [`Mark`], which is stored with both logs of the
+//! history. The primary records which messages it is about to send, and sends them once the replica has that record. If either
+//! node fails, the next primary resends exactly these messages with the same `webhook-id`, or continues after them.
 //!
 //! ```text
-//! home                              heir                  receiver
+//! primary                           replica               receiver
 //!  | Mark { at 7, next up to 9 } --> |                        |
 //!  | <--------------------- Marked - |                        |
 //!  | POST 8, 9 ---------------------------------------------> |
@@ -30,7 +30,7 @@
 //!  | Mark { at 9, next up to 12 } -> |                        |
 //! ```
 //!
-//! Nothing here sends anything, reads a clock or draws a random number.
+//! This module performs no I/O, reads no clock and generates no random numbers.
 
 mod address;
 mod agreed;
@@ -63,23 +63,23 @@ pub use retry::retry_after;
 pub use signing::{KEY_BYTES, Key, signature};
 pub use url::{URL_BYTES_MAX, Url};
 
-/// The most hooks of one channel.
+/// The maximum number of webhooks per channel.
 pub const HOOKS_PER_CHANNEL_MAX: usize = 1_024;
-/// The same for a work queue.
+/// The maximum number of webhooks per work queue.
 pub(crate) const HOOKS_PER_QUEUE_MAX: usize = 16;
-/// The most messages in one request.
+/// The maximum number of messages per request.
 pub const BATCH_SIZE_MAX: u64 = 1_000;
-/// The longest time that messages wait for others, in milliseconds.
+/// The maximum time that messages wait for a batch to fill, in milliseconds.
 pub const BATCH_DELAY_MS_MAX: u64 = 60_000;
-/// How long a key that was replaced still signs beside the new one, in milliseconds: a day.
+/// How long a replaced key still signs requests alongside the new one, in milliseconds (one day).
 pub const OLD_KEY_MS: u64 = 86_400_000;
 
-/// A hook, unique within its channel.
+/// The id of a webhook, unique within its channel.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct HookId(pub u64);
 
 impl HookId {
-    /// Reads what `Display` writes, in whatever case.
+    /// Parses the output of `Display`, ignoring case.
     pub fn parse(text: &str) -> Option<Self> {
         let is_plain = text.len() == 16 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
         is_plain.then(|| u64::from_str_radix(text, 16).ok()).flatten().map(HookId)
@@ -93,12 +93,12 @@ impl fmt::Display for HookId {
     }
 }
 
-/// How messages are gathered into one request.
+/// How messages are batched into one request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Batch {
-    /// The most messages in one request, 1 to [`BATCH_SIZE_MAX`].
+    /// The maximum number of messages per request, from 1 to [`BATCH_SIZE_MAX`].
     pub size: u64,
-    /// How long the first of them waits for others, in milliseconds, at most [`BATCH_DELAY_MS_MAX`].
+    /// How long the first message waits for the batch to fill, in milliseconds. At most [`BATCH_DELAY_MS_MAX`].
     pub delay_ms: u64,
 }
 
@@ -114,11 +114,11 @@ pub(crate) struct Hook {
     pub(crate) batch: Option<Batch>,
     /// The cursor after which delivery starts.
     pub(crate) start: Cursor,
-    /// Counts its changes.
+    /// Incremented by every change.
     pub(crate) version: u64,
-    /// The version that last set `start`. A [`Mark`] from before that is void.
+    /// The version that last set `start`. A [`Mark`] from an earlier turn is invalid.
     pub(crate) turn: u64,
-    /// Whether it is no longer called, because every request has failed for a day.
+    /// Whether delivery has stopped because every request has failed for a day.
     pub(crate) is_disabled: bool,
     pub(crate) options: RequestOptions,
 }
@@ -130,7 +130,7 @@ impl Hook {
         Hook { url, key, old_key: None, batch: None, start, version: 0, turn: 0, is_disabled: false, options }
     }
 
-    /// The most webhooks that its channel can have.
+    /// Returns the maximum number of webhooks that its channel can have.
     pub(crate) fn siblings_max(&self) -> usize {
         if self.options.push.is_some() { HOOKS_PER_QUEUE_MAX } else { HOOKS_PER_CHANNEL_MAX }
     }
@@ -152,44 +152,44 @@ impl Hook {
     }
 }
 
-/// How far a hook has come. It lies beside both copies of the channel's history.
+/// The delivery progress of a webhook. It is stored with the channel's history on both the primary and the replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Mark {
-    /// The webhook's `turn` when it was made.
+    /// The webhook's `turn` when this mark was created.
     pub turn: u64,
-    /// The receiver has all up to here.
+    /// The receiver has acknowledged everything up to this cursor.
     pub at: Cursor,
-    /// What is sent next, or is being sent.
+    /// The request that is planned or in flight.
     pub next: Option<Parcel>,
-    /// When the failures began that have not ended, in milliseconds since 1970; 0 if the last request was a success.
+    /// When the current series of failures began, in milliseconds since 1970, or 0 if the last request succeeded.
     pub failing_since: u64,
 }
 
-/// What one request holds: everything from the hook's place up to `end`.
+/// The range that one request covers: everything from the webhook's cursor up to `end`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Parcel {
-    /// The place behind it.
+    /// The cursor at the end of the range.
     pub end: Cursor,
-    /// What it tells.
+    /// Whether the range holds messages or a gap.
     pub what: Contents,
 }
 
-/// What a request tells.
+/// The kind of content in a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Contents {
     /// Messages.
     Messages,
-    /// So many messages are missing; `None` where nobody can know.
+    /// A gap, with the number of missing messages, or `None` if that is unknown.
     Gap(Option<u64>),
 }
 
 impl Mark {
-    /// The mark of a hook that has sent nothing yet.
+    /// Returns the mark of a webhook that has not sent anything yet.
     pub(crate) fn initial(hook: &Hook) -> Self {
         Mark { turn: hook.turn, at: hook.start, next: None, failing_since: 0 }
     }
 
-    /// What the request for a parcel is known by: the same at each try, on whichever node, and never the same for other contents.
+    /// Returns the `webhook-id` for a parcel. It is the same for every attempt on every node, and differs for different contents.
     pub fn name(&self, hook: HookId, parcel: &Parcel) -> String {
         let kind = if parcel.what == Contents::Messages { "msg" } else { "gap" };
         format!("{kind}_{hook}_{}_{}_{}", self.turn, self.at, parcel.end)

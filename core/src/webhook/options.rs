@@ -10,7 +10,7 @@ use super::UrlRequest;
 use super::request::TASK_TIMEOUT_MS_MAX;
 use crate::base::text::shorten;
 
-/// The most custom headers of one webhook.
+/// The maximum number of custom headers per webhook.
 const HEADERS_MAX: usize = 16;
 /// The limit for the names and values of a webhook's headers together, in bytes.
 const HEADER_BYTES_MAX: usize = 4_096;
@@ -32,7 +32,7 @@ const RESERVED_NAMES: [&str; 11] = [
 ];
 const RESERVED_PREFIXES: [&str; 3] = ["proxy-", "webhook-", "wrs-"];
 
-/// What the body of a request is.
+/// The format of a request's body.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) enum BodyFormat {
     /// An object with `type`, `timestamp` and `data`.
@@ -124,7 +124,7 @@ impl fmt::Debug for BasicAuth {
 /// How a webhook of a work queue sends its tasks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PushOptions {
-    /// The most requests in flight.
+    /// The maximum number of requests in flight.
     pub(crate) concurrency: u32,
     /// The time allowed for a response.
     pub(crate) timeout_ms: u64,
@@ -136,7 +136,7 @@ impl PushOptions {
     pub(crate) const TIMEOUT_MS: RangeInclusive<u64> = 1_000..=TASK_TIMEOUT_MS_MAX;
 }
 
-/// The default is a webhook as nodes of every version know it.
+/// The request options of a webhook. Nodes of every version support the default.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct RequestOptions {
     pub(crate) headers: Headers,

@@ -18,7 +18,7 @@ struct Outage {
 #[derive(Debug, Default)]
 pub(crate) struct Pause {
     outage: Option<Outage>,
-    /// Counts the pauses. The result of a request that was sent before the last one is no news.
+    /// Counts the pauses. The result of a request that was sent before the latest pause neither starts a pause nor ends the outage.
     round: u64,
 }
 

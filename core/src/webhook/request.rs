@@ -1,4 +1,4 @@
-//! A request to a URL, and what came of it: all that an adapter needs to know.
+//! An outgoing HTTP request and its response. These types hold everything that an adapter needs.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,14 +9,14 @@ use super::Url;
 use super::address::is_public;
 use crate::settings::{AddressBlock, VERSION};
 
-/// How long a request may take, from the look-up of the name to the answer.
+/// The timeout of a request, from name resolution to the response.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// The longest timeout of a request that delivers a task.
 pub(super) const TASK_TIMEOUT_MS_MAX: u64 = 15 * 60_000;
-/// The most bytes of an answer's body that anybody looks at.
+/// The maximum number of bytes that are used from a response body.
 pub const ANSWER_BYTES_MAX: usize = 4 << 10;
 
-/// A request that is under way, numbered by the shard that makes it.
+/// The id of a request in flight, assigned by the shard that sends it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct CallId(pub u64);
 
@@ -65,29 +65,29 @@ impl CallId {
     }
 }
 
-/// A request as it goes out.
+/// An encoded outgoing request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct UrlRequest {
-    /// Whether it goes over TLS, to a receiver whose certificate names `host`.
+    /// Whether to use TLS. The receiver's certificate must be valid for `host`.
     pub is_tls: bool,
-    /// A name or an address. All addresses of a name are asked of [`Callable`], and the one that is called is one of them.
+    /// A host name or an IP address. Every address that a name resolves to is checked with [`Callable`], and one of those is called.
     pub host: String,
     /// The port.
     pub port: u16,
     /// The head, then the body.
     pub bytes: [Bytes; 2],
-    /// Whether the body of the answer is wanted, up to [`ANSWER_BYTES_MAX`].
+    /// Whether to return the response body, up to [`ANSWER_BYTES_MAX`].
     pub wants_body: bool,
 }
 
-/// What a receiver has answered.
+/// A receiver's response.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct UrlAnswer {
     /// The status.
     pub status: u16,
-    /// The field `Retry-After`, as it came.
+    /// The unparsed `Retry-After` header.
     pub retry_after: Option<String>,
-    /// The body, if it was wanted. Otherwise [`UrlAnswer::DEAD`] if the response has that header.
+    /// The body, if it was requested. Otherwise [`UrlAnswer::DEAD`] if the response has that header.
     pub body: Vec<u8>,
 }
 
@@ -97,7 +97,7 @@ impl UrlAnswer {
 }
 
 impl UrlRequest {
-    /// Sends JSON to a URL. The fields are the signature's.
+    /// Creates a POST request with a JSON body. `fields` are the signature headers.
     pub fn post(url: &Url, fields: &[(&str, String)], body: BytesMut) -> Self {
         let mut head = head("POST", &url.target(), url);
         for (name, value) in fields {
@@ -107,7 +107,7 @@ impl UrlRequest {
         UrlRequest::new(url, [head.into(), body.freeze()], false)
     }
 
-    /// Asks whoever has the URL whether it wants to be called: it answers with this word.
+    /// Creates the request that verifies an endpoint. The endpoint agrees to receive requests by responding with `word`.
     pub fn challenge(url: &Url, word: &str) -> Self {
         let head = head("GET", &url.target_with("challenge", word), url) + "\r\n";
         UrlRequest::new(url, [head.into(), Bytes::new()], true)
@@ -131,7 +131,7 @@ impl UrlRequest {
         *head = kept.chain([name, ": ", value, "\r\n\r\n"]).collect::<String>().into();
     }
 
-    /// How much memory it takes.
+    /// Returns its memory usage in bytes.
     pub fn weight(&self) -> usize {
         size_of::<Self>() + self.bytes.iter().map(Bytes::len).sum::<usize>()
     }
@@ -144,17 +144,17 @@ fn head(method: &str, target: &str, url: &Url) -> String {
 /// Which addresses may be called on this node.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Callable {
-    /// `WRS_HOOKS_ALLOW`: addresses that are not public, and may be called all the same.
+    /// The addresses from `WRS_HOOKS_ALLOW`, which may be called even though they are not public.
     pub allowed: Vec<AddressBlock>,
-    /// The ports that this node listens on. On its own machine they are never called.
+    /// The ports that this node listens on. They are never called on the node's own machine.
     pub own_ports: Vec<u16>,
 }
 
 impl Callable {
-    /// Whether an address may be called. `is_here`: it is one of this machine.
+    /// Checks whether an address may be called. `is_here` is true if the address belongs to this machine.
     ///
     /// # Errors
-    /// Why not.
+    /// The reason for the refusal.
     pub fn check(&self, to: SocketAddr, is_here: bool) -> Result<(), String> {
         self.check_configured(to, is_here)?;
         let address = to.ip();

@@ -1,8 +1,8 @@
-//! The field `Retry-After` (RFC 9110 section 10.2.3): seconds, or a date.
+//! Parses the `Retry-After` header (RFC 9110 section 10.2.3), which holds a number of seconds or a date.
 
 use std::time::{Duration, UNIX_EPOCH};
 
-/// How long it asks to wait. `wall` is the time of day in milliseconds since 1970. `None` if it cannot be read.
+/// Returns the requested delay, or `None` if `text` is invalid. `wall` is the current time in milliseconds since 1970.
 pub fn retry_after(text: &str, wall: u64) -> Option<Duration> {
     let text = text.trim();
     if text.bytes().all(|digit| digit.is_ascii_digit()) {

@@ -6,30 +6,30 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ring::hmac;
 
-/// Bytes of a key; the standard asks for 24 to 64.
+/// The length of a key in bytes. The standard requires 24 to 64.
 pub const KEY_BYTES: usize = 32;
-/// What a key begins with where it is shown.
+/// The prefix of a key in its text form.
 const PREFIX: &str = "whsec_";
 
-/// What a hook's requests are signed with.
+/// The key that signs a webhook's requests.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Key(pub [u8; KEY_BYTES]);
 
 impl Key {
-    /// As its receiver gets it, once: `whsec_…`.
+    /// Returns the text form, `whsec_…`, which is shown to the receiver only once.
     pub fn shown(&self) -> String {
         format!("{PREFIX}{}", STANDARD.encode(self.0))
     }
 }
 
 impl fmt::Debug for Key {
-    /// Not the key: it may stand in a log.
+    /// Omits the key, because the output may be logged.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Key(…)")
     }
 }
 
-/// Signs a request. `time` is in seconds since 1970, and is sent beside it.
+/// Signs a request. `time` is in seconds since 1970, and is sent with the signature.
 pub fn signature(key: &[u8], id: &str, time: u64, body: &[u8]) -> String {
     let mut context = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key));
     context.update(format!("{id}.{time}.").as_bytes());
@@ -41,7 +41,7 @@ pub fn signature(key: &[u8], id: &str, time: u64, body: &[u8]) -> String {
 mod tests {
     use super::*;
 
-    /// The vector of the standard's own libraries.
+    /// Uses the test vector of the standard's reference libraries.
     #[test]
     fn a_request_is_signed_as_the_standard_says() {
         let key = STANDARD.decode("C2FVsBQIhrscChlQIMV+b5sSYspob7oD").unwrap();

@@ -1,35 +1,35 @@
-//! The URLs that a hook may have: `http` or `https`, a host, and a path.
+//! Webhook URLs: `http` or `https`, a host, and a path.
 //!
-//! What is accepted is safe in a request line and in a header as it stands.
+//! An accepted URL is safe to write into a request line or a header without escaping.
 
 use std::fmt;
 use std::net::Ipv6Addr;
 
 use crate::settings::is_host_name;
 
-/// The longest URL, in bytes.
+/// The maximum length of a URL, in bytes.
 pub const URL_BYTES_MAX: usize = 2_048;
 
-/// Where a hook leads.
+/// The URL of a webhook's endpoint.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Url {
-    /// As it was given.
+    /// The original text.
     text: String,
-    /// Whether it is called over TLS.
+    /// Whether requests use TLS.
     pub is_tls: bool,
-    /// A name or an address, without the brackets of IPv6.
+    /// A host name or an IP address. An IPv6 address has no brackets.
     pub host: String,
     /// The port.
     pub port: u16,
-    /// Where its path begins in `text`; the end if it has none.
+    /// The index in `text` at which the path begins, or the length of `text` if there is no path or query.
     path: usize,
 }
 
 impl Url {
-    /// Reads a URL.
+    /// Parses a URL.
     ///
     /// # Errors
-    /// What is wrong with it, as the end of a sentence about the member `url`.
+    /// Returns the reason why the URL is invalid. It completes a sentence about the field `url`.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         if text.len() > URL_BYTES_MAX {
             return Err("is longer than 2048 bytes");
@@ -79,18 +79,18 @@ impl Url {
         })
     }
 
-    /// As it was given.
+    /// Returns the original text.
     pub fn as_str(&self) -> &str {
         &self.text
     }
 
-    /// What stands in a request line: the path and the query.
+    /// Returns the target for the request line: the path and the query.
     pub fn target(&self) -> String {
         let path = self.text.get(self.path..).unwrap_or_default();
         if path.starts_with('/') { path.to_owned() } else { format!("/{path}") }
     }
 
-    /// The same with one more parameter, whose value needs no percent signs.
+    /// Returns the target with an additional query parameter. The value must not need percent-encoding.
     pub fn target_with(&self, name: &str, value: &str) -> String {
         let target = self.target();
         let joint = match target.split_once('?') {
@@ -101,7 +101,7 @@ impl Url {
         format!("{target}{joint}{name}={value}")
     }
 
-    /// What the field `Host` says.
+    /// Returns the value of the `Host` header.
     pub fn authority(&self) -> String {
         let host = if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.clone() };
         match (self.is_tls, self.port) {

@@ -30,8 +30,8 @@ impl Broker {
         }
     }
 
-    /// Asks for one more subscription of a client that [`Broker::connect`] has admitted. [`Notification::Admitted`] or
-    /// [`Notification::Rejected`] follows. Returns `None` if the channel does not exist.
+    /// Asks for one more subscription of a client that [`Broker::connect`] has admitted. `Notification::Admitted` or
+    /// `Notification::Rejected` follows. Returns `None` if the channel does not exist.
     pub(crate) fn add_subscription(&mut self, cx: &mut Cx, adapter: AdapterId, request: Subscribe) -> Option<Key> {
         let bus = &mut self.shared.bus(cx);
         if let Some(key) = self.presence.reject_if_full(bus, adapter, &request, Role::Added) {

@@ -9,7 +9,7 @@ use crate::context::Cx;
 use crate::peer_message::Wanted;
 
 impl Broker {
-    /// [`Notification::Page`] follows, or [`Notification::NewMessages`] if the read waits. Call [`Broker::end_read`] afterwards.
+    /// `Notification::Page` follows, or `Notification::NewMessages` if the read waits. Call [`Broker::end_read`] afterwards.
     pub(crate) fn read(&mut self, cx: &mut Cx, tag: Tag, grant: &Grant, wanted: Wanted) {
         debug_assert!(grant.permissions().receive, "the grant was not requested for reading");
         counts::record_read(&mut self.shared.bus(cx), grant.channel());

@@ -14,13 +14,13 @@ use crate::peer_message::Tally;
 use crate::webhook::{CallId, UrlRequest};
 
 impl Broker {
-    /// [`Notification::Changed`] or [`Notification::EngineUnconfirmed`] follows. `from` is the address that a new channel counts
+    /// `Notification::Changed` or `Notification::EngineUnconfirmed` follows. `from` is the address that a new channel counts
     /// towards.
     pub(crate) fn propose(&mut self, cx: &mut Cx, tag: Tag, command: Command, from: Option<IpAddr>) {
         self.control.request_change(&mut self.shared.bus(cx), tag, command, from);
     }
 
-    /// [`Notification::Described`] follows.
+    /// `Notification::Described` follows.
     pub(crate) fn describe(&mut self, cx: &mut Cx, tag: Tag, channels: Vec<ChannelId>) {
         self.statistics.query(&mut self.shared.bus(cx), &mut self.readers, Purpose::Describe(tag), channels);
     }
@@ -37,17 +37,17 @@ impl Broker {
         );
     }
 
-    /// [`Notification::Operated`] follows.
+    /// `Notification::Operated` follows.
     pub(crate) fn operate(&mut self, cx: &mut Cx, tag: Tag, operation: Operation) {
         self.control.operate(&mut self.shared.bus(cx), tag, operation);
     }
 
-    /// [`Notification::Metrics`] follows. `asks_host`: the host performs [`Action::Measure`].
+    /// `Notification::Metrics` follows. `asks_host`: the host performs `Action::Measure`.
     pub(crate) fn measure(&mut self, cx: &mut Cx, tag: Tag, asks_host: bool) {
         self.control.measure(&mut self.shared.bus(cx), tag, asks_host);
     }
 
-    /// [`Notification::Webhooks`] follows.
+    /// `Notification::Webhooks` follows.
     pub(crate) fn query_webhooks(&mut self, cx: &mut Cx, tag: Tag, channel: ChannelId) {
         self.webhooks.query(&mut self.shared.bus(cx), tag, channel);
     }
@@ -56,7 +56,7 @@ impl Broker {
         self.webhooks.cancel_query(tag);
     }
 
-    /// Makes the channel's removal produce a [`BrokerEvent::ChannelRemoved`] even if it has no clients on this shard.
+    /// Makes the channel's removal produce a `BrokerEvent::ChannelRemoved` even if it has no clients on this shard.
     pub(crate) fn watch_channel(&mut self, cx: &mut Cx, channel: ChannelId) {
         self.shared.bus(cx).begin_request(channel, Key(0));
     }
@@ -66,7 +66,7 @@ impl Broker {
         self.webhooks.calls().has_room(false)
     }
 
-    /// [`Notification::UrlResponse`] follows.
+    /// `Notification::UrlResponse` follows.
     pub(crate) fn call_url(&mut self, cx: &mut Cx, tag: Tag, request: UrlRequest) -> CallId {
         self.webhooks.calls().start(cx.out, Caller::Adapter(tag), request)
     }

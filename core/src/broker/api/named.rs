@@ -13,7 +13,7 @@ use crate::peer_message::Unicast;
 use crate::peer_message::named::Whisper;
 
 impl Broker {
-    /// [`Notification::Subscribed`] or [`Notification::PresenceFull`] follows.
+    /// `Notification::Subscribed` or `Notification::PresenceFull` follows.
     pub(crate) fn subscribe_named(&mut self, cx: &mut Cx, request: SubscribeNamed) -> Result<(), Exhausted> {
         self.named.subscribe(&mut self.shared.bus(cx), request)
     }
@@ -31,7 +31,7 @@ impl Broker {
         directory::known_route(&self.shared.bus(cx), channel).map(|route| !route.is_empty())
     }
 
-    /// Asks the channel's directory instead. [`Notification::Located`] follows.
+    /// Asks the channel's directory instead. `Notification::Located` follows.
     pub(crate) fn locate(&mut self, cx: &mut Cx, tag: Tag, channel: ChannelId) {
         directory::look_up(&mut self.shared.bus(cx), tag, channel);
     }
@@ -41,7 +41,7 @@ impl Broker {
         ephemeral::deliver_here(&mut self.shared.bus(cx), channel, except, frames);
     }
 
-    /// Sends a [`NamedEvent::Broadcast`] to the shards with subscribers, and pauses `source` while they cannot keep up. Returns
+    /// Sends a `NamedEvent::Broadcast` to the shards with subscribers, and pauses `source` while they cannot keep up. Returns
     /// true if this shard is left out, in which case the caller handles the message itself.
     pub(crate) fn broadcast(
         &mut self,

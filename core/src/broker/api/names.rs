@@ -25,7 +25,7 @@ use crate::model::refusal::PublishError;
 impl Broker {
     pub(crate) const CREATION_WAIT_MAX: Duration = creations::PATIENT_WAIT_MAX;
 
-    /// After [`Access::Create`]: creates the channel if it is absent. [`Notification::Created`] follows once every node knows it.
+    /// After `Access::Create`: creates the channel if it is absent. `Notification::Created` follows once every node knows it.
     /// With an `account`, the creation counts towards the limits of that user and of the address `from`.
     pub(crate) fn create_on_use(
         &mut self,
@@ -56,7 +56,7 @@ impl Broker {
         self.creations.advance(bus, &mut self.control, &self.namespaces);
     }
 
-    /// After [`Access::Create`]: whether a publish succeeds without creating the channel, because it has no subscribers and
+    /// After `Access::Create`: whether a publish succeeds without creating the channel, because it has no subscribers and
     /// no history. Then call [`Broker::publish_absent`].
     pub(crate) fn is_publish_dropped(&self, name: &ChannelName) -> bool {
         // A message rate is counted where a channel is published to, which includes the way to the bridge and to wildcards.

@@ -19,12 +19,12 @@ impl Broker {
         }
     }
 
-    /// [`Notification::PresenceReady`] follows if the subscriber's channel has presence.
+    /// `Notification::PresenceReady` follows if the subscriber's channel has presence.
     pub(crate) fn watch_presence(&mut self, cx: &mut Cx, tag: Tag, sender: &Sender) {
         self.presence.watch(&mut self.shared.bus(cx), tag, sender);
     }
 
-    /// Call this until it returns `None`. From then on the watcher is a recipient of [`Notification::PresenceChanged`].
+    /// Call this until it returns `None`. From then on the watcher is a recipient of `Notification::PresenceChanged`.
     pub(crate) fn next_presence_part(&mut self, sender: &Sender) -> Option<PresencePart> {
         self.presence.next_part(sender)
     }
@@ -34,13 +34,13 @@ impl Broker {
         self.presence.pause(sender)
     }
 
-    /// [`Notification::PresencePage`] follows with up to `limit` users after the given one. The key is from [`Broker::next_key`].
+    /// `Notification::PresencePage` follows with up to `limit` users after the given one. The key is from [`Broker::next_key`].
     pub(crate) fn query_presence(&mut self, cx: &mut Cx, tag: Tag, grant: &Grant, after: Option<String>, limit: usize) {
         debug_assert!(grant.permissions().receive, "the grant was not requested for reading");
         self.presence.query(&mut self.shared.bus(cx), tag, grant.channel(), after, limit);
     }
 
-    /// [`Notification::Occupancy`] follows with up to `limit` rows of a feed. The key is from [`Broker::next_key`].
+    /// `Notification::Occupancy` follows with up to `limit` rows of a feed. The key is from [`Broker::next_key`].
     pub(crate) fn query_occupancy(&mut self, cx: &mut Cx, tag: Tag, grant: &Grant, after: Option<Row>, limit: usize) {
         debug_assert!(grant.permissions().receive, "the grant was not requested for reading");
         self.feeds.list(&mut self.shared.bus(cx), tag, grant.channel(), after, limit);

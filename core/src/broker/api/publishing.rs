@@ -104,7 +104,7 @@ impl Broker {
         self.publishes.delay(&mut self.shared.bus(cx), conn, messages)
     }
 
-    /// [`Notification::Published`] or [`Notification::Refused`] follows. Call [`Broker::end_publish`] afterwards.
+    /// `Notification::Published` or `Notification::Refused` follows. Call [`Broker::end_publish`] afterwards.
     pub(crate) fn publish_batch<'m>(
         &mut self,
         cx: &mut Cx,
@@ -143,8 +143,8 @@ impl Broker {
         self.publishes.close_stream(&mut self.shared.bus(cx), publisher, options, meta, messages);
     }
 
-    /// Publishes a message as a subscriber. [`Notification::Published`] follows for `tag`, unless the subscriber gets
-    /// [`Notification::Refused`] first. Call [`Broker::end_publish`] afterwards.
+    /// Publishes a message as a subscriber. `Notification::Published` follows for `tag`, unless the subscriber gets
+    /// `Notification::Refused` first. Call [`Broker::end_publish`] afterwards.
     pub(crate) fn publish_as(
         &mut self,
         cx: &mut Cx,
@@ -164,7 +164,7 @@ impl Broker {
         Some(Key::of(self.subscriptions.next_client(bus, slot)))
     }
 
-    /// Replies arrive as [`Notification::Messages`] until [`Broker::end_publish`].
+    /// Replies arrive as `Notification::Messages` until [`Broker::end_publish`].
     pub(crate) fn send_request(&mut self, cx: &mut Cx, publisher: &Publisher, meta: MetaRef, request: &[u8]) {
         publishes::send_request(&mut self.shared.bus(cx), publisher, meta, request);
     }

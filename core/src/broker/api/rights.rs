@@ -20,7 +20,7 @@ use crate::users::authorization::{self, Decision};
 use crate::users::{Access, Principal};
 
 impl Broker {
-    /// After [`Denied::Unanswered`]. [`Notification::Answered`] follows within eight seconds.
+    /// After [`Denied::Unanswered`]. `Notification::Answered` follows within eight seconds.
     pub(crate) fn ask_backend(
         &mut self,
         cx: &mut Cx,
@@ -140,7 +140,7 @@ impl Broker {
         self.members().iter().all(|(_, member)| member.life.is_none() || member.version >= RECHECKS_SINCE)
     }
 
-    /// Starts a recheck on the live nodes, and returns them. Each responds with [`BrokerEvent::Rechecked`].
+    /// Starts a recheck on the live nodes, and returns them. Each responds with `BrokerEvent::Rechecked`.
     pub(crate) fn recheck(&mut self, cx: &mut Cx, key: Key, scope: &Scope) -> BTreeSet<NodeSession> {
         let bus = &mut self.shared.bus(cx);
         bus.metrics().increase(Counter::Rechecks, 1);

@@ -22,7 +22,7 @@ impl Broker {
         self.members().iter().all(|(_, member)| member.version >= GROUP_FILTERS_SINCE)
     }
 
-    /// [`Notification::Storage`] follows. A tag may have many requests, and its writes complete in order. A write that has reached
+    /// `Notification::Storage` follows. A tag may have many requests, and its writes complete in order. A write that has reached
     /// a leader has no timeout.
     pub(crate) fn storage_request(&mut self, cx: &mut Cx, tag: Tag, channel: ChannelId, request: StorageRequest) {
         self.store.partition_mut().request(&mut self.shared.bus(cx), tag, channel, request);
@@ -62,17 +62,17 @@ impl Broker {
         self.store.partition().overview()
     }
 
-    /// Continues the partition from this node's files. [`Notification::StorageRecovered`] follows.
+    /// Continues the partition from this node's files. `Notification::StorageRecovered` follows.
     pub(crate) fn recover_storage(&mut self, cx: &mut Cx, tag: Tag, discards_data: bool) {
         self.store.partition_mut().recover(&mut self.shared.bus(cx), tag, discards_data);
     }
 
-    /// Asks for the node's only backup. [`Notification::Backup`] follows, and [`Broker::end_backup`] must precede the next call.
+    /// Asks for the node's only backup. `Notification::Backup` follows, and [`Broker::end_backup`] must precede the next call.
     pub(crate) fn start_backup(&mut self, cx: &mut Cx, tag: Tag) {
         self.store.partition_mut().backups().start(&mut self.shared.bus(cx), tag);
     }
 
-    /// Asks for the next rows of the backup. [`Notification::Backup`] follows.
+    /// Asks for the next rows of the backup. `Notification::Backup` follows.
     pub(crate) fn request_backup_rows(&mut self, cx: &mut Cx) {
         self.store.partition_mut().backups().request_rows(&mut self.shared.bus(cx));
     }

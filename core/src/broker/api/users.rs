@@ -36,7 +36,7 @@ impl Broker {
         Authorizer::new(&mut self.authenticator, &self.namespaces, self.rights.cache(), self.shared.current())
     }
 
-    /// After `TokenError::KeysPending`. [`Notification::VerifyToken`] follows within five seconds.
+    /// After `TokenError::KeysPending`. `Notification::VerifyToken` follows within five seconds.
     pub(crate) fn await_keys(&mut self, cx: &mut Cx, tag: Tag) {
         let until = self.authenticator.wait_for_keys(cx.now, cx.out);
         self.key_waiters.add(&mut self.shared.bus(cx), tag, until);
@@ -53,7 +53,7 @@ impl Broker {
         self.authenticator.deferred_cost(token, now).filter(|_| self.key_waiters.may_defer())
     }
 
-    /// [`Notification::VerifyToken`] follows in a later iteration.
+    /// `Notification::VerifyToken` follows in a later iteration.
     pub(crate) fn defer_verification(&mut self, cx: &mut Cx, tag: Tag, cost: usize) {
         self.key_waiters.defer(&mut self.shared.bus(cx), tag, cost);
     }
@@ -75,7 +75,7 @@ impl Broker {
         self.catalogue().name_of(sender.channel).filter(|_| self.users.needs(sender.conn).is_some())
     }
 
-    /// Reports [`BrokerEvent::IdentityEnded`] when the JWT expires or is revoked. It replaces the connection's earlier one, and
+    /// Reports `BrokerEvent::IdentityEnded` when the JWT expires or is revoked. It replaces the connection's earlier one, and
     /// applies until [`Broker::unwatch_token`].
     pub(crate) fn watch_user(&mut self, cx: &mut Cx, conn: ConnId, identity: &Arc<Identity>) {
         quotas::add_user(&mut self.shared.bus(cx), conn, identity.user());
@@ -93,7 +93,7 @@ impl Broker {
         self.users.of(user).collect()
     }
 
-    /// Reports [`BrokerEvent::TokenEnded`] for a pending request when its token ends.
+    /// Reports `BrokerEvent::TokenEnded` for a pending request when its token ends.
     pub(crate) fn watch_token(&mut self, cx: &mut Cx, conn: ConnId, grant: &Grant) {
         let bus = &mut self.shared.bus(cx);
         self.token_users.watch(bus, conn, grant);

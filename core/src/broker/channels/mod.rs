@@ -1,4 +1,4 @@
-//! The life of a channel in the catalogue: its creation, changes, statistics, expiry and removal.
+//! The lifecycle of a channel in the catalogue: its creation, changes, statistics, expiry and removal.
 
 pub(super) mod acknowledgements;
 pub(super) mod changes;

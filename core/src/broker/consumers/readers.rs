@@ -1,7 +1,7 @@
 //! The reading side of histories: subscribers that catch up, and single reads that may wait for a message.
 //!
 //! A reader asks the store for a page. Once it has reached the end it joins this shard's live group, to which the
-//! store sends every new message. Each reader receives every message after its cursor once and in order, or is told of a gap.
+//! store sends every new message. Each reader receives every message after its cursor once and in order, or is notified of a gap.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -294,7 +294,7 @@ impl Readers {
         let (before, time) = (batch.before, batch.time);
         let Some(slot) = bus.router.table.find(channel) else { return };
         let reading = bus.router.table.at(slot).and_then(|local| local.reading.as_deref_mut());
-        // A group that is elsewhere has a query pending, and receives these messages with its page.
+        // A group at another position has a query pending, and receives these messages with its page.
         let Some(reading) = reading.filter(|reading| reading.follows && reading.at == Some(before)) else { return };
         let end = after(before, &batch.frames);
         reading.at = Some(end);

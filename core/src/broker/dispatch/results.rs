@@ -1,4 +1,4 @@
-//! Passes the results of requests to whoever waits for them: receipts, and the responses of the store and of URLs.
+//! Passes the results of requests to their requesters: receipts, and the responses of the store and of URLs.
 
 use crate::auth::admission::Verdict;
 use crate::base::id::{ChannelId, NodeSession};

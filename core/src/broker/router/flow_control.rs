@@ -1,4 +1,4 @@
-//! Credit-based flow control to sibling shards and, on the gate shard, to other nodes.
+//! Credit-based flow control to sibling shards and, on shard 0, to other nodes.
 //!
 //! Client data counts against a peer's window until the peer has processed it. The source is paused when the window is
 //! full and resumed when it is half empty, so no shard blocks on another. A shard that relays a message into a full

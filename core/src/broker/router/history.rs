@@ -121,7 +121,7 @@ impl Router {
         }
     }
 
-    /// Like [`Router::spread`], but returns the subscribers whose sink is an adapter, for the caller to deliver to.
+    /// Delivers a committed batch. Returns the subscribers whose sink is an adapter, for the caller to deliver to.
     pub(crate) fn deliver_committed(
         &mut self,
         slot: SlotIndex,

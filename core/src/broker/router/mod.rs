@@ -4,7 +4,7 @@
 //! shards. Only flow control credit and reports of undeliverable replies travel upstream. For round-robin patterns, the
 //! publisher's shard holds the messages until the channel's owner has assigned them ([`Router::ask`],
 //! [`Router::taken`]). A publisher that is no subscriber goes through the channel's directory (`relay`). Traffic between
-//! nodes passes through the gate shard of each.
+//! nodes passes through shard 0 of each node.
 //!
 //! Messages from one read with the same route form a batch, so a subscriber costs one reference per batch. A batch is
 //! encoded once per [`Form`]. The router sends clients no messages of its own. It returns a [`PublishError`] for an
@@ -134,7 +134,7 @@ pub(crate) struct Router {
     pub(crate) outgoing: Outgoing,
     /// Peer messages that this shard has addressed to itself.
     pub(crate) inbox: VecDeque<Message>,
-    /// Peer messages for other nodes. Used on the gate shard only.
+    /// Peer messages for other nodes. Used on shard 0 only.
     pub(crate) outbox: VecDeque<(NodeSession, Mail)>,
     /// This shard's metrics.
     pub(crate) metrics: Metrics,
@@ -536,7 +536,7 @@ impl Router {
         self.metrics.messages_out((messages * receivers) as u64, plain.len() * receivers);
     }
 
-    /// Forwards from the gate shard to every node with subscribers. Returns a peer whose window is now full, if any.
+    /// Forwards from shard 0 to every node with subscribers. Returns a peer whose window is now full, if any.
     fn forward_to_nodes(
         &mut self,
         channel: ChannelId,
@@ -565,7 +565,7 @@ impl Router {
         full
     }
 
-    /// Delivers a batch from another shard or node. The gate shard also relays it, as [`Router::relay_to_peers`] describes.
+    /// Delivers a batch from another shard or node. Shard 0 also relays it, as [`Router::relay_to_peers`] describes.
     /// Returns a peer whose window is now full, if any.
     pub(crate) fn land(
         &mut self,
@@ -581,7 +581,7 @@ impl Router {
         self.relay_to_peers(slot, from.life, || Mail::Publish { channel, frames: frames.clone(), from, back }, out)
     }
 
-    /// On the gate shard, relays a channel's traffic from a sibling to other nodes, or from another node to the
+    /// On shard 0, relays a channel's traffic from a sibling to other nodes, or from another node to the
     /// siblings. Returns a peer whose window is now full, if any.
     pub(crate) fn relay_to_peers(
         &mut self,

@@ -41,7 +41,7 @@ enum Announced {
     Yes,
 }
 
-/// The gate shard's record of interest between this node and others, for one channel.
+/// Shard 0's record of interest between this node and others, for one channel.
 #[derive(Debug, Default)]
 pub struct Nodes {
     /// The nodes that have subscribers.
@@ -103,12 +103,12 @@ pub struct Local {
     pub guests: Option<Box<BTreeSet<u64>>>,
     /// The local subscribers, by serial number.
     pub receivers: DenseMap<u64, Receiver>,
-    /// The sibling shards that have subscribers. This and `abroad` are the channel's *route*. Only its directory, the gate and
+    /// The sibling shards that have subscribers. This and `abroad` are the channel's *route*. Only its directory, shard 0 and
     /// shards with subscribers know it.
     pub elsewhere: BTreeSet<ShardId>,
     /// Whether remote nodes have subscribers.
     pub abroad: bool,
-    /// Interest between this node and others. Used on the gate shard only.
+    /// Interest between this node and others. Used on shard 0 only.
     pub nodes: Option<Box<Nodes>>,
     /// When a message was last published here, or on a shard that has since reported it.
     pub active: Time,
@@ -117,7 +117,7 @@ pub struct Local {
     announced: Announced,
     /// Serial numbers of the clients that wait for the interest to be acknowledged.
     awaiting_acks: Vec<u64>,
-    /// At the directory and on the gate shard. `None` while it would be empty.
+    /// At the directory and on shard 0. `None` while it would be empty.
     registrations: Option<Box<Registrations>>,
     /// The keys of the requests that need this entry, on a shard that would otherwise remove it.
     requests: BTreeSet<u64>,
@@ -180,7 +180,7 @@ impl Local {
         &self.awaiting_acks
     }
 
-    /// Returns the gate shard's record of other nodes, creating it if necessary.
+    /// Returns shard 0's record of other nodes, creating it if necessary.
     pub fn nodes(&mut self) -> &mut Nodes {
         self.nodes.get_or_insert_default()
     }
@@ -306,7 +306,7 @@ impl SubscriptionTable {
         })
     }
 
-    /// Like [`SubscriptionTable::place`], for a broadcast channel that is not in the catalogue.
+    /// Like [`SubscriptionTable::find_or_insert`], for a broadcast channel that is not in the catalogue.
     pub fn place_named(&mut self, id: ChannelId) -> SlotIndex {
         let (pattern, way) = (Routing::PubSub, FirstHop::Plain(To::Everyone));
         self.find(id).unwrap_or_else(|| self.open(id, pattern, way, false, Time::ZERO))

@@ -234,7 +234,7 @@ impl Webhooks {
         self.advance(bus, store, webhook, None);
     }
 
-    /// Cancels a request in progress. Whoever continues sends it again.
+    /// Cancels a request in progress. The shard that resumes delivery sends it again.
     fn stop(&mut self, bus: &mut Bus, store: &mut HistoryStore, webhook: WebhookId) {
         store.cancel_request(webhook.0, webhook.1);
         let Some(delivery) = self.deliveries.remove(&webhook) else { return };

@@ -36,7 +36,7 @@ impl Disk {
         self.write(bus, channel, operation, purpose);
     }
 
-    /// [`StoreEvent::Sizes`] follows, unless the partition is unavailable.
+    /// `StoreEvent::Sizes` follows, unless the partition is unavailable.
     pub(in crate::broker::store) fn query_sizes(
         &mut self,
         bus: &mut Bus,

@@ -1,7 +1,7 @@
 //! The offsets of a history's consumers, which are its webhooks and its feeds. They are stored and moved with each log.
 //!
 //! A feed gets its position just before the first message after the feed's creation, and the replica gets that position before the
-//! message. Whoever has the message therefore knows that the feed may need it.
+//! message. Any node that has the message therefore knows that the feed may need it.
 
 use std::ops::{Bound, RangeInclusive};
 
