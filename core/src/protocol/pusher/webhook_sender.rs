@@ -146,7 +146,7 @@ impl WebhookSender {
             }
             self.drain_failures += u32::from(io.cx.is_draining());
             if current.attempts < ATTEMPTS_MAX {
-                let pause = if io.cx.is_draining() { DRAIN_PAUSE } else { RETRY.delay(current.attempts as u32) };
+                let pause = if io.cx.is_draining() { DRAIN_PAUSE } else { RETRY.delay(current.attempts) };
                 current.retry_at = Some(now + pause);
                 return;
             }
