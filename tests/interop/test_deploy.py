@@ -208,6 +208,7 @@ def test_kubernetes_relays_require_the_api_token_and_share_channels(binary, star
     pod = relays["template"]
     assert service["selector"] == relays["selector"]["matchLabels"] == budget["selector"]["matchLabels"] == pod["metadata"]["labels"]
     assert "volumes" not in pod["spec"]
+    assert service["sessionAffinity"] == "ClientIP"
     (container,) = pod["spec"]["containers"]
     assert container["image"] == manifests("base")["StatefulSet", "wrs"]["spec"]["template"]["spec"]["containers"][0]["image"]
 

@@ -1,4 +1,4 @@
-# A client can resume on any relay, so no session affinity is needed.
+# A client can resume on any relay. But a SockJS session and a token refresh over HTTP must reach the relay that has the connection.
 apiVersion: v1
 kind: Service
 metadata:
@@ -6,6 +6,7 @@ metadata:
   labels:
     app.kubernetes.io/name: wrs-shared
 spec:
+  sessionAffinity: ClientIP
   selector:
     app.kubernetes.io/name: wrs-shared
   ports:
