@@ -208,6 +208,7 @@ impl Broker {
         if !Arc::ptr_eq(&before, &self.namespaces) {
             self.rights.clear(&mut self.shared.bus(cx), &self.namespaces);
             self.rights.review(&mut self.shared.bus(cx), &self.users);
+            self.warn_about_shared_sources(cx);
             self.namespace_check.start(&mut self.shared.bus(cx), &self.namespaces);
         }
         self.update_bridged_namespaces(cx);

@@ -10,6 +10,7 @@ use crate::auth::grant::Denied;
 use crate::base::duration_scale::Scale;
 use crate::base::text::{self, is_same_name, shorten};
 use crate::model::channel::Channel;
+use crate::model::feed::Feed;
 use crate::model::name::{ChannelName, NAME_BYTES_MAX, is_segment};
 use crate::model::pattern::Pattern;
 use crate::model::settings::{HISTORY_FIELDS, PartialSettings, QUEUE_FIELDS};
@@ -291,6 +292,12 @@ impl Namespaces {
 
     pub(super) fn first_shared(&self) -> Option<&str> {
         self.iter().find(|(_, namespace)| namespace.settings.shared).map(|(name, _)| name)
+    }
+
+    /// A shared namespace among a feed's sources. Its channels never reach the feed.
+    pub(crate) fn shared_source_of<'f>(&self, feed: &'f Feed) -> Option<&'f str> {
+        let mut names = feed.channels.iter().map(|pattern| pattern.namespace());
+        names.find(|name| self.get(name).is_some_and(|namespace| namespace.settings.shared))
     }
 
     pub(super) fn check_engine(&self, has_engine: bool) -> Result<(), String> {

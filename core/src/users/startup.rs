@@ -81,6 +81,9 @@ pub(crate) fn prepare(
         if config.engine.is_some() && namespaces.first_shared().is_none() {
             warnings.push("WRS_ENGINE is set, but no namespace has \"shared\"".into());
         }
+        for (name, _) in namespaces.iter().filter(|(_, it)| it.settings.shared && it.limits.storage.is_some()) {
+            warnings.push(format!("{name}.maxStorage is ignored with \"shared\"; set the engine's maxmemory"));
+        }
         match (bridge, namespaces.is_any_bridged()) {
             (Some(_), false) => warnings.push("WRS_BRIDGE is set, but no namespace has \"bridge\"".into()),
             (None, true) => warnings.push("\"bridge\" in WRS_NAMESPACES is ignored without WRS_BRIDGE".into()),

@@ -93,6 +93,7 @@ impl Broker {
         self.retry_postponed(cx);
         self.shared.router.ask_again(cx.out);
         self.resume_histories(cx);
+        self.warn_about_shared_sources(cx);
         self.report_serving(cx);
     }
 

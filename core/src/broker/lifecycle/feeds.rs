@@ -4,6 +4,7 @@ use crate::broker::Broker;
 use crate::broker::bus::Bus;
 use crate::broker::consumers::feeds::{Feeds, Parts};
 use crate::context::Cx;
+use crate::telemetry::event::Event;
 
 impl Broker {
     pub(in crate::broker) fn with_feeds(&mut self, cx: &mut Cx, run: impl FnOnce(&mut Feeds, &mut Bus, &mut Parts)) {
@@ -16,6 +17,19 @@ impl Broker {
     /// Whether this shard must not stop yet, because it has to pass on the occupancy of a feed.
     pub(crate) fn is_handing_over_feeds(&self) -> bool {
         self.feeds.is_handing_over(self.members(), self.addr().0)
+    }
+
+    /// Such a feed cannot be created, but it can be older than its sources' setting.
+    pub(in crate::broker) fn warn_about_shared_sources(&self, cx: &mut Cx) {
+        if !self.shared.router.membership.is_first_shard() {
+            return;
+        }
+        for (id, feed) in self.catalogue().feeds().all() {
+            if let Some((name, source)) = self.catalogue().name_of(*id).zip(self.namespaces.shared_source_of(feed)) {
+                let why = format!("the feed {name} gets nothing from the namespace {source}, which is shared");
+                cx.out.log(Event::ConfigDoubtful { why });
+            }
+        }
     }
 
     /// The catalogue has changed, or an epoch has opened.

@@ -95,6 +95,12 @@ fn parse_feed(io: &mut Io, request: &HttpRequest, text: &str) -> Result<Feed, Pr
     Feed::parse(text, FeedKey(io.cx.env.random.bits().max(1))).map_err(Problem::bad_request)
 }
 
+fn refuse_shared_sources(io: &Io, feed: &Feed) -> Result<(), Problem> {
+    let Some(name) = io.broker.namespaces().shared_source_of(feed) else { return Ok(()) };
+    let detail = format!("The namespace \"{name}\" is shared, so its channels cannot be the sources of a feed.");
+    Err(Problem::new(StatusCode::CONFLICT, detail).coded("shared-channel"))
+}
+
 /// Warns about the namespaces whose channels would contribute less than the feed asks for.
 fn warn_about_sources(io: &mut Io, request: &HttpRequest, feed: &Feed) {
     for name in feed.channels.iter().map(|pattern| pattern.namespace()) {
@@ -138,6 +144,7 @@ impl Management {
         let mut settings =
             given.complete(namespace.map(|namespace| &namespace.settings)).map_err(Problem::bad_request)?;
         if let Some(feed) = feed {
+            refuse_shared_sources(io, &feed)?;
             warn_about_sources(io, request, &feed);
             settings = make_feed(settings, &name, feed, given.timeout_ms.is_some())?;
         }
