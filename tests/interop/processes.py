@@ -71,15 +71,19 @@ class Process:
         assert not [line for line in self.lines if DROPPED.search(line)]
 
 
+def reserve_port(stack: ExitStack) -> str:
+    """While it is bound, no outgoing connection takes the port. It does not listen, so a server can bind it too."""
+    reservation = stack.enter_context(socket.socket())
+    reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    reservation.bind(("127.0.0.1", 0))
+    return str(reservation.getsockname()[1])
+
+
 class Broker:
     """A NATS or Redis server that keeps its port across restarts."""
 
     def __init__(self, stack: ExitStack, system: str, *arguments: str, config: os.PathLike[str] | None = None) -> None:
-        # While it is bound, no outgoing connection takes the port. It does not listen, so the server can bind it too.
-        reservation = stack.enter_context(socket.socket())
-        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        reservation.bind(("127.0.0.1", 0))
-        self.stack, self.port = stack, str(reservation.getsockname()[1])
+        self.stack, self.port = stack, reserve_port(stack)
         self.url = f"{system}://127.0.0.1:{self.port}"
         own = ["--addr", "127.0.0.1"] if system == "nats" else ["--bind", "127.0.0.1", "--save", ""]
         more = [argument.replace("PORT", self.port) for argument in arguments]

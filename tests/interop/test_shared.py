@@ -305,7 +305,7 @@ def test_check_passes_with_tls_and_the_documented_permissions(stack: ExitStack, 
 
 def test_check_names_what_an_engine_lacks(stack: ExitStack, binary: str) -> None:
     engine = Broker(stack, "redis")
-    cases = {"info": "master_replid", "ssubscribe": "use the revocations: NOPERM", "evalsha": "subscribe to a channel: NOPERM"}
+    cases = {"info": "master_replid", "ssubscribe": "may not run SSUBSCRIBE", "evalsha": "publish a message: NOPERM"}
     for command in cases:
         cli(engine, "ACL", "SETUSER", command, "on", ">secret", "~*", "&*", "+@all", f"-{command}")
     urls = [engine.url.replace("//", f"//{command}:secret@") for command in cases]

@@ -1,12 +1,11 @@
 """Shared channels on real Sentinels and a real Redis Cluster."""
 
 import pathlib
-import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
-from processes import Broker, eventually
+from processes import Broker, eventually, reserve_port
 from shared_relays import OK, Relay, Subscriber, check, cli
 
 # A replica need not wait for others to join its first sync.
@@ -60,11 +59,7 @@ class Cluster:
     def __init__(self, stack: ExitStack, folder: pathlib.Path) -> None:
         self.nodes, self.ids = list[Broker](), list[str]()
         for name in "abc":
-            # While it is bound, no outgoing connection takes the port.
-            reservation = stack.enter_context(socket.socket())
-            reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            reservation.bind(("127.0.0.1", 0))
-            bus = str(reservation.getsockname()[1])
+            bus = reserve_port(stack)
             flags = f"--cluster-enabled yes --cluster-port {bus} --cluster-require-full-coverage no --cluster-allow-replica-migration no"
             node = start_server(stack, folder / name, *flags.split())
             self.ids.append(cli(node, "CLUSTER", "MYID").strip())

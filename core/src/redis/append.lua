@@ -28,11 +28,23 @@ while at <= #ARGV do
   results[#results + 1] = result
   at = at + 3 + count
 end
-store(rows)
+-- The header follows the rows.
+rows[#rows + 1] = header()
+if stored_header then
+  redis.call('LSET', key, -1, rows[1])
+end
+for from = stored_header and 2 or 1, #rows, 1000 do
+  redis.call('RPUSH', key, unpack(rows, from, math.min(from + 999, #rows)))
+end
+rows[#rows] = nil
 for idempotency_key, offset in pairs(new_keys) do
   redis.call('SET', idempotency_key, struct.pack('>dd', creation, offset), 'PX', 300000)
 end
-trim()
+local kept = first_kept()
+if kept > list_start then
+  redis.call('LTRIM', key, kept - list_start, -1)
+end
+redis.call('PEXPIRE', key, expiry)
 if #rows > 0 then
   redis.call('SPUBLISH', key, struct.pack('>dd', log, before) .. join(rows))
 end

@@ -25,6 +25,8 @@ const NO_USER: &str = "";
 enum Step {
     Connection,
     Revocations,
+    /// A first message, because a read does not always create the history.
+    Creation,
     Subscription,
     Receipt,
     Notification,
@@ -40,7 +42,8 @@ pub struct Findings {
     pub warnings: Vec<String>,
 }
 
-/// Takes the place of a node with one shard. It probes every primary, reads the revocations, and publishes and receives one message.
+/// Takes the place of a node with one shard. It probes every primary and the user's permissions, reads the revocations, and
+/// publishes and receives a message.
 #[derive(Debug)]
 pub struct Check {
     history: History,
@@ -73,12 +76,18 @@ impl Check {
         for (_, message) in link.take_outbox() {
             let (step, request) = match (message, self.step) {
                 (EngineMessage::Connected(true), Step::Connection) => {
+                    if let Some(denial) = denial(link) {
+                        return Some(Err(denial));
+                    }
                     self.last_error = None;
                     (Step::Revocations, Content::Revoke(Revoke { ticket: 0, user: NO_USER.into(), revocation: None }))
                 }
                 (EngineMessage::Revocations { .. }, step) => (step, Content::RevocationsApplied),
-                (EngineMessage::Revoked { outcome: Outcome::Absent, .. }, _) => (Step::Subscription, self.read()),
-                (EngineMessage::History(HistoryMessage::Page { .. }), _) => (Step::Receipt, self.append()),
+                (EngineMessage::Revoked { outcome: Outcome::Absent, .. }, _) => (Step::Creation, self.append(0)),
+                (EngineMessage::History(HistoryMessage::Written { result: Ok(_), .. }), Step::Creation) => {
+                    (Step::Subscription, self.read())
+                }
+                (EngineMessage::History(HistoryMessage::Page { .. }), _) => (Step::Receipt, self.append(1)),
                 (other, _) => {
                     match other {
                         EngineMessage::History(HistoryMessage::Written { result: Ok(_), .. }) => {
@@ -105,12 +114,12 @@ impl Check {
         Content::Read(Read { history: self.history.clone(), ticket: 0, wanted, persists: false })
     }
 
-    fn append(&self) -> Content {
+    fn append(&self, number: u64) -> Content {
         let (mut frames, publisher) =
             (BytesMut::new(), Publisher { shard: ShardAddr { session: 0, shard: 0 }, serial: 0 });
         frame::encode(&mut frames, OpCode::Text, b"wrs check");
         let (history, frames) = (self.history.clone(), frames.freeze());
-        Content::Append(Append { history, number: 0, publisher, key: Some(0), frames })
+        Content::Append(Append { history, number, publisher, key: Some(number.into()), frames })
     }
 
     fn failure(&self) -> String {
@@ -118,12 +127,16 @@ impl Check {
             Step::Connection => "connect to every primary",
             Step::Revocations => "use the revocations",
             Step::Subscription => "subscribe to a channel",
-            Step::Receipt => "publish a message",
+            Step::Creation | Step::Receipt => "publish a message",
             Step::Notification => "receive a message",
         };
         let timeout = format!("no result within {} s", TIME_MAX.as_secs());
         format!("cannot {what}: {}", self.last_error.as_ref().unwrap_or(&timeout))
     }
+}
+
+fn denial(link: &Link) -> Option<String> {
+    link.topology().owners().find_map(|primary| Some(format!("{}: {}", primary.dialer().url(), primary.denial()?)))
 }
 
 fn findings(link: &Link) -> Findings {

@@ -10,7 +10,7 @@ use super::reports::Reports;
 use super::request::{Content, Request};
 use super::revocations::{Revocations, SentRevocation};
 use super::scripts::{Call, Push, REVOCATIONS_TAG, Reply, Scripts};
-use super::slots::{Address, Redirect};
+use super::slots::Address;
 use super::subscriptions::Subscriptions;
 use super::topology::{SessionId, Topology};
 use super::writes::{SentAppends, Writes};
@@ -57,7 +57,7 @@ impl Link {
     pub fn new(settings: &BridgeSettings, shards: u16, key: [u8; 32], now: Time) -> Self {
         let scripts = Scripts::new(settings.prefix(), Random::from_key(key));
         Link {
-            cx: Context::new(now, Topology::new(settings, now), scripts, Reports::new(settings.servers())),
+            cx: Context::new(now, Topology::new(settings, now), scripts, Reports::new(settings)),
             writes: Writes::default(),
             reads: Reads::default(),
             subscriptions: Subscriptions::default(),
@@ -202,7 +202,7 @@ impl Link {
     pub fn take_calls(&mut self, now: Time, id: &SessionId) -> Option<Vec<Call>> {
         let Some(address) = self.enter(now, id)? else { return self.cx.topology.take_query(now).map(|it| vec![it]) };
         let (is_cluster, cx) = (self.cx.topology.is_cluster(), &mut self.cx);
-        let (mut pipeline, is_usable) = cx.topology.primary(address)?.start_pipeline(now, is_cluster)?;
+        let (mut pipeline, is_usable) = cx.topology.primary(address)?.start_pipeline(now, &cx.scripts, is_cluster)?;
         if is_usable {
             let revocations = self.revocations.add_calls(cx, address, &mut pipeline);
             let appends = self.writes.add_calls(cx, address, &mut pipeline);
@@ -276,20 +276,12 @@ impl Link {
             Push::Fence => {
                 for (topic, is_confirmed) in topics.on_fence() {
                     match self.cx.scripts.tag_in(&topic.key) {
-                        Some(REVOCATIONS_TAG) => self.revocations.on_settled(&mut self.cx, topic.serial, is_confirmed),
-                        Some(tag) => self.on_settled(tag, topic.serial, is_confirmed),
+                        Some(REVOCATIONS_TAG) => self.revocations.on_settled(topic.serial, is_confirmed),
+                        Some(tag) => self.subscriptions.on_settled(self.cx.now, tag, topic.serial, is_confirmed),
                         None => {}
                     }
                 }
             }
-        }
-    }
-
-    /// In a cluster, a subscription is usually refused because its slot has moved.
-    fn on_settled(&mut self, tag: &str, serial: u64, is_confirmed: bool) {
-        for read in self.subscriptions.on_settled(&mut self.cx, tag, serial, is_confirmed) {
-            let redirect = self.cx.topology.is_cluster().then_some(Redirect::Again);
-            self.reads.retry(&mut self.cx, read, redirect);
         }
     }
 }

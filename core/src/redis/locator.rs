@@ -35,8 +35,7 @@ pub(super) struct Locator {
 
 impl Locator {
     pub(super) fn new(settings: &BridgeSettings, start: Time) -> Self {
-        let (sentinel, dialer) =
-            (settings.sentinel().map(String::from), Dialer::new(settings.servers().to_vec(), start));
+        let (sentinel, dialer) = (settings.sentinel().map(String::from), Dialer::new(settings.locators(), start));
         Locator { sentinel, dialer, state: State::Disconnected, is_cluster: false }
     }
 

@@ -41,12 +41,20 @@ struct Connections {
     /// Known once the server has proved to be a usable primary.
     replication_id: Option<Bytes>,
     has_scripts: bool,
+    /// Some services refuse a script without a key. They present one primary with all slots, so any key will do.
+    probe_needs_key: bool,
     /// The calls in flight, and when the last pipeline was sent.
     calls: Vec<Sent>,
     called: Time,
     next_probe: Time,
     topics: Topics,
     failure: Option<String>,
+}
+
+impl Connections {
+    fn may_probe_with_key(&self) -> bool {
+        !self.probe_needs_key && self.replication_id.is_none()
+    }
 }
 
 #[derive(Debug)]
@@ -57,11 +65,14 @@ pub(super) struct Primary {
     unavailable_since: Option<Time>,
     /// Its `maxmemory-policy`, if that is in effect and removes keys.
     eviction: Option<String>,
+    /// Names the necessary commands that the user may not run.
+    denial: Option<String>,
 }
 
 impl Primary {
     pub(super) fn new(servers: Vec<BridgeServer>, now: Time) -> Self {
-        Primary { dialer: Dialer::new(servers, now), connections: None, unavailable_since: Some(now), eviction: None }
+        let dialer = Dialer::new(servers, now);
+        Primary { dialer, connections: None, unavailable_since: Some(now), eviction: None, denial: None }
     }
 
     pub(super) fn dialer(&self) -> &Dialer {
@@ -74,6 +85,10 @@ impl Primary {
 
     pub(super) fn eviction(&self) -> Option<&str> {
         self.eviction.as_deref()
+    }
+
+    pub(super) fn denial(&self) -> Option<&str> {
+        self.denial.as_deref()
     }
 
     pub(super) fn has_calls(&self) -> bool {
@@ -105,12 +120,18 @@ impl Primary {
     }
 
     /// Starts the next pipeline unless one is in flight. Also returns whether requests may be added to it.
-    pub(super) fn start_pipeline(&mut self, now: Time, is_cluster: bool) -> Option<(Pipeline, bool)> {
+    pub(super) fn start_pipeline(
+        &mut self,
+        now: Time,
+        scripts: &Scripts,
+        is_cluster: bool,
+    ) -> Option<(Pipeline, bool)> {
         let connections = self.connections.as_mut().filter(|it| it.calls.is_empty() && it.failure.is_none())?;
         let mut pipeline = Pipeline::default();
         if now >= connections.next_probe {
             connections.next_probe = now + PING_INTERVAL;
-            pipeline.0.push((Scripts::probe(is_cluster, connections.replication_id.is_none()), Sent::Probe));
+            let probe = scripts.probe(is_cluster, connections.replication_id.is_none(), connections.probe_needs_key);
+            pipeline.0.push((probe, Sent::Probe));
         }
         if !std::mem::replace(&mut connections.has_scripts, true) {
             pipeline.0.extend(Scripts::load().map(|call| (call, Sent::Preparation)));
@@ -133,14 +154,24 @@ impl Primary {
         for (sent, reply) in std::mem::take(&mut connections.calls).into_iter().zip(replies) {
             connections.has_scripts &= !reply.has_code("NOSCRIPT");
             let failure = match (sent, reply.items()) {
-                (Sent::Probe, Some([Reply::Bytes(id), eviction @ ..])) => {
+                (Sent::Probe, Some([Reply::Bytes(id), findings @ ..])) => {
                     if connections.replication_id.is_none() {
-                        self.eviction = eviction.first().and_then(Reply::text).map(String::from);
+                        let finding =
+                            |index: usize| findings.get(index).and_then(Reply::text).filter(|it| !it.is_empty());
+                        self.eviction = finding(0).map(String::from);
+                        self.denial = finding(1).map(|commands| format!("the user may not run {commands}"));
+                        if let Some(denial) = &self.denial {
+                            reports.add_error(denial);
+                        }
                     }
                     let is_same = connections.replication_id.get_or_insert_with(|| id.clone()) == id;
                     (!is_same).then_some("the replication id has changed")
                 }
                 (Sent::Probe, _) if reply.has_code("READONLY") => Some("the server is a replica"),
+                (Sent::Probe, _) if reply.has_code("ERR") && connections.may_probe_with_key() => {
+                    (connections.probe_needs_key, connections.next_probe) = (true, Time::ZERO);
+                    None
+                }
                 (Sent::Probe, _) => Some(reply.complaint()),
                 (Sent::Preparation, _) => matches!(reply, Reply::Error(_)).then(|| reply.complaint()),
                 (Sent::Request, _) => {

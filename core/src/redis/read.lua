@@ -1,12 +1,47 @@
--- Reads a page, like storage/src/machine/page.rs.
+-- Reads a page, like storage/src/machine/page.rs. It declares no flags, so that it also runs on a primary that refuses writes.
 local PAGE_BYTES, ROW_BYTES, ROWS_PER_CALL = 262144, 35, 16
 local kind, start_log, number = ARGV[6], tonumber(ARGV[7]), tonumber(ARGV[8])
 local before_log, before_offset = tonumber(ARGV[9]), tonumber(ARGV[10])
 local limit, newest = tonumber(ARGV[11]), ARGV[12] == '1'
-if is_reset then
-  store({})
+local EMPTY_EXPIRY, EMPTY_MEMORY_SHARE = 600000, 0.75
+local REFUSALS = {OOM = true, NOREPLICAS = true, MISCONF = true}
+
+-- Returns false if the primary refuses the write. The read continues without it.
+local function try_write(...)
+  local reply = redis.pcall(...)
+  local failure = type(reply) == 'table' and reply.err
+  if failure and not REFUSALS[string.match(failure, '^%u*')] then
+    error(reply)
+  end
+  return not failure
 end
-trim()
+
+-- Readers must leave memory for publishers.
+local function has_room_for_empty()
+  local memory = redis.call('INFO', 'memory')
+  local used, limit = string.match(memory, '\nused_memory:(%d+)'), string.match(memory, '\nmaxmemory:([1-9]%d*)')
+  return not (used and limit) or tonumber(used) < tonumber(limit) * EMPTY_MEMORY_SHARE
+end
+
+-- The offset of the oldest message. The list has older ones if it could not be trimmed.
+local first = list_start
+if stored_header then
+  if is_reset then
+    try_write('LSET', key, -1, header())
+  end
+  first = first_kept()
+  if first > list_start and try_write('LTRIM', key, first - list_start, -1) then
+    list_start = first
+  end
+  if last > 0 or has_room_for_empty() then
+    try_write('PEXPIRE', key, last > 0 and expiry or EMPTY_EXPIRY)
+  end
+elseif has_room_for_empty() and try_write('RPUSH', key, header()) then
+  redis.call('PEXPIRE', key, EMPTY_EXPIRY)
+else
+  -- No message ever gets this log id. It changes before a history can have been created and have expired unseen.
+  log = derive_log(key .. math.floor((now + derive_log(key)) / tonumber(expiry)))
+end
 
 -- `lost` is -1 for a reader without a cursor, and -2 for a cursor from another log.
 local lost, start = -1, first - 1
@@ -30,7 +65,7 @@ local count_min = newest and closed == 1 and upto == last and 2 or 1
 local wanted, rows, size, is_full = math.min(limit, upto - start), {}, 0, false
 while #rows < wanted and not is_full do
   local count = math.min(ROWS_PER_CALL, wanted - #rows)
-  local from = (newest and upto - #rows - count or start + #rows) + 1 - first
+  local from = (newest and upto - #rows - count or start + #rows) + 1 - list_start
   local range = redis.call('LRANGE', key, from, from + count - 1)
   for index = 1, count do
     local row = range[newest and count + 1 - index or index]

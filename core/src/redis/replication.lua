@@ -1,6 +1,10 @@
-local NO_REPLICATION_ID = 'WRS scripts cannot read master_replid from INFO replication'
-
-local function read_replication_id()
-  local info = redis.pcall('INFO', 'replication')
-  return type(info) == 'string' and string.match(info, 'master_replid:(%x+)')
+-- Reads the replication id, and refuses to run on a replica.
+local replication = redis.pcall('INFO', 'replication')
+local replication_id = type(replication) == 'string' and string.match(replication, 'master_replid:(%x+)')
+if not replication_id then
+  return redis.error_reply('WRS scripts cannot read master_replid from INFO replication, so a failover would go unnoticed')
 end
+if string.find(replication, 'role:slave', 1, true) then
+  return redis.error_reply('READONLY the server is a replica')
+end
+

@@ -3,7 +3,7 @@
 use crate::base::throttle::Unlogged;
 use crate::base::time::Time;
 use crate::bridge::redact;
-use crate::settings::BridgeServer;
+use crate::settings::{BridgeServer, BridgeSettings};
 use crate::telemetry::event::{Event, LogEvent};
 
 #[derive(Debug)]
@@ -15,8 +15,9 @@ pub(super) struct Reports {
 }
 
 impl Reports {
-    pub(super) fn new(servers: &[BridgeServer]) -> Self {
-        Reports { servers: servers.to_vec(), errors: Unlogged::default(), events: Vec::new() }
+    pub(super) fn new(settings: &BridgeSettings) -> Self {
+        let servers = [settings.servers(), &settings.locators()].concat();
+        Reports { servers, errors: Unlogged::default(), events: Vec::new() }
     }
 
     pub(super) fn add(&mut self, event: Event) {

@@ -75,12 +75,7 @@ impl RevocationList {
             return known == Some(entry);
         }
         // The link has no wall clock, but the entry's time has passed.
-        while self.by_expiry.first().is_some_and(|(expires, _)| *expires <= entry.time / 1_000)
-            && let Some((_, expired)) = self.by_expiry.pop_first()
-        {
-            self.entries.remove(&expired);
-            self.changed.remove(&expired);
-        }
+        self.remove_expired(entry.time / 1_000);
         if known.is_some() || self.entries.len() < ENTRIES_MAX {
             known.into_iter().for_each(|old| _ = self.by_expiry.remove(&(old.revocation.expires, user.clone())));
             self.by_expiry.insert((entry.revocation.expires, user.clone()));
@@ -89,6 +84,15 @@ impl RevocationList {
             self.is_dirty = true;
         }
         true
+    }
+
+    pub(super) fn remove_expired(&mut self, unix_seconds: u64) {
+        while self.by_expiry.first().is_some_and(|(expires, _)| *expires <= unix_seconds)
+            && let Some((_, expired)) = self.by_expiry.pop_first()
+        {
+            self.entries.remove(&expired);
+            self.changed.remove(&expired);
+        }
     }
 
     /// Responds once the shards have applied everything that was merged before.

@@ -1,6 +1,8 @@
 //! Keeps the node's revocations equal to the engine's hash, and writes the changes that its shards ask for.
 //!
 //! After each connect, it subscribes to the changes, scans the hash, and writes back the entries that the engine has lost.
+//! `FLUSHALL` and evictions end no connection, so it also compares the size of the hash with its own list every second. If the
+//! subscription is refused, as by a full Redis 8, it scans all the same, and starts over at intervals.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -23,12 +25,17 @@ const STEP_ENTRIES: usize = 512;
 const PIPELINE_CHANGES: usize = 64;
 /// The pause after the engine has refused a call.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Without a subscription, each entry adds this to the pause between two scans, which limits the engine's load.
+const PAUSE_PER_ENTRY: Duration = Duration::from_micros(100);
 
 #[derive(Debug)]
 pub(super) enum SentRevocation {
     /// Each with the serial of its session.
     Scan(u64),
     Restore(u64),
+    /// Also with the size of the list when it was sent.
+    Count(u64, usize),
     Change(Queued<Revoke>),
 }
 
@@ -37,7 +44,8 @@ enum Stage {
     Subscribing,
     /// With the cursor of `HSCAN`.
     Scanning(String),
-    Loaded,
+    /// With the time of the next check.
+    Loaded(Time),
 }
 
 /// The work with one connection.
@@ -46,6 +54,7 @@ struct Session {
     address: Address,
     serial: u64,
     stage: Stage,
+    is_subscribed: bool,
     /// The users whose known entry has not been seen in the engine.
     missing: BTreeSet<Arc<str>>,
 }
@@ -99,17 +108,21 @@ impl Revocations {
         self.session.take_if(|session| session.address == *address);
     }
 
-    pub(super) fn on_settled(&mut self, cx: &mut Context, serial: u64, is_confirmed: bool) {
-        match self.session.as_mut().filter(|session| session.serial == serial) {
-            Some(_) if !is_confirmed => (self.session, self.next_session) = (None, cx.now + RETRY_DELAY),
-            Some(session) if self.list.is_loaded() && mutant!(LoadsRevocationsOnce) => session.stage = Stage::Loaded,
-            Some(session) => {
-                session.stage = Stage::Scanning("0".to_owned());
-                let known = self.list.entries().iter().filter(|_| !mutant!(RestoresNoRevocations));
-                session.missing = known.map(|(user, _)| user.clone()).collect();
-            }
-            None => {}
+    pub(super) fn on_settled(&mut self, serial: u64, is_confirmed: bool) {
+        let Some(session) = self.session.as_mut().filter(|session| session.serial == serial) else { return };
+        session.is_subscribed = is_confirmed;
+        if self.list.is_loaded() && mutant!(LoadsRevocationsOnce) {
+            session.stage = Stage::Loaded(Time::MAX);
+        } else {
+            self.start_scan();
         }
+    }
+
+    fn start_scan(&mut self) {
+        let Some(session) = &mut self.session else { return };
+        session.stage = Stage::Scanning("0".to_owned());
+        let known = self.list.entries().iter().filter(|_| !mutant!(RestoresNoRevocations));
+        session.missing = known.map(|(user, _)| user.clone()).collect();
     }
 
     pub(super) fn on_unsubscribed(&mut self, from: &Address) {
@@ -122,8 +135,12 @@ impl Revocations {
 
     fn merge(&mut self, cx: &mut Context, entry: Option<(Arc<str>, SharedRevocation)>) {
         let Some((user, entry)) = entry else { return cx.reports.add_error("a revocation is malformed") };
-        if self.list.merge(&user, entry) {
-            self.session.iter_mut().for_each(|session| _ = session.missing.remove(&user));
+        let is_current = self.list.merge(&user, entry);
+        match &mut self.session {
+            Some(session) if is_current => _ = session.missing.remove(&user),
+            // Another node may have written back an entry that is older than this node's.
+            Some(session) if !mutant!(RestoresNoRevocations) => _ = session.missing.insert(user),
+            _ => {}
         }
     }
 
@@ -136,7 +153,7 @@ impl Revocations {
     ) -> Vec<SentRevocation> {
         if self.session.is_none() && cx.now >= self.next_session && cx.topology.owner(slot_of(TAG)) == Some(address) {
             let (serial, stage, missing) = (cx.subscribe(address, TAG), Stage::Subscribing, BTreeSet::new());
-            self.session = Some(Session { address: address.clone(), serial, stage, missing });
+            self.session = Some(Session { address: address.clone(), serial, stage, is_subscribed: false, missing });
         }
         let Some(session) = self.session.as_mut().filter(|session| session.address == *address) else {
             return Vec::new();
@@ -152,15 +169,23 @@ impl Revocations {
                 let call = Call::of(&["HSCAN", &cx.scripts.key(TAG), cursor, "COUNT", &STEP_ENTRIES.to_string()]);
                 add(call, SentRevocation::Scan(session.serial));
             }
-            Stage::Loaded if !session.missing.is_empty() => {
+            Stage::Loaded(_) if !session.missing.is_empty() => {
                 let users = std::iter::from_fn(|| session.missing.pop_first()).take(STEP_ENTRIES);
                 let fields =
                     users.filter_map(|user| Some([user.to_string(), encode_entry(self.list.entries().get(&user)?)]));
                 add(cx.scripts.revocations("restore", fields.flatten()), SentRevocation::Restore(session.serial));
             }
-            Stage::Loaded => {
+            &Stage::Loaded(next_check) => {
+                let entries = self.list.entries();
                 for change in self.changes.drain(..self.changes.len().min(PIPELINE_CHANGES)) {
-                    add(cx.scripts.revoke(&change.request), SentRevocation::Change(change));
+                    let known = entries.get(&change.request.user).map(encode_entry).unwrap_or_default();
+                    add(cx.scripts.revoke(&change.request, known), SentRevocation::Change(change));
+                }
+                if cx.now >= next_check && !session.is_subscribed {
+                    self.session = None;
+                } else if cx.now >= next_check && !entries.is_empty() {
+                    session.stage = Stage::Loaded(cx.now + CHECK_INTERVAL);
+                    add(cx.scripts.count_revocations(), SentRevocation::Count(session.serial, entries.len()));
                 }
             }
         }
@@ -172,7 +197,11 @@ impl Revocations {
         let is_current = |serial| self.session.as_ref().is_some_and(|session| session.serial == serial);
         let is_redirected = reply.is_some_and(|reply| cx.topology.follow_redirect(cx.now, from, reply).is_some());
         let (sent, reply) = match (sent, reply) {
-            (SentRevocation::Scan(serial) | SentRevocation::Restore(serial), _) if !is_current(serial) => return,
+            (SentRevocation::Scan(serial) | SentRevocation::Restore(serial) | SentRevocation::Count(serial, _), _)
+                if !is_current(serial) =>
+            {
+                return;
+            }
             (sent, Some(reply)) => (sent, reply),
             (SentRevocation::Change(change), None) => return refuse(cx, &change),
             (_, None) => return,
@@ -186,6 +215,13 @@ impl Revocations {
         match (sent, reply, reply.items()) {
             (SentRevocation::Scan(_), _, Some([cursor, Reply::Array(fields)])) => self.on_scanned(cx, cursor, fields),
             (SentRevocation::Restore(_), Reply::Integer(_), _) => {}
+            (SentRevocation::Count(_, known), _, Some(&[Reply::Integer(stored), Reply::Integer(seconds)])) => {
+                self.list.remove_expired(seconds.try_into().unwrap_or(0));
+                if usize::try_from(stored).is_ok_and(|stored| stored < known.min(self.list.entries().len())) {
+                    cx.reports.add_error("the engine has lost revocations, which this node writes back");
+                    self.start_scan();
+                }
+            }
             (SentRevocation::Change(change), Reply::Bytes(entry), _) => {
                 self.on_notification(cx, entry);
                 self.list.respond(change.shard, change.request.ticket, Outcome::Noted);
@@ -209,12 +245,14 @@ impl Revocations {
             self.merge(cx, user.text().zip(value.text()).and_then(|(user, value)| decode_entry(user, value)));
         }
         let Some(session) = &mut self.session else { return };
+        let polled = if session.is_subscribed { 0 } else { self.list.entries().len() };
+        let pause = CHECK_INTERVAL + PAUSE_PER_ENTRY * u32::try_from(polled).unwrap_or(u32::MAX);
         session.stage = match cursor.text() {
-            Some("0") => Stage::Loaded,
+            Some("0") => Stage::Loaded(cx.now + pause),
             Some(cursor) => Stage::Scanning(cursor.to_owned()),
             None => return self.restart(cx, RETRY_DELAY),
         };
-        if matches!(session.stage, Stage::Loaded) {
+        if matches!(session.stage, Stage::Loaded(_)) {
             self.list.set_loaded();
         }
     }

@@ -22,12 +22,16 @@ local function write(user, value)
   return value .. ' ' .. user
 end
 
--- A relay has entries that the engine has lost.
+-- Writes a relay's entry back if the engine has lost it.
+local function restore(user, value)
+  if parse(value) > parse(redis.call('HGET', key, user)) then
+    write(user, value)
+  end
+end
+
 if operation == 'restore' then
   for at = 3, #ARGV, 2 do
-    if parse(ARGV[at + 1]) > parse(redis.call('HGET', key, ARGV[at])) then
-      write(ARGV[at], ARGV[at + 1])
-    end
+    restore(ARGV[at], ARGV[at + 1])
   end
   return 1
 end
@@ -41,6 +45,7 @@ for at = 1, #sample, 2 do
 end
 
 local user = ARGV[3]
+restore(user, ARGV[4])
 local stored = redis.call('HGET', key, user)
 local time, not_before, expires = parse(stored)
 if operation == 'lift' and not_before == 0 then
@@ -50,7 +55,7 @@ elseif operation == 'lift' then
 elseif not stored and redis.call('HLEN', key) >= users_max then
   return -1
 else
-  not_before, expires = math.max(not_before, tonumber(ARGV[4])), math.max(expires, tonumber(ARGV[5]))
+  not_before, expires = math.max(not_before, tonumber(ARGV[5])), math.max(expires, tonumber(ARGV[6]))
 end
 time = math.max(time + 1, seconds * 1000 + math.floor(clock[2] / 1000))
 return write(user, string.format('%.0f %.0f %.0f', time, not_before, expires))

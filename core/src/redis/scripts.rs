@@ -11,21 +11,17 @@ use crate::codec::frame;
 use crate::model::revocations::{REVOCATIONS_MAX, Revocation};
 use crate::model::storage::StorageError;
 
-const PROBE: &str = concat!("#!lua flags=allow-oom\n", include_str!("replication.lua"), include_str!("probe.lua"));
+const PROBE: &str = concat!("#!lua flags=no-writes\n", include_str!("replication.lua"), include_str!("probe.lua"));
 const APPEND: &str =
     concat!("#!lua\n", include_str!("replication.lua"), include_str!("history.lua"), include_str!("append.lua"));
-const READ: &str = concat!(
-    "#!lua flags=allow-oom\n",
-    include_str!("replication.lua"),
-    include_str!("history.lua"),
-    include_str!("read.lua")
-);
+const READ: &str = concat!(include_str!("replication.lua"), include_str!("history.lua"), include_str!("read.lua"));
 const REVOKE: &str = concat!("#!lua flags=allow-oom\n", include_str!("revoke.lua"));
+const COUNT: &str = "#!lua flags=no-writes\nreturn {redis.call('HLEN', KEYS[1]), tonumber(redis.call('TIME')[1])}";
 /// Part of the probe's error.
 pub(super) const IS_CLUSTER: &str = "part of a Redis Cluster";
 /// The hash tag of the revocations. No channel has this name, because it has no namespace.
 pub(super) const REVOCATIONS_TAG: &str = "revocations";
-/// A history that no relay uses stays at least this long.
+/// A history that no relay uses stays at least this long. One that never had a message stays no longer (`read.lua`).
 const EXPIRY_MS_MIN: u64 = 600_000;
 /// Lua computes exactly with sums of two such numbers.
 const NUMBER_MAX: u64 = 1 << 52;
@@ -132,9 +128,12 @@ impl Scripts {
     }
 
     /// Its reply starts with the replication id. A replica refuses it.
-    pub(super) fn probe(is_cluster: bool, is_first: bool) -> Call {
-        let mut call = Call::of(&["EVAL", PROBE, "0"]);
+    pub(super) fn probe(&self, is_cluster: bool, is_first: bool, needs_key: bool) -> Call {
+        let (mut call, key) = (Call::of(&["EVAL", PROBE]), self.key(REVOCATIONS_TAG));
+        call.add([u8::from(needs_key)]);
+        call.add(needs_key.then_some(&key));
         call.add([is_cluster, is_first].map(u8::from));
+        call.add([key]);
         call
     }
 
@@ -158,11 +157,18 @@ impl Scripts {
         call
     }
 
-    pub(super) fn revoke(&self, Revoke { user, revocation, .. }: &Revoke) -> Call {
+    /// Its reply is the size of the hash of revocations, and the engine's Unix time in seconds.
+    pub(super) fn count_revocations(&self) -> Call {
+        Call::of(&["EVAL", COUNT, "1", &self.key(REVOCATIONS_TAG)])
+    }
+
+    /// `known` is this node's entry of the user, or empty. The change applies to that if the engine has lost it.
+    pub(super) fn revoke(&self, Revoke { user, revocation, .. }: &Revoke, known: String) -> Call {
         let Some(Revocation { not_before, expires }) = *revocation else {
-            return self.revocations("lift", [user.to_string()]);
+            return self.revocations("lift", [user.to_string(), known]);
         };
-        self.revocations("revoke", [user.to_string(), not_before.to_string(), expires.min(NUMBER_MAX).to_string()])
+        let times = [not_before, expires.min(NUMBER_MAX)].map(|time| time.to_string());
+        self.revocations("revoke", [user.to_string(), known].into_iter().chain(times))
     }
 
     fn start(&mut self, is_append: bool, history: &History, digests: &[u128]) -> Call {

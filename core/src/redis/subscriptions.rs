@@ -1,4 +1,7 @@
 //! The channels whose notifications the link has asked for. Each is followed on one primary at a time.
+//!
+//! If the primary refuses a subscription, as a full Redis 8 does, the channel is polled: its reads go ahead, and a second later its
+//! followers read again, which asks for a new subscription.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -18,7 +21,8 @@ use crate::peer_message::engine::FollowId;
 
 /// How often a followed channel is read, which renews its expiry and checks its end.
 const CHECK_INTERVAL: Duration = Duration::from_secs(200);
-/// How long a subscription outlasts its followers, so that the next poll needs no new one.
+/// How long a subscription outlasts its followers, so that the next poll needs no new one. A refused one ends as long
+/// after its first page.
 const LINGER: Duration = Duration::from_secs(1);
 /// The memory for notifications that wait for a page. A channel that exceeds it is read again.
 const HELD_BYTES_MAX: usize = 64 << 20;
@@ -32,8 +36,9 @@ struct Subscription {
     serial: u64,
     /// The reads that wait for the confirmation. `None` once that has arrived.
     unconfirmed: Option<Vec<WaitingRead>>,
+    is_refused: bool,
     followers: Followers,
-    /// When it is checked, or ended if it is idle.
+    /// When it is checked, or ended if it is idle or was refused.
     due: Time,
 }
 
@@ -75,6 +80,7 @@ impl Subscriptions {
             address: address.clone(),
             serial: cx.subscribe(address, name.as_str()),
             unconfirmed: (!mutant!(ReadsBeforeSubscribing)).then(Vec::new),
+            is_refused: false,
             followers: Followers::default(),
             due: Time::MAX,
         });
@@ -85,7 +91,9 @@ impl Subscriptions {
         }
         subscription.followers.start_read();
         let serial = subscription.serial;
-        self.set_timer(&name, cx.now + CHECK_INTERVAL);
+        if !subscription.is_refused {
+            self.set_timer(&name, cx.now + CHECK_INTERVAL);
+        }
         Some((read, serial))
     }
 
@@ -152,24 +160,14 @@ impl Subscriptions {
         names.iter().for_each(|name| self.end(cx, name));
     }
 
-    /// Returns the reads that have waited for the subscription in vain.
-    pub(super) fn on_settled(
-        &mut self,
-        cx: &mut Context,
-        tag: &str,
-        serial: u64,
-        is_confirmed: bool,
-    ) -> Vec<WaitingRead> {
-        let Some(subscription) = self.all.get_mut(tag).filter(|it| it.serial == serial) else { return Vec::new() };
+    /// Releases the reads that have waited for the subscription. If it was refused because its slot has moved, they follow the slot.
+    pub(super) fn on_settled(&mut self, now: Time, tag: &str, serial: u64, is_confirmed: bool) {
+        let Some(subscription) = self.all.get_mut(tag).filter(|it| it.serial == serial) else { return };
         let (name, reads) = (subscription.history.name.clone(), subscription.unconfirmed.take().unwrap_or_default());
-        if !is_confirmed {
-            self.remove(cx, &name);
-            return reads;
-        }
+        subscription.is_refused = !is_confirmed;
         // This ends the subscription if its reads expire.
-        self.set_timer(&name, cx.now + if mutant!(ReadsBeforeSubscribing) { CHECK_INTERVAL } else { REQUEST_WAIT });
+        self.set_timer(&name, now + if mutant!(ReadsBeforeSubscribing) { CHECK_INTERVAL } else { REQUEST_WAIT });
         self.released.extend(reads);
-        Vec::new()
     }
 
     /// A confirmed subscription ends like this when its slot has moved. Those that the link has ended have no entry.
@@ -204,7 +202,7 @@ impl Subscriptions {
             && let Some((_, name)) = self.timers.pop_first()
             && let Some(subscription) = self.all.get(&name)
         {
-            if subscription.followers.is_idle() && subscription.unconfirmed.is_none() {
+            if subscription.is_refused || subscription.followers.is_idle() && subscription.unconfirmed.is_none() {
                 self.end(cx, &name);
             } else if !mutant!(NeverChecksEnd) {
                 self.checks.entry(subscription.address.clone()).or_default().push_back(name.clone());
@@ -222,10 +220,10 @@ impl Subscriptions {
 
     /// Sends a channel's followers what is in order.
     fn deliver(&mut self, cx: &mut Context, name: &ChannelName) {
-        let Some(Subscription { followers, due, .. }) = self.all.get_mut(name) else { return };
+        let Some(Subscription { followers, due, is_refused, .. }) = self.all.get_mut(name) else { return };
         self.held_bytes -= followers.deliver(cx.now, &mut cx.outbox);
         _ = if followers.has_pages() { self.waiting.insert(name.clone()) } else { self.waiting.remove(name) };
-        if followers.is_idle() && *due > cx.now + LINGER {
+        if (*is_refused || followers.is_idle()) && *due > cx.now + LINGER {
             self.set_timer(name, cx.now + LINGER);
         }
     }

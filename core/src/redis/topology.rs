@@ -203,12 +203,10 @@ impl Topology {
         }
     }
 
-    /// An announced server has the scheme and the credentials of the first URL.
     fn servers_at(&self, address: &Address) -> Vec<BridgeServer> {
-        let configured = self.settings.servers();
         match address {
-            Address::Configured => configured.to_vec(),
-            Address::Announced(host, port) => configured.first().map(|it| it.at(host, *port)).into_iter().collect(),
+            Address::Configured => self.settings.servers().to_vec(),
+            Address::Announced(host, port) => self.settings.announced(host, *port).into_iter().collect(),
         }
     }
 }

@@ -1,5 +1,8 @@
 //! `WRS_BRIDGE`: the NATS or Redis servers that a node connects to.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
 use percent_encoding::percent_decode_str;
 
 use super::value::Read;
@@ -20,6 +23,22 @@ pub enum BridgeSystem {
     Redis,
 }
 
+#[derive(Clone, Debug)]
+struct Credentials {
+    user: Option<String>,
+    password: Option<Secret>,
+}
+
+impl Credentials {
+    /// Both are percent-encoded, and absent if they are empty.
+    fn read(user: &str, password: &str) -> Option<Self> {
+        let decode = |text| percent_decode_str(text).decode_utf8().ok().map(String::from);
+        let user = Some(decode(user)?).filter(|user| !user.is_empty());
+        let password = Some(decode(password)?).filter(|password| !password.is_empty()).map(Secret::new);
+        Some(Credentials { user, password })
+    }
+}
+
 /// One URL of `WRS_BRIDGE`.
 #[derive(Clone, Debug)]
 pub struct BridgeServer {
@@ -29,6 +48,8 @@ pub struct BridgeServer {
     url: String,
     user: Option<String>,
     password: Option<Secret>,
+    /// The names besides `host` that its certificate may cover.
+    aliases: Vec<String>,
 }
 
 impl BridgeServer {
@@ -50,14 +71,12 @@ impl BridgeServer {
         let NodeAddress { host, port } = NodeAddress::parse(address).filter(|_| path.is_empty() || is_database)?;
         let port = port.unwrap_or(default_port);
         let (user, password) = credentials.split_once(':').unwrap_or(("", credentials));
-        let decode = |text| percent_decode_str(text).decode_utf8().ok().map(String::from);
-        let user = Some(decode(user)?).filter(|user| !user.is_empty());
-        let password = Some(decode(password)?).filter(|password| !password.is_empty()).map(Secret::new);
-        Some((system, BridgeServer { url: url_of(&scheme, &host, port), host, port, is_tls, user, password }))
+        let (Credentials { user, password }, url) = (Credentials::read(user, password)?, url_of(&scheme, &host, port));
+        Some((system, BridgeServer { url, host, port, is_tls, user, password, aliases: Vec::new() }))
     }
 
     /// A server at another address, with the same scheme and credentials.
-    pub(crate) fn at(&self, host: &str, port: u16) -> Self {
+    fn at(&self, host: &str, port: u16) -> Self {
         let scheme = self.url.split(':').next().unwrap_or_default();
         BridgeServer { url: url_of(scheme, host, port), host: host.to_owned(), port, ..self.clone() }
     }
@@ -65,6 +84,11 @@ impl BridgeServer {
     /// The host name or IP address.
     pub fn host(&self) -> &str {
         &self.host
+    }
+
+    /// The names of which its certificate must cover one, starting with [`BridgeServer::host`].
+    pub fn certificate_names(&self) -> impl Iterator<Item = &str> {
+        std::iter::once(&self.host).chain(&self.aliases).map(String::as_str)
     }
 
     /// The port.
@@ -102,6 +126,8 @@ pub struct BridgeSettings {
     prefix: String,
     trusts_users: bool,
     sentinel: Option<String>,
+    /// `None` if the Sentinels have those of their URLs, like the primary.
+    sentinel_credentials: Option<Credentials>,
 }
 
 impl BridgeSettings {
@@ -112,6 +138,7 @@ impl BridgeSettings {
 
     fn read_list(text: &str, has_sentinels: bool) -> Read<Self> {
         let (mut sentinel, redis_port) = (None, if has_sentinels { 26_379 } else { 6_379 });
+        let (mut sentinel_user, mut sentinel_password) = (None, None);
         let invalid = || {
             format!(
                 "must be up to {URLS_MAX} URLs such as nats://HOST:PORT or redis://USER:PASSWORD@HOST:PORT, with the scheme \
@@ -131,6 +158,8 @@ impl BridgeSettings {
                     Some(("prefix", value)) => (&mut prefix, value),
                     Some(("users", value)) => (&mut users, value),
                     Some(("sentinel", name)) if has_sentinels && !name.is_empty() => (&mut sentinel, name),
+                    Some(("sentinel_user", value)) if has_sentinels => (&mut sentinel_user, value),
+                    Some(("sentinel_password", value)) if has_sentinels => (&mut sentinel_password, value),
                     _ => return Err("must have no parameters other than prefix=NAME and users=true".to_owned()),
                 };
                 if *slot.get_or_insert(value) != value {
@@ -148,12 +177,20 @@ impl BridgeSettings {
         if trusts_users && system == BridgeSystem::Redis {
             return Err("must not have users=true with Redis, whose messages have no headers".to_owned());
         }
+        let sentinel_credentials = match (sentinel_user.unwrap_or_default(), sentinel_password) {
+            ("", None) => None,
+            (user, Some(password)) if user.is_empty() || !password.is_empty() => {
+                Some(Credentials::read(user, password).ok_or_else(invalid)?)
+            }
+            _ => return Err(invalid()),
+        };
         Ok(BridgeSettings {
             system,
             servers,
             prefix: prefix.to_owned(),
             trusts_users,
             sentinel: sentinel.map(String::from),
+            sentinel_credentials,
         })
     }
 
@@ -173,7 +210,8 @@ impl BridgeSettings {
         settings.filter(|it| it.system == BridgeSystem::Redis && !has_parameter("users=")).ok_or_else(|| {
             format!(
                 "must be up to {URLS_MAX} URLs such as redis://USER:PASSWORD@HOST:PORT or rediss://HOST, with no parameters \
-                 other than prefix=NAME and sentinel=NAME; percent-encode special characters in a password"
+                 other than prefix=NAME and sentinel=NAME, which sentinel_password=PASSWORD and then sentinel_user=USER may \
+                 accompany; percent-encode special characters in a password"
             )
         })
     }
@@ -185,6 +223,26 @@ impl BridgeSettings {
 
     pub(crate) fn servers(&self) -> &[BridgeServer] {
         &self.servers
+    }
+
+    /// The servers that are asked for the primaries. Sentinels can have credentials of their own.
+    pub(crate) fn locators(&self) -> Vec<BridgeServer> {
+        let locator = |server: &BridgeServer| match self.sentinel_credentials.clone() {
+            Some(Credentials { user, password }) => BridgeServer { user, password, ..server.clone() },
+            None => server.clone(),
+        };
+        self.servers.iter().map(locator).collect()
+    }
+
+    /// A server that Sentinels or a cluster have named. It has the scheme and the credentials of the first URL. Certificates rarely
+    /// cover IP addresses, which Redis announces by default, so the configured hosts stand in for those.
+    pub(crate) fn announced(&self, host: &str, port: u16) -> Option<BridgeServer> {
+        let mut server = self.servers.first()?.at(host, port);
+        if host.parse::<IpAddr>().is_ok() {
+            let hosts: BTreeSet<_> = self.servers.iter().map(BridgeServer::host).filter(|it| *it != host).collect();
+            server.aliases = hosts.into_iter().map(String::from).collect();
+        }
+        Some(server)
     }
 
     pub(crate) fn prefix(&self) -> &str {
@@ -256,6 +314,34 @@ mod tests {
         assert_eq!((primary.url(), primary.password().map(Secret::expose)), ("rediss://[::1]:7", Some(&b"secret"[..])));
         assert!(BridgeSettings::read("redis://a?sentinel=main").is_err());
         assert!(BridgeSettings::read_engine("redis://a?sentinel=").is_err());
+    }
+
+    #[test]
+    fn sentinels_can_have_credentials_of_their_own() {
+        let credentials = |server: &BridgeServer| {
+            let password = server.password().map(|it| String::from_utf8_lossy(it.expose()).into_owned());
+            format!("{}:{}", server.user().unwrap_or("-"), password.as_deref().unwrap_or("-"))
+        };
+        for (query, expected) in [
+            ("", "wrs:one"),
+            ("&sentinel_password=", "-:-"),
+            ("&sentinel_password=t%26o", "-:t&o"),
+            ("&sentinel_user=ada&sentinel_password=two", "ada:two"),
+        ] {
+            let engine = BridgeSettings::read_engine(&format!("redis://wrs:one@a?sentinel=main{query}")).unwrap();
+            assert_eq!(credentials(&engine.locators()[0]), expected);
+            assert_eq!(credentials(&engine.announced("b", 1).unwrap()), "wrs:one");
+        }
+        for query in ["sentinel_password=two", "sentinel=main&sentinel_user=ada"] {
+            assert!(BridgeSettings::read_engine(&format!("redis://a?{query}")).is_err(), "{query}");
+        }
+    }
+
+    #[test]
+    fn the_configured_hosts_stand_in_for_an_announced_ip_address_only() {
+        let engine = BridgeSettings::read_engine("rediss://a:1 rediss://a:2 rediss://b").unwrap();
+        let names = |host| engine.announced(host, 1).unwrap().certificate_names().collect::<Vec<_>>().join(" ");
+        assert_eq!(["10.0.0.1", "::1", "c"].map(names), ["10.0.0.1 a b", "::1 a b", "c"]);
     }
 
     #[test]

@@ -10,6 +10,8 @@ use wrs_core::shared::{Call, Reply};
 use super::history::{History, Limits};
 
 pub const REVOCATIONS: &str = "wrs:{revocations}";
+pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+const NO_REPLICAS: &str = "NOREPLICAS Not enough good replicas to write.";
 const SLOTS: u16 = 16_384;
 const SENTINEL_PORT: u16 = 26_379;
 /// Primary `n` listens on this port plus `n`, or 10 higher after an odd number of failovers.
@@ -70,6 +72,10 @@ pub struct Engine {
     /// The text of every message that was ever appended, in order.
     pub appended: Vec<String>,
     pub redirects: usize,
+    /// Like Redis 8 at `maxmemory`, it refuses appends and subscriptions.
+    pub is_full: bool,
+    /// As with `min-replicas-to-write`.
+    pub refuses_writes: bool,
 }
 
 fn slot_of(key: &str) -> u16 {
@@ -119,6 +125,8 @@ impl Engine {
             notices,
             appended,
             redirects: 0,
+            is_full: false,
+            refuses_writes: false,
         }
     }
 
@@ -148,6 +156,13 @@ impl Engine {
 
     pub fn flush_scripts(&mut self, primary: usize) {
         self.primaries[primary].has_scripts = false;
+    }
+
+    /// As an eviction does, without a notification.
+    pub fn lose_revocations(&mut self) {
+        for primary in &mut self.primaries {
+            primary.keys.remove(REVOCATIONS);
+        }
     }
 
     /// Replaces a primary with one that lacks the newest `lost` messages of each history, and with any also the revocations. Returns
@@ -227,10 +242,18 @@ impl Engine {
                 here.into_iter().for_each(|primary| primary.has_scripts = true);
                 Reply::Other
             }
+            ["EVAL", script, ..] if self.refuses_writes && !script.starts_with("#!lua flags=no-writes") => {
+                error(NO_REPLICAS)
+            }
             ["EVAL", _, "0", ..] => Reply::Array(vec![text(here.ok_or(error("READONLY replica"))?.replication_id)]),
             ["EVAL", _, "1", key, operation, _, ref rest @ ..] => {
                 let primary = self.route(port, key, asks, false)?;
                 self.change_revocations(primary, operation, rest)
+            }
+            ["EVAL", _, "1", key] => {
+                let primary = self.route(port, key, asks, false)?;
+                let count = self.primaries[primary].keys.get(key).map_or(0, |value| value.users.len());
+                Reply::Array(integers([count as u64, self.millis / 1_000]))
             }
             ["HSCAN", key, cursor, ..] => {
                 let primary = self.route(port, key, asks, false)?;
@@ -251,13 +274,25 @@ impl Engine {
                 else {
                     return Err(error("NOSCRIPT No matching script"));
                 };
+                let (limits, is_read) =
+                    (Limits { size, bytes, ttl, now: self.millis }, arguments[5].parse::<usize>().is_err());
+                let refusal = self.refuses_writes.then_some(NO_REPLICAS).or(self.is_full.then_some(OUT_OF_MEMORY));
+                match refusal {
+                    Some(refusal) if !is_read => return Err(error(refusal)),
+                    Some(_) if !keys.contains_key(key) => {
+                        let mut unstored = History::default();
+                        unstored.log = replication_id;
+                        return Ok(unstored.read(limits, &arguments[5..]));
+                    }
+                    _ => {}
+                }
                 let value =
                     keys.entry(key.to_owned()).or_insert(Value { replication_id: u64::MAX, ..Value::default() });
                 if std::mem::replace(&mut value.replication_id, replication_id) != replication_id {
                     value.history.log = log;
                 }
-                let (history, limits) = (&mut value.history, Limits { size, bytes, ttl, now: self.millis });
-                if arguments[5].parse::<usize>().is_err() {
+                let history = &mut value.history;
+                if is_read {
                     return Ok(history.read(limits, &arguments[5..]));
                 }
                 let (reply, rows) = history.append(limits, key_names, &raw[8 + key_names.len()..]);
@@ -283,6 +318,14 @@ impl Engine {
     }
 
     fn change_revocations(&mut self, primary: usize, operation: &str, arguments: &[&str]) -> Reply {
+        let mut arguments = arguments.to_vec();
+        // A change comes with the relay's entry of its user.
+        if operation != "restore" {
+            let known = arguments.remove(1);
+            if !known.is_empty() {
+                self.change_revocations(primary, "restore", &[arguments[0], known]);
+            }
+        }
         let Primary { port, ref mut keys, .. } = self.primaries[primary];
         let users = &mut keys.entry(REVOCATIONS.to_owned()).or_default().users;
         let mut reply = Reply::Integer(0);

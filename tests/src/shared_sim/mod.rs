@@ -1,7 +1,8 @@
 //! Simulates relays with shared channels on a model of their engine.
 //!
 //! Each round has faults for some seconds: replies and notifications are delayed or dropped, connections break, primaries fail over
-//! and lose data, and slots move. Then everything heals, and these must hold:
+//! and lose data, revocations are evicted, and slots move. Then everything heals, except that an engine may stay full or refuse
+//! writes, and these must hold:
 //! - Every subscriber has its channel's newest message. It has skipped or repeated none, and a cursor names one message.
 //! - A message with a receipt was stored once, one that was refused never, and those of one publisher in their order.
 //! - All relays enforce the same revocations, which include the last confirmed change of each user.
@@ -118,7 +119,7 @@ impl World {
         let World { random, engine, relays, .. } = self;
         let (relay, channel) = (random.below(RELAYS) as usize, format!("room:{}", random.below(CHANNELS)));
         let primary = random.below(engine.primaries() as u64) as usize;
-        match random.weighted(&[800, 120, 30, 10, 3, 3, 20, 14]) {
+        match random.weighted(&[800, 120, 30, 10, 3, 3, 20, 14, 10, 2]) {
             1 => (0..random.between(1, 3)).for_each(|_| self.publishers[relay].publish(relays, &channel)),
             2 => {
                 let index = random.below(self.subscribers.len() as u64) as usize;
@@ -144,6 +145,8 @@ impl World {
                     .entry(user)
                     .or_insert_with(|| (Connection::request(relays, relay, &target, API_TOKEN, &body), bans));
             }
+            8 => (engine.is_full, engine.refuses_writes) = (random.chance(150_000), random.chance(100_000)),
+            9 => engine.lose_revocations(),
             _ => {}
         }
     }
@@ -173,6 +176,8 @@ impl World {
         if let Some(late) = self.subscribers.iter().find(|it| !it.has(self.engine.newest(&key_of(&it.channel)))) {
             return Err(format!("a subscriber of {} has stalled", late.channel));
         }
+        // Lost revocations cannot be written back without this.
+        self.engine.refuses_writes = false;
         let banned = self.engine.banned();
         for user in USERS {
             let expected = self.expected_bans.get(user).copied().unwrap_or(banned.contains(user));

@@ -9,7 +9,7 @@ use wrs_core::id::ShardId;
 use wrs_core::shared::{Call, Link, Push, Reply, Request, SessionId};
 use wrs_core::time::Time;
 
-use super::engine::{Engine, Kind, Notice, REVOCATIONS};
+use super::engine::{Engine, Kind, Notice, OUT_OF_MEMORY, REVOCATIONS};
 use crate::in_memory::{EngineHost, Node, START};
 use crate::sim::random::Random;
 
@@ -215,6 +215,10 @@ impl Session {
                     }
                     Some(Err(error)) => {
                         errors.push(error);
+                        continue;
+                    }
+                    Some(Ok(_)) if command == "SSUBSCRIBE" && engine.is_full => {
+                        errors.push(Reply::Error(OUT_OF_MEMORY.to_owned()));
                         continue;
                     }
                     Some(Ok(_)) if command == "SSUBSCRIBE" => {

@@ -71,15 +71,29 @@ pub(crate) async fn connect(server: &BridgeServer) -> Result<(MultiplexedConnect
 
 /// The library's own TLS would not fall back to the built-in certificate authorities.
 async fn open(server: &BridgeServer) -> Result<Box<dyn Stream>, String> {
+    if !server.is_tls() {
+        return Ok(Box::new(open_tcp(server).await?));
+    }
+    let connector = TlsConnector::from(Arc::new(tls::client_config(tls::trusted())?));
+    let mut failure = String::new();
+    for name in server.certificate_names() {
+        let name = ServerName::try_from(name.to_owned()).map_err(|error| error.to_string())?;
+        let error = match connector.connect(name, open_tcp(server).await?).await {
+            Ok(stream) => return Ok(Box::new(stream)),
+            Err(error) => error,
+        };
+        failure = tls::describe(&error).unwrap_or_else(|| format!("TLS: {error}"));
+        if !tls::is_wrong_name(&error) {
+            break;
+        }
+    }
+    Err(failure)
+}
+
+async fn open_tcp(server: &BridgeServer) -> Result<TcpStream, String> {
     let tcp = TcpStream::connect((server.host(), server.port())).await.map_err(|error| error.to_string())?;
     tcp.set_nodelay(true).map_err(|error| error.to_string())?;
-    if !server.is_tls() {
-        return Ok(Box::new(tcp));
-    }
-    let name = ServerName::try_from(server.host().to_owned()).map_err(|error| error.to_string())?;
-    let connector = TlsConnector::from(Arc::new(tls::client_config(tls::trusted())?));
-    let failed = |error| tls::describe(&error).unwrap_or_else(|| format!("TLS: {error}"));
-    Ok(Box::new(connector.connect(name, tcp).await.map_err(failed)?))
+    Ok(tcp)
 }
 
 fn describe(error: RedisError) -> String {

@@ -65,6 +65,13 @@ pub(crate) fn describe(error: &io::Error) -> Option<String> {
     Some(format!("TLS: {why}"))
 }
 
+/// Whether a certificate was refused because it does not cover the requested name.
+pub(crate) fn is_wrong_name(error: &io::Error) -> bool {
+    use CertificateError::{NotValidForName, NotValidForNameContext};
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
+    matches!(cause, Some(rustls::Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. })))
+}
+
 fn describe_certificate(error: &CertificateError) -> String {
     use CertificateError as E;
     match error {
