@@ -284,6 +284,11 @@ impl Channel {
         !self.is_durable() && !self.shared
     }
 
+    /// Whether messages can arrive that no publisher on this cluster has sent to it.
+    pub(crate) fn has_indirect_writers(&self) -> bool {
+        self.shared || self.feed.is_some()
+    }
+
     /// Its name, if wildcards can match it.
     pub(crate) fn name_for_wildcards(&self) -> Option<&ChannelName> {
         self.name.as_ref().filter(|_| self.pattern == Pattern::PubSub && self.feed.is_none() && !self.shared)

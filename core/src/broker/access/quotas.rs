@@ -79,7 +79,7 @@ fn start_sweep(bus: &mut Bus) {
 }
 
 pub(in crate::broker) fn on_timer(bus: &mut Bus) {
-    let (mut timer, at) = (None, bus.common.quotas.sweep(bus.now));
+    let (mut timer, at) = (None, bus.common.quotas.sweep(bus.now, bus.config.list_chunk));
     bus.set_timer(&mut timer, Timer::MessageRates, at);
     bus.common.quotas.timer = timer;
 }

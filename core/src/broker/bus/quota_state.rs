@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::auth::account::Account;
+use crate::base::allowance::scaled;
 use crate::base::id::{ChannelId, ConnId, ShardId};
 use crate::base::time::Time;
 use crate::model::catalogue::Catalogue;
@@ -121,10 +122,11 @@ impl Quotas {
     }
 
     /// Removes some of the meters that are full again. Returns when to continue.
-    pub(in crate::broker) fn sweep(&mut self, now: Time) -> Option<Time> {
+    pub(in crate::broker) fn sweep(&mut self, now: Time, list_chunk: usize) -> Option<Time> {
+        let step = scaled(STEP, list_chunk);
         let from = self.swept.take().map_or(std::ops::Bound::Unbounded, std::ops::Bound::Excluded);
-        let visited: Vec<_> = self.meters.range((from, std::ops::Bound::Unbounded)).take(STEP).collect();
-        self.swept = visited.get(STEP - 1).map(|(key, _)| (*key).clone());
+        let visited: Vec<_> = self.meters.range((from, std::ops::Bound::Unbounded)).take(step).collect();
+        self.swept = visited.get(step - 1).map(|(key, _)| (*key).clone());
         let idle: Vec<_> =
             visited.into_iter().filter(|(_, meter)| meter.full_at <= now).map(|(key, _)| key.clone()).collect();
         idle.iter().for_each(|key| _ = self.meters.remove(key));

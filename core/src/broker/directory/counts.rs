@@ -110,7 +110,7 @@ pub(in crate::broker) fn is_kept_by_readers(bus: &Bus, channel: ChannelId) -> bo
     let is_imported = || bus.router.exports.as_ref().is_some_and(|it| it.imported(bus.catalogue, channel).is_some());
     bus.catalogue.is(channel, |it| {
         let is_stream = it.closable && it.timeout_ms.is_some();
-        it.name.is_some() && (!is_stream || it.shared || it.feed.is_some() || is_imported())
+        it.name.is_some() && (!is_stream || it.has_indirect_writers() || is_imported())
     })
 }
 

@@ -17,7 +17,7 @@ use crate::codec::frame;
 use crate::model::feed::FeedKey;
 
 /// The most sources of one read, which takes the storage thread a few milliseconds.
-const READ_SOURCES: u32 = 1_024;
+const READ_SOURCES: usize = 1_024;
 
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
@@ -97,7 +97,7 @@ impl Disk {
             self.cancel_backlog_read(bus, feed);
             self.write_newer(bus, ChannelKey(feed.0), copied, Write::Confirm(feed));
         } else if backlog.copied.is_empty() {
-            self.read_backlog(bus, feed, READ_SOURCES);
+            self.read_backlog(bus, feed, bus.scaled(READ_SOURCES) as u32);
         }
         has_ready
     }

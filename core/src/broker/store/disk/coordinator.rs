@@ -211,7 +211,7 @@ impl Coordinator {
     /// The next requests of the leader's node about the data of deleted channels.
     pub(super) fn next_deletions(&mut self, bus: &Bus) -> Vec<Step> {
         let may_start = self.overview.local.leadership.is_some() && !self.is_proposing;
-        self.tombstones.step(bus.now, bus.catalogue, may_start)
+        self.tombstones.step(bus, may_start)
     }
 
     pub(super) fn tombstones(&mut self) -> &mut Tombstones {

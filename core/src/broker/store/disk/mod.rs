@@ -289,10 +289,11 @@ impl Disk {
         for (ticket, purpose) in self.session.expire_queries(bus.now, persists) {
             self.fail_query(bus, ticket, purpose);
         }
-        for channel in std::iter::from_fn(|| self.following.next_interrupted()).take(RESTARTS_PER_ITERATION) {
+        for channel in std::iter::from_fn(|| self.following.next_interrupted()).take(bus.scaled(RESTARTS_PER_ITERATION))
+        {
             bus.report_store(StoreEvent::Interrupted(channel));
         }
-        if self.following.has_interrupted() || self.settings_sync.has_work() {
+        if self.following.has_interrupted() || self.settings_sync.has_work(bus) {
             self.wake_at(bus, next_iteration(bus.now));
         } else if is_coordinating || self.session.is_waiting() {
             self.wake_at(bus, bus.now + CHECK_INTERVAL);

@@ -42,8 +42,8 @@ impl SettingsSync {
     }
 
     /// Whether the next iteration can continue the pass.
-    pub(super) fn has_work(&self) -> bool {
-        self.pass.is_some() && self.writes < STEP
+    pub(super) fn has_work(&self, bus: &Bus) -> bool {
+        self.pass.is_some() && self.writes < bus.scaled(STEP)
     }
 
     /// Returns the next writes. `leadership` is this node's own.
@@ -56,7 +56,7 @@ impl SettingsSync {
             (self.leadership, self.outdated) = (leadership, BTreeSet::new());
             self.restart();
         }
-        let room = STEP.saturating_sub(self.writes);
+        let room = bus.scaled(STEP).saturating_sub(self.writes);
         let mut channels: Vec<ChannelId> = std::iter::from_fn(|| self.outdated.pop_first()).take(room).collect();
         if let Some(from) = self.pass.filter(|_| channels.len() < room) {
             let next = bus.catalogue.storage_keys().iter_from(from.as_ref()).map(|(id, _)| *id);

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::base::time::Time;
+use crate::broker::bus::Bus;
 use crate::model::catalogue::Catalogue;
 use crate::model::feed::EXPIRY_DELAY_MAX;
 
@@ -58,7 +59,8 @@ impl Tombstones {
     }
 
     /// Returns the next requests. `may_start`: this node leads the partition, and the catalogue has the result of the last batch.
-    pub(super) fn step(&mut self, now: Time, catalogue: &Catalogue, may_start: bool) -> Vec<Step> {
+    pub(super) fn step(&mut self, bus: &Bus, may_start: bool) -> Vec<Step> {
+        let (now, catalogue) = (bus.now, bus.catalogue);
         let (all, mut steps) = (&catalogue.storage().tombstones, Vec::new());
         if self.discarded.len() > all.len() || self.awaited.len() > all.len() {
             self.discarded.retain(|key| all.contains(key));
@@ -66,7 +68,7 @@ impl Tombstones {
         }
         if may_start && self.batch.is_empty() && self.purged.is_empty() {
             let is_due = |key: &u64| self.awaited.get(key).is_none_or(|it| it.next_check <= now);
-            self.batch = all.iter().copied().filter(is_due).take(BATCH_MAX).collect();
+            self.batch = all.iter().copied().filter(is_due).take(bus.scaled(BATCH_MAX)).collect();
             self.expiry = catalogue.last_expiry();
             if mutant!(PurgesWithoutDeleting) {
                 self.purged.extend(std::mem::take(&mut self.batch));

@@ -23,7 +23,7 @@ use crate::peer_message::{LIST_MAX, Ticket, Wanted};
 /// How often replicas get the positions that have advanced. After a failover, what was copied since is copied again.
 const SAVE_INTERVAL: Duration = Duration::from_millis(100);
 /// The most messages of a source that is behind in one turn.
-const TURN_MESSAGES: u64 = 256;
+const TURN_MESSAGES: usize = 256;
 
 #[derive(Debug)]
 pub(in crate::broker::store) struct Backlog {
@@ -141,7 +141,7 @@ impl Backlog {
     ) -> Option<Waiting> {
         let committed = memory.committed(source)?;
         let next = self.next(memory, source).filter(|next| next.offset < committed)?;
-        let wanted = Wanted { limit: TURN_MESSAGES, ..position_of(Since::Cursor(next)) };
+        let wanted = Wanted { limit: bus.scaled(TURN_MESSAGES) as u64, ..position_of(Since::Cursor(next)) };
         let page = memory.log(source)?.page(Ticket(0), &wanted, committed, bus.now);
         self.queued.insert(source, after(page.before, &page.frames));
         self.behind.extend(page.more.then_some(source));
