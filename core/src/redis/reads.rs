@@ -122,7 +122,13 @@ impl Reads {
             (SentRead::Check(name, serial), _) => {
                 return match reply.and_then(|reply| decode_page(reply, &CHECK)) {
                     Some(page) => subscriptions.end_read(cx, &name, serial, Some((None, page))),
-                    None if subscriptions.is_current(&name, serial) => subscriptions.end(cx, &name),
+                    None if subscriptions.is_current(&name, serial) => {
+                        // The readers' next read gets an error too, and follows it if it is a redirect.
+                        if let Some(reply) = reply.filter(|reply| !matches!(reply, Reply::Error(_))) {
+                            cx.reports.add_error(reply.complaint());
+                        }
+                        subscriptions.end(cx, &name)
+                    }
                     None => {}
                 };
             }
