@@ -143,9 +143,10 @@ impl Rig {
         self.node.record();
         self.node.turn(conn, &request);
         self.settle();
-        let written = String::from_utf8_lossy(&self.node.take_recording()).into_owned();
-        if written.matches("\"cursor\":").count() as u64 != units {
-            return Err(format!("no {units} receipts: {written}"));
+        let written = self.node.take_recording();
+        let text = String::from_utf8_lossy(&written);
+        if text.matches("\"cursor\":").count() as u64 != units {
+            return Err(format!("no {units} receipts: {text}"));
         }
         Ok(Box::new(move || {
             let before = self.node.written();
