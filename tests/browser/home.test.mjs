@@ -4,21 +4,13 @@ import assert from 'node:assert/strict';
 import { execFileSync, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { mkdtempSync, rmSync, symlinkSync } from 'node:fs';
-import { createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { eventually, runInConsole, startBrowser, visit, withoutChromium } from './browser.mjs';
 import { BINARY, startNode } from './node_of_wrs.mjs';
 import { PATIENCE_MS } from './users.mjs';
-
-async function freePort() {
-  const listener = createServer().listen(0, '127.0.0.1');
-  await once(listener, 'listening');
-  const { port } = listener.address();
-  await once(listener.close(), 'close');
-  return String(port);
-}
+import { freePort } from './ports.mjs';
 
 describe('home page', { skip: withoutChromium }, () => {
   let node;
@@ -33,7 +25,7 @@ describe('home page', { skip: withoutChromium }, () => {
 
     const cwd = mkdtempSync(join(tmpdir(), 'wrs-home-'));
     symlinkSync(resolve(BINARY), join(cwd, 'wrs'));
-    const env = { PATH: `${cwd}:${process.env.PATH}`, WRS_API_PORT: await freePort(), WRS_NODE_PORT: '0' };
+    const env = { PATH: `${cwd}:${process.env.PATH}`, WRS_API_PORT: String(await freePort()), WRS_NODE_PORT: '0' };
     const run = (command) => execFileSync('bash', ['-c', command], { cwd, env, encoding: 'utf8', stdio: 'pipe' });
     run(init);
     const server = spawn('bash', ['-c', `exec ${serve}`], { cwd, env, stdio: 'ignore' });

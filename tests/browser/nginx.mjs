@@ -3,10 +3,11 @@
 import { spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
-import { connect, createServer } from 'node:net';
+import { connect } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { createCertificate } from './certificate.mjs';
+import { freePort } from './ports.mjs';
 
 const SAMPLE = new URL('../../deploy/nginx.conf', import.meta.url);
 const START_MS_MAX = 10000;
@@ -16,15 +17,6 @@ const NGINX = ['nginx', '/usr/sbin/nginx'].find((command) => spawnSync(command, 
 
 // The reason to skip, or false.
 export const withoutNginx = NGINX ? false : 'there is no nginx';
-
-async function freePort() {
-  const server = createServer().listen(0, '127.0.0.1');
-  await once(server, 'listening');
-  const { port } = server.address();
-  server.close();
-  await once(server, 'close');
-  return port;
-}
 
 // The service is at `path`, `/` or `/relay/`.
 export async function startNginx(node, path, { tls = false } = {}) {

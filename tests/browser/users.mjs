@@ -7,6 +7,7 @@ import { readFileSync } from 'node:fs';
 import { createServer } from 'node:http';
 import { eventually } from './browser.mjs';
 import { startNode } from './node_of_wrs.mjs';
+import { freePort } from './ports.mjs';
 
 const SECRET = 'a secret of at least thirty-two bytes';
 const API_TOKEN = 'not-for-users';
@@ -53,10 +54,7 @@ export async function manage(...request) {
 
 // Starts three nodes and waits until they are ready. `t.after` stops them.
 export async function startCluster(t, settings, binary) {
-  const listeners = [0, 1, 2].map(() => createServer().listen(0, '127.0.0.1'));
-  await Promise.all(listeners.map((listener) => once(listener, 'listening')));
-  const ports = listeners.map((listener) => listener.address().port);
-  await Promise.all(listeners.map((listener) => once(listener.close(), 'close')));
+  const ports = await Promise.all([0, 1, 2].map(freePort));
   const seeds = ports.map((port) => `127.0.0.1:${port}`).join();
   const nodes = await Promise.all(ports.map(async (port) => {
     const node = await startNode({ ...SETTINGS, ...settings, WRS_NODE_PORT: String(port), WRS_SEEDS: seeds }, binary);
