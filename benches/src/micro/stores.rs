@@ -27,9 +27,9 @@ const START_STEPS: usize = 500;
 
 /// All of them.
 pub const CASES: &[Case] = &[
-    case("POST 200 B, durable", 1, 60.0, || post("durable")),
-    case("publish 200 B, durable, 16 per read", PIPELINED, 30.0, pipelined),
-    case("POST 200 B, shared", 1, 60.0, || post("shared")),
+    case("POST 200 B, durable", 1, 39.0, || post("durable")),
+    case("publish 200 B, durable, 16 per read", PIPELINED, 12.5, pipelined),
+    case("POST 200 B, shared", 1, 52.0, || post("shared")),
 ];
 
 const fn case(name: &'static str, units: u64, allocations_max: f64, prepare: fn() -> Result<Turn, Failure>) -> Case {

@@ -9,6 +9,7 @@ use crate::broker::clients::subscriptions::{Decision, Subscriptions};
 use crate::broker::cluster::barrier::Position;
 use crate::broker::directory::interest;
 use crate::broker::router::Addressing;
+use crate::broker::store::MailOutcome;
 use crate::context::Cx;
 use crate::model::refusal::PublishError;
 use crate::peer_message::{Address, Handed, Mail, PeerId};
@@ -157,8 +158,10 @@ impl Broker {
             | Mail::Marks { .. }
             | Mail::Mark { .. }
             | Mail::Marked { .. } => {
-                let full = store.on_mail(bus, mail);
-                self.run_store_events(cx);
+                let MailOutcome { event, full } = store.on_mail(bus, mail);
+                if let Some(event) = event {
+                    self.on_store_event(cx, event);
+                }
                 return full.into();
             }
 

@@ -15,45 +15,49 @@ use crate::peer_message::Page;
 
 impl Broker {
     pub(super) fn run_store_events(&mut self, cx: &mut Cx) {
-        loop {
-            let bus = &mut self.shared.bus(cx);
-            let Some(event) = self.store.next_event(bus) else { return };
-            match event {
-                StoreEvent::Stored(stored, result) if Key::of(stored.batch.from) == FEED_WRITER => {
-                    self.feeds.on_stored(bus, &mut self.store, stored.number, result.map(drop))
-                }
-                StoreEvent::Stored(stored, result) => {
-                    let sent = self.publishes.on_stored(bus, &stored, result);
-                    self.send_receipts(cx, sent);
-                }
-                StoreEvent::Page(channel, page, counts) => {
-                    self.on_page(cx, channel, page, counts);
-                    // A new subscriber is activated by its adapter, and would miss the live messages before that.
-                    return self.shared.common.defer(Deferred::StoreEvents);
-                }
-                StoreEvent::ReadFailed(ticket, error) => {
-                    if let Some((channel, reader)) = self.readers.fail_query(bus, ticket, error) {
-                        self.on_query_dropped(cx, channel, reader, Verdict::Undecided);
-                    }
-                }
-                StoreEvent::Live(channel, batch) => self.readers.on_live(bus, channel, batch),
-                StoreEvent::Interrupted(_) if mutant!(SkipsGroupRestart) => {}
-                StoreEvent::Interrupted(channel) => self.readers.restart_group(bus, channel),
-                StoreEvent::Sizes(ticket, sizes) => self.statistics.on_sizes(ticket, sizes),
-                StoreEvent::Closed(ticket, channel, is_closed) => {
-                    let closed = is_closed.then_some(channel);
-                    self.with_unused(cx, |unused, bus, parts| unused.on_inspected(bus, parts, ticket, closed))
-                }
-                StoreEvent::MayDeliver(channel) => {
-                    self.webhooks.open(bus, &mut self.store, channel);
-                    self.feeds.on_backlog(bus);
-                }
-                StoreEvent::Consumer(channel, event) => self.webhooks.on_event(bus, &mut self.store, channel, event),
-                StoreEvent::Committed(channel, batch) => self.feeds.on_committed(bus, &mut self.store, channel, &batch),
-                StoreEvent::Backlog => self.feeds.on_backlog(bus),
-                StoreEvent::Awaited(channel, asked, is_awaited) => self.finish_expiry(cx, channel, asked, is_awaited),
-                StoreEvent::Watch(event) => self.wildcards.on_store_event(bus, event),
+        while let Some(event) = self.store.next_event(&mut self.shared.bus(cx)) {
+            let is_page = matches!(event, StoreEvent::Page(..));
+            self.on_store_event(cx, event);
+            if is_page {
+                // A new subscriber is activated by its adapter, and would miss the live messages before that.
+                return self.shared.common.defer(Deferred::StoreEvents);
             }
+        }
+    }
+
+    pub(super) fn on_store_event(&mut self, cx: &mut Cx, event: StoreEvent) {
+        let bus = &mut self.shared.bus(cx);
+        match event {
+            StoreEvent::Stored(stored, result) if Key::of(stored.batch.from) == FEED_WRITER => {
+                self.feeds.on_stored(bus, &mut self.store, stored.number, result.map(drop))
+            }
+            StoreEvent::Stored(stored, result) => {
+                let sent = self.publishes.on_stored(bus, &stored, result);
+                self.send_receipts(cx, sent);
+            }
+            StoreEvent::Page(channel, page, counts) => self.on_page(cx, channel, page, counts),
+            StoreEvent::ReadFailed(ticket, error) => {
+                if let Some((channel, reader)) = self.readers.fail_query(bus, ticket, error) {
+                    self.on_query_dropped(cx, channel, reader, Verdict::Undecided);
+                }
+            }
+            StoreEvent::Live(channel, batch) => self.readers.on_live(bus, channel, batch),
+            StoreEvent::Interrupted(_) if mutant!(SkipsGroupRestart) => {}
+            StoreEvent::Interrupted(channel) => self.readers.restart_group(bus, channel),
+            StoreEvent::Sizes(ticket, sizes) => self.statistics.on_sizes(ticket, sizes),
+            StoreEvent::Closed(ticket, channel, is_closed) => {
+                let closed = is_closed.then_some(channel);
+                self.with_unused(cx, |unused, bus, parts| unused.on_inspected(bus, parts, ticket, closed))
+            }
+            StoreEvent::MayDeliver(channel) => {
+                self.webhooks.open(bus, &mut self.store, channel);
+                self.feeds.on_backlog(bus);
+            }
+            StoreEvent::Consumer(channel, event) => self.webhooks.on_event(bus, &mut self.store, channel, event),
+            StoreEvent::Committed(channel, batch) => self.feeds.on_committed(bus, &mut self.store, channel, &batch),
+            StoreEvent::Backlog => self.feeds.on_backlog(bus),
+            StoreEvent::Awaited(channel, asked, is_awaited) => self.finish_expiry(cx, channel, asked, is_awaited),
+            StoreEvent::Watch(event) => self.wildcards.on_store_event(bus, event),
         }
     }
 

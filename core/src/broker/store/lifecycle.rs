@@ -1,6 +1,6 @@
 //! Passes changes of the catalogue and the cluster, peer messages and timers to the stores that they concern.
 
-use super::{Disk, HistoryStore};
+use super::{Disk, HistoryStore, MailOutcome};
 use crate::base::id::{ChannelId, NodeSession};
 use crate::base::time::Time;
 use crate::broker::bus::control::ControlRequests;
@@ -14,7 +14,7 @@ use crate::model::catalogue::{Removal, RemovedChannel};
 use crate::model::channel::Channel;
 use crate::peer_message::engine::HistoryMessage;
 use crate::peer_message::storage::StorageMessage;
-use crate::peer_message::{CopyAt, Mail, PeerId, Ticket, Unicast};
+use crate::peer_message::{CopyAt, Mail, Ticket, Unicast};
 use crate::settings::Config;
 
 impl HistoryStore {
@@ -109,14 +109,15 @@ impl HistoryStore {
 
     // Messages and timers.
 
-    /// Handles a message about histories. Returns a peer whose window is full, if it was passed on.
+    /// Handles a message about histories.
     #[inline]
-    pub(in crate::broker) fn on_mail(&mut self, bus: &mut Bus, mail: Mail) -> Option<PeerId> {
+    pub(in crate::broker) fn on_mail(&mut self, bus: &mut Bus, mail: Mail) -> MailOutcome {
         let Mail::Marked { channel, hook, epoch, .. } = mail else { return self.memory.on_mail(bus, mail) };
         // The replica's acknowledgement has no ticket.
-        let ticket = self.consumers.storing(channel, hook).filter(|_| bus.is_current(epoch))?;
-        bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::OffsetStored(hook, ticket)));
-        None
+        if let Some(ticket) = self.consumers.storing(channel, hook).filter(|_| bus.is_current(epoch)) {
+            bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::OffsetStored(hook, ticket)));
+        }
+        MailOutcome::default()
     }
 
     pub(in crate::broker) fn on_unicast(&mut self, bus: &mut Bus, from: ShardAddr, message: Unicast) {

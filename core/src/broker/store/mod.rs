@@ -36,7 +36,7 @@ use crate::base::id::{ChannelId, ClientId};
 use crate::model::catalogue::Catalogue;
 use crate::model::feed::FeedKey;
 use crate::model::storage::StorageError;
-use crate::peer_message::Ticket;
+use crate::peer_message::{PeerId, Ticket};
 use crate::settings::Config;
 use consumers::Consumers;
 use disk::Disk;
@@ -49,6 +49,15 @@ pub(super) use requests::*;
 
 /// The publisher of all records of feeds. No client has this key.
 pub(super) const FEED_WRITER: Key = Key(0);
+
+/// What a peer message about histories leads to.
+#[derive(Debug, Default)]
+pub(super) struct MailOutcome {
+    /// A primary's response for a publisher or a reader. It bypasses the queue of events, because every message has one.
+    pub(super) event: Option<StoreEvent>,
+    /// A peer whose window is full, if the message was passed on.
+    pub(super) full: Option<PeerId>,
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Kind {
@@ -132,11 +141,7 @@ impl HistoryStore {
             StoreEvent::Interrupted(channel) => (channel, None),
             _ => return true,
         };
-        let kind = Kind::of(bus.catalogue, channel);
-        // A primary in memory reports to its consumers itself, and forgets its followers in each epoch.
-        if kind == Kind::Memory {
-            return true;
-        }
+        // Only the stores without a primary queue these events. Readers and consumers share their live messages.
         if self.consumers.has(channel) {
             let end = end.map_or(u64::MAX, |batch| after(batch.before, &batch.frames).offset);
             bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::Advanced(end)));
@@ -162,12 +167,15 @@ fn refusal_by_feed(bus: &Bus, channel: ChannelId, from: ClientId) -> Option<Curs
 /// Reports the result of a batch that the store has retained, unless its channel or the node's session has ended since.
 fn finish_append(bus: &mut Bus, batch: NumberedBatch, result: Result<Cursor, StorageError>) {
     if bus.router.outgoing.release(&batch) {
-        report_stored(bus, batch, result);
+        let event = stored(bus, batch, result);
+        bus.report_store(event);
     }
 }
 
-fn report_stored(bus: &mut Bus, batch: NumberedBatch, result: Result<Cursor, StorageError>) {
+/// Resumes the publishers that a finished batch has paused.
+#[inline]
+fn stored(bus: &mut Bus, batch: NumberedBatch, result: Result<Cursor, StorageError>) -> StoreEvent {
     let resumed = bus.router.outgoing.resumed(batch.channel);
     bus.unthrottle(resumed);
-    bus.report_store(StoreEvent::Stored(batch, result));
+    StoreEvent::Stored(batch, result)
 }

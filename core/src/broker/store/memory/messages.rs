@@ -9,29 +9,31 @@ use crate::broker::bus::interface::ShardAddr;
 use crate::broker::history::NumberedBatch;
 use crate::broker::history::event::{StoreEvent, WatchEvent};
 use crate::broker::history::page::StoredBatch;
-use crate::broker::store::{refusal_by_feed, report_stored};
+use crate::broker::store::{MailOutcome, refusal_by_feed, stored};
 use crate::peer_message::feeds::FeedMessage;
 use crate::peer_message::wildcards::WildcardMessage;
 use crate::peer_message::{Live, Mail, MarkAt, PeerId, Ticket, Unicast};
 
-/// Shard 0 passes a batch on to its siblings. Returns a peer whose window is now full.
-fn on_live(bus: &mut Bus, channel: ChannelId, epoch: u64, live: Live) -> Option<PeerId> {
+/// Shard 0 passes a batch on to its siblings.
+#[inline]
+fn on_live(bus: &mut Bus, channel: ChannelId, epoch: u64, live: Live) -> MailOutcome {
     let (here, mut full) = (bus.shard(), None);
     for shard in live.shards.iter().copied().filter(|shard| *shard != here) {
         let (peer, live) = (PeerId::Shard(shard), Box::new(Live { shards: vec![shard], ..live.clone() }));
         bus.send_to(peer, Mail::Live { channel, epoch, live });
         full = bus.router.windows.is_full(peer).then_some(peer).or(full);
     }
-    if live.shards.contains(&here) && epoch == bus.authority().opened() {
-        let Live { before, time, from, frames, .. } = live;
-        bus.report_store(StoreEvent::Live(channel, StoredBatch { before, time, from, frames }));
+    let is_for_readers = live.shards.contains(&here) && epoch == bus.authority().opened();
+    let Live { before, time, from, frames, .. } = live;
+    MailOutcome {
+        event: is_for_readers.then(|| StoreEvent::Live(channel, StoredBatch { before, time, from, frames })),
+        full,
     }
-    full
 }
 
 impl Memory {
-    /// Returns a peer whose window is full, if the message was passed on.
-    pub(in crate::broker::store) fn on_mail(&mut self, bus: &mut Bus, mail: Mail) -> Option<PeerId> {
+    #[inline]
+    pub(in crate::broker::store) fn on_mail(&mut self, bus: &mut Bus, mail: Mail) -> MailOutcome {
         match mail {
             Mail::Put { channel, epoch, put } => match refusal_by_feed(bus, channel, put.from) {
                 Some(end) => {
@@ -41,13 +43,16 @@ impl Memory {
             },
             Mail::Kept { channel, number, end, .. } => {
                 // A batch that was sent again can be confirmed twice.
-                let batch = bus.router.outgoing.take(channel, number)?;
-                report_stored(bus, NumberedBatch { channel, number, batch }, Ok(end));
+                let batch = bus.router.outgoing.take(channel, number);
+                let event = batch.map(|batch| stored(bus, NumberedBatch { channel, number, batch }, Ok(end)));
+                return MailOutcome { event, full: None };
             }
             Mail::Read { channel, epoch, question } => self.request_page(bus, channel, epoch, question),
             // The read is repeated in the new epoch.
             Mail::Page { epoch, .. } if epoch != bus.authority().opened() => {}
-            Mail::Page { channel, page, .. } => bus.report_store(StoreEvent::Page(channel, page, None)),
+            Mail::Page { channel, page, .. } => {
+                return MailOutcome { event: Some(StoreEvent::Page(channel, page, None)), full: None };
+            }
             Mail::Live { channel, epoch, live } => return on_live(bus, channel, epoch, *live),
             Mail::Unfollow { channel, from, ticket, .. } => self.on_unfollow(channel, from, ticket),
 
@@ -76,7 +81,7 @@ impl Memory {
             }
             other => debug_assert!(false, "{other:?} is not about histories"),
         }
-        None
+        MailOutcome::default()
     }
 
     pub(in crate::broker::store) fn on_unicast(&mut self, bus: &mut Bus, from: ShardAddr, message: Unicast) {
