@@ -70,7 +70,7 @@ orders! {
     AbroadNoted(channel: ChannelId),
     Lease(until: Time),
     Out(evictions: u64),
-    NodeSession(life: NodeSession),
+    Life(life: NodeSession),
     Disk(trouble: Option<DiskTrouble>),
     Members(number: u64, members: Box<Members>),
     Serves,

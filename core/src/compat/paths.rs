@@ -90,6 +90,7 @@ released! {
         pub use crate::auth::admission::Verdict;
         pub use crate::compat::{carrier::PeerMessage, order::Order};
         pub use crate::model::operator::{Operation, Standing};
+        pub use crate::peer_message::MAIL_LIST_MAX as LIST_MAX;
     };
     rest = api {
         pub use crate::compat::channel_view::{ChannelView, CreateChannel, put_list_channel};

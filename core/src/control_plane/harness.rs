@@ -555,7 +555,7 @@ impl Sim {
                 self.nodes.get_mut(&n).unwrap().introduction = introduction;
                 return true;
             }
-            Deed::NodeSession(_) | Deed::Disk(_) => {}
+            Deed::Life(_) | Deed::Disk(_) => {}
             Deed::Out => {
                 let now = self.local(n);
                 let peer = self.nodes.get_mut(&n).unwrap();

@@ -81,7 +81,7 @@ pub(crate) enum Order {
     /// clients are closed. Later messages from the sender belong to the next node session.
     Out(u64),
     /// From shard 0: the node's new session.
-    NodeSession(NodeSession),
+    Life(NodeSession),
     /// From shard 0: the disk problem that prevents storing changes, if any.
     Disk(Option<DiskTrouble>),
     /// From shard 0: the membership table from the snapshot at this index.

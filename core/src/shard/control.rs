@@ -415,7 +415,7 @@ impl Control {
             Directive::Lease(until) => broker.send_order_to_all(cx, || Order::Lease(until)),
             // The siblings are told once this shard has handled it.
             Directive::Out => broker.send_order(cx, FIRST_SHARD, Order::Out(broker.evictions() + 1)),
-            Directive::NodeSession(life) => broker.send_order_to_all(cx, || Order::NodeSession(life)),
+            Directive::NodeSession(life) => broker.send_order_to_all(cx, || Order::Life(life)),
             Directive::Introduce(introduction) => {
                 broker.set_cluster(cx, introduction.cluster);
                 self.gate.set_introduction(now, introduction, cx.out)

@@ -79,7 +79,7 @@ impl Broker {
             Order::AbroadNoted(channel) => interest::on_remote_interest_acknowledged(bus, channel),
             Order::Lease(until) => self.on_lease(cx, until),
             Order::Out(evictions) => self.on_evicted(cx, from, evictions),
-            Order::NodeSession(life) => bus.router.membership.start_session(life),
+            Order::Life(life) => bus.router.membership.start_session(life),
             Order::Disk(trouble) => self.status.set_disk_trouble(trouble),
             Order::Serves => _ = self.status.set_serving(from),
             Order::Drained => bus.request_control(ControlRequest::SiblingDrained),
