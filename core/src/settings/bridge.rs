@@ -235,7 +235,7 @@ impl BridgeSettings {
     }
 
     /// A server that Sentinels or a cluster have named. It has the scheme and the credentials of the first URL. Certificates rarely
-    /// cover IP addresses, which Redis announces by default, so the configured hosts stand in for those.
+    /// cover IP addresses, which Redis announces by default, so the configured hosts are accepted instead.
     pub(crate) fn announced(&self, host: &str, port: u16) -> Option<BridgeServer> {
         let mut server = self.servers.first()?.at(host, port);
         if host.parse::<IpAddr>().is_ok() {
