@@ -124,6 +124,8 @@ faults! {
         ExpiresAwaitedSource, "a source expires while its messages wait for a feed";
         PurgesAwaitedSource, "the data of an expired source is deleted while its messages wait for a feed";
         ResignsWithoutHandover, "a shard that no longer collects a feed's occupancy forgets it";
+        ServesWithOldShards, "a restarted node becomes live before the others know its new number of shards";
+        HidesOverflow, "a shard drops changes of occupancy without telling the feed's primary";
         SnapshotLacksFeeds, "a snapshot has no feeds";
         SkipsResync, "a feed gets no resync after a change of the live nodes";
         KeepsEvictedSubscribers, "the subscribers of an evicted node stay in a feed's occupancy";

@@ -62,6 +62,24 @@ fn a_restart_of_the_whole_cluster_brings_every_channel_back() {
 }
 
 #[test]
+fn a_restarted_node_is_live_only_with_its_new_number_of_shards() {
+    for seed in 0..seeds(5) {
+        let mut sim = cluster_with_disks(seed);
+        (0..3).for_each(|n| sim.kill(n));
+        sim.config.shards = 5;
+        (0..3).for_each(|n| sim.start_with_disk(n));
+        for _ in 0..10_000 {
+            sim.run_for(millis(1));
+            for cluster in sim.nodes.values().map(|node| &node.cluster) {
+                let own = cluster.members().iter().find(|(_, member)| member.life == Some(cluster.life()));
+                assert!(own.is_none_or(|(_, member)| member.shards == 5), "seed {seed}");
+            }
+        }
+        sim.converge_within(millis(1_000));
+    }
+}
+
+#[test]
 fn nodes_that_crash_one_by_one_keep_their_membership() {
     for seed in 0..seeds(15) {
         let mut sim = cluster_with_disks(seed);

@@ -70,7 +70,8 @@ impl Cluster {
         }
         let Some(life) = self.links.session_of(leader) else { return };
         let round = self.lease.request(self.now, life);
-        let linked = self.is_linked_with_all() && self.leaving.is_none() && !self.handover.is_wanted();
+        let may_serve = self.are_shards_known() && self.leaving.is_none() && !self.handover.is_wanted();
+        let linked = may_serve && self.is_linked_with_all();
         if self.disk_health.failure().is_some() {
             self.post(life, &ControlMessage::Complaint(self.me.life));
         }
@@ -79,6 +80,13 @@ impl Cluster {
         let half = self.timeouts.heartbeat / 2;
         let nanos = u64::try_from(half.as_nanos()).unwrap_or(u64::MAX);
         self.next_heartbeat = self.now + half + Duration::from_nanos(self.random.below(nanos));
+    }
+
+    /// Whether the member table has this node's current number of shards. A later correction would start no epoch, so the other
+    /// nodes would keep waiting for shards that no longer exist, or ignore new ones.
+    fn are_shards_known(&self) -> bool {
+        self.members.get(self.me.node).is_none_or(|member| member.shards == self.me.shards)
+            || mutant!(ServesWithOldShards)
     }
 
     /// Whether this node has a link to every other live node. If it became live without them, those nodes would report

@@ -26,6 +26,8 @@ use crate::peer_message::feeds::{FeedMessage, Report, Watch};
 const HERE: ShardAddr = (NodeSession(0), ShardId(0));
 /// However little memory there is, this many changes may wait.
 const CHANGES_MIN: usize = 65_536;
+/// With the small lists of the simulators, the changes for this many reports may wait.
+const REPORTS_MIN: usize = 8;
 
 #[derive(Debug)]
 struct Watcher {
@@ -156,9 +158,9 @@ impl Reporter {
     /// Drops the changes if there are too many. The watchers then start a new round.
     fn limit_changes(&mut self, bus: &mut Bus) {
         let count_max = pending_bytes_max(bus) / 2 / usize::from(bus.shards()) / CHANGE_BYTES;
-        if self.changed.len() > count_max.max(CHANGES_MIN) {
+        if self.changed.len() > REPORTS_MIN * bus.scaled(count_max.max(CHANGES_MIN) / REPORTS_MIN) {
             self.changed.clear();
-            for Watcher { addr, watch, .. } in self.watchers.drain(..) {
+            for Watcher { addr, watch, .. } in self.watchers.extract_if(.., |_| !mutant!(HidesOverflow)) {
                 bus.unicast(None, addr, FeedMessage::Overflow(self.feed.key, watch.round));
             }
         }

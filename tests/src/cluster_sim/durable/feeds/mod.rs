@@ -226,6 +226,30 @@ impl Run {
         })
     }
 
+    /// All nodes restart at once, each with a new number of shards. Then every shard's subscribers must count.
+    fn check_resize(&mut self) -> Result<(), String> {
+        let cx = &mut self.driver.cx;
+        let slots = cx.world.state.up();
+        Fault::KillAll.inject(&mut cx.world, 0, 0);
+        for slot in slots {
+            cx.world.state.plan.shards[slot] = cx.pick(&[1, 2, 3]);
+        }
+        self.heal()?;
+        (0..4).for_each(|_| self.subscribers.add(&mut self.driver.cx, "room:resized", None));
+        self.converge()?;
+        self.request("GET /channels/feed:log/occupancy", "").map(drop)
+    }
+
+    /// More subscribers arrive on a shard than it may report as changes at once.
+    fn check_burst(&mut self) -> Result<(), String> {
+        let slot = self.driver.cx.target().0;
+        let rooms: Vec<_> = (0..12).map(|number| format!("room:burst{number}")).collect();
+        rooms.iter().for_each(|room| self.subscribers.add(&mut self.driver.cx, room, Some(slot)));
+        self.converge()?;
+        rooms.iter().for_each(|room| self.subscribers.remove(&mut self.driver.cx, room));
+        self.converge()
+    }
+
     /// Publishers pause for about the timeout of their sources, so some confirmed messages meet the expiry.
     fn check_expiry(&mut self) -> Result<(), String> {
         const SOURCES: u64 = 12;
@@ -293,6 +317,8 @@ impl Run {
             self.round(number, fault)?;
         }
         self.check_rolling_restart()?;
+        self.check_resize()?;
+        self.check_burst()?;
         self.check_reconnect()?;
         self.check_expiry()?;
         self.eventually(|run| if run.messages.is_idle() { Ok(()) } else { Err("a publish is stuck".to_owned()) })?;
