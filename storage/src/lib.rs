@@ -25,3 +25,6 @@ pub mod partition;
 #[cfg(feature = "engine")]
 #[cfg(test)]
 mod simulation;
+#[cfg(feature = "engine")]
+#[doc(hidden)]
+pub mod steps;

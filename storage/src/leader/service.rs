@@ -166,7 +166,7 @@ impl Leader {
             self.takes.dispatch(channel, backlog, &mut self.outbox, &mut self.proposals);
         }
         for shard in self.reads.confirmed_shards().collect::<Vec<_>>() {
-            for _ in 0..READS_PER_POLL {
+            for _ in 0..crate::steps::scaled(READS_PER_POLL, 1) {
                 let Some(read) = self.outbox.has_room(shard).then(|| self.reads.pop(shard)).flatten() else { break };
                 self.serve(machine, map, time, shard, read)?;
             }

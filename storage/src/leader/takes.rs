@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::outbox::Outbox;
 use super::proposals::Proposals;
-use crate::machine::{Backlog, Command, PAGE_BYTES};
+use crate::machine::{Backlog, Command, page_bytes};
 use crate::protocol::{Append, ChannelKey, Response, ShardAddr, Task};
 
 /// The most takes of all shards.
@@ -145,7 +145,7 @@ impl Takes {
         let pending = self.pending.get_mut(&id).filter(|pending| pending.claim.is_none())?;
         let Take { shard, channel, limit, lease_ms, .. } = pending.take;
         let line = self.lines.get_mut(&channel)?;
-        let bytes = frame_max.saturating_mul(limit.into()).min(frame_max.max(PAGE_BYTES as u64));
+        let bytes = frame_max.saturating_mul(limit.into()).min(frame_max.max(page_bytes() as u64));
         let claim = Claim { tasks: unclaimed.min(limit.into()), bytes };
         pending.claim = Some(claim);
         line.remove(shard, id);

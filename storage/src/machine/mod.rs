@@ -77,7 +77,7 @@ mod update;
 pub(crate) use entry::{Command, Effect, Entry, generation_entry};
 pub(crate) use keys::KeyBytes;
 pub(crate) use map::{Direction, Map, StoreError};
-pub(crate) use page::PAGE_BYTES;
+pub(crate) use page::page_bytes;
 pub(crate) use queue::Selection;
 pub(crate) use rows::is_intact;
 #[cfg(test)]

@@ -10,7 +10,9 @@ use super::rows;
 use crate::protocol::{Batch, Blob, ChannelKey, Page, Resume, Start, Wanted};
 
 /// The most bytes of frames in a page or a list of tasks, unless the first frame alone is longer.
-pub(crate) const PAGE_BYTES: usize = 256 << 10;
+pub(crate) fn page_bytes() -> usize {
+    crate::steps::scaled(256 << 10, 256)
+}
 
 /// A message and its frame.
 type Stored = (MessageRow, Vec<u8>);
@@ -94,7 +96,7 @@ impl Reader<'_> {
         let (mut messages, mut bytes) = (Vec::new(), 0);
         scan_messages(self.map, self.channel, start + 1..upto + 1, direction, |_, row, frame| {
             bytes += frame.len();
-            let fits = bytes <= PAGE_BYTES || messages.len() < count_min;
+            let fits = bytes <= page_bytes() || messages.len() < count_min;
             if fits {
                 messages.push((row, frame.to_vec()));
             }

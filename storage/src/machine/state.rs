@@ -9,13 +9,13 @@ use super::entry::{Command, Effect, Entry};
 use super::header::{Content, Header, History, Queue};
 use super::keys::{Key, Space};
 use super::map::{Map, Result, StoreError};
-use super::page::{PAGE_BYTES, Reader};
+use super::page::{Reader, page_bytes};
 use super::queue::{Selection, TaskReader};
 use super::removals::MergedRemovals;
 use super::serials::Serials;
 use super::sessions::{Admission, Sessions};
 use super::timers::Timers;
-use super::update::{STEP_ROWS, Update};
+use super::update::{Update, step_rows};
 use super::{earlier_logs, feeds, groups, inventory, offsets, queue, rows};
 use crate::protocol::{
     self, Blob, ChannelKey, Cursor, DeadLetter, Description, LeaseKey, ListPosition, Operation, Page, QueueCounts,
@@ -160,7 +160,7 @@ impl Machine {
             self.sessions.drop_idle(map, time)?;
         }
         self.now.time = self.now.time.max(time);
-        let mut budget = STEP_ROWS;
+        let mut budget = step_rows();
         while let Some((due, channel)) = self.timers.next().filter(|(due, _)| *due <= self.now && budget > 0) {
             budget = self.update(map, channel, effects, |header, update, _| {
                 if update.timer.take() != Some(due) {
@@ -267,7 +267,7 @@ impl Machine {
         let mut new = old;
         let (now, serials) = (self.now, self.serials.as_ref());
         let mut update =
-            Update { map, channel, now, serials, charged: old.charged, timer: old.timer, budget: STEP_ROWS };
+            Update { map, channel, now, serials, charged: old.charged, timer: old.timer, budget: step_rows() };
         let result = change(&mut new, &mut update, effects)?;
         (new.charged, new.timer) = (update.charged, update.timer);
         if new != old {
@@ -345,7 +345,7 @@ impl Machine {
                 Waiting { source, name, lost: before.offset.saturating_sub(copied), is_deleted, before, batches };
             bytes += waiting.bytes();
             all.push(waiting);
-            if bytes >= PAGE_BYTES {
+            if bytes >= page_bytes() {
                 break;
             }
         }
@@ -358,7 +358,8 @@ impl Machine {
         let origin = if self.now.generation > 1 { earlier_logs::origin(map, source, copied)? } else { None };
         let start = Start::After(self.now.cursor(source, copied));
         let before = origin.map(|last| self.now.cursor(source, last.offset + 1));
-        let wanted = Wanted { start, before, limit: WAITING_PER_SOURCE, newest: false, follow: false };
+        let limit = crate::steps::scaled(WAITING_PER_SOURCE, 2);
+        let wanted = Wanted { start, before, limit, newest: false, follow: false };
         let mut page = self.page(map, source, &wanted, time)?;
         if let Some(last) = origin.filter(|last| page.before.offset <= last.offset) {
             page.before.log = last.log;

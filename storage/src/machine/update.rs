@@ -11,6 +11,10 @@ use crate::protocol::{ChannelKey, Cursor};
 
 /// How many messages, tasks or rows one step of background work handles. This takes a few milliseconds.
 pub(super) const STEP_ROWS: usize = 1_024;
+
+pub(super) fn step_rows() -> usize {
+    crate::steps::scaled(STEP_ROWS, 3)
+}
 /// Raw bytes that count as one more row, so that a step over large messages is as short.
 const ROW_BYTES: usize = 4 << 10;
 

@@ -10,10 +10,10 @@ use crate::machine::clock::Moment;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Key, Table};
 use crate::machine::map::{Map, Result};
-use crate::machine::page::PAGE_BYTES;
+use crate::machine::page::page_bytes;
 use crate::machine::rows;
 use crate::machine::sessions::Outcome;
-use crate::machine::update::{STEP_ROWS, Update, effort};
+use crate::machine::update::{Update, effort, step_rows};
 use crate::protocol::{ChannelKey, Cursor, DeadLetter, Refusal, Written};
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,14 +114,14 @@ pub(in crate::machine) fn list_dead(
     after: u64,
     limit: u32,
 ) -> Result<(Vec<DeadLetter>, bool)> {
-    let limit = STEP_ROWS.min(limit as usize);
+    let limit = step_rows().min(limit as usize);
     let index = Key::table(channel, Table::Dead).with(queue.dead_epoch);
     let range = index.clone().with(after.saturating_add(1))..index.all().end;
     let (mut letters, mut bytes) = (Vec::new(), 0);
     for (key, offset) in rows::first(map, &range, limit + 1)? {
         let (body, frame) = read_body(map, channel, offset)?;
         bytes += frame.0.len();
-        if letters.len() == limit || (bytes > PAGE_BYTES && !letters.is_empty()) {
+        if letters.len() == limit || (bytes > page_bytes() && !letters.is_empty()) {
             return Ok((letters, true));
         }
         let TaskState { attempts, position, .. } = rows::require(map, &state_key(channel, offset))?;

@@ -5,11 +5,11 @@ use crate::machine::clock::{Moment, after};
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Table};
 use crate::machine::map::Result;
-use crate::machine::page::PAGE_BYTES;
+use crate::machine::page::page_bytes;
 use crate::machine::rows;
 use crate::machine::serials::{LEASES_RECOGNIZED, Serials};
 use crate::machine::sessions::Outcome;
-use crate::machine::update::{STEP_ROWS, Update};
+use crate::machine::update::{Update, step_rows};
 use crate::protocol::{ChannelKey, DeadReason, Lease, Refusal, Task, Written};
 
 const BACKOFF_MAX_MS: u64 = 900_000;
@@ -55,10 +55,10 @@ impl Queue {
     ) -> Result<Vec<Task>> {
         if update.timer.is_some_and(|timer| timer <= update.now) {
             // The timer is behind, and tasks whose delay has ended may precede those in the ready index.
-            update.budget = limit.min(STEP_ROWS as u32) as usize;
+            update.budget = limit.min(step_rows() as u32) as usize;
             self.promote_delayed(update)?;
         }
-        let count = self.counts.ready.min(limit.into()).min(STEP_ROWS as u64) as usize;
+        let count = self.counts.ready.min(limit.into()).min(step_rows() as u64) as usize;
         let index = update.key(Table::Ready).all();
         let ready = rows::first(update.map, &index, count)?;
         if ready.len() < count {
@@ -69,7 +69,7 @@ impl Queue {
         for (key, offset) in ready {
             let (body, frame) = read_body(update.map, update.channel, offset)?;
             bytes += frame.0.len();
-            if bytes > PAGE_BYTES && !tasks.is_empty() {
+            if bytes > page_bytes() && !tasks.is_empty() {
                 break;
             }
             let [time, sequence] = keys::suffix(&key);

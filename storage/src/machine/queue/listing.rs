@@ -9,9 +9,9 @@ use crate::machine::clock::Moment;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Key, Table};
 use crate::machine::map::{Direction, Map, Result};
-use crate::machine::page::PAGE_BYTES;
+use crate::machine::page::page_bytes;
 use crate::machine::rows;
-use crate::machine::update::STEP_ROWS;
+use crate::machine::update::step_rows;
 use crate::protocol::{Blob, ChannelKey, Cursor, ListPosition, QueueStats, TaskInfo, TaskList, TaskStatus};
 
 pub(in crate::machine) struct TaskReader<'a> {
@@ -200,8 +200,8 @@ impl TaskReader<'_> {
         after: Option<ListPosition>,
         limit: u32,
     ) -> Result<(Vec<TaskInfo>, Option<ListPosition>)> {
-        let limit = STEP_ROWS.min(limit as usize);
-        let examined_max = if selection.group.is_some() { STEP_ROWS } else { limit };
+        let limit = step_rows().min(limit as usize);
+        let examined_max = if selection.group.is_some() { step_rows() } else { limit };
         let (mut tasks, mut bytes, mut last) = (Vec::new(), 0, after);
         for (examined, row) in self.index(selection, after, examined_max + 1)?.into_iter().enumerate() {
             if examined == examined_max {
@@ -212,7 +212,7 @@ impl TaskReader<'_> {
                 let task =
                     self.info(row.offset, self.listed_state(selection.list, &row, &body, &frame)?, body, frame)?;
                 bytes += task.bytes();
-                if tasks.len() == limit || (bytes > PAGE_BYTES && !tasks.is_empty()) {
+                if tasks.len() == limit || (bytes > page_bytes() && !tasks.is_empty()) {
                     return Ok((tasks, last));
                 }
                 tasks.push(task);

@@ -58,9 +58,15 @@ fn empty_queue(driver: &mut Driver) -> Result<BTreeSet<String>, String> {
         let is_empty = ["ready", "delayed", "leased"].iter().all(|state| queue[state] == 0);
         Ok(queue["dead"].as_u64().filter(|_| is_empty).ok_or_else(|| format!("tasks are left: {queue}")))
     })?;
-    let line = format!("GET {}&limit=1000", driver.cx.path(Kind::Queue, "/dead"));
+    let (mut letters, mut after) = (Vec::new(), Some(String::new()));
+    while let Some(query) = after {
+        let line = format!("GET {}&limit=1000{query}", driver.cx.path(Kind::Queue, "/dead"));
+        let page = driver.request(None, &line, "")?;
+        letters.extend(page["data"].as_array().into_iter().flatten().cloned());
+        after = page["next"].as_str().map(|next| format!("&after={next}"));
+    }
     let mut dead = BTreeSet::new();
-    for letter in driver.request(None, &line, "")?["data"].as_array().into_iter().flatten() {
+    for letter in &letters {
         ensure!(letter["attempts"] == ATTEMPTS, "{letter} is dead before its last attempt");
         let ledger = driver.cx.ledger(Kind::Queue);
         let offset = ledger.offset(&text(&letter["cursor"]))?;

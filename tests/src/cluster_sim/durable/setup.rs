@@ -7,6 +7,7 @@ use crate::sim::Random;
 
 pub(super) const SNAPSHOT_LENGTH: u64 = 4;
 
+/// With an odd seed, the partitions on this thread work in small steps and pages.
 pub(super) fn plan(seed: u64, root: &Random) -> Plan {
     let random = &mut root.branch(7);
     let aim = Aim { lag_us: pick(random, &[0, 0, 4_000]), harsh: true, ..Aim::default() };
@@ -17,5 +18,6 @@ pub(super) fn plan(seed: u64, root: &Random) -> Plan {
     (plan.memory, plan.forming, plan.options) = (false, Forming::Seeds, Some(Options::default()));
     plan.nemesis = Nemesis { crash: 1, partition: 2, cut: 4, stall: 1, newcomer: 3, ..Nemesis::default() };
     plan.config = Config { channels_max: 1_000, snapshot_length: SNAPSHOT_LENGTH as _, ..plan.config };
+    wrs_storage::steps::set_small(seed % 2 == 1);
     plan
 }

@@ -1,0 +1,22 @@
+//! The sizes of steps and pages. A simulator shrinks them, so that its few messages and tasks need several of each.
+
+#[cfg(feature = "mutants")]
+thread_local! {
+    static ARE_SMALL: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
+
+/// Chooses the sizes for all partitions on this thread. The replicas of one partition must agree on them.
+#[cfg(feature = "mutants")]
+pub fn set_small(are_small: bool) {
+    ARE_SMALL.set(are_small);
+}
+
+/// Returns `size`, unless a simulator has asked for small steps.
+#[inline]
+pub(crate) fn scaled<T>(size: T, small: T) -> T {
+    #[cfg(feature = "mutants")]
+    let is_small = ARE_SMALL.get();
+    #[cfg(not(feature = "mutants"))]
+    let is_small = false;
+    if is_small { small } else { size }
+}
