@@ -10,6 +10,7 @@ use std::time::Duration;
 use wrs_benches::cell::{Outcome, Timing, Work, echo::Echo, fanout::Fanout, latency::Latency};
 use wrs_benches::load::service::Service;
 use wrs_benches::load::wire::Wire;
+use wrs_tests::real::until;
 
 /// Bytes of payload: a length that fits the shortest head.
 const SIZE: usize = 64;
@@ -95,7 +96,9 @@ fn run_all(fault: Fault) -> Vec<(Work, Outcome)> {
         let run = thread::spawn(move || work.run(Service::Peer(serve(fault)), None, timing).unwrap());
         (work, run)
     };
-    works.map(start).into_iter().map(|(work, run)| (work, run.join().unwrap())).collect()
+    let runs = works.map(start);
+    until("the loads have ended", || runs.iter().all(|(_, run)| run.is_finished()).then_some(()));
+    runs.into_iter().map(|(work, run)| (work, run.join().unwrap())).collect()
 }
 
 #[test]
