@@ -172,6 +172,17 @@ faults! {
         AppliesOlderRevocation, "an older entry of the revocations replaces a newer one";
     }
 
+    /// Faults of the relays' leases and of their requests to each other, with their descriptions.
+    OF_RELAYS {
+        TrustsLeaseAfterFailover, "a relay does not notice an eviction that a failover has undone";
+        ForgetsNodesAfterReset, "a relay does not wait for the relays whose leases the engine has lost";
+        DeliversWithoutLease, "a relay whose lease has run out delivers in namespaces with authorize";
+        DeliversBeforeRecheck, "an evicted relay delivers before it has rechecked its subscriptions";
+        AsksKnownRelaysOnly, "a request does not wait for a relay that has joined since the last renewal";
+        NeverRepeatsRequest, "a request that a relay has missed is not repeated";
+        PerformsRepeatedRequest, "a relay performs a repeated request again";
+    }
+
     /// Faults of channel names and revocations, with their descriptions.
     OF_NAMES {
         UsesUnconfirmedName, "clients use a name before every node has applied its creation";

@@ -6,6 +6,7 @@ pub(crate) mod durable_names;
 pub(crate) mod feed;
 pub(crate) mod feed_index;
 pub(crate) mod inheritance;
+pub(crate) mod leases;
 pub mod members;
 mod names;
 pub(crate) mod occupancy;

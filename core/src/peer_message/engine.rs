@@ -7,6 +7,7 @@ use wrs_storage::protocol::{Batch, Cursor, Page};
 use crate::base::id::ChannelId;
 use crate::base::shared_map::SharedMap;
 use crate::model::catalogue::Outcome;
+use crate::model::leases::Leases;
 use crate::model::revocations::SharedRevocation;
 use crate::model::storage::StorageError;
 
@@ -30,6 +31,8 @@ pub(crate) enum EngineMessage {
         ticket: u64,
         outcome: Outcome,
     },
+    /// To all shards, after each renewal.
+    Leases(Leases),
     /// To shard 0.
     Connected(bool),
 }

@@ -3,10 +3,11 @@
 use super::outbox::Outbox;
 use super::reports::Reports;
 use super::scripts::Scripts;
-use super::slots::Address;
+use super::slots::{Address, slot_of};
 use super::topics::Topic;
 use super::topology::Topology;
 use crate::base::time::Time;
+use crate::model::leases::Leases;
 
 #[derive(Debug)]
 pub(super) struct Context {
@@ -15,12 +16,34 @@ pub(super) struct Context {
     pub(super) scripts: Scripts,
     pub(super) outbox: Outbox,
     pub(super) reports: Reports,
+    pub(super) shards: u16,
+    pub(super) leases: Leases,
+    /// Whether the shards have ended.
+    pub(super) is_stopping: bool,
+    /// Whether pages and batches are tiny, so that simulations reach their limits.
+    pub(super) has_small_limits: bool,
     last_serial: u64,
 }
 
 impl Context {
-    pub(super) fn new(now: Time, topology: Topology, scripts: Scripts, reports: Reports) -> Self {
-        Context { now, topology, scripts, outbox: Outbox::default(), reports, last_serial: 0 }
+    pub(super) fn new(now: Time, shards: u16, topology: Topology, scripts: Scripts, reports: Reports) -> Self {
+        Context {
+            now,
+            topology,
+            scripts,
+            outbox: Outbox::default(),
+            reports,
+            shards: shards.max(1),
+            leases: Leases::default(),
+            is_stopping: false,
+            has_small_limits: false,
+            last_serial: 0,
+        }
+    }
+
+    /// Whether the primary of a hash tag has been unavailable for so long that requests are refused.
+    pub(super) fn is_down(&self, tag: &str) -> bool {
+        self.topology.is_down(self.now, self.topology.owner(slot_of(tag)))
     }
 
     pub(super) fn next_serial(&mut self) -> u64 {

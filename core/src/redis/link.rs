@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::context::Context;
+use super::parts::Parts;
 use super::queue::{Queued, Route};
 use super::reads::{Reads, SentRead};
 use super::reports::Reports;
@@ -26,7 +27,7 @@ use crate::telemetry::event::LogEvent;
 /// How often the timers run that visit all waiting requests.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The requests in a primary's pipeline, in this order.
+/// The requests in a primary's pipeline, in this order. Those of the [`Parts`] follow.
 #[derive(Debug, Default)]
 struct InFlight {
     revocations: Vec<SentRevocation>,
@@ -46,6 +47,7 @@ pub struct Link {
     reads: Reads,
     subscriptions: Subscriptions,
     revocations: Revocations,
+    parts: Parts,
     in_flight: BTreeMap<Address, InFlight>,
     next_expiry: Time,
     /// What shard 0 was last told.
@@ -57,15 +59,24 @@ impl Link {
     pub fn new(settings: &BridgeSettings, shards: u16, key: [u8; 32], now: Time) -> Self {
         let scripts = Scripts::new(settings.prefix(), Random::from_key(key));
         Link {
-            cx: Context::new(now, Topology::new(settings, now), scripts, Reports::new(settings)),
+            cx: Context::new(now, shards, Topology::new(settings, now), scripts, Reports::new(settings)),
             writes: Writes::default(),
             reads: Reads::default(),
             subscriptions: Subscriptions::default(),
             revocations: Revocations::new(shards),
+            parts: Parts::default(),
             in_flight: BTreeMap::new(),
             next_expiry: now,
             is_connected: false,
         }
+    }
+
+    /// Makes pages and batches tiny, so that a simulation reaches their limits.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_small_limits(mut self) -> Self {
+        self.cx.has_small_limits = true;
+        self
     }
 
     /// Runs the timers.
@@ -87,8 +98,23 @@ impl Link {
             self.reads.expire(cx);
             self.subscriptions.run_timers(cx);
             self.revocations.run_timers(cx);
+            self.parts.all().for_each(|part| part.run_timers(cx));
         }
         self.requeue_reads();
+        self.release_lease();
+    }
+
+    /// Removes the node's lease once everything else is written. Call it when the shards have ended, and run the link while
+    /// [`Link::has_writes`]. Otherwise, the other nodes wait for the lease to run out.
+    pub fn stop(&mut self, now: Time) {
+        (self.cx.now, self.cx.is_stopping) = (now, true);
+        self.release_lease();
+    }
+
+    fn release_lease(&mut self) {
+        if self.cx.is_stopping && self.writes.is_empty() && !self.parts.has_writes() {
+            self.parts.leases.set_session(&mut self.cx, None);
+        }
     }
 
     fn requeue_reads(&mut self) {
@@ -98,6 +124,7 @@ impl Link {
     fn reroute(&mut self) {
         self.writes.queue().reroute(&self.cx);
         self.reads.queues().for_each(|queue| queue.reroute(&self.cx));
+        self.parts.all().for_each(|part| part.reroute(&mut self.cx));
     }
 
     // The shards.
@@ -115,12 +142,14 @@ impl Link {
             Content::Credit(bytes) => cx.outbox.credit(shard, bytes),
             Content::Revoke(request) => self.revocations.push(Queued { shard, since: now, request }),
             Content::RevocationsApplied => self.revocations.list().on_applied(),
+            Content::Session(session) => self.parts.leases.set_session(cx, Some(session)),
+            Content::Rechecked(term) => self.parts.leases.on_rechecked(cx, term),
         }
     }
 
-    /// Whether a message waits to be written or confirmed.
+    /// Whether a message waits to be written or confirmed. After [`Link::stop`], this includes the removal of the lease.
     pub fn has_writes(&self) -> bool {
-        !self.writes.is_empty()
+        !self.writes.is_empty() || self.cx.is_stopping && (self.parts.has_writes() || !self.parts.leases.is_released())
     }
 
     /// Returns the messages for the shards, in order. Pass each as [`Input::Peer`](crate::input::Input::Peer), with the shard
@@ -194,6 +223,7 @@ impl Link {
             self.subscriptions.end_on(&mut self.cx, address);
         }
         self.revocations.end_on(address);
+        self.parts.all().for_each(|part| part.end_on(&mut self.cx, address));
     }
 
     // Scripts.
@@ -210,6 +240,7 @@ impl Link {
             if !(revocations.is_empty() && appends.is_empty() && reads.is_empty()) {
                 self.in_flight.insert(address.clone(), InFlight { revocations, appends, reads });
             }
+            self.parts.all().for_each(|part| part.add_calls(cx, address, &mut pipeline));
         }
         cx.topology.primary(address)?.send(now, pipeline)
     }
@@ -234,6 +265,10 @@ impl Link {
         revocations.into_iter().for_each(|sent| self.revocations.on_reply(cx, from, sent, replies.next()));
         appends.into_iter().for_each(|sent| self.writes.on_reply(cx, from, sent, replies.next()));
         reads.into_iter().for_each(|sent| self.reads.on_reply(cx, &mut self.subscriptions, from, sent, replies.next()));
+        self.parts.all().for_each(|part| part.end_calls(cx, from, &mut replies));
+        if self.parts.leases.take_is_new() {
+            self.parts.all().for_each(|part| part.leases_changed(cx));
+        }
     }
 
     // Subscriptions.
@@ -265,22 +300,26 @@ impl Link {
                 match cx.scripts.tag_in(key) {
                     Some(REVOCATIONS_TAG) => self.revocations.on_unsubscribed(address),
                     Some(tag) => self.subscriptions.on_unsubscribed(cx, address, tag),
-                    None => {}
+                    None => self.parts.all().for_each(|part| part.on_push(cx, address, push)),
                 }
             }
             Push::Message(key, payload) => match cx.scripts.tag_in(key) {
                 Some(REVOCATIONS_TAG) => self.revocations.on_notification(cx, payload),
                 Some(tag) => self.subscriptions.on_notification(cx, address, tag, payload),
-                None => {}
+                None => self.parts.all().for_each(|part| part.on_push(cx, address, push)),
             },
             Push::Fence => {
                 for (topic, is_confirmed) in topics.on_fence() {
-                    match self.cx.scripts.tag_in(&topic.key) {
+                    match cx.scripts.tag_in(&topic.key) {
                         Some(REVOCATIONS_TAG) => self.revocations.on_settled(topic.serial, is_confirmed),
-                        Some(tag) => self.subscriptions.on_settled(self.cx.now, tag, topic.serial, is_confirmed),
-                        None => {}
+                        Some(tag) => self.subscriptions.on_settled(cx.now, tag, topic.serial, is_confirmed),
+                        None => self
+                            .parts
+                            .all()
+                            .for_each(|part| part.on_settled(cx, &topic.key, topic.serial, is_confirmed)),
                     }
                 }
+                self.parts.all().for_each(|part| part.on_push(cx, address, push));
             }
         }
     }

@@ -8,15 +8,22 @@
 //! | `writes`, `reads`, `queue` | requests, their redirects and their timeouts |
 //! | `subscriptions`, `channel` | who follows a channel, and the order of pages and live messages |
 //! | `revocations`, `revocation_list` | the engine's revocations, and this node's copy |
+//! | `part`, `parts`, `port`, `listeners` | the interface of the following parts, with their calls and topics |
+//! | `leases` | which nodes are alive |
 //! | `scripts` | the calls and their replies |
 
 mod channel;
 mod check;
 mod context;
 mod dialer;
+mod leases;
 mod link;
+mod listeners;
 mod locator;
 mod outbox;
+mod part;
+mod parts;
+mod port;
 mod primary;
 mod queue;
 mod reads;

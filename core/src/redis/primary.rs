@@ -1,5 +1,6 @@
 //! The connections to one primary: whether it is usable, and which calls are in flight.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -41,6 +42,8 @@ struct Connections {
     /// Known once the server has proved to be a usable primary.
     replication_id: Option<Bytes>,
     has_scripts: bool,
+    /// The hashes of the other scripts that have been loaded.
+    loaded: BTreeSet<&'static str>,
     /// Some services refuse a script without a key. They present one primary with all slots, so any key will do.
     probe_needs_key: bool,
     /// The calls in flight, and when the last pipeline was sent.
@@ -134,14 +137,18 @@ impl Primary {
             pipeline.0.push((probe, Sent::Probe));
         }
         if !std::mem::replace(&mut connections.has_scripts, true) {
+            connections.loaded.clear();
             pipeline.0.extend(Scripts::load().map(|call| (call, Sent::Preparation)));
         }
         Some((pipeline, self.unavailable_since.is_none()))
     }
 
     pub(super) fn send(&mut self, now: Time, pipeline: Pipeline) -> Option<Vec<Call>> {
-        let (connections, (calls, sent)) =
-            (self.connections.as_mut()?, pipeline.0.into_iter().unzip::<_, _, Vec<_>, _>());
+        let connections = self.connections.as_mut()?;
+        let scripts = pipeline.0.iter().filter_map(|(call, _)| call.script());
+        let missing = scripts.filter(|script| connections.loaded.insert(script.hash()));
+        let loads: Vec<_> = missing.map(|script| (script.load(), Sent::Preparation)).collect();
+        let (calls, sent): (Vec<_>, _) = loads.into_iter().chain(pipeline.0).unzip();
         (connections.calls, connections.called) = (sent, now);
         (!calls.is_empty()).then_some(calls)
     }

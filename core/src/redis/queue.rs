@@ -106,6 +106,19 @@ impl<T> Queue<T> {
         }
     }
 
+    /// Removes the requests that match and are not delayed. `matches` also gets whether their primary is down.
+    pub(super) fn extract(&mut self, cx: &Context, mut matches: impl FnMut(&T, bool) -> bool) -> Vec<T> {
+        let mut extracted = Vec::new();
+        self.ready.retain(|address, items| {
+            let is_down = cx.topology.is_down(cx.now, address.as_ref());
+            for (route, item) in std::mem::take(items) {
+                if matches(&item, is_down) { extracted.push(item) } else { items.push_back((route, item)) }
+            }
+            !items.is_empty()
+        });
+        extracted
+    }
+
     /// Visits the requests that are not delayed. `keeps` also gets whether their primary is down.
     pub(super) fn retain(&mut self, cx: &mut Context, mut keeps: impl FnMut(&mut Context, &T, bool) -> bool) {
         self.ready.retain(|address, items| {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use wrs_storage::protocol::{Publisher, Wanted};
 
-use crate::base::id::{ChannelId, ShardId};
+use crate::base::id::{ChannelId, NodeSession, ShardId};
 use crate::base::name::ChannelName;
 use crate::model::channel::Retention;
 use crate::model::revocations::Revocation;
@@ -58,6 +58,10 @@ pub(crate) enum Content {
     Revoke(Revoke),
     /// The shard has applied the last update of the revocations.
     RevocationsApplied,
+    /// From shard 0: the session that holds the node's lease.
+    Session(NodeSession),
+    /// From shard 0: all subscriptions have been rechecked since this term of the lease began.
+    Rechecked(u64),
 }
 
 /// A message from a shard to the link. Pass it to [`Link::push`](super::Link::push).

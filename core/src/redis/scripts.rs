@@ -1,5 +1,7 @@
 //! The calls to the engine, and the decoding of its replies and notifications. The Lua files describe the stored format.
 
+use std::sync::OnceLock;
+
 use bytes::{Buf, BufMut, Bytes};
 use sha1::{Digest, Sha1};
 use wrs_storage::protocol::{Batch, Blob, Cursor, LOG_IDS, Page, Publisher, Refusal, Resume, ShardAddr, Start, Wanted};
@@ -31,13 +33,45 @@ const ROW_BYTES: usize = 35;
 const REFUSALS: [&str; 10] =
     ["WRS", "READONLY", "LOADING", "MASTERDOWN", "NOREPLICAS", "MISCONF", "BUSY", "NOPERM", "WRONGTYPE", "CLUSTERDOWN"];
 
+fn hash(script: &str) -> String {
+    Sha1::digest(script).iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// A Lua script, which is loaded on each connection before its first call.
+#[derive(Debug)]
+pub(super) struct Script {
+    source: &'static str,
+    hash: OnceLock<String>,
+}
+
+impl Script {
+    pub(super) const fn new(source: &'static str) -> Self {
+        Script { source, hash: OnceLock::new() }
+    }
+
+    pub(super) fn hash(&self) -> &str {
+        self.hash.get_or_init(|| hash(self.source))
+    }
+
+    pub(super) fn load(&self) -> Call {
+        Call::of(&["SCRIPT", "LOAD", self.source])
+    }
+
+    /// Starts a call. The keys must be in one slot.
+    pub(super) fn call(&'static self, keys: &[&str]) -> Call {
+        let mut call = Call(Call::of(&["EVALSHA", self.hash(), &keys.len().to_string()]).0, Some(self));
+        call.add(keys);
+        call
+    }
+}
+
 /// A command with its arguments.
 #[derive(Debug)]
-pub struct Call(Vec<Vec<u8>>);
+pub struct Call(Vec<Vec<u8>>, Option<&'static Script>);
 
 impl Call {
     pub(super) fn of(words: &[&str]) -> Self {
-        Call(words.iter().map(|word| word.as_bytes().to_vec()).collect())
+        Call(words.iter().map(|word| word.as_bytes().to_vec()).collect(), None)
     }
 
     /// The command's name, and then its arguments.
@@ -45,7 +79,16 @@ impl Call {
         &self.0
     }
 
-    fn add(&mut self, values: impl IntoIterator<Item = impl ToString>) {
+    /// The script that must be loaded first.
+    pub(super) fn script(&self) -> Option<&'static Script> {
+        self.1
+    }
+
+    pub(super) fn add_bytes(&mut self, value: impl Into<Vec<u8>>) {
+        self.0.push(value.into());
+    }
+
+    pub(super) fn add(&mut self, values: impl IntoIterator<Item = impl ToString>) {
         self.0.extend(values.into_iter().map(|value| value.to_string().into_bytes()));
     }
 }
@@ -89,6 +132,10 @@ impl Reply {
         if let Reply::Bytes(bytes) = self { str::from_utf8(bytes).ok() } else { None }
     }
 
+    pub(super) fn bytes(&self) -> Option<&Bytes> {
+        if let Reply::Bytes(bytes) = self { Some(bytes) } else { None }
+    }
+
     pub(super) fn number(&self) -> Option<u64> {
         if let Reply::Integer(number) = self { u64::try_from(*number).ok() } else { None }
     }
@@ -123,7 +170,6 @@ pub(super) struct Scripts {
 
 impl Scripts {
     pub(super) fn new(prefix: &str, random: Random) -> Self {
-        let hash = |script| Sha1::digest(script).iter().map(|byte| format!("{byte:02x}")).collect();
         Scripts { prefix: prefix.to_owned(), append: hash(APPEND), read: hash(READ), random }
     }
 

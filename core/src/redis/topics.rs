@@ -30,6 +30,9 @@ pub(super) struct Topics {
     /// The keys that the server has confirmed during that pipeline.
     confirmed: BTreeSet<String>,
     sent: Time,
+    /// The number of pipelines that have ended, and whether the next one is needed at once.
+    fences: u64,
+    needs_fence: bool,
 }
 
 impl Topics {
@@ -41,13 +44,25 @@ impl Topics {
         self.unsent.push_back((key, None));
     }
 
+    /// Returns the value that [`Topics::fences`] has after the next pipeline that is sent.
+    pub(super) fn request_fence(&mut self) -> u64 {
+        self.needs_fence = true;
+        self.fences + 1 + u64::from(self.in_flight.is_some())
+    }
+
+    pub(super) fn fences(&self) -> u64 {
+        self.fences
+    }
+
     /// When the pipeline in flight was sent.
     pub(super) fn sent(&self) -> Option<Time> {
         self.in_flight.as_ref().map(|_| self.sent)
     }
 
     pub(super) fn take_calls(&mut self, now: Time) -> Option<Vec<Call>> {
-        if self.in_flight.is_some() || self.unsent.is_empty() && now.since(self.sent) < PING_INTERVAL {
+        if self.in_flight.is_some()
+            || self.unsent.is_empty() && !self.needs_fence && now.since(self.sent) < PING_INTERVAL
+        {
             return None;
         }
         let (mut calls, mut topics) = (Vec::new(), Vec::new());
@@ -56,7 +71,7 @@ impl Topics {
             topics.extend(serial.map(|serial| Topic { key, serial }));
         }
         calls.push(Call::of(&["UNSUBSCRIBE", "fence"]));
-        (self.in_flight, self.sent) = (Some(topics), now);
+        (self.in_flight, self.sent, self.needs_fence) = (Some(topics), now, false);
         Some(calls)
     }
 
@@ -72,6 +87,7 @@ impl Topics {
 
     /// Returns the subscriptions of the pipeline, each with whether it is in effect.
     pub(super) fn on_fence(&mut self) -> Vec<(Topic, bool)> {
+        self.fences += u64::from(self.in_flight.is_some());
         let confirmed = std::mem::take(&mut self.confirmed);
         let result = |topic: Topic| {
             let is_confirmed = confirmed.contains(&topic.key) || mutant!(TrustsUnconfirmedTopic);

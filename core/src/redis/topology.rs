@@ -50,6 +50,7 @@ pub(super) struct Topology {
     spare: BTreeMap<Address, Time>,
     last_attempt: u64,
     started: Time,
+    moves: u64,
 }
 
 impl Topology {
@@ -62,11 +63,17 @@ impl Topology {
             spare: BTreeMap::new(),
             last_attempt: 0,
             started: now,
+            moves: 0,
         }
     }
 
     pub(super) fn owner(&self, slot: u16) -> Option<&Address> {
         self.slots.owner(slot)
+    }
+
+    /// The number of `MOVED` redirects that have changed a slot's primary.
+    pub(super) fn moves(&self) -> u64 {
+        self.moves
     }
 
     pub(super) fn is_cluster(&self) -> bool {
@@ -185,6 +192,7 @@ impl Topology {
             _ if !self.is_cluster() => return Some(Redirect::Again),
             Redirect::Moved(slot, address) => {
                 self.add_owner(now, address);
+                self.moves += u64::from(self.slots.owner(*slot) != Some(address));
                 self.slots.set_owner(*slot, address.clone());
             }
             Redirect::Ask(address) if self.spare.contains_key(address) || !self.primaries.contains_key(address) => {

@@ -32,6 +32,7 @@ use crate::context::{Cx, Env};
 use crate::effect::{Actions, Effect};
 use crate::model::catalogue::Catalogue;
 use crate::model::channel::Retention;
+use crate::model::leases::Leases;
 use crate::model::members::Members;
 use crate::model::pattern::envelope;
 use crate::model::refusal::PublishError;
@@ -158,6 +159,7 @@ pub(super) struct Common {
     pub(super) report_timer: Option<Time>,
     pub(super) quotas: Quotas,
     pub(super) engine_revocations: EngineRevocations,
+    pub(super) leases: Leases,
     /// Whether the node has left its cluster for good.
     pub(super) has_left: bool,
 }
@@ -228,6 +230,11 @@ impl<'a> Bus<'a> {
             catalogue: self.catalogue,
             engine: &self.common.engine_revocations,
         }
+    }
+
+    /// The nodes that use the engine.
+    pub(super) fn leases(&self) -> &Leases {
+        &self.common.leases
     }
 
     pub(super) fn send_to_engine(&mut self, content: Content) {

@@ -5,6 +5,7 @@ mod deferred;
 mod directory;
 mod mail;
 mod orders;
+mod relays;
 mod results;
 mod store_events;
 mod timers;

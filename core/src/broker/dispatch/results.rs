@@ -40,6 +40,7 @@ impl Broker {
                 bus.send_to_engine(Content::RevocationsApplied);
             }
             EngineMessage::Revoked { ticket, outcome } => self.control.on_engine_result(bus, Ticket(ticket), outcome),
+            EngineMessage::Leases(leases) => self.on_leases(cx, leases),
             EngineMessage::Connected(is_connected) => {
                 bus.metrics().set_gauge(Gauge::EngineConnected, is_connected.into())
             }

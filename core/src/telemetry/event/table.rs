@@ -211,6 +211,8 @@ events! {
     Warn "engine-connect-failed" EngineConnectFailed { url: String, reason: String }
     /// The engine has refused `times` calls, and the last one for this reason.
     Warn "engine-error" EngineError { reason: String, times: u64 }
+    /// This node has found itself evicted from the engine's leases, or those lost.
+    Warn "engine-lease-lost" EngineLeaseLost
     /// This node did not run for `ms` milliseconds.
     Warn "node-stalled" NodeStalled { ms: u64 }
     /// A webhook request has failed, for another reason than the request before it.

@@ -67,6 +67,9 @@ fn exchange(link: &mut Link, inbox: &Inbox, sink: &Sink, log: &Log) -> Option<()
     let (is_stopping, now) = (inbox.is_stopping.load(Ordering::SeqCst), now());
     let requests = std::mem::take(&mut *inbox.requests.lock().unwrap_or_else(PoisonError::into_inner));
     requests.into_iter().for_each(|request| link.push(now, request));
+    if is_stopping {
+        link.stop(now);
+    }
     let messages = link.take_messages();
     if !messages.is_empty() {
         sink(messages);

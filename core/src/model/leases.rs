@@ -1,0 +1,148 @@
+//! The nodes that hold a lease in the engine, as this node has last read them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::members::mix;
+use crate::base::id::NodeSession;
+use crate::base::time::Time;
+
+/// A node that has not renewed its lease for this long is evicted.
+pub(crate) const LEASE: Duration = Duration::from_secs(8);
+
+/// The result of one renewal.
+#[derive(Debug)]
+pub(crate) struct Reading {
+    pub(crate) own: NodeSession,
+    pub(crate) sent: Time,
+    pub(crate) serial: u64,
+    pub(crate) live: Vec<NodeSession>,
+    /// The nodes that have recently removed their leases.
+    pub(crate) stopped: Vec<NodeSession>,
+    pub(crate) was_evicted: bool,
+    /// False for one lease after an outage or a reset of the engine.
+    pub(crate) counts_absence: bool,
+    pub(crate) has_old_nodes: bool,
+}
+
+/// The default is the state before the first renewal.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Leases {
+    own: Option<NodeSession>,
+    /// Both are sorted.
+    nodes: Arc<[NodeSession]>,
+    stopped: Arc<[NodeSession]>,
+    read_at: Time,
+    serial: u64,
+    evictions: u64,
+    term: u64,
+    /// Whether all subscriptions have been rechecked in this term.
+    is_rechecked: bool,
+    /// Whether the engine has refused the last renewal.
+    is_refused: bool,
+    counts_absence: bool,
+    has_old_nodes: bool,
+}
+
+impl Leases {
+    /// While absence does not count, the known nodes stay, because the engine may have lost their leases.
+    pub(crate) fn next(&self, reading: Reading) -> Leases {
+        let Reading { own, sent, serial, live: mut nodes, mut stopped, was_evicted, counts_absence, has_old_nodes } =
+            reading;
+        stopped.sort_unstable();
+        if !counts_absence && !mutant!(ForgetsNodesAfterReset) {
+            nodes.extend(self.nodes.iter().filter(|node| stopped.binary_search(node).is_err()));
+        }
+        nodes.sort_unstable();
+        nodes.dedup();
+        let is_new_term = was_evicted || self.own != Some(own);
+        Leases {
+            own: Some(own),
+            nodes: nodes.into(),
+            stopped: stopped.into(),
+            read_at: sent,
+            serial,
+            term: self.term + u64::from(is_new_term),
+            is_rechecked: self.is_rechecked && !is_new_term,
+            is_refused: false,
+            evictions: self.evictions + u64::from(was_evicted),
+            counts_absence,
+            has_old_nodes,
+        }
+    }
+
+    /// Returns whether anything has changed.
+    pub(crate) fn set_rechecked(&mut self, term: u64) -> bool {
+        term == self.term && !std::mem::replace(&mut self.is_rechecked, true)
+    }
+
+    /// Returns whether anything has changed.
+    pub(crate) fn set_refused(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_refused, true)
+    }
+
+    pub(crate) fn own(&self) -> Option<NodeSession> {
+        self.own
+    }
+
+    /// The live nodes in ascending order, including this one.
+    pub(crate) fn nodes(&self) -> &[NodeSession] {
+        &self.nodes
+    }
+
+    /// When the call that read this list was sent.
+    pub(crate) fn read_at(&self) -> Time {
+        self.read_at
+    }
+
+    /// Whether the call that read this list was sent after the link had taken this serial.
+    pub(crate) fn is_read_after(&self, serial: u64) -> bool {
+        self.serial > serial
+    }
+
+    /// Counts the periods in which this node was listed without a break. Between two, it may have missed requests.
+    pub(crate) fn term(&self) -> u64 {
+        self.term
+    }
+
+    /// Whether every recheck that has been confirmed on any node is in effect on this one.
+    pub(crate) fn has_all_rechecks(&self, now: Time) -> bool {
+        (self.is_held(now) || mutant!(DeliversWithoutLease)) && (self.is_rechecked || mutant!(DeliversBeforeRecheck))
+    }
+
+    /// Whether a starting node still waits for its first lease. It does not wait for an engine that refuses writes.
+    pub(crate) fn is_pending(&self) -> bool {
+        !self.is_refused && self.term <= 1 && !self.is_rechecked
+    }
+
+    /// Whether no other node can have evicted this one.
+    pub(crate) fn is_held(&self, now: Time) -> bool {
+        self.own.is_some() && now < self.read_at + LEASE
+    }
+
+    /// How often this node has found itself evicted, or the leases lost.
+    pub(crate) fn evictions(&self) -> u64 {
+        self.evictions
+    }
+
+    /// Whether a node that was alive at `seen` has since stopped or been evicted.
+    pub(crate) fn has_ended(&self, node: NodeSession, seen: Time) -> bool {
+        let is_evicted = self.counts_absence && self.read_at > seen && self.nodes.binary_search(&node).is_err();
+        is_evicted || self.stopped.binary_search(&node).is_ok()
+    }
+
+    /// The node that is responsible for a name, by rendezvous hashing.
+    pub(crate) fn owner(&self, name: &str) -> Option<NodeSession> {
+        let hash = name.bytes().fold(0, |hash, byte| mix(hash ^ u64::from(byte)));
+        self.nodes.iter().copied().max_by_key(|node| mix(hash ^ node.0))
+    }
+
+    pub(crate) fn owns(&self, name: &str, now: Time) -> bool {
+        self.is_held(now) && self.owner(name) == self.own
+    }
+
+    /// Whether a node of 0.4.0 is connected to the engine. It has no lease and receives no requests.
+    pub(crate) fn has_old_nodes(&self) -> bool {
+        self.has_old_nodes
+    }
+}

@@ -1,0 +1,54 @@
+-- Renews or removes a node's lease, and evicts the nodes that have not renewed theirs.
+-- A node's field is "RENEWED JOINED", or the negative time of its stop. Times are the engine's, in milliseconds. The empty field is
+-- "SINCE REPLICATION_ID": absence counts once a whole lease has passed since then.
+-- Returns when the node has joined, whether absence counts, the number of connected nodes without leases (0.4.0), the replication
+-- id, and the live and the stopped nodes, each as one string.
+local key, revocations, all_nodes = KEYS[1], KEYS[2], KEYS[3]
+local node, lease, stops = ARGV[1], tonumber(ARGV[2]), ARGV[3] == 'stop'
+local clock = redis.call('TIME')
+local now = clock[1] * 1000 + math.floor(clock[2] / 1000)
+if stops then
+  return redis.call('HSET', key, node, string.format('%.0f', -now))
+end
+
+local nodes, times, joined, since, last, cursor = {}, {}, now, now, 0, '0'
+repeat
+  local page = redis.call('HSCAN', key, cursor, 'COUNT', 1000)
+  local fields = page[2]
+  cursor = page[1]
+  for at = 1, #fields, 2 do
+    local name, value = fields[at], fields[at + 1]
+    if name == '' then
+      local time, id = string.match(value, '^(%d+) (%x+)$')
+      since = id == replication_id and tonumber(time) or now
+    elseif not times[name] then
+      nodes[#nodes + 1], times[name] = name, tonumber(string.match(value, '^-?%d+') or 0)
+      joined = name == node and tonumber(string.match(value, ' (%d+)$') or now) or joined
+      last = math.max(last, times[name])
+    end
+  end
+until cursor == '0'
+-- If nobody has renewed for a while, the engine was unreachable or its clock has jumped.
+if math.abs(now - last) > lease / 3 or since > now then
+  since = now
+end
+
+local counts_absence, live, stopped = now - since >= lease, {node}, {}
+for _, name in ipairs(nodes) do
+  local time = times[name]
+  if name ~= node and now - math.abs(time) >= lease and (counts_absence or time < 0) then
+    redis.call('HDEL', key, name)
+  elseif name ~= node then
+    local list = time < 0 and stopped or live
+    list[#list + 1] = name
+  end
+end
+redis.call('HSET', key, node, string.format('%.0f %.0f', now, joined), '', string.format('%.0f %s', since, replication_id))
+
+local old_nodes = 0
+local is_known, is_allowed = pcall(redis.acl_check_cmd, 'PUBSUB', 'SHARDNUMSUB', revocations)
+if is_known and is_allowed then
+  local counts = redis.pcall('PUBSUB', 'SHARDNUMSUB', revocations, all_nodes)
+  old_nodes = counts.err and 0 or math.max(0, counts[2] - counts[4])
+end
+return {joined, counts_absence and 1 or 0, old_nodes, replication_id, table.concat(live), table.concat(stopped)}

@@ -1,0 +1,178 @@
+//! Renews this node's lease, and passes the list of all leases to the other parts and the shards.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::context::Context;
+use super::part::Part;
+use super::port::{Failure, Port};
+use super::scripts::{Call, REVOCATIONS_TAG as TAG, Reply, Script};
+use crate::base::id::{NodeSession, ShardId};
+use crate::base::time::Time;
+use crate::model::leases::{LEASE, Reading};
+use crate::peer_message::engine::EngineMessage;
+use crate::telemetry::event::Event;
+
+static LEASES: Script =
+    Script::new(concat!("#!lua flags=allow-oom\n", include_str!("replication.lua"), include_str!("leases.lua")));
+
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+/// The hexadecimal digits of a session.
+const SESSION_DIGITS: usize = 16;
+
+/// The topic to which every node with a lease subscribes.
+pub(super) fn topic_for_all(cx: &Context) -> String {
+    cx.scripts.key(TAG) + ":all"
+}
+
+/// When a renewal was sent.
+#[derive(Clone, Copy, Default, Debug)]
+pub(super) struct Sent {
+    at: Time,
+    serial: u64,
+}
+
+#[derive(Debug)]
+pub(super) enum Job {
+    Renew(NodeSession, Sent),
+    Remove(NodeSession),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Renewal {
+    port: Port<Job>,
+    /// `None` until shard 0 has named it, and after the stop.
+    session: Option<NodeSession>,
+    /// One job at a time, so that no renewal follows a removal.
+    has_job: bool,
+    ended: Vec<NodeSession>,
+    due: Time,
+    /// When the lease was created, and under which replication id it was last renewed.
+    joined: u64,
+    replication_id: Bytes,
+    is_new: bool,
+}
+
+fn decode_sessions(reply: &Reply) -> Option<Vec<NodeSession>> {
+    let session = |digits| u64::from_str_radix(str::from_utf8(digits).ok()?, 16).ok().map(NodeSession);
+    reply.bytes()?.chunks(SESSION_DIGITS).map(session).collect()
+}
+
+impl Renewal {
+    /// Replaces the session that holds the lease. `None` only removes the lease.
+    pub(super) fn set_session(&mut self, cx: &mut Context, session: Option<NodeSession>) {
+        let session = session.filter(|_| !cx.is_stopping);
+        if self.session != session {
+            self.ended.extend(std::mem::replace(&mut self.session, session));
+            self.renew_now(cx);
+        }
+    }
+
+    /// Reads the list again, with a call that has not been sent yet.
+    pub(super) fn renew_now(&mut self, cx: &mut Context) {
+        self.due = cx.now;
+        self.tick(cx);
+    }
+
+    /// Whether the node has no lease, or its removal has ended.
+    pub(super) fn is_released(&self) -> bool {
+        self.session.is_none() && !self.has_job
+    }
+
+    /// Returns whether the list has been read since the last call.
+    pub(super) fn take_is_new(&mut self) -> bool {
+        std::mem::take(&mut self.is_new)
+    }
+
+    /// The shards have rechecked all subscriptions, after this term had begun.
+    pub(super) fn on_rechecked(&mut self, cx: &mut Context, term: u64) {
+        if cx.leases.set_rechecked(term) {
+            announce(cx);
+        }
+    }
+
+    fn on_renewed(&mut self, cx: &mut Context, own: NodeSession, sent: Sent, reply: &Reply) -> Option<()> {
+        let [joined, counts_absence, old_nodes, replication_id, live, stopped] = reply.items()? else { return None };
+        let (joined, replication_id) = (joined.number()?, replication_id.bytes()?);
+        // A failover can undo an eviction, which is possible only after the lease has run out.
+        let may_be_undone = *replication_id != self.replication_id && !cx.leases.is_held(cx.now);
+        let has_rejoined = joined != self.joined || may_be_undone && !mutant!(TrustsLeaseAfterFailover);
+        let reading = Reading {
+            own,
+            sent: sent.at,
+            serial: sent.serial,
+            live: decode_sessions(live)?,
+            stopped: decode_sessions(stopped)?,
+            was_evicted: cx.leases.own() == Some(own) && has_rejoined,
+            counts_absence: counts_absence.number()? == 1,
+            has_old_nodes: old_nodes.number()? > 0,
+        };
+        if reading.was_evicted {
+            cx.reports.add(Event::EngineLeaseLost);
+        }
+        cx.leases = cx.leases.next(reading);
+        (self.joined, self.replication_id, self.is_new) = (joined, replication_id.clone(), true);
+        announce(cx);
+        Some(())
+    }
+}
+
+fn announce(cx: &mut Context) {
+    for shard in (0..cx.shards).map(ShardId) {
+        cx.outbox.send(shard, EngineMessage::Leases(cx.leases.clone()));
+    }
+}
+
+impl Part for Renewal {
+    type Job = Job;
+
+    fn port(&mut self) -> &mut Port<Job> {
+        &mut self.port
+    }
+
+    fn build(&mut self, cx: &mut Context, job: &mut Job) -> Option<Call> {
+        let (session, operation) = match job {
+            Job::Renew(session, sent) => {
+                (*sent, self.due) = (Sent { at: cx.now, serial: cx.next_serial() }, cx.now + RENEWAL_INTERVAL);
+                (session, "renew")
+            }
+            Job::Remove(session) => (session, "stop"),
+        };
+        let revocations = cx.scripts.key(TAG);
+        let mut call = LEASES.call(&[&format!("{revocations}:nodes"), &revocations, &topic_for_all(cx)]);
+        call.add([session.to_string(), LEASE.as_millis().to_string(), operation.to_owned()]);
+        Some(call)
+    }
+
+    /// A lease whose removal fails runs out.
+    fn on_reply(&mut self, cx: &mut Context, job: Job, reply: Result<&Reply, Failure>) {
+        self.has_job = false;
+        match (job, &reply) {
+            (Job::Renew(session, sent), Ok(reply)) if self.session == Some(session) => {
+                if self.on_renewed(cx, session, sent, reply).is_none() {
+                    cx.reports.add_error("the list of leases is malformed");
+                }
+            }
+            (Job::Renew(..), Err(Failure::Refused(_))) => {
+                if cx.leases.set_refused() {
+                    announce(cx);
+                }
+            }
+            (Job::Renew(..), Err(Failure::Unavailable | Failure::Unconfirmed)) => self.due = cx.now,
+            _ => {}
+        }
+        self.tick(cx);
+    }
+
+    fn tick(&mut self, cx: &mut Context) {
+        if self.has_job {
+            return;
+        }
+        let renewal = self.session.filter(|_| cx.now >= self.due).map(|session| Job::Renew(session, Sent::default()));
+        if let Some(job) = self.ended.pop().map(Job::Remove).or(renewal) {
+            self.has_job = true;
+            self.port.call(cx, TAG, job);
+        }
+    }
+}

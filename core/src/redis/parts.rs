@@ -1,0 +1,29 @@
+//! The table of the link's parts.
+
+use super::leases::Renewal;
+use super::part::AnyPart;
+
+/// Declares the parts. Their calls are sent in this order.
+macro_rules! parts {
+    ($($name:ident: $part:ty,)*) => {
+        #[derive(Debug, Default)]
+        pub(super) struct Parts {
+            $(pub(super) $name: $part,)*
+        }
+
+        impl Parts {
+            pub(super) fn all(&mut self) -> impl Iterator<Item = &mut dyn AnyPart> {
+                [$(&mut self.$name as &mut dyn AnyPart),*].into_iter()
+            }
+
+            /// Whether a stopping node must keep its lease.
+            pub(super) fn has_writes(&self) -> bool {
+                $(super::part::Part::has_writes(&self.$name))||*
+            }
+        }
+    };
+}
+
+parts! {
+    leases: Renewal,
+}
