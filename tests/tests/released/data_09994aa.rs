@@ -4,13 +4,11 @@
 //! The stored webhooks and cluster members have the same fixed ports as those of `81942de`.
 
 use std::collections::BTreeMap;
-use std::net::TcpListener;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
 use std::sync::PoisonError;
 
 use serde_json::{Value, json};
-use wrs_tests::real::{API_TOKEN, Call, Channel, Kind, Runtime, Scratch, Server, exit_of, process, until};
+use wrs_tests::real::{API_TOKEN, Call, Channel, Kind, Redis, Runtime, Scratch, Server, exit_of, until};
 
 use crate::data_81942de::{self as earlier, CALLS, PORTS, is_for, is_signed, items};
 use crate::data_c2d0500::{Node, check_messages, check_position, check_retry, now, offset, settings_of};
@@ -95,29 +93,15 @@ fn its_configuration_file_is_valid() {
     assert!(code == Some(0) && out.contains("jobs, room, user") && !err.contains("wrs.toml:"), "{out}{err}");
 }
 
-struct Redis(Child);
-
-impl Drop for Redis {
-    fn drop(&mut self) {
-        _ = self.0.kill();
-        _ = self.0.wait();
-    }
-}
-
 /// Redis has restarted, so the cursors are new. Their offsets, the messages, the keys and the ends of streams remain.
 #[test]
 #[ignore = "needs redis-server: scripts/test-long"]
 fn its_shared_channels_are_read_needs_redis() {
     let (store, directory) = (recorded("redis"), Scratch::new());
     std::fs::copy(file("redis.rdb"), directory.path().join("dump.rdb")).unwrap();
-    let port = TcpListener::bind(("127.0.0.1", 0)).unwrap().local_addr().unwrap().port().to_string();
-    let mut command = Command::new("redis-server");
-    command.args(["--bind", "127.0.0.1", "--port", &port, "--save", "", "--dir"]).arg(directory.path());
-    let mut redis = Redis(process::spawn(command.stdout(Stdio::piped())).expect("redis-server"));
-    let mut log = process::lines(redis.0.stdout.take().unwrap());
-    assert!(log.any(|line| line.contains("Ready to accept")), "redis-server has not started");
+    let redis = Redis::start_in(directory.path());
 
-    let server = start(&[settings_of(&store), vec![format!("WRS_ENGINE=redis://127.0.0.1:{port}")]].concat());
+    let server = start(&[settings_of(&store), vec![format!("WRS_ENGINE={}", redis.url())]].concat());
     let node = Node { server: &server, env: &store["env"] };
     for wanted in items(&store["shared"]) {
         let channel = Channel { id: text(&wanted["name"]), token: node.jwt(&json!("reader"), &wanted["name"], now()) };
