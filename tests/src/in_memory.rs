@@ -1,4 +1,4 @@
-//! A node of two shards that runs in memory, on a simulated clock.
+//! A node that runs in memory, on a simulated clock. It has two shards by default.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -29,13 +29,12 @@ use crate::dropped;
 use crate::memory_disk::MemoryDisk;
 use crate::wire::{Piece, Response, Stream, frame};
 
-const SHARDS: usize = 2;
-/// The wall-clock time at which every node starts, in seconds since 1970.
+/// The wall-clock time at which a node starts by default, in seconds since 1970.
 pub const START: u64 = 1_700_000_000;
 
 /// A connection to the node. Connections alternate between the shards.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Conn(usize);
+pub struct Conn(usize, usize);
 
 impl Conn {
     fn id(self) -> ConnId {
@@ -44,8 +43,19 @@ impl Conn {
 
     /// The shard that has the connection.
     pub fn shard(self) -> usize {
-        self.0 % SHARDS
+        self.1
     }
+}
+
+/// What tells a node from the others of a test.
+#[derive(Clone, Copy)]
+pub struct Identity {
+    /// The number of its shards.
+    pub shards: u16,
+    /// The source of its random numbers.
+    pub key: [u8; 32],
+    /// How long after [`START`] it starts.
+    pub started: Duration,
 }
 
 #[derive(Default)]
@@ -102,6 +112,9 @@ pub struct Node {
     pub stalls_new_clients: bool,
     /// Whether the test provokes events of [`dropped`], which otherwise make it fail.
     pub may_drop_messages: bool,
+    /// Whether the clients that read respond to WebSocket pings.
+    pub answers_pings: bool,
+    pings: Vec<(Conn, Bytes)>,
     /// The budget of `WRS_CLIENT_MEMORY`.
     pub memory: ClientMemory,
     partition: Partition,
@@ -109,6 +122,7 @@ pub struct Node {
     /// Whether the store of the durable channels stands still, as if its disk hung.
     pub holds_storage: bool,
     now: Time,
+    started: Duration,
     /// The names of all events that were logged.
     pub log: Vec<&'static str>,
     /// The lines of the default log as text, without their times.
@@ -145,17 +159,20 @@ impl Node {
 
     /// Like [`Node::start`], and changes values that no setting reaches.
     pub fn start_with(settings: &[&str], change: impl FnOnce(&mut Config)) -> Node {
+        Node::start_as(settings, Identity { shards: 2, key: [7; 32], started: Duration::ZERO }, change)
+    }
+
+    /// Like [`Node::start_with`], for one of several nodes.
+    pub fn start_as(settings: &[&str], identity: Identity, change: impl FnOnce(&mut Config)) -> Node {
         let pairs = settings.iter().map(|setting| setting.split_once('=').unwrap());
         let variables = pairs.map(|(name, value)| (name.into(), value.into()));
         let (mut parsed, options) = Options::parse_os([], variables, &HostFacts::default()).unwrap();
         change(&mut parsed.config);
-        let boot = Boot::new(Arc::new(Config { shards: SHARDS as u16, ..parsed.config }), [7; 32], 8080, None);
+        let boot = Boot::new(Arc::new(Config { shards: identity.shards, ..parsed.config }), identity.key, 8080, None);
         let memory = ClientMemory::new(options.client_memory(&boot.config));
-        let shards = (0..SHARDS)
+        let shards = (0..identity.shards)
             .map(|shard| {
-                Shard::new(ShardId(shard as u16), boot.clone())
-                    .with_client_memory(memory.clone())
-                    .with_options(&options)
+                Shard::new(ShardId(shard), boot.clone()).with_client_memory(memory.clone()).with_options(&options)
             })
             .collect();
         let (sockets, mail, log, calls) = Default::default();
@@ -168,11 +185,14 @@ impl Node {
             truncates_writes: false,
             stalls_new_clients: false,
             may_drop_messages: false,
+            answers_pings: false,
+            pings: Vec::new(),
             memory,
             partition: Partition::new(MemoryDisk::default(), 7),
             storage_inputs: Vec::new(),
             holds_storage: false,
             now: Time::ZERO,
+            started: identity.started,
             lines: Vec::new(),
             key_requests: 0,
             calls,
@@ -191,19 +211,19 @@ impl Node {
     /// Moves the clock forward and runs the timers that are due.
     pub fn advance(&mut self, by: Duration) {
         self.now = self.now + by;
-        let since_epoch = Duration::from_secs(START) + self.now.since(Time::ZERO);
-        (0..SHARDS).for_each(|shard| self.handle(shard, Input::Clock { since_epoch }));
+        let since_epoch = Duration::from_secs(START) + self.started + self.now.since(Time::ZERO);
+        (0..self.shards.len()).for_each(|shard| self.handle(shard, Input::Clock { since_epoch }));
         self.settle();
     }
 
     /// The wall-clock time in seconds since 1970.
     pub fn seconds(&self) -> u64 {
-        START + self.now.since(Time::ZERO).as_secs()
+        START + (self.started + self.now.since(Time::ZERO)).as_secs()
     }
 
     /// Passes new keys or namespaces to every shard.
     pub fn reload(&mut self, reload: &Reload) {
-        for shard in 0..SHARDS {
+        for shard in 0..self.shards.len() {
             let mut actions = Actions::new();
             self.shards[shard].reload(self.now, reload.clone(), &mut actions);
             self.perform(shard, actions);
@@ -219,7 +239,7 @@ impl Node {
 
     /// Starts the shutdown.
     pub fn drain(&mut self) {
-        (0..SHARDS).for_each(|shard| self.handle(shard, Input::Drain));
+        (0..self.shards.len()).for_each(|shard| self.handle(shard, Input::Drain));
         self.settle();
     }
 
@@ -243,18 +263,22 @@ impl Node {
         conn
     }
 
+    fn conn(&self, index: usize) -> Conn {
+        Conn(index, index % self.shards.len())
+    }
+
     fn add_client(&mut self) -> Conn {
         self.sockets.push(Socket { unread: self.stalls_new_clients.then_some(0), ..Socket::default() });
-        Conn(self.sockets.len() - 1)
+        self.conn(self.sockets.len() - 1)
     }
 
     /// Adds a socket on the given shard.
     fn add_on(&mut self, shard: usize, socket: Socket) -> Conn {
-        while self.sockets.len() % SHARDS != shard {
+        while self.sockets.len() % self.shards.len() != shard {
             self.sockets.push(Socket::default());
         }
         self.sockets.push(socket);
-        Conn(self.sockets.len() - 1)
+        self.conn(self.sockets.len() - 1)
     }
 
     fn call(&mut self, shard: usize, call: impl FnOnce(&mut Shard, Time, &mut Actions)) {
@@ -337,12 +361,13 @@ impl Node {
 
     /// Tells the shards how much the stalled clients have not read, as a host does after its writes.
     pub fn report_backlogs(&mut self) {
-        let mut unsent = [0; SHARDS];
+        let mut unsent = vec![0; self.shards.len()];
         for (index, socket) in self.sockets.iter().enumerate().filter(|(_, it)| !it.is_closed && !it.is_truncated) {
-            unsent[Conn(index).shard()] += socket.unread.unwrap_or(0);
+            unsent[self.conn(index).shard()] += socket.unread.unwrap_or(0);
         }
-        let (most, node) = (unsent.into_iter().max().unwrap_or(0), unsent.into_iter().sum());
-        (0..SHARDS).for_each(|index| self.handle(index, Input::Backlog { shard: unsent[index], most, node }));
+        let (most, node) = (unsent.iter().copied().max().unwrap_or(0), unsent.iter().sum());
+        (0..self.shards.len())
+            .for_each(|index| self.handle(index, Input::Backlog { shard: unsent[index], most, node }));
         self.settle();
     }
 
@@ -436,6 +461,10 @@ impl Node {
                     socket.unread = socket.unread.map(|unread| unread + bytes.len());
                     socket.needs_flush = true;
                     self.sent.iter_mut().for_each(|sent| sent.push(bytes.clone()));
+                    let is_ping = matches!(bytes[..], [0x89, length, ..] if bytes.len() == 2 + usize::from(length));
+                    if is_ping && self.answers_pings && socket.unread.is_none() {
+                        self.pings.push((self.conn(conn.index as usize), bytes.slice(2..)));
+                    }
                 }
                 Action::Finish { conn } => {
                     let socket = &mut self.sockets[conn.index as usize];
@@ -470,13 +499,17 @@ impl Node {
             if let Some((shard, peer, message)) = self.next_mail() {
                 self.handle(shard, Input::Peer { peer, message });
             } else if let Some(index) = self.sockets.iter().position(|socket| socket.needs_flush && !socket.is_closed) {
-                let (conn, socket) = (Conn(index), &mut self.sockets[index]);
+                let (conn, socket) = (self.conn(index), &mut self.sockets[index]);
                 socket.needs_flush = false;
                 let (unsent, hangs_up) = (socket.unread.unwrap_or(0), socket.is_finished && socket.unread.is_none());
                 self.handle(conn.shard(), Input::Flushed { conn: conn.id(), unsent });
                 if hangs_up && !self.sockets[index].is_closed {
                     self.hang_up(conn);
                 }
+            } else if let Some((conn, payload)) = self.pings.pop() {
+                let mut pong = Vec::new();
+                frame(&mut pong, 0x8A, &payload, [0; 4]);
+                self.write(conn, &pong);
             } else if let Some(shard) = self.shards.iter().position(|s| s.deadline().is_some_and(|at| at <= now)) {
                 self.handle(shard, Input::Timeout);
             } else if !self.step_storage() && !self.step_engine() {

@@ -12,9 +12,9 @@ use wrs_tests::wire::{Piece, Response};
 
 pub const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 pub const SECRET: &str = "a secret of at least thirty-two bytes";
-const UPGRADE: &str = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
+pub const UPGRADE: &str = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
                        Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
-const STEP: Duration = Duration::from_millis(100);
+pub const STEP: Duration = Duration::from_millis(100);
 
 pub struct App {
     pub node: Node,
@@ -38,20 +38,32 @@ pub fn body(response: &Response) -> Value {
     serde_json::from_slice(&response.body).unwrap_or_else(|_| panic!("not JSON: {response:?}"))
 }
 
+/// An API token, a JWT secret, these namespaces, and further settings of the form `NAME=value`.
+pub fn settings_with(namespaces: &Value, settings: &[&str]) -> Vec<String> {
+    let own = [
+        "WRS_AUTH=true".to_owned(),
+        format!("WRS_AUTH_TOKEN={API_TOKEN}"),
+        "WRS_AUTH_RESOURCES=manage".to_owned(),
+        format!("WRS_JWT_SECRET={SECRET}"),
+        format!("WRS_NAMESPACES={namespaces}"),
+    ];
+    own.into_iter().chain(settings.iter().map(ToString::to_string)).collect()
+}
+
+pub fn request_text(method: &str, target: &str, token: &str, headers: &str, body: &str) -> String {
+    let token = if token.is_empty() { String::new() } else { format!("Authorization: Bearer {token}\r\n") };
+    let head = format!("{method} {target} HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n", body.len());
+    format!("{head}{token}{headers}\r\n{body}")
+}
+
 impl App {
     /// Starts a node with an API token, a JWT secret, these namespaces, and further settings of the form `NAME=value`.
     pub fn start(namespaces: &Value, settings: &[&str]) -> App {
         let mut namespaces = namespaces.clone();
         namespaces.as_object_mut().unwrap().values_mut().for_each(choose_storage);
 
-        let own = [
-            "WRS_AUTH=true".to_owned(),
-            format!("WRS_AUTH_TOKEN={API_TOKEN}"),
-            "WRS_AUTH_RESOURCES=manage".to_owned(),
-            format!("WRS_JWT_SECRET={SECRET}"),
-            format!("WRS_NAMESPACES={namespaces}"),
-        ];
-        let all: Vec<&str> = own.iter().map(String::as_str).chain(settings.iter().copied()).collect();
+        let all = settings_with(&namespaces, settings);
+        let all: Vec<&str> = all.iter().map(String::as_str).collect();
         App { node: stores::start_node(&all) }
     }
 
@@ -65,9 +77,7 @@ impl App {
     /// Sends a request on a new connection. `token` is sent as a bearer token unless it is empty.
     pub fn send(&mut self, method: &str, target: &str, token: &str, headers: &str, body: &str) -> Conn {
         let conn = self.node.open([192, 0, 2, 1].into(), false);
-        let token = if token.is_empty() { String::new() } else { format!("Authorization: Bearer {token}\r\n") };
-        let head = format!("{method} {target} HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n", body.len());
-        self.node.write(conn, format!("{head}{token}{headers}\r\n{body}").as_bytes());
+        self.node.write(conn, request_text(method, target, token, headers, body).as_bytes());
         conn
     }
 

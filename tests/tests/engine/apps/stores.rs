@@ -7,6 +7,7 @@ use std::cell::Cell;
 
 use serde_json::Value;
 use wrs_tests::in_memory::Node;
+use wrs_tests::shared_sim::redis::{Engine, Kind};
 use wrs_tests::shared_sim::relay::start_with_engine;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -46,6 +47,6 @@ pub fn start_node(settings: &[&str]) -> Node {
     match STORE.get() {
         Store::Memory => Node::start(settings),
         Store::Disk => Node::start(&[settings, &["WRS_DATA_DIR=data"]].concat()),
-        Store::Redis => start_with_engine(settings),
+        Store::Redis => start_with_engine(settings, Engine::new(Kind::Single)),
     }
 }

@@ -6,8 +6,9 @@ use wrs_core::bridge::{Headers, Link, Queue};
 use wrs_core::config::{Config, HostFacts, Options};
 use wrs_core::time::Time;
 use wrs_tests::in_memory::Node;
-use wrs_tests::shared_sim::engine::{Engine, Kind};
-use wrs_tests::shared_sim::relay::{Faults, Relay, settle};
+use wrs_tests::shared_sim::redis::{Engine, Kind};
+use wrs_tests::shared_sim::relay::Fleet;
+use wrs_tests::shared_sim::stored;
 use wrs_tests::sim::random::Random;
 
 use super::world::request;
@@ -95,13 +96,13 @@ impl Remote for Bridge {
 
 /// The node is the first of two relays on the simulator's engine.
 pub struct Shared {
-    relays: [Relay; 2],
-    engine: Engine,
+    fleet: Fleet<Engine>,
+    published: Vec<String>,
 }
 
 impl Shared {
     pub fn set_stalled(&mut self, is_stalled: bool) {
-        self.relays[0].set_faults(Faults { is_stalled, ..Faults::default() });
+        self.fleet.relays[0].faults().is_stalled = is_stalled;
     }
 }
 
@@ -110,38 +111,40 @@ impl Remote for Shared {
     const HAS_HISTORY: bool = true;
 
     fn start(settings: &[&str]) -> Self {
-        let settings = [&["WRS_ENGINE=redis://engine:7000"], settings].concat();
-        let relays = [0, 1].map(|seed| Relay::start(&settings, Random::new(seed)));
-        let mut shared = Shared { relays, engine: Engine::new(Kind::Single) };
+        let mut shared = Shared { fleet: Fleet::new(Engine::new(Kind::Single)), published: Vec::new() };
+        for seed in 0..2 {
+            shared.fleet.add(settings, 2, Random::new(seed));
+        }
         shared.run_link();
         shared
     }
 
     fn node(&mut self) -> &mut Node {
-        &mut self.relays[0].node
+        &mut self.fleet.relays[0].node
     }
 
     fn advance(&mut self, by: Duration) {
-        self.relays.iter_mut().for_each(|relay| relay.advance(by.as_millis() as u64));
+        self.fleet.advance(by.as_millis() as u64);
     }
 
     fn run_link(&mut self) {
-        settle(&mut self.engine, &mut self.relays);
+        self.fleet.settle();
+        self.published.extend(stored::take_appended(&mut self.fleet.engine));
     }
 
     fn is_subscribed(&self) -> bool {
-        self.relays[0].is_subscribed("wrs:{room:1}")
+        self.fleet.engine.subscribers("wrs:{room:1}") > 0
     }
 
     fn published(&self) -> &[String] {
-        &self.engine.appended
+        &self.published
     }
 
     fn import(&mut self, text: &str, token: &str) {
-        let (own, other) = (self.engine.appended.len(), &mut self.relays[1].node);
+        let (own, other) = (self.published.len(), &mut self.fleet.relays[1].node);
         let conn = other.open([192, 0, 2, 3].into(), false);
         other.write(conn, &request("POST", &format!("/channels/room:1/messages?token={token}"), "", text));
         self.run_link();
-        self.engine.appended.truncate(own);
+        self.published.truncate(own);
     }
 }

@@ -1,0 +1,70 @@
+//! The clients' connections, with their subscriptions and the pushes that wait for them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::shared_sim::server::{ConnectionId, Pushed};
+
+struct Connection {
+    port: u16,
+    topics: BTreeSet<String>,
+    pushes: Vec<Pushed>,
+}
+
+#[derive(Default)]
+pub struct Connections {
+    open: BTreeMap<ConnectionId, Connection>,
+    last_id: ConnectionId,
+}
+
+impl Connections {
+    pub fn open(&mut self, port: u16) -> ConnectionId {
+        self.last_id += 1;
+        self.open.insert(self.last_id, Connection { port, topics: BTreeSet::new(), pushes: Vec::new() });
+        self.last_id
+    }
+
+    pub fn close(&mut self, id: ConnectionId) {
+        self.open.remove(&id);
+    }
+
+    pub fn close_all(&mut self, port: u16) {
+        self.open.retain(|_, connection| connection.port != port);
+    }
+
+    /// `None` if the connection is closed.
+    pub fn port(&self, id: ConnectionId) -> Option<u16> {
+        self.open.get(&id).map(|connection| connection.port)
+    }
+
+    /// Queues a push, and changes the subscriptions as it says.
+    pub fn push(&mut self, id: ConnectionId, push: Pushed) {
+        let connection = self.open.get_mut(&id).unwrap();
+        match &push {
+            Pushed::Subscribed(topic) => _ = connection.topics.insert(topic.clone()),
+            Pushed::Unsubscribed(topic) => _ = connection.topics.remove(topic),
+            Pushed::Message(..) | Pushed::Fence => {}
+        }
+        connection.pushes.push(push);
+    }
+
+    pub fn take_pushes(&mut self, id: ConnectionId) -> Vec<Pushed> {
+        self.open.get_mut(&id).map(|connection| std::mem::take(&mut connection.pushes)).unwrap_or_default()
+    }
+
+    pub fn subscribers(&self, port: u16, topic: &str) -> usize {
+        self.open.values().filter(|it| it.port == port && it.topics.contains(topic)).count()
+    }
+
+    /// Returns the number of subscribers.
+    pub fn publish(&mut self, port: u16, topic: &str, payload: &[u8]) -> usize {
+        let subscribers = self.open.values_mut().filter(|it| it.port == port && it.topics.contains(topic));
+        subscribers.map(|it| it.pushes.push(Pushed::Message(topic.to_owned(), payload.to_vec()))).count()
+    }
+
+    /// Ends subscriptions without being asked.
+    pub fn unsubscribe(&mut self, port: u16, ends: impl Fn(&str) -> bool) {
+        for Connection { topics, pushes, .. } in self.open.values_mut().filter(|it| it.port == port) {
+            pushes.extend(topics.extract_if(.., |topic| ends(topic)).map(Pushed::Unsubscribed));
+        }
+    }
+}

@@ -1,0 +1,325 @@
+//! Relays on one model of Redis, and their clients. The model runs the real scripts, and time is simulated.
+//!
+//! Each method runs the relays and the engine until nothing more happens at the present time.
+
+#![allow(dead_code, reason = "each feature's tests use a part of it")]
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use wrs_core::host::UrlAnswer;
+use wrs_core::shared::Reply;
+use wrs_tests::in_memory::{Call, Conn, Node, START};
+use wrs_tests::shared_sim::redis::Engine;
+pub use wrs_tests::shared_sim::redis::Kind;
+use wrs_tests::shared_sim::relay::Fleet;
+use wrs_tests::sim::random::Random;
+use wrs_tests::wire::{Piece, Response, frame};
+
+use super::app::{API_TOKEN, STEP, UPGRADE, body, request_text, settings_with, sign};
+
+pub struct Relays {
+    fleet: Fleet<Engine>,
+    /// Those of the first relays.
+    settings: Vec<String>,
+}
+
+/// A connection to one of the relays, and how many of its frames the test has taken.
+pub struct Socket {
+    pub relay: usize,
+    pub conn: Conn,
+    taken: usize,
+}
+
+/// Runs a test on one primary, and on a Redis Cluster.
+pub fn on_each_engine(test: impl Fn(Kind)) {
+    for kind in [Kind::Single, Kind::Cluster] {
+        eprintln!("on {kind:?}");
+        test(kind);
+    }
+}
+
+impl Relays {
+    /// Starts relays of two shards, with the settings of [`App::start`](super::app::App::start).
+    pub fn start(kind: Kind, count: usize, namespaces: &Value, settings: &[&str]) -> Self {
+        Relays::start_with_shards(kind, &vec![2; count], namespaces, settings)
+    }
+
+    /// Starts a relay for each number of shards.
+    pub fn start_with_shards(kind: Kind, shards: &[u16], namespaces: &Value, settings: &[&str]) -> Self {
+        let mut relays = Relays { fleet: Fleet::new(Engine::new(kind)), settings: settings_with(namespaces, settings) };
+        for shards in shards {
+            relays.add(&relays.settings.clone(), *shards);
+        }
+        relays
+    }
+
+    fn add(&mut self, settings: &[String], shards: u16) -> usize {
+        let settings: Vec<&str> = settings.iter().map(String::as_str).collect();
+        let relay = self.fleet.add(&settings, shards, Random::new(self.fleet.relays.len() as u64));
+        self.settle();
+        relay
+    }
+
+    // Time.
+
+    pub fn settle(&mut self) {
+        self.fleet.settle();
+    }
+
+    /// The time since the first relay has started.
+    pub fn now(&self) -> Duration {
+        Duration::from_millis(self.fleet.now())
+    }
+
+    pub fn wait(&mut self, time: Duration) {
+        let end = self.now() + time;
+        while self.now() < end {
+            self.fleet.advance(STEP.min(end - self.now()).as_millis().max(1) as u64);
+            self.settle();
+        }
+    }
+
+    /// Lets time pass until a condition holds, and returns how much.
+    #[track_caller]
+    pub fn wait_until(&mut self, limit: Duration, mut holds: impl FnMut(&mut Relays) -> bool) -> Duration {
+        let start = self.now();
+        while !holds(self) {
+            assert!(self.now() - start < limit, "the condition does not hold after {limit:?}");
+            self.wait(STEP);
+        }
+        self.now() - start
+    }
+
+    // Clients.
+
+    /// A token that is valid for an hour. `claims` are added to its own, or replace them.
+    pub fn jwt(&self, user: &str, claims: &Value) -> String {
+        let now = START + self.now().as_secs();
+        let mut all = json!({"sub": user, "iat": now, "exp": now + 3600});
+        all.as_object_mut().unwrap().extend(claims.as_object().unwrap().clone());
+        sign(&all)
+    }
+
+    /// Sends a request on a new connection. `token` is sent as a bearer token unless it is empty.
+    pub fn send(&mut self, relay: usize, method: &str, target: &str, token: &str, headers: &str, body: &str) -> Socket {
+        assert!(!self.fleet.relays[relay].has_ended(), "relay {relay} has ended");
+        let conn = self.node(relay).open([192, 0, 2, 1].into(), false);
+        self.fleet.relays[relay].write(conn, request_text(method, target, token, headers, body).as_bytes());
+        self.settle();
+        Socket { relay, conn, taken: 0 }
+    }
+
+    pub fn response(&self, socket: &Socket) -> Option<Response> {
+        self.fleet.relays[socket.relay].node.response(socket.conn)
+    }
+
+    /// Sends a request, and lets up to 15 seconds pass until it has its response.
+    #[track_caller]
+    pub fn request(
+        &mut self,
+        relay: usize,
+        method: &str,
+        target: &str,
+        token: &str,
+        headers: &str,
+        body: &str,
+    ) -> Response {
+        let socket = self.send(relay, method, target, token, headers, body);
+        self.wait_until(Duration::from_secs(15), |relays| relays.response(&socket).is_some());
+        self.response(&socket).unwrap()
+    }
+
+    /// A request with the API token that must succeed. Returns the response's `data`.
+    #[track_caller]
+    pub fn manage(&mut self, relay: usize, method: &str, target: &str, text: &str) -> Value {
+        let response = self.request(relay, method, target, API_TOKEN, "", text);
+        assert!(response.status < 300, "{method} {target}: {}", body(&response));
+        body(&response)["data"].take()
+    }
+
+    /// Sends a WebSocket handshake.
+    pub fn socket(&mut self, relay: usize, target: &str, token: &str) -> Socket {
+        self.send(relay, "GET", target, token, UPGRADE, "")
+    }
+
+    pub fn write_text(&mut self, socket: &Socket, text: &str) {
+        let mut bytes = Vec::new();
+        frame(&mut bytes, 0x81, text.as_bytes(), [1, 2, 3, 4]);
+        self.fleet.relays[socket.relay].write(socket.conn, &bytes);
+        self.settle();
+    }
+
+    /// The text messages that have arrived since the last call.
+    pub fn texts(&self, socket: &mut Socket) -> Vec<String> {
+        let pieces = self.fleet.relays[socket.relay].node.pieces(socket.conn);
+        let new = pieces.iter().skip(std::mem::replace(&mut socket.taken, pieces.len()));
+        new.filter_map(|piece| match piece {
+            Piece::Frame(0x81, payload) => Some(String::from_utf8(payload.clone()).unwrap()),
+            _ => None,
+        })
+        .collect()
+    }
+
+    /// Like [`Relays::texts`], for messages that are JSON.
+    pub fn frames(&self, socket: &mut Socket) -> Vec<Value> {
+        self.texts(socket).iter().map(|text| serde_json::from_str(text).expect(text)).collect()
+    }
+
+    /// Sends an operation on `/connect`, and returns the frames that have arrived since they were last taken.
+    pub fn call(&mut self, socket: &mut Socket, operation: &Value) -> Vec<Value> {
+        self.write_text(socket, &operation.to_string());
+        self.frames(socket)
+    }
+
+    pub fn close_code(&self, socket: &Socket) -> Option<u16> {
+        self.fleet.relays[socket.relay].node.pieces(socket.conn).into_iter().find_map(|piece| match piece {
+            Piece::Frame(0x88, payload) => payload.first_chunk().copied().map(u16::from_be_bytes),
+            _ => None,
+        })
+    }
+
+    pub fn disconnect(&mut self, socket: &Socket) {
+        self.fleet.relays[socket.relay].disconnect(socket.conn);
+        self.settle();
+    }
+
+    /// Takes the outgoing HTTP requests of all running relays, each with its relay.
+    pub fn take_calls(&mut self) -> Vec<(usize, Call)> {
+        let running = self.fleet.relays.iter_mut().enumerate().filter(|(_, relay)| relay.is_running());
+        running.flat_map(|(index, relay)| relay.node.calls.drain(..).map(move |call| (index, call))).collect()
+    }
+
+    pub fn respond(&mut self, relay: usize, call: &Call, status: u16, body: &str) {
+        if self.fleet.relays[relay].is_running() {
+            self.node(relay).respond(call, Ok(UrlAnswer { status, retry_after: None, body: body.into() }));
+        }
+        self.settle();
+    }
+
+    // Relays.
+
+    /// Call [`Relays::settle`] after changing it.
+    pub fn node(&mut self, relay: usize) -> &mut Node {
+        &mut self.fleet.relays[relay].node
+    }
+
+    /// Starts one more relay like the first ones, and returns its index.
+    pub fn add_relay(&mut self) -> usize {
+        self.add(&self.settings.clone(), 2)
+    }
+
+    pub fn add_relay_with(&mut self, namespaces: &Value, settings: &[&str]) -> usize {
+        self.add(&settings_with(namespaces, settings), 2)
+    }
+
+    /// Sends `SIGTERM`, and lets no time pass.
+    pub fn start_stopping(&mut self, relay: usize) {
+        self.fleet.relays[relay].stop();
+        self.settle();
+    }
+
+    /// Sends `SIGTERM`, and lets time pass until the process has ended.
+    pub fn stop(&mut self, relay: usize) {
+        self.start_stopping(relay);
+        self.wait_until(Duration::from_secs(60), |relays| relays.fleet.relays[relay].has_ended());
+    }
+
+    pub fn kill(&mut self, relay: usize) {
+        self.fleet.relays[relay].kill(&mut self.fleet.engine);
+        self.settle();
+    }
+
+    /// Sends `SIGSTOP`. The relay's connections stay open.
+    pub fn stall(&mut self, relay: usize) {
+        self.fleet.relays[relay].stall();
+    }
+
+    pub fn resume(&mut self, relay: usize) {
+        self.fleet.relays[relay].resume();
+        self.settle();
+    }
+
+    /// Breaks a relay's connections to the engine, and refuses new ones.
+    pub fn cut_off(&mut self, relay: usize) {
+        self.fleet.relays[relay].faults().is_cut_off = true;
+        self.settle();
+    }
+
+    /// The relay's next attempt to connect succeeds.
+    pub fn reconnect(&mut self, relay: usize) {
+        self.fleet.relays[relay].faults().is_cut_off = false;
+    }
+
+    /// While this is set, nothing passes between a relay and the engine, and their connections stay open.
+    pub fn hold_packets(&mut self, relay: usize, holds: bool) {
+        self.fleet.relays[relay].faults().is_stalled = holds;
+        self.settle();
+    }
+
+    // The engine.
+
+    pub fn engine(&mut self) -> &mut Engine {
+        &mut self.fleet.engine
+    }
+
+    /// Runs a command on the primary of its key.
+    pub fn command(&mut self, words: &[&str]) -> Reply {
+        let reply = self.engine().command(words);
+        self.settle();
+        reply
+    }
+
+    pub fn keys(&self) -> Vec<String> {
+        self.fleet.engine.keys()
+    }
+
+    pub fn cut_off_engine(&mut self) {
+        (0..self.fleet.relays.len()).for_each(|relay| self.cut_off(relay));
+    }
+
+    pub fn reconnect_engine(&mut self) {
+        (0..self.fleet.relays.len()).for_each(|relay| self.reconnect(relay));
+    }
+
+    /// The next failover of each primary loses all writes from now on.
+    pub fn pause_replication(&mut self) {
+        (0..self.engine().primaries()).for_each(|primary| self.engine().pause_replication(primary));
+    }
+
+    /// Replaces the primary of a key with its replica, and breaks its connections.
+    pub fn fail_over(&mut self, key: &str) {
+        let primary = self.engine().primary_of(key);
+        self.engine().fail_over(primary, false);
+        self.settle();
+    }
+
+    /// `FLUSHALL` on all primaries.
+    pub fn flush(&mut self) {
+        (0..self.engine().primaries()).for_each(|primary| self.engine().flush(primary));
+    }
+
+    /// Sets whether the engine is out of memory.
+    pub fn fill(&mut self, is_full: bool) {
+        self.engine().is_full = is_full;
+    }
+
+    pub fn start_moving_slot(&mut self, key: &str) {
+        self.engine().start_moving_slot(key);
+    }
+
+    /// Returns false if the slot has no key left to move.
+    pub fn move_one_key(&mut self) -> bool {
+        self.engine().move_one_key()
+    }
+
+    pub fn finish_moving_slot(&mut self) {
+        self.engine().finish_moving_slot();
+        self.settle();
+    }
+
+    pub fn move_slot(&mut self, key: &str) {
+        self.start_moving_slot(key);
+        self.finish_moving_slot();
+    }
+}
