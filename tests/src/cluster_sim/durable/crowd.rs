@@ -317,6 +317,7 @@ fn options() -> Result<Options, String> {
 pub fn run(seed: u64) -> Result<usize, String> {
     let root = Random::new(seed);
     let (mut plan, random) = (super::plan(seed, &root), &mut root.branch(8));
+    wrs_storage::steps::set_small(false);
     let shards = pick(random, &[1, 1, 2]);
     (plan.nodes, plan.slots, plan.shards, plan.drift_ppm) = (NODES, NODES, vec![shards; NODES], vec![0; NODES]);
     // The simulator's own requests have no token.
