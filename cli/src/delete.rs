@@ -5,14 +5,15 @@ use wrs_core::config::Config;
 use crate::arguments::Arguments;
 use crate::channel::Channel;
 use crate::failure::Failure;
-use crate::grammar::Grammar;
+use crate::grammar::{Grammar, flag};
 use crate::http::word;
 use crate::stdio::{Input, Output};
 
 /// The grammar of `delete`.
 pub const GRAMMAR: Grammar = Grammar {
-    usage: "delete CHANNEL",
+    usage: "delete CHANNEL [--everywhere]",
     about: "Deletes a channel and disconnects its clients with close code 4404. The channel token is not required.",
+    flags: &[flag("--everywhere", "", "also erase a shared channel's history, and delete it on all relays")],
     positionals: 1..=2,
     ..Grammar::PLAIN
 };
@@ -20,7 +21,8 @@ pub const GRAMMAR: Grammar = Grammar {
 /// Deletes a channel.
 pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
     let (node, id) = Channel::take_id(&mut arguments, &mut Input::new(), config).await?;
+    let query = if arguments.has("--everywhere") { "?everywhere=true" } else { "" };
     arguments.done()?;
-    let answer = node.ask("DELETE", &format!("/channels/{id}"), None).await?.success()?;
+    let answer = node.ask("DELETE", &format!("/channels/{id}{query}"), None).await?.success()?;
     Output::new().last(word(&answer, "message").as_bytes()).await
 }

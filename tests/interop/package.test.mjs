@@ -307,6 +307,12 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
     assert.equal(await relay.cancel(jobs, receipt.cursor), false);
   });
 
+  test('a deleted channel is reported as gone the second time', async () => {
+    const jobs = unique('jobs');
+    await relay.publish(jobs, 'task');
+    assert.deepEqual([await relay.deleteChannel(jobs), await relay.deleteChannel(jobs)], [true, false]);
+  });
+
   test('a pushed task is verified', async (t) => {
     const [jobs, [url, next]] = [unique('jobs'), await endpoint(t)];
     const { cursor } = await relay.publish(jobs, { a: 1 }, { group: 'acme' });

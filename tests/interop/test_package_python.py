@@ -155,6 +155,12 @@ def test_a_cancelled_asyncio_worker_gives_its_task_back(wrs, how):
     assert tasks(wrs, jobs) == [("ready", 0)]
 
 
+def test_a_deleted_channel_is_reported_as_gone_the_second_time(wrs):
+    jobs = unique("jobs")
+    wrs.relay.publish(jobs, "task")
+    assert [wrs.relay.delete_channel(jobs), wrs.relay.delete_channel(jobs)] == [True, False]
+
+
 def test_a_cancelled_task_is_noticed_long_before_a_third_of_its_lease(wrs, caplog):
     jobs, seen = unique("jobs"), []
     caplog.set_level(logging.INFO, "wrs_client")

@@ -165,11 +165,19 @@ def test_check_names_each_missing_permission(stack: ExitStack, binary: str) -> N
     manual = (pathlib.Path(__file__).resolve().parents[2] / "docs/engine.md").read_text()
     # Without these, no script runs. The last two are for a cluster.
     commands = set(re.findall(r"\+(\S+)", manual.split("ACL SETUSER ")[1].split("```")[0])) - {"eval", "evalsha", "script|load", "info"}
-    commands -= {"cluster|slots", "asking"}
+    further = {"hsetnx", "hgetall", "unlink", "zadd", "zrange", "zrem", "zremrangebylex", "pubsub|shardnumsub"}
+    assert further < commands
+    commands -= {"cluster|slots", "asking"} | further
     cli(engine, "ACL", "SETUSER", "wrs", "on", ">secret", "~*", "&*", "+@all", *(f"-{command}" for command in commands))
     result = check(binary, engine.url.replace("//", "//wrs:secret@"))
     assert result.returncode == 1
     assert set(re.findall(r"may not run (.*)", result.stderr)[0].lower().split(", ")) == commands > {"hset", "lrange", "ltrim"}
+
+    # The permissions of 0.4.0 are enough for histories.
+    cli(engine, "ACL", "SETUSER", "wrs", "+@all", *(f"-{command}" for command in further))
+    result = check(binary, engine.url.replace("//", "//wrs:secret@"))
+    assert result.returncode == 0
+    assert set(re.findall(r"may not run (.*), which", result.stdout + result.stderr)[0].lower().split(", ")) == further
 
 
 def test_a_service_that_refuses_scripts_without_a_key_is_usable(stack: ExitStack, binary: str) -> None:

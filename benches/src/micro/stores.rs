@@ -50,6 +50,11 @@ struct Rig {
 fn reply(call: &Call, last: &mut i64) -> Reply {
     let text = |text: &str| Reply::Bytes(text.to_owned().into());
     match call.arguments().first().map(Vec::as_slice) {
+        // The node is the only one with a lease.
+        Some(b"EVALSHA") if call.arguments().get(3).is_some_and(|key| key.ends_with(b":nodes")) => {
+            let node = Reply::Bytes(call.arguments().get(6).cloned().unwrap_or_default().into());
+            Reply::Array(vec![Reply::Integer(1), Reply::Integer(1), Reply::Integer(0), text("id"), node, text("")])
+        }
         Some(b"EVALSHA") => {
             *last += 1;
             Reply::Array(vec![Reply::Integer(1), Reply::Integer(*last)])

@@ -102,6 +102,17 @@ export class Relay {
     }
   }
 
+  /** @param {string} channel */
+  async deleteChannel(channel) {
+    try {
+      await this.#http.request('DELETE', `${channelPath(channel)}?everywhere=true`);
+      return true;
+    } catch (error) {
+      if (error instanceof RelayError && error.status === 404) return false;
+      throw error;
+    }
+  }
+
   /** @param {string} method @param {string} path @param {unknown} [body] */
   async request(method, path, body) {
     if (!path.startsWith('/')) throw new TypeError('The path must start with a slash.');

@@ -147,6 +147,8 @@ export class Relay {
   work(queue: string, handler: (task: Task) => unknown, options?: WorkOptions): Promise<void>;
   /** Deletes a task, and cancels its handler within about two seconds. False if the task was already gone. */
   cancel(queue: string, cursor: string): Promise<boolean>;
+  /** Deletes a channel with its history, on all relays if it is shared. False if it was already gone. */
+  deleteChannel(channel: string): Promise<boolean>;
   /** Calls any JSON route, and returns the response's body. After an unknown outcome, only GET and PUT are retried. */
   request(method: string, path: string, body?: unknown): Promise<any>;
 }

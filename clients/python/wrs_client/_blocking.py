@@ -139,6 +139,7 @@ class Relay:
     occupancy = _blocking(Client.occupancy)
     recheck = _blocking(Client.recheck)
     cancel = _blocking(Client.cancel)
+    delete_channel = _blocking(Client.delete_channel)
     request = _blocking(Client.request)
 
     def stream(self, channel: str, *, task: Task | None = None, interval: float | None = None) -> Stream:

@@ -96,6 +96,16 @@ class Client:
             return False
         return True
 
+    async def delete_channel(self, channel: str) -> bool:
+        """Deletes a channel with its history, on all relays if it is shared. Returns false if it was already gone."""
+        try:
+            await self._http.request("DELETE", f"{channel_path(channel)}?everywhere=true")
+        except RelayError as error:
+            if error.status != 404:
+                raise
+            return False
+        return True
+
     async def request(self, method: str, path: str, body: Any = None) -> Any:
         """Calls any JSON route, and returns the response's body. After an unknown outcome, only GET and PUT are retried."""
         if not path.startswith("/"):

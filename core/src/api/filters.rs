@@ -49,6 +49,11 @@ fn reach(route: &Route<'_>) -> Option<Reach> {
     })
 }
 
+/// Whether the deletion of a shared channel applies to its history and to all relays.
+pub(crate) fn deletes_everywhere(query: Query<'_>) -> Result<bool, Problem> {
+    Ok(super::parameters::switch(query, "everywhere")?.unwrap_or(false))
+}
+
 /// Refuses a destructive request that has a filter which its route would not apply.
 #[inline]
 pub(crate) fn check(route: &Route<'_>, query: Query<'_>, body: &[u8]) -> Result<(), Problem> {

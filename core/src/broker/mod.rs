@@ -45,6 +45,7 @@ use access::rights::BackendRights;
 use access::users::UserConnections;
 use bus::control::ControlRequests;
 use bus::interface::{Key, ShardAddr};
+use bus::relays::{LeasedNamespaces, RelayRequests};
 use bus::retired::Retired;
 use bus::{Bus, Common};
 use channels::acknowledgements::Acknowledgements;
@@ -125,6 +126,7 @@ pub(crate) struct Broker {
     presence: Presence,
     statistics: Statistics,
     control: ControlRequests,
+    relays: RelayRequests,
     creations: Creations,
     expiries: Expiries,
     unused: UnusedChannels,
@@ -169,6 +171,7 @@ impl Broker {
             presence: Presence::default(),
             statistics: Statistics::default(),
             control: ControlRequests::new(config),
+            relays: RelayRequests::default(),
             creations: Creations::default(),
             expiries: Expiries::default(),
             unused: UnusedChannels::default(),
@@ -192,6 +195,7 @@ impl Broker {
         *self.authenticator = Authenticator::new(config, &config.jwt);
         self.namespaces = Arc::new(Namespaces::of(config));
         self.shared.common.quotas.set_namespaces(&self.namespaces);
+        self.shared.common.leased_namespaces = LeasedNamespaces::of(&self.namespaces);
         self.summaries = Summaries::new(self.namespaces.digest(), digest::of_jwt(&config.jwt));
         self.store.configure(config);
         self.configure_bridge(config);
@@ -206,6 +210,8 @@ impl Broker {
             self.key_waiters.on_loaded(&mut self.shared.bus(cx));
         }
         if !Arc::ptr_eq(&before, &self.namespaces) {
+            self.shared.common.leased_namespaces = LeasedNamespaces::of(&self.namespaces);
+            self.store.on_leases(&mut self.shared.bus(cx));
             self.rights.clear(&mut self.shared.bus(cx), &self.namespaces);
             self.rights.review(&mut self.shared.bus(cx), &self.users);
             self.warn_about_shared_sources(cx);

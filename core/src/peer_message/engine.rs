@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use wrs_storage::protocol::{Batch, Cursor, Page};
 
+use super::relay::{RelayRequest, RequestId, Responses};
 use crate::base::id::ChannelId;
 use crate::base::shared_map::SharedMap;
 use crate::model::catalogue::Outcome;
@@ -33,6 +34,13 @@ pub(crate) enum EngineMessage {
     },
     /// To all shards, after each renewal.
     Leases(Leases),
+    /// A request of a relay, which may be this one.
+    RelayRequest(RequestId, RelayRequest),
+    /// The result of the shard's request to relays, or of its erasure of a history.
+    RelayResponses {
+        ticket: u64,
+        responses: Responses,
+    },
     /// To shard 0.
     Connected(bool),
 }

@@ -35,6 +35,7 @@ pub(crate) mod operator;
 mod order;
 mod parts;
 pub(crate) mod presence;
+pub(crate) mod relay;
 pub(crate) mod rights;
 pub(crate) mod storage;
 pub(crate) mod summary;

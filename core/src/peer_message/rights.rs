@@ -22,7 +22,7 @@ pub(crate) struct Query {
 }
 
 /// The subscriptions that a recheck has asked about, and those of them that it has ended.
-#[derive(Clone, Copy, Default, Debug, serde::Serialize)]
+#[derive(Clone, Copy, Default, Debug, serde::Serialize, serde::Deserialize)]
 pub(crate) struct RecheckCounts {
     pub(crate) checked: u64,
     pub(crate) ended: u64,

@@ -1,5 +1,7 @@
 //! `POST /rechecks`: makes every node ask the backend again, and responds when all of them have finished.
 //!
+//! The members of the cluster get it over their links, and all other relays through the engine.
+//!
 //! An evicted node may only be cut off, and serves its clients until it notices. The response waits for that too.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +18,7 @@ use crate::api::rechecks::read_scope;
 use crate::api::{Answer, RETRY_AFTER};
 use crate::base::id::{ChannelId, ConnId, NodeSession};
 use crate::broker::bus::interface::{AdapterId, Key, Notification, Tag};
+use crate::peer_message::relay::{Recipients, RelayRequest, RelayResponse};
 use crate::peer_message::rights::RecheckCounts;
 
 pub(super) const ID: AdapterId = AdapterId(16);
@@ -31,6 +34,7 @@ struct Pending {
     nodes: BTreeSet<NodeSession>,
     /// The evicted nodes that have missed it.
     evicted: Vec<NodeSession>,
+    awaits_relays: bool,
     counts: RecheckCounts,
 }
 
@@ -41,6 +45,10 @@ pub(super) struct Rechecks {
 
 fn unconfirmed() -> Problem {
     Problem::new(StatusCode::GATEWAY_TIMEOUT, "Not all nodes have confirmed the recheck. It is safe to repeat.")
+}
+
+fn too_many() -> Problem {
+    Problem::unavailable("Too many rechecks are running. Retry later.", RETRY_AFTER)
 }
 
 impl Rechecks {
@@ -57,33 +65,37 @@ impl Rechecks {
         io.defer(request.stream, Tag { adapter: ID, key }, ChannelId::NONE, io.cx.now + TIMEOUT);
         let nodes = io.broker.recheck(&mut io.cx, key, &scope);
         let evicted = io.broker.members().lingering().collect();
-        self.pending.insert(key, Pending { conn: request.conn(), nodes, evicted, counts: RecheckCounts::default() });
+        let (conn, awaits_relays) = (request.conn(), io.cx.config.engine.is_some());
+        if awaits_relays {
+            let (user, channel) = (scope.user.map(|it| it.to_string()), scope.channel.map(|it| it.as_str().to_owned()));
+            let to = Recipients::AllExcept(nodes.iter().copied().collect());
+            io.broker.ask_relays(&mut io.cx, Tag { adapter: ID, key }, to, RelayRequest::Recheck { user, channel });
+        }
+        self.pending.insert(key, Pending { conn, nodes, evicted, awaits_relays, counts: RecheckCounts::default() });
         Ok(())
     }
 
     /// A node has finished. Without `counts`, it has refused the recheck.
     pub(super) fn on_report(&mut self, io: &mut Io, node: NodeSession, key: Key, counts: Option<RecheckCounts>) {
         let Some(pending) = self.pending.get_mut(&key).filter(|pending| pending.nodes.contains(&node)) else { return };
-        let Some(counts) = counts else {
-            let problem = Problem::unavailable("Too many rechecks are running. Retry later.", RETRY_AFTER);
-            return self.finish(io, key, Err(problem));
-        };
+        let Some(counts) = counts else { return self.finish(io, key, Err(too_many())) };
         pending.nodes.remove(&node);
         pending.counts += counts;
         if io.broker.members().is_lingering(node) {
             pending.evicted.push(node);
         }
-        if pending.nodes.is_empty() {
-            self.confirm(io, key);
-        }
+        self.confirm(io, key);
     }
 
-    /// Responds once no evicted node has clients left.
+    /// Responds once all have finished, and no evicted node has clients left.
     fn confirm(&mut self, io: &mut Io, key: Key) {
-        let Some(pending) = self.pending.get(&key) else { return };
+        let Some(pending) = self.pending.get(&key).filter(|it| it.nodes.is_empty() && !it.awaits_relays) else {
+            return;
+        };
         if pending.evicted.iter().any(|node| io.broker.members().is_lingering(*node)) && !mutant!(IgnoresCutOffNode) {
             return io.set_timer(&mut None, ID, AdapterTimer::Client(key), Some(io.cx.now + CHECK_INTERVAL));
         }
+        io.warn_about_old_relays(pending.conn);
         let response = Answer::data("Success: the rights were checked again.", &pending.counts);
         self.finish(io, key, Ok(response));
     }
@@ -96,8 +108,18 @@ impl Rechecks {
 }
 
 impl Adapter for Rechecks {
-    fn on_broker(&mut self, _io: &mut Io, _key: Key, notification: Notification) {
-        debug_assert!(false, "{notification:?} was not requested");
+    fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
+        let Notification::Relayed(responses) = notification else {
+            return debug_assert!(false, "{notification:?} was not requested");
+        };
+        let Some(pending) = self.pending.get_mut(&key) else { return };
+        let Some(responses) = responses else { return self.finish(io, key, Err(unconfirmed())) };
+        for response in responses {
+            let RelayResponse::Rechecked(counts) = response else { return self.finish(io, key, Err(too_many())) };
+            pending.counts += counts;
+        }
+        pending.awaits_relays = false;
+        self.confirm(io, key);
     }
 
     fn on_node(&mut self, io: &mut Io, event: NodeEvent) {

@@ -415,6 +415,12 @@ impl Adapters {
         let (stream, headers, management) = (request.stream, &request.head.headers, &mut self.management);
         match route {
             Route::Channel(channel, call) => {
+                if matches!(call, ChannelCall::Delete | ChannelCall::DeleteByGet) {
+                    refuse_head(request)?;
+                    if management.delete_everywhere(io, request, &channel)? {
+                        return Ok(None);
+                    }
+                }
                 let result = match channel {
                     ChannelRef::Id(id) => self.route_channel(io, request, id, call),
                     ChannelRef::Name(name) => {
@@ -512,8 +518,7 @@ impl Adapters {
                 management.get(io, stream, id)?
             }
             ChannelCall::Update => management.update(io, request, id)?,
-            ChannelCall::Delete => management.delete(io, stream, id)?,
-            ChannelCall::DeleteByGet => refuse_head(request).and_then(|()| management.delete(io, stream, id))?,
+            ChannelCall::Delete | ChannelCall::DeleteByGet => management.delete(io, stream, id)?,
             ChannelCall::CreateToken => management.create_token(io, request, id)?,
             ChannelCall::ListTokens => return Management::list_tokens(io, request, id).map(Some),
             ChannelCall::RevokeToken(token) => management.revoke_token(io, request, id, token)?,

@@ -145,5 +145,10 @@ fn findings(link: &Link) -> Findings {
         let (url, policy) = (primary.dialer().url(), primary.eviction()?);
         Some(format!("{url} evicts histories and revocations when it is full. Change maxmemory-policy from {policy} to noeviction."))
     });
+    let denials = owners().filter_map(|primary| {
+        let (url, commands) = (primary.dialer().url(), primary.further_denial()?);
+        Some(format!("{url}: the user may not run {commands}, which presence, feeds, webhooks and wildcards need."))
+    });
+    let warnings = warnings.chain(denials);
     Findings { primaries: owners().map(|primary| primary.dialer().url()).collect(), warnings: warnings.collect() }
 }

@@ -21,6 +21,7 @@ use crate::base::time::Time;
 use crate::input::PeerMessage;
 use crate::peer_message::Message;
 use crate::peer_message::engine::EngineMessage;
+use crate::peer_message::relay::Recipients;
 use crate::settings::{BridgeServer, BridgeSettings};
 use crate::telemetry::event::LogEvent;
 
@@ -144,6 +145,16 @@ impl Link {
             Content::RevocationsApplied => self.revocations.list().on_applied(),
             Content::Session(session) => self.parts.leases.set_session(cx, Some(session)),
             Content::Rechecked(term) => self.parts.leases.on_rechecked(cx, term),
+            Content::Ask(ask) => {
+                // Users can cause requests for one node, so those wait for the regular renewal.
+                let needs_list = matches!(ask.to, Recipients::AllExcept(_));
+                self.parts.requests.ask(cx, shard, ask);
+                if needs_list {
+                    self.parts.leases.renew_now(cx);
+                }
+            }
+            Content::Respond(id, response) => self.parts.requests.respond(cx, id, response),
+            Content::Erase(request) => self.parts.erasures.push(cx, Queued { shard, since: now, request }),
         }
     }
 

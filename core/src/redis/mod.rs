@@ -9,13 +9,14 @@
 //! | `subscriptions`, `channel` | who follows a channel, and the order of pages and live messages |
 //! | `revocations`, `revocation_list` | the engine's revocations, and this node's copy |
 //! | `part`, `parts`, `port`, `listeners` | the interface of the following parts, with their calls and topics |
-//! | `leases` | which nodes are alive |
+//! | `leases`, `requests`, `erasures` | which nodes are alive, their requests to each other, and deleted histories |
 //! | `scripts` | the calls and their replies |
 
 mod channel;
 mod check;
 mod context;
 mod dialer;
+mod erasures;
 mod leases;
 mod link;
 mod listeners;
@@ -29,6 +30,7 @@ mod queue;
 mod reads;
 mod reports;
 mod request;
+mod requests;
 mod revocation_list;
 mod revocations;
 mod scripts;
@@ -42,6 +44,6 @@ pub use check::{Check, Findings};
 pub use link::Link;
 pub(crate) use outbox::CREDIT_STEP;
 pub use request::Request;
-pub(crate) use request::{Append, Content, History, Read, Revoke};
+pub(crate) use request::{Append, Ask, Content, Erase, History, Read, Revoke};
 pub use scripts::{Call, Push, Reply};
 pub use topology::SessionId;

@@ -1,7 +1,9 @@
 //! The table of the link's parts.
 
+use super::erasures::Erasures;
 use super::leases::Renewal;
 use super::part::AnyPart;
+use super::requests::Requests;
 
 /// Declares the parts. Their calls are sent in this order.
 macro_rules! parts {
@@ -26,4 +28,6 @@ macro_rules! parts {
 
 parts! {
     leases: Renewal,
+    requests: Requests,
+    erasures: Erasures,
 }

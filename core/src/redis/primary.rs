@@ -70,12 +70,21 @@ pub(super) struct Primary {
     eviction: Option<String>,
     /// Names the necessary commands that the user may not run.
     denial: Option<String>,
+    /// The same for the commands that only presence, feeds, webhooks and wildcards need.
+    further_denial: Option<String>,
 }
 
 impl Primary {
     pub(super) fn new(servers: Vec<BridgeServer>, now: Time) -> Self {
         let dialer = Dialer::new(servers, now);
-        Primary { dialer, connections: None, unavailable_since: Some(now), eviction: None, denial: None }
+        Primary {
+            dialer,
+            connections: None,
+            unavailable_since: Some(now),
+            eviction: None,
+            denial: None,
+            further_denial: None,
+        }
     }
 
     pub(super) fn dialer(&self) -> &Dialer {
@@ -92,6 +101,10 @@ impl Primary {
 
     pub(super) fn denial(&self) -> Option<&str> {
         self.denial.as_deref()
+    }
+
+    pub(super) fn further_denial(&self) -> Option<&str> {
+        self.further_denial.as_deref()
     }
 
     pub(super) fn has_calls(&self) -> bool {
@@ -167,6 +180,7 @@ impl Primary {
                             |index: usize| findings.get(index).and_then(Reply::text).filter(|it| !it.is_empty());
                         self.eviction = finding(0).map(String::from);
                         self.denial = finding(1).map(|commands| format!("the user may not run {commands}"));
+                        self.further_denial = finding(2).map(String::from);
                         if let Some(denial) = &self.denial {
                             reports.add_error(denial);
                         }

@@ -1,6 +1,6 @@
 -- Returns the replication id of a primary that can store shared channels. ARGV[1] says whether the relay expects a cluster.
 -- With ARGV[2], it also returns the policy by which the primary evicts keys, and the commands that the user may not run on the key
--- ARGV[3]. Both are empty if there are none.
+-- ARGV[3]: those that histories need, and those of further features. Each is empty if there are none.
 if ARGV[2] == '0' then
   return {replication_id}
 end
@@ -10,17 +10,25 @@ end
 local memory = redis.call('INFO', 'memory')
 local policy = string.match(memory, '\nmaxmemory:[1-9]') and string.match(memory, 'maxmemory_policy:([%w-]+)')
 
-local key, denied = ARGV[3], {}
+local key = ARGV[3]
 local calls = {
   {'TIME'}, {'LINDEX', key, '0'}, {'LLEN', key}, {'LRANGE', key, '0', '0'}, {'LSET', key, '0', ''}, {'LTRIM', key, '0', '0'},
   {'RPUSH', key, ''}, {'PEXPIRE', key, '1'}, {'GET', key}, {'SET', key, ''}, {'HGET', key, ''}, {'HSET', key, '', ''},
   {'HDEL', key, ''}, {'HLEN', key}, {'HRANDFIELD', key}, {'HSCAN', key, '0'}, {'SPUBLISH', key, ''}, {'SSUBSCRIBE', key},
   {'SUNSUBSCRIBE', key}, {'UNSUBSCRIBE'}, ARGV[1] == '1' and {'ASKING'} or nil,
 }
-for _, call in ipairs(calls) do
-  local is_known, is_allowed = pcall(redis.acl_check_cmd, unpack(call))
-  if not (is_known and is_allowed) then
-    denied[#denied + 1] = call[1]
+local further_calls = {
+  {'HSETNX', key, '', ''}, {'HGETALL', key}, {'UNLINK', key}, {'ZADD', key, '0', ''}, {'ZRANGE', key, '0', '0'}, {'ZREM', key, ''},
+  {'ZREMRANGEBYLEX', key, '-', '+'}, {'PUBSUB', 'SHARDNUMSUB', key},
+}
+local function denied(list)
+  local names = {}
+  for _, call in ipairs(list) do
+    local is_known, is_allowed = pcall(redis.acl_check_cmd, unpack(call))
+    if not (is_known and is_allowed) then
+      names[#names + 1] = call[1] == 'PUBSUB' and 'PUBSUB|SHARDNUMSUB' or call[1]
+    end
   end
+  return table.concat(names, ', ')
 end
-return {replication_id, policy ~= 'noeviction' and policy or '', table.concat(denied, ', ')}
+return {replication_id, policy ~= 'noeviction' and policy or '', denied(calls), denied(further_calls)}

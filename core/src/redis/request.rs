@@ -10,6 +10,7 @@ use crate::base::name::ChannelName;
 use crate::model::channel::Retention;
 use crate::model::revocations::Revocation;
 use crate::peer_message::engine::FollowId;
+use crate::peer_message::relay::{Recipients, RelayRequest, RelayResponse, RequestId};
 
 /// A shared channel. Only its name is the same on all relays.
 #[derive(Clone, Debug)]
@@ -49,6 +50,19 @@ pub(crate) struct Revoke {
 }
 
 #[derive(Debug)]
+pub(crate) struct Ask {
+    pub(crate) ticket: u64,
+    pub(crate) to: Recipients,
+    pub(crate) request: RelayRequest,
+}
+
+#[derive(Debug)]
+pub(crate) struct Erase {
+    pub(crate) ticket: u64,
+    pub(crate) name: ChannelName,
+}
+
+#[derive(Debug)]
 pub(crate) enum Content {
     Append(Append),
     Read(Read),
@@ -62,6 +76,9 @@ pub(crate) enum Content {
     Session(NodeSession),
     /// From shard 0: all subscriptions have been rechecked since this term of the lease began.
     Rechecked(u64),
+    Ask(Ask),
+    Respond(RequestId, RelayResponse),
+    Erase(Erase),
 }
 
 /// A message from a shard to the link. Pass it to [`Link::push`](super::Link::push).

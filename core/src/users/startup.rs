@@ -81,6 +81,11 @@ pub(crate) fn prepare(
         if config.engine.is_some() && namespaces.first_shared().is_none() {
             warnings.push("WRS_ENGINE is set, but no namespace has \"shared\"".into());
         }
+        let local = namespaces.iter().filter(|(_, it)| !it.settings.shared);
+        for (name, _) in local.filter(|_| config.engine.is_some() && namespaces.first_shared().is_some()) {
+            warnings
+                .push(format!("the namespace \"{name}\" is not \"shared\", so other relays do not see its channels"));
+        }
         for (name, _) in namespaces.iter().filter(|(_, it)| it.settings.shared && it.limits.storage.is_some()) {
             warnings.push(format!("{name}.maxStorage is ignored with \"shared\"; set the engine's maxmemory"));
         }

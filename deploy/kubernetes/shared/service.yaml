@@ -1,4 +1,4 @@
-# A client can resume on any relay. But a SockJS session and a token refresh over HTTP must reach the relay that has the connection.
+# A client can resume on any relay. Only SockJS needs affinity, because the requests of a session must reach the relay that has it.
 apiVersion: v1
 kind: Service
 metadata:

@@ -128,6 +128,11 @@ impl Relay {
             State::Running | State::Flushing(_) => {}
         }
         let mut is_busy = self.uplink.exchange(&mut self.node.engine_requests, server);
+        if matches!(self.state, State::Flushing(_)) {
+            let now = self.uplink.now();
+            self.uplink.link.stop(now);
+            is_busy |= self.uplink.exchange(&mut Vec::new(), server);
+        }
         let now = self.uplink.now();
         for event in self.uplink.link.take_log(now) {
             self.node.log.push(event.name());

@@ -9,6 +9,7 @@ mod names;
 mod presence;
 mod presence_state;
 mod publishing;
+mod relays;
 mod rights;
 mod storage;
 mod users;

@@ -13,6 +13,7 @@ use crate::model::catalogue::{Command, Outcome};
 use crate::model::name::ChannelName;
 use crate::model::operator::{Operation, Refused, Standing};
 use crate::model::revocations::Revocation;
+use crate::peer_message::relay::RequestId;
 use crate::peer_message::{Order, Ticket};
 use crate::redis::{Content, Revoke};
 use crate::settings::Config;
@@ -40,6 +41,8 @@ pub(in crate::broker) enum Proposer {
     Shared(ChannelName),
     /// On shard 0: this inspection has found an empty and unused channel.
     Inspection(Ticket),
+    /// On shard 0: a relay has deleted the channel everywhere.
+    Relay(RequestId),
 }
 
 /// A change that a shard has sent to shard 0.

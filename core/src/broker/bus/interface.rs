@@ -31,6 +31,7 @@ use crate::model::refusal::PublishError;
 use crate::model::storage::StorageResponse;
 use crate::peer_message::named::{CacheMiss, Whisper, Word};
 use crate::peer_message::operator::OperatorMessage;
+use crate::peer_message::relay::Responses;
 use crate::peer_message::rights::RecheckCounts;
 use crate::peer_message::{HookState, Page, Tally, Ticket};
 use crate::settings::Config;
@@ -362,6 +363,9 @@ pub(crate) enum WildcardEvent {
     Unsupported,
 }
 
+/// In place of a shard, marks the sender of an operator request as a relay whose response goes through the engine.
+pub(crate) const VIA_ENGINE: ShardId = ShardId(u16::MAX);
+
 /// What a recheck has found for one client, subscription or pending request.
 #[derive(Debug)]
 pub(crate) enum RightsChange {
@@ -402,6 +406,8 @@ pub(crate) enum Notification {
     Changed(Outcome),
     /// The engine has not confirmed a revocation or a lift, but may have stored it.
     EngineUnconfirmed,
+    /// The result of `Broker::ask_relays` or `Broker::erase_history`.
+    Relayed(Responses),
     /// A named channel can be used, or could not be created.
     Created(Result<ChannelId, CreateError>),
     /// The response to a `StorageRequest`. A read of a durable history can also fail with it.

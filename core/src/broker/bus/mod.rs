@@ -4,6 +4,7 @@ pub(crate) mod calls;
 pub(super) mod control;
 pub(crate) mod interface;
 pub(super) mod quota_state;
+pub(super) mod relays;
 pub(super) mod retired;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -160,6 +161,7 @@ pub(super) struct Common {
     pub(super) quotas: Quotas,
     pub(super) engine_revocations: EngineRevocations,
     pub(super) leases: Leases,
+    pub(super) leased_namespaces: relays::LeasedNamespaces,
     /// Whether the node has left its cluster for good.
     pub(super) has_left: bool,
 }

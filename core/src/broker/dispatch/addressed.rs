@@ -6,6 +6,7 @@ use super::Handled;
 use crate::auth::answer::Scope;
 use crate::base::id::{ChannelId, ClientId};
 use crate::broker::Broker;
+use crate::broker::access::rights::Requester;
 use crate::broker::bus::interface::{BrokerEvent, Key, NamedEvent, ShardAddr};
 use crate::broker::clients::bridge;
 use crate::broker::directory::counts;
@@ -101,7 +102,7 @@ impl Broker {
             Unicast::CacheMiss(miss) => bus.emit(BrokerEvent::Named(NamedEvent::CacheMiss(miss))),
             Unicast::Recheck(ticket, user, channel) => {
                 let scope = Scope { user: user.map(Into::into), channel };
-                self.rights.on_recheck(bus, &self.namespaces, (from, ticket), scope);
+                self.rights.on_recheck(bus, &self.namespaces, Requester::Member(from, ticket), scope);
             }
             Unicast::Rechecked(ticket, checked, ended) => {
                 bus.emit(BrokerEvent::Rechecked(from.0, Key(ticket), Some(RecheckCounts { checked, ended })));

@@ -11,7 +11,9 @@ use crate::broker::cluster::barrier::Position;
 use crate::broker::directory::interest;
 use crate::context::Cx;
 use crate::model::catalogue::Outcome;
+use crate::peer_message::relay::RelayResponse;
 use crate::peer_message::{Order, Ticket};
+use crate::redis::Content;
 use crate::telemetry::metrics::Metrics;
 
 impl Broker {
@@ -49,6 +51,14 @@ impl Broker {
                     let is_deleted = matches!(outcome, Outcome::Deleted | Outcome::Absent);
                     self.with_unused(cx, |unused, bus, parts| unused.on_settled(bus, parts, id, is_deleted));
                 }
+                (Some(Proposer::Relay(id)), _) => {
+                    let response = match outcome {
+                        Outcome::Deleted => RelayResponse::Done,
+                        Outcome::Absent => RelayResponse::Absent,
+                        _ => RelayResponse::Refused,
+                    };
+                    bus.send_to_engine(Content::Respond(id, response));
+                }
                 (Some(Proposer::Storage), _) => self.store.partition_mut().on_settled(bus, outcome == Outcome::Noted),
                 (Some(Proposer::LeaseKey), Outcome::Noted) => {}
                 (Some(Proposer::LeaseKey), _) => self.store.partition_mut().on_lease_key_unrecorded(bus),
@@ -79,7 +89,12 @@ impl Broker {
             Order::AbroadNoted(channel) => interest::on_remote_interest_acknowledged(bus, channel),
             Order::Lease(until) => self.on_lease(cx, until),
             Order::Out(evictions) => self.on_evicted(cx, from, evictions),
-            Order::Life(life) => bus.router.membership.start_session(life),
+            Order::Life(life) => {
+                bus.router.membership.start_session(life);
+                if bus.is_first_shard() && bus.config.engine.is_some() {
+                    bus.send_to_engine(Content::Session(life));
+                }
+            }
             Order::Disk(trouble) => self.status.set_disk_trouble(trouble),
             Order::Serves => _ = self.status.set_serving(from),
             Order::Drained => bus.request_control(ControlRequest::SiblingDrained),

@@ -1,13 +1,64 @@
-//! Handles what the engine's link reports about the other relays.
+//! Handles what the engine's link reports about the other relays: their leases, their requests and their responses.
 
+use crate::auth::answer::Scope;
 use crate::broker::Broker;
+use crate::broker::access::rights::Requester;
+use crate::broker::bus::control::Proposer;
+use crate::broker::bus::interface::{BrokerEvent, Notification, VIA_ENGINE};
+use crate::broker::bus::relays::Asker;
 use crate::context::Cx;
+use crate::model::catalogue::{Command, Removal};
 use crate::model::leases::Leases;
+use crate::model::name::ChannelName;
+use crate::peer_message::Ticket;
+use crate::peer_message::operator::OperatorMessage;
+use crate::peer_message::relay::{RelayRequest, RelayResponse, RequestId, Responses};
+use crate::redis::Content;
 
 impl Broker {
     /// The node has renewed its lease in the engine.
     pub(super) fn on_leases(&mut self, cx: &mut Cx, leases: Leases) {
         let bus = &mut self.shared.bus(cx);
+        let (term, is_new_term) = (leases.term(), leases.term() != bus.leases().term());
         bus.common.leases = leases;
+        if is_new_term && bus.is_first_shard() {
+            self.rights.on_recheck(bus, &self.namespaces, Requester::Lease(term), Scope::default());
+        }
+        self.store.on_leases(bus);
+        self.run_store_events(cx);
+    }
+
+    /// Performs a request of a relay, which may be this one. Each gets one `Content::Respond`.
+    pub(super) fn on_relay_request(&mut self, cx: &mut Cx, id: RequestId, request: RelayRequest) {
+        let bus = &mut self.shared.bus(cx);
+        match request {
+            RelayRequest::Recheck { user, channel } => {
+                // A name that this version cannot read widens the recheck.
+                let channel = channel.and_then(|name| ChannelName::parse(&name).ok());
+                let scope = Scope { user: user.map(Into::into), channel };
+                self.rights.on_recheck(bus, &self.namespaces, Requester::Relay(id), scope);
+            }
+            RelayRequest::Connection { operation, .. } => {
+                let request = Box::new(OperatorMessage::Request(id.number, operation));
+                bus.emit(BrokerEvent::Operator((id.from, VIA_ENGINE), request));
+            }
+            RelayRequest::Delete { channel } => {
+                match bus.catalogue.find(&channel).filter(|found| bus.catalogue.is(*found, |it| it.shared)) {
+                    Some(found) => {
+                        let command = Command::Delete { id: found, why: Removal::Deleted };
+                        self.control.propose(bus, Proposer::Relay(id), command, None)
+                    }
+                    None => bus.send_to_engine(Content::Respond(id, RelayResponse::Absent)),
+                }
+            }
+        }
+    }
+
+    pub(super) fn on_relay_responses(&mut self, cx: &mut Cx, ticket: Ticket, responses: Responses) {
+        let bus = &mut self.shared.bus(cx);
+        match self.relays.take_asker(ticket) {
+            Some(Asker::Adapter(tag)) => bus.notify(tag, Notification::Relayed(responses)),
+            None => {}
+        }
     }
 }

@@ -35,12 +35,19 @@ impl Broker {
         let bus = &mut self.shared.bus(cx);
         match message {
             EngineMessage::Revocations { entries, users } => {
+                if bus.is_first_shard() && bus.common.engine_revocations.is_loading() {
+                    bus.send_to_engine(Content::Session(bus.life()));
+                }
                 bus.common.engine_revocations = EngineRevocations::Loaded(entries);
                 users.iter().for_each(|user| _ = self.users.on_revoked(bus, user));
                 bus.send_to_engine(Content::RevocationsApplied);
             }
             EngineMessage::Revoked { ticket, outcome } => self.control.on_engine_result(bus, Ticket(ticket), outcome),
             EngineMessage::Leases(leases) => self.on_leases(cx, leases),
+            EngineMessage::RelayRequest(id, request) => self.on_relay_request(cx, id, request),
+            EngineMessage::RelayResponses { ticket, responses } => {
+                self.on_relay_responses(cx, Ticket(ticket), responses)
+            }
             EngineMessage::Connected(is_connected) => {
                 bus.metrics().set_gauge(Gauge::EngineConnected, is_connected.into())
             }

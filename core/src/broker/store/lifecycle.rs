@@ -132,6 +132,11 @@ impl HistoryStore {
         self.redis.on_message(bus, message);
     }
 
+    /// The node's lease or the namespaces that depend on it have changed.
+    pub(in crate::broker) fn on_leases(&mut self, bus: &mut Bus) {
+        self.redis.release_withheld(bus);
+    }
+
     /// Part of a log has passed through this shard.
     pub(in crate::broker) fn record_transfer(&mut self, now: Time) {
         self.memory.record_transfer(now);

@@ -84,6 +84,9 @@ impl Management {
         if io.broker.current().engine.is_loading() {
             return Err(Problem::revocations_unknown());
         }
+        if io.cx.config.engine.is_some() && io.broker.leases().is_pending() {
+            return Err(Problem::unavailable("The node has no lease in the engine (WRS_ENGINE) yet.", RETRY_AFTER));
+        }
         self.ask(io, stream, ClusterQuery::Readiness, Operation::View);
         Ok(())
     }

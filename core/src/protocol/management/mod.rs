@@ -6,6 +6,7 @@ mod can_stop;
 mod channels;
 mod cluster;
 mod dead_letters;
+mod everywhere;
 mod largest;
 mod namespaces;
 mod removal;
@@ -66,6 +67,7 @@ enum Pending {
     /// The deletion of the channel that this one replaces.
     Replace(NewChannel),
     Delete,
+    DeleteEverywhere(everywhere::Deletion),
     Reset,
     CreateToken {
         channel: ChannelId,
@@ -167,6 +169,9 @@ impl Adapter for Management {
         match (notification, pending) {
             (Notification::Changed(outcome), pending) => self.on_changed(io, stream, pending, outcome),
             (Notification::EngineUnconfirmed, _) => io.respond(stream, Err(Problem::revocation_unconfirmed())),
+            (Notification::Relayed(responses), Pending::DeleteEverywhere(step)) => {
+                self.continue_deletion(io, stream, step, responses)
+            }
             (Notification::Created(Ok(_)), Pending::Existing(new)) => self.retry_channel(io, stream, new),
             (Notification::Created(Err(error)), _) => io.respond(stream, Err(error.into())),
             (Notification::Described(description), pending) => self.on_described(io, stream, pending, &description),
@@ -240,6 +245,7 @@ impl Adapter for Management {
                 | Pending::StoreUpdate(_)
                 | Pending::Replace(_)
                 | Pending::Delete
+                | Pending::DeleteEverywhere(_)
                 | Pending::Reset
                 | Pending::CreateToken { .. }
                 | Pending::RevokeToken(_)

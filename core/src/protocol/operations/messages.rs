@@ -4,9 +4,10 @@ use ::http::StatusCode;
 
 use crate::api::RETRY_AFTER;
 use crate::api::problem::Problem;
-use crate::broker::bus::interface::ShardAddr;
+use crate::broker::bus::interface::{ShardAddr, VIA_ENGINE};
 use crate::peer_message::Unicast;
 use crate::peer_message::operator::{Failure, OperatorMessage};
+use crate::peer_message::relay::{RelayResponse, RequestId};
 use crate::protocol::io::Io;
 
 /// The error codes that a shard can respond with.
@@ -43,6 +44,15 @@ impl From<Failure> for Problem {
 
 impl OperatorMessage {
     pub(super) fn send(self, io: &mut Io, to: ShardAddr) {
-        io.broker.unicast(&mut io.cx, None, to, Unicast::Operator(Box::new(self)));
+        let (number, response) = match self {
+            message if to.1 != VIA_ENGINE => {
+                return io.broker.unicast(&mut io.cx, None, to, Unicast::Operator(Box::new(message)));
+            }
+            OperatorMessage::Done(number) => (number, RelayResponse::Done),
+            OperatorMessage::Failed(number, failure) => (number, RelayResponse::Failed(failure)),
+            // Relays ask only about single clients, and have a fixed timeout.
+            OperatorMessage::Request(..) | OperatorMessage::Progress(_) | OperatorMessage::Rows(..) => return,
+        };
+        io.broker.respond_to_relay(&mut io.cx, RequestId { from: to.0, number }, response);
     }
 }

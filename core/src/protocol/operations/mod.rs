@@ -90,7 +90,7 @@ fn ask_nodes(
     NewQuery { operation, shards, reply: Reply::List { rows, paging, missing }, message }
 }
 
-/// A request for the shard of one client.
+/// A request for the shard of one client, in this cluster or on another relay.
 fn ask_client(io: &Io, client: ClientId, operation: Operation, message: &'static str) -> Result<NewQuery, Problem> {
     let members = io.broker.members();
     let node = members.node_of(client.life);
@@ -98,6 +98,9 @@ fn ask_client(io: &Io, client: ClientId, operation: Operation, message: &'static
         Some(member) if client.shard.0 < member.shards => {
             let shards = vec![((client.life, client.shard), node)];
             Ok(NewQuery { operation, shards, reply: Reply::Confirmation, message })
+        }
+        None if io.cx.config.engine.is_some() && client.life != io.broker.addr().0 => {
+            Ok(NewQuery { operation, shards: Vec::new(), reply: Reply::OfRelay(client), message })
         }
         _ => Err(client_not_found()),
     }
@@ -331,8 +334,10 @@ impl Operations {
     }
 
     pub(super) fn on_broker(&mut self, io: &mut Io, clients: &mut dyn Directory, key: Key, notification: Notification) {
-        if let Notification::Answered(answers) = notification {
-            io.broker.use_answers(Some(answers));
+        match notification {
+            Notification::Relayed(responses) => return self.queries.on_relayed(io, key.0, responses),
+            Notification::Answered(answers) => io.broker.use_answers(Some(answers)),
+            _ => {}
         }
         self.user_requests.resume(io, clients, key);
         io.broker.use_answers(None);

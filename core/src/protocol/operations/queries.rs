@@ -8,13 +8,15 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use super::rows::Rows;
+use super::{ID, client_not_found};
 use crate::api::problem::Problem;
 use crate::api::{Answer, RETRY_AFTER};
 use crate::base::allowance::is_overdue;
-use crate::base::id::NodeId;
+use crate::base::id::{ClientId, NodeId};
 use crate::base::time::{Time, earlier};
-use crate::broker::bus::interface::ShardAddr;
+use crate::broker::bus::interface::{Key, ShardAddr, Tag};
 use crate::peer_message::operator::{Operation, OperatorMessage};
+use crate::peer_message::relay::{Recipients, RelayRequest, RelayResponse, Responses};
 use crate::protocol::io::Io;
 use crate::protocol::refusal_state::Caller;
 use crate::protocol::request::shutting_down;
@@ -42,6 +44,8 @@ pub(super) enum Reply {
     },
     /// The result of an operation on one client.
     Confirmation,
+    /// The same for a client of another relay. The engine's link has the timeout.
+    OfRelay(ClientId),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -96,7 +100,7 @@ impl Query {
     fn respond(self, io: &mut Io) {
         let response = match (self.failure, self.reply) {
             (Some(problem), _) => Err(problem),
-            (None, Reply::Confirmation) => Ok(Answer::message(self.message)),
+            (None, Reply::Confirmation | Reply::OfRelay(_)) => Ok(Answer::message(self.message)),
             (None, Reply::List { rows, paging, missing }) => {
                 let next = match paging {
                     Paging::None => None,
@@ -110,6 +114,10 @@ impl Query {
         io.services.refusals.set_caller(self.stream.conn(), self.caller);
         io.respond(self.stream, response);
     }
+}
+
+fn too_many() -> Problem {
+    Problem::unavailable("Too many such requests are running. Retry later.", RETRY_AFTER)
 }
 
 fn no_response() -> Problem {
@@ -132,17 +140,25 @@ impl Queries {
         let is_full =
             if is_list { self.lists >= LISTS_MAX } else { self.pending.len() - self.lists >= CONFIRMATIONS_MAX };
         if is_full {
-            return Err(Problem::unavailable("Too many such requests are running. Retry later.", RETRY_AFTER));
+            return Err(too_many());
         }
         self.last_request += 1;
+        let caller = io.services.refusals.caller(stream.conn()).cloned().unwrap_or_default();
+        let (waiting, until) = (BTreeMap::new(), io.cx.now + WAIT_MAX);
+        let mut query = Query { stream, caller, reply, message, waiting, until, failure: None };
+        if let Reply::OfRelay(ClientId { life, shard, .. }) = query.reply {
+            let tag = Tag { adapter: ID, key: Key(self.last_request) };
+            let request = RelayRequest::Connection { shard: shard.0, operation };
+            io.broker.ask_relays(&mut io.cx, tag, Recipients::One(life), request);
+            self.pending.insert(self.last_request, query);
+            return Ok(());
+        }
         let silence = if operation.is_by_user() { REFRESH_SILENCE_MAX } else { SILENCE_MAX };
         let (peer_message, silent_at) = (OperatorMessage::Request(self.last_request, operation), io.cx.now + silence);
         for (shard, _) in &shards {
             peer_message.clone().send(io, *shard);
         }
-        let waiting = shards.into_iter().map(|(shard, node)| (shard, (node, silent_at))).collect();
-        let caller = io.services.refusals.caller(stream.conn()).cloned().unwrap_or_default();
-        let query = Query { stream, caller, reply, message, waiting, until: io.cx.now + WAIT_MAX, failure: None };
+        query.waiting = shards.into_iter().map(|(shard, node)| (shard, (node, silent_at))).collect();
         self.pending.insert(self.last_request, query);
         self.lists += usize::from(is_list);
         self.deadline = earlier(self.deadline, Some(silent_at));
@@ -173,8 +189,24 @@ impl Queries {
         self.complete_if_done(io, request);
     }
 
+    /// Handles the response of another relay. There is none if the relay has stopped or was evicted.
+    pub(super) fn on_relayed(&mut self, io: &mut Io, request: u64, responses: Responses) {
+        let Some(query) = self.pending.remove(&request) else { return };
+        let failure = match responses.map(|mut responses| responses.pop()) {
+            None => Some(no_response()),
+            Some(Some(RelayResponse::Done)) => None,
+            Some(Some(RelayResponse::Failed(failure))) => Some(failure.into()),
+            Some(Some(RelayResponse::Refused)) => Some(too_many()),
+            Some(_) => Some(client_not_found()),
+        };
+        Query { failure, ..query }.respond(io);
+    }
+
     fn complete_if_done(&mut self, io: &mut Io, request: u64) {
-        if self.pending.get(&request).is_some_and(|query| query.waiting.is_empty())
+        if self
+            .pending
+            .get(&request)
+            .is_some_and(|query| query.waiting.is_empty() && !matches!(query.reply, Reply::OfRelay(_)))
             && let Some(query) = self.pending.remove(&request)
         {
             self.lists -= usize::from(matches!(query.reply, Reply::List { .. }));

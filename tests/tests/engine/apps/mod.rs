@@ -36,6 +36,7 @@ mod rechecks;
 mod relays;
 mod revocations;
 mod shared_histories;
+mod shared_requests;
 mod signatures;
 mod slow;
 mod storage_settings;

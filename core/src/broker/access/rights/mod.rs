@@ -25,7 +25,7 @@ use crate::auth::tokens::May;
 use crate::base::allowance::next_iteration;
 use crate::base::id::ShardId;
 use crate::base::time::{Time, earlier};
-use crate::broker::bus::interface::{Notification, ShardAddr, Tag};
+use crate::broker::bus::interface::{Notification, Tag};
 use crate::broker::bus::{Bus, Timer};
 use crate::model::name::ChannelName;
 use crate::peer_message::Order;
@@ -36,6 +36,7 @@ use crate::webhook::UrlAnswer;
 use holds::Holds;
 pub(crate) use holds::{Hold, Holder};
 use questions::{Asker, Question, Questions};
+pub(in crate::broker) use rechecks::Requester;
 use rechecks::{Reports, Runs};
 use requests::Requests;
 
@@ -191,10 +192,10 @@ impl BackendRights {
         &mut self,
         bus: &mut Bus,
         namespaces: &Namespaces,
-        (requester, ticket): (ShardAddr, u64),
+        requester: Requester,
         scope: Scope,
     ) {
-        let Some(number) = self.reports.begin(bus, requester, ticket) else { return };
+        let Some(number) = self.reports.begin(bus, requester) else { return };
         self.cache.forget(&scope);
         bus.send_to_all_shards(|| Order::Rights(Box::new(RightsMessage::Recheck(number, scope.clone()))));
         if !mutant!(KeepsAnswersInFlight) {

@@ -14,7 +14,9 @@ use crate::base::id::{ConnId, FIRST_SHARD};
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{BrokerEvent, Notification, RightsChange, ShardAddr};
 use crate::peer_message::Unicast;
+use crate::peer_message::relay::{RelayResponse, RequestId};
 use crate::peer_message::rights::{RecheckCounts, RightsMessage};
+use crate::redis::Content;
 use crate::users::authorization::permissions;
 use crate::users::namespaces::Namespaces;
 use crate::users::union;
@@ -164,10 +166,34 @@ impl Runs {
     }
 }
 
+/// Who has asked for a recheck.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::broker) enum Requester {
+    /// A shard in the node's cluster, with its ticket.
+    Member(ShardAddr, u64),
+    Relay(RequestId),
+    /// This term of the node's lease in the engine has begun, so it may have missed rechecks.
+    Lease(u64),
+}
+
+impl Requester {
+    /// Without `counts`, the recheck is refused.
+    fn respond(self, bus: &mut Bus, counts: Option<RecheckCounts>) {
+        match (self, counts) {
+            (Requester::Member(shard, ticket), Some(RecheckCounts { checked, ended })) => {
+                bus.unicast(None, shard, Unicast::Rechecked(ticket, checked, ended))
+            }
+            (Requester::Member(shard, ticket), None) => bus.unicast(None, shard, Unicast::RecheckRefused(ticket)),
+            (Requester::Relay(id), _) => bus
+                .send_to_engine(Content::Respond(id, counts.map_or(RelayResponse::Refused, RelayResponse::Rechecked))),
+            (Requester::Lease(term), _) => bus.send_to_engine(Content::Rechecked(term)),
+        }
+    }
+}
+
 #[derive(Debug)]
 struct Report {
-    requester: ShardAddr,
-    ticket: u64,
+    requester: Requester,
     shards_left: u16,
     counts: RecheckCounts,
 }
@@ -180,14 +206,14 @@ pub(super) struct Reports {
 }
 
 impl Reports {
-    /// Returns the number of a new recheck, or refuses it.
-    pub(super) fn begin(&mut self, bus: &mut Bus, requester: ShardAddr, ticket: u64) -> Option<u64> {
-        if self.by_number.len() >= RECHECKS_MAX {
-            bus.unicast(None, requester, Unicast::RecheckRefused(ticket));
+    /// Returns the number of a new recheck, or refuses it. That of a lease is never refused, and there is at most one per renewal.
+    pub(super) fn begin(&mut self, bus: &mut Bus, requester: Requester) -> Option<u64> {
+        if self.by_number.len() >= RECHECKS_MAX && !matches!(requester, Requester::Lease(_)) {
+            requester.respond(bus, None);
             return None;
         }
         self.last += 1;
-        let report = Report { requester, ticket, shards_left: bus.shards(), counts: RecheckCounts::default() };
+        let report = Report { requester, shards_left: bus.shards(), counts: RecheckCounts::default() };
         self.by_number.insert(self.last, report);
         Some(self.last)
     }
@@ -197,8 +223,7 @@ impl Reports {
         report.counts += counts;
         report.shards_left -= 1;
         if report.shards_left == 0 {
-            let RecheckCounts { checked, ended } = report.counts;
-            bus.unicast(None, report.requester, Unicast::Rechecked(report.ticket, checked, ended));
+            report.requester.respond(bus, Some(report.counts));
             self.by_number.remove(&number);
         }
     }

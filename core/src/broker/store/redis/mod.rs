@@ -2,6 +2,8 @@
 //!
 //! The link responds to every request once, and has all timeouts. No write is repeated.
 
+mod withheld;
+
 use std::collections::BTreeMap;
 
 use wrs_storage::protocol::{APPEND_BYTES_MAX, Page, Publisher, Resume, ShardAddr};
@@ -28,6 +30,7 @@ struct PendingRead {
     persists: bool,
     /// What it has asked for, until that is adapted to a closed stream.
     wanted: Option<Wanted>,
+    sent: Wanted,
 }
 
 #[derive(Debug)]
@@ -43,6 +46,8 @@ pub(super) struct Redis {
     /// The batches that the link has, by their numbers.
     appends: BTreeMap<u64, NumberedBatch>,
     reads: BTreeMap<u64, PendingRead>,
+    /// The reads of established subscribers that wait for the node's lease.
+    withheld: BTreeMap<u64, PendingRead>,
     followed: BTreeMap<ChannelId, Followed>,
     uncredited: usize,
 }
@@ -75,14 +80,14 @@ impl Redis {
     pub(super) fn read(&mut self, bus: &mut Bus, Read { channel, ticket, wanted, persists }: Read) {
         match history(bus, channel).filter(|_| persists || self.reads.len() < PENDING_MAX) {
             Some(history) => {
-                self.send_read(bus, ticket.0, wanted, PendingRead { history, persists, wanted: Some(wanted) })
+                self.send_read(bus, ticket.0, PendingRead { history, persists, wanted: Some(wanted), sent: wanted })
             }
             None => bus.report_store(StoreEvent::ReadFailed(ticket, StorageError::EngineUnavailable)),
         }
     }
 
-    fn send_read(&mut self, bus: &mut Bus, ticket: u64, wanted: Wanted, pending: PendingRead) {
-        let (history, persists) = (pending.history.clone(), pending.persists);
+    fn send_read(&mut self, bus: &mut Bus, ticket: u64, pending: PendingRead) {
+        let (history, persists, wanted) = (pending.history.clone(), pending.persists, pending.sent);
         bus.send_to_engine(Content::Read(redis::Read { history, ticket, wanted: convert::wanted(wanted), persists }));
         self.reads.insert(ticket, pending);
     }
@@ -118,9 +123,10 @@ impl Redis {
                 .reads
                 .remove(&ticket)
                 .map(|_| StoreEvent::ReadFailed(Ticket(ticket), StorageError::EngineUnavailable)),
-            HistoryMessage::Live { channel, before, batch } => {
-                self.followed.contains_key(&channel).then(|| StoreEvent::Live(channel, convert::batch(before, batch)))
-            }
+            HistoryMessage::Live { channel, before, batch } => match self.followed.get(&channel) {
+                Some(followed) if bus.is_withheld(followed.name.namespace()) => self.interrupt(bus, channel),
+                followed => followed.map(|_| StoreEvent::Live(channel, convert::batch(before, batch))),
+            },
             HistoryMessage::Behind { channel } => {
                 self.followed.remove(&channel).map(|_| StoreEvent::Interrupted(channel))
             }
@@ -142,8 +148,12 @@ impl Redis {
             let followed = self.followed.entry(channel).or_insert(Followed { name, ticket, id });
             (followed.ticket, followed.id) = (followed.ticket.max(ticket), id);
         }
+        if bus.is_withheld(pending.history.name.namespace()) {
+            self.withhold(bus, ticket, pending);
+            return self.interrupt(bus, channel);
+        }
         if let Some(wanted) = pending.wanted.and_then(|wanted| convert::adapt_to_end(wanted, &page)) {
-            self.send_read(bus, ticket, wanted, PendingRead { wanted: None, ..pending });
+            self.send_read(bus, ticket, PendingRead { wanted: None, sent: wanted, ..pending });
             return None;
         }
         bus.metrics().increase(Counter::EngineResets, u64::from(page.resume == Resume::Gap(None)));

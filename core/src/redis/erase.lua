@@ -1,0 +1,12 @@
+-- Erases a history, and returns whether it existed. Its idempotency keys expire, and match no later history.
+local key = KEYS[1]
+if redis.call('LLEN', key) == 0 then
+  return 0
+end
+-- UNLINK frees a long list in the background, but 0.4.0 did not need that permission.
+if redis.acl_check_cmd('UNLINK', key) then
+  redis.call('UNLINK', key)
+else
+  redis.call('LTRIM', key, 1, 0)
+end
+return 1

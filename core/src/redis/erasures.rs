@@ -1,0 +1,48 @@
+//! Erases the histories of channels that are deleted everywhere.
+
+use super::context::Context;
+use super::part::Part;
+use super::port::{Failure, Port};
+use super::queue::Queued;
+use super::request::Erase;
+use super::scripts::{Call, Reply, Script};
+use crate::peer_message::engine::EngineMessage;
+use crate::peer_message::relay::RelayResponse;
+
+static ERASE: Script = Script::new(concat!("#!lua flags=allow-oom\n", include_str!("erase.lua")));
+
+/// The shards limit their number.
+#[derive(Debug, Default)]
+pub(super) struct Erasures {
+    port: Port<Queued<Erase>>,
+}
+
+impl Erasures {
+    pub(super) fn push(&mut self, cx: &Context, erase: Queued<Erase>) {
+        let name = erase.request.name.clone();
+        self.port.call(cx, name.as_str(), erase);
+    }
+}
+
+impl Part for Erasures {
+    type Job = Queued<Erase>;
+
+    fn port(&mut self) -> &mut Port<Self::Job> {
+        &mut self.port
+    }
+
+    fn build(&mut self, cx: &mut Context, job: &mut Self::Job) -> Option<Call> {
+        Some(ERASE.call(&[&cx.scripts.key(job.request.name.as_str())]))
+    }
+
+    fn on_reply(&mut self, cx: &mut Context, job: Self::Job, reply: Result<&Reply, Failure>) {
+        let response = match reply.map(Reply::number) {
+            Ok(Some(0)) => Some(RelayResponse::Absent),
+            Ok(Some(_)) => Some(RelayResponse::Done),
+            Err(Failure::Unavailable | Failure::Refused(_)) => Some(RelayResponse::Refused),
+            Ok(None) | Err(Failure::Unconfirmed) => None,
+        };
+        let responses = response.map(|response| vec![response]);
+        cx.outbox.send(job.shard, EngineMessage::RelayResponses { ticket: job.request.ticket, responses });
+    }
+}
