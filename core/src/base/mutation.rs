@@ -183,6 +183,16 @@ faults! {
         PerformsRepeatedRequest, "a relay performs a repeated request again";
     }
 
+    /// Faults of wildcards on shared channels, with their descriptions.
+    OF_SHARED_WILDCARDS {
+        SpreadsWildcardNamespace, "the histories of a namespace with wildcards are in their own slots";
+        OpensBeforeWatching, "a wildcard opens before Redis has confirmed the topic of its namespace";
+        HidesInterruptedWatch, "wildcards get no gap after the topic of their namespace was lost";
+        DropsRestOfSnapshotStep, "the channels that exceed the bytes of a snapshot's step are not read again";
+        WatchesWithoutLease, "a relay whose lease has run out delivers to wildcards in namespaces with authorize";
+        FloodsSlowWatcher, "a shard with wildcards is sent messages although its window is full";
+    }
+
     /// Faults of channel names and revocations, with their descriptions.
     OF_NAMES {
         UsesUnconfirmedName, "clients use a name before every node has applied its creation";

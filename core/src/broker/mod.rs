@@ -198,6 +198,7 @@ impl Broker {
         self.shared.common.leased_namespaces = LeasedNamespaces::of(&self.namespaces);
         self.summaries = Summaries::new(self.namespaces.digest(), digest::of_jwt(&config.jwt));
         self.store.configure(config);
+        self.store.configure_namespaces(&mut self.shared.common, &self.namespaces);
         self.configure_bridge(config);
         if config.engine.is_some() {
             self.shared.common.engine_revocations = EngineRevocations::Loading;
@@ -215,6 +216,7 @@ impl Broker {
             self.rights.clear(&mut self.shared.bus(cx), &self.namespaces);
             self.rights.review(&mut self.shared.bus(cx), &self.users);
             self.warn_about_shared_sources(cx);
+            self.store.on_namespaces_reloaded(&mut self.shared.bus(cx), &self.namespaces);
             self.namespace_check.start(&mut self.shared.bus(cx), &self.namespaces);
         }
         self.update_bridged_namespaces(cx);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use wrs_storage::protocol::{Batch, Cursor, Page};
 
 use super::relay::{RelayRequest, RequestId, Responses};
+use super::watch::WatchMessage;
 use crate::base::id::ChannelId;
 use crate::base::shared_map::SharedMap;
 use crate::model::catalogue::Outcome;
@@ -70,6 +71,7 @@ pub(crate) enum HistoryMessage {
     Behind {
         channel: ChannelId,
     },
+    Watch(WatchMessage),
 }
 
 impl From<HistoryMessage> for EngineMessage {
@@ -86,6 +88,10 @@ impl HistoryMessage {
                 OVERHEAD + page.batches.iter().map(|batch| OVERHEAD + batch.frames.0.len()).sum::<usize>()
             }
             HistoryMessage::Live { batch, .. } => OVERHEAD + batch.frames.0.len(),
+            HistoryMessage::Watch(message) => {
+                let (items, bytes) = message.size();
+                items * OVERHEAD + bytes
+            }
             _ => 0,
         }
     }

@@ -40,6 +40,7 @@ pub(crate) mod rights;
 pub(crate) mod storage;
 pub(crate) mod summary;
 mod table;
+pub(crate) mod watch;
 mod webhooks;
 pub(crate) mod wildcards;
 

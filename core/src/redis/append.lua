@@ -3,6 +3,10 @@
 if not redis.acl_check_cmd('SPUBLISH', key, '') then
   return redis.error_reply('WRS the user may not run SPUBLISH on the channel')
 end
+local denial = check_wildcards()
+if denial then
+  return denial
+end
 local before, rows, results, new_keys, at = last, {}, {log}, {}, 6
 while at <= #ARGV do
   local idempotency_key, closes, count = KEYS[tonumber(ARGV[at])], ARGV[at + 1] == '1', tonumber(ARGV[at + 2])
@@ -46,6 +50,8 @@ if kept > list_start then
 end
 redis.call('PEXPIRE', key, expiry)
 if #rows > 0 then
-  redis.call('SPUBLISH', key, struct.pack('>dd', log, before) .. join(rows))
+  local notification = struct.pack('>dd', log, before) .. join(rows)
+  redis.call('SPUBLISH', key, notification)
+  notify_wildcards(notification, now, ttl, expiry)
 end
 return results

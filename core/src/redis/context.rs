@@ -53,7 +53,11 @@ impl Context {
 
     /// Asks a primary for the notifications of the key with this hash tag. Returns the serial of that request.
     pub(super) fn subscribe(&mut self, address: &Address, tag: &str) -> u64 {
-        let (key, serial) = (self.scripts.key(tag), self.next_serial());
+        self.subscribe_to_key(address, self.scripts.key(tag))
+    }
+
+    pub(super) fn subscribe_to_key(&mut self, address: &Address, key: String) -> u64 {
+        let serial = self.next_serial();
         if let Some(topics) = self.topology.topics(address) {
             topics.subscribe(Topic { key, serial });
         }

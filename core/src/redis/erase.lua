@@ -3,6 +3,11 @@ local key = KEYS[1]
 if redis.call('LLEN', key) == 0 then
   return 0
 end
+local denial = check_wildcards()
+if denial then
+  return denial
+end
+notify_removal()
 -- UNLINK frees a long list in the background, but 0.4.0 did not need that permission.
 if redis.acl_check_cmd('UNLINK', key) then
   redis.call('UNLINK', key)

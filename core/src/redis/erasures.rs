@@ -9,7 +9,8 @@ use super::scripts::{Call, Reply, Script};
 use crate::peer_message::engine::EngineMessage;
 use crate::peer_message::relay::RelayResponse;
 
-static ERASE: Script = Script::new(concat!("#!lua flags=allow-oom\n", include_str!("erase.lua")));
+static ERASE: Script =
+    Script::new(concat!("#!lua flags=allow-oom\n", include_str!("watch.lua"), include_str!("erase.lua")));
 
 /// The shards limit their number.
 #[derive(Debug, Default)]
@@ -20,7 +21,7 @@ pub(super) struct Erasures {
 impl Erasures {
     pub(super) fn push(&mut self, cx: &Context, erase: Queued<Erase>) {
         let name = erase.request.name.clone();
-        self.port.call(cx, name.as_str(), erase);
+        self.port.call(cx, cx.scripts.history_tag(&name), erase);
     }
 }
 
@@ -32,7 +33,9 @@ impl Part for Erasures {
     }
 
     fn build(&mut self, cx: &mut Context, job: &mut Self::Job) -> Option<Call> {
-        Some(ERASE.call(&[&cx.scripts.key(job.request.name.as_str())]))
+        let name = &job.request.name;
+        let keys: Vec<_> = [cx.scripts.history_key(name)].into_iter().chain(cx.scripts.wildcard_keys(name)).collect();
+        Some(ERASE.call(&keys.iter().map(String::as_str).collect::<Vec<_>>()))
     }
 
     fn on_reply(&mut self, cx: &mut Context, job: Self::Job, reply: Result<&Reply, Failure>) {

@@ -22,6 +22,7 @@ use crate::input::PeerMessage;
 use crate::peer_message::Message;
 use crate::peer_message::engine::EngineMessage;
 use crate::peer_message::relay::Recipients;
+use crate::peer_message::watch::WatchRequest;
 use crate::settings::{BridgeServer, BridgeSettings};
 use crate::telemetry::event::LogEvent;
 
@@ -136,10 +137,21 @@ impl Link {
         cx.now = now;
         match content {
             Content::Append(request) => self.writes.push(cx, Queued { shard, since: now, request }),
-            Content::Read(request) => {
-                self.reads.push(cx, (Route::to(request.history.name.as_str()), Queued { shard, since: now, request }))
-            }
+            Content::Read(request) => self.reads.push(
+                cx,
+                (Route::to(cx.scripts.history_tag(&request.history.name)), Queued { shard, since: now, request }),
+            ),
             Content::Unfollow(name, id) => self.subscriptions.unfollow(cx, &name, shard, id),
+            Content::Watch(WatchRequest::Namespaces(namespaces)) => {
+                for moved in cx.scripts.layout().set_namespaces(namespaces) {
+                    self.subscriptions.end_in(cx, &moved);
+                }
+            }
+            Content::Watch(WatchRequest::Start(namespace, id)) => self.parts.wildcards.start(cx, shard, namespace, id),
+            Content::Watch(WatchRequest::Stop(namespace)) => self.parts.wildcards.stop(shard, &namespace),
+            Content::Watch(WatchRequest::Read(namespace, ticket, read)) => {
+                self.parts.wildcards.read(cx, shard, &namespace, ticket, read)
+            }
             Content::Credit(bytes) => cx.outbox.credit(shard, bytes),
             Content::Revoke(request) => self.revocations.push(Queued { shard, since: now, request }),
             Content::RevocationsApplied => self.revocations.list().on_applied(),
@@ -264,6 +276,7 @@ impl Link {
             let replies = topology.primary(address).map(|primary| primary.on_replies(replies, reports));
             self.end_calls(address, &replies.unwrap_or_default());
         } else if topology.on_located(now, replies.first().unwrap_or(&Reply::Other), reports) {
+            self.cx.scripts.layout().set_cluster(self.cx.topology.is_cluster());
             self.subscriptions.end_moved(&mut self.cx);
             self.reroute();
         }

@@ -10,6 +10,7 @@
 //! | `revocations`, `revocation_list` | the engine's revocations, and this node's copy |
 //! | `part`, `parts`, `port`, `listeners` | the interface of the following parts, with their calls and topics |
 //! | `leases`, `requests`, `erasures` | which nodes are alive, their requests to each other, and deleted histories |
+//! | `wildcards`, `wildcard_calls`, `layout` | the changes and snapshots of whole namespaces, and where their keys are |
 //! | `scripts` | the calls and their replies |
 
 mod channel;
@@ -17,6 +18,7 @@ mod check;
 mod context;
 mod dialer;
 mod erasures;
+mod layout;
 mod leases;
 mod link;
 mod listeners;
@@ -38,6 +40,8 @@ mod slots;
 mod subscriptions;
 mod topics;
 mod topology;
+mod wildcard_calls;
+mod wildcards;
 mod writes;
 
 pub use check::{Check, Findings};

@@ -4,6 +4,7 @@ use super::erasures::Erasures;
 use super::leases::Renewal;
 use super::part::AnyPart;
 use super::requests::Requests;
+use super::wildcards::Wildcards;
 
 /// Declares the parts. Their calls are sent in this order.
 macro_rules! parts {
@@ -30,4 +31,5 @@ parts! {
     leases: Renewal,
     requests: Requests,
     erasures: Erasures,
+    wildcards: Wildcards,
 }

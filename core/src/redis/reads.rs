@@ -66,7 +66,7 @@ impl Reads {
             Some(_) if route.asks() && read.request.wanted.follow => queue.push_after(cx, REDIRECT_DELAY, route, read),
             Some(delay) => queue.push_after(cx, delay, route, read),
             None if read.request.persists => {
-                queue.push_after(cx, RETRY_DELAY, Route::to(read.request.history.name.as_str()), read)
+                queue.push_after(cx, RETRY_DELAY, Route::to(cx.scripts.history_tag(&read.request.history.name)), read)
             }
             None => cx.outbox.send(read.shard, HistoryMessage::ReadFailed { ticket: read.request.ticket }),
         }

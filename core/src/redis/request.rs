@@ -11,6 +11,7 @@ use crate::model::channel::Retention;
 use crate::model::revocations::Revocation;
 use crate::peer_message::engine::FollowId;
 use crate::peer_message::relay::{Recipients, RelayRequest, RelayResponse, RequestId};
+use crate::peer_message::watch::WatchRequest;
 
 /// A shared channel. Only its name is the same on all relays.
 #[derive(Clone, Debug)]
@@ -69,6 +70,7 @@ pub(crate) enum Content {
     Unfollow(ChannelName, FollowId),
     /// The shard has handled messages with this cost.
     Credit(usize),
+    Watch(WatchRequest),
     Revoke(Revoke),
     /// The shard has applied the last update of the revocations.
     RevocationsApplied,

@@ -6,7 +6,9 @@ use bytes::{Buf, BufMut, Bytes};
 use sha1::{Digest, Sha1};
 use wrs_storage::protocol::{Batch, Blob, Cursor, LOG_IDS, Page, Publisher, Refusal, Resume, ShardAddr, Start, Wanted};
 
+use super::layout::Layout;
 use super::request::{Append, History, Revoke};
+use crate::base::name::ChannelName;
 use crate::base::random::Random;
 use crate::codec::end::{has_end, is_end};
 use crate::codec::frame;
@@ -14,8 +16,13 @@ use crate::model::revocations::{REVOCATIONS_MAX, Revocation};
 use crate::model::storage::StorageError;
 
 const PROBE: &str = concat!("#!lua flags=no-writes\n", include_str!("replication.lua"), include_str!("probe.lua"));
-const APPEND: &str =
-    concat!("#!lua\n", include_str!("replication.lua"), include_str!("history.lua"), include_str!("append.lua"));
+const APPEND: &str = concat!(
+    "#!lua\n",
+    include_str!("replication.lua"),
+    include_str!("watch.lua"),
+    include_str!("history.lua"),
+    include_str!("append.lua")
+);
 const READ: &str = concat!(include_str!("replication.lua"), include_str!("history.lua"), include_str!("read.lua"));
 const REVOKE: &str = concat!("#!lua flags=allow-oom\n", include_str!("revoke.lua"));
 const COUNT: &str = "#!lua flags=no-writes\nreturn {redis.call('HLEN', KEYS[1]), tonumber(redis.call('TIME')[1])}";
@@ -26,7 +33,7 @@ pub(super) const REVOCATIONS_TAG: &str = "revocations";
 /// A history that no relay uses stays at least this long. One that never had a message stays no longer (`read.lua`).
 const EXPIRY_MS_MIN: u64 = 600_000;
 /// Lua computes exactly with sums of two such numbers.
-const NUMBER_MAX: u64 = 1 << 52;
+pub(super) const NUMBER_MAX: u64 = 1 << 52;
 /// The bytes of a row before its frame.
 const ROW_BYTES: usize = 35;
 /// The errors with which the engine refuses a script before it has written anything.
@@ -166,11 +173,12 @@ pub(super) struct Scripts {
     append: String,
     read: String,
     random: Random,
+    layout: Layout,
 }
 
 impl Scripts {
     pub(super) fn new(prefix: &str, random: Random) -> Self {
-        Scripts { prefix: prefix.to_owned(), append: hash(APPEND), read: hash(READ), random }
+        Scripts { prefix: prefix.to_owned(), append: hash(APPEND), read: hash(READ), random, layout: Layout::default() }
     }
 
     /// Its reply starts with the replication id. A replica refuses it.
@@ -192,8 +200,41 @@ impl Scripts {
         format!("{}:{{{tag}}}", self.prefix)
     }
 
+    /// For the key of a history, it returns the channel's name.
     pub(super) fn tag_in<'k>(&self, key: &'k str) -> Option<&'k str> {
-        key.strip_prefix(&self.prefix)?.strip_prefix(":{")?.strip_suffix('}')
+        key.strip_prefix(&self.prefix)?.strip_prefix(":{")?.strip_suffix('}')?.rsplit('{').next()
+    }
+
+    /// A name for a topic that no other link uses.
+    pub(super) fn random_id(&mut self) -> String {
+        format!("{:016x}", self.random.bits())
+    }
+
+    pub(super) fn layout(&mut self) -> &mut Layout {
+        &mut self.layout
+    }
+
+    /// The key of a channel's history, and the channel of its notifications.
+    pub(super) fn history_key(&self, name: &ChannelName) -> String {
+        match self.layout.leading_tag(name) {
+            Some(tag) => format!("{}:{{{tag}}}{{{name}}}", self.prefix),
+            None => self.key(name.as_str()),
+        }
+    }
+
+    /// The hash tag that selects the primary of a channel's history.
+    pub(super) fn history_tag<'a>(&'a self, name: &'a ChannelName) -> &'a str {
+        self.layout.namespace_tag(name).unwrap_or(name.as_str())
+    }
+
+    /// The sets of a namespace with wildcards, by expiry and by name.
+    pub(super) fn sets_of(&self, tag: &str) -> [String; 2] {
+        ["expiries", "names"].map(|set| format!("{}:{{{tag}}}:{set}", self.prefix))
+    }
+
+    /// The last keys of a script that includes `watch.lua`. There are none unless the channel's namespace has wildcards.
+    pub(super) fn wildcard_keys(&self, name: &ChannelName) -> Vec<String> {
+        self.layout.namespace_tag(name).map(|tag| self.sets_of(tag).into()).unwrap_or_default()
     }
 
     /// These calls are rare, so they carry their script.
@@ -218,10 +259,12 @@ impl Scripts {
     }
 
     fn start(&mut self, is_append: bool, history: &History, digests: &[u128]) -> Call {
-        let (key, limits) = (self.key(history.name.as_str()), history.limits);
+        let (key, limits) = (self.history_key(&history.name), history.limits);
+        let sets = if is_append { self.wildcard_keys(&history.name) } else { Vec::new() };
         let hash = if is_append { &self.append } else { &self.read };
-        let mut call = Call::of(&["EVALSHA", hash, &(1 + digests.len()).to_string(), &key]);
+        let mut call = Call::of(&["EVALSHA", hash, &(1 + digests.len() + sets.len()).to_string(), &key]);
         call.add(digests.iter().map(|digest| format!("{key}:{digest:032x}")));
+        call.add(sets);
         let numbers = [limits.size, limits.bytes, limits.ttl_ms, limits.ttl_ms.max(EXPIRY_MS_MIN)];
         call.add(numbers.map(|number| number.min(NUMBER_MAX)));
         call.add([self.random.below(LOG_IDS)]);

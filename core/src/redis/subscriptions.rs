@@ -33,6 +33,8 @@ pub(super) type WaitingRead = (Route, Queued<Read>);
 struct Subscription {
     history: History,
     address: Address,
+    /// That of its history when it was requested.
+    key: String,
     serial: u64,
     /// The reads that wait for the confirmation. `None` once that has arrived.
     unconfirmed: Option<Vec<WaitingRead>>,
@@ -78,7 +80,8 @@ impl Subscriptions {
         let subscription = self.all.entry(name.clone()).or_insert_with(|| Subscription {
             history: history.clone(),
             address: address.clone(),
-            serial: cx.subscribe(address, name.as_str()),
+            key: cx.scripts.history_key(&name),
+            serial: cx.subscribe_to_key(address, cx.scripts.history_key(&name)),
             unconfirmed: (!mutant!(ReadsBeforeSubscribing)).then(Vec::new),
             is_refused: false,
             followers: Followers::default(),
@@ -130,18 +133,27 @@ impl Subscriptions {
 
     /// Makes the channel's followers read again.
     pub(super) fn end(&mut self, cx: &mut Context, name: &ChannelName) {
-        if let Some(address) = self.remove(cx, name) {
-            cx.unsubscribe(&address, name.as_str());
+        if let Some((address, key)) = self.remove(cx, name)
+            && let Some(topics) = cx.topology.topics(&address)
+        {
+            topics.unsubscribe(key);
         }
     }
 
-    fn remove(&mut self, cx: &mut Context, name: &ChannelName) -> Option<Address> {
-        let Subscription { address, unconfirmed, followers, due, .. } = self.all.remove(name)?;
+    /// The histories of a namespace have other keys from now on.
+    pub(super) fn end_in(&mut self, cx: &mut Context, namespace: &str) {
+        for name in self.all.keys().filter(|name| name.namespace() == namespace).cloned().collect::<Vec<_>>() {
+            self.end(cx, &name);
+        }
+    }
+
+    fn remove(&mut self, cx: &mut Context, name: &ChannelName) -> Option<(Address, String)> {
+        let Subscription { address, key, unconfirmed, followers, due, .. } = self.all.remove(name)?;
         self.held_bytes -= followers.close(&mut cx.outbox);
         self.timers.remove(&(due, name.clone()));
         self.waiting.remove(name);
         self.released.extend(unconfirmed.into_iter().flatten());
-        Some(address)
+        Some((address, key))
     }
 
     /// The connections to a primary have ended.
@@ -154,7 +166,7 @@ impl Subscriptions {
     /// The slots have changed.
     pub(super) fn end_moved(&mut self, cx: &mut Context) {
         let has_moved = |(name, subscription): &(&ChannelName, &Subscription)| {
-            cx.topology.owner(slot_of(name.as_str())) != Some(&subscription.address)
+            cx.topology.owner(slot_of(cx.scripts.history_tag(name))) != Some(&subscription.address)
         };
         let names: Vec<_> = self.all.iter().filter(has_moved).map(|(name, _)| name.clone()).collect();
         names.iter().for_each(|name| self.end(cx, name));

@@ -51,10 +51,10 @@ impl Writes {
         let name = &append.request.history.name;
         if let Some(waiting) = self.waiting.get_mut(name) {
             waiting.push_back(append);
-        } else if cx.topology.is_down(cx.now, cx.topology.owner(slot_of(name.as_str()))) {
+        } else if cx.topology.is_down(cx.now, cx.topology.owner(slot_of(cx.scripts.history_tag(name)))) {
             respond(cx, append, Err(StorageError::EngineUnavailable));
         } else {
-            self.queue.push(cx, Route::to(name.as_str()), name.clone());
+            self.queue.push(cx, Route::to(cx.scripts.history_tag(name)), name.clone());
             self.waiting.insert(name.clone(), [append].into());
         }
     }
@@ -120,7 +120,7 @@ impl Writes {
         if waiting.is_empty() {
             self.waiting.remove(&name);
         } else {
-            self.queue.push(cx, Route::to(name.as_str()), name);
+            self.queue.push(cx, Route::to(cx.scripts.history_tag(&name)), name);
         }
     }
 }

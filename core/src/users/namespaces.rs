@@ -165,9 +165,6 @@ impl Namespace {
             if bridge.is_some() {
                 return Err(shared.error("cannot be combined with \"bridge\""));
             }
-            if wildcards.as_ref().map_or(Ok(false), |node| node.read("true or false", text::switch))? {
-                return Err(shared.error("cannot be combined with \"wildcards\""));
-            }
         }
         // Without a pattern, the other settings can only be checked against the pattern of each channel.
         let pattern =

@@ -320,8 +320,8 @@ pub(crate) enum Publication {
 pub(crate) enum MatchedContent {
     /// The publication is `None` if they were published on another shard.
     Messages(Option<Publication>, Batch),
-    /// The channel with this id had a history, and has left the catalogue.
-    Removed(ChannelId),
+    /// The channel's history is gone. It has an id if the channel has left the catalogue with it.
+    Removed(Option<ChannelId>),
 }
 
 #[derive(Clone, Debug)]

@@ -162,6 +162,8 @@ pub(super) struct Common {
     pub(super) engine_revocations: EngineRevocations,
     pub(super) leases: Leases,
     pub(super) leased_namespaces: relays::LeasedNamespaces,
+    /// What the link to Redis must get before any other request of this shard.
+    pub(super) first_engine_request: Option<Box<Content>>,
     /// Whether the node has left its cluster for good.
     pub(super) has_left: bool,
 }
@@ -240,6 +242,9 @@ impl<'a> Bus<'a> {
     }
 
     pub(super) fn send_to_engine(&mut self, content: Content) {
+        if let Some(first) = self.common.first_engine_request.take() {
+            self.out.emit(Effect::Engine(Request::new(self.shard(), *first)));
+        }
         let request = Request::new(self.shard(), content);
         self.out.emit(Effect::Engine(request));
     }

@@ -57,7 +57,7 @@ impl Broker {
             StoreEvent::Committed(channel, batch) => self.feeds.on_committed(bus, &mut self.store, channel, &batch),
             StoreEvent::Backlog => self.feeds.on_backlog(bus),
             StoreEvent::Awaited(channel, asked, is_awaited) => self.finish_expiry(cx, channel, asked, is_awaited),
-            StoreEvent::Watch(event) => self.wildcards.on_store_event(bus, event),
+            StoreEvent::Watch(event) => self.wildcards.on_store_event(bus, &mut self.store, event),
         }
     }
 

@@ -6,9 +6,11 @@ use wrs_storage::protocol::{QueueStats, Size};
 
 use super::NumberedBatch;
 use super::Place;
+use super::latest::{HistoryRef, LatestValue, Listed};
 use super::page::StoredBatch;
 use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
+use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::model::storage::StorageError;
 use crate::peer_message::wildcards::Value;
@@ -71,7 +73,27 @@ pub(in crate::broker) enum WatchEvent {
     Watching,
     /// Messages of these namespaces are missing until then.
     Interrupted(BTreeSet<String>),
-    Appended(ChannelId, StoredBatch),
+    /// These namespaces have been reconfigured, so that their subscriptions cannot continue.
+    Ended(BTreeSet<String>),
+    Appended(HistoryRef, StoredBatch),
+    /// A history that need not be in the catalogue was deleted.
+    Removed(ChannelName),
+    /// The response to a request for names, or `None` if it must be repeated.
+    Names(u64, Option<Vec<Listed>>),
     /// One response to a read of latest values, and the channels that must be read again.
-    Latest(u64, Vec<Value>, Vec<ChannelId>),
+    Latest(u64, Vec<LatestValue>, Vec<HistoryRef>),
+}
+
+impl WatchEvent {
+    /// [`WatchEvent::Latest`] for channels in the catalogue.
+    pub(in crate::broker) fn latest(ticket: u64, values: Vec<Value>, again: Vec<ChannelId>) -> Self {
+        let value = |Value { channel, before, time, frame }| LatestValue {
+            history: HistoryRef::Id(channel),
+            before,
+            time,
+            frame,
+        };
+        let (values, again) = (values.into_iter().map(value), again.into_iter().map(HistoryRef::Id));
+        WatchEvent::Latest(ticket, values.collect(), again.collect())
+    }
 }

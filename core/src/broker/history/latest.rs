@@ -1,15 +1,57 @@
 //! Reads the latest message of a history for a snapshot, from a primary or from the partition.
 
+use bytes::Bytes;
+
 use super::page::batches;
 use super::stream_end::take_end;
 use crate::base::cursor::{Cursor, Since};
 use crate::base::id::ChannelId;
+use crate::base::name::ChannelName;
 use crate::codec::frame;
+use crate::model::catalogue::Catalogue;
 use crate::peer_message::wildcards::Value;
 use crate::peer_message::{Page, Wanted};
 
 /// A step of a snapshot, and each response to it, takes no further message once it has this many bytes.
 pub(in crate::broker) const STEP_BYTES: usize = 64 << 10;
+
+/// How a store refers to a history. One that other relays write to need not be in the catalogue.
+#[derive(Clone, Debug)]
+pub(in crate::broker) enum HistoryRef {
+    Id(ChannelId),
+    Name(ChannelName),
+}
+
+impl HistoryRef {
+    /// `None` if the channel has been removed.
+    pub(in crate::broker) fn name<'a>(&'a self, catalogue: &'a Catalogue) -> Option<&'a ChannelName> {
+        match self {
+            HistoryRef::Id(channel) => catalogue.name_of(*channel),
+            HistoryRef::Name(name) => Some(name),
+        }
+    }
+
+    /// Its approximate memory.
+    pub(in crate::broker) fn bytes(&self) -> usize {
+        size_of::<Self>() + if let HistoryRef::Name(name) = self { name.as_str().len() } else { 0 }
+    }
+}
+
+/// A name that a snapshot examines, and its history if that can have a latest message.
+#[derive(Debug)]
+pub(in crate::broker) struct Listed {
+    pub(in crate::broker) name: ChannelName,
+    pub(in crate::broker) history: Option<HistoryRef>,
+}
+
+/// The latest message of a history, and the cursor before it.
+#[derive(Debug)]
+pub(in crate::broker) struct LatestValue {
+    pub(in crate::broker) history: HistoryRef,
+    pub(in crate::broker) before: Cursor,
+    pub(in crate::broker) time: u64,
+    pub(in crate::broker) frame: Bytes,
+}
 
 /// Two messages, because the last one may be the end of a closed stream.
 pub(in crate::broker) const WANTED: Wanted =

@@ -45,7 +45,7 @@ impl Broker {
     pub(super) fn remove_channel(&mut self, cx: &mut Cx, channel: ChannelId, removed: RemovedChannel, why: Removal) {
         let bus = &mut self.shared.bus(cx);
         if let Some(name) = removed.name.as_ref().filter(|_| removed.had_latest_value) {
-            self.wildcards.on_removed(bus, channel, name);
+            self.wildcards.on_removed(bus, Some(channel), name);
         }
         expiry::disown(bus, channel);
         self.unused.remove(channel);

@@ -135,6 +135,7 @@ impl HistoryStore {
     /// The node's lease or the namespaces that depend on it have changed.
     pub(in crate::broker) fn on_leases(&mut self, bus: &mut Bus) {
         self.redis.release_withheld(bus);
+        self.redis.watches_mut().release_withheld(bus);
     }
 
     /// Part of a log has passed through this shard.

@@ -4,32 +4,81 @@ use std::collections::BTreeMap;
 
 use super::{HistoryStore, Kind};
 use crate::base::id::ChannelId;
-use crate::broker::bus::Bus;
+use crate::base::name::ChannelName;
 use crate::broker::bus::interface::ShardAddr;
+use crate::broker::bus::{Bus, Common};
+use crate::broker::history::event::{StoreEvent, WatchEvent};
+use crate::broker::history::latest::{HistoryRef, Listed};
 use crate::peer_message::wildcards::WildcardMessage;
+use crate::users::namespaces::Namespaces;
 
 impl HistoryStore {
+    /// Sets the namespaces at the start.
+    pub(in crate::broker) fn configure_namespaces(&mut self, common: &mut Common, namespaces: &Namespaces) {
+        if let Some((request, _)) = self.redis.watches_mut().set_namespaces(namespaces) {
+            common.first_engine_request = Some(Box::new(request));
+        }
+    }
+
+    pub(in crate::broker) fn on_namespaces_reloaded(&mut self, bus: &mut Bus, namespaces: &Namespaces) {
+        if let Some((request, changed)) = self.redis.watches_mut().set_namespaces(namespaces) {
+            bus.common.first_engine_request = None;
+            bus.send_to_engine(request);
+            bus.report_store(StoreEvent::Watch(WatchEvent::Ended(changed)));
+        }
+    }
+
     /// Asks for the new messages of a namespace. Call it again when the namespace gets a channel. Primaries in memory need no
     /// request, because they send their messages to the patterns in the node's table.
     pub(in crate::broker) fn watch(&mut self, bus: &mut Bus, namespace: &str) {
         self.disk.watch(bus, namespace);
+        self.redis.watches_mut().watch(bus, namespace);
     }
 
     pub(in crate::broker) fn unwatch(&mut self, bus: &mut Bus, namespace: &str) {
         self.disk.unwatch(bus, namespace);
+        self.redis.watches_mut().unwatch(bus, namespace);
     }
 
     /// Whether every new message of a watched namespace is reported. Otherwise `WatchEvent::Watching` follows.
     pub(in crate::broker) fn is_watching(&self, namespace: &str) -> bool {
-        self.disk.is_watching(namespace)
+        self.disk.is_watching(namespace) && self.redis.watches().is_watching(namespace)
     }
 
-    /// Reads the latest message of each channel. Returns how often `WatchEvent::Latest` follows with this ticket, unless the epoch
-    /// ends. It takes the path of the new messages, so it cannot overtake them.
-    pub(in crate::broker) fn read_latest(&mut self, bus: &mut Bus, ticket: u64, channels: &[ChannelId]) -> usize {
+    /// Lists in order the first `count` names after `after` that start with a pattern's literal prefix. If they are not known at once,
+    /// `WatchEvent::Names` follows with this ticket, unless the namespace is interrupted.
+    pub(in crate::broker) fn list_names(
+        &self,
+        bus: &mut Bus,
+        ticket: u64,
+        pattern: &ChannelName,
+        after: Option<&ChannelName>,
+        count: usize,
+    ) -> Option<Vec<Listed>> {
+        if self.redis.watches().has_names_of(pattern.namespace()) {
+            self.redis.watches().list_names(bus, ticket, pattern, after, count);
+            return None;
+        }
+        let listed = |(name, id): (&ChannelName, ChannelId)| {
+            let has_value = pattern.matches(name) && bus.catalogue.is(id, |channel| channel.has_latest_value());
+            Listed { name: name.clone(), history: has_value.then_some(HistoryRef::Id(id)) }
+        };
+        Some(bus.catalogue.names(Some(pattern.literal_prefix()), after).take(count).map(listed).collect())
+    }
+
+    /// Reads the latest message of some histories of one namespace. Returns how often `WatchEvent::Latest` follows with this ticket,
+    /// unless the epoch ends or the namespace is interrupted. It takes the path of the new messages, so it cannot overtake them.
+    pub(in crate::broker) fn read_latest(&mut self, bus: &mut Bus, ticket: u64, histories: &[HistoryRef]) -> usize {
         let mut by_primary: BTreeMap<ShardAddr, Vec<ChannelId>> = BTreeMap::new();
-        let mut responses = 0;
-        for &channel in channels {
+        let (mut names, mut responses) = (Vec::new(), 0);
+        for history in histories {
+            let channel = match history {
+                HistoryRef::Id(channel) => *channel,
+                HistoryRef::Name(name) => {
+                    names.push(name.clone());
+                    continue;
+                }
+            };
             match Kind::of(bus.catalogue, channel) {
                 Kind::Memory => {
                     if let Some(primary) = bus.membership().owner_address(channel) {
@@ -40,11 +89,11 @@ impl HistoryStore {
                     self.disk.read_latest(bus, ticket, channel);
                     responses += 1;
                 }
-                // Its namespace cannot have wildcards.
+                // The id has been reused since the channel was listed.
                 Kind::Redis => {}
             }
         }
-        responses += by_primary.len();
+        responses += by_primary.len() + usize::from(self.redis.watches().read_latest(bus, ticket, names));
         for (primary, channels) in by_primary {
             bus.unicast(None, primary, WildcardMessage::Read(bus.epoch(), ticket, channels));
         }

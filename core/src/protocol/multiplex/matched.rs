@@ -75,7 +75,7 @@ impl<'a> Delivery<'a> {
     fn encode(&self, io: &Io, view: View) -> Encoded {
         let (behavior, mut out, mut encoded) = (view.format.behavior, BytesMut::new(), Encoded::default());
         for (MatchedItem { name, content }, publisher) in self.items.iter().zip(&self.publishers) {
-            let removed = if let MatchedContent::Removed(id) = content { Some(*id) } else { None };
+            let removed = if let MatchedContent::Removed(id) = content { *id } else { None };
             if publisher.is_some() && *publisher == view.excluded || view.is_restricted && is_guarded(io, name, removed)
             {
                 continue;

@@ -243,7 +243,7 @@ impl Multiplex {
 
     fn on_matched(&mut self, io: &mut Io, matched: &MatchedBatch) {
         for items in matched.items.chunk_by(MatchedItem::shares_write_with) {
-            let mut delivery = matched::Delivery::new(&matched.pattern, items, |key| self.index.conn(key));
+            let mut delivery = matched::Delivery::new(&matched.pattern, items, |key| self.index.publisher(key));
             for key in &matched.recipients {
                 if let Some(conn) = self.index.conn(*key) {
                     self.with_output(io, conn, |session| delivery.send(session, *key));
@@ -315,7 +315,7 @@ impl Adapter for Multiplex {
             Notification::Messages(batch) if !is_request => self.on_messages(io, key, &batch),
             Notification::Matched(matched) => self.on_matched(io, &matched),
             Notification::MatchedWaits(publisher, position) => {
-                if let Some(conn) = self.index.conn(publisher) {
+                if let Some(conn) = self.index.publisher(publisher) {
                     io.broker.set_matched_publisher(position, conn);
                 }
             }

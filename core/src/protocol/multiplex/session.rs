@@ -205,17 +205,35 @@ struct Request {
     timer: Option<Time>,
 }
 
+/// How many finished publishes a shard remembers for its wildcards without echo.
+const PUBLISHED_MAX: usize = 4_096;
+
 /// Finds the connection that a broker key belongs to.
 #[derive(Debug, Default)]
 pub(super) struct Index {
     /// The keys of connections and of active subscriptions.
     active: DenseMap<Key, ConnId>,
     requests: BTreeMap<Key, Request>,
+    /// The newest finished publishes of connections that have a wildcard without echo, each with its connection's key. A receipt
+    /// can overtake the message on its way to the wildcards.
+    published: BTreeMap<Key, Key>,
 }
 
 impl Index {
     pub(super) fn conn(&self, key: Key) -> Option<ConnId> {
         self.active.get(&key).copied().or_else(|| Some(self.requests.get(&key)?.conn))
+    }
+
+    /// The connection that has published a message with this key.
+    pub(super) fn publisher(&self, key: Key) -> Option<ConnId> {
+        self.conn(self.published.get(&key).copied().unwrap_or(key))
+    }
+
+    fn add_published(&mut self, publish: Key, client: Key) {
+        self.published.insert(publish, client);
+        if self.published.len() > PUBLISHED_MAX {
+            self.published.pop_first();
+        }
     }
 
     pub(super) fn insert(&mut self, key: Key, conn: ConnId) {
@@ -299,7 +317,12 @@ impl Session<'_, '_> {
                 self.queue().release(operation)
             }
             Stage::Subscribing { .. } => self.io.broker.cancel(key),
-            Stage::Publishing { publisher, .. } => self.io.broker.end_publish(&mut self.io.cx, publisher),
+            Stage::Publishing { publisher, .. } => {
+                if self.client.wildcards.iter().any(|wildcard| !wildcard.echo) {
+                    self.index.add_published(key, self.client.key());
+                }
+                self.io.broker.end_publish(&mut self.io.cx, publisher)
+            }
             Stage::Keys(..) => self.client.waits_for_keys = false,
         }
         Some(request.stage)

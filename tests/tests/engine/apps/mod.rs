@@ -37,6 +37,7 @@ mod relays;
 mod revocations;
 mod shared_histories;
 mod shared_requests;
+mod shared_wildcards;
 mod signatures;
 mod slow;
 mod storage_settings;

@@ -274,6 +274,20 @@ fn durable_channels_behave_the_same() {
 }
 
 #[test]
+fn shared_channels_behave_the_same() {
+    on_stores(
+        &[Store::Redis],
+        &[
+            a_closed_stream_keeps_its_last_message,
+            echo_applies_to_the_connections_own_messages,
+            an_event_stream_resumes_with_a_snapshot,
+            a_refresh_checks_the_right_again,
+            a_slow_mirror_gets_a_gap_and_another_snapshot,
+        ],
+    );
+}
+
+#[test]
 fn the_first_durable_channel_causes_a_gap() {
     let mut app = start(&["WRS_DATA_DIR=data"]);
     let (mut socket, _) = snapshot(&mut app, "device:*", API_TOKEN);
@@ -484,7 +498,7 @@ fn a_slow_mirror_gets_a_gap_and_another_snapshot() {
     app.node.stall(socket.conn);
     (0..30).for_each(|_| _ = post(&mut app, "device:a:1", &"x".repeat(1_000)));
     post(&mut app, "device:a:1", "new");
-    app.manage("DELETE", "/channels/device:a:2", "");
+    app.manage("DELETE", "/channels/device:a:2?everywhere=true", "");
     assert_eq!(lines(&mut app, &mut socket).len(), 8);
     app.node.resume_reading(socket.conn);
     assert_eq!(lines(&mut app, &mut socket), ["gap device:*", "device:a:1 new", "synced device:* false"]);

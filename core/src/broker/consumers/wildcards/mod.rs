@@ -236,9 +236,14 @@ impl Wildcards {
         self.patterns.restart();
         self.interrupt(|_| true);
         if !is_supported(bus) {
-            for (&key, &Subscriber { adapter, .. }) in &self.subscribers {
-                bus.notify(Tag { adapter, key }, Notification::Wildcard(WildcardEvent::Unsupported));
-            }
+            self.close(bus, |_| true);
+        }
+    }
+
+    /// Makes the adapters close the subscribers in some namespaces.
+    fn close(&self, bus: &mut Bus, is_affected: impl Fn(&str) -> bool) {
+        for (&key, subscriber) in self.subscribers.iter().filter(|(_, it)| is_affected(it.pattern.namespace())) {
+            bus.notify(Tag { adapter: subscriber.adapter, key }, Notification::Wildcard(WildcardEvent::Unsupported));
         }
     }
 
@@ -249,8 +254,8 @@ impl Wildcards {
         }
     }
 
-    /// A channel with a history has left the catalogue.
-    pub(in crate::broker) fn on_removed(&mut self, bus: &mut Bus, channel: ChannelId, name: &ChannelName) {
+    /// A channel's history is gone. It has an id if the channel has left the catalogue with it.
+    pub(in crate::broker) fn on_removed(&mut self, bus: &mut Bus, channel: Option<ChannelId>, name: &ChannelName) {
         if !self.subscribers.is_empty() && !mutant!(HidesRemoval) {
             self.deliver(bus, &MatchedItem { name: name.clone(), content: MatchedContent::Removed(channel) });
         }
@@ -325,17 +330,20 @@ impl Wildcards {
         }
     }
 
-    pub(in crate::broker) fn on_store_event(&mut self, bus: &mut Bus, event: WatchEvent) {
+    pub(in crate::broker) fn on_store_event(&mut self, bus: &mut Bus, store: &mut HistoryStore, event: WatchEvent) {
         match event {
-            WatchEvent::Appended(channel, batch) => {
+            WatchEvent::Appended(history, batch) => {
                 let catalogue = bus.catalogue;
-                return catalogue.name_of(channel).map_or((), |name| self.deliver_committed(bus, name, batch));
+                return history.name(catalogue).map_or((), |name| self.deliver_committed(bus, name, batch));
             }
             WatchEvent::Watching => {
                 let waiting = self.subscribers.iter().filter(|(_, subscriber)| subscriber.status != Status::Connected);
                 self.to_connect.extend(waiting.map(|(key, _)| *key));
             }
             WatchEvent::Interrupted(namespaces) => self.interrupt(|namespace| namespaces.contains(namespace)),
+            WatchEvent::Ended(namespaces) => self.close(bus, |namespace| namespaces.contains(namespace)),
+            WatchEvent::Removed(name) => self.on_removed(bus, None, &name),
+            WatchEvent::Names(step, names) => self.snapshots.on_names(bus, store, step, names),
             WatchEvent::Latest(step, values, again) => self.snapshots.on_values(bus, step, values, again),
         }
         self.schedule(bus);

@@ -1,22 +1,20 @@
 //! Sends each subscriber with `since=-1` the latest message of every matching history, in bounded steps.
 //!
-//! A step asks the store about some channels. The subscriber's adapter asks for the next step when its
+//! A step asks the store about some channels, and before that for more names if necessary. The subscriber's adapter asks for the next step when its
 //! connection has room. Subscribers take turns, and a shard has only a few steps in flight.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::walk::Walk;
-use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{Batch, Key, Tag, WildcardEvent};
-use crate::broker::history::latest::STEP_BYTES;
+use crate::broker::history::latest::{HistoryRef, LatestValue, Listed, STEP_BYTES};
 use crate::broker::store::HistoryStore;
 use crate::client_memory::Charge;
 use crate::peer_message::LIST_MAX;
-use crate::peer_message::wildcards::Value;
 
 /// The most steps that a shard has in flight.
 const STEPS_MAX: usize = 4;
@@ -32,7 +30,7 @@ struct Snapshot {
     names_max: u64,
     walk: Walk,
     /// The channels that the walk has found and no step has read.
-    unread: Vec<ChannelId>,
+    unread: Vec<HistoryRef>,
     /// For `unread`.
     charge: Charge,
     /// How many channels the next step asks about.
@@ -46,14 +44,25 @@ struct Snapshot {
 #[derive(Debug)]
 struct Step {
     key: Key,
-    channels: Vec<ChannelId>,
+    channels: Vec<HistoryRef>,
     /// The responses that are still to come.
     missing: usize,
     /// The channels that a later step must ask about again.
-    again: Vec<ChannelId>,
+    again: Vec<HistoryRef>,
     /// The number and the size of the messages that were sent to the subscriber.
     values: usize,
     bytes: usize,
+}
+
+impl Step {
+    fn new(key: Key, channels: Vec<HistoryRef>, missing: usize) -> Self {
+        Step { key, channels, missing, again: Vec::new(), values: 0, bytes: 0 }
+    }
+}
+
+/// How many names a step examines.
+fn page_size(bus: &Bus) -> usize {
+    bus.step_size().min(LIST_MAX)
 }
 
 /// The snapshots that are in progress on one shard.
@@ -132,15 +141,41 @@ impl Snapshots {
     fn start_step(&mut self, bus: &mut Bus, store: &mut HistoryStore, key: Key) {
         let Some(snapshot) = self.running.get_mut(&key) else { return };
         snapshot.turn = None;
-        if snapshot.unread.is_empty() && !snapshot.walk.is_done() {
-            let count = bus.step_size().min(LIST_MAX);
-            snapshot.unread = snapshot.walk.advance(bus.catalogue, &snapshot.pattern, snapshot.names_max, count);
-        }
-        let channels: Vec<_> = snapshot.unread.drain(..snapshot.window.min(snapshot.unread.len())).collect();
-        snapshot.charge.resize(snapshot.unread.capacity() * size_of::<ChannelId>());
         let ticket = bus.next_ticket().0;
+        if !snapshot.unread.is_empty() || snapshot.walk.is_done() {
+            return self.read(bus, store, key, ticket);
+        }
+        self.steps.insert(ticket, Step::new(key, Vec::new(), 1));
+        if let Some(names) = store.list_names(bus, ticket, &snapshot.pattern, snapshot.walk.position(), page_size(bus))
+        {
+            self.on_names(bus, store, ticket, Some(names));
+        }
+    }
+
+    /// Continues a step with the next names. Without them, a later step asks again.
+    pub(super) fn on_names(
+        &mut self,
+        bus: &mut Bus,
+        store: &mut HistoryStore,
+        ticket: u64,
+        names: Option<Vec<Listed>>,
+    ) {
+        let Some(Step { key, .. }) = self.steps.remove(&ticket) else { return };
+        let Some(snapshot) = self.running.get_mut(&key) else { return };
+        let Some(names) = names else {
+            snapshot.not_before = bus.now + RETRY_DELAY;
+            return self.events.push((key, WildcardEvent::AwaitsRoom));
+        };
+        snapshot.unread = snapshot.walk.advance(names, &snapshot.pattern, snapshot.names_max, page_size(bus));
+        self.read(bus, store, key, ticket);
+    }
+
+    fn read(&mut self, bus: &mut Bus, store: &mut HistoryStore, key: Key, ticket: u64) {
+        let Some(snapshot) = self.running.get_mut(&key) else { return };
+        let channels: Vec<_> = snapshot.unread.drain(..snapshot.window.min(snapshot.unread.len())).collect();
+        snapshot.charge.resize(snapshot.unread.iter().chain(&channels).map(HistoryRef::bytes).sum());
         let missing = store.read_latest(bus, ticket, &channels);
-        let step = Step { key, channels, missing, again: Vec::new(), values: 0, bytes: 0 };
+        let step = Step::new(key, channels, missing);
         match missing {
             0 => self.finish_step(bus, step),
             _ => _ = self.steps.insert(ticket, step),
@@ -148,18 +183,18 @@ impl Snapshots {
     }
 
     /// Handles one response to a step.
-    pub(super) fn on_values(&mut self, bus: &mut Bus, ticket: u64, values: Vec<Value>, again: Vec<ChannelId>) {
+    pub(super) fn on_values(&mut self, bus: &mut Bus, ticket: u64, values: Vec<LatestValue>, again: Vec<HistoryRef>) {
         let Some(step) = self.steps.get_mut(&ticket) else { return };
         let Some(snapshot) = self.running.get(&step.key) else { return };
         step.again.extend(again);
         let mut latest = Vec::new();
-        for Value { channel, before, time, frame } in values {
+        for LatestValue { history, before, time, frame } in values {
             // The channel may have been removed since its primary read it.
-            let Some(name) = bus.catalogue.name_of(channel).filter(|name| snapshot.pattern.matches(name)) else {
+            let Some(name) = history.name(bus.catalogue).filter(|name| snapshot.pattern.matches(name)) else {
                 continue;
             };
             if step.bytes >= STEP_BYTES {
-                step.again.push(channel);
+                step.again.push(history);
                 continue;
             }
             (step.values, step.bytes) = (step.values + 1, step.bytes + frame.len());

@@ -1,8 +1,7 @@
-//! One snapshot's pass over the catalogue's sorted names.
+//! One snapshot's pass over the sorted names of its namespace.
 
-use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
-use crate::model::catalogue::Catalogue;
+use crate::broker::history::latest::{HistoryRef, Listed};
 
 /// A pass from the first name with the pattern's literal prefix to the last.
 ///
@@ -39,29 +38,33 @@ impl Walk {
         self.is_truncated
     }
 
-    /// Examines up to `count` names, and returns the matching channels with a history. `names_max` is `maxSnapshot`.
+    /// The name after which it continues.
+    pub(super) fn position(&self) -> Option<&ChannelName> {
+        self.after.as_ref()
+    }
+
+    /// Examines the names after its position, of which `count` were requested, and returns the matching histories. `names_max` is
+    /// `maxSnapshot`.
     pub(super) fn advance(
         &mut self,
-        catalogue: &Catalogue,
+        names: Vec<Listed>,
         pattern: &ChannelName,
         names_max: u64,
         count: usize,
-    ) -> Vec<ChannelId> {
+    ) -> Vec<HistoryRef> {
         let mut found = Vec::new();
-        let mut names = catalogue.names(Some(pattern.literal_prefix()), self.after.as_ref());
+        let mut names = names.into_iter();
         for _ in 0..count {
             let is_wanted = |name: &ChannelName| !self.has_wrapped || self.stop.as_ref().is_some_and(|it| name <= it);
-            let next = names.next().filter(|(name, _)| is_wanted(name));
+            let next = names.next().filter(|listed| is_wanted(&listed.name));
             self.is_truncated |= next.is_some() && self.examined >= names_max;
-            let Some((name, id)) = next.filter(|_| self.examined < names_max) else {
+            let Some(Listed { name, history }) = next.filter(|_| self.examined < names_max) else {
                 self.is_done = self.has_wrapped || self.stop.is_none();
                 (self.after, self.examined, self.has_wrapped) = (None, 0, true);
                 break;
             };
-            (self.after, self.examined) = (Some(name.clone()), self.examined + 1);
-            if pattern.matches(name) && catalogue.is(id, |channel| channel.has_latest_value()) {
-                found.push(id);
-            }
+            found.extend(history.filter(|_| pattern.matches(&name)));
+            (self.after, self.examined) = (Some(name), self.examined + 1);
         }
         found
     }

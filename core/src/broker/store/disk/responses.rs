@@ -76,7 +76,7 @@ impl Disk {
             | Query::Backlog(_)
             | Query::Watch => {}
             Query::Latest(step, channel) => {
-                bus.report_store(StoreEvent::Watch(WatchEvent::Latest(step, Vec::new(), vec![channel])))
+                bus.report_store(StoreEvent::Watch(WatchEvent::latest(step, Vec::new(), vec![channel])))
             }
             Query::Survey(_) => self.survey.on_failed(),
             Query::Tombstone(key) => self.on_tombstone_checked(bus, key, true),
@@ -107,7 +107,8 @@ impl Disk {
             }
             Response::Appended { channel: key, before, batch } => {
                 if let Some(channel) = bus.catalogue.durable_names().find(key.0) {
-                    bus.report_store(StoreEvent::Watch(WatchEvent::Appended(channel, convert::batch(before, batch))));
+                    let event = WatchEvent::Appended(latest::HistoryRef::Id(channel), convert::batch(before, batch));
+                    bus.report_store(StoreEvent::Watch(event));
                 }
             }
             Response::BehindAll => self.interrupt_following_all(bus),
@@ -217,7 +218,7 @@ impl Disk {
             }
             (Query::Latest(step, channel), Response::Page { page, .. }) => {
                 let value = latest::of_page(channel, convert::page(Ticket(ticket), page, bus.now));
-                StoreEvent::Watch(WatchEvent::Latest(step, Vec::from_iter(value), Vec::new()))
+                StoreEvent::Watch(WatchEvent::latest(step, Vec::from_iter(value), Vec::new()))
             }
             (purpose, response) => return debug_assert!(false, "{response:?} is no response for {purpose:?}"),
         };

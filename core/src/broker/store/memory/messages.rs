@@ -106,7 +106,7 @@ impl Memory {
                 self.send_latest(bus, (from, ticket), channels)
             }
             Unicast::Wildcard(WildcardMessage::Values(ticket, values, again)) => {
-                bus.report_store(StoreEvent::Watch(WatchEvent::Latest(ticket, values, again)));
+                bus.report_store(StoreEvent::Watch(WatchEvent::latest(ticket, values, again)));
             }
             other => debug_assert!(false, "{other:?} is not about histories"),
         }

@@ -2,6 +2,7 @@
 //!
 //! The link responds to every request once, and has all timeouts. No write is repeated.
 
+mod wildcards;
 mod withheld;
 
 use std::collections::BTreeMap;
@@ -20,6 +21,7 @@ use crate::peer_message::engine::{FollowId, HistoryMessage};
 use crate::peer_message::{Ticket, Wanted};
 use crate::redis::{self, Append, CREDIT_STEP, Content, History};
 use crate::telemetry::metrics::Counter;
+use wildcards::Watches;
 
 /// The most writes of one shard that may wait. The same limit applies to reads.
 const PENDING_MAX: usize = 1 << 16;
@@ -49,6 +51,7 @@ pub(super) struct Redis {
     /// The reads of established subscribers that wait for the node's lease.
     withheld: BTreeMap<u64, PendingRead>,
     followed: BTreeMap<ChannelId, Followed>,
+    watches: Watches,
     uncredited: usize,
 }
 
@@ -57,6 +60,14 @@ fn history(bus: &Bus, channel: ChannelId) -> Option<History> {
 }
 
 impl Redis {
+    pub(super) fn watches(&self) -> &Watches {
+        &self.watches
+    }
+
+    pub(super) fn watches_mut(&mut self) -> &mut Watches {
+        &mut self.watches
+    }
+
     pub(super) fn append(&mut self, bus: &mut Bus, pending: NumberedBatch) {
         let NumberedBatch { channel, number, ref batch } = pending;
         if batch.frames.len() as u64 > APPEND_BYTES_MAX {
@@ -127,6 +138,7 @@ impl Redis {
                 Some(followed) if bus.is_withheld(followed.name.namespace()) => self.interrupt(bus, channel),
                 followed => followed.map(|_| StoreEvent::Live(channel, convert::batch(before, batch))),
             },
+            HistoryMessage::Watch(message) => return self.watches.on_message(bus, message),
             HistoryMessage::Behind { channel } => {
                 self.followed.remove(&channel).map(|_| StoreEvent::Interrupted(channel))
             }

@@ -1,0 +1,45 @@
+-- Reads the latest message of each history in KEYS, and removes the names of those without one from the two sets (watch.lua), which
+-- are the last keys. It declares no flags, so that it also runs on a primary that refuses writes.
+--
+-- The result is published on the relay's own topic, so that it keeps its place among the notifications of new messages. It has the
+-- request's serial, the number of histories that were examined, and for each message its history's index, its cursor and its row.
+local ROW, HEADER, LOG_IDS = '>dd', '>dddddB', 62 ^ 8
+local topic, serial, ttl, bytes_max = ARGV[1], tonumber(ARGV[2]), tonumber(ARGV[3]), tonumber(ARGV[4])
+local clock = redis.call('TIME')
+local now = clock[1] * 1000 + math.floor(clock[2] / 1000)
+
+-- Returns the latest message of a history with the cursor before it, in the format of history.lua.
+local function latest(key)
+  local tail = redis.call('LRANGE', key, -2, -1)
+  if #tail < 2 then
+    return nil
+  end
+  local _, log, last, _, _, closed, rest = struct.unpack(HEADER, tail[2])
+  local row = closed == 0 and tail[1] or redis.call('LINDEX', key, -3)
+  if not row or now >= struct.unpack(ROW, row) + ttl then
+    return nil
+  end
+  if string.sub(tail[2], rest) ~= replication_id then
+    local digest = redis.sha1hex(replication_id .. struct.pack('>d', log))
+    log = math.fmod(tonumber('0x' .. string.sub(digest, 1, 13)), LOG_IDS)
+  end
+  return struct.pack('>ddI4', log, last - closed - 1, #row) .. row
+end
+
+local values, empty, bytes, examined = {}, {}, 0, 0
+while examined < #KEYS - 2 and bytes < bytes_max do
+  examined = examined + 1
+  local value = latest(KEYS[examined])
+  if value then
+    values[#values + 1], bytes = struct.pack('>I4I4', examined - 1, #value) .. value, bytes + #value
+  else
+    empty[#empty + 1] = string.match(KEYS[examined], '{([^{]*)}$')
+  end
+end
+-- If the primary refuses this, a later snapshot removes them.
+if #empty > 0 then
+  redis.pcall('ZREM', KEYS[#KEYS], unpack(empty))
+  redis.pcall('ZREM', KEYS[#KEYS - 1], unpack(empty))
+end
+redis.call('SPUBLISH', topic, struct.pack('>dI4', serial, examined) .. table.concat(values))
+return examined
