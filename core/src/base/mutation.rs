@@ -193,6 +193,29 @@ faults! {
         FloodsSlowWatcher, "a shard with wildcards is sent messages although its window is full";
     }
 
+    /// Faults of presence and occupancy on shared channels, with their descriptions.
+    OF_ROW_SETS {
+        AppliesPageBeforeFence, "a page of rows does not wait for the notifications that precede it";
+        PageOverridesNotifications, "a page of rows replaces newer notifications";
+        EndsNodeByOlderLeases, "leases that were read before a row arrived end its node";
+        KeepsRowsOfEndedNodes, "nobody looks for the rows of a node that has ended";
+        ListsRowsOfEndedNodes, "a new list includes the rows of ended nodes";
+        RowsHaveOneGeneration, "a node that returns writes the same rows that others are removing";
+        RewritesNoRowsAfterEviction, "a node does not write its rows again after its eviction";
+        RewritesNoRowsAfterReset, "a node does not write its rows again after a reset of their set";
+        RewritesNoRowsAfterReconnect, "a node does not write its rows again after a new subscription";
+        ReadsNoRowsAfterReconnect, "a node does not read a set again after a new subscription";
+        RemovesMissingRowsAtOnce, "members leave before their nodes can write them again";
+        KeepsMissingRows, "members whose departure a node has missed stay in its lists";
+        DropsUnconfirmedRemoval, "a removal of a row is not repeated";
+        RemovesNoRowsWhenFull, "a full engine refuses departures";
+        NeverRenewsRows, "the rows of idle members expire";
+        ListsBeforeOwnRows, "a request for a list overtakes the node's own changes";
+        ListsLostRowsAsEmpty, "a request for a list does not wait for the nodes to restore a lost set";
+        ShowsPresenceWithoutLease, "a relay that may have missed a recheck sends presence events";
+        IgnoresReturningMember, "a member whose row returns within 3 seconds still leaves";
+    }
+
     /// Faults of channel names and revocations, with their descriptions.
     OF_NAMES {
         UsesUnconfirmedName, "clients use a name before every node has applied its creation";

@@ -16,6 +16,7 @@ pub(crate) mod presence;
 pub(crate) mod presence_state;
 pub mod refusal;
 pub(crate) mod revocations;
+pub(crate) mod row_set;
 pub(crate) mod settings;
 pub(crate) mod storage;
 pub(crate) mod wildcard_table;

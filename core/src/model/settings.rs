@@ -173,7 +173,6 @@ impl PartialSettings {
         match self {
             _ if self.pattern != Some(Pattern::PubSub) => Err("requires \"pattern\":\"pub-sub\""),
             PartialSettings { durable: Some(true), .. } => Err("cannot be combined with \"durable\""),
-            PartialSettings { presence: Some(true), .. } => Err("cannot be combined with \"presence\""),
             PartialSettings { history: Some(None), .. } => Err("cannot be combined with \"history\":false"),
             _ => Ok(PartialSettings {
                 shared: true,

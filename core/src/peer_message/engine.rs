@@ -5,6 +5,7 @@ use std::sync::Arc;
 use wrs_storage::protocol::{Batch, Cursor, Page};
 
 use super::relay::{RelayRequest, RequestId, Responses};
+use super::rows::RowsMessage;
 use super::watch::WatchMessage;
 use crate::base::id::ChannelId;
 use crate::base::shared_map::SharedMap;
@@ -23,6 +24,7 @@ pub(crate) struct FollowId(pub(crate) u64);
 #[derive(Clone, Debug)]
 pub(crate) enum EngineMessage {
     History(HistoryMessage),
+    Rows(RowsMessage),
     /// All revocations in the engine, and the users whose connections must be checked. The shard acknowledges it.
     Revocations {
         entries: SharedMap<Arc<str>, SharedRevocation>,

@@ -37,6 +37,7 @@ mod parts;
 pub(crate) mod presence;
 pub(crate) mod relay;
 pub(crate) mod rights;
+pub(crate) mod rows;
 pub(crate) mod storage;
 pub(crate) mod summary;
 mod table;

@@ -1,8 +1,13 @@
 //! Peer messages about presence on channels of the catalogue.
 
-use super::field::{LIST_MAX, struct_fields};
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+
+use super::field::{Field, LIST_MAX, struct_fields};
 use crate::base::id::ChannelId;
-use crate::model::presence::Attendee;
+use crate::codec::compact::Reader;
+use crate::model::presence::{Attendee, Member};
 use crate::model::presence_state::State;
 
 /// The most members in one response.
@@ -61,6 +66,21 @@ pub(crate) enum PresenceUnicast {
     ResponseWithStates(MembersResponse, Vec<(u64, State)>),
 }
 
+/// Encodes the value of a member's row in the engine, whose key is the user. This is a stored format, to which fields can be appended.
+pub(crate) fn encode_member(attendee: &Attendee, state: Option<State>) -> Bytes {
+    let mut out = BytesMut::new();
+    attendee.issued.write(&mut out);
+    attendee.member.info.write(&mut out);
+    state.write(&mut out);
+    out.freeze()
+}
+
+pub(crate) fn decode_member(user: &[u8], value: Bytes) -> Option<(Attendee, Option<State>)> {
+    let (user, reader) = (str::from_utf8(user).ok()?.to_owned(), &mut Reader::new(value));
+    let (issued, info) = Field::read(reader)?;
+    Some((Attendee { member: Arc::new(Member { user, info }), issued }, Field::read(reader)?))
+}
+
 struct_fields! {
     Position { user, serial }
     MembersRequest { id, channel, after, limit }
@@ -69,13 +89,9 @@ struct_fields! {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use bytes::Bytes;
     use proptest::prelude::*;
 
     use super::*;
-    use crate::model::presence::Member;
     use crate::peer_message::field::Tagged;
 
     fn attendee() -> impl Strategy<Value = Attendee> {

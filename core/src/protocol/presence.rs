@@ -21,6 +21,7 @@ use crate::model::channel::Channel;
 use crate::model::name::ChannelRef;
 use crate::model::presence::{ListedUser, PresencePage};
 use crate::model::presence_state::MemberId;
+use crate::model::storage::StorageError;
 use crate::users::Access;
 
 pub(super) const ID: AdapterId = AdapterId(10);
@@ -126,6 +127,9 @@ impl Adapter for PresenceApi {
         match notification {
             Notification::PresencePage(page) => self.finish(io, key, Ok(response(&page))),
             Notification::Occupancy(page) => self.finish(io, key, Ok(feed::occupancy(&page))),
+            Notification::ListUnavailable => {
+                self.finish(io, key, Err(Problem::storage(StorageError::EngineUnavailable)))
+            }
             other => debug_assert!(false, "{other:?} is not a page of users"),
         }
     }
@@ -139,7 +143,8 @@ impl Adapter for PresenceApi {
     }
 
     fn on_request_timeout(&mut self, io: &mut Io, key: Key) {
-        let problem = Problem::unavailable("A node has not reported its users in time. Retry later.", RETRY_AFTER);
+        let problem =
+            Problem::unavailable("A node or the engine has not reported the users in time. Retry later.", RETRY_AFTER);
         self.finish(io, key, Err(problem));
     }
 

@@ -153,6 +153,7 @@ impl Link {
                 self.parts.wildcards.read(cx, shard, &namespace, ticket, read)
             }
             Content::Credit(bytes) => cx.outbox.credit(shard, bytes),
+            Content::Rows(request) => self.parts.rows.push(cx, shard, request),
             Content::Revoke(request) => self.revocations.push(Queued { shard, since: now, request }),
             Content::RevocationsApplied => self.revocations.list().on_applied(),
             Content::Session(session) => self.parts.leases.set_session(cx, Some(session)),
@@ -187,6 +188,7 @@ impl Link {
             self.cx.outbox.send(FIRST_SHARD, EngineMessage::Connected(self.is_connected));
         }
         self.revocations.list().flush(&mut self.cx.outbox);
+        self.parts.rows.flush(&mut self.cx);
         self.cx.outbox.take()
     }
 

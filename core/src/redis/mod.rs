@@ -11,6 +11,7 @@
 //! | `part`, `parts`, `port`, `listeners` | the interface of the following parts, with their calls and topics |
 //! | `leases`, `requests`, `erasures` | which nodes are alive, their requests to each other, and deleted histories |
 //! | `wildcards`, `wildcard_calls`, `layout` | the changes and snapshots of whole namespaces, and where their keys are |
+//! | `rows` | the members of shared channels, and the subscribers of shared feeds' sources |
 //! | `scripts` | the calls and their replies |
 
 mod channel;
@@ -35,6 +36,7 @@ mod request;
 mod requests;
 mod revocation_list;
 mod revocations;
+mod rows;
 mod scripts;
 mod slots;
 mod subscriptions;
@@ -49,5 +51,6 @@ pub use link::Link;
 pub(crate) use outbox::CREDIT_STEP;
 pub use request::Request;
 pub(crate) use request::{Append, Ask, Content, Erase, History, Read, Revoke};
+pub(crate) use rows::{RowChange, RowsRequest};
 pub use scripts::{Call, Push, Reply};
 pub use topology::SessionId;

@@ -19,8 +19,10 @@ pub(super) struct Outbox {
 impl Outbox {
     pub(super) fn send(&mut self, shard: ShardId, message: impl Into<EngineMessage>) {
         let message = message.into();
-        if let EngineMessage::History(message) = &message {
-            *self.uncredited.entry(shard).or_default() += message.cost();
+        match &message {
+            EngineMessage::History(message) => *self.uncredited.entry(shard).or_default() += message.cost(),
+            EngineMessage::Rows(message) => *self.uncredited.entry(shard).or_default() += message.cost(),
+            _ => {}
         }
         self.messages.push((shard, message));
     }

@@ -4,6 +4,7 @@ use super::erasures::Erasures;
 use super::leases::Renewal;
 use super::part::AnyPart;
 use super::requests::Requests;
+use super::rows::Rows;
 use super::wildcards::Wildcards;
 
 /// Declares the parts. Their calls are sent in this order.
@@ -32,4 +33,5 @@ parts! {
     requests: Requests,
     erasures: Erasures,
     wildcards: Wildcards,
+    rows: Rows,
 }

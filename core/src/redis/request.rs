@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use wrs_storage::protocol::{Publisher, Wanted};
 
+use super::rows::RowsRequest;
 use crate::base::id::{ChannelId, NodeSession, ShardId};
 use crate::base::name::ChannelName;
 use crate::model::channel::Retention;
@@ -71,6 +72,7 @@ pub(crate) enum Content {
     /// The shard has handled messages with this cost.
     Credit(usize),
     Watch(WatchRequest),
+    Rows(RowsRequest),
     Revoke(Revoke),
     /// The shard has applied the last update of the revocations.
     RevocationsApplied,

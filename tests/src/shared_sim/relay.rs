@@ -47,6 +47,13 @@ impl Relay {
         Relay { node, uplink, shards: shards.into(), state: State::Running, age: 0, unread: Vec::new() }
     }
 
+    /// Makes the link's pages and batches tiny.
+    #[must_use]
+    pub fn with_small_limits(mut self) -> Self {
+        self.uplink.link = self.uplink.link.with_small_limits();
+        self
+    }
+
     pub fn faults(&mut self) -> &mut Faults {
         self.uplink.faults()
     }

@@ -16,6 +16,8 @@ pub struct Faults {
     pub delays: bool,
     /// The notifications of the topics that this selects can vanish while their connection stays open.
     pub drops: Option<fn(&str) -> bool>,
+    /// What arrives on the connection for subscriptions is this many milliseconds late.
+    pub push_delay: u64,
     /// Nothing arrives in either direction, and connections stay open.
     pub is_stalled: bool,
     /// Connections break, and new ones are refused.
@@ -28,6 +30,12 @@ struct Wire<T>(VecDeque<(u64, T)>);
 impl<T> Wire<T> {
     fn new() -> Self {
         Wire(VecDeque::new())
+    }
+
+    fn delay_last(&mut self, millis: u64) {
+        if let Some((at, _)) = self.0.back_mut() {
+            *at += millis;
+        }
     }
 
     fn take(&mut self, now: u64) -> Option<T> {
@@ -197,6 +205,7 @@ impl Session {
                 matches!(&push, Pushed::Message(topic, _) if network.faults.drops.is_some_and(|it| it(topic)));
             if !(may_drop && network.random.chance(100_000)) {
                 network.send(&mut self.pushes, Inbound::Push(push));
+                self.pushes.delay_last(network.faults.push_delay);
             }
         }
         if changes.is_some() {

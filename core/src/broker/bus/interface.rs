@@ -439,6 +439,8 @@ pub(crate) enum Notification {
     PresenceChanged(Box<PresenceUpdate>),
     PresencePage(PresencePage),
     Occupancy(OccupancyPage),
+    /// Replaces either page while the engine is unavailable.
+    ListUnavailable,
     Wildcard(WildcardEvent),
     /// For several subscribers of one adapter.
     Matched(Box<MatchedBatch>),

@@ -159,6 +159,8 @@ pub(super) struct Common {
     pub(super) unreported: BTreeMap<ChannelId, bool>,
     pub(super) report_timer: Option<Time>,
     pub(super) quotas: Quotas,
+    /// The cost of the handled messages about row sets for which the link has no credit yet.
+    pub(super) uncredited_rows: usize,
     pub(super) engine_revocations: EngineRevocations,
     pub(super) leases: Leases,
     pub(super) leased_namespaces: relays::LeasedNamespaces,

@@ -7,6 +7,7 @@ mod mail;
 mod orders;
 mod relays;
 mod results;
+mod rows;
 mod store_events;
 mod timers;
 

@@ -24,6 +24,7 @@ impl Broker {
         if is_new_term && bus.is_first_shard() {
             self.rights.on_recheck(bus, &self.namespaces, Requester::Lease(term), Scope::default());
         }
+        self.presence.on_leases(bus);
         self.store.on_leases(bus);
         self.run_store_events(cx);
     }

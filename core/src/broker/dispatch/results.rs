@@ -51,6 +51,7 @@ impl Broker {
             EngineMessage::Connected(is_connected) => {
                 bus.metrics().set_gauge(Gauge::EngineConnected, is_connected.into())
             }
+            EngineMessage::Rows(message) => self.on_rows(cx, message),
             EngineMessage::History(message) => {
                 self.store.on_link_message(bus, message);
                 self.run_store_events(cx);

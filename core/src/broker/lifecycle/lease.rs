@@ -67,7 +67,7 @@ impl Broker {
         self.wildcards.on_epoch_ended(bus);
         self.imports.reset(bus, &mut self.retired);
         self.named.reset(&mut self.retired);
-        self.presence.reset(&mut self.retired);
+        self.presence.reset(bus, &mut self.retired);
         self.epochs.reset();
         self.status.clear_serving();
         bus.common.known_nodes.clear();

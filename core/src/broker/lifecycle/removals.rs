@@ -54,7 +54,7 @@ impl Broker {
         self.feeds.remove_source(bus, &mut self.store, channel, expired);
         self.store.on_removed(bus, channel, &removed, why);
         self.webhooks.remove_channel(bus, &mut self.store, channel);
-        self.presence.remove_channel(channel);
+        self.presence.remove_channel(bus, channel);
         self.imports.remove(bus, channel);
         let local = bus.router.table.remove(channel);
 

@@ -1,14 +1,14 @@
 //! The presence state of one channel on a shard that has members or watchers.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::own::OwnMembers;
 use super::own_states::{OwnStates, interval};
+use super::peers::{ENGINE, OwnMember, Peers, member_in};
 use super::states::{States, encoded_bytes};
 use super::users::Users;
 use super::watchers::Watchers;
-use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession};
+use crate::base::id::{ChannelId, ClientId, ConnId};
 use crate::base::scheduler::STEP_INTERVAL;
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
@@ -17,9 +17,9 @@ use crate::broker::presence::member_list::{MEMBERS_MAX, batch_work};
 use crate::client_memory::Charge;
 use crate::model::presence::{Attendee, PresenceChange, PresencePart};
 use crate::model::presence_state::{State, StateError, StateValue};
-use crate::peer_message::presence::{
-    MembersRequest, MembersResponse, PAGE_MEMBERS_MAX, Position, PresenceBroadcast, PresenceUnicast,
-};
+use crate::model::row_set::StoredRow;
+use crate::peer_message::directory::Route;
+use crate::peer_message::presence::{MembersRequest, MembersResponse, PresenceBroadcast, PresenceUnicast};
 use crate::telemetry::metrics::Limit;
 
 /// Approximate memory of a channel's state on one shard, apart from its members. Most of it is the first node of each map.
@@ -56,17 +56,17 @@ pub(super) struct PresenceChannel {
     states: Option<Box<ChannelStates>>,
     /// The request id of the presence sync. A response with another id is for an earlier state of this channel.
     sync_id: u64,
-    /// The shards that have not responded to the sync yet. Their broadcasts are ignored, because the response is newer.
-    unheard: BTreeSet<ShardAddr>,
+    peers: Peers,
     /// Whether a task to apply changes is pending.
     is_scheduled: bool,
     _charge: Charge,
 }
 
 impl PresenceChannel {
-    /// Asks the other `shards` for their members. They must already know of this shard's interest in the channel.
-    pub(super) fn open(bus: &mut Bus, id: ChannelId, shards: Vec<ShardAddr>) -> Self {
-        let mut users = Users::default();
+    /// Asks the peers for their members. They must already know of this shard's interest in the channel.
+    pub(super) fn open(bus: &mut Bus, id: ChannelId) -> Self {
+        let (mut users, peers) = (Users::default(), Peers::of(bus, id));
+        let shards = peers.sources(bus, id).unwrap_or_else(|| peers.sources_in(bus, &Route::default()));
         let others = users.list_mut().start_sync(shards.into_iter(), bus.addr());
         users.list_mut().complete_sync();
         let states = bus.catalogue.is(id, |it| it.presence_state).then(|| {
@@ -75,19 +75,24 @@ impl PresenceChannel {
         });
         let mut charge = bus.env.memory.empty_charge();
         charge.resize(CHANNEL_BYTES * (1 + usize::from(states.is_some())));
-        let channel = PresenceChannel {
+        let mut channel = PresenceChannel {
             id,
             own: OwnMembers::new(bus.env.memory.empty_charge()),
             users,
             watchers: Watchers::default(),
             states,
             sync_id: bus.next_client().serial,
-            unheard: others.iter().copied().collect(),
+            peers,
             is_scheduled: false,
             _charge: charge,
         };
-        others.into_iter().for_each(|shard| channel.request_members(bus, shard, Position::default()));
+        channel.peers.start_sync(bus, id, channel.sync_id, others);
         channel
+    }
+
+    /// This shard drops the list. With `is_removed`, so do all shards of the cluster.
+    pub(super) fn close(&self, bus: &mut Bus, is_removed: bool) {
+        self.peers.close(bus, self.id, self.own.keys().take_while(|_| !is_removed));
     }
 
     pub(super) fn is_unused(&self) -> bool {
@@ -98,27 +103,22 @@ impl PresenceChannel {
         self.users.connection_count()
     }
 
+    pub(super) fn is_withheld(&self, bus: &Bus) -> bool {
+        self.peers.is_withheld(bus)
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.connection_count() >= if self.states.is_some() { MEMBERS_WITH_STATES_MAX } else { MEMBERS_MAX }
     }
 
-    // The presence sync. It is pulled page by page, so that the shard serves its sockets in between.
+    // The presence sync.
 
     pub(super) fn sync_id(&self) -> u64 {
         self.sync_id
     }
 
-    fn request_members(&self, bus: &mut Bus, to: ShardAddr, after: Position) {
-        let request = MembersRequest { id: self.sync_id, channel: self.id, after, limit: bus.scaled(PAGE_MEMBERS_MAX) };
-        bus.unicast(None, to, PresenceUnicast::Request(request));
-    }
-
     pub(super) fn own_member(&self, key: Key) -> Option<&Attendee> {
         self.own.get(key)
-    }
-
-    pub(super) fn own_keys(&self) -> impl Iterator<Item = Key> {
-        self.own.keys()
     }
 
     /// Responds with a page of this shard's members.
@@ -139,13 +139,9 @@ impl PresenceChannel {
         response: MembersResponse,
         states: Vec<(u64, State)>,
     ) {
-        self.unheard.remove(&from);
-        if self.unheard.is_empty() {
-            // An empty B-tree keeps its last node until it is cleared.
-            self.unheard.clear();
-        }
+        self.peers.mark_heard(from);
         match response.next() {
-            Some(after) => self.request_members(bus, from, after),
+            Some(after) => self.peers.continue_sync(bus, self.id, self.sync_id, from, after),
             None => self.users.list_mut().mark_synced(from),
         }
         for (serial, attendee) in response.members {
@@ -156,21 +152,54 @@ impl PresenceChannel {
         }
     }
 
+    /// Applies rows of the engine, apart from those of this shard. Returns the clients that linger.
+    pub(super) fn on_rows(&mut self, bus: &mut Bus, rows: &[StoredRow], is_complete: bool) -> Vec<ClientId> {
+        let (here, mut lingering) = (bus.addr(), Vec::new());
+        for row in rows.iter().filter(|row| (row.client().life, row.client().shard) != here) {
+            let client = row.client();
+            match member_in(bus, row) {
+                Some((attendee, state)) => {
+                    self.users.join_again(client, attendee);
+                    if let Some(state) = state {
+                        self.on_state(client, state);
+                    }
+                }
+                None => lingering.extend(self.on_left(client).then_some(client)),
+            }
+        }
+        if is_complete {
+            self.users.list_mut().mark_synced(ENGINE);
+        }
+        lingering
+    }
+
     // Members.
 
-    pub(super) fn join_here(&mut self, client: ClientId, attendee: Attendee) {
+    /// Tells the peers of a change of a member of this shard.
+    fn announce(&self, bus: &mut Bus, key: Key, change: PresenceBroadcast, source: Option<ConnId>) {
+        if let Some(attendee) = self.own.get(key) {
+            let state = self.own_states().and_then(|states| states.announced(key));
+            self.peers.announce(bus, self.id, OwnMember { key, attendee, state }, change, source);
+        }
+    }
+
+    pub(super) fn join_here(&mut self, bus: &mut Bus, client: ClientId, attendee: Attendee) {
         self.own.insert(Key::of(client), attendee.clone());
-        self.users.join(client, attendee);
+        self.users.join(client, attendee.clone());
+        self.announce(bus, Key::of(client), PresenceBroadcast::Joined(attendee), None);
     }
 
     pub(super) fn on_joined(&mut self, client: ClientId, attendee: Attendee) {
-        if !self.unheard.contains(&(client.life, client.shard)) {
+        if self.peers.accepts(client) {
             self.users.join(client, attendee);
         }
     }
 
     /// Ends a subscription of this shard. Returns whether it was a member, in which case [`Self::on_left`] must follow.
-    pub(super) fn unsubscribe(&mut self, key: Key) -> bool {
+    pub(super) fn unsubscribe(&mut self, bus: &mut Bus, key: Key) -> bool {
+        if !mutant!(LeavesInSilence) {
+            self.announce(bus, key, PresenceBroadcast::Left, None);
+        }
         self.watchers.remove(key);
         self.states.iter_mut().for_each(|states| states.own.remove(key));
         self.own.remove(key)
@@ -187,8 +216,9 @@ impl PresenceChannel {
     }
 
     /// Returns the work done.
-    pub(super) fn end_nodes(&mut self, has_ended: impl Fn(NodeSession) -> bool) -> usize {
-        self.states.iter_mut().for_each(|states| states.all.end_nodes(&has_ended));
+    pub(super) fn end_nodes(&mut self, bus: &Bus) -> usize {
+        let has_ended = |node| self.peers.has_ended(bus, node);
+        self.states.iter_mut().for_each(|states| states.all.end_nodes(has_ended));
         self.users.end_nodes(has_ended);
         self.users.shown().client_count() / SCANNED_PER_WORK
     }
@@ -261,9 +291,8 @@ impl PresenceChannel {
     pub(super) fn publish_state(&mut self, bus: &mut Bus, key: Key) {
         let next_at = if mutant!(SkipsStateInterval) { bus.now } else { bus.now + interval(self.connection_count()) };
         if let Some((state, source)) = self.states.as_mut().and_then(|states| states.own.publish(key, next_at)) {
-            let client = bus.client(key);
-            bus.broadcast(source, self.id, client, PresenceBroadcast::State(state.clone()));
-            self.on_state(client, state);
+            self.announce(bus, key, PresenceBroadcast::State(state.clone()), source);
+            self.on_state(bus.client(key), state);
         }
     }
 

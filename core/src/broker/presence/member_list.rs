@@ -125,6 +125,11 @@ impl MemberList {
         self.members.has_client(client) && self.departures.insert(client)
     }
 
+    /// Takes back a departure of which the subscribers have not been notified.
+    pub(in crate::broker) fn cancel_departure(&mut self, client: ClientId) {
+        self.departures.remove(&client);
+    }
+
     pub(in crate::broker) fn has_departed(&self, client: ClientId) -> bool {
         self.departures.contains(&client)
     }

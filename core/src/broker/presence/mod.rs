@@ -6,6 +6,8 @@
 //! A join or a leave costs one broadcast and a few map operations. Notifying the watchers costs more with each of them, so that runs
 //! in batches through a [`Scheduler`].
 //!
+//! The other members are on the shards of this cluster, or for a shared channel in the engine. Only `peers` knows which.
+//!
 //! With `presenceState`, a member also has a state. Its own shard merges its updates (`own_states`), and every shard keeps a copy
 //! (`states`).
 
@@ -13,6 +15,7 @@ mod channel;
 pub(super) mod member_list;
 mod own;
 mod own_states;
+mod peers;
 mod queries;
 mod states;
 mod users;
@@ -25,21 +28,20 @@ use std::time::Duration;
 use super::bus::interface::{AdapterId, Key, Notification, Rejection, Role, ShardAddr, Subscribe, Tag};
 use super::bus::retired::Retired;
 use super::bus::{Bus, Timer};
-use super::directory::shards_in;
-use super::directory::{known_route, look_up};
+use super::directory::look_up;
 use super::router::Sender;
 use crate::auth::identity::Identity;
 use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession};
 use crate::base::scheduler::{Queued, STEP_INTERVAL, STEP_WORK, Scheduler, TASK_WORK_MIN};
 use crate::base::time::{Time, earlier};
-use crate::control_plane::APPS_SINCE;
-use crate::model::members::Members;
 use crate::model::presence::{Attendee, Member};
 use crate::model::presence_state::{MemberId, State, StateError, StateValue};
+use crate::model::row_set::{RowPage, StoredRow};
 use crate::peer_message::directory::Route;
 use crate::peer_message::presence::{MembersRequest, MembersResponse, PresenceBroadcast, PresenceUnicast};
 use crate::telemetry::metrics::Limit;
 use channel::PresenceChannel;
+use peers::{Peers, has_left_cluster};
 use queries::Queries;
 
 pub(crate) use super::bus::interface::PresenceUpdate;
@@ -91,6 +93,8 @@ pub(super) struct Presence {
     lingering: VecDeque<(Time, ChannelId, ClientId)>,
     /// The tasks that wait for the end of an interval. Each member and each channel has at most one.
     delayed: BTreeSet<(Time, ChannelId, StateTask)>,
+    /// The tasks that notify watchers and wait for the node's lease in the engine. Each channel has at most two.
+    withheld: Vec<Task>,
     queries: Queries,
     /// The queries that wait for their channel's route, by key and adapter. `None` once cancelled.
     unrouted: BTreeMap<(Key, u8), Option<PageWanted>>,
@@ -111,16 +115,6 @@ pub(super) fn identity_of(request: &Subscribe) -> Option<&Arc<Identity>> {
 pub(super) fn attendee(identity: &Identity) -> Attendee {
     let info = Some(identity.info().to_string()).filter(|info| info != "null");
     Attendee { member: Arc::new(Member { user: identity.user().to_string(), info }), issued: identity.issued() }
-}
-
-/// Whether another node's session has ended.
-fn has_ended(members: &Members, here: NodeSession, node: NodeSession) -> bool {
-    node != here && members.node_of(node).is_none()
-}
-
-/// This shard, and the others that may have members. A shard is in the route before its first subscription is active.
-fn interested_shards(bus: &Bus, route: &Route) -> Vec<ShardAddr> {
-    shards_in(bus, route, APPS_SINCE).into_iter().chain([bus.addr()]).collect()
 }
 
 impl Presence {
@@ -160,18 +154,13 @@ impl Presence {
         if !has_presence(bus, id) || !is_subscribed() {
             return None;
         }
-        Some(self.channels.entry(id).or_insert_with(|| {
-            let shards = interested_shards(bus, &known_route(bus, id).unwrap_or_default());
-            Box::new(PresenceChannel::open(bus, id, shards))
-        }))
+        Some(self.channels.entry(id).or_insert_with(|| Box::new(PresenceChannel::open(bus, id))))
     }
 
     /// Makes a subscription a member, or replaces its data.
     pub(super) fn join(&mut self, bus: &mut Bus, sender: &Sender, identity: &Identity) {
         let Some(channel) = self.open(bus, sender) else { return };
-        let attendee = attendee(identity);
-        channel.join_here(sender.client, attendee.clone());
-        bus.broadcast(None, sender.channel, sender.client, PresenceBroadcast::Joined(attendee));
+        channel.join_here(bus, sender.client, attendee(identity));
         self.schedule(bus, sender.channel);
     }
 
@@ -229,26 +218,24 @@ impl Presence {
 
     fn remove_subscription(&mut self, bus: &mut Bus, sender: &Sender) {
         let Some(channel) = self.channels.get_mut(&sender.channel) else { return };
-        let was_member = channel.unsubscribe(Key::of(sender.client));
+        let was_member = channel.unsubscribe(bus, Key::of(sender.client));
         if channel.is_unused()
             && let Some(channel) = self.channels.remove(&sender.channel)
         {
+            channel.close(bus, false);
             // After a mass disconnect, thousands of lists become unused at once.
             self.run_or_queue(bus, Task::Free(channel));
             self.set_timer(bus);
         }
         if was_member {
-            if !mutant!(LeavesInSilence) {
-                bus.broadcast(None, sender.channel, sender.client, PresenceBroadcast::Left);
-            }
             self.on_broadcast(bus, sender.channel, sender.client, PresenceBroadcast::Left);
         }
     }
 
     /// [`Notification::PresencePage`] follows.
     pub(super) fn query(&mut self, bus: &mut Bus, tag: Tag, channel: ChannelId, after: Option<String>, limit: usize) {
-        match known_route(bus, channel) {
-            Some(route) => self.queries.start(bus, tag, channel, after, limit, interested_shards(bus, &route)),
+        match Peers::of(bus, channel).sources(bus, channel) {
+            Some(sources) => self.queries.start(bus, tag, channel, after, limit, sources),
             None => {
                 self.unrouted.insert((tag.key, tag.adapter.0), Some((after, limit)));
                 look_up(bus, tag, channel);
@@ -260,7 +247,7 @@ impl Presence {
     pub(super) fn on_route_found(&mut self, bus: &mut Bus, tag: Tag, channel: ChannelId, route: &Route) -> bool {
         let Some(query) = self.unrouted.remove(&(tag.key, tag.adapter.0)) else { return false };
         if let Some((after, limit)) = query {
-            self.queries.start(bus, tag, channel, after, limit, interested_shards(bus, route));
+            self.queries.start(bus, tag, channel, after, limit, Peers::of(bus, channel).sources_in(bus, route));
         }
         true
     }
@@ -275,7 +262,7 @@ impl Presence {
     pub(super) fn on_broadcast(&mut self, bus: &mut Bus, id: ChannelId, client: ClientId, message: PresenceBroadcast) {
         let Some(channel) = self.channels.get_mut(&id) else { return };
         match message {
-            PresenceBroadcast::Joined(_) if has_ended(bus.members(), bus.life(), client.life) => {}
+            PresenceBroadcast::Joined(_) if has_left_cluster(bus, client.life) => {}
             PresenceBroadcast::Joined(attendee) => channel.on_joined(client, attendee),
             PresenceBroadcast::State(state) => channel.on_state(client, state),
             PresenceBroadcast::Left => {
@@ -304,7 +291,7 @@ impl Presence {
     }
 
     fn on_response(&mut self, bus: &mut Bus, from: ShardAddr, response: MembersResponse, states: Vec<(u64, State)>) {
-        if has_ended(bus.members(), bus.life(), from.0) {
+        if has_left_cluster(bus, from.0) {
             return;
         }
         let id = response.channel;
@@ -317,18 +304,47 @@ impl Presence {
         }
     }
 
+    // The engine.
+
+    /// Handles rows of the set that the list with this `sync_id` follows.
+    pub(super) fn on_rows(
+        &mut self,
+        bus: &mut Bus,
+        id: ChannelId,
+        sync_id: u64,
+        rows: &[StoredRow],
+        is_complete: bool,
+    ) {
+        let Some(channel) = self.channels.get_mut(&id).filter(|channel| channel.sync_id() == sync_id) else { return };
+        let until = bus.now + LINGER;
+        self.lingering.extend(channel.on_rows(bus, rows, is_complete).into_iter().map(|client| (until, id, client)));
+        self.schedule(bus, id);
+    }
+
+    /// The node has renewed its lease, or has rechecked its subscriptions.
+    pub(super) fn on_leases(&mut self, bus: &mut Bus) {
+        for task in std::mem::take(&mut self.withheld) {
+            self.scheduler.push(task);
+        }
+        self.set_timer(bus);
+    }
+
+    pub(super) fn on_page(&mut self, bus: &mut Bus, ticket: u64, page: Option<RowPage>) {
+        self.queries.on_page(bus, ticket, page);
+    }
+
     // Channels and nodes.
 
-    pub(super) fn remove_channel(&mut self, channel: ChannelId) {
-        self.channels.remove(&channel);
+    pub(super) fn remove_channel(&mut self, bus: &mut Bus, id: ChannelId) {
+        if let Some(channel) = self.channels.remove(&id) {
+            channel.close(bus, true);
+        }
     }
 
     /// Drops a channel's list. A shard that has already started a new one may have this shard's members in it, so they leave.
     pub(super) fn discard(&mut self, bus: &mut Bus, id: ChannelId) {
         let Some(channel) = self.channels.remove(&id) else { return };
-        for key in channel.own_keys() {
-            bus.broadcast(None, id, bus.client(key), PresenceBroadcast::Left);
-        }
+        channel.close(bus, false);
         self.run_or_queue(bus, Task::Free(channel));
         self.set_timer(bus);
     }
@@ -342,7 +358,8 @@ impl Presence {
     }
 
     /// The node was evicted, and its clients are gone.
-    pub(super) fn reset(&mut self, retired: &mut Retired) {
+    pub(super) fn reset(&mut self, bus: &mut Bus, retired: &mut Retired) {
+        Peers::close_all(bus);
         retired.add_nested(std::mem::take(&mut self.channels), |(_, channel)| channel.connection_count());
         let unrouted = std::mem::take(&mut self.unrouted).into_keys().map(|lookup| (lookup, None)).collect();
         *self = Presence { timer: self.timer, unrouted, ..Presence::default() };
@@ -425,6 +442,10 @@ impl Presence {
         };
         let work = match (self.channels.get_mut(&id), task) {
             (None, _) | (_, Task::Free(_)) => 0,
+            (Some(channel), task @ (Task::Apply(_) | Task::State(_, StateTask::Apply))) if channel.is_withheld(bus) => {
+                self.withheld.push(task);
+                0
+            }
             (Some(channel), Task::Apply(_)) => {
                 let (work, has_more) = channel.apply(bus);
                 if has_more {
@@ -433,7 +454,7 @@ impl Presence {
                 work
             }
             (Some(channel), Task::EndNodes(_)) => {
-                let work = channel.end_nodes(|node| has_ended(bus.members(), bus.life(), node));
+                let work = channel.end_nodes(bus);
                 self.defer(id);
                 work
             }

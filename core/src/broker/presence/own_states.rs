@@ -70,6 +70,11 @@ impl OwnStates {
         Some(State { id: state.published.id, value: Some(value.clone()?) })
     }
 
+    /// Like [`OwnStates::published`], but also for a state that was cleared.
+    pub(super) fn announced(&self, key: Key) -> Option<State> {
+        self.by_key.get(&key).map(|state| state.published.clone())
+    }
+
     /// How much more memory a member needs for this value.
     pub(super) fn growth(&self, key: Key, value: &StateValue) -> usize {
         charged_bytes(value).saturating_sub(self.by_key.get(&key).map_or(0, |state| charged_bytes(&state.newest)))

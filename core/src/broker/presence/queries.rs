@@ -1,13 +1,15 @@
-//! Requests for one page of a channel's users. Every shard is asked for its own members, so the asking shard needs no subscribers.
+//! Requests for one page of a channel's users. Every source is asked for its members, so the asking shard needs no subscribers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::peers::{Peers, member_in};
 use crate::base::id::{ChannelId, ClientId, NodeSession};
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{Notification, ShardAddr, Tag};
 use crate::model::presence::{Attendee, ListedUser, PresencePage};
 use crate::model::presence_state::State;
-use crate::peer_message::presence::{MembersRequest, MembersResponse, Position, PresenceUnicast};
+use crate::model::row_set::RowPage;
+use crate::peer_message::presence::{MembersRequest, MembersResponse, Position};
 
 /// The most states that are listed for one user.
 const USER_STATES_MAX: usize = 16;
@@ -26,6 +28,7 @@ struct Query {
     tag: Tag,
     limit: usize,
     has_states: bool,
+    peers: Peers,
     /// The shards that have not sent all members of the page yet.
     missing: BTreeSet<ShardAddr>,
     /// The first users so far. One more than `limit` shows that another page follows.
@@ -49,15 +52,18 @@ impl Query {
         }
     }
 
-    /// Whether the members after a position may belong to the page.
-    fn needs_more(&self, after: &Position) -> bool {
-        self.users.len() <= self.limit || self.users.last_key_value().is_some_and(|(last, _)| after.user < *last)
+    /// Whether the members after one of this user may belong to the page.
+    fn needs_more(&self, user: &[u8]) -> bool {
+        self.users.len() <= self.limit || self.users.last_key_value().is_some_and(|(last, _)| user < last.as_bytes())
+    }
+
+    /// A user may have many connections, so small limits would take many round trips.
+    fn page_size(&self) -> usize {
+        self.limit.max(64) + 1
     }
 
     fn request(&self, bus: &mut Bus, to: ShardAddr, channel: ChannelId, after: Position) {
-        // A user may have many connections, so small limits would take many round trips.
-        let request = MembersRequest { id: self.tag.key.0, channel, after, limit: self.limit.max(64) + 1 };
-        bus.unicast(None, to, PresenceUnicast::Request(request));
+        self.peers.request(bus, to, MembersRequest { id: self.tag.key.0, channel, after, limit: self.page_size() });
     }
 
     fn finish(self, bus: &mut Bus) {
@@ -89,7 +95,8 @@ impl Queries {
     ) {
         let after = after.map(|user| Position { user, serial: u64::MAX }).unwrap_or_default();
         let has_states = bus.catalogue.is(channel, |it| it.presence_state);
-        let query = Query { tag, limit, has_states, missing: shards.iter().copied().collect(), users: BTreeMap::new() };
+        let (peers, missing) = (Peers::of(bus, channel), shards.iter().copied().collect());
+        let query = Query { tag, limit, has_states, peers, missing, users: BTreeMap::new() };
         shards.into_iter().for_each(|shard| query.request(bus, shard, channel, after.clone()));
         self.pending.insert(tag.key.0, query);
     }
@@ -112,7 +119,7 @@ impl Queries {
         for (serial, attendee) in members {
             query.add(ClientId { life: from.0, shard: from.1, serial }, attendee, states.remove(&serial));
         }
-        if let Some(after) = next.filter(|after| query.needs_more(after)) {
+        if let Some(after) = next.filter(|after| query.needs_more(after.user.as_bytes())) {
             return query.request(bus, from, channel, after);
         }
         query.missing.remove(&from);
@@ -120,6 +127,24 @@ impl Queries {
             && let Some(query) = self.pending.remove(&id)
         {
             query.finish(bus);
+        }
+    }
+
+    /// Handles a page of the engine, or its failure.
+    pub(super) fn on_page(&mut self, bus: &mut Bus, id: u64, page: Option<RowPage>) {
+        let Some(mut query) = self.pending.remove(&id) else { return };
+        let Some(RowPage { rows, last }) = page else { return bus.notify(query.tag, Notification::ListUnavailable) };
+        for row in &rows {
+            if let Some((attendee, state)) = member_in(bus, row) {
+                query.add(row.client(), attendee, state.filter(|state| state.value.is_some()));
+            }
+        }
+        match last.filter(|last| query.needs_more(last.key())) {
+            Some(last) => {
+                query.peers.request_after(bus, id, &last, query.page_size());
+                self.pending.insert(id, query);
+            }
+            None => query.finish(bus),
         }
     }
 

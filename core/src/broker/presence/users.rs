@@ -91,6 +91,19 @@ impl Users {
         }
     }
 
+    /// Like [`Users::join`] for a row of the engine, which is written again with each state, and returns when its node does.
+    pub(super) fn join_again(&mut self, client: ClientId, attendee: Attendee) {
+        if !mutant!(IgnoresReturningMember) {
+            self.lingering.remove(&client);
+            self.list.cancel_departure(client);
+        }
+        let is_shown = self.shown().member_of(client) == Some(&attendee.member)
+            && self.issued.get(&client) == Some(&attendee.issued);
+        if !is_shown || self.is_arriving(client) {
+            self.join(client, attendee);
+        }
+    }
+
     /// A client's connection has closed. Returns whether it lingers, in which case [`Users::stop_lingering`] must follow.
     pub(super) fn leave(&mut self, client: ClientId) -> bool {
         self.arrivals.remove(&client);

@@ -36,6 +36,7 @@ mod rechecks;
 mod relays;
 mod revocations;
 mod shared_histories;
+mod shared_presence;
 mod shared_requests;
 mod shared_wildcards;
 mod signatures;

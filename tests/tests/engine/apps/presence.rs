@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::app::{API_TOKEN, App, Socket, body};
+use super::stores::{Store, on_stores};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -53,7 +54,7 @@ fn every_connection_with_a_jwt_counts_until_it_closes() {
 #[test]
 fn publishers_polls_and_clients_without_a_jwt_do_not_count() {
     let mut app = start(&[]);
-    app.manage("PUT", "/channels/room:2", "");
+    app.manage("GET", "/channels/room:2/presence", "");
     let sender = app.socket("/channels/room:2/connect", &app.jwt("ada", &json!({"wrs": {"send": ["room:2"]}})));
     let others = [app.socket("/channels/room:1/connect", ""), app.socket("/channels/room:1/connect", API_TOKEN)];
     for socket in others.iter().chain([&sender]) {
@@ -241,4 +242,24 @@ fn a_long_list_comes_in_parts_of_500() {
     assert_eq!(sizes, [(500, true), (500, true), (100, false)]);
     let listed = parts.iter().flat_map(|part| part["users"].as_array().unwrap());
     assert!(listed.map(|entry| entry["user"].as_str().unwrap()).eq(&users));
+}
+
+#[test]
+fn the_same_holds_on_shared_channels() {
+    on_stores(
+        &[Store::Redis],
+        &[
+            every_connection_with_a_jwt_counts_until_it_closes,
+            publishers_polls_and_clients_without_a_jwt_do_not_count,
+            the_list_is_read_in_pages,
+            the_route_checks_rights_the_setting_and_its_parameters,
+            a_silent_shard_makes_the_route_time_out,
+            members_count_towards_client_memory_until_they_leave,
+            a_user_joins_with_the_first_connection_and_leaves_three_seconds_after_the_last,
+            a_reload_on_either_shard_causes_no_event,
+            the_info_of_the_newest_token_is_shown,
+            unsubscribing_ends_the_membership_and_the_events,
+            a_long_list_comes_in_parts_of_500,
+        ],
+    );
 }

@@ -9,6 +9,7 @@ use wrs_tests::in_memory::{Conn, Node};
 use super::app::{API_TOKEN, App, Socket, body};
 use super::authorize::Rig;
 use super::events::received;
+use super::stores::{Store, on_stores};
 
 const ITERATION: Duration = Duration::from_millis(1);
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -284,7 +285,7 @@ fn the_operation_and_the_route_refuse_with_the_same_errors() {
     let mut app = start(&[]);
     let (ada, reader) = (jwt(&app, "ada"), read_only(&app, "ada"));
     for name in ["room:2", "plain:1"] {
-        app.manage("PUT", &format!("/channels/{name}"), "");
+        app.manage("GET", &format!("/channels/{name}/presence"), "");
     }
     let text = |bytes: usize| format!("\"{}\"", "x".repeat(bytes - 2));
     for (token, subscribed, channel, state, status, code) in [
@@ -480,4 +481,25 @@ fn the_setting_needs_presence() {
     }
     let namespaces = app.manage("GET", "/namespaces", "");
     assert_eq!([namespaces[0].get("presenceState"), namespaces[1].get("presenceState")], [None, Some(&json!(true))]);
+}
+
+#[test]
+fn the_same_holds_on_shared_channels() {
+    on_stores(
+        &[Store::Redis],
+        &[
+            a_state_reaches_everybody_and_ends_with_its_connection,
+            subscribe_sets_a_state_after_the_join_and_ignores_one_that_cannot_be_set,
+            a_thousand_updates_in_a_second_cause_at_most_eleven_events,
+            an_unchanged_value_sends_nothing_and_clearing_does_not_restart_the_interval,
+            a_slow_subscriber_stays_and_then_gets_the_list_and_the_current_states,
+            a_user_is_listed_with_at_most_sixteen_states_and_a_new_shard_gets_all,
+            every_transport_with_presence_sets_and_shows_states,
+            the_operation_and_the_route_refuse_with_the_same_errors,
+            the_route_finds_only_an_open_connection_of_the_same_user,
+            a_rule_for_publishing_to_one_channel_covers_its_states,
+            a_new_token_without_send_clears_the_state,
+            a_state_that_does_not_fit_the_memory_leaves_the_previous_one,
+        ],
+    );
 }

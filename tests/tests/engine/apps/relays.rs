@@ -12,7 +12,8 @@ use wrs_core::shared::Reply;
 use wrs_tests::in_memory::{Call, Conn, Node, START};
 use wrs_tests::shared_sim::redis::Engine;
 pub use wrs_tests::shared_sim::redis::Kind;
-use wrs_tests::shared_sim::relay::Fleet;
+use wrs_tests::shared_sim::relay::{Fleet, Relay};
+use wrs_tests::shared_sim::uplink::Faults;
 use wrs_tests::sim::random::Random;
 use wrs_tests::wire::{Piece, Response, frame};
 
@@ -51,6 +52,13 @@ impl Relays {
         for shards in shards {
             relays.add(&relays.settings.clone(), *shards);
         }
+        relays
+    }
+
+    /// Like [`Relays::start_with_shards`], but the links of these relays have tiny pages and batches.
+    pub fn start_with_small_limits(kind: Kind, shards: &[u16], namespaces: &Value, settings: &[&str]) -> Self {
+        let mut relays = Relays::start_with_shards(kind, shards, namespaces, settings);
+        relays.fleet.relays = relays.fleet.relays.into_iter().map(Relay::with_small_limits).collect();
         relays
     }
 
@@ -249,6 +257,10 @@ impl Relays {
     /// The relay's next attempt to connect succeeds.
     pub fn reconnect(&mut self, relay: usize) {
         self.fleet.relays[relay].faults().is_cut_off = false;
+    }
+
+    pub fn faults(&mut self, relay: usize) -> &mut Faults {
+        self.fleet.relays[relay].faults()
     }
 
     /// While this is set, nothing passes between a relay and the engine, and their connections stay open.

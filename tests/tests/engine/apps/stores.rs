@@ -33,11 +33,12 @@ pub fn on_stores(stores: &[Store], scenarios: &[fn()]) {
     STORE.set(Store::Memory);
 }
 
-/// Puts a channel's history into the current store.
+/// Puts a channel's history, and with Redis also its presence, into the current store.
 pub fn choose_storage(settings: &mut Value) {
+    let is_room = settings["presence"] == true && settings["pattern"] == "pub-sub";
     match STORE.get() {
         Store::Disk if settings.get("history").is_some() => settings["durable"] = true.into(),
-        Store::Redis if settings.get("history").is_some() => settings["shared"] = true.into(),
+        Store::Redis if settings.get("history").is_some() || is_room => settings["shared"] = true.into(),
         Store::Memory | Store::Disk | Store::Redis => {}
     }
 }

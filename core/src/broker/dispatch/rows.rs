@@ -1,0 +1,29 @@
+//! Passes the messages about row sets to the feature that uses each set.
+
+use crate::broker::Broker;
+use crate::context::Cx;
+use crate::model::row_set::RowSet;
+use crate::peer_message::rows::RowsMessage;
+use crate::redis::{CREDIT_STEP, Content};
+
+impl Broker {
+    pub(super) fn on_rows(&mut self, cx: &mut Cx, message: RowsMessage) {
+        let bus = &mut self.shared.bus(cx);
+        bus.common.uncredited_rows += message.cost();
+        if bus.common.uncredited_rows >= CREDIT_STEP {
+            let credit = std::mem::take(&mut bus.common.uncredited_rows);
+            bus.send_to_engine(Content::Credit(credit));
+        }
+        match message {
+            RowsMessage::Changes { channel, sync_id, rows, is_complete } => {
+                self.presence.on_rows(bus, channel, sync_id, &rows, is_complete)
+            }
+            RowsMessage::Page { set, ticket, page } => {
+                let page = page.filter(|_| !bus.is_withheld(set.name().namespace()));
+                match set {
+                    RowSet::Presence(_) => self.presence.on_page(bus, ticket, page),
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,30 @@
+-- A change is '+' and a row, '-' and an id, or '!' and a row of an ended node, which is removed only if it still has this value.
+local EXPIRY_MS, CLIENT_BYTES = 600000, 18
+
+-- Makes the set valid, and returns whether that has emptied it. The other nodes then write their rows again.
+local function open_rows(rows, node)
+  local is_reset = not created_at(rows)
+  if is_reset then
+    -- Redis does not roll back, so the command that may be forbidden on this key comes first.
+    redis.call('SPUBLISH', rows, 'R' .. node)
+    redis.call('UNLINK', rows)
+    redis.call('ZADD', rows, 0, '\0' .. replication_id .. string.format(' %.0f', read_clock()))
+  end
+  redis.call('PEXPIRE', rows, EXPIRY_MS)
+  return is_reset
+end
+
+-- Returns the row or the id that describes the change, or nothing if it was void.
+local function apply(rows, change)
+  local kind, row = string.sub(change, 1, 1), string.sub(change, 2)
+  local id = string.sub(row, 1, string.find(row, '\0', 1, true) + CLIENT_BYTES)
+  if kind == '!' then
+    return redis.call('ZREMRANGEBYLEX', rows, '[' .. row, '[' .. row) > 0 and id
+  end
+  redis.call('ZREMRANGEBYLEX', rows, '[' .. id, '(' .. id .. '\255')
+  if kind == '+' then
+    redis.call('ZADD', rows, 0, row)
+  end
+  return row
+end
+

@@ -1,0 +1,64 @@
+//! A shard's request for one page of a set.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::calls::Page;
+use super::suspects::has_ended;
+use crate::base::id::ShardId;
+use crate::base::time::Time;
+use crate::model::row_set::{RowPage, RowSet};
+use crate::peer_message::engine::EngineMessage;
+use crate::peer_message::rows::RowsMessage;
+use crate::redis::context::Context;
+use crate::redis::queue::REQUEST_WAIT;
+
+/// The pause before a missing set is read again, in which the nodes can write their rows.
+pub(super) const REPEAT_DELAY: Duration = Duration::from_millis(250);
+
+#[derive(Debug)]
+pub(in crate::redis) struct Listing {
+    pub(super) set: RowSet,
+    pub(super) shard: ShardId,
+    pub(super) ticket: u64,
+    pub(super) after: Bytes,
+    pub(super) limit: usize,
+    pub(super) since: Time,
+    pub(super) is_repeated: bool,
+}
+
+impl Listing {
+    pub(super) fn has_expired(&self, now: Time) -> bool {
+        now.since(self.since) >= REQUEST_WAIT
+    }
+
+    /// Whether to read again. A feed always has a set, and a channel has none unless it has had members recently.
+    pub(super) fn needs_repeat(&self, page: &Page) -> bool {
+        let may_return = page.may_return && !self.is_repeated;
+        page.age.is_none() && may_return && !mutant!(ListsLostRowsAsEmpty)
+    }
+
+    pub(super) fn respond(&self, cx: &mut Context, page: Option<RowPage>) {
+        let message = RowsMessage::Page { set: self.set.clone(), ticket: self.ticket, page };
+        cx.outbox.send(self.shard, EngineMessage::Rows(message));
+    }
+
+    /// Responds with the members on live nodes of a page that arrived at `seen`. Returns false if that has to wait for the leases.
+    pub(super) fn respond_with_members(&self, cx: &mut Context, page: &Page, seen: Time) -> bool {
+        let mut rows = Vec::new();
+        for row in &page.rows {
+            match has_ended(&cx.leases, row, seen) {
+                Some(true) if !mutant!(ListsRowsOfEndedNodes) => {}
+                Some(_) => rows.push(row.clone()),
+                None if self.has_expired(cx.now) => {
+                    self.respond(cx, None);
+                    return true;
+                }
+                None => return false,
+            }
+        }
+        self.respond(cx, Some(RowPage { rows, last: page.last().cloned() }));
+        true
+    }
+}

@@ -1,0 +1,159 @@
+//! The link's copy of a set, and what each following shard still has to receive of it.
+//!
+//! Notifications are applied as they arrive. A *round* starts with each subscription and each reset, and a row that neither a page nor a
+//! notification of the current round has shown is *missing*. A page is applied once all notifications that precede it have arrived, and
+//! only to the rows that none of them has changed, so an older value never follows a newer one.
+//!
+//! A shard gets all rows once, and then the latest value of each row that has changed. A slow shard costs one entry per row.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
+
+use bytes::Bytes;
+
+use super::suspects::has_ended;
+use crate::base::id::{ChannelId, ShardId};
+use crate::base::time::Time;
+use crate::model::leases::Leases;
+use crate::model::row_set::StoredRow;
+use crate::peer_message::rows::RowsMessage;
+
+#[derive(Debug)]
+struct Entry {
+    row: StoredRow,
+    /// When this value arrived.
+    seen: Time,
+    round: u64,
+}
+
+#[derive(Debug)]
+struct Follower {
+    channel: ChannelId,
+    sync_id: u64,
+    /// Until it has all rows: the id of the last one that it has.
+    listed: Option<Bytes>,
+    /// The removal of each row that has changed since it was sent, and whether the shard has the row.
+    changed: BTreeMap<Bytes, (StoredRow, bool)>,
+    /// Whether a call of [`Mirror::take_message`] will follow.
+    is_scheduled: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Mirror {
+    rows: BTreeMap<Bytes, Entry>,
+    round: u64,
+    /// While a page is read: the ids that were removed meanwhile.
+    removed: Option<BTreeSet<Bytes>>,
+    followers: BTreeMap<ShardId, Follower>,
+}
+
+impl Mirror {
+    pub(super) fn len(&self) -> usize {
+        self.rows.len()
+    }
+
+    /// Iterates over the rows, each with its time of arrival.
+    pub(super) fn rows(&self) -> impl Iterator<Item = (&StoredRow, Time)> {
+        self.rows.values().map(|entry| (&entry.row, entry.seen))
+    }
+
+    // The engine.
+
+    pub(super) fn start_round(&mut self) {
+        (self.round, self.removed) = (self.round + 1, None);
+    }
+
+    pub(super) fn start_page(&mut self) {
+        self.removed = Some(BTreeSet::new());
+    }
+
+    /// Returns the rows of the page that are up to date.
+    pub(super) fn end_page(&mut self, mut rows: Vec<StoredRow>) -> Vec<StoredRow> {
+        let removed = self.removed.take().unwrap_or_default();
+        let is_changed =
+            |id: Bytes| removed.contains(&id) || self.rows.get(&id).is_some_and(|entry| entry.round == self.round);
+        rows.retain(|row| !is_changed(row.id()) || mutant!(PageOverridesNotifications));
+        rows
+    }
+
+    /// Applies a row or a removal.
+    pub(super) fn apply(&mut self, now: Time, row: &StoredRow) {
+        let (id, is_present) = (row.id(), row.value().is_some());
+        if let Some(entry) = self.rows.get_mut(&id).filter(|entry| entry.row == *row) {
+            entry.round = self.round;
+            return;
+        }
+        // An id shares the memory of its row, so the old one must not stay as the key.
+        let was_present = self.rows.remove(&id).is_some();
+        if is_present {
+            self.rows.insert(id.clone(), Entry { row: row.clone(), seen: now, round: self.round });
+        } else if let Some(removed) = &mut self.removed {
+            removed.insert(id.clone());
+        }
+        for follower in self.followers.values_mut().filter(|it| it.listed.as_ref().is_none_or(|last| id <= last)) {
+            let (_, is_known) = follower.changed.entry(id.clone()).or_insert_with(|| (row.removal(), was_present));
+            if !is_present && !*is_known {
+                follower.changed.remove(&id);
+            }
+        }
+    }
+
+    /// Removes a row if it still has this value.
+    pub(super) fn remove_exact(&mut self, now: Time, row: &StoredRow) {
+        if self.rows.get(&row.id()).is_some_and(|entry| entry.row == *row) {
+            self.apply(now, &row.removal());
+        }
+    }
+
+    pub(super) fn has_missing(&self) -> bool {
+        self.rows.values().any(|entry| entry.round != self.round)
+    }
+
+    pub(super) fn remove_missing(&mut self, now: Time) {
+        let missing = self.rows.values().filter(|entry| entry.round != self.round);
+        for removal in missing.map(|entry| entry.row.removal()).collect::<Vec<_>>() {
+            self.apply(now, &removal);
+        }
+    }
+
+    // The shards.
+
+    pub(super) fn follow(&mut self, shard: ShardId, channel: ChannelId, sync_id: u64) {
+        let follower =
+            Follower { channel, sync_id, listed: Some(Bytes::new()), changed: BTreeMap::new(), is_scheduled: false };
+        self.followers.insert(shard, follower);
+    }
+
+    pub(super) fn unfollow(&mut self, shard: ShardId) {
+        self.followers.remove(&shard);
+    }
+
+    /// Returns the shards for which to schedule a call of [`Mirror::take_message`].
+    pub(super) fn schedule(&mut self) -> impl Iterator<Item = ShardId> {
+        self.followers.iter_mut().filter_map(|(shard, follower)| {
+            let has_work = follower.listed.is_some() || !follower.changed.is_empty();
+            (has_work && !std::mem::replace(&mut follower.is_scheduled, true)).then_some(*shard)
+        })
+    }
+
+    /// Returns up to `limit` changes, and as many rows of the list. That leaves out the rows of ended nodes, which are about to go.
+    pub(super) fn take_message(&mut self, shard: ShardId, leases: &Leases, limit: usize) -> Option<RowsMessage> {
+        let follower = self.followers.get_mut(&shard).filter(|follower| follower.is_scheduled)?;
+        let changed = std::iter::from_fn(|| follower.changed.pop_first()).take(limit);
+        let latest = |(id, (removal, _))| self.rows.get::<Bytes>(&id).map_or(removal, |entry| entry.row.clone());
+        let mut rows: Vec<_> = changed.map(latest).collect();
+        if let Some(last) = follower.listed.take() {
+            let mut rest = self.rows.range((Excluded(last), Unbounded));
+            for (id, Entry { row, seen, .. }) in rest.by_ref().take(limit) {
+                if has_ended(leases, row, *seen) != Some(true) || mutant!(ListsRowsOfEndedNodes) {
+                    rows.push(row.clone());
+                }
+                follower.listed = Some(id.clone());
+            }
+            follower.listed.take_if(|_| rest.next().is_none());
+        }
+        follower.is_scheduled = false;
+        let (channel, sync_id, is_complete) = (follower.channel, follower.sync_id, follower.listed.is_none());
+        Some(RowsMessage::Changes { channel, sync_id, rows, is_complete })
+    }
+}
