@@ -146,3 +146,34 @@ impl Leases {
         self.has_old_nodes
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reading(live: &[u64], stopped: &[u64], counts_absence: bool) -> Reading {
+        let [live, stopped] = [live, stopped].map(|nodes| nodes.iter().copied().map(NodeSession).collect());
+        let (own, sent) = (NodeSession(1), Time::from_millis(5));
+        Reading { own, sent, serial: 1, live, stopped, was_evicted: false, counts_absence, has_old_nodes: false }
+    }
+
+    #[test]
+    fn names_are_spread_evenly_and_only_those_of_an_ended_node_move() {
+        let four = Leases::default().next(reading(&[4, 2, 1, 3], &[], true));
+        let three = four.next(reading(&[1, 2, 3], &[], true));
+        let names: Vec<String> = (0..1_000).map(|number| format!("room:{number}")).collect();
+        for node in four.nodes() {
+            assert!((200..300).contains(&names.iter().filter(|name| four.owner(name) == Some(*node)).count()));
+        }
+        assert!(names.iter().all(|name| [three.owner(name), Some(NodeSession(4))].contains(&four.owner(name))));
+    }
+
+    #[test]
+    fn absence_counts_only_after_the_grace_and_in_a_later_list() {
+        let grace = Leases::default().next(reading(&[1, 2, 3], &[], true)).next(reading(&[1], &[3], false));
+        assert_eq!(grace.nodes(), [1, 2].map(NodeSession));
+        assert_eq!([2, 3, 4].map(|node| grace.has_ended(NodeSession(node), Time::ZERO)), [false, true, false]);
+        let later = grace.next(reading(&[1], &[], true));
+        assert_eq!([4, 5].map(|seen| later.has_ended(NodeSession(2), Time::from_millis(seen))), [true, false]);
+    }
+}
