@@ -4,16 +4,18 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::context::Context;
-use super::port::RETRY_DELAY;
 use super::queue::{Queue, REDIRECT_DELAY, Route};
 use super::slots::{Address, slot_of};
 use super::topics::Topic;
+
+/// The pause before a refused subscription is repeated.
+const REFUSED_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum TopicEvent<'a> {
     /// Every later notification arrives, until the subscription is lost.
     Confirmed,
-    /// The primary has refused the subscription, as a full Redis 8 does. It is repeated after [`RETRY_DELAY`].
+    /// The primary has refused the subscription, as a full Redis 8 does. It is repeated after [`REFUSED_DELAY`].
     Refused,
     /// The connection has ended, or the slot has moved. Pending fences are dropped.
     Lost,
@@ -128,7 +130,7 @@ impl Listeners {
             return Some(TopicEvent::Confirmed);
         }
         let has_moved = has_moved(cx, key, subscription);
-        self.wait(cx, key, if has_moved { REDIRECT_DELAY } else { RETRY_DELAY });
+        self.wait(cx, key, if has_moved { REDIRECT_DELAY } else { REFUSED_DELAY });
         (!has_moved).then_some(TopicEvent::Refused)
     }
 

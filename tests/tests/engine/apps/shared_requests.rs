@@ -351,7 +351,7 @@ fn a_deletion_everywhere_erases_the_history_and_closes_all_subscribers() {
         assert_eq!((status, &body["code"]), (404, &json!("no-channel")));
         assert_eq!(rig.relays.manage(1, "GET", "/channels/open:1/messages?since=all&wait=0", ""), json!([]));
 
-        rig.publish(0, "local:1");
+        rig.relays.manage(0, "PUT", "/channels/local:1", "{}");
         let (status, body, _) = rig.request(0, "DELETE", "/channels/local:1?everywhere=true", API_TOKEN);
         assert_eq!((status, body.get("warnings")), (200, None));
         rig.relays.cut_off_engine();
