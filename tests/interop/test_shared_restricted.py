@@ -116,7 +116,7 @@ def test_bans_survive_a_flush(stack: ExitStack, binary: str) -> None:
     assert (new.status_of("ada"), new.status_of("bob")) == (401, 401)
 
 
-def test_a_feed_cannot_have_shared_sources(stack: ExitStack, binary: str) -> None:
+def test_a_feed_cannot_mix_shared_and_other_sources(stack: ExitStack, binary: str) -> None:
     relay = Relay(stack, binary, Broker(stack, "redis").url)
     for channels, expected in [(["local:*", "room:*"], (409, "shared-channel")), (["local:*"], (201, None))]:
         body = json.dumps({"pattern": "pub-sub", "history": True, "feed": {"channels": channels}})

@@ -205,11 +205,15 @@ impl ChannelObject<'_> {
 
     /// 201 with the token if the channel was just created, and otherwise 200.
     pub(crate) fn response(&self, token: Option<&str>, rendering: Rendering) -> Answer {
+        match token {
+            Some(_) => self.created(token, rendering),
+            None => Answer::json(StatusCode::OK, self.body("Success: the channel.", None, rendering)),
+        }
+    }
+
+    fn body(&self, message: &str, token: Option<&str>, rendering: Rendering) -> BytesMut {
         let mut body = BytesMut::with_capacity(CHANNEL_BYTES + token.map_or(0, str::len));
-        put_message(
-            &mut body,
-            if token.is_some() { "Success: the channel was created." } else { "Success: the channel." },
-        );
+        put_message(&mut body, message);
         if let Some(token) = token {
             body.put_slice(b",\"token\":");
             put_json_text(&mut body, token);
@@ -217,9 +221,12 @@ impl ChannelObject<'_> {
         body.put_slice(b",\"data\":");
         self.put(&mut body, rendering);
         body.put_u8(b'}');
-        if token.is_none() {
-            return Answer::json(StatusCode::OK, body);
-        }
+        body
+    }
+
+    /// 201. A shared feed has no token.
+    pub(crate) fn created(&self, token: Option<&str>, rendering: Rendering) -> Answer {
+        let body = self.body("Success: the channel was created.", token, rendering);
         let location = match &self.channel.name {
             Some(name) => format!("/channels/{}", name.as_str().replace('|', "%7C")),
             None => format!("/channels/{}", self.id.display(rendering.id_length)),

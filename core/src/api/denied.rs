@@ -6,6 +6,7 @@ use super::reason::Reason;
 use crate::auth::answer::BackendError;
 use crate::auth::grant::Denied;
 use crate::auth::identity::TokenError;
+use crate::model::storage::StorageError;
 
 const KEYS_UNAVAILABLE: &str = "keys-unavailable";
 const REVOCATIONS_UNAVAILABLE: &str = "revocations-unavailable";
@@ -124,6 +125,10 @@ impl From<Denied> for Problem {
                 "Channel not found. Its namespace has no \"pattern\", so first use does not create it. Add one to the \
                  namespace, or create the channel with PUT.",
             ),
+            Denied::DefinitionsUnknown => {
+                Problem::unavailable("The node has not loaded the feeds from WRS_ENGINE yet. Retry later.", RETRY_AFTER)
+                    .coded(StorageError::EngineUnavailable.code())
+            }
             Denied::MissingForName => Problem::unauthorized(
                 "A token is required. Pass it as \"Authorization: Bearer TOKEN\" or as ?token=TOKEN.",
             )

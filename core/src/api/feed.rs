@@ -13,8 +13,10 @@ use super::{Answer, RETRY_AFTER};
 use crate::base::name::ChannelName;
 use crate::codec::http::Query;
 use crate::model::channel::Channel;
+use crate::model::definition::DefinitionError;
 use crate::model::feed::{FEEDS_MAX, Feed};
 use crate::model::occupancy::{OccupancyPage, Row};
+use crate::model::storage::StorageError;
 
 /// Separates the channel from the user in `next`. No name contains it.
 const SEPARATOR: char = ' ';
@@ -23,9 +25,31 @@ pub(super) fn needs_name() -> Problem {
     Problem::bad_request("A feed needs a name. Create it with PUT /channels/{name}.")
 }
 
-pub(crate) fn too_many_feeds() -> Problem {
-    Problem::unavailable(format!("The cluster has {FEEDS_MAX} feeds, which is the limit. Delete one."), RETRY_AFTER)
+/// `holder` is "cluster" or "engine".
+pub(crate) fn too_many_feeds(holder: &str) -> Problem {
+    Problem::unavailable(format!("The {holder} has {FEEDS_MAX} feeds, which is the limit. Delete one."), RETRY_AFTER)
         .coded("too-many-feeds")
+}
+
+impl From<DefinitionError> for Problem {
+    fn from(error: DefinitionError) -> Self {
+        match error {
+            DefinitionError::Unavailable => {
+                let detail =
+                    "The engine (WRS_ENGINE) is unavailable or has refused the change. The relay's log has the reason.";
+                Problem::unavailable(detail, RETRY_AFTER).coded(StorageError::EngineUnavailable.code())
+            }
+            DefinitionError::Unconfirmed => {
+                let detail = "The engine (WRS_ENGINE) or a relay did not confirm the change in time. Check whether it was applied before you retry.";
+                Problem::new(StatusCode::GATEWAY_TIMEOUT, detail).coded(StorageError::Unconfirmed.code())
+            }
+            DefinitionError::OldNode => Problem::unavailable(
+                "A relay of this engine runs an older version and does not support shared feeds. Retry after all relays have \
+                 been upgraded.",
+                RETRY_AFTER,
+            ),
+        }
+    }
 }
 
 pub(crate) fn needs_feed() -> Problem {

@@ -41,6 +41,8 @@ pub(crate) enum Denied {
     NoNamespace,
     /// The same, for a name whose namespace creates no channels on first use.
     NoPattern,
+    /// The name is absent, but may be a shared feed that the node has not loaded yet.
+    DefinitionsUnknown,
     MissingForName,
     InvalidForName,
     Token(TokenError),

@@ -216,6 +216,22 @@ faults! {
         IgnoresReturningMember, "a member whose row returns within 3 seconds still leaves";
     }
 
+    /// Faults of shared feeds and their definitions, with their descriptions.
+    OF_SHARED_FEEDS {
+        PublishesBeforeDefinitions, "a new node publishes before it knows the feeds";
+        RespondsBeforeDefined, "a change of a feed gets its response before all nodes have applied it";
+        RestoresNoDefinitions, "definitions that the engine has lost are not written back";
+        AppliesOlderDefinition, "an older definition replaces a newer one";
+        IgnoresConcurrentDefinition, "a change counts as made although another relay has changed the definition meanwhile";
+        KeepsFeedDeletedLocally, "a shared feed stays absent after a reset of one relay";
+        ScansNoMarks, "an owner does not look for marks after subscribing";
+        ScansFirstMarksOnly, "a scan of marks ends after its first step";
+        DropsMarksAtLimit, "an owner that knows many marks ignores further notifications";
+        ForgetsAnnouncedMark, "a new mark is forgotten if its notification overtakes the removal of the old one";
+        ForgetsRestOfSource, "a source is not read again if more messages wait than one read takes";
+        AdvancesMarksBeforeStored, "marks advance before the feed has stored the records";
+    }
+
     /// Faults of channel names and revocations, with their descriptions.
     OF_NAMES {
         UsesUnconfirmedName, "clients use a name before every node has applied its creation";

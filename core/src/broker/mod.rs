@@ -50,6 +50,7 @@ use bus::retired::Retired;
 use bus::{Bus, Common};
 use channels::acknowledgements::Acknowledgements;
 use channels::creations::Creations;
+use channels::definitions::AppliedDefinitions;
 use channels::expiry::Expiries;
 use channels::namespace_check::NamespaceCheck;
 use channels::removals::Removals;
@@ -94,7 +95,13 @@ struct Shared {
 impl Shared {
     fn current(&self) -> Current<'_> {
         let (encoder, engine) = (&self.router.encoder, &self.common.engine_revocations);
-        Current { now: encoder.now, millis: encoder.millis(), catalogue: &self.catalogue, engine }
+        Current {
+            now: encoder.now,
+            millis: encoder.millis(),
+            catalogue: &self.catalogue,
+            engine,
+            lacks_definitions: self.common.lacks_definitions,
+        }
     }
 
     #[inline]
@@ -128,6 +135,7 @@ pub(crate) struct Broker {
     control: ControlRequests,
     relays: RelayRequests,
     creations: Creations,
+    definitions: Box<AppliedDefinitions>,
     expiries: Expiries,
     unused: UnusedChannels,
     publisher_reports: PublisherReports,
@@ -173,6 +181,7 @@ impl Broker {
             control: ControlRequests::new(config),
             relays: RelayRequests::default(),
             creations: Creations::default(),
+            definitions: Box::default(),
             expiries: Expiries::default(),
             unused: UnusedChannels::default(),
             publisher_reports: PublisherReports::default(),
@@ -202,6 +211,7 @@ impl Broker {
         self.configure_bridge(config);
         if config.engine.is_some() {
             self.shared.common.engine_revocations = EngineRevocations::Loading;
+            self.shared.common.lacks_definitions = self.namespaces.first_shared().is_some();
         }
     }
 

@@ -30,6 +30,7 @@ mod channel_codec;
 pub(crate) mod codec;
 mod contact;
 mod convert;
+pub(crate) mod definition_codec;
 mod dialing;
 mod directive;
 mod disk;

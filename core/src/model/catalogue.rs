@@ -172,6 +172,14 @@ pub enum Outcome {
     Unknown,
 }
 
+pub(super) fn outcome_of(reason: Unchanged) -> Outcome {
+    match reason {
+        Unchanged::Absent => Outcome::Absent,
+        Unchanged::Full => Outcome::Full,
+        Unchanged::Late => Outcome::Taken,
+    }
+}
+
 /// A channel in the catalogue.
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
@@ -222,12 +230,9 @@ impl Catalogue {
             Command::Hook { channel, .. } | Command::Admit { channel, .. } if !self.channels.contains_key(channel) => {
                 Outcome::Absent
             }
-            Command::Hook { channel, id, change } => match self.hooks.apply(*channel, *id, change) {
-                Ok(()) => Outcome::Hooked,
-                Err(Unchanged::Absent) => Outcome::Absent,
-                Err(Unchanged::Full) => Outcome::Full,
-                Err(Unchanged::Late) => Outcome::Taken,
-            },
+            Command::Hook { channel, id, change } => {
+                self.hooks.apply(*channel, *id, change).map_or_else(outcome_of, |()| Outcome::Hooked)
+            }
             Command::Admit { channel, pass, at } => {
                 self.passes.add(*channel, *pass, *at).map_or(Outcome::Full, |()| Outcome::Noted)
             }
@@ -250,7 +255,7 @@ impl Catalogue {
         if self.channels.contains_key(&id) || name.is_some_and(|name| self.find(name.as_str()).is_some()) {
             return Outcome::Taken;
         }
-        if channel.feed.is_some() && self.feeds.is_full() {
+        if !self.feeds.has_room_for(channel) {
             return Outcome::Full;
         }
         if let Some(name) = name {
@@ -270,7 +275,7 @@ impl Catalogue {
         if channel.shared {
             self.shared.insert(id, ());
         }
-        channel.feed.iter().for_each(|feed| self.feeds.insert(id, feed));
+        channel.feed.iter().for_each(|feed| self.feeds.insert(id, feed, channel.shared));
         let created = if channel.is_basic() { 0 } else { number };
         self.channels.insert(id, Entry { channel: self.deduplicated(channel), since: now, created });
         Outcome::Created

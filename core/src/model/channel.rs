@@ -279,6 +279,11 @@ impl Channel {
         self.storage.is_some()
     }
 
+    /// Whether it is a feed whose sources are shared. All relays have it.
+    pub(crate) fn is_shared_feed(&self) -> bool {
+        self.shared && self.feed.is_some()
+    }
+
     /// Whether a shard is the primary of its history. Otherwise every shard writes to the store itself.
     pub(crate) fn has_primary(&self) -> bool {
         !self.is_durable() && !self.shared

@@ -7,7 +7,7 @@ use crate::base::name::NAME_BYTES_MAX;
 use crate::base::text::shorten;
 use crate::codec::members;
 
-/// The most feeds of a cluster.
+/// The most feeds of a cluster, and of an engine.
 pub(crate) const FEEDS_MAX: usize = 16;
 /// The most patterns of a feed.
 pub(crate) const PATTERNS_MAX: usize = 16;

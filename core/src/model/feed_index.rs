@@ -1,5 +1,6 @@
 //! Finds the feeds of a source.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::channel::Channel;
@@ -16,6 +17,8 @@ pub(crate) struct Feeds(Option<Arc<Index>>);
 #[derive(Debug)]
 struct Index {
     feeds: Vec<(ChannelId, Arc<Feed>)>,
+    /// The feeds that collect shared channels. The others collect only those that are not.
+    shared: BTreeSet<ChannelId>,
     /// Each pattern with the position of its feed.
     patterns: PatternSet<usize>,
 }
@@ -26,8 +29,14 @@ impl Feeds {
         self.0.is_none()
     }
 
-    pub(crate) fn is_full(&self) -> bool {
-        self.all().len() >= FEEDS_MAX
+    /// Returns false if a new channel is a feed that exceeds the limit. Shared feeds have their own.
+    pub(crate) fn has_room_for(&self, channel: &Channel) -> bool {
+        channel.feed.is_none()
+            || self.all().iter().filter(|(id, _)| self.is_shared(*id) == channel.shared).count() < FEEDS_MAX
+    }
+
+    fn is_shared(&self, id: ChannelId) -> bool {
+        self.0.as_ref().is_some_and(|index| index.shared.contains(&id))
     }
 
     pub(crate) fn all(&self) -> &[(ChannelId, Arc<Feed>)] {
@@ -45,32 +54,34 @@ impl Feeds {
 
     /// The name of a channel that can be a source, and the feeds whose source it is.
     pub(crate) fn of<'a>(&'a self, channel: &'a Channel) -> impl Iterator<Item = (&'a ChannelName, &'a Feed)> {
-        let name = channel
-            .name
-            .as_ref()
-            .filter(|_| channel.pattern == Pattern::PubSub && channel.feed.is_none() && !channel.shared);
-        let mut matches = [false; FEEDS_MAX];
+        let name = channel.name.as_ref().filter(|_| channel.pattern == Pattern::PubSub && channel.feed.is_none());
+        let mut matches = [false; 2 * FEEDS_MAX];
         if let (Some(name), Some(index)) = (name, &self.0) {
             index
                 .patterns
                 .for_each_match(name.as_str(), |at| matches.get_mut(*at).into_iter().for_each(|it| *it = true));
         }
-        let feeds = self.all().iter().zip(matches).filter(|(_, is_match)| *is_match);
+        let feeds = self
+            .all()
+            .iter()
+            .zip(matches)
+            .filter(|((id, _), is_match)| *is_match && self.is_shared(*id) == channel.shared);
         feeds.filter_map(move |((_, feed), _)| Some((name?, &**feed)))
     }
 
-    pub(super) fn insert(&mut self, id: ChannelId, feed: &Arc<Feed>) {
-        self.rebuild(self.all().iter().cloned().chain([(id, Arc::clone(feed))]).collect());
+    pub(super) fn insert(&mut self, id: ChannelId, feed: &Arc<Feed>, is_shared: bool) {
+        self.rebuild(self.all().iter().cloned().chain([(id, Arc::clone(feed))]).collect(), is_shared.then_some(id));
     }
 
     pub(super) fn remove(&mut self, id: ChannelId) {
-        self.rebuild(self.all().iter().filter(|(feed, _)| *feed != id).cloned().collect());
+        self.rebuild(self.all().iter().filter(|(feed, _)| *feed != id).cloned().collect(), None);
     }
 
-    fn rebuild(&mut self, feeds: Vec<(ChannelId, Arc<Feed>)>) {
+    fn rebuild(&mut self, feeds: Vec<(ChannelId, Arc<Feed>)>, newly_shared: Option<ChannelId>) {
+        let shared = feeds.iter().map(|(id, _)| *id).filter(|id| self.is_shared(*id)).chain(newly_shared).collect();
         let numbered =
             feeds.iter().zip(0..).flat_map(|((_, feed), at)| feed.channels.iter().map(move |it| (it.clone(), at)));
         let patterns = numbered.collect();
-        self.0 = (!feeds.is_empty()).then(|| Arc::new(Index { feeds, patterns }));
+        self.0 = (!feeds.is_empty()).then(|| Arc::new(Index { feeds, shared, patterns }));
     }
 }

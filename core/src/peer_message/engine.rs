@@ -1,5 +1,6 @@
 //! The messages from the engine's link to a shard. They never leave the node.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use wrs_storage::protocol::{Batch, Cursor, Page};
@@ -8,8 +9,11 @@ use super::relay::{RelayRequest, RequestId, Responses};
 use super::rows::RowsMessage;
 use super::watch::WatchMessage;
 use crate::base::id::ChannelId;
+use crate::base::name::ChannelName;
 use crate::base::shared_map::SharedMap;
 use crate::model::catalogue::Outcome;
+use crate::model::definition::{DefinitionError, Definitions};
+use crate::model::feed::FeedKey;
 use crate::model::leases::Leases;
 use crate::model::revocations::SharedRevocation;
 use crate::model::storage::StorageError;
@@ -30,6 +34,17 @@ pub(crate) enum EngineMessage {
         entries: SharedMap<Arc<str>, SharedRevocation>,
         users: Arc<[Arc<str>]>,
     },
+    /// To shard 0, once they are loaded: all definitions, and the names whose definition has changed.
+    Definitions {
+        entries: Definitions,
+        changed: BTreeSet<ChannelName>,
+    },
+    /// The outcome of a change of a definition, and the revision that has led to it.
+    Defined {
+        ticket: u64,
+        result: Result<(Outcome, u64), DefinitionError>,
+    },
+    Backlog(FeedKey, BacklogMessage),
     /// The result of a revocation or a lift. It is [`Outcome::Unknown`] if the engine has not confirmed it.
     Revoked {
         ticket: u64,
@@ -74,6 +89,25 @@ pub(crate) enum HistoryMessage {
         channel: ChannelId,
     },
     Watch(WatchMessage),
+}
+
+/// To the shard that writes the records of a shared feed which the node owns.
+#[derive(Clone, Debug)]
+pub(crate) enum BacklogMessage {
+    /// With its serial.
+    Page(u64, Vec<MarkedMessages>),
+    /// How many messages wait, as far as the link knows.
+    Lag(u64),
+}
+
+/// The first messages of a source that wait for a feed.
+#[derive(Clone, Debug)]
+pub(crate) struct MarkedMessages {
+    pub(crate) source: ChannelName,
+    /// How many earlier ones are no longer stored, or `None` if their history is gone.
+    pub(crate) lost: Option<u64>,
+    pub(crate) before: Cursor,
+    pub(crate) batches: Vec<Batch>,
 }
 
 impl From<HistoryMessage> for EngineMessage {

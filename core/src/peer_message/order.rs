@@ -110,6 +110,8 @@ pub(crate) enum Order {
     Caught(u64, Bytes),
     /// To the same shard: requests wait for its history store.
     StoreRequests,
+    /// To all shards: the catalogue has the feeds and webhooks that the engine had when the node started.
+    DefinitionsApplied,
 
     /// Requests the shard's metrics.
     Measure(Ticket),

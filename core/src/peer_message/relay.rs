@@ -29,6 +29,11 @@ pub(crate) enum RelayRequest {
     Delete {
         channel: String,
     },
+    /// The node responds once its catalogue has this revision of a channel's definition.
+    Definition {
+        channel: String,
+        revision: u64,
+    },
 }
 
 impl RelayRequest {

@@ -147,6 +147,7 @@ pub(super) fn wait(
     creates: bool,
 ) -> Result<(), Problem> {
     match io.broker.catalogue().find(name.as_str()) {
+        None if !creates && io.broker.current().lacks_definitions => return Err(Denied::DefinitionsUnknown.into()),
         None if !creates => return Err(io.broker.namespaces().explain_absence(name).into()),
         None if io.cx.is_draining() => return Err(shutting_down()),
         _ => {}

@@ -279,6 +279,7 @@ impl Pending {
                 return Some(Err(Problem::unavailable(detail, RETRY_AFTER)));
             }
             (Notification::Changed(outcome), _) => return Some(Err(failure(outcome, self.hook.as_deref()))),
+            (Notification::NotDefined(error), _) => return Some(Err(error.into())),
             (Notification::Webhooks(states), _) => return Some(self.response(io, &states)),
             (other, stage) => debug_assert!(false, "{other:?} is no response to {stage:?}"),
         }

@@ -50,6 +50,7 @@ if kept > list_start then
 end
 redis.call('PEXPIRE', key, expiry)
 if #rows > 0 then
+  set_marks(before)
   local notification = struct.pack('>dd', log, before) .. join(rows)
   redis.call('SPUBLISH', key, notification)
   notify_wildcards(notification, now, ttl, expiry)

@@ -1,5 +1,6 @@
 //! What all parts of the link share.
 
+use super::definitions::DefinitionList;
 use super::outbox::Outbox;
 use super::reports::Reports;
 use super::scripts::Scripts;
@@ -16,6 +17,7 @@ pub(super) struct Context {
     pub(super) scripts: Scripts,
     pub(super) outbox: Outbox,
     pub(super) reports: Reports,
+    pub(super) definitions: DefinitionList,
     pub(super) shards: u16,
     pub(super) leases: Leases,
     /// Whether the shards have ended.
@@ -33,6 +35,7 @@ impl Context {
             scripts,
             outbox: Outbox::default(),
             reports,
+            definitions: DefinitionList::default(),
             shards: shards.max(1),
             leases: Leases::default(),
             is_stopping: false,

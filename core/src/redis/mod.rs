@@ -12,18 +12,24 @@
 //! | `leases`, `requests`, `erasures` | which nodes are alive, their requests to each other, and deleted histories |
 //! | `wildcards`, `wildcard_calls`, `layout` | the changes and snapshots of whole namespaces, and where their keys are |
 //! | `rows` | the members of shared channels, and the subscribers of shared feeds' sources |
+//! | `definitions` | the engine's shared feeds and webhooks, and this node's copy |
+//! | `hash_copy` | how revocations and definitions are loaded and written back |
+//! | `marks` | the messages that wait for the shared feeds |
 //! | `scripts` | the calls and their replies |
 
 mod channel;
 mod check;
 mod context;
+mod definitions;
 mod dialer;
 mod erasures;
+mod hash_copy;
 mod layout;
 mod leases;
 mod link;
 mod listeners;
 mod locator;
+mod marks;
 mod outbox;
 mod part;
 mod parts;
@@ -50,7 +56,7 @@ pub use check::{Check, Findings};
 pub use link::Link;
 pub(crate) use outbox::CREDIT_STEP;
 pub use request::Request;
-pub(crate) use request::{Append, Ask, Content, Erase, History, Read, Revoke};
+pub(crate) use request::{Append, Ask, BacklogRequest, Content, Define, Erase, History, Read, Revoke};
 pub(crate) use rows::{RowChange, RowsRequest};
 pub use scripts::{Call, Push, Reply};
 pub use topology::SessionId;

@@ -1,7 +1,9 @@
 //! The table of the link's parts.
 
+use super::definitions::DefinitionSync;
 use super::erasures::Erasures;
 use super::leases::Renewal;
+use super::marks::Marks;
 use super::part::AnyPart;
 use super::requests::Requests;
 use super::rows::Rows;
@@ -34,4 +36,6 @@ parts! {
     erasures: Erasures,
     wildcards: Wildcards,
     rows: Rows,
+    definitions: DefinitionSync,
+    marks: Marks,
 }

@@ -9,6 +9,8 @@ use super::rows::RowsRequest;
 use crate::base::id::{ChannelId, NodeSession, ShardId};
 use crate::base::name::ChannelName;
 use crate::model::channel::Retention;
+use crate::model::definition::Edit;
+use crate::model::feed::FeedKey;
 use crate::model::revocations::Revocation;
 use crate::peer_message::engine::FollowId;
 use crate::peer_message::relay::{Recipients, RelayRequest, RelayResponse, RequestId};
@@ -51,6 +53,23 @@ pub(crate) struct Revoke {
     pub(crate) revocation: Option<Revocation>,
 }
 
+/// A change of a shared feed or a webhook.
+#[derive(Debug)]
+pub(crate) struct Define {
+    pub(crate) ticket: u64,
+    pub(crate) name: ChannelName,
+    pub(crate) edit: Edit,
+}
+
+#[derive(Debug)]
+pub(crate) enum BacklogRequest {
+    /// The shard writes the records of the feed with this name whenever the node owns it.
+    Attach(ChannelName),
+    Detach,
+    /// The feed has stored the records of the page with this serial.
+    Copied(u64),
+}
+
 #[derive(Debug)]
 pub(crate) struct Ask {
     pub(crate) ticket: u64,
@@ -73,6 +92,8 @@ pub(crate) enum Content {
     Credit(usize),
     Watch(WatchRequest),
     Rows(RowsRequest),
+    Define(Define),
+    Backlog(FeedKey, BacklogRequest),
     Revoke(Revoke),
     /// The shard has applied the last update of the revocations.
     RevocationsApplied,

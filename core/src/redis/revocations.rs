@@ -1,19 +1,16 @@
 //! Keeps the node's revocations equal to the engine's hash, and writes the changes that its shards ask for.
-//!
-//! After each connect, it subscribes to the changes, scans the hash, and writes back the entries that the engine has lost.
-//! `FLUSHALL` and evictions end no connection, so it also compares the size of the hash with its own list every second. If the
-//! subscription is refused, as by a full Redis 8, it scans all the same, and starts over at intervals.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::context::Context;
+use super::hash_copy::{self, HashCopy, Step};
 use super::primary::Pipeline;
 use super::queue::{Queued, REDIRECT_DELAY, REDIRECT_WAIT};
 use super::request::Revoke;
 use super::revocation_list::{RevocationList, decode_change, decode_entry, encode_entry};
-use super::scripts::{Call, REVOCATIONS_TAG as TAG, Reply};
+use super::scripts::{REVOCATIONS_TAG as TAG, Reply};
 use super::slots::{Address, slot_of};
 use crate::base::time::Time;
 use crate::model::catalogue::Outcome;
@@ -25,9 +22,6 @@ const STEP_ENTRIES: usize = 512;
 const PIPELINE_CHANGES: usize = 64;
 /// The pause after the engine has refused a call.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Without a subscription, each entry adds this to the pause between two scans, which limits the engine's load.
-const PAUSE_PER_ENTRY: Duration = Duration::from_micros(100);
 
 #[derive(Debug)]
 pub(super) enum SentRevocation {
@@ -39,24 +33,13 @@ pub(super) enum SentRevocation {
     Change(Queued<Revoke>),
 }
 
-#[derive(Debug)]
-enum Stage {
-    Subscribing,
-    /// With the cursor of `HSCAN`.
-    Scanning(String),
-    /// With the time of the next check.
-    Loaded(Time),
-}
-
 /// The work with one connection.
 #[derive(Debug)]
 struct Session {
     address: Address,
     serial: u64,
-    stage: Stage,
-    is_subscribed: bool,
-    /// The users whose known entry has not been seen in the engine.
-    missing: BTreeSet<Arc<str>>,
+    /// `None` until the subscription is confirmed or refused.
+    copy: Option<HashCopy<Arc<str>>>,
 }
 
 #[derive(Debug)]
@@ -109,24 +92,30 @@ impl Revocations {
     }
 
     pub(super) fn on_settled(&mut self, serial: u64, is_confirmed: bool) {
-        let Some(session) = self.session.as_mut().filter(|session| session.serial == serial) else { return };
-        session.is_subscribed = is_confirmed;
-        if self.list.is_loaded() && mutant!(LoadsRevocationsOnce) {
-            session.stage = Stage::Loaded(Time::MAX);
-        } else {
-            self.start_scan();
+        if self.session.as_ref().is_some_and(|session| session.serial == serial) {
+            self.start_scan(is_confirmed);
+        }
+        if let Some(copy) = self.session.as_mut().and_then(|session| session.copy.as_mut())
+            && self.list.is_loaded()
+            && mutant!(LoadsRevocationsOnce)
+        {
+            *copy = HashCopy::new(true, std::iter::empty());
+            copy.on_scanned(Time::MAX, "0", 0);
         }
     }
 
-    fn start_scan(&mut self) {
+    fn copy(&mut self) -> Option<&mut HashCopy<Arc<str>>> {
+        self.session.as_mut()?.copy.as_mut()
+    }
+
+    fn start_scan(&mut self, is_subscribed: bool) {
         let Some(session) = &mut self.session else { return };
-        session.stage = Stage::Scanning("0".to_owned());
         let known = self.list.entries().iter().filter(|_| !mutant!(RestoresNoRevocations));
-        session.missing = known.map(|(user, _)| user.clone()).collect();
+        session.copy = Some(HashCopy::new(is_subscribed, known.map(|(user, _)| user.clone())));
     }
 
     pub(super) fn on_unsubscribed(&mut self, from: &Address) {
-        self.session.take_if(|session| session.address == *from && !matches!(session.stage, Stage::Subscribing));
+        self.session.take_if(|session| session.address == *from && session.copy.is_some());
     }
 
     pub(super) fn on_notification(&mut self, cx: &mut Context, payload: &[u8]) {
@@ -136,15 +125,11 @@ impl Revocations {
     fn merge(&mut self, cx: &mut Context, entry: Option<(Arc<str>, SharedRevocation)>) {
         let Some((user, entry)) = entry else { return cx.reports.add_error("a revocation is malformed") };
         let is_current = self.list.merge(&user, entry);
-        match &mut self.session {
-            Some(session) if is_current => _ = session.missing.remove(&user),
-            // Another node may have written back an entry that is older than this node's.
-            Some(session) if !mutant!(RestoresNoRevocations) => _ = session.missing.insert(user),
-            _ => {}
+        if let Some(copy) = self.copy() {
+            copy.on_seen(user, is_current || mutant!(RestoresNoRevocations));
         }
     }
 
-    /// Changes come after the lost entries, because the engine merges them with those.
     pub(super) fn add_calls(
         &mut self,
         cx: &mut Context,
@@ -152,10 +137,10 @@ impl Revocations {
         pipeline: &mut Pipeline,
     ) -> Vec<SentRevocation> {
         if self.session.is_none() && cx.now >= self.next_session && cx.topology.owner(slot_of(TAG)) == Some(address) {
-            let (serial, stage, missing) = (cx.subscribe(address, TAG), Stage::Subscribing, BTreeSet::new());
-            self.session = Some(Session { address: address.clone(), serial, stage, is_subscribed: false, missing });
+            self.session = Some(Session { address: address.clone(), serial: cx.subscribe(address, TAG), copy: None });
         }
-        let Some(session) = self.session.as_mut().filter(|session| session.address == *address) else {
+        let Some(Session { serial, copy: Some(copy), .. }) = self.session.as_mut().filter(|it| it.address == *address)
+        else {
             return Vec::new();
         };
         let mut sent = Vec::new();
@@ -163,29 +148,23 @@ impl Revocations {
             pipeline.add(call, false);
             sent.push(purpose);
         };
-        match &session.stage {
-            Stage::Subscribing => {}
-            Stage::Scanning(cursor) => {
-                let call = Call::of(&["HSCAN", &cx.scripts.key(TAG), cursor, "COUNT", &STEP_ENTRIES.to_string()]);
-                add(call, SentRevocation::Scan(session.serial));
+        let (key, entries) = (cx.scripts.key(TAG), self.list.entries());
+        match copy.next_step(&key, STEP_ENTRIES) {
+            Step::Scan(call) => add(call, SentRevocation::Scan(*serial)),
+            Step::Restore(users) => {
+                let fields = users.iter().filter_map(|user| Some([user.to_string(), encode_entry(entries.get(user)?)]));
+                add(cx.scripts.revocations("restore", fields.flatten()), SentRevocation::Restore(*serial));
             }
-            Stage::Loaded(_) if !session.missing.is_empty() => {
-                let users = std::iter::from_fn(|| session.missing.pop_first()).take(STEP_ENTRIES);
-                let fields =
-                    users.filter_map(|user| Some([user.to_string(), encode_entry(self.list.entries().get(&user)?)]));
-                add(cx.scripts.revocations("restore", fields.flatten()), SentRevocation::Restore(session.serial));
-            }
-            &Stage::Loaded(next_check) => {
-                let entries = self.list.entries();
+            Step::Loaded => {
                 for change in self.changes.drain(..self.changes.len().min(PIPELINE_CHANGES)) {
                     let known = entries.get(&change.request.user).map(encode_entry).unwrap_or_default();
                     add(cx.scripts.revoke(&change.request, known), SentRevocation::Change(change));
                 }
-                if cx.now >= next_check && !session.is_subscribed {
+                let is_due = copy.take_check(cx.now);
+                if is_due && !copy.is_subscribed() {
                     self.session = None;
-                } else if cx.now >= next_check && !entries.is_empty() {
-                    session.stage = Stage::Loaded(cx.now + CHECK_INTERVAL);
-                    add(cx.scripts.count_revocations(), SentRevocation::Count(session.serial, entries.len()));
+                } else if is_due && !entries.is_empty() {
+                    add(hash_copy::count(&key), SentRevocation::Count(*serial, entries.len()));
                 }
             }
         }
@@ -213,13 +192,14 @@ impl Revocations {
             return self.restart(cx, REDIRECT_DELAY);
         }
         match (sent, reply, reply.items()) {
-            (SentRevocation::Scan(_), _, Some([cursor, Reply::Array(fields)])) => self.on_scanned(cx, cursor, fields),
+            (SentRevocation::Scan(_), _, Some([_, Reply::Array(_)])) => self.on_scanned(cx, reply),
             (SentRevocation::Restore(_), Reply::Integer(_), _) => {}
             (SentRevocation::Count(_, known), _, Some(&[Reply::Integer(stored), Reply::Integer(seconds)])) => {
                 self.list.remove_expired(seconds.try_into().unwrap_or(0));
                 if usize::try_from(stored).is_ok_and(|stored| stored < known.min(self.list.entries().len())) {
                     cx.reports.add_error("the engine has lost revocations, which this node writes back");
-                    self.start_scan();
+                    let is_subscribed = self.copy().is_some_and(|copy| copy.is_subscribed());
+                    self.start_scan(is_subscribed);
                 }
             }
             (SentRevocation::Change(change), Reply::Bytes(entry), _) => {
@@ -240,19 +220,13 @@ impl Revocations {
         }
     }
 
-    fn on_scanned(&mut self, cx: &mut Context, cursor: &Reply, fields: &[Reply]) {
-        for [user, value] in fields.as_chunks().0 {
+    fn on_scanned(&mut self, cx: &mut Context, reply: &Reply) {
+        let Some((fields, cursor)) = hash_copy::scanned_fields(reply) else { return self.restart(cx, RETRY_DELAY) };
+        for [user, value] in fields {
             self.merge(cx, user.text().zip(value.text()).and_then(|(user, value)| decode_entry(user, value)));
         }
-        let Some(session) = &mut self.session else { return };
-        let polled = if session.is_subscribed { 0 } else { self.list.entries().len() };
-        let pause = CHECK_INTERVAL + PAUSE_PER_ENTRY * u32::try_from(polled).unwrap_or(u32::MAX);
-        session.stage = match cursor.text() {
-            Some("0") => Stage::Loaded(cx.now + pause),
-            Some(cursor) => Stage::Scanning(cursor.to_owned()),
-            None => return self.restart(cx, RETRY_DELAY),
-        };
-        if matches!(session.stage, Stage::Loaded(_)) {
+        let known = self.list.entries().len();
+        if self.copy().is_some_and(|copy| copy.on_scanned(cx.now, cursor, known)) {
             self.list.set_loaded();
         }
     }

@@ -21,11 +21,11 @@ const APPEND: &str = concat!(
     include_str!("replication.lua"),
     include_str!("watch.lua"),
     include_str!("history.lua"),
+    include_str!("marks.lua"),
     include_str!("append.lua")
 );
 const READ: &str = concat!(include_str!("replication.lua"), include_str!("history.lua"), include_str!("read.lua"));
 const REVOKE: &str = concat!("#!lua flags=allow-oom\n", include_str!("revoke.lua"));
-const COUNT: &str = "#!lua flags=no-writes\nreturn {redis.call('HLEN', KEYS[1]), tonumber(redis.call('TIME')[1])}";
 /// Part of the probe's error.
 pub(super) const IS_CLUSTER: &str = "part of a Redis Cluster";
 /// The hash tag of the revocations. No channel has this name, because it has no namespace.
@@ -73,7 +73,7 @@ impl Script {
 }
 
 /// A command with its arguments.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Call(Vec<Vec<u8>>, Option<&'static Script>);
 
 impl Call {
@@ -244,11 +244,6 @@ impl Scripts {
         call
     }
 
-    /// Its reply is the size of the hash of revocations, and the engine's Unix time in seconds.
-    pub(super) fn count_revocations(&self) -> Call {
-        Call::of(&["EVAL", COUNT, "1", &self.key(REVOCATIONS_TAG)])
-    }
-
     /// `known` is this node's entry of the user, or empty. The change applies to that if the engine has lost it.
     pub(super) fn revoke(&self, Revoke { user, revocation, .. }: &Revoke, known: String) -> Call {
         let Some(Revocation { not_before, expires }) = *revocation else {
@@ -258,12 +253,13 @@ impl Scripts {
         self.revocations("revoke", [user.to_string(), known].into_iter().chain(times))
     }
 
-    fn start(&mut self, is_append: bool, history: &History, digests: &[u128]) -> Call {
+    fn start(&mut self, is_append: bool, history: &History, digests: &[u128], marks: Vec<String>) -> Call {
         let (key, limits) = (self.history_key(&history.name), history.limits);
         let sets = if is_append { self.wildcard_keys(&history.name) } else { Vec::new() };
         let hash = if is_append { &self.append } else { &self.read };
-        let mut call = Call::of(&["EVALSHA", hash, &(1 + digests.len() + sets.len()).to_string(), &key]);
+        let mut call = Call::of(&["EVALSHA", hash, &(1 + digests.len() + marks.len() + sets.len()).to_string(), &key]);
         call.add(digests.iter().map(|digest| format!("{key}:{digest:032x}")));
+        call.add(marks);
         call.add(sets);
         let numbers = [limits.size, limits.bytes, limits.ttl_ms, limits.ttl_ms.max(EXPIRY_MS_MIN)];
         call.add(numbers.map(|number| number.min(NUMBER_MAX)));
@@ -271,9 +267,15 @@ impl Scripts {
         call
     }
 
-    pub(super) fn append<'a>(&mut self, history: &History, appends: impl Iterator<Item = &'a Append> + Clone) -> Call {
+    /// `marks` are the hashes in which the history gets a mark.
+    pub(super) fn append<'a>(
+        &mut self,
+        history: &History,
+        marks: Vec<String>,
+        appends: impl Iterator<Item = &'a Append> + Clone,
+    ) -> Call {
         let digests: Vec<u128> = appends.clone().filter_map(|append| append.key).collect();
-        let (mut call, mut last_key) = (self.start(true, history, &digests), 1);
+        let (mut call, mut last_key) = (self.start(true, history, &digests, marks), 1);
         for Append { publisher, key, frames, .. } in appends {
             last_key += usize::from(key.is_some());
             call.add([key.map_or(0, |_| last_key), has_end(frames).into(), frame::count(frames)]);
@@ -292,7 +294,7 @@ impl Scripts {
             Start::Last(count) => ("last", 0, count),
             Start::Age(millis) => ("age", 0, millis),
         };
-        let mut call = self.start(false, history, &[]);
+        let mut call = self.start(false, history, &[], Vec::new());
         call.add([kind]);
         call.add([log, number.min(NUMBER_MAX)]);
         match wanted.before {
@@ -318,7 +320,7 @@ fn encode_message(publisher: Publisher, starts_batch: bool, frame: &[u8]) -> Vec
 }
 
 /// Returns the batches in some rows, and the number of their messages.
-fn decode_rows(mut rows: &[u8]) -> Option<(Vec<Batch>, u64)> {
+pub(super) fn decode_rows(mut rows: &[u8]) -> Option<(Vec<Batch>, u64)> {
     let (mut batches, mut count) = (Vec::<(Publisher, u64, Vec<u8>)>::new(), 0);
     while !rows.is_empty() {
         let length = rows.try_get_u32().ok()? as usize;

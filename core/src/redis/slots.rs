@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::scripts::Reply;
 
-const SLOTS: u16 = 16_384;
+pub(super) const SLOTS: u16 = 16_384;
 
 /// The slot of a key with this hash tag: its CRC-16/XMODEM.
 pub(super) fn slot_of(tag: &str) -> u16 {

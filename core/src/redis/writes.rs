@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use wrs_storage::protocol::Cursor;
 
 use super::context::Context;
+use super::marks;
 use super::primary::Pipeline;
 use super::queue::{Queue, Queued, REQUEST_WAIT, Route};
 use super::request::Append;
@@ -78,7 +79,10 @@ impl Writes {
     ) -> Vec<SentAppends> {
         let (mut bytes, mut count, mut sent) = (0, 0, Vec::new());
         let has_room = |bytes, count| bytes < PIPELINE_BYTES && count < PIPELINE_APPENDS;
-        while has_room(bytes, count)
+        // Until then, this node does not know which feeds need marks.
+        let may_write = cx.definitions.is_loaded() || mutant!(PublishesBeforeDefinitions);
+        while may_write
+            && has_room(bytes, count)
             && let Some((route, name)) = self.queue.pop(cx, address)
             && let Some(waiting) = self.waiting.get_mut(&name)
         {
@@ -88,7 +92,9 @@ impl Writes {
                 appends.push(append);
             }
             let Some(newest) = appends.last() else { continue };
-            let call = cx.scripts.append(&newest.request.history, appends.iter().map(|append| &append.request));
+            let feeds = cx.definitions.feeds_of(&name).into_iter();
+            let marks = feeds.map(|feed| marks::hash_beside(cx, feed, cx.scripts.history_tag(&name))).collect();
+            let call = cx.scripts.append(&newest.request.history, marks, appends.iter().map(|append| &append.request));
             pipeline.add(call, route.asks());
             sent.push(SentAppends { name, route, appends });
         }

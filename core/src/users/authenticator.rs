@@ -25,6 +25,8 @@ pub(crate) struct Current<'a> {
     pub(crate) millis: u64,
     pub(crate) catalogue: &'a Catalogue,
     pub(crate) engine: &'a EngineRevocations,
+    /// Whether the catalogue may lack shared feeds, because the node has just started.
+    pub(crate) lacks_definitions: bool,
 }
 
 impl Current<'_> {

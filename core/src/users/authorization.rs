@@ -93,6 +93,7 @@ pub(crate) fn authorize(
         intent != Intent::Manage && namespace.is_some_and(|namespace| namespace.settings.pattern.is_some());
     let absent = |may_create: bool| match is_creatable && may_create {
         true => Ok(Access::Create(name.clone())),
+        false if current.lacks_definitions => Err(Denied::DefinitionsUnknown),
         false => Err(namespaces.explain_absence(name)),
     };
     let granted = |grant: Grant| match channel {

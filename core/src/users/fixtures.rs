@@ -81,7 +81,13 @@ static NO_ENGINE: EngineRevocations = EngineRevocations::NoEngine;
 
 /// So many milliseconds after [`NOW`].
 pub(super) fn after(millis: u64, catalogue: &Catalogue) -> Current<'_> {
-    Current { now: Time::from_millis(millis), millis: NOW * 1_000 + millis, catalogue, engine: &NO_ENGINE }
+    Current {
+        now: Time::from_millis(millis),
+        millis: NOW * 1_000 + millis,
+        catalogue,
+        engine: &NO_ENGINE,
+        lacks_definitions: false,
+    }
 }
 
 pub(super) fn revoke(catalogue: &mut Catalogue, user: &str, not_before: u64) {

@@ -287,14 +287,14 @@ impl Namespaces {
         }
     }
 
-    pub(super) fn first_shared(&self) -> Option<&str> {
+    pub(crate) fn first_shared(&self) -> Option<&str> {
         self.iter().find(|(_, namespace)| namespace.settings.shared).map(|(name, _)| name)
     }
 
-    /// A shared namespace among a feed's sources. Its channels never reach the feed.
-    pub(crate) fn shared_source_of<'f>(&self, feed: &'f Feed) -> Option<&'f str> {
+    /// A namespace among a feed's sources that is shared, or one that is not.
+    pub(crate) fn source_of<'f>(&self, feed: &'f Feed, is_shared: bool) -> Option<&'f str> {
         let mut names = feed.channels.iter().map(|pattern| pattern.namespace());
-        names.find(|name| self.get(name).is_some_and(|namespace| namespace.settings.shared))
+        names.find(|name| self.get(name).is_some_and(|namespace| namespace.settings.shared) == is_shared)
     }
 
     pub(super) fn check_engine(&self, has_engine: bool) -> Result<(), String> {

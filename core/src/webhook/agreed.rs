@@ -59,6 +59,14 @@ pub(crate) struct Hooks {
 }
 
 impl Hooks {
+    pub(crate) fn of_one_channel(channel: ChannelId, given: impl IntoIterator<Item = (HookId, Hook)>) -> Self {
+        let mut hooks = SharedMap::default();
+        for (id, hook) in given {
+            hooks.insert((channel, id), Arc::new(hook));
+        }
+        Hooks { hooks }
+    }
+
     /// Applies a change to a webhook of an existing channel.
     pub(crate) fn apply(&mut self, channel: ChannelId, id: HookId, change: &HookChange) -> Result<(), Unchanged> {
         let key = (channel, id);

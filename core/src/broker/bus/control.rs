@@ -10,17 +10,18 @@ use crate::auth::admission::CreateRates;
 use crate::base::id::{ChannelId, FIRST_SHARD, ShardId};
 use crate::effect::Effect;
 use crate::model::catalogue::{Command, Outcome};
+use crate::model::definition::{DefinitionError, Edit};
 use crate::model::name::ChannelName;
 use crate::model::operator::{Operation, Refused, Standing};
 use crate::model::revocations::Revocation;
 use crate::peer_message::relay::RequestId;
 use crate::peer_message::{Order, Ticket};
-use crate::redis::{Content, Revoke};
+use crate::redis::{Content, Define, Revoke};
 use crate::settings::Config;
 use crate::telemetry::metrics::{Limit, Metrics};
 use crate::webhook::HookId;
 
-/// The most revocations and lifts of one shard that may wait for the engine.
+/// The most revocations and lifts of one shard that may wait for the engine. Changes of definitions have the same limit.
 const IN_ENGINE_MAX: usize = 4_096;
 
 /// Who has proposed a change.
@@ -43,6 +44,8 @@ pub(in crate::broker) enum Proposer {
     Inspection(Ticket),
     /// On shard 0: a relay has deleted the channel everywhere.
     Relay(RequestId),
+    /// On shard 0: the catalogue lacks this definition of the engine.
+    Definition(ChannelName),
 }
 
 /// A change that a shard has sent to shard 0.
@@ -68,6 +71,8 @@ pub(in crate::broker) struct ControlRequests {
     operations: BTreeMap<Ticket, Tag>,
     /// The revocations and lifts that the engine's link has. A lift has its user.
     in_engine: BTreeMap<Ticket, (Tag, Option<Arc<str>>)>,
+    /// The proposals of clients that the engine's link has, each with the name of its definition.
+    edits: BTreeMap<Ticket, (Tag, ChannelName)>,
     metrics: BTreeMap<Ticket, MetricsSum>,
     /// On shard 0: how fast each address creates channels.
     create_rates: CreateRates,
@@ -82,6 +87,7 @@ impl ControlRequests {
             proposals,
             operations,
             in_engine: BTreeMap::new(),
+            edits: BTreeMap::new(),
             metrics,
             create_rates: CreateRates::new(config.create_rate_max, config.addresses_max),
             shared: BTreeMap::new(),
@@ -96,9 +102,32 @@ impl ControlRequests {
         command: Command,
         from: Option<IpAddr>,
     ) {
+        if bus.config.engine.is_some()
+            && !matches!(proposer, Proposer::Definition(_))
+            && let Some((name, edit)) = Edit::of(bus.catalogue, &command)
+        {
+            return self.edit(bus, proposer, name, edit);
+        }
         let ticket = bus.next_ticket();
         self.proposals.insert(ticket, proposer);
         bus.send_to_shard(FIRST_SHARD, Order::Propose(ticket, Box::new(command), from));
+    }
+
+    /// Changes a definition in the engine, from where it reaches the catalogues of all relays.
+    pub(in crate::broker) fn edit(&mut self, bus: &mut Bus, proposer: Proposer, name: ChannelName, edit: Edit) {
+        let ticket = bus.next_ticket();
+        match proposer {
+            Proposer::Adapter(tag) if self.edits.len() >= IN_ENGINE_MAX => {
+                return bus.notify(tag, Notification::NotDefined(DefinitionError::Unavailable));
+            }
+            Proposer::Adapter(tag) => _ = self.edits.insert(ticket, (tag, name.clone())),
+            _ => _ = self.proposals.insert(ticket, proposer),
+        }
+        bus.send_to_engine(Content::Define(Define { ticket: ticket.0, name, edit }));
+    }
+
+    pub(in crate::broker) fn take_edit(&mut self, ticket: Ticket) -> Option<(Tag, ChannelName)> {
+        self.edits.remove(&ticket)
     }
 
     /// On shard 0: passes a proposal to the control plane if the limits allow it. Applying a change checks no configured limit,
@@ -119,9 +148,7 @@ impl ControlRequests {
             {
                 Some(Outcome::Full)
             }
-            (Command::Create { channel, .. }, _) if channel.feed.is_some() && bus.catalogue.feeds().is_full() => {
-                Some(Outcome::Full)
-            }
+            (Command::Create { channel, .. }, _) if !bus.catalogue.feeds().has_room_for(channel) => Some(Outcome::Full),
             (Command::Create { .. }, _) => self.check_creation(bus, address),
             (Command::Admit { .. }, _) if bus.catalogue.passes().count() as u64 >= bus.config.channels_max => {
                 Some(Outcome::Full)

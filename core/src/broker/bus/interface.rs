@@ -23,6 +23,7 @@ use crate::codec::encoding::Form;
 use crate::codec::frame;
 use crate::codec::object::{self, Message};
 use crate::model::catalogue::{Catalogue, Command, Outcome, Removal};
+use crate::model::definition::DefinitionError;
 use crate::model::name::ChannelName;
 use crate::model::occupancy::OccupancyPage;
 use crate::model::operator::{Operation, Refused, Standing};
@@ -408,6 +409,8 @@ pub(crate) enum Notification {
     EngineUnconfirmed,
     /// The result of `Broker::ask_relays` or `Broker::erase_history`.
     Relayed(Responses),
+    /// The engine has not confirmed a change of a shared feed or a webhook.
+    NotDefined(DefinitionError),
     /// A named channel can be used, or could not be created.
     Created(Result<ChannelId, CreateError>),
     /// The response to a `StorageRequest`. A read of a durable history can also fail with it.

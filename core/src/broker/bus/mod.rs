@@ -64,6 +64,7 @@ pub(super) enum Timer {
     /// Publish-only clients keep a named channel from expiring.
     PublisherReport(ChannelId),
     Creations,
+    Definitions,
     UnusedChannels,
     Token(ChannelId, PassId),
     Store(StoreTimer),
@@ -162,6 +163,8 @@ pub(super) struct Common {
     /// The cost of the handled messages about row sets for which the link has no credit yet.
     pub(super) uncredited_rows: usize,
     pub(super) engine_revocations: EngineRevocations,
+    /// See [`Current::lacks_definitions`].
+    pub(super) lacks_definitions: bool,
     pub(super) leases: Leases,
     pub(super) leased_namespaces: relays::LeasedNamespaces,
     /// What the link to Redis must get before any other request of this shard.
@@ -235,6 +238,7 @@ impl<'a> Bus<'a> {
             millis: self.millis(),
             catalogue: self.catalogue,
             engine: &self.common.engine_revocations,
+            lacks_definitions: self.common.lacks_definitions,
         }
     }
 

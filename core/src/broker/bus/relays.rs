@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Bus;
 use super::interface::Tag;
+use crate::model::catalogue::Outcome;
 use crate::model::name::ChannelName;
 use crate::peer_message::engine::EngineMessage;
 use crate::peer_message::relay::{Recipients, RelayRequest, RelayResponse};
@@ -19,6 +20,8 @@ const PENDING_MAX: usize = 4_096;
 pub(in crate::broker) enum Asker {
     /// With `Notification::Relayed`.
     Adapter(Tag),
+    /// A change of a definition has this outcome. If it has deleted a feed, the history with that name is erased next.
+    Edit(Tag, Outcome, Option<ChannelName>),
 }
 
 #[derive(Debug, Default)]

@@ -78,7 +78,7 @@ pub(in crate::broker) struct Creations {
 }
 
 /// The settings with which first use creates a channel, and the limit of its namespace.
-fn settings_on_use(namespaces: &Namespaces, name: &ChannelName) -> Option<(Channel, u64)> {
+pub(super) fn settings_on_use(namespaces: &Namespaces, name: &ChannelName) -> Option<(Channel, u64)> {
     let namespace = namespaces.get(name.namespace())?;
     Some((PartialSettings::default().complete(Some(&namespace.settings)).ok()?, namespace.max_channels))
 }

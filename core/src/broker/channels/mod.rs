@@ -3,6 +3,7 @@
 pub(super) mod acknowledgements;
 pub(super) mod changes;
 pub(super) mod creations;
+pub(super) mod definitions;
 pub(super) mod expiry;
 pub(super) mod namespace_check;
 pub(super) mod removals;

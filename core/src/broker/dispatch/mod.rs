@@ -2,6 +2,7 @@
 
 mod addressed;
 mod deferred;
+mod definitions;
 mod directory;
 mod mail;
 mod orders;

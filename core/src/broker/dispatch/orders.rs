@@ -59,6 +59,9 @@ impl Broker {
                     };
                     bus.send_to_engine(Content::Respond(id, response));
                 }
+                (Some(Proposer::Definition(name)), _) => {
+                    self.with_definitions(cx, |definitions, bus| definitions.on_settled(bus, name, outcome))
+                }
                 (Some(Proposer::Storage), _) => self.store.partition_mut().on_settled(bus, outcome == Outcome::Noted),
                 (Some(Proposer::LeaseKey), Outcome::Noted) => {}
                 (Some(Proposer::LeaseKey), _) => self.store.partition_mut().on_lease_key_unrecorded(bus),
@@ -113,6 +116,7 @@ impl Broker {
             }
             Order::Opened(epoch, ledger) => self.open_epoch(cx, epoch, *ledger),
             Order::StoreRequests => self.store.run_requests(bus),
+            Order::DefinitionsApplied => bus.common.lacks_definitions = false,
             Order::Caught(serial, frames) => bus.deliver(Key(serial), frames),
             Order::Measure(ticket) => bus.request_control(ControlRequest::Measure { from, ticket }),
             Order::Measured(ticket, metrics) => self.control.on_measured(bus, ticket, &metrics),

@@ -43,6 +43,10 @@ impl Broker {
                 let request = Box::new(OperatorMessage::Request(id.number, operation));
                 bus.emit(BrokerEvent::Operator((id.from, VIA_ENGINE), request));
             }
+            RelayRequest::Definition { channel, revision } => match ChannelName::parse(&channel) {
+                Ok(name) => self.with_definitions(cx, |it, bus| it.on_request(bus.now, id, name, revision)),
+                Err(_) => bus.send_to_engine(Content::Respond(id, RelayResponse::Refused)),
+            },
             RelayRequest::Delete { channel } => {
                 match bus.catalogue.find(&channel).filter(|found| bus.catalogue.is(*found, |it| it.shared)) {
                     Some(found) => {
@@ -59,6 +63,7 @@ impl Broker {
         let bus = &mut self.shared.bus(cx);
         match self.relays.take_asker(ticket) {
             Some(Asker::Adapter(tag)) => bus.notify(tag, Notification::Relayed(responses)),
+            Some(Asker::Edit(tag, outcome, deleted)) => self.on_edit_applied(cx, (tag, outcome, deleted), responses),
             None => {}
         }
     }

@@ -42,6 +42,14 @@ impl Broker {
                 users.iter().for_each(|user| _ = self.users.on_revoked(bus, user));
                 bus.send_to_engine(Content::RevocationsApplied);
             }
+            EngineMessage::Definitions { entries, changed } => {
+                self.with_definitions(cx, |definitions, bus| definitions.on_definitions(bus, entries, changed))
+            }
+            EngineMessage::Defined { ticket, result } => self.on_defined(cx, Ticket(ticket), result),
+            EngineMessage::Backlog(feed, message) => {
+                self.store.on_marked(bus, feed, message);
+                self.run_store_events(cx);
+            }
             EngineMessage::Revoked { ticket, outcome } => self.control.on_engine_result(bus, Ticket(ticket), outcome),
             EngineMessage::Leases(leases) => self.on_leases(cx, leases),
             EngineMessage::RelayRequest(id, request) => self.on_relay_request(cx, id, request),
@@ -49,7 +57,8 @@ impl Broker {
                 self.on_relay_responses(cx, Ticket(ticket), responses)
             }
             EngineMessage::Connected(is_connected) => {
-                bus.metrics().set_gauge(Gauge::EngineConnected, is_connected.into())
+                bus.metrics().set_gauge(Gauge::EngineConnected, is_connected.into());
+                self.definitions.on_connected(is_connected);
             }
             EngineMessage::Rows(message) => self.on_rows(cx, message),
             EngineMessage::History(message) => {

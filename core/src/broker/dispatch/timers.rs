@@ -39,6 +39,7 @@ impl Broker {
                 self.creations.on_timer(bus.now);
                 self.creations.advance(bus, &mut self.control, &self.namespaces);
             }
+            Timer::Definitions => self.with_definitions(cx, |definitions, bus| definitions.on_timer(bus)),
             Timer::UnusedChannels => self.with_unused(cx, UnusedChannels::on_timer),
             Timer::Store(timer) => self.store.on_timer(bus, &mut self.control, timer),
             Timer::Steps => self.run_steps(cx),

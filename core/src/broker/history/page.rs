@@ -29,8 +29,9 @@ impl StoredBatch {
 #[derive(Debug)]
 pub(in crate::broker) struct Waiting {
     pub(in crate::broker) name: String,
-    /// How many messages before these are no longer stored. Unless the source is deleted, the feed confirms their gap.
-    pub(in crate::broker) lost: u64,
+    /// How many messages before these are no longer stored, if that is known. Unless the source is deleted, the feed confirms their
+    /// gap.
+    pub(in crate::broker) lost: Option<u64>,
     pub(in crate::broker) is_deleted: bool,
     pub(in crate::broker) before: Cursor,
     /// The time and the frames of each batch.

@@ -90,6 +90,7 @@ impl Broker {
         }
         if self.shared.router.membership.is_first_shard() {
             changes::report(&mut self.shared.bus(cx), command, outcome, deleted);
+            self.definitions.on_applied(&mut self.shared.bus(cx), applied);
         }
     }
 

@@ -19,14 +19,19 @@ impl Broker {
         self.feeds.is_handing_over(self.members(), self.addr().0)
     }
 
-    /// Such a feed cannot be created, but it can be older than its sources' setting.
+    /// A feed can be older than its sources' setting `shared`.
     pub(in crate::broker) fn warn_about_shared_sources(&self, cx: &mut Cx) {
         if !self.shared.router.membership.is_first_shard() {
             return;
         }
         for (id, feed) in self.catalogue().feeds().all() {
-            if let Some((name, source)) = self.catalogue().name_of(*id).zip(self.namespaces.shared_source_of(feed)) {
-                let why = format!("the feed {name} gets nothing from the namespace {source}, which is shared");
+            let is_shared = self.catalogue().is(*id, |channel| channel.shared);
+            if let Some((name, source)) = self.catalogue().name_of(*id).zip(self.namespaces.source_of(feed, !is_shared))
+            {
+                let kind = if is_shared { "not shared" } else { "shared" };
+                let why = format!(
+                    "the feed {name} gets nothing from the namespace {source}, which is {kind}; delete the feed, and create it again"
+                );
                 cx.out.log(Event::ConfigDoubtful { why });
             }
         }

@@ -1,7 +1,7 @@
 //! The backlog of a feed: the messages of its sources that it has not confirmed.
 //!
 //! A feed takes them when it has room, and confirms each once it has stored the copy. A history in memory offers them on its
-//! primary. The partition offers all of its own on the feed's owner.
+//! primary. The partition offers all of its own on the feed's owner, and Redis on the node that its leases select.
 
 use super::{HistoryStore, Kind, memory};
 use crate::base::cursor::Cursor;
@@ -11,7 +11,8 @@ use crate::base::time::Time;
 use crate::broker::bus::Bus;
 use crate::broker::history::event::StoreEvent;
 use crate::broker::history::page::{StoredBatch, Waiting};
-use crate::model::feed::FeedKey;
+use crate::model::feed::{Feed, FeedKey};
+use crate::peer_message::engine::BacklogMessage;
 
 /// Identifies a source in [`HistoryStore::confirm`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -21,25 +22,38 @@ pub(in crate::broker) struct SourceId(Source);
 enum Source {
     Memory(ChannelId),
     Disk,
+    Redis,
 }
 
 impl HistoryStore {
-    pub(in crate::broker) fn add_feed(&mut self, feed: FeedKey) {
-        self.backlogs.insert(feed, memory::Backlog::new(feed));
+    pub(in crate::broker) fn add_feed(&mut self, bus: &mut Bus, id: ChannelId, feed: &Feed) {
+        match Kind::of(bus.catalogue, id) {
+            Kind::Memory | Kind::Disk => _ = self.backlogs.insert(feed.key, memory::Backlog::new(feed.key)),
+            // It has only shared sources.
+            Kind::Redis if feed.events.message => self.redis.add_feed(bus, id, feed.key),
+            Kind::Redis => {}
+        }
     }
 
     pub(in crate::broker) fn remove_feed(&mut self, bus: &mut Bus, feed: FeedKey) {
         self.backlogs.remove(&feed);
         self.memory.remove_positions(bus, feed);
         self.disk.remove_feed(bus, feed);
+        self.redis.remove_feed(bus, feed);
     }
 
     /// Says whether this shard owns a feed of messages in the current epoch.
     pub(in crate::broker) fn set_feed_owner(&mut self, bus: &mut Bus, feed: FeedKey, is_owner: bool) {
-        self.disk.set_feed_owner(bus, feed, is_owner);
+        if self.backlogs.contains_key(&feed) {
+            self.disk.set_feed_owner(bus, feed, is_owner);
+        }
     }
 
-    /// Takes the next part of a feed's backlog. Without room, it returns only what has been read already.
+    pub(in crate::broker) fn on_marked(&mut self, bus: &mut Bus, feed: FeedKey, message: BacklogMessage) {
+        self.redis.on_backlog(bus, feed, message);
+    }
+
+    /// Takes the next part of a feed's backlog. Without room, it returns only what the partition has read already.
     pub(in crate::broker) fn backlog(
         &mut self,
         bus: &Bus,
@@ -48,6 +62,9 @@ impl HistoryStore {
     ) -> Option<(SourceId, Waiting)> {
         if let Some(waiting) = self.disk.take_backlog(feed) {
             return Some((SourceId(Source::Disk), waiting));
+        }
+        if has_room && let Some(waiting) = self.redis.take_backlog(feed) {
+            return Some((SourceId(Source::Redis), waiting));
         }
         let (source, waiting) = self.backlogs.get_mut(&feed).filter(|_| has_room)?.take(bus, &self.memory)?;
         Some((SourceId(Source::Memory(source)), waiting))
@@ -86,12 +103,16 @@ impl HistoryStore {
             (Source::Memory(source), Some(backlog)) => backlog.confirm(bus, &mut self.memory, source, cursor),
             (Source::Memory(_), None) => {}
             (Source::Disk, _) => self.disk.confirm(feed),
+            (Source::Redis, _) => self.redis.confirm(feed),
         }
     }
 
     /// Stores what a feed has confirmed, and reads ahead. Returns when to call this and [`HistoryStore::backlog`] again, unless
     /// [`StoreEvent::Backlog`] comes first.
     pub(in crate::broker) fn advance_backlog(&mut self, bus: &mut Bus, feed: FeedKey, has_room: bool) -> Option<Time> {
+        if self.redis.advance_backlog(bus, feed) && has_room {
+            return Some(bus.now);
+        }
         let has_read = self.disk.advance_backlog(bus, feed);
         let backlog = self.backlogs.get_mut(&feed)?;
         let next_save = backlog.save(bus, &self.memory);
@@ -100,12 +121,16 @@ impl HistoryStore {
 
     /// Whether a feed should continue at once instead of gathering messages.
     pub(in crate::broker) fn is_behind(&self, feed: FeedKey) -> bool {
-        self.backlogs.get(&feed).is_some_and(memory::Backlog::is_behind) || self.disk.has_confirmed_backlog(feed)
+        self.backlogs.get(&feed).is_some_and(memory::Backlog::is_behind)
+            || self.disk.has_confirmed_backlog(feed)
+            || self.redis.is_behind(feed)
     }
 
     /// The number of messages that a feed has not confirmed.
     pub(in crate::broker) fn lag(&self, feed: FeedKey) -> u64 {
-        self.backlogs.get(&feed).map_or(0, |backlog| backlog.lag(&self.memory)) + self.disk.lag(feed)
+        self.backlogs.get(&feed).map_or(0, |backlog| backlog.lag(&self.memory))
+            + self.disk.lag(feed)
+            + self.redis.lag(feed)
     }
 
     /// Keeps [`HistoryStore::lag`] current while a feed refuses records.

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use ::http::StatusCode;
 use bytes::BytesMut;
 
-use super::{Management, Pending, too_new};
+use super::{Management, Pending, feeds, too_new};
 use crate::api;
-use crate::api::feed::{make_feed, too_many_feeds};
+use crate::api::feed::too_many_feeds;
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
 use crate::api::{Answer, ChannelObject, RETRY_AFTER};
@@ -17,13 +17,11 @@ use crate::broker::bus::interface::{CreateError, Description};
 use crate::codec::http::{Dated, Terms};
 use crate::model::catalogue::{Command, CreationLimits, Outcome, Removal};
 use crate::model::channel::Channel;
-use crate::model::feed::{Events, Feed, FeedKey};
 use crate::model::name::ChannelName;
-use crate::model::pattern::Pattern;
-use crate::model::settings::{PartialSettings, UpdateError};
+use crate::model::settings::UpdateError;
 use crate::peer_message::Tally;
 use crate::protocol::io::Io;
-use crate::protocol::request::{HttpRequest, channel, check_disk, refuse_shared, require_api_token, shutting_down};
+use crate::protocol::request::{HttpRequest, channel, check_disk, refuse_shared, shutting_down};
 use crate::transport::http1::StreamId;
 use crate::transport::session::Listing;
 
@@ -77,7 +75,12 @@ fn objects<'a>(io: &'a Io, description: &'a Description) -> impl Iterator<Item =
 
 /// Checks that the channel with this id has the settings of `new`.
 fn check_same_settings(io: &Io, id: ChannelId, new: &NewChannel) -> Result<(), Problem> {
-    match channel(io.broker, id)?.differences(&new.channel, io.cx.config.send_buffer_bytes_max).join(", ") {
+    let old = channel(io.broker, id)?;
+    match old.differences(&new.channel, io.cx.config.send_buffer_bytes_max).join(", ") {
+        _ if old.shared != new.channel.shared => {
+            let detail = "This relay has a channel with that name which is not shared. Delete it first.";
+            Err(Problem::new(StatusCode::CONFLICT, detail).coded("settings-differ"))
+        }
         fields if fields.is_empty() => Ok(()),
         fields if fields.ends_with("feed") => Err(UpdateError::Fixed(vec!["feed"]).into()),
         fields => {
@@ -86,34 +89,6 @@ fn check_same_settings(io: &Io, id: ChannelId, new: &NewChannel) -> Result<(), P
             );
             Err(Problem::new(StatusCode::CONFLICT, detail).coded("settings-differ"))
         }
-    }
-}
-
-/// A feed shows all its sources to its readers, so only the API token can create one.
-fn parse_feed(io: &mut Io, request: &HttpRequest, text: &str) -> Result<Feed, Problem> {
-    require_api_token(io.cx.config, request)?;
-    Feed::parse(text, FeedKey(io.cx.env.random.bits().max(1))).map_err(Problem::bad_request)
-}
-
-fn refuse_shared_sources(io: &Io, feed: &Feed) -> Result<(), Problem> {
-    let Some(name) = io.broker.namespaces().shared_source_of(feed) else { return Ok(()) };
-    let detail = format!("The namespace \"{name}\" is shared, so its channels cannot be the sources of a feed.");
-    Err(Problem::new(StatusCode::CONFLICT, detail).coded("shared-channel"))
-}
-
-/// Warns about the namespaces whose channels would contribute less than the feed asks for.
-fn warn_about_sources(io: &mut Io, request: &HttpRequest, feed: &Feed) {
-    for name in feed.channels.iter().map(|pattern| pattern.namespace()) {
-        let settings = io.broker.namespaces().get(name).map(|namespace| &namespace.settings);
-        let Some(Ok(source)) = settings.map(|it| PartialSettings::default().complete(Some(it))) else { continue };
-        let lack = match feed.events {
-            _ if source.pattern != Pattern::PubSub => "is not pub-sub, so the feed gets nothing",
-            Events { message: true, .. } if source.history.is_none() => "has no history, so the feed gets no messages",
-            Events { presence: true, .. } if !source.presence => "has no presence, so the feed gets no joins or leaves",
-            _ => continue,
-        };
-        let sentence = format!("The namespace \"{name}\" {lack} from its channels.");
-        io.transport.response_options().add_warning(request.conn(), sentence);
     }
 }
 
@@ -135,18 +110,18 @@ impl Management {
         name: ChannelName,
     ) -> Result<(), Problem> {
         let (given, feed) = api::put_settings(&request.head.headers, request.body, io.cx.config.send_buffer_bytes_max)?;
-        let feed = feed.map(|text| parse_feed(io, request, &text)).transpose()?;
+        let feed = feed.map(|text| feeds::parse(io, request, &text)).transpose()?;
         let namespace = io.broker.namespaces().get(name.namespace());
-        if namespace.is_some_and(|namespace| namespace.settings.shared) {
-            return Err(Problem::shared_channel());
+        if !feed.as_ref().map_or(Ok(false), |feed| feeds::has_shared_sources(io, feed))? {
+            if namespace.is_some_and(|namespace| namespace.settings.shared) {
+                return Err(Problem::shared_channel());
+            }
+            io.broker.catalogue().find(name.as_str()).map_or(Ok(()), |id| refuse_shared(io.broker, id))?;
         }
-        io.broker.catalogue().find(name.as_str()).map_or(Ok(()), |id| refuse_shared(io.broker, id))?;
         let mut settings =
             given.complete(namespace.map(|namespace| &namespace.settings)).map_err(Problem::bad_request)?;
         if let Some(feed) = feed {
-            refuse_shared_sources(io, &feed)?;
-            warn_about_sources(io, request, &feed);
-            settings = make_feed(settings, &name, feed, given.timeout_ms.is_some())?;
+            settings = feeds::complete(io, request, (&name, settings), feed, given.timeout_ms.is_some())?;
         }
         self.create(io, request, settings, Some(name))
     }
@@ -233,19 +208,23 @@ impl Management {
         self.propose_channel(io, stream, new);
     }
 
-    pub(super) fn on_created(&mut self, io: &mut Io, stream: StreamId, new: NewChannel, outcome: Outcome) {
+    pub(super) fn on_created(&mut self, io: &mut Io, stream: StreamId, mut new: NewChannel, outcome: Outcome) {
         let problem = match outcome {
             Outcome::Created if new.channel.history.is_none() => {
                 return self.on_described(io, stream, Pending::Created(new), &Description::default());
             }
             Outcome::Created => {
-                let id = new.id;
+                // A shared feed gets another id if a channel of this relay has taken the proposed one.
+                let name = new.channel.name.as_ref().filter(|_| new.channel.is_shared_feed());
+                let id = name.and_then(|name| io.broker.catalogue().find(name.as_str())).unwrap_or(new.id);
+                new.id = id;
                 return io.broker.describe_new(&mut io.cx, self.wait(stream, Pending::Created(new)), id);
             }
             Outcome::Taken => return self.retry_channel(io, stream, new),
             Outcome::TooOften => CreateError::TooOften.into(),
             Outcome::TooNew if new.channel.feed.is_some() => too_new(io.broker, new.channel.since(), "feeds"),
-            _ if new.channel.feed.is_some() && io.broker.catalogue().feeds().is_full() => too_many_feeds(),
+            _ if new.channel.is_shared_feed() => too_many_feeds("engine"),
+            _ if !io.broker.catalogue().feeds().has_room_for(&new.channel) => too_many_feeds("cluster"),
             Outcome::TooNew if new.channel.presence_state => too_new(io.broker, new.channel.since(), "presence state"),
             Outcome::TooNew if new.channel.has_storage_settings() => {
                 too_new(io.broker, new.channel.since(), "closable or durable channels")
@@ -307,7 +286,11 @@ impl Management {
             Pending::Created(new) => {
                 let count = Tally { clients: 0, active: io.cx.now };
                 let object = ChannelObject { size: None, ..object(io, new.id, &new.channel, count, description) };
-                io.respond(stream, Ok(object.response(new.token.as_deref(), self.rendering)));
+                let response = match new.token.as_deref() {
+                    _ if new.channel.is_shared_feed() => object.created(None, self.rendering),
+                    token => object.response(token, self.rendering),
+                };
+                io.respond(stream, Ok(response));
             }
             Pending::Get => {
                 let response = objects(io, description).next().map(|object| object.response(None, self.rendering));

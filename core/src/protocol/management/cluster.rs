@@ -5,6 +5,7 @@ use ::http::StatusCode;
 use super::{Management, Pending, storage};
 use crate::api::problem::Problem;
 use crate::api::{Answer, RETRY_AFTER};
+use crate::auth::grant::Denied;
 use crate::base::id::NodeId;
 use crate::broker::Broker;
 use crate::context;
@@ -86,6 +87,9 @@ impl Management {
         }
         if io.cx.config.engine.is_some() && io.broker.leases().is_pending() {
             return Err(Problem::unavailable("The node has no lease in the engine (WRS_ENGINE) yet.", RETRY_AFTER));
+        }
+        if io.broker.current().lacks_definitions {
+            return Err(Denied::DefinitionsUnknown.into());
         }
         self.ask(io, stream, ClusterQuery::Readiness, Operation::View);
         Ok(())

@@ -54,12 +54,23 @@ impl Management {
         let Some(name) = shared_name(io, channel) else { return Ok(false) };
         if is_everywhere {
             require_api_token(io.cx.config, request)?;
-            let tag = self.wait(request.stream, Pending::DeleteEverywhere(Deletion::Erasing(name.clone())));
-            io.broker.erase_history(&mut io.cx, tag, name);
+            let catalogue = io.broker.catalogue();
+            // The relays would create a channel with webhooks again.
+            if catalogue.find(name.as_str()).is_some_and(|id| catalogue.hooks().of(id).next().is_some()) {
+                let tag = self.wait(request.stream, Pending::DeleteHooks(name.clone()));
+                io.broker.delete_shared_webhooks(&mut io.cx, tag, name);
+            } else {
+                self.erase(io, request.stream, name);
+            }
         } else {
             io.transport.response_options().add_warning(request.conn(), ONLY_HERE.to_owned());
         }
         Ok(is_everywhere)
+    }
+
+    pub(super) fn erase(&mut self, io: &mut Io, stream: StreamId, name: ChannelName) {
+        let tag = self.wait(stream, Pending::DeleteEverywhere(Deletion::Erasing(name.clone())));
+        io.broker.erase_history(&mut io.cx, tag, name);
     }
 
     pub(super) fn continue_deletion(&mut self, io: &mut Io, stream: StreamId, step: Deletion, responses: Responses) {

@@ -7,6 +7,7 @@ mod channels;
 mod cluster;
 mod dead_letters;
 mod everywhere;
+mod feeds;
 mod largest;
 mod namespaces;
 mod removal;
@@ -32,6 +33,7 @@ use crate::broker::Broker;
 use crate::broker::bus::interface::{AdapterId, Key, Notification, Tag};
 use crate::control_plane::PASSES_SINCE;
 use crate::model::catalogue::{Command, Outcome};
+use crate::model::name::ChannelName;
 use crate::settings::Config;
 use crate::telemetry::metrics::CONTENT_TYPE;
 use crate::transport::http1::StreamId;
@@ -67,6 +69,8 @@ enum Pending {
     /// The deletion of the channel that this one replaces.
     Replace(NewChannel),
     Delete,
+    /// The webhooks of a shared channel are deleted before the channel.
+    DeleteHooks(ChannelName),
     DeleteEverywhere(everywhere::Deletion),
     Reset,
     CreateToken {
@@ -131,6 +135,7 @@ impl Management {
             (Pending::Create(new), _) => return self.on_created(io, stream, new, outcome),
             (Pending::Update(update), _) => return self.on_updated(io, stream, update, outcome),
             (Pending::Replace(new), Outcome::Deleted) => return self.retry_channel(io, stream, new),
+            (Pending::DeleteHooks(name), _) => return self.erase(io, stream, name),
             (Pending::Revoke(revoking), _) => return self.on_revoked(io, stream, revoking, outcome),
             (Pending::LiftRevocation, _) => revocations::lifted(io, outcome),
             (Pending::Delete, Outcome::Deleted) => Ok(Answer::message("Success: the channel was deleted.")),
@@ -172,6 +177,7 @@ impl Adapter for Management {
             (Notification::Relayed(responses), Pending::DeleteEverywhere(step)) => {
                 self.continue_deletion(io, stream, step, responses)
             }
+            (Notification::NotDefined(error), _) => io.respond(stream, Err(error.into())),
             (Notification::Created(Ok(_)), Pending::Existing(new)) => self.retry_channel(io, stream, new),
             (Notification::Created(Err(error)), _) => io.respond(stream, Err(error.into())),
             (Notification::Described(description), pending) => self.on_described(io, stream, pending, &description),
@@ -245,6 +251,7 @@ impl Adapter for Management {
                 | Pending::StoreUpdate(_)
                 | Pending::Replace(_)
                 | Pending::Delete
+                | Pending::DeleteHooks(_)
                 | Pending::DeleteEverywhere(_)
                 | Pending::Reset
                 | Pending::CreateToken { .. }

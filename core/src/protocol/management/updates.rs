@@ -64,8 +64,10 @@ impl Management {
         id: ChannelId,
     ) -> Result<(), Problem> {
         authorize_manager(io, request, id)?;
-        let patch = api::patch_settings(&request.head.headers, request.body, io.cx.config.send_buffer_bytes_max)?;
-        if !patch.inherits || patch.given != PartialSettings::default() {
+        let mut patch = api::patch_settings(&request.head.headers, request.body, io.cx.config.send_buffer_bytes_max)?;
+        if channel(io.broker, id)?.is_shared_feed() {
+            super::feeds::check_shared_update(io, request, &mut patch.given)?;
+        } else if !patch.inherits || patch.given != PartialSettings::default() {
             refuse_shared(io.broker, id)?;
         }
         let feed = patch.feed.as_deref().map(|text| Feed::parse(text, FeedKey(0)));
@@ -90,11 +92,13 @@ impl Management {
             }
         };
         let new = match namespace {
-            // No setting of a shared channel changes in place.
-            Some(namespace) if old.shared => match Comparison::new(namespace, usize::MAX).difference(old).fields {
-                fields if fields.is_empty() => Ok(old.clone()),
-                fields => Err(UpdateError::Fixed(fields)),
-            },
+            // No setting of a shared channel changes in place, unless it is a feed.
+            Some(namespace) if old.shared && old.feed.is_none() => {
+                match Comparison::new(namespace, usize::MAX).difference(old).fields {
+                    fields if fields.is_empty() => Ok(old.clone()),
+                    fields => Err(UpdateError::Fixed(fields)),
+                }
+            }
             _ => given.update(old, namespace),
         };
         let new = match (new, namespace) {

@@ -213,6 +213,8 @@ events! {
     Warn "engine-error" EngineError { reason: String, times: u64 }
     /// This node has found itself evicted from the engine's leases, or those lost.
     Warn "engine-lease-lost" EngineLeaseLost
+    /// This node cannot apply the shared feed or the webhooks of a channel. While it owns them, they wait.
+    Warn "definition-blocked" DefinitionBlocked { channel: String, reason: String }
     /// This node did not run for `ms` milliseconds.
     Warn "node-stalled" NodeStalled { ms: u64 }
     /// A webhook request has failed, for another reason than the request before it.

@@ -23,6 +23,8 @@ fn start(mut room: Value, settings: &[&str]) -> App {
 fn create(app: &mut App, feed: &Value) {
     let mut settings = json!({"pattern": "pub-sub", "history": {"size": 10_000, "ttl": "1d"}, "feed": feed});
     choose_storage(&mut settings);
+    // Its sources decide that.
+    settings.as_object_mut().unwrap().remove("shared");
     app.manage("PUT", FEED, &settings.to_string());
 }
 
@@ -72,12 +74,12 @@ fn work(app: &mut App) -> Vec<Value> {
 fn a_record_is_the_message_with_its_source() {
     let mut app = start(json!({"history": true, "closable": true}), &[]);
     publish(&mut app, "room:a", "before the feed");
-    create(&mut app, &json!({"channels": ["room:a", "room:x:*", "user:*"]}));
+    create(&mut app, &json!({"channels": ["room:a", "room:x:*"]}));
     let token = app.jwt("bob", &json!({}));
     let receipt = body(&app.request("POST", "/channels/room:a/messages", &token, "WRS-Name: chat\r\n", "hi"));
     let message = app.manage("GET", "/channels/room:a/messages?since=all", "")[1].take();
     app.wait(MOMENT);
-    for source in ["room:b", "room:x:1:2", "user:ada"] {
+    for source in ["room:b", "room:x:1:2"] {
         publish(&mut app, source, "later");
     }
     app.wait(MOMENT);
@@ -89,6 +91,16 @@ fn a_record_is_the_message_with_its_source() {
     );
     assert_eq!(summaries(&mut app), ["room:a chat bob hi", "room:x:1:2 later", "room:a bye", "room:a closed"]);
     assert_eq!((metric(&mut app, "wrs_feed_records_total"), metric(&mut app, "wrs_feed_lag_messages")), (4, 0));
+}
+
+#[test]
+fn a_source_without_a_history_contributes_no_messages() {
+    let mut app = start(json!({"history": true}), &[]);
+    create(&mut app, &json!({"channels": ["room:*", "user:*"]}));
+    for source in ["user:ada", "room:a"] {
+        publish(&mut app, source, "hi");
+    }
+    assert_eq!(summaries(&mut app), ["room:a hi"]);
 }
 
 #[test]
@@ -299,6 +311,19 @@ fn durable_sources_and_feeds_behave_the_same() {
             a_deleted_feed_leaves_nothing_behind,
             lowering_the_bytes_of_a_feed_replaces_waiting_records_with_notices,
             a_message_that_is_confirmed_as_its_source_expires_is_copied_and_not_counted_as_lost,
+        ],
+    );
+}
+
+/// The other scenarios with messages need a work queue or sources that expire.
+#[test]
+fn shared_sources_and_feeds_behave_the_same() {
+    on_stores(
+        &[Store::Redis],
+        &[
+            a_record_is_the_message_with_its_source,
+            subscribers_get_the_source_and_a_raw_websocket_only_the_payload,
+            no_client_can_publish_to_a_feed,
         ],
     );
 }

@@ -35,6 +35,7 @@ mod quotas;
 mod rechecks;
 mod relays;
 mod revocations;
+mod shared_feeds;
 mod shared_histories;
 mod shared_presence;
 mod shared_requests;

@@ -118,7 +118,7 @@ impl Feeds {
         }
         for (id, feed) in catalogue.feeds().all() {
             self.lanes.entry(feed.key).or_insert_with(|| {
-                parts.store.add_feed(feed.key);
+                parts.store.add_feed(bus, *id, feed);
                 Box::new(Lane::new(bus, *id, feed))
             });
         }

@@ -165,23 +165,23 @@ impl Outbox {
         self.push(Origin::Change, source, [user.as_bytes(), name.as_bytes()], OpCode::Text, data.as_bytes());
     }
 
-    /// Adds the record for `lost` messages up to the source's cursor.
-    fn push_gap(&mut self, origin: Origin, source: Source, lost: u64) {
-        self.lost += lost;
+    /// Adds the record for `lost` messages up to the source's cursor. An unknown number counts as one.
+    fn push_gap(&mut self, origin: Origin, source: Source, lost: Option<u64>) {
+        self.lost += lost.unwrap_or(1);
         self.push(
             origin,
             Some(source),
             [b"", GAP_NAME.as_bytes()],
             OpCode::Text,
-            format!("{{\"lost\":{lost}}}").as_bytes(),
+            serde_json::json!({"lost": lost}).to_string().as_bytes(),
         );
     }
 
     pub(super) fn push_waiting(&mut self, bus: &Bus, id: SourceId, waiting: &Waiting) {
         let (channel, mut end) = (waiting.name.as_str(), waiting.before);
         if waiting.is_deleted {
-            self.count_lost(waiting.lost);
-        } else if waiting.lost > 0 {
+            self.count_lost(waiting.lost.unwrap_or(1));
+        } else if waiting.lost != Some(0) {
             self.push_gap(
                 Origin::Source(id, end),
                 Source { channel, cursor: Some(end), time: bus.millis() },
@@ -211,7 +211,7 @@ impl Outbox {
             if name == END_NAME {
                 self.push(origin(cursor), Some(source), [b"", b"wrs.feed.closed"], OpCode::Text, b"{}");
             } else if (user.len() + name.len() + payload.len()) as u64 > size_max {
-                self.push_gap(origin(cursor), source, 1);
+                self.push_gap(origin(cursor), source, Some(1));
             } else {
                 self.push(origin(cursor), Some(source), [user, name], opcode, payload);
             }
@@ -232,7 +232,7 @@ impl Outbox {
             }
             let source = frame::annotated(&frame).next().and_then(|([_, _, source], ..)| Source::decode(source));
             match source.filter(|_| record.origin != Origin::Change) {
-                Some(source) => self.push_gap(record.origin, source, 1),
+                Some(source) => self.push_gap(record.origin, source, Some(1)),
                 None => self.push(record.origin, None, [b"", RESYNC_NAME.as_bytes()], OpCode::Text, b"{}"),
             }
         }

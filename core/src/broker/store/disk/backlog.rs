@@ -52,7 +52,7 @@ impl Backlog {
         self.copied.push((source, stored::Cursor { offset: before.offset + messages, ..before }));
         self.after = source.0;
         let batches = batches.into_iter().map(|batch| (batch.time, batch.frames.0)).collect();
-        self.ready.push_back(Waiting { name, lost, is_deleted, before: convert::cursor(before), batches });
+        self.ready.push_back(Waiting { name, lost: Some(lost), is_deleted, before: convert::cursor(before), batches });
     }
 }
 

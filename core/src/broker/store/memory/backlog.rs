@@ -147,7 +147,7 @@ impl Backlog {
         self.behind.extend(page.more.then_some(source));
         let lost = if let Resume::Gap(Some(lost)) = page.resume { lost } else { 0 };
         let batches = batches(&page).map(|batch| (batch.time, batch.frames)).collect();
-        Some(Waiting { name: name.to_string(), lost, is_deleted: false, before: page.before, batches })
+        Some(Waiting { name: name.to_string(), lost: Some(lost), is_deleted: false, before: page.before, batches })
     }
 
     /// Sends the positions that have advanced to the replicas, if that is due. Otherwise returns when it will be.

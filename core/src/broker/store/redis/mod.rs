@@ -2,6 +2,7 @@
 //!
 //! The link responds to every request once, and has all timeouts. No write is repeated.
 
+mod backlog;
 mod wildcards;
 mod withheld;
 
@@ -16,6 +17,7 @@ use crate::broker::bus::Bus;
 use crate::broker::history::NumberedBatch;
 use crate::broker::history::event::StoreEvent;
 use crate::broker::history::request::Read;
+use crate::model::feed::FeedKey;
 use crate::model::storage::StorageError;
 use crate::peer_message::engine::{FollowId, HistoryMessage};
 use crate::peer_message::{Ticket, Wanted};
@@ -53,6 +55,7 @@ pub(super) struct Redis {
     followed: BTreeMap<ChannelId, Followed>,
     watches: Watches,
     uncredited: usize,
+    backlogs: BTreeMap<FeedKey, backlog::Backlog>,
 }
 
 fn history(bus: &Bus, channel: ChannelId) -> Option<History> {
@@ -114,6 +117,7 @@ impl Redis {
 
     /// The node was evicted. The pending reads stay, so that a page which follows is undone.
     pub(super) fn reset(&mut self, bus: &mut Bus) {
+        self.remove_feeds(bus);
         for Followed { name, id, .. } in std::mem::take(&mut self.followed).into_values() {
             bus.send_to_engine(Content::Unfollow(name, id));
         }

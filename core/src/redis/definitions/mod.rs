@@ -1,0 +1,312 @@
+//! Keeps the node's definitions equal to the engine's hash, and writes the changes that its shards ask for.
+//!
+//! One call is in flight at a time. A change is applied to the known definition, and written if the engine has no newer one.
+//! Otherwise it is applied to that one.
+
+mod list;
+
+use std::cmp::Ordering;
+use std::collections::{BTreeSet, VecDeque};
+
+use super::context::Context;
+use super::hash_copy::{self, HashCopy, Step};
+use super::listeners::TopicEvent;
+use super::marks;
+use super::part::Part;
+use super::port::{Failure, Port, RETRY_DELAY};
+use super::queue::{Queued, REDIRECT_WAIT};
+use super::request::Define;
+use super::scripts::{Call, REVOCATIONS_TAG as TAG, Reply, Script};
+use crate::base::id::FIRST_SHARD;
+use crate::base::name::ChannelName;
+use crate::base::time::Time;
+use crate::control_plane::definition_codec;
+use crate::model::catalogue::Outcome;
+use crate::model::definition::{DEFINITION_BYTES_MAX, Definition, DefinitionError, HOOKED_CHANNELS_MAX};
+use crate::model::feed::{FEEDS_MAX, FeedKey};
+use crate::peer_message::engine::EngineMessage;
+pub(super) use list::DefinitionList;
+
+static DEFINE: Script = Script::new(concat!("#!lua flags=allow-oom\n", include_str!("define.lua")));
+// The results of a change in `define.lua`.
+const WRITTEN: u64 = 0;
+const CHANGED_MEANWHILE: u64 = 1;
+const FULL: u64 = 2;
+const OLD_NODE: u64 = 3;
+/// The most entries in one call.
+const STEP_ENTRIES: usize = 32;
+/// How many deletions are remembered. A node that has missed an older one can write its definition back.
+const DELETIONS_MAX: usize = 1_000;
+
+#[derive(Debug)]
+pub(super) enum Job {
+    /// Each of these three has the serial of its [`HashCopy`].
+    Scan(u64, Call),
+    Restore(u64, Vec<ChannelName>),
+    /// Also with the size of the list when it was sent.
+    Count(u64, usize),
+    /// With the outcome if it is written, and the feed that it deletes.
+    Change(Queued<Define>, Call, Outcome, Option<FeedKey>),
+    /// Deletes the marks of a deleted feed under a hash tag. These calls run beside the others.
+    DeleteMarks(String),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct DefinitionSync {
+    port: Port<Job>,
+    /// `None` while the subscription is neither confirmed nor refused.
+    copy: Option<HashCopy<ChannelName>>,
+    serial: u64,
+    is_calling: bool,
+    paused_until: Time,
+    /// The shards limit their number.
+    changes: VecDeque<Queued<Define>>,
+    /// The entries that shard 0 has not been told about.
+    changed: BTreeSet<ChannelName>,
+}
+
+fn key(cx: &Context) -> String {
+    cx.scripts.key(TAG) + ":definitions"
+}
+
+fn step_entries(cx: &Context) -> usize {
+    if cx.has_small_limits { 2 } else { STEP_ENTRIES }
+}
+
+fn deletions_max(cx: &Context) -> usize {
+    if cx.has_small_limits { 3 } else { DELETIONS_MAX }
+}
+
+fn start_call(cx: &Context, operation: &str) -> Call {
+    let key = key(cx);
+    let mut call = DEFINE.call(&[&key, &format!("{key}:kinds")]);
+    call.add([operation, &deletions_max(cx).to_string()]);
+    call
+}
+
+fn respond(cx: &mut Context, change: &Queued<Define>, result: Result<Outcome, DefinitionError>) {
+    let Define { ticket, name, .. } = &change.request;
+    let result = result.map(|outcome| (outcome, cx.definitions.revision(name)));
+    cx.outbox.send(change.shard, EngineMessage::Defined { ticket: *ticket, result });
+}
+
+/// Returns the call of a change with the remaining fields of [`Job::Change`], or the outcome if it changes nothing.
+fn prepare(cx: &Context, Define { name, edit, .. }: &Define) -> Result<(Call, Outcome, Option<FeedKey>), Outcome> {
+    let known = cx.definitions.entries().get(name).cloned().unwrap_or_default();
+    let (new, outcome) = known.edited(edit)?;
+    let body = definition_codec::encode(&new);
+    if body.len() > DEFINITION_BYTES_MAX {
+        return Err(Outcome::Full);
+    }
+    let kind_max = if new.feed.is_some() { FEEDS_MAX } else { HOOKED_CHANNELS_MAX };
+    let mut call = start_call(cx, "change");
+    call.add([name.as_str(), &known.revision.to_string(), list::kind_of(&new), &kind_max.to_string()]);
+    call.add_bytes(body);
+    call.add([cx.scripts.key(TAG)]);
+    Ok((call, outcome, known.feed_key().filter(|_| new.feed.is_none())))
+}
+
+impl DefinitionSync {
+    pub(super) fn push(&mut self, cx: &mut Context, change: Queued<Define>) {
+        self.changes.push_back(change);
+        self.advance(cx);
+    }
+
+    fn start_scan(&mut self, cx: &Context, is_subscribed: bool) {
+        let known = cx.definitions.entries().iter().filter(|_| !mutant!(RestoresNoDefinitions));
+        self.copy = Some(HashCopy::new(is_subscribed, known.map(|(name, _)| name.clone())));
+        self.serial += 1;
+    }
+
+    fn restart_scan(&mut self, cx: &Context) {
+        if let Some(copy) = &self.copy {
+            self.start_scan(cx, copy.is_subscribed());
+        }
+    }
+
+    fn merge(&mut self, cx: &mut Context, name: Option<&str>, value: Option<&[u8]>) {
+        let name = name.and_then(|name| ChannelName::parse(name).ok());
+        let entry = name.zip(value).and_then(|(name, value)| Some((list::decode(&name, value)?, name)));
+        let Some((definition, name)): Option<(Definition, _)> = entry else {
+            return cx.reports.add_error("a definition of a feed or a webhook is malformed");
+        };
+        let age = definition.revision.cmp(&cx.definitions.revision(&name));
+        if age == Ordering::Greater || age == Ordering::Less && mutant!(AppliesOlderDefinition) {
+            let deletions_max = deletions_max(cx);
+            cx.definitions.insert(&name, definition, deletions_max);
+            self.changed.insert(name.clone());
+        }
+        if let Some(copy) = &mut self.copy {
+            copy.on_seen(name, age != Ordering::Less);
+        }
+    }
+
+    fn tell_shard(&mut self, cx: &mut Context) {
+        let (entries, changed) = (cx.definitions.entries().clone(), std::mem::take(&mut self.changed));
+        cx.outbox.send(FIRST_SHARD, EngineMessage::Definitions { entries, changed });
+    }
+
+    /// Passes on what has changed, and starts the next call.
+    fn advance(&mut self, cx: &mut Context) {
+        if cx.definitions.is_loaded() && !self.changed.is_empty() {
+            self.tell_shard(cx);
+        }
+        if !self.is_calling
+            && cx.now >= self.paused_until
+            && let Some(job) = self.next_job(cx)
+        {
+            self.is_calling = true;
+            self.port.call(cx, TAG, job);
+        }
+    }
+
+    fn next_job(&mut self, cx: &mut Context) -> Option<Job> {
+        let copy = self.copy.as_mut()?;
+        match copy.next_step(&key(cx), step_entries(cx)) {
+            Step::Scan(call) => return Some(Job::Scan(self.serial, call)),
+            Step::Restore(names) => return Some(Job::Restore(self.serial, names)),
+            Step::Loaded => {}
+        }
+        let known = cx.definitions.entries().len();
+        if copy.take_check(cx.now) {
+            if !copy.is_subscribed() {
+                self.copy = None;
+                return None;
+            } else if known > 0 {
+                return Some(Job::Count(self.serial, known));
+            }
+        }
+        while let Some(change) = self.changes.pop_front() {
+            match prepare(cx, &change.request) {
+                Ok((call, outcome, deleted)) => return Some(Job::Change(change, call, outcome, deleted)),
+                Err(outcome) => respond(cx, &change, Ok(outcome)),
+            }
+        }
+        None
+    }
+
+    /// Returns `None` if the reply is malformed.
+    fn on_synced(&mut self, cx: &mut Context, job: &Job, reply: &Reply) -> Option<()> {
+        match *job {
+            Job::Scan(..) => {
+                let (fields, cursor) = hash_copy::scanned_fields(reply)?;
+                for [name, value] in fields {
+                    self.merge(cx, name.text(), value.bytes().map(AsRef::as_ref));
+                }
+                let is_complete = self.copy.as_mut()?.on_scanned(cx.now, cursor, cx.definitions.entries().len());
+                if is_complete && !cx.definitions.is_loaded() {
+                    cx.definitions.set_loaded();
+                    self.tell_shard(cx);
+                }
+            }
+            Job::Count(_, known) => {
+                if reply.items()?.first()?.number()? < known.min(cx.definitions.entries().len()) as u64 {
+                    cx.reports.add_error("the engine has lost feeds or webhooks, which this node writes back");
+                    self.restart_scan(cx);
+                }
+            }
+            _ => {}
+        }
+        Some(())
+    }
+
+    fn on_changed(
+        &mut self,
+        cx: &mut Context,
+        (change, outcome, deleted): (Queued<Define>, Outcome, Option<FeedKey>),
+        reply: Result<&Reply, Failure>,
+    ) {
+        let items = reply.as_ref().ok().and_then(|reply| reply.items()).unwrap_or_default();
+        let (name, known) = (&change.request.name, cx.definitions.revision(&change.request.name));
+        if let Some(value) = items.get(1) {
+            self.merge(cx, Some(name.as_str()), value.bytes().map(AsRef::as_ref));
+        }
+        let result = match (items.first().and_then(Reply::number), reply) {
+            (Some(WRITTEN), _) => {
+                // The other nodes set marks until they have heard of the deletion.
+                for (tag, key) in deleted.into_iter().flat_map(|feed| marks::hashes(cx, feed)) {
+                    self.port.call_after(cx, RETRY_DELAY, tag, Job::DeleteMarks(key));
+                }
+                Ok(outcome)
+            }
+            (Some(CHANGED_MEANWHILE), _) if mutant!(IgnoresConcurrentDefinition) => Ok(outcome),
+            (Some(CHANGED_MEANWHILE), _) if cx.now.since(change.since) < REDIRECT_WAIT => {
+                // This node cannot use what is stored, unless a notification has brought it.
+                if cx.definitions.revision(name) == known {
+                    self.paused_until = cx.now + RETRY_DELAY / 10;
+                }
+                return self.changes.push_front(change);
+            }
+            (Some(FULL), _) => Ok(Outcome::Full),
+            (Some(OLD_NODE), _) => Err(DefinitionError::OldNode),
+            (Some(CHANGED_MEANWHILE), _) | (_, Err(Failure::Unavailable | Failure::Refused(_))) => {
+                Err(DefinitionError::Unavailable)
+            }
+            _ => Err(DefinitionError::Unconfirmed),
+        };
+        respond(cx, &change, result);
+    }
+}
+
+impl Part for DefinitionSync {
+    type Job = Job;
+
+    fn port(&mut self) -> &mut Port<Job> {
+        &mut self.port
+    }
+
+    fn build(&mut self, cx: &mut Context, job: &mut Job) -> Option<Call> {
+        Some(match job {
+            Job::Scan(_, call) | Job::Change(_, call, ..) => call.clone(),
+            Job::Count(..) => hash_copy::count(&key(cx)),
+            Job::DeleteMarks(key) => Call::of(&["UNLINK", key]),
+            Job::Restore(_, names) => {
+                let mut call = start_call(cx, "restore");
+                for (name, definition) in names.iter().filter_map(|it| Some((it, cx.definitions.entries().get(it)?))) {
+                    call.add([name]);
+                    call.add_bytes(list::encode(definition));
+                }
+                call
+            }
+        })
+    }
+
+    fn on_reply(&mut self, cx: &mut Context, job: Job, reply: Result<&Reply, Failure>) {
+        match job {
+            Job::DeleteMarks(_) => return,
+            Job::Change(change, _, outcome, deleted) => self.on_changed(cx, (change, outcome, deleted), reply),
+            Job::Scan(serial, _) | Job::Restore(serial, _) | Job::Count(serial, _) => {
+                let is_current = serial == self.serial && self.copy.is_some();
+                if is_current && reply.ok().and_then(|reply| self.on_synced(cx, &job, reply)).is_none() {
+                    self.paused_until = cx.now + RETRY_DELAY;
+                    self.restart_scan(cx);
+                }
+            }
+        }
+        self.is_calling = false;
+        self.advance(cx);
+    }
+
+    fn on_topic(&mut self, cx: &mut Context, _key: &str, event: TopicEvent<'_>) {
+        match event {
+            TopicEvent::Confirmed => self.start_scan(cx, true),
+            TopicEvent::Refused if self.copy.is_none() => self.start_scan(cx, false),
+            TopicEvent::Lost => (self.copy, self.paused_until) = (None, Time::ZERO),
+            TopicEvent::Message(payload) => {
+                let mut parts = payload.splitn(2, |byte| *byte == b' ');
+                self.merge(cx, parts.next().and_then(|name| str::from_utf8(name).ok()), parts.next());
+            }
+            TopicEvent::Refused | TopicEvent::Fence(_) => {}
+        }
+        self.advance(cx);
+    }
+
+    fn tick(&mut self, cx: &mut Context) {
+        self.port.listen(cx, &key(cx));
+        let (now, is_down) = (cx.now, cx.is_down(TAG));
+        while let Some(change) = self.changes.pop_front_if(|it| is_down || now.since(it.since) >= REDIRECT_WAIT) {
+            respond(cx, &change, Err(DefinitionError::Unavailable));
+        }
+        self.advance(cx);
+    }
+}

@@ -1,0 +1,60 @@
+//! The keys of a feed's marks. A script can only reach the keys of one slot, so in Redis Cluster each slot has a hash.
+
+use std::sync::LazyLock;
+
+use crate::model::feed::FeedKey;
+use crate::redis::context::Context;
+use crate::redis::scripts::REVOCATIONS_TAG;
+use crate::redis::slots::{SLOTS, slot_of};
+
+/// A hash tag for each slot. The numbers below [`SLOTS`], written with the digits `@` to `O`, are all in different slots.
+static TAGS: LazyLock<Vec<[u8; 4]>> = LazyLock::new(|| {
+    let mut tags = vec![[0; 4]; SLOTS.into()];
+    for number in 0..SLOTS {
+        let tag = [12, 8, 4, 0].map(|shift| b'@' + (number >> shift & 15) as u8);
+        if let Some(entry) = tags.get_mut(usize::from(slot_of(text(&tag)))) {
+            *entry = tag;
+        }
+    }
+    tags
+});
+
+fn text(tag: &[u8; 4]) -> &str {
+    str::from_utf8(tag).unwrap_or_default()
+}
+
+/// The tag of the hash that a script can reach together with the keys of this tag.
+fn tag_beside(cx: &Context, tag: &str) -> &'static str {
+    if cx.topology.is_cluster() { TAGS.get(usize::from(slot_of(tag))).map_or("", text) } else { REVOCATIONS_TAG }
+}
+
+pub(super) fn key(cx: &Context, feed: FeedKey, tag: &str) -> String {
+    format!("{}:marks:{:016x}", cx.scripts.key(tag), feed.0)
+}
+
+/// The hash for the marks of the histories with this tag.
+pub(in crate::redis) fn hash_beside(cx: &Context, feed: FeedKey, tag: &str) -> String {
+    key(cx, feed, tag_beside(cx, tag))
+}
+
+/// The tags and keys of all hashes of a feed.
+pub(in crate::redis) fn hashes(cx: &Context, feed: FeedKey) -> Vec<(&'static str, String)> {
+    let tags = if cx.topology.is_cluster() { TAGS.iter().map(text).collect() } else { vec![REVOCATIONS_TAG] };
+    tags.into_iter().map(|tag| (tag, key(cx, feed, tag))).collect()
+}
+
+/// The feed and the tag of a hash.
+pub(super) fn parse(cx: &Context, key: &str) -> Option<(FeedKey, &'static str)> {
+    let (tagged, feed) = key.rsplit_once(":marks:")?;
+    Some((FeedKey(u64::from_str_radix(feed, 16).ok()?), tag_beside(cx, cx.scripts.tag_in(tagged)?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_slot_has_a_tag() {
+        assert!(TAGS.iter().map(|tag| slot_of(text(tag))).eq(0..SLOTS));
+    }
+}

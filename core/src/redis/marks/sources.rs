@@ -1,0 +1,94 @@
+//! What a feed's owner knows of one hash of marks.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use super::calls::Source;
+
+#[derive(Debug)]
+struct Mark {
+    /// How many messages wait, as far as is known.
+    lag: u64,
+    /// Whether it was announced since it was last read. That can be a new mark, whose notification has overtaken the reply
+    /// to the removal of the old one.
+    is_announced: bool,
+}
+
+/// The sources that may have a mark. They are read round-robin.
+#[derive(Debug, Default)]
+pub(super) struct Sources {
+    marks: BTreeMap<Source, Mark>,
+    /// The source that was read last.
+    after: Option<Source>,
+}
+
+impl Sources {
+    pub(super) fn len(&self) -> usize {
+        self.marks.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.marks.is_empty()
+    }
+
+    pub(super) fn lag(&self) -> u64 {
+        self.marks.values().map(|mark| mark.lag).sum()
+    }
+
+    /// A notification or a scan has shown a mark.
+    pub(super) fn announce(&mut self, source: &str) {
+        self.marks.entry(source.into()).or_insert(Mark { lag: 1, is_announced: true }).is_announced = true;
+    }
+
+    /// The sources whose turn is next.
+    pub(super) fn next(&self, count: usize) -> Vec<Source> {
+        let later = self
+            .marks
+            .range::<Source, _>((self.after.as_ref().map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        later.chain(&self.marks).take(count.min(self.len())).map(|(source, _)| source.clone()).collect()
+    }
+
+    /// Like [`Sources::next`], for a read that shows everything that was announced so far.
+    pub(super) fn start_read(&mut self, count: usize) -> Vec<Source> {
+        let sources = self.next(count);
+        for source in &sources {
+            if let Some(mark) = self.marks.get_mut(source) {
+                mark.is_announced = false;
+            }
+        }
+        sources
+    }
+
+    pub(super) fn on_read(&mut self, source: &Source) {
+        self.after = Some(source.clone());
+    }
+
+    /// Without waiting messages, the source has no mark.
+    pub(super) fn set_lag(&mut self, source: &Source, lag: u64) {
+        let Some(mark) = self.marks.get_mut(source) else { return };
+        mark.lag = lag.max(1);
+        if lag == 0 && (!mark.is_announced || mutant!(ForgetsAnnouncedMark)) {
+            self.marks.remove(source);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sources_take_turns_and_one_that_is_announced_during_its_removal_stays() {
+        let mut sources = Sources::default();
+        for source in ["a", "b", "c"] {
+            sources.announce(source);
+        }
+        let read = sources.start_read(2);
+        sources.on_read(&read[1]);
+        assert_eq!(sources.next(9), ["c", "a", "b"].map(Source::from));
+        sources.announce("b");
+        sources.set_lag(&read[0], 0);
+        sources.set_lag(&read[1], 0);
+        assert_eq!(sources.next(9), ["c", "b"].map(Source::from));
+    }
+}

@@ -1,0 +1,56 @@
+"""Feeds with shared sources on a real redis-server and a Redis Cluster."""
+
+import json
+import pathlib
+import re
+import urllib.request
+from contextlib import ExitStack
+
+import pytest
+from processes import PATIENCE, Broker, Process, eventually, installed
+from shared_relays import API_TOKEN, OK, Relay, cli
+from test_shared_failover import Cluster
+
+FEED = json.dumps({"pattern": "pub-sub", "durable": True, "feed": {"channels": ["room:*"]}})
+
+
+def has_copied(relay: Relay) -> bool:
+    request = urllib.request.Request(f"http://{relay.address}/metrics", headers={"Authorization": f"Bearer {API_TOKEN}"})
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=PATIENCE) as response:
+        return bool(re.search(r"^wrs_feed_records_total\S+ [1-9]", response.read().decode(), re.MULTILINE))
+
+
+@pytest.mark.parametrize("is_cluster", [False, True])
+def test_every_confirmed_message_is_copied_although_the_owner_is_killed(
+    stack: ExitStack, binary: str, tmp_path: pathlib.Path, is_cluster: bool
+) -> None:
+    engine = Cluster(stack, tmp_path).nodes[0] if is_cluster else Broker(stack, "redis")
+    relays = [Relay(stack, binary, engine.url) for _ in range(2)]
+    for relay in relays:
+        relay.await_status("ada", 200)
+    eventually(lambda: relays[0].request("PUT", "feed:app", FEED)[0] in (200, 201), lambda: relays[0].lines)
+    relays[0].publish("room:0", "0")
+    eventually(lambda: any(map(has_copied, relays)), lambda: [relay.lines for relay in relays])
+    owner, other = relays if has_copied(relays[0]) else relays[::-1]
+
+    for number in range(1, 100):
+        assert (owner if number <= 50 else other).post(f"room:{number % 7}", str(number)) == OK
+        if number == 50:
+            owner.stop()
+    eventually(lambda: len(set(other.stored("feed:app"))) == 100, lambda: (other.stored("feed:app"), other.lines))
+    copies = list(dict.fromkeys(map(int, other.stored("feed:app"))))
+    assert sorted(copies, key=lambda number: number % 7) == sorted(range(100), key=lambda number: number % 7)
+    assert other.request("DELETE", "feed:app")[0] == 200
+    assert not cli(engine, "KEYS", "*feed:app*").strip()
+
+
+def test_a_feed_waits_until_no_relay_without_feeds_is_connected(stack: ExitStack, binary: str) -> None:
+    engine = Broker(stack, "redis")
+    relay = Relay(stack, binary, engine.url)
+    # This is all that the engine sees of an idle relay of 0.4.0.
+    old = Process(stack, [installed("redis-cli"), "-p", engine.port, "SSUBSCRIBE", "wrs:{revocations}"])
+    eventually(lambda: cli(engine, "PUBSUB", "SHARDNUMSUB", "wrs:{revocations}").split()[1] == "2", lambda: old.lines)
+    status, problem = relay.request("PUT", "feed:app", FEED)
+    assert (status, "older version" in json.dumps(problem)) == (503, True)
+    old.stop()
+    eventually(lambda: relay.request("PUT", "feed:app", FEED)[0] == 201, lambda: relay.lines)
