@@ -198,8 +198,7 @@ impl Problem {
     }
 
     pub(crate) fn shared_channel() -> Self {
-        let detail =
-            "A shared channel takes its settings from its namespace, and has no tokens or webhooks of its own.";
+        let detail = "A shared channel takes its settings from its namespace, and has no tokens of its own.";
         Problem::new(StatusCode::CONFLICT, detail).coded("shared-channel")
     }
 

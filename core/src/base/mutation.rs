@@ -232,6 +232,18 @@ faults! {
         AdvancesMarksBeforeStored, "marks advance before the feed has stored the records";
     }
 
+    /// Faults of webhooks on shared channels, with their descriptions.
+    OF_SHARED_WEBHOOKS {
+        EveryRelayDelivers, "every relay takes itself for the owner of a shared channel's webhooks";
+        TakesOverWebhooksAtOnce, "a new relay delivers before the others can know of it";
+        CallsWithoutRelayLease, "a relay retries a webhook's request after its lease in Redis has run out";
+        IgnoresLostClaim, "a relay continues a webhook although another one has claimed its position";
+        NeverClaimsAgain, "the owner does not resume its webhooks after it has lost their positions";
+        ForgetsSharedPosition, "a new owner starts a webhook from its first position";
+        ClearsReplacedWebhook, "a relay that has missed a version of a webhook deletes its position";
+        ExpiresChannelWithWebhooks, "a shared channel expires although it has webhooks";
+    }
+
     /// Faults of channel names and revocations, with their descriptions.
     OF_NAMES {
         UsesUnconfirmedName, "clients use a name before every node has applied its creation";

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use wrs_storage::protocol::{Batch, Cursor, Page};
 
+use super::positions::PositionMessage;
 use super::relay::{RelayRequest, RequestId, Responses};
 use super::rows::RowsMessage;
 use super::watch::WatchMessage;
@@ -89,6 +90,7 @@ pub(crate) enum HistoryMessage {
         channel: ChannelId,
     },
     Watch(WatchMessage),
+    Positions(PositionMessage),
 }
 
 /// To the shard that writes the records of a shared feed which the node owns.

@@ -34,6 +34,7 @@ pub(crate) mod named;
 pub(crate) mod operator;
 mod order;
 mod parts;
+pub(crate) mod positions;
 pub(crate) mod presence;
 pub(crate) mod relay;
 pub(crate) mod rights;

@@ -5,7 +5,7 @@ use super::parked::ParkedRequests;
 use super::request::{HttpRequest, authenticate, authorize, require_api_token, shutting_down};
 use crate::api::problem::Problem;
 use crate::api::route::ChannelCall;
-use crate::api::{Answer, Posted, RETRY_AFTER};
+use crate::api::{Answer, HookCall, Posted, RETRY_AFTER};
 use crate::auth::admission::Credentials;
 use crate::auth::grant::{Denied, Intent};
 use crate::broker::Broker;
@@ -72,6 +72,10 @@ pub(super) fn creates_queue(broker: &Broker, name: &ChannelName) -> bool {
         .is_some_and(|namespace| namespace.settings.pattern == Some(Pattern::WorkQueue))
 }
 
+fn is_shared(broker: &Broker, name: &ChannelName) -> bool {
+    broker.namespaces().get(name.namespace()).is_some_and(|namespace| namespace.settings.shared)
+}
+
 /// Returns `None` if the request is parked until the channel can be used, or if `adapter` awaits its receipt.
 pub(super) fn serve(
     io: &mut Io,
@@ -88,6 +92,12 @@ pub(super) fn serve(
         ChannelCall::Get => (Some(Intent::Describe), false),
         // Only `WRS_AUTH_RESOURCES` guards a deletion.
         ChannelCall::Delete | ChannelCall::DeleteByGet => (None, false),
+        // Other relays may be using a shared channel.
+        ChannelCall::Hooks(HookCall::Create | HookCall::List)
+            if is_shared(io.broker, &name) && require_api_token(io.cx.config, request).is_ok() =>
+        {
+            (None, true)
+        }
         // Management also accepts the API token in the body.
         _ if require_api_token(io.cx.config, request).is_ok() => (None, false),
         _ => (Some(Intent::Manage), false),

@@ -14,8 +14,8 @@ use ::http::StatusCode;
 use super::adapter::{Adapter, NodeEvent};
 use super::io::Io;
 use super::request::{
-    HttpRequest, authorize, change_unconfirmed, channel, check_disk, is_queue, owner_unreachable, refuse_shared,
-    require_api_token, require_tasks, wall_clock,
+    HttpRequest, authorize, change_unconfirmed, channel, check_disk, is_queue, owner_unreachable, require_api_token,
+    require_tasks, wall_clock,
 };
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
@@ -36,6 +36,9 @@ pub(super) const ID: AdapterId = AdapterId(5);
 
 const EXPIRES_WITH_CHANNEL: &str = "This channel expires when it is unused, and its webhooks are deleted with it. Set its \"timeout\" \
                                     to -1, or put the webhook on a feed.";
+
+const SHARED_LIMIT: &str = "Apart from feeds, at most 1,000 shared channels can have webhooks, with up to 256 KiB of settings each. \
+                            Delete some, or put the webhook on a feed.";
 
 /// How long the cluster and the primary may take for their steps.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -110,7 +113,6 @@ impl WebhookApi {
         call: HookCall,
     ) -> Result<(), Problem> {
         let grant = authorize(io.broker, request.head, channel_id, Intent::Manage)?;
-        refuse_shared(io.broker, channel_id)?;
         let is_queue = is_queue(io.broker, channel_id);
         match call {
             HookCall::Replay(_) if is_queue => return Err(Problem::work_queue()),
@@ -168,7 +170,8 @@ impl WebhookApi {
         if needs_challenge && !io.broker.can_call_url() {
             return Err(Problem::unavailable("Too many webhook requests are in progress. Retry later.", RETRY_AFTER));
         }
-        if call == HookCall::Create && io.broker.catalogue().is(channel_id, |it| it.timeout_ms.is_some()) {
+        if call == HookCall::Create && io.broker.catalogue().is(channel_id, |it| it.timeout_ms.is_some() && !it.shared)
+        {
             io.transport.response_options().add_warning(request.conn(), EXPIRES_WITH_CHANNEL.to_owned());
         }
         let tag = Tag { adapter: ID, key: io.broker.next_key(&mut io.cx) };
@@ -278,12 +281,22 @@ impl Pending {
                               and \"format\". Retry after all nodes have been upgraded.";
                 return Some(Err(Problem::unavailable(detail, RETRY_AFTER)));
             }
-            (Notification::Changed(outcome), _) => return Some(Err(failure(outcome, self.hook.as_deref()))),
             (Notification::NotDefined(error), _) => return Some(Err(error.into())),
+            (Notification::Changed(Outcome::Full), _) if self.has_reached_shared_limit(io) => {
+                return Some(Err(Problem::new(StatusCode::CONFLICT, SHARED_LIMIT).coded("shared-channel")));
+            }
+            (Notification::Changed(outcome), _) => return Some(Err(failure(outcome, self.hook.as_deref()))),
             (Notification::Webhooks(states), _) => return Some(self.response(io, &states)),
             (other, stage) => debug_assert!(false, "{other:?} is no response to {stage:?}"),
         }
         None
+    }
+
+    /// Whether a change was refused by a limit of the engine, and not by the number of the channel's webhooks.
+    fn has_reached_shared_limit(&self, io: &Io) -> bool {
+        let (catalogue, channel) = (io.broker.catalogue(), self.grant.channel());
+        let has_room = self.call != HookCall::Create || catalogue.hooks().of(channel).count() < HOOKS_PER_CHANNEL_MAX;
+        has_room && catalogue.is(channel, |it| it.shared)
     }
 
     fn response(&self, io: &Io, states: &[HookState]) -> Result<Answer, Problem> {

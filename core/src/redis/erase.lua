@@ -1,5 +1,9 @@
--- Erases a history, and returns whether it existed. Its idempotency keys expire, and match no later history.
-local key = KEYS[1]
+-- Erases a history with the positions of its webhooks, and returns whether it existed.
+-- Its idempotency keys expire, and match no later history.
+local key, positions = KEYS[1], KEYS[2]
+if redis.acl_check_cmd('UNLINK', positions) then
+  redis.call('UNLINK', positions)
+end
 if redis.call('LLEN', key) == 0 then
   return 0
 end

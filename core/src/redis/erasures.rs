@@ -3,6 +3,7 @@
 use super::context::Context;
 use super::part::Part;
 use super::port::{Failure, Port};
+use super::positions;
 use super::queue::Queued;
 use super::request::Erase;
 use super::scripts::{Call, Reply, Script};
@@ -34,7 +35,10 @@ impl Part for Erasures {
 
     fn build(&mut self, cx: &mut Context, job: &mut Self::Job) -> Option<Call> {
         let name = &job.request.name;
-        let keys: Vec<_> = [cx.scripts.history_key(name)].into_iter().chain(cx.scripts.wildcard_keys(name)).collect();
+        let keys: Vec<_> = [cx.scripts.history_key(name), positions::key(cx, name)]
+            .into_iter()
+            .chain(cx.scripts.wildcard_keys(name))
+            .collect();
         Some(ERASE.call(&keys.iter().map(String::as_str).collect::<Vec<_>>()))
     }
 

@@ -152,6 +152,7 @@ impl Link {
             Content::Watch(WatchRequest::Read(namespace, ticket, read)) => {
                 self.parts.wildcards.read(cx, shard, &namespace, ticket, read)
             }
+            Content::Positions(name, request) => self.parts.positions.push(cx, shard, name, request),
             Content::Credit(bytes) => cx.outbox.credit(shard, bytes),
             Content::Rows(request) => self.parts.rows.push(cx, shard, request),
             Content::Define(request) => self.parts.definitions.push(cx, Queued { shard, since: now, request }),

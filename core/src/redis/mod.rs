@@ -15,6 +15,7 @@
 //! | `definitions` | the engine's shared feeds and webhooks, and this node's copy |
 //! | `hash_copy` | how revocations and definitions are loaded and written back |
 //! | `marks` | the messages that wait for the shared feeds |
+//! | `positions` | how far webhooks have got |
 //! | `scripts` | the calls and their replies |
 
 mod channel;
@@ -34,6 +35,7 @@ mod outbox;
 mod part;
 mod parts;
 mod port;
+mod positions;
 mod primary;
 mod queue;
 mod reads;

@@ -5,6 +5,7 @@ use super::erasures::Erasures;
 use super::leases::Renewal;
 use super::marks::Marks;
 use super::part::AnyPart;
+use super::positions::Positions;
 use super::requests::Requests;
 use super::rows::Rows;
 use super::wildcards::Wildcards;
@@ -38,4 +39,5 @@ parts! {
     rows: Rows,
     definitions: DefinitionSync,
     marks: Marks,
+    positions: Positions,
 }

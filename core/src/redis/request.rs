@@ -13,6 +13,7 @@ use crate::model::definition::Edit;
 use crate::model::feed::FeedKey;
 use crate::model::revocations::Revocation;
 use crate::peer_message::engine::FollowId;
+use crate::peer_message::positions::PositionRequest;
 use crate::peer_message::relay::{Recipients, RelayRequest, RelayResponse, RequestId};
 use crate::peer_message::watch::WatchRequest;
 
@@ -94,6 +95,7 @@ pub(crate) enum Content {
     Rows(RowsRequest),
     Define(Define),
     Backlog(FeedKey, BacklogRequest),
+    Positions(ChannelName, PositionRequest),
     Revoke(Revoke),
     /// The shard has applied the last update of the revocations.
     RevocationsApplied,

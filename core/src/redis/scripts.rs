@@ -253,29 +253,27 @@ impl Scripts {
         self.revocations("revoke", [user.to_string(), known].into_iter().chain(times))
     }
 
-    fn start(&mut self, is_append: bool, history: &History, digests: &[u128], marks: Vec<String>) -> Call {
+    fn start(&mut self, is_append: bool, history: &History, digests: &[u128], further: Vec<String>) -> Call {
         let (key, limits) = (self.history_key(&history.name), history.limits);
-        let sets = if is_append { self.wildcard_keys(&history.name) } else { Vec::new() };
         let hash = if is_append { &self.append } else { &self.read };
-        let mut call = Call::of(&["EVALSHA", hash, &(1 + digests.len() + marks.len() + sets.len()).to_string(), &key]);
+        let mut call = Call::of(&["EVALSHA", hash, &(1 + digests.len() + further.len()).to_string(), &key]);
         call.add(digests.iter().map(|digest| format!("{key}:{digest:032x}")));
-        call.add(marks);
-        call.add(sets);
+        call.add(further);
         let numbers = [limits.size, limits.bytes, limits.ttl_ms, limits.ttl_ms.max(EXPIRY_MS_MIN)];
         call.add(numbers.map(|number| number.min(NUMBER_MAX)));
         call.add([self.random.below(LOG_IDS)]);
         call
     }
 
-    /// `marks` are the hashes in which the history gets a mark.
+    /// `further` are the hashes in which the history gets a mark, and then its [`Scripts::wildcard_keys`].
     pub(super) fn append<'a>(
         &mut self,
         history: &History,
-        marks: Vec<String>,
+        further: Vec<String>,
         appends: impl Iterator<Item = &'a Append> + Clone,
     ) -> Call {
         let digests: Vec<u128> = appends.clone().filter_map(|append| append.key).collect();
-        let (mut call, mut last_key) = (self.start(true, history, &digests, marks), 1);
+        let (mut call, mut last_key) = (self.start(true, history, &digests, further), 1);
         for Append { publisher, key, frames, .. } in appends {
             last_key += usize::from(key.is_some());
             call.add([key.map_or(0, |_| last_key), has_end(frames).into(), frame::count(frames)]);

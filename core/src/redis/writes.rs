@@ -93,8 +93,13 @@ impl Writes {
             }
             let Some(newest) = appends.last() else { continue };
             let feeds = cx.definitions.feeds_of(&name).into_iter();
-            let marks = feeds.map(|feed| marks::hash_beside(cx, feed, cx.scripts.history_tag(&name))).collect();
-            let call = cx.scripts.append(&newest.request.history, marks, appends.iter().map(|append| &append.request));
+            let mut keys: Vec<_> =
+                feeds.map(|feed| marks::hash_beside(cx, feed, cx.scripts.history_tag(&name))).collect();
+            // Wildcards do not match feeds.
+            if !cx.definitions.is_feed(&name) {
+                keys.extend(cx.scripts.wildcard_keys(&name));
+            }
+            let call = cx.scripts.append(&newest.request.history, keys, appends.iter().map(|append| &append.request));
             pipeline.add(call, route.asks());
             sent.push(SentAppends { name, route, appends });
         }

@@ -8,6 +8,7 @@ use crate::base::allowance::next_iteration;
 use crate::base::id::ChannelId;
 use crate::base::time::{Time, earlier};
 use crate::broker::bus::{Bus, Timer};
+use crate::broker::store;
 
 /// The pause before an idle channel is checked again that the cluster has failed to delete.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -105,6 +106,7 @@ pub(in crate::broker) fn start(bus: &mut Bus, channel: ChannelId) {
 pub(in crate::broker) fn check(bus: &mut Bus, channel: ChannelId, at: Time, active: Time) -> bool {
     let Some(timeout) = bus.catalogue.get(channel).and_then(|entry| entry.channel.timeout_ms) else { return false };
     let timeout = if bus.catalogue.name_of(channel).is_some() { timeout.max(NAMED_TIMEOUT_MS_MIN) } else { timeout };
+    let active = if store::is_kept_by_webhooks(bus.catalogue, channel) { bus.now } else { active };
     let deadline = active + Duration::from_millis(timeout);
     if deadline > at {
         set_timer(bus, channel, Some(deadline).filter(|deadline| *deadline < Time::MAX));

@@ -15,7 +15,7 @@ use crate::base::time::Time;
 use crate::model::storage::StorageError;
 use crate::peer_message::wildcards::Value;
 use crate::peer_message::{Page, Ticket};
-use crate::webhook::{HookId, Mark};
+use crate::webhook::{HookId, LastTry, Mark};
 
 #[derive(Debug)]
 pub(in crate::broker) enum StoreEvent {
@@ -52,18 +52,49 @@ pub(in crate::broker) struct Offset {
     pub(in crate::broker) wait: Option<(Time, u16)>,
 }
 
+/// The result of a consumer's last request, and when it tries again.
+#[derive(Debug, Default)]
+pub(in crate::broker) struct Status {
+    pub(in crate::broker) last: LastTry,
+    pub(in crate::broker) next_try: Option<Time>,
+}
+
+#[derive(Debug)]
+pub(in crate::broker) struct Progress {
+    /// It has finished the messages up to this cursor.
+    pub(in crate::broker) at: Cursor,
+    pub(in crate::broker) status: Status,
+}
+
+/// Which messages a history has.
+#[derive(Debug)]
+pub(in crate::broker) struct Extent {
+    /// The offset of the oldest one.
+    pub(in crate::broker) first: u64,
+    pub(in crate::broker) end: Cursor,
+    /// The progress of the consumers that may run elsewhere.
+    pub(in crate::broker) consumers: BTreeMap<HookId, Progress>,
+}
+
+impl Extent {
+    /// That of a history whose consumers run on this shard.
+    pub(in crate::broker) fn new((first, end): (u64, Cursor)) -> Self {
+        Extent { first, end, consumers: BTreeMap::new() }
+    }
+}
+
 /// For the consumers of a channel. Each ticket is that of the request.
 #[derive(Debug)]
 pub(in crate::broker) enum ConsumerEvent {
     Offsets(Ticket, BTreeMap<HookId, Offset>),
-    /// The channel's store keeps no offsets.
-    Unsupported,
+    /// They must stop and be released, because they may run elsewhere.
+    Revoked(Ticket),
     Page(HookId, Box<Page>),
     OffsetStored(HookId, Ticket),
     /// The history may have messages up to this offset.
     Advanced(u64),
-    /// The offset of the oldest message and the end of the history, for the query of another shard.
-    Extent(Place, Ticket, Option<(u64, Cursor)>),
+    /// For the query of another shard.
+    Extent(Place, Ticket, Option<Extent>),
 }
 
 /// For the wildcards of a shard.

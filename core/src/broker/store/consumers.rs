@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use super::{HistoryStore, Kind};
+use super::{HistoryStore, Kind, Redis};
 use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::ShardAddr;
-use crate::broker::history::event::{ConsumerEvent, Offset, StoreEvent};
+use crate::broker::history::event::{ConsumerEvent, Offset, Status, StoreEvent};
+use crate::peer_message::positions::Claim;
 use crate::peer_message::{Ticket, Wanted};
 use crate::webhook::HookId;
 
@@ -41,6 +42,10 @@ impl Consumers {
         self.0.get(&channel).is_some_and(|consumed| consumed.since <= ticket)
     }
 
+    fn claim(&self, channel: ChannelId) -> Option<Claim> {
+        Some(Claim { channel, ticket: self.0.get(&channel)?.since.0 })
+    }
+
     /// The request with which a consumer is storing its offset.
     pub(super) fn storing(&self, channel: ChannelId, consumer: HookId) -> Option<Ticket> {
         match self.0.get(&channel)?.pending.get(&consumer)? {
@@ -53,19 +58,55 @@ impl Consumers {
 impl HistoryStore {
     /// Whether this shard runs a channel's consumers in the current epoch. Each delivery also needs the lease.
     pub(in crate::broker) fn may_deliver(&self, bus: &Bus, channel: ChannelId) -> bool {
-        bus.membership().is_owner(channel) && bus.is_current(bus.epoch())
+        let is_owner = match Kind::of(bus.catalogue, channel) {
+            Kind::Memory | Kind::Disk => bus.membership().is_owner(channel),
+            Kind::Redis => self.redis.may_deliver(bus, channel),
+        };
+        is_owner && bus.is_current(bus.epoch())
+    }
+
+    /// Whether no other node can have taken over a channel's consumers because this one seemed to have failed.
+    pub(in crate::broker) fn has_lease(&self, bus: &Bus, channel: ChannelId) -> bool {
+        bus.router.may_decide(bus.now)
+            && match Kind::of(bus.catalogue, channel) {
+                Kind::Memory | Kind::Disk => true,
+                Kind::Redis => bus.leases().is_held(bus.now) || mutant!(CallsWithoutRelayLease),
+            }
+    }
+
+    /// The node has renewed its lease in Redis, so the owners of shared channels may have changed.
+    pub(super) fn review_consumers(&mut self, bus: &mut Bus) {
+        let Some(is_new_term) = self.redis.review_standing(bus) else { return };
+        let (catalogue, mut unserved) = (bus.catalogue, None);
+        for channel in catalogue.hooks().channels(None).filter(|it| Kind::of(catalogue, *it) == Kind::Redis) {
+            let (consumed, may_deliver) = (self.consumers.0.get(&channel), self.may_deliver(bus, channel));
+            if let Some(consumed) = consumed.filter(|_| is_new_term || !may_deliver) {
+                bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::Revoked(consumed.since)));
+            }
+            if may_deliver && (is_new_term || consumed.is_none()) {
+                unserved = Some(channel);
+                bus.report_store(StoreEvent::MayDeliver(channel));
+            }
+        }
+        if let Some(channel) = unserved {
+            Redis::warn_without_webhooks(bus, channel);
+        }
     }
 
     /// Starts to serve a channel's consumers. Returns whether [`ConsumerEvent::Offsets`] has been reported. If the store is not ready
     /// for that, call this again after [`StoreEvent::MayDeliver`].
     pub(in crate::broker) fn consume(&mut self, bus: &mut Bus, channel: ChannelId) -> bool {
         let is_new = !self.consumers.has(channel);
+        // Queries reach every relay.
+        if is_new && Kind::of(bus.catalogue, channel) == Kind::Redis && !self.may_deliver(bus, channel) {
+            return false;
+        }
         let new = || Consumed { since: bus.next_ticket(), has_offsets: false, pending: BTreeMap::new() };
         let &mut Consumed { since, has_offsets, .. } = self.consumers.0.entry(channel).or_insert_with(new);
         match Kind::of(bus.catalogue, channel) {
             Kind::Memory if !has_offsets => self.memory.list_offsets(bus, channel, since),
             Kind::Disk if is_new => self.disk.list_offsets(bus, channel, since),
-            Kind::Redis if is_new => bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::Unsupported)),
+            Kind::Redis if is_new => Redis::claim_offsets(bus, channel, since),
             Kind::Memory | Kind::Disk | Kind::Redis => {}
         }
         has_offsets
@@ -95,7 +136,7 @@ impl HistoryStore {
         match Kind::of(bus.catalogue, channel) {
             Kind::Memory => self.memory.read_next(bus, (channel, consumer), ticket, wanted),
             Kind::Disk => self.disk.read_next(bus, (channel, consumer), ticket, wanted),
-            Kind::Redis => debug_assert!(false, "Redis has reported no offsets"),
+            Kind::Redis => self.redis.read_next(bus, (channel, consumer), ticket, wanted),
         }
     }
 
@@ -112,7 +153,17 @@ impl HistoryStore {
         match Kind::of(bus.catalogue, channel) {
             Kind::Memory => self.memory.store_offset(bus, (channel, consumer), ticket, offset),
             Kind::Disk => self.disk.store_offset(bus, (channel, consumer), ticket, Some(offset)),
-            Kind::Redis => debug_assert!(false, "Redis has reported no offsets"),
+            Kind::Redis => {
+                Redis::store_offset(bus, Claim { channel, ticket: consumed.since.0 }, consumer, ticket, offset)
+            }
+        }
+    }
+
+    /// Records a consumer's status if a query can reach a node that does not run it.
+    pub(in crate::broker) fn set_status(&self, bus: &mut Bus, channel: ChannelId, consumer: HookId, status: Status) {
+        match (Kind::of(bus.catalogue, channel), self.consumers.claim(channel)) {
+            (Kind::Redis, Some(claim)) => Redis::store_status(bus, claim, consumer, status),
+            (Kind::Memory | Kind::Disk | Kind::Redis, _) => {}
         }
     }
 
@@ -126,6 +177,12 @@ impl HistoryStore {
                 let ticket = bus.next_ticket();
                 self.disk.store_offset(bus, (channel, consumer), ticket, None);
             }
+            Kind::Redis if exists && self.redis.may_deliver(bus, channel) => Redis::warn_without_webhooks(bus, channel),
+            Kind::Redis if !exists => {
+                if let Some(claim) = self.consumers.claim(channel) {
+                    Redis::remove_offset(bus, claim, consumer);
+                }
+            }
             Kind::Disk | Kind::Redis => {}
         }
     }
@@ -135,7 +192,7 @@ impl HistoryStore {
         match Kind::of(bus.catalogue, channel) {
             Kind::Memory => self.memory.query_extent(bus, channel, to, ticket),
             Kind::Disk => self.disk.query_extent(bus, channel, to, ticket),
-            Kind::Redis => bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::Extent(to, ticket, None))),
+            Kind::Redis => self.redis.query_extent(bus, channel, to, ticket),
         }
     }
 
@@ -156,7 +213,8 @@ impl HistoryStore {
                 }
                 return true;
             }
-            ConsumerEvent::Unsupported | ConsumerEvent::Advanced(_) | ConsumerEvent::Extent(..) => return true,
+            ConsumerEvent::Revoked(ticket) => return ticket == consumed.since,
+            ConsumerEvent::Advanced(_) | ConsumerEvent::Extent(..) => return true,
         };
         consumed.pending.get(&consumer) == Some(&response) && consumed.pending.remove(&consumer).is_some()
     }

@@ -136,6 +136,7 @@ impl HistoryStore {
     pub(in crate::broker) fn on_leases(&mut self, bus: &mut Bus) {
         self.redis.release_withheld(bus);
         self.redis.watches_mut().release_withheld(bus);
+        self.review_consumers(bus);
     }
 
     /// Part of a log has passed through this shard.

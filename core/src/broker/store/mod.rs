@@ -19,6 +19,7 @@ mod disk;
 mod feeds;
 mod lifecycle;
 mod memory;
+mod offsets;
 mod redis;
 mod requests;
 mod wildcards;

@@ -11,6 +11,7 @@ use crate::control_plane::definition_codec;
 use crate::model::channel::Channel;
 use crate::model::definition::{Definition, Definitions};
 use crate::model::feed::FeedKey;
+use crate::webhook::HookId;
 
 /// Reads a value of the hash.
 pub(super) fn decode(name: &ChannelName, value: &[u8]) -> Option<Definition> {
@@ -61,11 +62,19 @@ impl DefinitionList {
         self.feeds.iter().map(|(name, channel)| (name, channel))
     }
 
+    pub(in crate::redis) fn is_feed(&self, name: &ChannelName) -> bool {
+        self.feeds().any(|(feed, _)| feed == name)
+    }
+
+    pub(in crate::redis) fn hooks(&self, name: &ChannelName) -> impl Iterator<Item = HookId> {
+        self.entries.get(name).into_iter().flat_map(|definition| definition.hooks.keys().copied())
+    }
+
     /// The feeds that collect the messages of a shared channel.
     pub(in crate::redis) fn feeds_of(&self, name: &ChannelName) -> BTreeSet<FeedKey> {
         let mut feeds = BTreeSet::new();
         // A feed is never a source.
-        if !self.feeds.is_empty() && self.feeds().all(|(feed, _)| feed != name) {
+        if !self.feeds.is_empty() && !self.is_feed(name) {
             self.sources.for_each_match(name.as_str(), |feed| _ = feeds.insert(*feed));
         }
         feeds

@@ -39,6 +39,7 @@ mod shared_feeds;
 mod shared_histories;
 mod shared_presence;
 mod shared_requests;
+mod shared_webhooks;
 mod shared_wildcards;
 mod signatures;
 mod slow;

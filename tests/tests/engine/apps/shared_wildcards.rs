@@ -124,6 +124,25 @@ fn a_snapshot_is_followed_by_the_messages_and_removals_of_all_relays() {
 }
 
 #[test]
+fn wildcards_do_not_match_a_shared_feed() {
+    let mut relays = start(Kind::Single);
+    relays.manage(
+        0,
+        "PUT",
+        "/channels/device:feed",
+        &json!({"pattern": "pub-sub", "history": true, "feed": {"channels": ["few:*"], "events": ["message"]}})
+            .to_string(),
+    );
+    let (mut socket, _) = snapshot(&mut relays, "device:*");
+    let mut reader = relays.socket(1, "/connect?channels=device:feed", API_TOKEN);
+    post(&mut relays, 0, "few:1", "v");
+    relays.wait(3 * SECOND);
+    assert_eq!(lines(&mut relays, &mut reader), ["open device:feed", "device:feed v"]);
+    assert_eq!(lines(&mut relays, &mut socket), [""; 0]);
+    assert_eq!(snapshot(&mut relays, "device:*").1, ["synced device:* false"]);
+}
+
+#[test]
 fn only_a_redis_cluster_moves_the_histories_of_a_namespace_with_wildcards() {
     on_each_engine(|kind| {
         let mut without = namespaces();

@@ -1,7 +1,7 @@
 //! Runs the same scenarios on each store of histories.
 //!
 //! A scenario is a test whose histories are in memory. [`on_stores`] runs it again with those histories in other stores. Redis has
-//! no feeds, webhooks, wildcards, scoped tokens or settings per channel, so the scenarios of those features list only [`Store::Disk`].
+//! no scoped tokens or settings per channel, so the scenarios of those features list only [`Store::Disk`].
 
 use std::cell::Cell;
 

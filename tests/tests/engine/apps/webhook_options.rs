@@ -40,9 +40,14 @@ fn message_count(call: &Call) -> usize {
 
 impl Rig {
     fn new(history_size: u64) -> Rig {
-        let mut app = App::start(&json!({}), &["WRS_HOOKS=true"]);
         let mut wanted = json!({"pattern": "pub-sub", "timeout": -1, "history": {"size": history_size, "ttl": "7d"}});
         choose_storage(&mut wanted);
+        // A shared channel has its settings from its namespace, and no token.
+        if wanted["shared"] == true {
+            let app = App::start(&json!({"room": wanted}), &["WRS_HOOKS=true"]);
+            return Rig { app, channel: "/channels/room:1".to_owned(), token: API_TOKEN.to_owned() };
+        }
+        let mut app = App::start(&json!({}), &["WRS_HOOKS=true"]);
         let created = body(&app.request("POST", "/channels", API_TOKEN, "", &wanted.to_string()));
         let channel = format!("/channels/{}", created["data"]["id"].as_str().unwrap());
         Rig { app, channel, token: created["token"].as_str().unwrap().to_owned() }
@@ -298,6 +303,20 @@ fn many_failing_webhooks_do_not_flood_the_log() {
     let call = rig.app.node.calls.pop_front().unwrap();
     rig.app.node.respond(&call, status(200));
     assert_eq!(rig.logged("webhook-lines-suppressed times=20").len(), 1);
+}
+
+#[test]
+fn webhooks_of_shared_channels_behave_in_the_same_way() {
+    on_stores(
+        &[Store::Redis],
+        &[
+            stored_credentials_do_not_follow_a_webhook_to_another_url,
+            the_raw_format_sends_each_message_as_a_signed_body,
+            the_raw_format_logs_a_gap_instead_of_sending_it,
+            a_batch_that_gets_413_is_halved_and_grows_again,
+            a_lowered_batch_size_applies_to_the_failing_request,
+        ],
+    );
 }
 
 #[test]

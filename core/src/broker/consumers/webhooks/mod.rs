@@ -12,13 +12,13 @@ use std::time::Duration;
 use bytes::BytesMut;
 
 use crate::base::allowance::is_overdue;
-use crate::base::cursor::{Cursor, Since};
+use crate::base::cursor::Since;
 use crate::base::id::ChannelId;
 use crate::broker::bus::calls::{Caller, Calls};
 use crate::broker::bus::control::{ControlRequests, Proposer};
 use crate::broker::bus::interface::{BrokerEvent, Notification, QueueEvent, ShardAddr, Tag};
 use crate::broker::bus::{Bus, Timer};
-use crate::broker::history::event::{ConsumerEvent, Offset};
+use crate::broker::history::event::{ConsumerEvent, Extent, Offset, Progress, Status};
 use crate::broker::history::page::{after, batches};
 use crate::broker::history::request::position_of;
 use crate::broker::history::stream_end::isolate_end;
@@ -67,6 +67,14 @@ fn is_queue(bus: &Bus, channel: ChannelId) -> bool {
 
 fn has_webhooks(bus: &Bus, channel: ChannelId) -> bool {
     bus.catalogue.hooks().of(channel).next().is_some()
+}
+
+fn status_of(delivery: &Delivery) -> Status {
+    let mut last = delivery.last.clone();
+    if let Some(reason) = &mut last.error {
+        reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
+    }
+    Status { last, next_try: delivery.next_try() }
 }
 
 fn send_query(bus: &mut Bus, channel: ChannelId, ticket: Ticket) {
@@ -137,7 +145,7 @@ impl Webhooks {
         let Some(mut last) = self.resuming else { return };
         let mut channels = bus.catalogue.hooks().channels(last);
         for channel in channels.by_ref().take(bus.step_size()) {
-            if bus.membership().is_owner(channel) {
+            if store.may_deliver(bus, channel) {
                 self.open(bus, store, channel);
             }
             last = Some(channel);
@@ -163,16 +171,7 @@ impl Webhooks {
                     self.start(bus, store, (channel, id), delivery);
                 }
             }
-            ConsumerEvent::Unsupported => {
-                for (id, _) in bus.catalogue.hooks().of(channel) {
-                    self.log.record(
-                        bus,
-                        channel,
-                        id,
-                        DeliveryEvent::Failed("the channel's store has no webhooks".to_owned()),
-                    );
-                }
-            }
+            ConsumerEvent::Revoked(_) => self.remove_channel(bus, store, channel),
             ConsumerEvent::Page(id, page) => self.advance(bus, store, (channel, id), Some(page)),
             ConsumerEvent::OffsetStored(id, _) => {
                 if let Some(delivery) = self.deliveries.get_mut(&(channel, id)) {
@@ -187,7 +186,7 @@ impl Webhooks {
                 }
             }
             ConsumerEvent::Extent(to, ticket, extent) => {
-                let states = extent.map(|(first, end)| self.states(bus, channel, first, end)).unwrap_or_default();
+                let states = extent.map(|extent| self.states(bus, channel, extent)).unwrap_or_default();
                 bus.send(Mail::HookStates { to, ticket, states });
             }
         }
@@ -293,7 +292,7 @@ impl Webhooks {
             return;
         };
         let Some(hook) = bus.catalogue.hooks().get(channel, id) else { return };
-        if !bus.router.may_decide(now) && !mutant!(CallsWithoutLease) {
+        if !store.has_lease(bus, channel) && !mutant!(CallsWithoutLease) {
             // Another node may be the owner by now.
             return bus.set_timer(&mut delivery.timer, Timer::Webhook(channel, id), Some(now + RECHECK_AFTER));
         }
@@ -354,10 +353,12 @@ impl Webhooks {
         };
         let Some(delivery) = self.deliveries.get_mut(&(channel, id)) else { return };
         delivery.call = None;
-        let (has_retry_after, previous_error) =
-            (matches!(result, Answered::Status(_, Some(_))), delivery.last.error.clone());
+        let (has_retry_after, previous) = (matches!(result, Answered::Status(_, Some(_))), delivery.last.clone());
         let step = delivery.answered(bus.now, millis, result, jitter);
-        if delivery.last.error != previous_error {
+        if delivery.last != previous || delivery.is_failing() {
+            store.set_status(bus, channel, id, status_of(delivery));
+        }
+        if delivery.last.error != previous.error {
             let event = delivery.last.error.clone().map_or(DeliveryEvent::Recovered, DeliveryEvent::Failed);
             self.log.record(bus, channel, id, event);
         }
@@ -449,18 +450,17 @@ impl Webhooks {
         }
     }
 
-    /// The state of the webhooks of a history that has the messages from the offset `first` to `end`.
-    fn states(&self, bus: &Bus, channel: ChannelId, first: u64, end: Cursor) -> Vec<HookState> {
+    /// The state of the webhooks of a history.
+    fn states(&self, bus: &Bus, channel: ChannelId, extent: Extent) -> Vec<HookState> {
+        let Extent { first, end, mut consumers } = extent;
         let stored = (end.offset + 1).saturating_sub(first);
         let state = |(id, hook): (HookId, &Hook)| {
-            let delivery = self.deliveries.get(&(channel, id));
-            let at = delivery.map_or(hook.start, |delivery| delivery.mark.at);
+            let own = self.deliveries.get(&(channel, id)).map(|it| Progress { at: it.mark.at, status: status_of(it) });
+            let Progress { at, status: Status { last, next_try } } =
+                consumers.remove(&id).or(own).unwrap_or(Progress { at: hook.start, status: Status::default() });
             let lag = if at.edition == end.edition { end.offset.saturating_sub(at.offset).min(stored) } else { stored };
-            let last = delivery.map(|delivery| delivery.last.clone()).unwrap_or_default();
-            let mut reason = last.error.unwrap_or_default();
-            reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
-            let next = delivery.and_then(Delivery::next_try);
-            let next_ms = next.map(|at| u64::try_from(at.since(bus.now).as_millis()).unwrap_or(u64::MAX));
+            let next_ms = next_try.map(|at| u64::try_from(at.since(bus.now).as_millis()).unwrap_or(u64::MAX));
+            let reason = last.error.unwrap_or_default();
             HookState { hook: id, at, lag, status: last.status.map(u64::from), reason, next_ms }
         };
         bus.catalogue.hooks().of(channel).map(state).collect()

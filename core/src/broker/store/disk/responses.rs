@@ -9,7 +9,7 @@ use super::{Disk, Query, Write, key_of};
 use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{Notification, Tag};
-use crate::broker::history::event::{ConsumerEvent, StoreEvent, WatchEvent};
+use crate::broker::history::event::{ConsumerEvent, Extent, StoreEvent, WatchEvent};
 use crate::broker::history::latest;
 use crate::broker::store::{convert, finish_append};
 use crate::model::storage::{StorageError, StorageResponse};
@@ -183,7 +183,7 @@ impl Disk {
                 StoreEvent::Consumer(channel, ConsumerEvent::Page(consumer, page))
             }
             (Query::Extent(channel, to, ticket), Response::Page { page, .. }) => {
-                let extent = (page.first, convert::cursor(page.end));
+                let extent = Extent::new((page.first, convert::cursor(page.end)));
                 StoreEvent::Consumer(channel, ConsumerEvent::Extent(to, ticket, Some(extent)))
             }
             (Query::Client(tag, key), Response::Tasks { tasks, .. }) => {

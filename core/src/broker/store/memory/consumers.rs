@@ -12,7 +12,7 @@ use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::ShardAddr;
-use crate::broker::history::event::{ConsumerEvent, Offset, StoreEvent};
+use crate::broker::history::event::{ConsumerEvent, Extent, Offset, StoreEvent};
 use crate::broker::history::page::StoredBatch;
 use crate::model::feed::FeedKey;
 use crate::peer_message::{Mail, MarkAt};
@@ -98,7 +98,7 @@ impl Memory {
             return queue.push(Mail::AskHooks { channel, epoch, from: to, ticket });
         }
         let extent = self.log(channel).map(|log| (log.first(), log.at(self.committed(channel).unwrap_or(0))));
-        bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::Extent(to, ticket, extent)));
+        bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::Extent(to, ticket, extent.map(Extent::new))));
     }
 
     /// Messages may have been committed.

@@ -3,6 +3,7 @@
 //! The link responds to every request once, and has all timeouts. No write is repeated.
 
 mod backlog;
+mod consumers;
 mod wildcards;
 mod withheld;
 
@@ -15,7 +16,8 @@ use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
 use crate::broker::bus::Bus;
 use crate::broker::history::NumberedBatch;
-use crate::broker::history::event::StoreEvent;
+use crate::broker::history::Place;
+use crate::broker::history::event::{ConsumerEvent, Extent, Progress, StoreEvent};
 use crate::broker::history::request::Read;
 use crate::model::feed::FeedKey;
 use crate::model::storage::StorageError;
@@ -23,13 +25,25 @@ use crate::peer_message::engine::{FollowId, HistoryMessage};
 use crate::peer_message::{Ticket, Wanted};
 use crate::redis::{self, Append, CREDIT_STEP, Content, History};
 use crate::telemetry::metrics::Counter;
+use crate::webhook::HookId;
+use consumers::Consumers;
 use wildcards::Watches;
 
 /// The most writes of one shard that may wait. The same limit applies to reads.
 const PENDING_MAX: usize = 1 << 16;
 
+/// Whom a page is for.
+#[derive(Debug)]
+enum Purpose {
+    Reader,
+    Consumer(HookId),
+    /// The query of a shard, with what it has read so far.
+    Extent(Place, Ticket, BTreeMap<HookId, Progress>),
+}
+
 #[derive(Debug)]
 struct PendingRead {
+    purpose: Purpose,
     history: History,
     persists: bool,
     /// What it has asked for, until that is adapted to a closed stream.
@@ -54,6 +68,7 @@ pub(super) struct Redis {
     withheld: BTreeMap<u64, PendingRead>,
     followed: BTreeMap<ChannelId, Followed>,
     watches: Watches,
+    consumers: Consumers,
     uncredited: usize,
     backlogs: BTreeMap<FeedKey, backlog::Backlog>,
 }
@@ -93,10 +108,27 @@ impl Redis {
 
     pub(super) fn read(&mut self, bus: &mut Bus, Read { channel, ticket, wanted, persists }: Read) {
         match history(bus, channel).filter(|_| persists || self.reads.len() < PENDING_MAX) {
-            Some(history) => {
-                self.send_read(bus, ticket.0, PendingRead { history, persists, wanted: Some(wanted), sent: wanted })
-            }
+            Some(history) => self.send_read(
+                bus,
+                ticket.0,
+                PendingRead { purpose: Purpose::Reader, history, persists, wanted: Some(wanted), sent: wanted },
+            ),
             None => bus.report_store(StoreEvent::ReadFailed(ticket, StorageError::EngineUnavailable)),
+        }
+    }
+
+    /// The read of a consumer waits through an outage.
+    fn read_for(
+        &mut self,
+        bus: &mut Bus,
+        channel: ChannelId,
+        Ticket(ticket): Ticket,
+        wanted: Wanted,
+        purpose: Purpose,
+    ) {
+        let persists = matches!(purpose, Purpose::Consumer(_));
+        if let Some(history) = history(bus, channel).filter(|_| persists || self.reads.len() < PENDING_MAX) {
+            self.send_read(bus, ticket, PendingRead { purpose, history, persists, wanted: None, sent: wanted });
         }
     }
 
@@ -137,11 +169,13 @@ impl Redis {
             HistoryMessage::ReadFailed { ticket } => self
                 .reads
                 .remove(&ticket)
+                .filter(|pending| matches!(pending.purpose, Purpose::Reader))
                 .map(|_| StoreEvent::ReadFailed(Ticket(ticket), StorageError::EngineUnavailable)),
             HistoryMessage::Live { channel, before, batch } => match self.followed.get(&channel) {
                 Some(followed) if bus.is_withheld(followed.name.namespace()) => self.interrupt(bus, channel),
                 followed => followed.map(|_| StoreEvent::Live(channel, convert::batch(before, batch))),
             },
+            HistoryMessage::Positions(message) => return self.on_positions(bus, message),
             HistoryMessage::Watch(message) => return self.watches.on_message(bus, message),
             HistoryMessage::Behind { channel } => {
                 self.followed.remove(&channel).map(|_| StoreEvent::Interrupted(channel))
@@ -172,7 +206,17 @@ impl Redis {
             self.send_read(bus, ticket, PendingRead { wanted: None, sent: wanted, ..pending });
             return None;
         }
-        bus.metrics().increase(Counter::EngineResets, u64::from(page.resume == Resume::Gap(None)));
-        Some(StoreEvent::Page(channel, Box::new(convert::page(Ticket(ticket), page, bus.now)), None))
+        let event = match pending.purpose {
+            Purpose::Reader => {
+                bus.metrics().increase(Counter::EngineResets, u64::from(page.resume == Resume::Gap(None)));
+                return Some(StoreEvent::Page(channel, Box::new(convert::page(Ticket(ticket), page, bus.now)), None));
+            }
+            Purpose::Consumer(id) => ConsumerEvent::Page(id, Box::new(convert::page(Ticket(ticket), page, bus.now))),
+            Purpose::Extent(to, query, consumers) => {
+                let extent = Extent { first: page.first, end: convert::cursor(page.end), consumers };
+                ConsumerEvent::Extent(to, query, Some(extent))
+            }
+        };
+        Some(StoreEvent::Consumer(channel, event))
     }
 }

@@ -1,0 +1,217 @@
+//! The requests of consumers to Redis, and which relay runs them.
+//!
+//! The leases select a channel's owner, where the channel's directory shard claims the positions. A later claim stops an earlier
+//! owner at its next position. The owner also stores each consumer's status, so that any relay can report it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use wrs_storage::protocol::{Blob, decode, encode};
+
+use super::{Purpose, Redis};
+use crate::base::cursor::Since;
+use crate::base::id::{ChannelId, NodeSession};
+use crate::base::time::Time;
+use crate::broker::bus::Bus;
+use crate::broker::bus::interface::ShardAddr;
+use crate::broker::history::event::{ConsumerEvent, Offset, Progress, Status, StoreEvent};
+use crate::broker::history::request::position_of;
+use crate::broker::store::offsets::{decode_offset, encode_offset};
+use crate::peer_message::positions::{Claim, Field, Fields, PositionMessage, PositionRequest};
+use crate::peer_message::{Ticket, Wanted};
+use crate::redis::Content;
+use crate::telemetry::event::Event;
+use crate::webhook::{Hook, HookId, LastTry};
+
+/// How long a node that joins others waits before it delivers. By then they have read the leases, and stopped what it takes over.
+const JOIN_WAIT: Duration = Duration::from_secs(2);
+/// The most queries for the status of consumers that may wait on a shard. A further one times out.
+const QUERIES_MAX: usize = 1_024;
+
+/// A webhook's status in Redis. This is a stored format.
+#[derive(Serialize, Deserialize)]
+struct StoredStatus {
+    /// That of the webhook.
+    version: u64,
+    status: Option<u16>,
+    error: Option<String>,
+    /// In milliseconds since 1970.
+    next_try: Option<u64>,
+}
+
+/// What decides which channels this node delivers.
+#[derive(Default, PartialEq, Eq, Debug)]
+struct Standing {
+    /// See [`Leases::term`](crate::model::leases::Leases::term).
+    term: u64,
+    nodes: Vec<NodeSession>,
+    may_deliver: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Consumers {
+    standing: Standing,
+    /// When the current term began.
+    joined: Time,
+    /// Whether a claim was lost since the last renewal of the lease.
+    has_lost_claim: bool,
+    /// Queries that wait for the positions, each with its sender's ticket.
+    queries: BTreeMap<u64, (ChannelId, ShardAddr, Ticket)>,
+}
+
+fn send(bus: &mut Bus, channel: ChannelId, request: PositionRequest) {
+    if let Some(name) = bus.catalogue.name_of(channel) {
+        bus.send_to_engine(Content::Positions(name.clone(), request));
+    }
+}
+
+fn decode_status(bus: &Bus, hook: &Hook, stored: &Bytes) -> Option<Status> {
+    let StoredStatus { version, status, error, next_try } = decode(stored)?;
+    let next_try = next_try.map(|at| bus.now + Duration::from_millis(at.saturating_sub(bus.millis())));
+    // A disabled webhook still shows why its requests failed.
+    (version == hook.version || hook.is_disabled)
+        .then(|| Status { last: LastTry { status, error }, next_try: next_try.filter(|_| !hook.is_disabled) })
+}
+
+fn decode_progress(bus: &Bus, channel: ChannelId, fields: &Fields) -> BTreeMap<HookId, Progress> {
+    let progress = |(id, hook): (HookId, &Hook)| {
+        let offset = fields.get(&Field::Position(id)).and_then(|it| decode_offset(bus, Some(hook), &Blob(it.clone())));
+        let mark = offset.and_then(|offset| offset.mark).filter(|mark| mark.turn == hook.turn);
+        let status = fields.get(&Field::Status(id)).and_then(|stored| decode_status(bus, hook, stored));
+        (id, Progress { at: mark.map_or(hook.start, |mark| mark.at), status: status.unwrap_or_default() })
+    };
+    bus.catalogue.hooks().of(channel).map(progress).collect()
+}
+
+fn decode_offsets(bus: &mut Bus, channel: ChannelId, fields: Fields) -> BTreeMap<HookId, Offset> {
+    let mut offsets = BTreeMap::new();
+    for (field, stored) in fields {
+        let Field::Position(id) = field else { continue };
+        let offset = decode_offset(bus, bus.catalogue.hooks().get(channel, id), &Blob(stored));
+        if offset.is_none() {
+            let reason = format!("the stored position of webhook {id} is malformed, so it starts over");
+            bus.report(Event::EngineError { reason, times: 1 });
+        }
+        offsets.insert(id, offset.unwrap_or_default());
+    }
+    offsets
+}
+
+impl Redis {
+    /// Whether this shard runs a channel's consumers. Each delivery also needs the lease.
+    pub(in crate::broker::store) fn may_deliver(&self, bus: &Bus, channel: ChannelId) -> bool {
+        let (leases, name) = (bus.leases(), bus.catalogue.name_of(channel));
+        self.consumers.standing.may_deliver
+            && bus.membership().is_directory(channel)
+            && (name.is_some_and(|name| leases.owner(name.as_str()) == leases.own()) || mutant!(EveryRelayDelivers))
+    }
+
+    /// The lease was renewed. If this shard may have gained or lost channels, it returns whether another node may have run all
+    /// of them meanwhile.
+    pub(in crate::broker::store) fn review_standing(&mut self, bus: &Bus) -> Option<bool> {
+        let (consumers, leases) = (&mut self.consumers, bus.leases());
+        let term = leases.term();
+        let is_new_term = term != consumers.standing.term;
+        if is_new_term {
+            consumers.joined = bus.now;
+        }
+        let has_waited = bus.now >= consumers.joined + JOIN_WAIT || mutant!(TakesOverWebhooksAtOnce);
+        let is_settled = has_waited || leases.nodes().len() == 1 || consumers.standing.may_deliver && !is_new_term;
+        let may_deliver = leases.own().is_some() && is_settled && !bus.common.lacks_definitions;
+        let standing = Standing { term, nodes: leases.nodes().to_vec(), may_deliver };
+        let has_changed = standing != consumers.standing;
+        consumers.standing = standing;
+        (std::mem::take(&mut consumers.has_lost_claim) || has_changed).then_some(is_new_term)
+    }
+
+    /// No other relay takes over from an owner that is configured not to deliver.
+    pub(in crate::broker::store) fn warn_without_webhooks(bus: &mut Bus, channel: ChannelId) {
+        if let Some(name) = bus.catalogue.name_of(channel).filter(|_| !bus.config.hooks) {
+            let reason = format!("the webhooks of {name} are not delivered, because this relay lacks WRS_HOOKS=true");
+            bus.report(Event::EngineError { reason, times: 1 });
+        }
+    }
+
+    pub(in crate::broker::store) fn claim_offsets(bus: &mut Bus, channel: ChannelId, Ticket(ticket): Ticket) {
+        send(bus, channel, PositionRequest::Claim(Claim { channel, ticket }));
+    }
+
+    pub(in crate::broker::store) fn read_next(
+        &mut self,
+        bus: &mut Bus,
+        (channel, consumer): (ChannelId, HookId),
+        ticket: Ticket,
+        wanted: Wanted,
+    ) {
+        self.read_for(bus, channel, ticket, Wanted { follow: true, ..wanted }, Purpose::Consumer(consumer));
+    }
+
+    pub(in crate::broker::store) fn store_offset(
+        bus: &mut Bus,
+        claim: Claim,
+        consumer: HookId,
+        Ticket(ticket): Ticket,
+        offset: Offset,
+    ) {
+        let hook = bus.catalogue.hooks().get(claim.channel, consumer);
+        let stored = hook.and_then(|hook| encode_offset(bus, hook, offset)).map(|it| it.0).unwrap_or_default();
+        send(bus, claim.channel, PositionRequest::Set(claim, Field::Position(consumer), stored, Some(ticket)));
+    }
+
+    pub(in crate::broker::store) fn store_status(bus: &mut Bus, claim: Claim, consumer: HookId, status: Status) {
+        let Some(&Hook { version, .. }) = bus.catalogue.hooks().get(claim.channel, consumer) else { return };
+        let next_try = status.next_try.map(|at| bus.millis() + at.since(bus.now).as_millis() as u64);
+        let stored = encode(&StoredStatus { version, status: status.last.status, error: status.last.error, next_try });
+        send(bus, claim.channel, PositionRequest::Set(claim, Field::Status(consumer), stored, None));
+    }
+
+    pub(in crate::broker::store) fn remove_offset(bus: &mut Bus, claim: Claim, consumer: HookId) {
+        if bus.catalogue.hooks().of(claim.channel).next().is_none() {
+            return send(bus, claim.channel, PositionRequest::Clear(claim));
+        }
+        for field in [Field::Position(consumer), Field::Status(consumer)] {
+            send(bus, claim.channel, PositionRequest::Set(claim, field, Bytes::new(), None));
+        }
+    }
+
+    /// The end is read after the positions, so that none is beyond it.
+    pub(in crate::broker::store) fn query_extent(
+        &mut self,
+        bus: &mut Bus,
+        channel: ChannelId,
+        to: ShardAddr,
+        of: Ticket,
+    ) {
+        if self.consumers.queries.len() < QUERIES_MAX && bus.catalogue.name_of(channel).is_some() {
+            let ticket = bus.next_ticket().0;
+            self.consumers.queries.insert(ticket, (channel, to, of));
+            send(bus, channel, PositionRequest::Query(ticket));
+        }
+    }
+
+    pub(super) fn on_positions(&mut self, bus: &mut Bus, message: PositionMessage) {
+        let (channel, event) = match message {
+            PositionMessage::Claimed(Claim { channel, ticket }, fields) => {
+                let fields = if mutant!(ForgetsSharedPosition) { Fields::new() } else { fields };
+                (channel, ConsumerEvent::Offsets(Ticket(ticket), decode_offsets(bus, channel, fields)))
+            }
+            PositionMessage::Stored(channel, consumer, ticket) => {
+                (channel, ConsumerEvent::OffsetStored(consumer, Ticket(ticket)))
+            }
+            PositionMessage::Lost(Claim { channel, ticket }) => {
+                self.consumers.has_lost_claim |= !mutant!(NeverClaimsAgain);
+                (channel, ConsumerEvent::Revoked(Ticket(ticket)))
+            }
+            PositionMessage::Fields(ticket, fields) => {
+                if let (Some((channel, to, of)), Some(fields)) = (self.consumers.queries.remove(&ticket), fields) {
+                    let purpose = Purpose::Extent(to, of, decode_progress(bus, channel, &fields));
+                    self.read_for(bus, channel, Ticket(ticket), position_of(Since::Now), purpose);
+                }
+                return;
+            }
+        };
+        bus.report_store(StoreEvent::Consumer(channel, event));
+    }
+}
