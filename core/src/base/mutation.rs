@@ -213,6 +213,13 @@ faults! {
         ListsBeforeOwnRows, "a request for a list overtakes the node's own changes";
         ListsLostRowsAsEmpty, "a request for a list does not wait for the nodes to restore a lost set";
         ShowsPresenceWithoutLease, "a relay that may have missed a recheck sends presence events";
+        OmitsEarlierSubscribers, "a new shared feed lacks the subscribers from before its creation";
+        TakesOverWithoutSweep, "a feed's new owner does not look for the rows of ended nodes";
+        SweepsFirstPageOnly, "a feed's owner checks only the first page of its rows";
+        VacatesEndedNodeAtOnce, "the subscribers of an ended node get no time to reconnect";
+        AnnouncesNoWriter, "a feed's owner does not learn of a node that stops within a second of its start";
+        LetsEmptyFeedRowsExpire, "the row set of a feed without subscribers expires, which causes a resync";
+        ListsUserFromPartOfRows, "a page of the occupancy shows a user's info from only some of the user's rows";
         IgnoresReturningMember, "a member whose row returns within 3 seconds still leaves";
     }
 

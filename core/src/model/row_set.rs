@@ -6,6 +6,7 @@
 
 use bytes::{Buf, BufMut, Bytes};
 
+use super::feed::FeedKey;
 use crate::base::id::{ClientId, NodeSession, ShardId};
 use crate::base::name::ChannelName;
 
@@ -18,12 +19,18 @@ const GENERATION_BYTES: usize = 5;
 pub(crate) enum RowSet {
     /// The key of a row is a user.
     Presence(ChannelName),
+    /// The key of a row is a source, the byte 1, and a user if there is one.
+    Occupancy(ChannelName, FeedKey),
 }
 
 impl RowSet {
     pub(crate) fn name(&self) -> &ChannelName {
-        let RowSet::Presence(name) = self;
+        let (RowSet::Presence(name) | RowSet::Occupancy(name, _)) = self;
         name
+    }
+
+    pub(crate) fn is_occupancy(&self) -> bool {
+        matches!(self, RowSet::Occupancy(..))
     }
 }
 

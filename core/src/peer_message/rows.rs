@@ -1,6 +1,7 @@
 //! The messages from the row sets in the engine's link to a shard. They never leave the node.
 
 use crate::base::id::ChannelId;
+use crate::model::feed::FeedKey;
 use crate::model::row_set::{RowPage, RowSet, StoredRow};
 
 /// What a message and each of its rows count towards the link's window in addition to their bytes.
@@ -12,6 +13,8 @@ pub(crate) enum RowsMessage {
     Changes { channel: ChannelId, sync_id: u64, rows: Vec<StoredRow>, is_complete: bool },
     /// The response to a request for a page. There is none if the engine is unavailable.
     Page { set: RowSet, ticket: u64, page: Option<RowPage> },
+    /// Changes of this node have added so many records to a feed.
+    Recorded(FeedKey, u64),
 }
 
 impl RowsMessage {

@@ -58,7 +58,8 @@ pub use check::{Check, Findings};
 pub use link::Link;
 pub(crate) use outbox::CREDIT_STEP;
 pub use request::Request;
-pub(crate) use request::{Append, Ask, BacklogRequest, Content, Define, Erase, History, Read, Revoke};
-pub(crate) use rows::{RowChange, RowsRequest};
+pub(crate) use request::{
+    Append, Ask, BacklogRequest, Content, Define, Erase, FeedHistory, History, Read, Revoke, RowChange, RowsRequest,
+};
 pub use scripts::{Call, Push, Reply};
 pub use topology::SessionId;

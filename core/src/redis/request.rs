@@ -5,13 +5,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use wrs_storage::protocol::{Publisher, Wanted};
 
-use super::rows::RowsRequest;
 use crate::base::id::{ChannelId, NodeSession, ShardId};
 use crate::base::name::ChannelName;
 use crate::model::channel::Retention;
 use crate::model::definition::Edit;
 use crate::model::feed::FeedKey;
 use crate::model::revocations::Revocation;
+use crate::model::row_set::RowSet;
 use crate::peer_message::engine::FollowId;
 use crate::peer_message::positions::PositionRequest;
 use crate::peer_message::relay::{Recipients, RelayRequest, RelayResponse, RequestId};
@@ -82,6 +82,38 @@ pub(crate) struct Ask {
 pub(crate) struct Erase {
     pub(crate) ticket: u64,
     pub(crate) name: ChannelName,
+}
+
+/// Where the records about a feed's occupancy go.
+#[derive(Debug)]
+pub(crate) struct FeedHistory {
+    pub(crate) history: History,
+    /// Whether it has `occupied` and `vacated`.
+    pub(crate) shows_sources: bool,
+}
+
+/// A row of the shard, or its removal.
+#[derive(Debug)]
+pub(crate) struct RowChange {
+    pub(crate) key: Bytes,
+    pub(crate) serial: u64,
+    pub(crate) value: Option<Bytes>,
+}
+
+#[derive(Debug)]
+pub(crate) enum RowsRequest {
+    /// Opens a set. The shard receives all its rows and then their changes, in messages that name the channel and `sync_id`.
+    Follow { set: RowSet, channel: ChannelId, sync_id: u64 },
+    /// Opens the set of a feed's occupancy, or replaces the feed's settings.
+    OpenFeed(RowSet, FeedHistory),
+    /// The shard must have opened the set.
+    Write(RowSet, Vec<RowChange>),
+    /// Removes the shard's rows too.
+    Close(RowSet),
+    /// Closes all sets of the shard.
+    CloseAll,
+    /// Asks for one page after a position, or for the first.
+    List { set: RowSet, ticket: u64, after: Option<Bytes>, limit: usize },
 }
 
 #[derive(Debug)]

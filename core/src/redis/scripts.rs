@@ -12,6 +12,7 @@ use crate::base::name::ChannelName;
 use crate::base::random::Random;
 use crate::codec::end::{has_end, is_end};
 use crate::codec::frame;
+use crate::model::channel::Retention;
 use crate::model::revocations::{REVOCATIONS_MAX, Revocation};
 use crate::model::storage::StorageError;
 
@@ -259,10 +260,15 @@ impl Scripts {
         let mut call = Call::of(&["EVALSHA", hash, &(1 + digests.len() + further.len()).to_string(), &key]);
         call.add(digests.iter().map(|digest| format!("{key}:{digest:032x}")));
         call.add(further);
+        self.add_limits(&mut call, limits);
+        call
+    }
+
+    /// Adds the arguments of `history.lua`.
+    pub(super) fn add_limits(&mut self, call: &mut Call, limits: Retention) {
         let numbers = [limits.size, limits.bytes, limits.ttl_ms, limits.ttl_ms.max(EXPIRY_MS_MIN)];
         call.add(numbers.map(|number| number.min(NUMBER_MAX)));
         call.add([self.random.below(LOG_IDS)]);
-        call
     }
 
     /// `further` are the hashes in which the history gets a mark, and then its [`Scripts::wildcard_keys`].

@@ -22,8 +22,10 @@ impl Broker {
                 let page = page.filter(|_| !bus.is_withheld(set.name().namespace()));
                 match set {
                     RowSet::Presence(_) => self.presence.on_page(bus, ticket, page),
+                    RowSet::Occupancy(..) => self.feeds.on_occupancy_page(bus, ticket, page),
                 }
             }
+            RowsMessage::Recorded(feed, records) => self.feeds.count_records(feed, records),
         }
     }
 }

@@ -7,6 +7,7 @@ use crate::broker::bus::Deferred;
 use crate::broker::bus::interface::{BrokerEvent, ControlRequest};
 use crate::context::Cx;
 use crate::peer_message::{Order, PeerId};
+use crate::redis::{Content, RowsRequest};
 
 impl Broker {
     pub(in crate::broker) fn on_lease(&mut self, cx: &mut Cx, until: Time) {
@@ -67,7 +68,11 @@ impl Broker {
         self.wildcards.on_epoch_ended(bus);
         self.imports.reset(bus, &mut self.retired);
         self.named.reset(&mut self.retired);
-        self.presence.reset(bus, &mut self.retired);
+        self.presence.reset(&mut self.retired);
+        // Presence and feeds have dropped their row sets.
+        if bus.config.engine.is_some() {
+            bus.send_to_engine(Content::Rows(RowsRequest::CloseAll));
+        }
         self.epochs.reset();
         self.status.clear_serving();
         bus.common.known_nodes.clear();

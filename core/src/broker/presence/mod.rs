@@ -358,8 +358,7 @@ impl Presence {
     }
 
     /// The node was evicted, and its clients are gone.
-    pub(super) fn reset(&mut self, bus: &mut Bus, retired: &mut Retired) {
-        Peers::close_all(bus);
+    pub(super) fn reset(&mut self, retired: &mut Retired) {
         retired.add_nested(std::mem::take(&mut self.channels), |(_, channel)| channel.connection_count());
         let unrouted = std::mem::take(&mut self.unrouted).into_keys().map(|lookup| (lookup, None)).collect();
         *self = Presence { timer: self.timer, unrouted, ..Presence::default() };

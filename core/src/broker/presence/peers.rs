@@ -175,11 +175,4 @@ impl Peers {
             Peers::Engine(set) => send(bus, RowsRequest::Close(set.clone())),
         }
     }
-
-    /// This shard has dropped all its lists, because the node was evicted from its cluster.
-    pub(super) fn close_all(bus: &mut Bus) {
-        if bus.config.engine.is_some() {
-            send(bus, RowsRequest::CloseAll);
-        }
-    }
 }

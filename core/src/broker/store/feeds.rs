@@ -3,7 +3,7 @@
 //! A feed takes them when it has room, and confirms each once it has stored the copy. A history in memory offers them on its
 //! primary. The partition offers all of its own on the feed's owner, and Redis on the node that its leases select.
 
-use super::{HistoryStore, Kind, memory};
+use super::{HistoryStore, Kind, StoredOccupancy, memory};
 use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
@@ -23,6 +23,14 @@ enum Source {
     Memory(ChannelId),
     Disk,
     Redis,
+}
+
+/// A feed's occupancy, if its store keeps that. Otherwise the shards of this cluster collect it.
+pub(in crate::broker) fn occupancy(bus: &Bus, feed: ChannelId) -> Option<StoredOccupancy> {
+    match Kind::of(bus.catalogue, feed) {
+        Kind::Memory | Kind::Disk => None,
+        Kind::Redis => StoredOccupancy::new(bus, feed),
+    }
 }
 
 impl HistoryStore {

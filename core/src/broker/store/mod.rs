@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | `requests` | `append`, `read`, `unfollow`, `describe`, `close_if_empty` | publishers, readers, statistics, eviction |
 //! | `consumers` | `consume`, `read_next`, `set_offset` | webhooks |
-//! | `feeds` | `backlog`, `confirm` | feeds |
+//! | `feeds` | `backlog`, `confirm`, `occupancy` | feeds |
 //! | `wildcards` | `watch`, `read_latest` | wildcards |
 //! | `lifecycle` | changes of the catalogue and the cluster, peer messages, timers | `broker/lifecycle`, `broker/dispatch` |
 //!
@@ -45,7 +45,8 @@ use memory::Memory;
 use redis::Redis;
 
 pub(crate) use disk::messages::address;
-pub(super) use feeds::SourceId;
+pub(super) use feeds::{SourceId, occupancy};
+pub(super) use redis::occupancy::StoredOccupancy;
 pub(super) use requests::*;
 
 /// The publisher of all records of feeds. No client has this key.

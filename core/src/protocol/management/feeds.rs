@@ -48,13 +48,6 @@ fn warn_about_sources(io: &mut Io, request: &HttpRequest, feed: &Feed) {
     }
 }
 
-fn refuse_shared_occupancy(feed: &Feed) -> Result<(), Problem> {
-    match feed.events.follows_subscribers() {
-        true => Err(conflict("A feed with shared sources can only collect the event \"message\".")),
-        false => Ok(()),
-    }
-}
-
 /// No relay knows whether the others use a shared feed.
 fn refuse_timeout(timeout_ms: Option<u64>) -> Result<(), Problem> {
     match timeout_ms {
@@ -81,7 +74,6 @@ pub(super) fn complete(
     if !has_shared_sources(io, &feed)? {
         return make_feed(settings, name, feed, has_timeout);
     }
-    refuse_shared_occupancy(&feed)?;
     let mut channel = make_feed(settings, name, feed, has_timeout)?;
     if channel.pattern != Pattern::PubSub {
         return Err(conflict(

@@ -7,6 +7,7 @@ use bytes::{Buf, Bytes};
 use crate::base::id::NodeSession;
 use crate::model::row_set::{RowSet, StoredRow};
 use crate::redis::context::Context;
+use crate::redis::request::FeedHistory;
 use crate::redis::scripts::{Call, Reply, Script};
 
 macro_rules! members {
@@ -21,6 +22,27 @@ macro_rules! members {
     };
 }
 
+/// The append script is a function here, with arguments of its own.
+macro_rules! occupancy {
+    ($first_line:literal) => {
+        Script::new(concat!(
+            $first_line,
+            include_str!("../replication.lua"),
+            include_str!("stamp.lua"),
+            include_str!("change.lua"),
+            "local function append(ARGV)\n",
+            include_str!("../watch.lua"),
+            include_str!("../history.lua"),
+            include_str!("../marks.lua"),
+            include_str!("../append.lua"),
+            "end\n",
+            include_str!("occupancy.lua")
+        ))
+    };
+}
+
+static ADD_OCCUPANTS: Script = occupancy!("#!lua\n");
+static REMOVE_OCCUPANTS: Script = occupancy!("#!lua flags=allow-oom\n");
 static ADD_MEMBERS: Script = members!("#!lua\n");
 static REMOVE_MEMBERS: Script = members!("#!lua flags=allow-oom\n");
 /// It declares no flags, so that it also runs on a primary that refuses writes.
@@ -35,9 +57,10 @@ pub(super) fn batch_rows(cx: &Context) -> usize {
     if cx.has_small_limits { 3 } else { 256 }
 }
 
-pub(super) fn tag<'a>(_cx: &'a Context, set: &'a RowSet) -> &'a str {
+pub(super) fn tag<'a>(cx: &'a Context, set: &'a RowSet) -> &'a str {
     match set {
         RowSet::Presence(name) => name.as_str(),
+        RowSet::Occupancy(name, _) => cx.scripts.history_tag(name),
     }
 }
 
@@ -45,6 +68,7 @@ pub(super) fn tag<'a>(_cx: &'a Context, set: &'a RowSet) -> &'a str {
 pub(super) fn key(cx: &Context, set: &RowSet) -> String {
     match set {
         RowSet::Presence(name) => cx.scripts.key(name.as_str()) + ":rows",
+        RowSet::Occupancy(name, feed) => format!("{}:rows:{:016x}", cx.scripts.history_key(name), feed.0),
     }
 }
 
@@ -62,6 +86,11 @@ impl Changes {
         self.own.iter().filter(|row| row.value().is_some()).count()
     }
 
+    /// A full engine accepts a call that adds no row.
+    fn script(&self, add: &'static Script, remove: &'static Script) -> &'static Script {
+        if self.additions() > 0 || mutant!(RemovesNoRowsWhenFull) { add } else { remove }
+    }
+
     fn add_to(&self, call: &mut Call) {
         let own = self.own.iter().map(|row| (if row.value().is_some() { b"+" } else { b"-" }, row));
         for (kind, row) in own.chain(self.ended.iter().map(|row| (b"!", row))) {
@@ -70,13 +99,35 @@ impl Changes {
     }
 }
 
-/// A full engine accepts the call if it adds no row.
 pub(super) fn write_members(cx: &Context, set: &RowSet, node: NodeSession, changes: &Changes) -> Call {
-    let is_removal = changes.additions() == 0 && !mutant!(RemovesNoRowsWhenFull);
-    let mut call = if is_removal { &REMOVE_MEMBERS } else { &ADD_MEMBERS }.call(&[&key(cx, set)]);
+    let mut call = changes.script(&ADD_MEMBERS, &REMOVE_MEMBERS).call(&[&key(cx, set)]);
     call.add_bytes(node.0.to_be_bytes());
     changes.add_to(&mut call);
     call
+}
+
+/// With `announces`, the other nodes get a [`Notification::Writer`].
+pub(super) fn write_occupants(
+    cx: &mut Context,
+    (set, feed): (&RowSet, &FeedHistory),
+    node: NodeSession,
+    announces: bool,
+    changes: &Changes,
+) -> Call {
+    let keys = [vec![cx.scripts.history_key(set.name()), key(cx, set)], cx.scripts.wildcard_keys(set.name())].concat();
+    let keys: Vec<_> = keys.iter().map(String::as_str).collect();
+    let mut call = changes.script(&ADD_OCCUPANTS, &REMOVE_OCCUPANTS).call(&keys);
+    cx.scripts.add_limits(&mut call, feed.history.limits);
+    call.add_bytes(node.0.to_be_bytes());
+    call.add([announces, feed.shows_sources].map(u8::from));
+    changes.add_to(&mut call);
+    call
+}
+
+/// Returns whether a write has reset the set, and how many records it has added to a feed.
+pub(super) fn decode_written(reply: &Reply) -> Option<(bool, u64)> {
+    let [was_reset, records] = reply.items()? else { return None };
+    Some((was_reset.number()? == 1, records.number()?))
 }
 
 pub(super) fn read(cx: &Context, set: &RowSet, after: &[u8], limit: usize) -> Call {
@@ -120,11 +171,14 @@ pub(super) enum Notification {
     Reset(NodeSession),
     /// A read has found no valid set.
     Missing,
+    /// This node may have rows from now on.
+    Writer(NodeSession),
 }
 
 pub(super) fn decode_notification(mut payload: &[u8]) -> Option<Notification> {
     match payload.try_get_u8().ok()? {
         b'R' => Some(Notification::Reset(NodeSession(payload.try_get_u64().ok()?))),
+        b'N' => Some(Notification::Writer(NodeSession(payload.try_get_u64().ok()?))),
         b'M' => Some(Notification::Missing),
         b'C' => {
             let mut rows = Vec::new();

@@ -14,17 +14,18 @@ local function open_rows(rows, node)
   return is_reset
 end
 
--- Returns the row or the id that describes the change, or nothing if it was void.
+-- Returns the row or the id that describes the change, or nothing if it was void, and whether a row with its id was removed.
 local function apply(rows, change)
   local kind, row = string.sub(change, 1, 1), string.sub(change, 2)
   local id = string.sub(row, 1, string.find(row, '\0', 1, true) + CLIENT_BYTES)
   if kind == '!' then
-    return redis.call('ZREMRANGEBYLEX', rows, '[' .. row, '[' .. row) > 0 and id
+    local has_removed = redis.call('ZREMRANGEBYLEX', rows, '[' .. row, '[' .. row) > 0
+    return has_removed and id, has_removed
   end
-  redis.call('ZREMRANGEBYLEX', rows, '[' .. id, '(' .. id .. '\255')
+  local has_removed = redis.call('ZREMRANGEBYLEX', rows, '[' .. id, '(' .. id .. '\255') > 0
   if kind == '+' then
     redis.call('ZADD', rows, 0, row)
   end
-  return row
+  return row, has_removed
 end
 

@@ -35,7 +35,7 @@ impl Listing {
 
     /// Whether to read again. A feed always has a set, and a channel has none unless it has had members recently.
     pub(super) fn needs_repeat(&self, page: &Page) -> bool {
-        let may_return = page.may_return && !self.is_repeated;
+        let may_return = self.set.is_occupancy() || page.may_return && !self.is_repeated;
         page.age.is_none() && may_return && !mutant!(ListsLostRowsAsEmpty)
     }
 

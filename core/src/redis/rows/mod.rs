@@ -1,4 +1,4 @@
-//! Row sets: who is present on a shared channel, across all nodes that use the engine.
+//! Row sets: who is present on a shared channel or on the sources of a shared feed, across all nodes that use the engine.
 //!
 //! A set is one sorted set in the engine, and each row names the node that has written it. A node keeps its own rows, and writes them
 //! all again after a reset of the set, a new subscription or its own eviction. Any node removes the rows of nodes whose leases have
@@ -9,15 +9,16 @@
 //! | `set` | one set: its subscription, and the order of its writes and reads |
 //! | `own` | this node's rows, and which of them wait to be written |
 //! | `mirror` | a copy of all rows, for the shards that follow the set |
+//! | `feed` | the set of a feed's occupancy, which its owner sweeps |
 //! | `suspects` | rows whose nodes have no lease |
 //! | `listing` | a request for one page |
 //! | `calls` | the scripts and their replies |
 
 mod calls;
+mod feed;
 mod listing;
 mod mirror;
 mod own;
-mod request;
 mod set;
 mod suspects;
 
@@ -28,6 +29,7 @@ use super::context::Context;
 use super::listeners::TopicEvent;
 use super::part::Part;
 use super::port::{Failure, Port};
+use super::request::RowsRequest;
 use super::scripts::{Call, Reply};
 use crate::base::id::{NodeSession, ShardId};
 use crate::base::time::Time;
@@ -38,12 +40,12 @@ use listing::{Listing, REPEAT_DELAY};
 use own::Writer;
 use set::Set;
 
-pub(crate) use request::{RowChange, RowsRequest};
-
 /// The rows that the timers visit in one tick. The last set may exceed this.
 const TICK_ROWS: usize = 1 << 16;
 /// What a visit of a set counts towards that in addition to its rows.
 const SET_ROWS: usize = 2;
+/// The most nodes that announcements add to those of the leases.
+const NODES_MAX: usize = 4_096;
 
 #[derive(Debug)]
 pub(super) enum Job {
@@ -59,6 +61,7 @@ struct Io<'a> {
     cx: &'a mut Context,
     port: &'a mut Port<Job>,
     topics: &'a mut BTreeMap<String, RowSet>,
+    nodes: &'a mut BTreeMap<NodeSession, Time>,
     writer: Option<Writer>,
     ended_nodes: u64,
 }
@@ -82,6 +85,13 @@ impl Io<'_> {
     fn unlisten(&mut self, key: &str) {
         self.port.unlisten(self.cx, key);
         self.topics.remove(key);
+    }
+
+    /// A node can start, write rows and stop between two readings of the leases.
+    fn note_node(&mut self, node: NodeSession) {
+        if self.nodes.len() < NODES_MAX {
+            self.nodes.insert(node, self.cx.now);
+        }
     }
 
     fn report_malformed(&mut self, set: &RowSet) {
@@ -117,8 +127,8 @@ pub(super) struct Rows {
 impl Rows {
     /// Runs `run` on a set, which is created for that if necessary and removed once it is unused.
     fn with_set<T>(&mut self, cx: &mut Context, id: &RowSet, run: impl FnOnce(&mut Set, &mut Io) -> T) -> T {
-        let Rows { port, topics, writer, ended_nodes, .. } = self;
-        let io = &mut Io { cx, port, topics, writer: *writer, ended_nodes: *ended_nodes };
+        let Rows { port, topics, nodes, writer, ended_nodes, .. } = self;
+        let io = &mut Io { cx, port, topics, nodes, writer: *writer, ended_nodes: *ended_nodes };
         let (set, timer) = self.sets.entry(id.clone()).or_insert_with(|| (Box::new(Set::new(id.clone(), io)), None));
         let result = run(set, io);
         let (next, is_unused) = (set.advance(io), set.is_unused());
@@ -142,11 +152,12 @@ impl Rows {
             RowsRequest::Follow { set, channel, sync_id } => {
                 self.with_set(cx, &set, |set, _| set.follow(shard, channel, sync_id))
             }
+            RowsRequest::OpenFeed(set, feed) => self.with_set(cx, &set, |set, _| set.open_feed(shard, feed)),
             RowsRequest::Write(set, changes) => self.with_set(cx, &set, |set, _| set.change(shard, changes)),
-            RowsRequest::Close(set) => self.with_set(cx, &set, |set, _| set.close(shard)),
+            RowsRequest::Close(set) => self.with_set(cx, &set, |set, io| set.close(io.cx.now, shard)),
             RowsRequest::CloseAll => {
                 for set in self.sets.keys().cloned().collect::<Vec<_>>() {
-                    self.with_set(cx, &set, |set, _| set.close(shard));
+                    self.with_set(cx, &set, |set, io| set.close(io.cx.now, shard));
                 }
             }
             RowsRequest::List { set: id, ticket, after, limit } => {
@@ -272,6 +283,10 @@ impl Part for Rows {
         self.nodes.extend(new.nodes().iter().map(|node| (*node, new.read_at())));
         self.ended_nodes += ended as u64;
         self.needs_pass |= ended > 0;
+        // The feeds sort last, and may have another owner now.
+        for id in self.sets.keys().rev().take_while(|id| id.is_occupancy()).cloned().collect::<Vec<_>>() {
+            self.visit(cx, &id);
+        }
         if self.needs_pass {
             self.run_steps(cx);
         }

@@ -9,20 +9,23 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::calls::{self, Changes, Notification, Page, START, batch_rows};
+use super::feed::{self, Feed};
 use super::listing::Listing;
 use super::mirror::Mirror;
 use super::own::{OwnId, OwnRows, Writer};
-use super::request::RowChange;
 use super::suspects::Suspects;
 use super::{Io, Job};
 use crate::base::id::{ChannelId, ShardId};
 use crate::base::time::{Time, earlier};
 use crate::model::leases::LEASE;
 use crate::model::members::mix;
-use crate::model::row_set::{RowSet, StoredRow};
+use crate::model::row_set::{RowPage, RowSet, StoredRow};
+use crate::peer_message::engine::EngineMessage;
+use crate::peer_message::rows::RowsMessage;
 use crate::redis::context::Context;
 use crate::redis::listeners::TopicEvent;
 use crate::redis::port::{Failure, RETRY_DELAY};
+use crate::redis::request::{FeedHistory, RowChange};
 use crate::redis::scripts::{Call, Reply};
 
 /// How often a node with rows renews the set's expiry of 10 minutes.
@@ -38,12 +41,18 @@ enum Subscription {
     Refused,
 }
 
-/// The reading of all rows.
+/// The reading of all rows, for the mirror or for a sweep.
 #[derive(Debug)]
 struct Round {
     serial: u64,
     after: Bytes,
     step: Step,
+}
+
+impl Round {
+    fn new(cx: &mut Context) -> Self {
+        Round { serial: cx.next_serial(), after: START, step: Step::Due(cx.now) }
+    }
 }
 
 #[derive(Debug)]
@@ -60,6 +69,8 @@ pub(super) struct Write {
     changes: Changes,
     /// Whether it has all of this node's rows.
     is_whole: bool,
+    /// Whether the feed has requested it.
+    is_requested: bool,
     /// The requests that wait for it.
     listings: Vec<Listing>,
 }
@@ -70,6 +81,7 @@ pub(super) struct Set {
     /// The shards that have opened it.
     shards: BTreeSet<ShardId>,
     topic: Option<(String, Subscription)>,
+    feed: Option<Box<Feed>>,
 
     own: OwnRows,
     /// The writer of the rows that were last sent.
@@ -104,6 +116,7 @@ impl Set {
             id,
             shards: BTreeSet::new(),
             topic: None,
+            feed: None,
             own: OwnRows::default(),
             writer: io.writer,
             write: None,
@@ -151,6 +164,14 @@ impl Set {
         self.mirror.get_or_insert_default().follow(shard, channel, sync_id);
     }
 
+    pub(super) fn open_feed(&mut self, shard: ShardId, history: FeedHistory) {
+        self.shards.insert(shard);
+        match &mut self.feed {
+            Some(feed) => feed.reopen(history),
+            None => self.feed = Some(Box::new(Feed::new(history))),
+        }
+    }
+
     pub(super) fn change(&mut self, shard: ShardId, changes: Vec<RowChange>) {
         debug_assert!(self.shards.contains(&shard), "{:?} is not open", self.id);
         for RowChange { key, serial, value } in changes {
@@ -158,7 +179,7 @@ impl Set {
         }
     }
 
-    pub(super) fn close(&mut self, shard: ShardId) {
+    pub(super) fn close(&mut self, now: Time, shard: ShardId) {
         self.shards.remove(&shard);
         self.own.remove_shard(shard);
         if let Some(mirror) = &mut self.mirror {
@@ -167,6 +188,9 @@ impl Set {
         if self.shards.is_empty() {
             (self.mirror, self.round, self.remove_missing_at) = (None, None, None);
             (self.is_loaded, self.is_ready) = (false, false);
+            if let Some(feed) = &mut self.feed {
+                feed.close(now);
+            }
         }
     }
 
@@ -174,8 +198,12 @@ impl Set {
         self.listings.push(listing);
     }
 
-    /// Handles the page of a request for members.
+    /// Handles the page of a request.
     pub(super) fn on_listed(&mut self, cx: &mut Context, listing: Listing, page: Page) {
+        // The list must agree with the feed's records, so it includes the rows of ended nodes.
+        if self.id.is_occupancy() {
+            return listing.respond(cx, Some(RowPage { last: page.last().cloned(), rows: page.rows }));
+        }
         // The page may be older than the mirror, which finds its own suspects.
         for row in page.rows.iter().filter(|_| self.mirror.is_none()) {
             self.suspects.check(cx.now, &cx.leases, row, cx.now);
@@ -194,7 +222,7 @@ impl Set {
         if self.writer != io.writer {
             self.writer = io.writer;
             if !mutant!(RewritesNoRowsAfterEviction) {
-                self.own.rewrite();
+                self.rewrite();
             }
         }
         if self.write.is_none() && self.has_write(io.cx) {
@@ -209,6 +237,7 @@ impl Set {
         if let Some(Round { serial, step, .. }) = &mut self.round
             && let Step::Due(at) = *step
         {
+            let at = if self.feed.is_some() { feed::next_page_at(io.cx, at, &self.suspects) } else { at };
             if at <= now {
                 *step = Step::Sent;
                 io.call(&self.id, Job::Page(self.id.clone(), *serial));
@@ -217,7 +246,8 @@ impl Set {
             }
         }
         let is_waiting = self.suspects.has_waiting() || !self.held.is_empty() || !self.listings.is_empty();
-        let renewal = Some(self.renew_at).filter(|_| self.own.len() > 0);
+        let renewal = Some(self.renew_at).filter(|_| self.needs_renewals());
+        next = earlier(next, self.feed.as_ref().and_then(|feed| feed.dropped_at()));
         let pauses = [Some(self.paused_until), Some(self.full_until), renewal].into_iter().flatten();
         let deadlines =
             pauses.filter(|at| *at > now).map(Some).chain([self.remove_missing_at, is_waiting.then_some(now)]);
@@ -225,11 +255,13 @@ impl Set {
     }
 
     fn update_topic(&mut self, io: &mut Io) {
-        if self.shards.is_empty() {
-            if let Some((key, _)) = self.topic.take() {
-                io.unlisten(&key);
-            }
-        } else if self.topic.is_none() {
+        // The key of a feed follows that of its history, which changes with its namespace's setting `wildcards`.
+        let is_obsolete =
+            |key: &String| self.shards.is_empty() || self.feed.is_some() && *key != calls::key(io.cx, &self.id);
+        if let Some((key, _)) = self.topic.take_if(|(key, _)| is_obsolete(key)) {
+            io.unlisten(&key);
+        }
+        if self.topic.is_none() && !self.shards.is_empty() {
             let key = calls::key(io.cx, &self.id);
             io.listen(&key, &self.id);
             self.topic = Some((key, Subscription::Pending));
@@ -239,10 +271,15 @@ impl Set {
     /// Does the work that grows with the set. Returns the number of rows that it has visited.
     pub(super) fn on_timer(&mut self, io: &mut Io) -> usize {
         let (now, mut work) = (io.cx.now, 0);
-        if std::mem::replace(&mut self.ended_nodes, io.ended_nodes) != io.ended_nodes
-            && !mutant!(KeepsRowsOfEndedNodes)
-            && let Some(mirror) = &self.mirror
-        {
+        let has_node_ended = std::mem::replace(&mut self.ended_nodes, io.ended_nodes) != io.ended_nodes
+            && !mutant!(KeepsRowsOfEndedNodes);
+        if self.feed.take_if(|feed| feed.dropped_at().is_some_and(|at| at <= now)).is_some() {
+            (self.own, self.suspects) = Default::default();
+        }
+        if self.feed.as_mut().is_some_and(|feed| feed.start_sweep(io.cx, has_node_ended, self.round.is_some())) {
+            self.round = Some(Round::new(io.cx));
+        }
+        if let Some(mirror) = self.mirror.as_ref().filter(|_| has_node_ended) {
             work += mirror.len();
             for (row, seen) in mirror.rows() {
                 self.suspects.check(now, &io.cx.leases, row, seen);
@@ -258,6 +295,9 @@ impl Set {
     }
 
     fn removal_delay(&self) -> Duration {
+        if self.feed.is_some() && !mutant!(VacatesEndedNodeAtOnce) {
+            return feed::LINGER;
+        }
         let seed = self.writer.map_or(0, |writer| writer.node.0);
         let hash = self.id.name().as_str().bytes().fold(seed, |hash, byte| mix(hash ^ u64::from(byte)));
         Duration::from_millis(hash % REMOVAL_SPREAD_MS)
@@ -269,8 +309,18 @@ impl Set {
         self.subscription() != Subscription::Pending && cx.leases.is_held(cx.now) && cx.now >= self.full_until
     }
 
+    /// A feed's set must not expire even while it is empty, because that would cause a `resync`.
+    fn needs_renewals(&self) -> bool {
+        self.own.len() > 0 || self.feed.is_some() && !mutant!(LetsEmptyFeedRowsExpire)
+    }
+
     fn has_write(&self, cx: &Context) -> bool {
-        let needs_renewal = self.own.len() > 0 && cx.now >= self.renew_at;
+        if self.id.is_occupancy() && self.shards.is_empty() {
+            return false;
+        }
+        let is_requested = self.feed.as_ref().is_some_and(|feed| feed.needs_call());
+        let needs_renewal = self.needs_renewals() && cx.now >= self.renew_at
+            || is_requested && self.subscription() != Subscription::Pending;
         let has_removals = self.own.has_removals() || self.suspects.has_due();
         let has_changes = self.own.has_additions() && self.may_add(cx) || has_removals || needs_renewal;
         has_changes && self.writer.is_some() && cx.now >= self.paused_until
@@ -278,8 +328,8 @@ impl Set {
 
     /// Builds the queued write, or builds it again after a redirect.
     pub(super) fn build_write(&mut self, io: &mut Io) -> Option<Call> {
-        let Write { changes, mut listings, .. } = *self.write.take()?;
-        self.repeat(changes);
+        let Write { changes, mut listings, is_requested, .. } = *self.write.take()?;
+        self.repeat(changes, is_requested);
         listings.append(&mut self.listings);
         let Some(writer) = self.writer.filter(|_| self.has_write(io.cx)) else {
             self.listings = listings;
@@ -291,12 +341,20 @@ impl Set {
         let is_whole = own.len() == self.own.len();
         own.extend(self.own.take_removals(writer, limit));
         let changes = Changes { own, ended: self.suspects.take_due(limit) };
-        let call = calls::write_members(io.cx, &self.id, writer.node, &changes);
-        self.write = Some(Box::new(Write { changes, is_whole, listings }));
+        let is_requested = self.feed.as_mut().is_some_and(|feed| feed.take_call());
+        let announces = is_requested && !mutant!(AnnouncesNoWriter);
+        let call = match &self.feed {
+            Some(feed) => calls::write_occupants(io.cx, (&self.id, feed.history()), writer.node, announces, &changes),
+            None => calls::write_members(io.cx, &self.id, writer.node, &changes),
+        };
+        self.write = Some(Box::new(Write { changes, is_whole, is_requested, listings }));
         Some(call)
     }
 
-    fn repeat(&mut self, changes: Changes) {
+    fn repeat(&mut self, changes: Changes, is_requested: bool) {
+        if let Some(feed) = self.feed.as_mut().filter(|_| is_requested) {
+            feed.request_call();
+        }
         for row in &changes.own {
             self.own.repeat(row);
         }
@@ -306,13 +364,18 @@ impl Set {
     }
 
     pub(super) fn on_written(&mut self, io: &mut Io, reply: Result<&Reply, Failure>) {
-        let Some(Write { changes, is_whole, listings }) = self.write.take().map(|write| *write) else { return };
+        let Some(Write { changes, is_whole, is_requested, listings }) = self.write.take().map(|write| *write) else {
+            return;
+        };
         let now = io.cx.now;
         io.list(listings);
-        match reply.map(Reply::number) {
-            Ok(Some(was_reset)) => {
+        match reply.map(calls::decode_written) {
+            Ok(Some((was_reset, records))) => {
+                if let (RowSet::Occupancy(_, feed), Some(shard), 1..) = (&self.id, self.shards.first(), records) {
+                    io.cx.outbox.send(*shard, EngineMessage::Rows(RowsMessage::Recorded(*feed, records)));
+                }
                 self.renew_at = if mutant!(NeverRenewsRows) { Time::MAX } else { now + RENEWAL_INTERVAL };
-                if was_reset == 1 && !is_whole {
+                if was_reset && !is_whole {
                     self.rewrite_after_reset();
                 }
                 // No notification follows if the engine had lost the row.
@@ -328,12 +391,20 @@ impl Set {
                 self.paused_until = now + RETRY_DELAY;
             }
         }
-        self.repeat(changes);
+        self.repeat(changes, is_requested);
+    }
+
+    /// The engine may have lost any row, or the whole set.
+    fn rewrite(&mut self) {
+        self.own.rewrite();
+        if let Some(feed) = &mut self.feed {
+            feed.request_call();
+        }
     }
 
     fn rewrite_after_reset(&mut self) {
         if !mutant!(RewritesNoRowsAfterReset) {
-            self.own.rewrite();
+            self.rewrite();
         }
     }
 
@@ -345,7 +416,7 @@ impl Set {
             TopicEvent::Confirmed => {
                 (*subscription, self.paused_until) = (Subscription::Confirmed, Time::ZERO);
                 if !mutant!(RewritesNoRowsAfterReconnect) {
-                    self.own.rewrite();
+                    self.rewrite();
                 }
                 if !(self.is_loaded && mutant!(ReadsNoRowsAfterReconnect)) {
                     self.start_round(io.cx);
@@ -357,11 +428,12 @@ impl Set {
                     self.start_round(io.cx);
                 }
             }
+            TopicEvent::Lost if self.feed.is_some() => *subscription = Subscription::Pending,
             TopicEvent::Lost => {
                 (*subscription, self.round, self.remove_missing_at) = (Subscription::Pending, None, None)
             }
             TopicEvent::Message(payload) => match calls::decode_notification(payload) {
-                Some(notification) => self.on_notification(io.cx, notification),
+                Some(notification) => self.on_notification(io, notification),
                 None => io.report_malformed(&self.id),
             },
             TopicEvent::Fence(serial) => {
@@ -374,9 +446,10 @@ impl Set {
         }
     }
 
-    fn on_notification(&mut self, cx: &Context, notification: Notification) {
+    fn on_notification(&mut self, io: &mut Io, notification: Notification) {
         match notification {
-            Notification::Changes(rows) => self.apply(cx, &rows),
+            Notification::Writer(node) => io.note_node(node),
+            Notification::Changes(rows) => self.apply(io.cx, &rows),
             Notification::Missing => self.rewrite_after_reset(),
             Notification::Reset(node) => {
                 // The node that has caused it learns that from the reply.
@@ -386,7 +459,7 @@ impl Set {
                 // The set is empty, and notifications bring every further row.
                 if let Some(mirror) = &mut self.mirror {
                     mirror.start_round();
-                    self.end_round(cx, Some(Duration::ZERO));
+                    self.end_round(io.cx, Some(Duration::ZERO));
                 }
             }
         }
@@ -405,7 +478,7 @@ impl Set {
     fn start_round(&mut self, cx: &mut Context) {
         if let Some(mirror) = &mut self.mirror {
             mirror.start_round();
-            self.round = Some(Round { serial: cx.next_serial(), after: START, step: Step::Due(cx.now) });
+            self.round = Some(Round::new(cx));
         }
     }
 
@@ -421,6 +494,14 @@ impl Set {
     pub(super) fn on_page(&mut self, io: &mut Io, serial: u64, page: Option<Page>) {
         let Some(round) = self.round.as_mut().filter(|round| round.serial == serial) else { return };
         let Some(page) = page else { return round.step = Step::Due(io.cx.now + RETRY_DELAY) };
+        if let Some(feed) = &self.feed {
+            feed.check(io.cx, &page.rows, &mut self.suspects);
+            match page.last().filter(|_| !mutant!(SweepsFirstPageOnly)) {
+                Some(last) => (round.after, round.step) = (last.end(), Step::Due(io.cx.now)),
+                None => self.round = None,
+            }
+            return;
+        }
         let topic = self.topic.as_ref().filter(|_| !mutant!(AppliesPageBeforeFence));
         if topic.is_some_and(|(key, _)| io.port.fence(io.cx, key, serial)) {
             round.step = Step::Fenced(page);

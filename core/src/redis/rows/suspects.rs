@@ -53,8 +53,8 @@ impl Suspects {
         !self.due.is_empty()
     }
 
-    /// Notes the latest value of a row, or its removal.
-    pub(super) fn check(&mut self, now: Time, leases: &Leases, row: &StoredRow, seen: Time) {
+    /// Notes the latest value of a row, or its removal. Its delay starts at `since`.
+    pub(super) fn check(&mut self, since: Time, leases: &Leases, row: &StoredRow, seen: Time) {
         let is_suspect = row.value().is_some() && !is_listed(leases, row);
         if !is_suspect && self.len() == 0 {
             return;
@@ -67,7 +67,7 @@ impl Suspects {
         self.due.remove(&id);
         self.waiting.remove(&id);
         if is_suspect {
-            self.waiting.insert(id, Suspect { row: row.clone(), seen, since: now });
+            self.waiting.insert(id, Suspect { row: row.clone(), seen, since });
         }
     }
 

@@ -324,6 +324,7 @@ fn shared_sources_and_feeds_behave_the_same() {
             a_record_is_the_message_with_its_source,
             subscribers_get_the_source_and_a_raw_websocket_only_the_payload,
             no_client_can_publish_to_a_feed,
+            occupancy_is_listed_in_pages,
         ],
     );
 }

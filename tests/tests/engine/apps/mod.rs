@@ -37,6 +37,7 @@ mod relays;
 mod revocations;
 mod shared_feeds;
 mod shared_histories;
+mod shared_occupancy;
 mod shared_presence;
 mod shared_requests;
 mod shared_webhooks;

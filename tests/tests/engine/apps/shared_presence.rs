@@ -631,7 +631,7 @@ fn these_tests_notice_each_mutant() {
             ListsBeforeOwnRows => a_list_includes_the_earlier_changes_on_its_relay,
             IgnoresReturningMember => a_relay_that_returns_just_after_its_rows_were_removed_causes_no_leave,
             ShowsPresenceWithoutLease => a_relay_without_a_lease_shows_nothing_that_needs_authorize,
-            _ => panic!("{mutant:?} has no test"),
+            _ => super::shared_occupancy::test_for(*mutant),
         };
         switch_on(Some(*mutant));
         survivors.extend(std::panic::catch_unwind(test).is_ok().then_some(mutant));

@@ -6,6 +6,7 @@ use super::Parts;
 use super::collector::Collector;
 use super::handover::Handover;
 use super::outbox::{Origin, Outbox};
+use super::registry::Registry;
 use super::reporter::Reporter;
 use super::rows::Rows;
 use crate::auth::identity::Identity;
@@ -46,14 +47,22 @@ impl Lane {
             feed: Arc::clone(feed),
             has_role: false,
             outbox: Outbox::new(bus, id),
-            reporter: feed.events.follows_subscribers().then(|| Reporter::new(bus, feed)),
+            reporter: feed.events.follows_subscribers().then(|| Reporter::new(bus, id, feed)),
             collector: None,
             handover: Handover::default(),
         }
     }
 
+    /// `None` if the feed collects only messages.
+    pub(super) fn registry(&self) -> Option<&Registry> {
+        self.reporter.as_ref().map(Reporter::registry)
+    }
+
     pub(super) fn close(self, bus: &mut Bus, parts: &mut Parts) {
         parts.store.remove_feed(bus, self.feed.key);
+        if let Some(registry) = self.registry() {
+            registry.close(bus);
+        }
         self.retire(parts.retired);
     }
 
@@ -71,7 +80,7 @@ impl Lane {
     /// The epoch has ended. The records in the outbox are still sent.
     pub(super) fn suspend(&mut self) {
         self.has_role = false;
-        self.reporter.iter_mut().for_each(Reporter::suspend);
+        self.reporter.iter_mut().for_each(|reporter| reporter.registry_mut().suspend());
         self.collector.iter_mut().for_each(Collector::suspend);
     }
 
@@ -81,7 +90,8 @@ impl Lane {
         let (is_primary, is_standby) = (primary == bus.addr(), standby == Some(bus.addr()));
         self.has_role = true;
         parts.store.set_feed_owner(bus, self.feed.key, is_primary && self.feed.events.message);
-        if self.reporter.is_some() && (is_primary || is_standby && !mutant!(HasNoStandby)) {
+        let is_collector = is_primary || is_standby && !mutant!(HasNoStandby);
+        if is_collector && self.registry().is_some_and(Registry::has_collectors) {
             self.collector.get_or_insert_with(|| Collector::new(bus, &self.feed)).take_role(bus, primary, standby);
         } else if let Some(collector) = self.collector.take() {
             let collectors: Vec<_> = [primary].into_iter().chain(standby).collect();
@@ -97,7 +107,7 @@ impl Lane {
             self.take_role(bus, parts);
         }
         let is_settled = !self.outbox.has_changes();
-        let primary = self.reporter.as_ref().and_then(Reporter::primary);
+        let primary = self.registry().and_then(Registry::primary);
         let handover = primary.and_then(|primary| self.handover.step(bus, self.feed.key, primary));
         let reports = self.reporter.as_mut().and_then(|reporter| reporter.step(bus, parts.presence, is_settled));
         let changes = self.collector.as_mut().and_then(|collector| collector.step(bus, &mut self.outbox));
@@ -117,6 +127,11 @@ impl Lane {
     pub(super) fn metrics(&self, store: &HistoryStore) -> (String, [u64; 3]) {
         let (stored, lost) = self.outbox.totals();
         (self.name.clone(), [stored, lost, store.lag(self.feed.key)])
+    }
+
+    /// The store has written records about occupancy for this node.
+    pub(super) fn count_records(&mut self, records: u64) {
+        self.outbox.count_stored(records);
     }
 
     // Messages.
@@ -179,7 +194,7 @@ impl Lane {
     }
 
     pub(super) fn on_watch(&mut self, bus: &Bus, from: ShardAddr, watch: Watch) {
-        self.reporter.iter_mut().for_each(|reporter| reporter.on_watch(bus, from, watch));
+        self.reporter.iter_mut().for_each(|reporter| reporter.registry_mut().on_watch(bus, from, watch));
     }
 
     /// A handover that finds no primary here any more is passed on.

@@ -1,21 +1,24 @@
 //! Requests for a page of a feed's occupancy.
 //!
-//! The feed's primary responds only while it knows all rows, so a request is repeated until it has a response.
+//! The feed's primary responds only while it knows all rows, so a request is repeated until it has a response. A store responds once.
 
 use std::collections::BTreeMap;
 
 use super::REPEAT;
+use super::registry::Registry;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{Key, Notification, Tag};
+use crate::broker::store::StoredOccupancy;
 use crate::model::occupancy::{OccupancyPage, Occupant, Row};
-use crate::peer_message::feeds::FeedMessage;
+use crate::model::row_set::RowPage;
 
 #[derive(Debug)]
 struct Listing {
     tag: Tag,
     feed: ChannelId,
+    registry: Registry,
     after: Option<Row>,
     limit: usize,
     /// A peer message holds only part of a large page.
@@ -23,13 +26,13 @@ struct Listing {
 }
 
 impl Listing {
+    /// The row after which its next part starts.
+    fn position(&self) -> Option<&Row> {
+        self.rows.last().map(|(row, _)| row).or(self.after.as_ref())
+    }
+
     fn ask(&self, bus: &mut Bus, ticket: u64) {
-        let feed = bus.catalogue.channel(self.feed).and_then(|channel| channel.feed.as_ref());
-        let primary = bus.membership().placement(self.feed).map(|(primary, _)| primary);
-        if let Some((feed, primary)) = feed.zip(primary).filter(|(_, to)| bus.router.has_room_toward(*to)) {
-            let after = self.rows.last().map(|(row, _)| row).or(self.after.as_ref()).cloned().map(Box::new);
-            bus.unicast(None, primary, FeedMessage::List(feed.key, ticket, after, self.limit - self.rows.len()));
-        }
+        self.registry.list(bus, self.feed, ticket, self.position(), self.limit - self.rows.len());
     }
 }
 
@@ -43,7 +46,11 @@ pub(super) struct Listings {
 
 impl Listings {
     pub(super) fn start(&mut self, bus: &mut Bus, tag: Tag, feed: ChannelId, after: Option<Row>, limit: usize) {
-        self.ask(bus, Listing { tag, feed, after, limit, rows: Vec::new() });
+        let Some(key) = bus.catalogue.channel(feed).and_then(|channel| channel.feed.as_ref()).map(|it| it.key) else {
+            return;
+        };
+        let registry = Registry::new(bus, feed, key);
+        self.ask(bus, Listing { tag, feed, registry, after, limit, rows: Vec::new() });
     }
 
     fn ask(&mut self, bus: &mut Bus, listing: Listing) {
@@ -67,11 +74,24 @@ impl Listings {
         bus.notify(listing.tag, Notification::Occupancy(OccupancyPage { rows: listing.rows, more }));
     }
 
+    /// Handles the response of a store, which has no page while it is unavailable.
+    pub(super) fn on_page(&mut self, bus: &mut Bus, ticket: u64, page: Option<RowPage>) {
+        let Some(listing) = self.pending.get(&ticket) else { return };
+        let Some(page) = page else {
+            bus.notify(listing.tag, Notification::ListUnavailable);
+            return self.cancel(listing.tag.key);
+        };
+        let page = StoredOccupancy::read_page(bus, &page, listing.position(), listing.limit - listing.rows.len());
+        self.on_rows(bus, ticket, page.rows, page.more);
+    }
+
     /// Returns when to repeat the requests again.
     pub(super) fn step(&mut self, bus: &mut Bus) -> Option<Time> {
         if !self.pending.is_empty() && bus.now >= self.repeated_at + REPEAT {
             self.repeated_at = bus.now;
-            self.pending.iter().for_each(|(ticket, listing)| listing.ask(bus, *ticket));
+            for (ticket, listing) in self.pending.iter().filter(|(_, listing)| listing.registry.has_collectors()) {
+                listing.ask(bus, *ticket);
+            }
         }
         (!self.pending.is_empty()).then(|| self.repeated_at + REPEAT)
     }

@@ -7,6 +7,7 @@
 //! | `lane` | one feed on one shard, and the order of its parts' work |
 //! | `outbox` | the records that the feed has not confirmed |
 //! | `reporter` | on every shard: its subscribers of the sources |
+//! | `registry` | where it reports them: to the collectors, or to a store that keeps the occupancy itself |
 //! | `collector` | at the feed's primary and its standby: the sum of those reports |
 //! | `handover` | passes on what a former collector knew |
 //! | `rows` | the set of subscribers that both of these keep |
@@ -21,6 +22,7 @@ mod lane;
 mod listings;
 
 mod outbox;
+mod registry;
 mod reporter;
 mod rows;
 
@@ -42,6 +44,7 @@ use crate::broker::store::HistoryStore;
 use crate::model::feed::FeedKey;
 use crate::model::members::Members;
 use crate::model::occupancy::Row;
+use crate::model::row_set::RowPage;
 use crate::model::storage::StorageError;
 use crate::peer_message::feeds::FeedMessage;
 use crate::telemetry::metrics::Metrics;
@@ -231,6 +234,17 @@ impl Feeds {
     ) {
         self.listings.start(bus, tag, feed, after, limit);
         self.wake_at(bus, Some(bus.now + REPEAT));
+    }
+
+    pub(in crate::broker) fn on_occupancy_page(&mut self, bus: &mut Bus, ticket: u64, page: Option<RowPage>) {
+        self.listings.on_page(bus, ticket, page);
+    }
+
+    /// The store has written records about occupancy for this node.
+    pub(in crate::broker) fn count_records(&mut self, feed: FeedKey, records: u64) {
+        if let Some(lane) = self.lanes.get_mut(&feed) {
+            lane.count_records(records);
+        }
     }
 
     pub(in crate::broker) fn cancel_listing(&mut self, key: Key) {

@@ -136,6 +136,10 @@ impl Outbox {
         (self.stored, self.lost)
     }
 
+    pub(super) fn count_stored(&mut self, records: u64) {
+        self.stored += records;
+    }
+
     pub(super) fn count_lost(&mut self, messages: u64) {
         self.lost += messages;
     }

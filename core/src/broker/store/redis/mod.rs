@@ -4,6 +4,7 @@
 
 mod backlog;
 mod consumers;
+pub(super) mod occupancy;
 mod wildcards;
 mod withheld;
 
