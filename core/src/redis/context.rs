@@ -1,6 +1,6 @@
 //! What all parts of the link share.
 
-use super::definitions::DefinitionList;
+use super::definition_list::DefinitionList;
 use super::outbox::Outbox;
 use super::reports::Reports;
 use super::scripts::Scripts;

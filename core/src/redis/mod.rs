@@ -12,7 +12,7 @@
 //! | `leases`, `requests`, `erasures` | which nodes are alive, their requests to each other, and deleted histories |
 //! | `wildcards`, `wildcard_calls`, `layout` | the changes and snapshots of whole namespaces, and where their keys are |
 //! | `rows` | the members of shared channels, and the subscribers of shared feeds' sources |
-//! | `definitions` | the engine's shared feeds and webhooks, and this node's copy |
+//! | `definitions`, `definition_list` | the engine's shared feeds and webhooks, and this node's copy |
 //! | `hash_copy` | how revocations and definitions are loaded and written back |
 //! | `marks` | the messages that wait for the shared feeds |
 //! | `positions` | how far webhooks have got |
@@ -21,6 +21,7 @@
 mod channel;
 mod check;
 mod context;
+mod definition_list;
 mod definitions;
 mod dialer;
 mod erasures;

@@ -3,12 +3,11 @@
 //! One call is in flight at a time. A change is applied to the known definition, and written if the engine has no newer one.
 //! Otherwise it is applied to that one.
 
-mod list;
-
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, VecDeque};
 
 use super::context::Context;
+use super::definition_list as list;
 use super::hash_copy::{self, HashCopy, Step};
 use super::listeners::TopicEvent;
 use super::marks;
@@ -25,7 +24,6 @@ use crate::model::catalogue::Outcome;
 use crate::model::definition::{DEFINITION_BYTES_MAX, Definition, DefinitionError, HOOKED_CHANNELS_MAX};
 use crate::model::feed::{FEEDS_MAX, FeedKey};
 use crate::peer_message::engine::EngineMessage;
-pub(super) use list::DefinitionList;
 
 static DEFINE: Script = Script::new(concat!("#!lua flags=allow-oom\n", include_str!("define.lua")));
 // The results of a change in `define.lua`.

@@ -35,7 +35,7 @@ pub(super) fn encode(definition: &Definition) -> Vec<u8> {
 
 /// The engine limits the number of feeds and of channels with webhooks.
 #[derive(Debug, Default)]
-pub(in crate::redis) struct DefinitionList {
+pub(super) struct DefinitionList {
     entries: Definitions,
     /// The revisions and names of the empty entries.
     deletions: BTreeSet<(u64, ChannelName)>,
@@ -46,7 +46,7 @@ pub(in crate::redis) struct DefinitionList {
 }
 
 impl DefinitionList {
-    pub(in crate::redis) fn is_loaded(&self) -> bool {
+    pub(super) fn is_loaded(&self) -> bool {
         self.is_loaded
     }
 
@@ -58,7 +58,7 @@ impl DefinitionList {
         &self.entries
     }
 
-    pub(in crate::redis) fn feeds(&self) -> impl Iterator<Item = (&ChannelName, &Channel)> {
+    pub(super) fn feeds(&self) -> impl Iterator<Item = (&ChannelName, &Channel)> {
         self.feeds.iter().map(|(name, channel)| (name, channel))
     }
 
@@ -71,7 +71,7 @@ impl DefinitionList {
     }
 
     /// The feeds that collect the messages of a shared channel.
-    pub(in crate::redis) fn feeds_of(&self, name: &ChannelName) -> BTreeSet<FeedKey> {
+    pub(super) fn feeds_of(&self, name: &ChannelName) -> BTreeSet<FeedKey> {
         let mut feeds = BTreeSet::new();
         // A feed is never a source.
         if !self.feeds.is_empty() && !self.is_feed(name) {
