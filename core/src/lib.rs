@@ -131,6 +131,7 @@ mod link;
 mod model;
 mod peer_message;
 mod protocol;
+mod record;
 mod redis;
 mod settings;
 pub mod shard;

@@ -8,12 +8,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::channel_codec::{
-    base_version, put_attributes, put_channel, put_storage_settings, put_whole, read_attributes, read_channel, read_id,
-    read_storage_settings, read_whole,
-};
-use super::fields::{Reader, put_blob, put_member, put_option};
-use super::{hook_options, hooks, storage_codec};
+use super::storage_codec;
 use crate::auth::admission::TokenHash;
 use crate::auth::tokens::{May, Pass, PassId};
 use crate::base::id::{ChannelId, NodeSession};
@@ -23,6 +18,12 @@ use crate::model::channel::{FEATURE_UPDATES_SINCE, GROUP_FILTERS_SINCE, TASKS_SI
 use crate::model::members::NodeChange;
 use crate::model::revocations::{Revocation, is_user};
 use crate::model::storage::StorageCommand;
+use crate::record::channel_codec::{
+    base_version, put_attributes, put_channel, put_storage_settings, put_whole, read_attributes, read_channel, read_id,
+    read_storage_settings, read_whole,
+};
+use crate::record::fields::{Reader, put_blob, put_member, put_option};
+use crate::record::{hook_options, hooks};
 use crate::webhook::HookChange;
 
 pub use crate::settings::{PROTOCOL as VERSION, PROTOCOL_MIN as VERSION_MIN};
@@ -413,11 +414,8 @@ pub(super) mod tests {
                 why: if late { Removal::TimedOut } else { Removal::Deleted }
             }),
             Just(Command::Reset),
-            (id(), any::<u64>(), super::hooks::tests::change()).prop_map(|(channel, hook, change)| Command::Hook {
-                channel,
-                id: HookId(hook),
-                change
-            }),
+            (id(), any::<u64>(), crate::record::hooks::tests::change())
+                .prop_map(|(channel, hook, change)| Command::Hook { channel, id: HookId(hook), change }),
             (id(), pass(), any::<u64>()).prop_map(|(channel, pass, at)| Command::Admit { channel, pass, at }),
             (id(), any::<u64>()).prop_map(|(channel, id)| Command::Revoke { channel, pass: PassId(id) }),
             (node(), member()).prop_map(|(node, member)| Command::Node(NodeChange::Join { node, member })),

@@ -15,12 +15,12 @@ use wrs_raft::snapshot::SnapshotId;
 use wrs_raft::{Boot, ClusterId, Incarnation, Input, Record, RecordId, SnapshotMeta};
 
 use super::convert::raft_id;
-use super::fields::Reader;
 use super::{Cluster, Directive, StartError, draw, snapshot};
 use crate::base::id::NodeId;
 use crate::base::random::Random;
 use crate::base::time::Time;
 use crate::effect::{FileName, Store};
+use crate::record::fields::Reader;
 
 const IDENTITY_MAGIC: u64 = u64::from_le_bytes(*b"wrsnode1");
 const SNAPSHOT_MAGIC: u64 = u64::from_le_bytes(*b"wrssnap1");

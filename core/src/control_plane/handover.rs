@@ -10,12 +10,12 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use wrs_raft::Input;
 
-use super::fields::Reader;
 use super::{Cluster, Directive};
 use crate::base::id::NodeSession;
 use crate::base::time::Time;
 use crate::model::catalogue::Command;
 use crate::model::members::NodeChange;
+use crate::record::fields::Reader;
 
 /// The protocol version that introduced the handover and the replication reports.
 pub(crate) const SINCE: u8 = 4;

@@ -33,21 +33,22 @@ use bytes::{BufMut, Bytes, BytesMut};
 use wrs_raft::{Input, SnapshotMeta};
 
 use super::HANDOVER_SINCE;
-use super::channel_codec::{
-    base_version, put_attributes, put_channel, put_feed, put_revision, put_storage_settings, read_attributes,
-    read_channel, read_feed, read_revision, read_storage_settings,
-};
 use super::codec::{
     APPS_SINCE, PASSES_SINCE, STORAGE_SINCE, UPDATES_SINCE, VERSION, put_pass, put_revocation, read_pass,
     read_revocation,
 };
-use super::fields::{Reader, put_count, put_member};
-use super::{Cluster, Directive, State, hook_options, hooks, storage_codec};
+use super::{Cluster, Directive, State, storage_codec};
 use crate::auth::tokens::Pass;
 use crate::base::id::{ChannelId, NodeSession};
 use crate::model::catalogue::{Catalogue, Command};
 use crate::model::channel::{Channel, PRESENCE_STATE_SINCE, SHARED_SINCE};
 use crate::model::members::Members;
+use crate::record::channel_codec::{
+    base_version, put_attributes, put_channel, put_feed, put_revision, put_storage_settings, read_attributes,
+    read_channel, read_feed, read_revision, read_storage_settings,
+};
+use crate::record::fields::{Reader, put_count, put_member};
+use crate::record::{hook_options, hooks};
 use crate::webhook::{Hook, HookId};
 
 /// The version that introduced this layout. It can read channels without newer settings.
@@ -480,11 +481,11 @@ pub(super) mod tests {
     use proptest::prelude::*;
 
     use super::super::codec::tests::{channel, echo, member, pass};
-    use super::super::hooks::tests::change;
     use super::*;
     use crate::base::id::NodeId;
     use crate::base::time::Time;
     use crate::model::channel::Properties;
+    use crate::record::hooks::tests::change;
 
     /// Encodes a snapshot with `members` and `count` channels.
     pub(in super::super) fn snapshot_of(members: &Members, count: u128) -> Bytes {

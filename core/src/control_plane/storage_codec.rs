@@ -3,8 +3,8 @@
 use bytes::{BufMut, BytesMut};
 use wrs_storage::protocol::Founding;
 
-use super::fields::{Reader, put_count};
 use crate::model::storage::{StorageCommand, StorageState};
+use crate::record::fields::{Reader, put_count};
 
 pub(super) const FOUND: u8 = 0x70;
 const PURGED: u8 = 0x71;

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::fields::{Reader, put_address, put_blob, put_count, put_member};
 use crate::base::id::{NodeId, NodeSession};
 use crate::model::members::Member;
 use crate::model::operator::JoinRefusal;
+use crate::record::fields::{Reader, put_address, put_blob, put_count, put_member};
 use crate::settings::NodeAddress;
 
 /// The version that introduced these messages. It prefixes each one, to distinguish them from the kinds of later

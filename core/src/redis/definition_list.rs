@@ -7,10 +7,10 @@ use bytes::Bytes;
 
 use crate::auth::pattern_set::PatternSet;
 use crate::base::name::ChannelName;
-use crate::control_plane::definition_codec;
 use crate::model::channel::Channel;
 use crate::model::definition::{Definition, Definitions};
 use crate::model::feed::FeedKey;
+use crate::record::definition_codec;
 use crate::webhook::HookId;
 
 /// Reads a value of the hash.

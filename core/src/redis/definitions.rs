@@ -19,11 +19,11 @@ use super::scripts::{Call, REVOCATIONS_TAG as TAG, Reply, Script};
 use crate::base::id::FIRST_SHARD;
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
-use crate::control_plane::definition_codec;
 use crate::model::catalogue::Outcome;
 use crate::model::definition::{DEFINITION_BYTES_MAX, Definition, DefinitionError, HOOKED_CHANNELS_MAX};
 use crate::model::feed::{FEEDS_MAX, FeedKey};
 use crate::peer_message::engine::EngineMessage;
+use crate::record::definition_codec;
 
 static DEFINE: Script = Script::new(concat!("#!lua flags=allow-oom\n", include_str!("define.lua")));
 // The results of a change in `define.lua`.

@@ -7,7 +7,7 @@ use crate::base::cursor::{Cursor, LogId};
 use crate::webhook::{BATCH_DELAY_MS_MAX, BATCH_SIZE_MAX, Batch, Hook, HookChange, HookId, Key, Url};
 
 /// The protocol version that introduced webhooks.
-pub(super) const SINCE: u8 = 2;
+pub(crate) const SINCE: u8 = 2;
 
 const CREATE: u8 = 0;
 const REPLACE: u8 = 1;
@@ -15,7 +15,7 @@ const DELETE: u8 = 2;
 const GONE: u8 = 3;
 const DISABLE: u8 = 4;
 
-pub(super) fn put_change(out: &mut BytesMut, id: HookId, change: &HookChange) {
+pub(crate) fn put_change(out: &mut BytesMut, id: HookId, change: &HookChange) {
     out.put_u64_le(id.0);
     match change {
         HookChange::Create(hook) => {
@@ -38,7 +38,7 @@ pub(super) fn put_change(out: &mut BytesMut, id: HookId, change: &HookChange) {
     }
 }
 
-pub(super) fn read_change(reader: &mut Reader) -> Option<(HookId, HookChange)> {
+pub(crate) fn read_change(reader: &mut Reader) -> Option<(HookId, HookChange)> {
     let id = HookId(reader.u64()?);
     let change = match reader.u8()? {
         CREATE => HookChange::Create(Box::new(read_hook(reader)?)),
@@ -52,7 +52,7 @@ pub(super) fn read_change(reader: &mut Reader) -> Option<(HookId, HookChange)> {
 }
 
 /// Writes everything but the options, which a later version added.
-pub(super) fn put_hook(out: &mut BytesMut, hook: &Hook) {
+pub(crate) fn put_hook(out: &mut BytesMut, hook: &Hook) {
     put_blob(out, hook.url.as_str().as_bytes());
     out.put_slice(&hook.key.0);
     put_option(out, hook.old_key.map(|(_, until)| until));
@@ -69,7 +69,7 @@ pub(super) fn put_hook(out: &mut BytesMut, hook: &Hook) {
     out.put_u8(u8::from(hook.is_disabled));
 }
 
-pub(super) fn read_hook(reader: &mut Reader) -> Option<Hook> {
+pub(crate) fn read_hook(reader: &mut Reader) -> Option<Hook> {
     let url = Url::parse(std::str::from_utf8(&reader.blob()?).ok()?).ok()?;
     let key = Key(reader.array()?);
     let old_key = match reader.option()? {
@@ -99,13 +99,13 @@ pub(super) fn read_hook(reader: &mut Reader) -> Option<Hook> {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use proptest::prelude::*;
 
     use super::*;
     use crate::webhook::KEY_BYTES;
 
-    pub(in crate::control_plane) fn hook() -> impl Strategy<Value = Hook> {
+    pub(crate) fn hook() -> impl Strategy<Value = Hook> {
         let key = || any::<[u8; KEY_BYTES]>().prop_map(Key);
         let batch = (1..=BATCH_SIZE_MAX, 0..=BATCH_DELAY_MS_MAX).prop_map(|(size, delay_ms)| Batch { size, delay_ms });
         let urls = "https?://[a-z]{1,9}(:[1-9][0-9]{0,3})?(/[a-z%=&?]{0,20})?";
@@ -126,7 +126,7 @@ pub(super) mod tests {
         )
     }
 
-    pub(in crate::control_plane) fn change() -> impl Strategy<Value = HookChange> {
+    pub(crate) fn change() -> impl Strategy<Value = HookChange> {
         prop_oneof![
             3 => hook().prop_map(|hook| HookChange::Create(Box::new(hook))),
             1 => hook().prop_map(|hook| HookChange::Replace { hook: Box::new(hook), sets_options: false }),

@@ -9,7 +9,7 @@ use crate::webhook::{BasicAuth, BodyFormat, Headers, PushOptions, RequestOptions
 const RAW: u8 = 1;
 const PUSH: u8 = 2;
 
-pub(super) fn put_options(out: &mut BytesMut, RequestOptions { headers, basic_auth, format, push }: &RequestOptions) {
+pub(crate) fn put_options(out: &mut BytesMut, RequestOptions { headers, basic_auth, format, push }: &RequestOptions) {
     out.put_u8(if *format == BodyFormat::Raw { RAW } else { 0 } | push.map_or(0, |_| PUSH));
     if let Some(push) = push {
         out.put_u32_le(push.concurrency);
@@ -23,7 +23,7 @@ pub(super) fn put_options(out: &mut BytesMut, RequestOptions { headers, basic_au
     }
 }
 
-pub(super) fn read_options(reader: &mut Reader) -> Option<RequestOptions> {
+pub(crate) fn read_options(reader: &mut Reader) -> Option<RequestOptions> {
     let flags = reader.u8().filter(|flags| *flags <= RAW | PUSH)?;
     let format = if flags & RAW != 0 { BodyFormat::Raw } else { BodyFormat::Json };
     let push = if flags & PUSH != 0 { Some(read_push(reader)?) } else { None };

@@ -23,17 +23,17 @@ const QUEUE: u8 = 1;
 /// From version 7.
 const QUEUE_WITH_FEATURES: u8 = 2;
 
-pub(super) fn read_id(reader: &mut Reader) -> Option<ChannelId> {
+pub(crate) fn read_id(reader: &mut Reader) -> Option<ChannelId> {
     Some(ChannelId::from_bits(reader.u128()?, ChannelId::GROUP_DIGITS_MAX))
 }
 
 /// The version of what [`put_channel`] writes.
-pub(super) fn base_version(channel: &Channel) -> u8 {
+pub(crate) fn base_version(channel: &Channel) -> u8 {
     if channel.history.is_some() { 2 } else { 1 }
 }
 
 /// Writes the settings of versions 1 and 2.
-pub(super) fn put_channel(out: &mut BytesMut, id: ChannelId, channel: &Channel) {
+pub(crate) fn put_channel(out: &mut BytesMut, id: ChannelId, channel: &Channel) {
     out.put_u128_le(id.bits());
     out.put_u8(channel.pattern.rules().code);
     put_option(out, channel.client_limit);
@@ -59,7 +59,7 @@ fn read_retention(reader: &mut Reader) -> Option<Option<Retention>> {
 }
 
 /// Reads what [`put_channel`] wrote for a channel whose [`base_version`] is `since`.
-pub(super) fn read_channel(reader: &mut Reader, since: u8) -> Option<(ChannelId, Channel)> {
+pub(crate) fn read_channel(reader: &mut Reader, since: u8) -> Option<(ChannelId, Channel)> {
     let id = read_id(reader)?;
     let pattern = Pattern::of_code(reader.u8()?)?;
     let (client_limit, timeout_ms) = (reader.option()?, reader.option()?);
@@ -70,13 +70,13 @@ pub(super) fn read_channel(reader: &mut Reader, since: u8) -> Option<(ChannelId,
 }
 
 /// Writes the name and the settings of version 5.
-pub(super) fn put_attributes(out: &mut BytesMut, channel: &Channel) {
+pub(crate) fn put_attributes(out: &mut BytesMut, channel: &Channel) {
     put_blob(out, channel.name.as_ref().map_or("", ChannelName::as_str).as_bytes());
     out.put_slice(&[u8::from(channel.presence), u8::from(channel.slow == Slow::Skip)]);
     put_option(out, channel.send_buffer.map(|bytes| bytes as u64));
 }
 
-pub(super) fn read_attributes(reader: &mut Reader, channel: &mut Channel) -> Option<()> {
+pub(crate) fn read_attributes(reader: &mut Reader, channel: &mut Channel) -> Option<()> {
     channel.name = match std::str::from_utf8(&reader.blob()?).ok()? {
         "" => None,
         text => Some(ChannelName::parse(text).ok()?),
@@ -87,7 +87,7 @@ pub(super) fn read_attributes(reader: &mut Reader, channel: &mut Channel) -> Opt
 }
 
 /// Writes the settings of version 6.
-pub(super) fn put_storage_settings(out: &mut BytesMut, channel: &Channel) {
+pub(crate) fn put_storage_settings(out: &mut BytesMut, channel: &Channel) {
     out.put_slice(&[u8::from(channel.closable), u8::from(channel.is_durable())]);
     let Some(&Storage { key, partition, queue }) = channel.storage.as_deref() else { return };
     debug_assert_ne!(key, 0, "the storage key has not been drawn");
@@ -105,7 +105,7 @@ pub(super) fn put_storage_settings(out: &mut BytesMut, channel: &Channel) {
     }
 }
 
-pub(super) fn read_storage_settings(reader: &mut Reader, channel: &mut Channel) -> Option<()> {
+pub(crate) fn read_storage_settings(reader: &mut Reader, channel: &mut Channel) -> Option<()> {
     channel.closable = reader.flag()?;
     if reader.flag()? {
         let (key, partition) = (reader.u64().filter(|key| *key != 0)?, u16::from_le_bytes(reader.array()?));
@@ -124,25 +124,25 @@ pub(super) fn read_storage_settings(reader: &mut Reader, channel: &mut Channel) 
 }
 
 /// Writes the fields of version 7.
-pub(super) fn put_revision(out: &mut BytesMut, channel: &Channel) {
+pub(crate) fn put_revision(out: &mut BytesMut, channel: &Channel) {
     out.put_u32_le(channel.revision);
     out.put_u64_le(channel.creator.map_or(0, NonZeroU64::get));
 }
 
-pub(super) fn read_revision(reader: &mut Reader, channel: &mut Channel) -> Option<()> {
+pub(crate) fn read_revision(reader: &mut Reader, channel: &mut Channel) -> Option<()> {
     (channel.revision, channel.creator) = (u32::from_le_bytes(reader.array()?), NonZeroU64::new(reader.u64()?));
     Some(())
 }
 
 /// Writes the settings of a feed, which needs version 7.
-pub(super) fn put_feed(out: &mut BytesMut, feed: &Feed) {
+pub(crate) fn put_feed(out: &mut BytesMut, feed: &Feed) {
     let Events { message, occupancy, presence } = feed.events;
     out.put_u64_le(feed.key.0);
     out.put_slice(&[message.into(), occupancy.into(), presence.into(), feed.channels.len() as u8]);
     feed.channels.iter().for_each(|pattern| put_blob(out, pattern.to_string().as_bytes()));
 }
 
-pub(super) fn read_feed(reader: &mut Reader, channel: &mut Channel) -> Option<()> {
+pub(crate) fn read_feed(reader: &mut Reader, channel: &mut Channel) -> Option<()> {
     let key = FeedKey(reader.u64()?);
     let events = Events { message: reader.flag()?, occupancy: reader.flag()?, presence: reader.flag()? };
     let count = Some(usize::from(reader.u8()?)).filter(|count| (1..=PATTERNS_MAX).contains(count))?;
@@ -161,7 +161,7 @@ const HAS_PRESENCE_STATE: u8 = 4;
 const IS_SHARED: u8 = 8;
 
 /// Writes all parts, for entries that only version 7 can read.
-pub(super) fn put_whole(out: &mut BytesMut, id: ChannelId, channel: &Channel) {
+pub(crate) fn put_whole(out: &mut BytesMut, id: ChannelId, channel: &Channel) {
     let parts = u8::from(channel.has_storage_settings()) * HAS_STORAGE_SETTINGS
         + u8::from(channel.feed.is_some()) * HAS_FEED
         + u8::from(channel.presence_state) * HAS_PRESENCE_STATE
@@ -176,7 +176,7 @@ pub(super) fn put_whole(out: &mut BytesMut, id: ChannelId, channel: &Channel) {
     channel.feed.iter().for_each(|feed| put_feed(out, feed));
 }
 
-pub(super) fn read_whole(reader: &mut Reader) -> Option<(ChannelId, Channel)> {
+pub(crate) fn read_whole(reader: &mut Reader) -> Option<(ChannelId, Channel)> {
     let (since, parts) = (
         reader.u8()?,
         reader.u8().filter(|parts| *parts <= HAS_STORAGE_SETTINGS | HAS_FEED | HAS_PRESENCE_STATE | IS_SHARED)?,

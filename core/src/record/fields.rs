@@ -16,35 +16,35 @@ const HOST_BYTES_MAX: usize = 255;
 const SHARDS_MAX: u16 = crate::settings::SHARDS_MAX;
 
 /// Reads values from the front of some bytes. Each method returns `None` if the bytes do not hold such a value.
-pub(super) struct Reader(Bytes);
+pub(crate) struct Reader(Bytes);
 
 impl Reader {
-    pub(super) fn new(bytes: Bytes) -> Self {
+    pub(crate) fn new(bytes: Bytes) -> Self {
         Reader(bytes)
     }
 
-    pub(super) fn u8(&mut self) -> Option<u8> {
+    pub(crate) fn u8(&mut self) -> Option<u8> {
         self.0.try_get_u8().ok()
     }
 
-    pub(super) fn u16(&mut self) -> Option<u16> {
+    pub(crate) fn u16(&mut self) -> Option<u16> {
         self.0.try_get_u16_le().ok()
     }
 
-    pub(super) fn u32(&mut self) -> Option<u32> {
+    pub(crate) fn u32(&mut self) -> Option<u32> {
         self.0.try_get_u32_le().ok()
     }
 
-    pub(super) fn u64(&mut self) -> Option<u64> {
+    pub(crate) fn u64(&mut self) -> Option<u64> {
         self.0.try_get_u64_le().ok()
     }
 
-    pub(super) fn u128(&mut self) -> Option<u128> {
+    pub(crate) fn u128(&mut self) -> Option<u128> {
         self.0.try_get_u128_le().ok()
     }
 
     /// Reads a boolean, which must be 0 or 1.
-    pub(super) fn flag(&mut self) -> Option<bool> {
+    pub(crate) fn flag(&mut self) -> Option<bool> {
         match self.u8()? {
             0 => Some(false),
             1 => Some(true),
@@ -53,46 +53,46 @@ impl Reader {
     }
 
     /// Reads an optional number.
-    pub(super) fn option(&mut self) -> Option<Option<u64>> {
+    pub(crate) fn option(&mut self) -> Option<Option<u64>> {
         let given = self.flag()?;
         let number = self.u64()?;
         if given { Some(Some(number)) } else { (number == 0).then_some(None) }
     }
 
-    pub(super) fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
+    pub(crate) fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
         let mut out = [0; N];
         self.0.try_copy_to_slice(&mut out).ok()?;
         Some(out)
     }
 
     /// Reads length-prefixed bytes.
-    pub(super) fn blob(&mut self) -> Option<Bytes> {
+    pub(crate) fn blob(&mut self) -> Option<Bytes> {
         let length = usize::try_from(self.u32()?).ok()?;
         (length <= self.0.len()).then(|| self.0.split_to(length))
     }
 
     /// Reads a count of items, and checks that the remaining input has at least `bytes_min` bytes for each.
-    pub(super) fn count(&mut self, bytes_min: usize) -> Option<usize> {
+    pub(crate) fn count(&mut self, bytes_min: usize) -> Option<usize> {
         let count = usize::try_from(self.u32()?).ok()?;
         (count <= self.0.len() / bytes_min.max(1)).then_some(count)
     }
 
-    pub(super) fn list<T>(&mut self, bytes_min: usize, mut one: impl FnMut(&mut Self) -> Option<T>) -> Option<Vec<T>> {
+    pub(crate) fn list<T>(&mut self, bytes_min: usize, mut one: impl FnMut(&mut Self) -> Option<T>) -> Option<Vec<T>> {
         let count = self.count(bytes_min)?;
         (0..count).map(|_| one(self)).collect()
     }
 
     /// Reads a node id, which is never 0.
-    pub(super) fn node(&mut self) -> Option<NodeId> {
+    pub(crate) fn node(&mut self) -> Option<NodeId> {
         self.u64().filter(|id| *id != 0).map(NodeId)
     }
 
     /// Reads a session id, which is never 0.
-    pub(super) fn life(&mut self) -> Option<NodeSession> {
+    pub(crate) fn life(&mut self) -> Option<NodeSession> {
         self.u64().filter(|id| *id != 0).map(NodeSession)
     }
 
-    pub(super) fn address(&mut self) -> Option<NodeAddress> {
+    pub(crate) fn address(&mut self) -> Option<NodeAddress> {
         let length = usize::from(self.u8()?);
         let host = (length <= self.0.len()).then(|| self.0.split_to(length))?;
         let host = std::str::from_utf8(&host).ok()?;
@@ -102,7 +102,7 @@ impl Reader {
         (NodeAddress::parse(&shown.to_string()).as_ref() == Some(&shown)).then_some(shown)
     }
 
-    pub(super) fn member(&mut self) -> Option<Member> {
+    pub(crate) fn member(&mut self) -> Option<Member> {
         Some(Member {
             incarnation: self.u64()?,
             address: self.address()?,
@@ -116,28 +116,28 @@ impl Reader {
     }
 
     /// Returns `value` if all input has been consumed.
-    pub(super) fn end<T>(self, value: T) -> Option<T> {
+    pub(crate) fn end<T>(self, value: T) -> Option<T> {
         self.0.is_empty().then_some(value)
     }
 }
 
-pub(super) fn put_option(out: &mut BytesMut, number: Option<u64>) {
+pub(crate) fn put_option(out: &mut BytesMut, number: Option<u64>) {
     out.put_u8(u8::from(number.is_some()));
     out.put_u64_le(number.unwrap_or(0));
 }
 
 /// Writes a length or a count. Limits elsewhere ensure that it fits in 32 bits.
-pub(super) fn put_count(out: &mut BytesMut, count: usize) {
+pub(crate) fn put_count(out: &mut BytesMut, count: usize) {
     out.put_u32_le(u32::try_from(count).unwrap_or(u32::MAX));
 }
 
-pub(super) fn put_blob(out: &mut BytesMut, bytes: &[u8]) {
+pub(crate) fn put_blob(out: &mut BytesMut, bytes: &[u8]) {
     put_count(out, bytes.len());
     out.put_slice(bytes);
 }
 
 /// Writes an address. Parsing ensures that its host name is shorter than 256 bytes.
-pub(super) fn put_address(out: &mut BytesMut, address: &NodeAddress) {
+pub(crate) fn put_address(out: &mut BytesMut, address: &NodeAddress) {
     let host = address.host.as_bytes();
     let host = host.get(..host.len().min(HOST_BYTES_MAX)).unwrap_or_default();
     out.put_u8(host.len() as u8);
@@ -145,7 +145,7 @@ pub(super) fn put_address(out: &mut BytesMut, address: &NodeAddress) {
     out.put_u16_le(address.port.unwrap_or(0));
 }
 
-pub(super) fn put_member(out: &mut BytesMut, member: &Member) {
+pub(crate) fn put_member(out: &mut BytesMut, member: &Member) {
     out.put_u64_le(member.incarnation);
     put_address(out, &member.address);
     out.put_u16_le(member.shards);
