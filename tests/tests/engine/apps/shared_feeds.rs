@@ -171,6 +171,7 @@ fn a_feed_is_checked_when_it_is_created() {
         assert_eq!(outcome(&mut relays, 0, "PUT", FEED, &refused.to_string()), "409 shared-channel", "{refused}");
     }
     let valid = settings(&["room:*"]);
+    assert_eq!(outcome(&mut relays, 0, "PUT", "/channels/device:feed", &valid), "409 shared-channel");
     relays.engine().denied.insert("hsetnx".to_owned());
     assert_eq!(outcome(&mut relays, 0, "PUT", FEED, &valid), "503 storage-unavailable");
     relays.engine().denied.clear();
@@ -192,6 +193,24 @@ fn a_feed_is_checked_when_it_is_created() {
     }
     relays.cut_off_engine();
     assert_eq!(outcome(&mut relays, 0, "DELETE", "/channels/feed:0", ""), "503 storage-unavailable");
+}
+
+#[test]
+fn a_feed_in_a_shared_namespace_replaces_the_entry_of_an_early_reader_and_is_no_source() {
+    let mut relays = Relays::start(Kind::Single, 2, &namespaces(), &[]);
+    relays.wait(2 * SECOND);
+    let early = relays.socket(1, "/channels/other:feed/connect", API_TOKEN);
+    relays.manage(0, "PUT", "/channels/other:feed", &settings(&["room:*"]));
+    assert_eq!(relays.close_code(&early), Some(4404));
+    relays.manage(0, "PUT", FEED, &settings(&["other:*"]));
+    publish(&mut relays, 1, "room:1", "hi");
+    let published = publish(&mut relays, 1, "other:1", "hi");
+    relays.wait(SECOND);
+    assert_eq!(
+        relays.manage(1, "GET", "/channels/other:feed/messages?since=all", "")[0]["source"]["channel"],
+        "room:1"
+    );
+    assert_eq!(summaries(&mut relays, 1), [published]);
 }
 
 #[test]
