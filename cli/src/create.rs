@@ -96,10 +96,12 @@ async fn check_settings(arguments: &Arguments, node: &Node, answer: &Value, chan
     let is_set = |field| {
         answer.get("data").and_then(|data| data.get(field)).is_some_and(|value| *value == true || value.is_object())
     };
+    // A feed with shared sources is stored in the engine, and the response warns of that.
+    let is_applied = |field| is_set(field) || field == "durable" && is_set("shared");
     let ignored = CONFIRMED_SETTINGS
         .into_iter()
         .chain([("feed", "--feed")])
-        .find(|(field, flag)| arguments.has(flag) && !is_set(*field));
+        .find(|(field, flag)| arguments.has(flag) && !is_applied(*field));
     let Some((_, flag)) = ignored else { return Ok(()) };
     let is_deleted = !channel.token.is_empty()
         && node.ask("DELETE", &format!("/channels/{}", channel.id), None).await.is_ok_and(|it| it.status == 200);

@@ -54,3 +54,12 @@ def test_a_feed_waits_until_no_relay_without_feeds_is_connected(stack: ExitStack
     assert (status, "older version" in json.dumps(problem)) == (503, True)
     old.stop()
     eventually(lambda: relay.request("PUT", "feed:app", FEED)[0] == 201, lambda: relay.lines)
+
+
+def test_the_command_line_creates_a_shared_feed(stack: ExitStack, binary: str) -> None:
+    relay = Relay(stack, binary, Broker(stack, "redis").url)
+    relay.await_status("ada", 200)
+    command = [binary, "create", "pub-sub", "--name", "feed:app", "--durable", "--feed", "room:*"]
+    create = Process(stack, command, {"WRS_URL": f"http://{relay.address}", "WRS_AUTH_TOKEN": API_TOKEN})
+    assert create.process.wait(PATIENCE) == 0, create.lines
+    create.logged("only as safe")
