@@ -60,6 +60,6 @@ def test_the_command_line_creates_a_shared_feed(stack: ExitStack, binary: str) -
     relay = Relay(stack, binary, Broker(stack, "redis").url)
     relay.await_status("ada", 200)
     command = [binary, "create", "pub-sub", "--name", "feed:app", "--durable", "--feed", "room:*"]
-    create = Process(stack, command, {"WRS_URL": f"http://{relay.address}", "WRS_AUTH_TOKEN": API_TOKEN})
+    create = Process(stack, [*command, "--url", f"http://{relay.address}"], {"WRS_AUTH_TOKEN": API_TOKEN})
     assert create.process.wait(PATIENCE) == 0, create.lines
     create.logged("only as safe")

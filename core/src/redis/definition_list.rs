@@ -62,11 +62,11 @@ impl DefinitionList {
         self.feeds.iter().map(|(name, channel)| (name, channel))
     }
 
-    pub(in crate::redis) fn is_feed(&self, name: &ChannelName) -> bool {
+    pub(super) fn is_feed(&self, name: &ChannelName) -> bool {
         self.feeds().any(|(feed, _)| feed == name)
     }
 
-    pub(in crate::redis) fn hooks(&self, name: &ChannelName) -> impl Iterator<Item = HookId> {
+    pub(super) fn hooks(&self, name: &ChannelName) -> impl Iterator<Item = HookId> {
         self.entries.get(name).into_iter().flat_map(|definition| definition.hooks.keys().copied())
     }
 

@@ -504,6 +504,24 @@ fn every_confirmed_message_is_copied_on_a_network_with_delays() {
 }
 
 #[test]
+fn a_new_mark_is_noticed_although_its_notification_overtakes_a_reply() {
+    let mut relays = start(Kind::Single, 2);
+    let (owner, other, mut published) = find_owner(&mut relays);
+    relays.faults(owner).delays = true;
+    // The pauses let marks be removed, and some messages arrive just then.
+    let mut random = Random::new(0);
+    for number in 0..1_000 {
+        if random.below(4) == 0 {
+            published.push(publish(&mut relays, other, &format!("room:{}", random.below(3)), &number.to_string()));
+        }
+        relays.wait(Duration::from_millis(15));
+    }
+    relays.faults(owner).delays = false;
+    relays.wait(5 * SECOND);
+    assert_copied(&mut relays, other, &published);
+}
+
+#[test]
 fn a_publish_and_its_copy_stay_within_their_cost_in_the_engine() {
     let mut relays = start(Kind::Single, 1);
     const COUNT: u32 = 20;
@@ -531,7 +549,7 @@ fn a_publish_and_its_copy_stay_within_their_cost_in_the_engine() {
 
 #[cfg(feature = "mutants")]
 #[test]
-fn the_scenarios_catch_every_mutant() {
+fn these_tests_notice_each_mutant() {
     use wrs_core::unstable::mutation::{Mutation::*, OF_SHARED_FEEDS, switch_on};
     for (fault, what) in OF_SHARED_FEEDS {
         let scenario: fn() = match fault {
@@ -545,7 +563,7 @@ fn the_scenarios_catch_every_mutant() {
             }
             DropsMarksAtLimit => an_owner_that_knows_too_many_marks_finds_the_others_later,
             AdvancesMarksBeforeStored => messages_wait_while_the_engine_is_full_or_unreachable,
-            _ => every_confirmed_message_is_copied_on_a_network_with_delays,
+            _ => a_new_mark_is_noticed_although_its_notification_overtakes_a_reply,
         };
         switch_on(Some(*fault));
         let result = std::panic::catch_unwind(scenario);
