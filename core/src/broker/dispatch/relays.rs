@@ -14,12 +14,16 @@ use crate::peer_message::Ticket;
 use crate::peer_message::operator::OperatorMessage;
 use crate::peer_message::relay::{RelayRequest, RelayResponse, RequestId, Responses};
 use crate::redis::Content;
+use crate::telemetry::metrics::Gauge;
 
 impl Broker {
     /// The node has renewed its lease in the engine.
     pub(super) fn on_leases(&mut self, cx: &mut Cx, leases: Leases) {
         let bus = &mut self.shared.bus(cx);
         let (term, is_new_term) = (leases.term(), leases.term() != bus.leases().term());
+        if bus.is_first_shard() {
+            bus.metrics().set_gauge(Gauge::EngineNodes, leases.nodes().len() as u64);
+        }
         bus.common.leases = leases;
         if is_new_term && bus.is_first_shard() {
             self.rights.on_recheck(bus, &self.namespaces, Requester::Lease(term), Scope::default());

@@ -115,6 +115,7 @@ table! {
         StorageUnusedStores => series("wrs_storage_unused_stores", "Stores that this node keeps but does not use, because they are unreadable or belong to another storage."),
         BridgeConnected => series("wrs_bridge_connected", "1 while the bridge is connected to NATS or Redis."),
         EngineConnected => series("wrs_engine_connected", "1 while the node is connected to the engine of the shared channels (WRS_ENGINE)."),
+        EngineNodes => series("wrs_engine_nodes", "Nodes with a lease in the engine, as this node has last read them."),
         TasksReady => series("wrs_tasks_ready", "Tasks that wait for a worker. Only the storage leader reports tasks."),
         TasksDelayed => series("wrs_tasks_delayed", "Tasks that wait for their delay or backoff."),
         TasksLeased => series("wrs_tasks_leased", "Tasks that a worker has leased."),
