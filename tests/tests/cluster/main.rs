@@ -237,6 +237,7 @@ scenarios! {
     application {
         ten_thousand_users_on_nodes_of_one_shard [load]
         ten_thousand_users_on_nodes_of_four_shards [load]
+        ten_thousand_users_on_relays_needs_redis [load]
     }
     audit {
         twenty_leaders_are_killed [load]

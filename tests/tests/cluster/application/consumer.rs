@@ -8,7 +8,7 @@ use std::thread::{self, JoinHandle};
 use serde_json::{Value, json};
 
 use super::deployment::Endpoints;
-use super::truth::{self, ROOMS, Truth};
+use super::truth::{self, Truth};
 
 const FEED: &str = "/channels/feed:app";
 /// The page size of the client packages.
@@ -74,7 +74,7 @@ fn follow(endpoints: &Endpoints, database: &Mutex<Database>, is_stopped: &Atomic
 }
 
 fn occupancy_differences(known: &Occupancy, truth: &Truth) -> impl Iterator<Item = String> {
-    (0..ROOMS).filter_map(|room| {
+    (0..truth.size().rooms()).filter_map(|room| {
         let (known, real) = (known.get(&room), Some(truth.members(room)).filter(|users| !users.is_empty()));
         (known != real).then(|| format!("the backend sees {known:?} instead of {real:?} in room {room}"))
     })
@@ -104,7 +104,7 @@ impl Consumer {
     pub fn differences(&self, truth: &Truth) -> Vec<String> {
         assert!(self.thread.as_ref().is_some_and(|thread| !thread.is_finished()), "the consumer has failed");
         let database = self.database.lock().unwrap();
-        let messages = (0..ROOMS).filter_map(|room| {
+        let messages = (0..truth.size().rooms()).filter_map(|room| {
             let (known, real) = (database.messages.get(&room).map_or(&[][..], Vec::as_slice), truth.messages(room));
             (known != real).then(|| format!("the backend has {known:?} instead of {real:?}"))
         });

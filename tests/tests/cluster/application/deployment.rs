@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Instant;
 
 use serde_json::{Value, json};
-use wrs_tests::real::{API_TOKEN, Cluster, Runtime, attempt, until};
+use wrs_tests::real::{API_TOKEN, Cluster, Kind, Redis, Runtime, Server, attempt, until};
 
 use super::STALL_MAX;
 use super::socket::{RECONNECT_DELAY, is_temporary};
@@ -153,5 +153,70 @@ impl Deployment for Nodes {
         self.withdraw(server);
         self.cluster.kill(server);
         self.cluster.ready_within(STALL_MAX);
+    }
+}
+
+const RELAY_SHARDS: [u16; 3] = [1, 4, 1];
+
+/// Three independent relays on one Redis.
+pub struct Relays {
+    kind: Kind,
+    settings: Vec<String>,
+    servers: [Option<Server>; RELAY_SHARDS.len()],
+    endpoints: Endpoints,
+    _redis: Redis,
+}
+
+impl Relays {
+    pub fn deploy(kind: Kind, endpoints: Endpoints) -> Relays {
+        let (redis, mut namespaces) = (Redis::start(), namespaces());
+        for namespace in namespaces.as_object_mut().unwrap().values_mut() {
+            namespace["shared"] = true.into();
+        }
+        let mut settings = settings(&namespaces);
+        settings.push(format!("WRS_ENGINE={}", redis.url()));
+        let mut relays = Relays { kind, settings, servers: Default::default(), endpoints, _redis: redis };
+        (0..Self::SERVERS).for_each(|server| relays.start(server));
+        relays
+    }
+
+    /// Sends a relay no further clients.
+    fn withdraw(&mut self, server: usize) -> Server {
+        let relay = self.servers[server].take().unwrap();
+        self.endpoints.remove(relay.port);
+        relay
+    }
+
+    /// Waits until each relay counts exactly the running ones.
+    fn await_leases(&self) {
+        let running: Vec<&Server> = self.servers.iter().flatten().collect();
+        let (path, wanted) = (format!("/metrics?auth={API_TOKEN}"), format!("wrs_engine_nodes {}", running.len()));
+        let counts_all = |relay: &&Server| relay.get(&path).text().lines().any(|line| line == wanted);
+        until("the relays agree on the leases", || running.iter().all(counts_all).then_some(()));
+    }
+}
+
+impl Deployment for Relays {
+    const SERVERS: usize = RELAY_SHARDS.len();
+    const HAS_QUEUE: bool = false;
+
+    fn start(&mut self, server: usize) {
+        let settings: Vec<&str> = self.settings.iter().map(String::as_str).collect();
+        let relay = Runtime { kind: self.kind, shards: RELAY_SHARDS[server] }.start(&settings);
+        until("the relay is ready", || (relay.get("/readyz").status == 200).then_some(()));
+        self.endpoints.add(relay.port);
+        self.servers[server] = Some(relay);
+        self.await_leases();
+    }
+
+    fn stop(&mut self, server: usize) {
+        let mut relay = self.withdraw(server);
+        relay.signal("TERM");
+        assert!(relay.wait().success());
+    }
+
+    fn kill(&mut self, server: usize) {
+        drop(self.withdraw(server));
+        self.await_leases();
     }
 }

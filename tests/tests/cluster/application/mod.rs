@@ -1,4 +1,4 @@
-//! A chat application of a real size, through a rolling restart, a kill and a burst of departures.
+//! A chat application of a real size, through a rolling restart, a kill and a burst of departures, on a cluster and on relays.
 //!
 //! After each step, what the users and the backend know must converge to the truth. The scenario knows its servers only as a
 //! [`Deployment`].
@@ -27,8 +27,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use wrs_tests::real::{Kind, PATIENCE, Runtime};
 
 use consumer::Consumer;
-use deployment::{Deployment, Endpoints, Nodes};
-use truth::{ROOMS, TEAMS, Truth, USERS};
+use deployment::{Deployment, Endpoints, Nodes, Relays};
+use truth::{Size, Truth};
 use users::Users;
 use worker::Worker;
 
@@ -37,10 +37,10 @@ const STALL_MAX: Duration = PATIENCE.saturating_mul(2);
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The time between two messages while a server stops or starts.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(10);
-/// The users of these rooms leave together.
-const ABANDONED_ROOMS: std::ops::Range<usize> = ROOMS - 900..ROOMS;
+/// The users of this percentage of the rooms leave together.
+const ABANDONED_PERCENT: usize = 30;
 
-/// Two runs would need more file descriptors than a process usually gets.
+/// Two runs of the full size would need more file descriptors than a process usually gets.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
 struct Application {
@@ -53,11 +53,11 @@ struct Application {
 }
 
 impl Application {
-    fn start(endpoints: &Endpoints, has_queue: bool) -> Application {
+    fn start(size: Size, endpoints: &Endpoints, has_queue: bool) -> Application {
         Application {
-            truth: Truth::default(),
+            truth: Truth::new(size),
             consumer: Consumer::start(endpoints.clone()),
-            users: Users::new(endpoints.clone()),
+            users: Users::new(size, endpoints.clone()),
             worker: has_queue.then(|| Worker::new(endpoints.clone())),
             started_at: Instant::now(),
         }
@@ -82,14 +82,14 @@ impl Application {
 
     /// Publishes to one room of each team, so that every wildcard gets a message.
     fn publish_to_teams(&mut self, step: usize) {
-        for team in 0..TEAMS {
-            self.publish(team + TEAMS * (step % 2), false);
+        for team in 0..self.truth.size().teams {
+            self.publish(truth::rooms_of_team(team).start + step % 2, false);
         }
     }
 
     /// Keeps the application running and publishing while `fault` blocks.
     fn during(&mut self, step: usize, fault: impl FnOnce() + Send) {
-        let mut rooms: VecDeque<usize> = (step..ROOMS).step_by(6).collect();
+        let mut rooms: VecDeque<usize> = (step..self.truth.size().rooms()).step_by(6).collect();
         let mut publishes_at = Instant::now();
         thread::scope(|scope| {
             let fault = scope.spawn(fault);
@@ -135,7 +135,7 @@ impl Application {
 }
 
 fn raise_file_limit() {
-    let (needed, Rlimit { current, maximum }) = (USERS as u64 + 2_000, getrlimit(Resource::Nofile));
+    let (needed, Rlimit { current, maximum }) = (Size::FULL.users() as u64 + 2_000, getrlimit(Resource::Nofile));
     if current.is_some_and(|current| current < needed) {
         let raised = setrlimit(Resource::Nofile, Rlimit { current: Some(needed), maximum });
         raised.unwrap_or_else(|error| panic!("this test needs `ulimit -n {needed}`: {error}"));
@@ -143,13 +143,13 @@ fn raise_file_limit() {
 }
 
 /// Runs the scenario on the servers that `deploy` starts.
-fn run<D: Deployment>(deploy: impl FnOnce(Endpoints) -> D) {
-    let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+fn run<D: Deployment>(size: Size, deploy: impl FnOnce(Endpoints) -> D) {
+    let _turn = (size == Size::FULL).then(|| ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner));
     raise_file_limit();
     let endpoints = Endpoints::default();
     let mut deployment = deploy(endpoints.clone());
-    let mut app = Application::start(&endpoints, D::HAS_QUEUE);
-    (0..ROOMS).for_each(|room| app.publish(room, room < TEAMS));
+    let mut app = Application::start(size, &endpoints, D::HAS_QUEUE);
+    (0..size.rooms()).for_each(|room| app.publish(room, room < size.teams));
     app.converge("all users have connected");
 
     for server in 0..D::SERVERS {
@@ -166,23 +166,34 @@ fn run<D: Deployment>(deploy: impl FnOnce(Endpoints) -> D) {
     app.converge("it has returned");
 
     // No failure causes a resync from here on, so every departure must have its record.
-    app.truth.abandon(ABANDONED_ROOMS);
+    let abandoned = size.rooms() * ABANDONED_PERCENT / 100;
+    app.truth.abandon(size.rooms() - abandoned..size.rooms());
     app.users.disconnect_absent(&app.truth);
-    app.converge("the users of 900 rooms have left");
+    app.converge(&format!("the users of {abandoned} rooms have left"));
     app.consumer.check_listing(&app.truth);
 }
 
-/// A run takes about three CPU-minutes in a debug build, so CI has time for only this one.
+/// A run takes about three CPU-minutes in a debug build, so CI has time for only this one of the full size.
 #[test]
 #[ignore = "long: scripts/test-long"]
 fn ten_thousand_users_on_nodes_of_one_and_of_four_shards() {
-    run(|endpoints| Nodes::deploy(&Runtime { kind: Kind::Smol, shards: 1 }, [1, 4, 1], endpoints));
+    run(Size::FULL, |endpoints| Nodes::deploy(&Runtime { kind: Kind::Smol, shards: 1 }, [1, 4, 1], endpoints));
+}
+
+#[test]
+#[ignore = "needs redis-server: scripts/test-long"]
+fn five_hundred_users_on_relays_needs_redis() {
+    run(Size::SMALL, |endpoints| Relays::deploy(Kind::Smol, endpoints));
+}
+
+pub fn ten_thousand_users_on_relays_needs_redis(runtime: &Runtime) {
+    run(Size::FULL, |endpoints| Relays::deploy(runtime.kind, endpoints));
 }
 
 pub fn ten_thousand_users_on_nodes_of_one_shard(runtime: &Runtime) {
-    run(|endpoints| Nodes::deploy(runtime, [1; 3], endpoints));
+    run(Size::FULL, |endpoints| Nodes::deploy(runtime, [1; 3], endpoints));
 }
 
 pub fn ten_thousand_users_on_nodes_of_four_shards(runtime: &Runtime) {
-    run(|endpoints| Nodes::deploy(runtime, [4; 3], endpoints));
+    run(Size::FULL, |endpoints| Nodes::deploy(runtime, [4; 3], endpoints));
 }

@@ -1,27 +1,61 @@
 //! The users and rooms of the application, and what has really happened to them.
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-pub const USERS: usize = 10_000;
-pub const ROOMS: usize = 3_000;
-/// Each team has three rooms, and one user with a wildcard on them.
-pub const TEAMS: usize = 1_000;
 /// Every 30th user is also in this room, which has no messages.
 pub const LOBBY: &str = "hall:lobby";
 const LOBBY_STRIDE: usize = 30;
+const USERS_PER_TEAM: usize = 10;
+const ROOMS_PER_TEAM: usize = 3;
 
-pub fn room_of(user: usize) -> usize {
-    user % ROOMS
+/// The size of the application.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Size {
+    /// Each team has three rooms, and one user with a wildcard on them.
+    pub teams: usize,
+}
+
+impl Size {
+    /// 10,000 users in 3,000 rooms.
+    pub const FULL: Size = Size { teams: 1_000 };
+    /// 500 users in 150 rooms.
+    pub const SMALL: Size = Size { teams: 50 };
+
+    pub const fn users(self) -> usize {
+        self.teams * USERS_PER_TEAM
+    }
+
+    pub fn rooms(self) -> usize {
+        self.teams * ROOMS_PER_TEAM
+    }
+
+    pub fn room_of(self, user: usize) -> usize {
+        user % self.rooms()
+    }
+
+    /// The wildcard of a user, and the rooms that it matches. The user after the last team follows all rooms.
+    pub fn wildcard_of(self, user: usize) -> Option<(String, Range<usize>)> {
+        match user.cmp(&self.teams) {
+            Ordering::Less => Some((format!("room:{user}:*"), rooms_of_team(user))),
+            Ordering::Equal => Some(("room:*".to_owned(), 0..self.rooms())),
+            Ordering::Greater => None,
+        }
+    }
+}
+
+pub fn rooms_of_team(team: usize) -> Range<usize> {
+    team * ROOMS_PER_TEAM..(team + 1) * ROOMS_PER_TEAM
 }
 
 pub fn room_name(room: usize) -> String {
-    format!("room:{}:{}", room % TEAMS, room / TEAMS)
+    format!("room:{}:{}", room / ROOMS_PER_TEAM, room % ROOMS_PER_TEAM)
 }
 
 pub fn room_number(name: &str) -> usize {
     let (team, index) = name.strip_prefix("room:").and_then(|rest| rest.split_once(':')).unwrap();
-    team.parse::<usize>().unwrap() + TEAMS * index.parse::<usize>().unwrap()
+    team.parse::<usize>().unwrap() * ROOMS_PER_TEAM + index.parse::<usize>().unwrap()
 }
 
 /// A user's id is its number.
@@ -33,16 +67,8 @@ pub fn is_in_lobby(user: usize) -> bool {
     user.is_multiple_of(LOBBY_STRIDE)
 }
 
-/// The wildcard of a user, and the rooms that it matches. The user after the last team follows all rooms.
-pub fn wildcard_of(user: usize) -> Option<(String, impl Iterator<Item = usize>)> {
-    match user {
-        ..TEAMS => Some((format!("room:{user}:*"), (user..ROOMS).step_by(TEAMS))),
-        TEAMS => Some(("room:*".to_owned(), (0..ROOMS).step_by(1))),
-        _ => None,
-    }
-}
-
 pub struct Truth {
+    size: Size,
     /// The messages of each room, in order.
     messages: Vec<Vec<String>>,
     /// The users who are online in each room.
@@ -51,18 +77,22 @@ pub struct Truth {
     tasks: BTreeSet<String>,
 }
 
-impl Default for Truth {
-    fn default() -> Self {
+impl Truth {
+    pub fn new(size: Size) -> Truth {
+        let (users, rooms) = (size.users(), size.rooms());
         Truth {
-            messages: vec![Vec::new(); ROOMS],
-            members: (0..ROOMS).map(|room| (room..USERS).step_by(ROOMS).collect()).collect(),
-            lobby: (0..USERS).filter(|user| is_in_lobby(*user)).collect(),
+            size,
+            messages: vec![Vec::new(); rooms],
+            members: (0..rooms).map(|room| (room..users).step_by(rooms).collect()).collect(),
+            lobby: (0..users).filter(|user| is_in_lobby(*user)).collect(),
             tasks: BTreeSet::new(),
         }
     }
-}
 
-impl Truth {
+    pub fn size(&self) -> Size {
+        self.size
+    }
+
     /// Returns the text of a new message, which is unique.
     pub fn add_message(&mut self, room: usize) -> String {
         let text = format!("message-{room}-{}", self.messages[room].len());
@@ -75,12 +105,12 @@ impl Truth {
     }
 
     pub fn abandon(&mut self, rooms: Range<usize>) {
-        self.lobby.retain(|user| !rooms.contains(&room_of(*user)));
+        self.lobby.retain(|user| !rooms.contains(&self.size.room_of(*user)));
         self.members[rooms].fill(BTreeSet::new());
     }
 
     pub fn is_online(&self, user: usize) -> bool {
-        self.members[room_of(user)].contains(&user)
+        self.members[self.size.room_of(user)].contains(&user)
     }
 
     pub fn messages(&self, room: usize) -> &[String] {

@@ -10,7 +10,7 @@ use wrs_tests::jwt;
 
 use super::deployment::{Endpoints, JWT_SECRET};
 use super::socket::{self, RECONNECT_DELAY, Socket};
-use super::truth::{self, LOBBY, Truth, USERS};
+use super::truth::{self, LOBBY, Size, Truth};
 
 /// The most users who have connected and whose room is not open yet.
 const CONNECTING_MAX: usize = 1_000;
@@ -63,16 +63,16 @@ struct User {
 }
 
 impl User {
-    fn connect(&mut self, number: usize, port: u16) {
+    fn connect(&mut self, size: Size, number: usize, port: u16) {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
         let token = jwt::sign(JWT_SECRET, &json!({"sub": number.to_string(), "iat": now, "exp": now + 7_200}));
         let Some(mut socket) = Socket::connect(port, &format!("/connect?token={token}")) else { return };
-        let (room, since) = (truth::room_name(truth::room_of(number)), self.cursor.as_deref().unwrap_or("all"));
+        let (room, since) = (truth::room_name(size.room_of(number)), self.cursor.as_deref().unwrap_or("all"));
         socket.send(&json!({"op": "subscribe", "channel": room, "since": since}));
         if truth::is_in_lobby(number) {
             socket.send(&json!({"op": "subscribe", "channel": LOBBY}));
         }
-        if let Some((pattern, _)) = truth::wildcard_of(number) {
+        if let Some((pattern, _)) = size.wildcard_of(number) {
             socket.send(&json!({"op": "subscribe", "channel": pattern, "since": -1}));
         }
         self.socket = Some(socket);
@@ -121,7 +121,7 @@ impl User {
     }
 
     fn difference(&self, number: usize, truth: &Truth) -> Option<String> {
-        let (room, Session { is_open, members, lobby, latest, is_synced }) = (truth::room_of(number), &self.session);
+        let (room, Session { is_open, members, lobby, latest, is_synced }) = (truth.size().room_of(number), &self.session);
         if !is_open {
             return Some("is not subscribed".to_owned());
         }
@@ -138,7 +138,7 @@ impl User {
             let wrong = lobby.users.symmetric_difference(truth.lobby()).next();
             return Some(format!("is wrong about user {wrong:?} in the lobby"));
         }
-        let (pattern, mut rooms) = truth::wildcard_of(number)?;
+        let (pattern, mut rooms) = truth.size().wildcard_of(number)?;
         match rooms.find(|room| latest.get(room) != truth.messages(*room).last()) {
             Some(room) => Some(format!("has {:?} as the latest of room {room} in {pattern}", latest.get(&room))),
             None => (!is_synced).then(|| format!("has no complete snapshot of {pattern}")),
@@ -147,6 +147,7 @@ impl User {
 }
 
 pub struct Users {
+    size: Size,
     all: Vec<User>,
     /// The users who want to connect, with the time from which they may.
     waiting: VecDeque<(Instant, usize)>,
@@ -156,10 +157,10 @@ pub struct Users {
 }
 
 impl Users {
-    pub fn new(endpoints: Endpoints) -> Users {
-        let all = (0..USERS).map(|_| User::default()).collect();
-        let waiting = (0..USERS).map(|number| (Instant::now(), number)).collect();
-        Users { all, waiting, endpoints, inflate: Inflate::new(), connects: 0 }
+    pub fn new(size: Size, endpoints: Endpoints) -> Users {
+        let all = (0..size.users()).map(|_| User::default()).collect();
+        let waiting = (0..size.users()).map(|number| (Instant::now(), number)).collect();
+        Users { size, all, waiting, endpoints, inflate: Inflate::new(), connects: 0 }
     }
 
     pub fn connects(&self) -> usize {
@@ -177,7 +178,7 @@ impl Users {
 
     pub fn disconnect_absent(&mut self, truth: &Truth) {
         self.waiting.retain(|(_, number)| truth.is_online(*number));
-        for number in (0..USERS).filter(|number| !truth.is_online(*number)) {
+        for number in (0..self.size.users()).filter(|number| !truth.is_online(*number)) {
             self.all[number].disconnect();
         }
     }
@@ -188,7 +189,7 @@ impl Users {
         for _ in connecting..CONNECTING_MAX {
             let Some((_, number)) = self.waiting.pop_front_if(|(at, _)| *at <= Instant::now()) else { break };
             self.connects += 1;
-            self.all[number].connect(number, self.endpoints.next());
+            self.all[number].connect(self.size, number, self.endpoints.next());
             if self.all[number].socket.is_none() {
                 self.reconnect_later(number);
             }
