@@ -9,6 +9,15 @@ wrs=${WRS_BIN:-$here/../../target/release/wrs}
 unset WRS_BIN
 ready_within=60
 
+# read_options ARGUMENT…: sets `on_relays` for an example that can also run on relays.
+read_options() {
+    case $* in
+        '') on_relays=false ;;
+        --relays) on_relays=true && source "$here/../relays/relays.sh" ;;
+        *) echo "usage: $0 [--relays]" >&2 && exit 2 ;;
+    esac
+}
+
 secret() { od -An -N32 -tx1 /dev/urandom | tr -d ' \n'; }
 
 # Runs Python with the package of this checkout.

@@ -60,11 +60,9 @@ class Fleet:
         """The package does not repeat a DELETE whose outcome is unknown. Here that is safe, because names are not reused."""
         for retries_left in reversed(range(DELETE_ATTEMPTS)):
             try:
-                self._relay.request("DELETE", f"/channels/{name}")
+                self._relay.delete_channel(name)
                 return
-            except RelayError as error:
-                if error.status == 404:
-                    return
+            except RelayError:
                 if not retries_left:
                     raise
             time.sleep(1)

@@ -1,24 +1,183 @@
-// Runs examples/chat as its guide says.
+// Runs examples/chat as its guide says, on one node and on three relays.
 
 import assert from 'node:assert/strict';
-import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
+import { execFileSync } from 'node:child_process';
+import { mkdtempSync, readFileSync, readdirSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
+import { setTimeout as pause } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
 import { eventually, noSidewaysScroll, startBrowser, withoutChromium } from './browser.mjs';
-import { startExample } from './example.mjs';
+import { ON_RELAYS, assertOnlyStorageDiffers, startExample } from './example.mjs';
 import { PATIENCE_MS } from './users.mjs';
 
 const root = fileURLToPath(new URL('../../', import.meta.url));
-// Two ports of its own for each process that runs this, below those that systems give to connections.
-const PORT = 10000 + process.pid % 1000 * 2;
+// Ports of its own for each process that runs this, below those that systems give to connections: two for one node and six for the relays.
+const PORT = 10000 + process.pid % 250 * 8;
+// The manual promises that the users of a killed relay leave within this time.
+const LEAVE_MS = 15_000;
+const MESSAGES_BEFORE_KILL = 10;
+const PUBLISH_INTERVAL_MS = 500;
 const soon = (read, wanted) => eventually(read, wanted, PATIENCE_MS);
 const read = (path) => readFileSync(join(root, path), 'utf8');
 const chatGuide = () => read('docs/examples.md').split(/^## /m).find((part) => part.startsWith('A team chat\n'));
 const blocks = (markdown) => [...markdown.matchAll(/^```(\w+)\n([^]*?)^```/gm)].map(([, language, text]) => ({ language, text }));
 
-describe('applications with users', { skip: withoutChromium, concurrency: true }, () => {
+async function startChat(t, browser, heading, port, env = {}) {
+  const folder = mkdtempSync(join(tmpdir(), 'wrs-chat-'));
+  const printed = startExample(t, heading, { CHAT_PORT: String(port), TMPDIR: folder, ...env });
+  t.after(() => rmSync(folder, { recursive: true }));
+  const [, address] = await printed(/Open the chat at (\S+)/);
+  const uncaught = [];
+  async function logIn(name, { withoutWebSocket = false, ...options } = {}) {
+    const page = await browser.newPage(options);
+    t.after(() => page.close());
+    page.setDefaultTimeout(PATIENCE_MS);
+    page.on('pageerror', (error) => uncaught.push(error.stack));
+    if (withoutWebSocket) await page.addInitScript(() => { delete globalThis.WebSocket; });
+    await page.goto(address);
+    const type = (label, text) => page.getByLabel(label, { exact: true }).fill(text).then(() => page.keyboard.press('Enter'));
+    await type('Name', name);
+    const list = (id) => page.locator(`#${id} li > span`).allTextContents();
+    return { page, type, list, shows: (id, wanted) => soon(() => list(id), wanted) };
+  }
+  // The backend's route returns only the newest messages, so this reads its database.
+  function archive() {
+    const database = join(folder, readdirSync(folder, { recursive: true }).find((path) => path.endsWith('chat.db')));
+    const program = `import json, sqlite3, sys
+print(json.dumps([row[0] for row in sqlite3.connect(sys.argv[1]).execute(sys.argv[2])]))`;
+    const query = "SELECT user || ': ' || data FROM messages WHERE room = 'general' ORDER BY rowid";
+    return JSON.parse(execFileSync('python3', ['-c', program, database, query]));
+  }
+  return { address, port, printed, uncaught, logIn, archive };
+}
+
+async function useEveryFeature({ address, port, uncaught, logIn }) {
+  const [admin, bob] = await Promise.all([logIn('admin'), logIn('bob', { withoutWebSocket: true, viewport: { width: 360, height: 700 } })]);
+  await Promise.all([admin, bob].map(({ shows }) => shows('online', ['admin (moderator)', 'bob'])));
+  await admin.page.getByLabel('Message', { exact: true }).fill('hel');
+  await soon(() => bob.page.textContent('#typing'), 'Typing: admin');
+  await admin.type('Message', 'hello');
+  await bob.shows('messages', ['admin: hello']);
+  await soon(() => bob.page.textContent('#typing'), '');
+  await bob.type('Message', '<b>text stays text</b>');
+  const general = ['admin: hello', 'bob: <b>text stays text</b>'];
+  const rust = ['admin: anyone here?', 'admin: still there?'];
+  await admin.shows('messages', general);
+  assert.ok(await noSidewaysScroll(bob.page));
+
+  await bob.type('Message', '@admin psst');
+  await admin.shows('inbox', ['Welcome, admin.', 'bob: psst']);
+  await bob.shows('inbox', ['Welcome, bob.', 'bob: to admin: psst']);
+
+  const { session } = await bob.page.evaluate(() => JSON.parse(sessionStorage.getItem('account')));
+  const asBob = (path, body) => fetch(address + path, { method: 'POST', headers: { Session: session }, body });
+  const { token } = await (await asBob('token')).json();
+  const status = async (channel) => (await fetch(`http://127.0.0.1:${port + 1}/channels/${channel}/messages?token=${token}`)).status;
+  const rooms = ({ page }, wanted) => soon(() => page.locator('#rooms button').allTextContents(), wanted);
+  assert.deepEqual([await status('user:bob'), await status('user:admin'), (await asBob('ban', 'eve')).status, (await asBob('authorize', '{}')).status], [200, 403, 403, 401]);
+
+  await admin.type('Create a room', 'rust');
+  await admin.shows('online', ['admin (moderator)']);
+  await admin.type('Message', 'anyone here?');
+  await admin.shows('messages', ['admin: anyone here?']);
+  await bob.type('Create a room', 'rust');
+  await soon(() => bob.page.getByRole('alert').allTextContents(), ['You are not in #rust. Ask a member to invite you.']);
+  assert.deepEqual([await status('room:rust'), (await asBob('messages', 'rust')).status, (await asBob('invite', 'bob\nrust')).status], [403, 403, 403]);
+  await admin.type('Invite a user', 'bob');
+  await bob.page.getByRole('button', { name: '# rust' }).click();
+  await bob.shows('messages', ['admin: anyone here?']);
+  await admin.shows('online', ['admin (moderator)', 'bob']);
+  await bob.page.getByRole('button', { name: '# general' }).click();
+  await bob.shows('messages', general);
+  await admin.type('Message', 'still there?');
+  await bob.page.locator('.unread', { hasText: '# rust' }).click();
+  await bob.shows('messages', rust);
+  await admin.page.getByLabel('Remove bob').click();
+  await rooms(bob, ['# general']);
+  await bob.shows('messages', general);
+  assert.equal(await status('room:rust'), 403);
+
+  await soon(async () => (await (await asBob('messages', 'general')).json()).messages.map(({ user, data }) => `${user}: ${data}`), general);
+  await admin.page.reload();
+  await admin.shows('messages', rust);
+  await admin.page.getByRole('button', { name: '# general' }).click();
+  await admin.shows('messages', general);
+
+  const eve = await logIn('eve');
+  await eve.shows('messages', general);
+  await admin.shows('online', ['admin (moderator)', 'bob', 'eve']);
+  await eve.page.close();
+  await soon(async () => /^eve last seen \d/.test(await admin.page.locator('#away').textContent()), true);
+
+  await admin.page.getByLabel('Ban bob').click();
+  await soon(() => bob.page.getByRole('alert').allTextContents(), ['You are banned.']);
+  await admin.shows('inbox', ['Welcome, admin.', 'bob: psst', 'You have banned bob for an hour.']);
+  assert.deepEqual([await status('user:bob'), (await asBob('login', 'bob')).status], [401, 403]);
+  await admin.shows('online', ['admin (moderator)']);
+  assert.deepEqual(uncaught, []);
+  await Promise.all([admin, bob].map(({ page }) => page.close()));
+}
+
+async function killRelaysInTurn({ address, port, printed, uncaught, logIn, archive }) {
+  const pages = await Promise.all([logIn('ada'), logIn('cleo', { withoutWebSocket: true })]);
+  const [ada, cleo] = pages;
+  const allShow = (read, wanted, withinMs = PATIENCE_MS) => Promise.all(pages.map((page) => eventually(() => read(page), wanted, withinMs)));
+  const online = ({ list }) => list('online');
+  async function tokenOf(name) {
+    const { session } = await (await fetch(`${address}login`, { method: 'POST', body: name })).json();
+    return (await (await fetch(`${address}token`, { method: 'POST', headers: { Session: session } })).json()).token;
+  }
+  const [writer, confirmed] = [await tokenOf('writer'), []];
+  // Relay 0 is the load balancer. Returns whether the message was confirmed.
+  async function publish(relay, text) {
+    const url = `http://127.0.0.1:${port + 1 + relay}/channels/room:general/messages?token=${writer}`;
+    const response = await fetch(url, { method: 'POST', body: text, signal: AbortSignal.timeout(PATIENCE_MS) }).catch(() => null);
+    if (response?.ok) confirmed.push(`writer: ${text}`);
+    return response?.ok;
+  }
+
+  for (const relay of [1, 2, 3]) {
+    // This user is connected to the relay itself and does not reconnect, so only the other relays can report the departure.
+    const guest = `guest-${relay}`;
+    await ada.page.evaluate(([url, channel]) => {
+      const socket = new WebSocket(url);
+      socket.onopen = () => socket.send(JSON.stringify({ op: 'subscribe', channel, state: { typing: true } }));
+    }, [`ws://127.0.0.1:${port + 1 + relay}/connect?channels=user:${guest}&token=${await tokenOf(guest)}`, 'room:general']);
+    await allShow(online, ['ada', 'cleo', guest]);
+    await allShow(({ page }) => page.textContent('#typing'), `Typing: ${guest}`);
+
+    // The relay dies right after its last receipt, so it may not have copied these messages to the feed.
+    const [, pid] = await printed(RegExp(`Relay ${relay} is running.* (\\d+)\\n`));
+    for (let number = 0; number < MESSAGES_BEFORE_KILL; number += 1) assert.ok(await publish(relay, `${number} before kill ${relay}`));
+    process.kill(Number(pid), 'SIGKILL');
+    let hasLeft = false;
+    const leaving = allShow(online, ['ada', 'cleo'], LEAVE_MS).finally(() => { hasLeft = true; });
+    const publishing = async () => {
+      for (let number = 0; !hasLeft; number += 1) await publish(0, `${number} after kill ${relay}`).then(() => pause(PUBLISH_INTERVAL_MS));
+    };
+    await Promise.all([leaving, publishing()]);
+    await allShow(({ page }) => page.textContent('#typing'), '');
+    // The backend has learned of the departure from its feed.
+    await allShow(async ({ list }) => (await list('away')).some((text) => text.startsWith(`${guest} last seen`)), true);
+
+    await printed(RegExp(`(Relay ${relay} is running[^]*){2}`));
+    for (const [name, { type }] of Object.entries({ ada, cleo })) {
+      await type('Message', `back after kill ${relay}`);
+      confirmed.push(`${name}: back after kill ${relay}`);
+      await allShow(async ({ list }) => (await list('messages')).at(-1), confirmed.at(-1));
+    }
+  }
+
+  // A message without a receipt may be stored too.
+  await soon(() => archive().filter((text) => confirmed.includes(text)), confirmed);
+  await allShow(({ list }) => list('messages'), archive());
+  assert.deepEqual(uncaught, []);
+}
+
+// Each start builds the page in the same directory, so the tests run one at a time.
+describe('applications with users', { skip: withoutChromium }, () => {
   let browser;
   before(async () => { browser = await startBrowser(); });
   after(async () => { await browser?.close(); });
@@ -31,84 +190,13 @@ describe('applications with users', { skip: withoutChromium, concurrency: true }
   });
 
   test('the chat has login, private rooms, stored messages, last seen, an inbox and bans', async (t) => {
-    const folder = mkdtempSync(join(tmpdir(), 'wrs-chat-'));
-    const printed = startExample(t, 'A team chat', { CHAT_PORT: String(PORT), TMPDIR: folder });
-    t.after(() => rmSync(folder, { recursive: true }));
-    const [, address] = await printed(/Open the chat at (\S+)/);
-    const uncaught = [];
-    async function logIn(name, { withoutWebSocket = false, ...options } = {}) {
-      const page = await browser.newPage(options);
-      page.setDefaultTimeout(PATIENCE_MS);
-      page.on('pageerror', (error) => uncaught.push(error.stack));
-      if (withoutWebSocket) await page.addInitScript(() => { delete globalThis.WebSocket; });
-      await page.goto(address);
-      const type = (label, text) => page.getByLabel(label, { exact: true }).fill(text).then(() => page.keyboard.press('Enter'));
-      await type('Name', name);
-      return { page, type, shows: (id, wanted) => soon(() => page.locator(`#${id} li > span`).allTextContents(), wanted) };
-    }
+    await useEveryFeature(await startChat(t, browser, 'A team chat', PORT));
+  });
 
-    const [admin, bob] = await Promise.all([logIn('admin'), logIn('bob', { withoutWebSocket: true, viewport: { width: 360, height: 700 } })]);
-    await Promise.all([admin, bob].map(({ shows }) => shows('online', ['admin (moderator)', 'bob'])));
-    await admin.page.getByLabel('Message', { exact: true }).fill('hel');
-    await soon(() => bob.page.textContent('#typing'), 'Typing: admin');
-    await admin.type('Message', 'hello');
-    await bob.shows('messages', ['admin: hello']);
-    await soon(() => bob.page.textContent('#typing'), '');
-    await bob.type('Message', '<b>text stays text</b>');
-    const general = ['admin: hello', 'bob: <b>text stays text</b>'];
-    const rust = ['admin: anyone here?', 'admin: still there?'];
-    await admin.shows('messages', general);
-    assert.ok(await noSidewaysScroll(bob.page));
-
-    await bob.type('Message', '@admin psst');
-    await admin.shows('inbox', ['Welcome, admin.', 'bob: psst']);
-    await bob.shows('inbox', ['Welcome, bob.', 'bob: to admin: psst']);
-
-    const { session } = await bob.page.evaluate(() => JSON.parse(sessionStorage.getItem('account')));
-    const asBob = (path, body) => fetch(address + path, { method: 'POST', headers: { Session: session }, body });
-    const { token } = await (await asBob('token')).json();
-    const status = async (channel) => (await fetch(`http://127.0.0.1:${PORT + 1}/channels/${channel}/messages?token=${token}`)).status;
-    const rooms = ({ page }, wanted) => soon(() => page.locator('#rooms button').allTextContents(), wanted);
-    assert.deepEqual([await status('user:bob'), await status('user:admin'), (await asBob('ban', 'eve')).status, (await asBob('authorize', '{}')).status], [200, 403, 403, 401]);
-
-    await admin.type('Create a room', 'rust');
-    await admin.shows('online', ['admin (moderator)']);
-    await admin.type('Message', 'anyone here?');
-    await admin.shows('messages', ['admin: anyone here?']);
-    await bob.type('Create a room', 'rust');
-    await soon(() => bob.page.getByRole('alert').allTextContents(), ['You are not in #rust. Ask a member to invite you.']);
-    assert.deepEqual([await status('room:rust'), (await asBob('messages', 'rust')).status, (await asBob('invite', 'bob\nrust')).status], [403, 403, 403]);
-    await admin.type('Invite a user', 'bob');
-    await bob.page.getByRole('button', { name: '# rust' }).click();
-    await bob.shows('messages', ['admin: anyone here?']);
-    await admin.shows('online', ['admin (moderator)', 'bob']);
-    await bob.page.getByRole('button', { name: '# general' }).click();
-    await bob.shows('messages', general);
-    await admin.type('Message', 'still there?');
-    await bob.page.locator('.unread', { hasText: '# rust' }).click();
-    await bob.shows('messages', rust);
-    await admin.page.getByLabel('Remove bob').click();
-    await rooms(bob, ['# general']);
-    await bob.shows('messages', general);
-    assert.equal(await status('room:rust'), 403);
-
-    await soon(async () => (await (await asBob('messages', 'general')).json()).messages.map(({ user, data }) => `${user}: ${data}`), general);
-    await admin.page.reload();
-    await admin.shows('messages', rust);
-    await admin.page.getByRole('button', { name: '# general' }).click();
-    await admin.shows('messages', general);
-
-    const eve = await logIn('eve');
-    await eve.shows('messages', general);
-    await admin.shows('online', ['admin (moderator)', 'bob', 'eve']);
-    await eve.page.close();
-    await soon(async () => /^eve last seen \d/.test(await admin.page.locator('#away').textContent()), true);
-
-    await admin.page.getByLabel('Ban bob').click();
-    await soon(() => bob.page.getByRole('alert').allTextContents(), ['You are banned.']);
-    await admin.shows('inbox', ['Welcome, admin.', 'bob: psst', 'You have banned bob for an hour.']);
-    assert.deepEqual([await status('user:bob'), (await asBob('login', 'bob')).status], [401, 403]);
-    await admin.shows('online', ['admin (moderator)']);
-    assert.deepEqual(uncaught, []);
+  test('the same chat runs on three relays behind a load balancer', async (t) => {
+    assertOnlyStorageDiffers('chat');
+    const chat = await startChat(t, browser, ON_RELAYS, PORT + 2, { WRS_SHARDS: '2' });
+    await t.test('it has every feature', () => useEveryFeature(chat));
+    await t.test('while relays are killed in turn, members are right and the archive has every confirmed message', () => killRelaysInTurn(chat));
   });
 });

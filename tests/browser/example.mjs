@@ -12,10 +12,11 @@ import { PATIENCE_MS } from './users.mjs';
 
 const root = fileURLToPath(new URL('../../', import.meta.url));
 
-// `heading` names a section of docs/examples.md. Returns a function that waits for a pattern in the output. The example ends with the test.
-export function startExample(t, heading, env) {
+// `heading` names a section of docs/examples.md, and `block` counts its shell commands from 0. Returns a function that waits for a pattern
+// in the output. The example ends with the test.
+export function startExample(t, heading, env, block = 0) {
   const section = readFileSync(`${root}docs/examples.md`, 'utf8').split(/^## /m).find((part) => part.startsWith(`${heading}\n`));
-  const [, command] = /^```sh\n([^]*?)^```/m.exec(section);
+  const [, command] = [...section.matchAll(/^```sh\n([^]*?)^```/gm)][block];
   const inherited = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith('WRS_')));
   const child = spawn('bash', ['--norc', '-euc', command], { cwd: root, env: { ...inherited, WRS_BIN: resolve(BINARY), ...env }, detached: true });
   let output = '';
@@ -31,4 +32,12 @@ export function startExample(t, heading, env) {
     assert.match(output, pattern);
     return pattern.exec(output);
   };
+}
+
+export const ON_RELAYS = 'Three relays behind a load balancer';
+
+// An example's two configurations may differ only in where the channels are stored.
+export function assertOnlyStorageDiffers(example) {
+  const read = (file, storage) => readFileSync(`${root}examples/${example}/${file}`, 'utf8').split('\n').slice(1).filter((line) => !storage.test(line));
+  assert.deepEqual(read('relays/wrs.toml', /^(engine|shared) = /), read('wrs.toml', /^durable = /));
 }

@@ -1,22 +1,22 @@
-// Runs examples/fleet through a killed node and a time offline, with WebSockets allowed and blocked.
+// Runs examples/fleet on a cluster and on relays, through a killed node and a time offline, with WebSockets allowed and blocked.
 // For the full size: WRS_FLEET_DEVICES=1000 WRS_OFFLINE_SECONDS=60 node --test fleet.test.mjs
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setTimeout as pause } from 'node:timers/promises';
 import { eventually, noSidewaysScroll, startBrowser, withoutChromium } from './browser.mjs';
-import { startExample } from './example.mjs';
+import { ON_RELAYS, assertOnlyStorageDiffers, startExample } from './example.mjs';
 import { openGate } from './gate.mjs';
 import { PATIENCE_MS } from './users.mjs';
 
 const DEVICES = Number(process.env.WRS_FLEET_DEVICES ?? 64);
 const OFFLINE_MS = Number(process.env.WRS_OFFLINE_SECONDS ?? 2) * 1000;
-// Seven ports of its own for each process that runs this, below those that systems give to connections.
-const PORT = 12000 + process.pid % 1000 * 7;
+// Ports of its own for each process that runs this, below those that systems give to connections: seven for the cluster and six for the relays.
+const PORT = 12000 + process.pid % 500 * 13;
 const soon = (read, wanted) => eventually(read, wanted, PATIENCE_MS);
+const settings = (port) => ({ FLEET_PORT: String(port), FLEET_DEVICES: String(DEVICES), WRS_SHARDS: '2' });
 
-test('the fleet dashboard equals the last readings after a killed node and after being offline', { skip: withoutChromium }, async (t) => {
-  const printed = startExample(t, 'A fleet dashboard', { FLEET_PORT: String(PORT), FLEET_DEVICES: String(DEVICES), WRS_SHARDS: '2' });
+async function checkDashboard(t, printed) {
   const browser = await startBrowser();
   t.after(() => browser.close());
   const [, address] = await printed(/Open the dashboard at (\S+)/);
@@ -72,4 +72,13 @@ test('the fleet dashboard equals the last readings after a killed node and after
 
   for (const { page } of tabs) assert.ok(await noSidewaysScroll(page));
   assert.deepEqual(uncaught, []);
+}
+
+test('the fleet dashboard equals the last readings after a killed node and after being offline', { skip: withoutChromium }, async (t) => {
+  await checkDashboard(t, startExample(t, 'A fleet dashboard', settings(PORT)));
+});
+
+test('it does the same on three relays behind a load balancer', { skip: withoutChromium }, async (t) => {
+  assertOnlyStorageDiffers('fleet');
+  await checkDashboard(t, startExample(t, ON_RELAYS, settings(PORT + 7), 1));
 });
