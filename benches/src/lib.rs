@@ -199,13 +199,18 @@
 //! | `shared-memory` | `RssAnon` of a relay that has published and subscribed to 1,000 or 10,000 shared channels, with and without 100,000 others in the engine. |
 //! | `shared-relays` | 64 backends POST 200 B to 1,000 shared channels with full histories of 100 messages, and two subscribers on different relays. One row has a single backend, and one has 250 channels with a subscriber on each of 8 relays. |
 //! | `shared-publish` | The same load on three relays and their engine, and on histories in a cluster of three nodes. |
+//! | `stateless-costs` | The engine's scripts, commands and CPU time for publishes, feed records, presence and occupancy on two relays, without their idle work. Each of 1,000 channels has one operation in flight. A batch of presence is 250 users in 4 rooms at once. Joins and occupancy are the difference from a subscription without them. Then 8 and 256 relays are idle. |
+//! | `stateless-growth` | Joins, feed records and 20,000 idle members on 2, 4 and 8 relays. Each channel has clients on two of them. |
+//! | `stateless-death` | 5,000 users on 4 relays are in 20 rooms of ten each, with presence and a feed of it. One relay is killed, and half of its users reconnect. Other clients ping and publish every 5 ms. |
 //!
 //! | Option | Default | Meaning |
 //! |---|---|---|
 //! | `--server NAME=COMMAND` | `wrs=target/release/wrs` | a wrs server; repeatable |
 //! | `--baseline NAME=COMMAND` | none | an older build of the server with this name, for `single` |
-//! | `--valkey COMMAND` | none | for `post` and `catch-up`, and the engine of `shared-…`; `redis-server` works too |
-//! | `--shared-channels COUNT` | 1,000 | scales all channel counts of `shared-…` |
+//! | `--valkey COMMAND` | none | for `post` and `catch-up`, and the engine of `shared-…` and `stateless-…`; `redis-server` works too |
+//! | `--shared-channels COUNT` | 1,000 | scales all channel counts of `shared-…`, `stateless-costs` and `stateless-growth` |
+//! | `--members COUNT` | 100,000 | the members of `stateless-death` |
+//! | `--idle-relays COUNT` | 256 | the most relays of `stateless-costs` |
 //! | `--cells NAME,…` | all | name prefixes of the cells to run |
 //! | `--rounds`, `--seconds` | 9, 0.2 | number of rounds, seconds of each measurement |
 //! | `--server-core`, `--load-core` | 0, 1 | CPU affinity; `none` disables it |

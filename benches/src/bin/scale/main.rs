@@ -17,6 +17,8 @@ mod shards;
 #[cfg(target_os = "linux")]
 mod shared;
 #[cfg(target_os = "linux")]
+mod stateless;
+#[cfg(target_os = "linux")]
 mod valkey;
 #[cfg(target_os = "linux")]
 mod workload;
@@ -37,7 +39,7 @@ fn measure() -> Result<(), String> {
     use wrs_benches::load::server::{lift_file_limit, pin};
 
     for run in run::Run::from_arguments()? {
-        let cells = [shards::run, nodes::run, requests::run, shared::run];
+        let cells = [shards::run, nodes::run, requests::run, shared::run, stateless::run];
         let prepared = lift_file_limit().and_then(|()| pin(run.load_core())).and_then(|()| run.print_head());
         let measured = prepared.and_then(|()| cells.iter().try_for_each(|cells| cells(&run)));
         measured.map_err(|error| format!("{}: {error}", run.name()))?;

@@ -7,9 +7,20 @@ use std::time::Duration;
 use wrs_benches::arguments::Arguments;
 use wrs_benches::report::{summary, two_decimals};
 
-const OPTIONS: [&str; 9] =
-    ["server", "baseline", "valkey", "cells", "shared-channels", "rounds", "seconds", "server-core", "load-core"];
-const CELLS: [&str; 14] = [
+const OPTIONS: [&str; 11] = [
+    "server",
+    "baseline",
+    "valkey",
+    "cells",
+    "shared-channels",
+    "members",
+    "idle-relays",
+    "rounds",
+    "seconds",
+    "server-core",
+    "load-core",
+];
+const CELLS: [&str; 17] = [
     "memory",
     "subscribe",
     "wildcard",
@@ -24,8 +35,13 @@ const CELLS: [&str; 14] = [
     "shared-memory",
     "shared-relays",
     "shared-publish",
+    "stateless-costs",
+    "stateless-growth",
+    "stateless-death",
 ];
 const SHARED_CHANNELS: NonZeroUsize = NonZeroUsize::new(1_000).unwrap();
+const MEMBERS: NonZeroUsize = NonZeroUsize::new(100_000).unwrap();
+const IDLE_RELAYS: NonZeroUsize = NonZeroUsize::new(256).unwrap();
 
 pub struct Run {
     name: String,
@@ -34,6 +50,8 @@ pub struct Run {
     valkey: Option<String>,
     cells: String,
     shared_channels: NonZeroUsize,
+    members: NonZeroUsize,
+    idle_relays: NonZeroUsize,
     rounds: usize,
     duration: Duration,
     server_core: Option<usize>,
@@ -77,6 +95,8 @@ impl Run {
                 valkey: arguments.all("valkey").last().map(batch_scheduled),
                 cells: cells.clone(),
                 shared_channels: arguments.get_or("shared-channels", SHARED_CHANNELS)?,
+                members: arguments.get_or("members", MEMBERS)?,
+                idle_relays: arguments.get_or("idle-relays", IDLE_RELAYS)?,
                 rounds: arguments.get_or("rounds", 9)?,
                 duration: Duration::try_from_secs_f64(seconds).map_err(|error| format!("--seconds: {error}"))?,
                 server_core: core("server-core", 0)?,
@@ -104,6 +124,14 @@ impl Run {
 
     pub fn shared_channels(&self) -> usize {
         self.shared_channels.get()
+    }
+
+    pub fn members(&self) -> usize {
+        self.members.get()
+    }
+
+    pub fn idle_relays(&self) -> usize {
+        self.idle_relays.get()
     }
 
     pub fn duration(&self) -> Duration {

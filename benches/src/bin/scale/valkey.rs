@@ -36,12 +36,24 @@ impl Valkey {
         self.server.process()
     }
 
+    fn info_section(&self, section: &str) -> io::Result<String> {
+        let mut stream = driver::connect(self.server.address)?;
+        stream.write_all(&[command(&["INFO", section]), command(&["PING"])].concat())?;
+        Ok(String::from_utf8_lossy(&driver::read_until(&mut stream, Vec::new(), "+PONG")?).into_owned())
+    }
+
+    /// How often each command has run, also inside scripts.
+    pub fn command_calls(&self) -> io::Result<Vec<(String, u64)>> {
+        let parse = |line: &str| {
+            let (name, rest) = line.strip_prefix("cmdstat_")?.split_once(":calls=")?;
+            Some((name.to_owned(), rest.split(',').next()?.parse().ok()?))
+        };
+        Ok(self.info_section("commandstats")?.lines().filter_map(parse).collect())
+    }
+
     /// The number after `label` in the reply to `INFO`.
     pub fn info(&self, label: &str) -> io::Result<u64> {
-        let mut stream = driver::connect(self.server.address)?;
-        stream.write_all(&[command(&["INFO"]), command(&["PING"])].concat())?;
-        let reply = driver::read_until(&mut stream, Vec::new(), "+PONG")?;
-        let text = String::from_utf8_lossy(&reply);
+        let text = self.info_section("default")?;
         let digits = text.split_once(label).and_then(|(_, rest)| rest.split(|c: char| !c.is_ascii_digit()).next());
         digits.and_then(|digits| digits.parse().ok()).ok_or_else(|| io::Error::other(format!("INFO has no {label}")))
     }
