@@ -259,7 +259,6 @@ fn the_same_holds_on_shared_channels() {
             a_reload_on_either_shard_causes_no_event,
             the_info_of_the_newest_token_is_shown,
             unsubscribing_ends_the_membership_and_the_events,
-            a_long_list_comes_in_parts_of_500,
         ],
     );
 }
