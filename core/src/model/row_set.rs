@@ -123,7 +123,7 @@ mod tests {
         #[test]
         fn rows_round_trip_and_sort_by_key(
             keys in [r"\PC{1,3}", r"\PC{1,3}"],
-            (life, shard, serial, generation): (u64, u16, u64, u32),
+            (life, shard, serial, generation) in any::<(u64, u16, u64, u32)>(),
             value: Option<Vec<u8>>,
         ) {
             let client = ClientId { life: NodeSession(life), shard: ShardId(shard), serial };
