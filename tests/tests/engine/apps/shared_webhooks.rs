@@ -181,6 +181,8 @@ fn a_relay_without_a_lease_does_not_send_the_page_that_it_has_read() {
     let (mut relays, _, owner, other) = start_delivering(Kind::Single);
     post(&mut relays, other, "2");
     next(&mut relays, Duration::ZERO).respond(&mut relays, 500);
+    // Later retries store no position.
+    next(&mut relays, 2 * SECOND).respond(&mut relays, 500);
     // It can still read, but cannot renew its lease.
     relays.engine().refuses_writes = true;
     let start = relays.now();
@@ -209,8 +211,11 @@ fn a_new_relay_takes_over_only_after_the_old_one_has_stopped() {
         let value = str::from_utf8(&metrics).unwrap().lines().find_map(|line| line.strip_prefix("wrs_hooks "));
         value.unwrap().parse::<usize>().unwrap()
     };
+    relays.hold_packets(0, true);
     relays.add_relay();
-    for _ in 0..40 {
+    for step in 0..40 {
+        // The old relay learns of the new one late.
+        relays.hold_packets(0, step < 17);
         assert!(delivered(&mut relays, 0) + delivered(&mut relays, 1) <= names.len());
         relays.wait(SECOND / 10);
     }
