@@ -81,12 +81,6 @@ pub(super) fn complete(
         ));
     }
     refuse_timeout(channel.timeout_ms)?;
-    // The engine would pass its records to the wildcards, which never match a feed.
-    if io.broker.namespaces().get(name.namespace()).is_some_and(|it| it.settings.shared && it.wildcards.is_some()) {
-        return Err(conflict(
-            "A feed cannot be in a shared namespace with wildcards. Give it another one, such as feed:app.",
-        ));
-    }
     if channel.storage.take().is_some() {
         warn_about_durable(io, request);
     }

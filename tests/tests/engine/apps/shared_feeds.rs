@@ -171,7 +171,6 @@ fn a_feed_is_checked_when_it_is_created() {
         assert_eq!(outcome(&mut relays, 0, "PUT", FEED, &refused.to_string()), "409 shared-channel", "{refused}");
     }
     let valid = settings(&["room:*"]);
-    assert_eq!(outcome(&mut relays, 0, "PUT", "/channels/device:feed", &valid), "409 shared-channel");
     relays.engine().denied.insert("hsetnx".to_owned());
     assert_eq!(outcome(&mut relays, 0, "PUT", FEED, &valid), "503 storage-unavailable");
     relays.engine().denied.clear();
