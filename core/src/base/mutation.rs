@@ -247,7 +247,7 @@ faults! {
         IgnoresLostClaim, "a relay continues a webhook although another one has claimed its position";
         NeverClaimsAgain, "the owner does not resume its webhooks after it has lost their positions";
         ForgetsSharedPosition, "a new owner starts a webhook from its first position";
-        ClearsReplacedWebhook, "a relay that has missed a version of a webhook deletes its position";
+        RestartsReplacedWebhook, "a relay that has missed a version of a webhook starts it from its first position";
         ExpiresChannelWithWebhooks, "a shared channel expires although it has webhooks";
     }
 

@@ -97,9 +97,7 @@ impl Positions {
             {
                 return;
             }
-            PositionRequest::Clear(_)
-                if cx.definitions.hooks(&name).next().is_some() && !mutant!(ClearsReplacedWebhook) =>
-            {
+            PositionRequest::Clear(_) if cx.definitions.hooks(&name).next().is_some() => {
                 return;
             }
             PositionRequest::Claim(claim) => (claim, Operation::Claim, None),

@@ -3,7 +3,7 @@
 //! A consumer has one request at a time, so it stores each offset before it reads the messages after it. Responses to a consumer
 //! that has been restarted or released since are dropped here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::{HistoryStore, Kind, Redis};
 use crate::base::id::ChannelId;
@@ -12,7 +12,7 @@ use crate::broker::bus::interface::ShardAddr;
 use crate::broker::history::event::{ConsumerEvent, Offset, Status, StoreEvent};
 use crate::peer_message::positions::Claim;
 use crate::peer_message::{Ticket, Wanted};
-use crate::webhook::HookId;
+use crate::webhook::{HOOKS_PER_CHANNEL_MAX, HookId};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Pending {
@@ -26,6 +26,21 @@ struct Consumed {
     since: Ticket,
     has_offsets: bool,
     pending: BTreeMap<HookId, Pending>,
+    /// The consumers that were last deleted. One returns if a relay has missed a version of it.
+    deleted: VecDeque<HookId>,
+}
+
+impl Consumed {
+    /// Restarts the channel's consumers if a deleted one returns, because only the store still has its offset.
+    fn track_deletion(&mut self, bus: &mut Bus, channel: ChannelId, consumer: HookId, exists: bool) {
+        if !exists {
+            self.deleted.push_front(consumer);
+            self.deleted.truncate(HOOKS_PER_CHANNEL_MAX);
+        } else if self.deleted.contains(&consumer) && !mutant!(RestartsReplacedWebhook) {
+            bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::Revoked(self.since)));
+            bus.report_store(StoreEvent::MayDeliver(channel));
+        }
+    }
 }
 
 /// The channels whose consumers run on this shard.
@@ -101,7 +116,12 @@ impl HistoryStore {
         if is_new && Kind::of(bus.catalogue, channel) == Kind::Redis && !self.may_deliver(bus, channel) {
             return false;
         }
-        let new = || Consumed { since: bus.next_ticket(), has_offsets: false, pending: BTreeMap::new() };
+        let new = || Consumed {
+            since: bus.next_ticket(),
+            has_offsets: false,
+            pending: BTreeMap::new(),
+            deleted: VecDeque::new(),
+        };
         let &mut Consumed { since, has_offsets, .. } = self.consumers.0.entry(channel).or_insert_with(new);
         match Kind::of(bus.catalogue, channel) {
             Kind::Memory if !has_offsets => self.memory.list_offsets(bus, channel, since),
@@ -170,6 +190,9 @@ impl HistoryStore {
     /// On every shard: a consumer was changed or deleted in the catalogue.
     pub(in crate::broker) fn on_consumer_changed(&mut self, bus: &mut Bus, channel: ChannelId, consumer: HookId) {
         let exists = bus.catalogue.hooks().get(channel, consumer).is_some();
+        if let Some(consumed) = self.consumers.0.get_mut(&channel) {
+            consumed.track_deletion(bus, channel, consumer, exists);
+        }
         match Kind::of(bus.catalogue, channel) {
             Kind::Memory if exists => self.memory.forget_failures(channel, consumer),
             Kind::Memory => self.memory.remove_offset(channel, consumer),

@@ -347,12 +347,15 @@ fn a_thousand_channels_can_have_webhooks() {
 #[test]
 fn a_relay_that_has_missed_changes_or_lost_its_entry_keeps_the_position() {
     let (mut relays, hook, owner, other) = start_delivering(Kind::Single);
+    // It keeps the channel's claim while the first one is replaced.
+    let second = create(&mut relays, other, "room:1");
     relays.cut_off(owner);
     for _ in 0..2 {
         relays.send(other, "PUT", &hook, API_TOKEN, "", &json!({"rotate": true}).to_string());
     }
     relays.reconnect(owner);
     assert_silence(&mut relays, 5 * SECOND);
+    relays.manage(other, "DELETE", &second, "");
     relays.manage(owner, "DELETE", "/reset", "");
     assert_silence(&mut relays, 3 * SECOND);
     post(&mut relays, other, "2");
@@ -383,7 +386,7 @@ fn these_tests_notice_each_mutant() {
                 a_relay_whose_claim_was_replaced_resumes_from_the_stored_position
             }
             Mutation::ForgetsSharedPosition => another_relay_repeats_the_request_of_one_that_stops_or_is_killed,
-            Mutation::ClearsReplacedWebhook => a_relay_that_has_missed_changes_or_lost_its_entry_keeps_the_position,
+            Mutation::RestartsReplacedWebhook => a_relay_that_has_missed_changes_or_lost_its_entry_keeps_the_position,
             Mutation::ExpiresChannelWithWebhooks => a_channel_expires_only_without_webhooks_and_takes_them_with_it,
             _ => panic!("{mutant:?} has no test"),
         };
