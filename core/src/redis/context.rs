@@ -24,6 +24,8 @@ pub(super) struct Context {
     pub(super) is_stopping: bool,
     /// Whether pages and batches are tiny, so that simulations reach their limits.
     pub(super) has_small_limits: bool,
+    /// The distance between the slots that can have marks. It is 1 except in simulations.
+    pub(super) slot_stride: u16,
     last_serial: u64,
 }
 
@@ -40,6 +42,7 @@ impl Context {
             leases: Leases::default(),
             is_stopping: false,
             has_small_limits: false,
+            slot_stride: 1,
             last_serial: 0,
         }
     }

@@ -81,6 +81,14 @@ impl Link {
         self
     }
 
+    /// Makes a feed on Redis Cluster look for marks only in every `stride`th slot, so that a simulation is cheap.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_slot_stride(mut self, stride: u16) -> Self {
+        self.cx.slot_stride = stride.max(1);
+        self
+    }
+
     /// Runs the timers.
     pub fn tick(&mut self, now: Time) {
         self.cx.now = now;

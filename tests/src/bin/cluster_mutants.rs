@@ -21,6 +21,17 @@ fn faults() -> Vec<Fault> {
     use wrs_tests::cluster_sim::{
         self, attendance, closing, durable, kept, names, present, races, rechecks, retention, straggler,
     };
+    use wrs_tests::shared_sim::{application, histories};
+    let mut of_application = [
+        mutation::OF_RELAYS,
+        mutation::OF_ROW_SETS,
+        mutation::OF_SHARED_FEEDS,
+        mutation::OF_SHARED_WEBHOOKS,
+        mutation::OF_SHARED_WILDCARDS,
+    ]
+    .concat();
+    // Many of these need a staged test, which `tests/engine/apps/shared_*.rs` has. So they run here only when they are named.
+    of_application.retain(|(fault, _)| std::env::args().any(|argument| argument == format!("{fault:?}")));
     type Run = fn(u64) -> Option<String>;
     let lists: [(&[(Mutation, &str)], Run); _] = [
         (mutation::OF_CLUSTER, |seed| cluster_sim::run(seed).err()),
@@ -31,7 +42,8 @@ fn faults() -> Vec<Fault> {
         (mutation::OF_FEEDS, |seed| durable::feeds::run(seed).err()),
         (mutation::OF_WILDCARDS, |seed| durable::wildcards::run(seed).err()),
         (mutation::OF_LISTS, |seed| durable::crowd::run(seed).err()),
-        (mutation::OF_SHARED, |seed| wrs_tests::shared_sim::run(seed).err()),
+        (mutation::OF_SHARED, |seed| histories::run(seed).err()),
+        (&of_application, |seed| application::run(seed).err()),
         (mutation::OF_CLOSING, |seed| closing::run(seed).err()),
         (mutation::OF_NAMES, |seed| names::run(seed).err()),
         (mutation::OF_RECHECKS, |seed| rechecks::run(seed).err()),

@@ -1,8 +1,11 @@
 //! What a small library before the system's does to a server: a disk that breaks, calls that come back late. It takes no
 //! rights and no file system of its own, only a C compiler and a server that is linked to the system's library.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use super::Server;
 
@@ -107,5 +110,34 @@ impl BrokenDisk {
     /// The disk is whole again.
     pub fn mend(&self, index: usize) {
         std::fs::remove_file(self.word(index)).unwrap();
+    }
+}
+
+/// A time of day that the test sets, for Redis servers.
+pub struct SimulatedClock {
+    library: Library,
+    file: File,
+}
+
+impl SimulatedClock {
+    /// Builds the library, and sets the Unix time in milliseconds.
+    pub fn new(millis: u64) -> SimulatedClock {
+        static NUMBER: AtomicU32 = AtomicU32::new(0);
+        let name = format!("wrs-clock-{}-{}", std::process::id(), NUMBER.fetch_add(1, Ordering::Relaxed));
+        let place = std::env::temp_dir().join(name);
+        let library = Library::new(&place, "simulated_clock", include_str!("simulated_clock.c")).unwrap();
+        let clock = SimulatedClock { library, file: File::create(place.join("time")).unwrap() };
+        clock.set(millis);
+        clock
+    }
+
+    /// Sets the Unix time in milliseconds.
+    pub fn set(&self, millis: u64) {
+        self.file.write_all_at(&millis.to_ne_bytes(), 0).unwrap();
+    }
+
+    /// Makes a command's process use this clock.
+    pub fn attach<'c>(&self, command: &'c mut Command) -> &'c mut Command {
+        command.env("LD_PRELOAD", self.library.path()).env("SIMULATED_CLOCK", self.library.place.join("time"))
     }
 }

@@ -36,7 +36,7 @@ use std::time::{Duration, Instant};
 pub use backend::Backend;
 pub use balance::Balancer;
 #[cfg(target_os = "linux")]
-pub use before::{BrokenDisk, LateRing};
+pub use before::{BrokenDisk, LateRing, SimulatedClock};
 pub use closed_port::ClosedPort;
 #[cfg(unix)]
 pub use cluster::{API_TOKEN, Answer, Cluster, ELECTION_MAX, ELECTION_MIN, attempt, view};

@@ -8,12 +8,15 @@ use wrs_core::shared::Request;
 use wrs_core::time::Time;
 
 use super::server::Server;
+use super::trace::{self, trace};
 use super::uplink::{Faults, Uplink};
 use crate::in_memory::{Conn, EngineHost, Identity, Node, START};
 use crate::sim::random::Random;
 
 /// How long a host waits for the link's writes after the shards have stopped, in milliseconds.
 const STOP_TIMEOUT: u64 = 2_000;
+/// With [`Fleet::has_small_limits`], the sources of a feed must be in slots that are multiples of this.
+pub const SLOT_STRIDE: u16 = 1_024;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
@@ -38,10 +41,12 @@ pub struct Relay {
 
 impl Relay {
     /// Starts a relay `started` milliseconds after [`START`]. The settings must include `WRS_ENGINE`.
-    pub fn start(settings: &[&str], shards: u16, started: u64, mut random: Random) -> Self {
+    fn start(settings: &[&str], shards: u16, started: u64, list_chunk: Option<usize>, mut random: Random) -> Self {
         let key = [0; 32].map(|_| random.bits() as u8);
         let mut node =
-            Node::start_as(settings, Identity { shards, key, started: Duration::from_millis(started) }, |_| ());
+            Node::start_as(settings, Identity { shards, key, started: Duration::from_millis(started) }, |config| {
+                config.list_chunk = list_chunk.unwrap_or(config.list_chunk)
+            });
         node.answers_pings = true;
         let uplink = Uplink::new(settings, shards, random);
         Relay { node, uplink, shards: shards.into(), state: State::Running, age: 0, unread: Vec::new() }
@@ -128,6 +133,13 @@ impl Relay {
 
     /// Does what a host does, and lets the engine run the calls that have arrived. Returns whether anything has happened.
     pub fn exchange(&mut self, server: &mut dyn Server) -> bool {
+        if self.is_running()
+            && self.node.stopped == 0
+            && self.node.engine_requests.is_empty()
+            && self.uplink.is_idle(server)
+        {
+            return false;
+        }
         match self.state {
             State::Ended => return false,
             State::Stalled(_) => return self.uplink.serve(server),
@@ -164,6 +176,8 @@ impl Relay {
 pub struct Fleet<S> {
     pub engine: S,
     pub relays: Vec<Relay>,
+    /// Whether the pages, batches and steps of new relays have only a few items.
+    pub has_small_limits: bool,
     /// The milliseconds since [`START`].
     now: u64,
 }
@@ -171,7 +185,7 @@ pub struct Fleet<S> {
 impl<S: Server> Fleet<S> {
     pub fn new(mut engine: S) -> Self {
         engine.set_time(START * 1_000);
-        Fleet { engine, relays: Vec::new(), now: 0 }
+        Fleet { engine, relays: Vec::new(), has_small_limits: false, now: 0 }
     }
 
     pub fn now(&self) -> u64 {
@@ -181,13 +195,19 @@ impl<S: Server> Fleet<S> {
     /// Starts a relay with these settings and `WRS_ENGINE`, and returns its index.
     pub fn add(&mut self, settings: &[&str], shards: u16, random: Random) -> usize {
         let engine = format!("WRS_ENGINE={}", self.engine.urls());
-        self.relays.push(Relay::start(&[settings, &[&engine]].concat(), shards, self.now, random));
+        let list_chunk = self.has_small_limits.then_some(2);
+        let mut relay = Relay::start(&[settings, &[&engine]].concat(), shards, self.now, list_chunk, random);
+        if self.has_small_limits {
+            relay.uplink.link = relay.uplink.link.with_small_limits().with_slot_stride(SLOT_STRIDE);
+        }
+        self.relays.push(relay);
         self.relays.len() - 1
     }
 
     /// Moves the clocks forward, and runs the nodes' timers.
     pub fn advance(&mut self, millis: u64) {
         self.now += millis;
+        trace!("@ {} ms", self.now);
         self.engine.set_time(START * 1_000 + self.now);
         for relay in &mut self.relays {
             relay.advance(millis);
@@ -197,7 +217,15 @@ impl<S: Server> Fleet<S> {
     /// Runs until nothing more happens at the present time.
     pub fn settle(&mut self) {
         for _ in 0..10_000 {
-            if !self.relays.iter_mut().fold(false, |is_busy, relay| is_busy | relay.exchange(&mut self.engine)) {
+            let mut is_busy = false;
+            for (index, relay) in self.relays.iter_mut().enumerate() {
+                let has_worked = relay.exchange(&mut self.engine);
+                if *trace::IS_ON && (has_worked || !relay.node.lines.is_empty()) {
+                    trace!("^ relay {index} {:?}", std::mem::take(&mut relay.node.lines));
+                }
+                is_busy |= has_worked;
+            }
+            if !is_busy {
                 return;
             }
         }
@@ -211,7 +239,7 @@ struct OwnEngine<S>(Uplink, S);
 /// Starts a node whose shared channels are in an engine that responds at once.
 pub fn start_with_engine(settings: &[&str], server: impl Server + 'static) -> Node {
     let engine = format!("WRS_ENGINE={}", server.urls());
-    let Relay { mut node, uplink, .. } = Relay::start(&[settings, &[&engine]].concat(), 2, 0, Random::new(0));
+    let Relay { mut node, uplink, .. } = Relay::start(&[settings, &[&engine]].concat(), 2, 0, None, Random::new(0));
     node.engine = Some(Box::new(OwnEngine(uplink, server)));
     node.answers_pings = false;
     node.advance(Duration::ZERO);

@@ -14,6 +14,8 @@ use crate::sim::random::Random;
 pub struct Faults {
     /// Packets are late, and some changes of subscriptions are refused.
     pub delays: bool,
+    /// Without `delays`, one packet in eight takes this many milliseconds.
+    pub jitter: u64,
     /// The notifications of the topics that this selects can vanish while their connection stays open.
     pub drops: Option<fn(&str) -> bool>,
     /// What arrives on the connection for subscriptions is this many milliseconds late.
@@ -36,6 +38,10 @@ impl<T> Wire<T> {
         if let Some((at, _)) = self.0.back_mut() {
             *at += millis;
         }
+    }
+
+    fn has_arrival(&self, now: u64) -> bool {
+        self.0.front().is_some_and(|(at, _)| *at <= now)
     }
 
     fn take(&mut self, now: u64) -> Option<T> {
@@ -66,8 +72,15 @@ struct Network {
 
 impl Network {
     fn send<T>(&mut self, wire: &mut Wire<T>, packet: T) {
-        let mean = if self.faults.delays { [5, 60, 1_500][self.random.weighted(&[800, 195, 5])] } else { 0 };
-        wire.0.push_back((self.now + self.random.exponential(mean), packet));
+        let delay = if self.faults.delays {
+            let mean = [5, 60, 1_500][self.random.weighted(&[800, 195, 5])];
+            self.random.exponential(mean)
+        } else if self.faults.jitter > 0 && self.random.chance(125_000) {
+            self.faults.jitter
+        } else {
+            0
+        };
+        wire.0.push_back((self.now + delay, packet));
     }
 }
 
@@ -75,6 +88,8 @@ pub struct Uplink {
     pub link: Link,
     sessions: BTreeMap<SessionId, Session>,
     network: Network,
+    /// The time at which the link last had nothing to do.
+    idle_at: Option<u64>,
 }
 
 impl Uplink {
@@ -83,7 +98,8 @@ impl Uplink {
         let variables = settings.iter().map(|it| it.split_once('=').unwrap()).map(|(a, b)| (a.into(), b.into()));
         let (_, options) = Options::parse_os([], variables, &HostFacts::default()).unwrap();
         let link = Link::new(options.engine().unwrap(), shards, [0; 32].map(|_| random.bits() as u8), Time::ZERO);
-        Uplink { link, sessions: BTreeMap::new(), network: Network { faults: Faults::default(), random, now: 0 } }
+        let network = Network { faults: Faults::default(), random, now: 0 };
+        Uplink { link, sessions: BTreeMap::new(), network, idle_at: None }
     }
 
     pub fn now(&self) -> Time {
@@ -95,6 +111,7 @@ impl Uplink {
     }
 
     pub fn faults(&mut self) -> &mut Faults {
+        self.idle_at = None;
         &mut self.network.faults
     }
 
@@ -126,10 +143,21 @@ impl Uplink {
         is_busy
     }
 
+    /// Whether the link needs no call until it gets a request. That saves most of a simulation's time.
+    pub fn is_idle(&mut self, server: &mut dyn Server) -> bool {
+        let now = self.network.now;
+        let is_quiet = |session: &Session, server: &dyn Server| {
+            server.is_open(session.connection) && !session.replies.has_arrival(now) && !session.pushes.has_arrival(now)
+        };
+        self.idle_at == Some(now)
+            && !self.serve(server)
+            && self.sessions.values().all(|session| is_quiet(session, server))
+    }
+
     /// Does what a host does, apart from taking the link's messages and log. Returns whether anything has happened.
     pub fn exchange(&mut self, requests: &mut Vec<Request>, server: &mut dyn Server) -> bool {
         let (now, mut is_busy) = (self.now(), false);
-        let Uplink { link, sessions, network } = self;
+        let Uplink { link, sessions, network, idle_at } = self;
         for request in requests.drain(..) {
             link.push(now, request);
         }
@@ -162,7 +190,9 @@ impl Uplink {
                 is_busy |= session.serve(server, network) | session.receive(link, &id, network.now);
             }
         }
-        is_busy || link.sessions().any(|(id, _)| !sessions.contains_key(&id))
+        is_busy |= link.sessions().any(|(id, _)| !sessions.contains_key(&id));
+        *idle_at = (!is_busy).then_some(network.now);
+        is_busy
     }
 }
 

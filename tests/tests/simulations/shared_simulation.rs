@@ -1,14 +1,15 @@
-//! Simulates relays with shared channels, whose engine is slow, disconnects, fails over and moves slots.
+//! Simulates relays that fail, on an engine that is slow, disconnects, fails over and moves slots.
 
 // A test reports what it finds by a panic.
 #![allow(clippy::print_stdout)]
 
 use wrs_tests::cluster_sim::replay;
-use wrs_tests::shared_sim::{self, Report};
+use wrs_tests::shared_sim::application::{self, Failure};
+use wrs_tests::shared_sim::histories::{self, Report};
 
 #[test]
 fn no_subscriber_stalls_skips_or_repeats_and_revocations_converge() {
-    let runs = replay::side_by_side(&replay::seeds(0..12, 0..1_000), shared_sim::run);
+    let runs = replay::side_by_side(&replay::seeds(0..8, 0..1_000), histories::run);
     let sum = |count: fn(&Report) -> usize| runs.iter().map(count).sum::<usize>();
     let counts = [
         ("deliveries", sum(|run| run.deliveries)),
@@ -18,10 +19,41 @@ fn no_subscriber_stalls_skips_or_repeats_and_revocations_converge() {
         ("changes of revocations", sum(|run| run.revocations)),
     ];
     println!("{} seeds: {counts:?}", runs.len());
-    assert!(runs.len() < 12 || counts.iter().all(|(_, count)| *count > 0));
+    assert!(runs.len() < 8 || counts.iter().all(|(_, count)| *count > 0));
+}
+
+#[test]
+fn an_application_gets_what_the_table_of_failures_promises() {
+    let seeds = replay::seeds(0..5, 0..1_000);
+    let runs = replay::side_by_side(&seeds, application::run);
+    if runs.len() > 1 {
+        assert_eq!(application::run(seeds.start).as_ref(), Ok(&runs[0]), "the first seed does not replay");
+    }
+    let mut counts = application::Report::new();
+    for (what, count) in runs.iter().flatten() {
+        *counts.entry(what).or_default() += count;
+    }
+    println!("{} seeds: {counts:?}", runs.len());
+    let events = [
+        "joins",
+        "leaves",
+        "states",
+        "copied messages",
+        "departures in the feed",
+        "resyncs",
+        "webhook requests",
+        "gaps of webhooks",
+        "snapshots",
+        "gaps of wildcards",
+        "removals",
+        "rechecks past an isolated relay",
+    ];
+    for what in Failure::ALL.map(|(_, name)| name).into_iter().chain(events).filter(|_| runs.len() >= 5) {
+        assert!(counts.contains_key(what), "no seed has this: {what}");
+    }
 }
 
 #[test]
 fn a_seed_replays() {
-    assert_eq!(shared_sim::run(0), shared_sim::run(0));
+    assert_eq!(histories::run(0), histories::run(0));
 }

@@ -39,7 +39,8 @@ pub(in crate::redis) fn hash_beside(cx: &Context, feed: FeedKey, tag: &str) -> S
 
 /// The tags and keys of all hashes of a feed.
 pub(in crate::redis) fn hashes(cx: &Context, feed: FeedKey) -> Vec<(&'static str, String)> {
-    let tags = if cx.topology.is_cluster() { TAGS.iter().map(text).collect() } else { vec![REVOCATIONS_TAG] };
+    let slots = || TAGS.iter().step_by(cx.slot_stride.into());
+    let tags = if cx.topology.is_cluster() { slots().map(text).collect() } else { vec![REVOCATIONS_TAG] };
     tags.into_iter().map(|tag| (tag, key(cx, feed, tag))).collect()
 }
 

@@ -19,11 +19,13 @@ use std::rc::Rc;
 use wrs_core::shared::{Call, Reply};
 
 use super::server::{ConnectionId, Pushed, Server};
+use super::trace::{self, trace};
 use commands::Caller;
 use connections::Connections;
 use keyspace::Keyspace;
 use lua::Script;
-use slots::{Migration, Slots, slot_of};
+pub use slots::slot_of;
+use slots::{Migration, Slots};
 use value::{Outcome, Value, text, unknown, upper};
 
 const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
@@ -134,6 +136,7 @@ impl Engine {
         if let Some(published) = &mut self.published {
             published.push((text(topic), payload.to_vec()));
         }
+        trace!("  published on {}: {}", text(topic), trace::bytes(payload));
         self.connections.publish(port, &text(topic), payload)
     }
 
@@ -161,6 +164,7 @@ impl Engine {
 
     /// `FLUSHALL`, which notifies nobody.
     pub fn flush(&mut self, primary: usize) {
+        trace!("! primary {primary} is flushed");
         let primary = &mut self.primaries[primary];
         (primary.keys, primary.replicated) = (Keyspace::default(), None);
     }
@@ -178,6 +182,7 @@ impl Engine {
     /// Replaces a primary with its replica. The old one stays reachable as a replica, unless the new one has its port. If it
     /// `keeps_connections`, it was demoted, or promoted again, while it ran.
     pub fn fail_over(&mut self, primary: usize, keeps_connections: bool) {
+        trace!("! primary {primary} fails over, and keeps connections: {keeps_connections}");
         self.last_replication_id += 1;
         let primary = &mut self.primaries[primary];
         (primary.replication_id, primary.scripts) = (self.last_replication_id, BTreeMap::new());
@@ -198,6 +203,7 @@ impl Engine {
 
     /// Starts to move a key's slot to the next primary.
     pub fn start_moving_slot(&mut self, key: &str) {
+        trace!("! the slot of {key} starts to move");
         self.slots.start_migration(slot_of(key.as_bytes()));
     }
 
@@ -206,6 +212,7 @@ impl Engine {
         let Some(Migration { slot, from, to }) = self.slots.migration() else { return false };
         let key = self.primaries[from].keys.keys(self.millis).find(|key| slot_of(key) == slot).cloned();
         let Some(key) = key else { return false };
+        trace!("! {} moves", text(&key));
         let entry = self.primaries[from].keys.remove(&key).unwrap();
         self.primaries[to].keys.insert(key, entry);
         // The replicas catch up, because a failover that undoes a move is beyond what Redis Cluster repairs.
@@ -217,6 +224,7 @@ impl Engine {
     pub fn finish_moving_slot(&mut self) {
         while self.move_one_key() {}
         if let Some(Migration { slot, from, .. }) = self.slots.finish_migration() {
+            trace!("! slot {slot} has moved");
             self.primaries[from].replicated = None;
             self.connections.unsubscribe(self.primaries[from].port, |topic| slot_of(topic.as_bytes()) == slot);
         }
@@ -252,7 +260,9 @@ impl Server for Engine {
         let (port, mut asks) = (self.connections.port(id).unwrap(), false);
         let run = |call: &Call| {
             let asks = std::mem::replace(&mut asks, call.arguments() == [b"ASKING"]);
-            self.execute(Caller { port, asks }, call.arguments()).unwrap_or_else(Value::Error).into()
+            let reply = self.execute(Caller { port, asks }, call.arguments()).unwrap_or_else(Value::Error).into();
+            trace!("  #{id} to {port}: {} => {}", trace::words(call.arguments()), trace::reply(&reply));
+            reply
         };
         calls.iter().map(run).collect()
     }
@@ -260,6 +270,7 @@ impl Server for Engine {
     fn subscribe(&mut self, id: ConnectionId, calls: &[Call]) -> Vec<Reply> {
         let (port, mut errors) = (self.connections.port(id).unwrap(), Vec::new());
         for call in calls {
+            trace!("  #{id} to {port}: {}", trace::words(call.arguments()));
             match self.change_subscription(port, call.arguments()) {
                 Ok(push) => self.connections.push(id, push),
                 Err(error) => errors.push(Reply::Error(error)),

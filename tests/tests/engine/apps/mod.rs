@@ -32,6 +32,8 @@ mod push;
 mod pusher;
 mod queues;
 mod quotas;
+#[cfg(target_os = "linux")]
+mod real_redis;
 mod rechecks;
 mod relays;
 mod revocations;

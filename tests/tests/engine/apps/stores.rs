@@ -14,7 +14,7 @@ use wrs_tests::shared_sim::relay::start_with_engine;
 pub enum Store {
     Memory,
     Disk,
-    /// The simulator's model of it.
+    /// The model of it, and then the real servers of `WRS_TEST_REDIS`.
     Redis,
 }
 
@@ -23,11 +23,18 @@ thread_local! {
 }
 
 pub fn on_stores(stores: &[Store], scenarios: &[fn()]) {
+    let run = |place: &str| {
+        for (index, scenario) in scenarios.iter().enumerate() {
+            eprintln!("scenario {index} on {place}");
+            scenario();
+        }
+    };
     for store in stores {
         STORE.set(*store);
-        for (index, scenario) in scenarios.iter().enumerate() {
-            eprintln!("scenario {index} on {store:?}");
-            scenario();
+        run(&format!("{store:?}"));
+        #[cfg(target_os = "linux")]
+        if *store == Store::Redis {
+            super::real_redis::on_real_servers(run);
         }
     }
     STORE.set(Store::Memory);
@@ -45,6 +52,10 @@ pub fn choose_storage(settings: &mut Value) {
 
 /// Starts a node that has the current store.
 pub fn start_node(settings: &[&str]) -> Node {
+    #[cfg(target_os = "linux")]
+    if let Some(node) = super::real_redis::start_node(settings) {
+        return node;
+    }
     match STORE.get() {
         Store::Memory => Node::start(settings),
         Store::Disk => Node::start(&[settings, &["WRS_DATA_DIR=data"]].concat()),

@@ -3,73 +3,13 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use wrs_core::unstable::codec::deflate::Inflate;
 
-use super::relay::Relay;
-use crate::in_memory::{Conn, Node};
-use crate::wire::{Piece, Stream, frame, upgrade};
+use crate::shared_sim::connection::{Connection, parse_cursor};
+use crate::shared_sim::relay::Relay;
 
-pub const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
-
-/// A connection to one of the relays.
-pub struct Connection {
-    relay: usize,
-    conn: Conn,
-    stream: Stream,
-}
-
-impl Connection {
-    fn open(relays: &mut [Relay], relay: usize, request: &str) -> Self {
-        let conn = relays[relay].node.open([192, 0, 2, 1].into(), false);
-        relays[relay].node.write(conn, request.as_bytes());
-        Connection { relay, conn, stream: Stream::default() }
-    }
-
-    fn connect(relays: &mut [Relay], relay: usize) -> Self {
-        Connection::open(relays, relay, &upgrade(&format!("/connect?auth={API_TOKEN}"), ""))
-    }
-
-    pub fn request(relays: &mut [Relay], relay: usize, target: &str, token: &str, body: &str) -> Self {
-        let head = format!("Host: a\r\nAuthorization: Bearer {token}\r\nContent-Length: {}", body.len());
-        Connection::open(relays, relay, &format!("{target} HTTP/1.1\r\n{head}\r\n\r\n{body}"))
-    }
-
-    fn node<'r>(&self, relays: &'r mut [Relay]) -> &'r mut Node {
-        &mut relays[self.relay].node
-    }
-
-    /// The status of a request, once it has a response.
-    pub fn status(&self, relays: &mut [Relay]) -> Option<u16> {
-        let status = self.node(relays).response(self.conn)?.status;
-        self.node(relays).disconnect(self.conn);
-        Some(status)
-    }
-
-    fn send(&self, relays: &mut [Relay], operation: &Value) {
-        self.node(relays).write_text(self.conn, &operation.to_string());
-    }
-
-    fn receive(&mut self, relays: &mut [Relay]) -> Result<Vec<Value>, String> {
-        let (node, mut objects) = (self.node(relays), Vec::new());
-        let received = node.take_received(self.conn);
-        if received.is_empty() {
-            return Ok(objects);
-        }
-        self.stream.feed(&received);
-        while let Some(piece) = self.stream.next(&mut Inflate::new())? {
-            match piece {
-                Piece::Answer(response) if response.status == 101 => {}
-                Piece::Frame(0x81, text) => objects.push(serde_json::from_slice(&text).unwrap()),
-                Piece::Frame(0x89, payload) => {
-                    let mut pong = Vec::new();
-                    frame(&mut pong, 0x8A, &payload, [0; 4]);
-                    node.write(self.conn, &pong);
-                }
-                other => return Err(format!("a client was disconnected: {other:?}")),
-            }
-        }
-        Ok(objects)
-    }
+fn receive(connection: &mut Connection, relays: &mut [Relay]) -> Result<Vec<Value>, String> {
+    let objects = connection.receive(relays);
+    connection.end(relays).map_or(Ok(objects), |why| Err(format!("a client was disconnected: {why}")))
 }
 
 /// What all clients together have learned.
@@ -91,11 +31,6 @@ impl Record {
     }
 }
 
-fn parse_cursor(cursor: &Value) -> (String, u64) {
-    let (log, offset) = cursor.as_str().unwrap().split_once('-').unwrap();
-    (log.to_owned(), offset.parse().unwrap())
-}
-
 /// Follows one channel, and resumes from its cursor on any relay.
 pub struct Subscriber {
     pub channel: String,
@@ -114,7 +49,7 @@ impl Subscriber {
     }
 
     pub fn move_to(&mut self, relays: &mut [Relay], relay: usize) {
-        self.connection.node(relays).disconnect(self.connection.conn);
+        self.connection.close(relays);
         (self.connection, self.is_refused) = (Connection::connect(relays, relay), true);
     }
 
@@ -130,7 +65,7 @@ impl Subscriber {
             let since = self.position.as_ref().map_or("all".to_owned(), |(log, offset)| format!("{log}-{offset}"));
             self.connection.send(relays, &json!({"op": "subscribe", "channel": self.channel, "since": since}));
         }
-        for object in self.connection.receive(relays)? {
+        for object in receive(&mut self.connection, relays)? {
             self.check(&object, record).map_err(|why| format!("{why}: {object} after {:?}", self.position))?;
         }
         Ok(())
@@ -193,7 +128,7 @@ impl Publisher {
     }
 
     pub fn step(&mut self, relays: &mut [Relay], record: &mut Record) -> Result<(), String> {
-        for object in self.connection.receive(relays)?.iter().filter(|object| object["event"] != "hello") {
+        for object in receive(&mut self.connection, relays)?.iter().filter(|object| object["event"] != "hello") {
             let pending = object["id"].as_str().and_then(|id| self.pending.remove_entry(id));
             let (data, channel) = pending.ok_or_else(|| format!("a publisher has got {object}"))?;
             match (object["cursor"].as_str(), object["status"].as_u64()) {

@@ -1,0 +1,111 @@
+//! The backend that reads the feed. It archives messages and mirrors the occupancy, and resumes on any relay.
+
+use serde_json::{Value, json};
+
+use super::attendance::{ANYBODY, Attendance, ROOMS, Users, parse_user};
+use super::names::{FEED, parse_room};
+use super::publishers::{Backlog, Message, Order, parse_number};
+use super::stage::{Check, Stage, ensure};
+use crate::shared_sim::connection::{Connection, parse_cursor};
+
+#[derive(Default)]
+pub struct Consumer {
+    connection: Option<Connection>,
+    /// When it last subscribed.
+    started: u64,
+    cursor: Option<Value>,
+    backlog: Backlog,
+    order: Order,
+    rooms: [Users; ROOMS],
+    /// The engine's time of the newest record. Older ones are repeated after a gap.
+    newest_time: u64,
+    /// When the last new `resync` has arrived.
+    pub resynced_at: Option<u64>,
+}
+
+impl Consumer {
+    pub fn expect(&mut self, stage: &Stage, message: &Message) {
+        self.backlog.expect(stage, message);
+    }
+
+    pub fn reconnect(&mut self, stage: &mut Stage) {
+        if let Some(connection) = self.connection.take() {
+            connection.close(stage.relays());
+        }
+        let (connection, since) = (stage.connect(), self.cursor.clone().unwrap_or("all".into()));
+        connection.send(stage.relays(), &json!({"op": "subscribe", "channel": FEED, "since": since}));
+        (self.connection, self.started) = (Some(connection), stage.now());
+    }
+
+    pub fn step(&mut self, stage: &mut Stage, attendance: &Attendance) -> Check {
+        let Some(connection) = &mut self.connection else {
+            self.reconnect(stage);
+            return Ok(());
+        };
+        let (relay, objects) = (connection.relay, connection.receive(stage.relays()));
+        let mut must_reconnect = stage.has_ended(connection)? || stage.is_isolated(relay);
+        for object in objects {
+            match object["event"].as_str() {
+                Some("hello") => continue,
+                Some("error") if object["status"] == 503 && stage.may_refuse(relay) => must_reconnect = true,
+                Some("open") if object["resume"] != "gap" => {}
+                Some("open" | "gap") if stage.has_reset() => self.rooms = [0; ROOMS],
+                Some(_) => return Err(format!("an unexpected event: {object}")),
+                None => self.apply(stage, attendance, relay, &object).map_err(|why| format!("{why}: {object}"))?,
+            }
+            self.cursor = object.get("cursor").cloned().or(self.cursor.take());
+        }
+        if must_reconnect {
+            self.reconnect(stage);
+        } else if stage.is_overdue(self.started, 0) {
+            self.backlog.check(stage, stage.due.deliveries)?;
+            for (room, users) in self.rooms.iter().enumerate() {
+                attendance.check_list(stage, room, *users, Users::MAX)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, stage: &mut Stage, attendance: &Attendance, relay: usize, record: &Value) -> Check {
+        let time = record["time"].as_u64().unwrap();
+        let is_new = time > self.newest_time || time == self.newest_time && !stage.has_reset();
+        self.newest_time = self.newest_time.max(time);
+        let Some(name) = record["name"].as_str().and_then(|name| name.strip_prefix("wrs.feed.")) else {
+            let (source, number) = (&record["source"], parse_number(&record["data"]));
+            let is_first = self.backlog.receive(number);
+            stage.count(if is_first { "copied messages" } else { "repeated copies" });
+            return self.order.check(
+                stage,
+                source["channel"].as_str().unwrap(),
+                parse_cursor(&source["cursor"]),
+                number,
+            );
+        };
+        match name {
+            "resync" => {
+                ensure!(self.resynced_at.is_none() || stage.has_reset(), "a resync without a reset of the engine");
+                self.rooms = [0; ROOMS];
+                if time + 1 >= stage.unix_time_of(stage.failed_at) {
+                    self.resynced_at = Some(stage.now());
+                    stage.count("resyncs");
+                }
+            }
+            "gap" => ensure!(stage.has_reset(), "a gap without a reset of the engine"),
+            "occupied" | "vacated" | "join" | "leave" => {
+                let (room, user) = (parse_room(&record["source"]["channel"]), parse_user(&record["user"]));
+                let arrives = matches!(name, "occupied" | "join");
+                if is_new && stage.is_overdue(self.started, 0) {
+                    attendance.check_change(stage, relay, room, user, arrives)?;
+                    stage.count(if arrives { "arrivals in the feed" } else { "departures in the feed" });
+                }
+                match (arrives, user) {
+                    (true, _) => self.rooms[room] |= 1 << user,
+                    (false, ANYBODY) => self.rooms[room] = 0,
+                    (false, _) => self.rooms[room] &= !(1 << user),
+                }
+            }
+            _ => return Err("an unexpected record".to_owned()),
+        }
+        Ok(())
+    }
+}

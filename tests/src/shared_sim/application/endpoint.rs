@@ -1,0 +1,84 @@
+//! The receiver of a webhook.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+use wrs_core::host::UrlAnswer;
+
+use super::publishers::{Backlog, Message, Order, parse_number};
+use super::stage::{Check, STEP, Stage, ensure};
+use crate::in_memory::Call;
+use crate::shared_sim::connection::parse_cursor;
+
+/// An outgoing request, and the response that is on its way.
+pub struct Exchange {
+    pub relay: usize,
+    pub call: Call,
+    pub response: UrlAnswer,
+    pub due: u64,
+}
+
+pub struct Endpoint {
+    pub host: &'static str,
+    pub channel: &'static str,
+    backlog: Backlog,
+    order: Order,
+    /// The `webhook-id` of each request, by its first cursor.
+    ids: BTreeMap<String, String>,
+    /// The relay of the last request, and when it gets its response.
+    busy: Option<(usize, u64)>,
+}
+
+impl Endpoint {
+    pub fn new(host: &'static str, channel: &'static str) -> Self {
+        let (backlog, order, ids, busy) = Default::default();
+        Endpoint { host, channel, backlog, order, ids, busy }
+    }
+
+    pub fn expect(&mut self, stage: &Stage, message: &Message) {
+        self.backlog.expect(stage, message);
+    }
+
+    pub fn check(&mut self, stage: &Stage) -> Check {
+        self.backlog.check(stage, stage.due.deliveries)
+    }
+
+    pub fn receive(&mut self, stage: &mut Stage, relay: usize, call: Call) -> Result<Exchange, String> {
+        let (now, head) = (stage.now(), String::from_utf8_lossy(&call.request.bytes[0]));
+        let id = head.lines().find_map(|line| line.strip_prefix("webhook-id: ")).unwrap();
+        let body: Value = serde_json::from_slice(&call.request.bytes[1]).unwrap();
+        if let Some((other, _)) = self.busy.filter(|(other, until)| now < *until && stage.serving.contains(other)) {
+            // The owner changes when a relay comes or returns, while the old one's request may be on its way.
+            ensure!(other != relay && now <= stage.due.deliveries, "relays {other} and {relay} deliver at once");
+        }
+        let status = if stage.is_storm && now <= stage.due.last() && stage.random.chance(20_000) { 500 } else { 200 };
+        self.apply(stage, id, &body).map_err(|why| format!("{why}: {body}"))?;
+        let due = now + if stage.random.chance(100_000) { STEP } else { 0 };
+        self.busy = Some((relay, due));
+        Ok(Exchange { relay, call, response: UrlAnswer { status, ..UrlAnswer::default() }, due })
+    }
+
+    fn apply(&mut self, stage: &mut Stage, id: &str, body: &Value) -> Check {
+        let messages = match body["type"].as_str().unwrap() {
+            "message" => std::slice::from_ref(&body["data"]),
+            "messages" => body["data"].as_array().unwrap(),
+            "gap" if stage.has_reset() => {
+                stage.count("gaps of webhooks");
+                return Ok(());
+            }
+            _ => return Err("an unexpected request".to_owned()),
+        };
+        if let Some(earlier) = self.ids.insert(messages[0]["cursor"].to_string(), id.to_owned()) {
+            ensure!(earlier == id || stage.has_reset(), "the request {earlier} is repeated as {id}");
+            stage.count("repeated webhook requests");
+        }
+        for message in messages {
+            // A feed's other records have a name.
+            let number = if message["name"].is_null() { parse_number(&message["data"]) } else { 0 };
+            self.order.check(stage, self.channel, parse_cursor(&message["cursor"]), number)?;
+            self.backlog.receive(number);
+        }
+        stage.count("webhook requests");
+        Ok(())
+    }
+}

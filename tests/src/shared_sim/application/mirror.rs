@@ -1,0 +1,130 @@
+//! A dashboard that mirrors the latest value of each device through a wildcard, as the manual says.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use super::publishers::{Backlog, Message, parse_number};
+use super::stage::{Check, Stage, ensure};
+use crate::shared_sim::connection::{Connection, parse_cursor};
+
+/// After a gap, a relay may wait this long before it sends a snapshot.
+const SNAPSHOT_DELAY: u64 = 5_000;
+
+struct Entry {
+    number: u64,
+    cursor: (String, u64),
+    is_stale: bool,
+}
+
+#[derive(Default)]
+pub struct Mirror {
+    connection: Option<Connection>,
+    entries: BTreeMap<String, Entry>,
+    /// When it has subscribed, or got its last `open` or `gap`.
+    started: u64,
+    is_open: bool,
+    is_synced: bool,
+    backlog: Backlog,
+    /// When each channel was last removed.
+    removed: BTreeMap<String, u64>,
+}
+
+impl Mirror {
+    pub fn expect(&mut self, stage: &Stage, message: &Message) {
+        if self.is_open && message.sent > self.started && self.removed.get(&message.channel) < Some(&message.sent) {
+            self.backlog.expect(stage, message);
+        }
+    }
+
+    /// A message that precedes the success of a `DELETE` can be deleted with its channel.
+    pub fn on_deleted(&mut self, stage: &Stage, channel: &str) {
+        self.removed.insert(channel.to_owned(), stage.now());
+        self.backlog.forget(|message| message.channel == channel);
+    }
+
+    pub fn reconnect(&mut self, stage: &mut Stage) {
+        if let Some(connection) = self.connection.take() {
+            connection.close(stage.relays());
+        }
+        let connection = self.connection.insert(stage.connect());
+        connection.send(stage.relays(), &json!({"op": "subscribe", "channel": "device:*", "since": -1}));
+        self.restart(stage, false);
+    }
+
+    fn restart(&mut self, stage: &Stage, is_open: bool) {
+        (self.started, self.is_open, self.is_synced) = (stage.now(), is_open, false);
+        self.entries.values_mut().for_each(|entry| entry.is_stale = true);
+        self.backlog.forget(|_| true);
+    }
+
+    pub fn step(&mut self, stage: &mut Stage) -> Check {
+        let Some(connection) = &mut self.connection else {
+            self.reconnect(stage);
+            return Ok(());
+        };
+        let (relay, objects) = (connection.relay, connection.receive(stage.relays()));
+        let mut must_reconnect = stage.has_ended(connection)?;
+        for object in objects {
+            must_reconnect |= object["status"] == 503 && stage.may_refuse(relay);
+            if !must_reconnect {
+                self.apply(stage, relay, &object).map_err(|why| format!("{why} on relay {relay}: {object}"))?;
+            }
+        }
+        if must_reconnect {
+            self.reconnect(stage);
+        } else if !stage.is_isolated(relay) {
+            let is_overdue = stage.is_overdue(self.started + SNAPSHOT_DELAY, stage.due.arrivals);
+            ensure!(self.is_synced || !is_overdue, "relay {relay} has not finished a snapshot");
+            self.backlog.check(stage, stage.due.arrivals)?;
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, stage: &mut Stage, relay: usize, object: &Value) -> Check {
+        let channel = object["channel"].as_str().unwrap_or_default();
+        match object["event"].as_str() {
+            Some("hello") => {}
+            Some("open") => self.restart(stage, true),
+            Some("gap") if stage.may_refuse(relay) => {
+                stage.count("gaps of wildcards");
+                self.restart(stage, true);
+            }
+            Some("synced") if object["truncated"] == false => {
+                stage.count("snapshots");
+                self.entries.retain(|_, entry| !entry.is_stale);
+                self.is_synced = true;
+            }
+            Some("removed") => {
+                stage.count("removals");
+                self.entries.remove(channel);
+                self.on_deleted(stage, channel);
+            }
+            Some(_) => return Err("an unexpected event".to_owned()),
+            None => {
+                let (number, cursor) = (parse_number(&object["data"]), parse_cursor(&object["cursor"]));
+                if let Some(old) = self.entries.get(channel).filter(|old| old.cursor.0 == cursor.0) {
+                    ensure!(old.cursor.1 <= cursor.1, "an older value follows a newer one");
+                }
+                self.backlog.receive(number);
+                self.entries.insert(channel.to_owned(), Entry { number, cursor, is_stale: false });
+            }
+        }
+        Ok(())
+    }
+
+    /// Compares it with the engine's values, after a time without publishes.
+    pub fn check_values(&self, stage: &Stage, stored: &BTreeMap<String, u64>) -> Check {
+        if !self.is_synced {
+            return Ok(());
+        }
+        for (channel, number) in stored {
+            let mirrored = self.entries.get(channel).map(|entry| entry.number);
+            ensure!(mirrored == Some(*number), "a mirror has {mirrored:?} for {channel}, and the engine {number}");
+        }
+        // What the engine loses without a word is only missing from the next snapshot.
+        let surplus = self.entries.keys().find(|channel| !stored.contains_key(*channel));
+        ensure!(surplus.is_none() || stage.may_have_lost(self.started), "a mirror still has {surplus:?}");
+        Ok(())
+    }
+}

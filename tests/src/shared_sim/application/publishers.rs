@@ -1,0 +1,138 @@
+//! Publishes numbered messages on all relays, and keeps track of what each consumer still has to receive.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+
+use super::stage::{Check, LAG, Request, Stage, ensure};
+use crate::shared_sim::connection::Connection;
+
+/// How long a publish waits for a slot that is being moved, before it gets 503.
+const REDIRECTS_MAX: u64 = 5_000;
+
+#[derive(Clone)]
+pub struct Message {
+    pub number: u64,
+    pub channel: String,
+    pub sent: u64,
+}
+
+pub fn parse_number(data: &Value) -> u64 {
+    let number = data.as_str().and_then(|data| data.trim_matches(['<', '>']).parse().ok());
+    number.unwrap_or_else(|| panic!("{data} is no message"))
+}
+
+#[derive(Default)]
+pub struct Publishers {
+    /// The connection to each relay, and its messages without a result.
+    connections: BTreeMap<usize, (Connection, BTreeMap<u64, Message>)>,
+    pub last_number: u64,
+    /// Whether a slot is being moved, and nothing else fails.
+    pub is_slot_moving: bool,
+}
+
+impl Publishers {
+    pub fn publish(&mut self, stage: &mut Stage, relay: usize, channel: &str) {
+        let connect = || (Connection::connect(stage.relays(), relay), BTreeMap::new());
+        let (connection, pending) = self.connections.entry(relay).or_insert_with(connect);
+        self.last_number += 1;
+        let number = self.last_number;
+        let operation = json!({"op": "publish", "id": number, "channel": channel, "data": format!("<{number}>")});
+        connection.send(stage.relays(), &operation);
+        pending.insert(number, Message { number, channel: channel.to_owned(), sent: stage.now() });
+    }
+
+    /// Returns the messages that have been confirmed.
+    pub fn step(&mut self, stage: &mut Stage) -> Result<Vec<Message>, String> {
+        let (mut confirmed, mut ended) = (Vec::new(), Vec::new());
+        for (relay, (connection, pending)) in &mut self.connections {
+            for object in connection.receive(stage.relays()).iter().filter(|object| object["event"] != "hello") {
+                let message = object["id"].as_u64().and_then(|number| pending.remove(&number));
+                let may_fail = stage.may_refuse(*relay);
+                match (message, object["status"].as_u64()) {
+                    (Some(message), None) => confirmed.push(message),
+                    // Its channel is being erased.
+                    (Some(message), Some(404 | 503 | 504)) if message.channel.starts_with("device:") => {}
+                    (Some(_), Some(503)) if may_fail => stage.count("refused publishes"),
+                    (Some(_), Some(504)) if may_fail && !self.is_slot_moving => stage.count("unconfirmed publishes"),
+                    _ => return Err(format!("a publisher on relay {relay} gets {object}")),
+                }
+            }
+            if stage.has_ended(connection)? {
+                ended.push(*relay);
+            }
+            for message in pending.values().filter(|_| !stage.is_isolated(*relay)) {
+                let due = match () {
+                    // A publish times out if its channel is deleted meanwhile.
+                    () if message.channel.starts_with("device:") => {
+                        stage.due.arrivals.max(message.sent + Request::TIMEOUT + LAG)
+                    }
+                    // It can wait behind an earlier message of its channel.
+                    () if self.is_slot_moving => message.sent + 2 * REDIRECTS_MAX + LAG,
+                    () => stage.due.arrivals,
+                };
+                ensure!(
+                    !stage.is_overdue(message.sent, due),
+                    "message {} has no result on relay {relay}",
+                    message.number
+                );
+            }
+        }
+        self.connections.retain(|relay, _| !ended.contains(relay));
+        Ok(confirmed)
+    }
+}
+
+/// The confirmed messages that a consumer has not received.
+#[derive(Default)]
+pub struct Backlog {
+    /// Each with the time of its receipt.
+    waiting: BTreeMap<u64, (Message, u64)>,
+    /// The messages that it has, which can precede their receipts.
+    received: BTreeSet<u64>,
+}
+
+impl Backlog {
+    pub fn expect(&mut self, stage: &Stage, message: &Message) {
+        if !self.received.contains(&message.number) {
+            self.waiting.insert(message.number, (message.clone(), stage.now()));
+        }
+    }
+
+    /// Returns false for a duplicate.
+    pub fn receive(&mut self, number: u64) -> bool {
+        self.waiting.remove(&number);
+        self.received.insert(number)
+    }
+
+    pub fn forget(&mut self, is_excused: impl Fn(&Message) -> bool) {
+        self.waiting.retain(|_, (message, _)| !is_excused(message));
+    }
+
+    /// Checks that no message is late, if the failure excuses that until `due`.
+    pub fn check(&mut self, stage: &Stage, due: u64) -> Check {
+        self.forget(|message| stage.may_have_lost(message.sent));
+        match self.waiting.values().find(|(_, confirmed)| stage.is_overdue(*confirmed, due)) {
+            Some((it, at)) => Err(format!("message {} of {}, confirmed at {at} ms, is missing", it.number, it.channel)),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Checks that the messages of each history arrive in order, with repeats but without omissions.
+#[derive(Default)]
+pub struct Order {
+    /// The messages of each channel and log, by their offset.
+    logs: BTreeMap<(String, String), BTreeMap<u64, u64>>,
+}
+
+impl Order {
+    pub fn check(&mut self, stage: &Stage, channel: &str, (log, offset): (String, u64), number: u64) -> Check {
+        let messages = self.logs.entry((channel.to_owned(), log)).or_default();
+        if let Some((last, _)) = messages.last_key_value().filter(|_| !stage.has_reset() || stage.lost_at.is_none()) {
+            ensure!(offset <= last + 1, "the messages after offset {last} of {channel} were skipped");
+        }
+        ensure!(*messages.entry(offset).or_insert(number) == number, "a cursor of {channel} names two messages");
+        Ok(())
+    }
+}

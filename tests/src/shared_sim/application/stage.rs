@@ -1,0 +1,186 @@
+//! What all clients share: the relays, a load balancer, and what the current failure excuses.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use crate::in_memory::START;
+use crate::jwt;
+use crate::shared_sim::connection::{API_TOKEN, Connection, SECRET};
+use crate::shared_sim::redis::Engine;
+use crate::shared_sim::relay::{Fleet, Relay};
+use crate::sim::random::Random;
+
+/// All times are in milliseconds.
+pub const STEP: u64 = 100;
+/// How long a change may take to reach everybody without a failure. Some packets take a step.
+pub const LAG: u64 = 1_500;
+/// The end of a failure that still lasts.
+pub const OPEN: u64 = u64::MAX / 2;
+
+pub type Check = Result<(), String>;
+
+/// Fails a check unless a condition holds.
+macro_rules! ensure {
+    ($condition:expr, $($why:tt)+) => {
+        if !$condition {
+            return Err(format!($($why)+));
+        }
+    };
+}
+pub(super) use ensure;
+
+/// Until when the current failure may hold things up.
+#[derive(Clone, Copy, Default)]
+pub struct Due {
+    /// Subscriptions, joins and states. Requests may fail until then.
+    pub arrivals: u64,
+    pub departures: u64,
+    /// Feed messages and webhooks.
+    pub deliveries: u64,
+}
+
+impl Due {
+    pub fn all(time: u64) -> Self {
+        Due { arrivals: time, departures: time, deliveries: time }
+    }
+
+    pub fn last(self) -> u64 {
+        self.arrivals.max(self.departures).max(self.deliveries)
+    }
+}
+
+pub struct Stage {
+    pub fleet: Fleet<Engine>,
+    pub random: Random,
+    /// The relays that get new connections.
+    pub serving: Vec<usize>,
+    /// The relays that are stalled or cut off from the engine, and since when.
+    pub isolated: BTreeMap<usize, u64>,
+    /// The relay that the current failure has isolated, also after its return.
+    pub last_isolated: Option<usize>,
+    /// The relays that were stopped or killed, each with the time until which its users may be shown.
+    pub removed: BTreeMap<usize, u64>,
+    pub due: Due,
+    /// When the current failure has started.
+    pub failed_at: u64,
+    /// Whether failures overlap. Then only order, rechecks and the final state are promised.
+    pub is_storm: bool,
+    /// When a primary last got a new replication id, lost its data, or took over a slot.
+    pub reset_at: Option<u64>,
+    /// When the engine last lost data.
+    pub lost_at: Option<u64>,
+    /// How often each thing of interest has happened.
+    pub counts: BTreeMap<&'static str, usize>,
+}
+
+impl Stage {
+    pub fn now(&self) -> u64 {
+        self.fleet.now()
+    }
+
+    /// The engine's time at a time of the simulation.
+    pub fn unix_time_of(&self, time: u64) -> u64 {
+        START * 1_000 + time
+    }
+
+    pub fn relays(&mut self) -> &mut [Relay] {
+        &mut self.fleet.relays
+    }
+
+    pub fn count(&mut self, what: &'static str) {
+        *self.counts.entry(what).or_default() += 1;
+    }
+
+    /// Whether something that happens every `millis` on average happens in this step.
+    pub fn every(&mut self, millis: u64) -> bool {
+        self.random.below(millis) < STEP
+    }
+
+    pub fn pick_relay(&mut self) -> usize {
+        *self.random.pick(&self.serving).unwrap()
+    }
+
+    pub fn is_isolated(&self, relay: usize) -> bool {
+        self.isolated.contains_key(&relay)
+    }
+
+    /// Whether a relay may refuse requests now.
+    pub fn may_refuse(&self, relay: usize) -> bool {
+        self.now() <= self.due.arrivals || !self.serving.contains(&relay)
+    }
+
+    /// Whether the current failure has reset a part of the engine.
+    pub fn has_reset(&self) -> bool {
+        self.reset_at.is_some_and(|at| at >= self.failed_at)
+    }
+
+    /// Whether the engine may have lost what was sent at this time.
+    pub fn may_have_lost(&self, sent: u64) -> bool {
+        self.lost_at.is_some_and(|at| sent <= at)
+    }
+
+    /// Whether something that was caused at `time` must have arrived, if the failure excuses it until `due`.
+    pub fn is_overdue(&self, time: u64, due: u64) -> bool {
+        self.now() > due.max(time + LAG)
+    }
+
+    /// Connects with the API token.
+    pub fn connect(&mut self) -> Connection {
+        let relay = self.pick_relay();
+        Connection::connect(self.relays(), relay)
+    }
+
+    /// If `rights` is empty, the backend is asked.
+    pub fn connect_user(&mut self, user: &str, rights: Value) -> Connection {
+        let token = jwt::sign(SECRET, &json!({"sub": user, "iat": START, "exp": START + 86_400, "wrs": rights}));
+        let relay = self.pick_relay();
+        Connection::connect_with(self.relays(), relay, &token)
+    }
+
+    /// Whether a connection has ended. Only a relay that stops or is killed may end one.
+    pub fn has_ended(&self, connection: &Connection) -> Result<bool, String> {
+        let Some(why) = connection.end(&self.fleet.relays) else { return Ok(false) };
+        ensure!(
+            self.removed.contains_key(&connection.relay),
+            "relay {} has ended a connection: {why}",
+            connection.relay
+        );
+        Ok(true)
+    }
+
+    /// Sends a request with the API token to any relay.
+    pub fn request(&mut self, target: &str, body: &str) -> Request {
+        let relay = self.pick_relay();
+        let connection = Connection::request(self.relays(), relay, target, API_TOKEN, body);
+        Request { connection, target: target.to_owned(), sent: self.now() }
+    }
+}
+
+pub struct Request {
+    connection: Connection,
+    target: String,
+    pub sent: u64,
+}
+
+impl Request {
+    /// The time after which a relay responds with 503 or 504.
+    pub const TIMEOUT: u64 = 10_000;
+
+    /// Returns the status and the body once they have arrived, or the status 0 if the relay has gone.
+    pub fn poll(&mut self, stage: &mut Stage) -> Result<Option<(u16, Value)>, String> {
+        let (relay, target) = (self.connection.relay, &self.target);
+        let Some(response) = self.connection.response(stage.relays()) else {
+            let is_late = stage.now() > self.sent + Request::TIMEOUT + LAG;
+            ensure!(
+                !is_late || stage.is_storm || stage.is_isolated(relay),
+                "{target} has no response from relay {relay}"
+            );
+            return Ok(stage.has_ended(&self.connection)?.then_some((0, Value::Null)));
+        };
+        let (status, body) = (response.status, serde_json::from_slice(&response.body).unwrap_or_default());
+        let is_excused = stage.may_refuse(relay) || self.sent <= stage.due.last();
+        ensure!(status < 500 || status >= 503 && is_excused, "{target} gets {status} from relay {relay}: {body}");
+        Ok(Some((status, body)))
+    }
+}
