@@ -107,7 +107,8 @@ impl Leases {
 
     /// Whether every recheck that has been confirmed on any node is in effect on this one.
     pub(crate) fn has_all_rechecks(&self, now: Time) -> bool {
-        (self.is_held(now) || mutant!(DeliversWithoutLease)) && (self.is_rechecked || mutant!(DeliversBeforeRecheck))
+        let is_held = self.is_held(now) || mutant!(DeliversWithoutLease);
+        is_held && (self.is_rechecked || mutant!(DeliversBeforeRecheck))
     }
 
     /// Whether a starting node still waits for its first lease. It does not wait for an engine that refuses writes.

@@ -198,7 +198,8 @@ impl DefinitionSync {
                 }
             }
             Job::Count(_, known) => {
-                if reply.items()?.first()?.number()? < known.min(cx.definitions.entries().len()) as u64 {
+                let stored = reply.items()?.first()?.number()?;
+                if stored < known.min(cx.definitions.entries().len()) as u64 {
                     cx.reports.add_error("the engine has lost feeds or webhooks, which this node writes back");
                     self.restart_scan(cx);
                 }

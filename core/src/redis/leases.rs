@@ -150,12 +150,14 @@ impl Part for Renewal {
         self.has_job = false;
         match (job, &reply) {
             (Job::Renew(session, sent), Ok(reply)) if self.session == Some(session) => {
-                if self.on_renewed(cx, session, sent, reply).is_none() {
+                let renewed = self.on_renewed(cx, session, sent, reply);
+                if renewed.is_none() {
                     cx.reports.add_error("the list of leases is malformed");
                 }
             }
             (Job::Renew(..), Err(Failure::Refused(_))) => {
-                if cx.leases.set_refused() {
+                let has_changed = cx.leases.set_refused();
+                if has_changed {
                     announce(cx);
                 }
             }

@@ -304,7 +304,8 @@ fn changes_wait_for_an_unreachable_engine() {
 
 #[test]
 fn a_reset_of_the_engine_causes_one_resync_and_then_all_arrivals() {
-    let resets: [(Kind, fn(&mut Relays)); 4] = [
+    type Reset = fn(&mut Relays);
+    let resets: [(Kind, Reset); 4] = [
         (Kind::Sentinel, |relays| relays.fail_over(HISTORY)),
         (Kind::Cluster, |relays| relays.fail_over(HISTORY)),
         (Kind::Single, Relays::flush),
