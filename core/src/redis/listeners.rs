@@ -105,6 +105,10 @@ impl Listeners {
         Some(())
     }
 
+    pub(super) fn is_idle(&self) -> bool {
+        self.waiting.is_idle()
+    }
+
     /// Subscribes to the keys that wait for this primary, which is usable.
     pub(super) fn subscribe_waiting(&mut self, cx: &mut Context, address: &Address) {
         self.waiting.release_due(cx);

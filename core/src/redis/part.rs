@@ -90,6 +90,9 @@ impl<P: Part> AnyPart for P {
     }
 
     fn add_calls(&mut self, cx: &mut Context, address: &Address, pipeline: &mut Pipeline) {
+        if self.port().is_idle() {
+            return;
+        }
         self.port().listeners().subscribe_waiting(cx, address);
         let (mut calls, mut bytes) = (0, 0);
         while calls < PIPELINE_CALLS

@@ -95,6 +95,11 @@ impl<J> Port<J> {
         expired.into_iter().map(|waiting| waiting.job).collect()
     }
 
+    /// Whether no call or subscription waits to be sent. Every pipeline asks every part, so this must be cheap.
+    pub(super) fn is_idle(&self) -> bool {
+        self.queue.is_idle() && self.listeners.is_idle()
+    }
+
     pub(super) fn pop(&mut self, cx: &Context, address: &Address) -> Option<(Route, Waiting<J>)> {
         self.queue.release_due(cx);
         self.queue.pop(cx, address)

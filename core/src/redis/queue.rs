@@ -78,6 +78,11 @@ impl<T> Queue<T> {
         }
     }
 
+    /// Whether it is empty. After its last request has been taken, this is true only from the next expiry check.
+    pub(super) fn is_idle(&self) -> bool {
+        self.ready.is_empty() && self.delayed.is_empty()
+    }
+
     pub(super) fn has_any_for(&self, address: &Address) -> bool {
         self.ready.get(&Some(address.clone())).is_some_and(|items| !items.is_empty())
     }

@@ -38,6 +38,7 @@ pub(super) enum SentRevocation {
 struct Session {
     address: Address,
     serial: u64,
+    key: String,
     /// `None` until the subscription is confirmed or refused.
     copy: Option<HashCopy<Arc<str>>>,
 }
@@ -137,9 +138,10 @@ impl Revocations {
         pipeline: &mut Pipeline,
     ) -> Vec<SentRevocation> {
         if self.session.is_none() && cx.now >= self.next_session && cx.topology.owner(slot_of(TAG)) == Some(address) {
-            self.session = Some(Session { address: address.clone(), serial: cx.subscribe(address, TAG), copy: None });
+            let (serial, key) = (cx.subscribe(address, TAG), cx.scripts.key(TAG));
+            self.session = Some(Session { address: address.clone(), serial, key, copy: None });
         }
-        let Some(Session { serial, copy: Some(copy), .. }) = self.session.as_mut().filter(|it| it.address == *address)
+        let Some(Session { serial, key, copy: Some(copy), .. }) = self.session.as_mut().filter(|it| it.address == *address)
         else {
             return Vec::new();
         };
@@ -148,8 +150,8 @@ impl Revocations {
             pipeline.add(call, false);
             sent.push(purpose);
         };
-        let (key, entries) = (cx.scripts.key(TAG), self.list.entries());
-        match copy.next_step(&key, STEP_ENTRIES) {
+        let entries = self.list.entries();
+        match copy.next_step(key, STEP_ENTRIES) {
             Step::Scan(call) => add(call, SentRevocation::Scan(*serial)),
             Step::Restore(users) => {
                 let fields = users.iter().filter_map(|user| Some([user.to_string(), encode_entry(entries.get(user)?)]));
@@ -164,7 +166,7 @@ impl Revocations {
                 if is_due && !copy.is_subscribed() {
                     self.session = None;
                 } else if is_due && !entries.is_empty() {
-                    add(hash_copy::count(&key), SentRevocation::Count(*serial, entries.len()));
+                    add(hash_copy::count(key), SentRevocation::Count(*serial, entries.len()));
                 }
             }
         }
