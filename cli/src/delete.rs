@@ -13,7 +13,7 @@ use crate::stdio::{Input, Output};
 pub const GRAMMAR: Grammar = Grammar {
     usage: "delete CHANNEL [--everywhere]",
     about: "Deletes a channel and disconnects its clients with close code 4404. The channel token is not required.",
-    flags: &[flag("--everywhere", "", "also erase a shared channel's history, and delete it on all relays")],
+    flags: &[flag("--everywhere", "", "delete a shared channel on all relays, with its history")],
     positionals: 1..=2,
     ..Grammar::PLAIN
 };
