@@ -2,14 +2,12 @@
 
 use super::attendance::{EVICTION, LINGER, ROOMS};
 use super::names::{self, FEED, PRIVATE};
-use super::stage::{Check, Due, LAG, OPEN, STEP, ensure};
+use super::stage::{Check, Due, HANDOVER, LAG, OPEN, STEP, ensure};
 use super::world::World;
 use crate::shared_sim::redis::Kind;
 use crate::shared_sim::stored::{REVOCATIONS, key_of};
 use crate::shared_sim::trace::trace;
 
-/// Another node continues this long after a relay has stopped.
-pub const HANDOVER: u64 = 2_000;
 /// The longest pause between a link's attempts to connect.
 const RECONNECT: u64 = 5_000;
 const LEASE: u64 = 8_000;

@@ -15,6 +15,8 @@ use crate::sim::random::Random;
 pub const STEP: u64 = 100;
 /// How long a change may take to reach everybody without a failure. Some packets take a step.
 pub const LAG: u64 = 1_500;
+/// Another node continues this long after a relay has stopped.
+pub const HANDOVER: u64 = 2_000;
 /// The end of a failure that still lasts.
 pub const OPEN: u64 = u64::MAX / 2;
 
