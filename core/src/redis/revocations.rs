@@ -141,7 +141,8 @@ impl Revocations {
             let (serial, key) = (cx.subscribe(address, TAG), cx.scripts.key(TAG));
             self.session = Some(Session { address: address.clone(), serial, key, copy: None });
         }
-        let Some(Session { serial, key, copy: Some(copy), .. }) = self.session.as_mut().filter(|it| it.address == *address)
+        let Some(Session { serial, key, copy: Some(copy), .. }) =
+            self.session.as_mut().filter(|it| it.address == *address)
         else {
             return Vec::new();
         };
