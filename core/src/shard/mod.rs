@@ -122,7 +122,10 @@ impl Shard {
     #[inline]
     pub fn handle(&mut self, now: Time, input: Input<'_>, out: &mut Actions) {
         // This follows every delivery, and nothing results from a client that keeps up.
-        if !matches!(input, Input::Flushed { conn, unsent } if self.transport.flushed_steadily(conn, unsent)) {
+        if matches!(input, Input::Flushed { conn, unsent } if self.transport.flushed_steadily(conn, unsent)) {
+            // This variant owns nothing, and dropping it can cost a call per delivery.
+            std::mem::forget(input);
+        } else {
             self.dispatch(now, input, out);
         }
     }
