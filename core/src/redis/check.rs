@@ -94,8 +94,9 @@ impl Check {
                             self.step = Step::Notification
                         }
                         EngineMessage::History(HistoryMessage::Live { .. }) => self.is_notified = true,
-                        EngineMessage::Connected(_) => {}
-                        _ => has_failed = true,
+                        EngineMessage::Revoked { .. } | EngineMessage::History(_) => has_failed = true,
+                        // The link also reports what nobody has asked for, such as the definitions of feeds.
+                        _ => {}
                     }
                     continue;
                 }
