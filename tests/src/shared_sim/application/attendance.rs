@@ -128,7 +128,7 @@ impl Attendance {
         Ok(())
     }
 
-    /// Checks an arrival or a departure that a client of `relay` is told.
+    /// Checks an arrival or a departure that a client of `relay` receives.
     pub fn check_change(&self, stage: &Stage, relay: usize, room: usize, user: usize, arrives: bool) -> Check {
         let may_be_late = stage.now() <= stage.due.arrivals.max(stage.due.departures) + LAG || stage.is_isolated(relay);
         let earliest = if may_be_late { stage.failed_at.min(stage.now()) } else { stage.now() }.saturating_sub(LAG);

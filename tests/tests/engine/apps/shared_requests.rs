@@ -20,7 +20,7 @@ struct Rig {
 }
 
 impl Rig {
-    /// Ada may use `room:1`. The grace of the new engine is over.
+    /// Ada may use `room:1`. The grace period of the new engine has ended.
     fn start(kind: Kind, count: usize) -> Rig {
         let namespaces = json!({
             "room": {"pattern": "pub-sub", "shared": true, "authorize": {"url": URL}},

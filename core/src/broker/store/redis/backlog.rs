@@ -1,6 +1,6 @@
 //! The messages of shared sources that wait for a feed, on the shard of each node that writes the feed's records.
 //!
-//! While the node owns the feed, the link sends pages of them, within its window. It is told when the feed has confirmed a page.
+//! While the node owns the feed, the link sends pages of them, within its window. The shard reports each page that the feed confirms.
 
 use std::collections::VecDeque;
 
