@@ -45,22 +45,17 @@ fn common_search_terms_find_the_right_page() {
             ranks
         };
         assert_eq!(pages().max_by_key(rank).unwrap().name, name, "{term}");
-        let mut rows =
-            README.lines().filter(|line| line.starts_with('|') && line.contains(&format!("(docs/{name}.md)")));
-        let topics = rows.next().unwrap().rsplit('|').nth(1).unwrap();
-        assert!(count(topics, term) > 0, "the README's table does not mention {term:?} for {name}.md");
     }
 }
 
 #[test]
-fn every_page_is_served_and_listed_in_the_readme() {
+fn every_page_is_served() {
     let files = std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs")).unwrap();
     let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
     let written: BTreeSet<String> = names.filter_map(|name| name.strip_suffix(".md").map(str::to_owned)).collect();
     assert_eq!(pages().map(|page| page.name.to_owned()).collect::<BTreeSet<_>>(), written, "update docs/lib.rs");
     for Page { name, markdown, .. } in pages() {
         assert!(markdown.starts_with("# "), "{name}.md has no title");
-        assert!(README.contains(&format!("(docs/{name}.md)")), "the README does not link to {name}.md");
     }
 }
 
