@@ -149,7 +149,7 @@ def check_recipe(binary, start, settings, mounts, token, pattern="work-queue"):
 @needs("openssl")
 def test_compose_requires_the_api_token_and_stores_data(binary, start, tmp_path):
     (tmp_path / "deploy").mkdir()
-    subprocess.run(["sh", "-ec", shell_block("container.md", "mkdir -m 700")], cwd=tmp_path, check=True)
+    subprocess.run(["sh", "-ec", shell_block("deployment.md", "mkdir -m 700")], cwd=tmp_path, check=True)
     compose = yaml.safe_load(re.sub(r"\$\{\w+:-([^}]*)\}", r"\1", (ROOT / "compose.yml").read_text()))
     nodes = [service for name, service in compose["services"].items() if name.startswith("wrs-")]
     volumes = [node["volumes"][0].split(":") for node in nodes]
@@ -163,9 +163,9 @@ def test_compose_requires_the_api_token_and_stores_data(binary, start, tmp_path)
 
 def test_the_systemd_unit_requires_the_api_token_and_stores_data(binary, start, tmp_path):
     etc, credentials = tmp_path / "etc", tmp_path / "credentials"
-    command = shell_block("service.md", "wrs init").replace("/etc/wrs", str(etc)).split()
+    command = shell_block("deployment.md", "wrs init").replace("/etc/wrs", str(etc)).split()
     subprocess.run([binary, *command[1:]], capture_output=True, check=True)
-    unit = (ROOT / "docs/service.md").read_text().split("```ini")[1].split("```")[0]
+    unit = (ROOT / "docs/deployment.md").read_text().split("```ini")[1].split("```")[0]
     credentials.mkdir()
     for name, path in re.findall(r"^LoadCredential=([\w-]+):/etc/wrs/(.+)$", unit, re.MULTILINE):
         shutil.copy(etc / path, credentials / name)
@@ -192,7 +192,7 @@ def test_kubernetes_manifests_require_the_api_token(binary, start, tmp_path, ove
     assert {"WRS_SEEDS", "WRS_CLUSTER_SECRET_FILE"} <= set(settings)
     assert ("WRS_DATA_DIR" in settings, "volumeClaimTemplates" in nodes) == (durable,) * 2
     (secrets,) = nodes["template"]["spec"]["volumes"]
-    command = shell_block("kubernetes.md", f"create secret generic {secrets['secret']['secretName']} ")
+    command = shell_block("deployment.md", f"create secret generic {secrets['secret']['secretName']} ")
     (tmp_path / secrets["name"]).mkdir()
     for key in re.findall(r"--from-literal=([\w-]+)=", command):
         (tmp_path / secrets["name"] / key).write_text(key * 8)
@@ -212,7 +212,7 @@ def test_kubernetes_relays_require_the_api_token_and_share_channels(binary, star
     (container,) = pod["spec"]["containers"]
     assert container["image"] == manifests("base")["StatefulSet", "wrs"]["spec"]["template"]["spec"]["containers"][0]["image"]
 
-    keys = re.findall(r"--from-literal=([\w-]+)=", shell_block("kubernetes.md", "create secret generic wrs-shared "))
+    keys = re.findall(r"--from-literal=([\w-]+)=", shell_block("deployment.md", "create secret generic wrs-shared "))
     values = {"api-token": "api-token" * 8, "jwt-secret": "jwt-secret" * 8, "engine": Broker(stack, "redis").url}
     secrets = [({"secretKeyRef": {"name": "wrs-shared", "key": key}}, values[key]) for key in keys]
     settings = {each["name"]: each["value"] for each in container["env"] if "value" in each}

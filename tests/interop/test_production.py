@@ -13,7 +13,7 @@ HOSTS = {"one.example": "127.0.0.2", "two.example": "127.0.0.3", "three.example"
 
 def commands():
     """The page as one script, in which its additions to files have become commands."""
-    [unit] = examples("service.md", "ini")
+    [unit] = examples("deployment.md", "ini")
     script = ""
     for language, text in re.findall(r"^```(\w+)\n(.*?)^```$", (DOCS / "production.md").read_text(), re.MULTILINE | re.DOTALL):
         if language == "toml":

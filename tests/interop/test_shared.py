@@ -287,7 +287,7 @@ def test_check_passes_with_tls_and_the_documented_permissions(stack: ExitStack, 
     authority, pem, trusted = trustme.CA(), str(tmp_path / "server.pem"), str(tmp_path / "trusted.pem")
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(pem)
     authority.cert_pem.write_to_path(trusted)
-    user = (ROOT / "docs/engine.md").read_text().split("ACL SETUSER ")[1].split("```")[0]
+    user = (ROOT / "docs/shared.md").read_text().split("ACL SETUSER ")[1].split("```")[0]
     flags = f"--port 0 --tls-port PORT --tls-cert-file {pem} --tls-key-file {pem} --tls-auth-clients no --user default off --user {user}"
     engine = Broker(stack, "redis", *flags.replace("PASSWORD", "h0rse").split(), "--maxmemory", "1gb", "--maxmemory-policy", "allkeys-lru")
     url = f"rediss://wrs:h0rse@127.0.0.1:{engine.port}"

@@ -162,7 +162,7 @@ def test_sentinels_have_other_credentials_than_the_primary_or_none(stack: ExitSt
 
 def test_check_names_each_missing_permission(stack: ExitStack, binary: str) -> None:
     engine = Broker(stack, "redis")
-    manual = (pathlib.Path(__file__).resolve().parents[2] / "docs/engine.md").read_text()
+    manual = (pathlib.Path(__file__).resolve().parents[2] / "docs/shared.md").read_text()
     # Without these, no script runs. The last two are for a cluster.
     commands = set(re.findall(r"\+(\S+)", manual.split("ACL SETUSER ")[1].split("```")[0])) - {"eval", "evalsha", "script|load", "info"}
     further = {"hsetnx", "hgetall", "unlink", "zadd", "zrange", "zrem", "zremrangebylex", "pubsub|shardnumsub"}
