@@ -200,7 +200,7 @@ describe('examples', () => {
     let answered = 0;
     const sections = [
       ['publish', 'Publish a message', kept], ['history', 'Enable a history', kept], ['subscribe', 'JSON stream', kept],
-      ['subscribe', 'Long polling', kept], ['publish', 'Request and reply', asked], ['access', 'Scoped tokens', kept],
+      ['subscribe', 'Long polling', kept], ['publish', 'Request and reply', asked], ['users', 'Scoped tokens', kept],
       ['quickstart', 'Create a channel', kept], ['channels', 'Create a channel', kept],
     ];
     for (const [page, heading, { id, token }] of sections) {

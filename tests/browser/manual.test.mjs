@@ -20,10 +20,10 @@ describe('the manual', { skip: withoutChromium }, () => {
   test('shows one page at a time, and follows links and the back button', async () => {
     const { page, leave } = await visit(browser, node.origin, '/readme');
     assert.deepEqual(await shown(page), ['quickstart']);
-    await page.click('.contents a[href="#websocket"]');
-    await page.click('.contents a[href="#websocket/close-codes"]');
-    await eventually(() => isNearTop(page, 'websocket/close-codes'), true);
-    assert.deepEqual([await shown(page), await page.title()], [['websocket'], 'WebSocket · wrs']);
+    await page.click('.contents a[href="#subscribe"]');
+    await page.click('.contents a[href="#subscribe/close-codes"]');
+    await eventually(() => isNearTop(page, 'subscribe/close-codes'), true);
+    assert.deepEqual([await shown(page), await page.title()], [['subscribe'], 'Subscribe to one channel · wrs']);
     await page.goBack();
     await page.goBack();
     await eventually(() => shown(page), ['quickstart']);

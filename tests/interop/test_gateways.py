@@ -134,12 +134,12 @@ def sample_server(binary):
     [
         ("protocols.md", "HTTP/2", ['"cursor"']),
         ("protocols.md", "gRPC", ['"cursor"', "\nhello\n"]),
-        ("tcp.md", "JSON lines", ['{"event":"ok","id":1,"cursor":"', '"code":1000']),
+        ("protocols.md", "JSON lines", ['{"event":"ok","id":1,"cursor":"', '"code":1000']),
         ("protocols.md", "Tunnels", ["+PONG"]),
         ("protocols.md", "SockJS", ["hello\n"]),
         ("protocols.md", "JSONP", ['/**/show({"', '"data":"hello"']),
         ("protocols.md", "SocketCluster", ["hello\n"]),
-        ("tcp.md", "axon", ["welcome ada\n"]),
+        ("protocols.md", "axon", ["welcome ada\n"]),
     ],
 )
 def test_the_samples_of_a_page_work(sample_server, page, heading, expected, tmp_path):

@@ -1,4 +1,4 @@
-"""The samples of docs/packages.md and docs/events.md, as printed, with the wheel and the npm tarball installed outside the checkout.
+"""The samples of docs/packages.md and docs/backend.md, as printed, with the wheel and the npm tarball installed outside the checkout.
 
 Only the ports are replaced.
 """
@@ -43,12 +43,12 @@ def project(tmp_path_factory):
 class Reader:
     """Follows the manual in a folder of its own, starting with the server of `page`."""
 
-    def __init__(self, stack, binary, project, page):
+    def __init__(self, stack, binary, project, page, heading="Start the server"):
         self.stack, self.project, self.relay, self.backend = stack, project, free_port(), free_port()
         self.folder = project / str(self.relay)
         self.folder.mkdir()
         (self.folder / "wrs").symlink_to(binary)
-        self.server = self.terminal(f"{self.sample(page, 'Start the server', 'sh')}export -p >exported; echo started; wait")
+        self.server = self.terminal(f"{self.sample(page, heading, 'sh')}export -p >exported; echo started; wait")
         self.server.logged("started\n")
         eventually(lambda: self.call("GET", self.relay, "/readyz"), lambda: self.server.lines)
 
@@ -128,11 +128,11 @@ def test_the_reference(stack, binary, project, language):
 
 @pytest.mark.parametrize(("language", "heading"), [("python", "A multi-tenant backend"), ("js", "The same in Node.js")])
 def test_the_multi_tenant_backend(stack, binary, project, language, heading):
-    reader = Reader(stack, binary, project, "events.md")
-    program = reader.sample("events.md", heading, language)
+    reader = Reader(stack, binary, project, "backend.md", "Configure the tenants")
+    program = reader.sample("backend.md", heading, language)
     if language == "python":
         assert len(program.splitlines()) <= 25
-        reader.output(reader.run(language, reader.sample("events.md", "Create a feed", language)))
+        reader.output(reader.run(language, reader.sample("backend.md", "Create a feed", language)))
     backend = reader.start_backend(language, program)
     archived = reader.archived if language == "python" else lambda: [line.strip() for line in backend.lines if line.startswith("room:")]
     online = lambda: [reader.call("GET", reader.backend, f"/online/{org}").json() for org in ("acme", "globex")]
@@ -157,9 +157,9 @@ def test_the_multi_tenant_backend(stack, binary, project, language, heading):
 
 
 def test_validated_messages(stack, binary, project):
-    assert [len(examples("events.md", language)) for language in ("python", "js")] == [3, 1], "every sample is run"
-    reader = Reader(stack, binary, project, "events.md")
-    migration, program, routes = (reader.sample("events.md", h, "python") for h in ("Create a feed", "A multi-tenant backend", "Validate messages"))
+    assert [len(examples("backend.md", language)) for language in ("python", "js")] == [5, 2], "every sample is run"
+    reader = Reader(stack, binary, project, "backend.md", "Configure the tenants")
+    migration, program, routes = (reader.sample("backend.md", h, "python") for h in ("Create a feed", "A multi-tenant backend", "Validate messages"))
     reader.output(reader.run("python", migration))
     reader.start_backend("python", program[: program.index('@app.post("/authorize")')] + routes + program[program.index("@app.get") :])
     ada, _ = reader.user("ada", "acme", ROOM)
