@@ -23,10 +23,9 @@ function snippets(file, heading) {
   return [...section.matchAll(/^```(\w+)\n([^]*?)^```/gm)].map(([, language, text]) => ({ language, text }));
 }
 
-// Stands in for the README's cargo commands, which would rebuild the server. CI runs them itself.
+// Stands in for the README's cargo command, which would rebuild the server. CI runs it itself.
 const CARGO = `#!/bin/sh
 case "$*" in
-  'run --release') exec "$WRS_BIN" ;;
   'install --locked --path '*) grep -qx 'name = "wrs"' "${root}$4/Cargo.toml" ;;
   *) echo "unexpected: cargo $*" >&2; exit 1 ;;
 esac
@@ -97,26 +96,19 @@ describe('examples', () => {
 
   test('the README leads to a user in a named room, as printed', { skip: withoutChromium }, async (t) => {
     const blocks = snippets('README.md', 'Get started');
-    assert.equal(blocks.length + snippets('README.md', 'Run without setup').length, snippets('README.md').length, 'every block is tested');
+    assert.deepEqual(snippets('README.md').map(({ language }) => language), ['text', 'sh', 'json', 'js', 'python', 'python'], 'every block is tested');
     const port = String(TICKER_PORT + 7);
-    const terminal = shell(`${inLanguage('sh', blocks)}wait`, { WRS_API_PORT: port, WRS_NODE_PORT: '0' });
+    const program = inLanguage('python', blocks).replace(':8080', `:${port}`);
+    const python = `${root}examples/run-python '' -u - <<'END'\n${program}END\n`;
+    const terminal = shell(`${inLanguage('sh', blocks)}wrs sub stream:ada:1 "$jwt" --since all &\n${python}`, { WRS_API_PORT: port, WRS_NODE_PORT: '0' });
     t.after(() => terminal.stop());
     // Only the cursor and the time differ from run to run.
     const message = inLanguage('json', blocks).trim().replace(/[{}]/g, '\\$&').replace(/"\w+-1"/, '"[^"]+-1"').replace(/\d{13}/, '\\d+');
     await printedBy(terminal, new RegExp(message));
     const [token] = await printedBy(terminal, /eyJ\S+/);
-    await expectInBrowser(t, `http://127.0.0.1:${port}`, inLanguage('js', blocks).replace('JWT', token), BOB_JOINS);
-  });
-
-  test('the README runs a server without setup, as printed', async (t) => {
-    const [start, use] = snippets('README.md', 'Run without setup');
-    const server = shell(start.text, { WRS_API_PORT: '0', WRS_NODE_PORT: '0' });
-    t.after(() => server.stop());
-    const [origin, port] = await printedBy(server, /http:\/\/127\.0\.0\.1:(\d+)/);
-    await eventually(async () => (await fetch(`${origin}/readyz`)).status, 200, 20000);
-    const terminal = shell(`${use.text}wait`, { WRS_API_PORT: port });
-    t.after(() => terminal.stop());
-    await printedBy(terminal, /^hello, world$/m);
+    await expectInBrowser(t, `http://127.0.0.1:${port}`, inLanguage('js', blocks).replace('JWT', token), ['ada: hello', 'ada: hello from the browser']);
+    await printedBy(terminal, /"end":"done"/);
+    await printedBy(terminal, /Sending to ada$/m);
   });
 
   test('the quick start leads to a user in a named room, as printed', { skip: withoutChromium }, async (t) => {
@@ -128,14 +120,8 @@ describe('examples', () => {
     const [token] = await printedBy(terminal, /eyJ\S+/);
     await expectInBrowser(t, `http://127.0.0.1:${port}`, inLanguage('js', blocks).replace('JWT', token), BOB_JOINS);
     await printedBy(terminal, /"data":"hello from the browser","user":"bob"/);
-  });
-
-  test('the quick start gives a client a scoped token', { skip: withoutChromium }, async (t) => {
-    const here = (text) => text.replaceAll('http://127.0.0.1:8080', node.origin);
-    const { token, data: { id } } = JSON.parse(await run(here(snippets('docs/quickstart.md', 'Create a channel')[0].text)));
-    const [scope, connect] = snippets('docs/quickstart.md', 'Connect with a WebSocket').map(({ text }) => text.replace('/ID', `/${id}`));
-    const scoped = JSON.parse(await run(here(scope).replace('TOKEN', token)));
-    await expectInBrowser(t, node.origin, connect.replace('SCOPED', scoped.token), ['hello']);
+    const [{ text }] = snippets('docs/quickstart.md', 'Connect with a WebSocket');
+    await expectInBrowser(t, `http://127.0.0.1:${port}`, text.replace('JWT', token), ['hello from a WebSocket']);
   });
 
   test('the news ticker goes on when its node is killed', { skip: withoutChromium }, async () => {

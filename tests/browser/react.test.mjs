@@ -103,24 +103,6 @@ describe('wrs-client/react', { skip: withoutChromium, concurrency: 4 }, () => {
     return { gate, start };
   }
 
-  test('the example of the manual shows messages and users', async (t) => {
-    const example = read('clients/js/Room.tsx');
-    assert.ok(read('docs/react.md').includes(`\`\`\`tsx\n${example}\`\`\``), 'docs/react.md differs from clients/js/Room.tsx');
-    const script = await project.bundle(`${example.replace('http://127.0.0.1:8080', node.origin)}
-      import { StrictMode } from 'react';
-      import { createRoot } from 'react-dom/client';
-      createRoot(document.getElementById('root')).render(<StrictMode><App /></StrictMode>);`);
-    const own = await startSite({
-      '/': () => ['text/html', '<div id="root"></div><script type="module" src="/app.js"></script>'],
-      '/app.js': () => ['text/javascript', script],
-      '/token': () => ['text/plain', sign('reader')],
-    });
-    t.after(own.close);
-    const page = await openPage(t, own.origin);
-    await page.getByLabel('Message').fill('hello').then(() => page.keyboard.press('Enter'));
-    await soon(() => page.locator('p, li').allTextContents(), ['Online: reader', 'reader: hello']);
-  });
-
   test('messages, presence and a stream survive a reload and a killed server', async (t) => {
     const { gate, start } = await startDurable(t);
     const write = (fields, path = 'messages') => manage(gate.node, 'POST', `/channels/stream:1/${path}`, JSON.stringify({ attempt: 1, ...fields }));

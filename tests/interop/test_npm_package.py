@@ -105,14 +105,6 @@ def test_jest_requires_the_package_and_finds_the_installed_server(project: pathl
     assert "4 passed, 4 total" in output and "did not exit" not in output
 
 
-def test_the_manual_writes_a_stream(stack: contextlib.ExitStack, binary: str, project: pathlib.Path, tmp_path: pathlib.Path) -> None:
-    node = DurableNode(stack, binary, tmp_path, STREAMS)
-    [sample] = examples("streams.md", "js", "Write a stream")
-    run(project, "node", "--input-type=module", "-e", sample.replace(":8080", f":{node.port}"), WRS_AUTH_TOKEN=API_TOKEN)
-    _, rows, end = (json.loads(message["data"]) for message in node.call("GET", "/channels/stream:ada:42/messages"))
-    assert (rows["text"].count("\n"), rows["progress"], end["result"]) == (100, {"percent": 100}, {"file": "export.csv"})
-
-
 @pytest.mark.parametrize("crashes", [False, True])
 def test_2000_chunks_take_few_requests_and_arrive_exactly(
     stack: contextlib.ExitStack, binary: str, project: pathlib.Path, tmp_path: pathlib.Path, crashes: bool

@@ -82,8 +82,9 @@ def test_the_tests_of_the_fastapi_example(site, stack, binary, tmp_path):
 
 
 def test_the_sample_of_the_test_server_finds_wrs_on_the_path(site, stack, binary, tmp_path):
-    [sample] = examples("testing.md", "python")
-    (tmp_path / "test_sample.py").write_text(sample)
+    fixtures, tests = examples("testing.md", "python", "pytest")
+    (tmp_path / "conftest.py").write_text(fixtures)
+    (tmp_path / "test_rules.py").write_text(tests)
     (tmp_path / "wrs").symlink_to(binary)
     subprocess.run([binary, "init"], cwd=tmp_path, check=True)
     check_success(python(stack, site, tmp_path, "-m", "pytest", PATH=f"{tmp_path}:/usr/bin:/bin"))

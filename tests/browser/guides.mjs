@@ -1,0 +1,45 @@
+// The code of the manual's guides, as the files that a reader ends up with.
+
+import assert from 'node:assert/strict';
+import { appendFileSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
+import { dirname, join } from 'node:path';
+import { ROOT } from './installed.mjs';
+
+// A block that is a file starts with a comment such as `# main.py` or `# Add to main.py`.
+const FILE = /^(?:#|\/\/) (Add to )?([\w/.]+\.\w+)\n/;
+const COMPONENTS = ['Answer', 'Export', 'Inbox'];
+
+export function blocks(page, wanted) {
+  const found = readFileSync(join(ROOT, `docs/${page}.md`), 'utf8').matchAll(/^```(\w+)\n([^]*?)^```/gm);
+  return [...found].filter(([, language]) => wanted.test(language)).map(([, , text]) => text);
+}
+
+function edit(path, change) {
+  const before = readFileSync(path, 'utf8');
+  assert.notEqual(change(before), before, path);
+  writeFileSync(path, change(before));
+}
+
+// `adapt` receives the name and the text of each block. It returns the text to write, or null to skip the block.
+export function writeFiles(folder, adapt) {
+  for (const page of ['guide-chat', 'guide-stream', 'guide-job', 'guide-notify', 'testing']) {
+    for (const block of blocks(page, page === 'testing' ? /python/ : /python|tsx?|js/)) assert.match(block, FILE, 'every sample is a file');
+    for (const block of blocks(page, /./).filter((text) => FILE.test(text))) {
+      const [, isAddition, name] = FILE.exec(block);
+      const text = adapt(name, block);
+      if (text === null) continue;
+      mkdirSync(dirname(join(folder, name)), { recursive: true });
+      (isAddition ? appendFileSync : writeFileSync)(join(folder, name), text);
+    }
+  }
+  const imports = COMPONENTS.map((name) => `import ${name} from './${name}';\n`).join('');
+  const elements = COMPONENTS.map((name) => `<${name} />`).join('');
+  edit(join(folder, 'web/src/App.tsx'), (text) => text.replace('import Chat', `${imports}$&`).replace('<Chat />', `$&${elements}`));
+}
+
+// Makes the guides' changes to the file of `wrs init`.
+export function editConfiguration(folder) {
+  const path = join(folder, 'wrs.toml');
+  edit(path, (text) => text.replace('[namespaces.room]\n', `$&${blocks('guide-chat', /toml/)[0]}`));
+  edit(path, (text) => text.replace(/^\[namespaces\.user\]\n(.+\n)+/m, blocks('guide-notify', /toml/)[0]));
+}

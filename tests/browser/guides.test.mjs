@@ -1,0 +1,205 @@
+// Builds the project of the manual's guides from their code blocks, and uses it in Chromium. Only ports and the samples' pauses are replaced.
+// esbuild stands in for Vite and Next.js, whose route handlers are plain functions.
+
+import assert from 'node:assert/strict';
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { mkdirSync, symlinkSync, writeFileSync } from 'node:fs';
+import { createServer } from 'node:http';
+import { join, resolve } from 'node:path';
+import { buffer } from 'node:stream/consumers';
+import { after, before, describe, test } from 'node:test';
+import { pathToFileURL } from 'node:url';
+import { build } from 'esbuild';
+import { Relay } from '../../clients/js/backend/index.js';
+import { eventually, startBrowser, withoutChromium } from './browser.mjs';
+import { blocks, editConfiguration, writeFiles } from './guides.mjs';
+import { ROOT, createProject } from './installed.mjs';
+import { BINARY } from './node_of_wrs.mjs';
+import { freePort } from './ports.mjs';
+import { PATIENCE_MS } from './users.mjs';
+
+const soon = (read, wanted) => eventually(read, wanted, PATIENCE_MS);
+const command = (page, pattern) => blocks(page, /sh/).find((text) => pattern.test(text));
+
+const PAGE = `import { createRoot } from 'react-dom/client';
+  import App from './web/src/App';
+  createRoot(document.getElementById('root')).render(<App />);`;
+
+const TSCONFIG = {
+  compilerOptions: {
+    target: 'es2022', module: 'esnext', moduleResolution: 'bundler', jsx: 'react-jsx', types: ['node'],
+    strict: true, noEmit: true, skipLibCheck: true, paths: { '@/*': ['./src/*'] },
+  },
+  include: ['src'],
+};
+
+const DJANGO_REQUESTS = `
+from django.contrib.auth.models import User
+from django.test import Client
+client = Client(HTTP_HOST="localhost")
+assert [client.get("/api/token").status_code, client.post("/api/exports").status_code] == [401, 401]
+client.force_login(User.objects.create(username="dora"))
+print("result:", client.get("/api/token").json()["token"], client.post("/api/exports").json()["channel"])`;
+
+describe('the guides', { skip: withoutChromium }, () => {
+  const terminals = [];
+  let project;
+  let browser;
+  let relayPort;
+  let relay;
+  let script;
+
+  function terminal(commands) {
+    const inherited = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith('WRS_')));
+    const env = { ...inherited, PATH: `${project.folder}/bin:${process.env.PATH}`, WRS_BIN: resolve(BINARY), WRS_API_PORT: relayPort, WRS_NODE_PORT: '0' };
+    const child = spawn('bash', ['--norc', '-ec', commands], { cwd: project.folder, env, detached: true, stdio: ['ignore', 'pipe', 'pipe'] });
+    const closed = once(child, 'close');
+    const running = {
+      output: '',
+      code: () => child.exitCode,
+      async stop() {
+        try { process.kill(-child.pid, 'SIGKILL'); } catch { /* All have ended. */ }
+        await closed;
+      },
+    };
+    for (const stream of [child.stdout, child.stderr]) stream.on('data', (chunk) => { running.output += chunk; });
+    terminals.push(running);
+    return running;
+  }
+
+  async function run(commands) {
+    const running = terminal(commands);
+    await eventually(() => running.code() !== null || running.output, true, 4 * PATIENCE_MS);
+    await running.stop();
+    assert.equal(running.code(), 0, running.output);
+    return running.output;
+  }
+
+  before(async () => {
+    project = createProject();
+    relayPort = String(await freePort());
+    const url = `http://127.0.0.1:${relayPort}`;
+    const bin = join(project.folder, 'bin');
+    mkdirSync(bin);
+    symlinkSync(resolve(BINARY), join(bin, 'wrs'));
+    // `python` has the package of this checkout, so the virtual environment of the guides can be empty.
+    writeFileSync(join(bin, 'python'), `#!/bin/sh\nexec "${ROOT}examples/run-python" 'django fastapi pytest uvicorn' "$@"\n`, { mode: 0o755 });
+    await run('mkdir -p .venv/bin; touch .venv/bin/activate; wrs init; python -m django startproject mysite .');
+    writeFiles(project.folder, (name, text) => text.replaceAll('http://127.0.0.1:8080', url).replace('sleep(0.3)', 'sleep(0.02)').replace('sleep(300)', 'sleep(20)'));
+    project.write('web/tsconfig.json', JSON.stringify(TSCONFIG));
+    editConfiguration(project.folder);
+    terminal('wrs --config wrs.toml');
+    await soon(() => fetch(`${url}/readyz`).then(({ status }) => status, String), 200);
+
+    // The route handlers of Next.js run in this process.
+    const variables = await run('source env.sh; echo "$RELAY_URL $WRS_AUTH_TOKEN $WRS_JWT_SECRET"');
+    [process.env.RELAY_URL, process.env.WRS_AUTH_TOKEN, process.env.WRS_JWT_SECRET] = variables.trim().split(' ');
+    relay = new Relay(url, process.env.WRS_AUTH_TOKEN);
+    [script, browser] = await Promise.all([project.bundle(PAGE), startBrowser()]);
+  });
+  after(async () => {
+    await Promise.all([browser?.close(), ...terminals.map((running) => running.stop())]);
+    project?.remove();
+  });
+
+  // Serves the page, and passes the requests for /api to `backend`.
+  async function startSite(t, backend) {
+    const server = createServer(async (incoming, outgoing) => {
+      const { url, method, headers } = incoming;
+      if (url === '/app.js') return outgoing.setHeader('Content-Type', 'text/javascript').end(script);
+      if (!url.startsWith('/api/')) return outgoing.setHeader('Content-Type', 'text/html').end('<div id="root"></div><script type="module" src="/app.js"></script>');
+      const response = await backend(url, { method, headers, body: method === 'POST' ? await buffer(incoming) : undefined });
+      return outgoing.writeHead(response.status).end(await response.text());
+    }).listen(0, '127.0.0.1');
+    await once(server, 'listening');
+    t.after(() => server.close());
+    return `http://127.0.0.1:${server.address().port}`;
+  }
+
+  async function open(t, origin, user) {
+    const page = await browser.newPage();
+    const uncaught = [];
+    page.setDefaultTimeout(PATIENCE_MS);
+    page.on('pageerror', (error) => uncaught.push(error.stack));
+    t.after(() => page.close().then(() => assert.deepEqual(uncaught, [])));
+    await page.context().addCookies([{ name: 'user', value: user, url: origin }]);
+    await page.goto(origin);
+    return page;
+  }
+
+  async function useEveryGuide(t, origin, worker, notify) {
+    await relay.request('DELETE', '/reset');
+    const shows = (page, text) => page.getByText(text).waitFor();
+    const submit = (page, field, text) => page.getByPlaceholder(field).fill(text).then(() => page.keyboard.press('Enter'));
+    // The notifications are sent while nobody is online.
+    assert.equal(await run(`source env.sh; ${notify}`), '');
+    const [ada, bob] = await Promise.all([open(t, origin, 'ada'), open(t, origin, 'bob')]);
+    for (const text of ['Grace has posted a photo.', 'Maintenance starts at noon.', /Online: (ada, bob|bob, ada)/]) await shows(bob, text);
+
+    await ada.getByPlaceholder('Message').fill('hello');
+    await shows(bob, 'ada is typing');
+    await ada.keyboard.press('Enter');
+    await shows(bob, 'ada: hello');
+    await bob.getByText('ada is typing').waitFor({ state: 'detached' });
+
+    await submit(ada, 'Ask something', 'Why?');
+    await shows(ada, 'You asked: Why? Here is the answer, one word at a time. (done)');
+    // This answer takes 100 seconds, unless it is stopped.
+    await submit(ada, 'Ask something', `Start ${'and so on '.repeat(1666)}`);
+    await shows(ada, /^You asked: Start and.*\(streaming\)/);
+    await ada.reload();
+    await ada.getByRole('button', { name: 'Stop' }).click();
+    await shows(ada, /^You asked: Start and.*\(stopped\)/);
+
+    await bob.getByRole('button', { name: 'Export' }).click();
+    await bob.locator('progress[value="0"]').waitFor();
+    t.after(terminal(command('guide-job', worker)).stop);
+    await shows(bob, 'Ready: export.csv');
+    assert.equal(await bob.locator('progress').getAttribute('value'), '1');
+  }
+
+  test('work with FastAPI', async (t) => {
+    const port = await freePort();
+    const backend = terminal(`source env.sh; python -m uvicorn main:app --port ${port}`);
+    t.after(backend.stop);
+    await soon(() => backend.output.includes('Uvicorn running') || backend.output, true);
+    const origin = await startSite(t, (path, options) => fetch(`http://127.0.0.1:${port}${path}`, options));
+    await useEveryGuide(t, origin, /worker\.py/, 'python notify.py');
+  });
+
+  test('work with the route handlers of Next.js', async (t) => {
+    const api = join(project.folder, 'web/src/app/api');
+    const outdir = join(project.folder, 'routes');
+    const entryPoints = ['token', 'answers', 'exports'].map((name) => join(api, name, 'route.ts'));
+    await build({ entryPoints, outdir, bundle: true, platform: 'node', format: 'esm', external: ['wrs-client'], outExtension: { '.js': '.mjs' } });
+    const origin = await startSite(t, async (path, options) => {
+      const handlers = await import(pathToFileURL(join(outdir, /\/api\/(\w+)/.exec(path)[1], 'route.mjs')));
+      return handlers[options.method](new globalThis.Request(`http://localhost${path}`, options));
+    });
+    await useEveryGuide(t, origin, /worker\.mjs/, 'node web/notify.mjs');
+  });
+
+  test('work with Django', async () => {
+    await relay.deleteChannel('jobs:exports');
+    const output = await run(`source env.sh; python manage.py migrate; python manage.py shell -c '${DJANGO_REQUESTS}'`);
+    const [, token, channel] = /result: (\S+) (\S+)/.exec(output);
+    assert.equal((await new Relay(process.env.RELAY_URL, token).history(channel)).length, 0);
+    const { data } = await relay.request('GET', '/channels/jobs:exports/tasks?state=ready');
+    assert.deepEqual(data.map((task) => [task.group, JSON.parse(task.data)]), [['dora', { channel }]]);
+  });
+
+  test('have the right types', () => run(`${ROOT}clients/js/node_modules/.bin/tsc -p web`));
+
+  test('have tests that pass', async () => assert.match(await run('python -m pytest'), /3 passed/));
+
+  test('have a FAQ whose samples add and debounce tasks', async () => {
+    const calls = 'from notify import relay\nprint("result:", reindex_soon(relay, 7, reindex_soon(relay, 7)))';
+    project.write('debounce.py', `${blocks('faq', /python/)[0]}${calls}`);
+    const [, cursor] = /result: (\S+)/.exec(await run(`${command('faq', /pub/)}source env.sh; python debounce.py`));
+    const tasks = async (queue, state) => (await relay.request('GET', `/channels/${queue}/tasks?state=${state}`)).data;
+    assert.deepEqual((await tasks('jobs:reports', 'ready')).map(({ data }) => data), ['nightly']);
+    assert.deepEqual((await tasks('jobs:reindex', 'delayed')).map((task) => task.cursor), [cursor]);
+    await run(command('guide-chat', /--recreate/));
+  });
+});
