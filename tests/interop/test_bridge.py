@@ -10,6 +10,7 @@ import socket
 import subprocess
 import sys
 import time
+import tomllib
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator, Mapping
@@ -383,8 +384,8 @@ def test_invalid_data_from_the_broker_ends_only_its_connection(stack: ExitStack,
 def test_the_samples_of_the_manual(stack: ExitStack, wrs: str, system: str, language: str, port: str) -> None:
     samples = dict(re.findall(r"^```(\w+)\n(.*?)^```$", (ROOT / "docs/bridge.md").read_text(), re.MULTILINE | re.DOTALL))
     broker = Broker(stack, system)
-    namespaces = samples["json"] if system == "nats" else samples["json"].replace('"both"', '"in"')
-    relay = Relay(stack, wrs, broker.url, {}, WRS_NAMESPACES=namespaces)
+    config = tomllib.loads(samples["toml"] if system == "nats" else samples["toml"].replace('"both"', '"in"'))
+    relay = Relay(stack, wrs, broker.url, {}, WRS_NAMESPACES=json.dumps(config["namespaces"]))
     client = subscribed(relay, "room:lobby", lambda body: publish_bare(broker, body))
     program = [sys.executable if language == "python" else "sh", "-c", samples[language].replace(port, broker.port)]
     subprocess.run(program, check=True, capture_output=True, timeout=PATIENCE)

@@ -277,7 +277,9 @@ def test_the_way_to_a_guarded_relay_behind_nginx(binary, run, tmp_path):
     prepare, serve, talk = re.findall(r"^```sh\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
     (tmp_path / "relay.conf").write_text(examples("proxies.md", "nginx")[0])
     refused = "curl -s --cacert /etc/ssl/relay.pem -d pattern=echo https://relay.example/channels"
-    typed = f"{FURNISH}{prepare}{serve}until wrs health; do sleep 0.1; done\n{talk}{refused}\nwait\n"
+    [settings] = examples("proxies.md", "toml")
+    configure = f"wrs init\ncat - wrs.toml >edited <<'END'\n{settings}END\nmv edited wrs.toml\n"
+    typed = f"{FURNISH}{prepare}{configure}{serve}until wrs health; do sleep 0.1; done\n{talk}{refused}\nwait\n"
     clean = {name: value for name, value in os.environ.items() if not name.startswith("WRS_")}
     with (tmp_path / "said").open("w") as said:
         run(*ROOM, "bash", "-c", typed, env=clean | {"PROGRAM": binary}, stdout=said, stderr=said)
