@@ -11,12 +11,11 @@ const COLUMNS: usize = 100;
 const INDENT: &str = "      ";
 
 /// The flags that `--help` shows.
-const COMMON_FLAGS: [(&str, &str); 5] = [
-    ("--config PATH", "configuration file, for the server and for client commands"),
+const COMMON_FLAGS: [(&str, &str); 4] = [
+    ("--config PATH", "configuration file, also for client commands"),
     ("-p, --port PORT", "port for clients (default: 8080)"),
     ("--bind ADDRESS", "IP address to listen on (default: 127.0.0.1)"),
-    ("--data-dir PATH", "directory for channels and durable data (default: none)"),
-    ("-V, --version", "print the version"),
+    ("--data-dir PATH", "keeps channels and durable data (default: none)"),
 ];
 
 /// This version of wrs.
@@ -31,25 +30,32 @@ pub fn help() -> String {
     help_of("wrs")
 }
 
-/// The text of `--help` of a program with this name: its commands and its most common flags, in at most 48 lines of 80 columns.
+/// The text of `--help` of a program with this name: its commands by task and its most common flags, in at most 48 lines of 80 columns.
 pub fn help_of(program: &str) -> String {
     let mut out = format!(
-        "{program} {VERSION}: a real-time message relay for WebSocket and HTTP clients\n\n\
+        "{program} {VERSION}: a real-time message relay for WebSocket and HTTP clients\n\
          usage: {program} [serve] [FLAGS]               start a server node\n\
-         \x20      {program} [FLAGS] COMMAND [ARGUMENTS]   run a client command\n\ncommands:\n"
+         \x20      {program} [FLAGS] COMMAND [ARGUMENTS]   run a client command\n"
     );
     for &(command, name, meaning) in Subcommand::TABLE {
         let names = command.alias().map_or_else(|| name.to_owned(), |alias| format!("{name}, {alias}"));
-        line(&mut out, format_args!("  {names:<14}  {meaning}"));
+        help_row(&mut out, command.heading(), &names, meaning);
     }
-    out.push_str("\ncommon flags:\n");
-    for (flag, meaning) in COMMON_FLAGS {
-        line(&mut out, format_args!("  {flag:<15}  {meaning}"));
+    for (index, (flag, meaning)) in COMMON_FLAGS.into_iter().enumerate() {
+        help_row(&mut out, (index == 0).then_some("flags:"), flag, meaning);
     }
     out + &format!(
         "\nTo get started, run \"{program} init\". \"{program} settings\" lists all flags,\n\
-         and \"{program} COMMAND --help\" describes a command."
+         \"{program} COMMAND --help\" describes a command, and -V prints the version."
     )
+}
+
+/// Appends a command or flag. One with a heading starts a new group.
+fn help_row(out: &mut String, heading: Option<&str>, name: &str, meaning: &str) {
+    if heading.is_some() {
+        out.push('\n');
+    }
+    line(out, format_args!("{:<9} {name:<15}  {meaning}", heading.unwrap_or_default()));
 }
 
 /// The text of `wrs settings`: every setting, at most 100 columns wide.
@@ -107,11 +113,24 @@ mod tests {
     #[test]
     fn help_lists_every_command_on_two_screens() {
         let text = help_of("wrs-glommio");
-        assert!(Subcommand::TABLE.iter().all(|(_, name, _)| text.contains(&format!("\n  {name}"))));
+        assert!(Subcommand::TABLE.iter().all(|(_, _, meaning)| text.contains(meaning)));
         assert!(text.contains("pub, publish") && text.contains("sub, subscribe"), "{text}");
         assert!(text.lines().count() < 48 && text.lines().all(|line| line.len() <= 80), "{text}");
         assert!(text.contains("usage: wrs-glommio [serve]") && text.contains("wrs-glommio settings"), "{text}");
         assert!(!text.contains("wrs "), "{text}");
+    }
+
+    #[test]
+    fn help_groups_the_commands_by_task() {
+        let text = help();
+        let names_in = |heading: &str| -> Vec<&str> {
+            let group = text.split("\n\n").find_map(|group| group.strip_prefix(heading)).unwrap();
+            group.lines().map(|line| line.trim_start().split([' ', ',']).next().unwrap()).collect()
+        };
+        assert_eq!(names_in("queues:"), ["work", "tasks", "dead"]);
+        assert_eq!(names_in("messages:")[..2], ["pub", "sub"]);
+        let listed = ["setup:", "channels:", "messages:", "queues:", "servers:"].map(names_in).concat();
+        assert_eq!(listed, Subcommand::TABLE.iter().map(|(_, name, _)| *name).collect::<Vec<_>>());
     }
 
     #[test]
