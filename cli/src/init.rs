@@ -10,7 +10,7 @@ use crate::arguments::Arguments;
 use crate::failure::Failure;
 use crate::grammar::Grammar;
 use crate::note::note;
-use crate::program::program;
+use crate::program::command_line;
 use crate::stdio::Output;
 
 const TEMPLATE: &str = include_str!("init.toml");
@@ -124,10 +124,7 @@ fn cannot_create(path: &Path, error: &io::Error) -> Failure {
 }
 
 fn next_commands(config: &Path) -> String {
-    // A program that was started by its path is probably not in PATH.
-    let invoked = std::env::args_os().next().and_then(|name| name.into_string().ok());
-    let wrs =
-        format!("{} --config {}", quoted(invoked.as_deref().unwrap_or(program())), quoted(&config.to_string_lossy()));
+    let wrs = command_line(Some(config));
     format!(
         "Start the server:\n\n  {wrs}\n\n\
          In another terminal, publish and subscribe as the user ada:\n\n  \
@@ -135,12 +132,4 @@ fn next_commands(config: &Path) -> String {
          {wrs} pub room:lobby \"$token\" hello\n  \
          {wrs} sub room:lobby \"$token\" --since all"
     )
-}
-
-/// Quotes a word for a POSIX shell, if it needs that.
-fn quoted(word: &str) -> String {
-    match word.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c)) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
-    }
 }

@@ -102,7 +102,7 @@ use crate::node::Node;
 use crate::stdio::Output;
 
 pub use crate::framing::{Body, take_head};
-pub use crate::program::{name_program, program};
+pub use crate::program::{command_line, name_program, program};
 #[doc(hidden)]
 pub use crate::restore::{RestoreRequest, run_restore};
 pub use crate::stream::Stream;

@@ -1,5 +1,6 @@
 //! What this program is called in its help and its errors. The same commands are in the binary of each server.
 
+use std::path::Path;
 use std::sync::OnceLock;
 
 static NAME: OnceLock<&'static str> = OnceLock::new();
@@ -18,4 +19,23 @@ pub fn program() -> &'static str {
 /// A text about `wrs COMMAND` with the program's own name in its place.
 pub fn in_own_name(text: &str, program: &str) -> String {
     text.replace("wrs ", &format!("{program} "))
+}
+
+/// The start of a shell command that runs this program with a configuration file.
+pub fn command_line(config: Option<&Path>) -> String {
+    // A program that was started by its path is probably not in PATH.
+    let invoked = std::env::args_os().next().and_then(|name| name.into_string().ok());
+    let command = quoted(invoked.as_deref().unwrap_or(program()));
+    match config {
+        Some(path) => format!("{command} --config {}", quoted(&path.to_string_lossy())),
+        None => command,
+    }
+}
+
+/// Quotes a word for a POSIX shell, if it needs that.
+fn quoted(word: &str) -> String {
+    match word.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c)) {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    }
 }

@@ -7,13 +7,17 @@ use bytes::Bytes;
 
 use crate::api::routes::Routes;
 use crate::base::text::shorten;
-use crate::compat::config::Config;
+use crate::compat::config::{Config, Options};
 use crate::control_plane::Founders;
 use crate::effect::FileName;
 use crate::settings::{Listener, Rule, VERSION};
 use crate::telemetry::event::{Event, LogEvent};
+use crate::users::namespaces::Namespaces;
 use crate::web::{PageContext, Pages};
 use crate::webhook::pusher_urls;
+
+/// The user in the suggestion of the greeting.
+const EXAMPLE_USER: &str = "ada";
 
 /// The initial state that all shards of a node share.
 #[derive(Clone, Debug)]
@@ -65,23 +69,51 @@ impl Boot {
 
     /// The text for a user who starts the node in a terminal. `port` is the one that it listens on.
     pub fn greeting(&self, runtime: &str, port: u16) -> String {
+        let base = self.local_url(port);
+        let header = if self.config.auth.is_some() { "-H 'Authorization: Bearer API-TOKEN' " } else { "" };
+        let suggestion = format!(
+            "open {base}/client in a browser, or create a channel:\n  \
+             curl {header}-d '{{\"pattern\":\"pub-sub\"}}' {base}/channels"
+        );
+        self.greeting_around(runtime, &base, &suggestion)
+    }
+
+    /// Like [`Boot::greeting`], but suggests a named channel if the options let a user join one. `command` is the start of a
+    /// command line that runs this program with the same configuration.
+    pub fn greeting_with_options(&self, runtime: &str, port: u16, options: &Options, command: &str) -> String {
+        let config = options.to_engine(&self.config);
+        let channel = config.jwt.secret.as_ref().and_then(|_| Namespaces::of(&config).example_channel(EXAMPLE_USER));
+        let Some(channel) = channel else { return self.greeting(runtime, port) };
+        let base = self.local_url(port);
+        let suggestion = format!(
+            "to join {channel} as {EXAMPLE_USER}, sign a token and paste it into the test client:\n  \
+             {command} jwt {EXAMPLE_USER}\n  \
+             {base}/client#id={}",
+            channel.replace('+', "%2B")
+        );
+        self.greeting_around(runtime, &base, &suggestion)
+    }
+
+    fn greeting_around(&self, runtime: &str, base: &str, suggestion: &str) -> String {
+        format!(
+            "wrs {VERSION} ({runtime}, {} shards, up to {} clients) listening on {base}\n\
+             {suggestion}\n\
+             the manual is at {base}/readme; other nodes join at {}; stop with Ctrl-C",
+            self.config.shards,
+            self.config.clients_max,
+            self.node_address()
+        )
+    }
+
+    /// The URL at which this machine reaches the node.
+    fn local_url(&self, port: u16) -> String {
         let scheme = if self.config.tls.is_some() { "https" } else { "http" };
         let host = match self.config.bind {
             address if address.is_unspecified() => "127.0.0.1".to_owned(),
             std::net::IpAddr::V6(address) => format!("[{address}]"),
             address => address.to_string(),
         };
-        let base = format!("{scheme}://{host}:{port}");
-        let header = if self.config.auth.is_some() { "-H 'Authorization: Bearer API-TOKEN' " } else { "" };
-        format!(
-            "wrs {VERSION} ({runtime}, {} shards, up to {} clients) listening on {base}\n\
-             open {base}/client in a browser, or create a channel:\n  \
-             curl {header}-d '{{\"pattern\":\"pub-sub\"}}' {base}/channels\n\
-             the API guide is at {base}/readme; other nodes join at {}; stop with Ctrl-C",
-            self.config.shards,
-            self.config.clients_max,
-            self.node_address()
-        )
+        format!("{scheme}://{host}:{port}")
     }
 
     /// The log event that reports the node's client limit, for logs that do not get the [greeting](Self::greeting).

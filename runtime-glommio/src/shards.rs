@@ -55,7 +55,7 @@ pub fn serve(config: Config, options: &Options, warnings: &[String], log: Log) -
     let sharing = shards.mesh.start_engine(&options, node.log.clone());
     sharing.map_err(Failure::cannot("cannot start the thread for WRS_ENGINE"))?;
     let handler = SignalHandler::new(node.boot.config.clone(), shards.mesh.clone(), node.log.clone());
-    let greeting = node.greeting("glommio");
+    let greeting = node.greeting_with_options("glommio", &options);
     let running = shards.start(node, move |here, boot| {
         Shard::new(here, boot).with_usage().with_client_memory(memory.clone()).with_options(&options)
     })?;

@@ -42,7 +42,7 @@ pub fn serve(config: Config, options: &Options, warnings: &[String], log: Log) -
     let sharing = shards.mesh.start_engine(&options, node.log.clone());
     sharing.map_err(Failure::cannot("cannot start the thread for WRS_ENGINE"))?;
     let handler = SignalHandler::new(node.boot.config.clone(), shards.mesh.clone(), node.log.clone());
-    node.greeting("smol").write();
+    node.greeting_with_options("smol", &options).write();
     shards.run(node, Some((signals, handler)), move |here, boot| {
         Shard::new(here, boot).with_usage().with_client_memory(memory.clone()).with_options(&options)
     })

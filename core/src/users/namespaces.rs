@@ -255,6 +255,18 @@ impl Namespaces {
         self.by_name.get(namespace)
     }
 
+    /// A channel to suggest at startup: one that is created on first use, and on which the rules let `user` publish and subscribe.
+    pub(crate) fn example_channel(&self, user: &str) -> Option<String> {
+        let claims = serde_json::json!({ "sub": user });
+        self.iter().filter(|(_, namespace)| namespace.settings.pattern == Some(Pattern::PubSub)).find_map(
+            |(name, namespace)| {
+                let channel = format!("{name}:lobby");
+                let may = namespace.rules.permissions(&channel, Some(&claims));
+                (may.receive && may.send).then_some(channel)
+            },
+        )
+    }
+
     /// Why a name has no channel.
     pub(crate) fn explain_absence(&self, name: &ChannelName) -> Denied {
         match self.get(name.namespace()) {

@@ -227,9 +227,19 @@ impl Node {
 
     /// Returns the startup message, to be written once the node serves.
     pub fn greeting(&self, runtime: &str) -> Greeting {
+        self.greeting_from(self.boot.greeting(runtime, self.port))
+    }
+
+    /// Like [`Node::greeting`], but suggests a named channel if the options let a user join one.
+    pub fn greeting_with_options(&self, runtime: &str, options: &Options) -> Greeting {
+        let command = wrs_client::command_line(config_file(options));
+        self.greeting_from(self.boot.greeting_with_options(runtime, self.port, options, &command))
+    }
+
+    fn greeting_from(&self, text: String) -> Greeting {
         let config = &self.boot.config;
         let format = match config.log_format {
-            LogFormat::Text => Format::Text(self.boot.greeting(runtime, self.port)),
+            LogFormat::Text => Format::Text(text),
             LogFormat::Json => {
                 let listening = Event::Listening {
                     address: SocketAddr::new(config.bind, self.port),

@@ -56,6 +56,13 @@ pub fn the_commands_that_init_prints_work(runtime: &Runtime) {
     shell.env_clear().env("WRS_API_PORT", server.port.to_string());
     let output = process::output(shell.args(["-ec", &(commands[1..].join("\n") + " --count 1")])).unwrap();
     assert!(output.status.success() && output.stdout == b"hello\n", "{output:?}");
+
+    // The server's banner suggests the same channel, and a command that signs a token for it.
+    assert!(server.logged("/client#").ends_with(&format!(":{}/client#id=room:lobby", server.port)));
+    let signed = process::output(Command::new("sh").env_clear().args(["-ec", &server.logged(" jwt ada")])).unwrap();
+    let jwt = String::from_utf8(signed.stdout).unwrap();
+    assert_eq!(server.get(&format!("/channels/room:lobby/messages?token={}", jwt.trim())).status, 200);
+
     let token = project.read("secrets/api-token");
     let history = server.get(&format!("/channels/room:lobby/messages?since=all&auth={token}"));
     let history: Value = serde_json::from_slice(&history.body).unwrap();
