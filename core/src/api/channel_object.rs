@@ -211,6 +211,15 @@ impl ChannelObject<'_> {
         }
     }
 
+    /// 200 with the permissions of the request's tokens in `may`.
+    pub(crate) fn with_permissions(&self, may: &[&str], rendering: Rendering) -> Answer {
+        let mut body = self.body("Success: the channel.", None, rendering);
+        // The field goes before the closing brace.
+        body.truncate(body.len().saturating_sub(1));
+        body.put_slice(format!(",\"may\":{}}}", serde_json::json!(may)).as_bytes());
+        Answer::json(StatusCode::OK, body)
+    }
+
     fn body(&self, message: &str, token: Option<&str>, rendering: Rendering) -> BytesMut {
         let mut body = BytesMut::with_capacity(CHANNEL_BYTES + token.map_or(0, str::len));
         put_message(&mut body, message);

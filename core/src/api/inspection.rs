@@ -1,8 +1,9 @@
 //! The routes that search channels, and those that show Pusher's channels to an operator.
 
 use super::operator::{filter_text, row_limit};
-use super::parameters::switch;
+use super::parameters::{choice, switch};
 use super::problem::Problem;
+use crate::base::name::{ChannelName, SEPARATOR};
 use crate::codec::http::Query;
 
 /// A `GET` request below `/pusher/apps`.
@@ -40,27 +41,55 @@ pub(crate) fn wants_differing(query: Query<'_>) -> Result<bool, Problem> {
     Ok(switch(query, "differing")?.unwrap_or(false))
 }
 
-/// The filters of `GET /channels`.
+/// Whether `GET /channels` is sorted by name.
+fn sorts_by_name(query: Query<'_>) -> Result<bool, Problem> {
+    Ok(choice(query, "sort", ["id", "name"])? == Some(1))
+}
+
+/// The parameter `after` of `GET /channels`, if it is a name and the list is sorted by name.
+pub(super) fn after_name(query: Query<'_>) -> Result<Option<ChannelName>, Problem> {
+    match query.first("after") {
+        // A space is read as `+`, as in other channel names.
+        Some(text) if text.contains(SEPARATOR) && sorts_by_name(query)? => {
+            Ok(Some(ChannelName::parse(&text.replace(' ', "+"))?))
+        }
+        _ => Ok(None),
+    }
+}
+
+/// The filters and the order of `GET /channels`.
 #[derive(Debug)]
 pub(crate) struct ChannelFilter {
     pub(crate) text: SearchText,
     pub(crate) needs_webhooks: bool,
+    pub(crate) needs_queue: bool,
     /// Whether it asks for the durable channels that store the most bytes.
     pub(crate) wants_largest: bool,
+    /// Whether the named channels come first, in the order of their names.
+    pub(crate) sorts_by_name: bool,
+    pub(crate) after_name: Option<ChannelName>,
     pub(crate) limit: usize,
 }
 
 impl ChannelFilter {
-    /// Returns `None` if the request asks for all channels.
+    /// Returns `None` if the request asks for all channels, sorted by id.
     pub(crate) fn read(query: Query<'_>) -> Result<Option<Self>, Problem> {
         let (text, needs_webhooks) = (SearchText::read(query)?, switch(query, "hooks")?.unwrap_or(false));
+        let (needs_queue, sorts_by_name) = (switch(query, "queues")?.unwrap_or(false), sorts_by_name(query)?);
+        let is_search = !text.0.is_empty() || needs_webhooks || needs_queue || sorts_by_name;
         let wants_largest = switch(query, "largest")?.unwrap_or(false);
-        if wants_largest && (!text.0.is_empty() || needs_webhooks || filter_text(query, "after")?.is_some()) {
+        if wants_largest && (is_search || filter_text(query, "after")?.is_some()) {
             return Err(Problem::bad_request("The parameter \"largest\" can be combined only with \"limit\"."));
         }
-        if text.0.is_empty() && !needs_webhooks && !wants_largest {
+        if !is_search && !wants_largest {
             return Ok(None);
         }
-        Ok(Some(ChannelFilter { text, needs_webhooks, wants_largest, limit: row_limit(query)? }))
+        let (after_name, limit) = (after_name(query)?, row_limit(query)?);
+        Ok(Some(ChannelFilter { text, needs_webhooks, needs_queue, wants_largest, sorts_by_name, after_name, limit }))
     }
+}
+
+/// Whether `GET /channels/{id}` reports the permissions of the request's tokens.
+pub(crate) fn wants_permissions(query: Query<'_>) -> Result<bool, Problem> {
+    Ok(switch(query, "may")?.unwrap_or(false))
 }

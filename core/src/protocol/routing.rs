@@ -24,7 +24,7 @@ use super::sse::Format;
 use super::{Adapters, parked, streaming};
 use crate::api;
 use crate::api::batch::body_too_large;
-use crate::api::inspection::ChannelFilter;
+use crate::api::inspection::{ChannelFilter, wants_permissions};
 use crate::api::problem::Problem;
 use crate::api::queue::QueueCall;
 use crate::api::reason::Reason;
@@ -510,6 +510,9 @@ impl Adapters {
             }
             ChannelCall::Request => self.publishers.request(io, request, id)?,
             ChannelCall::Hooks(call) => self.webhooks.serve(io, request, id, call)?,
+            ChannelCall::Get if wants_permissions(request.query())? => {
+                management.get_with_permissions(io, request, id)?
+            }
             ChannelCall::Get => {
                 // Names can be guessed, so any right on the channel is required.
                 if io.broker.catalogue().name_of(id).is_some() {

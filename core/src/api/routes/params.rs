@@ -1,5 +1,6 @@
 //! Parses the parameters of a matched path.
 
+use crate::api::inspection::after_name;
 use crate::api::operator::OperatorCall;
 use crate::api::parameters::{switch, whole};
 use crate::api::problem::Problem;
@@ -93,7 +94,8 @@ impl<'p> Params<'p> {
     pub(super) fn list_channels(&self) -> Parsed<'p> {
         let query = self.target.query();
         let invalid = || Problem::bad_request("The parameter \"after\" must be a channel id.");
-        let after = query.first("after").filter(|text| !text.is_empty());
+        let is_name = after_name(query)?.is_some();
+        let after = query.first("after").filter(|text| !text.is_empty() && !is_name);
         let after = after.map(|text| ChannelId::parse(&text, self.id_length).ok_or_else(invalid)).transpose()?;
         // A limit that does not fit means all channels.
         let limit = whole(query, "limit")?.map(|limit| u32::try_from(limit).unwrap_or(u32::MAX));

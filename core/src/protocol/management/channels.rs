@@ -12,6 +12,7 @@ use crate::api::problem::Problem;
 use crate::api::reason::Reason;
 use crate::api::{Answer, ChannelObject, RETRY_AFTER};
 use crate::auth::admission::TokenHash;
+use crate::auth::grant::Intent;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::bus::interface::{CreateError, Description};
 use crate::codec::http::{Dated, Terms};
@@ -21,7 +22,7 @@ use crate::model::name::ChannelName;
 use crate::model::settings::UpdateError;
 use crate::peer_message::Tally;
 use crate::protocol::io::Io;
-use crate::protocol::request::{HttpRequest, channel, check_disk, refuse_shared, shutting_down};
+use crate::protocol::request::{HttpRequest, authorize, channel, check_disk, refuse_shared, shutting_down};
 use crate::transport::http1::StreamId;
 use crate::transport::session::Listing;
 
@@ -243,6 +244,21 @@ impl Management {
         Ok(())
     }
 
+    /// Like [`Management::get`], and reports what a connection with the request's tokens may do.
+    pub(in crate::protocol) fn get_with_permissions(
+        &mut self,
+        io: &mut Io,
+        request: &HttpRequest,
+        id: ChannelId,
+    ) -> Result<(), Problem> {
+        let mut may = authorize(io.broker, request.head, id, Intent::Connect)?.permissions().words();
+        if authorize(io.broker, request.head, id, Intent::Manage).is_ok() {
+            may.push("manage");
+        }
+        io.broker.describe(&mut io.cx, self.wait(request.stream, Pending::Permissions(may)), vec![id]);
+        Ok(())
+    }
+
     pub(in crate::protocol) fn delete(&mut self, io: &mut Io, stream: StreamId, id: ChannelId) -> Result<(), Problem> {
         channel(io.broker, id)?;
         self.propose(io, stream, Pending::Delete, Command::Delete { id, why: Removal::Deleted })
@@ -291,6 +307,10 @@ impl Management {
                     token => object.response(token, self.rendering),
                 };
                 io.respond(stream, Ok(response));
+            }
+            Pending::Permissions(may) => {
+                let response = objects(io, description).next().map(|it| it.with_permissions(&may, self.rendering));
+                io.respond(stream, response.ok_or_else(Problem::no_channel));
             }
             Pending::Get => {
                 let response = objects(io, description).next().map(|object| object.response(None, self.rendering));

@@ -53,6 +53,8 @@ enum Pending {
     /// Another request has created the name, and its confirmation is awaited.
     Existing(NewChannel),
     Get,
+    /// The same for a request that asks for its permissions, which are these.
+    Permissions(Vec<&'static str>),
     /// The next chunk of a list.
     List,
     /// The next step of a search.
@@ -267,6 +269,7 @@ impl Adapter for Management {
                 Pending::Created(_)
                 | Pending::Existing(_)
                 | Pending::Get
+                | Pending::Permissions(_)
                 | Pending::List
                 | Pending::Cluster(_)
                 | Pending::CanStop(_)

@@ -6,7 +6,7 @@ use wrs_core::config::PusherApp;
 use wrs_core::unstable::pusher::sign;
 use wrs_tests::in_memory::Conn;
 
-use super::app::{API_TOKEN, App, Socket, body};
+use super::app::{API_TOKEN, App, Socket, body, request_text};
 
 const PUSHER_APP: &str = "3:key:secret";
 const CHANNELS: &str = "/pusher/apps/3/channels";
@@ -114,6 +114,65 @@ fn a_search_pages_through_more_channels_than_one_step_examines() {
     for index in [1_023, 1_024, 1_099] {
         assert_eq!(column(&app.manage("GET", &format!("/channels?search={}", all[index]), ""), "id"), [&*all[index]]);
     }
+}
+
+#[test]
+fn a_list_by_name_pages_through_the_names_and_then_the_other_channels() {
+    let mut app = start(&["WRS_MAX_CREATE_RATE=1000000"]);
+    let creator = app.node.open([192, 0, 2, 1].into(), false);
+    let settings = r#"{"pattern":"echo"}"#;
+    let mut all: Vec<String> = (0..1_100).map(|number| format!("room:a+{number:04}")).collect();
+    for name in &all {
+        app.node.write(creator, request_text("PUT", &format!("/channels/{name}"), API_TOKEN, "", settings).as_bytes());
+    }
+    let mut unnamed = [(); 3].map(|()| app.manage("POST", "/channels", settings)["id"].as_str().unwrap().to_owned());
+    all.sort();
+    unnamed.sort();
+    all.extend(unnamed);
+    let mut page = |query: &str| -> Vec<String> {
+        let rows = app.manage("GET", &format!("/channels?sort=name&{query}"), "");
+        let label = |row: &Value| row["name"].as_str().or(row["id"].as_str()).unwrap().to_owned();
+        rows.as_array().unwrap().iter().map(label).collect()
+    };
+    assert_eq!(page(""), all[..100]);
+    assert_eq!(page(&format!("limit=1000&after={}", all[200])), all[201..]);
+    assert_eq!(page(&format!("after={}", all[1_100])), all[1_101..]);
+    // The last of one step, and the first of the next.
+    for index in [1_023, 1_024] {
+        assert_eq!(page(&format!("search={}", all[index])), [&*all[index]]);
+    }
+    assert_eq!(page("search=a+109&after=room:a+1097"), ["room:a+1098", "room:a+1099"]);
+    assert_eq!(page("hooks=true"), [""; 0]);
+    assert_eq!(page("queues=true"), [""; 0]);
+    for query in ["sort=size", "after=room:a", "sort=name&after=room:", "sort=name&largest=true"] {
+        assert_eq!(app.request("GET", &format!("/channels?{query}"), API_TOKEN, "", "").status, 400, "{query}");
+    }
+}
+
+#[test]
+fn a_channel_reports_what_a_token_may_do() {
+    let mut app = start(&[]);
+    let mut create = |method: &str, target: &str, settings: &str| {
+        let created = body(&app.request(method, target, API_TOKEN, "", settings));
+        [&created["data"]["id"], &created["token"]].map(|text| text.as_str().unwrap().to_owned())
+    };
+    create("PUT", "/channels/room:1", r#"{"pattern":"pub-sub"}"#);
+    let [id, own] = create("POST", "/channels", r#"{"pattern":"pub-sub"}"#);
+    let [_, scoped] = create("POST", &format!("/channels/{id}/tokens"), r#"{"may":["send"]}"#);
+    let reader = app.jwt("ada", &json!({"wrs": {"receive": ["room:*"]}}));
+    let stranger = app.jwt("bob", &json!({}));
+    for (channel, token, status, may) in [
+        ("room:1", API_TOKEN, 200, json!(["receive", "send", "manage"])),
+        ("room:1", reader.as_str(), 200, json!(["receive"])),
+        ("room:1", stranger.as_str(), 403, Value::Null),
+        (id.as_str(), own.as_str(), 200, json!(["receive", "send", "manage"])),
+        (id.as_str(), scoped.as_str(), 200, json!(["send"])),
+        (id.as_str(), "wrong", 401, Value::Null),
+    ] {
+        let response = app.request("GET", &format!("/channels/{channel}?may=true"), token, "", "");
+        assert_eq!((response.status, &body(&response)["may"]), (status, &may), "{channel} {token}");
+    }
+    assert_eq!(body(&app.request("GET", "/channels/room:1", &reader, "", "")).get("may"), None);
 }
 
 #[test]
