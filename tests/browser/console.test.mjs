@@ -53,7 +53,7 @@ describe('console', { skip: withoutChromium }, () => {
   test('an operator finds a user, reads the messages, disconnects and bans, and sees all text as text', async () => {
     const token = jwt(USER);
     const url = `http://127.0.0.1:${endpoint.address().port}/hook`;
-    assert.equal((await call('PUT', room, API_TOKEN, '{"pattern":"pub-sub","history":true,"presence":true}')).status, 201);
+    assert.equal((await call('PUT', room, API_TOKEN, '{"pattern":"pub-sub","history":true,"presence":true,"presenceState":true}')).status, 201);
     assert.equal((await call('POST', `${room}/hooks`, API_TOKEN, JSON.stringify({ url }))).status, 201);
     const unnamed = await node.create('pub-sub', { history: true }, { Authorization: `Bearer ${API_TOKEN}` });
     await call('POST', `channels/${unnamed.id}/messages`, unnamed.token, 'private');
@@ -84,7 +84,7 @@ describe('console', { skip: withoutChromium }, () => {
 
     // A named channel.
     await open('Channels');
-    await eventually(async () => (await cells('Channels', 'Channel')).sort(), [unnamed.id, ROOM].sort());
+    await eventually(() => cells('Channels', 'Channel'), [ROOM, unnamed.id]);
     await page.getByLabel('Search').fill('A+B=');
     await eventually(() => cells('Channels', 'Channel'), [ROOM]);
     await page.getByRole('link', { name: ROOM }).click();
@@ -94,6 +94,9 @@ describe('console', { skip: withoutChromium }, () => {
     assert.deepEqual(await page.locator('.messages bdi').allTextContents(), [USER, USER]);
     await eventually(() => cells('Presence', 'User'), [USER]);
     assert.deepEqual(await cells('Presence', 'Info'), [JSON.stringify({ name: MARKUP })]);
+    const state = { status: MARKUP };
+    assert.ok((await call('PUT', `connections/${first.headers.get('WRS-Client-Id')}/state`, token, JSON.stringify({ channel: ROOM, state }))).ok);
+    await eventually(() => cells('Presence', 'States'), [JSON.stringify(state)]);
     await showsOnlyText();
 
     // Disconnecting and banning.
@@ -159,6 +162,17 @@ describe('console', { skip: withoutChromium }, () => {
     await showsOnlyText();
     await page.getByRole('link', { name: 'news', exact: true }).click();
     await eventually(() => cells('Channels', 'Channel'), ['news:top']);
+
+    // The order of names continues on the next page.
+    const names = Array.from({ length: 30 }, (_, number) => `page:a+${number}`).sort();
+    await Promise.all(names.map((name) => call('PUT', `channels/${encodeURIComponent(name)}`, API_TOKEN, '{"pattern":"echo"}')));
+    await open('Channels');
+    await eventually(() => cells('Channels', 'Channel'), ['news:top', ...names.slice(0, 24)]);
+    await page.getByRole('button', { name: 'Next' }).click();
+    await eventually(() => cells('Channels', 'Channel'), [...names.slice(24), ROOM, unnamed.id]);
+    await Promise.all(names.map((name) => call('DELETE', `channels/${encodeURIComponent(name)}`, API_TOKEN)));
+    await open('Queues');
+    await page.getByText('There are no work queues yet.').waitFor();
 
     // A feed.
     const feed = { channels: ['watched:*'], events: ['message', 'occupancy'] };

@@ -99,7 +99,10 @@ describe('work queues and durable channels', { concurrency: true }, () => {
     await page.keyboard.press('Enter');
     await page.locator('#tabs').getByRole('link', { name: 'Channels' }).click();
     await soon(() => page.locator('td[data-title="Features"] .badge').allTextContents(), ['durable', '3 dead', 'history', 'durable']);
-    await page.getByRole('link', { name: 'jobs:mail' }).click();
+    await page.locator('#tabs').getByRole('link', { name: 'Queues' }).click();
+    await soon(() => page.getByRole('table', { name: 'Queues' }).locator('td').allTextContents(), ['jobs:mail', '0', '2', '0', '0', '3', '–']);
+    await page.getByRole('link', { name: '3 dead letters in jobs:mail' }).click();
+    await page.getByRole('table', { name: 'Dead tasks' }).waitFor();
     const counts = () => page.locator('.states .count').allTextContents();
     const select = (state) => page.getByRole('group', { name: 'State' }).getByRole('button', { name: state }).click();
     const firstTask = () => page.locator('td[data-title="Task"]').first().textContent();

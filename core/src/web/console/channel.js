@@ -71,7 +71,7 @@ function tokenForm(problem, onToken) {
  * @param {(error: unknown) => void} onRefused
  */
 function contents(channel, signal, onRefused) {
-  const { id, name, history, presence, clientLimit } = channel;
+  const { id, name, history, presence, presenceState, clientLimit } = channel;
   const token = channelTokens.get(name ?? id);
   // Subscribing by name would create the channel again after it is deleted.
   const parts = [messageFeed(signal, {
@@ -82,7 +82,7 @@ function contents(channel, signal, onRefused) {
     hint: `While you watch, the console counts as one client of this channel${clientLimit >= 0 ? ', which has a client limit' : ''}.`,
     onRefused,
   })];
-  if (presence) parts.push(presenceCard(signal, path('channels', id, 'presence'), token));
+  if (presence) parts.push(presenceCard(signal, path('channels', id, 'presence'), token, presenceState));
   if (channel.feed?.events.some((event) => event !== 'message')) parts.push(occupancyCard(signal, path('channels', id, 'occupancy'), token));
   if (history) parts.push(channelWebhooks(signal, channel));
   return parts;

@@ -20,6 +20,7 @@ import { badge, card, channelLink, code, heading } from './widgets.js';
  * @property {number} countdown
  * @property {{ size: number, ttl: number }} [history]
  * @property {boolean} [presence]
+ * @property {boolean} [presenceState]
  * @property {boolean} [durable]
  * @property {boolean} [closed]
  * @property {{ channels: string[], events: string[] }} [feed]
@@ -42,13 +43,6 @@ export const clientCount = ({ clients, clientLimit }) => exact(clients) + (clien
 
 /** @param {Channel} channel */
 export const expiry = ({ countdown }) => countdown < 0 ? 'never' : duration(countdown);
-
-/**
- * Named channels come first.
- * @param {Channel} a
- * @param {Channel} b
- */
-const byName = (a, b) => Number(!a.name) - Number(!b.name) || (a.name ?? a.id).localeCompare(b.name ?? b.id);
 
 /** @param {Channel} channel */
 function features({ feed, history, presence, durable, closed, ready, dead }) {
@@ -73,10 +67,8 @@ function channelList(search, signal) {
   return liveList(table, signal, {
     size: PAGE_SIZE,
     interval: REFRESH_MS,
-    load: (page, signal) => request('channels', { query: { ...page, search: search() }, signal }),
-    after: ({ id }) => id,
-    // Pages follow the order of ids, so sorting a full page would suggest an order that the next one breaks.
-    arrange: (rows) => rows.length < PAGE_SIZE ? rows.sort(byName) : rows,
+    load: (page, signal) => request('channels', { query: { ...page, sort: 'name', search: search() }, signal }),
+    after: ({ id, name }) => name ?? id,
     empty: () => search() ? 'No channel matches this search.' : html('span', {}, 'There are no channels yet. Create one in the ', html('a', { href: 'client' }, 'test client'), '.'),
   });
 }

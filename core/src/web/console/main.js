@@ -12,6 +12,7 @@ import { showNamespaces } from './namespaces.js';
 import { showNodes } from './nodes.js';
 import { showOverview } from './overview.js';
 import { showPusherChannel } from './pusher_channel.js';
+import { showQueues } from './queues.js';
 import { showRefusals } from './refusals.js';
 import { address, currentRoute } from './route.js';
 import { apiToken, isSignedOut, onSessionChange, requiresToken } from './session.js';
@@ -27,6 +28,7 @@ const VIEWS = [
   { name: 'channel', title: 'Channel', show: showChannel, tab: 'channels' },
   { name: 'wildcard', title: 'Watch a pattern', show: showWildcard, tab: 'channels', needsToken: true },
   { name: 'pusher-channel', title: 'Pusher channel', show: showPusherChannel, tab: 'channels', needsToken: true },
+  { name: 'queues', title: 'Queues', show: showQueues },
   { name: 'namespaces', title: 'Namespaces', show: showNamespaces, needsToken: true },
   { name: 'connections', title: 'Connections', show: showConnections, needsToken: true },
   { name: 'refusals', title: 'Refusals', show: showRefusals, needsToken: true },
