@@ -37,6 +37,23 @@ describe('test client', { skip: withoutChromium }, () => {
     await leave();
   });
 
+  test('a channel can be created with a name, once', async () => {
+    const { page, leave } = await visit(browser, node.origin, '/client');
+    await page.getByLabel('Name', { exact: true }).fill('demo:a+b');
+    await create(page, 'pub-sub', 3);
+    assert.equal(await page.textContent('#channel-id'), 'demo:a+b');
+    await card(page, 'A').getByLabel('Echo').uncheck();
+    await eventually(() => page.locator('.card[data-state=open]').count(), 3);
+    await card(page, 'A').locator('.kind').selectOption('hex');
+    await send(page, 'A', '00 ff 7e');
+    await eventually(() => words(page, 'B').allTextContents(), ['00 ff 7e']);
+    await send(page, 'B', 'text');
+    await eventually(() => words(page, 'A').allTextContents(), ['text']);
+    await page.getByRole('button', { name: 'Create channel' }).click();
+    await page.getByText('demo:a+b exists already.').waitFor();
+    await leave();
+  });
+
   test('binary goes and comes as binary, typed as hex or from a file', async () => {
     const { page, leave } = await visit(browser, node.origin, '/client');
     await create(page, 'echo', 1);
@@ -209,7 +226,7 @@ describe('test client', { skip: withoutChromium }, () => {
     await page.fill('#join-id', id);
     await page.fill('#join-token', 'wrong');
     await page.getByRole('button', { name: 'Join channel' }).click();
-    await eventually(() => words(page, 'A', 'bad').allTextContents(), ['refused: invalid token']);
+    await page.locator('#notice.bad', { hasText: /^401: The token is not valid/ }).waitFor();
     await leave();
   });
 
@@ -234,8 +251,8 @@ describe('test client', { skip: withoutChromium }, () => {
   test('a message is ten key strokes away, and what the page says of it is in sight', async () => {
     for (const [width, height] of [[1280, 900], [390, 740]]) {
       const { page, leave } = await visit(browser, node.origin, '/client', { width, height });
-      // Past the header and the pattern, which is chosen already; Enter creates, and the cursor is where the message goes.
-      for (const key of ['Tab', 'Enter', 'Tab', 'Tab', 'Enter']) await page.keyboard.press(key);
+      // Past the header to the name, which is optional; Enter creates, and the cursor is where the message goes.
+      for (const key of ['Tab', 'Enter', 'Tab', 'Enter']) await page.keyboard.press(key);
       await eventually(() => page.evaluate(() => document.activeElement.id), 'body-A');
       const isCovered = () => page.evaluate(() => {
         const { top, bottom } = document.getElementById('notice').getBoundingClientRect();
@@ -279,8 +296,9 @@ describe('test client', { skip: withoutChromium }, () => {
     const link = new URL(await page.evaluate(() => navigator.clipboard.readText()));
     const other = await visit(browser, node.origin, `/client${link.hash}`);
     await eventually(() => other.page.locator('.card[data-state=open]').count(), 1);
-    await send(other.page, 'A', 'no');
-    await eventually(async () => (await other.page.textContent('.log')).includes('this token lacks the'), true);
+    for (const control of ['.composer', '#copy-listener', '#delete']) {
+      assert.deepEqual([await page.isVisible(control), await other.page.isVisible(control)], [true, false], control);
+    }
     await send(page, 'A', 'yes');
     await eventually(async () => (await words(other.page, 'A').allTextContents()).at(-1), 'yes');
     await other.leave();
@@ -391,10 +409,11 @@ describe('test client', { skip: withoutChromium }, () => {
     try {
       const { page, asked, leave } = await visit(browser, guarded.origin, '/client', { allowed: /status of 401/ });
       assert.ok(await page.locator('#api-token').isVisible());
+      await page.getByRole('button', { name: 'Try without it' }).click();
       await page.selectOption('#pattern', 'echo');
       await page.getByRole('button', { name: 'Create channel' }).click();
       await eventually(async () => (await page.textContent('#notice')).slice(0, 4), '401:');
-      assert.match(await page.textContent('#notice'), /Sign in at the top/);
+      assert.match(await page.textContent('#notice'), /Sign in with the API token first/);
       await page.fill('#api-token', 'sesame');
       await page.keyboard.press('Enter');
       await page.getByText('Signed in with the API token.').waitFor();

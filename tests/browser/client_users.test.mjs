@@ -11,6 +11,8 @@ import { PATIENCE_MS, SETTINGS, call, manage, sign } from './users.mjs';
 
 const API_TOKEN = SETTINGS.WRS_AUTH_TOKEN;
 const NAMESPACES = { ...JSON.parse(SETTINGS.WRS_NAMESPACES), tasks: { pattern: 'work-queue', queue: { backoff: '10ms' } } };
+NAMESPACES.room.presenceState = true;
+const MARKUP = '<img src=x onerror="document.title=1"><b>&amp;</b>';
 
 const eventually = (read, wanted) => within(read, wanted, PATIENCE_MS);
 const card = (page, letter) => page.getByRole('article', { name: `Client ${letter}`, exact: true });
@@ -74,7 +76,26 @@ describe('test client with users', { skip: withoutChromium }, () => {
     }
     const stored = await manage(node, 'GET', `/channels/${encodeURIComponent(room)}/messages?since=all`);
     assert.deepEqual(stored.map(({ user }) => user), ['zoë', 'zoë', 'zoë']);
+
+    // Another user appears with an info and a state, and as the sender on every transport.
+    const [resource, other] = [`/channels/${encodeURIComponent(room)}`, { Authorization: `Bearer ${sign(MARKUP, { wrs: { info: MARKUP } })}` }];
+    const stream = await call(node, 'GET', `/stream?channels=${encodeURIComponent(room)}`, undefined, other);
+    const state = JSON.stringify({ channel: room, state: [MARKUP] });
+    await manage(node, 'PUT', `/connections/${stream.headers.get('WRS-Client-Id')}/state`, state, other);
+    await manage(node, 'POST', `${resource}/messages`, 'hi', { ...other, 'WRS-Name': 'chat' });
+    for (const letter of 'ABC') {
+      await eventually(() => card(page, letter).locator('.log :is(.user, .event)').allTextContents(), ['zoë', 'zoë', 'zoë', MARKUP, 'chat']);
+    }
+    const present = () => page.locator('#present bdi').allTextContents();
+    await eventually(present, [MARKUP, JSON.stringify(MARKUP), JSON.stringify([MARKUP]), 'zoë', '2 connections']);
+    assert.equal(await page.locator('main :is(img, b)').count(), 0);
     assert.ok(await noSidewaysScroll(page));
+    await stream.body.cancel();
+    await eventually(present, ['zoë', '2 connections']);
+
+    // Joining comes first, and a user is offered nothing that needs the API token.
+    assert.equal(await page.locator('.setup form').first().getAttribute('id'), 'join');
+    for (const control of ['#pattern', '#copy-listener', '#delete']) assert.ok(!await page.isVisible(control), control);
     assert.deepEqual(asked.filter((url) => url.includes(token)), []);
     assert.deepEqual(await page.evaluate(() => [localStorage.length, sessionStorage.length]), [0, 0]);
     await leave();
@@ -85,6 +106,7 @@ describe('test client with users', { skip: withoutChromium }, () => {
     await call(node, 'POST', '/channels/room:old/messages', 'earlier');
     const { page, leave } = await open();
     await joinAs(page, 'room:old', sign('ada', { wrs: { send: ['room:old'] } }));
+    assert.deepEqual([await page.textContent('#channel-may'), await page.isVisible('.by')], ['send', false]);
     await send(page, 'A', 'from a publisher');
     await eventually(async () => (await manage(node, 'GET', '/channels/room:old/messages?since=all')).length, 2);
     await submitJoin(page, 'room:old', sign('bob'));
@@ -138,8 +160,7 @@ describe('test client with users', { skip: withoutChromium }, () => {
     await submitJoin(page, 'user:bob', sign('ada'));
     await page.locator('#notice.bad', { hasText: /^403: / }).waitFor();
     await joinAs(page, 'user:ada', sign('ada'));
-    await send(page, 'A', 'not allowed');
-    await card(page, 'A').getByText('may-not-send').waitFor();
+    assert.deepEqual([await page.textContent('#channel-may'), await page.isVisible('.composer')], ['receive', false]);
     await leave();
   });
 

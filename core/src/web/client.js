@@ -22,7 +22,7 @@ function say(words, bad = false) {
 }
 
 function report(error) {
-  say(lacksApiToken(error) && session.isSignedOut() ? `${error.message} Sign in at the top of this page.` : error.message, true);
+  say(lacksApiToken(error) && session.isSignedOut() ? `${error.message} Sign in with the API token first.` : error.message, true);
 }
 
 // Cards that changed are drawn together in the next frame.
@@ -113,14 +113,23 @@ function showCredential({ token }) {
   place('channel-credential').textContent = kind;
   place('channel-token').textContent = texts[kind];
   place('copy-token').hidden = !token;
-  // A JWT cannot create scoped tokens.
-  place('copy-listener').hidden = kind !== 'Token' && !session.apiToken();
+}
+
+// Offers only what the channel's token, or the operator who has signed in, may do.
+function showPermissions() {
+  const { may } = channel;
+  place('channel-may').textContent = may.join(', ') || 'nothing';
+  place('stage').classList.toggle('cannot-send', !may.includes('send'));
+  place('stage').classList.toggle('cannot-receive', !may.includes('receive'));
+  place('copy-listener').hidden = !may.includes('manage') && !session.apiToken();
+  // Where the server has an API token, it is that token which deletes channels.
+  place('delete').hidden = !session.apiToken() && (!may.includes('manage') || (session.isSignedOut() && !channel.isOwn));
 }
 
 // The options of a further client. On a work queue that this page has not created, it must not take tasks unasked.
 function workerOptions() {
   const { envelope, tasks } = PATTERNS[channel.pattern] ?? {};
-  return tasks ? { pull: channel.isOwn, auto: channel.isOwn } : { auto: Boolean(envelope) };
+  return tasks ? { pull: channel.isOwn, auto: channel.isOwn } : { auto: Boolean(envelope) && channel.may.includes('send') };
 }
 
 // Shows a channel, and as many clients as make its pattern visible.
@@ -136,6 +145,7 @@ function open(next, crew) {
   showCredential(channel);
   place('spread-title').textContent = kind?.counted ?? 'Messages received';
   showState(channel);
+  showPresence(undefined);
   for (let n = 0; n < crew; n += 1) {
     const way = channel.history ? SHOWN_WAYS[n] : 'socket';
     addCard({ way, ...n > 0 ? workerOptions() : { pull: !(kind?.to === 'next' && (crew > 1 || kind.tasks)) } });
@@ -161,6 +171,8 @@ function showState(state) {
   seen = new Date().toLocaleTimeString();
   showStale('');
   isPolling = true;
+  channel.may = state.may;
+  showPermissions();
   place('channel').classList.remove('gone');
   place('delete').disabled = false;
   place('channel-tasks').hidden = !state.queue;
@@ -174,6 +186,7 @@ function showGone() {
   showStale('');
   isPolling = false;
   forgetChannel(channel.id);
+  showPresence(undefined);
   place('channel').classList.add('gone');
   place('delete').disabled = true;
   place('channel-clients').textContent = '0';
@@ -186,10 +199,15 @@ async function ask() {
   asked = performance.now();
   const of = channel;
   try {
-    const { data } = await call('GET', pathOf(channel.id), credentialsOf(channel));
-    if (of === channel) showState(data);
+    const state = await readChannel(of.id, credentialsOf(of));
+    if (of !== channel) return;
+    showState(state);
+    const hasPresence = state.presence && state.may.includes('receive');
+    const present = hasPresence ? await call('GET', `${pathOf(of.id)}/presence?limit=${PRESENT_MAX}`, credentialsOf(of)) : undefined;
+    if (of === channel) showPresence(present);
   } catch (error) {
     if (of !== channel) return;
+    showPresence(undefined);
     isPolling = ![401, 403].includes(error.status);
     if (error.status === 404) showGone();
     else showStale(seen);
@@ -214,10 +232,13 @@ place('create').onsubmit = async (event) => {
   const body = { pattern: place('pattern').value, clientLimit: wanted('client-limit'), timeout: wanted('timeout') };
   if (PATTERNS[body.pattern].history && place('history').checked) body.history = true;
   try {
-    const { data, token } = await call('POST', 'channels', asOperator(), body);
-    say(`Created ${data.id}. Its token is shown below and saved in this browser.`);
+    const name = place('name').value.trim();
+    const { data, token } = await call(...name ? ['PUT', pathOf(name)] : ['POST', 'channels'], asOperator(), body);
+    if (!token) throw new Error(`${name} exists already. Join it, or choose another name.`);
+    const id = data.name ?? data.id;
+    say(`Created ${id}. Its token is shown below and saved in this browser.`);
     const room = data.clientLimit >= 0 ? data.clientLimit : Infinity;
-    open({ ...data, token, usesApiToken: true, isOwn: true }, Math.min(PATTERNS[data.pattern]?.crew ?? 1, room));
+    open({ ...data, id, token, may: ['receive', 'send', 'manage'], usesApiToken: true, isOwn: true }, Math.min(PATTERNS[data.pattern]?.crew ?? 1, room));
   } catch (error) {
     report(error);
   }
@@ -239,8 +260,9 @@ async function joinChannel(id, token) {
   try {
     const found = await lookUp(id, token);
     if (!token && !found.name) throw new Error('A channel without a name needs its token.');
-    say(`Joined ${found.id}.${found.queue ? ' Select “Accept work” to lease its tasks.' : ''}`);
-    open(found, 1);
+    const { may } = await readChannel(found.id, credentialsOf(found));
+    say(`Joined ${found.id}.${found.queue && may.includes('receive') ? ' Select “Accept work” to lease its tasks.' : ''}`);
+    open({ ...found, may }, 1);
   } catch (error) {
     if (error.status === 404) forgetChannel(id);
     report(error);
@@ -304,11 +326,26 @@ function describe() {
 }
 place('pattern').onchange = describe;
 describe();
+
+// The access rules may let anybody create channels, which this page cannot know. So the form can be unlocked.
+function lockCreation(isLocked) {
+  place('create').classList.toggle('locked', isLocked);
+  place('create-locked').hidden = !isLocked;
+}
+place('unlock').onclick = () => { lockCreation(false); place('name').focus(); };
+lockCreation(session.isSignedOut());
+// Only a server with an API token can have namespaces. There, users join channels by name and need not create them.
+if (place('sign-in')) {
+  place('join').parentElement.prepend(place('join'));
+  place('join').querySelector(':scope > button').classList.add('primary');
+}
 session.onSessionChange(() => {
+  lockCreation(session.isSignedOut());
   if (!channel) return;
   // Without a token of their own, the clients have the rights of the previous session.
   if (!channel.token) for (const card of cards) card.disconnect(session.apiToken() ? 'signed in' : 'signed out');
   showCredential(channel);
+  showPermissions();
   askSoon();
 });
 // The landing page leads here to show all ways side by side.

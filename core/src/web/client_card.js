@@ -49,6 +49,7 @@ class Card {
     this.part('for-way').hidden = this.kind.to === 'sender' || this.kind.tasks;
     if (this.kind.to === 'everyone' && !this.channel.history) this.part('by').querySelector('[value=polls]').remove();
     this.part('for-auto').hidden = !this.kind.envelope && !this.kind.tasks;
+    this.part('for-auto').classList.toggle('for-reply', this.kind.envelope);
     if (this.kind.tasks) this.part('for-auto').lastElementChild.textContent = 'Auto-ack';
     if (!this.kind.envelope) this.part('kind').querySelector('[value=request]').remove();
     this.part('body').value = `hello from ${this.letter}`;
@@ -117,13 +118,13 @@ class Card {
     const heard = (listen) => (...told) => { if (line && this.line === line) listen(...told); };
     const hears = {
       opened: heard((how) => this.opened(how, options)),
-      message: heard((data, cursor, task) => this.take(data, cursor, task)),
+      message: heard((...message) => this.take(...message)),
       gap: heard((gap) => this.note('bad', howItResumes({ resume: 'gap', ...gap }))),
       failed: heard((words) => this.note('bad', words)),
       ended: heard((end) => this.ended(end)),
     };
     try {
-      line = new (this.kind.tasks ? QueueWay : WAYS[this.way])(at, hears);
+      line = new (wayOf(this.channel, this.way))(at, hears);
     } catch {
       this.note('bad', 'A token contains characters that are not allowed in a WebSocket subprotocol.');
       return;
@@ -229,7 +230,7 @@ class Card {
     return this.kind.to === 'sender' || (this.kind.to === 'everyone' && (this.way !== 'socket' || this.part('echo').checked));
   }
 
-  take(data, cursor, task) {
+  take(data, cursor, task, { user, name } = {}) {
     const now = performance.now();
     if (!task) this.cursor = cursor ?? this.cursor;
     const text = typeof data === 'string' ? data : undefined;
@@ -242,7 +243,7 @@ class Card {
     const failed = json?.type === 'error';
     const responses = Object.entries(this.responsesTo(json, task));
     const isAutomatic = this.part('auto').checked;
-    this.log(failed ? 'bad' : 'in', data, bytes, { trip, cursor, attempt: task?.attempt, responses: isAutomatic ? [] : responses });
+    this.log(failed ? 'bad' : 'in', data, bytes, { trip, cursor, user, name, attempt: task?.attempt, responses: isAutomatic ? [] : responses });
     if (isAutomatic) responses[0]?.[1]();
     this.changed();
   }
@@ -250,7 +251,7 @@ class Card {
   // The possible responses to a message, by label. The first is the automatic one. Each returns false if it could not be sent.
   responsesTo(json, task) {
     if (task) return { Ack: () => this.settle('ack', task), Nack: () => this.settle('nack', task) };
-    return json?.type === 'request' ? { Reply: () => this.reply(json) } : {};
+    return json?.type === 'request' && this.channel.may.includes('send') ? { Reply: () => this.reply(json) } : {};
   }
 
   tripOf(key, now) {
@@ -298,18 +299,20 @@ class Card {
   }
 
   // What came from outside becomes text nodes, never markup.
-  entry({ way, kind, bytes, trip, cursor, attempt, responses = [], words, at }) {
+  entry({ way, kind, bytes, trip, cursor, user, name, attempt, responses = [], words, at }) {
     const item = document.createElement('li');
     item.className = way;
-    const add = (name, text) => {
-      const part = document.createElement('span');
-      part.className = name;
+    const add = (className, text, tag = 'span') => {
+      const part = document.createElement(tag);
+      part.className = className;
       part.textContent = text;
       item.append(part, ' ');
     };
     add('time', at.toLocaleTimeString('en-GB') + '.' + String(at.getMilliseconds()).padStart(3, '0'));
     if (kind) {
-      add('way', way === 'out' ? '↑ sent' : '↓ received');
+      add('way', way === 'out' ? '↑ sent' : user ? '↓ from' : '↓ received');
+      if (user) add('user', user, 'bdi');
+      if (name) add('event', name);
       add('meta', [kind, size(bytes), cursor && `no. ${cursor.split('-').at(-1)}`, attempt && `attempt ${attempt}`].filter(Boolean).join(' · '));
     }
     if (trip !== undefined) add('meta trip-time', millis(trip));

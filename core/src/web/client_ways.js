@@ -1,5 +1,5 @@
 // The ways to be on a channel. Each begins by itself and tells whoever listens: `opened` with how it goes on from the cursor that it
-// was given, `message` with its cursor, `gap`, `failed` for what could not be sent, and `ended` once. Tokens stay out of addresses.
+// was given, `message` with its cursor, task and sender, `gap`, `failed` for what could not be sent, and `ended` once. Tokens stay out of addresses.
 
 const POLL_WAIT = '25s';
 const ASK_WAIT = '20s';
@@ -34,6 +34,54 @@ class SocketWay {
   close() { this.socket.close(1000); }
 }
 
+// The content of a message object.
+const contentOf = ({ type, data }) => type === 'binary' ? Uint8Array.from(atob(data), (letter) => letter.charCodeAt(0)) : data;
+
+// A WebSocket on /connect with one subscription. Unlike that of a single channel, it is told the sender of each message.
+class MultiplexWay {
+  constructor({ channel, credentials, cursor, query }, hears) {
+    const socket = new WebSocket(`${service.ws}/connect`, protocolsOf(credentials));
+    let open = false;
+    const end = (how) => {
+      hears.ended(how);
+      this.close();
+    };
+    socket.onopen = () => socket.send(JSON.stringify({ op: 'subscribe', channel: channel.id, since: cursor, echo: !query.has('echo') }));
+    socket.onmessage = ({ data }) => {
+      const frame = JSON.parse(data);
+      if (!frame.event) {
+        hears.message(contentOf(frame), frame.cursor ?? undefined, undefined, frame);
+      } else if (frame.event === 'open') {
+        open = true;
+        hears.opened(frame);
+      } else if (frame.event === 'gap') {
+        hears.gap(frame);
+      } else if (frame.event === 'unsubscribed') {
+        end({ code: frame.code, reason: '' });
+      } else if (frame.event === 'error') {
+        const why = `${frame.status}: ${frame.message}`;
+        if (open) hears.failed(why);
+        else end({ refused: why });
+      }
+    };
+    this.isClosed = false;
+    socket.onclose = async ({ code, reason }) => {
+      if (!this.isClosed) hears.ended(open ? { code, reason } : { refused: await whyRefused(channel.id, credentials, query) });
+    };
+    Object.assign(this, { socket, channel });
+  }
+
+  send(data) {
+    const content = typeof data === 'string' ? { data } : { type: 'binary', data: btoa(Array.from(data, (byte) => String.fromCharCode(byte)).join('')) };
+    this.socket.send(JSON.stringify({ op: 'publish', channel: this.channel.id, ...content }));
+  }
+
+  close() {
+    this.isClosed = true;
+    this.socket.close(1000);
+  }
+}
+
 // What both ways of plain requests have in common: how they send, and how they end.
 class RequestWay {
   constructor(at, hears) {
@@ -66,9 +114,9 @@ class RequestWay {
   }
 
   // A message as every plain way shows it.
-  tell({ type, data, cursor, lease, attempt }) {
-    const content = type === 'binary' ? Uint8Array.from(atob(data), (letter) => letter.charCodeAt(0)) : data;
-    this.hears.message(content, cursor ?? undefined, lease && { lease, attempt });
+  tell(message) {
+    const { cursor, lease, attempt } = message;
+    this.hears.message(contentOf(message), cursor ?? undefined, lease && { lease, attempt }, message);
   }
 
   close() { this.stop.abort(); }
@@ -140,6 +188,13 @@ class QueueWay extends RequestWay {
 
 const WAYS = { socket: SocketWay, events: EventsWay, polls: PollsWay };
 const SHOWN_WAYS = Object.keys(WAYS);
+
+// The class of a client's connection. Users exist only on named channels, and only a subscriber can be told who has published.
+function wayOf({ pattern, name, may }, transport) {
+  if (PATTERNS[pattern]?.tasks) return QueueWay;
+  return transport === 'socket' && pattern === 'pub-sub' && name && may.includes('receive') ? MultiplexWay : WAYS[transport];
+}
+
 // A browser has six connections for plain requests to one node: each of these clients holds one, and some have to be left for sending.
 const REQUEST_WAYS_MAX = 4;
 

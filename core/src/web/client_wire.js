@@ -109,6 +109,12 @@ const lacksApiToken = (error) => error.status === 401 && !error.code;
 // A handshake without an upgrade. It returns an error with status 426 if the credentials may connect.
 const probe = (id, credentials, query = '') => call('GET', `${pathOf(id)}/connect?${query}`, credentials).catch((error) => error);
 
+// Returns a channel's state, and in `may` what the credentials may do there. Nobody publishes to a feed or a closed stream.
+async function readChannel(id, credentials) {
+  const { data, may } = await call('GET', `${pathOf(id)}?may=true`, credentials);
+  return { ...data, may: may.filter((right) => right !== 'send' || !(data.feed || data.closed)) };
+}
+
 // Returns a channel's state. If a namespace would create the channel on first use, a short connection does so.
 async function findChannel(id, credentials) {
   const read = async () => (await call('GET', pathOf(id), credentials)).data;

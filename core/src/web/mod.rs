@@ -277,6 +277,7 @@ fn client(context: &PageContext) -> Asset {
             include_str!("client_ways.js"),
             include_str!("client_card.js"),
             include_str!("client_kept.js"),
+            include_str!("client_presence.js"),
             include_str!("client.js"),
         ],
         policy: Policy::Strict,
