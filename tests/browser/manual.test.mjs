@@ -47,12 +47,15 @@ describe('the manual', { skip: withoutChromium }, () => {
     const { page, leave } = await visit(browser, node.origin, '/readme');
     const expected = {
       reconnect: 'history', expire: 'channels', persist: 'durability', SSE: 'subscribe', webhook: 'webhooks', publish: 'publish', subscribe: 'subscribe',
+      llm: 'guide-stream', progress: 'guide-job', test: 'testing', testing: 'testing', django: 'guide-chat',
     };
     for (const [word, name] of Object.entries(expected)) {
       await page.fill('#search', word);
       await page.press('#search', 'Enter');
       await eventually(() => shown(page), [name]);
     }
+    // A word that is not in the page's title leads to its section.
+    assert.match(await page.locator(':target').textContent(), /Django/);
     await page.fill('#search', 'xyzzy (');
     assert.equal(await page.textContent('#results'), 'No results');
     await page.fill('#search', '');
