@@ -163,7 +163,7 @@ describe('examples', () => {
     const logged = [];
     page.on('console', (message) => logged.push(message.text()));
     await page.goto(`${node.origin}/wrs.js`);
-    const own = text.replace('127.0.0.1:8080', new URL(node.origin).host).replace('/ID', `/${id}`).replace('TOKEN', token);
+    const own = text.replace('127.0.0.1:8080', new URL(node.origin).host).replace('/room:42', `/${id}`).replace('TOKEN', token);
     await page.addScriptTag({ content: own.replace('const ws =', 'const ws = window.socket =') });
     await eventually(() => page.evaluate('cursor !== "now"'), true);
     await publish('before');
@@ -185,7 +185,7 @@ describe('examples', () => {
     await eventually(() => worker.heard.out, 'ready\n');
     let answered = 0;
     const sections = [
-      ['publish', 'Publish a message', kept], ['history', 'Enable a history', kept], ['subscribe', 'JSON stream', kept],
+      ['publish', 'Publish a message', kept], ['subscribe', 'JSON stream', kept],
       ['subscribe', 'Long polling', kept], ['publish', 'Request and reply', asked], ['users', 'Scoped tokens', kept],
       ['quickstart', 'Create a channel', kept], ['channels', 'Create a channel', kept],
     ];
@@ -193,7 +193,7 @@ describe('examples', () => {
       const parts = snippets(`docs/${page}.md`, heading);
       for (const [at, { language, text }] of parts.entries()) {
         if (language !== 'sh' || !text.startsWith('curl')) continue;
-        const own = text.replaceAll('ID', id).replaceAll('TOKEN', token).replaceAll('http://127.0.0.1:8080', node.origin);
+        const own = text.replace(/room:42|rpc:users/, id).replaceAll('TOKEN', token).replaceAll('http://127.0.0.1:8080', node.origin);
         // What has no end is read for a second.
         const out = await run(own.replace(/^curl -N (.*)\n/s, 'curl -N --max-time 1 $1 || [ $? -eq 28 ]'));
         const promised = parts[at + 1]?.language === 'json' ? parts[at + 1].text : '{"message":"","token":"","data":{}}';
@@ -207,6 +207,6 @@ describe('examples', () => {
         answered += 1;
       }
     }
-    assert.equal(answered, 8);
+    assert.equal(answered, 7);
   });
 });

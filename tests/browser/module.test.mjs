@@ -119,7 +119,7 @@ describe('the JavaScript client', { skip: withoutChromium }, () => {
     const said = [];
     page.on('console', (message) => said.push(message.text()));
     await page.goto(`http://127.0.0.1:${site.address().port}/`);
-    await page.setContent(example.replaceAll('http://127.0.0.1:8080', node.origin).replace('/ID', `/${channel.id}`).replace('TOKEN', channel.token));
+    await page.setContent(example.replaceAll('http://127.0.0.1:8080', node.origin).replace('/room:42', `/${channel.id}`).replace('TOKEN', channel.token));
     await eventually(() => said, ['hello']);
     assert.match(await page.evaluate(() => sessionStorage.getItem('cursor')), /-1$/);
     await page.close();

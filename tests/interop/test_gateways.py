@@ -18,12 +18,9 @@ from gateways import (
     HERE,
     METADATA,
     NAMESPACES,
-    SECRET,
-    Node,
     generate_stubs,
     node_js_settings,
     start_cluster,
-    user_token,
 )
 from processes import PATIENCE, Broker, Process, eventually, installed
 from test_docs import examples
@@ -115,38 +112,39 @@ def test_a_client_of_every_protocol_shares_one_channel_on_three_nodes(each_binar
 
 
 @pytest.fixture(scope="module")
-def sample_server(binary):
+def sample_server(binary, tmp_path_factory):
     """The server of protocols.md on free ports, and what to replace in the samples for it."""
+    config = tmp_path_factory.mktemp("samples") / "wrs.toml"
     with ExitStack() as stack:
-        [script] = examples("protocols.md", "sh", "Try the samples")
-        environment = subprocess.run(["bash", "-c", script.replace("\nwrs\n", "\nenv\n")], capture_output=True, text=True, check=True)
-        settings = dict(re.findall(r"^(WRS_(?!BIN|CI|REQUIRE)\w+)=(.*)$", environment.stdout, re.MULTILINE))
-        settings["WRS_LISTEN"] = re.sub(r":900\d", ":0", settings["WRS_LISTEN"])
-        settings["WRS_TUNNELS"] = settings["WRS_TUNNELS"].replace("6379", Broker(stack, "redis").port)
-        node = Node(stack, binary, **settings | {"WRS_JWT_SECRET": SECRET})
-        ports = {"9000": "json", "9002": "axon-push", "9003": "axon-pull"}
-        token = user_token(receive=["room:*", "tunnel:*"], send=["room:*", "tunnel:*"])
-        yield {"127.0.0.1:8080": node.address, "TOKEN": token} | {port: str(node.port(scheme)) for port, scheme in ports.items()}
+        subprocess.run([binary, "init", config.parent], capture_output=True, check=True)
+        [settings] = examples("protocols.md", "toml")
+        config.write_text(re.sub(r":900\d", ":0", settings).replace("6379", Broker(stack, "redis").port))
+        server = Process(stack, [binary, "--config", config, "--port-api", "0", "--port-node", "0"], {})
+        rights = "room:*,tunnel:*"
+        token = subprocess.check_output([binary, "--config", config, "jwt", "ada", "--receive", rights, "--send", rights], text=True)
+        schemes = {"9000": "json", "9002": "axon-push", "9003": "axon-pull"}
+        ports = {port: server.logged(rf"\b{scheme}://127\.0\.0\.1:(\d+)")[1] for port, scheme in schemes.items()}
+        yield {"127.0.0.1:8080": server.logged(r"listening on http://(\S+)")[1], "TOKEN": token.strip()} | ports
 
 
 @pytest.mark.parametrize(
-    ("page", "heading", "expected"),
+    ("heading", "expected"),
     [
-        ("protocols.md", "HTTP/2", ['"cursor"']),
-        ("protocols.md", "gRPC", ['"cursor"', "\nhello\n"]),
-        ("protocols.md", "JSON lines", ['{"event":"ok","id":1,"cursor":"', '"code":1000']),
-        ("protocols.md", "Tunnels", ["+PONG"]),
-        ("protocols.md", "SockJS", ["hello\n"]),
-        ("protocols.md", "JSONP", ['/**/show({"', '"data":"hello"']),
-        ("protocols.md", "SocketCluster", ["hello\n"]),
-        ("protocols.md", "axon", ["welcome ada\n"]),
+        ("HTTP/2", ['"cursor"']),
+        ("gRPC", ['"cursor"', "\nhello\n"]),
+        ("JSON lines", ['{"event":"ok","id":1,"cursor":"', '"code":1000']),
+        ("Tunnels", ["+PONG"]),
+        ("SockJS", ["hello\n"]),
+        ("JSONP", ['/**/show({"', '"data":"hello"']),
+        ("SocketCluster", ["hello\n"]),
+        ("axon", ["welcome ada\n"]),
     ],
 )
-def test_the_samples_of_a_page_work(sample_server, page, heading, expected, tmp_path):
+def test_the_samples_of_a_page_work(sample_server, heading, expected, tmp_path):
     installed("grpcurl")
     (tmp_path / "node_modules").symlink_to(HERE / "node_modules")
     runners = {"js": ["node", "--input-type=module", "-e"], "sh": ["bash", "-ec"], "python": [sys.executable, "-c"]}
-    samples = [(runners[language], sample) for language in runners for sample in examples(page, language, heading)]
+    samples = [(runners[language], sample) for language in runners for sample in examples("protocols.md", language, heading)]
     output = ""
     for runner, sample in samples:
         sample = re.sub("|".join(map(re.escape, sample_server)), lambda found: sample_server[found[0]], sample)

@@ -1,10 +1,11 @@
-"""The samples of docs/packages.md and docs/backend.md, as printed, with the wheel and the npm tarball installed outside the checkout.
+"""The samples of packages.md, backend.md and feeds.md, as printed, with the wheel and the npm tarball installed outside the checkout.
 
-Only the ports are replaced.
+Only the ports and the location of wrs.js are replaced.
 """
 
 import contextlib
 import json
+import re
 import signal
 import sqlite3
 import subprocess
@@ -14,11 +15,12 @@ import pytest
 import requests
 from gateways import HERE
 from processes import PATIENCE, Process, eventually
-from test_docs import examples, free_port
+from test_docs import Line, examples, free_port
 from websockets.sync.client import connect
 
 CLIENTS = HERE.parents[1] / "clients"
 ROOM = "room:acme:general"
+TENANTS = "A multi-tenant backend"
 
 
 @pytest.fixture(scope="module")
@@ -41,20 +43,28 @@ def project(tmp_path_factory):
 
 
 class Reader:
-    """Follows the manual in a folder of its own, starting with the server of `page`."""
+    """Follows the manual in a folder of its own, starting with the server of backend.md, or with that of its tenants."""
 
-    def __init__(self, stack, binary, project, page, heading="Start the server"):
+    def __init__(self, stack, binary, project, has_tenants=False):
         self.stack, self.project, self.relay, self.backend = stack, project, free_port(), free_port()
         self.folder = project / str(self.relay)
         self.folder.mkdir()
         (self.folder / "wrs").symlink_to(binary)
-        self.server = self.terminal(f"{self.sample(page, heading, 'sh')}export -p >exported; echo started; wait")
+        script = self.sample("backend.md", "Start the server", "sh")
+        if has_tenants:
+            script = script.replace("wrs --config wrs.toml &\n", "")
+            script += f"cat >wrs.toml <<'END'\n{self.sample('backend.md', TENANTS, 'toml')}END\n{self.sample('backend.md', TENANTS, 'sh')}"
+        self.server = self.terminal(f"{script}export -p >exported; echo started; wait")
         self.server.logged("started\n")
         eventually(lambda: self.call("GET", self.relay, "/readyz"), lambda: self.server.lines)
 
+    def samples(self, page, heading, language):
+        ports = {"8080": str(self.relay), "8000": str(self.backend)}
+        return [re.sub("8080|8000", lambda found: ports[found[0]], text) for text in examples(page, language, heading)]
+
     def sample(self, page, heading, language):
-        [text] = examples(page, language, heading)
-        return text.replace(":8080", ":RELAY").replace("8000", str(self.backend)).replace(":RELAY", f":{self.relay}")
+        [text] = self.samples(page, heading, language)
+        return text
 
     def terminal(self, commands):
         script = f'cd "{self.folder}"; PATH=$PWD:$PATH; touch exported; source exported\n{commands}'
@@ -110,7 +120,7 @@ def test_both_packages_have_their_types_and_licences(project):
 @pytest.mark.parametrize("language", ["python", "js"])
 def test_the_reference(stack, binary, project, language):
     assert len(examples("packages.md", language)) == 3, "every sample is run"
-    reader = Reader(stack, binary, project, "backend.md")
+    reader = Reader(stack, binary, project)
     headings = ["Send and follow messages", "Run a worker", "Sign tokens"]
     follower, worker, signer = (reader.run(language, reader.sample("packages.md", heading, language)) for heading in headings)
     follower.logged("ada hello\n")
@@ -126,16 +136,46 @@ def test_the_reference(stack, binary, project, language):
     assert reader.output(worker) == ""
 
 
-@pytest.mark.parametrize(("language", "heading"), [("python", "A multi-tenant backend"), ("js", "The same in Node.js")])
-def test_the_multi_tenant_backend(stack, binary, project, language, heading):
-    reader = Reader(stack, binary, project, "backend.md", "Configure the tenants")
-    program = reader.sample("backend.md", heading, language)
-    if language == "python":
-        assert len(program.splitlines()) <= 25
-        reader.output(reader.run(language, reader.sample("backend.md", "Create a feed", language)))
+def test_the_backend_grants_rights_and_its_clients_resume(stack, binary, project):
+    reader = Reader(stack, binary, project)
+    python = lambda heading: reader.run("python", reader.sample("backend.md", heading, "python"))
+    tokens = python("Issue tokens")
+    eventually(lambda: reader.call("GET", reader.backend, "/token?user=ada"), lambda: tokens.lines)
+    (reader.folder / "wrs.mjs").write_bytes(reader.call("GET", reader.relay, "/wrs.js").content)
+
+    def page(user, port):
+        script = reader.sample("backend.md", "Connect from the page", "js").replace(f"http://127.0.0.1:{reader.relay}/wrs.js", "./wrs.mjs")
+        return reader.run("js", script.replace(f":{reader.relay}", f":{port}").replace("user=ada", f"user={user}"))
+
+    line = Line(reader.relay)
+    ada, bob = page("ada", reader.relay), page("bob", line.port)
+    bob.logged("may-not-send\n")
+    for user in (ada, bob):
+        user.logged("ada: hello\n")
+
+    line.cut()
+    reader.output(python("Publish from the backend"))
+    line.is_up.set()
+    bob.logged("backend: The talk starts")
+    assert bob.lines.count("ada: hello\n") == 1
+
+    reader.output(python("Remove a speaker"))
+    reader.server.logged(r'forced-close reason="token-revoked".* user="ada"')
+
+
+def test_a_feed_collects_the_rooms(stack, binary, project):
+    reader = Reader(stack, binary, project)
+    reader.run("python", reader.sample("feeds.md", "Create a feed", "python")).logged("room:42 hi\n")
+
+
+@pytest.mark.parametrize("language", ["python", "js"])
+def test_the_multi_tenant_backend(stack, binary, project, language):
+    reader = Reader(stack, binary, project, has_tenants=True)
+    program = reader.samples("backend.md", TENANTS, language)[0]
     backend = reader.start_backend(language, program)
     archived = reader.archived if language == "python" else lambda: [line.strip() for line in backend.lines if line.startswith("room:")]
     online = lambda: [reader.call("GET", reader.backend, f"/online/{org}").json() for org in ("acme", "globex")]
+    assert reader.call("POST", reader.backend, "/authorize", json={}).status_code == 401
 
     (ada, results), (bob, _) = (reader.user(name, "acme", f"user:acme:{name}", ROOM) for name in ("ada", "bob"))
     eve, refusals = reader.user("eve", "globex", "user:globex:eve", "user:acme:eve", ROOM)
@@ -158,10 +198,10 @@ def test_the_multi_tenant_backend(stack, binary, project, language, heading):
 
 def test_validated_messages(stack, binary, project):
     assert [len(examples("backend.md", language)) for language in ("python", "js")] == [5, 2], "every sample is run"
-    reader = Reader(stack, binary, project, "backend.md", "Configure the tenants")
-    migration, program, routes = (reader.sample("backend.md", h, "python") for h in ("Create a feed", "A multi-tenant backend", "Validate messages"))
-    reader.output(reader.run("python", migration))
-    reader.start_backend("python", program[: program.index('@app.post("/authorize")')] + routes + program[program.index("@app.get") :])
+    reader = Reader(stack, binary, project, has_tenants=True)
+    program, route = reader.samples("backend.md", TENANTS, "python")
+    program = program.replace("rooms_of(asked.user)", 'rooms_of(asked.user), may=["receive"]')
+    reader.start_backend("python", program.replace("if __name__", f"{route}if __name__"))
     ada, _ = reader.user("ada", "acme", ROOM)
     assert ask(ada, op="publish", channel=ROOM, data="direct")["code"] == "may-not-send"
     attempts = [("eve", "hello"), ("bob", "see http://example.com"), ("bob", "hello")]
