@@ -147,9 +147,11 @@
 //! | `--node-core`, `--load-core` | 0, 1 | CPU affinity |
 //!
 //! # `durable`
-//! Measures acknowledged publishes and acks with 256 B messages. Each round starts every system on an empty directory and rotates
-//! their order. The memory cells run only wrs and need 20 GB of disk space. They exit with 1 if a node takes 384 MiB or more, or
-//! loses its lease.
+//! Measures acknowledged publishes and acks with 200 B of JSON. Publishers have a JWT and send what the shipped clients send (see
+//! `load/shipped.rs`), which includes a new idempotency key for each message. In its place, Valkey gets `SET key 1 NX EX 300`
+//! before each `XADD`, and JetStream gets `Nats-Msg-Id`. The memory and backup cells send plain POSTs. Each round starts every
+//! system on an empty directory and rotates their order. The memory cells run only wrs and need 20 GB of disk space. They exit with
+//! 1 if a node takes 384 MiB or more, or loses its lease.
 //! ```sh
 //! target/release/durable --valkey valkey-server --nats nats-server
 //! cc -shared -fPIC -o target/slow_sync.so benches/slow_sync.c
@@ -159,7 +161,19 @@
 //! target/release/durable --cells memory
 //! target/release/durable --cells backup                        # 2 GiB under load, and its restore
 //! target/release/durable --cells feed
+//! target/release/durable --valkey valkey-server --rounds 5 --seconds 1 \
+//!   --cells publish-js,publish-concurrent,publish-channels,consume   # a short comparison with Valkey
 //! ```
+//!
+//! | Cell | Workload |
+//! |---|---|
+//! | `publish-js-single`, `publish-js-concurrent` | One `wrs.js` client, or 64, each with 64 messages in flight, which is its limit. |
+//! | `publish-pipelined` | 64 `wrs.js` clients, each with 16 messages in flight. |
+//! | `publish-single`, `publish-concurrent` | One backend, or 64, send `POST /messages` like the packages and wait for each receipt. |
+//! | `publish-plain` | 64 backends send `POST /channels/ID/messages` without a key. |
+//! | `publish-channels`, `publish-replicated` | As `publish-concurrent`, on 10,000 channels or on three nodes. |
+//! | `publish-streams` | 200 backends each publish to a channel with one SSE subscriber. |
+//! | `consume-single`, `consume-batch` | 16 workers hold one task at a time, or 8 workers hold 100. |
 //!
 //! | Option | Default | Meaning |
 //! |---|---|---|
@@ -192,14 +206,15 @@
 //! | `connect` | 1,000 WebSockets open and close at once, each on its own channel or all on one that every shard has. |
 //! | `balance` | 256 backends POST to three nodes of 16 shards. It reports the share of each node's busiest thread. |
 //! | `dead-node` | Each of three nodes is killed in turn. It reports the longest of 16 POSTs to another node. |
-//! | `post`, `single` | 64 backends, or one, POST 200 B to 1,000 channels of two subscribers and wait for each receipt. |
+//! | `post` | 64 backends send `POST /messages` like the packages, with a JWT, a key and 200 B of JSON, and wait for each receipt. Each of 1,000 channels has two subscribers on `/connect`. |
+//! | `single` | One backend POSTs 200 B to such channels with channel tokens and no key, which older releases accept too. |
 //! | `trigger` | The same as `post` with Pusher's signed HTTP API. |
 //! | `catch-up` | 16 readers fetch 100 messages from 50 histories: the newest, which wrs caches, or from random positions. |
 //! | `compression` | The largest ratio that `compression` reports for many subscribers. |
 //! | `shared-memory` | `RssAnon` of a relay that has published and subscribed to 1,000 or 10,000 shared channels, with and without 100,000 others in the engine. |
 //! | `shared-relays` | 64 backends POST 200 B to 1,000 shared channels with full histories of 100 messages, and two subscribers on different relays. One row has a single backend, and one has 250 channels with a subscriber on each of 8 relays. |
 //! | `shared-publish` | The same load on three relays and their engine, and on histories in a cluster of three nodes. |
-//! | `stateless-costs` | The engine's scripts, commands and CPU time for publishes, feed records, presence and occupancy on two relays, without their idle work. Each of 1,000 channels has one operation in flight. A batch of presence is 250 users in 4 rooms at once. Joins and occupancy are the difference from a subscription without them. Then 8 and 256 relays are idle. |
+//! | `stateless-costs` | The engine's scripts, commands and CPU time for publishes, feed records, presence and occupancy on two relays, without their idle work. Publishes have no key. Each of 1,000 channels has one operation in flight. A batch of presence is 250 users in 4 rooms at once. Joins and occupancy are the difference from a subscription without them. Then 8 and 256 relays are idle. |
 //! | `stateless-growth` | Joins, feed records and 20,000 idle members on 2, 4 and 8 relays. Each channel has clients on two of them. |
 //! | `stateless-death` | 5,000 users on 4 relays are in 20 rooms of ten each, with presence and a feed of it. One relay is killed, and half of its users reconnect. Other clients ping and publish every 5 ms. |
 //!

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::ring;
+use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 
@@ -14,11 +14,16 @@ use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 /// # Errors
 /// None that is known: the provider has the protocol versions that rustls wants.
 pub fn trusting_anyone() -> io::Result<Arc<ClientConfig>> {
-    let provider = Arc::new(ring::default_provider());
+    with_provider(ring::default_provider()).map(Arc::new)
+}
+
+/// Like [`trusting_anyone`], with another provider.
+pub(crate) fn with_provider(provider: CryptoProvider) -> io::Result<ClientConfig> {
+    let provider = Arc::new(provider);
     let verifier = Arc::new(Anyone(provider.signature_verification_algorithms.supported_schemes()));
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.map_err(io::Error::other)?;
-    Ok(Arc::new(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth()))
+    Ok(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
 }
 
 /// With the signature schemes that it claims to check.

@@ -16,7 +16,7 @@ fn main() -> std::process::ExitCode {
 mod linux {
     use std::net::SocketAddr;
     use std::path::{Path, PathBuf};
-    use std::process::{Command, ExitCode, Stdio};
+    use std::process::ExitCode;
     use std::time::Duration;
     use wrs_benches::arguments::{Arguments, end};
     use wrs_benches::cell::list::{base, cells};
@@ -180,14 +180,8 @@ mod linux {
     fn make_certificate() -> Result<(PathBuf, PathBuf), String> {
         let file = |name: &str| std::env::temp_dir().join(format!("wrs-bench-{}-{name}.pem", std::process::id()));
         let (certificate, key) = (file("cert"), file("key"));
-        let mut command = Command::new("openssl");
-        command.args("req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2".split(' '));
-        command.args(["-subj", "/CN=localhost", "-addext", "subjectAltName=IP:127.0.0.1"]);
-        command.arg("-out").arg(&certificate).arg("-keyout").arg(&key).stdout(Stdio::null()).stderr(Stdio::null());
-        match command.status() {
-            Ok(status) if status.success() => Ok((certificate, key)),
-            _ => Err("openssl makes no certificate here: give --cert and --key".into()),
-        }
+        let written = wrs_benches::load::wire::write_certificate(&certificate, &key);
+        written.map(|()| (certificate, key)).map_err(|error| format!("{error}: give --cert and --key"))
     }
 
     fn takes_part(entrant: &Entrant, work: &Work) -> bool {

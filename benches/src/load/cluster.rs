@@ -5,9 +5,13 @@ use std::net::{SocketAddr, TcpStream};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use serde_json::Value;
+
+use super::driver;
 use super::quota::Quota;
 use super::server::Server;
 use super::service::call;
+use super::tokens::API_TOKEN;
 
 /// How long nodes may take until they are one cluster and ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -40,6 +44,8 @@ impl Cluster {
         environment: impl Fn(usize) -> Vec<(String, String)>,
     ) -> io::Result<Self> {
         let mut nodes: Vec<Server> = Vec::new();
+        let advertised =
+            environment(0).into_iter().find(|(name, _)| name == "WRS_NODE_ADDRESS").map(|(_, value)| value);
         for number in 0..count.max(1) {
             let mut environment = environment(number);
             environment.push(("WRS_MAX_STARTUP_DELAY".to_owned(), "0".to_owned()));
@@ -47,7 +53,8 @@ impl Cluster {
             if let Some(first) = nodes.first().filter(|_| joined) {
                 let token = environment.iter().find(|(name, _)| name == "WRS_AUTH_TOKEN");
                 let query = token.map(|(_, token)| format!("?auth={token}")).unwrap_or_default();
-                let path = format!("/cluster/join/127.0.0.1:{}{query}", first.node_port);
+                let seed = advertised.clone().unwrap_or_else(|| format!("127.0.0.1:{}", first.node_port));
+                let path = format!("/cluster/join/{seed}{query}");
                 call(&mut TcpStream::connect(node.address)?, node.address, "POST", &path, "")?;
             }
             nodes.push(node);
@@ -87,6 +94,18 @@ impl Cluster {
     pub fn cpu(&self) -> io::Result<Vec<Duration>> {
         self.nodes.iter().chain(&self.broker).map(|node| node.process().cpu()).collect()
     }
+}
+
+/// Whether this node has an open replica, and the storage has `count` voters.
+///
+/// # Errors
+/// The node does not respond.
+pub fn has_voters(address: SocketAddr, count: usize) -> io::Result<bool> {
+    let path = format!("/cluster?auth={API_TOKEN}");
+    let cluster: Value = serde_json::from_str(&call(&mut driver::connect(address)?, address, "GET", &path, "")?)?;
+    let replicas = cluster.pointer("/data/storage/replicas").and_then(Value::as_array);
+    let voters = replicas.into_iter().flatten().filter(|replica| replica.get("voter") == Some(&Value::Bool(true)));
+    Ok(voters.count() == count && cluster.pointer("/data/storage/state").is_some_and(|state| state == "ready"))
 }
 
 /// A voter that has just joined takes part a little later.

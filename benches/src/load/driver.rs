@@ -9,10 +9,9 @@ use wrs_core::unstable::random::Random;
 
 use super::histogram::Histogram;
 use super::poll::Poll;
+pub use crate::backend::MESSAGE_SIZE;
 use crate::payload;
 
-/// The bytes of a message.
-pub const MESSAGE_SIZE: usize = 256;
 /// A server that is silent for this long has failed.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 
@@ -203,6 +202,60 @@ pub fn publish_to(
                 outcome.latency.add(connection.pending.0.elapsed());
                 idle.push_back(key);
             }
+        }
+    }
+}
+
+/// Like [`publish`], with up to `window` messages in flight per connection. Each confirmation makes room for another message.
+///
+/// The messages that a connection can send at one time share a write. `rate` is in messages per second.
+pub fn publish_ahead(
+    connections: &mut [Connection],
+    window: usize,
+    rate: Option<f64>,
+    duration: Duration,
+) -> io::Result<Outcome> {
+    let (mut poll, mut ready, mut buffer, mut out) = (watch(&*connections)?, Vec::new(), vec![0; 1 << 16], Vec::new());
+    let count = connections.len();
+    // For each connection, the number of its next message in the schedule, and when those in flight were due.
+    let mut flights: Vec<(usize, VecDeque<Duration>)> = (0..count).map(|first| (first, VecDeque::new())).collect();
+    let (start, mut outcome) = (Instant::now(), Outcome::default());
+    loop {
+        let (now, mut next_due) = (start.elapsed(), None::<Duration>);
+        for (connection, (next, in_flight)) in connections.iter_mut().zip(&mut flights) {
+            while in_flight.len() < window {
+                let due = rate.map_or(now, |rate| Duration::from_secs_f64(*next as f64 / rate));
+                if due >= duration {
+                    break;
+                }
+                if due > now {
+                    next_due = Some(next_due.map_or(due, |other| other.min(due)));
+                    break;
+                }
+                connection.client.request(&mut out);
+                in_flight.push_back(due);
+                *next += count;
+            }
+            connection.stream.write_all(&out)?;
+            out.clear();
+        }
+        if next_due.is_none() && flights.iter().all(|(_, in_flight)| in_flight.is_empty()) {
+            return Ok(Outcome { elapsed: now, ..outcome });
+        }
+        poll.wait(next_due.map_or(SILENCE_MAX, |due| due.saturating_sub(start.elapsed())), &mut ready)?;
+        if ready.is_empty() && start.elapsed() >= now + SILENCE_MAX {
+            return Err(io::Error::other("a publish was not confirmed"));
+        }
+        for &key in &ready {
+            let Some((connection, (_, in_flight))) = connections.get_mut(key).zip(flights.get_mut(key)) else {
+                continue;
+            };
+            let (confirmed, now) = (connection.receive(&mut buffer, &mut out)?, start.elapsed());
+            for _ in 0..confirmed {
+                let due = in_flight.pop_front().ok_or_else(|| io::Error::other("a publish was confirmed twice"))?;
+                outcome.latency.add(now.saturating_sub(due));
+            }
+            outcome.confirmed += confirmed;
         }
     }
 }

@@ -13,5 +13,6 @@ pub mod quota;
 pub mod resp;
 pub mod server;
 pub mod service;
+pub mod shipped;
 pub mod tokens;
 pub mod wire;

@@ -31,6 +31,14 @@ impl Poll {
         Ok(epoll::add(&self.epoll, socket, EventData::new_u64(key as u64), EventFlags::IN)?)
     }
 
+    /// Stops watching `socket`.
+    ///
+    /// # Errors
+    /// It is not in the set.
+    pub fn remove(&self, socket: impl AsFd) -> io::Result<()> {
+        Ok(epoll::delete(&self.epoll, socket)?)
+    }
+
     /// Watches `socket` for room to write too, or no more.
     ///
     /// # Errors

@@ -99,7 +99,26 @@ impl Server {
         relay: bool,
         environment: &[(String, String)],
     ) -> io::Result<Self> {
-        let [port, node_port] = free_ports()?;
+        Self::start_on(free_ports()?, command, core, relay, environment)
+    }
+
+    /// Kills a peer, and starts `command` on the same port, without a core or variables of its own.
+    ///
+    /// # Errors
+    /// As [`Server::start`].
+    pub fn restart(self, command: &str) -> io::Result<Self> {
+        let ports = [self.address.port(), self.node_port];
+        drop(self);
+        Self::start_on(ports, command, None, false, &[])
+    }
+
+    fn start_on(
+        [port, node_port]: [u16; 2],
+        command: &str,
+        core: Option<usize>,
+        relay: bool,
+        environment: &[(String, String)],
+    ) -> io::Result<Self> {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let mut shell = Command::new("sh");
         // exec: the process that is measured is the server, not the shell.

@@ -1,11 +1,16 @@
 //! What lies between a client's frames and its socket: nothing, TLS, or compression.
 
 use crate::tls_client;
+use rustls::client::Resumption;
+use rustls::crypto::{ActiveKeyExchange, CryptoProvider, SharedSecret, SupportedKxGroup, ring};
 use rustls::pki_types::ServerName;
-use rustls::{ClientConnection, StreamOwned};
+use rustls::{ClientConfig, ClientConnection, NamedGroup, StreamOwned};
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
+use std::process::{Command, Stdio};
 use std::str::FromStr;
+use std::sync::Arc;
 
 /// How messages travel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,6 +33,61 @@ impl FromStr for Wire {
             "deflate" => Ok(Wire::Deflate),
             _ => Err("not plain, tls or deflate".into()),
         }
+    }
+}
+
+/// Writes a self-signed certificate for 127.0.0.1 and its P-256 key.
+///
+/// # Errors
+/// `openssl` is missing or fails.
+pub fn write_certificate(certificate: &Path, key: &Path) -> io::Result<()> {
+    let mut command = Command::new("openssl");
+    command.args("req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2".split(' '));
+    command.args(["-subj", "/CN=localhost", "-addext", "subjectAltName=IP:127.0.0.1"]);
+    command.arg("-out").arg(certificate).arg("-keyout").arg(key).stdout(Stdio::null()).stderr(Stdio::null());
+    match command.status() {
+        Ok(status) if status.success() => Ok(()),
+        _ => Err(io::Error::other("openssl could not generate a certificate")),
+    }
+}
+
+/// A TLS client that always makes full handshakes, without any public-key operation of its own. Its connections are not secret.
+///
+/// # Errors
+/// rustls refuses the configuration.
+pub fn with_free_key_exchange() -> io::Result<Arc<ClientConfig>> {
+    let mut config =
+        tls_client::with_provider(CryptoProvider { kx_groups: vec![&BasePoint], ..ring::default_provider() })?;
+    config.resumption = Resumption::disabled();
+    Ok(Arc::new(config))
+}
+
+/// X25519 with the base point as the client's public key. The shared secret is then the server's public key, which the client
+/// only has to copy. The server does its usual work.
+#[derive(Debug)]
+struct BasePoint;
+
+impl SupportedKxGroup for BasePoint {
+    fn start(&self) -> Result<Box<dyn ActiveKeyExchange>, rustls::Error> {
+        Ok(Box::new(BasePoint))
+    }
+
+    fn name(&self) -> NamedGroup {
+        NamedGroup::X25519
+    }
+}
+
+impl ActiveKeyExchange for BasePoint {
+    fn complete(self: Box<Self>, server_key: &[u8]) -> Result<SharedSecret, rustls::Error> {
+        Ok(server_key.into())
+    }
+
+    fn pub_key(&self) -> &[u8] {
+        &[9, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]
+    }
+
+    fn group(&self) -> NamedGroup {
+        NamedGroup::X25519
     }
 }
 

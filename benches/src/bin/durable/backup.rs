@@ -11,7 +11,7 @@ use wrs_benches::load::tokens::API_TOKEN;
 use crate::app::{App, LOG};
 use crate::driver::{self, Limits};
 use crate::memory::{FILL_BATCH, HISTORIES, HISTORY_MESSAGES, PEAK_MAX_MIB, peak_mib};
-use crate::setup::{Layout, Setup, retry};
+use crate::setup::{Setup, retry};
 
 pub const CELL: &str = "backup";
 const PUBLISHERS: usize = 64;
@@ -62,7 +62,7 @@ pub fn run(setup: &Setup) -> io::Result<bool> {
         return Ok(true);
     }
     let scratch = setup.scratch()?;
-    let app = App::with_logs(setup, &scratch, Layout { nodes: 1, channels: HISTORIES, is_queue: false })?;
+    let app = App::with_logs(setup, &scratch, HISTORIES)?;
     let backends = |count, batch| {
         (0..count).map(|index| app.backend(LOG, HISTORIES, index, batch)).collect::<io::Result<Vec<_>>>()
     };

@@ -3,11 +3,13 @@
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
-use wrs_benches::load::tokens::{API_TOKEN, Es256};
+use serde_json::Value;
+use wrs_benches::load::shipped::POST_LABEL;
+use wrs_benches::load::tokens::{API_TOKEN, Es256, jwt};
 use wrs_benches::report::{summary, two_decimals};
 
-use crate::app::{App, LOG, PLAIN, Poster};
-use crate::driver::{self, Connection, Limits, MESSAGE_SIZE, Messages, number};
+use crate::app::{App, LOG, PLAIN, publishers};
+use crate::driver::{self, Limits, MESSAGE_SIZE, number};
 use crate::setup::{Setup, retry};
 
 type Cell = fn(&Setup) -> io::Result<String>;
@@ -48,12 +50,13 @@ fn writes(setup: &Setup) -> io::Result<String> {
     let scratch = setup.scratch()?;
     let app = App::start(setup, &scratch, &[])?;
     fill(&app, (PUBLISHERS, CHANNELS), 1, 6 * CHANNELS as u64)?;
-    let mut backends =
-        (0..PUBLISHERS).map(|index| app.backend(LOG, CHANNELS, index, 1)).collect::<io::Result<Vec<_>>>()?;
+    let mut backends = publishers(app.address(), &jwt("backend", Value::Null), PUBLISHERS, LOG, CHANNELS)?;
     let before = file_bytes(&app, "wchar")?;
     let outcome = driver::publish(&mut backends, 1, Some(RATE), Limits { duration: DURATION, messages: u64::MAX })?;
     let ratio = (file_bytes(&app, "wchar")? - before) as f64 / (outcome.confirmed as f64 * MESSAGE_SIZE as f64);
-    Ok(format!("{ratio:.1} bytes written per stored byte, with {CHANNELS} channels at {RATE} messages a second"))
+    Ok(format!(
+        "{ratio:.1} bytes written per stored byte, with {CHANNELS} channels at {RATE} messages a second ({POST_LABEL})"
+    ))
 }
 
 /// The megabytes that a cleanly stopped node has read when it serves its first page, and the milliseconds until then.
@@ -85,19 +88,14 @@ fn token(setup: &Setup) -> io::Result<String> {
     let app = App::start(setup, &scratch, &[("WRS_JWT_KEYS", &keys)])?;
     retry(|| app.manage("PUT", &format!("/channels/{PLAIN}:0"), "{}"))?;
     let cpu_per_post = |token: &str| {
-        let backend = |index| {
-            let mut messages = Messages::new(index);
-            let message = move || (format!("{PLAIN}:0"), messages.payload().to_owned());
-            Ok(Connection::new(driver::connect(app.address())?, Poster { token: token.to_owned(), message }))
-        };
-        let mut backends = (0..PUBLISHERS).map(backend).collect::<io::Result<Vec<_>>>()?;
+        let mut backends = publishers(app.address(), token, PUBLISHERS, PLAIN, 1)?;
         let (before, limits) = (app.server.process().cpu()?, Limits { duration: setup.duration, messages: u64::MAX });
         let posts = driver::publish(&mut backends, 1, None, limits)?.confirmed;
         io::Result::Ok(app.server.process().cpu()?.saturating_sub(before).as_secs_f64() / posts as f64)
     };
     let ratios = (0..setup.rounds).map(|_| Ok(cpu_per_post(&jwt)? / cpu_per_post(API_TOKEN)?));
     let ratio = summary(&ratios.collect::<io::Result<Vec<_>>>()?, two_decimals).unwrap_or_default();
-    Ok(format!("a POST with an ES256 token takes {ratio} times the CPU time of one with the API token"))
+    Ok(format!("a `POST /messages` with an ES256 token takes {ratio} times the CPU time of one with the API token"))
 }
 
 pub fn run(setup: &Setup) -> io::Result<()> {

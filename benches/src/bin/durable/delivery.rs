@@ -6,13 +6,15 @@ use std::net::TcpStream;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use serde_json::Value;
 use wrs_benches::load::histogram::Histogram;
 use wrs_benches::load::server::{Server, lift_file_limit};
-use wrs_benches::load::tokens::API_TOKEN;
+use wrs_benches::load::shipped::{self, POST_LABEL};
+use wrs_benches::load::tokens::jwt;
 use wrs_benches::report::summary;
 
-use crate::app::{App, CHAT, LOG, PLAIN, Poster};
-use crate::driver::{self, Client, Connection, Limits, MESSAGE_SIZE, Messages, line, number, unexpected};
+use crate::app::{self, App, CHAT, LOG, PLAIN};
+use crate::driver::{self, Client, Connection, Limits, Messages, line, number, unexpected};
 use crate::setup::{Setup, retry};
 
 /// Each cell's name with its namespace.
@@ -23,9 +25,10 @@ const PUBLISHERS: usize = 64;
 /// Publishes per second while the latency is measured.
 const RATE: f64 = 2_000.0;
 const WARM_UP: Duration = Duration::from_millis(500);
-/// A payload starts with this, followed by its time in microseconds.
+/// This and the time in microseconds replace the sequence number of a payload.
 const MARK: u8 = b'@';
-const TIME_DIGITS: usize = 12;
+const TIME_DIGITS: usize = SEQUENCE.len() - 1;
+const SEQUENCE: &str = "#00000000000";
 
 /// The clock of all clients, and the latencies that subscribers have seen.
 #[derive(Clone)]
@@ -40,7 +43,7 @@ impl Stopwatch {
         let (origin, mut messages) = (self.origin, Messages::new(seed));
         move || {
             let time = format!("{}{:0TIME_DIGITS$}", char::from(MARK), origin.elapsed().as_micros());
-            (format!("{namespace}:{}", messages.channel(CHANNELS)), format!("{time:x<MESSAGE_SIZE$}"))
+            (format!("{namespace}:{}", messages.channel(CHANNELS)), messages.payload().replacen(SEQUENCE, &time, 1))
         }
     }
 }
@@ -58,6 +61,23 @@ impl Client for Stopwatch {
         let Some(sent) = number(digits) else { return Ok((start, 0)) };
         self.latencies.borrow_mut().add(self.origin.elapsed().saturating_sub(Duration::from_micros(sent as u64)));
         Ok((start + TIME_DIGITS, 1))
+    }
+}
+
+/// Publishes what `message` returns, which is a channel and a payload.
+struct Poster<F> {
+    token: String,
+    message: F,
+}
+
+impl<F: FnMut() -> (String, String)> Client for Poster<F> {
+    fn request(&mut self, out: &mut Vec<u8>) {
+        let (channel, payload) = (self.message)();
+        shipped::post(&self.token, &channel, &payload, out);
+    }
+
+    fn parse(&mut self, input: &[u8], _: &mut Vec<u8>) -> io::Result<(usize, u64)> {
+        shipped::parse_response(input)
     }
 }
 
@@ -115,10 +135,11 @@ fn measure_wrs(setup: &Setup, namespace: &'static str, stopwatch: &Stopwatch) ->
     let app = App::start(setup, &scratch, &[])?;
     retry(|| app.manage("POST", &format!("/channels/{namespace}:0/messages"), "first"))?;
     let publisher = |index| {
-        let poster = Poster { token: API_TOKEN.to_owned(), message: stopwatch.messages(namespace, index) };
+        let poster = Poster { token: jwt("backend", Value::Null), message: stopwatch.messages(namespace, index) };
         Ok(Connection::new(driver::connect(app.address())?, poster))
     };
-    let subscriber = |index| app.user(index, Some(&format!("{namespace}:{}", index % CHANNELS)), stopwatch.clone());
+    let subscriber =
+        |index| app::user(app.address(), index, Some(&format!("{namespace}:{}", index % CHANNELS)), stopwatch.clone());
     Clients::connect(publisher, subscriber)?.measure(&app.server, stopwatch, setup.duration)
 }
 
@@ -154,12 +175,14 @@ pub fn run(setup: &Setup) -> io::Result<()> {
             });
         }
     }
-    writeln!(io::stdout(), "\n| Cell | p50 µs | p99 µs | Thousands of publishes per CPU-second |\n|---|--:|--:|--:|")?;
-    rows.iter().try_for_each(|(name, _, samples)| {
+    let head = "| Cell | Clients | p50 µs | p99 µs | Thousands of publishes per CPU-second |";
+    writeln!(io::stdout(), "\n{head}\n|---|---|--:|--:|--:|")?;
+    rows.iter().try_for_each(|(name, namespace, samples)| {
+        let label = if namespace.is_some() { POST_LABEL } else { "`PUB` with `+OK`" };
         let column = |index| {
             let values: Vec<f64> = samples.iter().filter_map(|sample| sample.get(index).copied()).collect();
             summary(&values, |value| format!("{value:.0}")).unwrap_or_default()
         };
-        writeln!(io::stdout(), "| {name} | {} |", [0, 1, 2].map(column).join(" | "))
+        writeln!(io::stdout(), "| {name} | {PUBLISHERS} × {label} | {} |", [0, 1, 2].map(column).join(" | "))
     })
 }

@@ -2,19 +2,20 @@
 
 use std::io::{self, Write};
 use std::net::SocketAddr;
-use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use wrs_benches::load::cluster::Cluster;
 use wrs_benches::load::service::call;
-use wrs_benches::load::tokens::API_TOKEN as TOKEN;
+use wrs_benches::load::shipped::POST_LABEL;
+use wrs_benches::load::tokens::{API_TOKEN as TOKEN, AUTH, jwt};
 use wrs_benches::report::{summary, two_decimals};
 
+use crate::app::publishers;
 use crate::driver::{self, Limits};
 use crate::setup::{Setup, cyclic, retry};
-use crate::wrs::{environment, publisher, request};
+use crate::wrs::{environment, request};
 
 /// Each cell's name, and whether its rooms and its feed are durable.
 pub const CELLS: [(&str, bool, bool); 3] =
@@ -63,22 +64,17 @@ fn longest_lag(address: SocketAddr, is_done: &AtomicBool) -> io::Result<f64> {
 /// `feed` says whether the feed is durable, if there is one.
 fn measure(setup: &Setup, are_rooms_durable: bool, feed: Option<bool>) -> io::Result<Sample> {
     let scratch = setup.scratch()?;
-    let namespaces = json!({"room": {"pattern": "pub-sub", "history": true, "durable": are_rooms_durable}}).to_string();
-    let own = [
-        ("WRS_AUTH", "true"),
-        ("WRS_AUTH_TOKEN", TOKEN),
-        ("WRS_AUTH_RESOURCES", "manage"),
-        ("WRS_NAMESPACES", &namespaces),
-    ];
-    let own = own.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let allow = json!([{"channels": "room:*", "may": ["send"]}]);
+    let room = json!({"pattern": "pub-sub", "history": true, "durable": are_rooms_durable, "allow": allow});
+    let namespaces = json!({"room": room}).to_string();
+    let own = [&AUTH[..], &[("WRS_NAMESPACES", &namespaces)]].concat();
+    let own: Vec<_> = own.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
     let cluster = Cluster::start(&setup.wrs, setup.server_core, 1, true, |node| {
-        [environment(setup, &scratch, node), own.to_vec()].concat()
+        [environment(setup, &scratch, node), own.clone()].concat()
     })?;
     let address = cyclic(&cluster.nodes, 0)?.address;
-    let paths: Rc<[String]> = (0..ROOMS).map(|room| format!("/channels/room:{room}/messages?auth={TOKEN}")).collect();
     retry(|| manage(address, "POST", "/channels/room:0/messages", "first"))?;
-    let mut publishers =
-        (0..PUBLISHERS).map(|index| publisher(address, paths.clone(), index, 1)).collect::<io::Result<Vec<_>>>()?;
+    let mut publishers = publishers(address, &jwt("backend", Value::Null), PUBLISHERS, "room", ROOMS)?;
     let mut run = |rate, duration| driver::publish(&mut publishers, 1, rate, Limits { duration, messages: u64::MAX });
     // First use creates the rooms.
     while metric(address, "wrs_channels ")? < 0.999 * ROOMS as f64 {
@@ -121,8 +117,9 @@ fn measure(setup: &Setup, are_rooms_durable: bool, feed: Option<bool>) -> io::Re
 pub fn run(setup: &Setup) -> io::Result<()> {
     let mut cells = CELLS.into_iter().filter(|(name, ..)| setup.wants(name)).peekable();
     if cells.peek().is_some() {
-        let head = "| Cell | Thousands per second without a feed | With a feed | Ratio | Longest lag ms | Lost |";
-        writeln!(io::stdout(), "{head}\n|---|--:|--:|--:|--:|--:|")?;
+        let head =
+            "| Cell | Clients | Thousands per second without a feed | With a feed | Ratio | Longest lag ms | Lost |";
+        writeln!(io::stdout(), "{head}\n|---|---|--:|--:|--:|--:|--:|")?;
     }
     for (name, are_rooms_durable, is_feed_durable) in cells {
         let round = |_| {
@@ -140,7 +137,7 @@ pub fn run(setup: &Setup) -> io::Result<()> {
             column(|(_, with)| with.lag_ms, whole),
             column(|(_, with)| with.lost, whole),
         ];
-        writeln!(io::stdout(), "| {name} | {} |", columns.join(" | "))?;
+        writeln!(io::stdout(), "| {name} | {PUBLISHERS} × {POST_LABEL} | {} |", columns.join(" | "))?;
     }
     Ok(())
 }

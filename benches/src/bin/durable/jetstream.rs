@@ -7,7 +7,7 @@ use std::time::Duration;
 use wrs_benches::load::server::Server;
 
 use crate::driver::{self, Client, Connection, Messages, line, number, unexpected};
-use crate::setup::{Layout, Scratch, Setup, System, cyclic, retry};
+use crate::setup::{Format, Layout, Scratch, Setup, System, cyclic, retry};
 
 pub struct JetStream {
     servers: Vec<Server>,
@@ -17,10 +17,16 @@ fn publish(subject: &str, reply: &str, payload: &str, out: &mut Vec<u8>) {
     let _ = write!(out, "PUB {subject} {reply} {}\r\n{payload}\r\n", payload.len());
 }
 
+/// Publishes with the header by which JetStream drops duplicates.
+fn publish_with_key(subject: &str, reply: &str, key: &str, payload: &str, out: &mut Vec<u8>) {
+    let head = format!("NATS/1.0\r\nNats-Msg-Id: {key}\r\n\r\n");
+    let _ = write!(out, "HPUB {subject} {reply} {} {}\r\n{head}{payload}\r\n", head.len(), head.len() + payload.len());
+}
+
 /// Connects and subscribes to `inbox`.
 fn connect(address: SocketAddr, inbox: &str) -> io::Result<TcpStream> {
     let mut stream = driver::connect(address)?;
-    stream.write_all(format!("CONNECT {{\"verbose\":false}}\r\nSUB {inbox} 1\r\n").as_bytes())?;
+    stream.write_all(format!("CONNECT {{\"verbose\":false,\"headers\":true}}\r\nSUB {inbox} 1\r\n").as_bytes())?;
     Ok(stream)
 }
 
@@ -85,8 +91,8 @@ impl System for JetStream {
         &self.servers
     }
 
-    fn publisher(&self, index: usize, batch: usize) -> io::Result<Connection> {
-        self.client(format!("p{index}"), index, batch, Role::Publisher(Box::new(Messages::new(index))))
+    fn publisher(&self, index: usize, format: Format) -> io::Result<Connection> {
+        self.client(format!("p{index}"), index, format.batch(), Role::Publisher(Box::new(Messages::new(index)), format))
     }
 
     fn worker(&self, index: usize, batch: usize) -> io::Result<Connection> {
@@ -95,7 +101,7 @@ impl System for JetStream {
 }
 
 enum Role {
-    Publisher(Box<Messages>),
+    Publisher(Box<Messages>, Format),
     Worker { received: usize },
 }
 
@@ -108,8 +114,13 @@ struct NatsClient {
 impl Client for NatsClient {
     fn request(&mut self, out: &mut Vec<u8>) {
         match &mut self.role {
-            Role::Publisher(messages) => {
-                (0..self.batch).for_each(|_| publish("s", &self.inbox, messages.payload(), out))
+            Role::Publisher(messages, format) => {
+                for _ in 0..self.batch {
+                    match format.new_key() {
+                        Some(key) => publish_with_key("s", &self.inbox, &key, messages.payload(), out),
+                        None => publish("s", &self.inbox, messages.payload(), out),
+                    }
+                }
             }
             Role::Worker { .. } => {
                 publish("$JS.API.CONSUMER.MSG.NEXT.s.workers", &self.inbox, &self.batch.to_string(), out)
@@ -129,7 +140,7 @@ impl Client for NatsClient {
         let end = start + words.next_back().and_then(number).ok_or_else(|| unexpected(input))? + 2;
         let Some(payload) = input.get(start..end) else { return Ok((0, 0)) };
         match (&mut self.role, words.nth(2).filter(|reply| !reply.is_empty())) {
-            (Role::Publisher(_), _) if payload.starts_with(br#"{"stream""#) => Ok((end, 1)),
+            (Role::Publisher(..), _) if payload.starts_with(br#"{"stream""#) => Ok((end, 1)),
             (Role::Worker { .. }, None) if payload == b"\r\n" => Ok((end, 1)),
             (Role::Worker { received }, Some(ack)) => {
                 publish(&String::from_utf8_lossy(ack), &self.inbox, "", out);

@@ -5,6 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use wrs_benches::load::cluster::has_voters;
 use wrs_benches::load::conn;
 use wrs_benches::load::server::Server;
 
@@ -56,7 +57,7 @@ fn is_open(mut subscriber: &TcpStream) -> bool {
 fn rebuild(survivors: &[Server], address: SocketAddr, paths: &Rc<[String]>) -> io::Result<()> {
     let (start, mut longest, mut publishers) = (Instant::now(), Duration::ZERO, publishers(survivors, paths, 64, 1)?);
     let (limits, mut confirmed) = (Limits { duration: Duration::from_secs(1), messages: u64::MAX }, 0);
-    while confirmed == 0 || !wrs::has_voters(address, survivors.len() + 1)? {
+    while confirmed == 0 || !has_voters(address, survivors.len() + 1)? {
         if start.elapsed() > REBUILD_TIMEOUT {
             return Err(io::Error::other("the rebuild did not end"));
         }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use wrs_benches::arguments::Arguments;
 use wrs_benches::load::server::Server;
+use wrs_benches::load::shipped;
 
 use crate::driver::Connection;
 
@@ -92,15 +93,41 @@ impl Drop for Scratch {
 /// Running servers with empty streams, or with one empty queue.
 pub trait System {
     fn servers(&self) -> &[Server];
-    /// A client that publishes `batch` messages at a time. Clients are spread over the nodes by their `index`.
-    fn publisher(&self, index: usize, batch: usize) -> io::Result<Connection>;
+    /// A client that publishes in this format, or the system's equivalent. Clients are spread over the nodes by their `index`.
+    fn publisher(&self, index: usize, format: Format) -> io::Result<Connection>;
     /// A client that holds up to `batch` tasks and acknowledges each.
     fn worker(&self, _index: usize, _batch: usize) -> io::Result<Connection> {
         Err(io::Error::other("this system has no queue"))
     }
-    /// The publisher and the subscriber of a channel of their own.
+    /// The publisher, in [`Format::Package`], and the subscriber of a channel of their own.
     fn stream(&self, _index: usize) -> io::Result<[Connection; 2]> {
         Err(io::Error::other("this system has no subscribers"))
+    }
+}
+
+/// What one request of a publisher is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Format {
+    /// A publish of `wrs.js`.
+    Js,
+    /// A publish of the Node or Python package.
+    Package,
+    /// So many messages without keys.
+    Plain { batch: usize },
+}
+
+impl Format {
+    pub fn batch(self) -> usize {
+        if let Format::Plain { batch } = self { batch } else { 1 }
+    }
+
+    /// Makes the idempotency key of a message, if the format has one.
+    pub fn new_key(self) -> Option<String> {
+        match self {
+            Format::Js => Some(shipped::js_key()),
+            Format::Package => Some(shipped::uuid_key()),
+            Format::Plain { .. } => None,
+        }
     }
 }
 

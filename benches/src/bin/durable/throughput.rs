@@ -3,12 +3,13 @@
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
-use crate::app::App;
+use wrs_benches::load::shipped::{IN_FLIGHT_MAX, JS_LABEL, POST_LABEL};
+
 use crate::driver::{self, Limits, Outcome};
 use crate::jetstream::JetStream;
-use crate::setup::{Layout, Setup, System};
+use crate::relay::Relay;
+use crate::setup::{Format, Layout, Setup, System};
 use crate::valkey::Valkey;
-use crate::wrs::Wrs;
 
 const WARM_UP: Duration = Duration::from_millis(300);
 /// A queue is filled by this many publishers, in batches, until it has `TASKS_MAX` or the time of a run is up.
@@ -18,14 +19,46 @@ const TASKS_MAX: u64 = 600_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Work {
-    /// One message in flight per client.
-    Publish,
-    /// So many separate publishes in one write.
-    Pipeline(usize),
+    /// Each client has one publish of the packages in flight.
+    Post,
+    /// The same without a key, to the route of the channel.
+    PlainPost,
+    /// Each `wrs.js` client keeps so many messages in flight.
+    Js(usize),
     /// Each client has a channel with one subscriber.
     Streams,
     /// So many tasks at a time.
     Consume(usize),
+}
+
+impl Work {
+    fn format(self) -> Format {
+        match self {
+            Work::Post | Work::Streams => Format::Package,
+            Work::PlainPost => Format::Plain { batch: 1 },
+            Work::Js(_) => Format::Js,
+            Work::Consume(_) => Format::Plain { batch: FILL_BATCH },
+        }
+    }
+
+    /// What each client sends to a system.
+    fn label(self, kind: Kind<'_>) -> String {
+        let message = match (kind, self) {
+            (Kind::Wrs, Work::Post | Work::Streams) => POST_LABEL,
+            (Kind::Wrs, Work::PlainPost) => "`POST /channels/ID/messages` with a JWT and 200 B of JSON",
+            (Kind::Wrs, Work::Js(_)) => JS_LABEL,
+            (Kind::Wrs, Work::Consume(_)) => "confirmed `ack` on a WebSocket with a JWT",
+            (Kind::Valkey { .. }, Work::Post | Work::Js(_)) => "`SET NX EX` and `XADD`",
+            (Kind::Valkey { .. }, Work::Streams) => "`SET NX EX`, `XADD` and `PUBLISH`",
+            (Kind::Valkey { .. }, Work::PlainPost) => "`XADD`",
+            (Kind::Valkey { .. }, Work::Consume(_)) => "`XREADGROUP` and `XACK`",
+            (Kind::JetStream { .. }, Work::Post | Work::Streams | Work::Js(_)) => "`HPUB` with `Nats-Msg-Id`",
+            (Kind::JetStream { .. }, Work::PlainPost) => "`PUB`",
+            (Kind::JetStream { .. }, Work::Consume(_)) => "pull and confirmed ack",
+        };
+        let in_flight = if let Work::Js(count) | Work::Consume(count) = self { count } else { 1 };
+        format!("{message}, {in_flight} in flight")
+    }
 }
 
 pub struct Cell {
@@ -37,13 +70,16 @@ pub struct Cell {
 
 const ONE: Layout = Layout { nodes: 1, channels: 1, is_queue: false };
 const QUEUE: Layout = Layout { is_queue: true, ..ONE };
-pub const CELLS: [Cell; 8] = [
-    Cell { name: "publish-single", layout: ONE, clients: 1, work: Work::Publish },
-    Cell { name: "publish-concurrent", layout: ONE, clients: 64, work: Work::Publish },
-    Cell { name: "publish-pipelined", layout: ONE, clients: 64, work: Work::Pipeline(16) },
-    Cell { name: "publish-channels", layout: Layout { channels: 10_000, ..ONE }, clients: 64, work: Work::Publish },
+pub const CELLS: [Cell; 11] = [
+    Cell { name: "publish-js-single", layout: ONE, clients: 1, work: Work::Js(IN_FLIGHT_MAX) },
+    Cell { name: "publish-js-concurrent", layout: ONE, clients: 64, work: Work::Js(IN_FLIGHT_MAX) },
+    Cell { name: "publish-single", layout: ONE, clients: 1, work: Work::Post },
+    Cell { name: "publish-concurrent", layout: ONE, clients: 64, work: Work::Post },
+    Cell { name: "publish-pipelined", layout: ONE, clients: 64, work: Work::Js(16) },
+    Cell { name: "publish-plain", layout: ONE, clients: 64, work: Work::PlainPost },
+    Cell { name: "publish-channels", layout: Layout { channels: 10_000, ..ONE }, clients: 64, work: Work::Post },
     Cell { name: "publish-streams", layout: Layout { channels: 200, ..ONE }, clients: 200, work: Work::Streams },
-    Cell { name: "publish-replicated", layout: Layout { nodes: 3, ..ONE }, clients: 64, work: Work::Publish },
+    Cell { name: "publish-replicated", layout: Layout { nodes: 3, ..ONE }, clients: 64, work: Work::Post },
     Cell { name: "consume-single", layout: QUEUE, clients: 16, work: Work::Consume(1) },
     Cell { name: "consume-batch", layout: QUEUE, clients: 8, work: Work::Consume(100) },
 ];
@@ -88,7 +124,6 @@ fn with_cpu(system: &dyn System, work: impl FnOnce() -> io::Result<Outcome>) -> 
 }
 
 fn publish(system: &dyn System, cell: &Cell, duration: Duration) -> io::Result<Sample> {
-    let batch = if let Work::Pipeline(batch) = cell.work { batch } else { 1 };
     let (mut publishers, mut subscribers) = (Vec::new(), Vec::new());
     for index in 0..cell.clients {
         if cell.work == Work::Streams {
@@ -96,22 +131,26 @@ fn publish(system: &dyn System, cell: &Cell, duration: Duration) -> io::Result<S
             publishers.push(publisher);
             subscribers.push(subscriber);
         } else {
-            publishers.push(system.publisher(index, batch)?);
+            publishers.push(system.publisher(index, cell.work.format())?);
         }
     }
     let copies = u64::from(cell.work == Work::Streams);
-    let mut run = |rate, duration| {
-        let limits = Limits { duration, messages: u64::MAX };
-        driver::publish_to(&mut publishers, batch as u64, rate, limits, &mut subscribers, copies)
+    let mut run = |rate, duration| match cell.work {
+        Work::Js(window) => driver::publish_ahead(&mut publishers, window, rate, duration),
+        _ => {
+            let limits = Limits { duration, messages: u64::MAX };
+            driver::publish_to(&mut publishers, 1, rate, limits, &mut subscribers, copies)
+        }
     };
     run(None, WARM_UP)?;
     let sample = with_cpu(system, || run(None, duration))?;
-    let latency = run(Some(sample.rate / 2.0 / batch as f64), duration)?.latency;
+    let latency = run(Some(sample.rate / 2.0), duration)?.latency;
     Ok(Sample { latency: Some([0.5, 0.99, 1.0].map(|share| latency.percentile(share).as_secs_f64() * 1e3)), ..sample })
 }
 
 fn consume(system: &dyn System, cell: &Cell, batch: usize, duration: Duration) -> io::Result<Sample> {
-    let mut fillers = (0..FILLERS).map(|index| system.publisher(index, FILL_BATCH)).collect::<io::Result<Vec<_>>>()?;
+    let mut fillers =
+        (0..FILLERS).map(|index| system.publisher(index, cell.work.format())).collect::<io::Result<Vec<_>>>()?;
     let filled = driver::publish(&mut fillers, FILL_BATCH as u64, None, Limits { duration, messages: TASKS_MAX })?;
     with_cpu(system, || {
         // wrs leases tasks as soon as a worker connects.
@@ -124,10 +163,7 @@ fn consume(system: &dyn System, cell: &Cell, batch: usize, duration: Duration) -
 fn measure(setup: &Setup, cell: &Cell, kind: Kind<'_>) -> io::Result<Sample> {
     let scratch = setup.scratch()?;
     let system: Box<dyn System> = match kind {
-        Kind::Wrs if matches!(cell.work, Work::Pipeline(_) | Work::Streams) => {
-            Box::new(App::with_logs(setup, &scratch, cell.layout)?)
-        }
-        Kind::Wrs => Box::new(Wrs::start(setup, &scratch, cell.layout)?),
+        Kind::Wrs => Box::new(Relay::start(setup, &scratch, cell.layout)?),
         Kind::Valkey { program } => Box::new(Valkey::start(program, setup, &scratch, cell.layout)?),
         Kind::JetStream { program, is_synced } => {
             Box::new(JetStream::start(program, is_synced, setup, &scratch, cell.layout)?)
@@ -160,18 +196,26 @@ fn run_cell(setup: &Setup, cell: &Cell) -> io::Result<()> {
             samples.push(sample.map_err(|error| io::Error::other(format!("{}, {name}: {error}", cell.name)))?);
         }
     }
-    for (name, _, samples) in &rows {
+    for (name, kind, samples) in &rows {
         let wrs = rows.iter().take(1).flat_map(|(_, _, samples)| samples);
         let latency = |index| summary(samples.iter().filter_map(|sample| sample.latency?.get(index).copied()), 1);
         let columns = [
             summary(samples.iter().map(|sample| sample.rate / 1e3), 2),
-            summary(wrs.zip(samples).map(|(wrs, sample)| wrs.rate / sample.rate), 2),
+            summary(wrs.clone().zip(samples).map(|(wrs, sample)| wrs.rate / sample.rate), 2),
             summary(samples.iter().map(|sample| sample.cpu_micros), 1),
+            summary(wrs.zip(samples).map(|(wrs, sample)| sample.cpu_micros / wrs.cpu_micros), 2),
             latency(0),
             latency(1),
             latency(2),
         ];
-        writeln!(io::stdout(), "| {} | {name} | {} |", cell.name, columns.join(" | "))?;
+        writeln!(
+            io::stdout(),
+            "| {} | {name} | {} × {} | {} |",
+            cell.name,
+            cell.clients,
+            cell.work.label(*kind),
+            columns.join(" | ")
+        )?;
     }
     Ok(())
 }
@@ -179,8 +223,9 @@ fn run_cell(setup: &Setup, cell: &Cell) -> io::Result<()> {
 pub fn run(setup: &Setup) -> io::Result<()> {
     let mut cells = CELLS.iter().filter(|cell| setup.wants(cell.name)).peekable();
     if cells.peek().is_some() {
-        let head = "| Cell | System | Thousands per second | wrs ÷ system | CPU µs per message | p50 ms | p99 ms | Longest ms |";
-        writeln!(io::stdout(), "{head}\n|---|---|--:|--:|--:|--:|--:|--:|")?;
+        let head = "| Cell | System | Clients | Thousands per second | wrs ÷ system | CPU µs per message | \
+                    wrs ÷ system per CPU-second | p50 ms | p99 ms | Longest ms |";
+        writeln!(io::stdout(), "{head}\n|---|---|---|--:|--:|--:|--:|--:|--:|--:|")?;
     }
     cells.try_for_each(|cell| run_cell(setup, cell))
 }

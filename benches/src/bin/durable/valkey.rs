@@ -6,7 +6,7 @@ use wrs_benches::load::resp::{command, value_end};
 use wrs_benches::load::server::Server;
 
 use crate::driver::{self, Client, Connection, Messages, unexpected};
-use crate::setup::{Layout, Scratch, Setup, System};
+use crate::setup::{Format, Layout, Scratch, Setup, System};
 
 pub struct Valkey {
     server: Server,
@@ -35,8 +35,8 @@ impl System for Valkey {
         std::slice::from_ref(&self.server)
     }
 
-    fn publisher(&self, index: usize, batch: usize) -> io::Result<Connection> {
-        let publisher = Publisher { channels: self.channels, batch, messages: Messages::new(index) };
+    fn publisher(&self, index: usize, format: Format) -> io::Result<Connection> {
+        let publisher = Publisher { channels: self.channels, format, messages: Messages::new(index) };
         Ok(Connection::new(driver::connect(self.server.address)?, publisher))
     }
 
@@ -57,6 +57,13 @@ impl System for Valkey {
     }
 }
 
+/// Appends the command that stands for the check of an idempotency key, if the format has one.
+fn claim_key(format: Format, out: &mut Vec<u8>) {
+    if let Some(key) = format.new_key() {
+        command(&[b"SET", key.as_bytes(), b"1", b"NX", b"EX", b"300"], out);
+    }
+}
+
 /// Stores a message and notifies its subscriber in one write.
 struct StreamWriter {
     key: String,
@@ -66,6 +73,7 @@ struct StreamWriter {
 impl Client for StreamWriter {
     fn request(&mut self, out: &mut Vec<u8>) {
         let (key, payload) = (self.key.as_bytes(), self.messages.payload().as_bytes());
+        claim_key(Format::Package, out);
         command(&[b"XADD", key, b"*", b"d", payload], out);
         command(&[b"PUBLISH", key, payload], out);
     }
@@ -73,7 +81,7 @@ impl Client for StreamWriter {
     fn parse(&mut self, input: &[u8], _: &mut Vec<u8>) -> io::Result<(usize, u64)> {
         match (value_end(input, 0, &mut Vec::new()), input) {
             (None, _) => Ok((0, 0)),
-            (Some(end), [b'$', ..]) => Ok((end, 0)),
+            (Some(end), [b'+', ..] | [b'$', b'0'..=b'9', ..]) => Ok((end, 0)),
             (Some(end), [b':', b'1', ..]) => Ok((end, 1)),
             _ => Err(unexpected(input)),
         }
@@ -82,13 +90,14 @@ impl Client for StreamWriter {
 
 struct Publisher {
     channels: usize,
-    batch: usize,
+    format: Format,
     messages: Messages,
 }
 
 impl Client for Publisher {
     fn request(&mut self, out: &mut Vec<u8>) {
-        for _ in 0..self.batch {
+        for _ in 0..self.format.batch() {
+            claim_key(self.format, out);
             let key = format!("s{}", self.messages.channel(self.channels));
             command(&[b"XADD", key.as_bytes(), b"*", b"d", self.messages.payload().as_bytes()], out);
         }
@@ -96,7 +105,9 @@ impl Client for Publisher {
 
     fn parse(&mut self, input: &[u8], _: &mut Vec<u8>) -> io::Result<(usize, u64)> {
         match value_end(input, 0, &mut Vec::new()) {
-            Some(end) if input.starts_with(b"$") => Ok((end, 1)),
+            Some(end) if input.starts_with(b"+OK") => Ok((end, 0)),
+            // A key that exists already is reported as `$-1`.
+            Some(end) if input.starts_with(b"$") && !input.starts_with(b"$-") => Ok((end, 1)),
             Some(_) => Err(unexpected(input)),
             None => Ok((0, 0)),
         }

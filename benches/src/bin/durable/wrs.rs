@@ -1,23 +1,20 @@
-//! wrs: publishers use HTTP, and workers use a WebSocket.
+//! Clients of wrs: management requests, publishers of plain batches over HTTP, and workers on a WebSocket.
 
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::rc::Rc;
 
 use serde_json::Value;
-use wrs_benches::load::cluster::Cluster;
-use wrs_benches::load::server::Server;
+use wrs_benches::load::cluster::{Cluster, has_voters};
 use wrs_benches::load::service::{Room, call};
 use wrs_benches::load::wire::Wire;
-use wrs_benches::load::{conn, frame, http};
+use wrs_benches::load::{frame, http};
 
 use crate::driver::{self, Client, Connection, MESSAGE_SIZE, Messages, unexpected};
-use crate::setup::{Layout, Scratch, Setup, System, cyclic, retry};
+use crate::setup::{Scratch, Setup, retry};
 
 pub const HISTORY: &str = r#"{"pattern":"pub-sub","durable":true}"#;
 pub const QUEUE: &str = r#"{"pattern":"work-queue","queue":{"size":2000000,"bytes":"1GiB"}}"#;
-/// Channels are created concurrently, so that they share syncs.
-const CREATORS: usize = 50;
 
 #[derive(Clone)]
 pub struct Channel {
@@ -56,14 +53,6 @@ pub fn start_cluster(setup: &Setup, scratch: &Scratch, nodes: usize) -> io::Resu
     Cluster::start(&setup.wrs, setup.server_core, nodes, true, |node| environment(setup, scratch, node))
 }
 
-/// Whether this node has an open replica, and the storage has `count` voters.
-pub fn has_voters(address: SocketAddr, count: usize) -> io::Result<bool> {
-    let cluster = request(address, "GET", "/cluster", "")?;
-    let replicas = cluster.pointer("/data/storage/replicas").and_then(Value::as_array);
-    let voters = replicas.into_iter().flatten().filter(|replica| replica.get("voter") == Some(&Value::Bool(true)));
-    Ok(voters.count() == count && cluster.pointer("/data/storage/state").is_some_and(|state| state == "ready"))
-}
-
 pub fn wait_for_voters(address: SocketAddr, count: usize) -> io::Result<()> {
     retry(|| has_voters(address, count)?.then_some(()).ok_or_else(|| io::Error::other("the storage is not ready")))
 }
@@ -71,52 +60,6 @@ pub fn wait_for_voters(address: SocketAddr, count: usize) -> io::Result<()> {
 /// A client that posts to random ones of `paths`.
 pub fn publisher(address: SocketAddr, paths: Rc<[String]>, index: usize, batch: usize) -> io::Result<Connection> {
     Ok(Connection::new(driver::connect(address)?, Publisher { paths, batch, messages: Messages::new(index) }))
-}
-
-pub struct Wrs {
-    cluster: Cluster,
-    channels: Vec<Channel>,
-    paths: Rc<[String]>,
-}
-
-impl Wrs {
-    pub fn start(setup: &Setup, scratch: &Scratch, layout: Layout) -> io::Result<Wrs> {
-        let cluster = start_cluster(setup, scratch, layout.nodes)?;
-        let address = cyclic(&cluster.nodes, 0)?.address;
-        let create = |first| -> io::Result<Vec<Channel>> {
-            let settings = if layout.is_queue { QUEUE } else { HISTORY };
-            (first..layout.channels).step_by(CREATORS).map(|_| Channel::create(address, settings)).collect()
-        };
-        let channels: io::Result<Vec<_>> = std::thread::scope(|scope| {
-            let creators: Vec<_> = (0..CREATORS).map(|first| scope.spawn(move || create(first))).collect();
-            creators
-                .into_iter()
-                .map(|creator| creator.join().map_err(|_| io::Error::other("a thread panicked"))?)
-                .collect()
-        });
-        let channels = channels?.concat();
-        cluster.nodes.iter().try_for_each(|node| wait_for_voters(node.address, layout.nodes))?;
-        let paths = channels.iter().map(|channel| channel.path("/messages", "")).collect();
-        Ok(Wrs { cluster, channels, paths })
-    }
-}
-
-impl System for Wrs {
-    fn servers(&self) -> &[Server] {
-        &self.cluster.nodes
-    }
-
-    fn publisher(&self, index: usize, batch: usize) -> io::Result<Connection> {
-        publisher(cyclic(self.servers(), index)?.address, self.paths.clone(), index, batch)
-    }
-
-    fn worker(&self, index: usize, batch: usize) -> io::Result<Connection> {
-        let address = cyclic(self.servers(), index)?.address;
-        let room = cyclic(&self.channels, 0)?.room(address, &format!("&prefetch={batch}&confirm=true"));
-        let mut stream = driver::connect(address)?;
-        let input = conn::upgrade(&mut stream, &room)?;
-        Ok(Connection::new(stream, Worker).with_input(input))
-    }
 }
 
 struct Publisher {
@@ -142,7 +85,8 @@ impl Client for Publisher {
     }
 }
 
-struct Worker;
+/// Acknowledges each task as it arrives.
+pub struct Worker;
 
 impl Client for Worker {
     fn request(&mut self, _: &mut Vec<u8>) {}

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::Value;
 use socket2::{Domain, Socket, Type};
+use wrs_benches::load::wire::{Stream, Wire};
 
 /// How long a client waits for the server before the load fails.
 const TIMEOUT: Duration = Duration::from_secs(40);
@@ -51,26 +52,33 @@ impl Channel {
 }
 
 /// A blocking connection.
-pub struct Client(BufReader<TcpStream>);
+pub struct Client(BufReader<Stream>);
 
 impl Client {
     pub fn connect(address: SocketAddr) -> io::Result<Self> {
-        let stream = TcpStream::connect(address)?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
-        stream.set_write_timeout(Some(TIMEOUT))?;
+        Client::connect_over(address, Wire::Plain)
+    }
+
+    pub fn connect_over(address: SocketAddr, wire: Wire) -> io::Result<Self> {
+        let stream = Stream::connect(address, wire)?;
+        stream.socket().set_read_timeout(Some(TIMEOUT))?;
+        stream.socket().set_write_timeout(Some(TIMEOUT))?;
         Ok(Client(BufReader::new(stream)))
     }
 
     /// Continues on a stream that has sent its WebSocket handshake.
     pub fn upgraded(stream: TcpStream) -> io::Result<Self> {
-        let mut client = Client(BufReader::new(stream));
+        let mut client = Client(BufReader::new(Stream::Plain(stream)));
         client.response()?;
         Ok(client)
     }
 
     pub fn websocket(address: SocketAddr, path: &str) -> io::Result<Self> {
-        let mut client = Client::connect(address)?;
+        Client::websocket_over(address, Wire::Plain, path)
+    }
+
+    pub fn websocket_over(address: SocketAddr, wire: Wire, path: &str) -> io::Result<Self> {
+        let mut client = Client::connect_over(address, wire)?;
         client.write(&upgrade(path))?;
         client.response()?;
         Ok(client)
@@ -165,7 +173,10 @@ impl Client {
     }
 
     pub fn into_stream(self) -> TcpStream {
-        self.0.into_inner()
+        match self.0.into_inner() {
+            Stream::Plain(socket) => socket,
+            Stream::Secure(stream) => stream.sock,
+        }
     }
 }
 

@@ -49,6 +49,9 @@ const SINGLE: &[(&str, Load)] = &[
     ("wildcard-reset", crate::wildcard_storms::reset),
     ("wildcard-expiry", crate::wildcard_storms::expiry),
     ("wildcard-burst", crate::wildcard_storms::burst),
+    ("engine-restart", crate::engine::restart),
+    ("slow-link", crate::slow_link::saturate),
+    ("es256-tls", crate::tls::reconnect_es256),
 ];
 
 /// Returns every load with its name.
@@ -86,11 +89,16 @@ impl Setup {
         (full_size * self.percent / 100).max(1)
     }
 
-    /// Starts a cluster and returns its nodes. Pings are off, because the clients of the loads do not answer them.
-    pub fn start(&self, nodes: usize, settings: &[(&str, &str)]) -> io::Result<Vec<Server>> {
+    /// The variables of a node. Pings are off, because the clients of the loads do not answer them.
+    pub fn environment(&self, settings: &[(&str, &str)]) -> Vec<(String, String)> {
         let shards = self.shards.to_string();
         let all = [&[("WRS_SHARDS", &shards[..]), ("WRS_PING_INTERVAL", "0")], settings].concat();
-        let environment = |_| all.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        all.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+    }
+
+    /// Starts a cluster and returns its nodes.
+    pub fn start(&self, nodes: usize, settings: &[(&str, &str)]) -> io::Result<Vec<Server>> {
+        let environment = |_| self.environment(settings);
         Ok(std::mem::take(&mut Cluster::start(&self.command, None, nodes, true, environment)?.nodes))
     }
 

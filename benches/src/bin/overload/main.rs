@@ -6,7 +6,8 @@
 //! ```
 //!
 //! A name selects every load that starts with it, such as `join` for `join-connect`, `join-grpc` and the other transports. `--percent`
-//! reduces the loads that support it, so that you can try them on a debug build.
+//! reduces the loads that support it, so that you can try them on a debug build. `wildcard-fanout` needs `nats-server` in `PATH`,
+//! `engine-restart` needs `redis-server`, and `es256-tls` needs `openssl`.
 //!
 //! Each load gets new server processes with default limits. The exit code is 1 if a load fails or takes 512 MiB or more. Stalls
 //! are only reported, because they also depend on what else the machine does. Linux only.
@@ -15,6 +16,8 @@
 mod app;
 #[cfg(target_os = "linux")]
 mod client;
+#[cfg(target_os = "linux")]
+mod engine;
 #[cfg(target_os = "linux")]
 mod loads;
 #[cfg(target_os = "linux")]
@@ -26,9 +29,15 @@ mod probe;
 #[cfg(target_os = "linux")]
 mod pusher;
 #[cfg(target_os = "linux")]
+mod slow_link;
+#[cfg(target_os = "linux")]
 mod states;
 #[cfg(target_os = "linux")]
 mod storms;
+#[cfg(target_os = "linux")]
+mod throttle;
+#[cfg(target_os = "linux")]
+mod tls;
 #[cfg(target_os = "linux")]
 mod transport;
 #[cfg(target_os = "linux")]

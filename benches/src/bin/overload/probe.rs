@@ -6,6 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use wrs_benches::load::server::Server;
+use wrs_benches::load::wire::Wire;
 
 use crate::client::{Channel, Client, frame};
 
@@ -35,11 +36,22 @@ pub fn measure_with_token<T>(
     api_token: &str,
     load: impl FnOnce() -> io::Result<T>,
 ) -> io::Result<(Measurement, T)> {
+    measure_over(server, Wire::Plain, shards, api_token, load)
+}
+
+/// Like [`measure_with_token`], on a server that may require TLS.
+pub fn measure_over<T>(
+    server: &Server,
+    wire: Wire,
+    shards: usize,
+    api_token: &str,
+    load: impl FnOnce() -> io::Result<T>,
+) -> io::Result<(Measurement, T)> {
     let target = format!("/channels?auth={api_token}");
-    let created = Client::connect(server.address)?.call("POST", &target, br#"{"pattern":"echo"}"#)?;
+    let created = Client::connect_over(server.address, wire)?.call("POST", &target, br#"{"pattern":"echo"}"#)?;
     let path = Channel::parse(&created)?.path("connect", "");
     let clients: Vec<Client> =
-        (0..2 * shards).map(|_| Client::websocket(server.address, &path)).collect::<io::Result<_>>()?;
+        (0..2 * shards).map(|_| Client::websocket_over(server.address, wire, &path)).collect::<io::Result<_>>()?;
     run(server, clients, "ping", load)
 }
 

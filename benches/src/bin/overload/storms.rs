@@ -16,7 +16,8 @@ use crate::probe::measure_with_token;
 use crate::transport::Transport;
 
 pub const JOINING_USERS: usize = 4_000;
-const ROOM: &str = "room:1";
+pub const ES256_USERS: usize = 9_000;
+pub const ROOM: &str = "room:1";
 
 /// Fails unless all of `count` clients have succeeded.
 pub fn all_of(count: usize, succeeded: usize, what: &str) -> io::Result<String> {
@@ -118,19 +119,18 @@ pub fn expiry(setup: &Setup, nodes: usize) -> Outcome {
 
 /// 9,000 users connect at once with ES256 tokens that the node has not seen, as after the failure of another node.
 pub fn reconnect_es256(setup: &Setup, transport: Transport) -> Outcome {
-    const USERS: usize = 9_000;
     let scratch = Scratch::new()?;
     let path = scratch.path("keys.json");
     let key = Es256::generate(&path)?;
     let subscription = |user| Ok(transport.subscription(&key.jwt(&format!("user{user}"))?, ROOM, None));
-    let requests: Vec<_> = (0..USERS).map(subscription).collect::<io::Result<_>>()?;
+    let requests: Vec<_> = (0..ES256_USERS).map(subscription).collect::<io::Result<_>>()?;
     let app = App::start(setup, "", &[("WRS_JWT_KEYS", &path)])?;
     app.manage("PUT", &format!("/channels/{ROOM}"))?;
-    let users = app.connect(transport, USERS)?;
+    let users = app.connect(transport, ES256_USERS)?;
     measure_with_token(&app.server, setup.shards, API_TOKEN, || {
         let start = Instant::now();
         send_all(&users, &requests)?;
-        wait_until("all users are subscribed", || Ok(app.subscribers(ROOM)? == USERS))?;
+        wait_until("all users are subscribed", || Ok(app.subscribers(ROOM)? == ES256_USERS))?;
         Ok(format!("all were subscribed after {:.1?}", start.elapsed()))
     })
 }

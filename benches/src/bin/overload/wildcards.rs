@@ -1,12 +1,14 @@
 //! The loads of wildcard subscriptions. All of them follow `--percent`.
 
 use std::io;
+use std::ops::Range;
 use std::thread;
 use std::time::Instant;
 
 use serde_json::{Value, json};
-use wrs_benches::load::driver::unexpected;
+use wrs_benches::load::driver::{MESSAGE_SIZE, unexpected};
 use wrs_benches::load::server::{Server, pin};
+use wrs_benches::load::shipped::{self, JS_LABEL};
 use wrs_benches::payload;
 use wrs_benches::report::{short, summary, two_decimals};
 
@@ -19,7 +21,7 @@ use crate::probe::measure_with_token;
 const CHANNELS: usize = 10_000;
 const SUBSCRIBERS: usize = 10;
 const ROUNDS: usize = 7;
-const MESSAGE_SIZE: usize = 64;
+const VALUE_SIZE: usize = 64;
 /// The messages in one `POST /messages`.
 const BATCH: usize = 500;
 const SERVER_CORE: Option<usize> = Some(0);
@@ -67,12 +69,29 @@ fn channel_of(message: &str) -> Option<usize> {
 
 /// A client of wrs or of NATS.
 trait Endpoint {
+    /// Encodes the publish with this sequence number, to the channel with this index.
+    fn encode(sequence: u64, channel: usize, data: &str) -> Vec<u8>;
     fn send(&mut self, bytes: &[u8]) -> io::Result<()>;
+    /// Reads the receipt of a publish, if the protocol has receipts.
+    fn confirm(&mut self) -> io::Result<()> {
+        Ok(())
+    }
     /// Reads a message, and returns the index of its channel.
     fn receive(&mut self) -> io::Result<usize>;
 }
 
 impl Endpoint for Client {
+    fn encode(sequence: u64, channel: usize, data: &str) -> Vec<u8> {
+        // The channel has nothing in flight, so `wrs.js` starts a new pipeline.
+        let operation = shipped::operation(&format!("device:{channel}"), data, sequence, sequence);
+        frame(&String::from_utf8_lossy(&operation))
+    }
+
+    fn confirm(&mut self) -> io::Result<()> {
+        let event = self.message()?;
+        if event.starts_with(r#"{"event":"ok""#) { Ok(()) } else { Err(unexpected(event.as_bytes())) }
+    }
+
     fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.write(bytes)
     }
@@ -84,6 +103,10 @@ impl Endpoint for Client {
 }
 
 impl Endpoint for Nats {
+    fn encode(_: u64, channel: usize, data: &str) -> Vec<u8> {
+        nats::publication(&format!("device.{channel}"), data)
+    }
+
     fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.write(bytes)
     }
@@ -98,18 +121,35 @@ impl Endpoint for Nats {
 struct Fanout<E> {
     publisher: E,
     subscribers: Vec<E>,
-    /// One encoded publish operation per channel.
-    publications: Vec<Vec<u8>>,
+    channels: usize,
+    payloads: Vec<String>,
+    /// The messages that have been published.
+    sequence: u64,
     next: usize,
 }
 
 impl<E: Endpoint> Fanout<E> {
+    fn new(publisher: E, subscribers: Vec<E>, channels: usize) -> Self {
+        Fanout { publisher, subscribers, channels, payloads: payload::pool(MESSAGE_SIZE), sequence: 0, next: 0 }
+    }
+
+    /// Publishes to these channels in one write.
+    fn publish(&mut self, channels: Range<usize>) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        for channel in channels {
+            self.sequence += 1;
+            let data = self.payloads.get(channel % self.payloads.len()).map_or("", String::as_str);
+            bytes.extend(E::encode(self.sequence, channel, data));
+        }
+        self.publisher.send(&bytes)
+    }
+
     /// Writes `burst` messages and waits until all subscribers have them, for a second. Returns deliveries per CPU-second.
     fn measure(&mut self, server: &Server, burst: usize) -> io::Result<f64> {
         let (start, cpu, mut delivered) = (Instant::now(), server.process().cpu()?, 0);
         while start.elapsed() < SECOND {
-            let sent = self.next..self.publications.len().min(self.next + burst);
-            self.publisher.send(&self.publications.get(sent.clone()).unwrap_or_default().concat())?;
+            let sent = self.next..self.channels.min(self.next + burst);
+            self.publish(sent.clone())?;
             for subscriber in &mut self.subscribers {
                 let mut received = sent.clone().map(|_| subscriber.receive()).collect::<io::Result<Vec<_>>>()?;
                 // Channels are not ordered relative to each other.
@@ -119,15 +159,11 @@ impl<E: Endpoint> Fanout<E> {
                 }
                 delivered += sent.len();
             }
-            self.next = sent.end % self.publications.len();
+            sent.clone().try_for_each(|_| self.publisher.confirm())?;
+            self.next = sent.end % self.channels;
         }
         Ok(delivered as f64 / (server.process().cpu()? - cpu).as_secs_f64())
     }
-}
-
-/// Encodes one message of JSON for each channel.
-fn publications(channels: usize, encode: impl Fn(usize, &str) -> Vec<u8>) -> Vec<Vec<u8>> {
-    (0..channels).zip(payload::pool(MESSAGE_SIZE).iter().cycle()).map(|(index, data)| encode(index, data)).collect()
 }
 
 fn wrs_fanout(setup: &Setup, channels: usize, has_history: bool) -> io::Result<(Server, Fanout<Client>)> {
@@ -141,30 +177,21 @@ fn wrs_fanout(setup: &Setup, channels: usize, has_history: bool) -> io::Result<(
         let mut client = Client::websocket(server.address, &wildcard_path("now"))?;
         client.wait_for_subscriptions(1).map(|()| client)
     };
-    let fanout = Fanout {
-        publisher: Client::websocket(server.address, &format!("/connect?auth={API_TOKEN}"))?,
-        subscribers: (0..SUBSCRIBERS).map(subscribe).collect::<io::Result<_>>()?,
-        publications: publications(channels, |index, data| {
-            frame(&json!({"op": "publish", "channel": format!("device:{index}"), "data": data}).to_string())
-        }),
-        next: 0,
-    };
-    Ok((server, fanout))
+    let subscribers = (0..SUBSCRIBERS).map(subscribe).collect::<io::Result<_>>()?;
+    let mut publisher = Client::websocket(server.address, &format!("/connect?token={}", jwt("grace", Value::Null)))?;
+    let _hello = publisher.message()?;
+    Ok((server, Fanout::new(publisher, subscribers, channels)))
 }
 
 fn nats_fanout(channels: usize) -> io::Result<(Server, Fanout<Nats>)> {
     let server = Server::start(nats::COMMAND, SERVER_CORE, false, &[])?;
     let subscribe = |_| Nats::connect(server.address, Some("device.>"));
-    let fanout = Fanout {
-        publisher: Nats::connect(server.address, None)?,
-        subscribers: (0..SUBSCRIBERS).map(subscribe).collect::<io::Result<_>>()?,
-        publications: publications(channels, |index, data| nats::publication(&format!("device.{index}"), data)),
-        next: 0,
-    };
-    Ok((server, fanout))
+    let subscribers = (0..SUBSCRIBERS).map(subscribe).collect::<io::Result<_>>()?;
+    let publisher = Nats::connect(server.address, None)?;
+    Ok((server, Fanout::new(publisher, subscribers, channels)))
 }
 
-/// 10 wildcard subscribers receive 10,000 channels, from one shard of wrs and from NATS, which keeps no history in either case.
+/// 10 wildcard subscribers receive 10,000 channels, from one shard of wrs and from NATS, which has no history, keys or receipts.
 /// Both servers run on the same core, and alternate in each round.
 pub fn fanout(setup: &Setup, burst: usize, has_history: bool) -> Outcome {
     let channels = setup.scaled(CHANNELS);
@@ -184,7 +211,8 @@ pub fn fanout(setup: &Setup, burst: usize, has_history: bool) -> Outcome {
         };
         let ratio = column(|(ours, theirs)| ours / theirs, two_decimals);
         let (ours, theirs) = (column(|round| round.0, short), column(|round| round.1, short));
-        Ok((measurement, format!("{ratio} times NATS: {ours} and {theirs} deliveries per CPU-second")))
+        let sent = format!("{JS_LABEL} against `PUB`, {burst} in flight");
+        Ok((measurement, format!("{ratio} times NATS: {ours} and {theirs} deliveries per CPU-second ({sent})")))
     };
     // A thread of its own, so that later loads do not inherit its core.
     thread::scope(|scope| scope.spawn(compare).join()).map_err(|_| io::Error::other("the load generator panicked"))?
@@ -209,7 +237,7 @@ fn read_snapshot(client: &mut Client, channels: usize, marker: &str) -> io::Resu
 
 /// One client takes a snapshot of 100,000 values of 64 bytes.
 pub fn snapshot(setup: &Setup) -> Outcome {
-    let (server, channels, value) = (start(setup)?, setup.scaled(100_000), payload::text(MESSAGE_SIZE));
+    let (server, channels, value) = (start(setup)?, setup.scaled(100_000), payload::text(VALUE_SIZE));
     publish_to_all(&server, channels, &value)?;
     measure_with_token(&server, setup.shards, API_TOKEN, || {
         let start = Instant::now();

@@ -7,11 +7,14 @@ use std::rc::Rc;
 use std::thread::sleep;
 use std::time::{Duration, SystemTime};
 
+use serde_json::{Value, json};
 use wrs_benches::backend::{self, MESSAGE_SIZE};
 use wrs_benches::load::cluster::Cluster;
 use wrs_benches::load::driver::{self, Client, Connection, Limits};
 use wrs_benches::load::server::{Process, Server};
 use wrs_benches::load::service::{self, Room};
+use wrs_benches::load::shipped::{Backend, channel_names};
+use wrs_benches::load::tokens::{AUTH, jwt};
 use wrs_benches::load::{conn, frame, http, pusher};
 use wrs_benches::payload;
 use wrs_core::unstable::random::Random;
@@ -21,6 +24,8 @@ use crate::run::Run;
 use crate::workload::{self, SUBSCRIBERS, Workload};
 
 pub const PUB_SUB: &str = r#"{"pattern":"pub-sub","timeout":-1}"#;
+/// The namespace of [`Relay::start_app`].
+pub const USERS: &str = "user";
 /// The channels that backends publish to.
 pub const CHANNELS: usize = 1_000;
 /// Channels are created concurrently, so that they share commits.
@@ -78,6 +83,15 @@ pub struct Relay {
 impl Relay {
     pub fn start(run: &Run, command: &str, nodes: usize, shards: usize) -> io::Result<Relay> {
         Relay::start_with(run, command, nodes, true, &[("WRS_SHARDS", &shards.to_string())])
+    }
+
+    /// Starts a cluster on which everybody with a JWT may use the channels of [`USERS`].
+    pub fn start_app(run: &Run, nodes: usize, shards: usize) -> io::Result<Relay> {
+        let allow = json!([{ "channels": format!("{USERS}:*"), "may": ["receive", "send"] }]);
+        let namespaces = json!({ USERS: { "pattern": "pub-sub", "allow": allow } }).to_string();
+        let shards = shards.to_string();
+        let own = [("WRS_SHARDS", shards.as_str()), ("WRS_NAMESPACES", &namespaces)];
+        Relay::start_with(run, run.server(), nodes, true, &[&AUTH[..], &own].concat())
     }
 
     /// Starts nodes with further variables. They form a cluster if `joined` is set, and are otherwise independent.
@@ -148,9 +162,19 @@ impl Relay {
         self.websocket(node, &channel.path(), Script::subscriber(clients::websocket_messages))
     }
 
+    /// The user with this index subscribes on `/connect`. The index also selects the node.
+    pub fn user(&self, index: usize, channel: &str) -> io::Result<Connection> {
+        let path = format!("/connect?token={}", jwt(&format!("user{index}"), Value::Null));
+        self.subscribe(index, &path, &json!({ "op": "subscribe", "channel": channel }).to_string())
+    }
+
     fn pusher_subscriber(&self, node: usize, channel: &str) -> io::Result<Connection> {
-        let ((stream, input), mut subscribe) = (self.upgrade(node, pusher::PATH)?, Vec::new());
-        frame::text(backend::pusher_command("subscribe", channel).as_bytes(), &mut subscribe);
+        self.subscribe(node, pusher::PATH, &backend::pusher_command("subscribe", channel))
+    }
+
+    fn subscribe(&self, node: usize, path: &str, command: &str) -> io::Result<Connection> {
+        let ((stream, input), mut subscribe) = (self.upgrade(node, path)?, Vec::new());
+        frame::text(command.as_bytes(), &mut subscribe);
         let script = Script::cyclic(vec![subscribe], clients::subscriptions);
         workload::send(&mut [Connection::new(stream.try_clone()?, script).with_input(input)], 1, 1)?;
         Ok(Connection::new(stream, Script::subscriber(clients::websocket_messages)))
@@ -161,8 +185,23 @@ impl Relay {
         (0..count).map(|index| self.http(index, Script::random(requests.clone(), index, parser))).collect()
     }
 
-    /// Backends that POST to random channels.
+    /// `count` backends on all nodes that publish like the packages, to random ones of the channels.
+    pub fn backends(&self, count: usize, channels: &Rc<[String]>) -> io::Result<Vec<Connection>> {
+        let token = jwt("backend", Value::Null);
+        (0..count).map(|index| self.http(index, Backend::new(&token, channels.clone(), index))).collect()
+    }
+
+    /// Backends that publish to random channels of [`Relay::start_app`].
     pub fn posts(&self, backends: usize) -> io::Result<Workload> {
+        let channels = channel_names(USERS, CHANNELS);
+        let subscribers = scattered(&channels).into_iter().enumerate().map(|(index, to)| self.user(index, to));
+        let subscribers = subscribers.collect::<io::Result<_>>()?;
+        let backends = self.backends(backends, &channels)?;
+        Ok(Workload::new(self.processes(), backends, 1).with_subscribers(subscribers, SUBSCRIBERS))
+    }
+
+    /// Backends that POST to random channels with channel tokens and without keys, which every release accepts.
+    pub fn plain_posts(&self, backends: usize) -> io::Result<Workload> {
         let channels = self.create(CHANNELS, PUB_SUB)?;
         let post = |(channel, message): (&Channel, String)| backend::post(&channel.id, &channel.token, &message);
         let subscribers = scattered(&channels).into_iter().enumerate().map(|(node, to)| self.subscriber(node, to));

@@ -3,6 +3,7 @@
 use std::io;
 
 use wrs_benches::compressed::{SIZES, Sizes};
+use wrs_benches::load::shipped::POST_LABEL;
 use wrs_benches::{backend, payload};
 
 use crate::clients::{self, Script};
@@ -20,21 +21,26 @@ const PAGE_MESSAGES: usize = 100;
 pub fn run(run: &Run) -> io::Result<()> {
     let start = |command| Relay::start(run, command, 1, 1);
     if let Some(program) = run.valkey().filter(|_| run.wants("post")) {
-        let (relay, valkey) = (start(run.server())?, Valkey::start(run, program)?);
+        let (relay, valkey) = (Relay::start_app(run, 1, 1)?, Valkey::start(run, program)?);
         let rounds = compare(run, relay.posts(BACKENDS)?, valkey.publishes(BACKENDS)?)?;
-        print_efficiency("POST to two subscribers ÷ Valkey `PUBLISH`", "≥ 1.0", &rounds)?;
+        print_efficiency(&format!("{POST_LABEL} to two subscribers ÷ Valkey `PUBLISH`"), "≥ 1.0", &rounds)?;
     }
     if let Some(command) = run.baseline().filter(|_| run.wants("single")) {
         let (relay, baseline) = (start(run.server())?, start(command)?);
-        let rounds = compare(run, relay.posts(1)?, baseline.posts(1)?)?;
+        let rounds = compare(run, relay.plain_posts(1)?, baseline.plain_posts(1)?)?;
         let rates = rounds.iter().map(|(ours, theirs)| (ours.rate / 1e3, theirs.rate / 1e3));
-        print_ratio("POSTs of a single backend per second ÷ baseline", "≥ 1.5", "k/s", rates)?;
+        print_ratio(
+            "POSTs with a channel token and 200 B of JSON from a single backend per second ÷ baseline",
+            "≥ 1.5",
+            "k/s",
+            rates,
+        )?;
         print_efficiency("The same per CPU-second", "", &rounds)?;
     }
     if run.wants("trigger") {
-        let (pusher, relay) = (start(run.server())?, start(run.server())?);
+        let (pusher, relay) = (start(run.server())?, Relay::start_app(run, 1, 1)?);
         let rounds = compare(run, pusher.triggers(BACKENDS)?, relay.posts(BACKENDS)?)?;
-        print_efficiency("Pusher trigger ÷ POST", "≥ 0.9", &rounds)?;
+        print_efficiency(&format!("Pusher trigger ÷ {POST_LABEL}"), "≥ 0.9", &rounds)?;
     }
     if let Some(program) = run.valkey().filter(|_| run.wants("catch-up")) {
         catch_up(run, &start(run.server())?, &Valkey::start(run, program)?)?;

@@ -8,6 +8,8 @@ use serde_json::json;
 use wrs_benches::backend;
 use wrs_benches::load::driver::{self, Connection, Limits};
 use wrs_benches::load::frame;
+use wrs_benches::load::shipped::{POST_LABEL, channel_names};
+use wrs_benches::load::tokens::{API_TOKEN, AUTH};
 use wrs_benches::report::summary;
 
 use crate::clients::{self, Script};
@@ -17,7 +19,6 @@ use crate::run::{Run, print_ratio, print_row};
 use crate::valkey::Valkey;
 use crate::workload::{self, SUBSCRIBERS, Sample, Workload};
 
-const API_TOKEN: &str = "the-api-token-of-the-shared-benchmark";
 const BACKENDS: usize = 64;
 const HISTORY_MESSAGES: usize = 100;
 /// Channels are drawn at random, and this many messages for each fill almost all histories.
@@ -39,7 +40,8 @@ pub fn run(run: &Run) -> io::Result<()> {
         let mut shared = Service::start(run, Some(program), CLUSTER_NODES, SUBSCRIBERS)?;
         let mut cluster = Service::start(run, None, CLUSTER_NODES, SUBSCRIBERS)?;
         let rounds = run.alternate(|| shared.load.sample(run.duration()), || cluster.load.sample(run.duration()))?;
-        print_efficiency("POST to a shared channel, 3 relays and engine ÷ history on 3 nodes", "≥ 0.5", &rounds)?;
+        let name = format!("{POST_LABEL} to a shared channel, 3 relays and engine ÷ history on 3 nodes");
+        print_efficiency(&name, "≥ 0.5", &rounds)?;
     }
     Ok(())
 }
@@ -52,14 +54,10 @@ fn start_relays(run: &Run, engine: Option<&Valkey>, count: usize) -> io::Result<
         "history": { "size": HISTORY_MESSAGES, "ttl": "1h" },
         "timeout": "1h",
         "maxChannels": 1_000_000,
+        "allow": [{ "channels": "bench:*", "may": ["receive", "send"] }],
     }});
-    let settings = [
-        ("WRS_AUTH", "true"),
-        ("WRS_AUTH_TOKEN", API_TOKEN),
-        ("WRS_AUTH_RESOURCES", "manage"),
-        ("WRS_NAMESPACES", &namespaces.to_string()),
-        ("WRS_ENGINE", &engine.map(Valkey::url).unwrap_or_default()),
-    ];
+    let (namespaces, url) = (namespaces.to_string(), engine.map(Valkey::url).unwrap_or_default());
+    let settings = [&AUTH[..], &[("WRS_NAMESPACES", &namespaces), ("WRS_ENGINE", &url)]].concat();
     Relay::start_with(run, run.server(), count, engine.is_none(), &settings)
 }
 
@@ -67,7 +65,7 @@ fn name(channel: usize) -> String {
     format!("bench:{channel}")
 }
 
-/// One request for each channel.
+/// One request for each channel. It has no key, whose memory would count as the channel's.
 fn posts(channels: Range<usize>) -> Vec<Vec<u8>> {
     channels.zip(messages()).map(|(channel, message)| backend::post(&name(channel), API_TOKEN, &message)).collect()
 }
@@ -158,12 +156,9 @@ impl Service {
         let engine = engine.map(|program| Valkey::start(run, program)).transpose()?;
         let relays = start_relays(run, engine.as_ref(), count)?;
         let channels = (run.shared_channels() * SUBSCRIBERS).div_ceil(subscribers);
-        let subscribe = |index: usize| {
-            let path = format!("/channels/{}/connect?auth={API_TOKEN}", name(index / subscribers));
-            relays.websocket(index, &path, Script::subscriber(clients::websocket_messages))
-        };
+        let subscribe = |index: usize| relays.user(index, &name(index / subscribers));
         let connections = (0..channels * subscribers).map(subscribe).collect::<io::Result<_>>()?;
-        let backends = relays.clients(BACKENDS, posts(0..channels).into(), clients::http_responses)?;
+        let backends = relays.backends(BACKENDS, &channel_names("bench", channels))?;
         let mut load = Workload::new(relays.processes(), backends, 1)
             .with_subscribers(connections, subscribers)
             .with_engine(engine.as_ref().map(Valkey::process));
@@ -200,7 +195,8 @@ fn relays(run: &Run, program: &str) -> io::Result<()> {
         };
         let delivery = micros(&|sample| sample.cpu_micros / subscribers as f64);
         let relays = micros(&|sample| sample.cpu_micros - sample.engine_micros);
-        let parts = format!("per POST: relays {relays} µs, engine {} µs", micros(&|sample| sample.engine_micros));
+        let parts =
+            format!("per {POST_LABEL}: relays {relays} µs, engine {} µs", micros(&|sample| sample.engine_micros));
         print_row(&format!("CPU per delivery with the engine, {layout}"), &format!("{delivery} µs"), "", &parts)?;
     }
     Ok(())

@@ -1,0 +1,122 @@
+//! wrs in the throughput cells: named channels on one node or three, and clients with JWTs.
+
+use std::io::{self, Write};
+use std::net::SocketAddr;
+use std::rc::Rc;
+
+use serde_json::{Value, json};
+use wrs_benches::load::cluster::Cluster;
+use wrs_benches::load::server::Server;
+use wrs_benches::load::service::{Room, call};
+use wrs_benches::load::shipped::{self, Backend};
+use wrs_benches::load::tokens::{API_TOKEN, jwt};
+use wrs_benches::load::{conn, frame};
+
+use crate::app::{self, JOBS, LOG};
+use crate::driver::{self, Client, Connection, Messages, unexpected};
+use crate::setup::{Format, Layout, Scratch, Setup, System, cyclic, retry};
+use crate::wrs::{self, Worker};
+
+/// The channels that one request creates.
+const CREATE_BATCH: usize = 500;
+
+pub struct Relay {
+    cluster: Cluster,
+    channels: Rc<[String]>,
+}
+
+impl Relay {
+    pub fn start(setup: &Setup, scratch: &Scratch, layout: Layout) -> io::Result<Relay> {
+        let environment = |node| app::environment(setup, scratch, node, &[]);
+        let cluster = Cluster::start(&setup.wrs, setup.server_core, layout.nodes, true, environment)?;
+        let address = cyclic(&cluster.nodes, 0)?.address;
+        let channels = shipped::channel_names(if layout.is_queue { JOBS } else { LOG }, layout.channels);
+        if layout.is_queue {
+            let path = format!("/channels/{JOBS}:0?auth={API_TOKEN}");
+            retry(|| wrs::request(address, "PUT", &path, "{}"))?;
+        } else {
+            channels.chunks(CREATE_BATCH).try_for_each(|names| retry(|| publish_first(address, names)))?;
+        }
+        // The storage starts with the first durable channel.
+        cluster.nodes.iter().try_for_each(|node| wrs::wait_for_voters(node.address, layout.nodes))?;
+        Ok(Relay { cluster, channels })
+    }
+
+    fn address(&self, index: usize) -> io::Result<SocketAddr> {
+        cyclic(&self.cluster.nodes, index).map(|node| node.address)
+    }
+}
+
+fn publish_first(address: SocketAddr, channels: &[String]) -> io::Result<()> {
+    let (path, body) =
+        (format!("/messages?auth={API_TOKEN}"), json!({"messages": [{"channels": channels, "data": "first"}]}));
+    shipped::check_receipts(call(&mut driver::connect(address)?, address, "POST", &path, &body.to_string())?.as_bytes())
+}
+
+fn token(index: usize) -> String {
+    jwt(&format!("user{index}"), Value::Null)
+}
+
+impl System for Relay {
+    fn servers(&self) -> &[Server] {
+        &self.cluster.nodes
+    }
+
+    fn publisher(&self, index: usize, format: Format) -> io::Result<Connection> {
+        let (address, token) = (self.address(index)?, token(index));
+        match format {
+            Format::Js => {
+                let channel = cyclic(&self.channels, index)?.clone();
+                app::user(address, index, None, JsPublisher { channel, messages: Messages::new(index), last_id: 0 })
+            }
+            Format::Package => {
+                Ok(Connection::new(driver::connect(address)?, Backend::new(&token, self.channels.clone(), index)))
+            }
+            Format::Plain { batch } => {
+                let paths = self.channels.iter().map(|channel| format!("/channels/{channel}/messages?token={token}"));
+                wrs::publisher(address, paths.collect(), index, batch)
+            }
+        }
+    }
+
+    fn worker(&self, index: usize, batch: usize) -> io::Result<Connection> {
+        let path = format!("/channels/{JOBS}:0/connect?token={}&prefetch={batch}&confirm=true", token(index));
+        let room = Room::plain(self.address(index)?, path);
+        let mut stream = driver::connect(room.address)?;
+        let input = conn::upgrade(&mut stream, &room)?;
+        Ok(Connection::new(stream, Worker).with_input(input))
+    }
+
+    fn stream(&self, index: usize) -> io::Result<[Connection; 2]> {
+        let (address, channel, token) = (self.address(index)?, cyclic(&self.channels, index)?, token(index));
+        let mut reader = driver::connect(address)?;
+        write!(reader, "GET /channels/{channel}/events?token={token} HTTP/1.1\r\nHost: localhost\r\n\r\n")?;
+        driver::read_until(&mut reader, Vec::new(), "wrs.open")?;
+        let writer = Backend::new(&token, [channel.clone()].into(), index);
+        Ok([Connection::new(driver::connect(address)?, writer), Connection::new(reader, driver::PayloadCounter)])
+    }
+}
+
+/// A `wrs.js` client whose queue never runs empty, so it keeps one pipeline.
+struct JsPublisher {
+    channel: String,
+    messages: Messages,
+    last_id: u64,
+}
+
+impl Client for JsPublisher {
+    fn request(&mut self, out: &mut Vec<u8>) {
+        self.last_id += 1;
+        frame::text(&shipped::operation(&self.channel, self.messages.payload(), 1, self.last_id), out);
+    }
+
+    fn parse(&mut self, input: &[u8], _: &mut Vec<u8>) -> io::Result<(usize, u64)> {
+        let (mut confirmed, mut error) = (0, None);
+        let used = frame::scan(input, |_, event| match event {
+            _ if event.starts_with(br#"{"event":"ok""#) => confirmed += 1,
+            _ if event.starts_with(br#"{"event":"hello""#) => {}
+            _ => error = Some(unexpected(event)),
+        })?;
+        error.map_or(Ok((used, confirmed)), Err)
+    }
+}

@@ -1,0 +1,113 @@
+//! Publishes exactly as the shipped clients send them: `wrs.js` on `/connect`, and the Node and Python packages over HTTP.
+
+use std::io::{self, Write};
+use std::rc::Rc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::driver::{Client, Messages, unexpected};
+use super::http;
+
+/// `wrs.js` has at most this many messages of one channel in flight.
+pub const IN_FLIGHT_MAX: usize = 64;
+/// The label of a row that sends [`operation`].
+pub const JS_LABEL: &str = "`wrs.js` publish with a JWT, a key and 200 B of JSON";
+/// The label of a row that sends [`post`].
+pub const POST_LABEL: &str = "`POST /messages` with a JWT, a key and 200 B of JSON";
+
+/// Bits that look random, and never repeat in this process.
+fn unique_bits() -> u128 {
+    static NEXT: AtomicU64 = AtomicU64::new(1);
+    // Multiplication by an odd number is a bijection.
+    u128::from(NEXT.fetch_add(1, Ordering::Relaxed)).wrapping_mul(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835)
+}
+
+/// A new idempotency key as `wrs.js` makes it: four numbers of 32 bits in base 36.
+pub fn js_key() -> String {
+    let (bits, mut key) = (unique_bits(), String::with_capacity(32));
+    for shift in [0, 32, 64, 96] {
+        let part = (bits >> shift) as u32;
+        let places = (0..=part.checked_ilog(36).unwrap_or(0)).rev();
+        key.extend(places.filter_map(|place| char::from_digit(part / 36_u32.pow(place) % 36, 36)));
+        key.push('-');
+    }
+    key.pop();
+    key
+}
+
+/// A new idempotency key in the format of a UUID, which the Node package uses.
+pub fn uuid_key() -> String {
+    let mut key = format!("{:032x}", unique_bits());
+    for position in [20, 16, 12, 8] {
+        key.insert(position, '-');
+    }
+    key
+}
+
+/// The text of a `publish` operation of `wrs.js`, with a new key. `data` travels as a JSON string.
+///
+/// `id` counts the operations of a connection. A channel gets a new `pipeline` whenever none of its messages is queued or in flight.
+pub fn operation(channel: &str, data: &str, pipeline: u64, id: u64) -> Vec<u8> {
+    let mut text = Vec::with_capacity(2 * data.len() + 128);
+    let _ = write!(text, r#"{{"op":"publish","channel":"{channel}","data":"#);
+    let _ = serde_json::to_writer(&mut text, data);
+    let _ = write!(text, r#","key":"{}","pipeline":{pipeline},"id":{id}}}"#, js_key());
+    text
+}
+
+/// Appends the request of the Node package's `publish`, with a new key.
+///
+/// The Python package sends the same fields, with a key of 32 digits and fewer headers.
+pub fn post(token: &str, channel: &str, data: &str, out: &mut Vec<u8>) {
+    const FETCH_HEADERS: &str = "accept: */*\r\naccept-language: *\r\nsec-fetch-mode: cors\r\nuser-agent: node\r\n\
+                                 accept-encoding: gzip, deflate\r\n";
+    let mut body = Vec::with_capacity(2 * data.len() + 128);
+    let _ = write!(body, r#"{{"messages":[{{"key":"{}","data":"#, uuid_key());
+    let _ = serde_json::to_writer(&mut body, data);
+    let _ = write!(body, r#","channels":["{channel}"]}}]}}"#);
+    let _ = write!(out, "POST /messages HTTP/1.1\r\nhost: 127.0.0.1\r\nconnection: keep-alive\r\n");
+    let _ = write!(out, "Content-Type: application/json\r\nAuthorization: Bearer {token}\r\n{FETCH_HEADERS}");
+    let _ = write!(out, "content-length: {}\r\n\r\n", body.len());
+    out.extend_from_slice(&body);
+}
+
+/// Checks the body of a response to `POST /messages`, whose status is 200 even if a message was refused.
+pub fn check_receipts(body: &[u8]) -> io::Result<()> {
+    const SUCCESS: &[u8] = br#""failed":0"#;
+    if body.windows(SUCCESS.len()).any(|window| window == SUCCESS) { Ok(()) } else { Err(unexpected(body)) }
+}
+
+/// Parses a response to [`post`], like [`Client::parse`].
+pub fn parse_response(input: &[u8]) -> io::Result<(usize, u64)> {
+    let Some((length, body)) = http::response(input)? else { return Ok((0, 0)) };
+    check_receipts(body).map(|()| (length, 1))
+}
+
+/// The names `namespace:0`, `namespace:1` and so on.
+pub fn channel_names(namespace: &str, count: usize) -> Rc<[String]> {
+    (0..count).map(|number| format!("{namespace}:{number}")).collect()
+}
+
+/// A backend that sends [`post`] to random channels.
+pub struct Backend {
+    token: String,
+    channels: Rc<[String]>,
+    messages: Messages,
+}
+
+impl Backend {
+    /// Equal seeds draw equal channels and payloads.
+    pub fn new(token: &str, channels: Rc<[String]>, seed: usize) -> Backend {
+        Backend { token: token.to_owned(), channels, messages: Messages::new(seed) }
+    }
+}
+
+impl Client for Backend {
+    fn request(&mut self, out: &mut Vec<u8>) {
+        let channel = self.channels.get(self.messages.channel(self.channels.len())).map_or("", String::as_str);
+        post(&self.token, channel, self.messages.payload(), out);
+    }
+
+    fn parse(&mut self, input: &[u8], _: &mut Vec<u8>) -> io::Result<(usize, u64)> {
+        parse_response(input)
+    }
+}
