@@ -91,6 +91,7 @@ describe('the guides', { skip: withoutChromium }, () => {
     editConfiguration(project.folder);
     terminal('wrs --config wrs.toml');
     await soon(() => fetch(`${url}/readyz`).then(({ status }) => status, String), 200);
+    await run(command('guide-chat', /--recreate/) + command('guide-notify', /--recreate/));
 
     // The route handlers of Next.js run in this process.
     const variables = await run('source env.sh; echo "$RELAY_URL $WRS_AUTH_TOKEN $WRS_JWT_SECRET"');
@@ -200,6 +201,5 @@ describe('the guides', { skip: withoutChromium }, () => {
     const tasks = async (queue, state) => (await relay.request('GET', `/channels/${queue}/tasks?state=${state}`)).data;
     assert.deepEqual((await tasks('jobs:reports', 'ready')).map(({ data }) => data), ['nightly']);
     assert.deepEqual((await tasks('jobs:reindex', 'delayed')).map((task) => task.cursor), [cursor]);
-    await run(command('guide-chat', /--recreate/));
   });
 });
