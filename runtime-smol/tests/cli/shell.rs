@@ -56,7 +56,7 @@ fn bash_completes_commands_flags_and_values() {
         "join",
         "",
         "--data-dir",
-        "cluster close",
+        "close cluster",
     ];
     assert_eq!(out.lines().collect::<Vec<_>>(), expected);
 }
