@@ -70,6 +70,7 @@ describe('the manual', { skip: withoutChromium }, () => {
     await plain.leave();
     const { page, leave } = await visit(browser, node.origin, '/readme');
     assert.deepEqual(await page.locator('pre code').allTextContents(), source);
+    assert.ok(await page.locator('#concepts > pre.diagram').count() > 0, 'a diagram has no button to copy it');
     const languages = (selector) => page.$$eval(selector, (all) => [...new Set(all.map(({ dataset }) => dataset.language))].filter(Boolean).sort());
     assert.deepEqual(await languages('pre code:has(span)'), (await languages('pre code')).filter((language) => language !== 'text'));
     await leave();

@@ -2,7 +2,13 @@
 
 const PRESENT_MAX = 50;
 
-/** @typedef {{ user: string, info: unknown, connections: number, states?: Record<string, unknown> }} PresentUser */
+/**
+ * @typedef {object} PresentUser
+ * @property {string} user
+ * @property {unknown} info
+ * @property {number} connections
+ * @property {Record<string, unknown>} [states]
+ */
 
 /** @param {PresentUser} present */
 function presenceRow({ user, info, connections, states = {} }) {
@@ -16,7 +22,11 @@ function presenceRow({ user, info, connections, states = {} }) {
   return row;
 }
 
-/** @param {{ data: PresentUser[], next: string | null } | undefined} page Undefined hides the list. */
+/**
+ * @param {object} [page] Without one, the list is hidden.
+ * @param {PresentUser[]} page.data
+ * @param {string | null} page.next
+ */
 function showPresence(page) {
   place('presence').hidden = !page;
   if (!page) return;

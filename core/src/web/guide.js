@@ -33,6 +33,8 @@ for (const heading of prose.querySelectorAll('h1[id], h2[id], h3[id], h4[id]')) 
 }
 
 prose.querySelectorAll('pre').forEach((block, n) => {
+  // A block with box-drawing characters is a diagram, which nobody copies.
+  if (block.classList.toggle('diagram', /[─│]/.test(block.textContent))) return;
   block.id = `block-${n + 1}`;
   const holder = document.createElement('div');
   holder.className = 'holder';

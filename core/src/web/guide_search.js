@@ -5,7 +5,12 @@
  * @property {HTMLElement} page
  * @property {HTMLAnchorElement} link The link to the page in the navigation.
  */
-/** @typedef {{ id: string, heading: string, text: string }} SearchSection */
+/**
+ * @typedef {object} SearchSection
+ * @property {string} id
+ * @property {string} heading
+ * @property {string} text
+ */
 
 /**
  * Splits a page at its headings. The first section is the page's introduction, and has no heading.

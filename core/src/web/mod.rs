@@ -497,6 +497,13 @@ mod tests {
         text.split_once(from).unwrap().1.split_once(to).unwrap().0
     }
 
+    /// A page without the manual's code blocks, which belong to the reader's application.
+    fn without_examples(html: &str) -> String {
+        let mut parts = html.split("<pre tabindex=\"0\"><code data-language=");
+        let first = parts.next().unwrap();
+        std::iter::once(first).chain(parts.map(|part| part.split_once("</pre>").unwrap().1)).collect()
+    }
+
     #[test]
     fn the_policy_allows_the_style_and_script_that_stand_in_the_page_and_no_other() {
         let pages = Pages::new(&context());
@@ -536,7 +543,7 @@ mod tests {
     fn every_address_in_a_page_is_relative() {
         let pages = Pages::new(&PageContext { browser_only: true, ..context() });
         for page in Page::ALL {
-            let text = std::str::from_utf8(&pages.get(page).body).unwrap();
+            let text = without_examples(std::str::from_utf8(&pages.get(page).body).unwrap());
             for what in [
                 "href=\"/",
                 "src=\"/",
@@ -558,7 +565,7 @@ mod tests {
         let pages = Pages::new(&context());
         for page in [Page::Landing, Page::Client, Page::Readme, Page::Docs] {
             let html = std::str::from_utf8(&pages.get(page).body).unwrap();
-            assert!(!html.contains("{{"), "{page:?}");
+            assert!(!without_examples(html).contains("{{"), "{page:?}");
             let here = if page == Page::Landing { "./" } else { page.path().trim_start_matches('/') };
             assert!(html.contains(&format!("<a href=\"{here}\" aria-current=\"page\">")), "{page:?}");
             assert_eq!(html.matches("aria-current=\"page\"").count(), 1, "{page:?}");
