@@ -10,7 +10,7 @@ use crate::message::SnapshotMeta;
 use crate::{Incarnation, Index, NodeId, Term};
 
 /// The encoded size of an entry without its payload: term, kind and length.
-const ENTRY_HEAD_BYTES: usize = 8 + 1 + 4;
+pub(crate) const ENTRY_HEAD_BYTES: usize = 8 + 1 + 4;
 
 /// A cursor over encoded bytes. Its methods return `None` if the input is too short or invalid.
 pub(crate) struct Reader {
@@ -157,68 +157,28 @@ pub(crate) fn put_entries(out: &mut BytesMut, entries: &[Entry]) {
     out.reserve(entries_bytes(entries));
     put_len(out, entries.len());
     for entry in entries {
-        out.put_u64_le(entry.term);
-        out.put_u8(match entry.kind {
-            EntryKind::Normal => 0,
-            EntryKind::Conf => 1,
-        });
-        put_blob(out, &entry.payload);
+        put_entry_head(out, entry);
+        out.put_slice(&entry.payload);
     }
+}
+
+/// Writes what precedes an entry's payload.
+pub(crate) fn put_entry_head(out: &mut BytesMut, entry: &Entry) {
+    out.put_u64_le(entry.term);
+    out.put_u8(match entry.kind {
+        EntryKind::Normal => 0,
+        EntryKind::Conf => 1,
+    });
+    put_len(out, entry.payload.len());
 }
 
 /// The initial value for CRC-32C (Castagnoli), as specified in RFC 3720, appendix B.4.
 pub(crate) const CRC_START: u32 = 0;
 
-/// Extends the checksum `crc` with `bytes`. It processes eight bytes at a time ("slicing by 8", Kounavis and Berry
-/// 2005). In a bytewise loop each step depends on the previous one, which would dominate the cost of a record.
+/// Extends the checksum `crc` with `bytes`.
 #[must_use]
 pub(crate) fn crc32c(crc: u32, bytes: &[u8]) -> u32 {
-    let (words, rest) = bytes.as_chunks::<8>();
-    let whole = words.iter().fold(!crc, |crc, word| {
-        let mixed = (u64::from_le_bytes(*word) ^ u64::from(crc)).to_le_bytes();
-        // The first of the eight bytes is followed by seven more, so it uses the last table.
-        mixed.iter().zip(CRC_TABLES.iter().rev()).fold(0, |sum, (byte, table)| sum ^ crc_of(table, *byte))
-    });
-    let [single, ..] = &CRC_TABLES;
-    !rest.iter().fold(whole, |crc, byte| {
-        let [low, ..] = crc.to_le_bytes();
-        (crc >> 8) ^ crc_of(single, low ^ byte)
-    })
-}
-
-#[inline]
-fn crc_of(table: &[u32; 256], byte: u8) -> u32 {
-    table.get(usize::from(byte)).copied().unwrap_or(0)
-}
-
-/// Table `n` holds the CRC contribution of a byte that is followed by `n` zero bytes.
-static CRC_TABLES: [[u32; 256]; 8] = crc_tables();
-
-#[allow(clippy::indexing_slicing, reason = "evaluated by the compiler")]
-const fn crc_tables() -> [[u32; 256]; 8] {
-    let mut tables = [[0; 256]; 8];
-    let mut at = 0;
-    while at < 256 {
-        let mut crc = at as u32;
-        let mut bit = 0;
-        while bit < 8 {
-            crc = if crc & 1 == 1 { (crc >> 1) ^ 0x82F6_3B78 } else { crc >> 1 };
-            bit += 1;
-        }
-        tables[0][at] = crc;
-        at += 1;
-    }
-    let mut zeros = 1;
-    while zeros < 8 {
-        let mut at = 0;
-        while at < 256 {
-            let before = tables[zeros - 1][at];
-            tables[zeros][at] = (before >> 8) ^ tables[0][(before & 0xFF) as usize];
-            at += 1;
-        }
-        zeros += 1;
-    }
-    tables
+    ::crc32c::crc32c_append(crc, bytes)
 }
 
 #[cfg(test)]

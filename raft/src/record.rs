@@ -50,7 +50,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::boot::Boot;
 pub use crate::boot::HardState;
-use crate::codec::{CRC_START, Reader, crc32c, entries_bytes, put_entries, put_meta};
+use crate::codec::{
+    CRC_START, ENTRY_HEAD_BYTES, Reader, crc32c, entries_bytes, put_entries, put_entry_head, put_len, put_meta,
+};
 use crate::entry::Entries;
 use crate::message::SnapshotMeta;
 use crate::{ClusterId, Incarnation, NodeId, RecordId};
@@ -181,7 +183,8 @@ impl Segment {
         out.reserve(FRAME_HEADER_BYTES + BODY_HEAD_BYTES + entries_bytes(&record.entries));
         out.put_slice(FRAME_MAGIC);
         out.put_u64_le(0);
-        put_body(out, durable, record);
+        put_body_head(out, durable, record);
+        put_entries(out, &record.entries);
         // Fill in the length and the checksum after the body, which avoids a second buffer and a copy.
         let body = out.get(start + FRAME_HEADER_BYTES..).unwrap_or_default();
         let len = u32::try_from(body.len()).unwrap_or(u32::MAX);
@@ -189,6 +192,36 @@ impl Segment {
         if let Some(place) = out.get_mut(start + FRAME_MAGIC.len()..start + FRAME_HEADER_BYTES) {
             place.copy_from_slice(&sums.to_le_bytes());
         }
+    }
+
+    /// Like [`Segment::encode_record`], but appends the frame in parts, and shares the payloads instead of copying them. Returns the
+    /// length of the frame.
+    pub fn encode_record_parts(
+        &self,
+        offset: u64,
+        durable: RecordId,
+        record: &Record,
+        parts: &mut Vec<Bytes>,
+    ) -> usize {
+        let mut out = BytesMut::with_capacity(
+            FRAME_HEADER_BYTES + BODY_HEAD_BYTES + (record.entries.len() + 1) * ENTRY_HEAD_BYTES,
+        );
+        let first = parts.len();
+        put_body_head(&mut out, durable, record);
+        put_len(&mut out, record.entries.len());
+        for entry in record.entries.iter() {
+            put_entry_head(&mut out, entry);
+            parts.extend([out.split().freeze(), entry.payload.clone()]);
+        }
+        parts.extend((!out.is_empty()).then(|| out.split().freeze()));
+        let body = parts.get(first..).unwrap_or_default();
+        let size: usize = body.iter().map(Bytes::len).sum();
+        let len = u32::try_from(size).unwrap_or(u32::MAX);
+        out.put_slice(FRAME_MAGIC);
+        out.put_u32_le(len);
+        out.put_u32_le(body.iter().fold(self.crc(offset, len, &[]), |crc, part| crc32c(crc, part)));
+        parts.insert(first, out.freeze());
+        FRAME_HEADER_BYTES + size
     }
 
     /// Decodes the frame at `offset` of this segment's `bytes`. Returns its length including the header, and its body.
@@ -213,7 +246,7 @@ struct Body {
     record: Record,
 }
 
-fn put_body(out: &mut BytesMut, durable: RecordId, record: &Record) {
+fn put_body_head(out: &mut BytesMut, durable: RecordId, record: &Record) {
     out.put_u64_le(record.id.0);
     out.put_u64_le(durable.0);
     let flag = |on: bool, bit: u8| if on { bit } else { 0 };
@@ -228,7 +261,6 @@ fn put_body(out: &mut BytesMut, durable: RecordId, record: &Record) {
         put_meta(out, meta);
     }
     out.put_u64_le(record.entries.first().map_or(0, |entry| entry.index));
-    put_entries(out, &record.entries);
 }
 
 fn read_body(bytes: Bytes) -> Option<Body> {

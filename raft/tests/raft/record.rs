@@ -27,7 +27,10 @@ fn write(segment: &Segment, records: &[Record], lag: u64) -> (Bytes, Vec<usize>)
     let mut ends = Vec::new();
     for record in records {
         let durable = RecordId((record.id.0 - 1).saturating_sub(lag));
-        segment.encode_record(out.len() as u64, durable, record, &mut out);
+        let (start, mut parts) = (out.len(), Vec::new());
+        segment.encode_record(start as u64, durable, record, &mut out);
+        assert_eq!(segment.encode_record_parts(start as u64, durable, record, &mut parts), out.len() - start);
+        assert_eq!(parts.concat(), out[start..]);
         ends.push(out.len());
     }
     (out.freeze(), ends)
