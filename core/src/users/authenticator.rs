@@ -5,8 +5,8 @@ use std::sync::Arc;
 use super::claims::ClaimsReader;
 use super::key_cache::KeyCache;
 use super::principal::Principal;
-use super::token_cache::TokenCache;
-use super::verifier::{MALFORMED, Verifier};
+use super::token_cache::{RecentTokens, TokenCache};
+use super::verifier::{MALFORMED, Verifier, is_signed_with_secret};
 use crate::auth::admission::{Credentials, TokenHash};
 use crate::auth::identity::{Identity, TokenError};
 use crate::base::text;
@@ -57,6 +57,7 @@ pub(crate) struct Authenticator {
     /// The token that was verified last. A request is authorized at several points, and pays for its signature once.
     last: Option<Verified>,
     cache: TokenCache,
+    recent: RecentTokens,
 }
 
 impl Authenticator {
@@ -67,6 +68,7 @@ impl Authenticator {
             claims: ClaimsReader::new(settings),
             last: None,
             cache: TokenCache::new(config.shards),
+            recent: RecentTokens::default(),
         }
     }
 
@@ -116,7 +118,7 @@ impl Authenticator {
     }
 
     fn cached(&self, token: &TokenHash, now: Time) -> Option<&Arc<Identity>> {
-        self.cache.get(self.verifier.key_set(now)?, token)
+        self.recent.get(token).or_else(|| self.cache.get(self.verifier.key_set(now)?, token))
     }
 
     /// Checks everything but expiry and revocation.
@@ -128,6 +130,8 @@ impl Authenticator {
         let identity = Arc::new(self.claims.read(claims, current.millis)?.with_token(hash, token.len()));
         if let Some(keys) = self.verifier.key_set(current.now).filter(|_| self.verifier.cost(token).is_some()) {
             self.cache.insert(keys, hash, Arc::clone(&identity));
+        } else if is_signed_with_secret(token) {
+            self.recent.insert(hash, &identity);
         }
         Ok(identity)
     }
@@ -152,7 +156,8 @@ impl Authenticator {
     ) -> Result<Principal, TokenError> {
         let has_api_token = self.api_token.as_ref().is_some_and(|token| credentials.open_api(token));
         let identity = self.find_jwt(credentials)?.map(|token| self.verify(token, current)).transpose()?;
-        let is_channel_token = |token: &&str| token.bytes().all(|b| b.is_ascii_hexdigit());
+        let is_only_api_token = has_api_token && credentials.is_single();
+        let is_channel_token = |token: &&str| !is_only_api_token && token.bytes().all(|b| b.is_ascii_hexdigit());
         let channel_tokens: Vec<_> = credentials.channel_tokens().filter(is_channel_token).map(TokenHash::of).collect();
         if !has_api_token && identity.is_none() && channel_tokens.is_empty() {
             if credentials.offer_channel() {
@@ -222,10 +227,10 @@ mod tests {
     }
 
     #[test]
-    fn a_result_is_reused_only_for_the_same_token_in_the_same_iteration() {
+    fn an_identity_is_reused_for_the_same_token_and_an_error_only_in_the_same_iteration() {
         let (mut authenticator, catalogue) = (authenticator(), Catalogue::new());
         let mut verify = |fields, millis| authenticator.verify(&signed(fields), after(millis, &catalogue));
-        assert!(Arc::ptr_eq(&verify(json!({}), 0).unwrap(), &verify(json!({}), 0).unwrap()));
+        assert!(Arc::ptr_eq(&verify(json!({}), 0).unwrap(), &verify(json!({}), 1).unwrap()));
         assert_eq!(&**verify(json!({"sub": "bob"}), 0).unwrap().user(), "bob");
         assert_invalid(verify(json!({"nbf": NOW + 6}), 999), "not valid yet");
         assert!(verify(json!({"nbf": NOW + 6}), 1_000).is_ok());

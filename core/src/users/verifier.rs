@@ -52,6 +52,10 @@ fn uses_secret(algorithm: Algorithm) -> bool {
     AlgorithmFamily::Hmac.algorithms().contains(&algorithm)
 }
 
+pub(super) fn is_signed_with_secret(token: &str) -> bool {
+    Header::read(token).is_ok_and(|(algorithm, _)| uses_secret(algorithm))
+}
+
 #[derive(Debug)]
 pub(super) struct Verifier {
     /// The current secret first.

@@ -71,10 +71,31 @@ enum Scope {
     Either,
 }
 
+/// Most requests have one token, which needs no allocation.
+#[derive(Default)]
+struct Candidates<'r> {
+    first: Option<(Scope, Cow<'r, str>)>,
+    others: Vec<(Scope, Cow<'r, str>)>,
+}
+
+impl<'r> Candidates<'r> {
+    fn len(&self) -> usize {
+        usize::from(self.first.is_some()) + self.others.len()
+    }
+
+    fn push(&mut self, candidate: (Scope, Cow<'r, str>)) {
+        if self.first.is_none() { self.first = Some(candidate) } else { self.others.push(candidate) }
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &(Scope, Cow<'r, str>)> {
+        self.first.iter().chain(&self.others)
+    }
+}
+
 /// All tokens found in a request. One valid token is sufficient.
 #[derive(Default)]
 pub struct Credentials<'r> {
-    candidates: Vec<(Scope, Cow<'r, str>)>,
+    candidates: Candidates<'r>,
 }
 
 impl<'r> Credentials<'r> {
@@ -126,6 +147,10 @@ impl<'r> Credentials<'r> {
         if self.candidates.len() < CANDIDATES_MAX && !token.is_empty() {
             self.candidates.push((scope, token));
         }
+    }
+
+    pub(crate) fn is_single(&self) -> bool {
+        self.candidates.len() == 1
     }
 
     /// Returns whether the request has a candidate for the API token.
