@@ -71,7 +71,9 @@ impl<M: Machine> EventLoop<M> {
             let count = events.len();
             handled += count;
             self.handle_events(now, events);
-            if count < FULL_WAIT_MIN || handled >= EVENTS_MAX || !self.driver.is_deadline_due(now) {
+            let deferred = self.driver.deferred_reads();
+            let has_work = deferred > 0 || self.driver.is_deadline_due(now);
+            if count < FULL_WAIT_MIN || handled >= EVENTS_MAX + deferred || !has_work {
                 return handled;
             }
             self.driver.recheck_inbox();

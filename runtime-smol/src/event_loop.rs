@@ -19,6 +19,10 @@ use crate::tasks::Tasks;
 /// The most consecutive reads of one socket. Several reads are made for a link, which carries the messages of many
 /// clients, for a socket that is about to time out, and for the rest of a large frame.
 const READS_MAX: usize = 16;
+/// After a wait with this many deferred reads of new connections, established clients may be ready behind them. An iteration then
+/// polls again, at most `POLLS_MAX` times.
+const CROWD_MIN: usize = 512;
+const POLLS_MAX: usize = 16;
 
 /// The driver for sockets on a poller.
 type Driver<M> = wrs_node::shard::driver::Driver<M, Poll>;
@@ -46,19 +50,30 @@ impl<M: Machine> EventLoop<M> {
         while !self.driver.hands.all_stopped() {
             self.poll.wait(&mut events, self.driver.wait_deadline(now))?;
             now = clock::now();
-            self.iterate(now, &events);
+            self.iterate(now, &mut events);
         }
         Ok(self.driver.hands.failure)
     }
 
-    fn iterate(&mut self, now: Time, events: &Events) {
+    fn iterate(&mut self, now: Time, events: &mut Events) {
         self.tasks.run_ready();
         let mut inputs = self.driver.begin_iteration(now, |driver| write_full(driver, &mut self.writing, now));
-        for event in events.iter() {
-            inputs += 1;
-            match poll::port(event.key) {
-                Some(port) => self.driver.accept(now, port),
-                None => self.ready(now, event),
+        for _ in 0..POLLS_MAX {
+            let deferred = self.driver.deferred_reads();
+            for event in events.iter() {
+                inputs += 1;
+                match poll::port(event.key) {
+                    Some(port) => self.driver.accept(now, port),
+                    None => self.ready(now, event),
+                }
+            }
+            if self.driver.deferred_reads() - deferred < CROWD_MIN {
+                break;
+            }
+            self.driver.recheck_inbox();
+            // An error surfaces at the next wait.
+            if self.poll.wait(events, None).is_err() {
+                break;
             }
         }
         for id in self.driver.due_sockets(now) {

@@ -36,6 +36,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
                 self.receive_frames(now, id, bytes);
             }
             (_, detected, _) => {
+                conn.is_new = false;
                 if let Detected::Other(withheld @ [_, ..]) = detected {
                     self.handle(now, Input::Received { conn: id, bytes: &mut withheld.to_vec() });
                 }
@@ -65,6 +66,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
 
     fn accept_stream(&mut self, now: Time, id: ConnId) -> Option<()> {
         let (request, response) = self.connection(id)?.accept()?;
+        self.hands.conns.get(id)?.is_new = false;
         let ((head, body), stream) = (request.into_parts(), self.hands.reserve());
         let (has_body, waker) = (!body.is_end_stream(), self.connection(id)?.add_stream(stream));
         waker.wake_by_ref();

@@ -4,6 +4,7 @@
 //! interprets a connection or a message, which is left to the core.
 
 mod http2;
+mod newcomers;
 
 use std::net::SocketAddr;
 use std::sync::mpsc::Receiver;
@@ -62,6 +63,7 @@ pub struct Driver<M, W: Watcher> {
     /// Bytes that were read in this iteration.
     bytes_read: usize,
     writes: WriteQueue,
+    newcomers: newcomers::Newcomers,
     /// Present if `WRS_LISTEN` is set.
     handoffs: Option<Handoffs>,
     /// Present if `WRS_HTTP2` is set.
@@ -106,6 +108,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             scratch: Vec::new(),
             bytes_read: 0,
             writes: WriteQueue::default(),
+            newcomers: newcomers::Newcomers::default(),
             handoffs: None,
             http2_limits,
         }
@@ -134,6 +137,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             || !self.hands.outbox.is_empty()
             || !self.hands.resumed.is_empty()
             || !self.writes.is_empty()
+            || !self.newcomers.is_empty()
         {
             return None;
         }
@@ -178,7 +182,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
         }
         // The senders of the remaining envelopes will not wake this shard again.
         self.has_unread_inbox = opened == ENVELOPES_PER_ITERATION || bytes >= BYTES_PER_ITERATION;
-        opened
+        opened + self.serve_newcomers(now)
     }
 
     fn handle_envelope(&mut self, now: Time, envelope: Envelope) {
@@ -201,6 +205,9 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     /// Passes an input to the shard and performs the resulting actions.
     #[inline]
     pub fn handle(&mut self, now: Time, input: Input<'_>) {
+        if let Input::Ended { conn } = input {
+            self.end_wait(now, conn);
+        }
         self.machine.handle(now, input, &mut self.actions);
         perform(&mut self.actions, &mut self.hands);
     }
@@ -224,6 +231,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     /// socket's peer has acknowledged.
     pub fn handle_timeouts(&mut self, now: Time) {
         for id in self.due_sockets(now) {
+            self.end_wait(now, id);
             // Output that is still coalescing in the outbox has not been offered to the socket yet.
             let has_output =
                 |conn: &mut Conn<_>| conn.waiting.take() || conn.is_blocked() || conn.defer_state.is_deferred();
@@ -389,7 +397,15 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     }
 
     /// Passes the bytes that were read from a socket to the shard, after decrypting them if it uses TLS.
+    #[inline]
     pub fn received(&mut self, now: Time, id: ConnId, bytes: &mut [u8]) {
+        match self.hands.conns.get(id).is_some_and(|conn| conn.is_new) {
+            true => self.receive_from_newcomer(now, id, bytes),
+            false => self.receive(now, id, bytes),
+        }
+    }
+
+    fn receive(&mut self, now: Time, id: ConnId, bytes: &mut [u8]) {
         let Some(conn) = self.hands.conns.get(id) else { return };
         conn.defer_state.note_read();
         self.bytes_read = self.bytes_read.saturating_add(bytes.len());
@@ -397,7 +413,10 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             memory::retain_bulk_memory();
         }
         let protocol = conn.protocol;
+        // An HTTP/2 connection is new until its first stream.
+        let is_request = protocol == Protocol::Other;
         if !conn.line.is_encrypted() {
+            conn.is_new &= !is_request;
             return self.receive_plain(now, id, protocol, bytes);
         }
         self.plain.clear();
@@ -407,6 +426,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
         let is_established =
             conn.reports_handshake && !matches!(incoming, Incoming::Broken(_)) && !conn.line.is_handshaking();
         conn.reports_handshake &= !is_established;
+        conn.is_new &= !is_request || self.plain.is_empty();
         self.hands.schedule_write(id);
         if is_established {
             self.machine.secured(now, id, &mut self.actions);
@@ -450,6 +470,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
 
     /// Removes a socket that has failed or was reset, and reports `Input::Closed`.
     pub fn on_closed(&mut self, now: Time, id: ConnId) {
+        self.end_wait(now, id);
         if self.hands.conns.get(id).is_some() {
             self.hands.remove(id);
             self.handle(now, Input::Closed { conn: id });
