@@ -53,6 +53,9 @@ pub enum Effect {
     Store(Store),
     /// Pass a message to the store for durable channels.
     Storage(Bytes),
+    /// An [`Effect::Storage`] that is not encoded yet. [`Actions::drain_effects`] never returns it.
+    #[doc(hidden)]
+    StorageInput(StorageInput),
     /// Pass a command to the bridge.
     Bridge(bridge::Command),
     /// Pass a request to the link to the engine of the shared channels.
@@ -69,6 +72,18 @@ pub enum Effect {
     StopListening,
     /// This shard has drained. The process may exit once all of them have.
     Stop,
+}
+
+/// For this project's other crates: a message for the store of durable channels.
+#[doc(hidden)]
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct StorageInput(pub Box<wrs_storage::protocol::Input>);
+
+impl StorageInput {
+    pub(crate) fn encode(&self) -> Bytes {
+        wrs_storage::protocol::encode(&self.0)
+    }
 }
 
 /// The protocol of a connection that [`Effect::Dial`] opens.
@@ -181,6 +196,10 @@ impl Actions {
         self.emit(Effect::Storage(message));
     }
 
+    pub(crate) fn pass_to_storage(&mut self, input: wrs_storage::protocol::Input) {
+        self.emit(Effect::StorageInput(StorageInput(Box::new(input))));
+    }
+
     pub(crate) fn send_to_bridge(&mut self, command: impl Into<bridge::Command>) {
         self.emit(Effect::Bridge(command.into()));
     }
@@ -189,9 +208,14 @@ impl Actions {
         self.emit(Effect::Trailers { conn, trailers: Box::new(trailers) });
     }
 
-    /// Removes and returns all effects in order, and keeps the memory. [`perform`](crate::host::perform) calls this.
+    /// Removes and returns all effects in order, and keeps the memory.
     #[inline]
     pub fn drain_effects(&mut self) -> impl Iterator<Item = Effect> + '_ {
+        self.drain_unencoded().map(Effect::encoded)
+    }
+
+    #[inline]
+    pub(crate) fn drain_unencoded(&mut self) -> impl Iterator<Item = Effect> + '_ {
         self.effects.drain(..)
     }
 
@@ -215,6 +239,14 @@ impl Actions {
 }
 
 impl Effect {
+    #[inline]
+    pub(crate) fn encoded(self) -> Self {
+        match self {
+            Effect::StorageInput(input) => Effect::Storage(input.encode()),
+            effect => effect,
+        }
+    }
+
     /// The connection that this reads, writes or closes.
     pub(crate) fn conn(&self) -> Option<ConnId> {
         match *self {

@@ -71,6 +71,11 @@ pub trait Host {
     /// Passes a message to the node's store for durable channels, which all shards share and which `wrs-node` runs on a thread.
     /// The first one is sent when the first durable channel exists. The default discards it, so such channels are unavailable.
     fn storage(&mut self, _message: Bytes) {}
+    /// Lets `wrs-node` take such a message before it is encoded.
+    #[doc(hidden)]
+    fn storage_input(&mut self, input: crate::effect::StorageInput) {
+        self.storage(input.encode());
+    }
     /// Sets the trailers with which an HTTP/2 stream ends after its [`finish`](Host::finish). More of the response may
     /// follow this call.
     fn trailers(&mut self, _stream: ConnId, _trailers: http::HeaderMap) {}
@@ -231,7 +236,7 @@ pub fn perform(actions: &mut Actions, host: &mut impl Host) {
 }
 
 fn perform_each(actions: &mut Actions, host: &mut impl Host) {
-    for effect in actions.drain_effects() {
+    for effect in actions.drain_unencoded() {
         match effect {
             Effect::Send { conn, bytes } => host.send(conn, bytes),
             Effect::Truncate { conn } => host.truncate(conn),
@@ -248,6 +253,7 @@ fn perform_each(actions: &mut Actions, host: &mut impl Host) {
             Effect::HangUp { call } => host.hang_up(call),
             Effect::Store(store) => host.store(store),
             Effect::Storage(message) => host.storage(message),
+            Effect::StorageInput(input) => host.storage_input(input),
             Effect::Bridge(command) => host.bridge(command),
             Effect::Engine(request) => host.engine(request),
             Effect::LoadKeys => host.load_keys(),

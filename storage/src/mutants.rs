@@ -46,6 +46,10 @@ mod switch {
         EvictsUnwritten,
         /// Idempotency keys are not looked up.
         IgnoresKeys,
+        /// Of a batch with a key for each message, only the first key is looked up.
+        ChecksFirstKeyOnly,
+        /// Of such a batch, only the first key is stored.
+        StoresFirstKeyOnly,
         /// A write revives a deleted channel.
         AcceptsAfterDelete,
         /// Cursors stay valid after a recovery.

@@ -27,6 +27,14 @@ impl File for MemoryFile {
         Ok(())
     }
 
+    fn write_parts(&self, mut offset: u64, parts: &mut [io::IoSlice<'_>]) -> io::Result<()> {
+        for part in parts {
+            self.write(offset, part)?;
+            offset += part.len() as u64;
+        }
+        Ok(())
+    }
+
     fn set_size(&self, size: u64) -> io::Result<()> {
         let (mut contents, size) = (self.0.lock().unwrap(), size as usize);
         // Without optimization, `resize` writes byte by byte.

@@ -75,7 +75,7 @@ struct Hands {
     sends: u64,
     /// The outgoing requests without a response.
     calls: Vec<CallId>,
-    storage_inputs: Vec<Bytes>,
+    storage_inputs: Vec<wrs_storage::protocol::Input>,
     engine_requests: Vec<Request>,
 }
 
@@ -140,7 +140,11 @@ impl Host for Hands {
     fn store(&mut self, _: Store) {}
 
     fn storage(&mut self, input: Bytes) {
-        self.storage_inputs.push(input);
+        self.storage_inputs.extend(wrs_storage::protocol::decode(&input));
+    }
+
+    fn storage_input(&mut self, input: wrs_core::unstable::StorageInput) {
+        self.storage_inputs.push(*input.0);
     }
 
     fn engine(&mut self, request: Request) {
@@ -251,7 +255,7 @@ impl Node {
     }
 
     /// What shard 0 has sent to the storage thread and to the engine's link.
-    pub(super) fn store_requests(&mut self) -> Option<(&mut Vec<Bytes>, &mut Vec<Request>)> {
+    pub(super) fn store_requests(&mut self) -> Option<(&mut Vec<wrs_storage::protocol::Input>, &mut Vec<Request>)> {
         self.sides.first_mut().map(|side| (&mut side.hands.storage_inputs, &mut side.hands.engine_requests))
     }
 

@@ -4,6 +4,9 @@
 #[path = "../../../tests/src/memory_disk.rs"]
 mod memory_disk;
 
+use std::time::Duration;
+
+use memory_disk::MemoryDisk;
 use serde_json::json;
 use wrs_core::config::{Config, HostFacts, Options};
 use wrs_core::host::{PeerMessage, address_storage_output};
@@ -12,22 +15,28 @@ use wrs_core::shared::{Call, Link, Push, Reply, SessionId};
 use wrs_core::time::Time;
 use wrs_core::unstable::codec::message::Kind;
 use wrs_storage::partition::Partition;
-use wrs_storage::protocol;
 
-use super::node::{Conn, Failure, Node, masked, upgrade_request};
+use super::node::{Conn, Failure, Node, SOME_DAY, masked, upgrade_request};
 use super::{Case, Turn};
 use crate::backend::{self, MESSAGE_SIZE};
 use crate::payload;
-use memory_disk::MemoryDisk;
 
 const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 const PIPELINED: u64 = 16;
+const PUBLISHERS: u64 = 64;
+/// The start of each key. The digits after it are replaced in every turn.
+const KEY_PREFIX: &str = "key-of-message-";
+const KEY_DIGITS: usize = 12;
+/// The name of the case whose copies of the payload are counted too.
+pub const CONCURRENT_POSTS: &str = "POST 200 B, durable, 64 publishers";
 /// The setup lets this many steps of 10 ms pass, in which the store starts.
 const START_STEPS: usize = 500;
 
 /// All of them.
 pub const CASES: &[Case] = &[
     case("POST 200 B, durable", 1, 39.0, || post("durable")),
+    Case { turns: 10, ..case(CONCURRENT_POSTS, PUBLISHERS, 14.0, concurrent_posts) },
+    case("publish 200 B, durable, as wrs.js, 16 per read", PIPELINED, 12.5, keyed),
     case("publish 200 B, durable, 16 per read", PIPELINED, 12.5, pipelined),
     case("POST 200 B, shared", 1, 52.0, || post("shared")),
 ];
@@ -39,6 +48,8 @@ const fn case(name: &'static str, units: u64, allocations_max: f64, prepare: fn(
 /// A node of one shard with both stores.
 struct Rig {
     node: Node,
+    /// A user's token, which may publish.
+    jwt: String,
     partition: Partition,
     link: Option<Link>,
     sessions: Vec<SessionId>,
@@ -57,7 +68,7 @@ fn reply(call: &Call, last: &mut i64) -> Reply {
         }
         Some(b"EVALSHA") => {
             *last += 1;
-            Reply::Array(vec![Reply::Integer(1), Reply::Integer(*last)])
+            Reply::Array(vec![Reply::Array(vec![Reply::Integer(1), Reply::Integer(*last)])])
         }
         Some(b"EVAL") => Reply::Array(vec![text("replication id")]),
         Some(b"HSCAN") => Reply::Array(vec![text("0"), Reply::Array(Vec::new())]),
@@ -72,12 +83,19 @@ impl Rig {
         let namespaces = json!({"room": {"pattern": "pub-sub", "history": {"size": 100}, store: true}}).to_string();
         let place = if store == "shared" { ("WRS_ENGINE", "redis://engine") } else { ("WRS_DATA_DIR", "data") };
         let auth = [("WRS_AUTH", "true"), ("WRS_AUTH_TOKEN", API_TOKEN), ("WRS_AUTH_RESOURCES", "manage")];
-        let variables = auth.into_iter().chain([place, ("WRS_NAMESPACES", &namespaces)]);
+        let variables = auth.into_iter().chain([place, ("WRS_NAMESPACES", &namespaces), ("WRS_JWT_SECRET", API_TOKEN)]);
         let variables = variables.map(|(name, value)| (name.into(), value.into()));
         let (parsed, options) =
             Options::parse_os([], variables, &HostFacts::default()).map_err(|error| error.to_string())?;
         let mut rig = Rig {
             node: Node::with_options(Config { shards: 1, ..parsed.config }, Some(&options)),
+            jwt: wrs_core::access::sign(
+                &options,
+                "ada",
+                SOME_DAY,
+                Duration::from_secs(3_600),
+                r#"{"wrs":{"send":["room:*"]}}"#,
+            )?,
             partition: Partition::new(MemoryDisk::default(), 7),
             link: options.engine().map(|engine| Link::new(engine, 1, [7; 32], Time::ZERO)),
             sessions: Vec::new(),
@@ -92,7 +110,7 @@ impl Rig {
 
     fn wait(&mut self) {
         for _ in 0..START_STEPS {
-            self.node.advance(std::time::Duration::from_millis(10));
+            self.node.advance(Duration::from_millis(10));
             self.settle();
         }
     }
@@ -104,8 +122,8 @@ impl Rig {
             let now = self.node.now().since(Time::ZERO).as_millis() as u64;
             let Some((inputs, _)) = self.node.store_requests() else { return };
             if !inputs.is_empty() || self.partition.deadline().is_some_and(|at| at <= now) {
-                let inputs = inputs.drain(..).filter_map(|input| protocol::decode(&input));
-                self.partition.step(now, inputs, &mut |output| messages.push(address_storage_output(&output)));
+                self.partition
+                    .step(now, inputs.drain(..), &mut |output| messages.push(address_storage_output(&output)));
             } else if messages.is_empty() {
                 return;
             }
@@ -140,13 +158,27 @@ impl Rig {
         link.take_messages()
     }
 
-    /// Repeats a request that must get `units` receipts, and no other output.
-    fn repeat(mut self, conn: Conn, request: Vec<u8>, units: u64) -> Result<Turn, Failure> {
+    /// Repeats a request on each connection. Together they must get `units` receipts, and no other output. Each key is new.
+    fn repeat(mut self, conns: Vec<Conn>, mut request: Vec<u8>, units: u64) -> Result<Turn, Failure> {
+        let windows = request.windows(KEY_PREFIX.len()).enumerate();
+        let keys: Vec<usize> =
+            windows.filter(|(_, it)| *it == KEY_PREFIX.as_bytes()).map(|(at, it)| at + it.len()).collect();
+        let mut last_key = 0_u64;
+        let mut send = move |node: &mut Node| {
+            for conn in &conns {
+                for at in &keys {
+                    last_key += 1;
+                    let digits = request.iter_mut().skip(*at).take(KEY_DIGITS);
+                    digits.zip(0..).for_each(|(digit, place)| *digit = b'0' + (last_key >> (3 * place) & 7) as u8);
+                }
+                node.turn(*conn, &request);
+            }
+        };
         // The first response may have more, such as a greeting.
-        self.node.turn(conn, &request);
+        send(&mut self.node);
         self.settle();
         self.node.record();
-        self.node.turn(conn, &request);
+        send(&mut self.node);
         self.settle();
         let written = self.node.take_recording();
         let text = String::from_utf8_lossy(&written);
@@ -155,7 +187,7 @@ impl Rig {
         }
         Ok(Box::new(move || {
             let before = self.node.written();
-            self.node.turn(conn, &request);
+            send(&mut self.node);
             let is_early = self.node.written() > before;
             self.settle();
             if is_early || self.node.written() - before < written.len() as u64 { 0 } else { units }
@@ -163,7 +195,8 @@ impl Rig {
     }
 }
 
-fn message() -> String {
+/// The payload of every case.
+pub fn message() -> String {
     payload::pool(MESSAGE_SIZE).pop().unwrap_or_default()
 }
 
@@ -174,7 +207,28 @@ fn post_request() -> Vec<u8> {
 fn post(store: &str) -> Result<Turn, Failure> {
     let mut rig = Rig::start(store)?;
     let conn = rig.node.open(0);
-    rig.repeat(conn, post_request(), 1)
+    rig.repeat(vec![conn], post_request(), 1)
+}
+
+fn concurrent_posts() -> Result<Turn, Failure> {
+    let mut rig = Rig::start("durable")?;
+    let conns = (0..PUBLISHERS).map(|_| rig.node.open(0)).collect();
+    let request = backend::request("POST", "/channels/room:1/messages", Some(&rig.jwt), &message());
+    rig.repeat(conns, request, PUBLISHERS)
+}
+
+fn keyed() -> Result<Turn, Failure> {
+    let mut rig = Rig::start("durable")?;
+    let conn = rig.node.open(0);
+    rig.node.turn(conn, &upgrade_request(&format!("/connect?token={}", rig.jwt), ""));
+    let (mut frames, data, key) = (Vec::new(), json!(message()), format!("{KEY_PREFIX}{}", "0".repeat(KEY_DIGITS)));
+    for id in 0..PIPELINED {
+        let text =
+            format!(r#"{{"op":"publish","channel":"room:1","data":{data},"key":"{key}","pipeline":1,"id":{id}}}"#);
+        // A mask of zeros lets the keys be replaced.
+        frames.extend([&[0x81, 0x80 | 126][..], &(text.len() as u16).to_be_bytes(), &[0; 4], text.as_bytes()].concat());
+    }
+    rig.repeat(vec![conn], frames, PIPELINED)
 }
 
 fn pipelined() -> Result<Turn, Failure> {
@@ -185,5 +239,5 @@ fn pipelined() -> Result<Turn, Failure> {
         let operation = format!(r#"{{"op":"publish","channel":"room:1","id":{id},"data":{}}}"#, message());
         masked(Kind::Text, operation.as_bytes())
     };
-    rig.repeat(conn, (0..PIPELINED).flat_map(publish).collect(), PIPELINED)
+    rig.repeat(vec![conn], (0..PIPELINED).flat_map(publish).collect(), PIPELINED)
 }

@@ -1,6 +1,7 @@
 //! A message inside a JSON document: a `publish` operation on `/connect`, or an entry of a batch.
 
 use std::borrow::Cow;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use super::check_name;
 use super::post::{KEY_CHARS_MAX, digest};
 use super::problem::Problem;
 use super::queue::{DELAY, group_field};
+use crate::codec::json::unescape;
 use crate::codec::message::Kind;
 use crate::settings::Config;
 
@@ -74,8 +76,11 @@ impl JsonMessage {
     pub(crate) fn parse(fields: MessageFields, config: &Config, now: Duration) -> Result<Self, Problem> {
         let data = fields.data.ok_or_else(|| malformed("The field \"data\" is required."))?;
         let text = || string_field("data", Some(data)).map(Option::unwrap_or_default);
-        let (kind, payload) = match string_field("type", fields.kind)?.as_deref() {
-            None | Some("text") if data.get().starts_with('"') => (Kind::Text, text()?.into_bytes()),
+        let string = data.get().strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
+        let (kind, payload) = match str_field("type", fields.kind)?.as_deref() {
+            None | Some("text") if let Some(string) = string => {
+                (Kind::Text, unescape(string.as_bytes()).map_or_else(|| text().map(String::into_bytes), Ok)?)
+            }
             None | Some("text") => (Kind::Text, data.get().into()),
             Some("binary") => {
                 let invalid = |_| malformed("The field \"data\" of a binary message must be Base64 with padding.");
@@ -83,7 +88,7 @@ impl JsonMessage {
             }
             Some(_) => return Err(malformed("The field \"type\" must be \"text\" or \"binary\".")),
         };
-        let (name, key) = (string_field("name", fields.name)?, string_field("key", fields.key)?);
+        let (name, key) = (str_field("name", fields.name)?, str_field("key", fields.key)?);
         let message = JsonMessage::new(kind, payload.into(), name, key, config)?;
         Ok(JsonMessage {
             delay_ms: DELAY.in_field(fields.delay.map(RawValue::get), now)?.unwrap_or(0),
@@ -96,8 +101,8 @@ impl JsonMessage {
     pub(crate) fn new(
         kind: Kind,
         payload: Bytes,
-        name: Option<String>,
-        key: Option<String>,
+        name: Option<impl Deref<Target = str>>,
+        key: Option<impl Deref<Target = str>>,
         config: &Config,
     ) -> Result<Self, Problem> {
         if payload.len() > config.message_bytes_max {
@@ -110,6 +115,6 @@ impl JsonMessage {
             key => key.map(|key| digest(&[key.as_bytes()])),
         };
         name.as_deref().map(check_name).transpose()?;
-        Ok(JsonMessage { kind, payload, name: name.map(Arc::from), key, delay_ms: 0, group: None })
+        Ok(JsonMessage { kind, payload, name: name.as_deref().map(Arc::from), key, delay_ms: 0, group: None })
     }
 }

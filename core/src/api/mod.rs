@@ -60,6 +60,7 @@ pub use hooks::{HookCall, HookView, Progress, WantedHook};
 pub(crate) use meta::{check_name, requested_meta};
 pub(crate) use parameters::switches;
 pub use passes::CreatePass;
+pub(crate) use post::Receipts;
 pub use post::{AskWorker, POSTED_MAX, Posted};
 pub(crate) use post::{check_reply, scope_key};
 pub use problem::RETRY_AFTER;

@@ -224,6 +224,38 @@ pub(super) fn put_compact(out: &mut BytesMut, json: &[u8]) {
     }
 }
 
+fn put_receipt(body: &mut BytesMut, cursor: Option<Cursor>, clients: u64) {
+    body.reserve(RECEIPT_BYTES_MAX);
+    body.put_slice(br#"{"message":"Success: the message was sent.","data":{"cursor":"#);
+    put_cursor(body, cursor);
+    body.put_slice(br#","clients":"#);
+    put_decimal(body, clients);
+    body.put_slice(b"}}");
+}
+
+/// Makes one [`Answer::receipt`] after another in the same memory.
+#[derive(Debug)]
+pub(crate) struct Receipts {
+    last: Answer,
+    buffer: BytesMut,
+}
+
+impl Default for Receipts {
+    fn default() -> Self {
+        Receipts { last: Answer::json(StatusCode::OK, BytesMut::new()), buffer: BytesMut::new() }
+    }
+}
+
+impl Receipts {
+    pub(crate) fn next(&mut self, cursor: Option<Cursor>, clients: u64) -> &Answer {
+        // The buffer reclaims its memory once nothing else refers to it.
+        self.last.body = Bytes::new();
+        put_receipt(&mut self.buffer, cursor, clients);
+        self.last.body = self.buffer.split().freeze();
+        &self.last
+    }
+}
+
 impl Answer {
     /// The response of an echo channel, which is the message itself.
     pub fn echoed(posted: &Posted) -> Answer {
@@ -233,12 +265,8 @@ impl Answer {
 
     /// 200 with a receipt: the last message's cursor if there is a history, and the number of clients.
     pub fn receipt(cursor: Option<Cursor>, clients: u64) -> Answer {
-        let mut body = BytesMut::with_capacity(RECEIPT_BYTES_MAX);
-        body.put_slice(br#"{"message":"Success: the message was sent.","data":{"cursor":"#);
-        put_cursor(&mut body, cursor);
-        body.put_slice(br#","clients":"#);
-        put_decimal(&mut body, clients);
-        body.put_slice(b"}}");
+        let mut body = BytesMut::new();
+        put_receipt(&mut body, cursor, clients);
         Answer::json(StatusCode::OK, body)
     }
 

@@ -5,13 +5,16 @@ pub mod mutation;
 
 pub(crate) mod allowance;
 pub(crate) mod backoff;
+pub(crate) mod channel_map;
 pub mod cursor;
 pub mod dense;
 pub(crate) mod duration_scale;
+pub(crate) mod hint;
 pub mod id;
 pub(crate) mod name;
 pub mod random;
 pub(crate) mod scheduler;
+pub(crate) mod serial_map;
 pub(crate) mod shared_map;
 pub(crate) mod spelling;
 pub mod text;

@@ -325,6 +325,12 @@ faults! {
         ForgetsMarks, "a log transfer omits the consumer offsets of webhooks";
         PlansAnew, "a retried webhook request also includes newer messages";
     }
+    /// Faults of batches with a key for each message, with their descriptions.
+    OF_KEYED_BATCHES {
+        ChecksFirstKeyOnly, "a primary looks up only the first key of a batch, so it stores a rebatched retry twice";
+        StoresFirstKeyOnly, "a log records only the first key of a batch, so it stores a rebatched retry twice";
+        ConfirmsRefusedBatch, "a batch that was refused for its keys is confirmed when it is resent";
+    }
 
     /// Faults of presence channels, with their descriptions.
     OF_PRESENCE {

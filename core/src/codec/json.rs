@@ -1,4 +1,4 @@
-//! Writes JSON strings. The output equals that of `serde_json`.
+//! Writes and reads JSON strings. The results equal those of `serde_json`.
 //!
 //! Most messages are JSON themselves, so a quote follows every few bytes. `serde_json` makes two writes for each, and mispredicts
 //! a branch. This escapes a block at a time without branches.
@@ -71,6 +71,53 @@ fn escape_block<'b>(block: &[u8], buffer: &'b mut [u8; 256 + size_of::<Escape>()
     buffer.get(..usize::from(length)).unwrap_or_default()
 }
 
+/// What each letter after a backslash stands for. It is 0 for `u`.
+static UNESCAPED: [u8; 256] = {
+    let mut table = [0; 256];
+    let mut rest = table.as_mut_slice();
+    while let [earlier @ .., last] = rest {
+        *last = match earlier.len() as u8 {
+            b'b' => 0x08,
+            b't' => b'\t',
+            b'n' => b'\n',
+            b'f' => 0x0C,
+            b'r' => b'\r',
+            b'u' => 0,
+            byte => byte,
+        };
+        rest = earlier;
+    }
+    table
+};
+
+/// Decodes what is between the quotes of a valid JSON string. Returns `None` if it has a `\u` escape.
+pub(crate) fn unescape(inner: &[u8]) -> Option<Vec<u8>> {
+    let (mut out, mut buffer) = (Vec::with_capacity(inner.len()), [0; 256]);
+    let (mut is_escaped, mut is_simple) = (false, true);
+    for block in inner.chunks(BLOCK) {
+        if !is_escaped && block.iter().fold(true, |plain, byte| plain & (*byte != b'\\')) {
+            out.extend_from_slice(block);
+            continue;
+        }
+        let mut length = 0u8;
+        for &byte in block {
+            let value = std::hint::select_unpredictable(
+                is_escaped,
+                UNESCAPED.get(usize::from(byte)).copied().unwrap_or(0),
+                byte,
+            );
+            if let Some(place) = buffer.get_mut(usize::from(length)) {
+                *place = value;
+            }
+            is_simple &= value != 0;
+            is_escaped = !is_escaped & (byte == b'\\');
+            length += u8::from(!is_escaped);
+        }
+        out.extend_from_slice(buffer.get(..usize::from(length))?);
+    }
+    is_simple.then_some(out)
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -80,6 +127,8 @@ mod tests {
     fn check(text: &str) {
         let mut out = Vec::new();
         put_string(&mut out, text);
+        let is_simple = text.bytes().all(|byte| byte >= b' ' || b"\x08\t\n\x0C\r".contains(&byte));
+        assert_eq!(unescape(&out[1..out.len() - 1]).as_deref(), is_simple.then_some(text.as_bytes()));
         assert_eq!(String::from_utf8(out).unwrap(), serde_json::to_string(text).unwrap());
     }
 

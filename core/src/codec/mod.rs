@@ -3,6 +3,7 @@
 
 pub(crate) mod axon;
 pub mod backlog;
+pub(crate) mod batch_keys;
 mod chunks;
 pub mod compact;
 pub mod deflate;

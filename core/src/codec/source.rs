@@ -36,6 +36,12 @@ impl<'a> Source<'a> {
         frame::encode_annotated(out, [user, name, value], opcode, payload);
     }
 
+    /// Where the cursor is in the frame of a record.
+    pub(crate) fn cursor_position(record: &[u8]) -> Option<usize> {
+        let ([_, _, value], ..) = frame::annotated(record).next()?;
+        record.element_offset(value.get(size_of::<u64>())?)
+    }
+
     /// Returns `None` for the empty value of a message that is no record.
     #[inline]
     pub(crate) fn decode(value: &'a [u8]) -> Option<Self> {

@@ -117,7 +117,9 @@ impl Actions {
     #[doc(hidden)]
     #[deprecated = "use `perform` or `drain_effects`"]
     pub fn drain_storage(&mut self) -> impl Iterator<Item = Bytes> + '_ {
-        extract!(self, Effect::Storage(message) => message)
+        let effects =
+            self.extract(|effect| matches!(effect, Effect::Storage(_) | Effect::StorageInput(_))).map(Effect::encoded);
+        effects.filter_map(|effect| if let Effect::Storage(message) = effect { Some(message) } else { None })
     }
 
     /// Removes and returns each [`Effect::Connect`].

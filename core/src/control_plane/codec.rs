@@ -89,7 +89,7 @@ impl Logged {
             Command::Admit { .. } | Command::Revoke { .. } => PASSES_SINCE,
             Command::RevokeUser { .. } | Command::LiftRevocation { .. } => APPS_SINCE,
             Command::Storage(StorageCommand::LeaseKeyOffered) => LEASE_KEY_SINCE,
-            Command::Storage(StorageCommand::GroupSelected) => GROUP_FILTERS_SINCE,
+            Command::Storage(StorageCommand::Version8Used) => GROUP_FILTERS_SINCE,
             Command::Storage(_) => STORAGE_SINCE,
         }
     }
@@ -275,7 +275,7 @@ fn read_command(reader: &mut Reader, version: u8) -> Option<Command> {
             Command::RevokeUser { user, revocation, at: reader.u64()? }
         }
         LIFT_REVOCATION => Command::LiftRevocation { user: read_user(reader)? },
-        kind @ storage_codec::FOUND..=storage_codec::GROUP_SELECTED => {
+        kind @ storage_codec::FOUND..=storage_codec::VERSION_8_USED => {
             Command::Storage(storage_codec::read_command(kind, reader)?)
         }
         JOIN => Command::Node(NodeChange::Join { node: reader.node()?, member: reader.member()? }),

@@ -10,7 +10,7 @@ pub(super) const FOUND: u8 = 0x70;
 const PURGED: u8 = 0x71;
 pub(super) const REPLACE: u8 = 0x72;
 const LEASE_KEY_OFFERED: u8 = 0x73;
-pub(super) const GROUP_SELECTED: u8 = 0x74;
+pub(super) const VERSION_8_USED: u8 = 0x74;
 
 pub(super) fn put_command(out: &mut BytesMut, command: &StorageCommand) {
     match command {
@@ -23,7 +23,7 @@ pub(super) fn put_command(out: &mut BytesMut, command: &StorageCommand) {
             put_keys(out, keys.len(), keys.iter());
         }
         StorageCommand::LeaseKeyOffered => out.put_u8(LEASE_KEY_OFFERED),
-        StorageCommand::GroupSelected => out.put_u8(GROUP_SELECTED),
+        StorageCommand::Version8Used => out.put_u8(VERSION_8_USED),
         StorageCommand::Replace(state) => {
             out.put_u8(REPLACE);
             put_state(out, state);
@@ -36,7 +36,7 @@ pub(super) fn read_command(kind: u8, reader: &mut Reader) -> Option<StorageComma
         FOUND => StorageCommand::Found(read_founding(reader)?),
         PURGED => StorageCommand::Purged(reader.list(8, Reader::u64)?),
         LEASE_KEY_OFFERED => StorageCommand::LeaseKeyOffered,
-        GROUP_SELECTED => StorageCommand::GroupSelected,
+        VERSION_8_USED => StorageCommand::Version8Used,
         REPLACE => StorageCommand::Replace(read_state(reader)?),
         _ => return None,
     })

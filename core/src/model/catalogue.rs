@@ -20,6 +20,7 @@ use super::names::Names;
 use super::revocations::{Revocation, Revocations};
 use super::storage::{StorageCommand, StorageState};
 use crate::auth::tokens::{Pass, PassId, Passes};
+use crate::base::hint::Hints;
 use crate::base::id::ChannelId;
 use crate::base::shared_map::SharedMap;
 use crate::base::time::Time;
@@ -194,6 +195,8 @@ pub(crate) struct Entry {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Catalogue {
     channels: SharedMap<ChannelId, Entry>,
+    /// For `channels`. A publish looks its channel up a dozen times.
+    hints: Hints,
     hooks: Hooks,
     passes: Passes,
     names: Names,
@@ -459,7 +462,7 @@ impl Catalogue {
 
     /// Looks up a channel.
     pub(crate) fn get(&self, id: ChannelId) -> Option<&Entry> {
-        self.channels.get(&id)
+        self.channels.get_with_hint(&id, self.hints.of(self.channels.len(), &id.bits().to_le_bytes()))
     }
 
     /// Returns the scoped tokens of all channels.

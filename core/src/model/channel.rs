@@ -29,6 +29,8 @@ pub(crate) const PRESENCE_STATE_SINCE: u8 = 7;
 pub(crate) const SHARED_SINCE: u8 = 7;
 /// The version that introduced changes of `presence`, `presenceState` and `closable`.
 pub(crate) const FEATURE_UPDATES_SINCE: u8 = 8;
+/// The protocol version that stores a batch with a key for each message, and a feed's records together with their messages.
+pub(crate) const APPEND_OPTIONS_SINCE: u8 = 8;
 /// The `ttl` of a history whose messages never expire.
 pub(crate) const TTL_NEVER: u64 = u64::MAX;
 /// In place of a token's hash. No token has this hash.

@@ -183,6 +183,11 @@ impl Members {
         self.sessions.len()
     }
 
+    /// Returns whether every member supports a protocol version.
+    pub(crate) fn all_support(&self, version: u8) -> bool {
+        self.iter().all(|(_, member)| member.version >= version)
+    }
+
     /// Iterates over the ended sessions whose clients may still be connected.
     pub fn lingering(&self) -> impl Iterator<Item = NodeSession> + '_ {
         self.lingering.iter().copied()

@@ -22,8 +22,8 @@ pub(crate) enum StorageCommand {
     Purged(Vec<u64>),
     /// The partition may have a lease key. It changes no state, but versions that cannot read the key cannot read this either.
     LeaseKeyOffered,
-    /// Likewise, the partition's log may have operations that select a group of tasks.
-    GroupSelected,
+    /// Likewise, the partition's log may have operations that need protocol version 8.
+    Version8Used,
     /// Replaces the state with a snapshot's. It is never in the log.
     Replace(StorageState),
 }
@@ -52,7 +52,7 @@ impl StorageState {
             StorageCommand::Found(founding) if founding.generation > self.generation() => {
                 self.founding = Some(*founding)
             }
-            StorageCommand::Found(_) | StorageCommand::LeaseKeyOffered | StorageCommand::GroupSelected => {}
+            StorageCommand::Found(_) | StorageCommand::LeaseKeyOffered | StorageCommand::Version8Used => {}
             StorageCommand::Purged(keys) => keys.iter().for_each(|key| self.tombstones.remove(key)),
             StorageCommand::Replace(state) => self.clone_from(state),
         }
@@ -181,6 +181,7 @@ impl StorageError {
             StorageError::Refused(Refusal::NoTask) => "no-task",
             StorageError::Refused(Refusal::Deleted) => "no-channel",
             StorageError::Refused(Refusal::NotEmpty) => "not-empty",
+            StorageError::Refused(Refusal::KeyUsed) => "key-used",
         }
     }
 
@@ -219,6 +220,7 @@ impl StorageError {
             StorageError::Refused(Refusal::NoTask) => "the task does not exist, or is already finished",
             StorageError::Refused(Refusal::Deleted) => "the channel was deleted",
             StorageError::Refused(Refusal::NotEmpty) => "the channel has had messages",
+            StorageError::Refused(Refusal::KeyUsed) => "the batch has a message that is already stored",
         }
     }
 }

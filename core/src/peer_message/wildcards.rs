@@ -70,6 +70,8 @@ pub(crate) enum WildcardOrder {
     Forward(Box<Matched>),
     /// To the same shard: the router has published batches that may match.
     Published,
+    /// To the same shard: it has handled the batches that were waiting for it.
+    Flush,
 }
 
 struct_fields! {

@@ -1,6 +1,5 @@
 //! `POST /channels/{id}/messages`, `…/close` and `…/requests`: publishing with a receipt, and requests that wait for replies.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,9 +13,11 @@ use crate::api::close::close_key;
 use crate::api::problem::Problem;
 use crate::api::queue::DELAY;
 use crate::api::reason::Reason;
-use crate::api::{Answer, AskWorker, Posted, RETRY_AFTER, Warnings, scope_key};
+use crate::api::{Answer, AskWorker, Posted, RETRY_AFTER, Receipts, Warnings, scope_key};
 use crate::auth::grant::Intent;
+use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
+use crate::base::serial_map::SerialMap;
 use crate::broker::bus::interface::{AdapterId, Batch, Key, Notification, Tag};
 use crate::broker::clients::publishes::Publisher;
 use crate::broker::router::BatchOptions;
@@ -87,7 +88,8 @@ impl Pending {
 
 #[derive(Debug, Default)]
 pub(super) struct Publishers {
-    pending: BTreeMap<Key, Pending>,
+    pending: SerialMap<Key, Pending>,
+    receipts: Receipts,
 }
 
 #[inline(never)]
@@ -200,10 +202,21 @@ impl Publishers {
         }
     }
 
+    fn send_receipt(&mut self, io: &mut Io, key: Key, cursor: Option<Cursor>, clients: u64) {
+        let Some(pending) = self.remove(io, key) else { return };
+        let Some(stream) = io.remove_request(pending.publisher.conn) else { return };
+        match pending.task.as_deref() {
+            Some(TaskOptions { group: Some(group), .. }) => {
+                io.conns().respond(stream, &Answer::grouped_receipt(cursor, clients, group))
+            }
+            _ => io.conns().respond(stream, self.receipts.next(cursor, clients)),
+        }
+    }
+
     /// The node was evicted. Other requests get 503, but the partition may have stored these.
     fn give_up_durable(&mut self, io: &mut Io) {
         let is_sent = |pending: &Pending| matches!(pending.stage, Stage::Receipt) && pending.is_durable(io);
-        let sent: Vec<Key> = self.pending.iter().filter(|(_, pending)| is_sent(pending)).map(|(key, _)| *key).collect();
+        let sent: Vec<Key> = self.pending.iter().filter(|(_, pending)| is_sent(pending)).map(|(key, _)| key).collect();
         for key in sent {
             self.complete(io, key, |_| Err(unconfirmed("This node is no longer part of its cluster.")));
         }
@@ -235,7 +248,8 @@ fn send_batch(
     task: Option<&TaskOptions>,
 ) -> Stage {
     let (delay_ms, group) = task.map_or((0, None), |task| (task.delay_ms, task.group.as_deref()));
-    let options = BatchOptions { idempotency_key: posted.key, delay_ms, group, is_receipt_first: true };
+    let options =
+        BatchOptions { idempotency_key: posted.key, message_keys: &[], delay_ms, group, is_receipt_first: true };
     match posted.closes() {
         true => io.broker.close_stream(&mut io.cx, publisher, options, meta.borrowed(), posted.messages()),
         false => io.broker.publish_batch(&mut io.cx, publisher, options, meta.borrowed(), posted.messages()),
@@ -256,12 +270,7 @@ fn unconfirmed(why: &str) -> Problem {
 impl Adapter for Publishers {
     fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
         match notification {
-            Notification::Published { cursor, clients } => self.complete(io, key, |pending| {
-                Ok(match pending.task.as_deref() {
-                    Some(TaskOptions { group: Some(group), .. }) => Answer::grouped_receipt(cursor, clients, group),
-                    _ => Answer::receipt(cursor, clients),
-                })
-            }),
+            Notification::Published { cursor, clients } => self.send_receipt(io, key, cursor, clients),
             Notification::Refused(refusal) => self.complete(io, key, |_| Err(refusal.into())),
             Notification::Messages(batch) => self.add_replies(io, key, &batch),
             other => debug_assert!(false, "{other:?} is not for a publisher"),
@@ -272,7 +281,7 @@ impl Adapter for Publishers {
         if event == NodeEvent::Evicted && !mutant!(RefusesSentWrites) {
             self.give_up_durable(io);
         }
-        while let Some(key) = self.pending.keys().next().copied().filter(|_| event == NodeEvent::LastCall) {
+        while let Some(key) = self.pending.first().map(|(key, _)| key).filter(|_| event == NodeEvent::LastCall) {
             self.complete(io, key, |pending| match &pending.stage {
                 Stage::DelayedBatch(..) | Stage::DelayedRequest(..) => {
                     Err(Problem::unavailable("The node is shutting down. Nothing was published; retry.", RETRY_AFTER)

@@ -7,12 +7,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use wrs_storage::protocol::{Cursor, Page};
+use wrs_storage::protocol::{Cursor, Page, Resume};
 
 use super::outbox::Outbox;
 use super::scripts::Notification;
 use crate::base::id::{ChannelId, ShardId};
 use crate::base::time::Time;
+use crate::codec::end::has_end;
 use crate::codec::frame;
 use crate::peer_message::engine::{FollowId, HistoryMessage};
 
@@ -33,6 +34,10 @@ pub(super) struct Followers {
     shards: BTreeMap<ShardId, (ChannelId, FollowId)>,
     /// The cursor after the last message that the shards were sent. It has no meaning without them.
     position: Option<Cursor>,
+    /// Whether the stream ends there.
+    is_closed: bool,
+    /// The cursor after the last message that this node has appended.
+    appended: Option<Cursor>,
     /// The reads in flight whose page may follow.
     reads: usize,
     notifications: VecDeque<Notification>,
@@ -51,6 +56,21 @@ impl Followers {
 
     pub(super) fn has_pages(&self) -> bool {
         !self.pages.is_empty()
+    }
+
+    pub(super) fn on_appended(&mut self, end: Cursor) {
+        self.appended = Some(end);
+    }
+
+    /// Lets a reader start at the followed position, without a read. Returns false unless that is the end as far as this node knows.
+    pub(super) fn start_at_end(&mut self, outbox: &mut Outbox, reader: Reader) -> bool {
+        let has_own = |at: &Cursor| self.appended.is_none_or(|end| end.log == at.log && end.offset <= at.offset);
+        let is_settled = self.is_followed() && !self.is_closed && self.reads == 0 && self.pages.is_empty();
+        let Some(end) = self.position.filter(|at| is_settled && has_own(at)) else { return false };
+        let (resume, first, batches) = (Resume::New, end.offset + 1, Vec::new());
+        let page = Page { resume, before: end, end, first, is_closed: false, more: false, follows: true, batches };
+        self.start_following(outbox, Some(reader), page);
+        true
     }
 
     pub(super) fn start_read(&mut self) {
@@ -117,7 +137,7 @@ impl Followers {
     }
 
     fn start_following(&mut self, outbox: &mut Outbox, reader: Option<Reader>, page: Page) {
-        self.position = Some(page.end);
+        (self.position, self.is_closed) = (Some(page.end), page.is_closed);
         if let Some(Reader { shard, channel, ticket, follow }) = reader {
             // The entry of a name can be replaced, and a late page of the old one must not silence the new one.
             if let Some((other, _)) =
@@ -145,6 +165,7 @@ impl Followers {
                 outbox.send(shard, HistoryMessage::Live { channel, before, batch: batch.clone() });
             }
             before.offset += frame::count(&batch.frames.0) as u64;
+            self.is_closed = has_end(&batch.frames.0);
         }
         self.position = Some(before);
     }

@@ -21,10 +21,13 @@ if stored_header then
     log = derive_log(struct.pack('>d', log))
   end
 end
--- The offset of the first row.
-local list_start = stored_header and last + 2 - redis.call('LLEN', key) or 1
-local clock = redis.call('TIME')
-local now = math.max(last_time, clock[1] * 1000 + math.floor(clock[2] / 1000))
+local now = math.max(last_time, read_clock())
+
+-- The offset of the first row. It is known after `locate`, which takes the length of the list if the caller has it.
+local list_start = 1
+local function locate(length)
+  list_start = (length or stored_header) and last + 2 - (length or redis.call('LLEN', key)) or 1
+end
 
 local function header()
   return struct.pack(HEADER, creation, log, last, bytes, last_time, closed) .. replication_id

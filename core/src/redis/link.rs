@@ -33,7 +33,7 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Debug, Default)]
 struct InFlight {
     revocations: Vec<SentRevocation>,
-    appends: Vec<SentAppends>,
+    appends: Vec<Vec<SentAppends>>,
     reads: Vec<SentRead>,
 }
 
@@ -102,6 +102,7 @@ impl Link {
         let cx = &mut self.cx;
         self.writes.queue().release_due(cx);
         self.reads.queues().for_each(|queue| queue.release_due(cx));
+        self.subscriptions.continue_interruptions(cx);
         if now >= self.next_expiry {
             self.next_expiry = now + EXPIRY_INTERVAL;
             self.writes.expire(cx);
@@ -145,6 +146,9 @@ impl Link {
         cx.now = now;
         match content {
             Content::Append(request) => self.writes.push(cx, Queued { shard, since: now, request }),
+            // A read follows the appends before it.
+            Content::Read(read)
+                if !self.writes.has(&read.history.name) && self.subscriptions.start_at_end(cx, shard, &read) => {}
             Content::Read(request) => self.reads.push(
                 cx,
                 (Route::to(cx.scripts.history_tag(&request.history.name)), Queued { shard, since: now, request }),
@@ -300,7 +304,9 @@ impl Link {
         let InFlight { revocations, appends, reads } = self.in_flight.remove(from).unwrap_or_default();
         let (cx, mut replies) = (&mut self.cx, replies.iter());
         revocations.into_iter().for_each(|sent| self.revocations.on_reply(cx, from, sent, replies.next()));
-        appends.into_iter().for_each(|sent| self.writes.on_reply(cx, from, sent, replies.next()));
+        appends
+            .into_iter()
+            .for_each(|sent| self.writes.on_reply(cx, &mut self.subscriptions, from, sent, replies.next()));
         reads.into_iter().for_each(|sent| self.reads.on_reply(cx, &mut self.subscriptions, from, sent, replies.next()));
         self.parts.all().for_each(|part| part.end_calls(cx, from, &mut replies));
         if self.parts.leases.take_is_new() {

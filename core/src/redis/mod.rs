@@ -26,6 +26,7 @@ mod definitions;
 mod dialer;
 mod erasures;
 mod hash_copy;
+mod held_rows;
 mod layout;
 mod leases;
 mod link;

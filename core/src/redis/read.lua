@@ -3,6 +3,8 @@ local PAGE_BYTES, ROW_BYTES, ROWS_PER_CALL = 262144, 35, 16
 local kind, start_log, number = ARGV[6], tonumber(ARGV[7]), tonumber(ARGV[8])
 local before_log, before_offset = tonumber(ARGV[9]), tonumber(ARGV[10])
 local limit, newest = tonumber(ARGV[11]), ARGV[12] == '1'
+-- The relay has the rows of this log after the first offset and up to the second. The reply leaves them out.
+local held_log, held_after, held_last = tonumber(ARGV[13]), tonumber(ARGV[14]), tonumber(ARGV[15])
 local EMPTY_EXPIRY, EMPTY_MEMORY_SHARE = 600000, 0.75
 local REFUSALS = {OOM = true, NOREPLICAS = true, MISCONF = true}
 
@@ -23,6 +25,7 @@ local function has_room_for_empty()
   return not (used and limit) or tonumber(used) < tonumber(limit) * EMPTY_MEMORY_SHARE
 end
 
+locate()
 -- The offset of the oldest message. The list has older ones if it could not be trimmed.
 local first = list_start
 if stored_header then
@@ -63,9 +66,10 @@ end
 -- The end of a stream does not displace the newest message.
 local count_min = newest and closed == 1 and upto == last and 2 or 1
 local wanted, rows, size, is_full = math.min(limit, upto - start), {}, 0, false
-while #rows < wanted and not is_full do
-  local count = math.min(ROWS_PER_CALL, wanted - #rows)
-  local from = (newest and upto - #rows - count or start + #rows) + 1 - list_start
+local held = held_log == log and held_after <= start and start < held_last and math.min(held_last - start, wanted) or 0
+while held + #rows < wanted and not is_full do
+  local count = math.min(ROWS_PER_CALL, wanted - held - #rows)
+  local from = (newest and upto - #rows - count or start + held + #rows) + 1 - list_start
   local range = redis.call('LRANGE', key, from, from + count - 1)
   for index = 1, count do
     local row = range[newest and count + 1 - index or index]
@@ -82,4 +86,4 @@ if newest then
     rows[index], rows[#rows + 1 - index] = rows[#rows + 1 - index], rows[index]
   end
 end
-return {log, first, last, closed, lost, newest and upto - #rows or start, #rows < upto - start and 1 or 0, join(rows)}
+return {log, first, last, closed, lost, newest and upto - #rows or start, held + #rows < upto - start and 1 or 0, join(rows), held}

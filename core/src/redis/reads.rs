@@ -1,12 +1,14 @@
 //! The reads that wait or are in flight. The shards limit their number.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use wrs_storage::protocol::{Start, Wanted};
+use wrs_storage::protocol::{Page, Start, Wanted};
 
 use super::channel::Reader;
 use super::context::Context;
+use super::held_rows::{HeldRows, RowCache};
 use super::primary::Pipeline;
 use super::queue::{Queue, Queued, REDIRECT_DELAY, REQUEST_WAIT, Route};
 use super::request::Read;
@@ -19,6 +21,8 @@ use crate::peer_message::engine::{FollowId, HistoryMessage};
 
 /// The most reads in a pipeline, and likewise the most checks. A page has up to 256 KiB.
 const PIPELINE_READS: usize = 64;
+/// The most reads of a shard that one pipeline looks at, including those that then wait for their subscription.
+const PIPELINE_SUBSCRIPTIONS: usize = 1_024;
 /// The pause before a refused read for established subscribers is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Renews a history, and returns its end.
@@ -26,14 +30,23 @@ const CHECK: Wanted = Wanted { start: Start::Now, before: None, limit: 0, newest
 
 #[derive(Debug)]
 pub(super) enum SentRead {
-    /// One that follows has the serial of its subscription, unless it goes to a primary that imports the slot.
-    Page(WaitingRead, Option<u64>),
+    /// Equal reads share a call. One that follows has the serial of its subscription, unless it goes to a primary that imports the
+    /// slot.
+    Page(Vec<(WaitingRead, Option<u64>)>, Option<Arc<HeldRows>>),
     Check(ChannelName, u64),
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     queues: BTreeMap<ShardId, Queue<Queued<Read>>>,
+    cache: RowCache,
+}
+
+/// Whether one call serves both reads.
+fn is_same((route, read): &WaitingRead, (other_route, other): &WaitingRead) -> bool {
+    let (read, other) = (&read.request, &other.request);
+    (&read.history.name, read.wanted, read.history.limits, route.asks())
+        == (&other.history.name, other.wanted, other.history.limits, other_route.asks())
 }
 
 impl Reads {
@@ -47,6 +60,7 @@ impl Reads {
 
     /// Refuses the reads that have waited for too long.
     pub(super) fn expire(&mut self, cx: &mut Context) {
+        self.cache.expire(cx.now);
         for queue in self.queues.values_mut() {
             queue.retain(cx, |cx, Queued { shard, since, request }, is_down| {
                 let stays = request.persists || !is_down && cx.now.since(*since) < REQUEST_WAIT;
@@ -87,23 +101,37 @@ impl Reads {
         let queues: Vec<_> = self.queues.iter_mut().filter(is_ready).map(|(_, queue)| queue).collect();
         let share = PIPELINE_READS.div_ceil(queues.len().max(1));
         for queue in queues {
-            let full = sent.len() + share;
-            while sent.len() < full
+            let (mut taken, mut popped) = (0, 0);
+            while taken < share
+                && popped < PIPELINE_SUBSCRIPTIONS
                 && let Some((route, read)) = queue.pop(cx, address)
             {
+                popped += 1;
                 let asks = route.asks();
                 let ready = match read.request.wanted.follow && !asks {
                     true => subscriptions.start_read(cx, address, (route, read)).map(|(it, serial)| (it, Some(serial))),
                     false => Some(((route, read), None)),
                 };
                 let Some((waiting, serial)) = ready else { continue };
-                let call = cx.scripts.read(&waiting.1.request.history, &waiting.1.request.wanted);
-                pipeline.add(call, asks);
-                sent.push(SentRead::Page(waiting, serial));
+                taken += 1;
+                let same = sent.iter_mut().find_map(|sent| match sent {
+                    SentRead::Page(reads, _) if reads.first().is_some_and(|(first, _)| is_same(first, &waiting)) => {
+                        Some(reads)
+                    }
+                    _ => None,
+                });
+                if let Some(reads) = same {
+                    reads.push((waiting, serial));
+                    continue;
+                }
+                let Read { history, wanted, .. } = &waiting.1.request;
+                let held = self.cache.get(&history.name).filter(|_| !wanted.newest);
+                pipeline.add(cx.scripts.read(history, wanted, held.as_deref()), asks);
+                sent.push(SentRead::Page(vec![(waiting, serial)], held));
             }
         }
         for (history, serial) in std::iter::from_fn(|| subscriptions.start_check(address)).take(PIPELINE_READS) {
-            pipeline.add(cx.scripts.read(&history, &CHECK), false);
+            pipeline.add(cx.scripts.read(&history, &CHECK, None), false);
             sent.push(SentRead::Check(history.name, serial));
         }
         sent
@@ -118,10 +146,10 @@ impl Reads {
         sent: SentRead,
         reply: Option<&Reply>,
     ) {
-        let ((route, read), serial, reply) = match (sent, reply) {
+        let (reads, held, reply) = match (sent, reply) {
             (SentRead::Check(name, serial), _) => {
-                return match reply.and_then(|reply| decode_page(reply, &CHECK)) {
-                    Some(page) => subscriptions.end_read(cx, &name, serial, Some((None, page))),
+                return match reply.and_then(|reply| decode_page(reply, &CHECK, None)) {
+                    Some((page, ..)) => subscriptions.end_read(cx, &name, serial, Some((None, page))),
                     None if subscriptions.is_current(&name, serial) => {
                         // The readers' next read gets an error too, and follows it if it is a redirect.
                         if let Some(reply) = reply.filter(|reply| !matches!(reply, Reply::Error(_))) {
@@ -132,37 +160,57 @@ impl Reads {
                     None => {}
                 };
             }
-            (SentRead::Page(waiting, serial), Some(reply)) => (waiting, serial, reply),
-            (SentRead::Page(waiting, _), None) => return self.push(cx, waiting),
+            (SentRead::Page(reads, held), Some(reply)) => (reads, held, reply),
+            (SentRead::Page(reads, _), None) => return reads.into_iter().for_each(|(read, _)| self.push(cx, read)),
         };
-        let (shard, Read { history, ticket, wanted, .. }) = (read.shard, &read.request);
+        let Some(((_, first), _)) = reads.first() else { return };
+        let decoded = decode_page(reply, &first.request.wanted, held.as_deref());
+        // The cache would have to copy the rows that a read still refers to.
+        drop(held);
+        let page = decoded.map(|(page, before, rows)| {
+            self.cache.add(cx.now, &first.request.history.name, (before, rows), page.first);
+            page
+        });
+        let result = page.ok_or_else(|| cx.topology.follow_redirect(cx.now, from, reply));
+        if matches!(result, Err(None)) {
+            cx.reports.add_error(reply.complaint());
+        }
+        for (read, serial) in reads {
+            self.finish(cx, subscriptions, read, serial, result.clone());
+        }
+    }
+
+    /// A read without a page may have a redirect.
+    fn finish(
+        &mut self,
+        cx: &mut Context,
+        subscriptions: &mut Subscriptions,
+        (route, read): WaitingRead,
+        serial: Option<u64>,
+        result: Result<Page, Option<Redirect>>,
+    ) {
+        let (shard, Read { history, ticket, .. }) = (read.shard, &read.request);
         let (name, channel, ticket) = (history.name.clone(), history.channel, *ticket);
         let reader = Reader { shard, channel, ticket, follow: FollowId(cx.next_serial()) };
         let mut following = None;
-        match (decode_page(reply, wanted), serial) {
-            (Some(page), _) if !page.follows => {
+        match (result, serial) {
+            (Ok(page), _) if !page.follows => {
                 cx.outbox.send(shard, HistoryMessage::Page { ticket, page, follow: None })
             }
-            (Some(page), Some(serial)) if subscriptions.is_current(&name, serial) => {
+            (Ok(page), Some(serial)) if subscriptions.is_current(&name, serial) => {
                 following = Some((Some(reader), page))
             }
             // Nothing would follow the page, and newer ones may have been sent.
-            (Some(_), Some(_)) => self.push(cx, (route, read)),
+            (Ok(_), Some(_)) => self.push(cx, (route, read)),
             // An importing primary sends its notifications to nobody, so the shard polls until the slot has moved.
-            (Some(page), None) => {
+            (Ok(page), None) => {
                 subscriptions.end(cx, &name);
                 cx.outbox.send(shard, HistoryMessage::Page { ticket, page, follow: Some(reader.follow) });
                 if !mutant!(FollowsImportingPrimary) {
                     cx.outbox.send(shard, HistoryMessage::Behind { channel });
                 }
             }
-            (None, _) => {
-                let redirect = cx.topology.follow_redirect(cx.now, from, reply);
-                if redirect.is_none() {
-                    cx.reports.add_error(reply.complaint());
-                }
-                self.retry(cx, (route, read), redirect);
-            }
+            (Err(redirect), _) => self.retry(cx, (route, read), redirect),
         }
         if let Some(serial) = serial {
             subscriptions.end_read(cx, &name, serial, following);

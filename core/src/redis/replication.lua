@@ -8,3 +8,13 @@ if string.find(replication, 'role:slave', 1, true) then
   return redis.error_reply('READONLY the server is a replica')
 end
 
+
+-- The time in milliseconds. It is read once per call.
+local clock
+local function read_clock()
+  if not clock then
+    local time = redis.call('TIME')
+    clock = time[1] * 1000 + math.floor(time[2] / 1000)
+  end
+  return clock
+end

@@ -1,15 +1,18 @@
 //! The calls to the engine, and the decoding of its replies and notifications. The Lua files describe the stored format.
 
+use std::io::Write;
 use std::sync::OnceLock;
 
 use bytes::{Buf, BufMut, Bytes};
 use sha1::{Digest, Sha1};
 use wrs_storage::protocol::{Batch, Blob, Cursor, LOG_IDS, Page, Publisher, Refusal, Resume, ShardAddr, Start, Wanted};
 
+use super::held_rows::{HeldRows, ROW_BYTES};
 use super::layout::Layout;
 use super::request::{Append, History, Revoke};
 use crate::base::name::ChannelName;
 use crate::base::random::Random;
+use crate::codec::batch_keys::BatchKeys;
 use crate::codec::end::{has_end, is_end};
 use crate::codec::frame;
 use crate::model::channel::Retention;
@@ -20,10 +23,13 @@ const PROBE: &str = concat!("#!lua flags=no-writes\n", include_str!("replication
 const APPEND: &str = concat!(
     "#!lua\n",
     include_str!("replication.lua"),
+    "local function append(KEYS, ARGV)\n",
     include_str!("watch.lua"),
     include_str!("history.lua"),
     include_str!("marks.lua"),
-    include_str!("append.lua")
+    include_str!("append.lua"),
+    "end\n",
+    include_str!("appends.lua")
 );
 const READ: &str = concat!(include_str!("replication.lua"), include_str!("history.lua"), include_str!("read.lua"));
 const REVOKE: &str = concat!("#!lua flags=allow-oom\n", include_str!("revoke.lua"));
@@ -35,8 +41,8 @@ pub(super) const REVOCATIONS_TAG: &str = "revocations";
 const EXPIRY_MS_MIN: u64 = 600_000;
 /// Lua computes exactly with sums of two such numbers.
 pub(super) const NUMBER_MAX: u64 = 1 << 52;
-/// The bytes of a row before its frame.
-const ROW_BYTES: usize = 35;
+/// The kind of a batch with a key for each message (`append.lua`).
+const KEYED: usize = 2;
 /// The errors with which the engine refuses a script before it has written anything.
 const REFUSALS: [&str; 10] =
     ["WRS", "READONLY", "LOADING", "MASTERDOWN", "NOREPLICAS", "MISCONF", "BUSY", "NOPERM", "WRONGTYPE", "CLUSTERDOWN"];
@@ -167,6 +173,19 @@ impl Reply {
     }
 }
 
+/// A call of the append script that is being built.
+#[derive(Debug)]
+pub(super) struct AppendCall {
+    keys: Vec<String>,
+    arguments: Call,
+}
+
+impl Default for AppendCall {
+    fn default() -> Self {
+        AppendCall { keys: Vec::new(), arguments: Call::of(&[]) }
+    }
+}
+
 /// Builds the calls.
 #[derive(Debug)]
 pub(super) struct Scripts {
@@ -254,16 +273,6 @@ impl Scripts {
         self.revocations("revoke", [user.to_string(), known].into_iter().chain(times))
     }
 
-    fn start(&mut self, is_append: bool, history: &History, digests: &[u128], further: Vec<String>) -> Call {
-        let (key, limits) = (self.history_key(&history.name), history.limits);
-        let hash = if is_append { &self.append } else { &self.read };
-        let mut call = Call::of(&["EVALSHA", hash, &(1 + digests.len() + further.len()).to_string(), &key]);
-        call.add(digests.iter().map(|digest| format!("{key}:{digest:032x}")));
-        call.add(further);
-        self.add_limits(&mut call, limits);
-        call
-    }
-
     /// Adds the arguments of `history.lua`.
     pub(super) fn add_limits(&mut self, call: &mut Call, limits: Retention) {
         let numbers = [limits.size, limits.bytes, limits.ttl_ms, limits.ttl_ms.max(EXPIRY_MS_MIN)];
@@ -271,25 +280,47 @@ impl Scripts {
         call.add([self.random.below(LOG_IDS)]);
     }
 
-    /// `further` are the hashes in which the history gets a mark, and then its [`Scripts::wildcard_keys`].
-    pub(super) fn append<'a>(
+    /// Adds the batches of one history to a call. `further` are the hashes in which it gets a mark, and then its
+    /// [`Scripts::wildcard_keys`].
+    pub(super) fn add_appends<'a>(
         &mut self,
+        AppendCall { keys, arguments }: &mut AppendCall,
         history: &History,
         further: Vec<String>,
-        appends: impl Iterator<Item = &'a Append> + Clone,
-    ) -> Call {
-        let digests: Vec<u128> = appends.clone().filter_map(|append| append.key).collect();
-        let (mut call, mut last_key) = (self.start(true, history, &digests, further), 1);
-        for Append { publisher, key, frames, .. } in appends {
-            last_key += usize::from(key.is_some());
-            call.add([key.map_or(0, |_| last_key), has_end(frames).into(), frame::count(frames)]);
+        appends: impl Iterator<Item = &'a Append>,
+    ) {
+        let (key, first_key, counts_at) = (self.history_key(&history.name), keys.len(), arguments.0.len());
+        keys.push(key.clone());
+        arguments.add([0, 0]);
+        self.add_limits(arguments, history.limits);
+        for append in appends {
+            let (message_keys, frames) = BatchKeys::split(&append.frames);
+            let has_keys = append.key.is_some() || !message_keys.is_empty();
+            let kind = if message_keys.is_empty() { has_end(frames).into() } else { KEYED };
+            arguments.add([if has_keys { keys.len() - first_key + 1 } else { 0 }, kind, frame::count(frames)]);
+            keys.extend(append.key.into_iter().chain(message_keys.iter()).map(|digest| format!("{key}:{digest:032x}")));
             let messages = frame::ranges(frames).filter_map(|range| Some((range.start == 0, frames.get(range)?)));
-            call.0.extend(messages.map(|(starts_batch, frame)| encode_message(*publisher, starts_batch, frame)));
+            arguments
+                .0
+                .extend(messages.map(|(starts_batch, frame)| encode_message(append.publisher, starts_batch, frame)));
         }
+        keys.extend(further);
+        let counts = [keys.len() - first_key, arguments.0.len() - counts_at - 2];
+        for (place, count) in arguments.0.iter_mut().skip(counts_at).zip(counts) {
+            place.clear();
+            _ = write!(place, "{count}");
+        }
+    }
+
+    /// Its reply has an item for each history. See [`results_of`].
+    pub(super) fn append(&self, AppendCall { keys, arguments }: AppendCall) -> Call {
+        let mut call = Call::of(&["EVALSHA", &self.append, &keys.len().to_string()]);
+        call.0.extend(keys.into_iter().map(String::into_bytes).chain(arguments.0));
         call
     }
 
-    pub(super) fn read(&mut self, history: &History, wanted: &Wanted) -> Call {
+    /// The reply leaves out the rows that the relay has `held`.
+    pub(super) fn read(&mut self, history: &History, wanted: &Wanted, held: Option<&HeldRows>) -> Call {
         let (kind, log, number) = match wanted.start {
             Start::After(cursor) => ("after", cursor.log, cursor.offset),
             Start::Invalid => ("after", LOG_IDS, 0),
@@ -298,7 +329,8 @@ impl Scripts {
             Start::Last(count) => ("last", 0, count),
             Start::Age(millis) => ("age", 0, millis),
         };
-        let mut call = self.start(false, history, &[], Vec::new());
+        let mut call = Call::of(&["EVALSHA", &self.read, "1", &self.history_key(&history.name)]);
+        self.add_limits(&mut call, history.limits);
         call.add([kind]);
         call.add([log, number.min(NUMBER_MAX)]);
         match wanted.before {
@@ -306,6 +338,7 @@ impl Scripts {
             None => call.add(["", ""]),
         }
         call.add([wanted.limit.min(NUMBER_MAX), wanted.newest.into()]);
+        call.add(held.into_iter().flat_map(HeldRows::extent));
         call
     }
 }
@@ -362,6 +395,15 @@ pub(super) fn decode_notification(mut payload: &[u8]) -> Option<Notification> {
     Some(Notification { before, end: before.offset.checked_add(count)?, batches, bytes })
 }
 
+/// Returns what the reply to a call of the append script says about one of its histories. An error of the call applies to all.
+pub(super) fn results_of(reply: &Reply, index: usize) -> Result<&Reply, Reply> {
+    match reply.items().map(|items| items.get(index)) {
+        None => Ok(reply),
+        Some(Some(Reply::Bytes(error))) => Err(Reply::Error(String::from_utf8_lossy(error).into_owned())),
+        Some(results) => results.ok_or(Reply::Other),
+    }
+}
+
 pub(super) fn decode_results(reply: &Reply, count: usize) -> Option<Vec<Result<Cursor, StorageError>>> {
     let Reply::Array(items) = reply else { return None };
     let (log, offsets) = items.split_first().filter(|(_, offsets)| offsets.len() == count)?;
@@ -372,13 +414,20 @@ pub(super) fn decode_results(reply: &Reply, count: usize) -> Option<Vec<Result<C
     offsets.iter().map(result).collect()
 }
 
-pub(super) fn decode_page(reply: &Reply, wanted: &Wanted) -> Option<Page> {
+/// Also returns the rows that the engine has sent, and the cursor before them.
+pub(super) fn decode_page(reply: &Reply, wanted: &Wanted, held: Option<&HeldRows>) -> Option<(Page, Cursor, Bytes)> {
     let Reply::Array(items) = reply else { return None };
-    let [log, first, last, closed, Reply::Integer(lost), before, more, Reply::Bytes(rows)] = &items[..] else {
+    let [log, first, last, closed, Reply::Integer(lost), before, more, Reply::Bytes(rows), omitted] = &items[..] else {
         return None;
     };
-    let (log, last, before, (batches, count)) = (log.number()?, last.number()?, before.number()?, decode_rows(rows)?);
-    Some(Page {
+    let (log, last, before, omitted) = (log.number()?, last.number()?, before.number()?, omitted.number()?);
+    let ((batches, count), is_shortened) = match omitted {
+        0 => (decode_rows(rows)?, false),
+        _ => held?
+            .complete(before, omitted, rows)
+            .and_then(|(rows, is_shortened)| Some((decode_rows(&rows)?, is_shortened)))?,
+    };
+    let page = Page {
         resume: match *lost {
             -1 => Resume::New,
             0 => Resume::Exact,
@@ -388,8 +437,9 @@ pub(super) fn decode_page(reply: &Reply, wanted: &Wanted) -> Option<Page> {
         end: Cursor { log, offset: last },
         first: first.number()?,
         is_closed: closed.number()? == 1,
-        more: more.number()? == 1,
+        more: more.number()? == 1 || is_shortened,
         follows: wanted.follow && before + count == last,
         batches,
-    })
+    };
+    Some((page, Cursor { log, offset: before + omitted }, rows.clone()))
 }

@@ -39,7 +39,7 @@ impl Address {
 }
 
 /// An error which says that a call has not run, and may be repeated.
-#[derive(PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Redirect {
     Moved(u16, Address),
     /// The slot is being moved to this primary, which already has the key.

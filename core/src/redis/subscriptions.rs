@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use wrs_storage::protocol::Page;
+use wrs_storage::protocol::{Cursor, Page, Start};
 
 use super::channel::{Followers, Reader};
 use super::context::Context;
@@ -26,6 +26,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(200);
 const LINGER: Duration = Duration::from_secs(1);
 /// The memory for notifications that wait for a page. A channel that exceeds it is read again.
 const HELD_BYTES_MAX: usize = 64 << 20;
+/// After a connection has ended, so many channels are read again at each interval, so that the shards keep serving their clients.
+const INTERRUPTIONS_PER_STEP: usize = 512;
+const INTERRUPTION_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(super) type WaitingRead = (Route, Queued<Read>);
 
@@ -54,6 +57,9 @@ pub(super) struct Subscriptions {
     held_bytes: usize,
     /// The reads that no longer wait for a confirmation.
     released: Vec<WaitingRead>,
+    /// The followers of a lost connection that have not been told yet, and when the next ones may be.
+    interrupted: BTreeMap<ChannelName, Followers>,
+    next_interruptions: Time,
 }
 
 impl Subscriptions {
@@ -65,6 +71,27 @@ impl Subscriptions {
         self.all.get(name).is_some_and(|subscription| subscription.serial == serial)
     }
 
+    /// Responds to a read that only asks for new messages, if the channel is followed. Returns whether it has.
+    pub(super) fn start_at_end(
+        &mut self,
+        cx: &mut Context,
+        shard: ShardId,
+        Read { history, ticket, wanted, .. }: &Read,
+    ) -> bool {
+        let is_at_end = wanted.start == Start::Now && wanted.follow && wanted.before.is_none();
+        self.all.get_mut(&history.name).filter(|it| is_at_end && !it.is_refused).is_some_and(|subscription| {
+            let reader =
+                Reader { shard, channel: history.channel, ticket: *ticket, follow: FollowId(cx.next_serial()) };
+            subscription.followers.start_at_end(&mut cx.outbox, reader)
+        })
+    }
+
+    pub(super) fn on_appended(&mut self, name: &ChannelName, end: Cursor) {
+        if let Some(subscription) = self.all.get_mut(name) {
+            subscription.followers.on_appended(end);
+        }
+    }
+
     /// Returns the read with its subscription's serial if it may be sent now. Call [`Subscriptions::end_read`] after its reply.
     pub(super) fn start_read(
         &mut self,
@@ -74,6 +101,7 @@ impl Subscriptions {
     ) -> Option<(WaitingRead, u64)> {
         let history = read.1.request.history.clone();
         let name = history.name.clone();
+        self.interrupt(cx, &name);
         if self.all.get(&name).is_some_and(|subscription| subscription.address != *address) {
             self.end(cx, &name);
         }
@@ -133,6 +161,7 @@ impl Subscriptions {
 
     /// Makes the channel's followers read again.
     pub(super) fn end(&mut self, cx: &mut Context, name: &ChannelName) {
+        self.interrupt(cx, name);
         if let Some((address, key)) = self.remove(cx, name)
             && let Some(topics) = cx.topology.topics(&address)
         {
@@ -159,8 +188,35 @@ impl Subscriptions {
     /// The connections to a primary have ended.
     pub(super) fn end_on(&mut self, cx: &mut Context, address: &Address) {
         self.checks.remove(address);
-        let names: Vec<_> = self.all.iter().filter(|(_, it)| it.address == *address).map(|it| it.0.clone()).collect();
-        names.iter().for_each(|name| _ = self.remove(cx, name));
+        for (name, subscription) in self.all.extract_if(.., |_, it| it.address == *address).collect::<Vec<_>>() {
+            let Subscription { unconfirmed, followers, due, .. } = subscription;
+            self.timers.remove(&(due, name.clone()));
+            self.released.extend(unconfirmed.into_iter().flatten());
+            if self.waiting.remove(&name) || !followers.is_followed() {
+                self.held_bytes -= followers.close(&mut cx.outbox);
+            } else {
+                self.interrupted.insert(name, followers);
+            }
+        }
+        self.continue_interruptions(cx);
+    }
+
+    /// Tells the followers of a lost connection now, because that must precede the channel's next page.
+    fn interrupt(&mut self, cx: &mut Context, name: &ChannelName) {
+        self.held_bytes -= self.interrupted.remove(name).map_or(0, |followers| followers.close(&mut cx.outbox));
+    }
+
+    pub(super) fn continue_interruptions(&mut self, cx: &mut Context) {
+        if self.interrupted.is_empty() || cx.now < self.next_interruptions {
+            return;
+        }
+        // A link without traffic runs only every 100 ms.
+        let missed = (cx.now.since(self.next_interruptions).as_millis() / INTERRUPTION_INTERVAL.as_millis()).min(9);
+        self.next_interruptions = cx.now + INTERRUPTION_INTERVAL;
+        let step = if cx.has_small_limits { 1 } else { INTERRUPTIONS_PER_STEP * (1 + missed as usize) };
+        for (_, followers) in std::iter::from_fn(|| self.interrupted.pop_first()).take(step) {
+            self.held_bytes -= followers.close(&mut cx.outbox);
+        }
     }
 
     /// The slots have changed.

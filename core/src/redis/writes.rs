@@ -11,8 +11,9 @@ use super::marks;
 use super::primary::Pipeline;
 use super::queue::{Queue, Queued, REQUEST_WAIT, Route};
 use super::request::Append;
-use super::scripts::{Reply, decode_results};
+use super::scripts::{AppendCall, Reply, decode_results, results_of};
 use super::slots::{Address, Redirect, slot_of};
+use super::subscriptions::Subscriptions;
 use crate::base::name::ChannelName;
 use crate::model::storage::StorageError;
 use crate::peer_message::engine::HistoryMessage;
@@ -20,7 +21,10 @@ use crate::peer_message::engine::HistoryMessage;
 /// A pipeline takes no further append once it has this many bytes or appends.
 const PIPELINE_BYTES: usize = 1 << 20;
 const PIPELINE_APPENDS: usize = 1_024;
+/// The most histories in one call, which blocks the engine for about a millisecond. Redis Cluster gets a call for each.
+const CALL_HISTORIES: usize = 64;
 
+/// What a call has for one history.
 #[derive(Debug)]
 pub(super) struct SentAppends {
     name: ChannelName,
@@ -33,6 +37,8 @@ pub(super) struct Writes {
     /// The appends that are not in flight. Each of these channels has either a call in flight or one place in `queue`.
     waiting: BTreeMap<ChannelName, VecDeque<Queued<Append>>>,
     queue: Queue<ChannelName>,
+    /// Whether the engine has refused a call for several histories, because of their slots or the user's rights to one of them.
+    needs_single_calls: bool,
 }
 
 fn respond(cx: &mut Context, Queued { shard, request, .. }: Queued<Append>, result: Result<Cursor, StorageError>) {
@@ -42,6 +48,10 @@ fn respond(cx: &mut Context, Queued { shard, request, .. }: Queued<Append>, resu
 impl Writes {
     pub(super) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
+    }
+
+    pub(super) fn has(&self, name: &ChannelName) -> bool {
+        self.waiting.contains_key(name)
     }
 
     pub(super) fn queue(&mut self) -> &mut Queue<ChannelName> {
@@ -76,8 +86,17 @@ impl Writes {
         cx: &mut Context,
         address: &Address,
         pipeline: &mut Pipeline,
-    ) -> Vec<SentAppends> {
-        let (mut bytes, mut count, mut sent) = (0, 0, Vec::new());
+    ) -> Vec<Vec<SentAppends>> {
+        let (mut bytes, mut count, mut sent, mut call, mut histories) =
+            (0, 0, Vec::new(), AppendCall::default(), Vec::new());
+        let is_single = self.needs_single_calls || cx.topology.is_cluster();
+        let histories_max = if is_single {
+            1
+        } else if cx.has_small_limits {
+            2
+        } else {
+            CALL_HISTORIES
+        };
         let has_room = |bytes, count| bytes < PIPELINE_BYTES && count < PIPELINE_APPENDS;
         // Until then, this node does not know which feeds need marks.
         let may_write = cx.definitions.is_loaded() || mutant!(PublishesBeforeDefinitions);
@@ -99,21 +118,60 @@ impl Writes {
             if !cx.definitions.is_feed(&name) {
                 keys.extend(cx.scripts.wildcard_keys(&name));
             }
-            let call = cx.scripts.append(&newest.request.history, keys, appends.iter().map(|append| &append.request));
-            pipeline.add(call, route.asks());
-            sent.push(SentAppends { name, route, appends });
+            cx.scripts.add_appends(
+                &mut call,
+                &newest.request.history,
+                keys,
+                appends.iter().map(|append| &append.request),
+            );
+            let asks = route.asks();
+            histories.push(SentAppends { name, route, appends });
+            if histories.len() == histories_max {
+                pipeline.add(cx.scripts.append(std::mem::take(&mut call)), asks);
+                sent.push(std::mem::take(&mut histories));
+            }
+        }
+        if !histories.is_empty() {
+            pipeline.add(cx.scripts.append(call), false);
+            sent.push(histories);
         }
         sent
     }
 
     /// `reply` is `None` if the connection has ended.
-    pub(super) fn on_reply(&mut self, cx: &mut Context, from: &Address, sent: SentAppends, reply: Option<&Reply>) {
+    pub(super) fn on_reply(
+        &mut self,
+        cx: &mut Context,
+        subscriptions: &mut Subscriptions,
+        from: &Address,
+        histories: Vec<SentAppends>,
+        reply: Option<&Reply>,
+    ) {
+        let must_split =
+            histories.len() > 1 && reply.is_some_and(|reply| reply.has_code("CROSSSLOT") || reply.has_code("NOPERM"));
+        self.needs_single_calls |= must_split;
+        for (index, sent) in histories.into_iter().enumerate() {
+            let own = reply.map(|reply| results_of(reply, index));
+            let reply = own.as_ref().map(|own| own.as_ref().map_or_else(|error| error, |results| *results));
+            let redirect = match reply {
+                _ if must_split => Some(Redirect::Again),
+                None if mutant!(RepeatsUnconfirmedWrite) => Some(Redirect::Again),
+                _ => reply.and_then(|reply| cx.topology.follow_redirect(cx.now, from, reply)),
+            };
+            self.finish(cx, subscriptions, sent, reply, redirect);
+        }
+    }
+
+    fn finish(
+        &mut self,
+        cx: &mut Context,
+        subscriptions: &mut Subscriptions,
+        sent: SentAppends,
+        reply: Option<&Reply>,
+        redirect: Option<Redirect>,
+    ) {
         let SentAppends { name, mut route, appends } = sent;
         let Some(waiting) = self.waiting.get_mut(&name) else { return debug_assert!(false, "{name} has no call") };
-        let redirect = match reply {
-            None if mutant!(RepeatsUnconfirmedWrite) => Some(Redirect::Again),
-            _ => reply.and_then(|reply| cx.topology.follow_redirect(cx.now, from, reply)),
-        };
         let was_redirected = redirect.is_some();
         if let Some(delay) = redirect.and_then(|redirect| route.redirect(cx.now, redirect)) {
             match mutant!(RedirectReordersWrites) {
@@ -127,6 +185,9 @@ impl Writes {
             let error = reply.map_or(StorageError::Unconfirmed, Reply::write_error);
             vec![Err(if was_redirected { StorageError::EngineUnavailable } else { error }); appends.len()]
         });
+        if let Some(end) = results.iter().flatten().max() {
+            subscriptions.on_appended(&name, *end);
+        }
         appends.into_iter().zip(results).for_each(|(append, result)| respond(cx, append, result));
         if waiting.is_empty() {
             self.waiting.remove(&name);

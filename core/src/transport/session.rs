@@ -464,7 +464,7 @@ impl Session {
                 }
                 match scan.read(bytes, limits) {
                     Ok(None) => (0, Step::More),
-                    Ok(Some(head)) => self.on_head(now, head, limits, body_max),
+                    Ok(Some(head)) => self.on_head(now, head, bytes, limits, body_max),
                     Err(fault) => (bytes.len(), Step::Refused(fault)),
                 }
             }
@@ -486,6 +486,7 @@ impl Session {
         &mut self,
         now: Time,
         head: RequestHead,
+        input: &[u8],
         limits: &Limits,
         body_max: impl FnOnce(&RequestHead) -> usize,
     ) -> (usize, Step<RequestHead>) {
@@ -499,10 +500,20 @@ impl Session {
                 return (used, Step::Request(Box::new(Request { head, body: Err(fault) })));
             }
         };
-        match body.read(&[]) {
-            Ok((_, true)) => {
+        // A body that has arrived with its head needs no phase of its own.
+        let whole = match kind {
+            BodyKind::Length(length) if !expects_continue => {
+                input.get(used..).and_then(|rest| rest.get(..length as usize))
+            }
+            _ => None,
+        };
+        match body.read(whole.unwrap_or_default()) {
+            Ok((length, true)) => {
                 self.phase = Phase::Asked;
-                (used, Step::Request(Box::new(Request { head, body: Ok(body.into_bytes()) })))
+                if length > 0 {
+                    self.input.complete();
+                }
+                (used + length, Step::Request(Box::new(Request { head, body: Ok(body.into_bytes()) })))
             }
             Ok(_) | Err(_) => {
                 self.phase = Phase::Body(Box::new(Arriving { head, body, since: now }));
@@ -519,7 +530,7 @@ impl Session {
         limits: &Limits,
         body_max: usize,
     ) -> Step<RequestHead> {
-        let (_, step) = self.on_head(now, head, limits, |_| body_max);
+        let (_, step) = self.on_head(now, head, &[], limits, |_| body_max);
         if let Phase::Body(arriving) = &mut self.phase
             && arriving.head.body == BodyKind::Chunked
         {

@@ -18,6 +18,7 @@ use crate::process::memory::Memory;
 use crate::services::NodeServices;
 use crate::services::bridge::BridgeThread;
 use crate::services::engine::EngineThread;
+use crate::services::storage::QueuedInput;
 use crate::services::thread::Handle;
 use crate::services::usage::Meter;
 use crate::services::webhooks::WebhookSender;
@@ -292,7 +293,11 @@ impl<W: Watched> Host for ShardIo<W> {
     }
 
     fn storage(&mut self, message: Bytes) {
-        self.storage.push(message);
+        self.storage.push(QueuedInput::Encoded(message));
+    }
+
+    fn storage_input(&mut self, input: wrs_core::unstable::StorageInput) {
+        self.storage.push(QueuedInput::Value(input.0));
     }
 
     fn connect(&mut self, attempt: u64, address: NodeAddress, timeout: Duration) {

@@ -3,11 +3,10 @@
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
-use bytes::Bytes;
 use wrs_core::host::address_storage_output;
 use wrs_storage::protocol::Output;
 
-use crate::services::storage::StorageThread;
+use crate::services::storage::{QueuedInput, StorageThread};
 use crate::services::thread::Service;
 use crate::shard::envelope::Envelope;
 use crate::shard::mesh::Mesh;
@@ -41,12 +40,12 @@ impl LazyStorage {
 }
 
 impl Service for LazyStorage {
-    type Message = Bytes;
+    type Message = QueuedInput;
 
-    fn send_all(&self, messages: &mut Vec<Bytes>) {
-        let messages = std::mem::take(messages);
+    fn send_all(&self, messages: &mut Vec<QueuedInput>) {
+        let messages = std::mem::replace(messages, Vec::with_capacity(messages.len()));
         if let Some(thread) = self.thread.get_or_init(|| self.start()) {
-            thread.send(messages);
+            thread.queue(messages);
         }
     }
 

@@ -2,6 +2,7 @@
 //!
 //! None of this state is stored or replicated. When the leadership changes, shards repeat their pending requests.
 
+mod admission;
 mod followers;
 mod log_time;
 mod outbox;

@@ -11,7 +11,7 @@ use crate::protocol::{self, Append, GroupRun, Lease, Operation, Write};
 /// The most bytes in an entry, unless its first command alone is larger.
 const ENTRY_BYTES: usize = 256 << 10;
 /// The most bytes that may wait.
-const QUEUE_BYTES_MAX: usize = 256 << 20;
+pub(super) const QUEUE_BYTES_MAX: usize = 256 << 20;
 /// No entry is offered that would raise the unapplied ones above this. Raft would refuse it, and encoding it again in every step
 /// would keep the leader busy while its links are slow.
 const IN_FLIGHT_BYTES_MAX: usize = 16 << 20;
@@ -30,21 +30,31 @@ pub(super) struct Proposals {
     needs_entry: bool,
     /// The number of commands and bytes in the entry that was offered last.
     offered: (usize, usize),
-    /// The size of each entry that Raft has taken and that is not applied yet, and their sum.
-    in_flight: VecDeque<usize>,
+    /// Its time and its limit for the stored bytes.
+    offered_with: (u64, u64),
+    /// The entries that Raft has taken and that are not applied yet, each with its size, and the sum of those.
+    in_flight: VecDeque<(Entry, usize)>,
     in_flight_bytes: usize,
 }
 
 fn bytes(command: &Command) -> usize {
-    let Command::Write { write, .. } = command else { return COMMAND_BYTES };
+    if let Command::Write { write, .. } = command { write_bytes(write) } else { COMMAND_BYTES }
+}
+
+pub(super) fn write_bytes(write: &Write) -> usize {
+    let groups = |runs: &[GroupRun]| {
+        runs.iter().map(|run| MESSAGE_BYTES + run.group.as_ref().map_or(0, String::len)).sum::<usize>()
+    };
     let frames = |append: &Append| append.messages.iter().map(|it| MESSAGE_BYTES + it.frame.0.len()).sum::<usize>();
     let content = match &write.operation {
         Operation::Append(append) | Operation::AppendWithin(append, _) | Operation::AppendForFeeds(append, ..) => {
             frames(append)
         }
-        Operation::AppendGrouped(append, _, runs) => {
-            let bytes = |run: &GroupRun| MESSAGE_BYTES + run.group.as_ref().map_or(0, String::len);
-            frames(append) + runs.iter().map(bytes).sum::<usize>()
+        Operation::AppendGrouped(append, _, runs) => frames(append) + groups(runs),
+        Operation::AppendWith(append, options) => {
+            let records = options.records.iter().flat_map(|records| &records.records);
+            let records: usize = records.map(|record| MESSAGE_BYTES + record.message.frame.0.len()).sum();
+            frames(append) + groups(&options.groups) + size_of_val(&options.keys[..]) + records
         }
         Operation::NackWithError { error, .. } => error.len(),
         Operation::CancelGroup(_, group, _) | Operation::RetryGroup(group, _) => group.len(),
@@ -104,21 +114,29 @@ impl Proposals {
         if self.in_flight_bytes > 0 && self.in_flight_bytes + total > IN_FLIGHT_BYTES_MAX {
             return None;
         }
-        self.offered = (count, total);
+        (self.offered, self.offered_with) = ((count, total), (time, bytes_max));
         let entry = Entry::Commands { time, bytes_max, commands: Head(&self.queue, count) };
         (count > 0 || self.needs_entry).then(|| protocol::encode(&entry))
     }
 
     pub(super) fn on_proposed(&mut self) {
         let (count, bytes) = std::mem::take(&mut self.offered);
-        self.queue.drain(..count);
+        let ((time, bytes_max), commands) = (self.offered_with, self.queue.drain(..count).collect());
         self.bytes -= bytes;
         self.needs_entry = false;
-        self.in_flight.push_back(bytes);
+        self.in_flight.push_back((Entry::Commands { time, bytes_max, commands }, bytes));
         self.in_flight_bytes += bytes;
     }
 
-    pub(super) fn on_applied(&mut self) {
-        self.in_flight_bytes -= self.in_flight.pop_front().unwrap_or(0);
+    /// Returns the oldest entry that Raft has taken, so that the leader need not decode it.
+    pub(super) fn take_committed(&mut self) -> Option<Entry> {
+        let (entry, bytes) = self.in_flight.pop_front()?;
+        self.in_flight_bytes -= bytes;
+        Some(entry)
+    }
+
+    /// The size of the commands that wait here or in the log.
+    pub(super) fn unapplied_bytes(&self) -> usize {
+        self.bytes + self.in_flight_bytes
     }
 }

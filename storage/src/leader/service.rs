@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::admission::Admission;
 use super::followers::{Followers, join_frames};
 use super::log_time::LogTime;
 use super::outbox::Outbox;
@@ -9,8 +10,8 @@ use super::proposals::Proposals;
 use super::reads::{Query, Read, Reads};
 use super::sessions::Sessions;
 use super::takes::{Take, Takes};
-use crate::machine::{Command, Effect, Machine, Map, Selection, StoreError};
-use crate::protocol::{Batch, ChannelKey, Request, Response, ShardAddr};
+use crate::machine::{Command, Effect, Entry, Machine, Map, Selection, StoreError};
+use crate::protocol::{Batch, ChannelKey, Request, Response, ShardAddr, Write};
 
 /// The most reads of one shard that a poll serves.
 const READS_PER_POLL: usize = 64;
@@ -21,6 +22,7 @@ pub(crate) struct Leader {
     bytes_max: u64,
     sessions: Sessions,
     log_time: LogTime,
+    admission: Admission,
     proposals: Proposals,
     reads: Reads,
     takes: Takes,
@@ -38,6 +40,7 @@ impl Leader {
             bytes_max,
             sessions: Sessions::default(),
             log_time: LogTime::new(now, machine),
+            admission: Admission::default(),
             proposals: Proposals::default(),
             reads: Reads::default(),
             takes: Takes::default(),
@@ -69,6 +72,7 @@ impl Leader {
 
     pub(crate) fn on_request(&mut self, from: ShardAddr, request: Request) {
         self.is_overloaded |= self.proposals.is_over_limit()
+            || self.admission.is_over_limit()
             || self.reads.is_over_limit()
             || self.takes.is_over_limit()
             || self.followers.is_over_limit();
@@ -83,10 +87,9 @@ impl Leader {
         let mut read = |ticket, channel, query| self.reads.push(from, Read { ticket, channel, query });
         match request {
             Request::Write(write) => {
-                if let Some(append) = write.operation.append() {
-                    self.takes.expect(write.channel, append);
+                if let Some(write) = self.admission.admit(from, write, self.proposals.unapplied_bytes()) {
+                    self.propose(from, write);
                 }
-                self.proposals.push(Command::Write { from, write });
             }
             Request::Read { ticket, channel, wanted } => read(ticket, channel, Query::Page(wanted)),
             Request::Unfollow { ticket, channel } => read(ticket, channel, Query::Unfollow),
@@ -134,11 +137,23 @@ impl Leader {
         }
     }
 
+    #[inline]
+    fn propose(&mut self, from: ShardAddr, write: Write) {
+        if let Some(append) = write.operation.append() {
+            self.takes.expect(write.channel, append);
+        }
+        self.proposals.push(Command::Write { from, write });
+    }
+
     /// Applies a committed entry, and sends its results.
     pub(crate) fn apply(&mut self, machine: &mut Machine, map: &mut dyn Map, entry: &[u8]) -> Result<(), StoreError> {
         let mut effects = Vec::new();
-        machine.apply_with_effects(map, entry, &mut effects)?;
-        self.proposals.on_applied();
+        let proposed = self.proposals.take_committed();
+        debug_assert!(
+            proposed.as_ref().is_none_or(|it| crate::protocol::encode(it) == entry),
+            "another entry was proposed"
+        );
+        machine.apply_with_effects(map, proposed.map_or_else(|| Entry::decode(entry), Ok)?, &mut effects)?;
         self.log_time.observe(machine);
         for effect in effects {
             match effect {
@@ -158,6 +173,11 @@ impl Leader {
     /// Serves reads, and queues the leases and the time entry that are due. It must follow the requests before their proposal.
     pub(crate) fn poll(&mut self, now: u64, machine: &mut Machine, map: &mut dyn Map) -> Result<(), StoreError> {
         let time = self.log_time.at(now);
+        while let Some((from, writes)) = self.admission.next_turn(self.proposals.unapplied_bytes()) {
+            for write in writes {
+                self.propose(from, write);
+            }
+        }
         for write in self.proposals.new_writes().take_while(|_| machine.generation() > 1) {
             machine.renew_cursors(map, write)?;
         }
@@ -277,7 +297,9 @@ impl Leader {
 
     /// Returns when to poll if nothing else happens. It may be in the past.
     pub(crate) fn deadline(&self) -> Option<u64> {
-        let has_work = self.takes.has_woken() || self.reads.confirmed_shards().any(|shard| self.outbox.has_room(shard));
+        let has_work = self.takes.has_woken()
+            || self.admission.has_turn(self.proposals.unapplied_bytes())
+            || self.reads.confirmed_shards().any(|shard| self.outbox.has_room(shard));
         if has_work { Some(0) } else { self.time_entry_deadline() }
     }
 

@@ -339,7 +339,8 @@ fn the_shards_of_an_ended_session_get_nothing() {
 fn a_queue_that_exceeds_its_limit_ends_the_leadership() {
     let (mut writes, mut reads) = (Node::new(), Node::new());
     let append = messages(HISTORY, 1, 1 << 20);
-    (0..255).for_each(|_| writes.append(append.clone()));
+    // Two are admitted, and the others wait.
+    (0..2 + 255).for_each(|_| writes.append(append.clone()));
     (0..1 << 18).for_each(|ticket| reads.read(A, ticket, Start::Now));
     for mut node in [writes, reads] {
         assert!(!node.leader.is_overloaded());
@@ -358,9 +359,11 @@ fn these_tests_catch_mutants() {
 #[test]
 fn no_entry_is_encoded_while_16_mib_are_unapplied() {
     let mut node = Node::new();
-    (0..3).for_each(|_| node.append(messages(HISTORY, 1, 7 << 20)));
+    // Large writes would wait for admission.
+    (0..3_000).for_each(|_| node.append(messages(HISTORY, 1, 7 << 10)));
     let entries = node.propose();
-    assert_eq!((entries.len(), node.propose().len()), (2, 0));
+    assert!((15 << 20..=16 << 20).contains(&entries.iter().map(Bytes::len).sum::<usize>()));
+    assert_eq!(node.propose().len(), 0);
     node.apply(&entries[..1]);
     assert_eq!(node.propose().len(), 1);
 }

@@ -11,7 +11,9 @@ use super::queue::{Selection, Sweep, TASK_CHARGE, group_charge};
 use super::sessions::Outcome;
 use super::update::{Update, effort};
 use super::{feeds, groups, offsets};
-use crate::protocol::{Append, GroupRun, Operation, Publisher, Quota, Refusal, ShardAddr, Written};
+use crate::protocol::{
+    Append, AppendOptions, Feeds, GroupRun, Operation, Publisher, Quota, Refusal, ShardAddr, Written,
+};
 
 /// How long writes to a deleted channel are refused. By then, no shard has any left.
 pub(super) const DELETED_MS: u64 = 3_600_000;
@@ -24,6 +26,13 @@ pub(super) struct Origin<'a> {
     /// How many more bytes may be charged.
     pub(super) room: u64,
     pub(super) effects: &'a mut Vec<Effect>,
+}
+
+/// What an append has for its single messages.
+#[derive(Clone, Copy, Default)]
+struct Parts<'a> {
+    runs: &'a [GroupRun],
+    keys: &'a [u128],
 }
 
 impl Header {
@@ -41,21 +50,18 @@ impl Header {
         let queue = if let Content::Queue(queue) = &mut self.content { queue } else { &mut empty };
         let done = |()| Ok(Written::Done);
         match operation {
-            Operation::Append(append) => self.append(update, append, &[], origin),
-            Operation::AppendWithin(append, quota) => self.append_within(update, append, &[], quota, origin),
-            Operation::AppendGrouped(append, None, groups) => self.append(update, append, &groups, origin),
-            Operation::AppendGrouped(append, Some(quota), groups) => {
-                self.append_within(update, append, &groups, quota, origin)
+            Operation::Append(append) => self.append(update, append, Parts::default(), origin),
+            Operation::AppendWithin(append, quota) => {
+                self.append_within(update, append, Parts::default(), Some(quota), origin)
+            }
+            Operation::AppendGrouped(append, quota, groups) => {
+                self.append_within(update, append, Parts { runs: &groups, keys: &[] }, quota, origin)
             }
             Operation::AppendForFeeds(append, quota, feeds) => {
-                let (before, Origin { shard, room, effects }) = (self.last(), origin);
-                let outcome = match quota {
-                    Some(quota) => self.append_within(update, append, &[], quota, Origin { shard, room, effects })?,
-                    None => self.append(update, append, &[], Origin { shard, room, effects })?,
-                };
-                feeds::add(update, &feeds, before..self.last(), effects)?;
-                Ok(outcome)
+                let options = AppendOptions { quota, feeds: Some(feeds), ..AppendOptions::default() };
+                self.append_with(update, append, &options, origin)
             }
+            Operation::AppendWith(append, options) => self.append_with(update, append, &options, origin),
             Operation::Copied(copied) => feeds::advance(update, &copied).map(done),
             Operation::Configure { revision, settings } => {
                 if revision >= self.revision() {
@@ -105,24 +111,48 @@ impl Header {
         }
     }
 
+    /// The messages wait for `options.feeds`. It ignores `options.records`, which are for other channels.
+    fn append_with(
+        &mut self,
+        update: &mut Update,
+        append: Append,
+        options: &AppendOptions,
+        origin: Origin,
+    ) -> Result<Outcome> {
+        let (before, Origin { shard, room, effects }) = (self.last(), origin);
+        let parts = Parts { runs: &options.groups, keys: &options.keys };
+        let outcome = self.append_within(update, append, parts, options.quota, Origin { shard, room, effects })?;
+        if let Some(Feeds { name, keys }) = &options.feeds {
+            feeds::add(update, name, keys, before..self.last(), effects)?;
+        }
+        Ok(outcome)
+    }
+
     fn append_within(
         &mut self,
         update: &mut Update,
         append: Append,
-        runs: &[GroupRun],
-        quota: Quota,
+        parts: Parts,
+        quota: Option<Quota>,
         origin: Origin,
     ) -> Result<Outcome> {
+        let Some(quota) = quota else { return self.append(update, append, parts, origin) };
         let joining = if self.group() == quota.group { 0 } else { self.total_charge() };
         let room = quota.bytes_max.saturating_sub(groups::charge(update.map, quota.group)? + joining);
         let is_limit = room < origin.room;
-        let outcome = self.append(update, append, runs, Origin { room: room.min(origin.room), ..origin })?;
+        let outcome = self.append(update, append, parts, Origin { room: room.min(origin.room), ..origin })?;
         self.join(quota.group);
         Ok(outcome
             .map_err(|refusal| if refusal == Refusal::StorageFull && is_limit { Refusal::GroupFull } else { refusal }))
     }
 
-    fn append(&mut self, update: &mut Update, append: Append, runs: &[GroupRun], origin: Origin) -> Result<Outcome> {
+    fn append(&mut self, update: &mut Update, append: Append, parts: Parts, origin: Origin) -> Result<Outcome> {
+        let Parts { runs, keys } = parts;
+        for &digest in keys.iter().take(if mutant!(ChecksFirstKeyOnly) { 1 } else { keys.len() }) {
+            if self.keys.find(update, digest)?.is_some() {
+                return Ok(Err(Refusal::KeyUsed));
+            }
+        }
         if let Some(digest) = append.key
             && let Some(offset) = self.keys.find(update, digest)?
         {
@@ -135,7 +165,8 @@ impl Header {
             let header = Header { content, charged: self.charged, ..Header::default() };
             let creation = header.total_charge() - self.total_charge();
             let groups: u64 = runs.iter().map(|run| u64::from(run.count) * group_charge(run.group.as_deref())).sum();
-            creation + frames + groups + append.key.map_or(0, |_| KEY_CHARGE) <= origin.room
+            let keys = keys.len() as u64 + u64::from(append.key.is_some());
+            creation + frames + groups + keys * KEY_CHARGE <= origin.room
         };
         let refusal = match content {
             Content::History(history) if history.is_closed && is_bare_close => {
@@ -151,7 +182,7 @@ impl Header {
         if let Some(refusal) = refusal {
             return Ok(Err(refusal));
         }
-        let key = append.key;
+        let (key, first) = (append.key, self.last() + 1);
         match &mut content {
             Content::History(history) if !append.messages.is_empty() => {
                 let (channel, before) = (update.channel, update.cursor(history.last));
@@ -166,6 +197,10 @@ impl Header {
         self.content = content;
         if let Some(digest) = key {
             self.keys.insert(update, digest, self.last())?;
+        }
+        for (&digest, offset) in keys.iter().zip(first..=if mutant!(StoresFirstKeyOnly) { first } else { self.last() })
+        {
+            self.keys.insert(update, digest, offset)?;
         }
         Ok(Ok(Written::Appended(update.cursor(self.last()))))
     }

@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::StoreError;
 use crate::protocol::{
-    self, ChannelKey, Cursor, LeaseKey, Message, Publisher, Refusal, ShardAddr, Task, Write, Written,
+    self, ChannelKey, Cursor, LeaseKey, Messages, Publisher, Refusal, ShardAddr, Task, Write, Written,
 };
 
 /// `C` is a list of [`Command`]s. It is a parameter so that the leader can encode its queue in place.
@@ -47,7 +48,7 @@ pub(crate) enum Effect {
         before: Cursor,
         publisher: Publisher,
         time: u64,
-        messages: Vec<Message>,
+        messages: Messages,
     },
     Written {
         to: ShardAddr,
@@ -68,6 +69,12 @@ pub(crate) enum Effect {
 /// Returns the entry with which a recovery starts: all channels get new log ids, and all leases end.
 pub(crate) fn generation_entry(generation: u64) -> Bytes {
     protocol::encode(&<Entry>::Generation(generation))
+}
+
+impl Entry {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, StoreError> {
+        protocol::decode(bytes).ok_or_else(|| StoreError::Damaged("a log entry has an unknown format".into()))
+    }
 }
 
 #[cfg(test)]

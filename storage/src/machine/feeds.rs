@@ -13,7 +13,7 @@ use super::keys::{self, Key, Table};
 use super::map::{Direction, Map, Result};
 use super::rows;
 use super::update::Update;
-use crate::protocol::{ChannelKey, Cursor, Feeds};
+use crate::protocol::{ChannelKey, Cursor};
 
 /// The messages after `copied` and up to `last` wait. The raw bytes are the source's name.
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -41,16 +41,17 @@ pub(super) fn position(map: &dyn Map, feed: ChannelKey, source: ChannelKey) -> R
 }
 
 /// The channel's newest offset has moved from the start of `offsets` to their end.
-pub(super) fn add(update: &mut Update, feeds: &Feeds, offsets: Range<u64>, effects: &mut Vec<Effect>) -> Result<()> {
-    for &feed in feeds.keys.iter().filter(|_| !offsets.is_empty()) {
+pub(super) fn add(
+    update: &mut Update,
+    name: &str,
+    feeds: &[ChannelKey],
+    offsets: Range<u64>,
+    effects: &mut Vec<Effect>,
+) -> Result<()> {
+    for &feed in feeds.iter().filter(|_| !offsets.is_empty()) {
         let old = position(update.map, feed, update.channel)?;
         let old = old.unwrap_or(Position { copied: offsets.start, last: offsets.start });
-        rows::put(
-            update.map,
-            &key(feed, update.channel),
-            &Position { last: offsets.end, ..old },
-            feeds.name.as_bytes(),
-        )?;
+        rows::put(update.map, &key(feed, update.channel), &Position { last: offsets.end, ..old }, name.as_bytes())?;
         let waiting = lag(update.map, feed)?;
         set_lag(update.map, feed, waiting + offsets.end.saturating_sub(old.last))?;
         if waiting == 0 {

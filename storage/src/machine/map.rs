@@ -34,6 +34,11 @@ pub(crate) trait Map {
 
     fn insert(&mut self, key: &[u8], value: &[u8]) -> Result<()>;
 
+    /// Like [`Map::insert`], for a map that can keep the value without copying it.
+    fn insert_owned(&mut self, key: &[u8], value: Box<[u8]>) -> Result<()> {
+        self.insert(key, &value)
+    }
+
     /// Removes a row, if it exists.
     fn remove(&mut self, key: &[u8]) -> Result<()>;
 

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use super::keys::KeyBytes;
 use super::map::{Direction, Map, Result};
 
 /// The most deferred runs. An ack extends three.
@@ -11,7 +12,7 @@ const RUNS_MAX: usize = 12;
 
 /// Keys that differ only in their last number. No other key lies between them, as all keys of a table have the same length.
 struct Run {
-    prefix: Vec<u8>,
+    prefix: KeyBytes,
     numbers: Range<u64>,
 }
 
@@ -21,12 +22,16 @@ fn split(key: &[u8]) -> Option<(&[u8], u64)> {
 
 impl Run {
     fn contains(&self, key: &[u8]) -> bool {
-        split(key).is_some_and(|(prefix, number)| self.numbers.contains(&number) && prefix == self.prefix)
+        split(key).is_some_and(|(prefix, number)| self.numbers.contains(&number) && *prefix == *self.prefix)
     }
 
     fn remove_from(self, map: &mut dyn Map) -> Result<()> {
         let Range { start, end } = self.numbers;
-        let key = |number: u64| [&self.prefix, number.to_be_bytes().as_slice()].concat();
+        let key = |number: u64| {
+            let mut key = self.prefix.clone();
+            key.extend_from_slice(&number.to_be_bytes());
+            key
+        };
         if end - start == 1 { map.remove(&key(start)) } else { map.remove_range(&key(start), &key(end)) }
     }
 }
@@ -59,10 +64,14 @@ impl Map for MergedRemovals<'_> {
     }
 
     fn insert(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
+        self.insert_owned(key, value.into())
+    }
+
+    fn insert_owned(&mut self, key: &[u8], value: Box<[u8]>) -> Result<()> {
         if self.is_removed(key) {
             self.flush()?;
         }
-        self.inner.get_mut().0.insert(key, value)
+        self.inner.get_mut().0.insert_owned(key, value)
     }
 
     fn remove(&mut self, key: &[u8]) -> Result<()> {
@@ -70,9 +79,9 @@ impl Map for MergedRemovals<'_> {
         let Some((prefix, number)) = split(key).filter(|(_, number)| *number < u64::MAX) else {
             return map.remove(key);
         };
-        match runs.iter_mut().find(|run| run.numbers.end == number && run.prefix == prefix) {
+        match runs.iter_mut().find(|run| run.numbers.end == number && *run.prefix == *prefix) {
             Some(run) => run.numbers.end += 1,
-            None => runs.push_back(Run { prefix: prefix.to_vec(), numbers: number..number + 1 }),
+            None => runs.push_back(Run { prefix: KeyBytes::from_slice(prefix), numbers: number..number + 1 }),
         }
         runs.drain(..runs.len().saturating_sub(RUNS_MAX)).try_for_each(|run| run.remove_from(*map))
     }

@@ -9,8 +9,8 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::keys::Key;
 use super::map::{Direction, Map, Result, StoreError};
 
-/// Room for the record and the checksum of most rows.
-const RECORD_BYTES: usize = 64;
+/// Room for the record of most rows.
+const RECORD_BYTES: usize = 128;
 
 pub(super) fn damaged(key: &[u8], problem: &str) -> StoreError {
     let key: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -50,11 +50,20 @@ where
 }
 
 pub(super) fn put(map: &mut dyn Map, key: &[u8], record: &impl Serialize, raw: &[u8]) -> Result<()> {
-    let buffer = Vec::with_capacity(RECORD_BYTES + raw.len());
-    let mut value = postcard::to_extend(record, buffer).map_err(|_| damaged(key, "cannot be encoded"))?;
+    let mut buffer = [0; RECORD_BYTES];
+    let large;
+    let record = match postcard::to_slice(record, &mut buffer) {
+        Ok(record) => &*record,
+        Err(_) => {
+            large = postcard::to_extend(record, Vec::new()).map_err(|_| damaged(key, "cannot be encoded"))?;
+            &large
+        }
+    };
+    let mut value = Vec::with_capacity(record.len() + raw.len() + size_of::<u32>());
+    value.extend_from_slice(record);
     value.extend_from_slice(raw);
     value.extend_from_slice(&checksum(key, &value));
-    map.insert(key, &value)
+    map.insert_owned(key, value.into())
 }
 
 /// Returns a row's record and raw bytes.

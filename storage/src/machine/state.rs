@@ -13,14 +13,16 @@ use super::page::{Reader, page_bytes};
 use super::queue::{Selection, TaskReader};
 use super::removals::MergedRemovals;
 use super::serials::Serials;
-use super::sessions::{Admission, Sessions};
+use super::sessions::{Admission, Outcome, Sessions};
 use super::timers::Timers;
 use super::update::{Update, step_rows};
 use super::{earlier_logs, feeds, groups, inventory, offsets, queue, rows};
 use crate::protocol::{
-    self, Blob, ChannelKey, Cursor, DeadLetter, Description, LeaseKey, ListPosition, Operation, Page, QueueCounts,
+    Blob, ChannelKey, Cursor, DeadLetter, Description, LeaseKey, ListPosition, Operation, Page, QueueCounts,
     QueueStats, Refusal, ShardAddr, Size, Start, TaskInfo, Waiting, Wanted, Write, Written,
 };
+
+mod records;
 
 /// The version of the storage format.
 const FORMAT: u32 = 2;
@@ -74,6 +76,13 @@ pub(crate) struct Backlog {
     pub(crate) is_due: bool,
 }
 
+/// Who has sent a write, and the limit for the stored bytes in its entry.
+#[derive(Clone, Copy)]
+struct Writer {
+    shard: ShardAddr,
+    bytes_max: u64,
+}
+
 /// The part of the state that is in memory. Every call must get the map that it was opened with.
 pub(crate) struct Machine {
     now: Moment,
@@ -120,18 +129,17 @@ impl Machine {
 
     /// Applies a committed entry whose results nobody on this node waits for.
     pub(crate) fn apply(&mut self, map: &mut dyn Map, entry: &[u8]) -> Result<()> {
-        self.apply_with_effects(map, entry, &mut Vec::new())
+        self.apply_with_effects(map, Entry::decode(entry)?, &mut Vec::new())
     }
 
     pub(crate) fn apply_with_effects(
         &mut self,
         map: &mut dyn Map,
-        entry: &[u8],
+        entry: Entry,
         effects: &mut Vec<Effect>,
     ) -> Result<()> {
         let map = &mut MergedRemovals::new(map);
-        let entry: Option<Entry> = protocol::decode(entry);
-        match entry.ok_or_else(|| StoreError::Damaged("a log entry has an unknown format".into()))? {
+        match entry {
             Entry::Generation(generation) => self.now.generation = self.now.generation.max(generation),
             Entry::Commands { time, bytes_max, commands } => {
                 self.advance(map, time, effects)?;
@@ -192,12 +200,18 @@ impl Machine {
             Admission::Repeat(Ok(Written::Appended(end))) => {
                 Ok(Written::Appended(self.now.cursor(channel, end.offset)))
             }
+            Admission::Repeat(Ok(Written::Recorded(end, feeds))) => {
+                Ok(Written::Recorded(self.now.cursor(channel, end.offset), feeds))
+            }
             Admission::Repeat(result) => result,
             Admission::New => {
-                let room = bytes_max.saturating_sub(self.totals.bytes);
-                let result = self.update(map, channel, effects, |header, update, effects| {
-                    header.write(update, operation, Origin { shard: from, room, effects })
-                })?;
+                let writer = Writer { shard: from, bytes_max };
+                let result = match operation {
+                    Operation::AppendWith(append, options) if options.records.is_some() => {
+                        self.append_with_records(map, (writer, channel), append, *options, effects)?
+                    }
+                    operation => self.run(map, (writer, channel), operation, effects)?,
+                };
                 self.sessions.record(from, number, result);
                 result
             }
@@ -214,6 +228,19 @@ impl Machine {
         };
         effects.push(Effect::Written { to: from, number, result });
         Ok(())
+    }
+
+    fn run(
+        &mut self,
+        map: &mut dyn Map,
+        (writer, channel): (Writer, ChannelKey),
+        operation: Operation,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Outcome> {
+        let (shard, room) = (writer.shard, writer.bytes_max.saturating_sub(self.totals.bytes));
+        self.update(map, channel, effects, |header, update, effects| {
+            header.write(update, operation, Origin { shard, room, effects })
+        })
     }
 
     /// Returns whether a cursor of another log may name the task that has its offset now.

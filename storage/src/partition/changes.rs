@@ -56,10 +56,10 @@ impl Changes {
         self.removed.range::<[u8], _>((Unbounded, Included(key))).next_back().map(|(start, end)| (&**start, &**end))
     }
 
-    fn write(&mut self, key: &[u8], value: &[u8]) {
+    fn write(&mut self, key: &[u8], value: Box<[u8]>) {
         self.edits += 1;
-        self.bytes += entry_bytes(key, value);
-        if let Some(old) = self.written.insert(KeyBytes::from_slice(key), value.into()) {
+        self.bytes += entry_bytes(key, &value);
+        if let Some(old) = self.written.insert(KeyBytes::from_slice(key), value) {
             self.bytes -= entry_bytes(key, &old);
         }
     }
@@ -76,6 +76,19 @@ impl Changes {
         if let Some(first) = first_key(below, start, end)? {
             let next = first_key(below, end, END)?;
             self.add_range(first, next.unwrap_or_else(|| END.into()));
+        }
+        Ok(())
+    }
+
+    /// Most rows that are removed one by one are young, so that the rows below do not have them.
+    fn remove(&mut self, below: &dyn Source, key: &[u8]) -> Result<(), StoreError> {
+        self.edits += 1;
+        if let Some(value) = self.written.remove(key) {
+            self.bytes -= entry_bytes(key, &value);
+        }
+        if self.range_up_to(key).is_none_or(|(_, end)| end <= key) && below.get(key)?.is_some() {
+            let next = first_key(below, &[key, &[0]].concat(), END)?;
+            self.add_range(key.into(), next.unwrap_or_else(|| END.into()));
         }
         Ok(())
     }
@@ -174,13 +187,17 @@ impl<S: Source> Map for Layer<&mut Changes, S> {
     }
 
     fn insert(&mut self, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
+        self.insert_owned(key, value.into())
+    }
+
+    fn insert_owned(&mut self, key: &[u8], value: Box<[u8]>) -> Result<(), StoreError> {
         debug_assert!(key < END);
         self.changes.write(key, value);
         Ok(())
     }
 
     fn remove(&mut self, key: &[u8]) -> Result<(), StoreError> {
-        self.remove_range(key, &[key, &[0]].concat())
+        self.changes.remove(&self.below, key)
     }
 
     fn scan(&self, start: &[u8], end: &[u8], direction: Direction, visit: &mut Visit<'_>) -> Result<(), StoreError> {

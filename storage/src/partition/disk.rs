@@ -42,6 +42,10 @@ pub trait File: Send + Sync {
     fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
     /// Writes all of `bytes`, and extends the file if necessary.
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
+    /// Like [`File::write`], for the concatenation of `parts`.
+    fn write_parts(&self, offset: u64, parts: &mut [io::IoSlice<'_>]) -> io::Result<()> {
+        self.write(offset, &parts.iter().map(|part| &**part).collect::<Vec<_>>().concat())
+    }
     fn set_size(&self, size: u64) -> io::Result<()>;
     /// Makes the contents and the size durable.
     fn sync(&self) -> io::Result<()>;
@@ -176,6 +180,11 @@ impl File for OpenFile {
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.syncs.written_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         self.file.write(offset, bytes)
+    }
+
+    fn write_parts(&self, offset: u64, parts: &mut [io::IoSlice<'_>]) -> io::Result<()> {
+        self.syncs.written_bytes.fetch_add(parts.iter().map(|part| part.len() as u64).sum(), Ordering::Relaxed);
+        self.file.write_parts(offset, parts)
     }
 
     fn set_size(&self, size: u64) -> io::Result<()> {

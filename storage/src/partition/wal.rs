@@ -4,8 +4,9 @@
 //! syncs update no file system metadata. Only the newest segment is needed to restart. Older ones let absent replicas catch up.
 
 use std::collections::VecDeque;
+use std::io::IoSlice;
 
-use bytes::BytesMut;
+use bytes::Bytes;
 use wrs_raft::record::Segment;
 use wrs_raft::{ClusterId, Incarnation, NodeId, Record, RecordId};
 
@@ -17,9 +18,6 @@ use crate::machine::StoreError;
 
 /// The file that becomes the next segment.
 const SPARE_FILE: &str = "log.spare";
-/// A write buffer that has grown beyond this is freed after the sync.
-const BUFFER_KEPT_MAX: usize = 4 << 20;
-
 fn log_error(error: std::io::Error) -> StoreError {
     classify("the log", &error)
 }
@@ -34,7 +32,9 @@ struct Writer {
     start: u64,
     /// Where the buffer will be written.
     end: u64,
-    buffer: BytesMut,
+    /// The records that are not written yet. They share their payloads with Raft's log.
+    buffer: Vec<Bytes>,
+    buffered_bytes: u64,
 }
 
 impl Writer {
@@ -44,10 +44,11 @@ impl Writer {
         let id = SegmentId { number: header.number, base, term };
         let has_spare = cx.directory.list()?.iter().any(|name| name == SPARE_FILE);
         let file = if has_spare { cx.directory.open(SPARE_FILE)? } else { cx.directory.create(SPARE_FILE)? };
-        let mut buffer = BytesMut::from(&header.encode()[..]);
-        header.encode_record(buffer.len() as u64, RecordId(0), first, &mut buffer);
-        let (file_size, start) = (file.size().map_err(log_error)?, buffer.len() as u64);
-        let mut writer = Writer { id, header, file, file_size, start, end: 0, buffer };
+        let mut buffer = vec![Bytes::copy_from_slice(&header.encode())];
+        let header_bytes = header.encode().len() as u64;
+        let start = header_bytes + header.encode_record_parts(header_bytes, RecordId(0), first, &mut buffer) as u64;
+        let file_size = file.size().map_err(log_error)?;
+        let mut writer = Writer { id, header, file, file_size, start, end: 0, buffer, buffered_bytes: start };
         writer.sync(cx)?;
         cx.directory.rename(SPARE_FILE, &id.name())?;
         cx.directory.sync()?;
@@ -55,18 +56,20 @@ impl Writer {
     }
 
     fn sync(&mut self, cx: &Context<'_>) -> Result<(), StoreError> {
-        let length = self.buffer.len();
-        let end = self.end + length as u64;
-        if end > self.file_size {
-            self.file_size = end + cx.sizes.preallocation;
-            self.buffer.resize(length + cx.sizes.preallocation as usize, 0);
-        }
-        self.file.write(self.end, &self.buffer).and_then(|()| self.file.sync()).map_err(log_error)?;
-        self.end = end;
+        let end = self.end + self.buffered_bytes;
+        let zeros = if end > self.file_size { vec![0; cx.sizes.preallocation as usize] } else { Vec::new() };
+        let mut parts: Vec<_> = self
+            .buffer
+            .iter()
+            .map(|part| &part[..])
+            .chain([&zeros[..]])
+            .filter(|part| !part.is_empty())
+            .map(IoSlice::new)
+            .collect();
+        self.file.write_parts(self.end, &mut parts).and_then(|()| self.file.sync()).map_err(log_error)?;
+        self.file_size = self.file_size.max(end + zeros.len() as u64);
+        (self.end, self.buffered_bytes) = (end, 0);
         self.buffer.clear();
-        if self.buffer.capacity() > BUFFER_KEPT_MAX {
-            self.buffer = BytesMut::new();
-        }
         Ok(())
     }
 }
@@ -115,8 +118,8 @@ impl Wal {
     }
 
     pub(super) fn append(&mut self, record: &Record) {
-        let Writer { header, end, buffer, .. } = &mut self.writer;
-        header.encode_record(*end + buffer.len() as u64, self.durable, record, buffer);
+        let Writer { header, end, buffer, buffered_bytes, .. } = &mut self.writer;
+        *buffered_bytes += header.encode_record_parts(*end + *buffered_bytes, self.durable, record, buffer) as u64;
         self.appended = record.id;
         self.needs_sync |= record.sync;
     }

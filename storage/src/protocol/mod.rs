@@ -19,7 +19,10 @@ pub use blob::Blob;
 pub use node::{
     BackupCommand, BackupError, BackupEvent, DiskStatus, Founding, Health, Input, Member, Output, Replica, Status, View,
 };
-pub use request::{Append, Feeds, Message, Operation, Quota, Request, Start, Wanted, Write};
+pub use request::{
+    Append, AppendOptions, Feeds, Message, Messages, Operation, Quota, Record, Records, Request, Start, Target, Wanted,
+    Write,
+};
 pub use response::{Batch, DeadLetter, Description, Page, Refusal, Response, Resume, Size, Task, Waiting, Written};
 pub use tasks::{
     Cancellation, DeadReason, GroupRun, ListPosition, QueueCounts, QueueOptions, QueueStats, TaskInfo, TaskList,

@@ -3,6 +3,7 @@
 //! The requests of one shard arrive in order, and so do the responses to it. A `ticket` is unique on its shard.
 
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
 use super::{Blob, Cancellation, ChannelKey, Cursor, GroupRun, Lease, LeaseKey, ListPosition, Settings, TaskList};
 
@@ -197,6 +198,47 @@ pub enum Operation {
     CancelGroup(TaskList, String, Option<Cancellation>),
     /// Does one step of retrying the dead letters of a group, and continues like `CancelAll`.
     RetryGroup(String, Option<Cancellation>),
+    /// Like `Append`, with any combination of options. It needs protocol version 8 on every replica.
+    AppendWith(Append, Box<AppendOptions>),
+}
+
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct AppendOptions {
+    /// Empty, or the digest of each message's own idempotency key. If any has been used, the result is `Refusal::KeyUsed`.
+    pub keys: Vec<u128>,
+    pub quota: Option<Quota>,
+    pub groups: Vec<GroupRun>,
+    pub feeds: Option<Feeds>,
+    pub records: Option<Records>,
+}
+
+/// The records of an append's messages. A feed that can take them at once gets them in the same step, and no message waits for it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Records {
+    /// One for each message.
+    pub records: SmallVec<[Record; 1]>,
+    /// Some of [`Feeds::keys`].
+    pub targets: SmallVec<[Target; 1]>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Record {
+    pub message: Message,
+    /// Where the frame has room for the log id and the offset of its source's cursor, as little-endian 64-bit integers.
+    pub cursor_at: u32,
+}
+
+/// How a feed stores records.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Target {
+    /// As in [`Feeds::keys`].
+    pub feed: ChannelKey,
+    /// The channel that has its records.
+    pub channel: ChannelKey,
+    pub settings: Settings,
+    pub quota: Option<Quota>,
+    /// Whether the records are tasks in the group that has the source's name.
+    pub is_grouped: bool,
 }
 
 /// The feeds of a source.
@@ -221,7 +263,8 @@ impl Operation {
             Operation::Append(append)
             | Operation::AppendWithin(append, _)
             | Operation::AppendGrouped(append, ..)
-            | Operation::AppendForFeeds(append, ..) => Some(append),
+            | Operation::AppendForFeeds(append, ..)
+            | Operation::AppendWith(append, _) => Some(append),
             _ => None,
         }
     }
@@ -242,9 +285,14 @@ impl Operation {
         )
     }
 
-    /// Whether it changes the tasks of one group, which versions before protocol version 8 cannot apply.
+    /// Whether it changes the tasks of one group.
     pub fn selects_group(&self) -> bool {
         matches!(self, Operation::CancelGroup(..) | Operation::RetryGroup(..))
+    }
+
+    /// Whether versions before protocol version 8 cannot apply it.
+    pub fn needs_version_8(&self) -> bool {
+        self.selects_group() || matches!(self, Operation::AppendWith(..))
     }
 
     /// Turns an operation that works in steps into the step after the one that has returned `next`.
@@ -286,8 +334,11 @@ pub struct Append {
     /// Whether the last message is the end of the stream. It has an offset, and retention never removes it. On a stream that has
     /// ended, an end without other messages gets the first one's result.
     pub closes: bool,
-    pub messages: Vec<Message>,
+    pub messages: Messages,
 }
+
+/// Most appends have one message.
+pub type Messages = SmallVec<[Message; 1]>;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Message {

@@ -178,6 +178,8 @@ pub enum Written {
     Done,
     /// A step has deleted or retried this many tasks, and more may remain. See `Operation::continue_after`.
     Cancelled(u64, Cancellation),
+    /// Like `Appended`. Each bit stands for one of `Records::targets`, and is set if that feed has the records.
+    Recorded(Cursor, u64),
 }
 
 /// Why a write changed nothing.
@@ -199,6 +201,8 @@ pub enum Refusal {
     GroupFull,
     /// The task to cancel does not exist.
     NoTask,
+    /// One of `AppendOptions::keys` belongs to a stored message.
+    KeyUsed,
 }
 
 /// Consecutive messages that were published together.

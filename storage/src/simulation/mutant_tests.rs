@@ -12,8 +12,9 @@ fn random_faults() {
     (0..random::SEEDS).for_each(random::run);
 }
 
+/// The seeds of a long run. It ends at the first that fails.
 fn operator_commands() {
-    (0..operator::SEEDS).for_each(operator::run);
+    (0..4 * operator::SEEDS).for_each(operator::run);
 }
 
 fn grouped_tasks() {
@@ -44,6 +45,8 @@ caught! {
     log_time_from_the_clock: StampsOwnClock by random_faults;
     applying_a_repeated_write: ReappliesRepeats by group_tests::a_write_whose_result_is_lost_is_applied_once;
     ignoring_idempotency_keys: IgnoresKeys by power_tests::all_nodes_lose_power_at_each_write;
+    checking_the_first_key_of_a_batch: ChecksFirstKeyOnly by random_faults;
+    storing_the_first_key_of_a_batch: StoresFirstKeyOnly by random_faults;
     reading_without_a_majority: ReadsWithoutMajority by group_tests::a_deposed_leader_serves_no_read;
     founding_again: FoundsAgain by damage_tests::a_founder_without_files_waits_for_the_operator;
     serving_before_the_replicas_vote: ServesBeforeReplicasVote by group_tests::the_first_receipt_survives_the_founder;

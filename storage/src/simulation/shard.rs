@@ -6,18 +6,27 @@ use super::Dice;
 use super::checker::{self, ARCHIVE, Checker, QUEUE, ReadContext, SHORT};
 use super::task_groups::{GROUPED, GroupChecker};
 use crate::protocol::{
-    Append, Blob, ChannelKey, Cursor, Leadership, Message, Operation, QueueCounts, Refusal, Request, Response,
-    ShardAddr, Start, Wanted, Write, Written,
+    Append, AppendOptions, Blob, ChannelKey, Cursor, Leadership, Message, Operation, QueueCounts, Refusal, Request,
+    Response, ShardAddr, Start, Wanted, Write, Written,
 };
 
 const UNCONFIRMED_MAX: usize = 32;
 
-/// One POST request.
+/// One POST request, or publishes on `/connect` that arrive together.
 #[derive(Clone)]
 pub(super) struct Publish {
     channel: ChannelKey,
     ids: Vec<u64>,
-    has_key: bool,
+    keys: Keys,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Keys {
+    None,
+    /// One for all messages.
+    Batch,
+    /// One for each message, so that a retry can be batched differently.
+    Each,
 }
 
 /// What the clients do.
@@ -90,7 +99,7 @@ impl Shard {
 
     pub(super) fn end(self, clients: &mut Clients) {
         let publishes = self.unconfirmed.into_iter().filter_map(|(_, publish)| publish);
-        clients.retries.extend(publishes.filter(|publish| publish.has_key));
+        clients.retries.extend(publishes.filter(|publish| publish.keys != Keys::None));
     }
 
     pub(super) fn take_requests(&mut self) -> Vec<(ShardAddr, Leadership, Request)> {
@@ -126,22 +135,47 @@ impl Shard {
             let frame = checker::frame(*id);
             Message { size: frame.len() as u32, frame: Blob(frame) }
         };
+        let is_keyed_batch = publish.keys == Keys::Each && publish.ids.len() > 1;
         let append = Append {
             settings: checker::settings(publish.channel),
             publisher: 1,
-            key: publish.has_key.then_some(publish.ids[0].into()),
+            key: (publish.keys != Keys::None && !is_keyed_batch).then_some(publish.ids[0].into()),
             time: 0,
             delay_ms: 0,
             closes: false,
             messages: publish.ids.iter().map(message).collect(),
         };
-        self.write(publish.channel, Operation::Append(append), Some(publish));
+        let options =
+            AppendOptions { keys: publish.ids.iter().map(|id| u128::from(*id)).collect(), ..AppendOptions::default() };
+        let operation =
+            if is_keyed_batch { Operation::AppendWith(append, Box::new(options)) } else { Operation::Append(append) };
+        self.write(publish.channel, operation, Some(publish));
+    }
+
+    /// Messages with keys of their own are retried in other batches: split, and together with new ones.
+    fn retry(&mut self, clients: &mut Clients, dice: &mut Dice, mut publish: Publish) {
+        if publish.keys == Keys::Each {
+            let rest = publish.ids.split_off(1 + dice.below(publish.ids.len() as u64) as usize);
+            clients.retries.extend((!rest.is_empty()).then(|| Publish { ids: rest, ..publish.clone() }));
+            if clients.load == Load::Mixed && dice.chance(50) {
+                publish.ids.insert(dice.below(2) as usize, clients.checker.new_id());
+            }
+        }
+        self.publish(publish);
     }
 
     pub(super) fn publish_new(&mut self, clients: &mut Clients, dice: &mut Dice, channel: ChannelKey) {
         if self.unconfirmed.len() < UNCONFIRMED_MAX {
             let ids = (0..=dice.below(3)).map(|_| clients.checker.new_id()).collect();
-            self.publish(Publish { channel, ids, has_key: clients.load == Load::Mixed && dice.chance(60) });
+            let keys = if clients.load == Load::Mixed && dice.chance(60) {
+                *dice.pick(&[Keys::Batch, Keys::Each])
+            } else {
+                Keys::None
+            };
+            let publish = Publish { channel, ids, keys };
+            // Its client loses the connection, and retries on any node.
+            clients.retries.extend((keys == Keys::Each && dice.chance(5)).then(|| publish.clone()));
+            self.publish(publish);
         }
     }
 
@@ -193,7 +227,7 @@ impl Shard {
             return;
         }
         if let Some(publish) = clients.retries.pop() {
-            self.publish(publish);
+            self.retry(clients, dice, publish);
         }
         match (clients.load, dice.below(10)) {
             (Load::Idle, _) => {}
@@ -335,6 +369,11 @@ impl Shard {
                 checker.confirmed += 1;
                 for (id, offset) in publish.ids.iter().rev().zip((1..=end.offset).rev()) {
                     checker.on_message(generation, publish.channel, Cursor { offset, ..end }, *id);
+                }
+            }
+            (Operation::AppendWith(..), Some(publish), Err(Refusal::KeyUsed)) => {
+                for id in &publish.ids {
+                    self.publish(Publish { ids: vec![*id], ..publish.clone() });
                 }
             }
             (_, Some(_), Err(Refusal::StorageFull | Refusal::Deleted)) => checker.refused += 1,

@@ -120,6 +120,12 @@ pub(super) fn replicas_compact_one_at_a_time_and_reads_continue() {
     world.run_for(3_000);
     fill_up_and_delete(&mut world);
     while world.count_log("compacting") < 3 {
+        // A store may shrink without a compaction. Something else takes that room too.
+        for id in 1..=3 {
+            if world.count_log(&format!("node {id}: compacting")) == 0 {
+                leave_free(&mut world, id, 256 << 10);
+            }
+        }
         let pages = world.clients.checker.pages;
         world.run_until("a read is served", 2_000, |world| world.clients.checker.pages > pages);
         assert!(world.now < 120_000, "not all replicas have compacted");

@@ -4,19 +4,19 @@ use crate::auth::grant::Grant;
 use crate::auth::tokens::Only;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
-use crate::broker::Broker;
 use crate::broker::access::quotas;
 use crate::broker::bus::interface::{Key, Tag};
 use crate::broker::clients::publishes;
 use crate::broker::clients::publishes::Publisher;
 use crate::broker::directory::counts;
-use crate::broker::router::BatchOptions;
-use crate::broker::router::{NewMessage, Sender};
-use crate::broker::store;
+use crate::broker::router::{BatchOptions, NewMessage, Sender};
+use crate::broker::{Broker, store};
 use crate::codec::message::Kind;
 use crate::codec::meta::MetaRef;
 use crate::codec::payload::Payload;
 use crate::context::Cx;
+use crate::model::channel::APPEND_OPTIONS_SINCE;
+use crate::model::pattern::Pattern;
 use crate::model::refusal::PublishError;
 
 impl Broker {
@@ -117,18 +117,29 @@ impl Broker {
         self.send_receipts(cx, sent);
     }
 
-    /// Whether [`Broker::prefers_batches`] can hold for any channel.
+    /// Whether [`Broker::prefers_batches`] can hold for any channel, for messages that are not pipelined.
     #[inline]
     pub(crate) fn may_prefer_batches(&self) -> bool {
         store::may_prefer_batches(&self.shared.catalogue)
     }
 
-    /// Whether a batch costs much less than its single messages, and is accepted like them because no quota applies.
-    pub(crate) fn prefers_batches(&self, channel: ChannelId) -> bool {
-        let (quotas, catalogue) = (&self.shared.common.quotas, &self.shared.catalogue);
-        let limits = quotas.limits_messages().then(|| quotas.of(catalogue, channel)).flatten();
-        store::prefers_batches(catalogue, channel)
-            && limits.is_none_or(|(_, limits)| limits.message_size.is_none() && limits.message_rate.is_none())
+    /// Whether a batch costs much less than its single messages, and is accepted like them because no quota applies. A message
+    /// that `is_pipelined` would wait for the receipt of the one before it.
+    pub(crate) fn prefers_batches(&self, id: ChannelId, is_pipelined: bool, has_keys: bool) -> bool {
+        let (quotas, catalogue, router) = (&self.shared.common.quotas, &self.shared.catalogue, &self.shared.router);
+        let Some(channel) = catalogue.channel(id) else { return false };
+        let is_possible = match has_keys && channel.history.is_some() {
+            true => router.membership.members().all_support(APPEND_OPTIONS_SINCE),
+            // A queue would refuse all tasks if one does not fit.
+            false => channel.pattern == Pattern::PubSub,
+        };
+        // The bridge takes one key for a batch, and has its own limit for a message.
+        let is_exported = || router.exports.as_ref().is_some_and(|exports| exports.exported(catalogue, id).is_some());
+        let limits = || quotas.limits_messages().then(|| quotas.of(catalogue, id)).flatten();
+        is_possible
+            && (is_pipelined || store::prefers_batches(catalogue, id))
+            && !((is_pipelined || has_keys) && is_exported())
+            && limits().is_none_or(|(_, limits)| limits.message_size.is_none() && limits.message_rate.is_none())
     }
 
     /// Like [`Broker::publish_batch`] on a closable channel, and ends its stream after the messages. There may be none.
@@ -143,17 +154,17 @@ impl Broker {
         self.publishes.close_stream(&mut self.shared.bus(cx), publisher, options, meta, messages);
     }
 
-    /// Publishes a message as a subscriber. `Notification::Published` follows for `tag`, unless the subscriber gets
+    /// Publishes messages as a subscriber. `Notification::Published` follows for `tag`, unless the subscriber gets
     /// `Notification::Refused` first. Call [`Broker::end_publish`] afterwards.
-    pub(crate) fn publish_as(
+    pub(crate) fn publish_as<'m>(
         &mut self,
         cx: &mut Cx,
-        tag: Tag,
-        sender: &Sender,
-        idempotency_key: Option<u128>,
-        message: NewMessage,
+        (tag, sender): (Tag, &Sender),
+        options: BatchOptions,
+        meta: MetaRef<'m>,
+        messages: impl Iterator<Item = (Kind, &'m [u8])> + Clone,
     ) {
-        let sent = self.publishes.publish_as(&mut self.shared.bus(cx), tag, sender, idempotency_key, message);
+        let sent = self.publishes.publish_as(&mut self.shared.bus(cx), (tag, sender), options, meta, messages);
         self.send_receipts(cx, sent);
     }
 

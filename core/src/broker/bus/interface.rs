@@ -395,6 +395,8 @@ pub(crate) enum Notification {
     TokenEnded,
     /// A message of this client reached nobody.
     Refused(PublishError),
+    /// A keyed batch was not stored. Publish its messages one by one, so that each gets its own result.
+    BatchRefused,
     /// A batch is published. `cursor` follows its last message, if the channel has a history.
     Published {
         cursor: Option<Cursor>,

@@ -3,6 +3,7 @@
 pub(crate) mod calls;
 pub(super) mod control;
 pub(crate) mod interface;
+pub(super) mod lingering;
 pub(super) mod quota_state;
 pub(super) mod relays;
 pub(super) mod retired;
@@ -86,6 +87,7 @@ pub(super) enum Timer {
     MessageRates,
     Feeds,
     Wildcards,
+    Lingering,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -151,6 +153,7 @@ pub(super) struct Common {
     store_events: VecDeque<StoreEvent>,
     last_client: u64,
     last_ticket: u64,
+    lingering: lingering::Lingering,
     /// Whether channels may exist that are not in the catalogue.
     allows_named: bool,
     pub(super) recipients: BTreeMap<Key, Recipient>,
@@ -384,7 +387,7 @@ impl<'a> Bus<'a> {
 
     /// Whether every member supports a protocol version.
     pub(super) fn all_support(&self, version: u8) -> bool {
-        self.members().iter().all(|(_, member)| member.version >= version)
+        self.members().all_support(version)
     }
 
     pub(super) fn client(&self, key: Key) -> ClientId {
@@ -444,9 +447,30 @@ impl<'a> Bus<'a> {
         let is_removed = if is_named || !self.membership().tracks_route(channel) {
             self.router.table.get(channel).is_some_and(Local::is_unused) && self.router.table.remove(channel).is_some()
         } else {
-            self.has_many_entries() && self.router.table.free_if_unused(channel)
+            self.has_many_entries() && !self.keeps_entry(channel) && self.router.table.free_if_unused(channel)
         };
         if is_removed {
+            self.router.encoder.remove_label(channel);
+        }
+    }
+
+    /// Whether an entry is in use, or lingers.
+    fn keeps_entry(&mut self, channel: ChannelId) -> bool {
+        if self.router.table.get(channel).is_none_or(|local| local.is_lingering || !local.is_freeable()) {
+            return true;
+        }
+        let lingers = self.linger(lingering::Idle::Entry(channel));
+        if let Some(local) = self.local(channel) {
+            local.is_lingering = lingers;
+        }
+        lingers
+    }
+
+    /// An entry has lingered for long enough.
+    pub(super) fn free_entry(&mut self, channel: ChannelId) {
+        let Some(local) = self.local(channel) else { return };
+        local.is_lingering = false;
+        if self.router.table.free_if_unused(channel) {
             self.router.encoder.remove_label(channel);
         }
     }

@@ -14,17 +14,18 @@ use crate::auth::grant::Grant;
 use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, ClientId, ConnId};
 use crate::base::name::ChannelName;
+use crate::base::serial_map::SerialMap;
 use crate::base::time::Time;
 use crate::broker::access::quotas;
 use crate::broker::bus::interface::{AdapterId, Key, Notification, Sink, Tag};
 use crate::broker::bus::{Bus, Deferred, Recipient};
-use crate::broker::directory::counts;
-use crate::broker::directory::forwarding;
 use crate::broker::directory::forwarding::Recipients;
+use crate::broker::directory::{counts, forwarding};
 use crate::broker::history::NumberedBatch;
 use crate::broker::history::stream_end::REFUSED_OFFSET;
 use crate::broker::router::table::FirstHop;
 use crate::broker::router::{BatchOptions, NewMessage, Sender};
+use crate::codec::batch_keys::BatchKeys;
 use crate::codec::encoding::Form;
 use crate::codec::end::END_FRAME;
 use crate::codec::frame;
@@ -116,7 +117,7 @@ pub(in crate::broker) struct Sent {
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Publishes {
-    pending: BTreeMap<Key, Pending>,
+    pending: SerialMap<Key, Pending>,
     /// The receipts in [`Stage::SubscriberStorage`], by the number of their batch.
     by_batch: BTreeMap<u64, Key>,
     /// The receipts in [`Stage::Assignment`], as the key of their client and their own.
@@ -199,7 +200,7 @@ impl Publishes {
         {
             // The backend can prepare its next request while this shard writes to the subscribers.
             counts::on_use(bus, sender.channel, bus.now);
-            let (frames, count) = bus.router.encode_batch(bus.now, sender.slot, messages, bus.out)?;
+            let (frames, count) = bus.router.encode_batch(bus.now, sender.slot, &[], messages, bus.out)?;
             bus.defer(Deferred::Publish(sender, frames, count));
             return Some(Sent { tag: publisher.tag, channel: sender.channel, cursor: None, clients: None });
         }
@@ -237,32 +238,26 @@ impl Publishes {
         self.pending.insert(key, Pending { adapter, channel: sender.channel, stage: Stage::Storage, count });
     }
 
-    /// Publishes a message as a subscriber, with a receipt for `tag`.
-    pub(in crate::broker) fn publish_as(
+    /// Publishes messages as a subscriber, with one receipt for `tag`.
+    pub(in crate::broker) fn publish_as<'m>(
         &mut self,
         bus: &mut Bus,
-        tag: Tag,
-        sender: &Sender,
-        idempotency_key: Option<u128>,
-        message: NewMessage,
+        (tag, sender): (Tag, &Sender),
+        options: BatchOptions,
+        meta: MetaRef<'m>,
+        messages: impl Iterator<Item = (Kind, &'m [u8])> + Clone,
     ) -> Option<Sent> {
         let way = bus.router.table.at(sender.slot)?.way;
-        if let Err(error) = quotas::check_subscriber(bus, sender, message.payload.len()) {
+        if let Err(error) =
+            messages.clone().try_for_each(|(_, payload)| quotas::check_subscriber(bus, sender, payload.len()))
+        {
             refuse(bus, tag, error);
             return None;
         }
-        let messages = std::iter::once((message.kind, message.payload));
-        if bus.router.exports.is_some() && exports::refuse_oversized(bus, tag, sender.channel, messages) {
+        if bus.router.exports.is_some() && exports::refuse_oversized(bus, tag, sender.channel, messages.clone()) {
             return None;
         }
-        self.send(
-            bus,
-            tag,
-            *sender,
-            way,
-            BatchOptions { idempotency_key, ..BatchOptions::default() },
-            std::iter::once(message),
-        )
+        self.send(bus, tag, *sender, way, options, messages.map(|(kind, payload)| NewMessage { kind, payload, meta }))
     }
 
     fn send<'m>(
@@ -391,6 +386,11 @@ impl Publishes {
                 }
                 return self.take(key, Some(end));
             }
+            Ok(_) | Err(StorageError::Refused(_)) if BatchKeys::are_in(&batch.frames) => {
+                let adapter = self.pending.remove(&key)?.adapter;
+                bus.notify(Tag { adapter, key }, Notification::BatchRefused);
+                return None;
+            }
             Ok(_) if bus.catalogue.feeds().is_feed(channel) => PublishError::Feed,
             Ok(_) => PublishError::Closed,
             Err(error) => error.into(),
@@ -398,7 +398,7 @@ impl Publishes {
         // A publisher without a receipt gets one error per message.
         match self.pending.remove(&key) {
             Some(Pending { adapter, .. }) => refuse(bus, Tag { adapter, key }, error),
-            None => (0..frame::count(&batch.frames)).for_each(|_| bus.refuse(batch.from, error)),
+            None => (0..frame::count(BatchKeys::split(&batch.frames).1)).for_each(|_| bus.refuse(batch.from, error)),
         }
         None
     }

@@ -4,6 +4,7 @@
 //! history it is the shard of the publisher's node that the channel's name selects, because an absent channel has no id.
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::relay;
 use crate::base::id::{ChannelId, ConnId, FIRST_SHARD, ShardId};
@@ -15,11 +16,11 @@ use crate::peer_message::wildcards::{Matched, Origin, WildcardMessage, WildcardO
 use crate::peer_message::{Order, PeerId};
 
 /// The shards of this node with a wildcard that matches a name, and shard 0 of the other nodes with one.
-pub(in crate::broker) struct Recipients(Vec<ShardAddr>);
+pub(in crate::broker) struct Recipients(SmallVec<[ShardAddr; 4]>);
 
 impl Recipients {
     pub(in crate::broker) fn of(bus: &Bus, name: &ChannelName) -> Option<Self> {
-        let mut recipients = Vec::new();
+        let mut recipients = SmallVec::<[ShardAddr; 4]>::new();
         bus.router.wildcards.for_each_match(name, |interest| {
             recipients.extend(interest.shards.iter().map(|shard| (bus.life(), *shard)));
             recipients.extend(interest.remote.iter().map(|(node, _)| (*node, FIRST_SHARD)));

@@ -55,6 +55,7 @@ impl Broker {
             }
             StoreEvent::Consumer(channel, event) => self.webhooks.on_event(bus, &mut self.store, channel, event),
             StoreEvent::Committed(channel, batch) => self.feeds.on_committed(bus, &mut self.store, channel, &batch),
+            StoreEvent::Recorded(feed, records) => self.feeds.count_records(feed, records),
             StoreEvent::Backlog => self.feeds.on_backlog(bus),
             StoreEvent::Awaited(channel, asked, is_awaited) => self.finish_expiry(cx, channel, asked, is_awaited),
             StoreEvent::Watch(event) => self.wildcards.on_store_event(bus, &mut self.store, event),

@@ -4,6 +4,7 @@ use crate::base::time::Time;
 use crate::broker::Broker;
 use crate::broker::access::quotas;
 use crate::broker::bus::Timer;
+use crate::broker::bus::lingering::Idle;
 use crate::broker::channels::statistics::Purpose;
 use crate::broker::channels::unused::UnusedChannels;
 use crate::broker::consumers::feeds::Feeds;
@@ -59,6 +60,14 @@ impl Broker {
             Timer::Imports => self.imports.on_timer(bus),
             Timer::BridgeWait => self.subscriptions.on_bridge_timer(bus),
             Timer::UsageReport => counts::on_timer(bus),
+            Timer::Lingering => {
+                for idle in bus.take_lingering() {
+                    match idle {
+                        Idle::Entry(channel) => bus.free_entry(channel),
+                        Idle::Primary(channel) => self.store.free_primary(channel),
+                    }
+                }
+            }
             Timer::Occupancy => self.named.on_occupancy_timer(),
         }
     }

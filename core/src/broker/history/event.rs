@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use wrs_storage::protocol::{QueueStats, Size};
 
-use super::NumberedBatch;
-use super::Place;
 use super::latest::{HistoryRef, LatestValue, Listed};
 use super::page::StoredBatch;
+use super::{NumberedBatch, Place};
 use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
+use crate::model::feed::FeedKey;
 use crate::model::storage::StorageError;
 use crate::peer_message::wildcards::Value;
 use crate::peer_message::{Page, Ticket};
@@ -36,6 +36,8 @@ pub(in crate::broker) enum StoreEvent {
     Consumer(ChannelId, ConsumerEvent),
     /// This shard has committed a batch that feeds may take at once.
     Committed(ChannelId, StoredBatch),
+    /// A feed has stored this many records together with their messages.
+    Recorded(FeedKey, u64),
     /// A feed's backlog has changed.
     Backlog,
     /// Whether feeds wait for messages of a channel that was unused at this time. It is true if that is unknown.

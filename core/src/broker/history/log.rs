@@ -15,6 +15,7 @@ use super::usage::Footprint;
 use crate::base::cursor::{Cursor, LogId, Resume, Since};
 use crate::base::id::{ClientId, NodeSession};
 use crate::base::time::{Time, earlier};
+use crate::codec::batch_keys::BatchKeys;
 use crate::codec::end::{END_BYTES, END_FRAME, has_end, is_end};
 use crate::codec::frame;
 use crate::model::channel::Retention;
@@ -196,6 +197,15 @@ impl Copy {
         origin.key.and_then(|key| self.keys.find(key)).or_else(by_number)
     }
 
+    /// Whether a keyed batch must be refused. One that was refused before is not recorded, so it has no offset when it is resent.
+    pub(crate) fn refuses(&self, origin: &Origin, keys: BatchKeys) -> bool {
+        let mut keys = keys.iter().take(if mutant!(ChecksFirstKeyOnly) { 1 } else { usize::MAX });
+        match self.senders.find(origin.place, origin.number) {
+            Some(offset) => offset.is_none() && !mutant!(ConfirmsRefusedBatch),
+            None => keys.any(|key| self.keys.find(key).is_some()),
+        }
+    }
+
     /// Appends a new batch and assigns its offsets. Returns `None` if it is empty.
     pub(crate) fn append_batch(
         &mut self,
@@ -205,6 +215,7 @@ impl Copy {
         born: Time,
         time: u64,
     ) -> Option<&Run> {
+        let (keys, frames) = BatchKeys::split(frames);
         let count = frame::count(frames) as u64;
         if count == 0 {
             return None;
@@ -215,6 +226,9 @@ impl Copy {
         let frames = Bytes::copy_from_slice(frames);
         let batch = Run { first, last: self.last, from, time, born, allocated: BATCH_OVERHEAD + frames.len(), frames };
         self.push(batch);
+        for (key, offset) in keys.iter().zip(first..=if mutant!(StoresFirstKeyOnly) { first } else { self.last }) {
+            self.keys.record(key, offset, born);
+        }
         self.record_origin(origin, born);
         self.batches.back()
     }

@@ -32,18 +32,21 @@ mod usage;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::base::id::{ChannelId, NodeSession, ShardId};
-use crate::base::time::Time;
-
 pub(crate) use budget::Budget;
-pub(crate) use replication::{ClusterReplication, ReportedLogs, ShardReplication};
-use usage::{Footprint, Usage, Victim};
-
 pub use log::{Copy, Origin, Run};
 pub(super) use outgoing::NumberedBatch;
 pub use outgoing::{Batch, Outgoing};
 pub use primary::{Keeper, Numbered, Repeat, Stage};
 pub use reading::{Apart, Reading, Standing};
+pub(crate) use replication::{ClusterReplication, ReportedLogs, ShardReplication};
+use usage::{Footprint, Usage, Victim};
+
+use crate::base::channel_map::ChannelMap;
+use crate::base::id::{ChannelId, NodeSession, ShardId};
+use crate::base::time::Time;
+
+/// In place of the generation in which a primary became idle: its state is freed soon.
+const LINGERING: u64 = u64::MAX;
 
 /// A shard address: the node session and the shard.
 pub type Place = (NodeSession, ShardId);
@@ -65,7 +68,7 @@ pub struct Histories {
     /// The logs for which this shard is primary or replica, and former ones until their handover completes.
     pub copies: BTreeMap<ChannelId, Copy>,
     /// The primary's state for channels owned here, created on first use. An idle primary has none.
-    pub keepers: BTreeMap<ChannelId, Keeper>,
+    pub(crate) keepers: ChannelMap<Keeper>,
     /// Logs that are being received in chunks.
     pub arriving: BTreeMap<ChannelId, Copy>,
     /// Outbound transfers, which are sent one at a time.
@@ -88,7 +91,7 @@ impl Histories {
     pub fn new(bytes_max: usize) -> Self {
         Histories {
             copies: BTreeMap::new(),
-            keepers: BTreeMap::new(),
+            keepers: ChannelMap::default(),
             arriving: BTreeMap::new(),
             moving: VecDeque::new(),
             stalled: BTreeSet::new(),
@@ -111,14 +114,26 @@ impl Histories {
         self.copies.get(&channel)
     }
 
-    /// Frees the state of a primary that serves and has nothing in progress. All of it follows from the log and the epoch.
-    pub(crate) fn set_idle(&mut self, channel: ChannelId) {
-        if self.keepers.get(&channel).is_some_and(Keeper::is_idle)
-            && let Some(log) = self.copies.get_mut(&channel)
-        {
-            self.keepers.remove(&channel);
-            log.idle_in = self.generation;
-            self.idle_primaries += 1;
+    /// Frees the state of a primary that serves and has nothing in progress. All of it follows from the log and the epoch. If it
+    /// `lingers`, that waits for [`Histories::end_lingering`].
+    pub(crate) fn set_idle_unless(&mut self, channel: ChannelId, lingers: impl FnOnce() -> bool) {
+        let Some(log) = self.copies.get_mut(&channel).filter(|log| log.idle_in != LINGERING) else { return };
+        if !self.keepers.get(&channel).is_some_and(Keeper::is_idle) {
+            return;
+        }
+        if lingers() {
+            log.idle_in = LINGERING;
+            return;
+        }
+        self.keepers.remove(&channel);
+        log.idle_in = self.generation;
+        self.idle_primaries += 1;
+    }
+
+    pub(crate) fn end_lingering(&mut self, channel: ChannelId) {
+        if let Some(log) = self.copies.get_mut(&channel).filter(|log| log.idle_in == LINGERING) {
+            log.idle_in = 0;
+            self.set_idle_unless(channel, || false);
         }
     }
 
@@ -226,7 +241,7 @@ impl Histories {
 
     /// Stops serving and transferring at an epoch change, until all shards have reported their logs.
     pub fn hold(&mut self) {
-        self.keepers.clear();
+        self.keepers = ChannelMap::default();
         (self.generation, self.idle_primaries) = (self.generation + 1, 0);
         self.arriving.clear();
         self.moving.clear();

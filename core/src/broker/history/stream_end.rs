@@ -8,12 +8,17 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::page::after;
-use crate::base::cursor::{Cursor, Since};
+use crate::base::cursor::{Cursor, LogId, Since};
 use crate::codec::end::{END_FRAME, has_end, is_end};
 use crate::peer_message::{Page, Wanted};
 
-/// The offset in a confirmation that refuses a batch because the stream is closed or the channel is a feed. No stored batch ends there.
+/// The offset in a confirmation that refuses a batch because the stream is closed, the channel is a feed, or a keyed batch has a
+/// used key. No stored batch ends there.
 pub(in crate::broker) const REFUSED_OFFSET: u64 = 0;
+
+pub(in crate::broker) fn refusal() -> Cursor {
+    Cursor { edition: LogId::of_bits(0), offset: REFUSED_OFFSET }
+}
 
 /// What a primary confirms for a new batch once `end` is committed. Closing again without a message gets the first receipt.
 pub(in crate::broker) fn confirmation_after_end(frames: &[u8], end: Cursor) -> Cursor {

@@ -9,12 +9,14 @@ use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, ClientId, ConnId};
 use crate::broker::history::Batch;
 use crate::broker::history::request::{StoreRequest, TaskOptions};
+use crate::broker::history::stream_end::refusal;
 use crate::broker::router::table::SlotIndex;
+use crate::codec::batch_keys::BatchKeys;
 use crate::codec::encoding::{Form, Place};
 use crate::codec::{frame, meta};
 use crate::effect::{Actions, Effect};
-use crate::peer_message::Order;
-use crate::peer_message::{Mail, Put};
+use crate::model::channel::APPEND_OPTIONS_SINCE;
+use crate::peer_message::{Mail, Order, Put};
 use crate::telemetry::metrics::Counter;
 
 /// The most requests for which the queue keeps memory while it is empty.
@@ -24,6 +26,8 @@ const IDLE_REQUESTS: usize = 64;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct BatchOptions<'a> {
     pub(crate) idempotency_key: Option<u128>,
+    /// In place of that, a key for each message. See [`BatchKeys`].
+    pub(crate) message_keys: &'a [u128],
     /// In a work queue: how long the tasks wait before a worker can take them, and their group.
     pub(crate) delay_ms: u64,
     pub(crate) group: Option<&'a str>,
@@ -107,6 +111,11 @@ impl Router {
         let (Some((Batch { from, key, frames }, heard)), Some(primary)) = (batch, primary) else {
             return;
         };
+        // An older node has joined since the batch was made.
+        if BatchKeys::are_in(frames) && !self.membership.members().all_support(APPEND_OPTIONS_SINCE) {
+            let to = (self.membership.life(), self.membership.shard());
+            return self.inbox.push_back(Mail::Kept { to, channel, number, end: refusal() }.into());
+        }
         let put = Box::new(Put { from: *from, number, heard, key: *key, frames: frames.clone() });
         self.forward(primary, Mail::Put { channel, epoch, put }, source, out);
     }

@@ -4,11 +4,11 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::BatchOptions;
-use super::{Addressing, NewMessage, Router, Sender};
+use super::{Addressing, BatchOptions, NewMessage, Router, Sender};
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
 use crate::broker::router::table::{FirstHop, SlotIndex};
+use crate::codec::batch_keys::BatchKeys;
 use crate::effect::Actions;
 use crate::model::pattern::To;
 use crate::peer_message::Wish;
@@ -51,7 +51,9 @@ impl Router {
         messages: impl Iterator<Item = NewMessage<'m>>,
         out: &mut Actions,
     ) {
-        let Some((frames, count)) = self.encode_batch(now, sender.slot, messages, out) else { return };
+        let Some((frames, count)) = self.encode_batch(now, sender.slot, options.message_keys, messages, out) else {
+            return;
+        };
         match way {
             FirstHop::Kept => self.store(sender, options, frames, out),
             FirstHop::Plain(To::Next | To::NextOther) => self.assign(now, sender, Wish::Request, frames, count, out),
@@ -69,6 +71,7 @@ impl Router {
         &mut self,
         now: Time,
         slot: SlotIndex,
+        keys: &[u128],
         messages: impl Iterator<Item = NewMessage<'m>>,
         out: &mut Actions,
     ) -> Option<(Bytes, usize)> {
@@ -77,6 +80,7 @@ impl Router {
         local.active = now;
         let pattern = local.pattern;
         let (mut frames, mut count) = (BytesMut::new(), 0);
+        BatchKeys::encode(keys, &mut frames);
         for NewMessage { kind, payload, meta } in messages {
             self.metrics.message_in(pattern, payload.len());
             meta.encode(&mut frames, kind.opcode(), payload);

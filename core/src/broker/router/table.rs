@@ -5,8 +5,10 @@
 //! its subscription is confirmed. The table sends no messages. Its return values tell the caller what to send.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 
 use crate::base::dense::DenseMap;
+use crate::base::hint::Hints;
 use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::broker::history::Reading;
@@ -120,11 +122,27 @@ pub struct Local {
     /// At the directory and on shard 0. `None` while it would be empty.
     registrations: Option<Box<Registrations>>,
     /// The keys of the requests that need this entry, on a shard that would otherwise remove it.
-    requests: BTreeSet<u64>,
+    requests: Requests,
     /// At the directory: whether other nodes have been told of more than one subscriber.
     pub(in crate::broker) has_several: bool,
     /// See [`Channel::has_primary`].
     pub(super) has_primary: bool,
+    /// Whether the entry is in the queue of [`Lingering`](crate::broker::bus::lingering::Lingering).
+    pub(in crate::broker) is_lingering: bool,
+}
+
+/// A set of keys that holds one without an allocation.
+#[derive(Debug, Default)]
+struct Requests {
+    one: Option<NonZeroU64>,
+    #[expect(clippy::box_collection, reason = "every channel has this field, and few have several requests")]
+    others: Option<Box<BTreeSet<u64>>>,
+}
+
+impl Requests {
+    fn is_empty(&self) -> bool {
+        self.one.is_none() && self.others.is_none()
+    }
 }
 
 impl Local {
@@ -155,14 +173,16 @@ impl Local {
     }
 
     pub(in crate::broker) fn add_request(&mut self, key: u64) {
-        self.requests.insert(key);
+        if self.requests.is_empty() && key != 0 {
+            self.requests.one = NonZeroU64::new(key);
+        } else {
+            self.requests.others.get_or_insert_default().insert(key);
+        }
     }
 
     pub(in crate::broker) fn remove_request(&mut self, key: u64) {
-        if self.requests.remove(&key) && self.requests.is_empty() {
-            // An emptied set keeps its last node.
-            self.requests = BTreeSet::new();
-        }
+        self.requests.one.take_if(|one| one.get() == key);
+        self.requests.others.take_if(|others| others.remove(&key) && others.is_empty());
     }
 
     /// Returns whether no client or request uses the entry, and no primary sends messages for it.
@@ -173,6 +193,10 @@ impl Local {
             && self.requests.is_empty()
             && self.registrations.is_none()
             && !self.reading.as_deref().is_some_and(is_reading)
+    }
+
+    pub(in crate::broker) fn is_freeable(&self) -> bool {
+        self.way == FirstHop::Kept && self.is_unused() && !self.has_several
     }
 
     /// Returns the serial numbers of the clients that wait for this shard's interest to be acknowledged.
@@ -234,6 +258,8 @@ pub struct SubscriptionTable {
     slots: Vec<Option<Local>>,
     free: Vec<SlotIndex>,
     index: BTreeMap<ChannelId, SlotIndex>,
+    /// For `index`. A publish looks its channel up several times.
+    hints: Hints,
     /// The slot of each local subscriber, by serial number.
     by_client: DenseMap<u64, SlotIndex>,
     /// The last use of each channel whose entry was [freed](SubscriptionTable::free_if_unused).
@@ -277,8 +303,9 @@ impl SubscriptionTable {
 
     /// Reduces the entry of a history that nobody uses to the time of its last use. Returns whether it did.
     pub(crate) fn free_if_unused(&mut self, id: ChannelId) -> bool {
-        let is_free = |local: &&Local| local.way == FirstHop::Kept && local.is_unused() && !local.has_several;
-        let Some(last_use) = self.get(id).filter(is_free).map(|local| local.active) else { return false };
+        let Some(last_use) = self.get(id).filter(|local| local.is_freeable()).map(|local| local.active) else {
+            return false;
+        };
         self.remove(id);
         self.last_uses.insert(id, last_use);
         true
@@ -286,7 +313,12 @@ impl SubscriptionTable {
 
     /// Returns a channel's slot.
     pub fn find(&self, id: ChannelId) -> Option<SlotIndex> {
-        self.index.get(&id).copied()
+        let hint = self.hints.of(self.index.len(), &id.bits().to_le_bytes());
+        let recent = hint.get() as SlotIndex;
+        if self.in_slot(recent).is_some_and(|local| local.id == id) {
+            return Some(recent);
+        }
+        self.index.get(&id).copied().inspect(|slot| hint.set(*slot as u32))
     }
 
     /// Looks up a channel by id.
@@ -328,7 +360,8 @@ impl SubscriptionTable {
             announced: Announced::No,
             awaiting_acks: Vec::new(),
             registrations: None,
-            requests: BTreeSet::new(),
+            requests: Requests::default(),
+            is_lingering: false,
             has_several: false,
             has_primary: true,
         };
@@ -463,7 +496,6 @@ mod tests {
     use super::*;
     use crate::auth::admission::TokenHash;
     use crate::model::channel::Properties;
-
     use crate::model::pattern::Pattern;
 
     fn channel(pattern: Pattern) -> Channel {

@@ -26,28 +26,28 @@ mod wildcards;
 
 use std::collections::BTreeMap;
 
+use consumers::Consumers;
+use disk::Disk;
+pub(crate) use disk::messages::address;
+pub(super) use feeds::{SourceId, occupancy};
+use memory::Memory;
+use redis::Redis;
+pub(super) use redis::occupancy::StoredOccupancy;
+pub(super) use requests::*;
+
 use super::bus::Bus;
 use super::bus::interface::Key;
 use super::history::NumberedBatch;
 use super::history::event::{ConsumerEvent, StoreEvent};
 use super::history::page::after;
-use super::history::stream_end::REFUSED_OFFSET;
-use crate::base::cursor::{Cursor, LogId};
+use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, ClientId};
+use crate::broker::history::stream_end::refusal;
 use crate::model::catalogue::Catalogue;
 use crate::model::feed::FeedKey;
 use crate::model::storage::StorageError;
 use crate::peer_message::{PeerId, Ticket};
 use crate::settings::Config;
-use consumers::Consumers;
-use disk::Disk;
-use memory::Memory;
-use redis::Redis;
-
-pub(crate) use disk::messages::address;
-pub(super) use feeds::{SourceId, occupancy};
-pub(super) use redis::occupancy::StoredOccupancy;
-pub(super) use requests::*;
 
 /// The publisher of all records of feeds. No client has this key.
 pub(super) const FEED_WRITER: Key = Key(0);
@@ -71,13 +71,13 @@ enum Kind {
 impl Kind {
     /// A deleted channel counts as one in memory, where nothing responds for it.
     fn of(catalogue: &Catalogue, channel: ChannelId) -> Self {
-        let (on_disk, in_redis) = (catalogue.storage_keys(), catalogue.shared_channels());
-        if !on_disk.is_empty() && on_disk.contains_key(&channel) {
-            Kind::Disk
-        } else if !in_redis.is_empty() && in_redis.contains_key(&channel) {
-            Kind::Redis
-        } else {
-            Kind::Memory
+        if catalogue.storage_keys().is_empty() && catalogue.shared_channels().is_empty() {
+            return Kind::Memory;
+        }
+        match catalogue.channel(channel) {
+            Some(channel) if channel.storage.is_some() => Kind::Disk,
+            Some(channel) if channel.shared => Kind::Redis,
+            _ => Kind::Memory,
         }
     }
 }
@@ -111,6 +111,11 @@ impl HistoryStore {
 
     pub(super) fn partition_mut(&mut self) -> &mut Disk {
         &mut self.disk
+    }
+
+    /// The state of a primary has lingered for long enough.
+    pub(super) fn free_primary(&mut self, channel: ChannelId) {
+        self.memory.free_primary(channel);
     }
 
     #[cfg(test)]
@@ -163,7 +168,7 @@ fn has_readers(bus: &Bus, channel: ChannelId) -> bool {
 /// The confirmation that refuses a batch, if a client has published it to a feed.
 fn refusal_by_feed(bus: &Bus, channel: ChannelId, from: ClientId) -> Option<Cursor> {
     let is_refused = bus.catalogue.feeds().is_feed(channel) && Key::of(from) != FEED_WRITER;
-    is_refused.then(|| Cursor { edition: LogId::of_bits(0), offset: REFUSED_OFFSET })
+    is_refused.then(refusal)
 }
 
 /// Reports the result of a batch that the store has retained, unless its channel or the node's session has ended since.

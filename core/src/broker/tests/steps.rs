@@ -279,7 +279,9 @@ fn an_eviction_frees_logs_and_the_subscription_table_in_steps() {
     // Each channel has a log and the time of its last use. Unless it is idle, it also has a primary's state and a slot.
     let iterations = rig.iterations_until(|rig| rig.broker.retired.is_empty());
     assert!((2 * MANY / STEP..=4 * MANY / STEP).contains(&iterations), "{iterations}");
-    rig.next_iteration();
+    // Idle entries linger for less than this, and the messages would expire later.
+    rig.now = rig.now + Duration::from_secs(6);
+    (0..2 * MANY / STEP).for_each(|_| rig.next_iteration());
     assert_eq!(rig.broker.deadline(), None, "the timers of the logs are cancelled");
 }
 

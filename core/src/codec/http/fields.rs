@@ -6,11 +6,14 @@
 use std::ops::Range;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
+use smallvec::SmallVec;
 
 use super::{HEADERS_MAX, HttpFault};
 
 /// Most requests have no more fields than this. Room for more is only cleared for those that need it.
 const USUAL: usize = 24;
+/// Of those, a node reads at most this many.
+const USUAL_KNOWN: usize = 8;
 
 macro_rules! field_names {
     ($($name:ident = $text:literal,)*) => {
@@ -118,7 +121,7 @@ impl<F: Fields> Fields for &F {
 pub struct FieldBlock {
     bytes: Vec<u8>,
     /// Where the values of known names are in `bytes`.
-    known: Vec<(FieldName, Range<usize>)>,
+    known: SmallVec<[(FieldName, Range<u32>); USUAL_KNOWN]>,
     /// A bit for each name in `known`.
     present: u32,
 }
@@ -138,7 +141,7 @@ impl FieldBlock {
             Err(httparse::Error::TooManyHeaders) => return Err(HttpFault::TooManyHeaders),
             Ok(_) | Err(_) => return Err(HttpFault::Header),
         };
-        let mut parsed = FieldBlock { bytes: block.to_vec(), known: Vec::with_capacity(fields.len()), present: 0 };
+        let mut parsed = FieldBlock { bytes: block.to_vec(), known: SmallVec::new(), present: 0 };
         for field in fields {
             if let Some(name) = FieldName::of(field.name.as_bytes()) {
                 let start = field.value.first().and_then(|first| block.element_offset(first)).unwrap_or(0);
@@ -155,7 +158,8 @@ impl FieldBlock {
     }
 
     fn note(&mut self, name: FieldName, value: Range<usize>) {
-        self.known.push((name, value));
+        // `HeadScan` limits a head to less than 4 GiB.
+        self.known.push((name, value.start as u32..value.end as u32));
         self.present |= 1 << name as u32;
     }
 
@@ -254,7 +258,10 @@ impl Fields for FieldBlock {
     #[inline]
     fn all(&self, name: FieldName) -> impl DoubleEndedIterator<Item = &[u8]> {
         let known = if self.present & (1 << name as u32) == 0 { &[] } else { self.known.as_slice() };
-        known.iter().filter(move |(other, _)| *other == name).filter_map(|(_, value)| self.bytes.get(value.clone()))
+        known
+            .iter()
+            .filter(move |(other, _)| *other == name)
+            .filter_map(|(_, value)| self.bytes.get(value.start as usize..value.end as usize))
     }
 }
 

@@ -9,7 +9,6 @@ use crate::api::problem::Problem;
 use crate::broker::bus::interface::{Key, Tag};
 use crate::broker::clients::publishes::Publisher;
 use crate::broker::router::BatchOptions;
-use crate::broker::router::NewMessage;
 use crate::client_memory::{Charge, Exhausted};
 use crate::codec::axon::Outgoing;
 use crate::codec::frame::{CloseCode, Fault};
@@ -50,11 +49,11 @@ impl Listeners {
         let (meta, publisher) =
             (MetaRef { user: None, name }, Publisher { tag, grant: client.grant.clone(), conn, from });
         io.conns().hold_input(conn);
+        let messages = std::iter::once((kind, &payload[..]));
         if client.protocol == Protocol::Axon(AxonSocket::Req) {
-            io.broker.publish_as(&mut io.cx, tag, &client.sender, None, NewMessage { kind, payload, meta });
+            io.broker.publish_as(&mut io.cx, (tag, &client.sender), BatchOptions::default(), meta, messages);
         } else {
             // Without a worker, this is refused like a POST. A client's own job would be returned to it, and lost.
-            let messages = std::iter::once((kind, &payload[..]));
             io.broker.publish_batch(&mut io.cx, &publisher, BatchOptions::default(), meta, messages);
         }
         handover.attempt = Some(publisher);

@@ -1,12 +1,16 @@
-//! Publishes to a durable history that arrive together are stored as one batch.
+//! Publishes that arrive together are stored as one batch, if each would cost a sync or wait for the receipt of the one before it.
 //!
 //! They wait in their channel's lane until the read ends, or another operation follows. The first one is then checked as usual, and
-//! takes along those after it that differ only in their id and data. Each still gets its own response.
+//! takes along those after it that differ only in their id, key and data. Each still gets its own response.
+//!
+//! The store refuses a batch with keys if it has one of them already. The lane then starts the same publishes again, one by one.
 
-use bytes::{Bytes, BytesMut};
+use std::collections::BTreeSet;
+
+use bytes::BytesMut;
 
 use super::event::Event;
-use super::operation::{ChannelAction, ChannelOperation, Operation, OperationId, Parsed, Reply};
+use super::operation::{ChannelAction, ChannelOperation, Operation, Parsed, Reply};
 use super::session::Session;
 use crate::api::json_message::JsonMessage;
 use crate::base::cursor::Cursor;
@@ -18,37 +22,33 @@ const BATCH_BYTES_MAX: usize = 64 << 10;
 /// The usual size of an encoded receipt.
 const RECEIPT_BYTES: usize = 80;
 
-/// The message of a publish that needs no treatment of its own.
+/// The message of a publish that can be part of a batch.
 fn plain_message(operation: &ChannelOperation) -> Option<&JsonMessage> {
     match operation {
-        ChannelOperation { action: ChannelAction::Publish(message), reply: Reply::Frame(_), .. } => {
-            Some(message).filter(|it| it.key.is_none() && it.delay_ms == 0 && it.group.is_none())
-        }
+        ChannelOperation { action: ChannelAction::Publish(message), reply: Reply::Frame(_), .. } => Some(message),
         _ => None,
     }
 }
 
-/// The publishes that join the first one of a batch.
+/// The publishes of a batch. It is empty for a single one.
 #[derive(Default)]
-pub(super) struct Joined {
-    ids: Vec<OperationId>,
-    messages: Vec<(Kind, Bytes)>,
-}
+pub(super) struct Joined(Vec<ChannelOperation>);
 
 impl Joined {
-    pub(super) fn messages(&self) -> impl Iterator<Item = (Kind, &[u8])> + Clone {
-        self.messages.iter().map(|(kind, payload)| (*kind, &payload[..]))
+    /// Those after the first.
+    pub(super) fn later_messages(&self) -> impl Iterator<Item = (Kind, &[u8])> + Clone {
+        self.0.iter().skip(1).filter_map(plain_message).map(|message| (message.kind, &message.payload[..]))
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = u128> {
+        self.0.iter().filter_map(|operation| plain_message(operation)?.key)
     }
 
     /// The reply for the whole batch.
-    pub(super) fn into_reply(mut self, first: Reply) -> Reply {
-        match first {
-            Reply::Frame(id) if !self.ids.is_empty() => {
-                self.ids.insert(0, id);
-                Reply::Batch(self.ids.into())
-            }
-            first => first,
-        }
+    pub(super) fn into_reply(mut self, reply: Reply) -> Reply {
+        let Some(first) = self.0.first_mut() else { return reply };
+        first.reply = reply;
+        Reply::Batch(self.0)
     }
 }
 
@@ -57,7 +57,9 @@ impl Session<'_, '_> {
     #[inline]
     pub(super) fn submit_or_hold(&mut self, parsed: Parsed) {
         let parsed = match parsed {
-            Ok(Operation::Channel(operation)) if self.io.broker.may_prefer_batches() => {
+            Ok(Operation::Channel(operation))
+                if operation.pipeline.is_some() || self.io.broker.may_prefer_batches() =>
+            {
                 match self.hold_publish(operation) {
                     Some(operation) => Ok(Operation::Channel(operation)),
                     None => return,
@@ -74,7 +76,7 @@ impl Session<'_, '_> {
         self.resolve_name(&mut operation);
         let is_held = self.client.queue.as_ref().is_some_and(|queue| queue.is_holding(&operation.channel));
         let can_wait = plain_message(&operation).is_some()
-            && (is_held || self.find(&operation.channel).is_some_and(|id| self.io.broker.prefers_batches(id)));
+            && (is_held || self.find(&operation.channel).is_some_and(|id| self.prefers_batches(&operation, id)));
         if !can_wait || self.queue().charge(&operation).is_err() {
             return Some(operation);
         }
@@ -92,38 +94,61 @@ impl Session<'_, '_> {
         }
     }
 
+    fn prefers_batches(&self, operation: &ChannelOperation, channel: ChannelId) -> bool {
+        let has_keys = plain_message(operation).is_some_and(|message| message.key.is_some());
+        self.io.broker.prefers_batches(channel, operation.pipeline.is_some(), has_keys)
+    }
+
     /// Takes the waiting publishes that can join `first`, which is being started on this channel.
     pub(super) fn join_waiting(&mut self, first: &ChannelOperation, channel: ChannelId) -> Joined {
-        let mut joined = Joined::default();
-        let queue = self.client.queue.as_mut().filter(|queue| queue.has_waiting());
-        let (Some(queue), Some(message)) = (queue, plain_message(first)) else { return joined };
-        if !self.io.broker.prefers_batches(channel) {
-            return joined;
-        }
-        let mut bytes = message.payload.len();
-        let mut fits = |next: &ChannelOperation| {
+        let waiting = self.client.queue.as_ref().map_or(0, |queue| queue.joinable(&first.channel));
+        let Some(message) = plain_message(first).filter(|_| waiting > 0 && self.prefers_batches(first, channel)) else {
+            return Joined::default();
+        };
+        let (mut bytes, mut keys) = (message.payload.len(), BTreeSet::from_iter(message.key));
+        let fits = |next: &ChannelOperation| {
             plain_message(next).is_some_and(|other| {
                 bytes += other.payload.len();
                 (next.pipeline, &next.token, &other.name) == (first.pipeline, &first.token, &message.name)
+                    && (other.delay_ms, &other.group, other.key.is_some())
+                        == (message.delay_ms, &message.group, message.key.is_some())
                     && bytes <= BATCH_BYTES_MAX
+                    && other.key.is_none_or(|key| keys.insert(key))
             })
         };
-        while let Some(ChannelOperation { reply: Reply::Frame(id), action: ChannelAction::Publish(next), .. }) =
-            queue.next_if(&first.channel, &mut fits)
-        {
-            joined.ids.push(id);
-            joined.messages.push((next.kind, next.payload));
+        let copy = || ChannelOperation {
+            reply: Reply::Frame(None),
+            channel: first.channel.clone(),
+            token: first.token.clone(),
+            pipeline: first.pipeline,
+            action: ChannelAction::Publish(message.clone()),
+        };
+        Joined(self.queue().take_batch(first, copy, fits))
+    }
+
+    /// Queues the publishes of a refused batch again, ahead of those that have waited for it.
+    pub(super) fn publish_singly(&mut self, operations: Vec<ChannelOperation>) {
+        if let Err(operations) = self.queue().restore(operations) {
+            let (channel, problem) = (operations.first().map(|it| it.channel.clone()), self.io.memory_exhausted());
+            if let Some(channel) = channel {
+                self.fail_on(&Reply::Batch(operations), &channel, problem);
+            }
         }
-        joined
     }
 
     /// `end` is the cursor of the batch's last message.
-    pub(super) fn send_receipts(&mut self, ids: &[OperationId], end: Option<Cursor>, clients: u64) {
-        let mut out = BytesMut::with_capacity(ids.len() * RECEIPT_BYTES);
-        for (id, later) in ids.iter().zip((0..ids.len() as u64).rev()) {
-            let Some(id) = id else { continue };
+    pub(super) fn send_receipts(
+        &mut self,
+        operations: &[ChannelOperation],
+        end: Option<Cursor>,
+        clients: u64,
+        group: Option<&str>,
+    ) {
+        let mut out = BytesMut::with_capacity(operations.len() * RECEIPT_BYTES);
+        for (operation, later) in operations.iter().zip((0..operations.len() as u64).rev()) {
+            let Some(id) = operation.id() else { continue };
             let cursor = end.map(|end| Cursor { offset: end.offset.saturating_sub(later), ..end });
-            self.client.format.behavior.put_event(&mut out, &Event::Receipt { id, cursor, clients, group: None });
+            self.client.format.behavior.put_event(&mut out, &Event::Receipt { id, cursor, clients, group });
         }
         if !out.is_empty() {
             self.send_encoded(out.freeze());

@@ -224,6 +224,9 @@ impl Session<'_, '_> {
             (Stage::Publishing { reply, group, .. }, Notification::Published { cursor, clients }) => {
                 self.send_receipt(&reply, cursor, clients, group.as_deref());
             }
+            (Stage::Publishing { reply: Reply::Batch(operations), .. }, Notification::BatchRefused) => {
+                self.publish_singly(operations)
+            }
             (Stage::Publishing { reply, .. }, Notification::Messages(batch)) => self.send_reply(&reply, &batch),
             (Stage::Publishing { reply, channel, .. }, Notification::Refused(refusal)) => {
                 self.fail_on(&reply, &channel, refusal.into());

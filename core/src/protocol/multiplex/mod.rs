@@ -275,7 +275,7 @@ impl Multiplex {
 
     /// Starts the publishes that a read has held back. Returns whether the connection still exists.
     fn start_held(&mut self, io: &mut Io, conn: ConnId) -> bool {
-        if !io.broker.may_prefer_batches() || self.clients.get(&conn).is_none_or(|client| client.queue.is_none()) {
+        if self.clients.get(&conn).is_none_or(|client| client.queue.is_none()) {
             return true;
         }
         self.with(io, conn, |session| session.start_held());

@@ -46,8 +46,8 @@ pub(super) enum ChannelAction {
 #[derive(Debug)]
 pub(super) enum Reply {
     Frame(OperationId),
-    /// A frame for each publish of a batch.
-    Batch(Box<[OperationId]>),
+    /// A frame for each publish of a batch. They stay charged to the connection's queue.
+    Batch(Vec<ChannelOperation>),
     /// It is part of the first event of a streaming response, at this position of `channels`.
     Position(usize),
     /// The client is not told the result.
@@ -67,6 +67,9 @@ pub(super) struct ChannelOperation {
 }
 
 impl ChannelOperation {
+    pub(super) fn id(&self) -> Option<&RawValue> {
+        if let Reply::Frame(id) = &self.reply { id.as_deref() } else { None }
+    }
     /// The approximate memory that it takes while it waits.
     pub(super) fn bytes(&self) -> usize {
         let message = match &self.action {

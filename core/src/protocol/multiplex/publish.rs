@@ -3,11 +3,10 @@
 //! A message is published in one of three ways. Without a receipt, on a subscribed pub-sub channel, it joins a batch like a message
 //! of a raw WebSocket. If it matters who sent it, as for echoes, replies and round-robin, it is published as the subscription, and
 //! later operations on the channel wait for its outcome. Any other is published like a POST. Later operations also wait for a
-//! message that is part of a pipeline.
+//! message that is part of a pipeline, and for a batch with keys.
 
 use ::http::Method;
 
-use super::batch::Joined;
 use super::event::Event;
 use super::execute::{REQUEST_TIMEOUT, Started};
 use super::operation::{ChannelAction, ChannelOperation, Reply};
@@ -18,12 +17,12 @@ use crate::auth::grant::{Denied, Intent};
 use crate::base::cursor::Cursor;
 use crate::broker::bus::interface::{Key, Notification};
 use crate::broker::clients::publishes::Publisher;
-use crate::broker::router::BatchOptions;
-use crate::broker::router::NewMessage;
+use crate::broker::router::{BatchOptions, NewMessage};
 use crate::codec::meta::{MessageMeta, MetaRef};
 use crate::model::name::ChannelRef;
 use crate::model::pattern::Pattern;
 use crate::model::refusal::PublishError;
+use crate::protocol::io::Io;
 use crate::protocol::request::{check_delay, message_meta, task_group};
 use crate::users::Access;
 
@@ -84,30 +83,28 @@ impl Session<'_, '_> {
             conn: self.client.conn(),
             from: self.client.info.from,
         };
-        let joined = if sender.is_none() { self.join_waiting(operation, grant.channel()) } else { Joined::default() };
+        let joined = self.join_waiting(operation, grant.channel());
+        let is_stored = || self.io.broker.catalogue().is(grant.channel(), |channel| channel.history.is_some());
+        let keys = (key.is_some() && is_stored()).then(|| joined.keys().map(|key| scope_key(key, &grant)));
+        let message_keys: Vec<_> = keys.into_iter().flatten().collect();
+        let options = BatchOptions {
+            idempotency_key: key.filter(|_| message_keys.is_empty()),
+            message_keys: &message_keys,
+            delay_ms: message.delay_ms,
+            group: group.as_deref(),
+            is_receipt_first: false,
+        };
+        let (messages, Io { broker, cx, .. }) =
+            (std::iter::once((kind, payload)).chain(joined.later_messages()), &mut *self.io);
         match &sender {
-            Some(sender) => self.io.broker.publish_as(
-                &mut self.io.cx,
-                publisher.tag,
-                sender,
-                key,
-                NewMessage { kind, payload, meta },
-            ),
-            None => {
-                let options = BatchOptions {
-                    idempotency_key: key,
-                    delay_ms: message.delay_ms,
-                    group: group.as_deref(),
-                    is_receipt_first: false,
-                };
-                let messages = std::iter::once((kind, payload)).chain(joined.messages());
-                self.io.broker.publish_batch(&mut self.io.cx, &publisher, options, meta, messages);
-            }
+            Some(sender) => broker.publish_as(cx, (publisher.tag, sender), options, meta, messages),
+            None => broker.publish_batch(cx, &publisher, options, meta, messages),
         }
         let (key, channel) = (publisher.tag.key, operation.channel.clone());
+        let blocks = sender.is_some() || operation.pipeline.is_some() || !message_keys.is_empty();
         let stage =
             Stage::Publishing { reply: joined.into_reply(Self::take_reply(operation)), channel, publisher, group };
-        self.begin_request(key, stage, sender.is_some() || operation.pipeline.is_some(), REQUEST_TIMEOUT);
+        self.begin_request(key, stage, blocks, REQUEST_TIMEOUT);
         Ok(Started::Done)
     }
 
@@ -133,7 +130,7 @@ impl Session<'_, '_> {
     pub(super) fn send_receipt(&mut self, reply: &Reply, cursor: Option<Cursor>, clients: u64, group: Option<&str>) {
         match reply {
             Reply::Frame(Some(id)) => self.send(&Event::Receipt { id, cursor, clients, group }),
-            Reply::Batch(ids) => self.send_receipts(ids, cursor, clients),
+            Reply::Batch(operations) => self.send_receipts(operations, cursor, clients, group),
             _ => {}
         }
     }

@@ -13,11 +13,13 @@ const PENDING_MAX: usize = 256;
 const WAITING_BYTES_MAX: usize = 1 << 20;
 
 /// A channel on which an operation is in progress that later ones must not overtake.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Lane {
     /// `None` while the waiting operations are being started.
     request: Option<Key>,
     waiting: VecDeque<ChannelOperation>,
+    /// One more than how many of them are from a refused batch. While it is not 0, the one that has started last takes none along.
+    singles: usize,
 }
 
 #[derive(Debug)]
@@ -65,7 +67,7 @@ impl Queue {
         self.pending += operations;
         self.requests.push(request);
         if let Some(channel) = blocks {
-            let lane = self.lanes.entry(channel.clone()).or_insert(Lane { request: None, waiting: VecDeque::new() });
+            let lane = self.lanes.entry(channel.clone()).or_default();
             debug_assert!(lane.request.is_none(), "an operation has overtaken another");
             lane.request = Some(request);
         }
@@ -103,7 +105,7 @@ impl Queue {
     pub(super) fn hold(&mut self, operation: ChannelOperation) {
         if !self.lanes.contains_key(&operation.channel) {
             self.held.push_back(operation.channel.clone());
-            self.lanes.insert(operation.channel.clone(), Lane { request: None, waiting: VecDeque::new() });
+            self.lanes.insert(operation.channel.clone(), Lane::default());
         }
         self.push(operation);
     }
@@ -118,20 +120,42 @@ impl Queue {
         self.held.pop_front()
     }
 
-    pub(super) fn has_waiting(&self) -> bool {
-        !self.lanes.is_empty()
+    /// How many operations on a channel may join one that is being started.
+    pub(super) fn joinable(&self, channel: &ChannelRef) -> usize {
+        self.lanes.get(channel).filter(|lane| lane.singles == 0).map_or(0, |lane| lane.waiting.len())
     }
 
-    /// Takes the next operation on a channel whose operations are being started, if it is accepted.
-    pub(super) fn next_if(
+    /// Returns a `copy` of the operation that is being started, and the next ones on its channel as long as they fit. They all stay
+    /// charged. The result is empty if none joins it.
+    pub(super) fn take_batch(
         &mut self,
-        channel: &ChannelRef,
-        accepts: impl FnOnce(&ChannelOperation) -> bool,
-    ) -> Option<ChannelOperation> {
-        let operation = self.lanes.get_mut(channel)?.waiting.pop_front_if(|next| accepts(next))?;
-        self.pending -= 1;
-        self.release(&operation);
-        Some(operation)
+        first: &ChannelOperation,
+        copy: impl FnOnce() -> ChannelOperation,
+        mut fits: impl FnMut(&ChannelOperation) -> bool,
+    ) -> Vec<ChannelOperation> {
+        let Some(lane) = self.lanes.get_mut(&first.channel) else { return Vec::new() };
+        let count = lane.waiting.iter().take_while(|next| fits(next)).count();
+        if count == 0 || self.charge.try_grow(first.bytes()).is_err() {
+            return Vec::new();
+        }
+        self.pending -= count;
+        std::iter::once(copy()).chain(lane.waiting.drain(..count)).collect()
+    }
+
+    /// Puts the released operations of a batch that has blocked its channel at the front again. Returns them if memory is short.
+    pub(super) fn restore(&mut self, operations: Vec<ChannelOperation>) -> Result<(), Vec<ChannelOperation>> {
+        let lane = operations.first().and_then(|first| self.lanes.get_mut(&first.channel));
+        let Some(lane) =
+            lane.filter(|_| self.charge.try_grow(operations.iter().map(ChannelOperation::bytes).sum()).is_ok())
+        else {
+            return Err(operations);
+        };
+        self.pending += operations.len();
+        lane.singles = operations.len() + 1;
+        for operation in operations.into_iter().rev() {
+            lane.waiting.push_front(operation);
+        }
+        Ok(())
     }
 
     /// Takes the next operation on a channel if it may start.
@@ -141,6 +165,7 @@ impl Queue {
             self.lanes.remove(channel);
             return None;
         };
+        lane.singles = lane.singles.saturating_sub(1);
         self.pending -= 1;
         self.release(&operation);
         Some(operation)

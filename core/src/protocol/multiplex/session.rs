@@ -5,6 +5,8 @@ mod format;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+pub(super) use format::{Behavior, Format, Frame, TransportKind};
+
 use super::event::{Event, Failure, Hello};
 use super::opening::Opening;
 use super::operation::{ChannelOperation, OperationId, Reply};
@@ -21,6 +23,7 @@ use crate::api::problem::Problem;
 use crate::base::allowance::{Allowance, next_iteration};
 use crate::base::dense::DenseMap;
 use crate::base::id::{ChannelId, ConnId};
+use crate::base::serial_map::SerialMap;
 use crate::base::time::Time;
 use crate::broker::bus::interface::{Key, Tag};
 use crate::broker::clients::publishes::Publisher;
@@ -31,7 +34,6 @@ use crate::model::name::ChannelRef;
 use crate::protocol::io::{AdapterTimer, Io};
 use crate::transport::ClientInfo;
 use crate::users::Principal;
-pub(super) use format::{Behavior, Format, Frame, TransportKind};
 
 /// How often a connection that is not read checks whether it may continue.
 const PAUSE_INTERVAL: Duration = Duration::from_millis(10);
@@ -183,7 +185,7 @@ pub(super) enum MayWait {
 impl Stage {
     /// How many of the client's operations it stands for.
     fn operations(&self) -> usize {
-        if let Stage::Publishing { reply: Reply::Batch(ids), .. } = self { ids.len() } else { 1 }
+        if let Stage::Publishing { reply: Reply::Batch(operations), .. } = self { operations.len() } else { 1 }
     }
 
     pub(super) fn channel(&self) -> Option<&ChannelRef> {
@@ -213,7 +215,7 @@ const PUBLISHED_MAX: usize = 4_096;
 pub(super) struct Index {
     /// The keys of connections and of active subscriptions.
     active: DenseMap<Key, ConnId>,
-    requests: BTreeMap<Key, Request>,
+    requests: SerialMap<Key, Request>,
     /// The newest finished publishes of connections that have a wildcard without echo, each with its connection's key. A receipt
     /// can overtake the message on its way to the wildcards.
     published: BTreeMap<Key, Key>,
@@ -317,7 +319,11 @@ impl Session<'_, '_> {
                 self.queue().release(operation)
             }
             Stage::Subscribing { .. } => self.io.broker.cancel(key),
-            Stage::Publishing { publisher, .. } => {
+            Stage::Publishing { publisher, reply, .. } => {
+                if let Reply::Batch(operations) = reply {
+                    let queue = self.queue();
+                    operations.iter().for_each(|operation| queue.release(operation));
+                }
                 if self.client.wildcards.iter().any(|wildcard| !wildcard.echo) {
                     self.index.add_published(key, self.client.key());
                 }
@@ -353,8 +359,8 @@ impl Session<'_, '_> {
             Reply::Frame(id) => {
                 self.send(&Event::Error { id: id.as_deref(), channel, failure: Failure::new(&problem) })
             }
-            Reply::Batch(ids) => ids.iter().for_each(|id| {
-                self.send(&Event::Error { id: id.as_deref(), channel, failure: Failure::new(&problem) })
+            Reply::Batch(operations) => operations.iter().for_each(|operation| {
+                self.send(&Event::Error { id: operation.id(), channel, failure: Failure::new(&problem) })
             }),
             Reply::Position(position) => self.refuse_position(*position, problem),
             Reply::None => {}

@@ -16,7 +16,7 @@ macro_rules! script {
             include_str!("../replication.lua"),
             "local function open_history(name)\nlocal KEYS, ARGV = {name}, {0, 0, 0, 0, 0}\n",
             include_str!("../history.lua"),
-            "return stored_header and {creation = creation, log = log, last = last, list_start = list_start, join = join}\n",
+            "locate()\nreturn stored_header and {creation = creation, log = log, last = last, list_start = list_start, join = join}\n",
             "end\n",
             include_str!($file),
         ))

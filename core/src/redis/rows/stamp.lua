@@ -6,8 +6,3 @@ local function created_at(rows)
   return stamp and string.sub(stamp, 1, #prefix) == prefix and tonumber(string.sub(stamp, #prefix + 1))
 end
 
-local function read_clock()
-  local clock = redis.call('TIME')
-  return clock[1] * 1000 + math.floor(clock[2] / 1000)
-end
-

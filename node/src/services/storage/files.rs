@@ -177,6 +177,20 @@ impl File for PartitionFile {
         std::os::unix::fs::FileExt::write_all_at(&self.0, bytes, offset)
     }
 
+    #[cfg(target_os = "linux")]
+    fn write_parts(&self, mut offset: u64, mut parts: &mut [io::IoSlice<'_>]) -> io::Result<()> {
+        while !parts.is_empty() {
+            match rustix::io::retry_on_intr(|| rustix::io::pwritev(&self.0, parts, offset))? {
+                0 => return Err(io::ErrorKind::WriteZero.into()),
+                written => {
+                    offset += written as u64;
+                    io::IoSlice::advance_slices(&mut parts, written);
+                }
+            }
+        }
+        Ok(())
+    }
+
     #[cfg(not(unix))]
     fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         let _position = POSITION.lock();

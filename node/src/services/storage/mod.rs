@@ -22,8 +22,32 @@ const QUEUED_BYTES_MAX: usize = 64 << 20;
 /// How long a stop waits for the checkpoint. Without it, the next start replays the log.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// An input on its way to the thread.
+pub(crate) enum QueuedInput {
+    /// From another node, or from a host that gets its effects encoded.
+    Encoded(Bytes),
+    Value(Box<Input>),
+}
+
+impl QueuedInput {
+    fn bytes(&self) -> usize {
+        match self {
+            QueuedInput::Encoded(encoded) => encoded.len(),
+            QueuedInput::Value(input) => protocol::encoded_len(input),
+        }
+    }
+
+    fn is_from_peer(&self) -> bool {
+        match self {
+            QueuedInput::Encoded(encoded) => matches!(protocol::decode(encoded), Some(Input::Peer { .. })),
+            QueuedInput::Value(input) => matches!(**input, Input::Peer { .. }),
+        }
+    }
+}
+
 enum Command {
-    Inputs(Vec<Bytes>),
+    /// With their size.
+    Inputs(Vec<QueuedInput>, usize),
     Stop,
 }
 
@@ -54,13 +78,18 @@ impl StorageThread {
     }
 
     /// Queues encoded [`Input`]s, which share one sync of the log. It never blocks, and has no effect after a stop.
-    pub fn send(&self, mut inputs: Vec<Bytes>) {
+    pub fn send(&self, inputs: Vec<Bytes>) {
+        self.queue(inputs.into_iter().map(QueuedInput::Encoded).collect());
+    }
+
+    pub(crate) fn queue(&self, mut inputs: Vec<QueuedInput>) {
         if self.queued_bytes.load(Ordering::Relaxed) > QUEUED_BYTES_MAX {
-            inputs.retain(|input| !matches!(protocol::decode(input), Some(Input::Peer { .. })));
+            inputs.retain(|input| !input.is_from_peer());
         }
         if !inputs.is_empty() {
-            self.queued_bytes.fetch_add(inputs.iter().map(Bytes::len).sum(), Ordering::Relaxed);
-            let _ = self.commands.send(Command::Inputs(inputs));
+            let bytes = inputs.iter().map(QueuedInput::bytes).sum();
+            self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
+            let _ = self.commands.send(Command::Inputs(inputs, bytes));
         }
     }
 
@@ -110,17 +139,22 @@ fn run(
         };
         let mut bytes = 0;
         for command in first.into_iter().chain(queue.try_iter()) {
-            let Command::Inputs(batch) = command else {
+            let Command::Inputs(batch, batch_bytes) = command else {
                 is_stopping = true;
                 break;
             };
-            for encoded in batch {
-                match protocol::decode::<Input>(&encoded) {
-                    Some(input) => inputs.push(input),
-                    None => output(Output::Undecodable(format!("an input of {} bytes is malformed", encoded.len()))),
+            for input in batch {
+                match input {
+                    QueuedInput::Value(input) => inputs.push(*input),
+                    QueuedInput::Encoded(encoded) => match protocol::decode(&encoded) {
+                        Some(input) => inputs.push(input),
+                        None => {
+                            output(Output::Undecodable(format!("an input of {} bytes is malformed", encoded.len())))
+                        }
+                    },
                 }
-                bytes += encoded.len();
             }
+            bytes += batch_bytes;
             if bytes >= STEP_BYTES_MAX {
                 break;
             }

@@ -87,7 +87,7 @@ impl Store {
         let entry = Entry::Commands { time: self.time, bytes_max: self.bytes_max, commands: Vec::from_iter(command) };
         self.last_entry = encode(&entry).into();
         let mut effects = Vec::new();
-        self.machine.apply_with_effects(&mut self.map, &self.last_entry, &mut effects).unwrap();
+        self.machine.apply_with_effects(&mut self.map, Entry::decode(&self.last_entry).unwrap(), &mut effects).unwrap();
         effects.pop()
     }
 
@@ -271,7 +271,7 @@ fn tasks_go_out_in_order_while_many_delays_end() {
     store.append(messages(QUEUE, 1, 1)).unwrap();
     let commands = vec![Command::Lease { id: 1, channel: CHANNEL, limit: 1_000, lease_ms: None }; 6];
     let (entry, mut effects) = (encode(&Entry::Commands { time: 20, bytes_max: 0, commands }), Vec::new());
-    store.machine.apply_with_effects(&mut store.map, &entry, &mut effects).unwrap();
+    store.machine.apply_with_effects(&mut store.map, Entry::decode(&entry).unwrap(), &mut effects).unwrap();
     let tasks = effects
         .into_iter()
         .flat_map(|effect| if let Effect::Leased { tasks, .. } = effect { tasks } else { Vec::new() });

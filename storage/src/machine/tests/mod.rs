@@ -4,6 +4,7 @@ mod cases;
 mod earlier_logs;
 mod model;
 mod random;
+mod records;
 mod tasks;
 
 use std::collections::BTreeMap;
@@ -25,7 +26,15 @@ pub(crate) const QUEUE: Settings = Settings {
 /// Returns an append of `count` messages of `size` bytes.
 pub(crate) fn messages(settings: Settings, count: usize, size: u32) -> Append {
     let message = Message { size, frame: Blob(vec![b'x'; size as usize].into()) };
-    Append { settings, publisher: 7, key: None, time: 9, delay_ms: 0, closes: false, messages: vec![message; count] }
+    Append {
+        settings,
+        publisher: 7,
+        key: None,
+        time: 9,
+        delay_ms: 0,
+        closes: false,
+        messages: vec![message; count].into(),
+    }
 }
 
 pub(crate) fn wanted(start: Start) -> Wanted {

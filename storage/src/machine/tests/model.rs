@@ -295,6 +295,7 @@ impl Channel {
             | Operation::JoinGroup(_)
             | Operation::AppendWithin(..)
             | Operation::AppendForFeeds(..)
+            | Operation::AppendWith(..)
             | Operation::Copied(_) => {
                 unreachable!("the cases test these")
             }

@@ -154,7 +154,7 @@ impl Run {
     fn apply(&mut self, entry: &[u8]) -> Option<Effect> {
         let [first, second] = self.replicas.each_mut().map(|(machine, rows)| {
             let mut effects = Vec::new();
-            machine.apply_with_effects(rows, entry, &mut effects).unwrap();
+            machine.apply_with_effects(rows, Entry::decode(entry).unwrap(), &mut effects).unwrap();
             effects
         });
         assert_eq!(first, second);

@@ -129,7 +129,7 @@ impl Lane {
         (self.name.clone(), [stored, lost, store.lag(self.feed.key)])
     }
 
-    /// The store has written records about occupancy for this node.
+    /// The store has written records without the outbox.
     pub(super) fn count_records(&mut self, records: u64) {
         self.outbox.count_stored(records);
     }

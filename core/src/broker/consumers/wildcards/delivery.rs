@@ -7,6 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use smallvec::SmallVec;
+
 use super::backlog::Entry;
 use super::{Status, Subscriber, Wildcards};
 use crate::base::id::ConnId;
@@ -17,12 +19,24 @@ use crate::broker::bus::interface::{
     Key, MatchedBatch, MatchedContent, MatchedItem, Notification, Publication, Tag, WildcardEvent,
 };
 use crate::codec::frame;
+use crate::peer_message::Order;
+use crate::peer_message::wildcards::WildcardOrder;
 use crate::telemetry::metrics::Counter;
 
 /// The work of one write to a subscriber, measured in bytes.
 const WRITE_COST: usize = 512;
 /// About what an encoded message or event has apart from its payload and its names.
 const ENVELOPE_BYTES: usize = 96;
+
+/// The most items that are gathered. An adapter remembers the publishers of many more.
+const GATHERED_MAX: usize = 256;
+
+/// The items that wait for the end of the current input, by pattern.
+#[derive(Debug, Default)]
+pub(super) struct Gathered {
+    items: BTreeMap<ChannelName, Vec<MatchedItem>>,
+    count: usize,
+}
 
 /// The work that the deliveries of one iteration have done, measured in bytes written.
 #[derive(Debug, Default)]
@@ -62,16 +76,16 @@ fn encoded_bytes(pattern: &ChannelName, item: &MatchedItem) -> usize {
 impl Wildcards {
     /// Delivers an item to the subscribers of all patterns that match its name.
     pub(super) fn deliver(&mut self, bus: &mut Bus, item: &MatchedItem) {
-        let mut patterns = Vec::new();
+        let mut patterns = SmallVec::<[_; 2]>::new();
         bus.router.wildcards.for_each_match(&item.name, |interest| {
             patterns.extend(self.patterns.contains(&interest.pattern).then(|| interest.pattern.clone()));
         });
         for pattern in patterns {
             if self.backlog.is_empty() && self.work.is_left(bus) {
-                self.spend(bus.now, &pattern, item, true);
-                self.emit_matched(bus, pattern, Arc::new([item.clone()]));
+                self.gather(bus, pattern, item);
                 continue;
             }
+            self.flush(bus);
             if self.backlog.is_overflowing(bus) {
                 self.drop_backlog(bus);
             }
@@ -83,6 +97,30 @@ impl Wildcards {
             }
             self.backlog.push(bus, Entry::Matched(pattern, item.clone()));
             self.schedule(bus);
+        }
+    }
+
+    /// While this shard has further messages for itself, as after a read with many publishes, the items of a pattern share a write.
+    fn gather(&mut self, bus: &mut Bus, pattern: ChannelName, item: &MatchedItem) {
+        let last = self.gathered.items.get(&pattern).and_then(|items| items.last());
+        self.spend(bus.now, &pattern, item, last.is_none_or(|last| !last.shares_write_with(item)));
+        if self.gathered.count == 0 {
+            if bus.router.inbox.is_empty() {
+                return self.emit_matched(bus, pattern, Arc::new([item.clone()]));
+            }
+            bus.router.inbox.push_back(Order::Wildcards(WildcardOrder::Flush).into());
+        }
+        self.gathered.items.entry(pattern).or_default().push(item.clone());
+        self.gathered.count += 1;
+        if self.gathered.count >= GATHERED_MAX {
+            self.flush(bus);
+        }
+    }
+
+    /// Delivers what is gathered. It must precede every other notification.
+    pub(super) fn flush(&mut self, bus: &mut Bus) {
+        for (pattern, items) in std::mem::take(&mut self.gathered).items {
+            self.emit_matched(bus, pattern, items.into());
         }
     }
 
@@ -152,6 +190,7 @@ impl Wildcards {
     }
 
     fn emit_event(&mut self, bus: &mut Bus, key: Key, event: WildcardEvent) {
+        self.flush(bus);
         if let Some(subscriber) = self.subscribers.get_mut(&key) {
             subscriber.is_open |= matches!(event, WildcardEvent::Open);
             bus.notify(Tag { adapter: subscriber.adapter, key }, Notification::Wildcard(event));

@@ -87,6 +87,7 @@ pub(in crate::broker) struct Wildcards {
     to_connect: BTreeSet<Key>,
     snapshots: Snapshots,
     versions: Versions,
+    gathered: delivery::Gathered,
     backlog: Backlog,
     work: Work,
     timer: Option<Time>,
@@ -326,6 +327,7 @@ impl Wildcards {
             }
             WildcardOrder::Applied(_) => self.versions.on_applied(bus),
             WildcardOrder::Forward(batch) => forwarding::on_forward(bus, from, &batch),
+            WildcardOrder::Flush => self.flush(bus),
             WildcardOrder::Published => _ = forwarding::publish_pending(bus),
         }
     }

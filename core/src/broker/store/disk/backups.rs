@@ -17,7 +17,7 @@ pub(in crate::broker) struct Backups {
 }
 
 fn command(bus: &mut Bus, ticket: u64, command: BackupCommand) {
-    messages::send_input(bus, bus.life(), &Input::Backup { ticket, command });
+    messages::send_input(bus, bus.life(), Input::Backup { ticket, command });
 }
 
 impl Backups {

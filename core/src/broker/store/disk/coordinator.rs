@@ -124,7 +124,7 @@ impl Coordinator {
         let founding = bus.catalogue.storage().founding;
         let view = View { node, session: session.0, is_serving, members: listed.collect(), founding, bytes_max };
         if self.view.as_ref() != Some(&view) {
-            messages::send_input(bus, session, &Input::View(view.clone()));
+            messages::send_input(bus, session, Input::View(view.clone()));
             self.discount_ended_sessions(&view);
             self.view = Some(view);
         }

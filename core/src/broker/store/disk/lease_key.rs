@@ -26,8 +26,8 @@ pub(super) struct KeyOffers {
     /// Whether the current leader has had one.
     is_offered: bool,
     record: Record,
-    /// Whether the record must also keep out the nodes that cannot select a group of tasks.
-    has_selected_group: bool,
+    /// Whether the record must also keep out the nodes that cannot apply the operations of protocol version 8.
+    has_used_version_8: bool,
 }
 
 impl KeyOffers {
@@ -45,10 +45,13 @@ impl KeyOffers {
         Some(Request::OfferLeaseKey(key))
     }
 
-    pub(super) fn on_group_selected(&mut self) {
-        if !std::mem::replace(&mut self.has_selected_group, true) {
+    /// Returns whether that is the first time.
+    pub(super) fn on_version_8_used(&mut self) -> bool {
+        let is_first = !std::mem::replace(&mut self.has_used_version_8, true);
+        if is_first {
             self.record = Record::Needed;
         }
+        is_first
     }
 
     pub(super) fn on_new_leader(&mut self) {
@@ -59,7 +62,7 @@ impl KeyOffers {
         if self.record == Record::Needed {
             self.record = Record::Proposed;
             let record =
-                if self.has_selected_group { StorageCommand::GroupSelected } else { StorageCommand::LeaseKeyOffered };
+                if self.has_used_version_8 { StorageCommand::Version8Used } else { StorageCommand::LeaseKeyOffered };
             control.propose(bus, Proposer::LeaseKey, Command::Storage(record), None);
         }
     }

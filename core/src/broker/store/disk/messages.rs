@@ -9,10 +9,10 @@ use crate::peer_message::storage::{StorageMessage, StorageNotice};
 use crate::peer_message::{Message, Unicast};
 
 /// Passes an input to the storage thread of a node.
-pub(super) fn send_input(bus: &mut Bus, to: NodeSession, input: &Input) {
+pub(super) fn send_input(bus: &mut Bus, to: NodeSession, input: Input) {
     match to == bus.life() {
-        true => bus.out.send_to_storage(stored::encode(input)),
-        false => send(bus, (to, FIRST_SHARD), StorageMessage::Input(stored::encode(input))),
+        true => bus.out.pass_to_storage(input),
+        false => send(bus, (to, FIRST_SHARD), StorageMessage::Input(stored::encode(&input))),
     }
 }
 

@@ -8,7 +8,8 @@
 //! | `offsets`, `backlog`, `wildcards` | the requests of consumers, feeds and wildcards |
 //! | `responses` | turns the leader's responses into events |
 //! | `following` | the channels whose new messages the leader sends here |
-//! | `session` | this shard's pending requests to the leader |
+//! | `records` | the records that a feed gets together with their messages |
+//! | `session`, `turns`, `window` | this shard's pending requests to the leader, and which write is sent next |
 //! | `coordinator` | on shard 0: the link between the storage thread and the control plane |
 //! | `deletions`, `tombstones` | removes the data of deleted channels, and when |
 //! | `monitor` | on shard 0: a stalled storage thread, and the metrics |
@@ -28,13 +29,16 @@ pub(super) mod messages;
 mod monitor;
 mod offsets;
 mod operations;
+mod records;
 mod requests;
 mod responses;
 mod session;
 mod settings_sync;
 mod survey;
 mod tombstones;
+mod turns;
 mod wildcards;
+mod window;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -146,7 +150,7 @@ pub(in crate::broker) struct Disk {
 
 /// A channel that has been deleted gets the key 0, which has no data.
 fn key_of(bus: &Bus, channel: ChannelId) -> ChannelKey {
-    ChannelKey(bus.catalogue.storage_keys().get(&channel).copied().unwrap_or(0))
+    ChannelKey(bus.catalogue.channel(channel).and_then(|it| it.storage.as_deref()).map_or(0, |storage| storage.key))
 }
 
 impl Disk {
@@ -390,7 +394,7 @@ impl Disk {
                 self.responses.extend(responses.into_iter().map(|it| (leadership, it)))
             }
             Output::Peer { session, message } => {
-                messages::send_input(bus, NodeSession(session), &Input::Peer { session: bus.life().0, message })
+                messages::send_input(bus, NodeSession(session), Input::Peer { session: bus.life().0, message })
             }
             Output::UrgentPeer { session, message } => messages::send_input_urgently(
                 bus,

@@ -1,6 +1,5 @@
 //! Builds the partition's operations from the catalogue and from batches.
 
-use bytes::Bytes;
 use wrs_storage::protocol::{
     self as stored, Append, Blob, ChannelKey, GroupRun, Kind, Message, Operation, QueueOptions, Quota, Settings,
 };
@@ -53,7 +52,7 @@ pub(super) fn feeds(catalogue: &Catalogue, id: ChannelId) -> Option<stored::Feed
 }
 
 /// The groups of a batch of tasks. A feed's record belongs to the group of its source.
-pub(super) fn groups(bus: &Bus, id: ChannelId, frames: &Bytes, group: Option<String>) -> Option<Vec<GroupRun>> {
+pub(super) fn groups(bus: &Bus, id: ChannelId, frames: &[u8], group: Option<String>) -> Option<Vec<GroupRun>> {
     if !bus.catalogue.is(id, |channel| channel.feed.is_some() && channel.queue_features().is_some()) {
         let count = || u32::try_from(frame::count(frames)).unwrap_or(u32::MAX);
         return group.map(|group| vec![GroupRun { group: Some(group), count: count() }]);
@@ -69,14 +68,15 @@ pub(super) fn groups(bus: &Bus, id: ChannelId, frames: &Bytes, group: Option<Str
     Some(runs)
 }
 
-pub(super) fn append(batch: &Batch, settings: Settings, time: u64, delay_ms: u64) -> Append {
+/// `frames` are the batch's messages, without its keys.
+pub(super) fn append(batch: &Batch, frames: &[u8], settings: Settings, time: u64, delay_ms: u64) -> Append {
     let message = |range| {
-        let frame = batch.frames.slice(range);
+        let frame = batch.frames.slice_ref(frames.get(range).unwrap_or_default());
         let size: usize =
             frame::annotated(&frame).map(|([user, name, _], _, payload)| user.len() + name.len() + payload.len()).sum();
         Message { size: u32::try_from(size).unwrap_or(u32::MAX), frame: Blob(frame) }
     };
-    let messages = frame::ranges(&batch.frames).map(message).collect();
+    let messages = frame::ranges(frames).map(message).collect();
     Append {
         settings,
         publisher: batch.from.serial,

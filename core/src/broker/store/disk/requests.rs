@@ -1,15 +1,19 @@
 //! Turns appends, reads and the requests of work queues into requests to the leader.
 
-use wrs_storage::protocol::{APPEND_BYTES_MAX, ChannelKey, Input, Kind, Operation, Refusal, Request, Written};
+use wrs_storage::protocol::{
+    APPEND_BYTES_MAX, AppendOptions, ChannelKey, Input, Kind, Operation, Refusal, Request, Written,
+};
 
-use super::{CHECK_INTERVAL, Disk, Query, Write, coordinator, key_of, messages, operations};
+use super::{CHECK_INTERVAL, Disk, Query, Write, coordinator, key_of, messages, operations, records};
 use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::Tag;
 use crate::broker::history::NumberedBatch;
 use crate::broker::history::request::{Read, TaskOptions};
-use crate::broker::store::convert;
-use crate::model::channel::TASKS_SINCE;
+use crate::broker::history::stream_end::refusal;
+use crate::broker::store::{convert, finish_append};
+use crate::codec::batch_keys::BatchKeys;
+use crate::model::channel::{APPEND_OPTIONS_SINCE, TASKS_SINCE};
 use crate::model::storage::{StorageError, StorageRequest, StorageResponse};
 use crate::peer_message::Ticket;
 
@@ -29,10 +33,11 @@ impl Disk {
         }
     }
 
-    /// For an operation of protocol version 7. The record of the lease key keeps out the older nodes that cannot apply it.
+    /// For an operation of protocol version 7 or 8. The record of the lease key keeps out the older nodes that cannot apply it.
     pub(super) fn write_newer(&mut self, bus: &mut Bus, channel: ChannelKey, operation: Operation, purpose: Write) {
+        let is_first = operation.needs_version_8() && self.session.key_offers().on_version_8_used();
         self.session.offer_lease_key(bus);
-        self.wake_at(bus, bus.now + CHECK_INTERVAL);
+        self.wake_at(bus, if is_first { bus.now } else { bus.now + CHECK_INTERVAL });
         self.write(bus, channel, operation, purpose);
     }
 
@@ -66,14 +71,38 @@ impl Disk {
         let Some((key, settings)) = operations::channel(bus.catalogue, channel) else {
             return self.finish_write(bus, Write::Append(pending), Err(StorageError::Refused(Refusal::Deleted)));
         };
-        let append = operations::append(batch, settings, bus.millis(), options.delay_ms);
+        let (keys, frames) = BatchKeys::split(&batch.frames);
+        let append = operations::append(batch, frames, settings, bus.millis(), options.delay_ms);
         if append.messages.iter().map(|message| u64::from(message.size)).sum::<u64>() > APPEND_BYTES_MAX {
             return self.finish_write(bus, Write::Append(pending), Err(StorageError::TooLargeToReplicate));
         }
         let (groups, quota) =
-            (operations::groups(bus, channel, &batch.frames, options.group), operations::quota(bus, channel));
+            (operations::groups(bus, channel, frames, options.group), operations::quota(bus, channel));
+        let feeds = operations::feeds(bus.catalogue, channel);
+        let has_options = !keys.is_empty() || feeds.is_some();
+        if has_options && bus.all_support(APPEND_OPTIONS_SINCE) {
+            let records = feeds.as_ref().and_then(|feeds| records::prepare(bus, &append, feeds));
+            if !keys.is_empty() || records.is_some() {
+                let options = AppendOptions {
+                    keys: keys.iter().collect(),
+                    quota,
+                    groups: groups.unwrap_or_default(),
+                    feeds,
+                    records,
+                };
+                return self.write_newer(
+                    bus,
+                    key,
+                    Operation::AppendWith(append, Box::new(options)),
+                    Write::Append(pending),
+                );
+            }
+        } else if !keys.is_empty() {
+            // An older node has joined since the batch was made.
+            return finish_append(bus, pending, Ok(refusal()));
+        }
         let purpose = Write::Append(pending);
-        let operation = match (operations::feeds(bus.catalogue, channel), groups, quota, settings.kind) {
+        let operation = match (feeds, groups, quota, settings.kind) {
             (Some(feeds), ..) => Operation::AppendForFeeds(append, quota, feeds),
             (None, Some(groups), ..) => Operation::AppendGrouped(append, quota, groups),
             (None, None, Some(quota), _) => Operation::AppendWithin(append, quota),
@@ -125,10 +154,6 @@ impl Disk {
         let ticket = bus.next_ticket().0;
         let request = match request {
             StorageRequest::Write(operation) if operation.needs_lease_key() => {
-                if operation.selects_group() {
-                    self.session.key_offers().on_group_selected();
-                    self.wake_at(bus, bus.now);
-                }
                 return self.write_newer(bus, channel, operation, Write::Client(tag));
             }
             StorageRequest::Write(operation) => return self.write(bus, channel, operation, Write::Client(tag)),
@@ -174,7 +199,7 @@ impl Disk {
     pub(in crate::broker) fn recover(&mut self, bus: &mut Bus, tag: Tag, discards_data: bool) {
         let ticket = messages::shard_ticket(bus.shard(), bus.next_ticket().0);
         self.recoveries.insert(ticket, tag);
-        messages::send_input(bus, bus.life(), &Input::Recover { ticket, discards_data });
+        messages::send_input(bus, bus.life(), Input::Recover { ticket, discards_data });
     }
 
     pub(in crate::broker) fn remove_replica(&self, bus: &mut Bus, node: u64) {

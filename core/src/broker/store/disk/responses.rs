@@ -12,6 +12,7 @@ use crate::broker::bus::interface::{Notification, Tag};
 use crate::broker::history::event::{ConsumerEvent, Extent, StoreEvent, WatchEvent};
 use crate::broker::history::latest;
 use crate::broker::store::{convert, finish_append};
+use crate::model::feed::FeedKey;
 use crate::model::storage::{StorageError, StorageResponse};
 use crate::peer_message::{Page, Ticket};
 use crate::telemetry::metrics::Limit;
@@ -33,7 +34,7 @@ impl Disk {
                     bus.limit_reached(Limit::NamespaceStorage);
                 }
                 let result = result.and_then(|written| match written {
-                    Written::Appended(end) => Ok(convert::cursor(end)),
+                    Written::Appended(end) | Written::Recorded(end, _) => Ok(convert::cursor(end)),
                     Written::Count(_) | Written::Cancelled(..) | Written::Done => Err(StorageError::Unavailable),
                 });
                 finish_append(bus, batch, result);
@@ -91,6 +92,9 @@ impl Disk {
         let response = response.normalize();
         match response {
             Response::Written { number, result } => {
+                if let Ok(Written::Recorded(_, feeds)) = result {
+                    self.report_records(bus, number, feeds);
+                }
                 if let Some(purpose) = self.session.finish_write(bus, number) {
                     self.finish_write(bus, purpose, result.map_err(StorageError::Refused));
                 }
@@ -128,6 +132,16 @@ impl Disk {
                 if let Some(purpose) = self.session.finish_query(ticket) {
                     self.finish_query(bus, ticket, purpose, response);
                 }
+            }
+        }
+    }
+
+    /// `feeds` has a bit for each target of the write that has stored its records.
+    fn report_records(&self, bus: &mut Bus, number: u64, feeds: u64) {
+        let Some(Operation::AppendWith(append, options)) = self.session.operation(number) else { return };
+        for (target, bit) in options.records.iter().flat_map(|records| &records.targets).zip(0..u64::BITS) {
+            if feeds >> bit & 1 == 1 {
+                bus.report_store(StoreEvent::Recorded(FeedKey(target.feed.0), append.messages.len() as u64));
             }
         }
     }

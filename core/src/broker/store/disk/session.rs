@@ -3,14 +3,17 @@
 //! A write gets its number when it is first sent, and is then kept until its result arrives. One that was never sent can still
 //! be refused, with the guarantee that nothing was written.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use wrs_storage::protocol::{ChannelKey, Input, Leadership, Operation, Request, Response, ShardAddr, Write};
 
 use super::lease_key::KeyOffers;
 use super::messages;
+use super::turns::Turns;
+use super::window::{Window, WriteSize};
 use crate::base::id::NodeSession;
+use crate::base::serial_map::SerialMap;
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
 
@@ -22,22 +25,15 @@ const RESPONSE_WAIT: Duration = Duration::from_secs(10);
 const PENDING_MAX: usize = 1 << 16;
 /// The most writes, counted from the oldest without a result, that the leader is sent.
 const WINDOW_WRITES: u64 = 8_192;
-/// No further write is sent while the messages without a result have this many bytes.
-const WINDOW_BYTES: usize = 2 << 20;
-
 #[derive(Debug)]
 struct PendingWrite<W> {
     channel: ChannelKey,
     operation: Operation,
     /// When it was made, or sent to the current leader.
     since: Time,
+    /// The size of its messages.
+    bytes: usize,
     purpose: W,
-}
-
-impl<W> PendingWrite<W> {
-    fn bytes(&self) -> usize {
-        self.operation.append().map_or(0, |append| append.messages.iter().map(|message| message.frame.0.len()).sum())
-    }
 }
 
 #[derive(Debug)]
@@ -52,11 +48,10 @@ struct PendingQuery<Q> {
 #[derive(Debug)]
 pub(super) struct Session<W, Q> {
     leader: Option<Leadership>,
-    unsent: VecDeque<PendingWrite<W>>,
-    writes: BTreeMap<u64, PendingWrite<W>>,
+    unsent: Turns<PendingWrite<W>>,
+    writes: SerialMap<u64, PendingWrite<W>>,
     last_write: u64,
-    /// The size of `writes`.
-    sent_bytes: usize,
+    window: Window,
     queries: BTreeMap<u64, PendingQuery<Q>>,
     /// The cost of the responses for which the leader has no credit yet.
     uncredited: u64,
@@ -65,15 +60,15 @@ pub(super) struct Session<W, Q> {
 
 impl<W, Q> Default for Session<W, Q> {
     fn default() -> Self {
-        let (unsent, writes, queries, key_offers) = Default::default();
-        Session { leader: None, unsent, writes, last_write: 0, sent_bytes: 0, queries, uncredited: 0, key_offers }
+        let (unsent, writes, window, queries, key_offers) = Default::default();
+        Session { leader: None, unsent, writes, last_write: 0, window, queries, uncredited: 0, key_offers }
     }
 }
 
 fn send(bus: &mut Bus, leader: Option<Leadership>, request: Request) {
     if let Some(leadership) = leader {
         let from = ShardAddr { session: bus.life().0, shard: bus.shard().0 };
-        messages::send_input(bus, NodeSession(leadership.session), &Input::Request { from, leadership, request });
+        messages::send_input(bus, NodeSession(leadership.session), Input::Request { from, leadership, request });
     }
 }
 
@@ -90,17 +85,28 @@ impl<W, Q> Session<W, Q> {
     pub(super) fn set_leader(&mut self, bus: &mut Bus, leader: Option<Leadership>) {
         (self.leader, self.uncredited) = (leader, 0);
         if mutant!(RenumbersRepeatedWrites) {
-            std::mem::take(&mut self.writes).into_values().rev().for_each(|write| self.unsent.push_front(write));
+            let first = self.confirmed() + 1;
+            for number in first..=self.last_write {
+                if let Some(write) = self.writes.remove(&number) {
+                    self.last_write += 1;
+                    self.writes.insert(self.last_write, write);
+                }
+            }
         }
         let confirmed = self.confirmed();
-        for (&number, write) in self.writes.iter_mut().filter(|_| !mutant!(SkipsRepeatingWrites)) {
+        for (number, write) in self.writes.iter_mut().filter(|_| !mutant!(SkipsRepeatingWrites)) {
             write.since = bus.now;
             let operation = write.operation.clone();
             send(bus, leader, Request::Write(Write { number, confirmed, channel: write.channel, operation }));
         }
         self.send_unsent(bus);
         self.key_offers.on_new_leader();
-        let needs_key = self.writes.values().chain(&self.unsent).any(|write| write.operation.needs_lease_key());
+        let needs_key = self
+            .writes
+            .iter()
+            .map(|(_, write)| write)
+            .chain(self.unsent.iter())
+            .any(|write| write.operation.needs_lease_key());
         if needs_key || self.queries.values().any(|query| matches!(query.request, Request::Take { .. })) {
             self.offer_lease_key(bus);
         }
@@ -121,7 +127,7 @@ impl<W, Q> Session<W, Q> {
     }
 
     fn confirmed(&self) -> u64 {
-        self.writes.keys().next().map_or(self.last_write, |first| first - 1)
+        self.writes.first().map_or(self.last_write, |(first, _)| first - 1)
     }
 
     pub(super) fn has_room_for_write(&self) -> bool {
@@ -133,24 +139,55 @@ impl<W, Q> Session<W, Q> {
     }
 
     pub(super) fn write(&mut self, bus: &mut Bus, channel: ChannelKey, operation: Operation, purpose: W) {
-        self.unsent.push_back(PendingWrite { channel, operation, since: bus.now, purpose });
+        let bytes =
+            operation.append().map_or(0, |append| append.messages.iter().map(|message| message.frame.0.len()).sum());
+        let (write, size) = (PendingWrite { channel, operation, since: bus.now, bytes, purpose }, WriteSize::of(bytes));
+        if self.unsent.is_empty() && self.may_send(bus.now, size) {
+            return self.send_write(bus, write);
+        }
+        self.unsent.push(channel, size, write);
         self.send_unsent(bus);
     }
 
-    fn send_unsent(&mut self, bus: &mut Bus) {
-        let is_stalled = self.writes.values().next().is_some_and(|oldest| bus.now.since(oldest.since) >= RESPONSE_WAIT);
-        while self.leader.is_some()
+    fn may_send(&mut self, now: Time, size: WriteSize) -> bool {
+        let is_stalled = self.writes.first().is_some_and(|(_, oldest)| now.since(oldest.since) >= RESPONSE_WAIT);
+        self.leader.is_some()
             && !is_stalled
             && self.last_write - self.confirmed() < WINDOW_WRITES
-            && self.sent_bytes < WINDOW_BYTES
-            && let Some(write) = self.unsent.pop_front()
-        {
-            let (number, confirmed, operation) = (self.last_write + 1, self.confirmed(), write.operation.clone());
-            send(bus, self.leader, Request::Write(Write { number, confirmed, channel: write.channel, operation }));
-            self.sent_bytes += write.bytes();
-            self.writes.insert(number, PendingWrite { since: bus.now, ..write });
-            self.last_write = number;
+            && self.window.has_room(now, size)
+    }
+
+    fn send_unsent(&mut self, bus: &mut Bus) {
+        let mut waiting = 0;
+        while self.unsent.len() != waiting {
+            waiting = self.unsent.len();
+            // Each size can get the last free number.
+            let sizes = if self.last_write.is_multiple_of(2) {
+                [WriteSize::Small, WriteSize::Large]
+            } else {
+                [WriteSize::Large, WriteSize::Small]
+            };
+            for size in sizes {
+                if let Some(write) = self.may_send(bus.now, size).then(|| self.unsent.pop(size)).flatten() {
+                    self.send_write(bus, write);
+                }
+            }
         }
+    }
+
+    #[inline]
+    fn send_write(&mut self, bus: &mut Bus, mut write: PendingWrite<W>) {
+        let (number, confirmed, operation) = (self.last_write + 1, self.confirmed(), write.operation.clone());
+        send(bus, self.leader, Request::Write(Write { number, confirmed, channel: write.channel, operation }));
+        self.window.on_sent(write.bytes);
+        write.since = bus.now;
+        self.writes.insert(number, write);
+        self.last_write = number;
+    }
+
+    /// A write that was sent and has no result yet.
+    pub(super) fn operation(&self, number: u64) -> Option<&Operation> {
+        self.writes.get(&number).map(|write| &write.operation)
     }
 
     pub(super) fn query(&mut self, bus: &mut Bus, ticket: u64, request: Request, purpose: Q) {
@@ -179,7 +216,7 @@ impl<W, Q> Session<W, Q> {
 
     pub(super) fn finish_write(&mut self, bus: &mut Bus, number: u64) -> Option<W> {
         let write = self.writes.remove(&number)?;
-        self.sent_bytes -= write.bytes();
+        self.window.on_confirmed(bus.now, write.bytes);
         self.send_unsent(bus);
         Some(write.purpose)
     }
@@ -197,8 +234,8 @@ impl<W, Q> Session<W, Q> {
 
     /// Removes the writes that have waited too long to be sent.
     pub(super) fn expire_writes(&mut self, now: Time) -> Vec<W> {
-        let expired = || self.unsent.pop_front_if(|write| now.since(write.since) >= LEADER_WAIT);
-        std::iter::from_fn(expired).map(|write| write.purpose).collect()
+        let expired = self.unsent.take_while(|write| now.since(write.since) >= LEADER_WAIT);
+        expired.into_iter().map(|write| write.purpose).collect()
     }
 
     /// Removes the other requests that have waited too long, apart from those that `persists`.

@@ -19,10 +19,15 @@ mod retry_after;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 
+pub(super) use backlog::Backlog;
+use pages::PageRequests;
+use retry_after::RetryAfters;
+
 use crate::base::id::ChannelId;
 use crate::base::throttle::Throttle;
 use crate::base::time::Time;
 use crate::broker::bus::interface::ControlRequest;
+use crate::broker::bus::lingering::Idle;
 use crate::broker::bus::retired::Retired;
 use crate::broker::bus::{Bus, StoreTimer, Timer};
 use crate::broker::history::{Budget, ClusterReplication, Copy, Histories, Place, ShardReplication};
@@ -30,10 +35,6 @@ use crate::model::feed::FeedKey;
 use crate::peer_message::{CopyAt, Mail};
 use crate::settings::Config;
 use crate::webhook::{HookId, Mark};
-use pages::PageRequests;
-use retry_after::RetryAfters;
-
-pub(super) use backlog::Backlog;
 
 /// The logs of one shard, and the state of their replication.
 #[derive(Debug)]
@@ -94,12 +95,16 @@ impl Memory {
         }
     }
 
-    /// Frees the state of a primary that has nothing to do, unless the shard has so few that restoring it would cost more.
+    /// Frees the state of a primary that has nothing to do, now or soon, unless the shard has so few that restoring it would cost more.
     #[inline]
-    fn free_if_idle(&mut self, bus: &Bus, channel: ChannelId) {
+    fn free_if_idle(&mut self, bus: &mut Bus, channel: ChannelId) {
         if self.histories.keepers.len() > bus.idle_entries_max() {
-            self.histories.set_idle(channel);
+            self.histories.set_idle_unless(channel, || bus.linger(Idle::Primary(channel)));
         }
+    }
+
+    pub(super) fn free_primary(&mut self, channel: ChannelId) {
+        self.histories.end_lingering(channel);
     }
 
     /// The logs that this shard has for the channels after `after`, for their new primaries.
@@ -163,7 +168,7 @@ impl Memory {
 
     /// A new epoch begins, and no history is served.
     pub(in crate::broker::store) fn hold(&mut self, retired: &mut Retired) {
-        retired.add(std::mem::take(&mut self.histories.keepers));
+        retired.add(std::mem::take(&mut self.histories.keepers).into_values());
         self.histories.hold();
         self.shard = ShardReplication::default();
     }

@@ -9,8 +9,9 @@ use crate::base::time::Time;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::ShardAddr;
 use crate::broker::directory::forwarding::Recipients;
-use crate::broker::history::stream_end::confirmation_after_end;
+use crate::broker::history::stream_end::{confirmation_after_end, refusal};
 use crate::broker::history::{Copy, Histories, Numbered, Origin, Stage};
+use crate::codec::batch_keys::BatchKeys;
 use crate::peer_message::{CopyRun, Live, Mail, Put, Ticket};
 
 /// Confirms a stored batch to its publisher's shard.
@@ -31,6 +32,11 @@ impl Memory {
             return queue.push(Mail::Put { channel, epoch, put });
         }
         let origin = origin_of(&put);
+        if BatchKeys::are_in(&put.frames)
+            && self.log(channel).is_some_and(|log| log.refuses(&origin, BatchKeys::split(&put.frames).0))
+        {
+            return bus.send(Mail::Kept { to: origin.place, channel, number: origin.number, end: refusal() });
+        }
         let found = self.log(channel).map(|log| (log.find(&origin), log.end(), log.closed_at().is_some()));
         let (Some((duplicate, before, is_closed)), Some(primary)) = (found, self.histories.keepers.get_mut(&channel))
         else {

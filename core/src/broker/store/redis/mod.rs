@@ -10,16 +10,18 @@ mod withheld;
 
 use std::collections::BTreeMap;
 
+use consumers::Consumers;
+use wildcards::Watches;
 use wrs_storage::protocol::{APPEND_BYTES_MAX, Page, Publisher, Resume, ShardAddr};
 
 use super::{Kind, convert, finish_append};
 use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
+use crate::base::serial_map::SerialMap;
 use crate::broker::bus::Bus;
-use crate::broker::history::NumberedBatch;
-use crate::broker::history::Place;
 use crate::broker::history::event::{ConsumerEvent, Extent, Progress, StoreEvent};
 use crate::broker::history::request::Read;
+use crate::broker::history::{NumberedBatch, Place};
 use crate::model::feed::FeedKey;
 use crate::model::storage::StorageError;
 use crate::peer_message::engine::{FollowId, HistoryMessage};
@@ -27,8 +29,6 @@ use crate::peer_message::{Ticket, Wanted};
 use crate::redis::{self, Append, CREDIT_STEP, Content, History};
 use crate::telemetry::metrics::Counter;
 use crate::webhook::HookId;
-use consumers::Consumers;
-use wildcards::Watches;
 
 /// The most writes of one shard that may wait. The same limit applies to reads.
 const PENDING_MAX: usize = 1 << 16;
@@ -63,7 +63,7 @@ struct Followed {
 #[derive(Debug, Default)]
 pub(super) struct Redis {
     /// The batches that the link has, by their numbers.
-    appends: BTreeMap<u64, NumberedBatch>,
+    appends: SerialMap<u64, NumberedBatch>,
     reads: BTreeMap<u64, PendingRead>,
     /// The reads of established subscribers that wait for the node's lease.
     withheld: BTreeMap<u64, PendingRead>,

@@ -210,7 +210,7 @@ impl Session<'_, '_> {
         packet: &Packet,
         namespaces: &DefaultNamespaces,
     ) -> Result<(ChannelRef, ChannelAction), Problem> {
-        let message = |(kind, payload)| JsonMessage::new(kind, payload, None, None, self.io.cx.config);
+        let message = |(kind, payload)| JsonMessage::new(kind, payload, None::<&str>, None::<&str>, self.io.cx.config);
         let publish = |data: Option<&RawValue>| message(socketcluster::payload(data)).map(ChannelAction::Publish);
         let (name, action) = match event {
             "#subscribe" => {

@@ -1,0 +1,82 @@
+//! Where lookups have found their keys, so that the next lookup of a key needs no search.
+//!
+//! The maps stay ordered and deterministic. A reader checks each hint, so an outdated one or a collision only costs the search.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
+
+/// A smaller map stays in the processor's cache, and has one hint for all keys.
+const LARGE_MAP_LEN: usize = 2 << 10;
+/// A large map has 128 KiB of hints.
+const TABLE_BITS: u32 = 15;
+const MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
+
+/// It is atomic so that a lookup can set it.
+#[derive(Debug, Default)]
+pub(crate) struct Hint(AtomicU32);
+
+impl Hint {
+    #[inline]
+    pub(crate) fn get(&self) -> u32 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    #[inline]
+    pub(crate) fn set(&self, place: u32) {
+        self.0.store(place, Ordering::Relaxed);
+    }
+}
+
+/// The hints of one map. The clones of a large one share them.
+#[derive(Default)]
+pub(crate) struct Hints {
+    single: Hint,
+    table: OnceLock<Arc<[Hint]>>,
+}
+
+impl Hints {
+    /// The hint for a key of a map with `len` entries.
+    #[inline]
+    pub(crate) fn of(&self, len: usize, key: &[u8]) -> &Hint {
+        if len < LARGE_MAP_LEN { &self.single } else { self.in_table(key) }
+    }
+
+    fn in_table(&self, key: &[u8]) -> &Hint {
+        let mix = |hash: u64, word: u64| (hash.rotate_left(26) ^ word).wrapping_mul(MULTIPLIER);
+        let (words, rest) = key.as_chunks();
+        let rest = rest.iter().fold(0, |word, byte| word << 8 | u64::from(*byte));
+        let hash = words.iter().map(|word| u64::from_le_bytes(*word)).chain([rest]).fold(0, mix);
+        let table = self.table.get_or_init(|| (0..1 << TABLE_BITS).map(|_| Hint::default()).collect());
+        table.get((hash >> (u64::BITS - TABLE_BITS)) as usize).unwrap_or(&self.single)
+    }
+}
+
+impl Clone for Hints {
+    fn clone(&self) -> Self {
+        Hints { single: Hint::default(), table: self.table.clone() }
+    }
+}
+
+impl std::fmt::Debug for Hints {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Hints")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn most_keys_of_a_large_map_have_a_hint_of_their_own() {
+        let hints = Hints::default();
+        let distinct = |len: usize, key: fn(usize) -> String| {
+            BTreeSet::from_iter((0..len).map(|number| std::ptr::from_ref(hints.of(len, key(number).as_bytes())))).len()
+        };
+        assert_eq!(distinct(LARGE_MAP_LEN - 1, |number| number.to_string()), 1);
+        assert!(distinct(10_000, |number| format!("room:{number}")) > 8_000);
+        assert!(distinct(10_000, |number| format!("tenant:{number}:notifications")) > 8_000);
+    }
+}

@@ -1,0 +1,136 @@
+//! Limits the bytes on their way to the replicas, so that a small write does not wait behind many large ones on a slow link.
+//!
+//! Beyond that limit, large writes wait here, and their shards take turns. The writes of one shard keep their order.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::proposals::{QUEUE_BYTES_MAX, write_bytes};
+use crate::protocol::{ShardAddr, Write};
+
+/// No large write is admitted while this many bytes are unapplied. A link of 20 Mbit/s carries them in 0.8 s.
+const UNAPPLIED_BYTES_MAX: usize = 2 << 20;
+/// A write up to this size waits only for the earlier ones of its shard.
+const SMALL_BYTES_MAX: usize = 8 << 10;
+
+#[derive(Default)]
+struct Line {
+    /// The first one is large.
+    writes: VecDeque<Write>,
+    /// How many of them are small.
+    small: usize,
+}
+
+#[derive(Default)]
+pub(super) struct Admission {
+    lines: BTreeMap<ShardAddr, Line>,
+    turns: VecDeque<ShardAddr>,
+    /// Every other turn goes to a shard with a small write that waits.
+    prefers_small: bool,
+    bytes: usize,
+}
+
+fn is_small(write: &Write) -> bool {
+    write_bytes(write) <= crate::steps::scaled(SMALL_BYTES_MAX, 1 << 10)
+}
+
+fn has_room(unapplied_bytes: usize) -> bool {
+    unapplied_bytes < crate::steps::scaled(UNAPPLIED_BYTES_MAX, 4 << 10)
+}
+
+impl Admission {
+    /// Returns the write unless it has to wait.
+    pub(super) fn admit(&mut self, from: ShardAddr, write: Write, unapplied_bytes: usize) -> Option<Write> {
+        if self.lines.is_empty() && has_room(unapplied_bytes) || is_small(&write) && !self.lines.contains_key(&from) {
+            return Some(write);
+        }
+        let line = self.lines.entry(from).or_insert_with(|| {
+            self.turns.push_back(from);
+            Line::default()
+        });
+        self.bytes += write_bytes(&write);
+        line.small += usize::from(is_small(&write));
+        line.writes.push_back(write);
+        None
+    }
+
+    pub(super) fn has_turn(&self, unapplied_bytes: usize) -> bool {
+        !self.lines.is_empty() && has_room(unapplied_bytes)
+    }
+
+    /// Returns a shard's next large write with the small ones after it, if there is room.
+    pub(super) fn next_turn(&mut self, unapplied_bytes: usize) -> Option<(ShardAddr, Vec<Write>)> {
+        if !self.has_turn(unapplied_bytes) {
+            return None;
+        }
+        self.prefers_small = !self.prefers_small;
+        let has_small = |shard: &ShardAddr| self.lines.get(shard).is_some_and(|line| line.small > 0);
+        let preferred = self.prefers_small.then(|| self.turns.iter().position(has_small)).flatten();
+        let shard = self.turns.remove(preferred.unwrap_or(0))?;
+        let line = self.lines.get_mut(&shard)?;
+        let mut writes = vec![line.writes.pop_front()?];
+        writes.extend(std::iter::from_fn(|| line.writes.pop_front_if(|write| is_small(write))));
+        line.small -= writes.len() - 1;
+        self.bytes -= writes.iter().map(write_bytes).sum::<usize>();
+        if line.writes.is_empty() {
+            self.lines.remove(&shard);
+        } else {
+            self.turns.push_back(shard);
+        }
+        Some((shard, writes))
+    }
+
+    pub(super) fn is_over_limit(&self) -> bool {
+        self.bytes > QUEUE_BYTES_MAX
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::tests::{HISTORY, messages};
+    use crate::protocol::{ChannelKey, Operation};
+
+    const FULL: usize = UNAPPLIED_BYTES_MAX;
+
+    fn shard(shard: u16) -> ShardAddr {
+        ShardAddr { session: 1, shard }
+    }
+
+    fn write(number: u64, bytes: usize) -> Write {
+        Write {
+            number,
+            confirmed: 0,
+            channel: ChannelKey(1),
+            operation: Operation::Append(messages(HISTORY, 1, bytes as _)),
+        }
+    }
+
+    fn turns(admission: &mut Admission) -> Vec<(u16, Vec<u64>)> {
+        let turns = std::iter::from_fn(|| admission.next_turn(0));
+        turns.map(|(from, writes)| (from.shard, writes.iter().map(|write| write.number).collect())).collect()
+    }
+
+    #[test]
+    fn a_small_write_overtakes_the_large_ones_of_other_shards() {
+        let mut admission = Admission::default();
+        assert!(admission.admit(shard(0), write(1, 50_000), 0).is_some());
+        assert!(admission.admit(shard(0), write(2, 50_000), FULL).is_none());
+        assert!(admission.admit(shard(1), write(1, 10), FULL).is_some());
+        assert!(admission.admit(shard(0), write(3, 10), FULL).is_none());
+        assert!(admission.admit(shard(1), write(2, 50_000), 0).is_none(), "another one has waited for the room");
+        assert!(admission.next_turn(FULL).is_none());
+        assert_eq!(turns(&mut admission), [(0, vec![2, 3]), (1, vec![2])]);
+        assert_eq!(admission.bytes, 0);
+    }
+
+    #[test]
+    fn shards_with_small_writes_get_every_other_turn() {
+        let mut admission = Admission::default();
+        for (from, number, bytes) in
+            [(0, 1, 50_000), (0, 2, 50_000), (1, 1, 50_000), (2, 1, 50_000), (2, 2, 10), (2, 3, 50_000), (2, 4, 10)]
+        {
+            assert!(admission.admit(shard(from), write(number, bytes), FULL).is_none());
+        }
+        assert_eq!(turns(&mut admission), [(2, vec![1, 2]), (0, vec![1]), (2, vec![3, 4]), (1, vec![1]), (0, vec![2])]);
+    }
+}

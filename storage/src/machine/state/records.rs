@@ -1,0 +1,87 @@
+//! Appends a feed's records in the same step as their messages.
+//!
+//! A feed that cannot take them now gets them later from its owner, like those of any other append.
+
+use super::{Machine, Writer};
+use crate::machine::entry::Effect;
+use crate::machine::feeds;
+use crate::machine::map::{Map, Result};
+use crate::machine::sessions::Outcome;
+use crate::protocol::{
+    Append, AppendOptions, Blob, ChannelKey, Cursor, Feeds, GroupRun, Kind, Message, Messages, Operation, Record,
+    Target, Written,
+};
+
+/// The serial number under which all records are published. No client has it.
+const FEED_WRITER: u64 = 0;
+
+/// Returns the records with the cursors of the messages that follow `before`.
+fn with_cursors(records: &[Record], before: Cursor) -> Messages {
+    let complete = |(record, offset): (&Record, u64)| {
+        let (mut frame, cursor) = (record.message.frame.0.to_vec(), u128::from(offset) << 64 | u128::from(before.log));
+        if let Some(place) = frame.get_mut(record.cursor_at as usize..).and_then(|rest| rest.first_chunk_mut()) {
+            *place = cursor.to_le_bytes();
+        }
+        Message { size: record.message.size, frame: Blob(frame.into()) }
+    };
+    records.iter().zip(before.offset + 1..).map(complete).collect()
+}
+
+/// Whether new records would overtake messages that wait. The room in a queue belongs to the waiting messages of all its sources.
+fn has_backlog(map: &dyn Map, target: &Target, source: ChannelKey) -> Result<bool> {
+    if feeds::lag(map, target.feed)? == 0 {
+        return Ok(false);
+    }
+    Ok(!matches!(target.settings.kind, Kind::History { .. }) || feeds::position(map, target.feed, source)?.is_some())
+}
+
+impl Machine {
+    pub(super) fn append_with_records(
+        &mut self,
+        map: &mut dyn Map,
+        (writer, source): (Writer, ChannelKey),
+        append: Append,
+        mut options: AppendOptions,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Outcome> {
+        let (records, feeds) = (options.records.take(), options.feeds.take());
+        let (before, time) = (self.headers.get(map, source)?.last(), append.time);
+        let outcome = self.run(map, (writer, source), Operation::AppendWith(append, Box::new(options)), effects)?;
+        let (Ok(Written::Appended(end)), Some(records), Some(Feeds { name, mut keys })) = (outcome, records, feeds)
+        else {
+            return Ok(outcome);
+        };
+        // A retry gets the cursor of the stored messages.
+        if end.offset <= before {
+            return Ok(outcome);
+        }
+        let (messages, mut recorded) = (with_cursors(&records.records, self.now.cursor(source, before)), 0);
+        for (target, bit) in records.targets.iter().zip(0..u64::BITS) {
+            if has_backlog(map, target, source)? {
+                continue;
+            }
+            let run = || GroupRun { group: Some(name.clone()), count: messages.len() as u32 };
+            let groups = Vec::from_iter(target.is_grouped.then(run));
+            let Target { feed, channel, settings, quota, .. } = *target;
+            let append = Append {
+                settings,
+                publisher: FEED_WRITER,
+                key: None,
+                time,
+                delay_ms: 0,
+                closes: false,
+                messages: messages.clone(),
+            };
+            if self.run(map, (writer, channel), Operation::AppendGrouped(append, quota, groups), effects)?.is_ok() {
+                keys.retain(|key| *key != feed);
+                recorded |= 1 << bit;
+            }
+        }
+        if !keys.is_empty() {
+            self.update(map, source, effects, |_, update, effects| {
+                feeds::add(update, &name, &keys, before..end.offset, effects)
+            })?;
+        }
+        Ok(Ok(Written::Recorded(end, recorded)))
+    }
+}
