@@ -5,6 +5,8 @@
 
 mod channel_memory;
 mod compression;
+#[cfg(target_os = "linux")]
+mod copies;
 mod presence_memory;
 
 use wrs_benches::counting::{Counting, Tally};
