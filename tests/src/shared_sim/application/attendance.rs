@@ -128,6 +128,13 @@ impl Attendance {
         Ok(())
     }
 
+    /// Whether a user has reconnected around a reset, after which the relays write their rows again at different times.
+    pub fn may_be_between_relays(&self, stage: &Stage, room: usize, user: usize) -> bool {
+        stage.has_reset()
+            && stage.now() <= stage.due.last()
+            && self.records[room][user].missing + LINGER + LAG >= stage.failed_at
+    }
+
     /// Checks an arrival or a departure that a client of `relay` receives.
     pub fn check_change(&self, stage: &Stage, relay: usize, room: usize, user: usize, arrives: bool) -> Check {
         let may_be_late = stage.now() <= stage.due.arrivals.max(stage.due.departures) + LAG || stage.is_isolated(relay);

@@ -72,7 +72,7 @@ impl Consumer {
         self.newest_time = self.newest_time.max(time);
         let Some(name) = record["name"].as_str().and_then(|name| name.strip_prefix("wrs.feed.")) else {
             let (source, number) = (&record["source"], parse_number(&record["data"]));
-            let is_first = self.backlog.receive(number);
+            let is_first = self.backlog.receive(stage, number);
             stage.count(if is_first { "copied messages" } else { "repeated copies" });
             return self.order.check(
                 stage,
@@ -94,7 +94,8 @@ impl Consumer {
             "occupied" | "vacated" | "join" | "leave" => {
                 let (room, user) = (parse_room(&record["source"]["channel"]), parse_user(&record["user"]));
                 let arrives = matches!(name, "occupied" | "join");
-                if is_new && stage.is_overdue(self.started, 0) {
+                let is_excused = !arrives && attendance.may_be_between_relays(stage, room, user);
+                if is_new && !is_excused && stage.is_overdue(self.started, 0) {
                     attendance.check_change(stage, relay, room, user, arrives)?;
                     stage.count(if arrives { "arrivals in the feed" } else { "departures in the feed" });
                 }

@@ -76,7 +76,7 @@ impl Endpoint {
             // A feed's other records have a name.
             let number = if message["name"].is_null() { parse_number(&message["data"]) } else { 0 };
             self.order.check(stage, self.channel, parse_cursor(&message["cursor"]), number)?;
-            self.backlog.receive(number);
+            self.backlog.receive(stage, number);
         }
         stage.count("webhook requests");
         Ok(())

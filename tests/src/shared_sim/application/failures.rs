@@ -135,7 +135,7 @@ impl World {
         let time = self.stage.random.between(LEASE + 1_000, EVICTION + 1_000);
         self.work(time)?;
         self.stage.due =
-            Due::all(self.stage.now() + LAG + if failure == Failure::Stall { HANDOVER } else { RECONNECT });
+            Due::all(self.stage.now() + LAG + if failure == Failure::Stall { HANDOVER } else { RECONNECT + LINGER });
         self.stage.due.deliveries += HANDOVER;
         self.bring_back(relay);
         Ok(())

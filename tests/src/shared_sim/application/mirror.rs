@@ -106,7 +106,7 @@ impl Mirror {
                 if let Some(old) = self.entries.get(channel).filter(|old| old.cursor.0 == cursor.0) {
                     ensure!(old.cursor.1 <= cursor.1, "an older value follows a newer one");
                 }
-                self.backlog.receive(number);
+                self.backlog.receive(stage, number);
                 self.entries.insert(channel.to_owned(), Entry { number, cursor, is_stale: false });
             }
         }

@@ -15,6 +15,7 @@ pub struct Message {
     pub number: u64,
     pub channel: String,
     pub sent: u64,
+    pub relay: usize,
 }
 
 pub fn parse_number(data: &Value) -> u64 {
@@ -39,7 +40,7 @@ impl Publishers {
         let number = self.last_number;
         let operation = json!({"op": "publish", "id": number, "channel": channel, "data": format!("<{number}>")});
         connection.send(stage.relays(), &operation);
-        pending.insert(number, Message { number, channel: channel.to_owned(), sent: stage.now() });
+        pending.insert(number, Message { number, channel: channel.to_owned(), sent: stage.now(), relay });
     }
 
     /// Returns the messages that have been confirmed.
@@ -90,6 +91,8 @@ pub struct Backlog {
     waiting: BTreeMap<u64, (Message, u64)>,
     /// The messages that it has, which can precede their receipts.
     received: BTreeSet<u64>,
+    /// When it last got a message that had waited. It works through a backlog one request at a time.
+    caught_up_at: u64,
 }
 
 impl Backlog {
@@ -100,8 +103,12 @@ impl Backlog {
     }
 
     /// Returns false for a duplicate.
-    pub fn receive(&mut self, number: u64) -> bool {
-        self.waiting.remove(&number);
+    pub fn receive(&mut self, stage: &Stage, number: u64) -> bool {
+        let has_waited = self.waiting.remove(&number).is_some_and(|(_, confirmed)| stage.now() > confirmed + LAG / 2);
+        // The repeats after a change of the owner are part of the backlog.
+        if has_waited || self.received.contains(&number) {
+            self.caught_up_at = stage.now();
+        }
         self.received.insert(number)
     }
 
@@ -112,6 +119,7 @@ impl Backlog {
     /// Checks that no message is late, if the failure excuses that until `due`.
     pub fn check(&mut self, stage: &Stage, due: u64) -> Check {
         self.forget(|message| stage.may_have_lost(message.sent));
+        let due = due.max(self.caught_up_at + LAG);
         match self.waiting.values().find(|(_, confirmed)| stage.is_overdue(*confirmed, due)) {
             Some((it, at)) => Err(format!("message {} of {}, confirmed at {at} ms, is missing", it.number, it.channel)),
             None => Ok(()),

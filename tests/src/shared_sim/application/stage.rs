@@ -63,6 +63,8 @@ pub struct Stage {
     pub last_isolated: Option<usize>,
     /// The relays that were stopped or killed, each with the time until which its users may be shown.
     pub removed: BTreeMap<usize, u64>,
+    /// When each relay has started.
+    pub started: BTreeMap<usize, u64>,
     pub due: Due,
     /// When the current failure has started.
     pub failed_at: u64,
@@ -120,6 +122,12 @@ impl Stage {
     /// Whether the engine may have lost what was sent at this time.
     pub fn may_have_lost(&self, sent: u64) -> bool {
         self.lost_at.is_some_and(|at| sent <= at)
+    }
+
+    /// False for a relay that may have started before the others have written back the definitions that the engine has lost.
+    pub fn knew_feed(&self, relay: usize, sent: u64) -> bool {
+        let is_new = self.started[&relay] >= self.failed_at;
+        !(is_new && self.lost_at.is_some_and(|at| at >= self.failed_at) && sent <= self.due.last())
     }
 
     /// Whether something that was caused at `time` must have arrived, if the failure excuses it until `due`.

@@ -58,7 +58,7 @@ impl World {
     pub fn new(kind: Kind, random: Random) -> Self {
         let mut fleet = Fleet::new(Engine::new(kind));
         (fleet.has_small_limits, fleet.engine.scan_max) = (true, 2);
-        let (serving, isolated, removed, counts) = Default::default();
+        let (serving, isolated, removed, started, counts) = Default::default();
         let stage = Stage {
             fleet,
             random,
@@ -66,6 +66,7 @@ impl World {
             isolated,
             last_isolated: None,
             removed,
+            started,
             due: Due::default(),
             failed_at: 0,
             is_storm: false,
@@ -126,6 +127,7 @@ impl World {
         let (shards, random) = (stage.random.between(1, 3) as u16, Random::new(stage.random.bits()));
         let relay = stage.fleet.add(&settings.iter().map(String::as_str).collect::<Vec<_>>(), shards, random);
         stage.relays()[relay].faults().jitter = STEP;
+        stage.started.insert(relay, stage.now());
         self.starting.push(relay);
     }
 
@@ -190,9 +192,13 @@ impl World {
         let stage = &mut self.stage;
         for message in self.publishers.step(stage)? {
             if message.channel.starts_with("room:") {
-                self.consumer.expect(stage, &message);
+                let knows_feed = stage.knew_feed(message.relay, message.sent);
+                if knows_feed {
+                    self.consumer.expect(stage, &message);
+                }
+                let endpoints = self.endpoints.iter_mut();
                 let endpoints =
-                    self.endpoints.iter_mut().filter(|it| it.channel == FEED || it.channel == message.channel);
+                    endpoints.filter(|it| it.channel == FEED && knows_feed || it.channel == message.channel);
                 endpoints.for_each(|endpoint| endpoint.expect(stage, &message));
             } else if message.channel != PRIVATE {
                 self.mirrors.iter_mut().for_each(|mirror| mirror.expect(stage, &message));
