@@ -36,6 +36,7 @@ fn faults() -> Vec<Fault> {
     let lists: [(&[(Mutation, &str)], Run); _] = [
         (mutation::OF_CLUSTER, |seed| cluster_sim::run(seed).err()),
         (mutation::OF_HISTORIES, |seed| kept::run(seed).err()),
+        (mutation::OF_KEYED_BATCHES, |seed| kept::run(seed).err()),
         (mutation::OF_PRESENCE, |seed| present::run(seed).err()),
         (mutation::OF_DIRECTORY, |seed| cluster_sim::run(seed).err()),
         (mutation::OF_DURABLE, |seed| durable::run(seed).err()),

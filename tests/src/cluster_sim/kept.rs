@@ -28,6 +28,8 @@ const ACTS: u64 = 60;
 const TROUBLES: u64 = 5;
 /// How long everything may take to come to rest: a hook that has failed waits for five minutes at most, and a fifth of that.
 const REST: u64 = 400 * SECOND;
+/// A message of a pipeline is retried within this time, so that its key has not expired.
+const RETRY_WINDOW: u64 = 20 * SECOND;
 /// Lets a post name its user. No request requires it.
 const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 
@@ -135,6 +137,10 @@ pub struct Kept {
     given_with_meta: u64,
     /// Posts that have no receipt.
     open: Vec<u64>,
+    /// The messages of pipelines that may be retried, and when they were first sent.
+    pipelined: Vec<(u64, u64)>,
+    /// Whether memory is so scarce that keys are evicted early.
+    evicts_keys: bool,
     /// The newest place that a sender was told.
     receipt: Option<Place>,
     /// Messages that readers have got, and how often they were told of a gap.
@@ -535,6 +541,9 @@ impl World {
             let request = crate::wire::handshake(id, "&echo=false", false, 0, token);
             return self.kept_connects(Who::Sender, request);
         };
+        if kept.conns[&number].who == Who::Publisher && self.state.random.coin() {
+            return self.send_pipeline(number, count);
+        }
         let mut out = Vec::new();
         for _ in 0..count {
             kept.sent += 1;
@@ -547,6 +556,33 @@ impl World {
             }
             frame(&mut out, 0x81, text.as_bytes(), [1, 2, 3, 4]);
             kept.conns.entry(number).and_modify(|conn| conn.sent.push(message));
+        }
+        self.state.program_sends(number, out);
+    }
+
+    /// Publishes as `wrs.js` does, with a key for each message. Retries of the latest ones, which any node may have got, go before or
+    /// after the `count` new ones.
+    fn send_pipeline(&mut self, number: usize, count: u64) {
+        let (now, retries, new_first) = (self.state.now(), self.state.random.below(4), self.state.random.coin());
+        let Some(kept) = &mut self.state.kept else { return };
+        kept.pipelined.retain(|(_, sent_at)| now < sent_at + RETRY_WINDOW && !kept.evicts_keys);
+        let latest = kept.pipelined.iter().skip(kept.pipelined.len().saturating_sub(retries as usize));
+        let mut messages: Vec<u64> = latest.map(|(message, _)| *message).collect();
+        let (retries, new) = (messages.len(), kept.sent + 1..=kept.sent + count);
+        messages.extend(new.clone());
+        if new_first {
+            messages.rotate_left(retries);
+        }
+        kept.sent += count;
+        kept.pipelined.extend(new.clone().map(|message| (message, now)));
+        kept.conns.entry(number).and_modify(|conn| conn.sent.extend(new));
+        let mut out = Vec::new();
+        for message in messages {
+            let (data, key) = (format!("#{message}#"), format!("k{message}"));
+            let operation = serde_json::json!({
+                "op": "publish", "id": message, "channel": kept.id, "data": data, "key": key, "pipeline": kept.sent,
+            });
+            frame(&mut out, 0x81, operation.to_string().as_bytes(), [1, 2, 3, 4]);
         }
         self.state.program_sends(number, out);
     }
@@ -735,7 +771,8 @@ pub fn run(seed: u64) -> Result<[u64; 3], String> {
         let readers = (0..readers).map(|_| Reader::default()).collect();
         // What goes for want of memory may go at a home and its heir at different moments. Of two nodes neither has a majority alone.
         let is_careful = is_careful && !small && world.state.plan.nodes > 2;
-        world.state.kept = Some(Box::new(Kept { id, token, size, is_careful, readers, ..Kept::default() }));
+        world.state.kept =
+            Some(Box::new(Kept { id, token, size, is_careful, readers, evicts_keys: small, ..Kept::default() }));
         if world.state.plan.config.hooks {
             world.make_hooks(number, root.branch(8));
         }

@@ -54,9 +54,16 @@ impl Connection {
     }
 
     pub fn send(&self, relays: &mut [Relay], operation: &Value) {
-        trace!("relay {} {:?} > {operation}", self.relay, self.conn);
+        self.send_all(relays, std::slice::from_ref(operation));
+    }
+
+    /// Sends the operations in one write.
+    pub fn send_all(&self, relays: &mut [Relay], operations: &[Value]) {
         let mut bytes = Vec::new();
-        frame(&mut bytes, 0x81, operation.to_string().as_bytes(), [1, 2, 3, 4]);
+        for operation in operations {
+            trace!("relay {} {:?} > {operation}", self.relay, self.conn);
+            frame(&mut bytes, 0x81, operation.to_string().as_bytes(), [1, 2, 3, 4]);
+        }
         relays[self.relay].write(self.conn, &bytes);
     }
 

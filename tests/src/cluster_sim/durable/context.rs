@@ -113,6 +113,15 @@ impl Context {
         self.channels[kind as usize].path(suffix)
     }
 
+    /// A publish on `/connect` as `wrs.js` sends it. The message is also its id and its key.
+    pub(super) fn keyed_publish(&self, kind: Kind, message: &str, pipeline: u64) -> String {
+        let (Channel { id, token }, key) = (&self.channels[kind as usize], message.replace(' ', "-"));
+        let operation = serde_json::json!({
+            "op": "publish", "id": message, "channel": id, "token": token, "data": message, "key": key, "pipeline": pipeline,
+        });
+        operation.to_string()
+    }
+
     pub(super) fn new_message(&mut self) -> String {
         self.last_message += 1;
         format!("message {}", self.last_message)

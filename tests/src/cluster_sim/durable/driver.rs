@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::connection::{Connection, Reply, Target};
 use super::context::{Client, Context, Kind, Phase, text};
-use super::publishers::Post;
+use super::publishers::{Pipeline, Post};
 use super::readers::Poll;
 use super::workers::HttpWorker;
 use crate::sim::{MILLI, SECOND};
@@ -37,6 +37,7 @@ impl Driver {
         self.clients.push(match cx.below(5) {
             0 => Box::new(Poll::new(cx, history)),
             1 => Box::new(HttpWorker::new(cx)),
+            2 if any != Kind::Closable => Box::new(Pipeline::new(cx, any)),
             _ => Box::new(Post::new(cx, any, false)),
         });
     }

@@ -124,6 +124,76 @@ impl Client for SocketPublisher {
     }
 }
 
+/// Publishes several messages with keys on `/connect`. After a failure it continues on any node from the first one without a receipt,
+/// and adds another, so that the retry is batched differently.
+#[derive(Debug)]
+pub(super) struct Pipeline {
+    kind: Kind,
+    messages: Vec<String>,
+    confirmed: usize,
+    tries_left: u32,
+    connection: Option<Connection>,
+    is_sent: bool,
+    sends_at: u64,
+}
+
+impl Pipeline {
+    pub(super) fn new(cx: &mut Context, kind: Kind) -> Pipeline {
+        let messages = (0..=cx.below(4)).map(|_| cx.new_message()).collect();
+        Pipeline { kind, messages, confirmed: 0, tries_left: TRIES_MAX, connection: None, is_sent: false, sends_at: 0 }
+    }
+
+    /// Returns whether the attempt goes on.
+    fn on_event(&mut self, cx: &mut Context, event: &SocketEvent) -> Result<bool, String> {
+        let SocketEvent::Text(frame) = event else { return Ok(false) };
+        let frame: serde_json::Value = serde_json::from_str(frame).map_err(|error| error.to_string())?;
+        if frame["event"] == "hello" {
+            return Ok(true);
+        }
+        ensure!(frame["id"] == self.messages[self.confirmed], "{self:?} got {frame}");
+        if frame["event"] != "ok" {
+            ensure!(frame["status"] == 503 || frame["status"] == 504, "{self:?} got {frame}");
+            return Ok(false);
+        }
+        let ledger = cx.ledger(self.kind);
+        let offset = ledger.offset(&text(&frame["cursor"]))?;
+        ledger.see(offset, &self.messages[self.confirmed])?;
+        self.confirmed += 1;
+        Ok(self.confirmed < self.messages.len())
+    }
+}
+
+impl Client for Pipeline {
+    fn poll(&mut self, cx: &mut Context) -> Result<bool, String> {
+        if self.connection.is_none() && cx.now() >= self.sends_at {
+            let target = cx.target();
+            (self.connection, self.is_sent) =
+                (Some(Connection::websocket(&mut cx.world, target, "/connect", "")), false);
+            self.messages.push(cx.new_message());
+        }
+        let Some(mut connection) = self.connection.take() else { return Ok(false) };
+        while let Some(event) = connection.next_event(&mut cx.world)? {
+            if self.on_event(cx, &event)? {
+                continue;
+            }
+            connection.close(&mut cx.world);
+            (self.tries_left, self.sends_at) = (self.tries_left - 1, cx.now() + RETRY_DELAY);
+            let is_done = self.tries_left == 0 || self.confirmed == self.messages.len();
+            if is_done {
+                cx.ledger(self.kind).add_sequence(self.messages[..self.confirmed].to_vec(), true);
+            }
+            return Ok(is_done);
+        }
+        if connection.can_send(&cx.world) && !std::mem::replace(&mut self.is_sent, true) {
+            let open = self.messages[self.confirmed..].iter();
+            let operations: Vec<String> = open.map(|message| cx.keyed_publish(self.kind, message, 1)).collect();
+            connection.send(&mut cx.world, &operations);
+        }
+        self.connection = Some(connection);
+        Ok(false)
+    }
+}
+
 /// A request whose outcome does not matter.
 impl Client for Connection {
     fn poll(&mut self, cx: &mut Context) -> Result<bool, String> {

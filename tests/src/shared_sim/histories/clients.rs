@@ -119,12 +119,17 @@ impl Publisher {
         self.pending.is_empty()
     }
 
-    pub fn publish(&mut self, relays: &mut [Relay], channel: &str) {
-        self.last_number += 1;
-        let data = format!("<{}/{channel}.{:05}>", self.connection.relay, self.last_number);
-        let operation = json!({"op": "publish", "id": data, "channel": channel, "data": data});
-        self.connection.send(relays, &operation);
-        self.pending.insert(data, channel.to_owned());
+    /// Sends `count` messages in one write.
+    pub fn publish(&mut self, relays: &mut [Relay], channel: &str, count: u64, has_keys: bool) {
+        let mut operations = Vec::new();
+        for _ in 0..count {
+            self.last_number += 1;
+            let data = format!("<{}/{channel}.{:05}>", self.connection.relay, self.last_number);
+            let key = has_keys.then(|| format!("{}-{}", self.connection.relay, self.last_number));
+            operations.push(json!({"op": "publish", "id": data, "channel": channel, "data": data, "key": key}));
+            self.pending.insert(data, channel.to_owned());
+        }
+        self.connection.send_all(relays, &operations);
     }
 
     pub fn step(&mut self, relays: &mut [Relay], record: &mut Record) -> Result<(), String> {

@@ -119,7 +119,7 @@ impl World {
         let (relay, channel) = (random.below(RELAYS) as usize, format!("room:{}", random.below(CHANNELS)));
         let primary = random.below(engine.primaries() as u64) as usize;
         match random.weighted(&[800, 120, 30, 10, 3, 3, 20, 14, 10, 2, 10]) {
-            1 => (0..random.between(1, 3)).for_each(|_| self.publishers[relay].publish(relays, &channel)),
+            1 => self.publishers[relay].publish(relays, &channel, random.between(1, 3), random.coin()),
             2 => {
                 let index = random.below(self.subscribers.len() as u64) as usize;
                 self.subscribers[index].move_to(relays, relay);

@@ -148,10 +148,12 @@ impl Engine {
             self.check_write(if script.has_flag("allow-oom") { Effect::Writes } else { Effect::Allocates })?;
         }
         self.script_calls += 1;
-        Ok(script.run(keys, arguments, &mut |request| match request {
+        let reply = script.run(keys, arguments, &mut |request| match request {
             Request::Check(words) => Value::Integer(self.check_permission(words).is_ok().into()),
             Request::Run(words) => self.run_in_script(&mut execution, words).unwrap_or_else(Value::Error),
-        }))
+        });
+        self.script_reply_bytes += reply.string_bytes();
+        Ok(reply)
     }
 
     fn run_in_script(&mut self, execution: &mut Execution<'_>, words: &[Vec<u8>]) -> Outcome {

@@ -70,6 +70,8 @@ pub struct Engine {
     pub published: Option<Vec<(String, Vec<u8>)>>,
     pub redirects: usize,
     pub script_calls: usize,
+    /// The bytes of the strings that scripts have returned.
+    pub script_reply_bytes: usize,
     /// The commands that scripts have run.
     pub script_commands: usize,
 }
@@ -98,6 +100,7 @@ impl Engine {
             published: None,
             redirects: 0,
             script_calls: 0,
+            script_reply_bytes: 0,
             script_commands: 0,
         }
     }

@@ -12,6 +12,14 @@ pub enum Value {
 }
 
 impl Value {
+    pub fn string_bytes(&self) -> usize {
+        match self {
+            Value::Bulk(bytes) => bytes.len(),
+            Value::Array(items) => items.iter().map(Value::string_bytes).sum(),
+            _ => 0,
+        }
+    }
+
     pub fn ok() -> Self {
         Value::Status("OK".to_owned())
     }

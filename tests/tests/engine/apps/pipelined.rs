@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use wrs_tests::wire::frame;
 
 use super::app::{API_TOKEN, App, Socket};
+use super::stores::{Store, on_stores};
 
 fn start(settings: &[&str]) -> (App, Socket) {
     let durable = |more: Value| {
@@ -152,4 +153,50 @@ fn the_messages_of_a_batch_count_towards_the_limit_of_pending_operations() {
     app.node.holds_storage = false;
     assert_eq!(send(&mut app, &mut socket, &[]).len(), 301);
     assert_eq!(field(&stored(&mut app, "log:a"), "data"), data);
+}
+
+fn keyed(data: &[&str]) -> Vec<Value> {
+    data.iter().map(|data| publish(data, &json!({"key": data, "pipeline": 1}))).collect()
+}
+
+#[test]
+fn a_retry_is_stored_once_however_it_is_batched() {
+    on_stores(
+        &[Store::Memory, Store::Disk, Store::Redis],
+        &[|| {
+            let mut app = App::start(&json!({"log": {"pattern": "pub-sub", "history": {"size": 1_000}}}), &[]);
+            app.manage("POST", "/channels/log:a/messages", "0");
+            let (mut socket, mut receipts) = (app.socket("/connect", API_TOKEN), Vec::new());
+            app.frames(&mut socket);
+            let many: Vec<String> = (0..300).map(|number| number.to_string()).collect();
+            let many: Vec<&str> = many.iter().map(String::as_str).collect();
+            for batch in [&["a", "b", "c"][..], &["b"], &["c", "d"], &["e", "a", "f"], &["g", "g"], &many, &many[1..]] {
+                let responses = send(&mut app, &mut socket, &keyed(batch));
+                assert_eq!(field(&responses, "id"), batch);
+                receipts.extend(responses);
+            }
+            let messages = stored(&mut app, "log:a");
+            assert_eq!(field(&messages, "data"), [&["a", "b", "c", "d", "e", "f", "g"], &many[..]].concat());
+            for receipt in &receipts {
+                let message = messages.iter().find(|message| message["data"] == receipt["id"]).unwrap();
+                assert_eq!(receipt["cursor"], message["cursor"]);
+            }
+            let retry = app.request("POST", "/channels/log:a/messages", API_TOKEN, "Idempotency-Key: b\r\n", "b");
+            assert_eq!(super::app::body(&retry)["data"]["cursor"], messages[1]["cursor"]);
+        }],
+    );
+}
+
+#[test]
+fn a_retried_task_is_added_once_however_it_is_batched() {
+    let mut app = App::start(&json!({"log": {"pattern": "work-queue"}}), &["WRS_DATA_DIR=data"]);
+    app.manage("POST", "/channels/log:a/messages", "0");
+    let mut socket = app.socket("/connect", API_TOKEN);
+    app.frames(&mut socket);
+    for batch in [&["a", "b", "c"][..], &["d", "b"], &["c", "d", "e"]] {
+        let responses = send(&mut app, &mut socket, &keyed(batch));
+        assert_eq!(field(&responses, "event"), vec!["ok"; batch.len()], "{responses:?}");
+    }
+    let tasks = app.manage("GET", "/channels/log:a/tasks", "");
+    assert_eq!(field(tasks.as_array().unwrap(), "data"), ["0", "a", "b", "c", "d", "e"]);
 }

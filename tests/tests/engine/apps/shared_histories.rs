@@ -82,3 +82,49 @@ fn a_moved_slot_resets_a_history_and_keeps_its_messages() {
     relays.manage(0, "POST", MESSAGES, "c");
     assert_eq!(received(&mut relays, &mut socket), ["a", "gap", "a", "b", "c"]);
 }
+
+fn subscribe(relays: &mut Relays, since: &str) -> Socket {
+    let token = relays.jwt("bob", &json!({"wrs": {"receive": ["room:*"]}}));
+    relays.socket(2, &format!("/connect?channels=room:1&since={since}"), &token)
+}
+
+#[test]
+fn following_a_followed_channel_from_now_costs_the_engine_nothing() {
+    on_each_engine(|kind| {
+        let (mut relays, _subscriber) = start(kind);
+        relays.manage(0, "POST", MESSAGES, "before");
+        let calls = relays.engine().script_calls;
+        let sockets: Vec<Socket> = (0..20).map(|_| subscribe(&mut relays, "now")).collect();
+        assert_eq!(relays.engine().script_calls, calls);
+        relays.manage(0, "POST", MESSAGES, "after");
+        for mut socket in sockets {
+            assert_eq!(received(&mut relays, &mut socket)[..3], ["hello", "open", "after"]);
+        }
+    });
+}
+
+#[test]
+fn the_engine_sends_a_history_of_several_pages_once_for_many_readers() {
+    let history = json!({"size": 100, "bytes": "1MiB"});
+    let namespaces = json!({"room": {"pattern": "pub-sub", "shared": true, "history": history}});
+    let mut relays = Relays::start_with_shards(Kind::Single, &[1, 2, 3], &namespaces, &[]);
+    let message = |number: usize| format!("{number:06000}");
+    (0..100).for_each(|number| _ = relays.manage(0, "POST", MESSAGES, &message(number)));
+    let before = relays.engine().script_reply_bytes;
+    let read = |relays: &mut Relays| {
+        let mut socket = subscribe(relays, "all");
+        relays.wait(Duration::from_millis(50));
+        let frames = relays.frames(&mut socket);
+        relays.disconnect(&socket);
+        frames.iter().filter_map(|frame| Some(frame["data"].as_str()?.to_owned())).collect::<Vec<_>>()
+    };
+    for oldest in 0..20 {
+        assert!(read(&mut relays) == Vec::from_iter((oldest..oldest + 100).map(message)), "from {oldest}");
+        relays.manage(0, "POST", MESSAGES, &message(oldest + 100));
+    }
+    let sent = relays.engine().script_reply_bytes - before;
+    assert!((600_000..800_000).contains(&sent), "{sent} bytes");
+    relays.flush();
+    relays.manage(0, "POST", MESSAGES, "new");
+    assert_eq!(read(&mut relays), ["new"]);
+}
