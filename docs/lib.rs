@@ -85,13 +85,7 @@ pub static SECTIONS: &[Section] = &[
     },
     Section {
         title: "API reference",
-        pages: &[
-            page!("api"),
-            page!("connect"),
-            page!("publish"),
-            page!("subscribe"),
-            page!("errors"),
-        ],
+        pages: &[page!("api"), page!("connect"), page!("publish"), page!("subscribe"), page!("errors")],
     },
     Section {
         title: "Operations",
