@@ -34,10 +34,10 @@ const START_STEPS: usize = 500;
 
 /// All of them.
 pub const CASES: &[Case] = &[
-    case("POST 200 B, durable", 1, 39.0, || post("durable")),
+    case("POST 200 B, durable", 1, 32.0, || post("durable")),
     Case { turns: 10, ..case(CONCURRENT_POSTS, PUBLISHERS, 14.0, concurrent_posts) },
     case("publish 200 B, durable, as wrs.js, 16 per read", PIPELINED, 12.5, keyed),
-    case("publish 200 B, durable, 16 per read", PIPELINED, 12.5, pipelined),
+    case("publish 200 B, durable, 16 per read", PIPELINED, 9.5, pipelined),
     case("POST 200 B, shared", 1, 52.0, || post("shared")),
 ];
 

@@ -81,10 +81,10 @@ mod tests {
     #[test]
     fn it_behaves_like_an_ordered_map_at_every_size() {
         let (mut map, mut model, mut random) = (ChannelMap::default(), BTreeMap::new(), Random::from_key([1; 32]));
-        for step in 0..60_000 {
-            let id = ChannelId::from_bits(random.below(6_000).into(), 8);
+        for step in 0..80_000 {
+            let id = ChannelId::from_bits(random.below(16_000).into(), 8);
             assert_eq!((map.get(&id), map.len()), (model.get(&id), model.len()));
-            if step < 30_000 && random.below(4) > 0 {
+            if step < 40_000 && random.below(4) > 0 {
                 map.insert(id, step);
                 model.insert(id, step);
             } else {

@@ -5,9 +5,9 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// A smaller map stays in the processor's cache, and has one hint for all keys.
-const LARGE_MAP_LEN: usize = 2 << 10;
-/// A large map has 128 KiB of hints.
+/// A smaller map has one hint for all keys.
+const LARGE_MAP_LEN: usize = 8 << 10;
+/// A large map has 128 KiB of hints, which is at most 16 bytes per key.
 const TABLE_BITS: u32 = 15;
 const MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
 
