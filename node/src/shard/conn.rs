@@ -33,8 +33,8 @@ pub struct Conn<W> {
     /// Whether the last write filled the socket's send buffer.
     awaits_writable: bool,
     is_shut_down: bool,
-    /// Whether it is a client that has sent no request yet.
-    pub(crate) is_new: bool,
+    /// A client is new for this many more reads: its first request, and the next, with which some protocols log in.
+    pub(crate) new_reads: u8,
     /// Whether the shard must be notified when the TLS handshake completes.
     pub(crate) reports_handshake: bool,
     /// Its state in the queue of deferred writes.
@@ -55,7 +55,7 @@ impl<W: Watched> Conn<W> {
             is_input_open: true,
             awaits_writable: false,
             is_shut_down: false,
-            is_new: !is_link,
+            new_reads: if is_link { 0 } else { 2 },
             reports_handshake: false,
             defer_state,
             protocol: Protocol::Other,

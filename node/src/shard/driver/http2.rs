@@ -36,7 +36,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
                 self.receive_frames(now, id, bytes);
             }
             (_, detected, _) => {
-                conn.is_new = false;
+                conn.new_reads = conn.new_reads.saturating_sub(1);
                 if let Detected::Other(withheld @ [_, ..]) = detected {
                     self.handle(now, Input::Received { conn: id, bytes: &mut withheld.to_vec() });
                 }
@@ -66,7 +66,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
 
     fn accept_stream(&mut self, now: Time, id: ConnId) -> Option<()> {
         let (request, response) = self.connection(id)?.accept()?;
-        self.hands.conns.get(id)?.is_new = false;
+        self.hands.conns.get(id)?.new_reads = 0;
         let ((head, body), stream) = (request.into_parts(), self.hands.reserve());
         let (has_body, waker) = (!body.is_end_stream(), self.connection(id)?.add_stream(stream));
         waker.wake_by_ref();

@@ -399,7 +399,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     /// Passes the bytes that were read from a socket to the shard, after decrypting them if it uses TLS.
     #[inline]
     pub fn received(&mut self, now: Time, id: ConnId, bytes: &mut [u8]) {
-        match self.hands.conns.get(id).is_some_and(|conn| conn.is_new) {
+        match self.hands.conns.get(id).is_some_and(|conn| conn.new_reads > 0) {
             true => self.receive_from_newcomer(now, id, bytes),
             false => self.receive(now, id, bytes),
         }
@@ -416,7 +416,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
         // An HTTP/2 connection is new until its first stream.
         let is_request = protocol == Protocol::Other;
         if !conn.line.is_encrypted() {
-            conn.is_new &= !is_request;
+            conn.new_reads = conn.new_reads.saturating_sub(is_request.into());
             return self.receive_plain(now, id, protocol, bytes);
         }
         self.plain.clear();
@@ -426,7 +426,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
         let is_established =
             conn.reports_handshake && !matches!(incoming, Incoming::Broken(_)) && !conn.line.is_handshaking();
         conn.reports_handshake &= !is_established;
-        conn.is_new &= !is_request || self.plain.is_empty();
+        conn.new_reads = conn.new_reads.saturating_sub((is_request && !self.plain.is_empty()).into());
         self.hands.schedule_write(id);
         if is_established {
             self.machine.secured(now, id, &mut self.actions);

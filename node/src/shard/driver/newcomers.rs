@@ -1,6 +1,6 @@
 //! Limits the time that one iteration spends on new connections, so that thousands of them do not stall the established clients.
 //!
-//! A connection is new until its first request has arrived, so that includes its TLS handshake. Beyond the limit its input is only
+//! A connection is new until its login has arrived, so that includes its TLS handshake. Beyond the limit its input is only
 //! read, and waits here for a later iteration. Anything else that happens on the connection ends that wait, which keeps the order.
 
 use std::collections::{BTreeMap, VecDeque};
