@@ -7,10 +7,13 @@ use std::collections::{BTreeMap, VecDeque};
 use super::proposals::{QUEUE_BYTES_MAX, write_bytes};
 use crate::protocol::{ShardAddr, Write};
 
-/// No large write is admitted while this many bytes are unapplied. A link of 20 Mbit/s carries them in 0.8 s.
-const UNAPPLIED_BYTES_MAX: usize = 2 << 20;
+/// No large write is admitted while this many bytes are unapplied. A link of 20 Mbit/s carries them in 0.4 s.
+const UNAPPLIED_BYTES_MAX: usize = 1 << 20;
 /// A write up to this size waits only for the earlier ones of its shard.
 const SMALL_BYTES_MAX: usize = 8 << 10;
+
+/// All but one of so many turns go to a shard with a small write that waits.
+const TURNS_PER_ROUND: u8 = 4;
 
 #[derive(Default)]
 struct Line {
@@ -24,8 +27,8 @@ struct Line {
 pub(super) struct Admission {
     lines: BTreeMap<ShardAddr, Line>,
     turns: VecDeque<ShardAddr>,
-    /// Every other turn goes to a shard with a small write that waits.
-    prefers_small: bool,
+    /// Counts the turns up to [`TURNS_PER_ROUND`].
+    turn: u8,
     bytes: usize,
 }
 
@@ -62,9 +65,9 @@ impl Admission {
         if !self.has_turn(unapplied_bytes) {
             return None;
         }
-        self.prefers_small = !self.prefers_small;
+        self.turn = (self.turn + 1) % TURNS_PER_ROUND;
         let has_small = |shard: &ShardAddr| self.lines.get(shard).is_some_and(|line| line.small > 0);
-        let preferred = self.prefers_small.then(|| self.turns.iter().position(has_small)).flatten();
+        let preferred = (self.turn > 0).then(|| self.turns.iter().position(has_small)).flatten();
         let shard = self.turns.remove(preferred.unwrap_or(0))?;
         let line = self.lines.get_mut(&shard)?;
         let mut writes = vec![line.writes.pop_front()?];
@@ -124,13 +127,12 @@ mod tests {
     }
 
     #[test]
-    fn shards_with_small_writes_get_every_other_turn() {
+    fn shards_with_small_writes_get_three_of_four_turns() {
         let mut admission = Admission::default();
-        for (from, number, bytes) in
-            [(0, 1, 50_000), (0, 2, 50_000), (1, 1, 50_000), (2, 1, 50_000), (2, 2, 10), (2, 3, 50_000), (2, 4, 10)]
-        {
+        let writes = [(0, 1, 50_000), (0, 2, 50_000)].into_iter();
+        for (from, number, bytes) in writes.chain((0..8).map(|number| (1, number, [50_000, 10][number as usize % 2]))) {
             assert!(admission.admit(shard(from), write(number, bytes), FULL).is_none());
         }
-        assert_eq!(turns(&mut admission), [(2, vec![1, 2]), (0, vec![1]), (2, vec![3, 4]), (1, vec![1]), (0, vec![2])]);
+        assert_eq!(Vec::from_iter(turns(&mut admission).iter().map(|turn| turn.0)), [1, 1, 1, 0, 1, 0]);
     }
 }

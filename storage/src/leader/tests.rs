@@ -339,8 +339,8 @@ fn the_shards_of_an_ended_session_get_nothing() {
 fn a_queue_that_exceeds_its_limit_ends_the_leadership() {
     let (mut writes, mut reads) = (Node::new(), Node::new());
     let append = messages(HISTORY, 1, 1 << 20);
-    // Two are admitted, and the others wait.
-    (0..2 + 255).for_each(|_| writes.append(append.clone()));
+    // One is admitted, and the others wait.
+    (0..1 + 255).for_each(|_| writes.append(append.clone()));
     (0..1 << 18).for_each(|ticket| reads.read(A, ticket, Start::Now));
     for mut node in [writes, reads] {
         assert!(!node.leader.is_overloaded());
