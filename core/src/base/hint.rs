@@ -42,7 +42,10 @@ impl Hints {
     }
 
     fn in_table(&self, key: &[u8]) -> &Hint {
-        let mix = |hash: u64, word: u64| (hash.rotate_left(26) ^ word).wrapping_mul(MULTIPLIER);
+        let mix = |hash: u64, word: u64| {
+            let product = u128::from(hash ^ word) * u128::from(MULTIPLIER);
+            product as u64 ^ (product >> u64::BITS) as u64
+        };
         let (words, rest) = key.as_chunks();
         let rest = rest.iter().fold(0, |word, byte| word << 8 | u64::from(*byte));
         let hash = words.iter().map(|word| u64::from_le_bytes(*word)).chain([rest]).fold(0, mix);
