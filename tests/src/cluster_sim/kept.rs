@@ -30,6 +30,8 @@ const TROUBLES: u64 = 5;
 const REST: u64 = 400 * SECOND;
 /// A message of a pipeline is retried within this time, so that its key has not expired.
 const RETRY_WINDOW: u64 = 20 * SECOND;
+/// A history has room for this many keys even in the runs with little memory.
+const SCARCE_KEYS: u64 = 32;
 /// Lets a post name its user. No request requires it.
 const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 
@@ -170,7 +172,7 @@ impl Kept {
             return Err(format!("{}-{} was message {known}, and is {message}", at.0, at.1));
         }
         let offset = *self.places.entry((at.0.clone(), message)).or_insert(at.1);
-        if offset != at.1 {
+        if offset != at.1 && !(self.evicts_keys && offset.abs_diff(at.1) > SCARCE_KEYS) {
             return Err(format!("message {message} is in {} twice, at {offset} and {}", at.0, at.1));
         }
         Ok(())
