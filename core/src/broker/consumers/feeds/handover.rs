@@ -5,6 +5,7 @@
 //! the primary, and its node does not stop before that.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::REPEAT;
 use super::rows::Rows;
@@ -17,17 +18,26 @@ use crate::model::occupancy::Row;
 use crate::peer_message::LIST_MAX;
 use crate::peer_message::feeds::{FeedMessage, Report};
 
+/// The time that the last message gets to arrive. The primary drops it once it knows that the sender has left, which it can learn
+/// sooner from a third node.
+const TRANSIT: Duration = Duration::from_millis(500);
+
 #[derive(Debug, Default)]
 pub(super) struct Handover {
     /// The rows that may have ended without a record.
     rows: Vec<Rows>,
     /// The rows whose state the feed may lack.
     changes: BTreeSet<Row>,
+    in_transit_until: Option<Time>,
 }
 
 impl Handover {
-    pub(super) fn is_empty(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.rows.is_empty() && self.changes.is_empty()
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.is_empty() && self.in_transit_until.is_none()
     }
 
     pub(super) fn add_rows(&mut self, rows: Rows) {
@@ -44,10 +54,9 @@ impl Handover {
     }
 
     /// Sends at most one message. Returns when to continue.
-    pub(super) fn step(&mut self, bus: &mut Bus, feed: FeedKey, primary: ShardAddr) -> Option<Time> {
-        if self.is_empty() {
-            return None;
-        }
+    pub(super) fn step(&mut self, bus: &mut Bus, feed: FeedKey, primary: Option<ShardAddr>) -> Option<Time> {
+        self.in_transit_until.take_if(|until| *until <= bus.now);
+        let Some(primary) = primary.filter(|_| !self.is_empty()) else { return self.in_transit_until };
         if !bus.router.has_room_toward(primary) {
             return Some(bus.now + REPEAT / 10);
         }
@@ -62,6 +71,7 @@ impl Handover {
             let changes = std::iter::from_fn(|| self.changes.pop_first()).take(size).collect();
             bus.unicast(None, primary, FeedMessage::Changed(feed, changes));
         }
+        self.in_transit_until = Some(bus.now + TRANSIT);
         Some(bus.now)
     }
 }

@@ -74,7 +74,7 @@ impl Lane {
 
     /// Whether this shard knows of subscribers that would get no `leave` if it stopped now.
     pub(super) fn is_handing_over(&self) -> bool {
-        self.collector.is_some() || !self.handover.is_empty()
+        self.collector.is_some() || !self.handover.is_complete()
     }
 
     /// The epoch has ended. The records in the outbox are still sent.
@@ -108,7 +108,7 @@ impl Lane {
         }
         let is_settled = !self.outbox.has_changes();
         let primary = self.registry().and_then(Registry::primary);
-        let handover = primary.and_then(|primary| self.handover.step(bus, self.feed.key, primary));
+        let handover = self.handover.step(bus, self.feed.key, primary);
         let reports = self.reporter.as_mut().and_then(|reporter| reporter.step(bus, parts.presence, is_settled));
         let changes = self.collector.as_mut().and_then(|collector| collector.step(bus, &mut self.outbox));
         for _ in 0..bus.step_size() {
