@@ -27,6 +27,7 @@ const LINGER: Duration = Duration::from_secs(1);
 /// The memory for notifications that wait for a page. A channel that exceeds it is read again.
 const HELD_BYTES_MAX: usize = 64 << 20;
 /// After a connection has ended, so many channels are read again at each interval, so that the shards keep serving their clients.
+/// A link without traffic runs only every 100 ms. Ten steps at once to make up for that would stall the shards for as long.
 const INTERRUPTIONS_PER_STEP: usize = 512;
 const INTERRUPTION_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -210,10 +211,8 @@ impl Subscriptions {
         if self.interrupted.is_empty() || cx.now < self.next_interruptions {
             return;
         }
-        // A link without traffic runs only every 100 ms.
-        let missed = (cx.now.since(self.next_interruptions).as_millis() / INTERRUPTION_INTERVAL.as_millis()).min(9);
         self.next_interruptions = cx.now + INTERRUPTION_INTERVAL;
-        let step = if cx.has_small_limits { 1 } else { INTERRUPTIONS_PER_STEP * (1 + missed as usize) };
+        let step = if cx.has_small_limits { 1 } else { INTERRUPTIONS_PER_STEP };
         for (_, followers) in std::iter::from_fn(|| self.interrupted.pop_first()).take(step) {
             self.held_bytes -= followers.close(&mut cx.outbox);
         }

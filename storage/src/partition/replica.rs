@@ -80,7 +80,7 @@ fn start_raft(cx: &mut Context<'_>, checkpoint: &Checkpoint, boot: Boot) -> Resu
         apply_at_once: true,
         append_bytes_max: cx.sizes.message,
         // On a slow link, the responses to the follower's shards wait behind these bytes.
-        inflight_bytes_max: 8 * cx.sizes.message,
+        inflight_bytes_max: 4 * cx.sizes.message,
         uncommitted_bytes_max: UNCOMMITTED_BYTES_MAX,
         log_tail_entries: u64::MAX,
         ..Config::new(NodeId(checkpoint.node))

@@ -1,7 +1,7 @@
 //! Limits the bytes of a shard's writes that have no result yet.
 //!
 //! The leader applies a shard's writes in order, so a small write waits for all large ones before it. Those are therefore limited to
-//! what the partition has recently confirmed in about half a second.
+//! half of what the partition has confirmed in about the last half second.
 
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ impl Window {
             return self.small_bytes < BYTES_MAX;
         }
         self.advance(now);
-        self.large_bytes < self.confirmed.iter().sum::<usize>().clamp(LARGE_BYTES_MIN, BYTES_MAX)
+        self.large_bytes < (self.confirmed.iter().sum::<usize>() / 2).clamp(LARGE_BYTES_MIN, BYTES_MAX)
     }
 
     pub(super) fn on_sent(&mut self, bytes: usize) {
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn it_grows_only_while_writes_are_confirmed_quickly() {
-        assert_eq!(rounds(Duration::from_millis(1)), [2, 2, 4, 8, 16, 32, 32]);
+        assert_eq!(rounds(Duration::from_millis(1)), [2, 2, 2, 3, 5, 7, 11]);
         assert_eq!(rounds(Duration::from_secs(1)), [2; 7]);
     }
 }
