@@ -115,6 +115,8 @@ export class Outbox {
   /** Sends as many queued messages as may follow those in flight. @param {Publisher<Content>} publisher @param {Outgoing<Content>[]} inFlight @param {number} pipeline */
   #publishNext(publisher, inFlight, pipeline) {
     const room = Math.min(this.#batchMax, publisher.maxInFlight(this.#failures > 0)) - inFlight.length;
+    // Messages that follow each other closely share a sync, so the window is refilled by halves.
+    if (room < inFlight.length && this.#queue.length > room) return [];
     const all = [...inFlight, ...this.#queue.slice(0, Math.max(0, room))];
     let size = 0;
     const end = all.findIndex((message, index) => (size += message.size) > IN_FLIGHT_SIZE_MAX && index);
