@@ -266,6 +266,14 @@ impl Run {
                 if first == Err(Refusal::Foreign) && is_old && generation > 1 {
                     first = Err(Refusal::LeaseLost);
                 }
+                if let (Operation::Cancel(task), Err(Refusal::NoTask)) = (&write.operation, first) {
+                    // Since a recovery, another task may have got that offset.
+                    let model = &self.channels[(0..4).position(|index| key(index) == write.channel).unwrap()];
+                    let is_taken =
+                        task.log != log_id(write.channel, generation) && task.offset <= model.describe().end.offset;
+                    let result = self.send(shard, write, false).unwrap();
+                    return assert!(result == first || is_taken && result == Err(Refusal::Foreign), "{result:?}");
+                }
                 assert_eq!(self.send(shard, write, false), Some(first));
             }
             Step::Skip => {
@@ -402,6 +410,14 @@ proptest! {
     fn replicas_match_the_model_across_restarts(steps in steps()) {
         run(steps);
     }
+}
+
+#[test]
+fn a_cancel_that_is_repeated_after_a_recovery_spares_a_newer_task() {
+    let append = Step::Append { channel: 2, sizes: vec![0], key: None, delay_ms: 0, closes: false, is_full: false };
+    let first = any::<Index>().new_tree(&mut TestRunner::deterministic()).unwrap().current();
+    let cancel = Step::Cancel { channel: 2, back: 0, list: None };
+    run(vec![(1, cancel), (0, Step::Recover), (0, append), (1, Step::Repeat(first))]);
 }
 
 #[test]
