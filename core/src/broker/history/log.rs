@@ -523,6 +523,26 @@ mod tests {
     const ALL: Retention = Retention { size: u64::MAX, ttl_ms: u64::MAX, bytes: u64::MAX };
 
     #[test]
+    fn a_resent_keyed_batch_gets_its_first_result() {
+        let batch = |keys: &[u128]| {
+            let mut frames = BytesMut::new();
+            BatchKeys::encode(keys, &mut frames);
+            keys.iter().for_each(|_| frame::encode(&mut frames, OpCode::Text, b"x"));
+            frames
+        };
+        let (mut log, batches) = (log(&[]), [batch(&[1, 2]), batch(&[3, 2]), batch(&[4, 5])]);
+        for is_resent in [false, true] {
+            for ((number, frames), is_refused) in (1..).zip(&batches).zip([false, true, false]) {
+                let origin = Origin { place: PLACE, number, heard: 0, key: None };
+                assert_eq!(log.refuses(&origin, BatchKeys::split(frames).0), is_refused, "{number}, {is_resent}");
+                if !is_refused && !is_resent {
+                    log.append_batch(&origin, FROM, frames, at(0), 0);
+                }
+            }
+        }
+    }
+
+    #[test]
     fn pages_start_at_the_requested_position_and_report_gaps() {
         let mut log = log(&[3, 1, 4, 2]);
         log.trim(Retention { size: 6, ..ALL }, at(5_000), 10);
