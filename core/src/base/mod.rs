@@ -5,7 +5,7 @@ pub mod mutation;
 
 pub(crate) mod allowance;
 pub(crate) mod backoff;
-pub(crate) mod channel_map;
+
 pub mod cursor;
 pub mod dense;
 pub(crate) mod duration_scale;

@@ -41,7 +41,6 @@ pub use reading::{Apart, Reading, Standing};
 pub(crate) use replication::{ClusterReplication, ReportedLogs, ShardReplication};
 use usage::{Footprint, Usage, Victim};
 
-use crate::base::channel_map::ChannelMap;
 use crate::base::id::{ChannelId, NodeSession, ShardId};
 use crate::base::time::Time;
 
@@ -68,7 +67,7 @@ pub struct Histories {
     /// The logs for which this shard is primary or replica, and former ones until their handover completes.
     pub copies: BTreeMap<ChannelId, Copy>,
     /// The primary's state for channels owned here, created on first use. An idle primary has none.
-    pub(crate) keepers: ChannelMap<Keeper>,
+    pub keepers: BTreeMap<ChannelId, Keeper>,
     /// Logs that are being received in chunks.
     pub arriving: BTreeMap<ChannelId, Copy>,
     /// Outbound transfers, which are sent one at a time.
@@ -91,7 +90,7 @@ impl Histories {
     pub fn new(bytes_max: usize) -> Self {
         Histories {
             copies: BTreeMap::new(),
-            keepers: ChannelMap::default(),
+            keepers: BTreeMap::new(),
             arriving: BTreeMap::new(),
             moving: VecDeque::new(),
             stalled: BTreeSet::new(),
@@ -241,7 +240,7 @@ impl Histories {
 
     /// Stops serving and transferring at an epoch change, until all shards have reported their logs.
     pub fn hold(&mut self) {
-        self.keepers = ChannelMap::default();
+        self.keepers.clear();
         (self.generation, self.idle_primaries) = (self.generation + 1, 0);
         self.arriving.clear();
         self.moving.clear();

@@ -168,7 +168,7 @@ impl Memory {
 
     /// A new epoch begins, and no history is served.
     pub(in crate::broker::store) fn hold(&mut self, retired: &mut Retired) {
-        retired.add(std::mem::take(&mut self.histories.keepers).into_values());
+        retired.add(std::mem::take(&mut self.histories.keepers));
         self.histories.hold();
         self.shard = ShardReplication::default();
     }
