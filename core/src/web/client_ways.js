@@ -37,7 +37,7 @@ class SocketWay {
 // The content of a message object.
 const contentOf = ({ type, data }) => type === 'binary' ? Uint8Array.from(atob(data), (letter) => letter.charCodeAt(0)) : data;
 
-// A WebSocket on /connect with one subscription. Unlike that of a single channel, it is told the sender of each message.
+// A WebSocket on /connect with one subscription. Unlike that of a single channel, it receives the sender of each message.
 class MultiplexWay {
   constructor({ channel, credentials, cursor, query }, hears) {
     const socket = new WebSocket(`${service.ws}/connect`, protocolsOf(credentials));

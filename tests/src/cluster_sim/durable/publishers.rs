@@ -143,7 +143,7 @@ impl Pipeline {
         Pipeline { kind, messages, confirmed: 0, tries_left: TRIES_MAX, connection: None, is_sent: false, sends_at: 0 }
     }
 
-    /// Returns whether the attempt goes on.
+    /// Returns whether the attempt continues.
     fn on_event(&mut self, cx: &mut Context, event: &SocketEvent) -> Result<bool, String> {
         let SocketEvent::Text(frame) = event else { return Ok(false) };
         let frame: serde_json::Value = serde_json::from_str(frame).map_err(|error| error.to_string())?;

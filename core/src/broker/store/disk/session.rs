@@ -25,6 +25,7 @@ const RESPONSE_WAIT: Duration = Duration::from_secs(10);
 const PENDING_MAX: usize = 1 << 16;
 /// The most writes, counted from the oldest without a result, that the leader is sent.
 const WINDOW_WRITES: u64 = 8_192;
+
 #[derive(Debug)]
 struct PendingWrite<W> {
     channel: ChannelKey,
