@@ -58,7 +58,7 @@ impl<M: Machine> EventLoop<M> {
     fn iterate(&mut self, now: Time, events: &mut Events) {
         self.tasks.run_ready();
         let mut inputs = self.driver.begin_iteration(now, |driver| write_full(driver, &mut self.writing, now));
-        for _ in 0..POLLS_MAX {
+        for polls in 0..=POLLS_MAX {
             let deferred = self.driver.deferred_reads();
             for event in events.iter() {
                 inputs += 1;
@@ -67,7 +67,7 @@ impl<M: Machine> EventLoop<M> {
                     None => self.ready(now, event),
                 }
             }
-            if self.driver.deferred_reads() - deferred < CROWD_MIN {
+            if polls == POLLS_MAX || self.driver.deferred_reads() - deferred < CROWD_MIN {
                 break;
             }
             self.driver.recheck_inbox();
