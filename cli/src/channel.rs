@@ -11,6 +11,7 @@ use wrs_core::unstable::text;
 use crate::arguments::Arguments;
 use crate::failure::Failure;
 use crate::file;
+use crate::http::Call;
 use crate::limits::{LOOKUP_TIMEOUT, NAMED_BYTES_MAX};
 use crate::named::{Named, is_unfinished};
 use crate::node::{Node, is_field_value, within};
@@ -259,7 +260,9 @@ impl Node {
         if self.auth() == Some(&channel.token) {
             return Ok(());
         }
-        let response = self.get_channel(channel, None).await?;
+        let path = format!("/channels/{}", channel.id);
+        let call = Call { method: "GET", path: &path, channel: Some(channel), body: None, key: None };
+        let response = self.read(call, None).await?;
         let problem: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         let field = |name| problem.get(name).and_then(Value::as_str).unwrap_or_default();
         match (response.status, field("code")) {

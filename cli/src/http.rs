@@ -3,13 +3,16 @@
 //! Rule guarded: an answer is bounded in bytes and in time, one without an end in the bytes of each line, and what it says reaches a
 //! terminal without control characters.
 
+use std::time::Instant;
+
 use serde_json::Value;
+use smol::Timer;
 use smol::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::channel::Channel;
 use crate::failure::Failure;
 use crate::framing::{Body, take_head};
-use crate::limits::{ANSWER_TIMEOUT, BODY_BYTES_MAX, TOLD_BYTES_MAX};
+use crate::limits::{ANSWER_TIMEOUT, BODY_BYTES_MAX, POST_AGAIN_INTERVAL, TOLD_BYTES_MAX, UNAVAILABLE_TIMEOUT};
 use crate::node::{Node, within};
 use crate::note::{printable, remark};
 use crate::stream::Stream;
@@ -46,6 +49,22 @@ impl Answer {
     /// Whether a refusal is the node's own: it gives its reasons as RFC 9457 has them.
     pub fn is_of_node(&self) -> bool {
         serde_json::from_slice::<Value>(&self.body).is_ok_and(|problem| problem.get("detail").is_some())
+    }
+
+    /// Whether the node has done nothing and may soon accept the request, as after its start or an election. Other codes are about the
+    /// channel, such as that it has no recipient.
+    pub fn is_temporary(&self) -> bool {
+        let problem: Value = serde_json::from_slice(&self.body).unwrap_or_default();
+        self.status == 503 && self.is_of_node() && problem.get("code").is_none_or(|code| code == "storage-unavailable")
+    }
+
+    /// Waits before a retry and returns true, if the refusal is temporary and [`UNAVAILABLE_TIMEOUT`] has not passed since `start`.
+    pub async fn wait_for_retry(&self, start: Instant) -> bool {
+        let retries = self.is_temporary() && start.elapsed() < UNAVAILABLE_TIMEOUT;
+        if retries {
+            Timer::after(POST_AGAIN_INTERVAL).await;
+        }
+        retries
     }
 
     /// Why the node refused: its own words where it gives any (RFC 9457).
@@ -104,14 +123,9 @@ pub struct Opened {
 impl Node {
     /// The response to `GET /channels/{id}`, if it succeeds. A named channel requires its token for that.
     pub async fn shown(&self, channel: &Channel) -> Option<Value> {
-        self.get_channel(channel, self.auth()).await.and_then(|answer| answer.success()).ok()
-    }
-
-    /// Sends `GET /channels/{id}` with the channel's token, and with this API token or none.
-    pub async fn get_channel(&self, channel: &Channel, auth: Option<&str>) -> Result<Answer, Failure> {
         let path = format!("/channels/{}", channel.id);
         let call = Call { method: "GET", path: &path, channel: Some(channel), body: None, key: None };
-        within(ANSWER_TIMEOUT, &format!("the request to {self}"), self.call_as(call, auth)).await
+        within(ANSWER_TIMEOUT, &format!("the request to {self}"), self.call(call)).await.ok()?.success().ok()
     }
 
     /// Sends a request, with a JSON body if there is one, and waits [`ANSWER_TIMEOUT`] for the answer.
@@ -123,6 +137,17 @@ impl Node {
     pub async fn exchange(&self, method: &str, path: &str, body: Option<&str>) -> Result<Answer, Failure> {
         let body = body.map(|body| ("application/json", body.as_bytes()));
         self.call(Call { method, path, channel: None, body, key: None }).await
+    }
+
+    /// Sends a request that changes nothing, and retries it while the node is unavailable. Each attempt has [`ANSWER_TIMEOUT`].
+    pub async fn read(&self, call: Call<'_>, auth: Option<&str>) -> Result<Answer, Failure> {
+        let start = Instant::now();
+        loop {
+            let response = within(ANSWER_TIMEOUT, &format!("the request to {self}"), self.call_as(call, auth)).await?;
+            if !response.wait_for_retry(start).await {
+                return Ok(response);
+            }
+        }
     }
 
     /// Sends any request and reads the whole answer. The caller sets a limit of time.
@@ -267,6 +292,14 @@ impl Opened {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_unavailable_node_refuses_temporarily() {
+        let later = |status, body: &str| Answer { status, body: body.into() }.is_temporary();
+        assert!(later(503, r#"{"detail":"This node hears no leader of its cluster now."}"#));
+        assert!(!later(503, r#"{"detail":"Nobody is there.","code":"no-recipient"}"#));
+        assert!(!later(503, "<html>") && !later(504, r#"{"detail":"x"}"#) && !later(200, r#"{"detail":"x"}"#));
+    }
 
     #[test]
     fn a_refusal_has_the_nodes_own_words() {

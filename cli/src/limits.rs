@@ -44,6 +44,8 @@ pub const FIRST_AGAIN_WAIT_MAX: Duration = Duration::from_millis(250);
 pub const POST_AGAIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// See [`POST_AGAIN_TIMEOUT`].
 pub const POST_AGAIN_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a handshake, the check of a token or the read of a history is retried while the node is unavailable.
+pub const UNAVAILABLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Messages that wait while those before them are on their way in a request.
 pub const MESSAGES_WAITING_MAX: usize = 1000;
 /// Bytes of messages that go out in one request, beyond the first.

@@ -174,7 +174,7 @@ impl<'a> Poster<'a> {
         loop {
             let answer = within(ANSWER_TIMEOUT, &format!("the request to {node}"), node.call(call)).await;
             let goes_again = match &answer {
-                Ok(answer) => may_be_taken_later(answer) || answer.status == 504 && key.is_some(),
+                Ok(answer) => answer.is_temporary() || answer.status == 504 && key.is_some(),
                 Err(_) => key.is_some(),
             };
             if !goes_again || start.elapsed() >= POST_AGAIN_TIMEOUT {
@@ -200,12 +200,6 @@ fn message_body(message: &Message) -> (&'static str, &[u8]) {
         Message::Binary(bytes) => (BYTES, bytes),
         _ => (BYTES, &[]),
     }
-}
-
-/// Whether the node has sent nothing and will soon be able to. Other codes are about the channel, such as that nobody is there.
-fn may_be_taken_later(answer: &Answer) -> bool {
-    let problem: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-    answer.status == 503 && answer.is_of_node() && problem.get("code").is_none_or(|code| code == "storage-unavailable")
 }
 
 /// Asks a question and returns the replies that came in time, at most as many as are wanted.
@@ -235,14 +229,6 @@ pub async fn ask(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_a_node_that_can_take_nothing_now_is_asked_again() {
-        let later = |status, body: &str| may_be_taken_later(&Answer { status, body: body.into() });
-        assert!(later(503, r#"{"detail":"This node hears no leader of its cluster now."}"#));
-        assert!(!later(503, r#"{"detail":"Nobody is there.","code":"no-recipient"}"#));
-        assert!(!later(503, "<html>") && !later(504, r#"{"detail":"x"}"#) && !later(200, r#"{"detail":"x"}"#));
-    }
 
     #[test]
     fn only_what_stays_as_it_is_shares_a_request() {

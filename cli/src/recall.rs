@@ -11,8 +11,8 @@ use crate::follow::{Line, tell_evicted, tell_gap};
 use crate::grammar::{Grammar, flag};
 use crate::http::Call;
 use crate::incoming::{self, Form, Told};
-use crate::limits::{ANSWER_TIMEOUT, MESSAGES_PER_PAGE};
-use crate::node::{Node, within};
+use crate::limits::MESSAGES_PER_PAGE;
+use crate::node::Node;
 use crate::stdio::{Input, Output};
 use crate::subscribe::{SINCE, since};
 
@@ -78,7 +78,7 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
 async fn page(node: &Node, channel: &Channel, query: &str) -> Result<Option<Vec<u8>>, Failure> {
     let path = format!("/channels/{}/messages?{query}", channel.id);
     let call = Call { method: "GET", path: &path, channel: Some(channel), body: None, key: None };
-    let answer = within(ANSWER_TIMEOUT, &format!("the request to {node}"), node.call(call)).await?;
+    let answer = node.read(call, node.auth()).await?;
     match answer.status {
         200 => Ok(Some(answer.body)),
         410 if answer.is_of_node() => Ok(None),

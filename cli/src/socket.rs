@@ -1,9 +1,10 @@
 //! A client of a channel: the WebSocket, what comes over it and how it ends.
 
 use std::fmt;
+use std::time::Instant;
 
 use async_tungstenite::tungstenite::client::IntoClientRequest;
-use async_tungstenite::tungstenite::http::{HeaderValue, Response};
+use async_tungstenite::tungstenite::http::HeaderValue;
 use async_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use async_tungstenite::tungstenite::protocol::{CloseFrame, WebSocketConfig};
 use async_tungstenite::tungstenite::{Bytes, Error, Message, Utf8Bytes};
@@ -127,13 +128,26 @@ impl Node {
 
     /// The same, and whether the node counts this as a client: it does not count who has a token that only sends.
     pub async fn enter(&self, channel: &Channel, part: Part) -> Result<(Socket, bool), Failure> {
-        let shaken = self.shake_hands(self.dial().await?, channel, part);
-        within(CONNECT_TIMEOUT, &format!("the handshake with {self}"), async { Ok(shaken.await) })
-            .await
-            .unwrap_or_else(|late| Err(late.barred()))
+        let start = Instant::now();
+        loop {
+            let shaken = self.shake_hands(self.dial().await?, channel, part);
+            let shaken =
+                within(CONNECT_TIMEOUT, &format!("the handshake with {self}"), async { Ok(shaken.await) }).await;
+            match shaken.map_err(Failure::barred)?? {
+                Ok(entered) => return Ok(entered),
+                Err(response) if response.wait_for_retry(start).await => {}
+                Err(response) => return Err(refusal(&response)),
+            }
+        }
     }
 
-    async fn shake_hands(&self, stream: Stream, channel: &Channel, part: Part) -> Result<(Socket, bool), Failure> {
+    /// The inner error is the response with which the handshake was refused.
+    async fn shake_hands(
+        &self,
+        stream: Stream,
+        channel: &Channel,
+        part: Part,
+    ) -> Result<Result<(Socket, bool), Answer>, Failure> {
         let query = match part {
             Part::Whole => channel.options.join("&"),
             Part::Sender => "echo=false&pull=false".to_owned(),
@@ -164,9 +178,11 @@ impl Node {
                 Some(b"receive") if matches!(part, Part::Sender) => {
                     Err(Failure::refused("this token is receive-only and cannot publish"))
                 }
-                may => Ok((socket, may != Some(b"send"))),
+                may => Ok(Ok((socket, may != Some(b"send")))),
             },
-            Err(Error::Http(response)) => Err(refusal(*response)),
+            Err(Error::Http(response)) => {
+                Ok(Err(Answer { status: response.status().as_u16(), body: response.into_body().unwrap_or_default() }))
+            }
             Err(error) => Err(self.unreachable(&error).barred()),
         }
     }
@@ -174,9 +190,8 @@ impl Node {
 
 /// Why a node did not let a client in, or that somebody between it and us lets no WebSocket through. Its words come if they came with
 /// the head.
-fn refusal(response: Response<Option<Vec<u8>>>) -> Failure {
-    let status = response.status().as_u16();
-    let answer = Answer { status, body: response.into_body().unwrap_or_default() };
+fn refusal(answer: &Answer) -> Failure {
+    let status = answer.status;
     if status == 426 {
         // The node has seen a plain request: the fields that ask for a WebSocket were lost on the way.
         return answer.refusal().barred();
@@ -279,7 +294,7 @@ mod tests {
 
     #[test]
     fn a_refused_handshake_is_told_in_the_nodes_words_or_in_ours() {
-        let told = |body: &[u8]| refusal(Response::builder().status(401).body(Some(body.to_vec())).unwrap());
+        let told = |body: &[u8]| refusal(&Answer { status: 401, body: body.to_vec() });
         let problem = br#"{"detail":"The token is wrong."}"#;
         assert_eq!(told(problem), Failure::refused("the node returned 401: The token is wrong."));
         assert_eq!(told(b"{\"deta"), Failure::refused("the node returned 401: missing or invalid token"));
@@ -287,7 +302,7 @@ mod tests {
 
     #[test]
     fn a_proxy_that_lets_no_websocket_through_is_told_from_a_node_that_refuses() {
-        let told = |status, body: &[u8]| refusal(Response::builder().status(status).body(Some(body.to_vec())).unwrap());
+        let told = |status, body: &[u8]| refusal(&Answer { status, body: body.to_vec() });
         for (status, body) in
             [(403, &b"<html>"[..]), (502, b""), (400, br#"{"error":"no"}"#), (426, br#"{"detail":"x"}"#)]
         {

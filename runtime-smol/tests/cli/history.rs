@@ -11,6 +11,7 @@ use crate::{Node, Running, until};
 
 /// The longest head that a proxy looks at.
 const HEAD_BYTES_MAX: usize = 4096;
+const UNAVAILABLE: &str = "HTTP/1.1 503 Service Unavailable\r\nContent-Length: 23\r\n\r\n{\"detail\":\"No leader.\"}";
 
 /// Somebody between a client and its node.
 struct Proxy {
@@ -21,6 +22,8 @@ struct Proxy {
     connections: Arc<Mutex<Vec<TcpStream>>>,
     /// How many of the next answers to a POST get lost.
     losing: Arc<AtomicUsize>,
+    /// How many of the next requests get the response of a node without a leader.
+    refusing: Arc<AtomicUsize>,
 }
 
 impl Proxy {
@@ -29,8 +32,14 @@ impl Proxy {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let (is_open, connections) = (Arc::new(AtomicBool::new(true)), Arc::new(Mutex::new(Vec::new())));
-        let losing = Arc::new(AtomicUsize::new(0));
-        let proxy = Proxy { url, is_open: is_open.clone(), connections: connections.clone(), losing: losing.clone() };
+        let (losing, refusing) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+        let proxy = Proxy {
+            url,
+            is_open: is_open.clone(),
+            connections: connections.clone(),
+            losing: losing.clone(),
+            refusing: refusing.clone(),
+        };
         let authority = node.url.strip_prefix("http://").unwrap().to_owned();
         std::thread::spawn(move || {
             for client in listener.incoming().map(Result::unwrap) {
@@ -38,8 +47,8 @@ impl Proxy {
                     continue;
                 }
                 connections.lock().unwrap().push(client.try_clone().unwrap());
-                let (authority, losing) = (authority.clone(), losing.clone());
-                std::thread::spawn(move || pass(client, &authority, to_upgrades, &losing));
+                let (authority, losing, refusing) = (authority.clone(), losing.clone(), refusing.clone());
+                std::thread::spawn(move || pass(client, &authority, to_upgrades, &losing, &refusing));
             }
         });
         proxy
@@ -64,21 +73,29 @@ impl Proxy {
     }
 }
 
-fn pass(mut client: TcpStream, authority: &str, to_upgrades: Option<&str>, losing: &AtomicUsize) {
+fn pass(
+    mut client: TcpStream,
+    authority: &str,
+    to_upgrades: Option<&str>,
+    losing: &AtomicUsize,
+    refusing: &AtomicUsize,
+) {
     let mut head = Vec::new();
     let mut byte = [0];
     while !head.ends_with(b"\r\n\r\n") && head.len() < HEAD_BYTES_MAX && client.read(&mut byte).unwrap_or(0) > 0 {
         head.push(byte[0]);
     }
     let wants_upgrade = String::from_utf8_lossy(&head).to_ascii_lowercase().contains("upgrade: websocket");
-    if let Some(answer) = to_upgrades.filter(|_| wants_upgrade) {
+    let one_less = |left: usize| left.checked_sub(1);
+    let is_refused = refusing.fetch_update(Ordering::SeqCst, Ordering::SeqCst, one_less).is_ok();
+    if let Some(answer) = is_refused.then_some(UNAVAILABLE).or(to_upgrades.filter(|_| wants_upgrade)) {
         client.write_all(answer.as_bytes()).unwrap();
         return client.shutdown(Shutdown::Both).unwrap();
     }
     let mut node = TcpStream::connect(authority).unwrap();
     node.write_all(&head).unwrap();
     let (mut to_client, mut from_node) = (client.try_clone().unwrap(), node.try_clone().unwrap());
-    let one_less = |left: usize| left.checked_sub(1);
+
     let is_lost =
         head.starts_with(b"POST") && losing.fetch_update(Ordering::SeqCst, Ordering::SeqCst, one_less).is_ok();
     std::thread::spawn(move || {
@@ -171,6 +188,27 @@ fn a_subscriber_that_is_cut_off_goes_on_where_it_was() {
 
 fn sub_end(mut sub: Running) -> Option<i32> {
     until("the end of sub", || sub.child().try_wait().unwrap()).code()
+}
+
+#[test]
+fn commands_wait_for_a_node_that_is_starting() {
+    let node = Node::start(&[]);
+    let proxy = Proxy::before(&node, None);
+    let created = node.run(&["create", "pub-sub", "--name", "room:1", "--history-size", "9"]).done();
+    let (name, token) = created.trim_end().split_once(' ').unwrap();
+    // After a name, the command first checks whether the argument is a token.
+    for (arguments, out) in [
+        (&["pub", name, token, "a"][..], ""),
+        (&["pub", created.trim_end(), "b"], ""),
+        (&["connect", name, token, "--wait", "0"], ""),
+        (&["history", name, token], "a\nb\n"),
+    ] {
+        proxy.refusing.store(2, Ordering::SeqCst);
+        let ran = proxy.command(&node, arguments).finish();
+        assert_eq!((ran.code, ran.out.as_str(), ran.err.as_str()), (Some(0), out, ""), "{arguments:?}");
+    }
+    proxy.refusing.store(usize::MAX, Ordering::SeqCst);
+    assert!(proxy.command(&node, &["connect", name, token]).finish().failed(1).contains("503: No leader."));
 }
 
 #[test]
