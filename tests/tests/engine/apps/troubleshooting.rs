@@ -173,6 +173,16 @@ fn a_publish_that_reaches_no_worker() {
 }
 
 #[test]
+fn a_publish_to_a_closed_stream() {
+    let mut app = start(&[]);
+    app.manage("PUT", "/channels/room:answer", r#"{"history":true,"closable":true}"#);
+    app.manage("POST", "/channels/room:answer/close", "");
+    app.request("POST", "/channels/room:answer/messages", &ada(&app), "", "late");
+    assert_explained(&mut app, "refusal reason=\"closed\" status=409", "room:answer");
+    assert!(app.node.lines.iter().any(|line| line.contains("because the stream is closed")), "{:#?}", app.node.lines);
+}
+
+#[test]
 fn a_refused_subscription_on_a_shared_websocket() {
     let mut app = start(&[]);
     let token = app.jwt("ada", &json!({"wrs": {"receive": ["room:1"]}}));
