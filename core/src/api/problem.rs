@@ -112,6 +112,11 @@ impl Problem {
             .because(Reason::NoChannel)
     }
 
+    /// 404 for a request whose channel was deleted while it waited.
+    pub(crate) fn channel_removed() -> Self {
+        Problem::not_found("The channel was deleted or has expired.").because(Reason::ChannelDeleted)
+    }
+
     /// For a path whose channel has the form of neither an id nor a name: 404 if it resembles an id, and otherwise 400.
     pub(crate) fn not_a_channel(channel: &str) -> Self {
         let detail =
@@ -269,6 +274,7 @@ impl From<PublishError> for Problem {
                 let problem = Problem::not_published(StatusCode::SERVICE_UNAVAILABLE, error);
                 return problem.with("Retry-After", RETRY_AFTER.to_string());
             }
+            PublishError::ChannelRemoved => return Problem::channel_removed(),
             PublishError::OriginGone => StatusCode::GONE,
             PublishError::MayNotSend => StatusCode::FORBIDDEN,
             PublishError::Closed | PublishError::Feed => StatusCode::CONFLICT,

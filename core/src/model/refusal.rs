@@ -28,6 +28,8 @@ pub(crate) enum PublishError {
     TooLargeForNamespace,
     /// The publisher exceeds its namespace's `maxMessageRate`.
     RateLimited,
+    /// The channel was deleted before its store confirmed the message.
+    ChannelRemoved,
 }
 
 impl From<StorageError> for PublishError {
@@ -52,6 +54,7 @@ impl PublishError {
             PublishError::Storage(error) => error.code(),
             PublishError::TooLargeForBridge | PublishError::TooLargeForNamespace => "too-large",
             PublishError::RateLimited => "rate-limit",
+            PublishError::ChannelRemoved => "no-channel",
         }
     }
 
@@ -77,6 +80,7 @@ impl PublishError {
             PublishError::RateLimited => {
                 "the message was not published because it exceeds the namespace's \"maxMessageRate\"; retry later"
             }
+            PublishError::ChannelRemoved => "the channel was deleted or has expired",
             PublishError::TooLargeForBridge => "the message was not published because it is too large for the bridge",
         }
     }

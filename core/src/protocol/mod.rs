@@ -46,7 +46,7 @@ use std::sync::Arc;
 
 use crate::api::RETRY_AFTER;
 use crate::api::problem::Problem;
-use crate::api::reason::Reason;
+
 use crate::api::routes::Routes;
 use crate::auth::grant::{Denied, Intent};
 use crate::auth::identity::{Identity, TokenError};
@@ -384,9 +384,7 @@ impl Adapters {
             BrokerEvent::RevocationReported => io.spawn(Task::EndRevocation),
             BrokerEvent::ChannelRemoved { channel, name, why, conns } => {
                 io.services.removed_names.extend(name.map(|name| (channel, name)));
-                fail_requests(io, Some(channel), || {
-                    Problem::not_found("The channel was deleted or has expired.").because(Reason::ChannelDeleted)
-                });
+                fail_requests(io, Some(channel), Problem::channel_removed);
                 let (code, reason) = match why {
                     Removal::Deleted => (CloseCode::CHANNEL_DELETED, "channel deleted"),
                     Removal::TimedOut => (CloseCode::CHANNEL_TIMED_OUT, "channel timed out"),

@@ -403,6 +403,15 @@ impl Publishes {
         None
     }
 
+    /// The channel of a request was removed, so its store will not confirm anything.
+    pub(in crate::broker) fn on_channel_removed(&mut self, bus: &mut Bus, key: Key) {
+        if self.pending.get(&key).is_some_and(|pending| pending.stage == Stage::Storage)
+            && let Some(Pending { adapter, .. }) = self.pending.remove(&key)
+        {
+            refuse(bus, Tag { adapter, key }, PublishError::ChannelRemoved);
+        }
+    }
+
     pub(in crate::broker) fn on_round_trip(&mut self, ticket: Ticket) -> Option<Sent> {
         let Stage::RoundTrips(missing) = &mut self.pending.get_mut(&Key(ticket.0))?.stage else { return None };
         *missing = missing.saturating_sub(1);

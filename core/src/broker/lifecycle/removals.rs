@@ -71,6 +71,9 @@ impl Broker {
             local.receivers.iter().map(|(_, subscriber)| subscriber.conn).filter(|conn| *conn != NO_CONNECTION);
         let conns = publishers.chain(subscribers).collect();
         bus.emit(BrokerEvent::ChannelRemoved { channel, name: removed.name, why, conns });
+        for key in local.requests() {
+            self.publishes.on_channel_removed(bus, Key(key));
+        }
     }
 
     /// No primary will respond to the queries about one channel, or about any.

@@ -180,6 +180,11 @@ impl Local {
         }
     }
 
+    pub(in crate::broker) fn requests(&self) -> impl Iterator<Item = u64> {
+        let others = self.requests.others.iter().flat_map(|others| others.iter().copied());
+        self.requests.one.map(NonZeroU64::get).into_iter().chain(others)
+    }
+
     pub(in crate::broker) fn remove_request(&mut self, key: u64) {
         self.requests.one.take_if(|one| one.get() == key);
         self.requests.others.take_if(|others| others.remove(&key) && others.is_empty());

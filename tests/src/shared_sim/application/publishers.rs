@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
-use super::stage::{Check, LAG, Request, Stage, ensure};
+use super::stage::{Check, LAG, Stage, ensure};
 use crate::shared_sim::connection::Connection;
 
 /// How long a publish waits for a slot that is being moved, before it gets 503.
@@ -63,15 +63,8 @@ impl Publishers {
                 ended.push(*relay);
             }
             for message in pending.values().filter(|_| !stage.is_isolated(*relay)) {
-                let due = match () {
-                    // A publish times out if its channel is deleted meanwhile.
-                    () if message.channel.starts_with("device:") => {
-                        stage.due.arrivals.max(message.sent + Request::TIMEOUT + LAG)
-                    }
-                    // It can wait behind an earlier message of its channel.
-                    () if self.is_slot_moving => message.sent + 2 * REDIRECTS_MAX + LAG,
-                    () => stage.due.arrivals,
-                };
+                // While a slot moves, it can wait behind an earlier message of its channel.
+                let due = if self.is_slot_moving { message.sent + 2 * REDIRECTS_MAX + LAG } else { stage.due.arrivals };
                 ensure!(
                     !stage.is_overdue(message.sent, due),
                     "message {} has no result on relay {relay}",

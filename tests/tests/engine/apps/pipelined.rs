@@ -200,3 +200,13 @@ fn a_retried_task_is_added_once_however_it_is_batched() {
     let tasks = app.manage("GET", "/channels/log:a/tasks", "");
     assert_eq!(field(tasks.as_array().unwrap(), "data"), ["0", "a", "b", "c", "d", "e"]);
 }
+
+#[test]
+fn publishes_that_wait_for_the_disk_fail_as_soon_as_their_channel_is_deleted() {
+    let (mut app, mut socket) = start(&[]);
+    app.node.holds_storage = true;
+    assert!(send(&mut app, &mut socket, &plain(&["1", "2"])).is_empty());
+    app.send("DELETE", "/channels/log:a", API_TOKEN, "", "");
+    let frames = send(&mut app, &mut socket, &[]);
+    assert_eq!((field(&frames, "id"), field(&frames, "code")), (vec!["1", "2"], vec!["no-channel"; 2]), "{frames:?}");
+}
