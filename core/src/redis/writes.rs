@@ -149,7 +149,10 @@ impl Writes {
     ) {
         let must_split =
             histories.len() > 1 && reply.is_some_and(|reply| reply.has_code("CROSSSLOT") || reply.has_code("NOPERM"));
-        self.needs_single_calls |= must_split;
+        if let Some(reply) = reply.filter(|_| must_split && !self.needs_single_calls) {
+            self.needs_single_calls = true;
+            cx.reports.add_error(&format!("each history gets its own call from now on: {}", reply.complaint()));
+        }
         for (index, sent) in histories.into_iter().enumerate() {
             let own = reply.map(|reply| results_of(reply, index));
             let reply = own.as_ref().map(|own| own.as_ref().map_or_else(|error| error, |results| *results));

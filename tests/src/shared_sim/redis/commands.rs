@@ -60,12 +60,13 @@ impl Engine {
     /// Returns the primary that may use these keys, or the redirect. A topic stays with its slot until that has moved.
     pub(super) fn route(&mut self, caller: Caller, keys: &[Vec<u8>], is_topic: bool) -> Outcome<usize> {
         let here = self.primaries.iter().position(|primary| primary.port == caller.port);
+        let checks_slots = self.kind == Kind::Cluster || self.refuses_mixed_slots;
+        if checks_slots && keys.windows(2).any(|pair| slot_of(&pair[0]) != slot_of(&pair[1])) {
+            return Err("CROSSSLOT Keys in request don't hash to the same slot".to_owned());
+        }
         let Some(slot) = keys.first().filter(|_| self.kind == Kind::Cluster).map(|key| slot_of(key)) else {
             return here.or(is_topic.then_some(0)).ok_or_else(|| READ_ONLY.to_owned());
         };
-        if keys[1..].iter().any(|key| slot_of(key) != slot) {
-            return Err("CROSSSLOT Keys in request don't hash to the same slot".to_owned());
-        }
         let (owner, importer) = (self.slots.owner(slot), self.slots.migration().filter(|it| it.slot == slot));
         let is_missing = |key: &&Vec<u8>| here.is_some_and(|at| !self.primaries[at].keys.contains(key, self.millis));
         let missing = if is_topic || importer.is_none() { 0 } else { keys.iter().filter(is_missing).count() };
@@ -110,6 +111,9 @@ impl Engine {
             }
             ("EVAL" | "EVALSHA", [script, count, rest @ ..]) => {
                 let (keys, arguments) = rest.split_at(integer(count)? as usize);
+                if !self.denied_keys.is_empty() && keys.iter().any(|key| self.denied_keys.contains(&text(key))) {
+                    return Err("NOPERM No permissions to access a key".to_owned());
+                }
                 let primary = self.route(caller, keys, false)?;
                 let scripts = &mut self.primaries[primary].scripts;
                 let script = match name.as_str() {

@@ -64,6 +64,10 @@ pub struct Engine {
     pub refuses_writes: bool,
     /// The commands that the user may not run, as an ACL names them: `zadd`, `pubsub|shardnumsub`.
     pub denied: BTreeSet<String>,
+    /// The keys that the user may not pass to a script.
+    pub denied_keys: BTreeSet<String>,
+    /// Some services present one primary, but refuse a script whose keys have different slots.
+    pub refuses_mixed_slots: bool,
     /// The most items in a page of a scan.
     pub scan_max: usize,
     /// If set, it collects the topic and the payload of each `SPUBLISH`.
@@ -96,6 +100,8 @@ impl Engine {
             is_full: false,
             refuses_writes: false,
             denied: BTreeSet::new(),
+            denied_keys: BTreeSet::new(),
+            refuses_mixed_slots: false,
             scan_max: usize::MAX,
             published: None,
             redirects: 0,

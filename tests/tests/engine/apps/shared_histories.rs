@@ -83,6 +83,54 @@ fn a_moved_slot_resets_a_history_and_keeps_its_messages() {
     assert_eq!(received(&mut relays, &mut socket), ["a", "gap", "a", "b", "c"]);
 }
 
+#[test]
+fn a_publish_in_flight_fails_as_soon_as_its_channel_is_deleted() {
+    let (mut relays, _subscriber) = start(Kind::Single);
+    let mut publisher = relays.socket(0, "/connect", API_TOKEN);
+    relays.manage(0, "POST", MESSAGES, "a");
+    relays.frames(&mut publisher);
+    relays.hold_packets(0, true);
+    assert!(
+        relays.call(&mut publisher, &json!({"op": "publish", "id": 1, "channel": "room:1", "data": "b"})).is_empty()
+    );
+    let post = relays.send(0, "POST", MESSAGES, API_TOKEN, "", "c");
+    relays.manage(0, "DELETE", "/channels/room:1", "");
+    assert_eq!(relays.response(&post).map(|response| response.status), Some(404));
+    let frames = relays.frames(&mut publisher);
+    assert!(matches!(&frames[..], [error] if error["id"] == 1 && error["status"] == 404), "{frames:?}");
+}
+
+/// Publishes to `room:1` to `room:4` at once, and returns the statuses. All but the first wait for the same pipeline.
+fn publish_together(relays: &mut Relays) -> Vec<u16> {
+    relays.hold_packets(0, true);
+    let post = |number| relays.send(0, "POST", &format!("/channels/room:{number}/messages"), API_TOKEN, "", "a");
+    let posts: Vec<Socket> = (1..=4).map(post).collect();
+    relays.hold_packets(0, false);
+    relays.wait(Duration::from_secs(2));
+    posts.iter().map(|post| relays.response(post).unwrap().status).collect()
+}
+
+#[test]
+fn a_refused_call_for_several_histories_is_split_and_logged_once() {
+    for (code, statuses) in [("CROSSSLOT", [200; 4]), ("NOPERM", [200, 200, 503, 200])] {
+        let (mut relays, _subscriber) = start(Kind::Single);
+        assert_eq!(publish_together(&mut relays), [200; 4]);
+        match code {
+            "CROSSSLOT" => relays.engine().refuses_mixed_slots = true,
+            _ => relays.engine().denied_keys = ["wrs:{room:3}".to_owned()].into(),
+        }
+        for _ in 0..2 {
+            assert_eq!(publish_together(&mut relays), statuses, "{code}");
+        }
+        let history = relays.manage(1, "GET", "/channels/room:4/messages?since=all", "");
+        assert_eq!(history.as_array().map(Vec::len), Some(3), "{history}");
+        relays.wait(Duration::from_secs(60));
+        let lines = &relays.node(0).lines;
+        let notices: Vec<_> = lines.iter().filter(|line| line.contains("its own call")).collect();
+        assert!(matches!(notices[..], [line] if line.contains(code)), "{lines:#?}");
+    }
+}
+
 fn subscribe(relays: &mut Relays, since: &str) -> Socket {
     let token = relays.jwt("bob", &json!({"wrs": {"receive": ["room:*"]}}));
     relays.socket(2, &format!("/connect?channels=room:1&since={since}"), &token)
