@@ -15,6 +15,9 @@ pub const EVICTION: u64 = 15_000;
 /// A shorter absence causes no event. The rest of [`LINGER`] is for the packets of the return.
 const ABSENCE_MIN: u64 = 2_300;
 
+/// A shorter visit can end before the other relays have seen it, so it need not delay a `leave`.
+const VISIT_MIN: u64 = 600;
+
 /// The users in a room, and [`ANYBODY`], as bits.
 pub type Users = u16;
 
@@ -54,6 +57,8 @@ impl Visit {
 struct Record {
     /// When the user last had a subscription for certain.
     present: u64,
+    /// The same for a subscription that has lasted [`VISIT_MIN`].
+    seen: u64,
     /// When the user last had none.
     missing: u64,
     /// When the user had last been absent for long enough to leave.
@@ -73,7 +78,7 @@ pub struct Attendance {
 
 impl Attendance {
     pub fn update(&mut self, stage: &Stage) {
-        let (now, mut present) = (stage.now(), [0; ROOMS]);
+        let (now, mut present, mut seen) = (stage.now(), [0; ROOMS], [0; ROOMS]);
         self.visits.retain(|_, visit| visit.ends.is_none() || now <= visit.limits(stage).1);
         (self.required, self.allowed) = Default::default();
         for visit in self.visits.values_mut() {
@@ -86,15 +91,21 @@ impl Attendance {
             visit.is_known = opened.is_some_and(|at| visit.is_known || stage.is_overdue(at, stage.due.arrivals));
             let bits = |applies: bool| if applies { 1 << visit.user | 1 << ANYBODY } else { 0 };
             present[visit.room] |= bits(visit.is_known || opened.is_some() && now > stage.due.arrivals);
+            seen[visit.room] |=
+                bits(visit.is_known || opened.is_some_and(|at| now >= at.max(stage.due.arrivals) + VISIT_MIN));
             self.required[visit.room] |= bits(visit.is_known);
             self.allowed[visit.room] |= bits(now <= visit.limits(stage).1);
         }
         for (room, records) in self.records.iter_mut().enumerate() {
             for (user, record) in records.iter_mut().enumerate() {
-                if now - record.present >= ABSENCE_MIN {
+                let is_present = present[room] >> user & 1 == 1;
+                if now - if is_present { record.present } else { record.seen } >= ABSENCE_MIN {
                     record.absent = now;
                 }
-                if present[room] >> user & 1 == 1 {
+                if seen[room] >> user & 1 == 1 {
+                    record.seen = now;
+                }
+                if is_present {
                     record.present = now;
                 } else {
                     record.missing = now;

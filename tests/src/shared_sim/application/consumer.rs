@@ -48,6 +48,9 @@ impl Consumer {
             match object["event"].as_str() {
                 Some("hello") => continue,
                 Some("error") if object["status"] == 503 && stage.may_refuse(relay) => must_reconnect = true,
+                Some("error") if object["status"] == 404 && !stage.knew_feed(relay, self.started) => {
+                    must_reconnect = true
+                }
                 Some("open") if object["resume"] != "gap" => {}
                 Some("open" | "gap") if stage.has_reset() => self.rooms = [0; ROOMS],
                 Some(_) => return Err(format!("an unexpected event: {object}")),

@@ -2,7 +2,7 @@
 
 use super::attendance::{EVICTION, LINGER, ROOMS};
 use super::names::{self, FEED, PRIVATE};
-use super::stage::{Check, Due, HANDOVER, LAG, OPEN, STEP, ensure};
+use super::stage::{Check, Due, HANDOVER, LAG, OPEN, STEP, TAKEOVER, ensure};
 use super::world::World;
 use crate::shared_sim::redis::Kind;
 use crate::shared_sim::stored::{REVOCATIONS, key_of};
@@ -105,7 +105,7 @@ impl World {
 
     /// The new relay can become an owner.
     fn replace_relay(&mut self) -> Check {
-        self.stage.due.deliveries = self.stage.now() + HANDOVER + LAG;
+        self.stage.due.deliveries = self.stage.now() + TAKEOVER + LAG;
         self.start_relay();
         self.work_until(LAG, "the new relay is ready", |world| world.starting.is_empty())
     }
@@ -137,6 +137,8 @@ impl World {
         self.stage.due =
             Due::all(self.stage.now() + LAG + if failure == Failure::Stall { HANDOVER } else { RECONNECT + LINGER });
         self.stage.due.deliveries += HANDOVER;
+        // The relay sends a `leave` a whole linger after it has learned of the departure.
+        self.stage.due.departures = self.stage.due.departures.max(self.stage.now() + LAG + LINGER);
         self.bring_back(relay);
         Ok(())
     }

@@ -13,7 +13,8 @@ const SNAPSHOT_DELAY: u64 = 5_000;
 
 struct Entry {
     number: u64,
-    cursor: (String, u64),
+    /// `None` after a reconnect, because the new relay may lag behind the old one.
+    cursor: Option<(String, u64)>,
     is_stale: bool,
 }
 
@@ -49,6 +50,7 @@ impl Mirror {
         }
         let connection = self.connection.insert(stage.connect());
         connection.send(stage.relays(), &json!({"op": "subscribe", "channel": "device:*", "since": -1}));
+        self.entries.values_mut().for_each(|entry| entry.cursor = None);
         self.restart(stage, false);
     }
 
@@ -103,11 +105,13 @@ impl Mirror {
             Some(_) => return Err("an unexpected event".to_owned()),
             None => {
                 let (number, cursor) = (parse_number(&object["data"]), parse_cursor(&object["cursor"]));
-                if let Some(old) = self.entries.get(channel).filter(|old| old.cursor.0 == cursor.0) {
-                    ensure!(old.cursor.1 <= cursor.1, "an older value follows a newer one");
-                }
+                let old = self.entries.get(channel).and_then(|old| old.cursor.as_ref());
+                ensure!(
+                    old.is_none_or(|old| old.0 != cursor.0 || old.1 <= cursor.1),
+                    "an older value follows a newer one"
+                );
                 self.backlog.receive(stage, number);
-                self.entries.insert(channel.to_owned(), Entry { number, cursor, is_stale: false });
+                self.entries.insert(channel.to_owned(), Entry { number, cursor: Some(cursor), is_stale: false });
             }
         }
         Ok(())

@@ -17,6 +17,8 @@ pub const STEP: u64 = 100;
 pub const LAG: u64 = 1_500;
 /// Another node continues this long after a relay has stopped.
 pub const HANDOVER: u64 = 2_000;
+/// Webhooks pause for at most this long when a relay starts.
+pub const TAKEOVER: u64 = 3_000;
 /// The end of a failure that still lasts.
 pub const OPEN: u64 = u64::MAX / 2;
 

@@ -12,7 +12,7 @@ use super::members::Members;
 use super::mirror::Mirror;
 use super::names::{self, DEVICES, FEED, PRIVATE, parse_room};
 use super::publishers::{Publishers, parse_number};
-use super::stage::{Check, Due, HANDOVER, LAG, Request, STEP, Stage, ensure};
+use super::stage::{Check, Due, LAG, Request, STEP, Stage, TAKEOVER, ensure};
 use crate::backend::AUTHORIZE_SECRET;
 use crate::shared_sim::connection::{API_TOKEN, Connection, SECRET};
 use crate::shared_sim::redis::{Engine, Kind};
@@ -111,7 +111,7 @@ impl World {
             self.endpoints.push(Endpoint::new(host, channel));
         }
         // New relays wait before they take over webhooks.
-        self.stage.due.deliveries = HANDOVER + LAG;
+        self.stage.due.deliveries = TAKEOVER + LAG;
         self.is_set_up = true;
         Ok(())
     }
