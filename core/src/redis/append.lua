@@ -1,7 +1,7 @@
 -- Appends batches. Each has the index of its idempotency key in KEYS or 0, its kind, its number of messages, and then those, each
 -- after its size. Returns the log id, and each batch's last offset or -1 if it is refused.
 -- A keyed batch has one key for each message, starting at that index, and is refused if any of them is known.
-local CLOSES, KEYED, KEY_AGE = '1', '2', 300000
+local CLOSES, KEYED, KEY_AGE = '1', '2', '300000'
 if not redis.acl_check_cmd('SPUBLISH', key, '') then
   return redis.error_reply('WRS the user may not run SPUBLISH on the channel')
 end
@@ -48,7 +48,7 @@ end
 -- The header follows the rows.
 rows[#rows + 1] = header()
 if stored_header then
-  redis.call('LSET', key, -1, rows[1])
+  redis.call('LSET', key, '-1', rows[1])
 end
 local length
 for from = stored_header and 2 or 1, #rows, 1000 do
@@ -68,7 +68,7 @@ if is_next_second or has_crossed(before, last, size_max / 8) or has_crossed(byte
   locate(length)
   local kept = first_kept()
   if kept > list_start then
-    redis.call('LTRIM', key, kept - list_start, -1)
+    redis.call('LTRIM', key, kept - list_start, '-1')
   end
 end
 -- The key must outlast its newest message.

@@ -11,7 +11,7 @@ local function derive_log(text)
 end
 
 local creation, log, last, bytes, last_time, closed = random_id, random_id, 0, 0, 0, 0
-local stored_header, is_reset = redis.call('LINDEX', key, -1), true
+local stored_header, is_reset = redis.call('LINDEX', key, '-1'), true
 if stored_header then
   local rest
   creation, log, last, bytes, last_time, closed, rest = struct.unpack(HEADER, stored_header)

@@ -10,7 +10,7 @@ local now = clock[1] * 1000 + math.floor(clock[2] / 1000)
 
 -- Returns the latest message of a history with the cursor before it, in the format of history.lua.
 local function latest(key)
-  local tail = redis.call('LRANGE', key, -2, -1)
+  local tail = redis.call('LRANGE', key, '-2', '-1')
   if #tail < 2 then
     return nil
   end

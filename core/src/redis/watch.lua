@@ -32,7 +32,7 @@ local function notify_wildcards(notification, now, ttl, expiry)
     return
   end
   redis.call('ZADD', expiries_key, now + ttl, channel_name)
-  if redis.call('ZADD', names_key, 0, channel_name) == 1 then
+  if redis.call('ZADD', names_key, '0', channel_name) == 1 then
     local expired = redis.call('ZRANGE', expiries_key, '-inf', now, 'BYSCORE', 'LIMIT', 0, 2)
     if #expired > 0 then
       unlist(unpack(expired))

@@ -92,6 +92,7 @@ impl Changes {
     }
 
     fn add_to(&self, call: &mut Call) {
+        debug_assert!(self.own.is_sorted_by_key(|row| row.value().is_none()), "the script expects additions first");
         let own = self.own.iter().map(|row| (if row.value().is_some() { b"+" } else { b"-" }, row));
         for (kind, row) in own.chain(self.ended.iter().map(|row| (b"!", row))) {
             call.add_bytes([kind, &row.bytes()[..]].concat());

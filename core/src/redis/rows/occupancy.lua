@@ -26,7 +26,7 @@ local function record(source, user, event, data)
 end
 
 local function is_occupied(source)
-  return redis.call('ZRANGE', rows, '[' .. source .. '\1', '(' .. source .. '\2', 'BYLEX', 'LIMIT', 0, 1)[1] ~= nil
+  return redis.call('ZRANGE', rows, '[' .. source .. '\1', '(' .. source .. '\2', 'BYLEX', 'LIMIT', '0', '1')[1] ~= nil
 end
 
 -- Returns the info from the newest token of a user who is present.
@@ -57,7 +57,10 @@ for at = 9, #ARGV do
     record(source, '', 'occupied', '{}')
   end
   local before = user ~= '' and shown_info(key)
-  local _, has_removed = apply(rows, change)
+  local row, has_removed = remove_old(rows, change)
+  if is_addition then
+    redis.call('ZADD', rows, '0', row)
+  end
   local after = user ~= '' and shown_info(key)
   if after ~= before then
     record(source, user, after and 'join' or 'leave', after and '{"info":' .. after .. '}' or '{}')

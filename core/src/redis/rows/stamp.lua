@@ -2,7 +2,7 @@
 -- replication id under which it is valid, and the time of its creation. Under another id it may have rows that were removed.
 -- Returns the time of creation in milliseconds, or nothing unless the set is valid.
 local function created_at(rows)
-  local stamp, prefix = redis.call('ZRANGE', rows, 0, 0)[1], '\0' .. replication_id .. ' '
+  local stamp, prefix = redis.call('ZRANGE', rows, '0', '0')[1], '\0' .. replication_id .. ' '
   return stamp and string.sub(stamp, 1, #prefix) == prefix and tonumber(string.sub(stamp, #prefix + 1))
 end
 
