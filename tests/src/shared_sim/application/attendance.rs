@@ -59,6 +59,8 @@ struct Record {
     present: u64,
     /// The same for a subscription that has lasted [`VISIT_MIN`].
     seen: u64,
+    /// When the user last had one that had just ended.
+    lingering: Option<u64>,
     /// When the user last had none.
     missing: u64,
     /// When the user had last been absent for long enough to leave.
@@ -93,6 +95,11 @@ impl Attendance {
             present[visit.room] |= bits(visit.is_known || opened.is_some() && now > stage.due.arrivals);
             seen[visit.room] |=
                 bits(visit.is_known || opened.is_some_and(|at| now >= at.max(stage.due.arrivals) + VISIT_MIN));
+            if visit.ends.is_some() {
+                for user in [visit.user, ANYBODY] {
+                    self.records[visit.room][user].lingering = Some(now);
+                }
+            }
             self.required[visit.room] |= bits(visit.is_known);
             self.allowed[visit.room] |= bits(now <= visit.limits(stage).1);
         }
@@ -139,11 +146,11 @@ impl Attendance {
         Ok(())
     }
 
-    /// Whether a user has reconnected around a reset, after which the relays write their rows again at different times.
+    /// Whether a user has closed a connection around a reset. Its row can come and go before another relay has written its own again.
     pub fn may_be_between_relays(&self, stage: &Stage, room: usize, user: usize) -> bool {
         stage.has_reset()
             && stage.now() <= stage.due.last()
-            && self.records[room][user].missing + LINGER + LAG >= stage.failed_at
+            && self.records[room][user].lingering.is_some_and(|at| at >= stage.failed_at)
     }
 
     /// Checks an arrival or a departure that a client of `relay` receives.
