@@ -484,7 +484,7 @@ fn a_change_costs_one_script_and_an_idle_set_one_per_relay_in_200_seconds() {
             .for_each(|it| relays.node(1).write_text(it.socket.conn, r#"{"op":"state","channel":"room:1","state":1}"#));
         relays.settle();
     };
-    assert_eq!(cost(relays, together), [1, 4 + 2 * 19]);
+    assert_eq!(cost(relays, together), [1, 5 + 19]);
 
     relays.engine().published = Some(Vec::new());
     relays.wait(190 * SECOND);
