@@ -11,7 +11,7 @@ use wrs_core::unstable::text;
 use crate::arguments::Arguments;
 use crate::failure::Failure;
 use crate::file;
-use crate::http::Call;
+
 use crate::limits::{LOOKUP_TIMEOUT, NAMED_BYTES_MAX};
 use crate::named::{Named, is_unfinished};
 use crate::node::{Node, is_field_value, within};
@@ -260,9 +260,7 @@ impl Node {
         if self.auth() == Some(&channel.token) {
             return Ok(());
         }
-        let path = format!("/channels/{}", channel.id);
-        let call = Call { method: "GET", path: &path, channel: Some(channel), body: None, key: None };
-        let response = self.read(call, None).await?;
+        let response = self.check_token(channel).await?;
         let problem: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         let field = |name| problem.get(name).and_then(Value::as_str).unwrap_or_default();
         match (response.status, field("code")) {

@@ -128,6 +128,12 @@ impl Node {
         within(ANSWER_TIMEOUT, &format!("the request to {self}"), self.call(call)).await.ok()?.success().ok()
     }
 
+    /// Sends `GET /channels/{id}` with the channel's token alone.
+    pub async fn check_token(&self, channel: &Channel) -> Result<Answer, Failure> {
+        let path = format!("/channels/{}", channel.id);
+        self.read(Call { method: "GET", path: &path, channel: Some(channel), body: None, key: None }, None).await
+    }
+
     /// Sends a request, with a JSON body if there is one, and waits [`ANSWER_TIMEOUT`] for the answer.
     pub async fn ask(&self, method: &str, path: &str, body: Option<&str>) -> Result<Answer, Failure> {
         within(ANSWER_TIMEOUT, &format!("the request to {self}"), self.exchange(method, path, body)).await
