@@ -9,8 +9,8 @@ use super::primary::Pipeline;
 use super::scripts::{Call, Push, Reply};
 use super::slots::Address;
 
-/// A pipeline takes no further call of a part once it has this many of its calls or bytes.
-const PIPELINE_CALLS: usize = 256;
+/// A pipeline takes no further call of a part once it has this many of its calls or bytes. A publish waits for up to two pipelines.
+const PIPELINE_CALLS: usize = 64;
 const PIPELINE_BYTES: usize = 1 << 20;
 
 /// A user of the engine with its own keys, scripts and topics. Its [`Port`] handles primaries, redirects and outages.
