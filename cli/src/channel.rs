@@ -11,7 +11,6 @@ use wrs_core::unstable::text;
 use crate::arguments::Arguments;
 use crate::failure::Failure;
 use crate::file;
-
 use crate::limits::{LOOKUP_TIMEOUT, NAMED_BYTES_MAX};
 use crate::named::{Named, is_unfinished};
 use crate::node::{Node, is_field_value, within};

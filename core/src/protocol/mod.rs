@@ -46,7 +46,6 @@ use std::sync::Arc;
 
 use crate::api::RETRY_AFTER;
 use crate::api::problem::Problem;
-
 use crate::api::routes::Routes;
 use crate::auth::grant::{Denied, Intent};
 use crate::auth::identity::{Identity, TokenError};

@@ -97,7 +97,7 @@ impl Consumer {
             "occupied" | "vacated" | "join" | "leave" => {
                 let (room, user) = (parse_room(&record["source"]["channel"]), parse_user(&record["user"]));
                 let arrives = matches!(name, "occupied" | "join");
-                let is_excused = !arrives && attendance.may_be_between_relays(stage, room, user);
+                let is_excused = !arrives && attendance.has_closed_around_reset(stage, room, user);
                 if is_new && !is_excused && stage.is_overdue(self.started, 0) {
                     attendance.check_change(stage, relay, room, user, arrives)?;
                     stage.count(if arrives { "arrivals in the feed" } else { "departures in the feed" });
