@@ -42,6 +42,9 @@ pub(super) struct HashCopy<K> {
     is_subscribed: bool,
     /// The known entries that have not been seen in the engine.
     missing: BTreeSet<K>,
+    /// The entries of which the engine has shown an older version. Seeing the current one does not remove them, because a reply can arrive
+    /// after a later notification.
+    outdated: BTreeSet<K>,
 }
 
 /// Its reply is the size of the hash, and the engine's Unix time in seconds.
@@ -58,7 +61,12 @@ pub(super) fn scanned_fields(reply: &Reply) -> Option<(&[[Reply; 2]], &str)> {
 impl<K: Ord> HashCopy<K> {
     /// Starts with a scan.
     pub(super) fn new(is_subscribed: bool, known: impl Iterator<Item = K>) -> Self {
-        HashCopy { stage: Stage::Scanning("0".to_owned()), is_subscribed, missing: known.collect() }
+        HashCopy {
+            stage: Stage::Scanning("0".to_owned()),
+            is_subscribed,
+            missing: known.collect(),
+            outdated: BTreeSet::new(),
+        }
     }
 
     pub(super) fn is_subscribed(&self) -> bool {
@@ -67,19 +75,19 @@ impl<K: Ord> HashCopy<K> {
 
     /// The engine has shown an entry. If it is not current, another node has written back one that is older than this node's.
     pub(super) fn on_seen(&mut self, field: K, is_current: bool) {
-        if is_current {
-            self.missing.remove(&field);
-        } else {
-            self.missing.insert(field);
+        self.missing.remove(&field);
+        if !is_current {
+            self.outdated.insert(field);
         }
     }
 
     pub(super) fn next_step(&mut self, key: &str, entries_max: usize) -> Step<K> {
         match &self.stage {
             Stage::Scanning(cursor) => Step::Scan(Call::of(&["HSCAN", key, cursor, "COUNT", &entries_max.to_string()])),
-            Stage::Loaded(_) if self.missing.is_empty() => Step::Loaded,
+            Stage::Loaded(_) if self.missing.is_empty() && self.outdated.is_empty() => Step::Loaded,
             Stage::Loaded(_) => {
-                Step::Restore(std::iter::from_fn(|| self.missing.pop_first()).take(entries_max).collect())
+                let next = || self.outdated.pop_first().or_else(|| self.missing.pop_first());
+                Step::Restore(std::iter::from_fn(next).take(entries_max).collect())
             }
         }
     }
@@ -101,5 +109,23 @@ impl<K: Ord> HashCopy<K> {
             self.stage = Stage::Loaded(now + CHECK_INTERVAL);
         }
         is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outdated_entry_is_written_back_although_a_late_reply_shows_the_current_one() {
+        let mut copy = HashCopy::new(true, ["kept", "lost", "replaced"].into_iter());
+        for (field, is_current) in [("kept", true), ("replaced", false), ("replaced", true)] {
+            copy.on_seen(field, is_current);
+        }
+        assert!(copy.on_scanned(Time::ZERO, "0", 3));
+        for field in ["replaced", "lost"] {
+            assert!(matches!(copy.next_step("key", 1), Step::Restore(fields) if fields == [field]), "{field}");
+        }
+        assert!(matches!(copy.next_step("key", 1), Step::Loaded));
     }
 }
