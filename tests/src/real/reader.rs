@@ -1,8 +1,10 @@
 //! Readers of endless answers: Server-Sent Events, read by the rules of the HTML standard (§9.2.6), and JSON objects one a line.
 
+use std::time::Instant;
+
 use serde_json::Value;
 
-use super::{Http, Response};
+use super::{Http, PATIENCE, Response};
 
 /// One event, as an `EventSource` hands it out.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -52,6 +54,7 @@ impl Events {
     #[track_caller]
     pub fn try_next(&mut self) -> Option<Event> {
         let (mut kind, mut data) = (String::new(), None::<String>);
+        let start = Instant::now();
         loop {
             let line = self.http.read_line()?;
             assert!(!line.contains('\r'), "a carriage return ends a line: {line:?}");
@@ -66,7 +69,11 @@ impl Events {
             let (field, value) = line.split_once(':').unwrap_or((&line, ""));
             let value = value.strip_prefix(' ').unwrap_or(value);
             match field {
-                "" => self.comments += 1,
+                // The server's comments keep the socket's own timeout from expiring.
+                "" => {
+                    assert!(start.elapsed() < PATIENCE, "only comments arrived within {PATIENCE:?}");
+                    self.comments += 1;
+                }
                 "event" => kind = value.to_owned(),
                 "id" if !value.contains('\0') => self.last_id = value.to_owned(),
                 "retry" => self.retry = Some(value.parse().unwrap()),

@@ -1,6 +1,7 @@
 //! A WebSocket client that is not ours: tungstenite, which blocks.
 
 use std::io::{ErrorKind, Write};
+use std::time::Instant;
 
 use tungstenite::client::client_with_config;
 use tungstenite::handshake::client::Response;
@@ -8,7 +9,7 @@ use tungstenite::http::Request;
 use tungstenite::protocol::WebSocketConfig;
 use tungstenite::{Error, Message, WebSocket};
 
-use super::{Stream, http::is_end};
+use super::{PATIENCE, Stream, http::is_end};
 
 /// What a client got.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -97,6 +98,7 @@ impl Ws {
     /// What comes next; pings are answered, pongs pass by.
     #[track_caller]
     pub fn recv(&mut self) -> Got {
+        let start = Instant::now();
         loop {
             match self.socket.read() {
                 Ok(Message::Text(text)) => return Got::Text(text.to_string()),
@@ -107,7 +109,10 @@ impl Ws {
                     self.see_the_end();
                     return Got::Closed(code, reason);
                 }
-                Ok(Message::Ping(_) | Message::Pong(_) | Message::Frame(_)) => {}
+                // The server's pings keep the socket's own timeout from expiring.
+                Ok(Message::Ping(_) | Message::Pong(_) | Message::Frame(_)) => {
+                    assert!(start.elapsed() < PATIENCE, "only pings arrived within {PATIENCE:?}");
+                }
                 Err(Error::Io(error)) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
                     panic!("nothing came in time")
                 }
