@@ -188,15 +188,19 @@ pub fn errors_come_back_over_nodes(runtime: &Runtime) {
         // Homes differ by channel: with several, sender and home are on different nodes in some.
         for _ in 0..6 {
             let channel = cluster.node(0).channel(pattern);
-            let mut asker = cluster.node(1).join(&channel);
             let mut worker = cluster.node(2).join(&channel);
-            let origin = asker.id();
-            asker.send(r#"{"type":"request"}"#);
-            assert_eq!(worker.json()["origin"], origin.as_str());
-            assert_eq!(asker.leave(1000), 1000);
-            until("one has left", || (cluster.node(2).clients(&channel) == 1).then_some(()));
-            worker.send(&json!({"type": "reply", "origin": origin}).to_string());
-            assert_eq!(worker.json()["code"], "origin-gone");
+            // The first asker is a worker too, and gets requests until its departure reaches the channel's owner. Node 1 has
+            // one shard, so the second asker's request arrives there after the departure.
+            for query in ["", "&pull=false"] {
+                let mut asker = cluster.node(1).join_as(&channel, query);
+                let origin = asker.id();
+                asker.send(r#"{"type":"request"}"#);
+                assert_eq!(worker.json()["origin"], origin.as_str());
+                assert_eq!(asker.leave(1000), 1000);
+                until("one has left", || (cluster.node(2).clients(&channel) == 1).then_some(()));
+                worker.send(&json!({"type": "reply", "origin": origin}).to_string());
+                assert_eq!(worker.json()["code"], "origin-gone");
+            }
             worker.send(r#"{"type":"request"}"#);
             assert_eq!(worker.json()["code"], "no-recipient");
             worker.send("what is this");
@@ -314,8 +318,10 @@ pub fn a_client_limit_is_exact_over_nodes(runtime: &Runtime) {
         let server = cluster.node((round + 1) % 3);
         until("all are counted", || (server.clients(&channel) == LIMIT as u64).then_some(()));
         drop(joined);
-        until("all seats are free again", || (server.clients(&channel) == 0).then_some(()));
-        let again = cluster.spread(&channel, LIMIT, "");
+        until("all have left", || (server.clients(&channel) == 0).then_some(()));
+        // The count comes from the clients' nodes, and can be ahead of the owner, which admits new clients.
+        let join = |node: &Server| until("there is room", || Ws::try_connect(node.stream(), node.port, &channel.path("")).ok());
+        let again: Vec<Ws> = (0..LIMIT).map(|number| join(cluster.node(number % 3))).collect();
         assert_eq!(server.ask(&channel.path(""), &[]).status, 429);
         drop(again);
     }
