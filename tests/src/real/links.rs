@@ -8,15 +8,24 @@
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
+
+use crate::sim::random::Random;
 
 /// How long a relay that carries nothing for now waits before it looks again.
 const LOOK: Duration = Duration::from_millis(5);
 
 /// How long one who dials may take to say who it is.
 const HELLO: Duration = Duration::from_secs(5);
+
+/// With `WRS_TEST_LINK_DELAY`, one in this many reads of a link is delayed.
+const DELAYED_ONE_IN: u64 = 8;
+
+/// The longest delay in milliseconds, or 0 for none.
+static DELAY_MAX: LazyLock<u64> =
+    LazyLock::new(|| std::env::var("WRS_TEST_LINK_DELAY").map_or(0, |text| text.parse().expect("milliseconds")));
 
 /// One relayed connection.
 struct Wire {
@@ -136,7 +145,11 @@ impl Links {
 
     fn copy(&self, pair: (usize, usize), mut source: TcpStream, mut sink: TcpStream) {
         let mut piece = vec![0; 64 << 10];
+        let mut random = Random::new(source.peer_addr().map_or(0, |address| address.port().into()));
         while let Ok(count @ 1..) = source.read(&mut piece) {
+            if random.below(DELAYED_ONE_IN) == 0 {
+                thread::sleep(Duration::from_millis(random.below(*DELAY_MAX)));
+            }
             while self.0.lock().unwrap().silent.contains(&pair) {
                 thread::sleep(LOOK);
             }
