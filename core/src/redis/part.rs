@@ -95,7 +95,8 @@ impl<P: Part> AnyPart for P {
         }
         self.port().listeners().subscribe_waiting(cx, address);
         let (mut calls, mut bytes) = (0, 0);
-        while calls < PIPELINE_CALLS
+        let calls_max = if cx.has_small_limits { 3 } else { PIPELINE_CALLS };
+        while calls < calls_max
             && bytes < PIPELINE_BYTES
             && let Some((route, mut waiting)) = self.port().pop(cx, address)
         {
