@@ -162,13 +162,8 @@ impl Batch {
         }
         let key = key.map(|key| scope_key(key, &grant));
         let publisher = Publisher { tag: new_tag(io), grant, conn: *conn, from: *from };
-        let options = BatchOptions {
-            idempotency_key: key,
-            message_keys: &[],
-            delay_ms,
-            group: group.as_deref(),
-            is_receipt_first: false,
-        };
+        let options =
+            BatchOptions { idempotency_key: key, delay_ms, group: group.as_deref(), ..BatchOptions::default() };
         io.broker.publish_batch(
             &mut io.cx,
             &publisher,

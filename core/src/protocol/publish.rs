@@ -248,8 +248,13 @@ fn send_batch(
     task: Option<&TaskOptions>,
 ) -> Stage {
     let (delay_ms, group) = task.map_or((0, None), |task| (task.delay_ms, task.group.as_deref()));
-    let options =
-        BatchOptions { idempotency_key: posted.key, message_keys: &[], delay_ms, group, is_receipt_first: true };
+    let options = BatchOptions {
+        idempotency_key: posted.key,
+        delay_ms,
+        group,
+        is_receipt_first: true,
+        ..BatchOptions::default()
+    };
     match posted.closes() {
         true => io.broker.close_stream(&mut io.cx, publisher, options, meta.borrowed(), posted.messages()),
         false => io.broker.publish_batch(&mut io.cx, publisher, options, meta.borrowed(), posted.messages()),

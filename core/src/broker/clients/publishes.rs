@@ -200,7 +200,7 @@ impl Publishes {
         {
             // The backend can prepare its next request while this shard writes to the subscribers.
             counts::on_use(bus, sender.channel, bus.now);
-            let (frames, count) = bus.router.encode_batch(bus.now, sender.slot, &[], messages, bus.out)?;
+            let (frames, count) = bus.router.encode_batch(bus.now, sender.slot, &options, messages, bus.out)?;
             bus.defer(Deferred::Publish(sender, frames, count));
             return Some(Sent { tag: publisher.tag, channel: sender.channel, cursor: None, clients: None });
         }

@@ -33,6 +33,8 @@ pub(crate) struct BatchOptions<'a> {
     pub(crate) group: Option<&'a str>,
     /// Whether the receipt may be written before the deliveries. The caller must publish nothing else until it has the receipt.
     pub(crate) is_receipt_first: bool,
+    /// Whether the metrics have counted the messages already, in a batch that the store has refused.
+    pub(crate) is_counted: bool,
 }
 
 impl Router {

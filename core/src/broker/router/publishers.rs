@@ -51,7 +51,7 @@ impl Router {
         messages: impl Iterator<Item = NewMessage<'m>>,
         out: &mut Actions,
     ) {
-        let Some((frames, count)) = self.encode_batch(now, sender.slot, options.message_keys, messages, out) else {
+        let Some((frames, count)) = self.encode_batch(now, sender.slot, &options, messages, out) else {
             return;
         };
         match way {
@@ -71,7 +71,7 @@ impl Router {
         &mut self,
         now: Time,
         slot: SlotIndex,
-        keys: &[u128],
+        options: &BatchOptions,
         messages: impl Iterator<Item = NewMessage<'m>>,
         out: &mut Actions,
     ) -> Option<(Bytes, usize)> {
@@ -80,9 +80,11 @@ impl Router {
         local.active = now;
         let pattern = local.pattern;
         let (mut frames, mut count) = (BytesMut::new(), 0);
-        BatchKeys::encode(keys, &mut frames);
+        BatchKeys::encode(options.message_keys, &mut frames);
         for NewMessage { kind, payload, meta } in messages {
-            self.metrics.message_in(pattern, payload.len());
+            if !options.is_counted {
+                self.metrics.message_in(pattern, payload.len());
+            }
             meta.encode(&mut frames, kind.opcode(), payload);
             count += 1;
         }

@@ -93,6 +93,7 @@ impl Session<'_, '_> {
             delay_ms: message.delay_ms,
             group: group.as_deref(),
             is_receipt_first: false,
+            is_counted: self.client.queue.as_ref().is_some_and(|queue| queue.is_repeating(&operation.channel)),
         };
         let (messages, Io { broker, cx, .. }) =
             (std::iter::once((kind, payload)).chain(joined.later_messages()), &mut *self.io);

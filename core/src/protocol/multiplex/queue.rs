@@ -125,6 +125,11 @@ impl Queue {
         self.lanes.get(channel).filter(|lane| lane.singles == 0).map_or(0, |lane| lane.waiting.len())
     }
 
+    /// Whether the operation that is being started on a channel is from a refused batch.
+    pub(super) fn is_repeating(&self, channel: &ChannelRef) -> bool {
+        self.lanes.get(channel).is_some_and(|lane| lane.singles > 0)
+    }
+
     /// Returns a `copy` of the operation that is being started, and the next ones on its channel as long as they fit. They all stay
     /// charged. The result is empty if none joins it.
     pub(super) fn take_batch(

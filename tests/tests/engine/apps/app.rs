@@ -134,6 +134,11 @@ impl App {
         })
     }
 
+    pub fn metric(&mut self, series: &str) -> usize {
+        let text = String::from_utf8(self.request("GET", "/metrics", API_TOKEN, "", "").body).unwrap();
+        text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok()).expect(series)
+    }
+
     /// Lets time pass. Clients answer no pings, so turn those off with `WRS_PING_INTERVAL` for long waits.
     pub fn wait(&mut self, time: Duration) {
         (0..time.as_millis() / STEP.as_millis()).for_each(|_| self.node.advance(STEP));

@@ -66,11 +66,6 @@ fn error(frames: &[Value]) -> (u64, &str) {
     (frames[0]["status"].as_u64().unwrap(), frames[0]["code"].as_str().unwrap())
 }
 
-fn metric(app: &mut App, name: &str) -> u64 {
-    let text = String::from_utf8(app.request("GET", "/metrics", API_TOKEN, "", "").body).unwrap();
-    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok()).expect(name)
-}
-
 #[test]
 fn a_session_follows_the_documented_exchange() {
     let mut app = start(&[]);
@@ -322,12 +317,12 @@ fn the_connection_is_one_client_of_the_node_and_of_each_channel() {
     assert_eq!(error(&subscribe(&mut app, &mut bob, "live:small", json!({}))).0, 429);
     let third = app.socket("/connect", API_TOKEN);
     assert_eq!(app.node.response(third.conn).unwrap().status, 503);
-    assert_eq!((metric(&mut app, "wrs_clients"), &post(&mut app, "live:1", "x")["clients"]), (2, &json!(2)));
+    assert_eq!((app.metric("wrs_clients"), &post(&mut app, "live:1", "x")["clients"]), (2, &json!(2)));
 
     app.node.disconnect(ada.conn);
     app.frames(&mut bob);
     assert_eq!(subscribe(&mut app, &mut bob, "live:small", json!({}))[0]["event"], "open");
-    assert_eq!((metric(&mut app, "wrs_clients"), &post(&mut app, "live:1", "x")["clients"]), (1, &json!(1)));
+    assert_eq!((app.metric("wrs_clients"), &post(&mut app, "live:1", "x")["clients"]), (1, &json!(1)));
     login(&mut app, "eve");
 }
 

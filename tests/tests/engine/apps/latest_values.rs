@@ -26,21 +26,16 @@ fn publish_to_all(app: &mut App, text: &str) {
     (0..DEVICES).for_each(|device| _ = post(app, &format!("device:{device}"), text));
 }
 
-fn metric(app: &mut App, name: &str) -> usize {
-    let text = String::from_utf8(app.request("GET", "/metrics", API_TOKEN, "", "").body).unwrap();
-    text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).unwrap()
-}
-
 #[test]
 fn an_idle_channel_expires_after_its_last_use() {
     let mut app = start();
     for _ in 0..2 {
         publish_to_all(&mut app, "value");
         app.wait(Duration::from_secs(50));
-        assert_eq!(metric(&mut app, "wrs_channels"), DEVICES);
+        assert_eq!(app.metric("wrs_channels"), DEVICES);
     }
     app.wait(Duration::from_secs(12));
-    assert_eq!(metric(&mut app, "wrs_channels"), 0);
+    assert_eq!(app.metric("wrs_channels"), 0);
 }
 
 #[test]
@@ -65,13 +60,13 @@ fn the_eviction_of_latest_values_is_logged_and_counted() {
     let warnings =
         |app: &App| app.node.lines.iter().filter(|line| line.starts_with("warn latest-value-evicted")).count();
     publish_to_all(&mut app, "small");
-    assert_eq!((warnings(&app), metric(&mut app, "wrs_latest_values_evicted_total")), (0, 0));
+    assert_eq!((warnings(&app), app.metric("wrs_latest_values_evicted_total")), (0, 0));
     publish_to_all(&mut app, &"x".repeat(60_000));
     app.wait(Duration::from_secs(1));
     let is_empty =
         |device: &usize| app.manage("GET", &format!("/channels/device:{device}/messages?since=all"), "")[0].is_null();
     let emptied = (0..DEVICES).filter(is_empty).count();
     assert!(emptied > DEVICES / 2, "{emptied}");
-    assert_eq!(metric(&mut app, "wrs_latest_values_evicted_total"), emptied);
+    assert_eq!(app.metric("wrs_latest_values_evicted_total"), emptied);
     assert!((1..=2).contains(&warnings(&app)), "each shard warns once: {:?}", app.node.lines);
 }

@@ -175,6 +175,7 @@ fn a_retry_is_stored_once_however_it_is_batched() {
                 assert_eq!(field(&responses, "id"), batch);
                 receipts.extend(responses);
             }
+            assert_eq!(app.metric(r#"wrs_messages_received_total{pattern="pub-sub"}"#), 1 + receipts.len());
             let messages = stored(&mut app, "log:a");
             assert_eq!(field(&messages, "data"), [&["a", "b", "c", "d", "e", "f", "g"], &many[..]].concat());
             for receipt in &receipts {

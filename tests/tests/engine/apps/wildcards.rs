@@ -73,11 +73,6 @@ fn snapshot(app: &mut App, pattern: &str, token: &str) -> (Socket, Vec<String>) 
     (socket, lines)
 }
 
-fn metric(app: &mut App, name: &str) -> usize {
-    let metrics = String::from_utf8(app.request("GET", "/metrics", API_TOKEN, "", "").body.to_vec()).unwrap();
-    metrics.lines().find_map(|line| line.strip_prefix(name)).unwrap().trim().parse().unwrap()
-}
-
 #[test]
 fn a_snapshot_is_followed_by_messages_and_removals() {
     let mut app = start(&[]);
@@ -105,14 +100,14 @@ fn a_snapshot_is_followed_by_messages_and_removals() {
         app.frames(&mut socket),
         [json!({"event": "removed", "channel": "device:acme:7", "match": "device:acme:*"})]
     );
-    assert_eq!(metric(&mut app, "wrs_wildcard_subscriptions"), 1);
+    assert_eq!(app.metric("wrs_wildcard_subscriptions"), 1);
     app.manage("DELETE", "/reset", "");
     let removed: BTreeSet<_> = lines(&mut app, &mut socket).into_iter().collect();
     assert_eq!(removed, ["removed device:acme:8:door", "removed device:acme:empty"].map(String::from).into());
 
     assert_eq!(call(&mut app, &mut socket, &json!({"op": "unsubscribe", "id": 2, "channel": "device:acme:*"})), ["ok"]);
     post(&mut app, "device:acme:7", "late");
-    assert_eq!((lines(&mut app, &mut socket).len(), metric(&mut app, "wrs_wildcard_subscriptions")), (0, 0));
+    assert_eq!((lines(&mut app, &mut socket).len(), app.metric("wrs_wildcard_subscriptions")), (0, 0));
 }
 
 /// Runs `act` and then iterations until the subscribers get nothing more. Returns the most bytes that one iteration has sent, and the
@@ -206,7 +201,7 @@ fn a_long_backlog_pauses_publishers_and_one_that_overflows_becomes_a_gap() {
     }
     let mut received = lines(&mut app, &mut socket);
     assert_eq!(received.pop().unwrap(), "gap live:small:*");
-    assert_eq!(received.len() + metric(&mut app, "wrs_wildcard_messages_dropped_total"), 40);
+    assert_eq!(received.len() + app.metric("wrs_wildcard_messages_dropped_total"), 40);
     post(&mut app, "live:small:1", "later");
     assert_eq!(lines(&mut app, &mut socket), ["live:small:1 later"]);
 }
@@ -392,7 +387,7 @@ fn a_subscription_that_is_not_confirmed_in_time_leaves_nothing() {
     app.wait(Config::default().seat_timeout + Duration::from_secs(1));
     app.node.holds_mail = false;
     assert_eq!(lines(&mut app, &mut socket), ["error live:* unavailable"]);
-    assert_eq!(metric(&mut app, "wrs_wildcard_subscriptions"), 0);
+    assert_eq!(app.metric("wrs_wildcard_subscriptions"), 0);
     assert_eq!(call(&mut app, &mut socket, &json!({"op": "subscribe", "channel": "live:*"})), ["open live:*"]);
 }
 
@@ -484,7 +479,7 @@ fn a_slow_subscriber_is_closed_or_gets_a_gap() {
         post(&mut app, name, &"x".repeat(1_000));
     }
     assert_eq!((app.close_code(&closed), lines(&mut app, &mut skipped).len()), (Some(1013), 4));
-    assert_eq!(metric(&mut app, "wrs_wildcard_messages_dropped_total"), 16);
+    assert_eq!(app.metric("wrs_wildcard_messages_dropped_total"), 16);
     app.node.resume_reading(skipped.conn);
     post(&mut app, "skip:1", "next");
     assert_eq!(lines(&mut app, &mut skipped), ["gap skip:*", "skip:1 next"]);
@@ -513,7 +508,7 @@ fn a_large_snapshot_takes_bounded_steps_and_waits_for_its_reader() {
         let batch = json!({"messages": [{"channels": names, "data": "x".repeat(500)}]});
         app.manage("POST", "/messages", &batch.to_string());
     }
-    let (history_bytes, client_bytes) = (metric(&mut app, "wrs_history_bytes"), app.node.memory.used());
+    let (history_bytes, client_bytes) = (app.metric("wrs_history_bytes"), app.node.memory.used());
     let stalled = app.socket("/connect?channels=device:*&since=-1", API_TOKEN);
     app.node.stall(stalled.conn);
     let mut socket = app.socket("/connect?channels=device:*&since=-1", API_TOKEN);
@@ -526,5 +521,5 @@ fn a_large_snapshot_takes_bounded_steps_and_waits_for_its_reader() {
     assert!(names.len() == CHANNELS + 2 && names.contains("synced device:* false"), "{} lines", names.len());
     let (unsent, held) = (app.node.text(stalled.conn).len(), app.node.memory.used() - client_bytes);
     assert!(unsent < 160 << 10 && held < 32 << 10, "{unsent} bytes are unsent, and {held} are held");
-    assert_eq!(metric(&mut app, "wrs_history_bytes"), history_bytes);
+    assert_eq!(app.metric("wrs_history_bytes"), history_bytes);
 }
