@@ -315,6 +315,27 @@ fn durable_sources_and_feeds_behave_the_same() {
     );
 }
 
+/// The simulator rarely has a source that expires while its messages wait.
+#[cfg(feature = "mutants")]
+#[test]
+fn these_tests_notice_each_mutant_of_expiry() {
+    use wrs_core::unstable::mutation::{Mutation::*, switch_on};
+    let scenarios: [(_, _, fn()); _] = [
+        (ExpiresAwaitedSource, Store::Memory, messages_wait_for_a_full_queue_and_keep_their_source_from_expiring),
+        (
+            PurgesAwaitedSource,
+            Store::Disk,
+            a_message_that_is_confirmed_as_its_source_expires_is_copied_and_not_counted_as_lost,
+        ),
+    ];
+    for (fault, store, scenario) in scenarios {
+        switch_on(Some(fault));
+        let result = std::panic::catch_unwind(|| on_stores(&[store], &[scenario]));
+        switch_on(None);
+        assert!(result.is_err(), "the scenario passes with {fault:?}");
+    }
+}
+
 /// The other scenarios with messages need a work queue or sources that expire.
 #[test]
 fn shared_sources_and_feeds_behave_the_same() {

@@ -1,7 +1,7 @@
 //! Feeds, while nodes fail.
 //!
 //! Clients publish to sources in memory and on disk, and subscribe to rooms. One feed is a durable history that a consumer follows
-//! throughout. The other is a small queue that nobody works on until the end, so its messages wait in their sources.
+//! throughout. The other is a small queue that nobody works on until the faults are over, so its messages wait in their sources.
 //!
 //! | Module | Contents |
 //! |---|---|
@@ -12,6 +12,8 @@
 mod consumer;
 mod messages;
 mod subscribers;
+
+use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use wrs_core::config::{Auth, HostFacts, Options, Rules, Secret};
@@ -66,6 +68,8 @@ struct Run {
     messages: Messages,
     subscribers: Subscribers,
     consumer: Consumer,
+    /// The records that were taken from the queue, by their offset.
+    tasks: BTreeMap<u64, Value>,
     vacated_by_failure: u64,
     restarts: u64,
 }
@@ -272,13 +276,13 @@ impl Run {
         self.eventually(|run| messages.check(run.consumer.records()).map(drop))
     }
 
-    /// Works on the queue until it has had a copy of every message. Returns its records in the order in which it stored them.
-    fn empty_queue(&mut self) -> Result<Vec<Value>, String> {
-        let (mut tasks, mut deadline) = (std::collections::BTreeMap::new(), self.driver.cx.now() + PATIENCE);
+    /// Works on the queue until it has had a copy of every message. Returns the number of messages.
+    fn empty_queue(&mut self) -> Result<usize, String> {
+        let mut deadline = self.driver.cx.now() + PATIENCE;
         loop {
             let leased = self.request("POST /channels/feed:queue/leases?limit=8&wait=1s", "")?;
             for task in leased["data"].as_array().into_iter().flatten() {
-                tasks.insert(messages::offset(&text(&task["cursor"]))?, task.clone());
+                self.tasks.insert(messages::offset(&text(&task["cursor"]))?, task.clone());
                 // An ack to a node that is down would be lost, and the task's backoff could grow beyond the patience.
                 let running = self.driver.cx.world.state.up();
                 let target = (self.driver.cx.pick(&running), 0);
@@ -287,12 +291,23 @@ impl Run {
                 self.driver.add(ack);
                 deadline = self.driver.cx.now() + PATIENCE;
             }
-            let records: Vec<_> = tasks.values().cloned().collect();
+            let records: Vec<_> = self.tasks.values().cloned().collect();
             match self.messages.check(&records) {
                 Err(_) if self.driver.cx.now() < deadline => {}
-                result => return result.map(|_| records).map_err(|why| format!("in the queue, {why}")),
+                result => return result.map_err(|why| format!("in the queue, {why}")),
             }
         }
+    }
+
+    /// Both feeds get every message that its source still has. Returns the number of those messages.
+    fn check_copies(&mut self) -> Result<usize, String> {
+        self.eventually(|run| if run.messages.is_idle() { Ok(()) } else { Err("a publish is stuck".to_owned()) })?;
+        for source in self.messages.memory_sources() {
+            let channel = self.request(&format!("GET /channels/{source}/messages?since=all&limit=1000"), "")?;
+            self.messages.keep_only(&source, &channel["data"]);
+        }
+        self.eventually(|run| run.messages.check(run.consumer.records()).map(drop))?;
+        self.empty_queue()
     }
 
     fn play(&mut self) -> Result<Report, String> {
@@ -317,18 +332,15 @@ impl Run {
             self.round(number, fault)?;
         }
         self.check_rolling_restart()?;
+        // The resize erases the sources in memory. In the other runs, the messages on disk wait for the queue across it.
+        if self.driver.cx.below(2) == 0 {
+            self.check_copies()?;
+        }
         self.check_resize()?;
         self.check_burst()?;
         self.check_reconnect()?;
         self.check_expiry()?;
-        self.eventually(|run| if run.messages.is_idle() { Ok(()) } else { Err("a publish is stuck".to_owned()) })?;
-        for source in self.messages.memory_sources() {
-            let channel = self.request(&format!("GET /channels/{source}/messages?since=all&limit=1000"), "")?;
-            self.messages.keep_only(&source, &channel["data"]);
-        }
-        self.eventually(|run| run.messages.check(run.consumer.records()).map(drop))?;
-        let tasks = self.empty_queue()?;
-        let (messages, records) = (self.messages.check(&tasks)?, self.consumer.records().len());
+        let (messages, records) = (self.check_copies()?, self.consumer.records().len());
         Ok(Report { messages, records, vacated_by_failure: self.vacated_by_failure, restarts: self.restarts })
     }
 }
@@ -375,6 +387,7 @@ pub fn run(seed: u64) -> Result<Report, String> {
         messages,
         subscribers,
         consumer,
+        tasks: BTreeMap::new(),
         vacated_by_failure: 0,
         restarts: 0,
     };
