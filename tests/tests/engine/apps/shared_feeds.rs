@@ -160,6 +160,21 @@ fn a_change_and_a_deletion_apply_to_all_relays() {
 }
 
 #[test]
+fn a_deletion_that_leaves_the_records_gets_504_and_can_be_repeated_on_a_new_feed() {
+    let mut relays = start(Kind::Single, 2);
+    let (_, other, published) = find_owner(&mut relays);
+    let history =
+        |relays: &Relays| relays.keys().into_iter().filter(|key| key.contains("feed:app")).collect::<BTreeSet<_>>();
+    relays.engine().denied_keys = history(&relays);
+    assert_eq!(outcome(&mut relays, other, "DELETE", FEED, ""), "504 not-confirmed");
+    relays.engine().denied_keys.clear();
+    relays.manage(other, "PUT", FEED, &settings(&["room:*"]));
+    assert_eq!(summaries(&mut relays, other), published);
+    assert_eq!(outcome(&mut relays, other, "DELETE", FEED, ""), "200");
+    assert_eq!(history(&relays), BTreeSet::new());
+}
+
+#[test]
 fn a_feed_is_checked_when_it_is_created() {
     let mut relays = Relays::start(Kind::Single, 2, &namespaces(), &[]);
     for refused in [
