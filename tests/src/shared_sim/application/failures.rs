@@ -177,6 +177,7 @@ impl World {
                 engine.fail_over(primary, false);
             }
         }
+        self.stage.has_partial_loss |= failure != Failure::Failover && engine.is_moving_slot();
         self.stage.reset_at = Some(now);
         if may_lose || failure == Failure::DataLoss {
             self.stage.lost_at = Some(now);

@@ -76,6 +76,8 @@ pub struct Stage {
     pub reset_at: Option<u64>,
     /// When the engine last lost data.
     pub lost_at: Option<u64>,
+    /// Whether a primary has lost its data while a slot was moving, and so perhaps only some keys of that slot.
+    pub has_partial_loss: bool,
     /// How often each thing of interest has happened.
     pub counts: BTreeMap<&'static str, usize>,
 }

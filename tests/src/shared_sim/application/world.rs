@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use wrs_core::shared::Reply;
 
 use super::attendance::{ANYBODY, Attendance, LINGER, ROOMS, Users, parse_user};
 use super::consumer::Consumer;
@@ -72,6 +73,7 @@ impl World {
             is_storm: false,
             reset_at: None,
             lost_at: None,
+            has_partial_loss: false,
             counts,
         };
         let (starting, publishers, consumer, guests, attendance, mirrors, endpoints, exchanges) = Default::default();
@@ -314,11 +316,15 @@ impl World {
         }
     }
 
-    /// The latest message of each device.
+    /// The latest message of each device. A history that has survived the list of names is in no snapshot.
     fn stored_values(&mut self) -> BTreeMap<String, u64> {
         let engine = &mut self.stage.fleet.engine;
         let value = |device: String| {
             let key = engine.keys().into_iter().find(|key| key.ends_with(&format!("{{{device}}}")))?;
+            let list = key.replace(&format!("{{{device}}}"), ":names");
+            if self.stage.has_partial_loss && matches!(engine.command(&["ZSCORE", &list, &device]), Reply::Other) {
+                return None;
+            }
             Some((device, parse_number(&stored::newest(engine, &key)?.1.into())))
         };
         (0..DEVICES).map(names::device).filter_map(value).collect()
