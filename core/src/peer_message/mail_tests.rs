@@ -154,15 +154,29 @@ proptest! {
 
     #[test]
     fn every_message_has_one_encoding(bytes in prop::collection::vec(any::<u8>(), 0..80), kind in 0u8..20) {
-        let mut read = vec![kind];
-        read.extend_from_slice(&bytes);
-        // An age beyond the origin of time has more than one encoding.
-        if let Some(message) = Mail::decode(Bytes::from(read.clone()), Time::MAX, 1) {
-            let mut out = BytesMut::new();
-            let payload = message.encode(Time::MAX, 1, &mut out).unwrap();
-            payload.pieces().for_each(|piece| out.put_slice(piece));
-            prop_assert_eq!(&out[..], &read[..]);
+        let read = [&[kind], &bytes[..]].concat();
+        if let Some(written) = encode_again(&read) {
+            prop_assert_eq!(written, read);
         }
+    }
+}
+
+/// Returns the encoding of the message that `read` decodes to, if it is one.
+fn encode_again(read: &[u8]) -> Option<Vec<u8>> {
+    // Ages beyond the origin of time are clamped, so the clock is at its last exact value. `Time::MAX` stands for two values.
+    let now = Time::from_nanos(u64::MAX - 2);
+    let message = Mail::decode(Bytes::copy_from_slice(read), now, 1)?;
+    let mut out = BytesMut::new();
+    let payload = message.encode(now, 1, &mut out).unwrap();
+    payload.pieces().for_each(|piece| out.put_slice(piece));
+    Some(out.to_vec())
+}
+
+#[test]
+fn the_smallest_ages_keep_their_encoding() {
+    for age in 0..4 {
+        let surveyed = vec![8, 0, 1, 0, age];
+        assert_eq!(encode_again(&surveyed), Some(surveyed));
     }
 }
 
