@@ -10,7 +10,7 @@ use std::sync::PoisonError;
 use serde_json::{Value, json};
 use wrs_tests::real::{API_TOKEN, Call, Channel, Kind, Redis, Runtime, Scratch, Server, exit_of, until};
 
-use crate::data_81942de::{self as earlier, CALLS, PORTS, is_for, is_signed, items};
+use crate::data_81942de::{self as earlier, CALLS, PORTS, calls_to, is_signed, items};
 use crate::data_c2d0500::{Node, check_messages, check_position, check_retry, now, offset, settings_of};
 use crate::data_durable::{assert_contains, contains};
 use crate::{released, start_copy, text};
@@ -160,13 +160,6 @@ fn check_quota(node: &Node, quota: &Value) {
 fn find(store: &Value, matches: impl Fn(&Value) -> bool) -> (Channel, &Value) {
     let found = items(&store["channels"]).iter().find(|channel| matches(channel)).unwrap();
     (Channel { id: text(&found["id"]), token: text(&found["token"]) }, found)
-}
-
-fn calls_to(webhook: &Value, count: usize) -> Vec<Call> {
-    until(&format!("{webhook} is called {count} times"), || {
-        let calls: Vec<Call> = CALLS.lock().unwrap().iter().filter(|call| is_for(call, webhook)).cloned().collect();
-        (calls.len() >= count).then_some(calls)
-    })
 }
 
 fn header(call: &Call, name: &str) -> Value {

@@ -101,7 +101,29 @@ pub fn check_webhooks(server: &Server, channel: &Channel, webhooks: &[Value]) {
     }
 }
 
-pub fn is_for(call: &Call, webhook: &Value) -> bool {
+/// Waits for at least `count` different requests to a webhook, and returns all of them.
+///
+/// The nodes of a cluster start one after another, and each can cause the request in flight to be sent again. So this discards
+/// duplicates by their `webhook-id`, as a receiver must.
+pub fn calls_to(webhook: &Value, count: usize) -> Vec<Call> {
+    let contents = |call: &Call| match call.body.get("data").filter(|_| webhook["format"] != "raw") {
+        Some(data) => data.to_string().into_bytes(),
+        None => call.raw_body.clone(),
+    };
+    until(&format!("{webhook} is called {count} times"), || {
+        let received = CALLS.lock().unwrap().clone();
+        let mut calls: Vec<Call> = Vec::new();
+        for call in received.into_iter().filter(|call| is_for(call, webhook)) {
+            match calls.iter().find(|first| first.id == call.id) {
+                Some(first) => assert!(contents(first) == contents(&call), "{first:?} was repeated as {call:?}"),
+                None => calls.push(call),
+            }
+        }
+        (calls.len() >= count).then_some(calls)
+    })
+}
+
+fn is_for(call: &Call, webhook: &Value) -> bool {
     webhook["url"] == format!("http://127.0.0.1:{WEBHOOK_PORT}{}", call.path)
 }
 

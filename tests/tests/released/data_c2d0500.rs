@@ -10,10 +10,10 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 use wrs_tests::jwt;
-use wrs_tests::real::{API_TOKEN, Call, Channel, Kind, Runtime, Scratch, Server, until};
+use wrs_tests::real::{API_TOKEN, Channel, Kind, Runtime, Scratch, Server, until};
 
 use crate::backup::start_restored;
-use crate::data_81942de::{self as earlier, CALLS, PORTS, is_for, is_signed, items};
+use crate::data_81942de::{self as earlier, CALLS, PORTS, calls_to, is_signed, items};
 use crate::data_durable::assert_contains;
 use crate::{released, start_copy, text};
 
@@ -230,10 +230,7 @@ pub fn check_messages(server: &Server, channel: &Channel, wanted: &Value) {
 pub fn check_position(webhook: &Value, wanted: &Value) {
     let last = offset(&wanted["cursor"]) + u64::from(wanted["closed"] != true);
     let due: Vec<u64> = (offset(&webhook["cursor"]) + 1..=last).collect();
-    let calls = until(&format!("{webhook} delivers"), || {
-        let calls: Vec<Call> = CALLS.lock().unwrap().iter().filter(|call| is_for(call, webhook)).cloned().collect();
-        (calls.len() >= due.len()).then_some(calls)
-    });
+    let calls = calls_to(webhook, due.len());
     let delivered = calls.iter().map(|call| {
         let header = |name: &str| {
             let mut headers = call.head.lines().filter_map(|line| line.split_once(": "));
