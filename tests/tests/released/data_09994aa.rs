@@ -3,7 +3,7 @@
 //!
 //! The stored webhooks and cluster members have the same fixed ports as those of `81942de`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::PoisonError;
 
@@ -195,6 +195,17 @@ fn with_new_cursors(server: &Server, channel: &Channel, wanted: &Value) -> Value
     renewed
 }
 
+/// Discards a feed's duplicates by their source's cursor, as a consumer must. When the last node of a cluster starts, a feed can get
+/// a new owner, which copies the waiting messages again.
+#[derive(Default)]
+struct Copies(BTreeSet<String>);
+
+impl Copies {
+    fn is_first(&mut self, record: &Value) -> bool {
+        record["source"]["cursor"].as_str().is_none_or(|cursor| self.0.insert(cursor.to_owned()))
+    }
+}
+
 /// One channel, and what was recorded about it.
 struct Stored<'a> {
     server: &'a Server,
@@ -217,7 +228,11 @@ impl Stored<'_> {
         let wanted = self.wanted;
         if let Some(records) = wanted.get("records") {
             let all = json!([items(records), items(&wanted["further"])].concat());
-            until(&format!("the feed has {all}"), || contains(&self.read("messages"), &all).then_some(()));
+            until(&format!("the feed has {all}"), || {
+                let (found, mut copies) = (self.read("messages"), Copies::default());
+                let found = items(&found).iter().filter(|record| copies.is_first(record)).cloned().collect();
+                contains(&found, &all).then_some(())
+            });
             return;
         }
         check_messages(self.server, self.channel, wanted);
@@ -298,6 +313,7 @@ impl Stored<'_> {
         }
         let total: usize = order.as_object().unwrap().values().map(|tasks| items(tasks).len()).sum();
         let mut done: BTreeMap<String, Vec<Value>> = BTreeMap::new();
+        let mut copies = Copies::default();
         until(&format!("{order} has run"), || {
             let leased = self.server.post(&self.channel.below("leases", "&limit=100"), "").json();
             held.extend_from_slice(items(&leased["data"]));
@@ -305,7 +321,10 @@ impl Stored<'_> {
             for task in &held {
                 let at_once = held.iter().filter(|other| other["group"] == task["group"]).count();
                 assert!(task["group"].is_null() || at_once <= limit, "{held:?}");
-                done.entry(task["group"].as_str().unwrap_or_default().into()).or_default().push(task["data"].clone());
+                if copies.is_first(task) {
+                    let group = task["group"].as_str().unwrap_or_default();
+                    done.entry(group.into()).or_default().push(task["data"].clone());
+                }
                 assert_eq!(self.post(&format!("leases/{}/ack", text(&task["lease"]))), 200);
             }
             held.clear();
