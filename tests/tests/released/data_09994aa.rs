@@ -292,15 +292,22 @@ impl Stored<'_> {
         if let Some(order) = self.wanted.get("order") {
             self.check_order(order);
         }
-        for report in items(&self.wanted["reports"]) {
-            // The target has room for one report, so the others were still due.
+        let reports = items(&self.wanted["reports"]);
+        for (at, report) in reports.iter().enumerate() {
+            // The target has room for one report, so the others were still due. A new owner can repeat one.
             let (target, _) = find(store, |channel| channel["name"] == self.wanted["queue"]["deadLetters"]);
-            let lease = || self.server.post(&target.below("leases", "&wait=5s"), "").json()["data"].get(0).cloned();
-            let task = until(&format!("{report} arrives"), lease);
-            assert_contains(&serde_json::from_str(&text(&task["data"])).unwrap(), report);
-            let ack = target.below(&format!("leases/{}/ack", text(&task["lease"])), "");
-            assert_eq!(self.server.post(&ack, "").status, 200);
+            let is_new = |found: &Value| !reports[..at].iter().any(|earlier| contains(found, earlier));
+            assert_contains(&until(&format!("{report} arrives"), || self.take_report(&target).filter(is_new)), report);
         }
+    }
+
+    /// Leases and acknowledges the next report of a dead letter.
+    fn take_report(&self, target: &Channel) -> Option<Value> {
+        let leased = self.server.post(&target.below("leases", "&wait=5s"), "").json();
+        let task = leased["data"].get(0)?;
+        let ack = target.below(&format!("leases/{}/ack", text(&task["lease"])), "");
+        assert_eq!(self.server.post(&ack, "").status, 200);
+        Some(serde_json::from_str(&text(&task["data"])).unwrap())
     }
 
     /// Empties the queue. Each group's tasks come in their order, and never more at once than its limit.
