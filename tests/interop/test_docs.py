@@ -8,7 +8,6 @@ import re
 import shutil
 import signal
 import socket
-import ssl
 import subprocess
 import sys
 import threading
@@ -18,6 +17,7 @@ import pytest
 import requests
 import trustme
 from gateways import API_TOKEN, BEARER, SECRET, user_token
+from tls_client import sync_client_context
 from websockets.sync.client import connect
 
 HERE = pathlib.Path(__file__).resolve().parent
@@ -247,7 +247,7 @@ def test_behind_a_proxy(start, run, site, proxy, below):
     # One client's channels are limited, not those of all that come by way of the proxy.
     assert ask("/channels", "-d", '{"pattern":"echo"}', "-H", "X-Forwarded-For: 192.0.2.7")[0] == 429
     path = f"/channels/{created['data']['id']}/connect"
-    context = ssl.create_default_context(cafile=site.ca)
+    context = sync_client_context(site.ca)
     with socket.create_connection(("127.0.0.1", site.port), SOON) as raw:
         url = f"wss://{name}:{site.port}{'/relay' if below else ''}{path}"
         with connect(url, sock=raw, ssl=context, subprotocols=[f"wrs.token.{created['token']}"]) as client:

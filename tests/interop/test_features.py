@@ -4,11 +4,11 @@
 
 import http.client
 import json
-import ssl
 import time
 
 import pytest
 import requests
+from tls_client import sync_client_context
 from websockets.exceptions import InvalidStatus
 from websockets.sync.client import connect
 
@@ -210,7 +210,7 @@ def test_2_1_1_rest_by_tls(tls_server):
 
 
 def test_2_2_1_websocket_by_tls(tls_server):
-    trust = ssl.create_default_context(cafile=tls_server.ca)
+    trust = sync_client_context(tls_server.ca)
     with join(tls_server, create(tls_server, "echo"), ssl=trust) as client:
         client.send("secretly")
         assert client.recv(SOON) == "secretly"

@@ -2,7 +2,6 @@
 
 import queue
 import socket
-import ssl
 import subprocess
 from types import SimpleNamespace
 
@@ -13,6 +12,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from processes import PATIENCE, Process, eventually, installed
 from test_docs import Site, caddy, haproxy, nginx
 from test_grpc import CALL, Code, failure, messages, notice
+from tls_client import sync_client_context
 from websockets.sync.client import connect
 
 HOST = "relay.example"
@@ -57,7 +57,7 @@ def test_every_kind_of_call_and_a_websocket_share_one_port(each_binary, stack, t
         assert next(messages(joined)).text == next(messages(events)).text == text
 
     raw = stack.enter_context(socket.create_connection(("127.0.0.1", site.port), PATIENCE))
-    url, context = f"wss://{HOST}:{site.port}/channels/room:1/connect", ssl.create_default_context(cafile=site.ca)
+    url, context = f"wss://{HOST}:{site.port}/channels/room:1/connect", sync_client_context(site.ca)
     with connect(url, sock=raw, ssl=context, additional_headers=BEARER, open_timeout=PATIENCE) as websocket:
         websocket.send("from a WebSocket")
         assert next(messages(events)).text == "from a WebSocket"
