@@ -33,6 +33,14 @@ pub(crate) fn is_on(fault: Mutation) -> bool {
     ON.get() == Some(fault)
 }
 
+/// Whether a fault is enabled on this thread. An assertion yields to it, so that the simulator's own check must find the fault.
+pub(crate) fn is_any_on() -> bool {
+    #[cfg(feature = "mutants")]
+    return ON.get().is_some();
+    #[cfg(not(feature = "mutants"))]
+    false
+}
+
 /// Defines `Mutation`, and one list of faults with their descriptions for each simulator.
 macro_rules! faults {
     ($($(#[$doc:meta])* $list:ident { $($name:ident, $what:literal;)* })*) => {

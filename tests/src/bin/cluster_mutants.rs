@@ -6,7 +6,6 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::print_stdout)]
 
 /// A mutant, and the simulator that must catch it.
-#[cfg(feature = "mutants")]
 struct Fault {
     name: String,
     what: &'static str,
@@ -15,7 +14,6 @@ struct Fault {
     run: fn(u64) -> Option<String>,
 }
 
-#[cfg(feature = "mutants")]
 fn faults() -> Vec<Fault> {
     use wrs_core::unstable::mutation::{self, Mutation};
     use wrs_tests::cluster_sim::{
@@ -73,7 +71,6 @@ fn faults() -> Vec<Fault> {
     faults
 }
 
-#[cfg(feature = "mutants")]
 fn main() {
     let number = |at: usize, default: u64| std::env::args().nth(at).map_or(default, |n| n.parse().expect("a number"));
     let (most, first) = (number(1, 300), number(2, 0));
@@ -110,9 +107,4 @@ fn main() {
     }
     println!("\n{run_of} faults, {missed} not noticed");
     std::process::exit(i32::from(missed > 0));
-}
-
-#[cfg(not(feature = "mutants"))]
-fn main() {
-    println!("Build it with --features mutants.");
 }

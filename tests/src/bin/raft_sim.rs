@@ -17,8 +17,8 @@ raft_sim replay SPEC [trace] [FAULT]          run one spec, as a failure prints 
 raft_sim shrink SPEC                          find a smaller spec that fails alike
 raft_sim exhaust [TERMS [ENTRIES [CRASHES [STATES]]]]  every run of three nodes
 raft_sim exhaust-compare [TERMS [ENTRIES [CRASHES]]]  whether what it leaves out loses anything
-raft_sim exhaust-mutants [TERMS [ENTRIES [CRASHES [STATES]]]]  which faults that finds (with --features mutants)
-raft_sim mutants [SEEDS [EVENTS [THREADS [NAME..]]]]   how many seeds it takes to catch each fault (with --features mutants)";
+raft_sim exhaust-mutants [TERMS [ENTRIES [CRASHES [STATES]]]]  which faults that finds
+raft_sim mutants [SEEDS [EVENTS [THREADS [NAME..]]]]   how many seeds it takes to catch each fault";
 
 /// A run of at least this many seeds must hit every required coverage counter.
 const SEEDS_DEEP: u64 = 500;
@@ -106,7 +106,6 @@ fn exhaust_compare(arguments: &[String]) -> ExitCode {
 }
 
 /// Prints a table of the Raft mutants that the exhaustive search catches.
-#[cfg(feature = "mutants")]
 fn exhaust_mutants(arguments: &[String]) -> ExitCode {
     use wrs_raft::mutant::{MUTANTS, switch_on};
 
@@ -132,14 +131,7 @@ fn exhaust_mutants(arguments: &[String]) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-#[cfg(not(feature = "mutants"))]
-fn exhaust_mutants(_: &[String]) -> ExitCode {
-    println!("build with --features mutants");
-    ExitCode::FAILURE
-}
-
 /// Prints a table of how many seeds it takes to catch each Raft mutant.
-#[cfg(feature = "mutants")]
 fn mutants(arguments: &[String]) -> ExitCode {
     use std::sync::Mutex;
     use std::sync::atomic::{AtomicUsize, Ordering};
@@ -191,12 +183,6 @@ fn mutants(arguments: &[String]) -> ExitCode {
     if caught == rows.len() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-#[cfg(not(feature = "mutants"))]
-fn mutants(_: &[String]) -> ExitCode {
-    println!("build with --features mutants");
-    ExitCode::FAILURE
-}
-
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let spec = || arguments.get(1).map(|text| text.parse::<Spec>());
@@ -208,7 +194,6 @@ fn main() -> ExitCode {
         (Some("mutants"), _) => mutants(arguments.get(1..).unwrap_or_default()),
         (Some("replay"), Some(Ok(spec))) => {
             let trace = arguments.iter().any(|argument| argument == "trace");
-            #[cfg(feature = "mutants")]
             for (mutant, _, _) in wrs_raft::mutant::MUTANTS {
                 if arguments.iter().any(|argument| *argument == format!("{mutant:?}")) {
                     wrs_raft::mutant::switch_on(Some(*mutant));

@@ -27,17 +27,9 @@
 //! | `exhaust` | An exhaustive search of the states of a three-node cluster |
 
 /// Whether the given mutant of the driver or the application is enabled. See `wrs_raft::mutant`.
-#[cfg(feature = "mutants")]
 macro_rules! fault {
     ($name:ident) => {
         wrs_raft::mutant::is_on(wrs_raft::mutant::Mutant::$name)
-    };
-}
-
-#[cfg(not(feature = "mutants"))]
-macro_rules! fault {
-    ($name:ident) => {
-        false
     };
 }
 

@@ -11,13 +11,15 @@ fn walk(bounds: Bounds) -> Explored {
 }
 
 /// Whether to explore the larger bounds too. They are too slow for a plain debug build.
-const THOROUGH: bool = !cfg!(debug_assertions) || cfg!(feature = "mutants");
+fn is_thorough() -> bool {
+    !cfg!(debug_assertions) || std::env::var_os("WRS_SIM_LONG").is_some()
+}
 
 #[test]
 fn no_run_of_a_tiny_cluster_breaks_a_rule() {
     let some: &[(u64, u8, u8)] = &[(1, 1, 1), (1, 2, 0), (2, 1, 0)];
     let more: &[(u64, u8, u8)] = &[(1, 2, 1), (2, 1, 1), (2, 2, 0)];
-    for (terms, entries, crashes) in some.iter().chain(more.iter().filter(|_| THOROUGH)).copied() {
+    for (terms, entries, crashes) in some.iter().chain(more.iter().filter(|_| is_thorough())).copied() {
         let explored = walk(Bounds::new(terms, entries, crashes));
         assert_eq!((explored.violation, explored.complete), (None, true));
         assert!(explored.states > 500, "{} states", explored.states);
@@ -26,7 +28,7 @@ fn no_run_of_a_tiny_cluster_breaks_a_rule() {
 
 #[test]
 fn what_a_search_leaves_out_meets_nothing_new() {
-    for crashes in if THOROUGH { 0..=1 } else { 0..=0 } {
+    for crashes in if is_thorough() { 0..=1 } else { 0..=0 } {
         let bounds = Bounds { outlined: true, ..Bounds::new(1, 1, crashes) };
         let least = walk(bounds);
         let fewer = walk(Bounds { left_out: LeftOut::FewerMessages, ..bounds });
@@ -43,7 +45,6 @@ fn what_a_search_leaves_out_meets_nothing_new() {
 }
 
 /// Checks that the search detects injected bugs. `raft_sim exhaust-mutants` tries all mutants.
-#[cfg(feature = "mutants")]
 #[test]
 fn faults_are_found() {
     use wrs_raft::mutant::{Mutant, switch_on};

@@ -316,7 +316,6 @@ fn durable_sources_and_feeds_behave_the_same() {
 }
 
 /// The simulator rarely has a source that expires while its messages wait.
-#[cfg(feature = "mutants")]
 #[test]
 fn these_tests_notice_each_mutant_of_expiry() {
     use wrs_core::unstable::mutation::{Mutation::*, switch_on};

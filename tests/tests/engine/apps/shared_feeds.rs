@@ -561,7 +561,6 @@ fn a_publish_and_its_copy_stay_within_their_cost_in_the_engine() {
     assert!(copied[0] == 4 && copied[1] - plain[1] <= 27, "{copied:?}");
 }
 
-#[cfg(feature = "mutants")]
 #[test]
 fn these_tests_notice_each_mutant() {
     use wrs_core::unstable::mutation::{Mutation::*, OF_SHARED_FEEDS, switch_on};

@@ -459,7 +459,6 @@ fn a_backend_converges_and_gets_no_record_twice() {
 }
 
 /// The test that must fail with one of `OF_ROW_SETS`.
-#[cfg(feature = "mutants")]
 pub fn test_for(mutant: wrs_core::unstable::mutation::Mutation) -> fn() {
     use wrs_core::unstable::mutation::Mutation::*;
     match mutant {

@@ -609,7 +609,6 @@ fn lists_converge_and_no_older_state_follows_a_newer_one() {
     replay::seeds(1..2, 0..40).for_each(run_with_faults);
 }
 
-#[cfg(feature = "mutants")]
 #[test]
 fn these_tests_notice_each_mutant() {
     use wrs_core::unstable::mutation::Mutation::*;

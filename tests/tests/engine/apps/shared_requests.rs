@@ -359,7 +359,6 @@ fn a_deletion_everywhere_erases_the_history_and_closes_all_subscribers() {
     });
 }
 
-#[cfg(feature = "mutants")]
 #[test]
 fn these_tests_notice_each_mutant() {
     use wrs_core::unstable::mutation::{Mutation, OF_RELAYS, switch_on};

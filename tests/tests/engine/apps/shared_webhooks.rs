@@ -372,7 +372,6 @@ fn a_relay_without_webhooks_logs_that_it_does_not_deliver() {
         .wait_until(5 * SECOND, |relays| relays.node(other).lines.iter().any(|line| line.contains("lacks WRS_HOOKS")));
 }
 
-#[cfg(feature = "mutants")]
 #[test]
 fn these_tests_notice_each_mutant() {
     use wrs_core::unstable::mutation::{Mutation, OF_SHARED_WEBHOOKS, switch_on};

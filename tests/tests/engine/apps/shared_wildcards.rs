@@ -349,7 +349,6 @@ fn a_relay_without_a_lease_delivers_nothing_that_needs_authorize() {
     );
 }
 
-#[cfg(feature = "mutants")]
 #[test]
 fn these_tests_notice_each_mutant() {
     use wrs_core::unstable::mutation::{Mutation, OF_SHARED_WILDCARDS, switch_on};

@@ -7,6 +7,7 @@ use wrs_storage::protocol::Verdict;
 use super::Memory;
 use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, NodeSession, ShardId};
+use crate::base::mutation;
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::ShardAddr;
@@ -95,7 +96,7 @@ impl Memory {
         let CopyRun { home, before, first, time, born, put } = batch;
         // Without a log the channel is deleted here, and will be at the primary.
         let Some(end) = self.log(channel).map(Copy::end) else { return };
-        debug_assert!(end == *before || cfg!(feature = "mutants"), "a log has a hole: {end}, then {before}");
+        debug_assert!(end == *before || mutation::is_any_on(), "a log has a hole: {end}, then {before}");
         if end != *before {
             return;
         }
