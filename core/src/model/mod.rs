@@ -4,6 +4,7 @@ pub mod catalogue;
 pub(crate) mod channel;
 pub(crate) mod definition;
 pub(crate) mod durable_names;
+pub(crate) mod engine_memory;
 pub(crate) mod feed;
 pub(crate) mod feed_index;
 pub(crate) mod inheritance;

@@ -10,6 +10,7 @@ use super::reports::Reports;
 use super::scripts::{Call, Reply, Scripts};
 use super::topics::{PING_INTERVAL, Topics};
 use crate::base::time::Time;
+use crate::model::engine_memory::EngineMemory;
 use crate::settings::BridgeServer;
 use crate::telemetry::event::Event;
 
@@ -66,6 +67,8 @@ pub(super) struct Primary {
     connections: Option<Connections>,
     /// `None` while it is usable.
     unavailable_since: Option<Time>,
+    /// From the last probe. `None` before the first, and without `maxmemory`.
+    memory: Option<EngineMemory>,
     /// Its `maxmemory-policy`, if that is in effect and removes keys.
     eviction: Option<String>,
     /// Names the necessary commands that the user may not run.
@@ -81,6 +84,7 @@ impl Primary {
             dialer,
             connections: None,
             unavailable_since: Some(now),
+            memory: None,
             eviction: None,
             denial: None,
             further_denial: None,
@@ -93,6 +97,10 @@ impl Primary {
 
     pub(super) fn unavailable_since(&self) -> Option<Time> {
         self.unavailable_since
+    }
+
+    pub(super) fn memory(&self) -> Option<EngineMemory> {
+        self.memory
     }
 
     pub(super) fn eviction(&self) -> Option<&str> {
@@ -174,7 +182,8 @@ impl Primary {
         for (sent, reply) in std::mem::take(&mut connections.calls).into_iter().zip(replies) {
             connections.has_scripts &= !reply.has_code("NOSCRIPT");
             let failure = match (sent, reply.items()) {
-                (Sent::Probe, Some([Reply::Bytes(id), findings @ ..])) => {
+                (Sent::Probe, Some([Reply::Bytes(id), used, max, findings @ ..])) => {
+                    self.memory = used.number().zip(max.number()).and_then(|(used, max)| EngineMemory::new(used, max));
                     if connections.replication_id.is_none() {
                         let finding =
                             |index: usize| findings.get(index).and_then(Reply::text).filter(|it| !it.is_empty());

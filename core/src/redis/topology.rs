@@ -11,6 +11,7 @@ use super::slots::{Address, Redirect, SlotMap};
 use super::topics::Topics;
 use crate::base::time::Time;
 use crate::bridge::RECONNECT;
+use crate::model::engine_memory::EngineMemory;
 use crate::settings::{BridgeServer, BridgeSettings};
 
 /// The most primaries that a node connects to. The slots of further ones are unavailable.
@@ -95,6 +96,11 @@ impl Topology {
         let primary = address.and_then(|address| self.primaries.get(address));
         let since = primary.map_or(Some(self.started), Primary::unavailable_since);
         since.is_some_and(|since| now.since(since) >= OUTAGE_WAIT)
+    }
+
+    /// How full a primary was at its last probe. `None` if it has no `maxmemory`.
+    pub(super) fn memory(&self, address: &Address) -> Option<EngineMemory> {
+        self.primaries.get(address)?.memory()
     }
 
     pub(super) fn primary(&mut self, address: &Address) -> Option<&mut Primary> {

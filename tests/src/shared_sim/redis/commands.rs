@@ -7,7 +7,6 @@ use super::{Engine, Kind, OUT_OF_MEMORY, SENTINEL_PORT};
 
 const NO_REPLICAS: &str = "NOREPLICAS Not enough good replicas to write.";
 const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
-const MAX_MEMORY: u64 = 1 << 30;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Effect {
@@ -216,11 +215,13 @@ impl Engine {
     }
 
     fn info(&self, primary: usize, section: &str) -> String {
-        let (id, used) = (self.primaries[primary].replication_id, if self.is_full { MAX_MEMORY } else { 1 << 20 });
+        let id = self.primaries[primary].replication_id;
         match section {
             "REPLICATION" => format!("# Replication\r\nrole:master\r\nmaster_replid:{id:040x}\r\n"),
             "MEMORY" => {
-                format!("# Memory\r\nused_memory:{used}\r\nmaxmemory:{MAX_MEMORY}\r\nmaxmemory_policy:noeviction\r\n")
+                let max = self.max_memory;
+                let used = if self.is_full { max } else { self.used_memory };
+                format!("# Memory\r\nused_memory:{used}\r\nmaxmemory:{max}\r\nmaxmemory_policy:noeviction\r\n")
             }
             "CLUSTER" => format!("# Cluster\r\ncluster_enabled:{}\r\n", u8::from(self.kind == Kind::Cluster)),
             _ => unknown("INFO", &[section.into()]),

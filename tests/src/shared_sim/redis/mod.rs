@@ -60,6 +60,9 @@ pub struct Engine {
     millis: u64,
     /// Like Redis 8 at `maxmemory`, it also refuses subscriptions.
     pub is_full: bool,
+    /// What each primary reports, in bytes. Only `is_full` makes it refuse anything.
+    pub used_memory: u64,
+    pub max_memory: u64,
     /// As with `min-replicas-to-write`.
     pub refuses_writes: bool,
     /// The commands that the user may not run, as an ACL names them: `zadd`, `pubsub|shardnumsub`.
@@ -98,6 +101,8 @@ impl Engine {
             last_replication_id: 9,
             millis: 0,
             is_full: false,
+            used_memory: 1 << 20,
+            max_memory: 1 << 30,
             refuses_writes: false,
             denied: BTreeSet::new(),
             denied_keys: BTreeSet::new(),
