@@ -372,8 +372,8 @@ def test_invalid_data_from_the_broker_ends_only_its_connection(stack: ExitStack,
         eventually(is_logged, lambda: relay.lines)
 
     greet(b"HTTP/1.1 400 Bad Request\r\n\r\n", "bridge-connect-failed")
-    # For Redis, these are the responses to HELLO and to two CLIENT SETINFO.
-    greet(b'INFO {"max_payload":4096}\r\nPONG\r\n' if system == "nats" else b"%0\r\n+OK\r\n+OK\r\n", "bridge-connected")
+    # For Redis, this is the response to HELLO.
+    greet(b'INFO {"max_payload":4096}\r\nPONG\r\n' if system == "nats" else b"%0\r\n", "bridge-connected")
     connections[-1].sendall(b"HMSG a 1 9 -1\r\n")
     relay.logged("bridge-disconnected .*invalid data")
     client.publish("local")

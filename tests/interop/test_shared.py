@@ -4,6 +4,7 @@ import itertools
 import json
 import pathlib
 import random
+import re
 import signal
 import socket
 import threading
@@ -301,6 +302,18 @@ def test_check_passes_with_tls_and_the_documented_permissions(stack: ExitStack, 
     relay = Relay(stack, binary, url, SSL_CERT_FILE=trusted)
     assert [relay.post("short:1", str(number)) for number in range(13)] == [OK] * 13
     assert (len(relay.stored("short:1")), relay.request("POST", "/revocations", '{"user":"ada"}')[0]) == (12, 200)
+
+
+def test_the_documented_permissions_cause_no_refusal(stack: ExitStack, binary: str) -> None:
+    engine = Broker(stack, "redis")
+    user = (ROOT / "docs/shared.md").read_text().split("ACL SETUSER ")[1].split("```")[0]
+    cli(engine, "ACL", "SETUSER", *user.split())
+    relay = Relay(stack, binary, engine.url.replace("//", "//wrs:PASSWORD@"))
+    client = relay.subscribe("room:1")
+    relay.publish("room:1", "hello")
+    assert (client.frame()["data"], cli(engine, "ACL", "LOG").strip()) == ("hello", "")
+    # Redis before 7.2 does not know `CLIENT SETINFO`, so that would be an error. The one error says that this is no cluster.
+    assert re.findall(r"errorstat_(\S+)", cli(engine, "INFO", "errorstats")) == ["ERR:count=1"]
 
 
 def test_check_names_what_an_engine_lacks(stack: ExitStack, binary: str) -> None:
