@@ -54,7 +54,7 @@ impl<'a> Source<'a> {
 
     /// Appends `source` as a field of a JSON object, after a comma.
     #[cold]
-    pub(super) fn put_member(self, out: &mut BytesMut) {
+    pub(crate) fn put_member(self, out: &mut BytesMut) {
         out.put_slice(b",\"source\":{\"channel\":");
         put_string(out, self.channel);
         out.put_slice(b",\"cursor\":");

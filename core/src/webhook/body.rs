@@ -8,8 +8,12 @@ use super::UrlRequest;
 use crate::base::cursor::Cursor;
 use crate::base::time::rfc_3339;
 use crate::codec::frame::OpCode;
+use crate::codec::json::put_string;
 use crate::codec::object;
 use crate::codec::source::Source;
+
+/// The start of the names of a feed's own records. No client can publish under such a name.
+const FEED_PREFIX: &[u8] = b"wrs.feed.";
 
 /// Encodes the messages after `before` in the format of a long poll. Each batch in `runs` has its arrival time in milliseconds since
 /// 1970. If `as_list` is set, `data` is an array, even for a single message.
@@ -52,11 +56,32 @@ pub(crate) fn put_closed(end: Cursor, time: u64) -> BytesMut {
     out
 }
 
+/// The body of a message in the raw format. A record that the feed itself has made, such as a join, often has `{}` as its payload.
+/// It gets the fields `name`, `user` and `source` in addition, so that the signed body says what has happened.
+pub(crate) fn raw_body([user, name, source]: [&[u8]; 3], payload: &[u8]) -> BytesMut {
+    let fields = payload.strip_prefix(b"{").filter(|_| name.starts_with(FEED_PREFIX));
+    let Some(fields) = fields else { return BytesMut::from(payload) };
+    let mut out = BytesMut::from(&b"{\"name\":"[..]);
+    put_string(&mut out, &String::from_utf8_lossy(name));
+    if !user.is_empty() {
+        out.put_slice(b",\"user\":");
+        put_string(&mut out, &String::from_utf8_lossy(user));
+    }
+    if let Some(source) = Source::decode(source) {
+        source.put_member(&mut out);
+    }
+    if fields != b"}" {
+        out.put_u8(b',');
+    }
+    out.put_slice(fields);
+    out
+}
+
 impl UrlRequest {
     /// Sets the headers for a message that is sent as a raw body. A feed's record also gets headers for its name and source.
     pub(crate) fn describe_raw_body(&mut self, [_, name, source]: [&[u8]; 3], opcode: OpCode, payload: &[u8]) {
         let source = Source::decode(source);
-        if source.is_some() || name.starts_with(b"wrs.feed.") {
+        if source.is_some() || name.starts_with(FEED_PREFIX) {
             let name = std::str::from_utf8(name).ok().filter(|name| !name.is_empty());
             name.into_iter().for_each(|name| self.set_header("WRS-Name", name));
             source.into_iter().for_each(|source| self.set_header("WRS-Source", source.channel));

@@ -51,7 +51,7 @@ use crate::base::cursor::{Cursor, LogId};
 pub use address::is_public;
 pub use agreed::Unchanged;
 pub(crate) use agreed::{HookChange, Hooks};
-pub(crate) use body::{put_closed, put_head};
+pub(crate) use body::{put_closed, put_head, raw_body};
 pub use body::{put_gap, put_messages};
 pub use delivery::{Ahead, Answered, Delivery, LastTry, Step};
 pub(crate) use delivery::{RETRY, RETRY_AFTER_MAX, describe_status};

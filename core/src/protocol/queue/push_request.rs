@@ -9,7 +9,7 @@ use super::encode;
 use crate::api::queue::{nack, task_cursor};
 use crate::codec::frame;
 use crate::webhook::{
-    BodyFormat, Hook, RETRY_AFTER_MAX, UrlAnswer, UrlRequest, describe_status, put_head, retry_after,
+    BodyFormat, Hook, RETRY_AFTER_MAX, UrlAnswer, UrlRequest, describe_status, put_head, raw_body, retry_after,
 };
 
 /// `millis` is the time since 1970.
@@ -26,7 +26,7 @@ pub(super) fn build(hook: &Hook, task: &Task, millis: u64) -> UrlRequest {
         body.put_u8(b'}');
         return hook.options.apply_to(hook.signed_request(id, body, millis));
     };
-    let mut request = hook.signed_request(id, payload.into(), millis);
+    let mut request = hook.signed_request(id, raw_body(annotations, payload), millis);
     request.describe_raw_body(annotations, opcode, payload);
     request.set_header("WRS-Cursor", &cursor);
     request.set_header("WRS-Attempt", &task.attempt.to_string());

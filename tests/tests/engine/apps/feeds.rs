@@ -194,6 +194,58 @@ fn a_webhook_gets_the_messages_of_a_source_that_expires_and_is_created_again() {
     assert_ne!(cursors[0], cursors[1]);
 }
 
+/// Accepts the requests of a raw webhook while Ada joins `room:a`. Returns their bodies, each with only the name of its source.
+fn raw_bodies_of_a_join(app: &mut App, mut hook: Value) -> Vec<Value> {
+    hook["url"] = "https://receiver.example/".into();
+    hook["verify"] = false.into();
+    hook["format"] = "raw".into();
+    app.manage("POST", &format!("{FEED}/hooks"), &hook.to_string());
+    let token = app.jwt("ada", &json!({"wrs": {"info": {"name": "Ada"}}}));
+    app.socket("/channels/room:a/connect", &token);
+    let mut bodies = Vec::new();
+    for _ in 0..10 {
+        app.wait(MOMENT);
+        while let Some(call) = app.node.calls.pop_front() {
+            let mut body: Value = serde_json::from_slice(&call.request.bytes[1]).unwrap();
+            assert_eq!(body["name"].as_str(), header(&call, "WRS-Name").as_deref());
+            if let Some(source) = body.get_mut("source") {
+                *source = source["channel"].take();
+            }
+            bodies.push(body);
+            app.node.respond(&call, status(200));
+        }
+    }
+    bodies
+}
+
+fn records_of_a_join() -> [Value; 3] {
+    [
+        json!({"name": "wrs.feed.resync"}),
+        json!({"name": "wrs.feed.occupied", "source": "room:a"}),
+        json!({"name": "wrs.feed.join", "user": "ada", "source": "room:a", "info": {"name": "Ada"}}),
+    ]
+}
+
+#[test]
+fn the_body_of_a_raw_webhook_describes_a_change_of_occupancy() {
+    on_stores(
+        &[Store::Memory, Store::Disk, Store::Redis],
+        &[|| {
+            let mut app = start(json!({"history": true, "presence": true}), &[]);
+            create(&mut app, &json!({"channels": "room:*", "events": ["occupancy", "presence"]}));
+            assert_eq!(raw_bodies_of_a_join(&mut app, json!({"since": "all"})), records_of_a_join());
+        }],
+    );
+}
+
+#[test]
+fn the_body_of_a_raw_task_describes_a_change_of_occupancy() {
+    let mut app = start(json!({"history": true, "presence": true}), &[]);
+    let feed = json!({"channels": "room:*", "events": ["occupancy", "presence"]});
+    app.manage("PUT", FEED, &json!({"pattern": "work-queue", "feed": feed}).to_string());
+    assert_eq!(raw_bodies_of_a_join(&mut app, json!({})), records_of_a_join());
+}
+
 #[test]
 fn a_deleted_feed_leaves_nothing_behind() {
     let mut app = start(json!({"history": true, "timeout": "2s"}), &[]);

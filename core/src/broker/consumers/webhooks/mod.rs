@@ -9,8 +9,6 @@ pub(in crate::broker) mod log;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use bytes::BytesMut;
-
 use crate::base::allowance::is_overdue;
 use crate::base::cursor::Since;
 use crate::base::id::ChannelId;
@@ -31,7 +29,7 @@ use crate::peer_message::{HookState, Mail, Page, REASON_BYTES_MAX, Ticket, Wante
 use crate::telemetry::metrics::{Counter, Gauge};
 use crate::webhook::{
     Ahead, Answered, BodyFormat, CALL_TIMEOUT, CallId, Contents, Delivery, Hook, HookChange, HookId, Mark, Parcel,
-    Step, UrlAnswer, UrlRequest, put_closed, put_gap, put_messages, retry_after,
+    Step, UrlAnswer, UrlRequest, put_closed, put_gap, put_messages, raw_body, retry_after,
 };
 use log::{DeliveryEvent, WebhookLog};
 
@@ -91,7 +89,7 @@ fn build_request(hook: &Hook, name: String, parcel: &Parcel, page: &Page, millis
         (BodyFormat::Raw, _) => return None,
     };
     let body = match (raw, parcel.what) {
-        (Some((_, _, payload)), _) => BytesMut::from(payload),
+        (Some((annotations, _, payload)), _) => raw_body(annotations, payload),
         (None, Contents::Messages) if is_end(&page.frames) => {
             put_closed(parcel.end, page.runs.first().map_or(0, |end| end.time))
         }
