@@ -9,8 +9,9 @@ const OVERHEAD: usize = 256;
 
 #[derive(Clone, Debug)]
 pub(crate) enum RowsMessage {
-    /// Rows and removals in a set that the shard follows. `is_complete` says that it has now received every row.
-    Changes { channel: ChannelId, sync_id: u64, rows: Vec<StoredRow>, is_complete: bool },
+    /// Rows and removals in a set that the shard follows. `is_complete` says that it has now received every row. `link_bytes` is what
+    /// the shard has to charge for the link's copy of the set.
+    Changes { channel: ChannelId, sync_id: u64, rows: Vec<StoredRow>, is_complete: bool, link_bytes: usize },
     /// The response to a request for a page. There is none if the engine is unavailable.
     Page { set: RowSet, ticket: u64, page: Option<RowPage> },
     /// Changes of this node have added so many records to a feed.

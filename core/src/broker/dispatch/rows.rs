@@ -15,8 +15,8 @@ impl Broker {
             bus.send_to_engine(Content::Credit(credit));
         }
         match message {
-            RowsMessage::Changes { channel, sync_id, rows, is_complete } => {
-                self.presence.on_rows(bus, channel, sync_id, &rows, is_complete)
+            RowsMessage::Changes { channel, sync_id, rows, is_complete, link_bytes } => {
+                self.presence.on_rows(bus, channel, sync_id, &rows, is_complete, link_bytes)
             }
             RowsMessage::Page { set, ticket, page } => {
                 let page = page.filter(|_| !bus.is_withheld(set.name().namespace()));

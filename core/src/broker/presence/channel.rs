@@ -59,7 +59,7 @@ pub(super) struct PresenceChannel {
     peers: Peers,
     /// Whether a task to apply changes is pending.
     is_scheduled: bool,
-    _charge: Charge,
+    charge: Charge,
 }
 
 impl PresenceChannel {
@@ -73,8 +73,6 @@ impl PresenceChannel {
             let own = OwnStates::new(bus.env.random.bits128(), bus.env.memory.empty_charge());
             Box::new(ChannelStates { own, all: States::default(), next_batch_at: Time::ZERO, is_scheduled: false })
         });
-        let mut charge = bus.env.memory.empty_charge();
-        charge.resize(CHANNEL_BYTES * (1 + usize::from(states.is_some())));
         let mut channel = PresenceChannel {
             id,
             own: OwnMembers::new(bus.env.memory.empty_charge()),
@@ -84,10 +82,16 @@ impl PresenceChannel {
             sync_id: bus.next_client().serial,
             peers,
             is_scheduled: false,
-            _charge: charge,
+            charge: bus.env.memory.empty_charge(),
         };
+        channel.charge_for_link(0);
         channel.peers.start_sync(bus, id, channel.sync_id, others);
         channel
+    }
+
+    /// Charges the channel's own state, and these bytes of the link's copy of its rows.
+    pub(super) fn charge_for_link(&mut self, link_bytes: usize) {
+        self.charge.resize(CHANNEL_BYTES * (1 + usize::from(self.states.is_some())) + link_bytes);
     }
 
     /// This shard drops the list. With `is_removed`, so do all shards of the cluster.

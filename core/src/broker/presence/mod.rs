@@ -314,8 +314,10 @@ impl Presence {
         sync_id: u64,
         rows: &[StoredRow],
         is_complete: bool,
+        link_bytes: usize,
     ) {
         let Some(channel) = self.channels.get_mut(&id).filter(|channel| channel.sync_id() == sync_id) else { return };
+        channel.charge_for_link(link_bytes);
         let until = bus.now + LINGER;
         self.lingering.extend(channel.on_rows(bus, rows, is_complete).into_iter().map(|client| (until, id, client)));
         self.schedule(bus, id);

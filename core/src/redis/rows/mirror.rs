@@ -5,6 +5,7 @@
 //! only to the rows that none of them has changed, so an older value never follows a newer one.
 //!
 //! A shard gets all rows once, and then the latest value of each row that has changed. A slow shard costs one entry per row.
+//! The first following shard also charges the link's rows to the node's client memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -17,6 +18,9 @@ use crate::base::time::Time;
 use crate::model::leases::Leases;
 use crate::model::row_set::StoredRow;
 use crate::peer_message::rows::RowsMessage;
+
+/// Approximate memory of a row's entry, apart from the row's bytes.
+const ENTRY_BYTES: usize = 224;
 
 #[derive(Debug)]
 struct Entry {
@@ -36,11 +40,16 @@ struct Follower {
     changed: BTreeMap<Bytes, (StoredRow, bool)>,
     /// Whether a call of [`Mirror::take_message`] will follow.
     is_scheduled: bool,
+    /// The bytes that it was last told to charge.
+    charged: usize,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Mirror {
     rows: BTreeMap<Bytes, Entry>,
+    /// Approximate memory of `rows`, and of the node's own rows in the same set.
+    bytes: usize,
+    own_bytes: usize,
     round: u64,
     /// While a page is read: the ids that were removed meanwhile.
     removed: Option<BTreeSet<Bytes>>,
@@ -84,8 +93,11 @@ impl Mirror {
             return;
         }
         // An id shares the memory of its row, so the old one must not stay as the key.
-        let was_present = self.rows.remove(&id).is_some();
+        let old = self.rows.remove(&id);
+        let was_present = old.is_some();
+        self.bytes -= old.map_or(0, |old| ENTRY_BYTES + old.row.bytes().len());
         if is_present {
+            self.bytes += ENTRY_BYTES + row.bytes().len();
             self.rows.insert(id.clone(), Entry { row: row.clone(), seen: now, round: self.round });
         } else if let Some(removed) = &mut self.removed {
             removed.insert(id.clone());
@@ -119,8 +131,8 @@ impl Mirror {
     // The shards.
 
     pub(super) fn follow(&mut self, shard: ShardId, channel: ChannelId, sync_id: u64) {
-        let follower =
-            Follower { channel, sync_id, listed: Some(Bytes::new()), changed: BTreeMap::new(), is_scheduled: false };
+        let listed = Some(Bytes::new());
+        let follower = Follower { channel, sync_id, listed, changed: BTreeMap::new(), is_scheduled: false, charged: 0 };
         self.followers.insert(shard, follower);
     }
 
@@ -128,17 +140,32 @@ impl Mirror {
         self.followers.remove(&shard);
     }
 
+    pub(super) fn set_own_bytes(&mut self, bytes: usize) {
+        self.own_bytes = bytes;
+    }
+
+    /// Returns the bytes that each shard has to charge.
+    fn charges(&self) -> impl Fn(ShardId) -> usize + use<> {
+        let payer = self.followers.keys().next().copied();
+        let bytes = self.bytes + self.own_bytes;
+        move |shard| if Some(shard) == payer { bytes } else { 0 }
+    }
+
     /// Returns the shards for which to schedule a call of [`Mirror::take_message`].
     pub(super) fn schedule(&mut self) -> impl Iterator<Item = ShardId> {
-        self.followers.iter_mut().filter_map(|(shard, follower)| {
-            let has_work = follower.listed.is_some() || !follower.changed.is_empty();
+        let charge_of = self.charges();
+        self.followers.iter_mut().filter_map(move |(shard, follower)| {
+            let has_rows = follower.listed.is_some() || !follower.changed.is_empty();
+            let has_work = has_rows || follower.charged != charge_of(*shard);
             (has_work && !std::mem::replace(&mut follower.is_scheduled, true)).then_some(*shard)
         })
     }
 
     /// Returns up to `limit` changes, and as many rows of the list. That leaves out the rows of ended nodes, which are about to go.
     pub(super) fn take_message(&mut self, shard: ShardId, leases: &Leases, limit: usize) -> Option<RowsMessage> {
+        let link_bytes = self.charges()(shard);
         let follower = self.followers.get_mut(&shard).filter(|follower| follower.is_scheduled)?;
+        follower.charged = link_bytes;
         let changed = std::iter::from_fn(|| follower.changed.pop_first()).take(limit);
         let latest = |(id, (removal, _))| self.rows.get::<Bytes>(&id).map_or(removal, |entry| entry.row.clone());
         let mut rows: Vec<_> = changed.map(latest).collect();
@@ -154,6 +181,6 @@ impl Mirror {
         }
         follower.is_scheduled = false;
         let (channel, sync_id, is_complete) = (follower.channel, follower.sync_id, follower.listed.is_none());
-        Some(RowsMessage::Changes { channel, sync_id, rows, is_complete })
+        Some(RowsMessage::Changes { channel, sync_id, rows, is_complete, link_bytes })
     }
 }

@@ -11,6 +11,9 @@ use bytes::Bytes;
 use crate::base::id::{ClientId, NodeSession, ShardId};
 use crate::model::row_set::StoredRow;
 
+/// Approximate memory of a row's entry, apart from its key and its value.
+const ENTRY_BYTES: usize = 192;
+
 /// A row's id without its node.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct OwnId {
@@ -72,15 +75,25 @@ struct OwnRow {
 #[derive(Debug, Default)]
 pub(super) struct OwnRows {
     rows: BTreeMap<OwnId, OwnRow>,
+    /// Approximate memory of `rows`.
+    bytes: usize,
     changed: Pending,
     removed: Pending,
     /// While all rows are written again: the last one that was.
     rewriting: Option<Option<OwnId>>,
 }
 
+fn entry_bytes(id: &OwnId, value: &Bytes) -> usize {
+    ENTRY_BYTES + id.key.len() + value.len()
+}
+
 impl OwnRows {
     pub(super) fn len(&self) -> usize {
         self.rows.len()
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
     }
 
     pub(super) fn has_additions(&self) -> bool {
@@ -95,15 +108,19 @@ impl OwnRows {
     pub(super) fn set(&mut self, id: OwnId, value: Option<Bytes>) {
         let Some(value) = value else { return self.remove(id) };
         let was_sent = self.removed.ids.remove(&id) || self.rows.get(&id).is_some_and(|row| row.was_sent);
-        if self.rows.insert(id.clone(), OwnRow { value: value.clone(), was_sent }).is_none_or(|old| old.value != value)
-        {
+        let old = self.rows.insert(id.clone(), OwnRow { value: value.clone(), was_sent });
+        self.bytes += entry_bytes(&id, &value);
+        self.bytes -= old.as_ref().map_or(0, |old| entry_bytes(&id, &old.value));
+        if old.is_none_or(|old| old.value != value) {
             self.changed.ids.insert(id);
         }
     }
 
     fn remove(&mut self, id: OwnId) {
         self.changed.ids.remove(&id);
-        if self.rows.remove(&id).is_some_and(|row| row.was_sent) {
+        let Some(row) = self.rows.remove(&id) else { return };
+        self.bytes -= entry_bytes(&id, &row.value);
+        if row.was_sent {
             self.removed.ids.insert(id);
         }
     }

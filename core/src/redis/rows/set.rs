@@ -150,7 +150,9 @@ impl Set {
 
     /// The mirror, once shards may read it.
     pub(super) fn ready_mirror(&mut self) -> Option<&mut Mirror> {
-        self.mirror.as_mut().filter(|_| self.is_ready)
+        let mirror = self.mirror.as_mut().filter(|_| self.is_ready)?;
+        mirror.set_own_bytes(self.own.bytes());
+        Some(mirror)
     }
 
     fn subscription(&self) -> Subscription {
