@@ -42,6 +42,8 @@ pub(crate) struct Leases {
     is_rechecked: bool,
     /// Whether the engine has refused the last renewal.
     is_refused: bool,
+    /// Whether the renewals fail, and another primary has been usable ever since the lease was last held.
+    is_extended: bool,
     counts_absence: bool,
     has_old_nodes: bool,
     lowest_version: u8,
@@ -81,6 +83,7 @@ impl Leases {
             term: self.term + u64::from(is_new_term),
             is_rechecked: self.is_rechecked && !is_new_term,
             is_refused: false,
+            is_extended: false,
             evictions: self.evictions + u64::from(was_evicted),
             counts_absence,
             has_old_nodes,
@@ -96,6 +99,12 @@ impl Leases {
     /// Returns whether anything has changed.
     pub(crate) fn set_refused(&mut self) -> bool {
         !std::mem::replace(&mut self.is_refused, true)
+    }
+
+    /// Returns whether anything has changed.
+    pub(crate) fn on_renewal_failed(&mut self, now: Time, has_other_primary: bool) -> bool {
+        let is_extended = has_other_primary && self.may_work(now);
+        std::mem::replace(&mut self.is_extended, is_extended) != is_extended
     }
 
     pub(crate) fn own(&self) -> Option<NodeSession> {
@@ -138,6 +147,12 @@ impl Leases {
         self.own.is_some() && now < self.read_at + LEASE
     }
 
+    /// Whether this node continues the feeds and webhooks that it owns. While only the primary with the leases fails, no other node can
+    /// take them over, so it needs no lease. If the others can reach that primary after all, marks and claims limit the harm to duplicates.
+    pub(crate) fn may_work(&self, now: Time) -> bool {
+        self.is_held(now) || self.is_extended
+    }
+
     /// How often this node has found itself evicted, or the leases lost.
     pub(crate) fn evictions(&self) -> u64 {
         self.evictions
@@ -156,7 +171,7 @@ impl Leases {
     }
 
     pub(crate) fn owns(&self, name: &str, now: Time) -> bool {
-        self.is_held(now) && self.owner(name) == self.own
+        self.may_work(now) && self.owner(name) == self.own
     }
 
     /// Whether a node of 0.4.0 is connected to the engine. It has no lease and receives no requests.

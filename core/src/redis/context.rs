@@ -1,6 +1,7 @@
 //! What all parts of the link share.
 
 use super::definition_list::DefinitionList;
+use super::late_feeds::LateFeeds;
 use super::outbox::Outbox;
 use super::reports::Reports;
 use super::scripts::Scripts;
@@ -18,6 +19,7 @@ pub(super) struct Context {
     pub(super) outbox: Outbox,
     pub(super) reports: Reports,
     pub(super) definitions: DefinitionList,
+    pub(super) late_feeds: LateFeeds,
     pub(super) shards: u16,
     pub(super) leases: Leases,
     /// Whether the shards have ended.
@@ -38,6 +40,7 @@ impl Context {
             outbox: Outbox::default(),
             reports,
             definitions: DefinitionList::default(),
+            late_feeds: LateFeeds::default(),
             shards: shards.max(1),
             leases: Leases::default(),
             is_stopping: false,

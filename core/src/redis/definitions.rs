@@ -9,6 +9,7 @@ use std::collections::{BTreeSet, VecDeque};
 use super::context::Context;
 use super::definition_list as list;
 use super::hash_copy::{self, HashCopy, Step};
+use super::late_feeds;
 use super::listeners::TopicEvent;
 use super::marks;
 use super::part::Part;
@@ -131,6 +132,7 @@ impl DefinitionSync {
         let age = definition.revision.cmp(&cx.definitions.revision(&name));
         if age == Ordering::Greater || age == Ordering::Less && mutant!(AppliesOlderDefinition) {
             let deletions_max = deletions_max(cx);
+            late_feeds::on_definition(cx, &name, &definition);
             cx.definitions.insert(&name, definition, deletions_max);
             self.changed.insert(name.clone());
         }

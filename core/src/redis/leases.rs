@@ -5,9 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::context::Context;
+use super::old_relays::OldRelays;
 use super::part::Part;
 use super::port::{Failure, Port};
 use super::scripts::{Call, REVOCATIONS_TAG as TAG, Reply, Script};
+use super::slots::slot_of;
 use crate::base::id::{NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::model::leases::{LEASE, Reading};
@@ -53,6 +55,7 @@ pub(super) struct Renewal {
     joined: u64,
     replication_id: Bytes,
     is_new: bool,
+    old_relays: OldRelays,
 }
 
 fn decode_sessions(reply: &Reply) -> Option<Vec<NodeSession>> {
@@ -116,6 +119,8 @@ impl Renewal {
             cx.reports.add(Event::EngineLeaseLost);
         }
         cx.leases = cx.leases.next(reading);
+        cx.late_feeds.on_joined(joined);
+        self.old_relays.review(cx);
         (self.joined, self.replication_id, self.is_new) = (joined, replication_id.clone(), true);
         announce(cx);
         Some(())
@@ -152,6 +157,12 @@ impl Part for Renewal {
     /// A lease whose removal fails runs out.
     fn on_reply(&mut self, cx: &mut Context, job: Job, reply: Result<&Reply, Failure>) {
         self.has_job = false;
+        if matches!(job, Job::Renew(..)) && reply.is_err() {
+            let has_other_primary = cx.topology.has_usable_beside(slot_of(TAG));
+            if cx.leases.on_renewal_failed(cx.now, has_other_primary) {
+                announce(cx);
+            }
+        }
         match (job, &reply) {
             (Job::Renew(session, sent), Ok(reply)) if self.session == Some(session) => {
                 let renewed = self.on_renewed(cx, session, sent, reply);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::context::Context;
+use super::late_feeds;
 use super::parts::Parts;
 use super::queue::{Queued, Route};
 use super::reads::{Reads, SentRead};
@@ -168,7 +169,10 @@ impl Link {
             Content::Credit(bytes) => cx.outbox.credit(shard, bytes),
             Content::Rows(request) => self.parts.rows.push(cx, shard, request),
             Content::Define(request) => self.parts.definitions.push(cx, Queued { shard, since: now, request }),
-            Content::Backlog(feed, request) => self.parts.marks.push(cx, shard, feed, request),
+            Content::Backlog(feed, request) => {
+                late_feeds::send_gaps(cx, shard, feed);
+                self.parts.marks.push(cx, shard, feed, request);
+            }
             Content::Revoke(request) => self.revocations.push(Queued { shard, since: now, request }),
             Content::RevocationsApplied => self.revocations.list().on_applied(),
             Content::Session(session) => self.parts.leases.set_session(cx, Some(session)),

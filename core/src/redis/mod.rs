@@ -13,6 +13,7 @@
 //! | `wildcards`, `wildcard_calls`, `layout` | the changes and snapshots of whole namespaces, and where their keys are |
 //! | `rows` | the members of shared channels, and the subscribers of shared feeds' sources |
 //! | `definitions`, `definition_list` | the engine's shared feeds and webhooks, and this node's copy |
+//! | `late_feeds`, `old_relays` | reports of publishes that have bypassed a feed, and of older nodes |
 //! | `hash_copy` | how revocations and definitions are loaded and written back |
 //! | `marks` | the messages that wait for the shared feeds |
 //! | `positions` | how far webhooks have got |
@@ -27,12 +28,14 @@ mod dialer;
 mod erasures;
 mod hash_copy;
 mod held_rows;
+mod late_feeds;
 mod layout;
 mod leases;
 mod link;
 mod listeners;
 mod locator;
 mod marks;
+mod old_relays;
 mod outbox;
 mod part;
 mod parts;

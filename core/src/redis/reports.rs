@@ -26,7 +26,12 @@ impl Reports {
 
     /// Errors are summed up, so that an engine which refuses every call does not flood the log.
     pub(super) fn add_error(&mut self, reason: &str) {
-        self.errors.add(self.servers.iter().fold(reason.to_owned(), |reason, server| redact(server, &reason)), 1);
+        self.errors.add(self.redact(reason), 1);
+    }
+
+    /// Removes the servers' passwords from an error of the engine.
+    pub(super) fn redact(&self, reason: &str) -> String {
+        self.servers.iter().fold(reason.to_owned(), |reason, server| redact(server, &reason))
     }
 
     pub(super) fn take(&mut self, now: Time) -> Vec<LogEvent> {

@@ -91,6 +91,12 @@ impl Topology {
         self.owners().next().is_some() && self.owners().all(|primary| primary.unavailable_since().is_none())
     }
 
+    /// Whether a primary is usable that does not have this slot.
+    pub(super) fn has_usable_beside(&self, slot: u16) -> bool {
+        let is_other = |address| Some(address) != self.owner(slot) && !self.spare.contains_key(address);
+        self.primaries.iter().any(|(address, primary)| is_other(address) && primary.unavailable_since().is_none())
+    }
+
     /// Whether requests for this primary, or for a slot without one, are refused.
     pub(super) fn is_down(&self, now: Time, address: Option<&Address>) -> bool {
         let primary = address.and_then(|address| self.primaries.get(address));

@@ -17,6 +17,7 @@ use super::subscriptions::Subscriptions;
 use crate::base::name::ChannelName;
 use crate::model::storage::StorageError;
 use crate::peer_message::engine::HistoryMessage;
+use crate::telemetry::event::Event;
 
 /// A pipeline takes no further append once it has this many bytes or appends.
 const PIPELINE_BYTES: usize = 1 << 20;
@@ -111,6 +112,7 @@ impl Writes {
                 appends.push(append);
             }
             let Some(newest) = appends.last() else { continue };
+            cx.late_feeds.on_append(cx.now, &name, cx.has_small_limits);
             let feeds = cx.definitions.feeds_of(&name).into_iter();
             let mut keys: Vec<_> =
                 feeds.map(|feed| marks::hash_beside(cx, feed, cx.scripts.history_tag(&name))).collect();
@@ -151,7 +153,7 @@ impl Writes {
             histories.len() > 1 && reply.is_some_and(|reply| reply.has_code("CROSSSLOT") || reply.has_code("NOPERM"));
         if let Some(reply) = reply.filter(|_| must_split && !self.needs_single_calls) {
             self.needs_single_calls = true;
-            cx.reports.add_error(&format!("each history gets its own call from now on: {}", reply.complaint()));
+            cx.reports.add(Event::EngineCallsSplit { reason: cx.reports.redact(reply.complaint()) });
         }
         for (index, sent) in histories.into_iter().enumerate() {
             let own = reply.map(|reply| results_of(reply, index));

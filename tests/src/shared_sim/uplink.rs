@@ -186,7 +186,9 @@ impl Uplink {
                 let is_late = network.faults.delays && network.random.chance(200_000);
                 session.changes.0.push_back((network.now + if is_late { 700 } else { 0 }, changes));
             }
-            if !network.faults.is_stalled {
+            if !server.is_open(session.connection) {
+                is_busy = true;
+            } else if !network.faults.is_stalled {
                 is_busy |= session.serve(server, network) | session.receive(link, &id, network.now);
             }
         }

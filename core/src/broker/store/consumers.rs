@@ -85,7 +85,7 @@ impl HistoryStore {
         bus.router.may_decide(bus.now)
             && match Kind::of(bus.catalogue, channel) {
                 Kind::Memory | Kind::Disk => true,
-                Kind::Redis => bus.leases().is_held(bus.now) || mutant!(CallsWithoutRelayLease),
+                Kind::Redis => bus.leases().may_work(bus.now) || mutant!(CallsWithoutRelayLease),
             }
     }
 

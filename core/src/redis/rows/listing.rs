@@ -40,6 +40,8 @@ impl Listing {
     }
 
     pub(super) fn respond(&self, cx: &mut Context, page: Option<RowPage>) {
+        // Without leases, nodes add no rows and remove none of other nodes, so the set is out of date.
+        let page = if cx.leases.is_held(cx.now) { page } else { None };
         let message = RowsMessage::Page { set: self.set.clone(), ticket: self.ticket, page };
         cx.outbox.send(self.shard, EngineMessage::Rows(message));
     }

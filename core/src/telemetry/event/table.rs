@@ -213,6 +213,12 @@ events! {
     Warn "engine-error" EngineError { reason: String, times: u64 }
     /// This node has found itself evicted from the engine's leases, or those lost.
     Warn "engine-lease-lost" EngineLeaseLost
+    /// The engine has refused a call for several histories, so each gets its own from now on.
+    Warn "engine-calls-split" EngineCallsSplit { reason: String }
+    /// A relay of an older version uses the same engine.
+    Warn "engine-old-relay" EngineOldRelay
+    /// Messages of its sources may not have reached this shared feed.
+    Warn "feed-bypassed" FeedBypassed { channel: String, reason: &'static str }
     /// This node cannot apply the shared feed or the webhooks of a channel. While it owns them, they wait.
     Warn "definition-blocked" DefinitionBlocked { channel: String, reason: String }
     /// This node did not run for `ms` milliseconds.

@@ -1,5 +1,7 @@
 //! The backend that reads the feed. It archives messages and mirrors the occupancy, and resumes on any relay.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde_json::{Value, json};
 
 use super::attendance::{ANYBODY, Attendance, ROOMS, Users, parse_user};
@@ -15,6 +17,9 @@ pub struct Consumer {
     started: u64,
     cursor: Option<Value>,
     backlog: Backlog,
+    /// The messages whose relay may not have known the feed yet, and when the last gap of each source has arrived.
+    unmarked: BTreeSet<u64>,
+    gaps: BTreeMap<String, u64>,
     order: Order,
     rooms: [Users; ROOMS],
     /// The engine's time of the newest record. Older ones are repeated after a gap.
@@ -26,6 +31,20 @@ pub struct Consumer {
 impl Consumer {
     pub fn expect(&mut self, stage: &Stage, message: &Message) {
         self.backlog.expect(stage, message);
+    }
+
+    pub fn expect_or_gap(&mut self, stage: &Stage, message: &Message) {
+        self.unmarked.insert(message.number);
+        self.backlog.expect(stage, message);
+    }
+
+    /// A relay reports such a message once it learns of the feed, which it cannot do after it has ended.
+    fn forget_unmarked(&mut self, stage: &Stage) {
+        self.backlog.forget(|message| {
+            let has_gap = |source: &str| self.gaps.get(source).is_some_and(|arrived| *arrived >= message.sent);
+            let is_excused = has_gap(&message.channel) || has_gap(FEED) || stage.removed.contains_key(&message.relay);
+            is_excused && self.unmarked.contains(&message.number)
+        });
     }
 
     pub fn reconnect(&mut self, stage: &mut Stage) {
@@ -61,6 +80,7 @@ impl Consumer {
         if must_reconnect {
             self.reconnect(stage);
         } else if stage.is_overdue(self.started, 0) {
+            self.forget_unmarked(stage);
             self.backlog.check(stage, stage.due.deliveries)?;
             for (room, users) in self.rooms.iter().enumerate() {
                 attendance.check_list(stage, room, *users, Users::MAX)?;
@@ -93,7 +113,10 @@ impl Consumer {
                     stage.count("resyncs");
                 }
             }
-            "gap" => ensure!(stage.has_reset(), "a gap without a reset of the engine"),
+            "gap" => {
+                ensure!(stage.has_reset(), "a gap without a reset of the engine");
+                self.gaps.insert(record["source"]["channel"].as_str().unwrap().to_owned(), stage.now());
+            }
             "occupied" | "vacated" | "join" | "leave" => {
                 let (room, user) = (parse_room(&record["source"]["channel"]), parse_user(&record["user"]));
                 let arrives = matches!(name, "occupied" | "join");

@@ -197,6 +197,8 @@ impl World {
                 let knows_feed = stage.knew_feed(message.relay, message.sent);
                 if knows_feed {
                     self.consumer.expect(stage, &message);
+                } else {
+                    self.consumer.expect_or_gap(stage, &message);
                 }
                 let endpoints = self.endpoints.iter_mut();
                 let endpoints =

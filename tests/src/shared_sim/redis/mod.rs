@@ -48,6 +48,7 @@ struct Primary {
     keys: Keyspace,
     /// What its replica has, while that lags.
     replicated: Option<Keyspace>,
+    is_down: bool,
 }
 
 pub struct Engine {
@@ -92,6 +93,7 @@ impl Engine {
             scripts: BTreeMap::new(),
             keys: Keyspace::default(),
             replicated: None,
+            is_down: false,
         };
         Engine {
             kind,
@@ -139,6 +141,13 @@ impl Engine {
         self.connections.subscribers(self.primaries[self.slots.owner(slot_of(topic.as_bytes()))].port, topic)
     }
 
+    /// Opens a connection that subscribes to a topic, and does nothing else.
+    pub fn add_subscriber(&mut self, topic: &str) -> ConnectionId {
+        let id = self.connections.open(self.primaries[self.primary_of(topic)].port);
+        self.connections.push(id, Pushed::Subscribed(topic.to_owned()));
+        id
+    }
+
     /// Runs a test's command on the primary of its first argument. Nothing refuses it.
     pub fn command(&mut self, words: &[impl AsRef<[u8]>]) -> Reply {
         let words: Vec<Vec<u8>> = words.iter().map(|word| word.as_ref().to_vec()).collect();
@@ -181,6 +190,15 @@ impl Engine {
         trace!("! primary {primary} is flushed");
         let primary = &mut self.primaries[primary];
         (primary.keys, primary.replicated) = (Keyspace::default(), None);
+    }
+
+    /// While a primary is down, its connections break at once. It keeps its slots and its data.
+    pub fn set_down(&mut self, primary: usize, is_down: bool) {
+        trace!("! primary {primary} is down: {is_down}");
+        self.primaries[primary].is_down = is_down;
+        if is_down {
+            self.connections.close_all(self.primaries[primary].port);
+        }
     }
 
     /// From now on, a primary's replica gets no writes.
@@ -259,7 +277,11 @@ impl Server for Engine {
     }
 
     fn connect(&mut self, port: u16) -> ConnectionId {
-        self.connections.open(port)
+        let id = self.connections.open(port);
+        if self.primaries.iter().any(|primary| primary.is_down && primary.port == port) {
+            self.connections.close(id);
+        }
+        id
     }
 
     fn close(&mut self, id: ConnectionId) {

@@ -58,8 +58,12 @@ impl Relays {
     /// Like [`Relays::start_with_shards`], but the links of these relays have tiny pages and batches.
     pub fn start_with_small_limits(kind: Kind, shards: &[u16], namespaces: &Value, settings: &[&str]) -> Self {
         let mut relays = Relays::start_with_shards(kind, shards, namespaces, settings);
-        relays.fleet.relays = relays.fleet.relays.into_iter().map(Relay::with_small_limits).collect();
+        relays.use_small_limits();
         relays
+    }
+
+    pub fn use_small_limits(&mut self) {
+        self.fleet.relays = self.fleet.relays.drain(..).map(Relay::with_small_limits).collect();
     }
 
     fn add(&mut self, settings: &[String], shards: u16) -> usize {

@@ -126,7 +126,7 @@ fn a_refused_call_for_several_histories_is_split_and_logged_once() {
         assert_eq!(history.as_array().map(Vec::len), Some(3), "{history}");
         relays.wait(Duration::from_secs(60));
         let lines = &relays.node(0).lines;
-        let notices: Vec<_> = lines.iter().filter(|line| line.contains("its own call")).collect();
+        let notices: Vec<_> = lines.iter().filter(|line| line.contains("engine-calls-split")).collect();
         assert!(matches!(notices[..], [line] if line.contains(code)), "{lines:#?}");
     }
 }

@@ -436,16 +436,64 @@ fn departures_continue_on_a_full_engine_and_arrivals_wait() {
 }
 
 #[test]
-fn lists_stay_readable_while_the_engine_refuses_writes() {
+fn departures_wait_while_the_engine_refuses_writes() {
     let relays = &mut start(Kind::Single, 2);
     let (mut ada, bob) = ada_and_bob(relays);
     relays.engine().refuses_writes = true;
     relays.disconnect(&bob.socket);
     assert_eq!(ada.events_after(relays, 12 * SECOND), NOTHING);
-    assert_eq!(listed(relays), ["ada", "bob"]);
+    assert_eq!(relays.request(0, "GET", "/channels/room:1/presence", API_TOKEN, "", "").status, 503);
     assert!(relays.node(1).log.contains(&"engine-error"));
     relays.engine().refuses_writes = false;
     assert_eq!(ada.events_after(relays, 5 * SECOND), ["state bob null", "leave bob"]);
+}
+
+#[test]
+fn a_list_gets_503_while_the_primary_with_the_leases_is_down() {
+    let relays = &mut start(Kind::Cluster, 2);
+    let _members = ada_and_bob(relays);
+    let primary = relays.engine().primary_of(LEASES);
+    relays.engine().set_down(primary, true);
+    relays.wait(9 * SECOND);
+    let _cy = Client::connect(relays, 1, "cy", ROOM);
+    assert_eq!(relays.request(0, "GET", "/channels/room:1/presence", API_TOKEN, "", "").status, 503);
+    relays.engine().set_down(primary, false);
+    relays.wait(7 * SECOND);
+    assert_eq!(listed(relays), ["ada", "bob", "cy"]);
+}
+
+#[test]
+fn the_rows_of_other_relays_count_towards_client_memory_until_they_leave() {
+    let relays = &mut start(Kind::Single, 1);
+    // Presence may use 3/8 of the memory, which is less than 560 of the rows below need.
+    let small = relays.add_relay_with(&namespaces(), &["WRS_MAX_MESSAGE_SIZE=1024", "WRS_CLIENT_MEMORY=1MiB"]);
+    relays.wait(2 * SECOND);
+    let mut watchers: Vec<_> = (0..4).map(|_| join_quietly(relays, small, "ada", "hall:1", &json!({}))).collect();
+    let status_of_next = |relays: &mut Relays| {
+        relays.wait(SECOND);
+        let socket = join_quietly(relays, small, "bob", "hall:2", &json!({}));
+        let status = relays.response(&socket).unwrap().status;
+        if status == 101 {
+            relays.disconnect(&socket);
+        }
+        status
+    };
+    let claims = json!({"wrs": {"info": {"name": "x".repeat(480)}}});
+    let join = |relays: &mut Relays| (0..280).map(|_| join_quietly(relays, 0, "cy", "hall:1", &claims)).collect();
+    // The copy counts once, although two shards use it.
+    let first: Vec<_> = join(relays);
+    assert_eq!(status_of_next(relays), 101);
+    let _second: Vec<_> = join(relays);
+    assert_eq!(status_of_next(relays), 503);
+    // Any remaining shard takes over the charge.
+    for watcher in watchers.drain(..3) {
+        relays.disconnect(&watcher);
+    }
+    assert_eq!(status_of_next(relays), 503);
+    for member in &first {
+        relays.disconnect(member);
+    }
+    assert_eq!(status_of_next(relays), 101);
 }
 
 #[test]
@@ -628,7 +676,7 @@ fn these_tests_notice_each_mutant() {
                 a_failover_causes_no_event_and_cannot_undo_a_departure
             }
             ReadsNoRowsAfterReconnect | KeepsMissingRows => a_relay_that_was_cut_off_learns_what_it_has_missed,
-            DropsUnconfirmedRemoval => lists_stay_readable_while_the_engine_refuses_writes,
+            DropsUnconfirmedRemoval => departures_wait_while_the_engine_refuses_writes,
             RemovesNoRowsWhenFull => departures_continue_on_a_full_engine_and_arrivals_wait,
             NeverRenewsRows => a_change_costs_one_script_and_an_idle_set_one_per_relay_in_200_seconds,
             ListsBeforeOwnRows => a_list_includes_the_earlier_changes_on_its_relay,
