@@ -116,6 +116,8 @@ mod switch {
         SkipsIntegrityCheck,
         /// An open store is never verified again.
         NeverScrubs,
+        /// Writes keep their speed while a checkpoint is late.
+        NeverPaces,
         /// The number of edits starts no checkpoint.
         IgnoresEdits,
         /// A starting node is ready once it has reached the leader's last checkpoint.

@@ -1,6 +1,7 @@
 //! Limits the bytes on their way to the replicas, so that a small write does not wait behind many large ones on a slow link.
 //!
-//! Beyond that limit, large writes wait here, and their shards take turns. The writes of one shard keep their order.
+//! Beyond that limit, large writes wait here, and their shards take turns. So do all appends while the store is behind. The writes
+//! of one shard keep their order.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,7 +18,6 @@ const TURNS_PER_ROUND: u8 = 4;
 
 #[derive(Default)]
 struct Line {
-    /// The first one is large.
     writes: VecDeque<Write>,
     /// How many of them are small.
     small: usize,
@@ -30,6 +30,7 @@ pub(super) struct Admission {
     /// Counts the turns up to [`TURNS_PER_ROUND`].
     turn: u8,
     bytes: usize,
+    holds_appends: bool,
 }
 
 fn is_small(write: &Write) -> bool {
@@ -41,9 +42,15 @@ fn has_room(unapplied_bytes: usize) -> bool {
 }
 
 impl Admission {
+    pub(super) fn hold_appends(&mut self, holds_appends: bool) {
+        self.holds_appends = holds_appends;
+    }
+
     /// Returns the write unless it has to wait.
     pub(super) fn admit(&mut self, from: ShardAddr, write: Write, unapplied_bytes: usize) -> Option<Write> {
-        if self.lines.is_empty() && has_room(unapplied_bytes) || is_small(&write) && !self.lines.contains_key(&from) {
+        let fits =
+            self.lines.is_empty() && has_room(unapplied_bytes) || is_small(&write) && !self.lines.contains_key(&from);
+        if fits && !(self.holds_appends && write.operation.append().is_some()) {
             return Some(write);
         }
         let line = self.lines.entry(from).or_insert_with(|| {
@@ -57,10 +64,10 @@ impl Admission {
     }
 
     pub(super) fn has_turn(&self, unapplied_bytes: usize) -> bool {
-        !self.lines.is_empty() && has_room(unapplied_bytes)
+        !self.lines.is_empty() && has_room(unapplied_bytes) && !self.holds_appends
     }
 
-    /// Returns a shard's next large write with the small ones after it, if there is room.
+    /// Returns a shard's next write with the small ones after it, if there is room.
     pub(super) fn next_turn(&mut self, unapplied_bytes: usize) -> Option<(ShardAddr, Vec<Write>)> {
         if !self.has_turn(unapplied_bytes) {
             return None;
@@ -72,7 +79,7 @@ impl Admission {
         let line = self.lines.get_mut(&shard)?;
         let mut writes = vec![line.writes.pop_front()?];
         writes.extend(std::iter::from_fn(|| line.writes.pop_front_if(|write| is_small(write))));
-        line.small -= writes.len() - 1;
+        line.small -= writes.iter().filter(|write| is_small(write)).count();
         self.bytes -= writes.iter().map(write_bytes).sum::<usize>();
         if line.writes.is_empty() {
             self.lines.remove(&shard);
@@ -124,6 +131,20 @@ mod tests {
         assert!(admission.next_turn(FULL).is_none());
         assert_eq!(turns(&mut admission), [(0, vec![2, 3]), (1, vec![2])]);
         assert_eq!(admission.bytes, 0);
+    }
+
+    #[test]
+    fn held_appends_delay_only_the_later_writes_of_their_shard() {
+        let mut admission = Admission::default();
+        let other = |number| Write { operation: Operation::Release(Vec::new()), ..write(number, 0) };
+        admission.hold_appends(true);
+        assert!(admission.admit(shard(0), other(1), 0).is_some());
+        assert!(admission.admit(shard(0), write(2, 10), 0).is_none());
+        assert!(admission.admit(shard(0), other(3), 0).is_none());
+        assert!(admission.admit(shard(1), other(1), 0).is_some());
+        assert_eq!(turns(&mut admission), []);
+        admission.hold_appends(false);
+        assert_eq!(turns(&mut admission), [(0, vec![2, 3])]);
     }
 
     #[test]

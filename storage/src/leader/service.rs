@@ -55,6 +55,11 @@ impl Leader {
         self.bytes_max = bytes_max;
     }
 
+    /// Makes new appends wait until this is called with `false`.
+    pub(crate) fn hold_appends(&mut self, holds_appends: bool) {
+        self.admission.hold_appends(holds_appends);
+    }
+
     /// Keeps a time in which the leader was blocked from counting towards leases, delays and retention.
     pub(crate) fn postpone(&mut self, stall_ms: u64) {
         self.log_time.postpone(stall_ms);

@@ -28,6 +28,7 @@ mod incoming;
 mod inspect;
 mod lifecycle;
 mod membership;
+mod pacing;
 mod peer;
 mod probe;
 mod readiness;

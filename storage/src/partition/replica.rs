@@ -12,6 +12,7 @@ use super::catchup::Log;
 use super::checkpoint::{Checkpoint, LogState, Position};
 use super::context::Context;
 use super::files;
+use super::pacing::{Backlog, HeldAppends, Pace, percent};
 use super::peer::{Holding, Inventory, PeerMessage, Report};
 use super::scrub::Scrub;
 use super::service::Service;
@@ -22,7 +23,7 @@ use super::wal::Wal;
 use crate::machine::{self, Machine, StoreError};
 use crate::protocol::{self, BackupCommand, BackupError, Blob, Founding, Leadership, Request, ShardAddr, Status, View};
 
-/// Long enough to wait for a checkpoint on a busy machine. Each node waits up to twice as long.
+/// Long enough for a slow sync on a busy machine. Each node waits up to twice as long.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 /// When the control plane reports the leader as gone, the voters campaign one after another at this interval.
@@ -58,6 +59,8 @@ pub(super) struct Replica {
     next_checkpoint: Option<PendingCheckpoint>,
     checkpoint_at: Option<u64>,
     campaign_at: Option<u64>,
+    pace: Pace,
+    held_appends: HeldAppends,
     /// Committed entries that the machine has not applied yet. It is empty between steps.
     unapplied: Vec<Entries>,
     applied: u64,
@@ -142,6 +145,8 @@ impl Replica {
             next_checkpoint: None,
             checkpoint_at: None,
             campaign_at: None,
+            pace: Pace::All,
+            held_appends: HeldAppends::default(),
             unapplied: Vec::new(),
             space,
             reported_room: None,
@@ -241,7 +246,7 @@ impl Replica {
         let is_alone = supervisor.is_some() && self.raft.progress().iter().count() == 1;
         let checkpoint_at = self.checkpoint_at.filter(|_| self.store.is_checked());
         let deadlines = [
-            self.wal.needs_sync().then_some(0),
+            (self.wal.needs_sync() || self.held_appends.can_release(self.pace)).then_some(0),
             self.raft.deadline().filter(|_| !is_alone).map(|time| time.as_nanos().div_ceil(1_000_000)),
             supervisor.map(Supervisor::deadline),
             self.service.as_ref().and_then(Service::deadline),
@@ -319,9 +324,27 @@ impl Replica {
 
     pub(super) fn on_raft_message(&mut self, cx: &mut Context<'_>, encoded: &Blob) {
         let report = |error: &_| (cx.output)(protocol::Output::Undecodable(format!("Raft: {error}")));
-        if let Ok(message) = wrs_raft::wire::decode(&encoded.0).inspect_err(report) {
-            self.tell_raft(cx, Input::Receive(message));
-            self.follow_role();
+        let Ok(message) = wrs_raft::wire::decode(&encoded.0).inspect_err(report) else { return };
+        if !self.held_appends.must_hold(&message, self.pace) {
+            self.receive(cx, message);
+        } else if !self.held_appends.push(message) {
+            cx.warn("a checkpoint is late, so the leader has to send some entries again".to_owned());
+        }
+    }
+
+    fn receive(&mut self, cx: &Context<'_>, message: wrs_raft::Message) {
+        self.tell_raft(cx, Input::Receive(message));
+        self.follow_role();
+    }
+
+    /// Decides which writes may enter the log, from the work that waits for the disk.
+    fn update_pace(&mut self, cx: &Context<'_>) {
+        // A checkpoint starts when the segment is full, and the segment is replaced when the checkpoint ends.
+        let log_fill = percent(self.wal.segment_bytes().saturating_sub(cx.segment_size()), cx.segment_size());
+        let fill = percent(self.store.changed_bytes(), cx.sizes.changes).max(log_fill);
+        self.pace = Backlog { fill, checkpoint_progress: self.store.commit_progress() }.pace();
+        if let Some(service) = &mut self.service {
+            service.set_pace(self.pace);
         }
     }
 
@@ -391,6 +414,11 @@ impl Replica {
         {
             self.tell_raft(cx, Input::Campaign);
         }
+        if self.held_appends.can_release(self.pace) {
+            for message in self.held_appends.release() {
+                self.receive(cx, message);
+            }
+        }
         self.tell_raft(cx, Input::Timeout);
         self.follow_role();
         self.backup.iter_mut().for_each(|backup| backup.poll(cx, &mut self.raft));
@@ -429,6 +457,7 @@ impl Replica {
         self.perform_actions(cx)?;
         loop {
             self.apply_and_respond(cx)?;
+            self.update_pace(cx);
             let own_capacity = self.space.capacity(cx.sizes, self.available_bytes(cx), cx.sizes.low_disk);
             if let (Some(service), Some((_, supervisor))) = (&mut self.service, &mut self.supervisor) {
                 let capacity = own_capacity.min(supervisor.membership().majority_capacity(cx, &self.raft));
@@ -539,10 +568,8 @@ impl Replica {
             backup.yield_space(cx, &self.store)?;
         }
         self.backup.take_if(|backup| backup.has_ended());
-        let has_many_changes = self.store.changed_bytes() >= cx.sizes.changes;
-        // Waiting for a slow checkpoint or check limits the memory and the size of a segment.
-        let must_wait = has_many_changes || self.wal.segment_bytes() >= 2 * cx.segment_size();
         let is_due = self.wal.is_segment_full(cx)
+            || self.store.changed_bytes() >= cx.sizes.changes
             || self.store.edits() >= cx.sizes.edits && !mutant!(IgnoresEdits)
             || self.checkpoint_at.is_some_and(|at| at <= cx.now);
         if self.takes_turn_to_compact(cx) {
@@ -556,11 +583,11 @@ impl Replica {
             self.space.on_compacted(self.store.allocated()?);
         } else if let Some(pending) = &mut self.next_checkpoint {
             pending.poll_at = cx.now + CHECKPOINT_POLL_MS;
-            if self.store.is_writing() && !must_wait && !mutant!(DropsLogBeforeCheckpoint) {
+            if self.store.is_writing() && !mutant!(DropsLogBeforeCheckpoint) {
                 return Ok(());
             }
             self.finish_checkpoint(cx)?;
-        } else if must_wait || is_due && self.store.is_checked() {
+        } else if is_due && self.store.is_checked() {
             self.start_checkpoint(cx)?;
         } else {
             return Ok(());

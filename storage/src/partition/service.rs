@@ -3,6 +3,7 @@
 use wrs_raft::{Input, Raft, ReadToken, Ticket};
 
 use super::context::Context;
+use super::pacing::Pace;
 use super::throttle::Throttle;
 use crate::leader::Leader;
 use crate::machine::{Machine, Map, StoreError};
@@ -23,12 +24,14 @@ pub(super) struct Service {
     leadership: Leadership,
     leader: Leader,
     read: Option<PendingRead>,
+    pace: Pace,
 }
 
 impl Service {
     /// The machine must have applied the whole log.
     pub(super) fn start(cx: &Context<'_>, leadership: Leadership, machine: &Machine) -> Service {
-        let mut service = Service { leadership, leader: Leader::new(cx.now, machine, cx.view.bytes_max), read: None };
+        let leader = Leader::new(cx.now, machine, cx.view.bytes_max);
+        let mut service = Service { leadership, leader, read: None, pace: Pace::All };
         service.on_view(cx);
         service
     }
@@ -39,6 +42,11 @@ impl Service {
 
     pub(super) fn deadline(&self) -> Option<u64> {
         self.leader.deadline()
+    }
+
+    pub(super) fn set_pace(&mut self, pace: Pace) {
+        self.pace = pace;
+        self.leader.hold_appends(pace != Pace::All);
     }
 
     pub(super) fn postpone(&mut self, stall_ms: u64) {
@@ -103,7 +111,8 @@ impl Service {
     /// stored bytes that the disks can hold.
     pub(super) fn propose(&mut self, cx: &mut Context<'_>, raft: &mut Raft, throttle: &mut Throttle, capacity: u64) {
         self.leader.set_bytes_max(cx.view.bytes_max.min(capacity));
-        while throttle.admits(cx.now)
+        while self.pace != Pace::NoWrites
+            && throttle.admits(cx.now)
             && let Some(payload) = self.leader.proposal(cx.now)
         {
             let bytes = payload.len() as u64;

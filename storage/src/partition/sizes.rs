@@ -5,7 +5,7 @@
 pub(crate) struct Sizes {
     /// The log bytes after which a checkpoint is taken and a new segment starts.
     pub(crate) segment: u64,
-    /// The memory of changed rows at which a checkpoint starts. While one is being written, as much again makes the replica wait.
+    /// The memory of changed rows at which a checkpoint starts. While one is being written, `pacing` admits as much again.
     pub(crate) changes: u64,
     /// The writes and removals of rows after which a checkpoint starts. A short entry can cause many, which a restart must repeat.
     pub(crate) edits: u64,

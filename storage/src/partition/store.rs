@@ -5,6 +5,7 @@
 use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use redb::{
     CompactionMode, Database, OwnedRange, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable, Table,
@@ -52,6 +53,8 @@ pub(super) struct Store {
     /// The changes of the commit in progress. It is empty without one.
     committing: Arc<Changes>,
     commit: Option<Background>,
+    /// How many rows of `committing` have been written.
+    written_rows: Arc<AtomicU64>,
     /// The rows as of the last finished commit. `None` during a compaction, and while the store is dropped.
     committed: Option<Committed>,
     /// Only `None` while the store is dropped.
@@ -69,7 +72,7 @@ impl Store {
         let file = cx.directory.create(NEW_STORE_FILE)?;
         let database = check::open_writable(Backend::new(&file, Cancellation::default()), cx.sizes.cache / 4, false)?;
         let mut store = Store::new(file, Access::Writable(database));
-        write(store.begin_write()?, &Changes::default())?;
+        write(store.begin_write()?, &Changes::default(), &AtomicU64::default())?;
         store.read_committed().map(|()| store)
     }
 
@@ -94,8 +97,8 @@ impl Store {
     }
 
     fn new(file: OpenFile, access: Access) -> Store {
-        let (recent, committing) = Default::default();
-        Store { recent, committing, commit: None, committed: None, access: Some(access), file }
+        let (recent, committing, written_rows) = Default::default();
+        Store { recent, committing, written_rows, commit: None, committed: None, access: Some(access), file }
     }
 
     fn load(file: &OpenFile, access: Access) -> Result<(Store, Checkpoint), StoreError> {
@@ -174,8 +177,17 @@ impl Store {
         let transaction = self.begin_write()?;
         self.committing = Arc::new(std::mem::take(&mut self.recent));
         let changes = Arc::clone(&self.committing);
-        self.commit = Some(Background::start(directory, move || write(transaction, &changes)));
+        self.written_rows = Arc::default();
+        let written_rows = Arc::clone(&self.written_rows);
+        self.commit = Some(Background::start(directory, move || write(transaction, &changes, &written_rows)));
         Ok(())
+    }
+
+    /// The progress in percent of the commit or check that the next commit has to wait for.
+    pub(super) fn commit_progress(&self) -> Option<u64> {
+        let written_rows = self.written_rows.load(Ordering::Relaxed);
+        let progress = super::pacing::percent(written_rows, self.committing.written().size_hint().0 as u64);
+        (self.commit.is_some() || !self.is_checked()).then_some(progress)
     }
 
     /// Whether [`Store::finish_commit`] would wait.
@@ -199,7 +211,7 @@ impl Store {
         self.database()?;
         // Without a reader, redb can reuse the replaced pages sooner.
         self.committed = None;
-        write(self.begin_write()?, &std::mem::take(&mut self.recent))?;
+        write(self.begin_write()?, &std::mem::take(&mut self.recent), &AtomicU64::default())?;
         self.read_committed()
     }
 
@@ -257,20 +269,20 @@ impl Drop for Store {
 }
 
 /// Applies the changes to the file and syncs it.
-fn write(mut transaction: WriteTransaction, changes: &Changes) -> Result<(), StoreError> {
+fn write(mut transaction: WriteTransaction, changes: &Changes, written_rows: &AtomicU64) -> Result<(), StoreError> {
     let mut table = transaction.open_table(ROWS).map_err(store_error)?;
     for (start, end) in changes.removed() {
         table.retain_in(start..end, |_, _| false).map_err(store_error)?;
     }
-    write_rows(&mut table, changes)?;
+    write_rows(&mut table, changes, written_rows)?;
     drop(table);
     transaction.set_quick_repair(true);
     transaction.commit().map_err(store_error)
 }
 
 /// Rows with no stored row between them go through one cursor, which builds whole pages instead of splitting them.
-fn write_rows(table: &mut Table<'_, &[u8], &[u8]>, changes: &Changes) -> Result<(), StoreError> {
-    let mut rows = changes.written().peekable();
+fn write_rows(table: &mut Table<'_, &[u8], &[u8]>, changes: &Changes, count: &AtomicU64) -> Result<(), StoreError> {
+    let mut rows = changes.written().inspect(|_| _ = count.fetch_add(1, Ordering::Relaxed)).peekable();
     while let Some((key, value)) = rows.next() {
         let mut cursor = table.lower_bound_mut(Bound::Included(key)).map_err(store_error)?;
         let stored = cursor.peek_next().map_err(store_error)?.map(|(stored, _)| stored.value().to_vec());

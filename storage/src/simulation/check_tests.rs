@@ -47,14 +47,15 @@ fn a_single_node_serves_before_its_check_and_leaves_the_store_unchanged() {
 }
 
 #[test]
-fn a_node_waits_for_its_check_when_the_changes_reach_their_limit() {
+fn appends_wait_for_the_check_when_the_changes_reach_their_limit() {
     let mut world = stopped_node(2, Load::Mixed);
     world.sizes.changes = 16 << 10;
     world.start(1);
     world.wait_for_write(1_000);
     assert!(!world.has_checked(1));
-    world.run_until("the check is done", 60_000, |world| world.has_checked(1));
+    super::checkpoint_tests::assert_only_reads_continue(&mut world);
     world.heal();
+    world.wait_for_write(5_000);
     world.verify();
 }
 
@@ -113,8 +114,8 @@ fn a_scrub_is_not_disturbed_by_checkpoints() {
     world.wait_for_write(1_000);
     let disk = world.node(1).disk.clone();
     let mut read = 0;
-    for _ in 0..8 {
-        world.run_for(3_000);
+    for _ in 0..24 {
+        world.run_for(1_000);
         disk.take_traffic();
         disk.run_background();
         read += disk.take_traffic().read;

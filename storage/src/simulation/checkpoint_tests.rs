@@ -70,3 +70,50 @@ pub(super) fn a_follower_is_ready_only_with_the_entries_after_the_checkpoint() {
     world.run_until("the node is ready", 10_000, |world| world.process(id).unwrap().is_ready);
     assert!(inspect(&world, id).applied >= applied);
 }
+
+/// Asserts that publishers come to a stop, while pages are still served.
+pub(super) fn assert_only_reads_continue(world: &mut World) {
+    world.run_for(15_000);
+    let (confirmed, pages) = (world.clients.checker.confirmed, world.clients.checker.pages);
+    world.run_for(3_000);
+    assert_eq!(world.clients.checker.confirmed, confirmed, "appends are not held back");
+    assert!(world.clients.checker.pages > pages, "no read is served");
+}
+
+#[test]
+pub(super) fn a_late_checkpoint_holds_writes_back_but_no_read_or_heartbeat() {
+    let limits: [fn(&mut Sizes); 2] = [|sizes| sizes.segment = 4 << 10, |sizes| sizes.changes = 8 << 10];
+    for (nodes, limit) in [1, 3].into_iter().zip(limits) {
+        let mut world = with_limit(5, nodes, limit);
+        world.wait_for_full_group();
+        let leadership = |world: &World| world.process(world.leader().unwrap()).unwrap().status.leadership;
+        let before = leadership(&world);
+        world.background_percent = 0;
+        assert_only_reads_continue(&mut world);
+        assert_eq!(leadership(&world), before);
+        world.heal();
+        world.wait_for_write(1_000);
+        world.verify();
+    }
+}
+
+#[test]
+fn followers_with_late_checkpoints_slow_the_leader_down() {
+    let mut world = with_limit(6, 3, |sizes| sizes.changes = 4 << 10);
+    world.wait_for_full_group();
+    let leader = world.leader().unwrap();
+    let disk = world.node(leader).disk.clone();
+    world.background_percent = 0;
+    let applied_after = |world: &mut World, duration| {
+        world.try_until(duration, |_| {
+            disk.run_background();
+            false
+        });
+        inspect(world, leader).applied
+    };
+    assert_eq!(applied_after(&mut world, 10_000), applied_after(&mut world, 5_000));
+    assert_eq!(world.leader(), Some(leader));
+    world.heal();
+    world.wait_for_write(1_000);
+    world.verify();
+}

@@ -62,6 +62,7 @@ caught! {
     reviving_a_deleted_channel: AcceptsAfterDelete by group_tests::a_deleted_channel_stays_deleted_after_a_failover;
     skipping_the_integrity_check: SkipsIntegrityCheck by damage_tests::a_damaged_file_of_a_single_node_is_harmless_or_refused;
     never_scrubbing: NeverScrubs by check_tests::a_scrub_finds_damage_on_an_idle_follower;
+    never_pacing: NeverPaces by checkpoint_tests::a_late_checkpoint_holds_writes_back_but_no_read_or_heartbeat;
     ignoring_edits: IgnoresEdits by checkpoint_tests::each_limit_starts_a_checkpoint;
     being_ready_at_an_old_checkpoint: ReadyAtOldCheckpoint by checkpoint_tests::a_follower_is_ready_only_with_the_entries_after_the_checkpoint;
     ignoring_checksums: IgnoresChecksums by damage_tests::damage_to_an_open_store_never_yields_wrong_bytes;

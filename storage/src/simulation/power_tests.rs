@@ -181,16 +181,3 @@ fn writes_are_confirmed_and_kept_while_a_checkpoint_is_being_written() {
     world.wait_for_write(10_000);
     world.verify();
 }
-
-#[test]
-fn the_replica_waits_for_a_checkpoint_that_falls_behind() {
-    for (segment, changes) in [(4 << 10, 1 << 20), (1 << 20, 8 << 10)] {
-        let mut world = World::new(8, 0);
-        (world.sizes.segment, world.sizes.changes, world.background_percent) = (segment, changes, 0);
-        world.start_together(1);
-        world.wait_for_write(3_000);
-        let store = |world: &World| world.nodes[&1].disk.durable_header("store.redb");
-        let before = store(&world);
-        world.run_until("a checkpoint is durable", 60_000, |world| store(world) != before);
-    }
-}

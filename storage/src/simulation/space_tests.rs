@@ -52,6 +52,8 @@ const CHANNELS: u64 = 200;
 
 fn filled(seed: u64, nodes: u64) -> World {
     let mut world = World::new(seed, nodes);
+    // A follower with slow checkpoints would need a copy, which a nearly full disk does not get.
+    world.background_percent = 100;
     world.clients.load = Load::Short(CHANNELS);
     world.run_until("the channels are filled", 60_000, |world| world.clients.checker.confirmed > 4 * CHANNELS);
     world.clients.load = Load::Idle;

@@ -1,0 +1,117 @@
+//! Slows writes down while checkpoints fall behind, so that the partition's thread never waits for one.
+//!
+//! The changes that collect during a checkpoint have a limit. Half of it is free. The other half opens in proportion to the
+//! checkpoint's progress, so appends are admitted in small steps, at the rate at which the disk takes them.
+
+use std::collections::VecDeque;
+
+use wrs_raft::{Body, Message};
+
+/// The share of the limit that appends may use before the checkpoint has made any progress.
+const FREE_PERCENT: u64 = 50;
+/// Acks, leases and expiry cause changes too. They stop at this share, which bounds the memory if a checkpoint hangs.
+const STOP_PERCENT: u64 = 200;
+/// The most messages with entries that a follower holds back. A leader has far fewer in flight, unless they are small.
+const HELD_MESSAGES_MAX: usize = 4_096;
+const HELD_BYTES_MAX: u64 = 64 << 20;
+
+/// Which writes may enter the log. Reads and heartbeats always continue.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Pace {
+    All,
+    NoAppends,
+    NoWrites,
+}
+
+/// The work that waits for the disk. All values are percentages.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Backlog {
+    /// How much of their limit the changes for the next checkpoint use.
+    pub(super) fill: u64,
+    /// The progress of the work that the next checkpoint has to wait for, if there is any.
+    pub(super) checkpoint_progress: Option<u64>,
+}
+
+pub(super) fn percent(part: u64, whole: u64) -> u64 {
+    part.saturating_mul(100) / whole.max(1)
+}
+
+impl Backlog {
+    pub(super) fn pace(&self) -> Pace {
+        let Some(progress) = self.checkpoint_progress.filter(|_| !mutant!(NeverPaces)) else { return Pace::All };
+        if self.fill >= STOP_PERCENT {
+            Pace::NoWrites
+        } else if self.fill >= FREE_PERCENT + progress.min(100) * (100 - FREE_PERCENT) / 100 {
+            Pace::NoAppends
+        } else {
+            Pace::All
+        }
+    }
+}
+
+/// The leader's appends that a follower does not accept yet. The missing acknowledgements slow the leader down.
+#[derive(Default)]
+pub(super) struct HeldAppends {
+    messages: VecDeque<Message>,
+    bytes: u64,
+}
+
+fn payload_bytes(message: &Message) -> Option<u64> {
+    match &message.body {
+        Body::Append { entries, .. } => Some(entries.payload_bytes()),
+        _ => None,
+    }
+}
+
+impl HeldAppends {
+    /// Whether a message has to wait. Appends keep their order.
+    pub(super) fn must_hold(&self, message: &Message, pace: Pace) -> bool {
+        payload_bytes(message).is_some() && (pace == Pace::NoWrites || !self.messages.is_empty())
+    }
+
+    /// Returns false if there is no room. Raft repeats a lost message.
+    pub(super) fn push(&mut self, message: Message) -> bool {
+        let has_room = self.messages.len() < HELD_MESSAGES_MAX && self.bytes < HELD_BYTES_MAX;
+        if has_room {
+            self.bytes += payload_bytes(&message).unwrap_or(0);
+            self.messages.push_back(message);
+        }
+        has_room
+    }
+
+    pub(super) fn can_release(&self, pace: Pace) -> bool {
+        pace != Pace::NoWrites && !self.messages.is_empty()
+    }
+
+    pub(super) fn release(&mut self) -> VecDeque<Message> {
+        std::mem::take(self).messages
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pace(fill: u64, checkpoint_progress: Option<u64>) -> Pace {
+        Backlog { fill, checkpoint_progress }.pace()
+    }
+
+    #[test]
+    fn nothing_waits_while_a_checkpoint_can_start() {
+        assert_eq!(pace(1_000, None), Pace::All);
+    }
+
+    #[test]
+    fn appends_follow_the_progress_of_the_checkpoint() {
+        for (progress, limit) in [(0, 50), (10, 55), (50, 75), (100, 100), (130, 100)] {
+            assert_eq!(pace(limit - 1, Some(progress)), Pace::All);
+            assert_eq!(pace(limit, Some(progress)), Pace::NoAppends);
+        }
+    }
+
+    #[test]
+    fn other_writes_stop_at_twice_the_limit() {
+        assert_eq!(pace(199, Some(0)), Pace::NoAppends);
+        assert_eq!(pace(200, Some(100)), Pace::NoWrites);
+    }
+}
