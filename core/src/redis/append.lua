@@ -5,6 +5,12 @@ local CLOSES, KEYED = '1', '2'
 if not redis.acl_check_cmd('SPUBLISH', key, '') then
   return redis.error_reply('WRS the user may not run SPUBLISH on the channel')
 end
+for _, hash in ipairs(marks) do
+  -- A script that fails later would leave messages without a mark.
+  if not (redis.acl_check_cmd('HSETNX', hash, '', '') and redis.acl_check_cmd('SPUBLISH', hash, '')) then
+    return redis.error_reply('WRS the user may not run HSETNX and SPUBLISH on the marks of a feed')
+  end
+end
 local denial = check_wildcards()
 if denial then
   return denial
@@ -46,14 +52,27 @@ end
 rows[#rows] = nil
 store_keys()
 
--- Reads trim first, so a busy history is trimmed only once a second, or when it may exceed a limit by an eighth.
+-- The marks come before the trim, because a batch can exceed the retention.
+if #rows > 0 and #marks > 0 then
+  local mark = struct.pack('>ddd', creation, before, log)
+  new_marks = {}
+  for _, hash in ipairs(marks) do
+    if redis.call('HSETNX', hash, key, mark) == 1 then
+      new_marks[hash] = mark
+      redis.call('SPUBLISH', hash, key)
+    end
+  end
+end
+
+-- Reads skip the rows beyond the retention, so a busy history is trimmed only once a second, or when it may exceed a limit by an eighth.
 local function has_crossed(old, new, step)
   return step < 1 or math.floor(old / step) ~= math.floor(new / step)
 end
 local is_next_second = not stored_header or has_crossed(time_before, now, 1000)
 if is_next_second or has_crossed(before, last, size_max / 8) or has_crossed(bytes_before, bytes, bytes_max / 8) then
   locate(length)
-  local kept = first_kept()
+  local kept, kept_bytes = first_kept()
+  kept = kept > list_start and first_held(kept, kept_bytes) or list_start
   if kept > list_start then
     redis.call('LTRIM', key, kept - list_start, '-1')
   end
@@ -63,7 +82,6 @@ if is_next_second or ttl + 1000 > tonumber(expiry) then
   redis.call('PEXPIRE', key, expiry)
 end
 if #rows > 0 then
-  set_marks(before)
   local notification = struct.pack('>dd', log, before) .. join(rows)
   redis.call('SPUBLISH', key, notification)
   notify_wildcards(notification, now, ttl, expiry)

@@ -1,17 +1,28 @@
 //! Erases the histories of channels that are deleted everywhere.
 
 use super::context::Context;
+use super::marks;
 use super::part::Part;
 use super::port::{Failure, Port};
 use super::positions;
 use super::queue::Queued;
 use super::request::Erase;
 use super::scripts::{Call, Reply, Script};
+use crate::model::channel::Retention;
 use crate::peer_message::engine::EngineMessage;
 use crate::peer_message::relay::RelayResponse;
 
-static ERASE: Script =
-    Script::new(concat!("#!lua flags=allow-oom\n", include_str!("watch.lua"), include_str!("erase.lua")));
+static ERASE: Script = Script::new(concat!(
+    "#!lua flags=allow-oom\n",
+    include_str!("replication.lua"),
+    include_str!("watch.lua"),
+    include_str!("history.lua"),
+    include_str!("marks.lua"),
+    include_str!("marks/mark.lua"),
+    include_str!("erase.lua")
+));
+/// The script does not look at the retention.
+const NO_LIMITS: Retention = Retention { size: 0, bytes: 0, ttl_ms: 0 };
 
 /// The shards limit their number.
 #[derive(Debug, Default)]
@@ -37,9 +48,12 @@ impl Part for Erasures {
         let name = &job.request.name;
         let keys: Vec<_> = [cx.scripts.history_key(name), positions::key(cx, name)]
             .into_iter()
+            .chain(marks::hashes_of_source(cx, name))
             .chain(cx.scripts.wildcard_keys(name))
             .collect();
-        Some(ERASE.call(&keys.iter().map(String::as_str).collect::<Vec<_>>()))
+        let mut call = ERASE.call(&keys.iter().map(String::as_str).collect::<Vec<_>>());
+        cx.scripts.add_limits(&mut call, NO_LIMITS);
+        Some(call)
     }
 
     fn on_reply(&mut self, cx: &mut Context, job: Self::Job, reply: Result<&Reply, Failure>) {

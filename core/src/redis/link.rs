@@ -278,6 +278,7 @@ impl Link {
         let (is_cluster, cx) = (self.cx.topology.is_cluster(), &mut self.cx);
         let (mut pipeline, is_usable) = cx.topology.primary(address)?.start_pipeline(now, &cx.scripts, is_cluster)?;
         if is_usable {
+            cx.scripts.prepare_for(cx.topology.primary(address)?);
             let revocations = self.revocations.add_calls(cx, address, &mut pipeline);
             let appends = self.writes.add_calls(cx, address, &mut pipeline);
             let reads = self.reads.add_calls(cx, &mut self.subscriptions, address, &mut pipeline);

@@ -1,19 +1,36 @@
--- Part of the append script. After `watch.lua` has taken its keys, the last of KEYS can be
--- hashes of marks, one for each feed of which the history is a source.
--- A mark says that the messages after an offset wait for the feed. It has the history's creation id, that offset, and the log id.
+-- The marks of a history. After `watch.lua` has taken its keys, the last of KEYS can be hashes of marks, one for each feed of which the
+-- history is a source. A mark says that the messages after an offset wait for the feed, and holds them beyond the retention.
+-- `marks/mark.lua` describes its format.
 local marks = {}
 while #KEYS > 1 and string.find(KEYS[#KEYS], '}:marks:', 1, true) do
   marks[#marks + 1] = table.remove(KEYS)
-  -- A script that fails later would leave messages without a mark.
-  if not (redis.acl_check_cmd('HSETNX', marks[#marks], '', '') and redis.acl_check_cmd('SPUBLISH', marks[#marks], '')) then
-    return redis.error_reply('WRS the user may not run HSETNX and SPUBLISH on the marks of a feed')
-  end
 end
+-- The marks that this call has set, by their hashes.
+local new_marks
 
-local function set_marks(before)
+-- Returns the first offset that the marks hold, or `kept` if they hold none before it, and the memory of the rows between the two.
+-- `kept_bytes` are the sizes of all messages before `kept`.
+local function first_held(kept, kept_bytes)
+  -- The frame's header, the row's own fields and Redis's bookkeeping, so that empty messages count too.
+  local ROW_OVERHEAD = 64
+  local oldest, deleted_bytes = kept, 0
   for _, hash in ipairs(marks) do
-    if redis.call('HSETNX', hash, key, struct.pack('>ddd', creation, before, log)) == 1 then
-      redis.call('SPUBLISH', hash, key)
+    local mark = new_marks and new_marks[hash] or redis.call('HGET', hash, key)
+    if mark then
+      -- If the feed is still busy with an earlier history of this name, it needs all of this one.
+      local marked_creation, offset = struct.unpack('>dd', mark)
+      oldest = math.min(oldest, marked_creation == creation and offset + 1 or 1)
+      deleted_bytes = math.max(deleted_bytes, #mark > 24 and struct.unpack('>d', mark, 25) or 0)
     end
   end
+  if oldest == kept then
+    return kept, 0
+  end
+  local room, held_bytes = tonumber((select(2, string.match(context, CONTEXT)))) - deleted_bytes, 0
+  local first = search(room > 0 and math.max(oldest, list_start) or kept, kept, function(_, bytes_before, offset)
+    local size = kept_bytes - bytes_before + (kept - offset) * ROW_OVERHEAD
+    held_bytes = size <= room and size or held_bytes
+    return size <= room
+  end)
+  return first, held_bytes
 end

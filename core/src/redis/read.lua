@@ -26,18 +26,22 @@ local function has_room_for_empty()
 end
 
 locate()
--- The offset of the oldest message. The list has older ones if it could not be trimmed.
+-- The offset of the oldest message within the retention.
 local first = list_start
 if stored_header then
   if is_reset then
     try_write('LSET', key, -1, header())
   end
-  first = first_kept()
-  if first > list_start and try_write('LTRIM', key, first - list_start, -1) then
-    list_start = first
+  local kept_bytes
+  first, kept_bytes = first_kept()
+  -- Only a renewal trims, because it knows the marks.
+  local held = kind == 'renew' and first > list_start and first_held(first, kept_bytes) or list_start
+  if held > list_start and try_write('LTRIM', key, held - list_start, -1) then
+    list_start = held
   end
   if last > 0 or has_room_for_empty() then
-    try_write('PEXPIRE', key, last > 0 and expiry or EMPTY_EXPIRY)
+    -- This relay may not have been reloaded with a longer retention yet.
+    try_write('PEXPIRE', key, last > 0 and expiry or EMPTY_EXPIRY, 'GT')
   end
 elseif has_room_for_empty() and try_write('RPUSH', key, header()) then
   redis.call('PEXPIRE', key, EMPTY_EXPIRY)
@@ -53,7 +57,7 @@ if kind == 'after' and start_log == log and number <= last then
   start = number + lost
 elseif kind == 'after' then
   lost = -2
-elseif kind == 'last' then
+elseif kind == 'last' or kind == 'renew' then
   start = math.max(first - 1, last - number)
 elseif kind == 'age' then
   start = search(first, last + 1, function(time) return now - time <= number end) - 1

@@ -9,10 +9,11 @@ use wrs_storage::protocol::{Page, Start, Wanted};
 use super::channel::Reader;
 use super::context::Context;
 use super::held_rows::{HeldRows, RowCache};
+use super::marks;
 use super::primary::Pipeline;
 use super::queue::{Queue, Queued, REDIRECT_DELAY, REQUEST_WAIT, Route};
-use super::request::Read;
-use super::scripts::{Reply, decode_page};
+use super::request::{History, Read};
+use super::scripts::{Call, Reply, decode_page};
 use super::slots::{Address, Redirect};
 use super::subscriptions::{Subscriptions, WaitingRead};
 use crate::base::id::ShardId;
@@ -47,6 +48,16 @@ fn is_same((route, read): &WaitingRead, (other_route, other): &WaitingRead) -> b
     let (read, other) = (&read.request, &other.request);
     (&read.history.name, read.wanted, read.history.limits, route.asks())
         == (&other.history.name, other.wanted, other.history.limits, other_route.asks())
+}
+
+/// The call that renews a history. Its reply is a page for [`CHECK`].
+pub(super) fn renewal(cx: &mut Context, history: &History) -> Call {
+    // A trim needs the marks of all feeds.
+    if !cx.definitions.is_loaded() {
+        return cx.scripts.read(history, &CHECK, None);
+    }
+    let mark_hashes = marks::hashes_of_source(cx, &history.name);
+    cx.scripts.renew(history, mark_hashes)
 }
 
 impl Reads {
@@ -131,7 +142,7 @@ impl Reads {
             }
         }
         for (history, serial) in std::iter::from_fn(|| subscriptions.start_check(address)).take(PIPELINE_READS) {
-            pipeline.add(cx.scripts.read(&history, &CHECK, None), false);
+            pipeline.add(renewal(cx, &history), false);
             sent.push(SentRead::Check(history.name, serial));
         }
         sent

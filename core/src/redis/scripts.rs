@@ -11,6 +11,7 @@ use wrs_storage::protocol::{
 
 use super::held_rows::{HeldRows, ROW_BYTES};
 use super::layout::Layout;
+use super::primary::Primary;
 use super::request::{Append, History, Revoke};
 use crate::base::name::ChannelName;
 use crate::base::random::Random;
@@ -34,7 +35,12 @@ const APPEND: &str = concat!(
     "end\n",
     include_str!("appends.lua")
 );
-const READ: &str = concat!(include_str!("replication.lua"), include_str!("history.lua"), include_str!("read.lua"));
+const READ: &str = concat!(
+    include_str!("replication.lua"),
+    include_str!("history.lua"),
+    include_str!("marks.lua"),
+    include_str!("read.lua")
+);
 const REVOKE: &str = concat!("#!lua flags=allow-oom\n", include_str!("revoke.lua"));
 /// Part of the probe's error.
 pub(super) const IS_CLUSTER: &str = "part of a Redis Cluster";
@@ -42,6 +48,8 @@ pub(super) const IS_CLUSTER: &str = "part of a Redis Cluster";
 pub(super) const REVOCATIONS_TAG: &str = "revocations";
 /// A history that no relay uses stays at least this long. One that never had a message stays no longer (`read.lua`).
 const EXPIRY_MS_MIN: u64 = 600_000;
+/// The most that the marks of a source hold beyond its retention (`marks.lua`).
+const HELD_BYTES_MAX: u64 = 16 << 20;
 /// Lua computes exactly with sums of two such numbers.
 pub(super) const NUMBER_MAX: u64 = 1 << 52;
 /// The kind of a batch with a key for each message (`append.lua`).
@@ -197,11 +205,27 @@ pub(super) struct Scripts {
     read: String,
     random: Random,
     layout: Layout,
+    /// What marks may hold on the primary whose calls are being built.
+    held_bytes_max: u64,
 }
 
 impl Scripts {
     pub(super) fn new(prefix: &str, random: Random) -> Self {
-        Scripts { prefix: prefix.to_owned(), append: hash(APPEND), read: hash(READ), random, layout: Layout::default() }
+        Scripts {
+            prefix: prefix.to_owned(),
+            append: hash(APPEND),
+            read: hash(READ),
+            random,
+            layout: Layout::default(),
+            held_bytes_max: 0,
+        }
+    }
+
+    /// The following calls go to this primary.
+    pub(super) fn prepare_for(&mut self, primary: &Primary) {
+        // Publishers need the last eighth more than a feed that is behind does.
+        let is_nearly_full = primary.memory().is_some_and(|memory| memory.is_above(7, 8));
+        self.held_bytes_max = if is_nearly_full || mutant!(TrimsMarkedRows) { 0 } else { HELD_BYTES_MAX };
     }
 
     /// Its reply starts with the replication id. A replica refuses it.
@@ -280,7 +304,7 @@ impl Scripts {
     pub(super) fn add_limits(&mut self, call: &mut Call, limits: Retention) {
         let numbers = [limits.size, limits.bytes, limits.ttl_ms, limits.ttl_ms.max(EXPIRY_MS_MIN)];
         call.add(numbers.map(|number| number.min(NUMBER_MAX)));
-        call.add([self.random.below(LOG_IDS)]);
+        call.add_bytes(format!("{} {}", self.random.below(LOG_IDS), self.held_bytes_max));
     }
 
     /// Adds the batches of one history to a call. `further` are the hashes in which it gets a mark, and then its
@@ -356,6 +380,17 @@ impl Scripts {
         }
         call.add([wanted.limit.min(NUMBER_MAX), wanted.newest.into()]);
         call.add(held.into_iter().flat_map(HeldRows::extent));
+        call
+    }
+
+    /// Extends a history's expiry, and removes the expired messages that no mark in these hashes holds. Its reply is an empty page at
+    /// the end. The other limits are left to the appends, because this relay may not have been reloaded with larger ones yet.
+    pub(super) fn renew(&mut self, history: &History, mark_hashes: Vec<String>) -> Call {
+        let key_count = (1 + mark_hashes.len()).to_string();
+        let mut call = Call::of(&["EVALSHA", &self.read, &key_count, &self.history_key(&history.name)]);
+        call.add(mark_hashes);
+        self.add_limits(&mut call, Retention { size: u64::MAX, bytes: u64::MAX, ..history.limits });
+        call.add(["renew", "0", "0", "", "", "0", "0"]);
         call
     }
 }

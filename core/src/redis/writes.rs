@@ -113,9 +113,7 @@ impl Writes {
             }
             let Some(newest) = appends.last() else { continue };
             cx.late_feeds.on_append(cx.now, &name, cx.has_small_limits);
-            let feeds = cx.definitions.feeds_of(&name).into_iter();
-            let mut keys: Vec<_> =
-                feeds.map(|feed| marks::hash_beside(cx, feed, cx.scripts.history_tag(&name))).collect();
+            let mut keys = marks::hashes_of_source(cx, &name);
             // Wildcards do not match feeds.
             if !cx.definitions.is_feed(&name) {
                 keys.extend(cx.scripts.wildcard_keys(&name));

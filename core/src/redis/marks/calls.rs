@@ -14,10 +14,12 @@ macro_rules! script {
         Script::new(concat!(
             concat!("#!lua flags=", $flags, "\n"),
             include_str!("../replication.lua"),
-            "local function open_history(name)\nlocal KEYS, ARGV = {name}, {0, 0, 0, 0, 0}\n",
+            include_str!("mark.lua"),
+            "local function open_history(name)\nlocal KEYS, ARGV = {name}, {0, 0, 0, 0, '0 0'}\n",
             include_str!("../history.lua"),
-            "locate()\nreturn stored_header and {creation = creation, log = log, last = last, list_start = list_start, join = join}\n",
+            include_str!("opened.lua"),
             "end\n",
+            include_str!("marked.lua"),
             include_str!($file),
         ))
     };
@@ -33,7 +35,7 @@ pub(super) type Source = Arc<str>;
 #[derive(Debug)]
 pub(in crate::redis) struct Position {
     pub(super) source: Source,
-    /// `None` if the history does not exist.
+    /// `None` if the history is gone.
     log: Option<u64>,
     offset: u64,
 }

@@ -2,6 +2,7 @@
 
 use std::sync::LazyLock;
 
+use crate::base::name::ChannelName;
 use crate::model::feed::FeedKey;
 use crate::redis::context::Context;
 use crate::redis::scripts::REVOCATIONS_TAG;
@@ -32,9 +33,10 @@ pub(super) fn key(cx: &Context, feed: FeedKey, tag: &str) -> String {
     format!("{}:marks:{:016x}", cx.scripts.key(tag), feed.0)
 }
 
-/// The hash for the marks of the histories with this tag.
-pub(in crate::redis) fn hash_beside(cx: &Context, feed: FeedKey, tag: &str) -> String {
-    key(cx, feed, tag_beside(cx, tag))
+/// The hashes in which a history can have a mark, one for each of its feeds.
+pub(in crate::redis) fn hashes_of_source(cx: &Context, name: &ChannelName) -> Vec<String> {
+    let feeds = cx.definitions.feeds_of(name).into_iter();
+    feeds.map(|feed| key(cx, feed, tag_beside(cx, cx.scripts.history_tag(name)))).collect()
 }
 
 /// The tags and keys of all hashes of a feed.

@@ -1,6 +1,7 @@
 //! Reads the messages that wait for the shared feeds which this node owns.
 //!
-//! An append to a source sets a *mark* in a hash of the feed, unless the source has one, and notifies the owner (`marks.lua`).
+//! An append to a source sets a *mark* in a hash of the feed, unless the source has one, and notifies the owner (`append.lua`).
+//! The mark holds the messages after it, also beyond the source's retention (`marks.lua`) and its deletion (`erase.lua`).
 //! The owner subscribes to the hashes, and scans each after subscribing. Marks only move forward, so a former owner can only
 //! cause duplicates.
 //!
@@ -30,7 +31,7 @@ use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::model::feed::FeedKey;
 use copier::{Copier, Tag, Task};
-pub(super) use hashes::{hash_beside, hashes};
+pub(super) use hashes::{hashes, hashes_of_source};
 
 /// The other nodes learn of a new lease with their next renewal. Copying beside them until then would repeat every message.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(1);

@@ -1,37 +1,32 @@
 -- Reads the messages after the marks of the histories in KEYS[2..], until it has ARGV[1] bytes. With 0, it only counts them.
 -- Returns a list for each history that it has reached. That is empty without a mark. Otherwise it has the log id, the number of
--- messages that are no longer stored or -1 if that is unknown, the offset before the rows, the last offset or -1 if there is no
--- history, and the rows.
+-- messages that are no longer stored or -1 if that is unknown, the offset before the rows, the last offset or -1 if the history is
+-- gone, and the rows.
 local ROWS_PER_CALL = 16
 local marks, bytes_max, size, results = KEYS[1], tonumber(ARGV[1]), 0, {}
 
-local function read(key, history, before)
+local function read(history, before)
   local rows = {}
   while before + #rows < history.last and size < bytes_max do
     local from = before + #rows + 1 - history.list_start
     local count = math.min(ROWS_PER_CALL, history.last - before - #rows)
-    for _, row in ipairs(redis.call('LRANGE', key, from, from + count - 1)) do
+    for _, row in ipairs(redis.call('LRANGE', history.key, from, from + count - 1)) do
       if size < bytes_max then
         rows[#rows + 1], size = row, size + #row
       end
     end
   end
-  return history.join(rows)
+  return #rows > 0 and history.join(rows) or ''
 end
 
 for index = 2, #KEYS do
-  local key, result = KEYS[index], {}
-  local mark = redis.call('HGET', marks, key)
-  if mark then
-    local creation, offset, log = struct.unpack('>ddd', mark)
-    local history = open_history(key)
-    if history then
-      local is_same = history.creation == creation
-      local before = math.max(is_same and offset or 0, history.list_start - 1)
-      result = {history.log, is_same and before - offset or -1, before, history.last, read(key, history, before)}
-    else
-      result = {log, -1, offset, -1, ''}
-    end
+  local mark, result = load_mark(marks, KEYS[index]), {}
+  local history = mark and open_marked(KEYS[index], mark)
+  if history then
+    local before = math.max(mark.offset, history.list_start - 1)
+    result = {history.log, before - mark.offset, before, history.last, read(history, before)}
+  elseif mark then
+    result = {mark.log, -1, mark.offset, -1, ''}
   end
   results[#results + 1] = result
   if size >= bytes_max and bytes_max > 0 then

@@ -23,7 +23,7 @@ fn classify<'a>(name: &str, arguments: &'a [Vec<u8>]) -> (Effect, &'a [Vec<u8>])
     match name {
         "TIME" | "INFO" | "PUBSUB" | "PING" => (Effect::Reads, &[]),
         "EXISTS" => (Effect::Reads, arguments),
-        "DEL" | "UNLINK" => (Effect::Writes, arguments),
+        "DEL" | "UNLINK" | "RENAME" => (Effect::Writes, arguments),
         "SPUBLISH" => (Effect::Publishes, first),
         "GET" | "TYPE" | "PTTL" | "LINDEX" | "LLEN" | "LRANGE" | "HGET" | "HMGET" | "HLEN" | "HEXISTS" | "HGETALL"
         | "HKEYS" | "HVALS" | "HRANDFIELD" | "HSCAN" | "ZSCORE" | "ZCARD" | "ZRANDMEMBER" | "ZRANGE" | "ZLEXCOUNT"
@@ -208,6 +208,12 @@ impl Engine {
             ("DEL" | "UNLINK" | "EXISTS", [_, ..]) => {
                 let applies = |key: &&Vec<u8>| matches!(keyspace.run(name, key, &[], now, 0), Ok(Value::Integer(1)));
                 Value::count(arguments.iter().filter(applies).count())
+            }
+            ("RENAME", [from, to]) => {
+                let is_live = keyspace.contains(from, now);
+                let entry = keyspace.remove(from).filter(|_| is_live).ok_or("ERR no such key")?;
+                keyspace.insert(to.clone(), entry);
+                Value::ok()
             }
             (_, [key, rest @ ..]) => keyspace.run(name, key, rest, now, scan_max)?,
             _ => unknown(name, arguments),

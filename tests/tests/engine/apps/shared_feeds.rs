@@ -1,9 +1,11 @@
 //! Feeds with shared sources: their definitions on all relays, and the copying of messages through failures.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use wrs_core::shared::Reply;
 use wrs_tests::sim::random::Random;
 
 use super::app::{API_TOKEN, body};
@@ -443,27 +445,163 @@ fn an_owner_that_returns_from_a_stall_causes_only_duplicates() {
     assert_copied(&mut relays, other, &published);
 }
 
+/// Runs some steps on the other relay while the feed's owner gets nothing from the engine. Returns the texts of each source's records.
+fn copy_late(relays: &mut Relays, steps: impl FnOnce(&mut Relays, usize)) -> BTreeMap<String, Vec<String>> {
+    let (owner, other, _) = find_owner(relays);
+    relays.hold_packets(owner, true);
+    steps(relays, other);
+    relays.hold_packets(owner, false);
+    relays.wait_until(30 * SECOND, |relays| marks(relays).is_empty());
+    assert!(relays.keys().iter().all(|key| !key.contains(":deleted:")));
+    let mut sources = BTreeMap::<_, Vec<_>>::new();
+    for summary in summaries(relays, other) {
+        let (source, text) = summary.split_once(' ').unwrap();
+        sources.entry(source.to_owned()).or_default().push(text.to_owned());
+    }
+    sources
+}
+
+fn publish_numbers(relays: &mut Relays, relay: usize, source: &str, numbers: Range<u32>) {
+    for number in numbers {
+        publish(relays, relay, source, &number.to_string());
+    }
+}
+
+/// The response would wait for the owner, but the history is erased first.
+fn erase(relays: &mut Relays, relay: usize, source: &str) {
+    relays.send(relay, "DELETE", &format!("/channels/{source}?everywhere=true"), API_TOKEN, "", "");
+    assert!(!relays.keys().contains(&format!("wrs:{{{source}}}")));
+}
+
+/// The rows of a history, including those beyond its retention.
+fn stored_rows(relays: &mut Relays, source: &str) -> i64 {
+    let Reply::Integer(length) = relays.command(&["LLEN", &format!("wrs:{{{source}}}")]) else { panic!() };
+    length - 1
+}
+
+#[test]
+fn a_mark_holds_its_messages_beyond_the_retention_where_readers_do_not_see_them() {
+    on_each_engine(|kind| {
+        let mut relays = start(kind, 2);
+        let copies = copy_late(&mut relays, |relays, other| {
+            publish_numbers(relays, other, "short:1", 0..8);
+            let read = relays.manage(other, "GET", "/channels/short:1/messages?since=all", "");
+            assert_eq!((read.as_array().unwrap().len(), stored_rows(relays, "short:1")), (3, 8));
+        });
+        assert_eq!(copies["short:1"], ["0", "1", "2", "3", "4", "5", "6", "7"]);
+        publish(&mut relays, 0, "short:1", "the next append trims");
+        assert_eq!(stored_rows(&mut relays, "short:1"), 3);
+    });
+}
+
+#[test]
+fn a_renewal_removes_the_expired_messages_that_no_mark_holds_and_a_read_removes_none() {
+    let brief = json!({"pattern": "pub-sub", "shared": true, "history": {"ttl": "10s"}});
+    let mut relays = with_feed(Relays::start(Kind::Single, 1, &json!({"room": brief, "short": brief}), &[]));
+    publish_numbers(&mut relays, 0, "room:1", 0..2);
+    relays.wait(SECOND);
+    let _subscriber = relays.socket(0, "/channels/room:1/connect", API_TOKEN);
+    // The feed cannot store the next record.
+    relays.engine().denied_keys.insert("wrs:{feed:app}".to_owned());
+    publish(&mut relays, 0, "room:1", "waits");
+    relays.wait(11 * SECOND);
+    assert_eq!(relays.manage(0, "GET", "/channels/room:1/messages?since=all", ""), json!([]));
+    assert_eq!(stored_rows(&mut relays, "room:1"), 3);
+    relays.wait(190 * SECOND);
+    assert_eq!(stored_rows(&mut relays, "room:1"), 1);
+}
+
+#[test]
+fn a_source_holds_at_most_16_mib_and_nothing_in_an_engine_that_is_nearly_full() {
+    const SIZE: usize = 1_000_000;
+    let mut relays = with_feed(Relays::start(Kind::Single, 2, &namespaces(), &["WRS_MAX_MESSAGE_SIZE=1MiB"]));
+    let (owner, other, _) = find_owner(&mut relays);
+    relays.kill(owner);
+    for _ in 0..18 {
+        publish(&mut relays, other, "short:large", &"x".repeat(SIZE));
+    }
+    // The retention keeps one of them.
+    assert_eq!(stored_rows(&mut relays, "short:large"), 1 + 16);
+    // The deleted history counts towards the same limit.
+    erase(&mut relays, other, "short:large");
+    let deleted = relays.keys().into_iter().find(|key| key.contains(":deleted:")).unwrap();
+    assert!(matches!(relays.command(&["LLEN", &deleted]), Reply::Integer(17)));
+    for _ in 0..2 {
+        publish(&mut relays, other, "short:large", &"x".repeat(SIZE));
+    }
+    assert_eq!(stored_rows(&mut relays, "short:large"), 1);
+
+    let mut relays = start(Kind::Single, 2);
+    relays.engine().used_memory = relays.engine().max_memory / 8 * 7 + 1;
+    relays.wait(2 * SECOND);
+    let copies = copy_late(&mut relays, |relays, other| publish_numbers(relays, other, "short:1", 0..5));
+    assert_eq!(copies["short:1"], [r#"{"lost":2}"#, "2", "3", "4"]);
+}
+
+#[test]
+fn the_messages_of_deleted_sources_reach_every_feed_once_and_in_order() {
+    on_each_engine(|kind| {
+        let mut relays = start(kind, 2);
+        relays.manage(0, "PUT", "/channels/feed:second", &settings(&["short:*"]));
+        let copies = copy_late(&mut relays, |relays, other| {
+            for numbers in [0..5, 5..6] {
+                publish_numbers(relays, other, "short:1", numbers);
+                erase(relays, other, "short:1");
+            }
+            assert_eq!(relays.manage(other, "GET", "/channels/short:1/messages?since=all", ""), json!([]));
+            publish_numbers(relays, other, "short:1", 6..10);
+        });
+        let all = ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9"];
+        assert_eq!(copies["short:1"], all);
+        let second = relays.manage(0, "GET", "/channels/feed:second/messages?since=all", "");
+        assert_eq!(second.as_array().unwrap().iter().map(|record| &record["data"]).collect::<Vec<_>>(), all);
+    });
+}
+
+#[test]
+fn a_deletion_during_a_copy_causes_neither_a_repeat_nor_a_gap() {
+    for denied in [None, Some("rename")] {
+        let mut relays = start(Kind::Single, 2);
+        relays.engine().denied.extend(denied.map(String::from));
+        let (_, other, published) = block_copying(&mut relays);
+        erase(&mut relays, other, "room:1");
+        relays.fill(false);
+        relays.wait(10 * SECOND);
+        assert_eq!(summaries(&mut relays, other), published);
+        assert!(relays.keys().iter().all(|key| !key.contains("room:1") && !key.contains(":marks:")));
+    }
+}
+
+#[test]
+fn a_mark_lists_100_deletions_and_counts_the_messages_of_further_ones() {
+    let mut relays = with_feed(Relays::start(Kind::Single, 2, &namespaces(), &["WRS_MAX_CREATE_RATE=0"]));
+    let copies = copy_late(&mut relays, |relays, other| {
+        for number in 0..103 {
+            publish(relays, other, "short:1", &number.to_string());
+            erase(relays, other, "short:1");
+        }
+    });
+    let expected = (0..100).map(|number| number.to_string()).chain([r#"{"lost":3}"#.to_owned()]);
+    assert_eq!(copies["short:1"], expected.collect::<Vec<_>>());
+}
+
 #[test]
 fn messages_that_their_source_no_longer_stores_become_a_gap() {
     let mut relays = start(Kind::Single, 2);
-    let (owner, other, _) = find_owner(&mut relays);
-    relays.hold_packets(owner, true);
-    for number in 0..5 {
-        publish(&mut relays, other, "short:trimmed", &number.to_string());
-    }
-    for source in ["short:gone", "short:new"] {
-        publish(&mut relays, other, source, "lost");
-        relays.command(&["DEL", &format!("wrs:{{{source}}}")]);
-    }
-    publish(&mut relays, other, "short:new", "again");
-    relays.hold_packets(owner, false);
-    relays.wait(SECOND);
-    let copies = summaries(&mut relays, other);
-    let copies = by_source(&copies);
-    assert_eq!(copies["short:trimmed"], [r#"{"lost":2}"#, "2", "3", "4"]);
+    relays.engine().denied.insert("rename".to_owned());
+    let copies = copy_late(&mut relays, |relays, other| {
+        publish_numbers(relays, other, "short:erased", 0..2);
+        erase(relays, other, "short:erased");
+        for source in ["short:gone", "short:new"] {
+            publish(relays, other, source, "lost");
+            relays.command(&["DEL", &format!("wrs:{{{source}}}")]);
+        }
+        publish(relays, other, "short:new", "again");
+    });
+    assert_eq!(copies["short:erased"], [r#"{"lost":2}"#]);
     assert_eq!(copies["short:gone"], [r#"{"lost":null}"#]);
     assert_eq!(copies["short:new"], [r#"{"lost":null}"#, "again"]);
-    assert_eq!((metric(&mut relays, owner, "wrs_feed_lost_total"), marks(&relays).len()), (4, 0));
+    assert_eq!([0, 1].map(|relay| metric(&mut relays, relay, "wrs_feed_lost_total")).iter().sum::<u64>(), 4);
 }
 
 #[test]
@@ -576,6 +714,7 @@ fn these_tests_notice_each_mutant() {
             }
             DropsMarksAtLimit => an_owner_that_knows_too_many_marks_finds_the_others_later,
             AdvancesMarksBeforeStored => messages_wait_while_the_engine_is_full_or_unreachable,
+            TrimsMarkedRows => a_mark_holds_its_messages_beyond_the_retention_where_readers_do_not_see_them,
             _ => a_new_mark_is_noticed_although_its_notification_overtakes_a_reply,
         };
         switch_on(Some(*fault));

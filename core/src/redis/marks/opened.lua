@@ -1,0 +1,17 @@
+-- The end of the function `open_history` in `calls.rs`.
+if not stored_header then
+  return nil
+end
+locate()
+local history = {creation = creation, log = log, last = last, list_start = list_start, key = key, join = join}
+
+-- One mark less needs this deleted history.
+function history.release()
+  bytes = bytes - 1
+  if bytes > 0 then
+    redis.call('LSET', key, '-1', header())
+  else
+    remove_list(key)
+  end
+end
+return history
