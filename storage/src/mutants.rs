@@ -56,6 +56,22 @@ mod switch {
         IgnoresFloor,
         /// A retry is stored although its key or record may have been evicted.
         ForgetsEvictions,
+        /// A publisher's record is new on each channel that it moves to.
+        NeverReadsRecords,
+        /// An expired record counts until the store drops its row.
+        ReadsExpiredRecords,
+        /// A publisher's cached row is never written.
+        SkipsPublisherFlush,
+        /// The keys from before format 3 are not looked up afterwards.
+        IgnoresOlderKeys,
+        /// A key counts as used if another one has its fingerprint.
+        TrustsFingerprints,
+        /// The stored fingerprints of a channel's keys are not read.
+        NeverLoadsFingerprints,
+        /// A backup has the evicted keys that share a row with others.
+        ExportsEvictedKeys,
+        /// A span's charge includes the messages that were deleted on their own.
+        RefundsSpansTwice,
         /// A write revives a deleted channel.
         AcceptsAfterDelete,
         /// Cursors stay valid after a recovery.

@@ -19,7 +19,7 @@ use crate::settings::Config;
 use crate::webhook::HookChange;
 
 /// The oldest protocol version that can read every catalogue, so that its releases can verify and restore a backup. They ignore the rows of
-/// publishers' records, and delete them with their channel.
+/// publishers' records, and get all other rows in their own format (`Export` in wrs-storage).
 const EXPORT_VERSION: u8 = 7;
 const _: () =
     assert!(VERSION == 9, "raise EXPORT_VERSION if the new version adds anything to backups that older ones misread");

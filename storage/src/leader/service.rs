@@ -30,6 +30,8 @@ pub(crate) struct Leader {
     outbox: Outbox,
     /// Whether the machine has a lease key, or will have before any later command.
     has_lease_key: bool,
+    /// The same for format 3.
+    has_format_3: bool,
     is_overloaded: bool,
 }
 
@@ -47,6 +49,7 @@ impl Leader {
             followers: Followers::default(),
             outbox: Outbox::default(),
             has_lease_key: machine.has_lease_key(),
+            has_format_3: machine.has_format_3(),
             is_overloaded: false,
         }
     }
@@ -133,6 +136,11 @@ impl Leader {
             Request::Credit { bytes } => {
                 self.outbox.credit(from, bytes);
                 self.takes.unblock(from);
+            }
+            Request::UseFormat3 => {
+                if !std::mem::replace(&mut self.has_format_3, true) {
+                    self.proposals.push(Command::UseFormat3);
+                }
             }
             Request::OfferLeaseKey(key) => {
                 if !std::mem::replace(&mut self.has_lease_key, true) {

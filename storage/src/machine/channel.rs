@@ -2,13 +2,14 @@
 
 use super::clock::after;
 use super::entry::Effect;
-use super::header::{Content, Header, KeyWindow, Queue};
+use super::header::{Content, Header, Queue};
 use super::history::MESSAGE_CHARGE;
 use super::idempotency::KEY_CHARGE;
 use super::keys::{Key, Space};
 use super::map::{Direction, Result};
 use super::queue::{Selection, Sweep, TASK_CHARGE, group_charge};
 use super::sessions::Outcome;
+use super::spans::Spans;
 use super::update::{Update, effort};
 use super::{feeds, groups, offsets, publishers};
 use crate::protocol::{
@@ -103,7 +104,10 @@ impl Header {
             Operation::Delete | Operation::CloseIfEmpty => {
                 let duration = if operation == Operation::Delete { DELETED_MS } else { CLOSED_MS };
                 self.content = Content::Deleted { until: after(update.now.time, duration) };
-                (self.keys, self.extension, update.charged) = (KeyWindow::default(), None, 0);
+                self.keys.clear(update)?;
+                self.extension = None;
+                update.charged = 0;
+                *update.spans = Spans::default();
                 update.wake_at(update.now.time);
                 Ok(Ok(Written::Done))
             }
@@ -170,19 +174,17 @@ impl Header {
             _ => None,
         };
         let Some(strict) = parts.strict else { return Ok(by_key.map_or(Verdict::New, Verdict::Stored)) };
-        let evicted_age_ms = match (strict.resent_ms, &strict.numbered) {
-            (None, _) => None,
-            (Some(_), Some(_)) => publishers::evicted_age_ms(update)?,
-            (Some(_), None) => self.keys.evicted_age_ms(update)?,
-        };
+        // Records are never evicted early.
+        let may_be_evicted = strict.resent_ms.is_some() && strict.numbered.is_none();
+        let evicted_age_ms = if may_be_evicted { self.keys.evicted_age_ms(update)? } else { None };
         Ok(strict.verdict(record, by_key, evicted_age_ms))
     }
 
     fn append(&mut self, update: &mut Update, append: Append, parts: Parts, origin: Origin) -> Result<Outcome> {
         let Parts { runs, keys, strict } = parts;
         let numbered = strict.and_then(|strict| strict.numbered.as_ref());
-        let record_row = numbered.map(|keys| publishers::find(update, keys.publisher)).transpose()?.flatten();
-        match self.check_keys(update, append.key, parts, record_row.as_ref().map(|row| &row.record))? {
+        let record = numbered.map(|keys| publishers::find(update, keys)).transpose()?;
+        match self.check_keys(update, append.key, parts, record.as_ref())? {
             Verdict::New => {}
             Verdict::Stored(offset) => return Ok(Ok(Written::Appended(update.cursor(offset)))),
             Verdict::PartlyKnown => return Ok(Err(Refusal::KeyUsed)),
@@ -226,8 +228,8 @@ impl Header {
             _ => {}
         }
         self.content = content;
-        if let Some(numbered) = numbered {
-            publishers::insert(update, record_row, numbered, self.last())?;
+        if let (Some(numbered), Some(record)) = (numbered, record) {
+            publishers::insert(update, record, numbered, self.last())?;
         }
         if let Some(digest) = key {
             self.keys.insert(update, digest, self.last())?;
@@ -254,10 +256,6 @@ impl Header {
                     self.content = Content::Empty;
                 }
             }
-        }
-        // The rows of a deleted channel are purged in steps, so its listings may be incomplete.
-        if matches!(self.content, Content::History(_) | Content::Queue(_)) {
-            publishers::expire(update)?;
         }
         self.keys.expire(update)
     }

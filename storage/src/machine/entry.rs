@@ -38,6 +38,8 @@ pub(crate) enum Command {
     },
     /// Sets the key for all later leases, unless there is one. The store then has format 2.
     SetLeaseKey(LeaseKey),
+    /// Switches the store to format 3.
+    UseFormat3,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -1,7 +1,7 @@
 //! The messages of a history, and their retention.
 //!
-//! Whether retention keeps a message follows from its row and the header. Readers therefore see exact limits, while an append
-//! reads nothing and rows are deleted in batches.
+//! Whether retention keeps a message follows from its row and the header. Readers therefore see exact limits, while rows are
+//! deleted in batches. In format 3, an append deletes whole spans beyond the limit on the number of messages, and reads nothing.
 
 use std::ops::Range;
 
@@ -12,6 +12,7 @@ use super::header::History;
 use super::keys::{self, Key, Table};
 use super::map::{Direction, Map, Result};
 use super::rows;
+use super::spans::{Span, Spans, span_end};
 use super::update::{Update, effort};
 use crate::protocol::{Append, ChannelKey, Publisher};
 
@@ -90,6 +91,7 @@ impl History {
 
     pub(super) fn append(&mut self, update: &mut Update, append: &Append, publisher: Publisher) -> Result<()> {
         let (log_time, time) = (update.now.time, append.time);
+        let keeps_spans = update.has_format_3 && Spans::can_cover(self.size_max);
         for (number, message) in (1..).zip(&append.messages) {
             self.is_closed = append.closes && number == append.messages.len();
             let size = if self.is_closed { 0 } else { message.size };
@@ -98,15 +100,57 @@ impl History {
             self.last += 1;
             self.bytes_appended += u64::from(size);
             rows::put(update.map, &message_key(update.channel, self.last), &row, &message.frame.0)?;
-            update.charged += MESSAGE_CHARGE + message.frame.0.len() as u64;
+            let charge = MESSAGE_CHARGE + message.frame.0.len() as u64;
+            update.charged += charge;
+            if keeps_spans {
+                update.spans.on_appended(Span { last: self.last, bytes_end: self.bytes_appended, charge });
+            }
+            // However long the appends are, deleting keeps up with them.
+            update.budget += effort(message.frame.0.len());
         }
         update.wake_at(self.trim_time(log_time));
+        if update.has_format_3 {
+            self.trim_spans(update)?;
+        }
         if self.is_closed || self.has_batch_to_trim() {
-            // However long the appends are, deleting keeps up with them.
-            update.budget += append.messages.iter().map(|message| effort(message.frame.0.len())).sum::<usize>();
             self.trim(update)?;
         }
         Ok(())
+    }
+
+    /// Deletes the spans that the limit on the number of messages hides completely.
+    fn trim_spans(&mut self, update: &mut Update) -> Result<()> {
+        let first = self.trimmed + 1;
+        while span_end(self.trimmed + 1) < self.first_by_size() && update.budget > 0 {
+            let end = span_end(self.trimmed + 1);
+            let span = match update.spans.take(end) {
+                Some(span) => span,
+                None => self.read_span(update, end)?,
+            };
+            update.spend(effort(span.charge as usize).max((end - self.trimmed) as usize));
+            update.refund(span.charge);
+            self.trimmed = end;
+            self.bytes_trimmed = span.bytes_end;
+        }
+        self.remove_trimmed(update, first)
+    }
+
+    fn read_span(&self, update: &Update, end: u64) -> Result<Span> {
+        let mut span = Span { last: end, bytes_end: 0, charge: 0 };
+        scan_messages(update.map, update.channel, self.trimmed + 1..end + 1, Direction::Forward, |_, row, frame| {
+            span.bytes_end = row.bytes_before + u64::from(row.size);
+            span.charge += MESSAGE_CHARGE + frame.len() as u64;
+            true
+        })?;
+        Ok(span)
+    }
+
+    /// Removes the rows from `first` up to `trimmed`.
+    fn remove_trimmed(&self, update: &mut Update, first: u64) -> Result<()> {
+        if self.trimmed < first {
+            return Ok(());
+        }
+        update.map.remove_range(&message_key(update.channel, first), &message_key(update.channel, self.trimmed + 1))
     }
 
     /// Returns when to delete a message that was appended at `log_time`.
@@ -135,15 +179,14 @@ impl History {
                 due = Some(time);
             } else {
                 budget = budget.saturating_sub(effort(frame.len()));
-                refund += MESSAGE_CHARGE + frame.len() as u64;
+                let charge = MESSAGE_CHARGE + frame.len() as u64;
+                refund += charge;
+                update.spans.on_deleted(offset, charge);
                 (self.trimmed, self.bytes_trimmed) = (offset, row.bytes_before + u64::from(row.size));
             }
             due.is_none()
         })?;
-        if self.trimmed >= first {
-            let key = |offset| message_key(update.channel, offset);
-            update.map.remove_range(&key(first), &key(self.trimmed + 1))?;
-        }
+        self.remove_trimmed(update, first)?;
         update.budget = budget;
         update.refund(refund);
         if let Some(due) = due {

@@ -1,22 +1,26 @@
 //! The recent idempotency keys of a channel.
+//!
+//! Before format 3, each key has a row by its digest and one by its age, and [`KeyWindow`] has their sequence numbers. From then on,
+//! keys go to the channel's `KeyLog`. The older ones count until they expire or are evicted, and both kinds share one limit.
 
 use serde::{Deserialize, Serialize};
 
 use super::clock::after;
 use super::header::KeyWindow;
+use super::key_log::LoggedKey;
 use super::keys::{Key, Table};
 use super::map::Result;
 use super::rows;
 use super::update::Update;
-use crate::protocol::{KEY_AGE_MS, KEYS_MAX};
+use crate::protocol::{ChannelKey, KEY_AGE_MS, KEYS_MAX};
 
-/// What a key is charged for its two rows.
+/// What a key is charged. It covers the two rows that a key has before format 3, and in a backup.
 pub(super) const KEY_CHARGE: u64 = 96;
 /// Expired keys are deleted this much later, so that one timer deletes many.
-pub(super) const COLLECTION_DELAY_MS: u64 = 10_000;
+const COLLECTION_DELAY_MS: u64 = 10_000;
 
-/// The most keys per channel, and the most listings of records. The oldest are evicted first.
-pub(super) fn keys_max() -> u64 {
+/// The most keys per channel. The oldest are evicted first.
+fn keys_max() -> u64 {
     crate::steps::key_limit().unwrap_or(KEYS_MAX as u64)
 }
 
@@ -28,18 +32,59 @@ struct KeyRow {
     expires: u64,
 }
 
-fn digest_key(update: &Update, digest: u128) -> Key {
-    update.key(Table::KeysByDigest).with((digest >> 64) as u64).with(digest as u64)
+fn digest_key(channel: ChannelKey, digest: u128) -> Key {
+    Key::table(channel, Table::KeysByDigest).with_wide(digest)
+}
+
+fn age_key(channel: ChannelKey, sequence: u64) -> Key {
+    Key::table(channel, Table::KeysByAge).with(sequence)
+}
+
+/// Returns the two rows that a key has before format 3.
+pub(super) fn separate_rows(channel: ChannelKey, sequence: u64, logged: LoggedKey) -> Result<[(Key, Box<[u8]>); 2]> {
+    let LoggedKey { digest, offset, expires } = logged;
+    let digest = u128::from_le_bytes(digest);
+    let by_digest = digest_key(channel, digest);
+    let by_age = age_key(channel, sequence);
+    let digest_value = rows::encode(&by_digest, &KeyRow { offset, sequence, expires }, &[])?;
+    let age_value = rows::encode(&by_age, &(digest, expires), &[])?;
+    Ok([(by_digest, digest_value), (by_age, age_value)])
+}
+
+/// Removes the logged keys before the sequence number `end`.
+fn remove_logged(update: &mut Update, end: u64) -> Result<()> {
+    update.refund((end - update.key_log.sequences().start) * KEY_CHARGE);
+    update.key_log.remove_before(update.map, update.channel, end)
 }
 
 impl KeyWindow {
-    /// Returns the last offset of the append that used a key.
+    fn is_empty(&self) -> bool {
+        self.first == self.next
+    }
+
+    /// Returns the number of keys of both kinds.
+    fn count(&self, update: &Update) -> u64 {
+        self.next - self.first + update.key_log.len()
+    }
+
+    /// Returns the last offset of the append that used a key. An expired key is about to be reused, so this removes it, together with
+    /// the older ones.
     pub(super) fn find(&mut self, update: &mut Update, digest: u128) -> Result<Option<u64>> {
-        let Some(row) = rows::get::<KeyRow>(update.map, &digest_key(update, digest))? else { return Ok(None) };
-        if update.now.time < row.expires && !mutant!(IgnoresKeys) {
+        let now = update.now.time;
+        let is_current = |expires: u64| now < expires && !mutant!(IgnoresKeys);
+        if let Some((sequence, logged)) = update.key_log.find(update.map, update.channel, digest)? {
+            if is_current(logged.expires) {
+                return Ok(Some(logged.offset));
+            }
+            remove_logged(update, sequence + 1)?;
+        }
+        if self.is_empty() || update.has_format_3 && mutant!(IgnoresOlderKeys) {
+            return Ok(None);
+        }
+        let Some(row) = rows::get::<KeyRow>(update.map, &digest_key(update.channel, digest))? else { return Ok(None) };
+        if is_current(row.expires) {
             return Ok(Some(row.offset));
         }
-        // The key is about to be reused. All older ones have expired too.
         while self.first <= row.sequence {
             self.evict_oldest(update, u64::MAX)?;
         }
@@ -48,16 +93,24 @@ impl KeyWindow {
 
     /// Stores a key that [`KeyWindow::find`] did not find.
     pub(super) fn insert(&mut self, update: &mut Update, digest: u128, offset: u64) -> Result<()> {
-        let (sequence, expires) = (self.next, after(update.now.time, KEY_AGE_MS));
-        update.put(&digest_key(update, digest), &KeyRow { offset, sequence, expires })?;
-        update.put(&update.key(Table::KeysByAge).with(sequence), &(digest, expires))?;
-        self.next += 1;
-        update.charged += KEY_CHARGE;
-        update.wake_at(expires.saturating_add(COLLECTION_DELAY_MS));
-        if self.next - self.first > keys_max() {
-            self.evict_oldest(update, u64::MAX)?;
+        let logged = LoggedKey { digest: digest.to_le_bytes(), offset, expires: after(update.now.time, KEY_AGE_MS) };
+        if update.has_format_3 {
+            update.key_log.push(update.map, update.channel, logged)?;
+        } else {
+            for (key, value) in separate_rows(update.channel, self.next, logged)? {
+                update.map.insert_owned(&key, value)?;
+            }
+            self.next += 1;
         }
-        Ok(())
+        update.charged += KEY_CHARGE;
+        update.wake_at(logged.expires.saturating_add(COLLECTION_DELAY_MS));
+        if self.count(update) <= keys_max() {
+            Ok(())
+        } else if self.is_empty() {
+            remove_logged(update, update.key_log.sequences().start + 1)
+        } else {
+            self.evict_oldest(update, u64::MAX).map(drop)
+        }
     }
 
     /// Returns a lower bound for the age of any key that has been evicted early.
@@ -65,15 +118,21 @@ impl KeyWindow {
     /// Nothing is stored for that, because older replicas must have the same rows. Only a full window evicts a key early, and it stays
     /// full until its oldest key expires. The evicted keys are older than that one.
     pub(super) fn evicted_age_ms(&self, update: &Update) -> Result<Option<u64>> {
-        if self.first == 0 || self.next - self.first < keys_max() {
+        let first_logged = update.key_log.sequences().start;
+        if self.first == 0 && first_logged == 0 || self.count(update) < keys_max() {
             return Ok(None);
         }
-        let (_, expires): (u128, u64) = rows::require(update.map, &update.key(Table::KeysByAge).with(self.first))?;
+        let expires = if self.is_empty() {
+            update.key_log.get(update.map, update.channel, first_logged)?.expires
+        } else {
+            rows::require::<(u128, u64)>(update.map, &age_key(update.channel, self.first))?.1
+        };
         Ok(Some(KEY_AGE_MS.saturating_sub(expires.saturating_sub(update.now.time))))
     }
 
+    /// Removes some expired keys, and sets the timer for the rest.
     pub(super) fn expire(&mut self, update: &mut Update) -> Result<()> {
-        while self.first < self.next {
+        while !self.is_empty() {
             if update.budget == 0 {
                 update.wake_at(update.now.time);
                 break;
@@ -84,18 +143,28 @@ impl KeyWindow {
             }
             update.spend(1);
         }
+        remove_logged(update, update.key_log.expired_end(update.now.time))?;
+        if let Some(expires) = update.key_log.next_expiry() {
+            update.wake_at(expires.saturating_add(COLLECTION_DELAY_MS));
+        }
         Ok(())
     }
 
-    /// Deletes the oldest key if it expires by `time`. Otherwise returns when it expires.
+    /// Forgets all keys of a channel that is being deleted. Those from before format 3 are purged with its other rows.
+    pub(super) fn clear(&mut self, update: &mut Update) -> Result<()> {
+        *self = KeyWindow::default();
+        remove_logged(update, update.key_log.sequences().end)
+    }
+
+    /// Deletes the oldest key from before format 3 if it expires by `time`. Otherwise returns when it expires.
     fn evict_oldest(&mut self, update: &mut Update, time: u64) -> Result<Option<u64>> {
-        let by_age = update.key(Table::KeysByAge).with(self.first);
+        let by_age = age_key(update.channel, self.first);
         let (digest, expires): (u128, u64) = rows::require(update.map, &by_age)?;
         if expires > time {
             return Ok(Some(expires));
         }
         update.map.remove(&by_age)?;
-        update.map.remove(&digest_key(update, digest))?;
+        update.map.remove(&digest_key(update.channel, digest))?;
         update.refund(KEY_CHARGE);
         self.first += 1;
         Ok(None)

@@ -22,6 +22,16 @@ pub(super) enum Space {
     Data = 5,
     Groups = 6,
     Unreported = 7,
+    Records = 8,
+    Publishers = 9,
+    KeyBlocks = 10,
+    KeyPages = 11,
+}
+
+impl Space {
+    pub(super) fn contains(self, key: &[u8]) -> bool {
+        key.first() == Some(&(self as u8))
+    }
 }
 
 /// The kinds of rows that belong to a channel.
@@ -43,9 +53,6 @@ pub(super) enum Table {
     Errors = 13,
     Unreported = 14,
     EarlierLogs = 15,
-    Publishers = 16,
-    PublishersByAge = 17,
-    PublisherListings = 18,
     FeedPositions = 32,
     FeedLag = 33,
 }
@@ -66,6 +73,11 @@ impl Key {
     }
 
     pub(super) fn with(mut self, number: u64) -> Self {
+        self.0.extend_from_slice(&number.to_be_bytes());
+        self
+    }
+
+    pub(super) fn with_wide(mut self, number: u128) -> Self {
         self.0.extend_from_slice(&number.to_be_bytes());
         self
     }

@@ -1,7 +1,8 @@
 //! The replicated state machine: histories and work queues in an ordered map.
 //!
 //! Applying an entry reads no clock and no setting. Replicas that have applied the same entries therefore hold identical rows
-//! after [`Machine::flush`]. Each entry also does one bounded step of the work that is due: expiry, retention and large deletes.
+//! after [`Machine::flush`], apart from those that have passed their [`expiry`].
+//! Each entry also does one bounded step of the work that is due: expiry, retention and large deletes.
 //!
 //! # Storage format
 //!
@@ -10,6 +11,9 @@
 //! Format 2 adds the lease key, and a last field to the state of tasks that are leased with it. A store without the key has format 1.
 //! It also adds the rows of groups, errors and unreported dead letters, the long form of a body, and optional last fields in a
 //! queue's header and a task's state, and the rows of feeds.
+//!
+//! Format 3 starts with `Command::UseFormat3`. New idempotency keys then go to a `key_log::KeyLog`, and appends trim a history by
+//! `spans`. A backup is converted to format 2 (`export`).
 //!
 //! A **log entry** is an `entry::Entry` in postcard.
 //!
@@ -21,11 +25,11 @@
 //! |---|---|---|
 //! | 1 | `state::Summary`: format version, log time, generation, totals, lease key | |
 //! | 2, session, shard | `sessions::Session`: the results that a shard may ask for again | |
-//! | 3, channel | `header::Header` | |
+//! | 3, channel | `header_row::Stored`: the header, and the end of the key log | |
 //! | 4, generation, time, channel | none: the channel's timer | |
 //! | 5, channel, 0, offset | `history::MessageRow` | frame |
-//! | 5, channel, 1, digest | `idempotency::KeyRow` | |
-//! | 5, channel, 2, sequence | digest and expiry: idempotency keys by age | |
+//! | 5, channel, 1, digest | `idempotency::KeyRow`: keys from before format 3 | |
+//! | 5, channel, 2, sequence | digest and expiry: the same keys by age | |
 //! | 5, channel, 3, consumer | none | webhook position |
 //! | 5, channel, 4, offset | `queue::rows::Body` | frame |
 //! | 5, channel, 5, offset | `queue::rows::TaskState`, from the task's first lease on, or if it has a group | |
@@ -39,14 +43,15 @@
 //! | 5, channel, 13, offset | the task's last error | |
 //! | 5, channel, 14, offset | offset: dead letters that have not been reported | |
 //! | 5, channel, 15, generation | the last offset that has survived a restore or a recovery: see `earlier_logs` | |
-//! | 5, channel, 16, publisher | `publishers::RecordRow` | |
-//! | 5, channel, 17, number | `publishers::Listing`: the records by age | |
-//! | 5, channel, 18 | `publishers::Listings` | |
 //! | 5, feed, 32, channel | `feeds::Position`: a source with waiting messages | its name |
 //! | 5, feed, 33 | the number of waiting messages | |
 //! | 7, channel | its label: queues that have such dead letters | |
+//! | 8, publisher, channel | `publishers::RecordRow`, which expires | |
+//! | 9, publisher | `publishers::PublisherRow`, which expires | |
+//! | 10, channel, block | `key_log::LoggedKey`s | |
+//! | 11, channel, page | none | the fingerprints of logged keys |
 //!
-//! The rows that start with 1, 2 and 3 change with almost every write, so they are kept in memory and written by `flush`.
+//! The rows that start with 1, 2, 3 and 9 change with almost every write, so they are kept in memory and written by `flush`.
 //!
 //! Each message, task, idempotency key, webhook position and channel is *charged* its raw bytes plus a fixed amount for its
 //! keys and records. `WRS_MAX_STORAGE` limits the sum.
@@ -56,12 +61,15 @@ mod channel;
 mod clock;
 mod earlier_logs;
 mod entry;
+mod export;
 mod feeds;
 mod groups;
 mod header;
+mod header_row;
 mod history;
 mod idempotency;
 mod inventory;
+mod key_log;
 mod keys;
 mod map;
 mod offsets;
@@ -72,6 +80,7 @@ mod removals;
 mod rows;
 mod serials;
 mod sessions;
+mod spans;
 mod state;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -79,11 +88,14 @@ mod timers;
 mod update;
 
 pub(crate) use entry::{Command, Effect, Entry, generation_entry};
+pub(crate) use export::Export;
 pub(crate) use keys::KeyBytes;
 pub(crate) use map::{Direction, Map, StoreError};
 pub(crate) use page::page_bytes;
+pub(crate) use publishers::expiry;
 pub(crate) use queue::Selection;
 pub(crate) use rows::is_intact;
+#[cfg(test)]
 pub(crate) use sessions::is_session_row;
 #[cfg(test)]
 pub(crate) use state::Totals;

@@ -1,137 +1,166 @@
-//! The records of a channel's publishers.
+//! The records by which the retries of numbered keys are recognized: one for each publisher and channel.
 //!
-//! A queue of *listings* orders the records for expiry and eviction. A record is listed again at most once a minute, so that most
-//! appends write only the record. A listing that a later one has replaced is skipped. Records are not charged, because a message must
-//! never be refused for its key. `KEYS_MAX` limits their number instead.
+//! A publisher has one row of its own, which is cached. It holds the record of the channel that the publisher has used last, and its
+//! highest sequence on any channel. A record gets a row when its publisher moves on to another channel. So a publisher that stays on
+//! one channel touches no row. One that moves writes one row, and reads none unless it has unsettled messages or retries.
+//!
+//! No log entry removes these rows. They count as absent once they have expired, and the store drops them when it merges. They are
+//! not charged, because a message must never be refused for its key. An append leaves at most two of them, for five minutes.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use serde::{Deserialize, Serialize};
 
-use super::idempotency::{COLLECTION_DELAY_MS, keys_max};
-use super::keys::{Key, Table};
-use super::map::Result;
+use super::clock::after;
+use super::keys::{Key, Space};
+use super::map::{Map, Result};
 use super::rows;
 use super::update::Update;
-use crate::protocol::{KEY_AGE_MS, NumberedKeys, PublisherRecord};
+use crate::protocol::{ChannelKey, KEY_AGE_MS, NumberedKeys, PublisherRecord};
 
-/// A record's listing is at most this much older than its last use.
-const RELIST_MS: u64 = 60_000;
+/// The memory of the cached publishers, which is enough for about 80,000.
+pub(super) const PUBLISHER_BYTES_MAX: usize = 16 << 20;
+/// The approximate memory of a cached publisher, and of each run in its record.
+const PUBLISHER_BYTES: usize = 160;
+const RUN_BYTES: usize = 48;
 
-#[derive(Serialize, Deserialize)]
-pub(super) struct RecordRow {
-    /// The number and the time of its newest listing.
-    listing: u64,
-    listed: u64,
-    used: u64,
-    pub(super) record: PublisherRecord,
-}
-
-#[derive(Serialize, Deserialize)]
-struct Listing {
-    publisher: u128,
-    time: u64,
-}
-
-/// The row that describes a channel's queue of listings. It exists while the queue has any.
+/// Both kinds of rows start with `expires`, which [`expiry`] relies on.
 #[derive(Default, Serialize, Deserialize)]
-struct Listings {
-    first: u64,
-    next: u64,
-    /// The latest use of any record that has been removed.
-    evicted_use: Option<u64>,
+struct RecordRow {
+    expires: u64,
+    record: PublisherRecord,
 }
 
-fn record_key(update: &Update, publisher: u128) -> Key {
-    update.key(Table::Publishers).with((publisher >> 64) as u64).with(publisher as u64)
+/// It expires with its newest record, so a publisher without this row has no record.
+#[derive(Serialize, Deserialize)]
+struct PublisherRow {
+    latest: RecordRow,
+    /// The channel of `latest`. That channel's own row is outdated, if it has one.
+    channel: ChannelKey,
+    /// No record has a higher sequence or floor.
+    highest: u64,
 }
 
-fn listings(update: &Update) -> Result<Option<Listings>> {
-    rows::get(update.map, &update.key(Table::PublisherListings))
+struct Cached {
+    row: PublisherRow,
+    is_changed: bool,
 }
 
-fn listing_key(update: &Update, number: u64) -> Key {
-    update.key(Table::PublishersByAge).with(number)
-}
-
-/// When the record of a listing has expired, unless it has been listed again.
-fn expiry(listed: u64) -> u64 {
-    listed.saturating_add(RELIST_MS + KEY_AGE_MS)
-}
-
-pub(super) fn find(update: &Update, publisher: u128) -> Result<Option<RecordRow>> {
-    rows::get(update.map, &record_key(update, publisher))
-}
-
-/// Returns the time since the last use of any record that has been removed.
-pub(super) fn evicted_age_ms(update: &Update) -> Result<Option<u64>> {
-    let evicted_use = listings(update)?.and_then(|listings| listings.evicted_use);
-    Ok(evicted_use.map(|time| update.now.time.saturating_sub(time)))
-}
-
-/// Records an append that ends at the offset `last`. `found` is what [`find`] has returned.
-pub(super) fn insert(update: &mut Update, found: Option<RecordRow>, keys: &NumberedKeys, last: u64) -> Result<()> {
-    let now = update.now.time;
-    let mut row = match found {
-        Some(row) if now < row.listed.saturating_add(RELIST_MS) => row,
-        _ => {
-            let listing = add_listing(update, keys.publisher)?;
-            RecordRow { listing, listed: now, used: now, record: found.map(|row| row.record).unwrap_or_default() }
-        }
-    };
-    row.used = now;
-    row.record.insert(keys, last);
-    update.put(&record_key(update, keys.publisher), &row)
-}
-
-/// Returns the number of the new listing.
-fn add_listing(update: &mut Update, publisher: u128) -> Result<u64> {
-    let mut listings = listings(update)?.unwrap_or_default();
-    if listings.next - listings.first >= keys_max() {
-        let oldest = rows::require(update.map, &listing_key(update, listings.first))?;
-        listings.remove_oldest(update, &oldest)?;
+impl Cached {
+    fn bytes(&self) -> usize {
+        PUBLISHER_BYTES + RUN_BYTES * self.row.latest.record.run_count()
     }
-    let number = listings.next;
-    listings.next += 1;
-    update.put(&listing_key(update, number), &Listing { publisher, time: update.now.time })?;
-    update.put(&update.key(Table::PublisherListings), &listings)?;
-    update.wake_at(expiry(update.now.time).saturating_add(COLLECTION_DELAY_MS));
-    Ok(number)
-}
 
-/// Removes some expired records, and sets the timer for the rest.
-pub(super) fn expire(update: &mut Update) -> Result<()> {
-    let Some(mut listings) = listings(update)? else { return Ok(()) };
-    let first_before = listings.first;
-    while listings.first < listings.next {
-        let oldest: Listing = rows::require(update.map, &listing_key(update, listings.first))?;
-        if expiry(oldest.time) > update.now.time {
-            update.wake_at(expiry(oldest.time).saturating_add(COLLECTION_DELAY_MS));
-            break;
+    fn write(&mut self, map: &mut dyn Map, publisher: u128) -> Result<()> {
+        if std::mem::take(&mut self.is_changed) && !mutant!(SkipsPublisherFlush) {
+            rows::put(map, &publisher_key(publisher), &self.row, &[])?;
         }
-        if update.budget == 0 {
-            update.wake_at(update.now.time);
-            break;
-        }
-        listings.remove_oldest(update, &oldest)?;
-        update.spend(1);
-    }
-    let key = update.key(Table::PublisherListings);
-    if listings.first == listings.next {
-        update.map.remove(&key)
-    } else if listings.first > first_before {
-        update.put(&key, &listings)
-    } else {
         Ok(())
     }
 }
 
-impl Listings {
-    fn remove_oldest(&mut self, update: &mut Update, oldest: &Listing) -> Result<()> {
-        if let Some(row) = find(update, oldest.publisher)?.filter(|row| row.listing == self.first) {
-            self.evicted_use = self.evicted_use.max(Some(row.used));
-            update.map.remove(&record_key(update, oldest.publisher))?;
+fn publisher_key(publisher: u128) -> Key {
+    Key::new(Space::Publishers).with_wide(publisher)
+}
+
+fn record_key(publisher: u128, channel: ChannelKey) -> Key {
+    Key::new(Space::Records).with_wide(publisher).with(channel.0)
+}
+
+/// Returns the log time from which the machine treats a row as absent, or `None` if the row never expires. Rewriting a row never
+/// lowers that time.
+pub(crate) fn expiry(key: &[u8], value: &[u8]) -> Option<u64> {
+    if !Space::Records.contains(key) && !Space::Publishers.contains(key) {
+        return None;
+    }
+    let (expires, _) = rows::decode(key, value).ok()?;
+    Some(expires)
+}
+
+/// Returns the publisher's record in the channel, as far as it matters for these keys.
+pub(super) fn find(update: &mut Update, keys: &NumberedKeys) -> Result<PublisherRecord> {
+    let now = update.now.time;
+    let row = &update.publishers.load(update.map, keys.publisher)?.row;
+    if now >= row.latest.expires {
+        return Ok(PublisherRecord::default());
+    }
+    if row.channel == update.channel {
+        return Ok(row.latest.record.clone());
+    }
+    // Keys above all earlier ones are new, and their floor discards whatever the record holds.
+    let lowest = keys.sequences.iter().copied().fold(keys.floor, u64::min);
+    if lowest > row.highest || mutant!(NeverReadsRecords) {
+        return Ok(PublisherRecord::default());
+    }
+    let stored = rows::get::<RecordRow>(update.map, &record_key(keys.publisher, update.channel))?;
+    let current = stored.filter(|stored| now < stored.expires || mutant!(ReadsExpiredRecords));
+    Ok(current.unwrap_or_default().record)
+}
+
+/// Records an append that ends at the offset `last`. `record` is what [`find`] has returned.
+pub(super) fn insert(update: &mut Update, mut record: PublisherRecord, keys: &NumberedKeys, last: u64) -> Result<()> {
+    record.insert(keys, last);
+    let now = update.now.time;
+    let cached = update.publishers.load(update.map, keys.publisher)?;
+    let old = &cached.row;
+    let mut highest = keys.sequences.iter().copied().fold(keys.floor, u64::max);
+    if now < old.latest.expires {
+        highest = highest.max(old.highest);
+        if old.channel != update.channel {
+            rows::put(update.map, &record_key(keys.publisher, old.channel), &old.latest, &[])?;
         }
-        update.map.remove(&listing_key(update, self.first))?;
-        self.first += 1;
+    }
+    let old_bytes = cached.bytes();
+    let latest = RecordRow { expires: after(now, KEY_AGE_MS), record };
+    *cached = Cached { row: PublisherRow { latest, channel: update.channel, highest }, is_changed: true };
+    let new_bytes = cached.bytes();
+    update.publishers.bytes = update.publishers.bytes + new_bytes - old_bytes;
+    Ok(())
+}
+
+/// A write-back cache of the publishers' own rows. What it holds affects no result.
+pub(super) struct Publishers {
+    cached: BTreeMap<u128, Cached>,
+    bytes: usize,
+    bytes_max: usize,
+}
+
+impl Publishers {
+    pub(super) fn new(bytes_max: usize) -> Self {
+        Publishers { cached: BTreeMap::new(), bytes: 0, bytes_max }
+    }
+
+    /// An unknown publisher gets a row that has expired.
+    fn load(&mut self, map: &mut dyn Map, publisher: u128) -> Result<&mut Cached> {
+        while self.bytes > self.bytes_max {
+            // Publishers are random numbers, so evicting the neighbour is random eviction.
+            let neighbour = self.cached.range(..publisher).next_back().or(self.cached.last_key_value());
+            let Some((&victim, _)) = neighbour else { break };
+            if let Some(mut evicted) = self.cached.remove(&victim) {
+                self.bytes -= evicted.bytes();
+                evicted.write(map, victim)?;
+            }
+        }
+        match self.cached.entry(publisher) {
+            Entry::Occupied(entry) => Ok(entry.into_mut()),
+            Entry::Vacant(entry) => {
+                let unknown = PublisherRow { latest: RecordRow::default(), channel: ChannelKey(0), highest: 0 };
+                let row = rows::get(map, &publisher_key(publisher))?.unwrap_or(unknown);
+                let cached = entry.insert(Cached { row, is_changed: false });
+                self.bytes += cached.bytes();
+                Ok(cached)
+            }
+        }
+    }
+
+    /// Writes the changed rows, and forgets those that have expired by `time`.
+    pub(super) fn flush(&mut self, map: &mut dyn Map, time: u64) -> Result<()> {
+        for (publisher, cached) in &mut self.cached {
+            cached.write(map, *publisher)?;
+        }
+        self.cached.retain(|_, cached| time < cached.row.latest.expires);
+        self.bytes = self.cached.values().map(Cached::bytes).sum();
         Ok(())
     }
 }

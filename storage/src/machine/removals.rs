@@ -1,4 +1,4 @@
-//! Merges the removals of consecutive rows, because `redb` removes a range much faster than each row in it.
+//! Merges the removals of consecutive rows, because the store keeps one marker for a range, however many rows it has.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -32,7 +32,8 @@ impl Run {
             key.extend_from_slice(&number.to_be_bytes());
             key
         };
-        if end - start == 1 { map.remove(&key(start)) } else { map.remove_range(&key(start), &key(end)) }
+        // Even one row is removed as a range, which the store can join with the next one.
+        map.remove_range(&key(start), &key(end))
     }
 }
 

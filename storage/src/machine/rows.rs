@@ -10,7 +10,7 @@ use super::keys::Key;
 use super::map::{Direction, Map, Result, StoreError};
 
 /// Room for the record of most rows.
-const RECORD_BYTES: usize = 128;
+const RECORD_BYTES: usize = 512;
 
 pub(super) fn damaged(key: &[u8], problem: &str) -> StoreError {
     let key: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -35,7 +35,8 @@ pub(crate) fn is_intact(key: &[u8], value: &[u8]) -> bool {
     verify(key, value).is_some()
 }
 
-fn decode<'a, T: DeserializeOwned>(key: &[u8], value: &'a [u8]) -> Result<(T, &'a [u8])> {
+/// Returns a value's record and raw bytes.
+pub(super) fn decode<'a, T: DeserializeOwned>(key: &[u8], value: &'a [u8]) -> Result<(T, &'a [u8])> {
     let content = verify(key, value).ok_or_else(|| damaged(key, "has a wrong checksum"))?;
     postcard::take_from_bytes(content).map_err(|_| damaged(key, "has an unknown format"))
 }
@@ -50,6 +51,11 @@ where
 }
 
 pub(super) fn put(map: &mut dyn Map, key: &[u8], record: &impl Serialize, raw: &[u8]) -> Result<()> {
+    map.insert_owned(key, encode(key, record, raw)?)
+}
+
+/// Returns the value of a row.
+pub(super) fn encode(key: &[u8], record: &impl Serialize, raw: &[u8]) -> Result<Box<[u8]>> {
     let mut buffer = [0; RECORD_BYTES];
     let large;
     let record = match postcard::to_slice(record, &mut buffer) {
@@ -63,7 +69,7 @@ pub(super) fn put(map: &mut dyn Map, key: &[u8], record: &impl Serialize, raw: &
     value.extend_from_slice(record);
     value.extend_from_slice(raw);
     value.extend_from_slice(&checksum(key, &value));
-    map.insert_owned(key, value.into())
+    Ok(value.into())
 }
 
 /// Returns a row's record and raw bytes.

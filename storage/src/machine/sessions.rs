@@ -44,6 +44,7 @@ fn key(shard: ShardAddr) -> Key {
     Key::new(Space::Sessions).with(shard.session).with(shard.shard.into())
 }
 
+#[cfg(test)]
 pub(crate) fn is_session_row(key: &[u8]) -> bool {
     key.starts_with(&Key::new(Space::Sessions))
 }

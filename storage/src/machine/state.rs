@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::cache::HeaderCache;
+use super::cache::{CHANNEL_BYTES_MAX, Channel, HeaderCache};
 use super::channel::Origin;
 use super::clock::Moment;
 use super::entry::{Command, Effect, Entry};
@@ -10,6 +10,7 @@ use super::header::{Content, Header, History, Queue};
 use super::keys::{Key, Space};
 use super::map::{Map, Result, StoreError};
 use super::page::{Reader, page_bytes};
+use super::publishers::{PUBLISHER_BYTES_MAX, Publishers};
 use super::queue::{Selection, TaskReader};
 use super::removals::MergedRemovals;
 use super::serials::Serials;
@@ -25,8 +26,9 @@ use crate::protocol::{
 mod records;
 
 /// The version of the storage format.
-const FORMAT: u32 = 2;
-/// The format of a store without a lease key, which older versions can read.
+const FORMAT: u32 = 3;
+/// The formats before `Command::UseFormat3`, with and without a lease key. Older versions can read them.
+const FORMAT_WITH_KEY: u32 = 2;
 const FORMAT_WITHOUT_KEY: u32 = 1;
 /// How often idle write sessions are looked for, in log time.
 const SESSION_CHECK_MS: u64 = 60_000;
@@ -66,6 +68,30 @@ struct Summary {
     lease_key: Option<LeaseKey>,
 }
 
+fn format_before_3(lease_key: Option<LeaseKey>) -> u32 {
+    if lease_key.is_some() { FORMAT_WITH_KEY } else { FORMAT_WITHOUT_KEY }
+}
+
+/// Returns the value of the summary's row for a store that has nothing of format 3, and the log time.
+pub(super) fn summary_before_format_3(key: &[u8], value: &[u8]) -> Result<(Box<[u8]>, u64)> {
+    let (summary, _) = rows::decode::<Summary>(key, value)?;
+    let older = Summary { format: format_before_3(summary.lease_key), ..summary };
+    Ok((rows::encode(key, &older, &[])?, older.now.time))
+}
+
+/// The memory of the machine's caches.
+#[derive(Clone, Copy)]
+pub(super) struct CacheSizes {
+    channel_bytes: usize,
+    publisher_bytes: usize,
+}
+
+impl CacheSizes {
+    pub(super) const FULL: Self = CacheSizes { channel_bytes: CHANNEL_BYTES_MAX, publisher_bytes: PUBLISHER_BYTES_MAX };
+    /// Tests use few channels and publishers, and must evict too.
+    const SMALL: Self = CacheSizes { channel_bytes: 1_400, publisher_bytes: 500 };
+}
+
 /// What a lease on a queue could get.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Backlog {
@@ -88,7 +114,9 @@ pub(crate) struct Machine {
     now: Moment,
     totals: Totals,
     serials: Option<Serials>,
+    has_format_3: bool,
     headers: HeaderCache,
+    publishers: Publishers,
     sessions: Sessions,
     timers: Timers,
 }
@@ -96,6 +124,10 @@ pub(crate) struct Machine {
 impl Machine {
     /// Opens the state as of the last flush. An empty map holds the initial state.
     pub(crate) fn open(map: &dyn Map) -> Result<Self> {
+        Machine::open_with(map, if cfg!(test) { CacheSizes::SMALL } else { CacheSizes::FULL })
+    }
+
+    pub(super) fn open_with(map: &dyn Map, sizes: CacheSizes) -> Result<Self> {
         let now = Moment { generation: 1, time: 0 };
         let initial = Summary { format: FORMAT_WITHOUT_KEY, now, totals: Totals::default(), lease_key: None };
         let Summary { format, now, totals, lease_key } = rows::get(map, &Key::new(Space::Summary))?.unwrap_or(initial);
@@ -107,7 +139,9 @@ impl Machine {
             now,
             totals,
             serials: lease_key.map(Serials::new),
-            headers: HeaderCache::default(),
+            has_format_3: format == FORMAT,
+            headers: HeaderCache::new(sizes.channel_bytes),
+            publishers: Publishers::new(sizes.publisher_bytes),
             sessions,
             timers,
         })
@@ -115,10 +149,11 @@ impl Machine {
 
     /// Writes what is only in memory to the map. This must precede each checkpoint and snapshot.
     pub(crate) fn flush(&mut self, map: &mut dyn Map) -> Result<()> {
-        self.headers.flush(map)?;
+        self.headers.flush(map, self.now.time)?;
+        self.publishers.flush(map, self.now.time)?;
         self.sessions.flush(map)?;
         let lease_key = self.serials.as_ref().map(Serials::key);
-        let format = if lease_key.is_some() { FORMAT } else { FORMAT_WITHOUT_KEY };
+        let format = if self.has_format_3 { FORMAT } else { format_before_3(lease_key) };
         rows::put(
             map,
             &Key::new(Space::Summary),
@@ -155,6 +190,7 @@ impl Machine {
                             effects.push(Effect::Leased { id, tasks });
                         }
                         Command::SetLeaseKey(key) => _ = self.serials.get_or_insert_with(|| Serials::new(key)),
+                        Command::UseFormat3 => self.has_format_3 = true,
                     }
                 }
             }
@@ -250,7 +286,7 @@ impl Machine {
 
     /// Returns the channels and feeds that have data, unless they have been deleted.
     pub(crate) fn stored_channels(&mut self, map: &mut dyn Map) -> Result<Vec<ChannelKey>> {
-        self.headers.flush(map)?;
+        self.headers.flush(map, self.now.time)?;
         let mut stored = Vec::new();
         for channel in inventory::channels(map)? {
             if !matches!(self.headers.get(map, channel)?.content, Content::Deleted { .. }) {
@@ -289,29 +325,46 @@ impl Machine {
         effects: &mut Vec<Effect>,
         change: impl FnOnce(&mut Header, &mut Update, &mut Vec<Effect>) -> Result<T>,
     ) -> Result<T> {
-        let old = self.headers.get(map, channel)?;
-        let mut new = old;
-        let (now, serials) = (self.now, self.serials.as_ref());
-        let mut update =
-            Update { map, channel, now, serials, charged: old.charged, timer: old.timer, budget: step_rows() };
-        let result = change(&mut new, &mut update, effects)?;
-        (new.charged, new.timer) = (update.charged, update.timer);
-        if new != old {
-            self.timers.replace(map, channel, old.timer, new.timer)?;
-            self.totals.replace(&old, &new);
-            groups::replace(map, &old, &new)?;
-            queue::index_unreported(map, channel, &old, &new)?;
-            self.headers.set(map, channel, new)?;
-        }
-        if new.counts().ready > old.counts().ready {
-            effects.push(Effect::Ready(channel));
-        }
-        Ok(result)
+        self.headers.update(map, channel, self.now.time, |map, Channel { header, key_log, spans }| {
+            let old = *header;
+            let mut update = Update {
+                map,
+                channel,
+                now: self.now,
+                serials: self.serials.as_ref(),
+                has_format_3: self.has_format_3,
+                publishers: &mut self.publishers,
+                key_log,
+                spans,
+                charged: old.charged,
+                timer: old.timer,
+                budget: step_rows(),
+            };
+            let result = change(header, &mut update, effects)?;
+            header.charged = update.charged;
+            header.timer = update.timer;
+            let is_changed = *header != old;
+            if is_changed {
+                self.timers.replace(map, channel, old.timer, header.timer)?;
+                self.totals.replace(&old, header);
+                groups::replace(map, &old, header)?;
+                queue::index_unreported(map, channel, &old, header)?;
+            }
+            if header.counts().ready > old.counts().ready {
+                effects.push(Effect::Ready(channel));
+            }
+            Ok((result, is_changed))
+        })
     }
 
     #[cfg(test)]
     pub(super) fn header(&self, map: &dyn Map, channel: ChannelKey) -> Header {
         self.headers.get(map, channel).unwrap()
+    }
+
+    #[cfg(test)]
+    pub(super) fn cached_channel_bytes(&self) -> usize {
+        self.headers.bytes()
     }
 
     pub(crate) fn totals(&self) -> Totals {
@@ -320,6 +373,10 @@ impl Machine {
 
     pub(crate) fn has_lease_key(&self) -> bool {
         self.serials.is_some()
+    }
+
+    pub(crate) fn has_format_3(&self) -> bool {
+        self.has_format_3
     }
 
     pub(crate) fn generation(&self) -> u64 {

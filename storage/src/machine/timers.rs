@@ -1,14 +1,21 @@
 //! The index of channels by the moment at which they next have work to do.
 
+use std::collections::BTreeSet;
+
 use super::clock::Moment;
 use super::keys::{self, Key, Space};
-use super::map::{Map, Result};
+use super::map::{Direction, Map, Result};
 use super::rows;
 use crate::protocol::ChannelKey;
 
+/// The most timers in memory. Tests use few channels, and must read the index again too.
+const CACHED_MAX: usize = if cfg!(test) { 2 } else { 256 };
+
 pub(super) struct Timers {
-    /// The first row of the index.
-    next: Option<(Moment, ChannelKey)>,
+    /// The first rows of the index, so that one scan serves many timers. It is empty only if the index is.
+    first: BTreeSet<(Moment, ChannelKey)>,
+    /// Whether the index may have more rows.
+    has_more: bool,
 }
 
 fn key(due: Moment, channel: ChannelKey) -> Key {
@@ -17,15 +24,17 @@ fn key(due: Moment, channel: ChannelKey) -> Key {
 
 impl Timers {
     pub(super) fn open(map: &dyn Map) -> Result<Self> {
-        let next = rows::first::<()>(map, &Key::new(Space::Timers).all(), 1)?.pop().map(|(key, ())| {
-            let [generation, time, channel] = keys::suffix(&key);
-            (Moment { generation, time }, ChannelKey(channel))
-        });
-        Ok(Timers { next })
+        let mut first = BTreeSet::new();
+        rows::scan(map, &Key::new(Space::Timers).all(), Direction::Forward, |key, (), _| {
+            let [generation, time, channel] = keys::suffix(key);
+            first.insert((Moment { generation, time }, ChannelKey(channel)));
+            Ok(first.len() < CACHED_MAX)
+        })?;
+        Ok(Timers { has_more: first.len() == CACHED_MAX, first })
     }
 
     pub(super) fn next(&self) -> Option<(Moment, ChannelKey)> {
-        self.next
+        self.first.first().copied()
     }
 
     /// Sets, moves or removes a channel's timer.
@@ -41,14 +50,19 @@ impl Timers {
         }
         if let Some(old) = old {
             map.remove(&key(old, channel))?;
+            self.first.remove(&(old, channel));
         }
         if let Some(new) = new {
             rows::put(map, &key(new, channel), &(), &[])?;
+            if !self.has_more || self.first.last().is_some_and(|last| (new, channel) < *last) {
+                self.first.insert((new, channel));
+            }
         }
-        if self.next.is_some_and(|(_, first)| first == channel) {
+        if self.first.len() > CACHED_MAX {
+            self.first.pop_last();
+            self.has_more = true;
+        } else if self.first.is_empty() && self.has_more {
             *self = Timers::open(map)?;
-        } else {
-            self.next = self.next.into_iter().chain(new.map(|new| (new, channel))).min();
         }
         Ok(())
     }

@@ -3,10 +3,13 @@
 use serde::Serialize;
 
 use super::clock::Moment;
+use super::key_log::KeyLog;
 use super::keys::{Key, Table};
 use super::map::{Map, Result};
+use super::publishers::Publishers;
 use super::rows;
 use super::serials::Serials;
+use super::spans::Spans;
 use crate::protocol::{ChannelKey, Cursor};
 
 /// How many messages, tasks or rows one step of background work handles. This takes a few milliseconds.
@@ -24,6 +27,10 @@ pub(super) struct Update<'a> {
     pub(super) now: Moment,
     /// `None` until the partition has a lease key.
     pub(super) serials: Option<&'a Serials>,
+    pub(super) has_format_3: bool,
+    pub(super) publishers: &'a mut Publishers,
+    pub(super) key_log: &'a mut KeyLog,
+    pub(super) spans: &'a mut Spans,
     /// The new values of the header's fields.
     pub(super) charged: u64,
     pub(super) timer: Option<Moment>,

@@ -7,7 +7,7 @@ use wrs_raft::{Input, Raft, ReadToken};
 
 use super::context::Context;
 use super::store::{Snapshot, Store};
-use crate::machine::StoreError;
+use crate::machine::{Export, StoreError};
 use crate::protocol::{self, BackupError, BackupEvent, Blob, Output};
 
 /// How often the read index is requested until one arrives.
@@ -36,13 +36,14 @@ enum Stage {
 pub(super) struct Backup {
     ticket: u64,
     stage: Stage,
+    export: Export,
     active_at: u64,
 }
 
 impl Backup {
     pub(super) fn start(cx: &mut Context<'_>, ticket: u64) -> Backup {
         let stage = Stage::Confirming { token: ReadToken(cx.random.draw()), request_at: cx.now };
-        Backup { ticket, stage, active_at: cx.now }
+        Backup { ticket, stage, export: Export::default(), active_at: cx.now }
     }
 
     pub(super) fn ticket(&self) -> u64 {
@@ -117,9 +118,8 @@ impl Backup {
 
     pub(super) fn send_rows(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
         let Stage::Reading { rows, .. } = &mut self.stage else { return Ok(()) };
-        let (mut rows, is_last) = rows.next_rows(cx.sizes.backup_part)?;
-        // A restored cluster has other shards, and older versions cannot read every result that a session holds.
-        rows.retain(|(key, _)| !crate::machine::is_session_row(&key.0));
+        let (rows, is_last) = rows.next_rows(cx.sizes.backup_part)?;
+        let rows = self.export.convert(rows)?;
         if is_last {
             self.stage = Stage::Ended;
         }

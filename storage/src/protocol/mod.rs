@@ -46,7 +46,7 @@ pub struct Publisher {
 }
 
 /// Identifies a channel's data. It is drawn at random when the channel is created, because channel ids are reused.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct ChannelKey(pub u64);
 
 /// The exclusive upper bound of [`Cursor::log`]: eight base-62 digits.

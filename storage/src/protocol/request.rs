@@ -121,6 +121,8 @@ pub enum Request {
         after: Option<ListPosition>,
         limit: u32,
     },
+    /// The partition switches to storage format 3, unless it has it. It needs protocol version 9 on every replica.
+    UseFormat3,
 }
 
 /// A change. It takes effect once, however often it is sent, and every repetition gets the first result.
@@ -288,6 +290,13 @@ impl Operation {
             Operation::AppendStrict(_, options) => Some(&mut options.0),
             _ => None,
         }
+    }
+
+    /// Whether it is an append with any kind of idempotency key.
+    pub fn has_keys(&self) -> bool {
+        matches!(self, Operation::AppendStrict(..))
+            || self.append().is_some_and(|append| append.key.is_some())
+            || self.append_options().is_some_and(|options| !options.keys.is_empty())
     }
 
     /// Whether versions without a lease key cannot apply it.

@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 
 /// How long a store keeps a key, and a record after its last use.
 pub const KEY_AGE_MS: u64 = 300_000;
-/// The most keys per channel. The same limit applies to records.
+/// The most keys per channel. The same limit applies to records, except on disk.
 pub const KEYS_MAX: usize = 10_000;
 /// How far a numbered key's sequence may be above its floor. This limits the size of a record.
 pub const SEQUENCE_LEAD_MAX: u64 = 255;

@@ -11,6 +11,8 @@ use crate::protocol::{
 };
 
 const UNCONFIRMED_MAX: usize = 32;
+/// A shard asks for format 3 after this many writes.
+const FORMAT_3_WRITES: u64 = 50;
 /// A publisher of numbered keys ends after this many ids.
 const PUBLISHER_IDS: u64 = 8;
 /// By this time, whatever an ended shard has sent has arrived or is lost.
@@ -150,6 +152,10 @@ impl Shard {
     fn write(&mut self, channel: ChannelKey, operation: Operation, publish: Option<Publish>) {
         let write = Write { number: self.next_number, confirmed: self.confirmed(), channel, operation };
         self.next_number += 1;
+        // The keys of the first writes have the older format. The request is repeated, because it can be lost.
+        if write.number.is_multiple_of(FORMAT_3_WRITES) {
+            self.requests.push(Request::UseFormat3);
+        }
         self.requests.push(Request::Write(write.clone()));
         self.unconfirmed.push_back((write, publish));
     }

@@ -297,7 +297,7 @@ impl Store {
         self.apply(Some(Command::SetLeaseKey(LeaseKey([byte; 32]))));
     }
 
-    fn reopen(&mut self) {
+    pub(super) fn reopen(&mut self) {
         self.machine.flush(&mut self.map).unwrap();
         self.machine = Machine::open(&self.map).unwrap();
     }

@@ -1,11 +1,14 @@
 //! Tests of the state machine, and what they share with those of the leader's service.
 
 mod cases;
+mod costs;
 mod earlier_logs;
+mod format_3;
 mod model;
 mod publishers;
 mod random;
 mod records;
+mod replicas;
 mod tasks;
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Random runs of two replicas beside the model. One replica restarts at random points.
+//! Random runs of two replicas beside the model. One replica has small caches, and restarts at random points.
 
 use proptest::collection::vec;
 use proptest::option;
@@ -11,6 +11,7 @@ use super::model::Channel;
 use super::{Rows, fails_with};
 use crate::machine::clock::log_id;
 use crate::machine::sessions::{Outcome, SESSION_IDLE_MS};
+use crate::machine::state::CacheSizes;
 use crate::machine::{Command, Effect, Entry, Machine, Selection, Totals, generation_entry};
 use crate::mutants::Mutant;
 use crate::protocol::*;
@@ -83,6 +84,7 @@ enum Step {
     Confirm,
     Restart,
     Recover,
+    UseFormat3,
 }
 
 fn steps() -> impl Strategy<Value = Vec<(usize, Step)>> {
@@ -114,6 +116,7 @@ fn steps() -> impl Strategy<Value = Vec<(usize, Step)>> {
         3 => Just(Step::Confirm),
         6 => Just(Step::Restart),
         1 => Just(Step::Recover),
+        2 => Just(Step::UseFormat3),
     ];
     vec((0..2usize, step), 1..200)
 }
@@ -146,7 +149,8 @@ impl Run {
     fn new() -> Self {
         let mut channels: [Channel; 4] = Default::default();
         (0..).zip(&mut channels).for_each(|(index, channel)| channel.start_generation(log_id(key(index), 1)));
-        let replicas = [(); 2].map(|()| (Machine::open(&Rows::new()).unwrap(), Rows::new()));
+        let machines = [Machine::open_with(&Rows::new(), CacheSizes::FULL), Machine::open(&Rows::new())];
+        let replicas = machines.map(|machine| (machine.unwrap(), Rows::new()));
         Run { replicas, channels, shards: Default::default(), leases: Vec::new(), time: 0 }
     }
 
@@ -282,6 +286,7 @@ impl Run {
                 assert_eq!(self.send(shard, write, false), None);
             }
             Step::Confirm => self.shards[shard].unconfirmed.clear(),
+            Step::UseFormat3 => _ = self.command(Some(Command::UseFormat3), false),
             Step::Restart => {
                 let (machine, rows) = &mut self.replicas[1];
                 machine.flush(rows).unwrap();
@@ -360,7 +365,7 @@ impl Run {
         self.replicas.iter_mut().for_each(|(machine, rows)| machine.flush(rows).unwrap());
         let [(machine, rows), (_, other)] = &self.replicas;
         assert_eq!(rows, other);
-        let data = rows.iter().filter(|(key, _)| key[0] == 5);
+        let data = rows.iter().filter(|(key, _)| matches!(key[0], 5 | 10 | 11));
         let stored: usize = data.map(|(key, value)| key.len() + value.len()).sum();
         assert!(stored as u64 <= machine.totals().bytes, "the charges cover the rows");
     }

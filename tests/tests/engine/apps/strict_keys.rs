@@ -159,7 +159,7 @@ fn numbered_keys_recognize_retries() {
 #[test]
 fn a_flood_of_publishers_evicts_only_records_and_makes_their_retries_unknown() {
     on_stores(
-        &ALL_STORES,
+        &[Store::Memory, Store::Redis],
         &[|| {
             let mut client = Publisher::with_history();
             assert_eq!(client.send(&[publish("own"), publish(&key(0, 0, 0))]), ["2", "3"]);
@@ -172,6 +172,20 @@ fn a_flood_of_publishers_evicts_only_records_and_makes_their_retries_unknown() {
                 client.send(&[resend(&key(0, 0, 0), 31_000), resend(&key(0, 2, 0), 0)]),
                 ["outcome-unknown", "10106"]
             );
+        }],
+    );
+}
+
+#[test]
+fn a_flood_of_publishers_evicts_nothing_on_disk() {
+    on_stores(
+        &[Store::Disk],
+        &[|| {
+            let mut client = Publisher::with_history();
+            assert_eq!(client.send(&[publish("own"), publish(&key(0, 0, 0))]), ["2", "3"]);
+            client.flood((1..=FLOOD).map(|publisher| key(publisher, 0, 0)));
+            let retries = [resend("own", 0), resend(&key(0, 0, 0), 0), resend(&key(FLOOD, 0, 0), 0), resend("new", 0)];
+            assert_eq!(client.send(&retries), ["2", "3", "10103", "10104"]);
         }],
     );
 }

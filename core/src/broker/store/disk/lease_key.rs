@@ -1,7 +1,8 @@
 //! Gives the partition the key that makes leases unguessable.
 //!
 //! Older replicas cannot apply it, so it is offered only once every member supports it. The leader keeps the first offer of any
-//! shard. The control log then records that the key exists, which keeps older nodes out of the cluster.
+//! shard. The control log then records that the key exists, which keeps older nodes out of the cluster. The switch to storage
+//! format 3 works in the same way.
 
 use wrs_storage::protocol::{LeaseKey, Operation, Request};
 
@@ -26,6 +27,8 @@ enum Record {
 pub(super) struct KeyOffers {
     /// Whether the current leader has had one.
     is_offered: bool,
+    /// The same for format 3.
+    is_format_requested: bool,
     record: Record,
     /// The record must also keep out the nodes that cannot apply the operations of this protocol version.
     version_used: u8,
@@ -55,6 +58,21 @@ impl KeyOffers {
         } else {
             return false;
         };
+        self.use_version(version)
+    }
+
+    /// Returns the request for format 3 if the current leader needs one before this operation. That format stores keys faster, so
+    /// operations without keys do not make a cluster give up its older nodes.
+    pub(super) fn format_request(&mut self, bus: &Bus, operation: &Operation) -> Option<Request> {
+        if self.is_format_requested || !operation.has_keys() || !bus.all_support(RECORDS_SINCE) {
+            return None;
+        }
+        self.is_format_requested = true;
+        self.use_version(RECORDS_SINCE);
+        Some(Request::UseFormat3)
+    }
+
+    fn use_version(&mut self, version: u8) -> bool {
         let is_first = version > self.version_used;
         self.version_used = self.version_used.max(version);
         if is_first {
@@ -65,6 +83,7 @@ impl KeyOffers {
 
     pub(super) fn on_new_leader(&mut self) {
         self.is_offered = false;
+        self.is_format_requested = false;
     }
 
     pub(super) fn propose_record(&mut self, bus: &mut Bus, control: &mut ControlRequests) {

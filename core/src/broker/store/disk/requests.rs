@@ -27,6 +27,11 @@ impl Disk {
         if matches!(purpose, Write::Append(_) | Write::Client(_)) && !self.session.has_room_for_write() {
             return self.finish_write(bus, purpose, Err(StorageError::Unavailable));
         }
+        if let Some(request) = self.session.key_offers().format_request(bus, &operation) {
+            self.session.notify(bus, request);
+            // The control log must record it.
+            self.wake_at(bus, bus.now);
+        }
         self.session.write(bus, channel, operation, purpose);
         if self.session.is_waiting() {
             self.wake_at(bus, bus.now + CHECK_INTERVAL);

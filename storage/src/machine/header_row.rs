@@ -1,0 +1,55 @@
+//! The row of a channel's header. Each format has added optional fields to its end.
+
+use serde::Deserialize;
+
+use super::header::{Content, Header, QueueExtra};
+use super::key_log::KeyLog;
+use super::keys::{Key, Space};
+use super::map::{Map, Result};
+use super::rows;
+use crate::protocol::ChannelKey;
+
+#[derive(Deserialize)]
+struct Stored {
+    header: Header,
+    #[serde(deserialize_with = "rows::trailing")]
+    extra: Option<QueueExtra>,
+    #[serde(deserialize_with = "rows::trailing")]
+    key_log: Option<KeyLog>,
+}
+
+fn key(channel: ChannelKey) -> Key {
+    Key::new(Space::Headers).with(channel.0)
+}
+
+pub(super) fn encode(key: &[u8], header: &Header, key_log: &KeyLog) -> Result<Box<[u8]>> {
+    let extra = Some(header.queue_extra()).filter(|extra| *extra != QueueExtra::default());
+    // An optional field can be omitted only if nothing follows it.
+    let start = (Header { extension: None, ..*header }, header.extension, extra);
+    if key_log.len() > 0 {
+        rows::encode(key, &(start, Some(key_log)), &[])
+    } else if extra.is_some() {
+        rows::encode(key, &start, &[])
+    } else {
+        rows::encode(key, header, &[])
+    }
+}
+
+pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<(Header, KeyLog)> {
+    let (Stored { mut header, extra, key_log }, _) = rows::decode(key, value)?;
+    if let (Content::Queue(queue), Some(extra)) = (&mut header.content, extra) {
+        queue.extra = extra;
+    }
+    Ok((header, key_log.unwrap_or_default()))
+}
+
+/// A channel without a row has the default header.
+pub(super) fn read(map: &dyn Map, channel: ChannelKey) -> Result<(Header, KeyLog)> {
+    let key = key(channel);
+    map.get(&key)?.map_or(Ok(Default::default()), |value| decode(&key, &value))
+}
+
+pub(super) fn write(map: &mut dyn Map, channel: ChannelKey, header: &Header, key_log: &KeyLog) -> Result<()> {
+    let key = key(channel);
+    if *header == Header::default() { map.remove(&key) } else { map.insert_owned(&key, encode(&key, header, key_log)?) }
+}
