@@ -80,6 +80,10 @@ mod switch {
         ShowsTrimmed,
         /// An earlier lease can fail or extend the current one.
         IgnoresLeaseSerial,
+        /// A task's next lease does not read its state.
+        ForgetsAttempts,
+        /// The removed rows of a queue's indexes stay apart until a read passes them.
+        NeverScansIndexHeads,
         /// An ack is ignored once its lease has ended.
         IgnoresLateAck,
         /// A group has one more active task than its limit.

@@ -1,11 +1,10 @@
 //! Leases: how they start, and each way in which they end.
 
-use super::rows::{Position, TaskState, body_key, read_body, state_key};
+use super::rows::{Position, TaskState, body_key, read_bodies, state_key};
 use crate::machine::clock::{Moment, after};
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Table};
 use crate::machine::map::Result;
-use crate::machine::page::page_bytes;
 use crate::machine::rows;
 use crate::machine::serials::{LEASES_RECOGNIZED, Serials};
 use crate::machine::sessions::Outcome;
@@ -65,15 +64,16 @@ impl Queue {
             return Err(rows::damaged(&index.start, "lacks ready tasks"));
         }
         let leased = self.leased_position(update, lease_ms);
-        let (mut tasks, mut bytes) = (Vec::with_capacity(count), 0);
-        for (key, offset) in ready {
-            let (body, frame) = read_body(update.map, update.channel, offset)?;
-            bytes += frame.0.len();
-            if bytes > page_bytes() && !tasks.is_empty() {
-                break;
-            }
+        let offsets: Vec<u64> = ready.iter().map(|(_, offset)| *offset).collect();
+        let bodies = read_bodies(update.map, update.channel, &offsets)?;
+        let mut tasks = Vec::with_capacity(bodies.len());
+        for ((key, offset), (body, frame)) in ready.into_iter().zip(bodies) {
             let [time, sequence] = keys::suffix(&key);
-            let earlier = rows::get::<TaskState>(update.map, &state_key(update.channel, offset))?;
+            let earlier = if body.is_untouched_at(time, sequence) {
+                None
+            } else {
+                rows::get::<TaskState>(update.map, &state_key(update.channel, offset))?
+            };
             let earlier =
                 earlier.unwrap_or(TaskState::new(body.size, frame.0.len() as u64, Position::Ready { time, sequence }));
             let mut state = TaskState {

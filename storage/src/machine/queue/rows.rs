@@ -1,17 +1,26 @@
 //! The rows of a task, and the counts that mirror the indexes.
 
+use std::ops::Range;
+
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::machine::clock::Moment;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Key, Table};
-use crate::machine::map::{Map, Result};
+use crate::machine::map::{Direction, Map, Result};
+use crate::machine::page::page_bytes;
 use crate::machine::rows;
 use crate::machine::update::Update;
 use crate::protocol::{Blob, ChannelKey, DeadReason};
 
 /// What a task is charged in addition to its frame.
 pub(in crate::machine) const TASK_CHARGE: u64 = 128;
+
+/// The store joins the removed rows that a scan passes into one range. Some indexes are rarely scanned, so the first rows of an index
+/// are scanned whenever one of this many tasks leaves it. Otherwise the next real scan could have to pass millions.
+const TASKS_PER_HEAD_SCAN: u64 = 512;
+const HEAD_SCAN_ROWS: usize = 256;
 
 /// In place of the size, which is always smaller: the record continues with a [`LongBody`].
 const LONG_FORM: u32 = u32::MAX;
@@ -40,6 +49,13 @@ impl Body {
             Some(long) => rows::put(update.map, &key, &(LONG_FORM, self.time, self.size, long), frame),
             None => rows::put(update.map, &key, self, frame),
         }
+    }
+
+    /// Whether a task at this place in the ready index has never been leased and has no group. It then has no state.
+    pub(super) fn is_untouched_at(&self, time: u64, sequence: u64) -> bool {
+        self.long.as_ref().is_some_and(|long| {
+            long.group.is_none() && (long.first_position == (time, sequence) || mutant!(ForgetsAttempts))
+        })
     }
 
     pub(super) fn into_group(self) -> Option<String> {
@@ -156,15 +172,25 @@ impl Position {
         matches!(self, Position::Ready { .. } | Position::Delayed { .. } | Position::Leased { .. })
     }
 
-    fn key(self, update: &Update, offset: u64) -> Key {
+    fn table(self) -> Table {
         match self {
-            Position::Ready { time, sequence } => update.key(Table::Ready).with(time).with(sequence),
-            Position::Delayed { time, sequence } => update.key(Table::Delayed).with(time).with(sequence),
-            Position::Leased { deadline } => {
-                update.key(Table::Leased).with(deadline.generation).with(deadline.time).with(offset)
+            Position::Ready { .. } => Table::Ready,
+            Position::Delayed { .. } => Table::Delayed,
+            Position::Leased { .. } => Table::Leased,
+            Position::Dead { .. } => Table::Dead,
+            Position::Blocked { .. } => Table::Blocked,
+        }
+    }
+
+    fn key(self, update: &Update, offset: u64) -> Key {
+        let index = update.key(self.table());
+        match self {
+            Position::Ready { time, sequence } | Position::Delayed { time, sequence } => {
+                index.with(time).with(sequence)
             }
-            Position::Dead { epoch, .. } => update.key(Table::Dead).with(epoch).with(offset),
-            Position::Blocked { group, sequence, .. } => group.key(update, Table::Blocked).with(sequence),
+            Position::Leased { deadline } => index.with(deadline.generation).with(deadline.time).with(offset),
+            Position::Dead { epoch, .. } => index.with(epoch).with(offset),
+            Position::Blocked { group, sequence, .. } => group.key_in(index).with(sequence),
         }
     }
 }
@@ -184,13 +210,70 @@ pub(super) fn read_body(map: &dyn Map, channel: ChannelKey, offset: u64) -> Resu
 
 pub(super) fn find_body(map: &dyn Map, channel: ChannelKey, offset: u64) -> Result<Option<(Body, Blob)>> {
     let key = body_key(channel, offset);
-    let Some((body, raw)) = rows::get_with_raw::<Body>(map, &key)? else { return Ok(None) };
+    rows::get_with_raw(map, &key)?.map(|(body, raw)| complete_body(&key, body, raw)).transpose()
+}
+
+/// Takes the rest of the long form from a row's raw bytes.
+fn complete_body(key: &[u8], body: Body, raw: Bytes) -> Result<(Body, Blob)> {
     if body.size != LONG_FORM {
-        return Ok(Some((body, Blob(raw))));
+        return Ok((body, Blob(raw)));
     }
     let ((size, long), frame) =
-        postcard::take_from_bytes(&raw).map_err(|_| rows::damaged(&key, "has an unknown format"))?;
-    Ok(Some((Body { size, time: body.time, long: Some(long) }, Blob(raw.slice_ref(frame)))))
+        postcard::take_from_bytes(&raw).map_err(|_| rows::damaged(key, "has an unknown format"))?;
+    Ok((Body { size, time: body.time, long: Some(long) }, Blob(raw.slice_ref(frame))))
+}
+
+/// The bodies of listed tasks that fill a page, but at least one.
+#[derive(Default)]
+struct BodyPage {
+    bodies: Vec<(Body, Blob)>,
+    /// It includes the frame that did not fit.
+    bytes: usize,
+}
+
+impl BodyPage {
+    fn is_full(&self) -> bool {
+        self.bytes > page_bytes()
+    }
+
+    fn add(&mut self, (body, frame): (Body, Blob)) {
+        self.bytes += frame.0.len();
+        if !self.is_full() || self.bodies.is_empty() {
+            self.bodies.push((body, frame));
+        }
+    }
+
+    fn scan(&mut self, map: &dyn Map, channel: ChannelKey, offsets: Range<u64>) -> Result<()> {
+        let mut next = offsets.start;
+        let range = body_key(channel, offsets.start)..body_key(channel, offsets.end);
+        rows::scan(map, &range, Direction::Forward, |key, body, raw| {
+            if keys::suffix(key) != [next] {
+                return Ok(false);
+            }
+            next += 1;
+            self.add(complete_body(key, body, Bytes::copy_from_slice(raw))?);
+            Ok(!self.is_full())
+        })?;
+        if next < offsets.end && !self.is_full() {
+            return Err(rows::damaged(&body_key(channel, next), "is missing"));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the bodies of as many of these tasks as fit into a page, but at least one. Consecutive offsets share one scan, which
+/// costs about as much as reading a single row.
+pub(super) fn read_bodies(map: &dyn Map, channel: ChannelKey, offsets: &[u64]) -> Result<Vec<(Body, Blob)>> {
+    let mut page = BodyPage::default();
+    for consecutive in offsets.chunk_by(|offset, next| offset + 1 == *next) {
+        match *consecutive {
+            _ if page.is_full() => break,
+            [first, .., last] => page.scan(map, channel, first..last + 1)?,
+            [only] => page.add(read_body(map, channel, only)?),
+            [] => {}
+        }
+    }
+    Ok(page.bodies)
 }
 
 impl Queue {
@@ -227,7 +310,16 @@ impl Queue {
         if let Position::Dead { .. } = position {
             self.unmark(update, offset)?;
         }
-        update.map.remove(&key)
+        update.map.remove(&key)?;
+        if offset.is_multiple_of(TASKS_PER_HEAD_SCAN) && !mutant!(NeverScansIndexHeads) {
+            let index = update.key(position.table()).all();
+            let mut visited = 0;
+            update.map.scan(&index.start, &index.end, Direction::Forward, &mut |_, _| {
+                visited += 1;
+                visited < HEAD_SCAN_ROWS
+            })?;
+        }
+        Ok(())
     }
 
     /// Moves a task to another position, and stores its state.

@@ -20,6 +20,8 @@ const SHARD: ShardAddr = ShardAddr { session: 3, shard: 4 };
 pub(super) struct Counted {
     pub(super) rows: Rows,
     reads: Cell<usize>,
+    /// Those of them that were no part of a scan.
+    gets: Cell<usize>,
     inserts: usize,
     removals: usize,
     /// The calls that removed them.
@@ -36,6 +38,7 @@ impl Counted {
 impl Map for Counted {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
         self.reads.update(|reads| reads + 1);
+        self.gets.update(|gets| gets + 1);
         Map::get(&self.rows, key)
     }
 
@@ -178,6 +181,37 @@ fn a_batch_of_leases_and_acks_removes_ranges() {
     let entry = encode(&Entry::Commands { time: 0, bytes_max: 0, commands: Vec::from_iter(acks) });
     store.machine.apply(&mut store.map, &entry).unwrap();
     assert_eq!((store.counts(), store.map.removals, store.map.removal_calls), ([0; 4], 400, 4));
+}
+
+fn lease_new_and_retried_tasks() {
+    let mut store = Store::new();
+    store.set_lease_key(1);
+    store.append(messages(QUEUE, 101, 1)).unwrap();
+    let first = store.lease(1)[0].lease;
+    store.give_back(first);
+    store.map.gets.set(0);
+    let attempts: Vec<u32> = store.lease(101).iter().map(|task| task.attempt).collect();
+    assert_eq!(attempts, [[1; 100].as_slice(), &[2]].concat());
+    assert_eq!(store.map.gets.get(), 2, "the body and the state of the retried task");
+}
+
+#[test]
+fn a_lease_reads_new_tasks_in_one_scan() {
+    lease_new_and_retried_tasks();
+    assert!(fails_with(Mutant::ForgetsAttempts, lease_new_and_retried_tasks));
+}
+
+#[test]
+fn a_missing_task_is_damage() {
+    for index in 0..3 {
+        let mut store = Store::new();
+        store.append(messages(QUEUE, 3, 1)).unwrap();
+        let body = store.map.rows.keys().filter(|key| key[0] == 5).nth(index).unwrap().clone();
+        store.map.rows.remove(&body);
+        let commands = vec![Command::Lease { id: 1, channel: CHANNEL, limit: 3, lease_ms: None }];
+        let entry = encode(&Entry::Commands { time: 0, bytes_max: 0, commands });
+        assert!(is_damaged(store.machine.apply(&mut store.map, &entry)));
+    }
 }
 
 #[test]

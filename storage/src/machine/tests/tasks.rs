@@ -58,13 +58,13 @@ fn the_rows_that_an_operation_touches_do_not_depend_on_the_size_of_the_queue() {
 }
 
 #[test]
-fn a_task_without_a_group_touches_as_many_rows_as_in_format_1() {
+fn a_task_without_a_group_touches_one_row_fewer_than_in_format_1() {
     let cost = |mut store: Store| {
         store.append(messages(QUEUE, 100, 1)).unwrap();
         store.lease(100).into_iter().for_each(|task| _ = store.write(Operation::Ack(task.lease)).unwrap());
         store.map.touched()
     };
-    assert_eq!(cost(store()), cost(Store::new()));
+    assert_eq!(cost(store()) + 100, cost(Store::new()), "its first lease looks for no state");
 }
 
 /// Cancels a list of three steps, while ten tasks enter it after each step.
