@@ -189,10 +189,11 @@ def test_a_history_outlives_a_relays_entry_and_cannot_be_configured(stack: ExitS
     engine = Broker(stack, "redis")
     first, second = (Relay(stack, binary, engine.url) for _ in "ab")
     assert first.post("brief:1", "kept") == first.post("room:1", "kept") == OK
-    eventually(lambda: first.request("GET", "brief:1")[0] == 404, lambda: first.lines)
+    eventually(lambda: first.request("GET", "/channels?search=brief")[1]["data"] == [], lambda: first.lines)
+    assert first.request("GET", "brief:1")[0] == 200
     assert second.stored("brief:1") == ["kept"]
     for method, path in [("PUT", "room:2"), ("PATCH", "room:1"), ("POST", "room:1/tokens")]:
-        status, problem = first.request(method, path, "{}")
+        status, problem = first.request(method, path, '{"clientLimit":1}')
         assert (status, problem["code"]) == (409, "shared-channel")
 
 

@@ -10,7 +10,7 @@ use super::{Answer, Rendering};
 use crate::base::cursor::Cursor;
 use crate::base::error_code::ErrorCode;
 use crate::base::id::ChannelId;
-use crate::base::name::BadName;
+use crate::base::name::{BadName, ChannelName};
 use crate::codec::http::put_decimal;
 use crate::model::channel::{Channel, QueueSettings, Retention, TTL_NEVER};
 use crate::model::feed::Feed;
@@ -132,6 +132,14 @@ fn put_task_counts(out: &mut BytesMut, tasks: Option<QueueStats>) {
     }
 }
 
+/// The path of a channel. It has the name if there is one, because only that is the same on all relays.
+pub(crate) fn channel_path(id: ChannelId, name: Option<&ChannelName>, id_length: usize) -> String {
+    match name {
+        Some(name) => format!("/channels/{}", name.as_str().replace('|', "%7C")),
+        None => format!("/channels/{}", id.display(id_length)),
+    }
+}
+
 impl ChannelObject<'_> {
     pub(crate) fn put_list_item(&self, out: &mut BytesMut, is_first: bool, rendering: Rendering) {
         if !is_first {
@@ -234,13 +242,10 @@ impl ChannelObject<'_> {
         body
     }
 
-    /// 201. A shared feed has no token.
+    /// 201. A shared channel has no token.
     pub(crate) fn created(&self, token: Option<&str>, rendering: Rendering) -> Answer {
         let body = self.body("Success: the channel was created.", token, rendering);
-        let location = match &self.channel.name {
-            Some(name) => format!("/channels/{}", name.as_str().replace('|', "%7C")),
-            None => format!("/channels/{}", self.id.display(rendering.id_length)),
-        };
+        let location = channel_path(self.id, self.channel.name.as_ref(), rendering.id_length);
         let mut response = Answer::json(StatusCode::CREATED, body);
         response.fields.push(("Location", location.into()));
         response

@@ -48,7 +48,7 @@ mod warnings;
 
 pub use allow::Allow;
 pub use answer::{Answer, Field, Rendering, begin_list, put_list_begin, put_list_end};
-pub(crate) use channel_object::ChannelObject;
+pub(crate) use channel_object::{ChannelObject, channel_path};
 pub(crate) use content_encoding::decode_body;
 pub use cors::Cors;
 pub use create::{MILLIS_OR_CLIENTS_MAX, TIMEOUT_MS_DEFAULT};

@@ -192,6 +192,12 @@ faults! {
         PerformsRepeatedRequest, "a relay performs a repeated request again";
     }
 
+    /// Faults of the relays' entries for shared channels, with their descriptions.
+    OF_OPENING {
+        OpensWithoutEngine, "a relay takes a shared channel for absent if it has no entry";
+        KeepsSettingsAfterReload, "the entries of shared channels do not follow a reload";
+    }
+
     /// Faults of wildcards on shared channels, with their descriptions.
     OF_SHARED_WILDCARDS {
         SpreadsWildcardNamespace, "the histories of a namespace with wildcards are in their own slots";

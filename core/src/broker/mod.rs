@@ -7,7 +7,7 @@
 pub(crate) mod access;
 mod api;
 pub(crate) mod bus;
-mod channels;
+pub(crate) mod channels;
 pub(crate) mod clients;
 mod cluster;
 pub(crate) mod consumers;
@@ -40,19 +40,21 @@ use crate::users::authenticator::{Authenticator, Current};
 use crate::users::namespaces::Namespaces;
 use crate::users::{Reload, digest};
 use access::key_waiters::KeyWaiters;
+use access::recheck::RecheckRequests;
 use access::revocation::TokenUsers;
 use access::rights::BackendRights;
 use access::users::UserConnections;
 use bus::control::ControlRequests;
 use bus::interface::{Key, ShardAddr};
-use bus::relays::{LeasedNamespaces, RelayRequests};
+use bus::relays::RelayRequests;
 use bus::retired::Retired;
 use bus::{Bus, Common};
 use channels::acknowledgements::Acknowledgements;
-use channels::creations::Creations;
-use channels::definitions::AppliedDefinitions;
+use channels::define::DefineRequests;
+use channels::delete::DeleteRequests;
 use channels::expiry::Expiries;
 use channels::namespace_check::NamespaceCheck;
+use channels::open::Openings;
 use channels::removals::Removals;
 use channels::statistics::Statistics;
 use channels::unused::UnusedChannels;
@@ -75,7 +77,7 @@ use ephemeral::NamedChannels;
 use presence::Presence;
 use router::Router;
 use router::table::Local;
-use store::HistoryStore;
+use store::{AppliedDefinitions, EntryUpdates, HistoryStore};
 
 /// The optional capabilities that the adapters of a node need.
 #[derive(Clone, Copy, Default, Debug)]
@@ -118,6 +120,7 @@ pub(crate) struct Broker {
     authenticator: Box<Authenticator>,
     namespaces: Arc<Namespaces>,
     rights: Box<BackendRights>,
+    rechecks: RecheckRequests,
     key_waiters: KeyWaiters,
     token_users: TokenUsers,
     users: UserConnections,
@@ -134,7 +137,10 @@ pub(crate) struct Broker {
     statistics: Statistics,
     control: ControlRequests,
     relays: RelayRequests,
-    creations: Creations,
+    openings: Openings,
+    defines: DefineRequests,
+    deletes: DeleteRequests,
+    entry_updates: EntryUpdates,
     definitions: Box<AppliedDefinitions>,
     expiries: Expiries,
     unused: UnusedChannels,
@@ -164,6 +170,7 @@ impl Broker {
             authenticator: Box::new(Authenticator::new(config, &JwtSettings::default())),
             namespaces: Arc::default(),
             rights: Box::default(),
+            rechecks: RecheckRequests::default(),
             key_waiters: KeyWaiters::default(),
             token_users: TokenUsers::default(),
             users: UserConnections::default(),
@@ -180,7 +187,10 @@ impl Broker {
             statistics: Statistics::default(),
             control: ControlRequests::new(config),
             relays: RelayRequests::default(),
-            creations: Creations::default(),
+            openings: Openings::default(),
+            defines: DefineRequests::default(),
+            deletes: DeleteRequests::default(),
+            entry_updates: EntryUpdates::default(),
             definitions: Box::default(),
             expiries: Expiries::default(),
             unused: UnusedChannels::default(),
@@ -204,14 +214,13 @@ impl Broker {
         *self.authenticator = Authenticator::new(config, &config.jwt);
         self.namespaces = Arc::new(Namespaces::of(config));
         self.shared.common.quotas.set_namespaces(&self.namespaces);
-        self.shared.common.leased_namespaces = LeasedNamespaces::of(&self.namespaces);
+        self.shared.common.leased_namespaces = store::leased_namespaces(&self.namespaces);
         self.summaries = Summaries::new(self.namespaces.digest(), digest::of_jwt(&config.jwt));
         self.store.configure(config);
         self.store.configure_namespaces(&mut self.shared.common, &self.namespaces);
         self.configure_bridge(config);
         if config.engine.is_some() {
             self.shared.common.engine_revocations = EngineRevocations::Loading;
-            self.shared.common.lacks_definitions = self.namespaces.first_shared().is_some();
         }
     }
 
@@ -221,12 +230,13 @@ impl Broker {
             self.key_waiters.on_loaded(&mut self.shared.bus(cx));
         }
         if !Arc::ptr_eq(&before, &self.namespaces) {
-            self.shared.common.leased_namespaces = LeasedNamespaces::of(&self.namespaces);
+            self.shared.common.leased_namespaces = store::leased_namespaces(&self.namespaces);
             self.store.on_leases(&mut self.shared.bus(cx));
             self.rights.clear(&mut self.shared.bus(cx), &self.namespaces);
             self.rights.review(&mut self.shared.bus(cx), &self.users);
-            self.warn_about_shared_sources(cx);
+            self.warn_about_feed_sources(cx);
             self.store.on_namespaces_reloaded(&mut self.shared.bus(cx), &self.namespaces);
+            self.entry_updates.start(&mut self.shared.bus(cx), &mut self.control, &self.namespaces);
             self.namespace_check.start(&mut self.shared.bus(cx), &self.namespaces);
         }
         self.update_bridged_namespaces(cx);

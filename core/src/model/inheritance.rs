@@ -30,9 +30,10 @@ impl Comparison {
         Comparison { namespace: *namespace, on_use, send_buffer_max }
     }
 
-    /// A feed never differs, because it is created with settings of its own.
+    /// A feed never differs, because it is created with settings of its own. Nor does a shared channel, which follows its
+    /// namespace.
     pub(crate) fn difference(&self, channel: &Channel) -> Difference {
-        if channel.feed.is_some() {
+        if channel.feed.is_some() || channel.shared && self.namespace.shared {
             return Difference::default();
         }
         let compare = |wanted: &Channel| wanted.differences(channel, self.send_buffer_max);
@@ -41,7 +42,7 @@ impl Comparison {
             _ => self.namespace.over(channel).complete(None).as_ref().map(compare).unwrap_or_default(),
         };
         let mut fields = self.namespace.applying_to(channel).fixed_differences_as_namespace(channel);
-        let needs_recreation = !fields.is_empty() || channel.shared && !changed.is_empty();
+        let needs_recreation = !fields.is_empty();
         for field in changed {
             if !fields.contains(&field) {
                 fields.push(field);

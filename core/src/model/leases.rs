@@ -19,6 +19,7 @@ pub(crate) struct Reading {
     pub(crate) live: Vec<NodeSession>,
     /// The nodes that have recently removed their leases.
     pub(crate) stopped: Vec<NodeSession>,
+    pub(crate) without_webhooks: Vec<NodeSession>,
     pub(crate) was_evicted: bool,
     /// False for one lease after an outage or a reset of the engine.
     pub(crate) counts_absence: bool,
@@ -31,9 +32,11 @@ pub(crate) struct Reading {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Leases {
     own: Option<NodeSession>,
-    /// Both are sorted.
+    /// All three are sorted.
     nodes: Arc<[NodeSession]>,
     stopped: Arc<[NodeSession]>,
+    /// The live nodes that lack `WRS_HOOKS`.
+    without_webhooks: Arc<[NodeSession]>,
     read_at: Time,
     serial: u64,
     evictions: u64,
@@ -49,6 +52,11 @@ pub(crate) struct Leases {
     lowest_version: u8,
 }
 
+fn choose_owner<'a>(name: &str, nodes: impl Iterator<Item = &'a NodeSession>) -> Option<NodeSession> {
+    let hash = name.bytes().fold(0, |hash, byte| mix(hash ^ u64::from(byte)));
+    nodes.copied().max_by_key(|node| mix(hash ^ node.0))
+}
+
 impl Leases {
     /// While absence does not count, the known nodes stay, because the engine may have lost their leases.
     pub(crate) fn next(&self, reading: Reading) -> Leases {
@@ -58,6 +66,7 @@ impl Leases {
             serial,
             live: mut nodes,
             mut stopped,
+            mut without_webhooks,
             was_evicted,
             counts_absence,
             has_old_nodes,
@@ -70,6 +79,10 @@ impl Leases {
         }
         nodes.sort_unstable();
         nodes.dedup();
+        without_webhooks.extend(self.without_webhooks.iter());
+        without_webhooks.retain(|node| nodes.binary_search(node).is_ok());
+        without_webhooks.sort_unstable();
+        without_webhooks.dedup();
         if nodes.len() > listed {
             lowest_version = lowest_version.min(self.lowest_version);
         }
@@ -78,6 +91,7 @@ impl Leases {
             own: Some(own),
             nodes: nodes.into(),
             stopped: stopped.into(),
+            without_webhooks: without_webhooks.into(),
             read_at: sent,
             serial,
             term: self.term + u64::from(is_new_term),
@@ -166,12 +180,21 @@ impl Leases {
 
     /// The node that is responsible for a name, by rendezvous hashing.
     pub(crate) fn owner(&self, name: &str) -> Option<NodeSession> {
-        let hash = name.bytes().fold(0, |hash, byte| mix(hash ^ u64::from(byte)));
-        self.nodes.iter().copied().max_by_key(|node| mix(hash ^ node.0))
+        choose_owner(name, self.nodes.iter())
+    }
+
+    /// The node that delivers the webhooks of a name. If none can, it is the one that logs that.
+    pub(crate) fn webhook_owner(&self, name: &str) -> Option<NodeSession> {
+        let delivering = self.nodes.iter().filter(|node| self.without_webhooks.binary_search(node).is_err());
+        choose_owner(name, delivering).or_else(|| self.owner(name))
     }
 
     pub(crate) fn owns(&self, name: &str, now: Time) -> bool {
         self.may_work(now) && self.owner(name) == self.own
+    }
+
+    pub(crate) fn owns_webhooks(&self, name: &str, now: Time) -> bool {
+        self.may_work(now) && self.webhook_owner(name) == self.own
     }
 
     /// Whether a node of 0.4.0 is connected to the engine. It has no lease and receives no requests.
@@ -198,6 +221,7 @@ mod tests {
             serial: 1,
             live,
             stopped,
+            without_webhooks: Vec::new(),
             was_evicted: false,
             counts_absence,
             has_old_nodes: false,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use wrs_storage::protocol::{Batch, Cursor, Page};
+use wrs_storage::protocol::{Batch, Cursor, Page, Size};
 
 use super::positions::PositionMessage;
 use super::relay::{RelayRequest, RequestId, Responses};
@@ -80,6 +80,12 @@ pub(crate) enum HistoryMessage {
     ReadFailed {
         ticket: u64,
     },
+    /// `existence` is `None` if the engine is unavailable.
+    Opened {
+        caller: OpenCaller,
+        existence: Option<Existence>,
+        history: Option<HistoryState>,
+    },
     Live {
         channel: ChannelId,
         before: Cursor,
@@ -91,6 +97,29 @@ pub(crate) enum HistoryMessage {
     },
     Watch(WatchMessage),
     Positions(PositionMessage),
+}
+
+/// Which part of a shard has asked whether a channel exists. Each has the number of its request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum OpenCaller {
+    FirstUse(u64),
+    Definition(u64),
+    Description(u64, ChannelId),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Existence {
+    /// This is also the result of a creation for which the engine has no room.
+    Absent,
+    Exists,
+    Created,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct HistoryState {
+    pub(crate) end: Cursor,
+    pub(crate) is_closed: bool,
+    pub(crate) size: Size,
 }
 
 /// To the shard that writes the records of a shared feed which the node owns.

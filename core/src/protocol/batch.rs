@@ -27,6 +27,7 @@ use crate::auth::answer::Answers;
 use crate::auth::grant::{Denied, Intent};
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::bus::interface::{AdapterId, Key, Notification, Tag};
+use crate::broker::channels::open::Opener;
 use crate::broker::clients::publishes::Publisher;
 use crate::broker::router::BatchOptions;
 use crate::broker::router::table::FirstHop;
@@ -277,13 +278,9 @@ impl Batches {
                 }
                 None => {
                     let tag = new_tag(io);
-                    io.broker.create_on_use(
-                        &mut io.cx,
-                        tag,
-                        &name,
-                        batch.client.from,
-                        batch.client.principal.account(batch.client.from),
-                    );
+                    let Client { principal, from, .. } = &batch.client;
+                    let opener = Opener::client(io.broker.namespaces(), principal, &name, *from);
+                    io.broker.open(&mut io.cx, tag, &name, opener);
                     batch.absent.insert(name.clone(), Ok(vec![index]));
                     self.requests.insert(tag.key, (key, Purpose::Creation(name)));
                 }
@@ -366,7 +363,7 @@ impl Adapter for Batches {
                 (index, Ok(Receipt { cursor, clients, group }))
             }
             (Purpose::Receipt(index, _), Notification::Refused(refusal)) => (index, Err(refusal.into())),
-            (Purpose::Creation(name), Notification::Created(result)) => {
+            (Purpose::Creation(name), Notification::Opened(result)) => {
                 return self.on_created(io, key, name, result.map(|_| ()).map_err(Problem::from));
             }
             (Purpose::Rights, Notification::Answered(answers)) => {

@@ -1,4 +1,4 @@
-//! Requests to a channel name that is absent or unconfirmed. Their rights are checked first, and they may create the channel.
+//! Requests to a channel name without a confirmed entry. Their rights are checked first, and then they open the channel.
 
 use super::io::Io;
 use super::keys::applies_strict_keys;
@@ -13,6 +13,7 @@ use crate::auth::grant::{Denied, Intent};
 use crate::base::error_code::ErrorCode;
 use crate::broker::Broker;
 use crate::broker::bus::interface::{AdapterId, CreateError};
+use crate::broker::channels::open::Opener;
 use crate::broker::clients::publishes::Publisher;
 use crate::codec::http::RequestHead;
 use crate::model::name::{ChannelName, ChannelRef};
@@ -49,6 +50,7 @@ impl From<CreateError> for Problem {
                 Problem::new(::http::StatusCode::CONFLICT, detail).coded(ErrorCode::NeedsDataDir)
             }
             CreateError::Unavailable => unavailable("The cluster did not confirm the channel's creation. Retry later."),
+            CreateError::Store(error) => Problem::storage(error),
         }
     }
 }
@@ -74,10 +76,6 @@ pub(super) fn creates_queue(broker: &Broker, name: &ChannelName) -> bool {
         .is_some_and(|namespace| namespace.settings.pattern == Some(Pattern::WorkQueue))
 }
 
-fn is_shared(broker: &Broker, name: &ChannelName) -> bool {
-    broker.namespaces().get(name.namespace()).is_some_and(|namespace| namespace.settings.shared)
-}
-
 /// Returns `None` if the request is parked until the channel can be used, or if `adapter` awaits its receipt.
 pub(super) fn serve(
     io: &mut Io,
@@ -92,27 +90,24 @@ pub(super) fn serve(
         ChannelCall::Read | ChannelCall::Events | ChannelCall::Stream => (Some(Intent::Subscribe), true),
         ChannelCall::Publish | ChannelCall::Close | ChannelCall::Request => (Some(Intent::Publish), true),
         ChannelCall::Get => (Some(Intent::Describe), false),
-        // Only `WRS_AUTH_RESOURCES` guards a deletion.
-        ChannelCall::Delete | ChannelCall::DeleteByGet => (None, false),
-        // Other relays may be using a shared channel.
-        ChannelCall::Hooks(HookCall::Create | HookCall::List)
-            if is_shared(io.broker, &name) && require_api_token(io.cx.config, request).is_ok() =>
-        {
-            (None, true)
+        ChannelCall::Hooks(HookCall::Create) if require_api_token(io.cx.config, request).is_ok() => {
+            (None, io.broker.is_created_by_webhook(&name))
         }
         // Management also accepts the API token in the body.
         _ if require_api_token(io.cx.config, request).is_ok() => (None, false),
         _ => (Some(Intent::Manage), false),
     };
-    let mut identity = None;
+    let (mut identity, mut opener) = (None, Opener::NODE);
     if let Some(intent) = intent {
         let principal = authenticate(io, request.head)?;
         identity = principal.identity().cloned();
+        opener = Opener::client(io.broker.namespaces(), &principal, &name, request.from);
         let access = io.broker.authorize_as(&principal, &ChannelRef::Name(name.clone()), intent)?;
         debug_assert!(matches!(access, Access::Create(_)), "{name} is neither absent nor unconfirmed");
     }
     // A request that would be refused anyway creates nothing.
     match call {
+        _ if !opener.may_create() => {}
         ChannelCall::Read | ChannelCall::Events | ChannelCall::Stream | ChannelCall::Request
             if creates_queue(io.broker, &name) && io.broker.catalogue().find(name.as_str()).is_none() =>
         {
@@ -144,7 +139,10 @@ pub(super) fn serve(
         }
         _ => {}
     }
-    wait(io, parked, request, &name, creates && !request.is_head()).map(|()| None)
+    if !creates || request.is_head() {
+        opener = opener.without_creation();
+    }
+    open(io, parked, request, &name, opener).map(|()| None)
 }
 
 /// Applies `WRS_MAX_MESSAGE_RATE` to messages that would only go to the bridge or to wildcards. A request over the limit creates the channel, and is
@@ -162,14 +160,26 @@ pub(super) fn wait(
     name: &ChannelName,
     creates: bool,
 ) -> Result<(), Problem> {
-    match io.broker.catalogue().find(name.as_str()) {
-        None if !creates && io.broker.current().lacks_definitions => return Err(Denied::DefinitionsUnknown.into()),
-        None if !creates => return Err(io.broker.namespaces().explain_absence(name).into()),
-        None if io.cx.is_draining() => return Err(shutting_down()),
-        _ => {}
+    let principal = authenticate(io, request.head)?;
+    let opener = Opener::client(io.broker.namespaces(), &principal, name, request.from);
+    open(io, parked, request, name, if creates { opener } else { opener.without_creation() })
+}
+
+fn open(
+    io: &mut Io,
+    parked: &mut ParkedRequests,
+    request: &HttpRequest,
+    name: &ChannelName,
+    opener: Opener,
+) -> Result<(), Problem> {
+    if !opener.may_create() {
+        if let Some(denied) = io.broker.known_absence(name) {
+            return Err(denied.into());
+        }
+    } else if io.cx.is_draining() && io.broker.catalogue().find(name.as_str()).is_none() {
+        return Err(shutting_down());
     }
     let tag = parked.park(io, request.stream, request.head, request.body)?;
-    let principal = authenticate(io, request.head).unwrap_or_default();
-    io.broker.create_on_use(&mut io.cx, tag, name, request.from, principal.account(request.from));
+    io.broker.open(&mut io.cx, tag, name, opener);
     Ok(())
 }

@@ -254,14 +254,6 @@ impl Io<'_> {
         self.broker.delay_publish(&mut self.cx, self.transport.socket_of(conn), messages)
     }
 
-    pub(super) fn warn_about_old_relays(&mut self, conn: ConnId) {
-        if self.broker.leases().has_old_nodes() {
-            let sentence = "A relay of version 0.4.0 is connected to the engine, and gets no requests from other relays. Send \
-                            this one to it too.";
-            self.transport.response_options().add_warning(conn, sentence.to_owned());
-        }
-    }
-
     /// Responds to a request, and records an error as a refusal.
     pub(super) fn respond(&mut self, stream: StreamId, response: Result<Answer, Problem>) {
         if let Err(problem) = &response {

@@ -11,6 +11,7 @@ mod first_use;
 mod frames;
 pub(crate) mod io;
 mod keys;
+mod outcomes;
 mod page_cache;
 mod parked;
 mod pending;
@@ -347,7 +348,7 @@ impl Adapters {
             }
             BrokerEvent::Notify(tag, notification) if tag.adapter == parked::ID => {
                 match notification {
-                    Notification::Created(Err(error)) => self.parked.fail(tag.key, error.into()),
+                    Notification::Opened(Err(error)) => self.parked.fail(tag.key, error.into()),
                     Notification::Located(has_subscribers) => self.parked.set_located(tag.key, has_subscribers),
                     Notification::VerifyToken => self.parked.give_turn(tag.key),
                     Notification::Answered(answers) => self.parked.set_answers(tag.key, answers),
@@ -381,7 +382,6 @@ impl Adapters {
             }),
             BrokerEvent::RightsChanged(conn, change) => self.on_rights_changed(io, conn, change),
             BrokerEvent::RulesChanged(conn) => self.review_rights(io, conn),
-            BrokerEvent::Rechecked(node, key, counts) => self.rechecks.on_report(io, node, key, counts),
             BrokerEvent::RevocationReported => io.spawn(Task::EndRevocation),
             BrokerEvent::ChannelRemoved { channel, name, why, conns } => {
                 io.services.removed_names.extend(name.map(|name| (channel, name)));

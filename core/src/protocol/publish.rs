@@ -85,7 +85,7 @@ struct TaskOptions {
 impl Pending {
     /// Whether its history outlives this node.
     fn is_durable(&self, io: &Io) -> bool {
-        io.broker.catalogue().is(self.publisher.grant.channel(), |it| it.is_durable() || it.shared)
+        io.broker.outlives_node(self.publisher.grant.channel())
     }
 }
 

@@ -278,8 +278,3 @@ pub(super) fn change_unconfirmed() -> Problem {
 pub(super) fn message_too_large(config: &Config) -> Problem {
     Problem::message_too_large(config.message_bytes_max)
 }
-
-/// What belongs to one relay's entry would not apply on the other relays of a shared channel.
-pub(super) fn refuse_shared(broker: &Broker, id: ChannelId) -> Result<(), Problem> {
-    if broker.catalogue().is(id, |channel| channel.shared) { Err(Problem::shared_channel()) } else { Ok(()) }
-}

@@ -415,14 +415,13 @@ impl Adapters {
         let (stream, headers, management) = (request.stream, &request.head.headers, &mut self.management);
         match route {
             Route::Channel(channel, call) => {
-                if matches!(call, ChannelCall::Delete | ChannelCall::DeleteByGet) {
+                let is_deletion = matches!(call, ChannelCall::Delete | ChannelCall::DeleteByGet);
+                if is_deletion {
                     refuse_head(request)?;
-                    if management.delete_everywhere(io, request, &channel)? {
-                        return Ok(None);
-                    }
                 }
                 let result = match channel {
                     ChannelRef::Id(id) => self.route_channel(io, request, id, call),
+                    ChannelRef::Name(_) if is_deletion => management.delete(io, request, channel).map(|()| None),
                     ChannelRef::Name(name) => {
                         let await_receipt =
                             |io: &mut Io, publisher| self.publishers.await_receipt(io, request, publisher);
@@ -447,12 +446,12 @@ impl Adapters {
 
             Route::CreateChannel => {
                 let settings = api::post_settings(headers, request.body, io.cx.config.send_buffer_bytes_max)?;
-                management.create(io, request, settings, None)?
+                management.create(io, request, settings)?
             }
             Route::CreateChannelByGet => {
                 refuse_head(request)?;
                 let settings = api::query_settings(request.query(), io.cx.config.send_buffer_bytes_max)?;
-                management.create(io, request, settings, None)?
+                management.create(io, request, settings)?
             }
             Route::PutChannel(name) => management.put(io, request, name)?,
             Route::ListChannels { after, limit } => match ChannelFilter::read(request.query())? {
@@ -521,7 +520,7 @@ impl Adapters {
                 management.get(io, stream, id)?
             }
             ChannelCall::Update => management.update(io, request, id)?,
-            ChannelCall::Delete | ChannelCall::DeleteByGet => management.delete(io, stream, id)?,
+            ChannelCall::Delete | ChannelCall::DeleteByGet => management.delete(io, request, ChannelRef::Id(id))?,
             ChannelCall::CreateToken => management.create_token(io, request, id)?,
             ChannelCall::ListTokens => return Management::list_tokens(io, request, id).map(Some),
             ChannelCall::RevokeToken(token) => management.revoke_token(io, request, id, token)?,

@@ -13,20 +13,23 @@ use ::http::StatusCode;
 
 use super::adapter::{Adapter, NodeEvent};
 use super::io::Io;
+use super::outcomes::add_warnings;
 use super::request::{
-    HttpRequest, authorize, change_unconfirmed, channel, check_disk, is_queue, owner_unreachable, require_api_token,
-    require_tasks, wall_clock,
+    HttpRequest, authorize, change_unconfirmed, channel, check_disk, is_queue, needs_upgrade, owner_unreachable,
+    require_api_token, require_tasks, wall_clock,
 };
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
-use crate::api::{Answer, HookCall, HookView, Progress, RETRY_AFTER, WantedHook, Warnings};
+use crate::api::{Answer, HookCall, HookView, Progress, RETRY_AFTER, WantedHook, Warnings, channel_path};
 use crate::auth::grant::{Grant, Intent};
 use crate::base::cursor::{Cursor, Since};
 use crate::base::error_code::ErrorCode;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::bus::interface::{AdapterId, Key, Notification, Tag};
+use crate::broker::bus::outcomes::{DefineError, DefineLimit, Defined, Report};
+use crate::broker::channels::define::Wanted;
 use crate::broker::history::request::position_of;
-use crate::model::catalogue::{Command, Outcome};
+use crate::model::catalogue::Outcome;
 use crate::peer_message::HookState;
 use crate::webhook;
 use crate::webhook::{
@@ -34,9 +37,6 @@ use crate::webhook::{
 };
 
 pub(super) const ID: AdapterId = AdapterId(5);
-
-const EXPIRES_WITH_CHANNEL: &str = "This channel expires when it is unused, and its webhooks are deleted with it. Set its \"timeout\" \
-                                    to -1, or put the webhook on a feed.";
 
 const SHARED_LIMIT: &str = "Apart from feeds, at most 1,000 shared channels can have webhooks, with up to 256 KiB of settings each. \
                             Delete some, or put the webhook on a feed.";
@@ -171,10 +171,6 @@ impl WebhookApi {
         if needs_challenge && !io.broker.can_call_url() {
             return Err(Problem::unavailable("Too many webhook requests are in progress. Retry later.", RETRY_AFTER));
         }
-        if call == HookCall::Create && io.broker.catalogue().is(channel_id, |it| it.timeout_ms.is_some() && !it.shared)
-        {
-            io.transport.response_options().add_warning(request.conn(), EXPIRES_WITH_CHANNEL.to_owned());
-        }
         let tag = Tag { adapter: ID, key: io.broker.next_key(&mut io.cx) };
         let mut pending = Pending {
             tag,
@@ -253,8 +249,7 @@ impl Pending {
 
     fn propose(&mut self, io: &mut Io, change: HookChange) {
         self.stage = Stage::Commit;
-        let (channel, id) = (self.grant.channel(), self.id);
-        io.broker.propose(&mut io.cx, self.tag, Command::Hook { channel, id, change }, None);
+        io.broker.define(&mut io.cx, self.tag, Wanted::Webhook(self.grant.channel(), self.id, change));
     }
 
     fn query_state(&mut self, io: &mut Io) {
@@ -273,31 +268,49 @@ impl Pending {
                 io.broker.end_read(&mut io.cx, self.tag.key);
                 self.commit(io, Some(page.before));
             }
-            (Notification::Changed(Outcome::Hooked), _) if matches!(self.call, HookCall::Delete(_)) => {
-                return Some(Ok(Answer::message("Success: the webhook was deleted.")));
-            }
-            (Notification::Changed(Outcome::Hooked), _) => self.query_state(io),
-            (Notification::Changed(Outcome::TooNew), _) if self.sets_options => {
-                let detail = "A node of the cluster runs an older version without the webhook fields \"headers\", \"basicAuth\" \
-                              and \"format\". Retry after all nodes have been upgraded.";
-                return Some(Err(Problem::unavailable(detail, RETRY_AFTER)));
-            }
-            (Notification::NotDefined(error), _) => return Some(Err(error.into())),
-            (Notification::Changed(Outcome::Full), _) if self.has_reached_shared_limit(io) => {
-                return Some(Err(Problem::new(StatusCode::CONFLICT, SHARED_LIMIT).coded(ErrorCode::SharedChannel)));
-            }
-            (Notification::Changed(outcome), _) => return Some(Err(failure(outcome, self.hook.as_deref()))),
+            (Notification::Defined(report), _) => return self.on_defined(io, *report),
             (Notification::Webhooks(states), _) => return Some(self.response(io, &states)),
             (other, stage) => debug_assert!(false, "{other:?} is no response to {stage:?}"),
         }
         None
     }
 
-    /// Whether a change was refused by a limit of the engine, and not by the number of the channel's webhooks.
-    fn has_reached_shared_limit(&self, io: &Io) -> bool {
-        let (catalogue, channel) = (io.broker.catalogue(), self.grant.channel());
-        let has_room = self.call != HookCall::Create || catalogue.hooks().of(channel).count() < HOOKS_PER_CHANNEL_MAX;
-        has_room && catalogue.is(channel, |it| it.shared)
+    fn on_defined(&mut self, io: &mut Io, report: Report<Defined, DefineError>) -> Option<Result<Answer, Problem>> {
+        add_warnings(io, self.conn, report.warnings);
+        match report.result {
+            Ok(_) if matches!(self.call, HookCall::Delete(_)) => {
+                Some(Ok(Answer::message("Success: the webhook was deleted.")))
+            }
+            Ok(_) => {
+                self.query_state(io);
+                None
+            }
+            Err(error) => Some(Err(self.failure(error))),
+        }
+    }
+
+    fn failure(&self, error: DefineError) -> Problem {
+        let conflict = |detail: String| Problem::new(StatusCode::CONFLICT, detail);
+        match error {
+            DefineError::Limit(DefineLimit::WebhooksInEngine) => {
+                conflict(SHARED_LIMIT.into()).coded(ErrorCode::SharedChannel)
+            }
+            DefineError::Limit(_) => {
+                let limit = self.hook.as_deref().map_or(HOOKS_PER_CHANNEL_MAX, Hook::siblings_max);
+                conflict(format!("The channel has reached its limit of {limit} webhooks. Delete one first."))
+            }
+            DefineError::Engine(error) => error.into(),
+            DefineError::Cluster(Outcome::Taken) => {
+                conflict("Another request modified the webhook at the same time, so nothing was changed. Retry.".into())
+            }
+            DefineError::Cluster(Outcome::TooNew) if self.sets_options => {
+                needs_upgrade("the webhook fields \"headers\", \"basicAuth\" and \"format\"")
+            }
+            DefineError::Cluster(Outcome::TooNew) => needs_upgrade("webhooks"),
+            DefineError::Cluster(Outcome::Unknown) => change_unconfirmed(),
+            DefineError::Cluster(Outcome::Absent) => not_found(),
+            _ => Problem::unavailable("The cluster has no leader, so nothing was changed. Retry later.", RETRY_AFTER),
+        }
     }
 
     fn response(&self, io: &Io, states: &[HookState]) -> Result<Answer, Problem> {
@@ -327,10 +340,8 @@ impl Pending {
             HookCall::Get(_) => Answer::data("Success: the webhook.", &view),
             HookCall::Create => {
                 let mut response = changed(StatusCode::CREATED, "Success: the webhook was created.");
-                response.fields.push((
-                    "Location",
-                    format!("/channels/{}/hooks/{id}", channel.display(io.cx.config.id_length)).into(),
-                ));
+                let path = channel_path(channel, io.broker.catalogue().name_of(channel), io.cx.config.id_length);
+                response.fields.push(("Location", format!("{path}/hooks/{id}").into()));
                 response
             }
             HookCall::Replay(_) => changed(StatusCode::OK, "Success: the webhook resumes from that position."),
@@ -344,27 +355,6 @@ fn check_challenge(response: Result<UrlAnswer, String>, text: &str) -> Result<()
         UrlAnswer { status: 200..300, body, .. } if body.trim_ascii() == text.as_bytes() => Ok(()),
         UrlAnswer { status: 200..300, .. } => Err("the response body is not the challenge".to_owned()),
         UrlAnswer { status, .. } => Err(format!("the endpoint responded with {status}")),
-    }
-}
-
-fn failure(outcome: Outcome, hook: Option<&Hook>) -> Problem {
-    let limit = hook.map_or(HOOKS_PER_CHANNEL_MAX, Hook::siblings_max);
-    match outcome {
-        Outcome::Taken => Problem::new(
-            StatusCode::CONFLICT,
-            "Another request modified the webhook at the same time, so nothing was changed. Retry.",
-        ),
-        Outcome::Full => Problem::new(
-            StatusCode::CONFLICT,
-            format!("The channel has reached its limit of {limit} webhooks. Delete one first."),
-        ),
-        Outcome::TooNew => Problem::unavailable(
-            "A node of the cluster runs an older version without webhooks. Retry after all nodes have been upgraded.",
-            RETRY_AFTER,
-        ),
-        Outcome::Unknown => change_unconfirmed(),
-        Outcome::Absent => not_found(),
-        _ => Problem::unavailable("The cluster has no leader, so nothing was changed. Retry later.", RETRY_AFTER),
     }
 }
 

@@ -1,10 +1,13 @@
 -- Renews or removes a node's lease, and evicts the nodes that have not renewed theirs.
--- A node's field is "RENEWED vVERSION JOINED", or the negative time of its stop. Version 8 has no VERSION, and ignores it. Times are
--- the engine's, in milliseconds. The empty field is "SINCE REPLICATION_ID": absence counts once a whole lease has passed since then.
+-- A node's field is "RENEWED vVERSION [nohooks] JOINED", or the negative time of its stop. Version 8 has only the two times, and
+-- ignores what is between them. Times are the engine's, in milliseconds.
+-- The empty field is "SINCE REPLICATION_ID": absence counts once a whole lease has passed since then.
 -- Returns when the node has joined, whether absence counts, the number of connected nodes without leases (0.4.0), the replication
--- id, and the live and the stopped nodes, each as one string, and the lowest protocol version of the live nodes.
+-- id, and the live and the stopped nodes, each as one string, the lowest protocol version of the live nodes, and those of
+-- them that deliver no webhooks.
 local key, revocations, all_nodes = KEYS[1], KEYS[2], KEYS[3]
 local node, lease, stops, version = ARGV[1], tonumber(ARGV[2]), ARGV[3] == 'stop', ARGV[4]
+local own_flags = ARGV[5] == '1' and '' or ' nohooks'
 local clock = redis.call('TIME')
 local now = clock[1] * 1000 + math.floor(clock[2] / 1000)
 if stops then
@@ -12,7 +15,7 @@ if stops then
 end
 
 local nodes, times, joined, since, last, cursor = {}, {}, now, now, 0, '0'
-local versions, lowest_version = {}, tonumber(version)
+local versions, lowest_version, lacks_hooks = {}, tonumber(version), {}
 repeat
   local page = redis.call('HSCAN', key, cursor, 'COUNT', 1000)
   local fields = page[2]
@@ -27,6 +30,7 @@ repeat
       joined = name == node and tonumber(string.match(value, ' (%d+)$') or now) or joined
       last = math.max(last, times[name])
       versions[name] = tonumber(string.match(value, ' v(%d+) ') or 8)
+      lacks_hooks[name] = string.find(value, ' nohooks ', 1, true)
     end
   end
 until cursor == '0'
@@ -36,6 +40,7 @@ if math.abs(now - last) > lease / 3 or since > now then
 end
 
 local counts_absence, live, stopped = now - since >= lease, {node}, {}
+local without_hooks = own_flags == '' and {} or {node}
 for _, name in ipairs(nodes) do
   local time = times[name]
   if name ~= node and now - math.abs(time) >= lease and (counts_absence or time < 0) then
@@ -44,9 +49,12 @@ for _, name in ipairs(nodes) do
     local list = time < 0 and stopped or live
     list[#list + 1] = name
     lowest_version = time < 0 and lowest_version or math.min(lowest_version, versions[name])
+    if lacks_hooks[name] then
+      without_hooks[#without_hooks + 1] = name
+    end
   end
 end
-local own_field = string.format('%.0f v%s %.0f', now, version, joined)
+local own_field = string.format('%.0f v%s%s %.0f', now, version, own_flags, joined)
 redis.call('HSET', key, node, own_field, '', string.format('%.0f %s', since, replication_id))
 
 local old_nodes = 0
@@ -55,4 +63,7 @@ if is_known and is_allowed then
   local counts = redis.pcall('PUBSUB', 'SHARDNUMSUB', revocations, all_nodes)
   old_nodes = counts.err and 0 or math.max(0, counts[2] - counts[4])
 end
-return {joined, counts_absence and 1 or 0, old_nodes, replication_id, table.concat(live), table.concat(stopped), lowest_version}
+return {
+  joined, counts_absence and 1 or 0, old_nodes, replication_id, table.concat(live), table.concat(stopped), lowest_version,
+  table.concat(without_hooks),
+}

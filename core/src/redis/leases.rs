@@ -55,6 +55,7 @@ pub(super) struct Renewal {
     joined: u64,
     replication_id: Bytes,
     is_new: bool,
+    delivers_webhooks: bool,
     old_relays: OldRelays,
 }
 
@@ -71,6 +72,11 @@ impl Renewal {
             self.ended.extend(std::mem::replace(&mut self.session, session));
             self.renew_now(cx);
         }
+    }
+
+    /// Call it before the first session, because the other nodes choose the owners of webhooks by it.
+    pub(super) fn set_delivers_webhooks(&mut self, delivers_webhooks: bool) {
+        self.delivers_webhooks = delivers_webhooks;
     }
 
     /// Reads the list again, with a call that has not been sent yet.
@@ -97,7 +103,9 @@ impl Renewal {
     }
 
     fn on_renewed(&mut self, cx: &mut Context, own: NodeSession, sent: Sent, reply: &Reply) -> Option<()> {
-        let [joined, counts_absence, old_nodes, replication_id, live, stopped, version] = reply.items()? else {
+        let [joined, counts_absence, old_nodes, replication_id, live, stopped, version, without_webhooks] =
+            reply.items()?
+        else {
             return None;
         };
         let (joined, replication_id) = (joined.number()?, replication_id.bytes()?);
@@ -110,6 +118,7 @@ impl Renewal {
             serial: sent.serial,
             live: decode_sessions(live)?,
             stopped: decode_sessions(stopped)?,
+            without_webhooks: decode_sessions(without_webhooks)?,
             was_evicted: cx.leases.own() == Some(own) && has_rejoined,
             counts_absence: counts_absence.number()? == 1,
             has_old_nodes: old_nodes.number()? > 0,
@@ -151,6 +160,7 @@ impl Part for Renewal {
         let revocations = cx.scripts.key(TAG);
         let mut call = LEASES.call(&[&format!("{revocations}:nodes"), &revocations, &topic_for_all(cx)]);
         call.add([session.to_string(), LEASE.as_millis().to_string(), operation.to_owned(), PROTOCOL.to_string()]);
+        call.add([u8::from(self.delivers_webhooks)]);
         Some(call)
     }
 

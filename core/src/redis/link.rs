@@ -154,6 +154,7 @@ impl Link {
                 cx,
                 (Route::to(cx.scripts.history_tag(&request.history.name)), Queued { shard, since: now, request }),
             ),
+            Content::Open(request) => self.parts.openings.push(cx, Queued { shard, since: now, request }),
             Content::Unfollow(name, id) => self.subscriptions.unfollow(cx, &name, shard, id),
             Content::Watch(WatchRequest::Namespaces(namespaces)) => {
                 for moved in cx.scripts.layout().set_namespaces(namespaces) {
@@ -175,7 +176,10 @@ impl Link {
             }
             Content::Revoke(request) => self.revocations.push(Queued { shard, since: now, request }),
             Content::RevocationsApplied => self.revocations.list().on_applied(),
-            Content::Session(session) => self.parts.leases.set_session(cx, Some(session)),
+            Content::Session { session, delivers_webhooks } => {
+                self.parts.leases.set_delivers_webhooks(delivers_webhooks);
+                self.parts.leases.set_session(cx, Some(session));
+            }
             Content::Rechecked(term) => self.parts.leases.on_rechecked(cx, term),
             Content::Ask(ask) => {
                 // Users can cause requests for one node, so those wait for the regular renewal.

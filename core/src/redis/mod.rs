@@ -10,6 +10,7 @@
 //! | `revocations`, `revocation_list` | the engine's revocations, and this node's copy |
 //! | `part`, `parts`, `port`, `listeners` | the interface of the following parts, with their calls and topics |
 //! | `leases`, `requests`, `erasures` | which nodes are alive, their requests to each other, and deleted histories |
+//! | `openings` | whether a channel exists |
 //! | `wildcards`, `wildcard_calls`, `layout` | the changes and snapshots of whole namespaces, and where their keys are |
 //! | `rows` | the members of shared channels, and the subscribers of shared feeds' sources |
 //! | `definitions`, `definition_list` | the engine's shared feeds and webhooks, and this node's copy |
@@ -36,6 +37,7 @@ mod listeners;
 mod locator;
 mod marks;
 mod old_relays;
+mod openings;
 mod outbox;
 mod part;
 mod parts;
@@ -64,7 +66,8 @@ pub use link::Link;
 pub(crate) use outbox::CREDIT_STEP;
 pub use request::Request;
 pub(crate) use request::{
-    Append, Ask, BacklogRequest, Content, Define, Erase, FeedHistory, History, Read, Revoke, RowChange, RowsRequest,
+    Append, Ask, BacklogRequest, Content, Define, Erase, FeedHistory, History, Open, Read, Revoke, RowChange,
+    RowsRequest,
 };
 pub use scripts::{Call, Push, Reply};
 pub use topology::SessionId;

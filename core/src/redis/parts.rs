@@ -4,6 +4,7 @@ use super::definitions::DefinitionSync;
 use super::erasures::Erasures;
 use super::leases::Renewal;
 use super::marks::Marks;
+use super::openings::Openings;
 use super::part::AnyPart;
 use super::positions::Positions;
 use super::requests::Requests;
@@ -35,6 +36,7 @@ parts! {
     leases: Renewal,
     requests: Requests,
     erasures: Erasures,
+    openings: Openings,
     wildcards: Wildcards,
     rows: Rows,
     definitions: DefinitionSync,

@@ -155,7 +155,7 @@ impl Part for Positions {
         };
         let ((name, shard), Writer { claim, operation, changes }) = (&*id, self.writers.get(id)?);
         // A claim that has waited through an outage must not interrupt a later owner.
-        if *operation == Operation::Claim && !cx.leases.owns(name.as_str(), cx.now) {
+        if *operation == Operation::Claim && !cx.leases.owns_webhooks(name.as_str(), cx.now) {
             send(cx, *shard, PositionMessage::Lost(*claim));
             self.writers.remove(id);
             return None;

@@ -5,25 +5,6 @@ local before_log, before_offset = tonumber(ARGV[9]), tonumber(ARGV[10])
 local limit, newest = tonumber(ARGV[11]), ARGV[12] == '1'
 -- The relay has the rows of this log after the first offset and up to the second. The reply leaves them out.
 local held_log, held_after, held_last = tonumber(ARGV[13]), tonumber(ARGV[14]), tonumber(ARGV[15])
-local EMPTY_EXPIRY, EMPTY_MEMORY_SHARE = 600000, 0.75
-local REFUSALS = {OOM = true, NOREPLICAS = true, MISCONF = true}
-
--- Returns false if the primary refuses the write. The read continues without it.
-local function try_write(...)
-  local reply = redis.pcall(...)
-  local failure = type(reply) == 'table' and reply.err
-  if failure and not REFUSALS[string.match(failure, '^%u*')] then
-    error(reply)
-  end
-  return not failure
-end
-
--- Readers must leave memory for publishers.
-local function has_room_for_empty()
-  local memory = redis.call('INFO', 'memory')
-  local used, limit = string.match(memory, '\nused_memory:(%d+)'), string.match(memory, '\nmaxmemory:([1-9]%d*)')
-  return not (used and limit) or tonumber(used) < tonumber(limit) * EMPTY_MEMORY_SHARE
-end
 
 locate()
 -- The offset of the oldest message within the retention.
@@ -43,9 +24,7 @@ if stored_header then
     -- This relay may not have been reloaded with a longer retention yet.
     try_write('PEXPIRE', key, last > 0 and expiry or EMPTY_EXPIRY, 'GT')
   end
-elseif has_room_for_empty() and try_write('RPUSH', key, header()) then
-  redis.call('PEXPIRE', key, EMPTY_EXPIRY)
-else
+elseif not create_empty() then
   -- No message ever gets this log id. It changes before a history can have been created and have expired unseen.
   log = derive_log(key .. math.floor((now + derive_log(key)) / tonumber(expiry)))
 end

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use wrs_storage::protocol::{Publisher, Wanted};
 
+use crate::auth::account::Account;
 use crate::base::id::{ChannelId, NodeSession, ShardId};
 use crate::base::name::ChannelName;
 use crate::model::channel::Retention;
@@ -12,7 +13,7 @@ use crate::model::definition::Edit;
 use crate::model::feed::FeedKey;
 use crate::model::revocations::Revocation;
 use crate::model::row_set::RowSet;
-use crate::peer_message::engine::FollowId;
+use crate::peer_message::engine::{FollowId, OpenCaller};
 use crate::peer_message::positions::PositionRequest;
 use crate::peer_message::relay::{Recipients, RelayRequest, RelayResponse, RequestId};
 use crate::peer_message::watch::WatchRequest;
@@ -44,6 +45,19 @@ pub(crate) struct Read {
     pub(crate) wanted: Wanted,
     /// Whether it waits through an outage.
     pub(crate) persists: bool,
+}
+
+/// Asks whether a channel exists.
+#[derive(Debug)]
+pub(crate) struct Open {
+    pub(crate) caller: OpenCaller,
+    pub(crate) name: ChannelName,
+    pub(crate) limits: Retention,
+    /// Whether an absent channel is created.
+    pub(crate) creates: bool,
+    /// Whose request it is. `None` if no limits per user apply.
+    #[allow(dead_code)]
+    pub(crate) account: Option<Account>,
 }
 
 #[derive(Debug)]
@@ -120,6 +134,7 @@ pub(crate) enum RowsRequest {
 pub(crate) enum Content {
     Append(Append),
     Read(Read),
+    Open(Open),
     Unfollow(ChannelName, FollowId),
     /// The shard has handled messages with this cost.
     Credit(usize),
@@ -132,7 +147,10 @@ pub(crate) enum Content {
     /// The shard has applied the last update of the revocations.
     RevocationsApplied,
     /// From shard 0: the session that holds the node's lease.
-    Session(NodeSession),
+    Session {
+        session: NodeSession,
+        delivers_webhooks: bool,
+    },
     /// From shard 0: all subscriptions have been rechecked since this term of the lease began.
     Rechecked(u64),
     Ask(Ask),

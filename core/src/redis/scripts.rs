@@ -39,6 +39,7 @@ const READ: &str = concat!(
     include_str!("replication.lua"),
     include_str!("history.lua"),
     include_str!("marks.lua"),
+    include_str!("empty.lua"),
     include_str!("read.lua")
 );
 const REVOKE: &str = concat!("#!lua flags=allow-oom\n", include_str!("revoke.lua"));

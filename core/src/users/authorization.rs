@@ -18,8 +18,7 @@ use crate::model::name::{ChannelName, ChannelRef};
 #[derive(Debug)]
 pub(crate) enum Access {
     Granted(Grant),
-    /// The channel does not exist, and this client's use may create it, or it is still being created. Authorize again
-    /// afterwards.
+    /// The catalogue has no confirmed channel with this name, but opening it may find or create one. Authorize again afterwards.
     Create(ChannelName),
 }
 
@@ -68,6 +67,13 @@ pub(crate) fn decide(
     Ok(Decision { may: union(may, answer), answer: Some(answer) })
 }
 
+/// Whether first use by a client with rights on a name creates its channel. Anonymous clients must not create any number of them.
+pub(crate) fn may_create(namespaces: &Namespaces, principal: &Principal, name: &ChannelName) -> bool {
+    let Some(namespace) = namespaces.get(name.namespace()) else { return false };
+    let is_known = principal.has_api_token || principal.identity().is_some();
+    namespace.settings.pattern.is_some() && (is_known || namespace.rules.lists_for_anonymous(name.as_str()))
+}
+
 /// `lookup` finds the backend's answer, if that is needed.
 pub(crate) fn authorize(
     namespaces: &Namespaces,
@@ -89,19 +95,22 @@ pub(crate) fn authorize(
         current.check(identity).map_err(Denied::Token)?;
     }
     let namespace = namespaces.get(name.namespace());
-    let is_creatable =
-        intent != Intent::Manage && namespace.is_some_and(|namespace| namespace.settings.pattern.is_some());
-    let absent = |may_create: bool| match is_creatable && may_create {
-        true => Ok(Access::Create(name.clone())),
-        false if current.lacks_definitions => Err(Denied::DefinitionsUnknown),
-        false => Err(namespaces.explain_absence(name)),
+    let absent = || {
+        let is_in_engine = namespace.is_some_and(|namespace| namespace.settings.shared);
+        if is_in_engine || intent != Intent::Manage && may_create(namespaces, principal, name) {
+            Ok(Access::Create(name.clone()))
+        } else if current.lacks_definitions {
+            Err(Denied::DefinitionsUnknown)
+        } else {
+            Err(namespaces.explain_absence(name))
+        }
     };
     let granted = |grant: Grant| match channel {
         ChannelRef::Name(_) if !current.catalogue.is_confirmed(grant.channel()) => Ok(Access::Create(name.clone())),
         _ => Ok(Access::Granted(grant.with_identity(identity.cloned()))),
     };
     if principal.has_api_token {
-        return id.map_or_else(|| absent(true), |id| granted(Grant::by_api_token(id)));
+        return id.map_or_else(absent, |id| granted(Grant::by_api_token(id)));
     }
     let has_tokens = !principal.channel_tokens.is_empty();
     let by_token = id.filter(|_| has_tokens).map(|id| by_channel_token(current, principal, id, intent));
@@ -131,9 +140,7 @@ pub(crate) fn authorize(
         }
         (Some(_), _) => Err(refusal.unwrap_or(if has_tokens { Denied::NoneForName } else { Denied::MissingForName })),
         (None, Some(id)) => granted(Grant::by_rights(id, may).with_answer(answer, intent)),
-        (None, None) => {
-            absent(identity.is_some() || namespace.is_some_and(|it| it.rules.lists_for_anonymous(name.as_str())))
-        }
+        (None, None) => absent(),
     }
 }
 

@@ -247,6 +247,12 @@ impl Namespaces {
         )
     }
 
+    /// The settings with which first use creates a channel, and the limit of its namespace.
+    pub(crate) fn settings_on_use(&self, name: &ChannelName) -> Option<(Channel, u64)> {
+        let namespace = self.get(name.namespace())?;
+        Some((PartialSettings::default().complete(Some(&namespace.settings)).ok()?, namespace.max_channels))
+    }
+
     /// Why a name has no channel.
     pub(crate) fn explain_absence(&self, name: &ChannelName) -> Denied {
         match self.get(name.namespace()) {

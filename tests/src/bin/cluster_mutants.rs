@@ -21,6 +21,7 @@ fn faults() -> Vec<Fault> {
     };
     use wrs_tests::shared_sim::{application, histories};
     let mut of_application = [
+        mutation::OF_OPENING,
         mutation::OF_RELAYS,
         mutation::OF_ROW_SETS,
         mutation::OF_SHARED_FEEDS,

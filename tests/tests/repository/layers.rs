@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 
 /// The modules in `protocol` that adapters share. Every other one is an adapter.
-const SHARED: [&str; 18] = [
+const SHARED: [&str; 19] = [
     "adapter",
     "admission",
     "clients",
@@ -17,6 +17,7 @@ const SHARED: [&str; 18] = [
     "io",
     "keys",
     "mod",
+    "outcomes",
     "page_cache",
     "parked",
     "pending",

@@ -2,6 +2,7 @@
 
 pub(super) mod key_waiters;
 pub(super) mod quotas;
+pub(super) mod recheck;
 pub(super) mod revocation;
 pub(crate) mod rights;
 pub(super) mod users;

@@ -5,8 +5,10 @@ use std::net::IpAddr;
 use crate::base::id::ChannelId;
 use crate::broker::Broker;
 use crate::broker::bus::calls::Caller;
+use crate::broker::bus::control::Proposer;
 use crate::broker::bus::interface::{Key, Tag};
 use crate::broker::channels::statistics::Purpose;
+use crate::broker::store;
 use crate::context::Cx;
 use crate::model::catalogue::Command;
 use crate::model::operator::Operation;
@@ -14,10 +16,10 @@ use crate::peer_message::Tally;
 use crate::webhook::{CallId, UrlRequest};
 
 impl Broker {
-    /// `Notification::Changed` or `Notification::EngineUnconfirmed` follows. `from` is the address that a new channel counts
-    /// towards.
+    /// `Notification::Changed`, `Notification::NotDefined` or `Notification::EngineUnconfirmed` follows. `from` is the address that
+    /// a new channel counts towards.
     pub(crate) fn propose(&mut self, cx: &mut Cx, tag: Tag, command: Command, from: Option<IpAddr>) {
-        self.control.request_change(&mut self.shared.bus(cx), tag, command, from);
+        store::propose(&mut self.shared.bus(cx), &mut self.control, Proposer::Adapter(tag), command, from);
     }
 
     /// `Notification::Described` follows.

@@ -1,5 +1,6 @@
 //! The methods that adapters call. Each delegates to one part of the broker, which responds with events.
 
+mod channels;
 mod clients;
 mod flow_control;
 mod histories;

@@ -1,17 +1,14 @@
-//! Authorizes channel names, and creates their channels on first use.
+//! Publishes to names whose channels need not be created.
 
 use std::net::IpAddr;
-use std::time::Duration;
 
-use crate::auth::account::Account;
 use crate::auth::grant::Grant;
 use crate::auth::tokens::May;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::Broker;
 use crate::broker::access::quotas;
 use crate::broker::bus::interface::{AdapterId, Key, Tag};
-use crate::broker::channels::creations;
-use crate::broker::channels::creations::Waiter;
+use crate::broker::channels::open;
 use crate::broker::clients::bridge::exports;
 use crate::broker::clients::publishes::Publisher;
 use crate::broker::directory::forwarding::Recipients;
@@ -23,45 +20,12 @@ use crate::model::pattern::Routing;
 use crate::model::refusal::PublishError;
 
 impl Broker {
-    pub(crate) const CREATION_WAIT_MAX: Duration = creations::PATIENT_WAIT_MAX;
-
-    /// After `Access::Create`: creates the channel if it is absent. `Notification::Created` follows once every node knows it.
-    /// With an `account`, the creation counts towards the limits of that user and of the address `from`.
-    pub(crate) fn create_on_use(
-        &mut self,
-        cx: &mut Cx,
-        tag: Tag,
-        name: &ChannelName,
-        from: IpAddr,
-        account: Option<Account>,
-    ) {
-        self.await_creation(cx, name, Waiter { tag, from, account, is_patient: false });
-    }
-
-    /// The same for one of many subscriptions of a connection. It waits behind other requests, for up to [`Broker::CREATION_WAIT_MAX`].
-    pub(crate) fn create_for_subscription(
-        &mut self,
-        cx: &mut Cx,
-        tag: Tag,
-        name: &ChannelName,
-        from: IpAddr,
-        account: Option<Account>,
-    ) {
-        self.await_creation(cx, name, Waiter { tag, from, account, is_patient: true });
-    }
-
-    fn await_creation(&mut self, cx: &mut Cx, name: &ChannelName, waiter: Waiter) {
-        let bus = &mut self.shared.bus(cx);
-        self.creations.add(bus, name, waiter);
-        self.creations.advance(bus, &mut self.control, &self.namespaces);
-    }
-
     /// After `Access::Create`: whether a publish succeeds without creating the channel, because it has no subscribers and
     /// no history. Then call [`Broker::publish_absent`].
     pub(crate) fn is_publish_dropped(&self, name: &ChannelName) -> bool {
         // A message rate is counted where a channel is published to, which includes the way to the bridge and to wildcards.
         let has_rate = || self.namespaces.get(name.namespace()).is_some_and(|it| it.limits.message_rate.is_some());
-        creations::is_publish_dropped(self.catalogue(), &self.namespaces, name)
+        open::is_publish_dropped(self.catalogue(), &self.namespaces, name)
             && self.supports_apps()
             && !(has_rate() && self.is_forwarded(name))
     }

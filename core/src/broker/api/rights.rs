@@ -7,15 +7,13 @@ use crate::auth::answer::{Answers, BackendError, Scope};
 use crate::auth::grant::{Denied, Intent};
 use crate::auth::identity::Identity;
 use crate::auth::tokens::May;
-use crate::base::id::{ChannelId, ConnId, FIRST_SHARD, NodeSession};
+use crate::base::id::{ChannelId, ConnId};
 use crate::broker::Broker;
 use crate::broker::access::rights::{Hold, Holder};
 use crate::broker::bus::interface::{Key, Tag};
 use crate::context::Cx;
 use crate::model::name::{ChannelName, ChannelRef};
-use crate::peer_message::Unicast;
 use crate::peer_message::rights::RECHECKS_SINCE;
-use crate::telemetry::metrics::Counter;
 use crate::users::authorization::{self, Decision};
 use crate::users::{Access, Principal};
 
@@ -140,16 +138,13 @@ impl Broker {
         self.members().iter().all(|(_, member)| member.life.is_none() || member.version >= RECHECKS_SINCE)
     }
 
-    /// Starts a recheck on the live nodes, and returns them. Each responds with `BrokerEvent::Rechecked`.
-    pub(crate) fn recheck(&mut self, cx: &mut Cx, key: Key, scope: &Scope) -> BTreeSet<NodeSession> {
-        let bus = &mut self.shared.bus(cx);
-        bus.metrics().increase(Counter::Rechecks, 1);
-        let nodes: BTreeSet<NodeSession> =
-            bus.members().lives().filter(|node| *node == bus.life() || !mutant!(RechecksOnlyHere)).collect();
-        for node in &nodes {
-            let user = scope.user.as_deref().map(str::to_owned);
-            bus.unicast(None, (*node, FIRST_SHARD), Unicast::Recheck(key.0, user, scope.channel.clone()));
-        }
-        nodes
+    /// Makes every node and every other relay ask the backend again. `Notification::Rechecked` follows, unless a node never responds.
+    pub(crate) fn recheck(&mut self, cx: &mut Cx, tag: Tag, scope: &Scope) {
+        self.rechecks.recheck(&mut self.shared.bus(cx), &mut self.relays, tag, scope);
+    }
+
+    /// Stops waiting for a recheck. The nodes still complete it.
+    pub(crate) fn cancel_recheck(&mut self, key: Key) {
+        self.rechecks.cancel(key);
     }
 }

@@ -36,8 +36,10 @@ pub(in crate::broker) enum Proposer {
     Storage,
     /// This shard has offered the partition a lease key.
     LeaseKey,
-    /// A client at this address has used an absent name.
-    FirstUse(ChannelName, IpAddr),
+    /// A client has used a name without an entry. The creation counts towards this address.
+    FirstUse(ChannelName, Option<IpAddr>),
+    /// On shard 0: an entry differs from its namespace.
+    EntryUpdate,
     /// On shard 0: one proposal for all shards that create this name.
     Shared(ChannelName),
     /// On shard 0: this inspection has found an empty and unused channel.
@@ -102,12 +104,6 @@ impl ControlRequests {
         command: Command,
         from: Option<IpAddr>,
     ) {
-        if bus.config.engine.is_some()
-            && !matches!(proposer, Proposer::Definition(_))
-            && let Some((name, edit)) = Edit::of(bus.catalogue, &command)
-        {
-            return self.edit(bus, proposer, name, edit);
-        }
         let ticket = bus.next_ticket();
         self.proposals.insert(ticket, proposer);
         bus.send_to_shard(FIRST_SHARD, Order::Propose(ticket, Box::new(command), from));

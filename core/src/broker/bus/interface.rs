@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use wrs_storage::protocol::{QueueStats, Size};
 
+use super::outcomes::{DefineError, Defined, DeleteError, Opened, RecheckError, Report};
 use crate::auth::answer::{Answers, BackendError};
 use crate::auth::grant::Grant;
 use crate::auth::identity::TokenError;
@@ -29,7 +30,7 @@ use crate::model::occupancy::OccupancyPage;
 use crate::model::operator::{Operation, Refused, Standing};
 use crate::model::presence::{PresenceChange, PresencePage};
 use crate::model::refusal::PublishError;
-use crate::model::storage::StorageResponse;
+use crate::model::storage::{StorageError, StorageResponse};
 use crate::peer_message::named::{CacheMiss, Whisper, Word};
 use crate::peer_message::operator::OperatorMessage;
 use crate::peer_message::relay::Responses;
@@ -42,6 +43,11 @@ use crate::webhook::UrlAnswer;
 /// Identifies a protocol adapter. The broker only passes it back.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub(crate) struct AdapterId(pub(crate) u8);
+
+// The broker's operations with several steps make the same requests as adapters. These ids return the results to them.
+pub(in crate::broker) const DEFINE: AdapterId = AdapterId(200);
+pub(in crate::broker) const DELETE: AdapterId = AdapterId(201);
+pub(in crate::broker) const RECHECK: AdapterId = AdapterId(202);
 
 /// Identifies a client or a pending request within its shard.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -180,10 +186,10 @@ pub(crate) enum Rejection {
     Unavailable,
 }
 
-/// Why a named channel was not created.
+/// Why a named channel was not opened or created.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum CreateError {
-    /// Its namespace does not create channels on first use.
+    /// It does not exist, and the request or the namespace does not create it.
     NoChannel,
     NamespaceFull,
     /// The user has reached the namespace's `maxChannelsPerUser`.
@@ -198,6 +204,8 @@ pub(crate) enum CreateError {
     NeedsDataDir,
     /// The cluster has not confirmed it in time. It may still be created.
     Unavailable,
+    /// The store decides whether it exists, and has failed.
+    Store(StorageError),
 }
 
 impl CreateError {
@@ -289,6 +297,8 @@ pub(crate) struct Description {
     pub(crate) queues: BTreeMap<ChannelId, QueueStats>,
     /// What each history or work queue stores, if that is known.
     pub(crate) sizes: BTreeMap<ChannelId, Size>,
+    /// The channels that are in the catalogue, but no longer in the store that decides whether they exist.
+    pub(crate) absent: BTreeSet<ChannelId>,
 }
 
 /// A batch of changes of a channel's users.
@@ -409,12 +419,18 @@ pub(crate) enum Notification {
     Changed(Outcome),
     /// The engine has not confirmed a revocation or a lift, but may have stored it.
     EngineUnconfirmed,
-    /// The result of `Broker::ask_relays` or `Broker::erase_history`.
+    /// The responses of other relays, or the engine's response to the erasure of a history.
     Relayed(Responses),
     /// The engine has not confirmed a change of a shared feed or a webhook.
     NotDefined(DefinitionError),
-    /// A named channel can be used, or could not be created.
-    Created(Result<ChannelId, CreateError>),
+    /// The result of `Broker::open`.
+    Opened(Result<Opened, CreateError>),
+    /// The result of `Broker::define`.
+    Defined(Box<Report<Defined, DefineError>>),
+    /// The result of `Broker::delete`.
+    Deleted(Box<Report<(), DeleteError>>),
+    /// The result of `Broker::recheck`.
+    Rechecked(Box<Report<RecheckCounts, RecheckError>>),
     /// The response to a `StorageRequest`. A read of a durable history can also fail with it.
     Storage(StorageResponse),
     /// The result of `Broker::recover_storage`.
@@ -546,8 +562,6 @@ pub(crate) enum BrokerEvent {
     RightsChanged(ConnId, RightsChange),
     /// The namespaces were reloaded since this connection got its JWT. Call `Broker::review_right` for what it uses.
     RulesChanged(ConnId),
-    /// A node has finished the recheck with this key, or has refused it.
-    Rechecked(NodeSession, Key, Option<RecheckCounts>),
     /// All connections that a revocation ends have been reported. Call `Broker::end_revocation` once they are closed.
     RevocationReported,
     /// A channel no longer exists. `conns` are the connections of its clients.

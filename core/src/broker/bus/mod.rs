@@ -4,6 +4,7 @@ pub(crate) mod calls;
 pub(super) mod control;
 pub(crate) mod interface;
 pub(super) mod lingering;
+pub(crate) mod outcomes;
 pub(super) mod quota_state;
 pub(super) mod relays;
 pub(super) mod retired;
@@ -48,7 +49,10 @@ use crate::telemetry::event::Event;
 use crate::telemetry::metrics::{Counter, Limit, Metrics};
 use crate::users::authenticator::Current;
 use crate::webhook::HookId;
-use interface::{AdapterId, Batch, BrokerEvent, ControlRequest, Description, Key, Notification, ShardAddr, Sink, Tag};
+use interface::{
+    AdapterId, Batch, BrokerEvent, ControlRequest, DEFINE, DELETE, Description, Key, Notification, RECHECK, ShardAddr,
+    Sink, Tag,
+};
 use quota_state::Quotas;
 
 /// The most events for which the queue keeps memory while it is empty.
@@ -64,7 +68,8 @@ pub(super) enum Timer {
     Expiries,
     /// Publish-only clients keep a named channel from expiring.
     PublisherReport(ChannelId),
-    Creations,
+    Openings,
+    EntryUpdates,
     Definitions,
     UnusedChannels,
     Token(ChannelId, PassId),
@@ -73,6 +78,7 @@ pub(super) enum Timer {
     User(ConnId),
     Keys,
     Rights,
+    Rechecks,
     /// The next step of the work that follows a membership change, an eviction or the deletion of all channels.
     Steps,
     Webhook(ChannelId, HookId),
@@ -118,6 +124,8 @@ pub(super) enum Deferred {
     /// Send the questions for the backend to shard 0.
     AskBackend,
     Report(Box<Event>),
+    /// A step of one of the broker's own operations has this result.
+    StepDone(Tag, Box<Notification>),
     UnfollowIfIdle(ChannelId),
     /// A channel was last used at `active`, as far as the cluster knew at `asked`.
     Expire {
@@ -263,7 +271,10 @@ impl<'a> Bus<'a> {
     }
 
     pub(super) fn notify(&mut self, tag: Tag, notification: Notification) {
-        self.emit(BrokerEvent::Notify(tag, notification));
+        match tag.adapter {
+            DEFINE | DELETE | RECHECK => self.defer(Deferred::StepDone(tag, Box::new(notification))),
+            _ => self.emit(BrokerEvent::Notify(tag, notification)),
+        }
     }
 
     pub(super) fn request_control(&mut self, request: ControlRequest) {

@@ -10,7 +10,6 @@ use crate::peer_message::engine::EngineMessage;
 use crate::peer_message::relay::{Recipients, RelayRequest, RelayResponse};
 use crate::peer_message::{Message, Ticket};
 use crate::redis::{Ask, Content, Erase};
-use crate::users::namespaces::Namespaces;
 
 /// The most requests of one shard that may wait. Further ones get [`RelayResponse::Refused`].
 const PENDING_MAX: usize = 4_096;
@@ -60,10 +59,8 @@ impl RelayRequests {
 pub(in crate::broker) struct LeasedNamespaces(BTreeSet<String>);
 
 impl LeasedNamespaces {
-    pub(in crate::broker) fn of(namespaces: &Namespaces) -> Self {
-        let leased =
-            namespaces.endpoints().filter(|(name, _)| namespaces.get(name).is_some_and(|it| it.settings.shared));
-        LeasedNamespaces(leased.map(|(name, _)| name.to_owned()).collect())
+    pub(in crate::broker) fn new(names: BTreeSet<String>) -> Self {
+        LeasedNamespaces(names)
     }
 }
 

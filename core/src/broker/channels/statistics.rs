@@ -13,6 +13,7 @@ use crate::broker::bus::interface::{Description, Notification, Tag};
 use crate::broker::bus::{Bus, Deferred};
 use crate::broker::consumers::readers::{Reader, Readers};
 use crate::broker::directory::counts::is_kept_by_readers;
+use crate::broker::history::event::HistorySummary;
 use crate::broker::history::request::position_of;
 use crate::broker::router::table::{Local, Nodes};
 use crate::broker::store;
@@ -235,8 +236,7 @@ impl Statistics {
         }
         let ticket = bus.next_ticket();
         self.incomplete.insert(ticket, Incomplete { purpose, description, missing: histories.len() });
-        store::describe(bus, ticket, &histories);
-        for channel in histories {
+        for channel in store::describe(bus, ticket, histories) {
             readers.query(bus, channel, Reader::Statistics(ticket), position_of(Since::Now));
         }
     }
@@ -272,6 +272,30 @@ impl Statistics {
         if page.is_some_and(|page| has_end(&page.frames)) {
             incomplete.description.closed.insert(channel);
         }
+        self.count_response(bus, ticket);
+    }
+
+    /// The store has described a channel without a read.
+    pub(in crate::broker) fn on_opened(
+        &mut self,
+        bus: &mut Bus,
+        ticket: Ticket,
+        channel: ChannelId,
+        is_absent: bool,
+        history: Option<HistorySummary>,
+    ) {
+        let Some(Incomplete { description, .. }) = self.incomplete.get_mut(&ticket) else { return };
+        description.absent.extend(is_absent.then_some(channel));
+        if let Some(HistorySummary { end, is_closed, size }) = history {
+            description.ends.insert(channel, end);
+            description.sizes.insert(channel, size);
+            description.closed.extend(is_closed.then_some(channel));
+        }
+        self.count_response(bus, ticket);
+    }
+
+    fn count_response(&mut self, bus: &mut Bus, ticket: Ticket) {
+        let Some(incomplete) = self.incomplete.get_mut(&ticket) else { return };
         incomplete.missing -= 1;
         if incomplete.missing == 0
             && let Some(Incomplete { purpose, description, .. }) = self.incomplete.remove(&ticket)

@@ -106,9 +106,9 @@ impl Broker {
                 self.rights.on_recheck(bus, &self.namespaces, Requester::Member(from, ticket), scope);
             }
             Unicast::Rechecked(ticket, checked, ended) => {
-                bus.emit(BrokerEvent::Rechecked(from.0, Key(ticket), Some(RecheckCounts { checked, ended })));
+                self.rechecks.on_report(bus, from.0, Key(ticket), Some(RecheckCounts { checked, ended }));
             }
-            Unicast::RecheckRefused(ticket) => bus.emit(BrokerEvent::Rechecked(from.0, Key(ticket), None)),
+            Unicast::RecheckRefused(ticket) => self.rechecks.on_report(bus, from.0, Key(ticket), None),
             Unicast::BridgeQuery(name) => self.imports.on_query(bus, from, name),
             Unicast::BridgeReady(name) => {
                 if let Some(channel) = bus.catalogue.find(name.as_str()) {

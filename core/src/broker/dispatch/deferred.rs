@@ -20,6 +20,7 @@ impl Broker {
             Deferred::Acknowledge(number) => bus.send_to_shard(FIRST_SHARD, Order::Applied(number)),
             Deferred::AskBackend => self.rights.flush(bus),
             Deferred::Report(event) => bus.report(*event),
+            Deferred::StepDone(tag, result) => self.on_step_done(cx, tag, *result),
             Deferred::UnfollowIfIdle(channel) => {
                 self.readers.unfollow_if_idle(bus, channel);
                 bus.remove_if_idle(channel);

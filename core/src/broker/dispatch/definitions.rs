@@ -4,7 +4,7 @@ use crate::broker::Broker;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{Notification, Tag};
 use crate::broker::bus::relays::Asker;
-use crate::broker::channels::definitions::AppliedDefinitions;
+use crate::broker::store::AppliedDefinitions;
 use crate::context::Cx;
 use crate::model::catalogue::Outcome;
 use crate::model::definition::DefinitionError;

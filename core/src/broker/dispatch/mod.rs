@@ -1,6 +1,7 @@
 //! Passes each peer message to the part of the broker that handles it, and returns credit for it. Every match here is exhaustive.
 
 mod addressed;
+mod channels;
 mod deferred;
 mod definitions;
 mod directory;

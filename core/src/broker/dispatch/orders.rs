@@ -44,9 +44,10 @@ impl Broker {
                 (Some(Proposer::Adapter(tag)), _) => bus.notify(tag, Notification::Changed(outcome)),
                 (Some(Proposer::Shared(name)), _) => self.control.on_shared_settled(bus, &name, outcome),
                 (Some(Proposer::FirstUse(name, from)), _) => {
-                    self.creations.on_settled(bus, &name, from, outcome);
-                    self.creations.advance(bus, &mut self.control, &self.namespaces);
+                    self.openings.on_settled(bus, &name, from, outcome);
+                    self.openings.advance(bus, &mut self.control, &self.namespaces);
                 }
+                (Some(Proposer::EntryUpdate), _) => self.entry_updates.on_settled(bus, outcome),
                 (Some(Proposer::Inspection(id)), _) => {
                     let is_deleted = matches!(outcome, Outcome::Deleted | Outcome::Absent);
                     self.with_unused(cx, |unused, bus, parts| unused.on_settled(bus, parts, id, is_deleted));
@@ -95,7 +96,7 @@ impl Broker {
             Order::Life(life) => {
                 bus.router.membership.start_session(life);
                 if bus.is_first_shard() && bus.config.engine.is_some() {
-                    bus.send_to_engine(Content::Session(life));
+                    bus.send_to_engine(Content::Session { session: life, delivers_webhooks: bus.config.hooks });
                 }
             }
             Order::Disk(trouble) => self.status.set_disk_trouble(trouble),

@@ -6,6 +6,7 @@ use crate::broker::access::rights::Requester;
 use crate::broker::bus::control::Proposer;
 use crate::broker::bus::interface::{BrokerEvent, Notification, VIA_ENGINE};
 use crate::broker::bus::relays::Asker;
+use crate::broker::store;
 use crate::context::Cx;
 use crate::model::catalogue::{Command, Removal};
 use crate::model::leases::Leases;
@@ -51,15 +52,13 @@ impl Broker {
                 Ok(name) => self.with_definitions(cx, |it, bus| it.on_request(bus.now, id, name, revision)),
                 Err(_) => bus.send_to_engine(Content::Respond(id, RelayResponse::Refused)),
             },
-            RelayRequest::Delete { channel } => {
-                match bus.catalogue.find(&channel).filter(|found| bus.catalogue.is(*found, |it| it.shared)) {
-                    Some(found) => {
-                        let command = Command::Delete { id: found, why: Removal::Deleted };
-                        self.control.propose(bus, Proposer::Relay(id), command, None)
-                    }
-                    None => bus.send_to_engine(Content::Respond(id, RelayResponse::Absent)),
+            RelayRequest::Delete { channel } => match store::entry_to_delete(bus.catalogue, &channel) {
+                Some(found) => {
+                    let command = Command::Delete { id: found, why: Removal::Deleted };
+                    store::propose(bus, &mut self.control, Proposer::Relay(id), command, None)
                 }
-            }
+                None => bus.send_to_engine(Content::Respond(id, RelayResponse::Absent)),
+            },
         }
     }
 

@@ -36,7 +36,7 @@ impl Broker {
         match message {
             EngineMessage::Revocations { entries, users } => {
                 if bus.is_first_shard() && bus.common.engine_revocations.is_loading() {
-                    bus.send_to_engine(Content::Session(bus.life()));
+                    bus.send_to_engine(Content::Session { session: bus.life(), delivers_webhooks: bus.config.hooks });
                 }
                 bus.common.engine_revocations = EngineRevocations::Loaded(entries);
                 users.iter().for_each(|user| _ = self.users.on_revoked(bus, user));

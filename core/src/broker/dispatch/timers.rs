@@ -35,11 +35,13 @@ impl Broker {
             Timer::User(conn) => self.users.on_timer(bus, conn),
             Timer::Keys => self.key_waiters.on_timer(bus),
             Timer::Rights => self.rights.on_timer(bus),
+            Timer::Rechecks => self.rechecks.on_timer(bus),
             Timer::PublisherReport(channel) => self.publisher_reports.on_timer(bus, channel),
-            Timer::Creations => {
-                self.creations.on_timer(bus.now);
-                self.creations.advance(bus, &mut self.control, &self.namespaces);
+            Timer::Openings => {
+                self.openings.on_timer(bus.now);
+                self.openings.advance(bus, &mut self.control, &self.namespaces);
             }
+            Timer::EntryUpdates => self.entry_updates.on_timer(bus, &mut self.control, &self.namespaces),
             Timer::Definitions => self.with_definitions(cx, |definitions, bus| definitions.on_timer(bus)),
             Timer::UnusedChannels => self.with_unused(cx, UnusedChannels::on_timer),
             Timer::Store(timer) => self.store.on_timer(bus, &mut self.control, timer),

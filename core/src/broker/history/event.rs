@@ -13,6 +13,7 @@ use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::model::feed::FeedKey;
 use crate::model::storage::StorageError;
+use crate::peer_message::engine::{Existence, OpenCaller};
 use crate::peer_message::wildcards::Value;
 use crate::peer_message::{Page, Ticket};
 use crate::webhook::{HookId, LastTry, Mark};
@@ -28,6 +29,8 @@ pub(in crate::broker) enum StoreEvent {
     Live(ChannelId, StoredBatch),
     /// No further live messages follow until the next read.
     Interrupted(ChannelId),
+    /// Whether a channel exists, and its history if it has one.
+    Opened(OpenCaller, Result<Existence, StorageError>, Option<HistorySummary>),
     Sizes(Ticket, Vec<(ChannelId, Size)>),
     /// Whether a channel was empty, and may be deleted.
     Closed(Ticket, ChannelId, bool),
@@ -43,6 +46,13 @@ pub(in crate::broker) enum StoreEvent {
     /// Whether feeds wait for messages of a channel that was unused at this time. It is true if that is unknown.
     Awaited(ChannelId, Time, bool),
     Watch(WatchEvent),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(in crate::broker) struct HistorySummary {
+    pub(in crate::broker) end: Cursor,
+    pub(in crate::broker) is_closed: bool,
+    pub(in crate::broker) size: Size,
 }
 
 /// How far a consumer has got in a history.

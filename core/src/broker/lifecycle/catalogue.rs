@@ -98,6 +98,7 @@ impl Broker {
         self.complete_removal(cx, id);
         let bus = &mut self.shared.bus(cx);
         self.store.on_created(bus, channel);
+        self.entry_updates.on_created(bus, &mut self.control, &self.namespaces, id);
         self.unused.add(bus, id, channel);
         if let Some(name) = channel.name_for_wildcards() {
             self.wildcards.on_created(bus, &mut self.store, name.namespace());
@@ -147,8 +148,8 @@ impl Broker {
     /// Every live node has applied the changes up to this number.
     pub(in crate::broker) fn confirm(&mut self, cx: &mut Cx, number: u64) {
         self.shared.catalogue.confirm(number);
-        self.creations.on_confirmed(number);
-        self.creations.advance(&mut self.shared.bus(cx), &mut self.control, &self.namespaces);
+        self.openings.on_confirmed(number);
+        self.openings.advance(&mut self.shared.bus(cx), &mut self.control, &self.namespaces);
     }
 
     /// On shard 0: like [`Broker::confirm`], for all shards.

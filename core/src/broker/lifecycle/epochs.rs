@@ -38,7 +38,10 @@ impl Broker {
             .filter(|node| *node != bus.life() && bus.members().node_of(*node).is_none())
             .collect();
         bus.router.outbox.retain(|(to, _)| !ended.contains(to));
-        ended.iter().for_each(|node| bus.emit(BrokerEvent::NodeEnded(*node)));
+        for node in &ended {
+            bus.emit(BrokerEvent::NodeEnded(*node));
+            self.rechecks.on_node_ended(bus, *node);
+        }
         self.presence.end_nodes(bus, &ended);
         if bus.common.allows_named() {
             self.named.on_membership_changed(bus, &ended);
@@ -93,7 +96,7 @@ impl Broker {
         self.retry_postponed(cx);
         self.shared.router.ask_again(cx.out);
         self.resume_histories(cx);
-        self.warn_about_shared_sources(cx);
+        self.warn_about_feed_sources(cx);
         self.report_serving(cx);
     }
 
@@ -111,6 +114,7 @@ impl Broker {
 
     pub(super) fn report_serving(&mut self, cx: &mut Cx) {
         if self.is_serving(cx.now) && self.status.set_serving(self.shared.router.membership.shard()) {
+            self.entry_updates.start(&mut self.shared.bus(cx), &mut self.control, &self.namespaces);
             self.namespace_check.start(&mut self.shared.bus(cx), &self.namespaces);
             self.send_order(cx, FIRST_SHARD, Order::Serves);
         }

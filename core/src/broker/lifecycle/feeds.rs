@@ -3,6 +3,7 @@
 use crate::broker::Broker;
 use crate::broker::bus::Bus;
 use crate::broker::consumers::feeds::{Feeds, Parts};
+use crate::broker::store;
 use crate::context::Cx;
 use crate::telemetry::event::Event;
 
@@ -19,19 +20,12 @@ impl Broker {
         self.feeds.is_handing_over(self.members(), self.addr().0)
     }
 
-    /// A feed can be older than its sources' setting `shared`.
-    pub(in crate::broker) fn warn_about_shared_sources(&self, cx: &mut Cx) {
+    pub(in crate::broker) fn warn_about_feed_sources(&self, cx: &mut Cx) {
         if !self.shared.router.membership.is_first_shard() {
             return;
         }
-        for (id, feed) in self.catalogue().feeds().all() {
-            let is_shared = self.catalogue().is(*id, |channel| channel.shared);
-            if let Some((name, source)) = self.catalogue().name_of(*id).zip(self.namespaces.source_of(feed, !is_shared))
-            {
-                let kind = if is_shared { "not shared" } else { "shared" };
-                let why = format!(
-                    "the feed {name} gets nothing from the namespace {source}, which is {kind}; delete the feed, and create it again"
-                );
+        for feed in self.catalogue().feeds().all().iter().filter_map(|(id, _)| self.catalogue().channel(*id)) {
+            if let Some(why) = store::unreachable_source(&self.namespaces, feed) {
                 cx.out.log(Event::ConfigDoubtful { why });
             }
         }

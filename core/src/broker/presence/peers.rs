@@ -8,6 +8,7 @@ use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession, ShardId};
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{Key, ShardAddr};
 use crate::broker::directory::{known_route, shards_in};
+use crate::broker::store;
 use crate::control_plane::APPS_SINCE;
 use crate::model::presence::Attendee;
 use crate::model::presence_state::State;
@@ -60,8 +61,8 @@ pub(super) fn member_in(bus: &mut Bus, row: &StoredRow) -> Option<(Attendee, Opt
 
 impl Peers {
     pub(super) fn of(bus: &Bus, channel: ChannelId) -> Self {
-        match bus.catalogue.name_of(channel).filter(|_| bus.catalogue.is(channel, |it| it.shared)) {
-            Some(name) => Peers::Engine(RowSet::Presence(name.clone())),
+        match store::member_rows(bus.catalogue, channel) {
+            Some(set) => Peers::Engine(set),
             None => Peers::Shards { unheard: BTreeSet::new() },
         }
     }

@@ -33,6 +33,7 @@ impl HistoryStore {
     pub(in crate::broker) fn on_updated(&mut self, bus: &mut Bus, channel: ChannelId) {
         self.memory.apply_limits(bus, channel);
         self.disk.on_updated(bus, channel);
+        self.redis.on_updated(bus, channel);
     }
 
     pub(in crate::broker) fn on_removed(

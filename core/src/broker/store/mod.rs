@@ -5,6 +5,7 @@
 //!
 //! | Module | Calls | Used by |
 //! |---|---|---|
+//! | `channels` | `open`, `place`, `propose`, `deletion_steps` | `broker/channels` |
 //! | `requests` | `append`, `read`, `unfollow`, `describe`, `close_if_empty` | publishers, readers, statistics, eviction |
 //! | `consumers` | `consume`, `read_next`, `set_offset` | webhooks |
 //! | `feeds` | `backlog`, `confirm`, `occupancy` | feeds |
@@ -13,6 +14,7 @@
 //!
 //! Work queues, backups and recovery exist only on disk, and use [`HistoryStore::partition`].
 
+mod channels;
 mod consumers;
 mod convert;
 mod disk;
@@ -26,12 +28,15 @@ mod wildcards;
 
 use std::collections::BTreeMap;
 
+pub(super) use channels::*;
 use consumers::Consumers;
 use disk::Disk;
 pub(crate) use disk::messages::address;
 pub(super) use feeds::{SourceId, occupancy};
 use memory::Memory;
 use redis::Redis;
+pub(super) use redis::definitions::AppliedDefinitions;
+pub(super) use redis::entries::EntryUpdates;
 pub(super) use redis::occupancy::StoredOccupancy;
 pub(super) use requests::*;
 

@@ -3,7 +3,7 @@
 //! A request about a history in memory is a message to its primary. The others wait in one queue, so a read follows the batches
 //! that were published before it.
 
-use super::{HistoryStore, Kind, finish_append, refusal_by_feed};
+use super::{HistoryStore, Kind, finish_append, open, refusal_by_feed};
 use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
 use crate::broker::history::Batch;
@@ -13,6 +13,7 @@ use crate::broker::history::request::{Read, StoreRequest, TaskOptions};
 use crate::control_plane::codec::LEASE_KEY_SINCE;
 use crate::model::catalogue::Catalogue;
 use crate::model::channel::{Channel, UPDATES_SINCE};
+use crate::peer_message::engine::OpenCaller;
 use crate::peer_message::{Mail, Question, Ticket, Unicast};
 
 /// Appends a batch that has no connection to pause, and returns its number. [`StoreEvent::Stored`] follows. The batches of clients
@@ -46,26 +47,33 @@ pub(in crate::broker) fn unfollow(bus: &mut Bus, channel: ChannelId, ticket: Tic
 }
 
 /// Asks how much some histories store. Each [`StoreEvent::Sizes`] arrives before the pages of later reads, or not at all.
-pub(in crate::broker) fn describe(bus: &mut Bus, ticket: Ticket, channels: &[ChannelId]) {
-    if !bus.all_support(UPDATES_SINCE) {
-        return;
-    }
-    let mut on_disk = Vec::new();
-    for &channel in channels {
+///
+/// Returns the histories whose end must be read. For each of the others, [`StoreEvent::Opened`] follows with its size and its end,
+/// because a read would create or renew it.
+pub(in crate::broker) fn describe(bus: &mut Bus, ticket: Ticket, channels: Vec<ChannelId>) -> Vec<ChannelId> {
+    let has_sizes = bus.all_support(UPDATES_SINCE);
+    let (mut on_disk, mut to_read) = (Vec::new(), Vec::new());
+    for channel in channels {
         match Kind::of(bus.catalogue, channel) {
             Kind::Memory => {
-                if let Some(primary) = bus.membership().owner_address(channel) {
+                if has_sizes && let Some(primary) = bus.membership().owner_address(channel) {
                     bus.unicast(None, primary, Unicast::HistorySizeQuery(ticket.0, channel));
                 }
             }
             Kind::Disk => on_disk.push(channel),
-            // Other relays may have other limits, so no size is reported.
-            Kind::Redis => {}
+            Kind::Redis => {
+                if let Some(name) = bus.catalogue.name_of(channel) {
+                    open(bus, OpenCaller::Description(ticket.0, channel), name, false, None);
+                    continue;
+                }
+            }
         }
+        to_read.push(channel);
     }
-    if !on_disk.is_empty() {
+    if has_sizes && !on_disk.is_empty() {
         bus.router.request_store(StoreRequest::Sizes(ticket, on_disk));
     }
+    to_read
 }
 
 /// Whether the cluster has the store that a new channel needs.

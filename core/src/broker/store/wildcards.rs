@@ -15,6 +15,8 @@ use crate::users::namespaces::Namespaces;
 impl HistoryStore {
     /// Sets the namespaces at the start.
     pub(in crate::broker) fn configure_namespaces(&mut self, common: &mut Common, namespaces: &Namespaces) {
+        // Only a node with an engine can have shared namespaces.
+        common.lacks_definitions = namespaces.first_shared().is_some();
         if let Some((request, _)) = self.redis.watches_mut().set_namespaces(namespaces) {
             common.first_engine_request = Some(Box::new(request));
         }

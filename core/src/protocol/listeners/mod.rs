@@ -20,6 +20,7 @@ use crate::base::time::Time;
 use crate::broker::bus::interface::{
     AdapterId, CreateError, Key, Notification, Rejection, Replay, Subscribe, Subscribing, Tag,
 };
+use crate::broker::channels::open::Opener;
 use crate::codec::frame::CloseCode;
 use crate::model::name::ChannelRef;
 use crate::settings::{AxonSocket, Listener, Protocol};
@@ -97,7 +98,9 @@ impl Listeners {
     }
 
     fn subscribe(&mut self, io: &mut Io, conn: ConnId, listener: usize, channel: ChannelRef) {
-        let Some(from) = io.transport.peer_address(conn) else { return };
+        if io.transport.peer_address(conn).is_none() {
+            return;
+        }
         if !io.broker.is_serving(io.cx.now) {
             return self.reject(io, conn, listener, Reason::Broker(Rejection::Unavailable));
         }
@@ -106,12 +109,12 @@ impl Listeners {
             ChannelRef::Name(name) => {
                 let key = io.broker.next_key(&mut io.cx);
                 self.wait(io, key, Pending { conn, listener, timer: None });
-                io.broker.create_on_use(&mut io.cx, Tag { adapter: ID, key }, &name, from, None);
+                io.broker.open(&mut io.cx, Tag { adapter: ID, key }, &name, Opener::NODE);
             }
         }
     }
 
-    fn on_created(&mut self, io: &mut Io, key: Key, result: Result<ChannelId, CreateError>) {
+    fn on_opened(&mut self, io: &mut Io, key: Key, result: Result<ChannelId, CreateError>) {
         let Some(Pending { conn, listener, .. }) = self.take_pending(io, key) else { return };
         match result {
             Ok(channel) => self.subscribe_to(io, conn, listener, channel),
@@ -197,7 +200,7 @@ impl Listeners {
 impl Adapter for Listeners {
     fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
         match notification {
-            Notification::Created(result) => self.on_created(io, key, result),
+            Notification::Opened(result) => self.on_opened(io, key, result.map(|opened| opened.id)),
             Notification::Messages(batch) => self.deliver(io, key, &batch),
             Notification::Refused(refusal) => self.on_refused(io, key, refusal),
             Notification::Published { .. } => self.on_published(io, key),

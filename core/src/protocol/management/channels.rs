@@ -1,45 +1,50 @@
-//! Creating, showing, listing and deleting channels.
-
-use std::net::IpAddr;
+//! Creating, showing and listing channels, and deleting all of them.
 
 use ::http::StatusCode;
 use bytes::BytesMut;
 
-use super::{Management, Pending, feeds, too_new};
+use super::{Management, Pending, too_new};
 use crate::api;
-use crate::api::feed::too_many_feeds;
+use crate::api::feed::{make_feed, too_many_feeds};
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
 use crate::api::{Answer, ChannelObject, RETRY_AFTER};
 use crate::auth::admission::TokenHash;
-use crate::auth::grant::Intent;
+use crate::auth::grant::{Denied, Intent};
 use crate::base::error_code::ErrorCode;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::bus::interface::{CreateError, Description};
+use crate::broker::bus::outcomes::{DefineError, DefineLimit, Defined, Report};
+use crate::broker::channels::define::Wanted;
 use crate::codec::http::{Dated, Terms};
-use crate::model::catalogue::{Command, CreationLimits, Outcome, Removal};
+use crate::model::catalogue::{Command, Outcome, Removal};
 use crate::model::channel::Channel;
+use crate::model::feed::{Feed, FeedKey};
 use crate::model::name::ChannelName;
-use crate::model::settings::UpdateError;
+use crate::model::settings::{PartialSettings, UpdateError};
 use crate::peer_message::Tally;
 use crate::protocol::io::Io;
-use crate::protocol::request::{HttpRequest, authorize, channel, check_disk, refuse_shared, shutting_down};
+use crate::protocol::outcomes::add_warnings;
+use crate::protocol::request::{
+    HttpRequest, authorize, change_unconfirmed, channel, check_disk, require_api_token, shutting_down,
+};
 use crate::transport::http1::StreamId;
 use crate::transport::session::Listing;
 
-/// How many ids are tried for a new channel. With a million channels of the default length, one in four thousand is taken.
-const ID_ATTEMPTS: u32 = 16;
-
+/// What the response to a creation needs of its request.
 #[derive(Debug)]
 pub(super) struct NewChannel {
-    id: ChannelId,
     channel: Channel,
-    /// The limit of channels in its namespace.
-    namespace_max: u64,
     /// `None` if it keeps the token of the channel that it replaces.
     token: Option<String>,
-    from: IpAddr,
-    attempts: u32,
+}
+
+/// A new channel whose history is being described.
+#[derive(Debug)]
+pub(super) struct CreatedChannel {
+    id: ChannelId,
+    new: NewChannel,
+    shows_token: bool,
 }
 
 fn object<'a>(
@@ -75,22 +80,43 @@ fn objects<'a>(io: &'a Io, description: &'a Description) -> impl Iterator<Item =
         .filter_map(move |(id, count)| Some(object(io, *id, catalogue.channel(*id)?, *count, description)))
 }
 
-/// Checks that the channel with this id has the settings of `new`.
-fn check_same_settings(io: &Io, id: ChannelId, new: &NewChannel) -> Result<(), Problem> {
-    let old = channel(io.broker, id)?;
-    match old.differences(&new.channel, io.cx.config.send_buffer_bytes_max).join(", ") {
-        _ if old.shared != new.channel.shared => {
-            let detail = "This relay has a channel with that name which is not shared. Delete it first.";
-            Err(Problem::new(StatusCode::CONFLICT, detail).coded(ErrorCode::SettingsDiffer))
-        }
-        fields if fields.is_empty() => Ok(()),
-        fields if fields.ends_with("feed") => Err(UpdateError::Fixed(vec!["feed"]).into()),
-        fields => {
+/// The one described channel, if it exists.
+fn single_object<'a>(io: &'a Io, description: &'a Description) -> Result<ChannelObject<'a>, Problem> {
+    if !description.absent.is_empty() {
+        return Err(Denied::NoNamedChannel.into());
+    }
+    objects(io, description).next().ok_or_else(Problem::no_channel)
+}
+
+fn creation_problem(io: &Io, channel: &Channel, error: DefineError) -> Problem {
+    match error {
+        DefineError::Unsupported(unsupported) => unsupported.into(),
+        DefineError::Differs(fields) if fields.contains(&"feed") => UpdateError::Fixed(vec!["feed"]).into(),
+        DefineError::Differs(fields) => {
+            let fields = fields.join(", ");
             let detail = format!(
                 "The channel exists with other settings: {fields}. Change them with PATCH, or delete it first."
             );
-            Err(Problem::new(StatusCode::CONFLICT, detail).coded(ErrorCode::SettingsDiffer))
+            Problem::new(StatusCode::CONFLICT, detail).coded(ErrorCode::SettingsDiffer)
         }
+        DefineError::NotCreated(error) => error.into(),
+        DefineError::Limit(DefineLimit::FeedsInEngine) => too_many_feeds("engine"),
+        DefineError::Limit(DefineLimit::FeedsInCluster) => too_many_feeds("cluster"),
+        DefineError::Limit(_) => {
+            Problem::unavailable("Too many channels (WRS_MAX_CHANNELS). Delete unused ones.", RETRY_AFTER)
+                .because(Reason::TooManyChannels)
+        }
+        DefineError::Engine(error) => error.into(),
+        DefineError::Cluster(Outcome::TooNew) => {
+            let feature = match channel {
+                _ if channel.feed.is_some() => "feeds",
+                _ if channel.presence_state => "presence state",
+                _ if channel.has_storage_settings() => "closable or durable channels",
+                _ => "this kind of channel",
+            };
+            too_new(io.broker, channel.since(), feature)
+        }
+        DefineError::Cluster(_) => change_unconfirmed(),
     }
 }
 
@@ -112,46 +138,44 @@ impl Management {
         name: ChannelName,
     ) -> Result<(), Problem> {
         let (given, feed) = api::put_settings(&request.head.headers, request.body, io.cx.config.send_buffer_bytes_max)?;
-        let feed = feed.map(|text| feeds::parse(io, request, &text)).transpose()?;
+        let feed = feed.map(|text| parse_feed(io, request, &text)).transpose()?;
         let namespace = io.broker.namespaces().get(name.namespace());
-        if !feed.as_ref().map_or(Ok(false), |feed| feeds::has_shared_sources(io, feed))? {
-            if namespace.is_some_and(|namespace| namespace.settings.shared) {
-                return Err(Problem::shared_channel());
-            }
-            io.broker.catalogue().find(name.as_str()).map_or(Ok(()), |id| refuse_shared(io.broker, id))?;
-        }
         let mut settings =
             given.complete(namespace.map(|namespace| &namespace.settings)).map_err(Problem::bad_request)?;
         if let Some(feed) = feed {
-            settings = feeds::complete(io, request, (&name, settings), feed, given.timeout_ms.is_some())?;
+            settings = make_feed(settings, &name, feed, given.timeout_ms.is_some())?;
         }
-        self.create(io, request, settings, Some(name))
+        self.define(io, request, Channel { name: Some(name), ..settings }, given != PartialSettings::default())
     }
 
+    /// Creates a channel without a name.
     pub(in crate::protocol) fn create(
         &mut self,
         io: &mut Io,
         request: &HttpRequest,
-        wanted: Channel,
-        name: Option<ChannelName>,
+        channel: Channel,
+    ) -> Result<(), Problem> {
+        self.define(io, request, channel, true)
+    }
+
+    fn define(
+        &mut self,
+        io: &mut Io,
+        request: &HttpRequest,
+        mut channel: Channel,
+        has_own_settings: bool,
     ) -> Result<(), Problem> {
         if io.cx.is_draining() {
             return Err(shutting_down());
         }
         check_disk(io.broker)?;
-        if wanted.is_durable() && !io.broker.members().have_data_dirs(io.cx.config) {
-            return Err(CreateError::NeedsDataDir.into());
-        }
-        let target = wanted.queue_features().and_then(|features| features.dead_letters);
-        super::dead_letters::check_target(io, request, name.as_ref(), None, target)?;
+        let target = channel.queue_features().and_then(|features| features.dead_letters);
+        super::dead_letters::check_target(io, request, channel.name.as_ref(), None, target)?;
         let token = io.cx.env.random.hex(io.cx.config.token_length);
-        let namespace = name.as_ref().and_then(|name| io.broker.namespaces().get(name.namespace()));
-        let namespace_max = namespace.map_or(u64::MAX, |namespace| namespace.max_channels);
-        let (id, mut channel) = (random_id(io), Channel { name, ..wanted });
         channel.token = TokenHash::of(&token);
-        channel.draw_storage_key(&mut io.cx.env.random);
-        let new = NewChannel { id, channel, namespace_max, token: Some(token), from: request.from, attempts: 1 };
-        self.propose_channel(io, request.stream, new);
+        let pending = Pending::Create(NewChannel { channel: channel.clone(), token: Some(token) });
+        let wanted = Wanted::Channel { channel, has_own_settings, from: request.from };
+        io.broker.define(&mut io.cx, self.wait(request.stream, pending), wanted);
         Ok(())
     }
 
@@ -159,9 +183,9 @@ impl Management {
     pub(super) fn replace(
         &mut self,
         io: &mut Io,
-        (stream, from): (StreamId, IpAddr),
+        stream: StreamId,
         old: ChannelId,
-        mut channel: Channel,
+        channel: Channel,
     ) -> Result<(), Problem> {
         if io.cx.is_draining() {
             return Err(shutting_down());
@@ -172,71 +196,42 @@ impl Management {
         if io.broker.members().iter().any(|(_, member)| member.version < channel.since()) {
             return Err(too_new(io.broker, channel.since(), "this kind of channel"));
         }
-        channel.draw_storage_key(&mut io.cx.env.random);
-        // The number of channels stays the same, so it counts as a repeated attempt, to which no rate applies.
-        let new = NewChannel { id: old, channel, namespace_max: u64::MAX, token: None, from, attempts: 1 };
-        self.propose(io, stream, Pending::Replace(new), Command::Delete { id: old, why: Removal::Deleted })
+        self.propose(io, stream, Pending::Replace(channel), Command::Delete { id: old, why: Removal::Deleted })
     }
 
-    /// Proposes a channel, unless its name is in use.
-    fn propose_channel(&mut self, io: &mut Io, stream: StreamId, new: NewChannel) {
-        let catalogue = io.broker.catalogue();
-        if let Some(name) = new.channel.name.clone()
-            && let Some(id) = catalogue.find(name.as_str())
-        {
-            let from = new.from;
-            return match check_same_settings(io, id, &new) {
-                _ if !catalogue.is_confirmed(id) => {
-                    io.broker.create_on_use(&mut io.cx, self.wait(stream, Pending::Existing(new)), &name, from, None)
+    /// The channel that this one replaces has been deleted.
+    pub(super) fn create_replacement(&mut self, io: &mut Io, stream: StreamId, channel: Channel) {
+        let pending = Pending::Create(NewChannel { channel: channel.clone(), token: None });
+        io.broker.define(&mut io.cx, self.wait(stream, pending), Wanted::Replacement(channel));
+    }
+
+    pub(super) fn on_defined(
+        &mut self,
+        io: &mut Io,
+        stream: StreamId,
+        new: NewChannel,
+        report: Report<Defined, DefineError>,
+    ) {
+        add_warnings(io, stream.conn(), report.warnings);
+        match report.result {
+            Ok(Defined::Created { id, channel, has_token }) => {
+                let has_history = channel.history.is_some();
+                let new = NewChannel { channel, ..new };
+                let pending = Pending::Created(CreatedChannel { id, new, shows_token: has_token });
+                if has_history {
+                    io.broker.describe_new(&mut io.cx, self.wait(stream, pending), id);
+                } else {
+                    self.on_described(io, stream, pending, &Description::default());
                 }
-                Ok(()) => io.broker.describe(&mut io.cx, self.wait(stream, Pending::Get), vec![id]),
-                Err(problem) => io.respond(stream, Err(problem)),
-            };
+            }
+            Ok(Defined::Exists(id)) => io.broker.describe(&mut io.cx, self.wait(stream, Pending::Get), vec![id]),
+            Ok(Defined::WebhookChanged) => debug_assert!(false, "no webhook was defined"),
+            Err(DefineError::Cluster(Outcome::NoLeader)) => self.refuse_change(io, stream),
+            Err(error) => {
+                let problem = creation_problem(io, &new.channel, error);
+                io.respond(stream, Err(problem));
+            }
         }
-        if new.attempts > ID_ATTEMPTS {
-            return io.respond(stream, Err(CreateError::NoFreeId.into()));
-        }
-        let command = Command::Create {
-            id: new.id,
-            channel: new.channel.clone(),
-            limits: CreationLimits::total(new.namespace_max),
-        };
-        let from = Some(new.from).filter(|_| new.attempts == 1);
-        io.broker.propose(&mut io.cx, self.wait(stream, Pending::Create(new)), command, from);
-    }
-
-    pub(super) fn retry_channel(&mut self, io: &mut Io, stream: StreamId, new: NewChannel) {
-        let new = NewChannel { id: random_id(io), attempts: new.attempts + 1, ..new };
-        self.propose_channel(io, stream, new);
-    }
-
-    pub(super) fn on_created(&mut self, io: &mut Io, stream: StreamId, mut new: NewChannel, outcome: Outcome) {
-        let problem = match outcome {
-            Outcome::Created if new.channel.history.is_none() => {
-                return self.on_described(io, stream, Pending::Created(new), &Description::default());
-            }
-            Outcome::Created => {
-                // A shared feed gets another id if a channel of this relay has taken the proposed one.
-                let name = new.channel.name.as_ref().filter(|_| new.channel.is_shared_feed());
-                let id = name.and_then(|name| io.broker.catalogue().find(name.as_str())).unwrap_or(new.id);
-                new.id = id;
-                return io.broker.describe_new(&mut io.cx, self.wait(stream, Pending::Created(new)), id);
-            }
-            Outcome::Taken => return self.retry_channel(io, stream, new),
-            Outcome::TooOften => CreateError::TooOften.into(),
-            Outcome::TooNew if new.channel.feed.is_some() => too_new(io.broker, new.channel.since(), "feeds"),
-            _ if new.channel.is_shared_feed() => too_many_feeds("engine"),
-            _ if !io.broker.catalogue().feeds().has_room_for(&new.channel) => too_many_feeds("cluster"),
-            Outcome::TooNew if new.channel.presence_state => too_new(io.broker, new.channel.since(), "presence state"),
-            Outcome::TooNew if new.channel.has_storage_settings() => {
-                too_new(io.broker, new.channel.since(), "closable or durable channels")
-            }
-            Outcome::TooNew => too_new(io.broker, new.channel.since(), "this kind of channel"),
-            _ if new.channel.name.is_some() => CreateError::full(io.broker.catalogue(), io.cx.config).into(),
-            _ => Problem::unavailable("Too many channels (WRS_MAX_CHANNELS). Delete unused ones.", RETRY_AFTER)
-                .because(Reason::TooManyChannels),
-        };
-        io.respond(stream, Err(problem));
     }
 
     pub(in crate::protocol) fn get(&mut self, io: &mut Io, stream: StreamId, id: ChannelId) -> Result<(), Problem> {
@@ -258,11 +253,6 @@ impl Management {
         }
         io.broker.describe(&mut io.cx, self.wait(request.stream, Pending::Permissions(may)), vec![id]);
         Ok(())
-    }
-
-    pub(in crate::protocol) fn delete(&mut self, io: &mut Io, stream: StreamId, id: ChannelId) -> Result<(), Problem> {
-        channel(io.broker, id)?;
-        self.propose(io, stream, Pending::Delete, Command::Delete { id, why: Removal::Deleted })
     }
 
     pub(in crate::protocol) fn reset(&mut self, io: &mut Io, stream: StreamId) -> Result<(), Problem> {
@@ -313,22 +303,23 @@ impl Management {
 
     pub(super) fn on_described(&mut self, io: &mut Io, stream: StreamId, pending: Pending, description: &Description) {
         match pending {
-            Pending::Created(new) => {
+            Pending::Created(CreatedChannel { id, new, shows_token }) => {
                 let count = Tally { clients: 0, active: io.cx.now };
-                let object = ChannelObject { size: None, ..object(io, new.id, &new.channel, count, description) };
+                let object = ChannelObject { size: None, ..object(io, id, &new.channel, count, description) };
                 let response = match new.token.as_deref() {
-                    _ if new.channel.is_shared_feed() => object.created(None, self.rendering),
+                    Some(_) if !shows_token => object.created(None, self.rendering),
                     token => object.response(token, self.rendering),
                 };
                 io.respond(stream, Ok(response));
             }
             Pending::Permissions(may) => {
-                let response = objects(io, description).next().map(|it| it.with_permissions(&may, self.rendering));
-                io.respond(stream, response.ok_or_else(Problem::no_channel));
+                let response =
+                    single_object(io, description).map(|object| object.with_permissions(&may, self.rendering));
+                io.respond(stream, response);
             }
             Pending::Get => {
-                let response = objects(io, description).next().map(|object| object.response(None, self.rendering));
-                io.respond(stream, response.ok_or_else(Problem::no_channel));
+                let response = single_object(io, description).map(|object| object.response(None, self.rendering));
+                io.respond(stream, response);
             }
             Pending::Found => {
                 let mut body = BytesMut::new();
@@ -356,6 +347,8 @@ impl Management {
     }
 }
 
-fn random_id(io: &mut Io) -> ChannelId {
-    ChannelId::from_bits(io.cx.env.random.bits128(), io.cx.config.id_length)
+/// A feed shows all its sources to its readers, so only the API token can create one.
+fn parse_feed(io: &mut Io, request: &HttpRequest, text: &str) -> Result<Feed, Problem> {
+    require_api_token(io.cx.config, request)?;
+    Feed::parse(text, FeedKey(io.cx.env.random.bits().max(1))).map_err(Problem::bad_request)
 }

@@ -6,8 +6,7 @@ mod can_stop;
 mod channels;
 mod cluster;
 mod dead_letters;
-mod everywhere;
-mod feeds;
+mod deletions;
 mod largest;
 mod namespaces;
 mod removal;
@@ -33,11 +32,11 @@ use crate::broker::Broker;
 use crate::broker::bus::interface::{AdapterId, Key, Notification, Tag};
 use crate::control_plane::PASSES_SINCE;
 use crate::model::catalogue::{Command, Outcome};
-use crate::model::name::ChannelName;
+use crate::model::channel::Channel;
 use crate::settings::Config;
 use crate::telemetry::metrics::CONTENT_TYPE;
 use crate::transport::http1::StreamId;
-use channels::NewChannel;
+use channels::{CreatedChannel, NewChannel};
 use cluster::ClusterQuery;
 use revocations::Revoking;
 use search::Search;
@@ -49,9 +48,7 @@ pub(super) const ID: AdapterId = AdapterId(4);
 enum Pending {
     Create(NewChannel),
     /// The channel exists, and the end of its history is being looked up.
-    Created(NewChannel),
-    /// Another request has created the name, and its confirmation is awaited.
-    Existing(NewChannel),
+    Created(CreatedChannel),
     Get,
     /// The same for a request that asks for its permissions, which are these.
     Permissions(Vec<&'static str>),
@@ -69,11 +66,11 @@ enum Pending {
     /// The update is committed, and the partition does not have it yet.
     StoreUpdate(ChannelId),
     /// The deletion of the channel that this one replaces.
-    Replace(NewChannel),
-    Delete,
-    /// The webhooks of a shared channel are deleted before the channel.
-    DeleteHooks(ChannelName),
-    DeleteEverywhere(everywhere::Deletion),
+    Replace(Channel),
+    Delete {
+        /// The response if the deletion turns out to need the API token. `None` if the request has that.
+        token_error: Option<Problem>,
+    },
     Reset,
     CreateToken {
         channel: ChannelId,
@@ -134,14 +131,11 @@ impl Management {
         let response = match (pending, outcome) {
             (_, Outcome::NoLeader) => return self.refuse_change(io, stream),
             (_, Outcome::Unknown) => Err(change_unconfirmed()),
-            (Pending::Create(new), _) => return self.on_created(io, stream, new, outcome),
             (Pending::Update(update), _) => return self.on_updated(io, stream, update, outcome),
-            (Pending::Replace(new), Outcome::Deleted) => return self.retry_channel(io, stream, new),
-            (Pending::DeleteHooks(name), _) => return self.erase(io, stream, name),
+            (Pending::Replace(channel), Outcome::Deleted) => return self.create_replacement(io, stream, channel),
             (Pending::Revoke(revoking), _) => return self.on_revoked(io, stream, revoking, outcome),
             (Pending::LiftRevocation, _) => revocations::lifted(io, outcome),
-            (Pending::Delete, Outcome::Deleted) => Ok(Answer::message("Success: the channel was deleted.")),
-            (Pending::Delete | Pending::Replace(_), _) => Err(Problem::no_channel()),
+            (Pending::Replace(_), _) => Err(Problem::no_channel()),
             (Pending::Reset, _) => return self.continue_reset(io, stream),
             (Pending::CreateToken { .. } | Pending::RevokeToken(_), Outcome::TooNew) => {
                 Err(too_new(io.broker, PASSES_SINCE, "scoped tokens"))
@@ -176,12 +170,11 @@ impl Adapter for Management {
         match (notification, pending) {
             (Notification::Changed(outcome), pending) => self.on_changed(io, stream, pending, outcome),
             (Notification::EngineUnconfirmed, _) => io.respond(stream, Err(Problem::revocation_unconfirmed())),
-            (Notification::Relayed(responses), Pending::DeleteEverywhere(step)) => {
-                self.continue_deletion(io, stream, step, responses)
-            }
             (Notification::NotDefined(error), _) => io.respond(stream, Err(error.into())),
-            (Notification::Created(Ok(_)), Pending::Existing(new)) => self.retry_channel(io, stream, new),
-            (Notification::Created(Err(error)), _) => io.respond(stream, Err(error.into())),
+            (Notification::Defined(report), Pending::Create(new)) => self.on_defined(io, stream, new, *report),
+            (Notification::Deleted(report), Pending::Delete { token_error }) => {
+                self.on_deleted(io, stream, token_error, *report)
+            }
             (Notification::Described(description), pending) => self.on_described(io, stream, pending, &description),
             (Notification::Operated(result), Pending::Cluster(query @ ClusterQuery::Readiness)) => {
                 io.respond_unrecorded(stream, query.response(io.broker, result))
@@ -252,9 +245,7 @@ impl Adapter for Management {
                 | Pending::Update(_)
                 | Pending::StoreUpdate(_)
                 | Pending::Replace(_)
-                | Pending::Delete
-                | Pending::DeleteHooks(_)
-                | Pending::DeleteEverywhere(_)
+                | Pending::Delete { .. }
                 | Pending::Reset
                 | Pending::CreateToken { .. }
                 | Pending::RevokeToken(_)
@@ -267,7 +258,6 @@ impl Adapter for Management {
                     "The node is shutting down. Check whether the change was applied before you retry.",
                 ),
                 Pending::Created(_)
-                | Pending::Existing(_)
                 | Pending::Get
                 | Pending::Permissions(_)
                 | Pending::List

@@ -12,7 +12,7 @@ use crate::auth::tokens::{PASSES_MAX, Pass, PassId};
 use crate::base::id::ChannelId;
 use crate::model::catalogue::{Command, Outcome};
 use crate::protocol::io::Io;
-use crate::protocol::request::{HttpRequest, authorize, channel, check_disk, refuse_shared};
+use crate::protocol::request::{HttpRequest, authorize, channel, check_disk};
 
 /// Managing tokens and settings requires the channel's own token or the API token.
 pub(super) fn authorize_manager(io: &mut Io, request: &HttpRequest, id: ChannelId) -> Result<(), Problem> {
@@ -33,7 +33,7 @@ impl Management {
         channel: ChannelId,
     ) -> Result<(), Problem> {
         authorize_manager(io, request, channel)?;
-        refuse_shared(io.broker, channel)?;
+        io.broker.check_tokens(channel)?;
         let CreatePass { may, ttl_ms } = CreatePass::parse(&request.head.headers, request.body)?;
         check_disk(io.broker)?;
         let at = io.broker.millis();

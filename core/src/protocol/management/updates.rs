@@ -3,7 +3,6 @@
 //! The cluster commits the next revision. For a durable channel, the response then waits until the partition has it too.
 //! With `recreate`, a channel that cannot get the settings of its namespace is replaced.
 
-use std::net::IpAddr;
 use std::time::Duration;
 
 use ::http::StatusCode;
@@ -17,11 +16,11 @@ use crate::base::id::ChannelId;
 use crate::model::catalogue::{Command, Outcome};
 use crate::model::channel::{FEATURE_UPDATES_SINCE, UPDATES_SINCE};
 use crate::model::feed::{Feed, FeedKey};
-use crate::model::inheritance::Comparison;
-use crate::model::settings::{PartialSettings, UpdateError};
+use crate::model::settings::UpdateError;
 use crate::model::storage::{StorageError, StorageRequest, StorageResponse};
 use crate::protocol::io::{AdapterTimer, Io};
-use crate::protocol::request::{HttpRequest, channel, refuse_shared};
+use crate::protocol::outcomes::add_warnings;
+use crate::protocol::request::{HttpRequest, channel};
 use crate::transport::http1::StreamId;
 
 /// How often a change is proposed while others change the same channel.
@@ -33,7 +32,6 @@ const STORAGE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct Update {
     id: ChannelId,
     patch: Patch,
-    from: IpAddr,
     /// The protocol version that the last proposal needs.
     since: u8,
     attempts: u32,
@@ -66,11 +64,8 @@ impl Management {
     ) -> Result<(), Problem> {
         authorize_manager(io, request, id)?;
         let mut patch = api::patch_settings(&request.head.headers, request.body, io.cx.config.send_buffer_bytes_max)?;
-        if channel(io.broker, id)?.is_shared_feed() {
-            super::feeds::check_shared_update(io, request, &mut patch.given)?;
-        } else if !patch.inherits || patch.given != PartialSettings::default() {
-            refuse_shared(io.broker, id)?;
-        }
+        let warnings = io.broker.check_update(channel(io.broker, id)?, &mut patch.given, patch.inherits)?;
+        add_warnings(io, request.conn(), warnings);
         let feed = patch.feed.as_deref().map(|text| Feed::parse(text, FeedKey(0)));
         if let Some(feed) = feed.transpose().map_err(Problem::bad_request)?
             && !channel(io.broker, id)?.feed.as_ref().is_some_and(|old| old.has_same_settings(&feed))
@@ -79,7 +74,7 @@ impl Management {
         }
         let (current, target) = (channel(io.broker, id)?, patch.given.queue.and_then(|queue| queue.dead_letters()));
         super::dead_letters::check_target(io, request, current.name.as_ref(), Some(current), target)?;
-        let update = Update { id, patch, from: request.from, since: UPDATES_SINCE, attempts: 0 };
+        let update = Update { id, patch, since: UPDATES_SINCE, attempts: 0 };
         self.propose_update(io, request.stream, Box::new(update))
     }
 
@@ -92,21 +87,11 @@ impl Management {
                 return Err(Problem::bad_request("The field \"inherit\" needs a channel in a configured namespace."));
             }
         };
-        let new = match namespace {
-            // No setting of a shared channel changes in place, unless it is a feed.
-            Some(namespace) if old.shared && old.feed.is_none() => {
-                match Comparison::new(namespace, usize::MAX).difference(old).fields {
-                    fields if fields.is_empty() => Ok(old.clone()),
-                    fields => Err(UpdateError::Fixed(fields)),
-                }
-            }
-            _ => given.update(old, namespace),
-        };
-        let new = match (new, namespace) {
+        let new = match (given.update(old, namespace), namespace) {
             // A new feed would lose its position in each source.
             (Err(UpdateError::Fixed(_)), Some(namespace)) if update.patch.recreates && old.feed.is_none() => {
                 let new = given.replacement(old, namespace).map_err(Problem::bad_request)?;
-                return self.replace(io, (stream, update.from), id, new);
+                return self.replace(io, stream, id, new);
             }
             (new, _) => new?,
         };

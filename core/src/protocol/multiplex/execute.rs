@@ -17,6 +17,7 @@ use crate::base::allowance::is_overdue;
 use crate::base::id::ChannelId;
 use crate::broker::Broker;
 use crate::broker::bus::interface::{Key, Notification, Rejection};
+use crate::broker::channels::open::Opener;
 use crate::model::name::{ChannelName, ChannelRef};
 use crate::protocol::io::Io;
 use crate::protocol::request::{not_serving, shutting_down};
@@ -39,7 +40,7 @@ pub(super) fn work_since(io: &Io, actions: usize) -> usize {
 /// What has become of an operation that did not fail.
 pub(super) enum Started {
     Done,
-    /// Its channel must be created first.
+    /// Its channel must be opened first.
     Absent(ChannelName),
 }
 
@@ -122,13 +123,14 @@ impl Session<'_, '_> {
             Ok(Started::Absent(name)) if attempt != Attempt::AfterCreation => match self.charge(&operation) {
                 Ok(()) => {
                     let tag = self.new_tag();
-                    let from = self.client.info.from;
-                    let (account, Io { broker, cx, .. }) = (self.client.principal.account(from), &mut *self.io);
+                    let Io { broker, cx, .. } = &mut *self.io;
+                    let opener =
+                        Opener::client(broker.namespaces(), &self.client.principal, &name, self.client.info.from);
                     let timeout = if matches!(operation.action, ChannelAction::Subscribe(_)) {
-                        broker.create_for_subscription(cx, tag, &name, from, account);
-                        Broker::CREATION_WAIT_MAX
+                        broker.open(cx, tag, &name, opener.patient());
+                        Broker::OPEN_WAIT_MAX
                     } else {
-                        broker.create_on_use(cx, tag, &name, from, account);
+                        broker.open(cx, tag, &name, opener);
                         REQUEST_TIMEOUT
                     };
                     return self.begin_request(tag.key, Stage::Creating(operation), true, timeout);
@@ -209,8 +211,8 @@ impl Session<'_, '_> {
         let Some(stage) = self.take_request(key) else { return };
         let lane = stage.channel().cloned();
         match (stage, notification) {
-            (Stage::Creating(operation), Notification::Created(Ok(_))) => self.start(operation, Attempt::AfterCreation),
-            (Stage::Creating(operation), Notification::Created(Err(error))) => {
+            (Stage::Creating(operation), Notification::Opened(Ok(_))) => self.start(operation, Attempt::AfterCreation),
+            (Stage::Creating(operation), Notification::Opened(Err(error))) => {
                 self.fail_on(&operation.reply, &operation.channel, error.into());
             }
             (Stage::Subscribing { reply, channel, has_token, omits_namespace }, Notification::Admitted(admitted)) => {

@@ -144,7 +144,7 @@ impl Adapter for Queues {
             Notification::UrlResponse(_)
             | Notification::Published { .. }
             | Notification::Refused(_)
-            | Notification::Created(_) => {}
+            | Notification::Opened(_) => {}
             other => self.workers.on_admission(io, key, other),
         }
     }

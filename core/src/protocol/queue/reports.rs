@@ -17,6 +17,7 @@ use crate::auth::grant::Grant;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
 use crate::broker::bus::interface::{Key, Notification};
+use crate::broker::channels::open::Opener;
 use crate::broker::clients::publishes::Publisher;
 use crate::broker::router::BatchOptions;
 use crate::codec::message::Kind;
@@ -120,7 +121,7 @@ impl Reports {
                 Some(id) => id,
                 None => {
                     let request = self.begin_step(io, queue, |_| Step::CreatingTarget);
-                    return io.broker.create_on_use(&mut io.cx, tag(request), &name, Ipv4Addr::LOCALHOST.into(), None);
+                    return io.broker.open(&mut io.cx, tag(request), &name, Opener::NODE);
                 }
             },
             Err(_) => return self.fail(io, queue, "Its id is invalid."),
@@ -169,7 +170,7 @@ impl Reports {
     pub(super) fn on_broker(&mut self, io: &mut Io, request: Key, notification: Notification) {
         let Some((queue, step)) = self.end_step(io, request) else { return };
         match (step, notification) {
-            (Step::CreatingTarget, Notification::Created(Err(error))) => {
+            (Step::CreatingTarget, Notification::Opened(Err(error))) => {
                 self.fail(io, queue, &Problem::from(error).detail)
             }
             (Step::Listing(target), Notification::Storage(StorageResponse::Listed { tasks, .. }))
@@ -181,7 +182,7 @@ impl Reports {
             (Step::Publishing(..), Notification::Refused(refusal)) => {
                 self.fail(io, queue, &Problem::from(refusal).detail)
             }
-            (Step::CreatingTarget, Notification::Created(Ok(_)))
+            (Step::CreatingTarget, Notification::Opened(Ok(_)))
             | (Step::Unmarking, Notification::Storage(StorageResponse::Written(_))) => self.start(io, queue),
             // The broker tells of the queue again if marks remain.
             _ => _ = self.queues.remove(&queue),

@@ -10,7 +10,7 @@ use super::{CONFIRM_TIMEOUT, encode, not_confirmed, record_use, supported, tag};
 use crate::api::Answer;
 use crate::api::problem::Problem;
 use crate::api::queue::{QueueAction, QueueCall, QueueRequest, dead_position};
-use crate::auth::grant::{Denied, Intent};
+use crate::auth::grant::Intent;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::bus::interface::Key;
 use crate::model::name::ChannelRef;
@@ -143,9 +143,6 @@ impl Requests {
             // A worker may start before the first producer.
             Access::Create(name) => {
                 let creates = action == QueueAction::Lease && first_use::creates_queue(io.broker, &name);
-                if !creates && io.broker.catalogue().find(name.as_str()).is_none() {
-                    return Err(Denied::NoNamedChannel.into());
-                }
                 return first_use::wait(io, parked, request, &name, creates);
             }
         };

@@ -42,6 +42,7 @@ mod shared_feed_outages;
 mod shared_feeds;
 mod shared_histories;
 mod shared_occupancy;
+mod shared_opening;
 mod shared_presence;
 mod shared_requests;
 mod shared_webhooks;

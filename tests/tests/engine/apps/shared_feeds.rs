@@ -212,11 +212,17 @@ fn a_feed_is_checked_when_it_is_created() {
 }
 
 #[test]
-fn a_feed_in_a_shared_namespace_replaces_the_entry_of_an_early_reader_and_is_no_source() {
+fn a_feed_in_a_shared_namespace_needs_a_name_without_a_history_and_is_no_source() {
     let mut relays = Relays::start(Kind::Single, 2, &namespaces(), &[]);
     relays.wait(2 * SECOND);
     let early = relays.socket(1, "/channels/other:feed/connect", API_TOKEN);
-    relays.manage(0, "PUT", "/channels/other:feed", &settings(&["room:*"]));
+    for relay in 0..2 {
+        let refused = outcome(&mut relays, relay, "PUT", "/channels/other:feed", &settings(&["room:*"]));
+        assert_eq!(refused, "409 settings-differ");
+    }
+    // An entry without a history is replaced.
+    relays.command(&["DEL", "wrs:{other:feed}"]);
+    relays.manage(1, "PUT", "/channels/other:feed", &settings(&["room:*"]));
     assert_eq!(relays.close_code(&early), Some(4404));
     relays.manage(0, "PUT", FEED, &settings(&["other:*"]));
     publish(&mut relays, 1, "room:1", "hi");

@@ -363,10 +363,22 @@ fn a_relay_that_has_missed_changes_or_lost_its_entry_keeps_the_position() {
 }
 
 #[test]
-fn a_relay_without_webhooks_logs_that_it_does_not_deliver() {
+fn a_relay_without_webhooks_owns_none_and_logs_if_no_other_delivers() {
     let mut relays = start(Kind::Single, 1);
-    create(&mut relays, 0, "room:1");
+    let names: Vec<_> = (0..12).map(|number| format!("room:{number}")).collect();
+    for name in &names {
+        create(&mut relays, 0, name);
+    }
     let other = relays.add_relay_with(&json!({"room": {"pattern": "pub-sub", "shared": true}}), &[]);
+    relays.wait(4 * SECOND);
+    relays.manage(other, "POST", "/messages", &json!({"messages": [{"channels": names, "data": "x"}]}).to_string());
+    relays.wait(SECOND);
+    let calls = relays.take_calls();
+    assert_eq!(calls.len(), names.len());
+    for (relay, call) in calls {
+        relays.respond(relay, &call, 200, "");
+    }
+    assert!(!relays.node(other).lines.iter().any(|line| line.contains("lacks WRS_HOOKS")));
     relays.stop(0);
     relays
         .wait_until(5 * SECOND, |relays| relays.node(other).lines.iter().any(|line| line.contains("lacks WRS_HOOKS")));

@@ -20,7 +20,7 @@ use crate::broker::history::event::{ConsumerEvent, Extent, Offset, Progress, Sta
 use crate::broker::history::page::{after, batches};
 use crate::broker::history::request::position_of;
 use crate::broker::history::stream_end::isolate_end;
-use crate::broker::store::HistoryStore;
+use crate::broker::store::{self, HistoryStore};
 use crate::codec::end::is_end;
 use crate::codec::frame;
 use crate::effect::Effect;
@@ -372,7 +372,7 @@ impl Webhooks {
             Step::Rest(_) | Step::Mark | Step::Call(_) => return self.advance(bus, store, (channel, id), None),
         };
         bus.set_timer(&mut delivery.timer, Timer::Webhook(channel, id), None);
-        control.propose(bus, Proposer::Webhook(channel, id), Command::Hook { channel, id, change }, None);
+        store::propose(bus, control, Proposer::Webhook(channel, id), Command::Hook { channel, id, change }, None);
     }
 
     /// The cluster has failed to delete or disable a webhook, so it continues.

@@ -105,7 +105,8 @@ impl Redis {
         let (leases, name) = (bus.leases(), bus.catalogue.name_of(channel));
         self.consumers.standing.may_deliver
             && bus.membership().is_directory(channel)
-            && (name.is_some_and(|name| leases.owner(name.as_str()) == leases.own()) || mutant!(EveryRelayDelivers))
+            && (name.is_some_and(|name| leases.webhook_owner(name.as_str()) == leases.own())
+                || mutant!(EveryRelayDelivers))
     }
 
     /// The lease was renewed. If this shard may have gained or lost channels, it returns whether another node may have run all
@@ -126,10 +127,10 @@ impl Redis {
         (std::mem::take(&mut consumers.has_lost_claim) || has_changed).then_some(is_new_term)
     }
 
-    /// No other relay takes over from an owner that is configured not to deliver.
+    /// A relay that is configured not to deliver owns webhooks only if no relay is.
     pub(in crate::broker::store) fn warn_without_webhooks(bus: &mut Bus, channel: ChannelId) {
         if let Some(name) = bus.catalogue.name_of(channel).filter(|_| !bus.config.hooks) {
-            let reason = format!("the webhooks of {name} are not delivered, because this relay lacks WRS_HOOKS=true");
+            let reason = format!("the webhooks of {name} are not delivered, because every relay lacks WRS_HOOKS=true");
             bus.report(Event::EngineError { reason, times: 1 });
         }
     }

@@ -4,6 +4,8 @@
 
 mod backlog;
 mod consumers;
+pub(super) mod definitions;
+pub(super) mod entries;
 pub(super) mod occupancy;
 mod wildcards;
 mod withheld;
@@ -19,12 +21,12 @@ use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
 use crate::base::serial_map::SerialMap;
 use crate::broker::bus::Bus;
-use crate::broker::history::event::{ConsumerEvent, Extent, Progress, StoreEvent};
+use crate::broker::history::event::{ConsumerEvent, Extent, HistorySummary, Progress, StoreEvent};
 use crate::broker::history::request::Read;
 use crate::broker::history::{NumberedBatch, Place};
 use crate::model::feed::FeedKey;
 use crate::model::storage::StorageError;
-use crate::peer_message::engine::{FollowId, HistoryMessage};
+use crate::peer_message::engine::{Existence, FollowId, HistoryMessage, HistoryState, OpenCaller};
 use crate::peer_message::{Ticket, Wanted};
 use crate::redis::{self, Append, CREDIT_STEP, Content, History};
 use crate::telemetry::metrics::Counter;
@@ -78,7 +80,19 @@ fn history(bus: &Bus, channel: ChannelId) -> Option<History> {
     Some(History { channel, name: bus.catalogue.name_of(channel)?.clone(), limits: bus.retention(channel)? })
 }
 
+fn opened(caller: OpenCaller, existence: Option<Existence>, history: Option<HistoryState>) -> StoreEvent {
+    let summary = |HistoryState { end, is_closed, size }| HistorySummary { end: convert::cursor(end), is_closed, size };
+    StoreEvent::Opened(caller, existence.ok_or(StorageError::EngineUnavailable), history.map(summary))
+}
+
 impl Redis {
+    /// The link renews a followed history with the limits of its last read, so the followers read again.
+    pub(super) fn on_updated(&mut self, bus: &mut Bus, channel: ChannelId) {
+        if let Some(event) = self.interrupt(bus, channel) {
+            bus.report_store(event);
+        }
+    }
+
     pub(super) fn watches(&self) -> &Watches {
         &self.watches
     }
@@ -176,6 +190,7 @@ impl Redis {
                 Some(followed) if bus.is_withheld(followed.name.namespace()) => self.interrupt(bus, channel),
                 followed => followed.map(|_| StoreEvent::Live(channel, convert::batch(before, batch))),
             },
+            HistoryMessage::Opened { caller, existence, history } => Some(opened(caller, existence, history)),
             HistoryMessage::Positions(message) => return self.on_positions(bus, message),
             HistoryMessage::Watch(message) => return self.watches.on_message(bus, message),
             HistoryMessage::Behind { channel } => {

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::creations::settings_on_use;
 use crate::base::allowance::next_iteration;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
@@ -84,7 +83,7 @@ fn next_for_hooks(bus: &Bus, channel: ChannelId, wanted: &Definition) -> Next {
 fn next_for(bus: &mut Bus, namespaces: &Namespaces, name: &ChannelName, wanted: &Definition) -> Next {
     let catalogue = bus.catalogue;
     let Some((id, old)) = catalogue.find(name.as_str()).and_then(|id| Some((id, catalogue.channel(id)?))) else {
-        let (preferred, mut channel) = match (&wanted.feed, settings_on_use(namespaces, name)) {
+        let (preferred, mut channel) = match (&wanted.feed, namespaces.settings_on_use(name)) {
             _ if wanted.is_empty() => return Next::Nothing,
             (Some((id, feed)), _) => (Some(ChannelId::from_bits(id.bits(), bus.config.id_length)), feed.clone()),
             (None, Some((channel, _))) if channel.shared => (None, channel),

@@ -1,0 +1,120 @@
+//! The outcomes of opening, defining and deleting channels, and of rechecks. Adapters only turn them into responses.
+
+use super::interface::CreateError;
+use crate::auth::grant::Denied;
+use crate::base::id::ChannelId;
+use crate::model::catalogue::Outcome;
+use crate::model::channel::Channel;
+use crate::model::definition::DefinitionError;
+
+/// A result, and what the caller should know in addition.
+#[derive(Debug)]
+pub(crate) struct Report<T, E> {
+    pub(crate) result: Result<T, E>,
+    pub(crate) warnings: Vec<Warning>,
+}
+
+#[derive(PartialEq, Eq, Debug)]
+pub(crate) enum Warning {
+    /// A feed gets less from this namespace than it asks for.
+    Source(String, SourceLack),
+    /// A feed in the engine cannot be durable.
+    NotDurable,
+    /// The webhook is deleted when its channel expires.
+    WebhookExpires,
+    /// The history and the subscribers on other relays remain.
+    DeletedOnlyHere,
+    /// A relay of 0.4.0 has not received the request.
+    OldRelay,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum SourceLack {
+    PubSub,
+    History,
+    Presence,
+}
+
+/// A named channel can be used.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Opened {
+    pub(crate) id: ChannelId,
+    /// Whether this request has created it in the engine.
+    pub(crate) is_created: bool,
+}
+
+#[derive(Debug)]
+pub(crate) enum Defined {
+    Created {
+        id: ChannelId,
+        channel: Channel,
+        /// Whether its store accepts the channel token.
+        has_token: bool,
+    },
+    /// The name has a channel with the same settings.
+    Exists(ChannelId),
+    WebhookChanged,
+}
+
+/// What a channel's store cannot provide.
+#[derive(Debug)]
+pub(crate) enum Unsupported {
+    /// Settings or tokens for a single channel.
+    OwnSettings,
+    /// The name of a channel that only this relay has.
+    LocalName,
+    /// A feed with sources in both namespaces.
+    MixedSources {
+        in_engine: String,
+        local: String,
+    },
+    FeedPattern,
+    FeedTimeout,
+}
+
+/// The limit that a definition would exceed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum DefineLimit {
+    /// For a channel without a name. [`CreateError`] has the limits of the others.
+    Channels,
+    FeedsInCluster,
+    FeedsInEngine,
+    WebhooksOfChannel,
+    WebhooksInEngine,
+}
+
+#[derive(Debug)]
+pub(crate) enum DefineError {
+    Unsupported(Unsupported),
+    /// The name has a channel in which these settings differ.
+    Differs(Vec<&'static str>),
+    NotCreated(CreateError),
+    Limit(DefineLimit),
+    Engine(DefinitionError),
+    /// The cluster has refused the change, or has not confirmed it.
+    Cluster(Outcome),
+}
+
+#[derive(Debug)]
+pub(crate) enum DeleteError {
+    Absent(Denied),
+    /// A deletion on all relays is for operators only.
+    NeedsApiToken,
+    NotOpened(CreateError),
+    Engine(DefinitionError),
+    /// The engine has not erased the history.
+    NotErased,
+    RelayRefused,
+    /// The engine or a relay has not responded in time.
+    Unconfirmed,
+    /// The cluster has refused the change, or has not confirmed it.
+    Cluster(Outcome),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum RecheckError {
+    /// A node has reached its limit of running rechecks.
+    TooMany,
+    /// A relay has not responded in time.
+    Unconfirmed,
+}
