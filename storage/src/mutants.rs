@@ -132,7 +132,7 @@ mod switch {
         NeverReadsLogFromDisk,
         /// Producers keep their speed while a replica catches up.
         NeverSlowsProducers,
-        /// The store's pages are not verified when it is opened.
+        /// The store's tables are not verified when it is opened.
         SkipsIntegrityCheck,
         /// An open store is never verified again.
         NeverScrubs,
@@ -160,8 +160,6 @@ mod switch {
         RemovesBeforeAdding,
         /// The leader accepts appends that its followers have no room for.
         IgnoresFollowerSpace,
-        /// A replica compacts without waiting for its turn.
-        CompactsAtOnce,
         /// The time in which the leader is blocked counts towards leases.
         CountsStalls,
         /// A backup has the last checkpoint, however old that is.
@@ -174,8 +172,32 @@ mod switch {
         ForgetsEarlierLogs,
         /// A backup continues until the disk is nearly full.
         BackupNeverYields,
-        /// The space that the store has gained during a backup does not count as reusable.
-        ForgetsRetainedSpace,
+        /// A table is not synced.
+        SkipsTableSync,
+        /// A manifest can be durable before the names of its tables.
+        ListsUnsyncedTables,
+        /// The inputs of a merge are deleted before the manifest without them is durable.
+        DeletesTablesEarly,
+        /// A merge drops removed ranges although there are older runs.
+        MergeDropsRemovals,
+        /// The rewrite of a table does the same.
+        RewriteDropsRemovals,
+        /// The output of a merge becomes the newest run.
+        MergesToTop,
+        /// Runs are never merged.
+        NeverMerges,
+        /// Tables are never rewritten for their garbage.
+        NeverReclaims,
+        /// Every scan steps over the same removed spans again.
+        KeepsRemovedSpans,
+        /// The file of an earlier version is not verified.
+        SkipsLegacyCheck,
+        /// That file can be renamed before the manifest that lists it is durable.
+        RenamesLegacyFileFirst,
+        /// Migrated rows hide the changes that were made to them since.
+        MigratesToTop,
+        /// The old file is given up after the first step of its migration.
+        EndsMigrationEarly,
     }
 
     impl Mutant {

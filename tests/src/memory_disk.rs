@@ -53,15 +53,6 @@ impl File for MemoryFile {
 #[derive(Clone, Default)]
 pub(crate) struct MemoryDisk(Arc<Mutex<BTreeMap<String, MemoryFile>>>);
 
-impl MemoryDisk {
-    /// A separate disk with the same contents.
-    pub(crate) fn copy(&self) -> MemoryDisk {
-        let copy = |file: &MemoryFile| MemoryFile(Arc::new(Mutex::new(file.0.lock().unwrap().clone())));
-        let files = self.0.lock().unwrap().iter().map(|(name, file)| (name.clone(), copy(file))).collect();
-        MemoryDisk(Arc::new(Mutex::new(files)))
-    }
-}
-
 impl Disk for MemoryDisk {
     fn create(&self, name: &str) -> io::Result<Box<dyn File>> {
         self.0.lock().unwrap().insert(name.to_owned(), MemoryFile::default());

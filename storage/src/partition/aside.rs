@@ -1,6 +1,6 @@
 //! Keeps the files that do not belong to the current group, in a subdirectory `aside-NUMBER`.
 //!
-//! The store is first renamed to `aside-NUMBER.pending` and moves last. So a move that is interrupted continues at the next start,
+//! The manifest is first renamed to `aside-NUMBER.moving` and moves last. So a move that is interrupted continues at the next start,
 //! and a store is never separated from its log.
 
 use std::collections::BTreeSet;
@@ -8,12 +8,13 @@ use std::collections::BTreeSet;
 use super::context::Context;
 use super::disk::Directory;
 use super::segment::SegmentId;
-use super::store::STORE_FILE;
+use super::store::{self, LEGACY_FILE, MANIFEST_FILE};
 use super::wal::Wal;
 use crate::machine::StoreError;
 
 const PREFIX: &str = "aside-";
-const PENDING_SUFFIX: &str = ".pending";
+/// Each file that can be the root of a store, with the suffix that it has during a move.
+const ROOTS: [(&str, &str); 2] = [(MANIFEST_FILE, ".moving"), (LEGACY_FILE, ".pending")];
 
 fn numbers(names: &[String]) -> BTreeSet<u64> {
     names.iter().filter_map(|name| name.strip_prefix(PREFIX)?.split(['.', '/']).next()?.parse().ok()).collect()
@@ -24,16 +25,24 @@ pub(super) fn count(directory: &Directory) -> u64 {
     directory.list().map_or(0, |names| numbers(&names).len() as u64)
 }
 
+fn next_directory(names: &[String]) -> String {
+    format!("{PREFIX}{}", numbers(names).last().map_or(1, |last| last.wrapping_add(1)))
+}
+
 /// Moves the store and the log, if there are any. They must be closed.
 pub(super) fn move_files(cx: &mut Context<'_>) -> Result<(), StoreError> {
     finish_interrupted_move(cx)?;
+    move_superseded_store(cx)?;
     let names = cx.directory.list()?;
-    let pending = format!("{PREFIX}{}{PENDING_SUFFIX}", numbers(&names).last().map_or(1, |last| last.wrapping_add(1)));
+    let root = store::root_file(&names);
+    let [manifest, legacy] = ROOTS;
+    let (_, suffix) = if root == Some(LEGACY_FILE) { legacy } else { manifest };
+    let pending = next_directory(&names) + suffix;
     if mutant!(OverwritesOtherGroup) {
         return Ok(());
-    } else if names.iter().any(|name| name == STORE_FILE) {
-        cx.directory.rename(STORE_FILE, &pending)?;
-    } else if !SegmentId::list(cx.directory)?.is_empty() {
+    } else if let Some(root) = root {
+        cx.directory.rename(root, &pending)?;
+    } else if !SegmentId::list(cx.directory)?.is_empty() || !store::data_files(&names).is_empty() {
         cx.directory.create(&pending)?;
     }
     finish_interrupted_move(cx)
@@ -41,21 +50,48 @@ pub(super) fn move_files(cx: &mut Context<'_>) -> Result<(), StoreError> {
 
 pub(super) fn finish_interrupted_move(cx: &mut Context<'_>) -> Result<(), StoreError> {
     let names = cx.directory.list()?;
-    let pending = names.iter().find_map(|name| Some((name, name.strip_suffix(PENDING_SUFFIX)?)));
-    let has_store = names.iter().any(|name| name == STORE_FILE);
-    let Some((pending, target)) = pending.filter(|(name, _)| name.starts_with(PREFIX) && !has_store) else {
-        return Ok(());
-    };
+    let pending = names
+        .iter()
+        .filter(|name| name.starts_with(PREFIX))
+        .find_map(|name| ROOTS.into_iter().find_map(|(root, suffix)| Some((name, name.strip_suffix(suffix)?, root))));
+    let Some((pending, target, root)) = pending.filter(|_| store::root_file(&names).is_none()) else { return Ok(()) };
     cx.directory.sync()?;
-    for name in SegmentId::list(cx.directory)?.into_iter().map(SegmentId::name) {
-        cx.directory.rename(&name, &format!("{target}/{name}"))?;
+    let segments: Vec<String> = SegmentId::list(cx.directory)?.into_iter().map(SegmentId::name).collect();
+    for name in segments.iter().map(String::as_str).chain(store::data_files(&names)) {
+        cx.directory.rename(name, &format!("{target}/{name}"))?;
     }
     Wal::remove_files(cx.directory, 0)?;
-    cx.directory.rename(pending, &format!("{target}/{STORE_FILE}"))?;
+    cx.directory.rename(pending, &format!("{target}/{root}"))?;
     cx.directory.sync()?;
+    warn_of(cx, target);
+    Ok(())
+}
+
+/// A `store.redb` takes precedence over a manifest. Either its adoption was interrupted, and the manifest lists nothing else. Or an
+/// earlier version has run here since, and has not seen the manifest's files.
+pub(super) fn move_superseded_store(cx: &mut Context<'_>) -> Result<(), StoreError> {
+    let names = cx.directory.list()?;
+    if store::root_file(&names) != Some(LEGACY_FILE) {
+        return Ok(());
+    }
+    let mut files = store::data_files(&names);
+    let has_manifest = names.iter().any(|name| name == MANIFEST_FILE);
+    if files.is_empty() {
+        return if has_manifest { cx.directory.remove(MANIFEST_FILE) } else { Ok(()) };
+    }
+    files.extend(has_manifest.then_some(MANIFEST_FILE));
+    let target = next_directory(&names);
+    for name in files {
+        cx.directory.rename(name, &format!("{target}/{name}"))?;
+    }
+    cx.directory.sync()?;
+    warn_of(cx, &target);
+    Ok(())
+}
+
+fn warn_of(cx: &mut Context<'_>, target: &str) {
     cx.warn(format!(
         "files that are unreadable or belong to another storage were moved to partition-0/{target}; delete that \
          directory if you do not need them"
     ));
-    Ok(())
 }

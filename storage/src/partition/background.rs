@@ -1,18 +1,42 @@
 //! Work that runs beside the partition's thread.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::disk::Directory;
 use crate::machine::StoreError;
 
-enum State {
-    Waiting(Box<dyn FnOnce() -> Result<(), StoreError> + Send>),
-    Done(Result<(), StoreError>),
+/// How often the partition looks whether work is done, if it has something to do afterwards.
+pub(super) const POLL_MS: u64 = 10;
+
+enum State<T> {
+    Waiting(Box<dyn FnOnce() -> Result<T, StoreError> + Send>),
+    Done(Result<T, StoreError>),
+    /// The result was taken, or the work was cancelled.
+    Ended,
 }
 
 /// The thread that runs the work holds the lock. Dropping this waits for work that has started, and cancels any other.
-pub(super) struct Background(Arc<Mutex<State>>);
+pub(super) struct Background<T>(Arc<Mutex<State<T>>>);
+
+/// Asks work that has started to end early.
+#[derive(Clone, Default)]
+pub(super) struct Cancellation(Arc<AtomicBool>);
+
+fn cancelled() -> StoreError {
+    StoreError::Io("the work was cancelled".to_owned())
+}
+
+impl Cancellation {
+    pub(super) fn cancel(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn check(&self) -> Result<(), StoreError> {
+        if self.0.load(Ordering::Relaxed) { Err(cancelled()) } else { Ok(()) }
+    }
+}
 
 /// redb can panic on a damaged file, so a panic counts as damage.
 pub(super) fn catch_panic<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
@@ -22,48 +46,40 @@ pub(super) fn catch_panic<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Re
     })
 }
 
-fn run_once(state: &Mutex<State>) -> Result<(), StoreError> {
+fn run_once<T>(state: &Mutex<State<T>>) -> MutexGuard<'_, State<T>> {
     let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
-    let result = match std::mem::replace(&mut *state, State::Done(Ok(()))) {
-        State::Waiting(work) => catch_panic(work),
-        State::Done(result) => result,
+    *state = match std::mem::replace(&mut *state, State::Ended) {
+        State::Waiting(work) => State::Done(catch_panic(work)),
+        other => other,
     };
-    *state = State::Done(result.clone());
-    result
+    state
 }
 
-impl Background {
-    pub(super) fn start(
-        directory: &Directory,
-        work: impl FnOnce() -> Result<(), StoreError> + Send + 'static,
-    ) -> Background {
+impl<T: Send + 'static> Background<T> {
+    pub(super) fn start(directory: &Directory, work: impl FnOnce() -> Result<T, StoreError> + Send + 'static) -> Self {
         let background = Background(Arc::new(Mutex::new(State::Waiting(Box::new(work)))));
         let state = Arc::clone(&background.0);
         if !directory.spawn(Box::new(move || drop(run_once(&state)))) {
-            // The result stays in the state.
-            let _ = background.wait();
+            drop(run_once(&background.0));
         }
         background
     }
 
-    /// `None` until the work is done.
-    pub(super) fn result(&self) -> Option<Result<(), StoreError>> {
-        match &*self.0.try_lock().ok()? {
-            State::Waiting(_) => None,
-            State::Done(result) => Some(result.clone()),
-        }
+    pub(super) fn is_done(&self) -> bool {
+        self.0.try_lock().is_ok_and(|state| matches!(*state, State::Done(_)))
     }
 
     /// Runs the work on this thread if it has not started.
-    pub(super) fn wait(&self) -> Result<(), StoreError> {
-        run_once(&self.0)
+    pub(super) fn wait(self) -> Result<T, StoreError> {
+        match std::mem::replace(&mut *run_once(&self.0), State::Ended) {
+            State::Done(result) => result,
+            State::Waiting(_) | State::Ended => Err(cancelled()),
+        }
     }
 }
 
-impl Drop for Background {
+impl<T> Drop for Background<T> {
     fn drop(&mut self) {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let cancelled = std::mem::replace(&mut *state, State::Done(Ok(())));
-        let _ = catch_unwind(AssertUnwindSafe(|| drop(cancelled)));
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = State::Ended;
     }
 }

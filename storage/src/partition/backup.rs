@@ -12,10 +12,10 @@ use crate::protocol::{self, BackupError, BackupEvent, Blob, Output};
 
 /// How often the read index is requested until one arrives.
 const READ_INTERVAL_MS: u64 = 250;
-/// A backup is abandoned when no rows are requested for this long, because the store cannot reuse pages meanwhile.
+/// A backup is abandoned when no rows are requested for this long, because it keeps replaced files on the disk.
 const IDLE_MS: u64 = 60_000;
-/// The disk space that a backup leaves above the reserve, in multiples of `Sizes::changes`. After it has given way, the file still
-/// grows for two checkpoints, each of which can take twice its changes.
+/// The disk space that a backup leaves above the reserve, in multiples of `Sizes::changes`. It covers the checkpoints
+/// and merges that run until its files are deleted.
 const HEADROOM_CHECKPOINTS: u64 = 4;
 
 enum Stage {
@@ -27,8 +27,6 @@ enum Stage {
     Confirmed(u64),
     Reading {
         rows: Box<Snapshot>,
-        /// The disk space that the store took at the start.
-        allocated: u64,
     },
     Ended,
 }
@@ -52,10 +50,6 @@ impl Backup {
 
     pub(super) fn has_ended(&self) -> bool {
         matches!(self.stage, Stage::Ended)
-    }
-
-    pub(super) fn is_reading(&self) -> bool {
-        matches!(self.stage, Stage::Reading { .. })
     }
 
     pub(super) fn deadline(&self) -> u64 {
@@ -92,28 +86,20 @@ impl Backup {
     }
 
     /// Starts to read if the store's last checkpoint, which has this `index`, is recent enough.
-    pub(super) fn try_read(
-        &mut self,
-        cx: &mut Context<'_>,
-        store: &Store,
-        index: u64,
-        bytes: u64,
-    ) -> Result<(), StoreError> {
+    pub(super) fn try_read(&mut self, cx: &mut Context<'_>, store: &Store, index: u64, bytes: u64) {
         if matches!(self.stage, Stage::Confirmed(needed) if needed <= index) && store.is_checked() {
-            self.stage = Stage::Reading { rows: Box::new(store.snapshot()?), allocated: store.allocated()? };
+            self.stage = Stage::Reading { rows: Box::new(store.snapshot()) };
             self.emit(cx, BackupEvent::Started { bytes: Some(bytes) });
         }
-        Ok(())
     }
 
-    /// Fails the backup if the store grows and the disk will soon be nearly full, however slowly the client reads.
-    pub(super) fn yield_space(&mut self, cx: &mut Context<'_>, store: &Store) -> Result<(), StoreError> {
-        let Stage::Reading { allocated, .. } = self.stage else { return Ok(()) };
+    /// Fails the backup if it keeps replaced files on a disk that will soon be nearly full, however slowly the client reads.
+    pub(super) fn yield_space(&mut self, cx: &mut Context<'_>) {
+        let Stage::Reading { rows, .. } = &self.stage else { return };
         let is_short = cx.free_bytes < cx.sizes.low_disk + HEADROOM_CHECKPOINTS * cx.sizes.changes;
-        if is_short && store.allocated()? > allocated && !mutant!(BackupNeverYields) {
+        if is_short && rows.retained_bytes() >= cx.sizes.table && !mutant!(BackupNeverYields) {
             self.fail(cx, BackupError::DiskLow);
         }
-        Ok(())
     }
 
     pub(super) fn send_rows(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
@@ -127,7 +113,7 @@ impl Backup {
         Ok(())
     }
 
-    pub(super) fn fail(&mut self, cx: &mut Context<'_>, error: BackupError) {
+    fn fail(&mut self, cx: &mut Context<'_>, error: BackupError) {
         self.stage = Stage::Ended;
         self.emit(cx, BackupEvent::Failed(error));
     }

@@ -88,10 +88,6 @@ impl Catchup {
         matches!(self.source, Source::Store { .. } | Source::Log { .. })
     }
 
-    pub(super) fn reads_store(&self) -> bool {
-        matches!(self.source, Source::Store { .. })
-    }
-
     /// The position of a copy of the store, once the replica has acknowledged all of it.
     pub(super) fn copied_index(&self) -> Option<u64> {
         matches!(self.source, Source::Copied).then_some(self.index)

@@ -1,14 +1,13 @@
-//! The row that says whose store this is, and which log entries it contains.
+//! The record that says whose store this is, and which log entries it contains.
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use wrs_raft::{Conf, Incarnation, NodeId, SnapshotMeta, Stay};
 
 use crate::machine::StoreError;
 use crate::protocol::{self, Founding};
 
-/// The state machine uses no key that starts with a zero.
-pub(super) const KEY: &[u8] = b"\0checkpoint";
-/// The first byte of the row. It covers the store and the log.
+/// The first byte of the record. It covers the rows and the log.
 const FORMAT: u8 = 1;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -91,22 +90,31 @@ impl Checkpoint {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut row = vec![FORMAT];
-        row.extend_from_slice(&protocol::encode(self));
-        row.extend_from_slice(&crc32fast::hash(&row).to_le_bytes());
-        row
+        seal(FORMAT, &protocol::encode(self))
     }
 
-    pub(super) fn decode(row: &[u8]) -> Result<Checkpoint, StoreError> {
-        let damaged = || StoreError::Damaged("the checkpoint is unreadable".to_owned());
-        let checked = row.split_last_chunk().filter(|(body, crc)| crc32fast::hash(body).to_le_bytes() == **crc);
-        match checked.and_then(|(body, _)| body.split_first()) {
-            Some((&FORMAT, body)) => protocol::decode(body).ok_or_else(damaged),
-            // This is not damage, so the files must not be replaced.
-            Some((format, _)) => {
-                Err(StoreError::Io(format!("the files have format {format}, which needs a later version of wrs")))
-            }
-            None => Err(damaged()),
+    pub(super) fn decode(record: &[u8]) -> Result<Checkpoint, StoreError> {
+        unseal(FORMAT, record, "the checkpoint")
+    }
+}
+
+/// Puts a format byte before `body`, and a checksum after both.
+pub(super) fn seal(format: u8, body: &[u8]) -> Vec<u8> {
+    let mut sealed = [&[format], body].concat();
+    sealed.extend_from_slice(&crc32fast::hash(&sealed).to_le_bytes());
+    sealed
+}
+
+/// Verifies and decodes the result of [`seal`]. `name` is for the error.
+pub(super) fn unseal<T: DeserializeOwned>(format: u8, sealed: &[u8], name: &str) -> Result<T, StoreError> {
+    let damaged = || StoreError::Damaged(format!("{name} is unreadable"));
+    let checked = sealed.split_last_chunk().filter(|(body, crc)| crc32fast::hash(body).to_le_bytes() == **crc);
+    match checked.and_then(|(body, _)| body.split_first()) {
+        Some((found, body)) if *found == format => protocol::decode(body).ok_or_else(damaged),
+        // This is not damage, so the files must not be replaced.
+        Some((found, _)) => {
+            Err(StoreError::Io(format!("the files have format {found}, which needs a later version of wrs")))
         }
+        None => Err(damaged()),
     }
 }

@@ -6,11 +6,11 @@ use std::sync::{Arc, OnceLock};
 
 use crate::machine::StoreError;
 
-/// The directory of one partition. Every call blocks until it is done.
+/// The directory of one partition. Every call blocks until it is done, and several threads call at once.
 ///
 /// A power loss may undo any change to a name since the last [`Disk::sync_directory`], and any part of a file's changes since its
 /// last [`File::sync`].
-pub trait Disk {
+pub trait Disk: Send + Sync {
     /// Creates a file, or empties an existing one.
     fn create(&self, name: &str) -> io::Result<Box<dyn File>>;
     fn open(&self, name: &str) -> io::Result<Box<dyn File>>;
@@ -84,14 +84,15 @@ impl Syncs {
 }
 
 /// A [`Disk`] that classifies errors and remembers a failed sync, wherever it occurred.
+#[derive(Clone)]
 pub(super) struct Directory {
-    disk: Box<dyn Disk>,
+    disk: Arc<dyn Disk>,
     syncs: Arc<Syncs>,
 }
 
 impl Directory {
     pub(super) fn new(disk: Box<dyn Disk>) -> Directory {
-        Directory { disk, syncs: Arc::default() }
+        Directory { disk: disk.into(), syncs: Arc::default() }
     }
 
     pub(super) fn create(&self, name: &str) -> Result<OpenFile, StoreError> {

@@ -9,51 +9,54 @@ use super::context::Context;
 use super::disk::{Directory, File, classify};
 use super::peer::Inventory;
 use super::segment::{SegmentId, entries_after};
-use super::store::{Check, NEW_STORE_FILE, STORE_FILE, Store};
+use super::store::{self, Check, MANIFEST_FILE, Store};
 use super::wal::Wal;
 use crate::machine::{Machine, StoreError};
 use crate::protocol::Founding;
 
-/// The store's name while the files are being deleted, so that an interrupted deletion does not look like damage.
+/// The manifest's name while the files are being deleted, so that an interrupted deletion does not look like damage.
 const REMOVED_STORE_FILE: &str = "store.redb.removed";
 
 /// Returns `None` if the node has neither a store nor a log.
 pub(super) fn open_store(cx: &mut Context<'_>, check: Check) -> Result<Option<(Store, Checkpoint)>, StoreError> {
     aside::finish_interrupted_move(cx)?;
+    aside::move_superseded_store(cx)?;
     let names = cx.directory.list()?;
-    if names.iter().any(|name| name == STORE_FILE) {
+    if store::root_file(&names).is_some() {
         // A killed process may have left a rename that is not durable yet.
         cx.directory.sync()?;
         Store::open(cx, check).map(Some)
     } else if names.iter().any(|name| name == REMOVED_STORE_FILE) {
         finish_removal(cx.directory).map(|()| None)
-    } else if SegmentId::list(cx.directory)?.is_empty() {
+    } else if SegmentId::list(cx.directory)?.is_empty() && store::data_files(&names).is_empty() {
         Ok(None)
     } else {
-        Err(StoreError::Damaged(format!("{STORE_FILE} is missing")))
+        Err(StoreError::Damaged(format!("{MANIFEST_FILE} is missing")))
     }
 }
 
 /// Creates the files of an empty group.
 pub(super) fn create(cx: &Context<'_>, founding: Founding) -> Result<(), StoreError> {
-    Store::create(cx)?.install(cx.directory, &Checkpoint::founded(founding, 1, 1))
+    Store::create(cx)?.install(&Checkpoint::founded(founding, 1, 1))
 }
 
 /// Deletes the store and the log, which must be closed.
 pub(super) fn remove(directory: &Directory) -> Result<(), StoreError> {
-    directory.rename(STORE_FILE, REMOVED_STORE_FILE)?;
+    directory.rename(store::root_file(&directory.list()?).unwrap_or(MANIFEST_FILE), REMOVED_STORE_FILE)?;
     finish_removal(directory)
 }
 
 fn finish_removal(directory: &Directory) -> Result<(), StoreError> {
+    store::remove_unlisted(directory)?;
     Wal::remove_files(directory, 0)?;
     directory.remove(REMOVED_STORE_FILE)
 }
 
 /// Deletes what a restart does not need. The files must be closed.
 pub(super) fn free_space(directory: &Directory) -> Result<(), StoreError> {
-    directory.remove(NEW_STORE_FILE)?;
-    Wal::remove_files(directory, 1)
+    store::remove_incoming(directory)?;
+    Wal::remove_files(directory, 1)?;
+    if store::root_file(&directory.list()?).is_some() { store::remove_unlisted(directory) } else { Ok(()) }
 }
 
 /// Reads what Raft starts with: the checkpoint, and the log after it.
@@ -77,7 +80,7 @@ pub(super) fn read_log(cx: &mut Context<'_>, checkpoint: &Checkpoint) -> Result<
             }
             let entries = match entries_after(&boot, snapshot.index) {
                 Some((term, entries)) if term == snapshot.term => entries.to_vec(),
-                _ => return Err(StoreError::Damaged(format!("{} does not continue {STORE_FILE}", newest.name()))),
+                _ => return Err(StoreError::Damaged(format!("{} does not continue the store", newest.name()))),
             };
             (boot.hard, entries, boot.record)
         }
@@ -133,7 +136,7 @@ pub(super) fn replay(
     store: &mut Store,
     checkpoint: &Checkpoint,
 ) -> Result<(Machine, (u64, u64)), StoreError> {
-    let (mut rows, (entries, commit)) = (store.rows()?, salvage_log(cx, checkpoint)?);
+    let (mut rows, (entries, commit)) = (store.rows(), salvage_log(cx, checkpoint)?);
     let mut machine = Machine::open(&rows)?;
     // Another leader may have replaced the entries that are not known to be committed, and given their offsets to other tasks.
     let is_alone = checkpoint.position.members.len() == 1 && entries.iter().all(|it| it.kind == EntryKind::Normal);
@@ -157,7 +160,7 @@ pub(super) fn recover(
     founding: Founding,
 ) -> Result<Checkpoint, StoreError> {
     let (mut machine, (term, index)) = replay(cx, store, old)?;
-    machine.flush(&mut store.rows()?)?;
+    machine.flush(&mut store.rows())?;
     let checkpoint = Checkpoint::founded(founding, index, term);
     store.commit_checkpoint(&checkpoint)?;
     Ok(checkpoint)

@@ -26,7 +26,7 @@ impl IncomingCopy {
     }
 
     pub(super) fn write(&mut self, cx: &Context<'_>, chunk: &Chunk) -> Result<(), StoreError> {
-        let mut rows = self.store.rows()?;
+        let mut rows = self.store.rows();
         for (key, value) in &chunk.rows {
             if !machine::is_intact(&key.0, &value.0) {
                 return Err(StoreError::Damaged("a copied row has a wrong checksum".to_owned()));
@@ -35,11 +35,7 @@ impl IncomingCopy {
         }
         self.next_sequence += 1;
         self.last_chunk_at = cx.now;
-        // Regular commits bound both the memory and the duration of the last sync.
-        if self.store.changed_bytes() >= cx.sizes.changes {
-            self.store.commit()?;
-        }
-        Ok(())
+        self.store.spill()
     }
 
     pub(super) fn has_stalled(&self, now: u64) -> bool {

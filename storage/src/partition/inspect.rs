@@ -55,7 +55,7 @@ impl Partition {
         let (mut start, mut batches) = (Start::Oldest, Vec::new());
         loop {
             let wanted = Wanted { start, before: None, limit: PAGE_MESSAGES, newest: false, follow: false };
-            let page = machine.page(&store.rows().unwrap(), channel, &wanted, 0).unwrap();
+            let page = machine.page(&store.rows(), channel, &wanted, 0).unwrap();
             batches.extend(page.batches);
             if !page.more {
                 return Some((checkpoint.founding, batches));

@@ -9,12 +9,12 @@ use super::peer::{Chunk, Holding, Inventory, PeerMessage, Report};
 use super::readiness::Readiness;
 use super::recovery::{DISCARD_HINT, RECOVERY_TERM, Recovery};
 use super::replica::Replica;
-use super::store::{Check, NEW_STORE_FILE};
+use super::store::{self, Check};
 use crate::machine::StoreError;
 use crate::protocol::{self, Blob, Founding, Health, Output, View};
 
 const REOPEN_DELAY_MIN_MS: u64 = 1_000;
-/// Opening reads the whole store, so repeated failures are retried less often.
+/// Opening replays the log, so repeated failures are retried less often.
 const REOPEN_DELAY_MAX_MS: u64 = 30_000;
 
 enum State {
@@ -187,7 +187,7 @@ impl Lifecycle {
                 }
             }
             (PeerMessage::Room { node, room }, State::Open(replica)) => replica.on_room(session, node, room),
-            (PeerMessage::Compact, State::Open(replica)) => replica.allow_compaction(),
+            (PeerMessage::Compact, _) => {}
             (PeerMessage::Report { term, report }, State::Open(replica)) => {
                 replica.on_report(cx, session, term, report)?
             }
@@ -272,9 +272,7 @@ impl Lifecycle {
                 if self.files_group != Some(founding) {
                     aside::move_files(cx)?;
                 }
-                incoming
-                    .into_store()
-                    .install(cx.directory, &Checkpoint { founding, node, incarnation, position, log })?;
+                incoming.into_store().install(&Checkpoint { founding, node, incarnation, position, log })?;
                 cx.inform("received a copy of the leader's store".to_owned());
             }
         }
@@ -284,8 +282,8 @@ impl Lifecycle {
 
     fn abandon_copy(&mut self, cx: &Context<'_>) {
         self.incoming = None;
-        // A file that remains is overwritten by the next copy.
-        let _ = cx.directory.remove(NEW_STORE_FILE);
+        // Files that remain are deleted before the next copy.
+        let _ = store::remove_incoming(cx.directory);
     }
 
     /// Whether [`Lifecycle::open`] is due.
@@ -304,9 +302,7 @@ impl Lifecycle {
     pub(super) fn open(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
         self.abandon_copy(cx);
         self.files_group = None;
-        // In a cluster, a replica that may be damaged leaves the work to the others.
-        let check = if cx.view.members.len() == 1 { Check::InBackground } else { Check::First };
-        let Some((mut store, mut checkpoint)) = files::open_store(cx, check)? else {
+        let Some((mut store, mut checkpoint)) = files::open_store(cx, Check::InBackground)? else {
             self.vacate(cx, Files::None);
             return self.check_missing_files(cx);
         };

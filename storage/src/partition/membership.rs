@@ -32,8 +32,6 @@ pub(super) struct Membership {
     reports: BTreeMap<u64, Received>,
     /// The latest from each follower, with its session. Version 0.3.0 sends none.
     rooms: BTreeMap<u64, (u64, Room)>,
-    /// The follower whose turn it is to compact its store.
-    compacting: Option<u64>,
     /// When each member of the group was last known to be usable.
     present_at: BTreeMap<u64, u64>,
     /// The index of the first checkpoint with the current members.
@@ -79,19 +77,6 @@ impl Membership {
             .collect();
         capacities.sort_unstable_by(|a, b| b.cmp(a));
         capacities.get(last_needed).copied().unwrap_or(u64::MAX)
-    }
-
-    fn wants_compaction(&self, cx: &Context<'_>, node: u64) -> bool {
-        self.room(cx, node).is_some_and(|room| room.wants_compaction)
-    }
-
-    /// The follower that may compact its store now. Only one does at a time, and only while all other voters work.
-    pub(super) fn next_compaction(&mut self, cx: &Context<'_>, raft: &Raft) -> Option<u64> {
-        let voters = || raft.conf().voters.iter().map(|node| node.0);
-        let can_spare = |node: &u64| voters().all(|other| other == *node || self.is_complete(cx, raft, other));
-        let current = self.compacting.filter(|node| self.wants_compaction(cx, *node));
-        self.compacting = current.or_else(|| voters().filter(|node| self.wants_compaction(cx, *node)).find(can_spare));
-        self.compacting
     }
 
     pub(super) fn on_report(&mut self, now: u64, session: u64, report: Report) {
@@ -244,13 +229,13 @@ impl Membership {
     }
 
     /// A voter that is in a better state to lead than this node.
-    pub(super) fn successor(&self, cx: &Context<'_>, raft: &Raft, wants_compaction: bool) -> Option<NodeId> {
+    pub(super) fn successor(&self, cx: &Context<'_>, raft: &Raft) -> Option<NodeId> {
         let is_serving = cx.view.is_serving && !cx.member(cx.view.node).is_some_and(|member| member.is_leaving);
-        let own_fitness = (is_serving, !cx.is_disk_low(), !wants_compaction);
+        let own_fitness = (is_serving, !cx.is_disk_low());
         let candidates = raft.conf().voters.iter().filter_map(|node| {
             let report = self.report(cx, node.0)?;
             let is_serving = report.is_serving && is_staying(cx.member(node.0)?);
-            let fitness = (is_serving, !report.is_disk_low, !self.wants_compaction(cx, node.0));
+            let fitness = (is_serving, !report.is_disk_low);
             let is_better = is_serving && fitness > own_fitness && self.is_complete(cx, raft, node.0);
             is_better.then_some((fitness, raft.progress().get(*node)?.matched, *node))
         });

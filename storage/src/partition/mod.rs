@@ -1,24 +1,24 @@
 //! One node's part of the partition.
 //!
-//! [`Partition`] is driven by one thread. It blocks on its [`Disk`], which also runs its checkpoints and checks in the background.
+//! [`Partition`] is driven by one thread. It blocks on its [`Disk`], which also runs its checkpoints, merges and checks in the background.
 //! It has no clock, thread or randomness of its own, so a simulator can run it with the real log and the real store.
 //!
 //! | File | Contents |
 //! |---|---|
-//! | `store.redb` | The state machine's rows as of the last checkpoint, and that checkpoint |
+//! | `store.manifest` | The last checkpoint, and the list of the tables with the state machine's rows as of that checkpoint |
+//! | `table-STORE-NUMBER` | An immutable part of those rows |
+//! | `store.redb` | The store of version 0.4 and earlier. It takes precedence over a manifest |
+//! | `store.redb.old` | That file while it is being migrated. The manifest lists it |
 //! | `log-NUMBER-INDEX-TERM` | A segment of the Raft log. It follows the entry with that index and term. A restart needs only the newest |
 //! | `log.spare` | A segment that waits to be reused |
-//! | `store.redb.new` | A store that is being created, or copied from the leader |
-//! | `store.redb.removed` | The store of a removed replica, until its log is deleted |
+//! | `incoming-STORE` | Marks the tables of a store that is being created, or copied from the leader. It becomes their manifest |
+//! | `store.redb.removed` | The manifest of a removed replica, until its other files are deleted |
 //! | `aside-NUMBER/` | A store and its log that were unreadable or belonged to another group. Only the operator deletes them |
 
 mod aside;
-mod backend;
 mod background;
 mod backup;
 mod catchup;
-mod changes;
-mod check;
 mod checkpoint;
 mod context;
 mod disk;
@@ -41,7 +41,7 @@ mod segment;
 mod service;
 mod sizes;
 mod space;
-mod store;
+pub(crate) mod store;
 mod supervisor;
 mod throttle;
 mod wal;
@@ -145,7 +145,10 @@ impl Partition {
             lifecycle.replica().map_or(Ok(()), |replica| replica.step(cx))?;
             reporter.report(cx, lifecycle);
             lifecycle.replica().map_or(Ok(()), |replica| replica.maintain(cx))?;
-            lifecycle.replica().map_or(Ok(()), |replica| replica.offer_checkpoint(cx))
+            if let Some(replica) = lifecycle.replica() {
+                replica.offer_checkpoint(cx);
+            }
+            Ok(())
         });
         self.run(now, output, &mut |lifecycle, reporter, cx| {
             reporter.report(cx, lifecycle);

@@ -1,7 +1,8 @@
 //! Slows writes down while checkpoints fall behind, so that the partition's thread never waits for one.
 //!
 //! The changes that collect during a checkpoint have a limit. Half of it is free. The other half opens in proportion to the
-//! checkpoint's progress, so appends are admitted in small steps, at the rate at which the disk takes them.
+//! checkpoint's progress, so appends are admitted in small steps, at the rate at which the disk takes them. While merges are
+//! behind, the whole limit also opens in proportion to their progress.
 
 use std::collections::VecDeque;
 
@@ -30,6 +31,8 @@ pub(super) struct Backlog {
     pub(super) fill: u64,
     /// The progress of the work that the next checkpoint has to wait for, if there is any.
     pub(super) checkpoint_progress: Option<u64>,
+    /// While merges are behind, how much they have written of what the next checkpoint will cause.
+    pub(super) merge_progress: Option<u64>,
 }
 
 pub(super) fn percent(part: u64, whole: u64) -> u64 {
@@ -38,10 +41,12 @@ pub(super) fn percent(part: u64, whole: u64) -> u64 {
 
 impl Backlog {
     pub(super) fn pace(&self) -> Pace {
-        let Some(progress) = self.checkpoint_progress.filter(|_| !mutant!(NeverPaces)) else { return Pace::All };
-        if self.fill >= STOP_PERCENT {
+        let checkpoint_progress = self.checkpoint_progress.filter(|_| !mutant!(NeverPaces));
+        let checkpoint_limit =
+            checkpoint_progress.map(|progress| FREE_PERCENT + progress.min(100) * (100 - FREE_PERCENT) / 100);
+        if checkpoint_progress.is_some() && self.fill >= STOP_PERCENT {
             Pace::NoWrites
-        } else if self.fill >= FREE_PERCENT + progress.min(100) * (100 - FREE_PERCENT) / 100 {
+        } else if checkpoint_limit.into_iter().chain(self.merge_progress).any(|limit| self.fill >= limit) {
             Pace::NoAppends
         } else {
             Pace::All
@@ -93,7 +98,7 @@ mod tests {
     use super::*;
 
     fn pace(fill: u64, checkpoint_progress: Option<u64>) -> Pace {
-        Backlog { fill, checkpoint_progress }.pace()
+        Backlog { fill, checkpoint_progress, merge_progress: None }.pace()
     }
 
     #[test]
@@ -107,6 +112,12 @@ mod tests {
             assert_eq!(pace(limit - 1, Some(progress)), Pace::All);
             assert_eq!(pace(limit, Some(progress)), Pace::NoAppends);
         }
+    }
+
+    #[test]
+    fn late_merges_slow_only_appends() {
+        let pace = |fill, progress| Backlog { fill, checkpoint_progress: None, merge_progress: Some(progress) }.pace();
+        assert_eq!([pace(9, 10), pace(10, 10), pace(500, 10)], [Pace::All, Pace::NoAppends, Pace::NoAppends]);
     }
 
     #[test]

@@ -38,7 +38,7 @@ pub(super) enum PeerMessage {
         node: u64,
         room: Room,
     },
-    /// The group can do without the recipient while that compacts its store.
+    /// Only version 0.4 sends this, and only to a follower that has asked for it.
     Compact,
 }
 

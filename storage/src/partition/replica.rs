@@ -7,6 +7,7 @@ use wrs_raft::{
     SnapshotMeta, Ticket,
 };
 
+use super::background::POLL_MS;
 use super::backup::Backup;
 use super::catchup::Log;
 use super::checkpoint::{Checkpoint, LogState, Position};
@@ -16,20 +17,22 @@ use super::pacing::{Backlog, HeldAppends, Pace, percent};
 use super::peer::{Holding, Inventory, PeerMessage, Report};
 use super::scrub::Scrub;
 use super::service::Service;
-use super::space::{Room, Space};
+use super::space::{self, Room};
 use super::store::Store;
 use super::supervisor::Supervisor;
 use super::wal::Wal;
 use crate::machine::{self, Machine, StoreError};
-use crate::protocol::{self, BackupCommand, BackupError, Blob, Founding, Leadership, Request, ShardAddr, Status, View};
+use crate::protocol::{self, BackupCommand, Blob, Founding, Leadership, Request, ShardAddr, Status, View};
 
 /// Long enough for a slow sync on a busy machine. Each node waits up to twice as long.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 /// When the control plane reports the leader as gone, the voters campaign one after another at this interval.
 const CAMPAIGN_STAGGER_MS: u64 = 150;
-/// How often the replica looks whether the checkpoint in progress is durable.
-const CHECKPOINT_POLL_MS: u64 = 10;
+/// How soon a checkpoint follows a large deletion, whose space returns only afterwards.
+const DELETION_CHECKPOINT_MS: u64 = 1_000;
+/// How many bytes merges write for each changed one, at most.
+const MERGE_AMPLIFICATION: u64 = 4;
 /// The payload that a leader may have proposed but not applied.
 const UNCOMMITTED_BYTES_MAX: u64 = 16 << 20;
 
@@ -37,19 +40,19 @@ const UNCOMMITTED_BYTES_MAX: u64 = 16 << 20;
 struct PendingCheckpoint {
     checkpoint: Checkpoint,
     meta: Box<SnapshotMeta>,
-    /// `None` if deleted rows are still being removed.
-    stored_bytes: Option<u64>,
+    stored_bytes: u64,
+    /// Whether rows that are no longer charged may still be waiting for their removal.
+    is_purging: bool,
     poll_at: u64,
 }
 
 pub(super) struct Replica {
     raft: Raft,
     wal: Wal,
-    /// Present while this node leads, with its term. It may read the store, so it is dropped first.
+    /// Present while this node leads, with its term.
     supervisor: Option<(u64, Supervisor)>,
     /// Present while this node leads and accepts requests.
     service: Option<Service>,
-    /// These two read the store too.
     backup: Option<Backup>,
     scrub: Scrub,
     store: Store,
@@ -65,11 +68,11 @@ pub(super) struct Replica {
     unapplied: Vec<Entries>,
     applied: u64,
     is_in_use: bool,
-    space: Space,
+    /// The stored bytes at the last checkpoint, and at the last one without an unfinished deletion.
+    stored_bytes: u64,
+    settled_bytes: u64,
     /// What the leader was last told.
     reported_room: Option<Room>,
-    /// Whether the leader has just allowed a compaction.
-    may_compact: bool,
     actions: Vec<Action>,
 }
 
@@ -123,20 +126,21 @@ impl Replica {
     ) -> Result<Replica, StoreError> {
         let boot = files::read_log(cx, &checkpoint)?;
         let raft = start_raft(cx, &checkpoint, boot)?;
-        let machine = Machine::open(&store.rows()?)?;
+        let machine = Machine::open(&store.rows())?;
         let wal = Wal::start(cx, &checkpoint, &checkpoint_record(&raft)?)?;
         if store.is_checked() || matches!(checkpoint.log, LogState::Pending { .. }) {
             checkpoint.log = LogState::Started { record: wal.durable().0 };
             store.commit_checkpoint(&checkpoint)?;
         }
-        let space = Space::new(machine.totals().bytes, store.allocated()?);
+        let stored_bytes = machine.totals().bytes;
+        store.set_stored_bytes(stored_bytes);
         let mut replica = Replica {
             raft,
             wal,
             supervisor: None,
             service: None,
             backup: None,
-            scrub: Scrub::new(cx.now),
+            scrub: Scrub::new(cx, &store),
             store,
             machine,
             applied: checkpoint.position.index,
@@ -148,9 +152,9 @@ impl Replica {
             pace: Pace::All,
             held_appends: HeldAppends::default(),
             unapplied: Vec::new(),
-            space,
+            stored_bytes,
+            settled_bytes: stored_bytes,
             reported_room: None,
-            may_compact: false,
             actions: Vec::new(),
         };
         replica.advance(cx)?;
@@ -252,6 +256,7 @@ impl Replica {
             self.service.as_ref().and_then(Service::deadline),
             self.next_checkpoint.as_ref().map(|pending| pending.poll_at).or(checkpoint_at),
             self.campaign_at,
+            self.store.deadline(),
             self.backup.as_ref().map(Backup::deadline),
         ];
         deadlines.into_iter().flatten().min()
@@ -313,13 +318,13 @@ impl Replica {
     }
 
     /// Lets a backup read the last checkpoint if that is recent enough, and otherwise schedules one.
-    pub(super) fn offer_checkpoint(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
-        let Some(backup) = &mut self.backup else { return Ok(()) };
+    pub(super) fn offer_checkpoint(&mut self, cx: &mut Context<'_>) {
+        let Some(backup) = &mut self.backup else { return };
         let newest = self.next_checkpoint.as_ref().map_or(&self.checkpoint, |pending| &pending.checkpoint);
         if backup.needs_checkpoint_after(newest.position.index).is_some_and(|needed| needed <= self.applied) {
             self.checkpoint_at = Some(0);
         }
-        backup.try_read(cx, &self.store, self.checkpoint.position.index, self.machine.totals().bytes)
+        backup.try_read(cx, &self.store, self.checkpoint.position.index, self.machine.totals().bytes);
     }
 
     pub(super) fn on_raft_message(&mut self, cx: &mut Context<'_>, encoded: &Blob) {
@@ -342,7 +347,9 @@ impl Replica {
         // A checkpoint starts when the segment is full, and the segment is replaced when the checkpoint ends.
         let log_fill = percent(self.wal.segment_bytes().saturating_sub(cx.segment_size()), cx.segment_size());
         let fill = percent(self.store.changed_bytes(), cx.sizes.changes).max(log_fill);
-        self.pace = Backlog { fill, checkpoint_progress: self.store.commit_progress() }.pace();
+        let merged_bytes = self.store.merged_while_behind();
+        let merge_progress = merged_bytes.map(|bytes| percent(bytes, MERGE_AMPLIFICATION * cx.sizes.changes));
+        self.pace = Backlog { fill, checkpoint_progress: self.store.commit_progress(), merge_progress }.pace();
         if let Some(service) = &mut self.service {
             service.set_pace(self.pace);
         }
@@ -376,10 +383,6 @@ impl Replica {
         }
     }
 
-    pub(super) fn allow_compaction(&mut self) {
-        self.may_compact = true;
-    }
-
     pub(super) fn postpone(&mut self, stall_ms: u64) {
         if let Some(service) = &mut self.service {
             service.postpone(stall_ms);
@@ -391,13 +394,14 @@ impl Replica {
         cx.free_bytes.saturating_add(self.wal.file_bytes())
     }
 
-    fn room(&self, cx: &Context<'_>) -> Room {
-        let capacity = self.space.capacity(cx.sizes, self.available_bytes(cx), cx.sizes.follower_reserve);
-        Room { capacity, wants_compaction: self.wants_compaction(cx) }
+    /// The most stored bytes that leave `reserve` of the disk, beside what the store needs for its own work.
+    fn capacity(&self, cx: &Context<'_>, reserve: u64) -> u64 {
+        let reserve = reserve + space::merge_room(self.store.table_bytes()) + self.store.migration_bytes();
+        space::capacity(cx.sizes, self.stored_bytes, self.available_bytes(cx), reserve)
     }
 
-    fn wants_compaction(&self, cx: &Context<'_>) -> bool {
-        self.space.needs_compaction(cx.sizes, self.available_bytes(cx))
+    fn room(&self, cx: &Context<'_>) -> Room {
+        Room::new(self.capacity(cx, cx.sizes.follower_reserve))
     }
 
     pub(super) fn report_room(&mut self, cx: &mut Context<'_>, session: u64) {
@@ -423,10 +427,9 @@ impl Replica {
         self.follow_role();
         self.backup.iter_mut().for_each(|backup| backup.poll(cx, &mut self.raft));
         self.backup.take_if(|backup| backup.has_ended());
-        let wants_compaction = self.wants_compaction(cx);
         if let Some((_, supervisor)) = &mut self.supervisor {
             supervisor.advance_catchups(cx, &Log { raft: &self.raft, wal: &self.wal, checkpoint: &self.checkpoint })?;
-            supervisor.manage(cx, &mut self.raft, &self.checkpoint.position, wants_compaction);
+            supervisor.manage(cx, &mut self.raft, &self.checkpoint.position);
             // A leader responds before it syncs, and a follower acknowledges before it applies.
             self.advance(cx)?;
         } else {
@@ -458,7 +461,7 @@ impl Replica {
         loop {
             self.apply_and_respond(cx)?;
             self.update_pace(cx);
-            let own_capacity = self.space.capacity(cx.sizes, self.available_bytes(cx), cx.sizes.low_disk);
+            let own_capacity = self.capacity(cx, cx.sizes.low_disk);
             if let (Some(service), Some((_, supervisor))) = (&mut self.service, &mut self.supervisor) {
                 let capacity = own_capacity.min(supervisor.membership().majority_capacity(cx, &self.raft));
                 service.propose(cx, &mut self.raft, supervisor.throttle(), capacity);
@@ -517,7 +520,7 @@ impl Replica {
         if self.unapplied.is_empty() && self.service.is_none() {
             return Ok(());
         }
-        let mut rows = self.store.rows()?;
+        let mut rows = self.store.rows();
         for entry in self.unapplied.iter().flatten() {
             if entry.kind == EntryKind::Normal && !entry.payload.is_empty() {
                 match &mut self.service {
@@ -563,26 +566,22 @@ impl Replica {
         }
         self.store.poll_check()?;
         self.scrub.poll(cx, &self.store)?;
-        self.account_for_readers();
+        self.store.merge(cx)?;
         if let Some(backup) = &mut self.backup {
-            backup.yield_space(cx, &self.store)?;
+            backup.yield_space(cx);
         }
         self.backup.take_if(|backup| backup.has_ended());
+        if self.next_checkpoint.is_none()
+            && self.machine.totals().bytes.saturating_add(cx.sizes.changes) <= self.settled_bytes
+        {
+            self.checkpoint_at = self.checkpoint_at.map(|at| at.min(cx.now + DELETION_CHECKPOINT_MS));
+        }
         let is_due = self.wal.is_segment_full(cx)
             || self.store.changed_bytes() >= cx.sizes.changes
             || self.store.edits() >= cx.sizes.edits && !mutant!(IgnoresEdits)
             || self.checkpoint_at.is_some_and(|at| at <= cx.now);
-        if self.takes_turn_to_compact(cx) {
-            if let Some(mut backup) = self.backup.take() {
-                backup.fail(cx, BackupError::DiskLow);
-            }
-            self.scrub.cancel();
-            self.take_checkpoint(cx)?;
-            cx.warn("compacting the store, because the disk has no room for the log".to_owned());
-            self.store.compact()?;
-            self.space.on_compacted(self.store.allocated()?);
-        } else if let Some(pending) = &mut self.next_checkpoint {
-            pending.poll_at = cx.now + CHECKPOINT_POLL_MS;
+        if let Some(pending) = &mut self.next_checkpoint {
+            pending.poll_at = cx.now + POLL_MS;
             if self.store.is_writing() && !mutant!(DropsLogBeforeCheckpoint) {
                 return Ok(());
             }
@@ -597,22 +596,8 @@ impl Replica {
         self.start_service(cx)
     }
 
-    /// A backup gives way before the disk is nearly full, so its pages count as reusable at once. Those of other readers count
-    /// when they have finished.
-    fn account_for_readers(&mut self) {
-        let is_copying = self.supervisor.as_ref().is_some_and(|(_, supervisor)| supervisor.reads_store());
-        let keeps_pages = is_copying || self.scrub.is_running();
-        if keeps_pages || self.backup.as_ref().is_some_and(Backup::is_reading) {
-            self.space.retain();
-        }
-        if !keeps_pages {
-            self.space.release();
-        }
-    }
-
     /// Saves the next start from replaying the log, unless that would mean waiting for the check.
     pub(super) fn stop(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
-        self.scrub.cancel();
         self.store.poll_check()?;
         if self.store.is_checked() { self.take_checkpoint(cx) } else { Ok(()) }
     }
@@ -642,27 +627,30 @@ impl Replica {
         let log = LogState::Started { record: self.wal.durable().0 };
         let checkpoint = Checkpoint { position: Position::new(&meta, self.is_in_use), log, ..self.checkpoint };
         if !mutant!(CheckpointsWithoutFlush) {
-            self.machine.flush(&mut self.store.rows()?)?;
+            self.machine.flush(&mut self.store.rows())?;
         }
-        self.store.set_checkpoint(&checkpoint)?;
-        self.store.start_commit(cx.directory)?;
-        let is_idle = self.machine.next_due().is_none_or(|due| due > self.machine.time());
-        let stored_bytes = Some(self.machine.totals().bytes).filter(|bytes| is_idle || *bytes >= self.space.stored());
-        self.next_checkpoint = Some(PendingCheckpoint { checkpoint, meta, stored_bytes, poll_at: cx.now });
+        self.store.start_commit(&checkpoint, self.machine.time());
+        let stored_bytes = self.machine.totals().bytes;
+        let has_work = self.machine.next_due().is_some_and(|due| due <= self.machine.time());
+        let is_purging = has_work && stored_bytes < self.settled_bytes;
+        self.next_checkpoint = Some(PendingCheckpoint { checkpoint, meta, stored_bytes, is_purging, poll_at: cx.now });
         self.checkpoint_at = None;
         Ok(())
     }
 
     /// Waits for the checkpoint in progress, and drops the log before it.
     fn finish_checkpoint(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
-        let Some(PendingCheckpoint { checkpoint, meta, stored_bytes, .. }) = self.next_checkpoint.take() else {
+        let Some(PendingCheckpoint { checkpoint, meta, stored_bytes, is_purging, .. }) = self.next_checkpoint.take()
+        else {
             return Ok(());
         };
-        if !mutant!(DropsLogBeforeCheckpoint) {
-            self.store.finish_commit()?;
+        self.stored_bytes = stored_bytes;
+        if !is_purging {
+            self.settled_bytes = stored_bytes;
         }
-        self.space.on_checkpoint(stored_bytes, self.store.allocated()?);
-        self.account_for_readers();
+        if !mutant!(DropsLogBeforeCheckpoint) {
+            self.store.finish_commit(self.settled_bytes)?;
+        }
         // A new segment needs a log without unwritten entries.
         self.sync_all_entries(cx)?;
         let previous = std::mem::replace(&mut self.checkpoint, checkpoint).position;
@@ -675,7 +663,7 @@ impl Replica {
             self.wal.rotate(cx, &checkpoint_record(&self.raft)?)?;
         }
         if mutant!(DropsLogBeforeCheckpoint) {
-            self.store.finish_commit()?;
+            self.store.finish_commit(self.settled_bytes)?;
         }
         if has_changed && let Some((_, supervisor)) = &mut self.supervisor {
             supervisor.on_members_changed(self.checkpoint.position.index);
@@ -699,17 +687,6 @@ impl Replica {
             None => (0, limit.min(4 * cx.sizes.segment)),
         };
         self.wal.prune(cx, index, bytes_max)
-    }
-
-    /// A follower compacts when its leader allows it. A leader does only if there is nobody to hand over to.
-    fn takes_turn_to_compact(&mut self, cx: &Context<'_>) -> bool {
-        let is_allowed = std::mem::take(&mut self.may_compact);
-        let is_turn = match &self.supervisor {
-            Some((_, supervisor)) if supervisor.reads_store() => false,
-            Some(_) => self.raft.conf().voters.len() == 1 || mutant!(CompactsAtOnce),
-            None => is_allowed || mutant!(CompactsAtOnce),
-        };
-        is_turn && self.wants_compaction(cx)
     }
 
     /// Ends the leadership by restarting Raft from its durable state, so that the next one has a new term.
@@ -737,7 +714,7 @@ impl Replica {
     }
 
     pub(super) fn is_checked(&self) -> bool {
-        self.store.is_checked()
+        self.store.is_checked() && self.scrub.has_passed()
     }
 
     pub(super) fn voters(&self) -> Vec<u64> {
@@ -747,10 +724,13 @@ impl Replica {
     pub(super) fn rows(&mut self) -> Result<Vec<[Vec<u8>; 2]>, StoreError> {
         use crate::machine::{Direction, Map};
 
-        let (mut rows, mut found) = (self.store.rows()?, Vec::new());
+        let (mut rows, mut found) = (self.store.rows(), Vec::new());
         self.machine.flush(&mut rows)?;
         rows.scan(&[1], &[u8::MAX], Direction::Forward, &mut |key, value| {
-            found.push([key.to_vec(), value.to_vec()]);
+            // Replicas drop expired rows at different times.
+            if machine::expiry(key, value).is_none_or(|expiry| expiry > self.machine.time()) {
+                found.push([key.to_vec(), value.to_vec()]);
+            }
             true
         })?;
         Ok(found)

@@ -7,7 +7,7 @@ use super::checkpoint::Checkpoint;
 use super::context::{Context, Random};
 use super::disk::{Directory, Disk, File, classify};
 use super::segment::SegmentId;
-use super::store::{Check, STORE_FILE, Store};
+use super::store::{self, Check, MANIFEST_FILE, Store};
 use super::wal::Wal;
 use super::{Sizes, files, replica};
 use crate::machine::{self, Machine, Map, StoreError};
@@ -55,9 +55,9 @@ impl Restore {
                 if !machine::is_intact(&key.0, &value.0) {
                     return Err(damaged());
                 }
-                store.rows()?.insert(&key.0, &value.0)?;
+                store.rows().insert(&key.0, &value.0)?;
             }
-            if store.changed_bytes() >= cx.sizes.changes { store.commit() } else { Ok(()) }
+            store.spill()
         })
     }
 
@@ -65,11 +65,11 @@ impl Restore {
     pub fn finish(mut self, node: u64) -> Result<Restored, String> {
         self.run(|cx, store| {
             let mut store = store.take().map_or_else(|| Store::create(cx), Ok)?;
-            let mut machine = Machine::open(&store.rows()?)?;
-            machine.preserve_cursors(&mut store.rows()?)?;
+            let mut machine = Machine::open(&store.rows())?;
+            machine.preserve_cursors(&mut store.rows())?;
             let founding = next_founding(cx, replica::founding_generation(machine.generation()), node);
             let restored = describe(&mut store, founding)?;
-            store.install(cx.directory, &Checkpoint::founded(founding, FIRST_INDEX, 1)).map(|()| restored)
+            store.install(&Checkpoint::founded(founding, FIRST_INDEX, 1)).map(|()| restored)
         })
     }
 
@@ -77,11 +77,15 @@ impl Restore {
     /// the control log beside them names.
     pub fn copy_from(mut self, source: impl Disk + 'static, recorded: Founding, node: u64) -> Result<Restored, String> {
         let source = Directory::new(Box::new(source));
-        if !source.list().map_err(|error| error.to_string())?.iter().any(|name| name == STORE_FILE) {
-            return Err(format!("it has no {STORE_FILE}; copy the directory of a node that has a replica"));
-        }
+        let names = source.list().map_err(|error| error.to_string())?;
+        let Some(root) = store::root_file(&names) else {
+            return Err(format!("it has no {MANIFEST_FILE}; copy the directory of a node that has a replica"));
+        };
+        let data_files = if root == MANIFEST_FILE { store::data_files(&names) } else { Vec::new() };
         let restored = self.run(|cx, _| {
-            copy(&source, cx.directory, STORE_FILE)?;
+            for name in data_files.into_iter().chain([root]) {
+                copy(&source, cx.directory, name)?;
+            }
             for segment in SegmentId::list(&source)? {
                 copy(&source, cx.directory, &segment.name())?;
             }
@@ -99,7 +103,7 @@ impl Restore {
             cx.directory.sync()?;
             describe(&mut store, founding).map(Some)
         })?;
-        restored.ok_or_else(|| format!("its {STORE_FILE} belongs to another storage than its list of channels"))
+        restored.ok_or_else(|| format!("its {root} belongs to another storage than its list of channels"))
     }
 
     fn run<T>(
@@ -114,7 +118,7 @@ impl Restore {
 }
 
 fn describe(store: &mut Store, founding: Founding) -> Result<Restored, StoreError> {
-    let mut rows = store.rows()?;
+    let mut rows = store.rows();
     Ok(Restored { founding, channels: Machine::open(&rows)?.stored_channels(&mut rows)? })
 }
 
@@ -130,12 +134,13 @@ fn copy(from: &Directory, to: &Directory, name: &str) -> Result<(), StoreError> 
         for offset in (0..size).step_by(COPY_BYTES as usize) {
             buffer.resize(COPY_BYTES.min(size - offset) as usize, 0);
             source.read(offset, &mut buffer)?;
-            // The unused end of a store takes no disk space.
+            // The unused end of a file takes no disk space.
             if buffer.iter().any(|byte| *byte != 0) {
                 target.write(offset, &buffer)?;
             }
         }
-        target.set_size(size)
+        target.set_size(size)?;
+        target.sync()
     };
     copy_all().map_err(|error| classify(name, &error))
 }

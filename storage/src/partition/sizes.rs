@@ -13,6 +13,8 @@ pub(crate) struct Sizes {
     pub(crate) checkpoint_interval_ms: u64,
     /// A store up to this size is always checked before it serves.
     pub(crate) checked_first: u64,
+    /// The time from the opening of a larger one to its first scrub, which would compete with the replay of the log.
+    pub(crate) first_scrub_ms: u64,
     /// The time between two scrubs of an empty store.
     pub(crate) scrub_interval_ms: u64,
     /// How far a segment is filled with zeros ahead of its end.
@@ -23,13 +25,19 @@ pub(crate) struct Sizes {
     pub(crate) message: u64,
     /// The rows in one part of a backup. A part holds at least one.
     pub(crate) backup_part: u64,
-    /// redb's page cache.
+    /// The rows in a block of a table, which is read and verified as a whole. A block holds at least one.
+    pub(crate) block: usize,
+    /// The blocks that share an index and a filter.
+    pub(crate) group_blocks: usize,
+    /// The size of a table in a small store. It is also the work of one step of a merge.
+    pub(crate) table: u64,
+    /// The cache of blocks.
     pub(crate) cache: usize,
     /// The disk space that appends leave free on the leader. A node with less hands over, gets no new replica and keeps a short log.
     pub(crate) low_disk: u64,
     /// The same for the followers that make up its majority. It lets them commit leases, acks and deletes.
     pub(crate) follower_reserve: u64,
-    /// The disk space that the short log needs. A replica with less accepts no appends, however much of its store is unused.
+    /// The disk space that the short log needs. A replica with less accepts no appends.
     pub(crate) log_room: u64,
     /// The free disk space that is needed to reopen the files after the disk was full.
     pub(crate) reopen: u64,
@@ -42,11 +50,15 @@ impl Sizes {
         edits: 250_000,
         checkpoint_interval_ms: 60_000,
         checked_first: 16 << 20,
+        first_scrub_ms: 10_000,
         scrub_interval_ms: 60_000,
         preallocation: 1 << 20,
         retained_log: 1 << 30,
         message: 512 << 10,
         backup_part: 1 << 20,
+        block: 8 << 10,
+        group_blocks: 64,
+        table: 8 << 20,
         cache: 32 << 20,
         low_disk: 256 << 20,
         follower_reserve: 32 << 20,

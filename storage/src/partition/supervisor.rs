@@ -87,7 +87,7 @@ impl Supervisor {
             None if report.is_disk_low => return Ok(()),
             None => {
                 cx.inform(format!("copying the store to node {:016x}", node.0));
-                Catchup::from_store(cx, peer, stay.incarnation.0, store.snapshot()?, log.checkpoint.position.clone())
+                Catchup::from_store(cx, peer, stay.incarnation.0, store.snapshot(), log.checkpoint.position.clone())
             }
         };
         self.catchups.insert(report.node, catchup);
@@ -119,19 +119,13 @@ impl Supervisor {
         &mut self.throttle
     }
 
-    /// Probes the other nodes, and acts on their reports. A leader that `wants_compaction` hands over first.
-    pub(super) fn manage(
-        &mut self,
-        cx: &mut Context<'_>,
-        raft: &mut Raft,
-        checkpoint: &Position,
-        wants_compaction: bool,
-    ) {
+    /// Probes the other nodes, and acts on their reports.
+    pub(super) fn manage(&mut self, cx: &mut Context<'_>, raft: &mut Raft, checkpoint: &Position) {
         if cx.now >= self.probe_at {
             self.probe(cx, raft, checkpoint);
         }
         if cx.now >= self.handover_at
-            && let Some(to) = self.membership.successor(cx, raft, wants_compaction)
+            && let Some(to) = self.membership.successor(cx, raft)
         {
             self.handover_at = cx.now + HANDOVER_INTERVAL_MS;
             cx.inform(format!("handing the leadership over to node {:016x}", to.0));
@@ -165,18 +159,11 @@ impl Supervisor {
             is_unsettled |=
                 progress.is_some_and(|progress| progress.learner || progress.state != ProgressState::Replicate);
         }
-        if let Some(session) = self.membership.next_compaction(cx, raft).and_then(|node| cx.session_of(node)) {
-            cx.send(session, &PeerMessage::Compact);
-        }
         self.probe_at = cx.now + if is_unsettled { FAST_PROBE_INTERVAL_MS } else { PROBE_INTERVAL_MS };
     }
 
     pub(super) fn is_catching_up(&self) -> bool {
         !self.catchups.is_empty()
-    }
-
-    pub(super) fn reads_store(&self) -> bool {
-        self.catchups.values().any(Catchup::reads_store)
     }
 
     /// No replica needs the entries up to this index.

@@ -178,16 +178,16 @@ pub(super) fn a_slow_backup_gives_way_to_publishers_and_its_space_is_reused() {
     world.clients.load = Load::Short(2);
     world.run_for(5_000);
     let (disk, low_disk) = (world.node(1).disk.clone(), world.sizes.low_disk);
-    // Pages that are free already would hide the growth.
-    let mut capacity = None;
     assert!(matches!(request(&mut world, 1, BackupCommand::Start), Some(BackupEvent::Started { .. })));
-    let used = disk.used_bytes();
-    world.run_until("the backup gives way", 50_000, |world| {
-        if disk.used_bytes() > used && capacity.is_none() {
-            disk.set_capacity(*capacity.insert(disk.used_bytes() + low_disk + (512 << 10)));
-        }
-        world.backup_event.is_some()
-    });
+    world.run_for(5_000);
+    disk.set_capacity(disk.used_bytes() + low_disk + (512 << 10));
+    // Something else takes the room, up to what a backup must leave.
+    world.run_for(2_000);
+    assert_eq!(world.backup_event, None);
+    let capacity = disk.used_bytes() + low_disk + (88 << 10);
+    disk.set_capacity(capacity);
+    world.run_until("the backup gives way", 2_000, |world| world.backup_event.is_some());
+    disk.set_capacity(capacity + (424 << 10));
     assert_eq!(world.backup_event, Some(BackupEvent::Failed(BackupError::DiskLow)));
     world.run_for(5_000);
     assert_eq!((world.clients.checker.refused, world.process(1).unwrap().disk_status.is_low), (0, false));

@@ -8,7 +8,7 @@ use super::world::World;
 use crate::partition::Disk;
 use crate::protocol::Health;
 
-pub(super) const STORE: &str = "store.redb";
+pub(super) const STORE: &str = "store.manifest";
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Damage {
@@ -32,14 +32,21 @@ pub(super) fn inflict(world: &mut World, id: u64, name: &str, damage: Damage) {
 /// Flips a bit in most of the long messages of a store, and leaves its structure intact.
 pub(super) fn damage_messages(world: &mut World, id: u64) {
     let disk = world.node(id).disk.clone();
-    for sector in disk.used_sectors(STORE) {
-        let mut bytes = [0; 64];
-        disk.open(STORE).unwrap().read(sector, &mut bytes).unwrap();
-        // Only the padding of messages has 64 equal bytes in a row that are neither 0x00 nor 0xFF.
-        if bytes == [bytes[0]; 64] && !matches!(bytes[0], 0 | 0xFF) {
-            inflict(world, id, STORE, Damage::FlipBit(sector + 32));
+    for name in store_files(&disk) {
+        let file = disk.open(&name).unwrap();
+        for offset in disk.used_sectors(&name).into_iter().flat_map(|sector| [sector, sector + 256]) {
+            let mut bytes = [0; 64];
+            // Only the padding of messages has 64 equal bytes in a row that are neither 0x00 nor 0xFF.
+            if file.read(offset, &mut bytes).is_ok() && bytes == [bytes[0]; 64] && !matches!(bytes[0], 0 | 0xFF) {
+                inflict(world, id, &name, Damage::FlipBit(offset + 32));
+            }
         }
     }
+}
+
+/// The manifest and the tables, or the file of version 0.4.
+pub(super) fn store_files(disk: &SimulatedDisk) -> Vec<String> {
+    disk.list().unwrap().into_iter().filter(|name| name.starts_with("store") || name.starts_with("table-")).collect()
 }
 
 fn newest_segment(disk: &SimulatedDisk) -> String {
@@ -57,14 +64,14 @@ fn recover(world: &mut World, id: u64) -> Result<(), String> {
     world.recovered.clone().unwrap()
 }
 
-/// Ways to damage one file: at its start, where the headers are, and throughout its contents.
+/// Ways to damage one file: where its metadata is, and throughout its contents.
 fn damages(world: &mut World, disk: &SimulatedDisk, name: &str) -> Vec<Damage> {
     let (size, sectors) = (disk.open(name).unwrap().size().unwrap(), disk.used_sectors(name));
     let mut damages = vec![Damage::Delete];
     damages.extend([0, 100, sectors[sectors.len() / 2], sectors[sectors.len() - 1], size - 1].map(Damage::Truncate));
-    // redb checks the format version at this offset before any checksum.
-    damages.extend([Damage::FlipBit(64); 8]);
-    damages.extend((0..320).step_by(stride(9)).map(Damage::FlipBit));
+    // A table has its index, its filter and its root at the end.
+    let edge = if name.starts_with("table-") { size.saturating_sub(160)..size } else { 0..320.min(size) };
+    damages.extend(edge.step_by(stride(9)).map(Damage::FlipBit));
     damages.extend(sectors.iter().step_by(stride(5)).map(|sector| Damage::FlipBit(sector + world.dice.below(512))));
     damages
 }
@@ -89,7 +96,10 @@ pub(super) fn a_damaged_file_of_a_single_node_is_harmless_or_refused() {
                 assert!(world.node(1).process.as_mut().unwrap().partition.rows() == rows, "the rows have changed");
                 world.run_until("the node leads", 1_000, |world| world.leader().is_some());
             } else {
-                assert!(name == STORE || name == newest_segment(&intact), "{name} is not needed");
+                assert!(
+                    store_files(&intact).contains(&name) || name == newest_segment(&intact),
+                    "{name} is not needed"
+                );
                 world.run_for(100);
                 assert_eq!((world.health(1), world.leader()), (Health::Damaged, None));
             }

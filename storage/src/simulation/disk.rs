@@ -202,6 +202,19 @@ impl SimulatedDisk {
         SimulatedDisk::of(names.iter().map(|(name, inode)| (&**name, inode.lock().unwrap().durable.clone())))
     }
 
+    /// For each change of a name that is not durable, a copy after a power loss that has undone only that one.
+    pub(super) fn copies_without_one_name_change(&self) -> Vec<SimulatedDisk> {
+        let state = self.state();
+        let without = |lost: usize| {
+            let mut names = state.durable_names.clone();
+            for (_, change) in state.unsynced_names.iter().enumerate().filter(|(index, _)| *index != lost) {
+                change.apply(&mut names);
+            }
+            SimulatedDisk::of(names.iter().map(|(name, inode)| (&**name, inode.lock().unwrap().durable.clone())))
+        };
+        (0..state.unsynced_names.len()).map(without).collect()
+    }
+
     /// A copy of each subdirectory.
     pub(super) fn subdirectories(&self) -> Vec<SimulatedDisk> {
         let (state, mut directories) = (self.state(), BTreeMap::<_, Vec<_>>::new());
@@ -223,7 +236,7 @@ impl SimulatedDisk {
     }
 
     /// Runs the work that the partition has left to another thread.
-    pub(super) fn run_background(&self) {
+    pub(crate) fn run_background(&self) {
         let background = std::mem::take(&mut self.state().background);
         background.into_iter().for_each(|work| work());
     }
@@ -286,11 +299,6 @@ impl SimulatedDisk {
             .iter()
             .flat_map(|(number, page)| (number * PAGE as u64..).step_by(SECTOR).zip(page.chunks(SECTOR)));
         sectors.filter(|(_, sector)| **sector != [0; SECTOR]).map(|(offset, _)| offset).collect()
-    }
-
-    /// The first page of a file as it would survive a power loss.
-    pub(super) fn durable_header(&self, name: &str) -> Option<Arc<[u8; PAGE]>> {
-        self.state().names[name].lock().unwrap().durable.pages.get(&0).cloned()
     }
 
     pub(super) fn flip_bit(&self, name: &str, offset: u64, bit: u64) {

@@ -4,7 +4,7 @@ use std::panic::catch_unwind;
 
 use super::{
     backup_tests, check_tests, checkpoint_tests, damage_tests, group_tests, operator, operator_tests, power_tests,
-    random, space_tests, task_groups,
+    random, space_tests, store_tests, task_groups,
 };
 use crate::mutants::{self, Mutant};
 
@@ -55,7 +55,7 @@ caught! {
     serving_before_the_replicas_vote: ServesBeforeReplicasVote by group_tests::the_first_receipt_survives_the_founder;
     keeping_a_lost_replica: KeepsLostReplica by damage_tests::a_damaged_replica_is_rebuilt;
     never_handing_over: NeverHandsOver by group_tests::a_leader_hands_over_when_it_stops_or_its_disk_fills_up;
-    installing_a_copy_before_its_sync: InstallsBeforeSync by power_tests::a_voter_loses_power_at_each_write_of_a_copy;
+    installing_a_copy_before_its_sync: InstallsBeforeSync by store_tests::a_copy_loses_power_at_each_write;
     accepting_a_chunk_after_a_gap: AcceptsChunkAfterGap by group_tests::a_copy_that_loses_a_chunk_starts_again;
     never_reading_the_log_from_disk: NeverReadsLogFromDisk by group_tests::a_follower_catches_up_from_the_log_on_disk;
     never_slowing_producers: NeverSlowsProducers by group_tests::a_rebuild_ends_although_producers_are_faster_than_the_link;
@@ -75,12 +75,23 @@ caught! {
     being_ready_without_a_replica: ReadyWithoutReplica by operator_commands;
     removing_before_adding: RemovesBeforeAdding by operator_commands;
     ignoring_the_followers_space: IgnoresFollowerSpace by space_tests::small_followers_keep_room_for_deletes;
-    compacting_at_once: CompactsAtOnce by space_tests::replicas_compact_one_at_a_time_and_reads_continue;
     counting_stalls: CountsStalls by space_tests::a_hanging_disk_does_not_shorten_a_lease;
     backing_up_the_last_checkpoint: BacksUpLastCheckpoint by backup_tests::every_replica_backs_up_what_was_confirmed_while_writes_continue;
     backing_up_without_the_leader: BacksUpWithoutLeader by backup_tests::a_replica_that_is_cut_off_waits_until_it_has_caught_up;
     keeping_cursors_after_a_restore: RestoreKeepsCursors by backup_tests::each_restore_has_new_cursors_and_can_grow;
     forgetting_earlier_logs: ForgetsEarlierLogs by backup_tests::a_task_is_cancelled_by_its_cursor_from_before_a_restore;
     a_backup_that_never_yields: BackupNeverYields by backup_tests::a_slow_backup_gives_way_to_publishers_and_its_space_is_reused;
-    forgetting_retained_space: ForgetsRetainedSpace by backup_tests::a_slow_backup_gives_way_to_publishers_and_its_space_is_reused;
+    not_syncing_a_table: SkipsTableSync by store_tests::a_merge_loses_power_at_each_write;
+    listing_unsynced_tables: ListsUnsyncedTables by store_tests::a_merge_loses_power_at_each_write;
+    deleting_tables_early: DeletesTablesEarly by store_tests::a_merge_loses_power_at_each_write;
+    merging_without_removals: MergeDropsRemovals by store_tests::the_store_behaves_like_a_map;
+    rewriting_without_removals: RewriteDropsRemovals by store_tests::removed_rows_stay_removed_when_a_newer_run_is_merged_or_rewritten;
+    merging_to_the_top: MergesToTop by store_tests::the_store_behaves_like_a_map;
+    never_merging: NeverMerges by store_tests::merges_keep_the_runs_few_and_write_a_row_once_per_tier;
+    never_reclaiming: NeverReclaims by store_tests::a_removal_reads_nothing_and_its_space_returns_even_on_a_nearly_full_disk;
+    keeping_removed_spans: KeepsRemovedSpans by store_tests::a_scan_steps_over_removed_rows_only_once;
+    not_checking_the_old_file: SkipsLegacyCheck by store_tests::a_damaged_old_file_is_refused_and_left_as_it_is;
+    renaming_the_old_file_first: RenamesLegacyFileFirst by store_tests::a_migration_loses_power_at_each_write;
+    migrating_to_the_top: MigratesToTop by store_tests::changes_during_a_migration_stay_on_top;
+    ending_a_migration_early: EndsMigrationEarly by store_tests::changes_during_a_migration_stay_on_top;
 }

@@ -6,7 +6,7 @@ use super::stride;
 use super::world::World;
 
 /// Cuts a node's power at its first write after `prepare`, then at a later one, and so on until `is_over` comes first.
-fn at_each_write(
+pub(super) fn at_each_write(
     every: u64,
     prepare: impl Fn(u64) -> (World, u64),
     is_over: impl Fn(&World) -> bool,
@@ -86,7 +86,7 @@ fn the_leader_loses_power_at_each_write_while_the_group_grows() {
 }
 
 #[test]
-pub(super) fn a_voter_loses_power_at_each_write_of_a_copy() {
+fn a_voter_loses_power_at_each_write_of_a_copy() {
     let prepare = |seed| {
         let mut world = with_short_segments(seed, 0);
         world.sizes.retained_log = 0;
@@ -171,7 +171,7 @@ fn writes_are_confirmed_and_kept_while_a_checkpoint_is_being_written() {
     world.run_for(3_000);
     world.background_percent = 0;
     world.run_for(2_000);
-    let store = |world: &World| world.nodes[&1].disk.durable_header("store.redb");
+    let store = |world: &World| world.process(1).unwrap().partition.inspect().unwrap().saved;
     let (before, confirmed) = (store(&world), world.clients.checker.confirmed);
     world.run_for(3_000);
     assert!(world.clients.checker.confirmed > confirmed + 10);

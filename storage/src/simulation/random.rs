@@ -65,6 +65,16 @@ fn lose_disk(world: &mut World, id: u64) {
     disk.sync_directory().unwrap();
 }
 
+/// Restarts a node on the store that version 0.4 would have, so that the next faults hit its migration.
+fn upgrade_some(world: &mut World) {
+    let ids = world.ids();
+    let (id, has_crashed) = (*world.dice.pick(&ids), world.dice.chance(50));
+    world.node(id).disk.reset_trip();
+    world.node(id).disk.set_capacity(CAPACITY);
+    world.downgrade(id, has_crashed);
+    world.start(id);
+}
+
 fn leaving(world: &World) -> Option<u64> {
     world.nodes.values().find(|node| node.member.is_leaving).map(|node| node.member.node)
 }
@@ -95,6 +105,7 @@ pub(super) fn world(seed: u64) -> World {
     world.background_percent = *world.dice.pick(&[1, 10, 100]);
     world.sizes.checkpoint_interval_ms = [1_000, 60_000][(seed / 6 % 2) as usize];
     world.sizes.scrub_interval_ms = [0, 60_000, 60_000, 60_000, 60_000][(seed % 5) as usize];
+    world.sizes.table = [2 << 10, 8 << 10][(seed / 2 % 2) as usize];
     world
 }
 
@@ -105,7 +116,10 @@ pub(super) fn run(seed: u64) {
         crate::steps::set_key_limit(Some(1 + seed / 4 % 8));
     }
     world.start_together([1, 3, 3, 2, 3, 4][seed as usize % 6]);
-    for _ in 0..12 {
+    for round in 0..12 {
+        if seed % 7 == 3 && round % 4 == 3 {
+            upgrade_some(&mut world);
+        }
         inject_fault(&mut world, 20);
         let duration = *world.dice.pick(&[20, 300, 1_500, 5_000]);
         let duration = world.dice.below(duration);

@@ -1,10 +1,12 @@
 //! Full and hanging disks, and the space that the files take.
 
 use super::checker::{QUEUE, SHORT, SHORT_SIZE};
+use super::damage_tests::store_files;
 use super::disk::{CAPACITY, Trip};
 use super::is_long;
 use super::shard::Load;
 use super::world::World;
+use crate::partition::Disk;
 use crate::protocol::{ChannelKey, Health, Input, Request, ShardAddr};
 
 #[test]
@@ -41,7 +43,7 @@ fn a_full_disk_closes_the_replica_until_there_is_room() {
 #[test]
 fn a_partition_is_founded_once_the_disk_has_room() {
     let mut world = World::new(4, 1);
-    world.node(1).disk.set_capacity(8 << 10);
+    world.node(1).disk.set_capacity(0);
     world.assert_unavailable(5_000);
     assert_eq!((world.health(1), world.founding), (Health::OutOfSpace, None));
     world.heal();
@@ -79,14 +81,25 @@ fn fill_up_and_delete(world: &mut World) {
 }
 
 #[test]
-fn deleting_channels_brings_writes_back_without_a_compaction() {
+fn deleting_channels_brings_writes_back() {
     let mut world = filled(5, 1);
-    let free = world.sizes.low_disk * 3 / 4;
+    let free = world.sizes.low_disk + (256 << 10);
     leave_free(&mut world, 1, free);
     fill_up_and_delete(&mut world);
     world.wait_for_write(3_000);
-    assert!(world.process(1).unwrap().disk_status.is_low);
-    assert_eq!(world.count_log("compacting"), 0);
+}
+
+#[test]
+fn space_returns_after_a_deletion_without_further_writes() {
+    let mut world = filled(12, 1);
+    let table_bytes = |world: &World| {
+        let disk = &world.nodes[&1].disk;
+        store_files(disk).iter().map(|name| disk.open(name).unwrap().size().unwrap()).sum::<u64>()
+    };
+    let before = table_bytes(&world);
+    let shard = &mut world.node(1).process.as_mut().unwrap().shard;
+    (0..CHANNELS).for_each(|number| shard.delete(ChannelKey(SHORT.0 + number)));
+    world.run_until("the space has returned", 5_000, |world| table_bytes(world) < before / 4);
 }
 
 #[test]
@@ -110,29 +123,23 @@ fn one_small_follower_does_not_stop_writes() {
 }
 
 #[test]
-pub(super) fn replicas_compact_one_at_a_time_and_reads_continue() {
+fn replicas_without_room_for_the_log_recover_after_a_deletion_and_reads_continue() {
     let mut world = filled(9, 3);
-    // Something else has filled the disks, so that the unused pages of the stores are all the room there is.
-    (world.sizes.low_disk, world.sizes.log_room, world.sizes.follower_reserve) = (640 << 10, 640 << 10, 640 << 10);
+    // Something else has filled the disks, so that the deleted data is all the room there is.
+    (world.sizes.low_disk, world.sizes.log_room, world.sizes.follower_reserve) = (400 << 10, 400 << 10, 400 << 10);
     for id in 1..=3 {
         world.stop(id);
         leave_free(&mut world, id, 256 << 10);
     }
     (1..=3).for_each(|id| world.start(id));
     world.run_for(3_000);
+    let confirmed = world.clients.checker.confirmed;
     fill_up_and_delete(&mut world);
-    while world.count_log("compacting") < 3 {
-        // A store may shrink without a compaction. Something else takes that room too.
-        for id in 1..=3 {
-            if world.count_log(&format!("node {id}: compacting")) == 0 {
-                leave_free(&mut world, id, 256 << 10);
-            }
-        }
-        let pages = world.clients.checker.pages;
-        world.run_until("a read is served", 2_000, |world| world.clients.checker.pages > pages);
-        assert!(world.now < 120_000, "not all replicas have compacted");
-    }
-    world.wait_for_write(10_000);
+    assert_eq!(world.clients.checker.confirmed, confirmed);
+    let pages = world.clients.checker.pages;
+    world.run_until("a read is served", 2_000, |world| world.clients.checker.pages > pages);
+    world.wait_for_write(5_000);
+    assert_eq!(world.count_log("is closed until"), 0);
 }
 
 #[test]

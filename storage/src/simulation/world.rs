@@ -16,11 +16,15 @@ pub(super) const SIZES: Sizes = Sizes {
     edits: 1_000,
     checkpoint_interval_ms: 1_000,
     checked_first: 0,
+    first_scrub_ms: 0,
     scrub_interval_ms: 60_000,
     preallocation: 4 << 10,
     retained_log: 96 << 10,
     message: 2 << 10,
     backup_part: 4 << 10,
+    block: 1 << 10,
+    group_blocks: 3,
+    table: 8 << 10,
     cache: 256 << 10,
     low_disk: 1 << 20,
     follower_reserve: 256 << 10,
@@ -30,8 +34,6 @@ pub(super) const SIZES: Sizes = Sizes {
 /// That of a healthy disk. See [`World::background_percent`].
 pub(super) const BACKGROUND_PERCENT: u64 = 10;
 const CLIENT_INTERVAL_MS: u64 = 100;
-/// How long a compaction blocks its node.
-const COMPACTION_MS: u64 = 6_000;
 
 pub(super) struct Process {
     pub(super) partition: Partition,
@@ -72,7 +74,7 @@ pub(super) struct World {
     pub(super) view_delay_max: u64,
     /// The share of messages between partitions that is lost, as when a node's queue is full.
     pub(super) loss_percent: u64,
-    /// The share of steps before which a checkpoint in progress is written.
+    /// The share of steps before which the checkpoints, merges and scrubs in progress run.
     pub(super) background_percent: u64,
     pub(super) log: Vec<String>,
     pub(super) recovered: Option<Result<(), String>>,
@@ -476,12 +478,7 @@ impl World {
             Output::Status(status) => self.on_status(id, status),
             Output::Recovered { result, .. } => self.recovered = Some(result),
             Output::Backup { event, .. } => self.backup_event = Some(event),
-            Output::Log { message, .. } => {
-                self.note(&format!("node {id}: {message}"));
-                if message.starts_with("compacting") {
-                    self.pause(id, COMPACTION_MS);
-                }
-            }
+            Output::Log { message, .. } => self.note(&format!("node {id}: {message}")),
             Output::Disk(status) => self.node(id).process.as_mut().unwrap().disk_status = status,
             Output::Ready { .. } => self.node(id).process.as_mut().unwrap().is_ready = true,
             Output::Undecodable(reason) => panic!("node {id}: {reason}"),
@@ -511,7 +508,5 @@ impl Drop for World {
         if std::thread::panicking() {
             println!("{}\nfailed at {}", self.log[self.log.len().saturating_sub(80)..].join("\n"), self.now);
         }
-        // This saves the commit with which redb closes a file.
-        self.nodes.values().for_each(|node| node.disk.trip_now(Trip::Kill));
     }
 }

@@ -34,9 +34,8 @@ impl StorageThread {
         self.hangs_until = until;
     }
 
-    /// The disk is copied first, because redb writes to its file when it is dropped.
     pub(super) fn kill(&mut self) {
-        *self = StorageThread { disk: self.disk.copy(), ..StorageThread::default() };
+        *self = StorageThread { disk: self.disk.clone(), ..StorageThread::default() };
     }
 }
 

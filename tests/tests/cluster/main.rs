@@ -186,6 +186,9 @@ scenarios! {
         any_replica_is_backed_up_and_the_restored_cluster_grows
         a_node_among_released_ones_is_backed_up [needs_released]
     }
+    large {
+        #[cfg(target_os = "linux")] a_large_store_is_killed_backed_up_restored_copied_and_deleted [load]
+    }
     procedures {
         every_node_is_restarted
         every_disk_is_replaced

@@ -198,7 +198,7 @@ pub fn the_files_of_a_joining_node_are_moved_aside(runtime: &Runtime) {
     publish(cluster.node(0), &channel, "new");
     assert_eq!(texts(server, &channel), ["new"]);
     server.logged("moved to partition-0/aside-1");
-    assert!(partition(&dirs, joining).join("aside-1/store.redb").exists());
+    assert!(partition(&dirs, joining).join("aside-1/store.manifest").exists());
     until("they are counted", || (server.metric("wrs_storage_unused_stores") == 1).then_some(()));
 }
 

@@ -1,0 +1,169 @@
+//! What the partition's thread shares with the threads that write checkpoints and merges.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use super::names::{self, ADOPTED_LEGACY_FILE, LEGACY_FILE, MANIFEST_FILE, NEXT_MANIFEST_FILE, StoreFile, TableName};
+use super::table::Table;
+use super::version::Version;
+use super::writer::TableWriter;
+use crate::machine::StoreError;
+use crate::partition::Sizes;
+use crate::partition::background::Cancellation;
+use crate::partition::disk::{Directory, File, classify};
+
+/// Tables grow with the store, so that it has a few hundred open files at most.
+const TABLES_PER_STORE: u64 = 128;
+
+/// What makes a store the one that the directory has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Root {
+    /// Nothing yet. The store is being filled.
+    None,
+    Legacy,
+    Manifest,
+}
+
+pub(super) struct Shared {
+    pub(super) directory: Directory,
+    pub(super) sizes: Sizes,
+    /// Ends all background work when the store is closed.
+    pub(super) cancellation: Cancellation,
+    store: u64,
+    /// For the next table or run.
+    next_number: AtomicU64,
+    /// It is locked while the manifest is written, so the partition's thread must not take it beside background work.
+    root: Mutex<Root>,
+    /// These two are only locked for a moment.
+    latest: Mutex<Arc<Version>>,
+    retired: Mutex<Vec<Arc<StoreFile>>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Shared {
+    pub(super) fn new(directory: &Directory, sizes: &Sizes, store: u64, root: Root, version: Version) -> Shared {
+        let numbers = version.tables().map(|table| table.info().name.number);
+        let next_number = numbers.chain(version.runs.iter().map(|run| run.id)).max().map_or(1, |last| last + 1);
+        Shared {
+            directory: directory.clone(),
+            sizes: *sizes,
+            cancellation: Cancellation::default(),
+            store,
+            next_number: AtomicU64::new(next_number),
+            root: Mutex::new(root),
+            latest: Mutex::new(Arc::new(version)),
+            retired: Mutex::default(),
+        }
+    }
+
+    pub(super) fn latest(&self) -> Arc<Version> {
+        Arc::clone(&lock(&self.latest))
+    }
+
+    pub(super) fn draw_number(&self) -> u64 {
+        self.next_number.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// The size at which a new table of this version ends.
+    pub(super) fn table_bytes(&self, version: &Version) -> u64 {
+        let legacy_bytes = version.legacy.as_ref().map_or(0, |legacy| legacy.file().bytes());
+        self.sizes.table.max(version.table_bytes().max(legacy_bytes / 2) / TABLES_PER_STORE)
+    }
+
+    pub(super) fn create_table(&self) -> Result<TableWriter<'_>, StoreError> {
+        self.adopt_legacy_file()?;
+        TableWriter::create(&self.directory, &self.sizes, TableName { store: self.store, number: self.draw_number() })
+    }
+
+    /// Puts the file of an earlier version under a manifest, before anything depends on that. The rename completes it.
+    fn adopt_legacy_file(&self) -> Result<(), StoreError> {
+        let mut root = lock(&self.root);
+        if *root == Root::Legacy {
+            self.write_manifest(NEXT_MANIFEST_FILE, &self.latest())?;
+            self.directory.rename(NEXT_MANIFEST_FILE, MANIFEST_FILE)?;
+            if !mutant!(RenamesLegacyFileFirst) {
+                self.directory.sync()?;
+            }
+            self.directory.rename(LEGACY_FILE, ADOPTED_LEGACY_FILE)?;
+            self.directory.sync()?;
+            *root = Root::Manifest;
+        }
+        Ok(())
+    }
+
+    fn write_manifest(&self, name: &str, version: &Version) -> Result<(), StoreError> {
+        let file = self.directory.create(name)?;
+        file.write(0, &version.encode(self.store))
+            .and_then(|()| file.sync())
+            .map_err(|error| classify(name, &error))?;
+        // The names of the new tables must be durable before the manifest that lists them.
+        if mutant!(ListsUnsyncedTables) { Ok(()) } else { self.directory.sync() }
+    }
+
+    /// Applies `edit` to the latest version, which may be newer than the one that the caller has read, and makes that durable.
+    /// `tables` are those that the edit adds.
+    pub(super) fn commit(&self, tables: &[Arc<Table>], edit: impl FnOnce(&mut Version)) -> Result<(), StoreError> {
+        self.adopt_legacy_file()?;
+        let root = lock(&self.root);
+        let previous = self.latest();
+        let mut version = Version::clone(&previous);
+        edit(&mut version);
+        version.runs.retain(|run| !run.tables.is_empty());
+        let kept: BTreeSet<&str> = version.files().map(|file| file.name()).collect();
+        let dropped: Vec<_> = previous.files().filter(|file| !kept.contains(file.name())).cloned().collect();
+        if mutant!(DeletesTablesEarly) {
+            dropped.iter().try_for_each(|file| self.directory.remove(file.name()))?;
+        }
+        if *root == Root::Manifest {
+            self.write_manifest(NEXT_MANIFEST_FILE, &version).inspect_err(|_| self.discard(tables))?;
+            self.directory.rename(NEXT_MANIFEST_FILE, MANIFEST_FILE)?;
+            self.directory.sync()?;
+        }
+        for file in &dropped {
+            file.retire();
+        }
+        *lock(&self.latest) = Arc::new(version);
+        lock(&self.retired).extend(dropped);
+        Ok(())
+    }
+
+    /// Deletes tables that no manifest lists. A file that remains is deleted when the store is opened again.
+    pub(super) fn discard(&self, tables: &[Arc<Table>]) {
+        for table in tables {
+            let _ = self.directory.remove(table.file().name());
+        }
+    }
+
+    /// Atomically makes a new store the directory's own.
+    pub(super) fn install(&self) -> Result<(), StoreError> {
+        let incoming = names::incoming_file(self.store);
+        if mutant!(InstallsBeforeSync) {
+            self.directory.rename(&incoming, MANIFEST_FILE)?;
+            self.directory.sync()?;
+            return self.write_manifest(MANIFEST_FILE, &self.latest());
+        }
+        self.write_manifest(&incoming, &self.latest())?;
+        self.directory.rename(&incoming, MANIFEST_FILE)?;
+        self.directory.sync()?;
+        // It would take precedence over the manifest.
+        if self.directory.list()?.iter().any(|name| name == LEGACY_FILE) {
+            self.directory.remove(LEGACY_FILE)?;
+            self.directory.sync()?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn has_unused_files(&self) -> bool {
+        lock(&self.retired).iter().any(|file| Arc::strong_count(file) == 1)
+    }
+
+    /// Deletes the retired files that no version holds any more.
+    pub(super) fn remove_unused_files(&self) -> Result<(), StoreError> {
+        let unused: Vec<_> = lock(&self.retired).extract_if(.., |file| Arc::strong_count(file) == 1).collect();
+        unused.into_iter().try_for_each(|file| self.directory.remove(file.name()))
+    }
+}

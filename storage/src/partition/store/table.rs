@@ -1,0 +1,218 @@
+//! An immutable file of sorted spans.
+//!
+//! Its blocks form a tree of three levels. The *root* stays in memory, and has a span for each group of data blocks. That names
+//! the group's Bloom filter and its *index*, which has a span for each data block. A block's checksum is stored in its parent,
+//! and that of the root in the manifest. So every read verifies its bytes, and also that they belong in this place.
+
+use std::sync::Arc;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::block::{Block, malformed};
+use super::cache::Cache;
+use super::filter::KeyHash;
+use super::names::{StoreFile, TableName};
+use super::span::Span;
+use crate::machine::{self, Direction, KeyBytes, StoreError};
+use crate::partition::background::Cancellation;
+use crate::partition::disk::{Directory, File, classify};
+use crate::protocol;
+
+/// Where a block is.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Handle {
+    pub(super) offset: u64,
+    pub(super) length: u64,
+    pub(super) checksum: u32,
+}
+
+/// The value of a span in the root.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Group {
+    pub(super) index: Handle,
+    pub(super) filter: Handle,
+    pub(super) has_removals: bool,
+}
+
+/// The value of a span in an index.
+#[derive(Serialize, Deserialize)]
+pub(super) struct DataBlock {
+    pub(super) handle: Handle,
+    pub(super) has_removals: bool,
+    /// When the block's first row expires, if it does.
+    pub(super) first_expiry: Option<u64>,
+}
+
+/// What the manifest says about a table.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct TableInfo {
+    pub(super) name: TableName,
+    /// The last block of the file.
+    pub(super) root: Handle,
+    /// The bytes of the spans that have no row.
+    pub(super) removal_bytes: u64,
+}
+
+pub(super) struct Table {
+    info: TableInfo,
+    file: Arc<StoreFile>,
+    root: Block,
+    /// The bounds of all spans together.
+    key: KeyBytes,
+    end: KeyBytes,
+}
+
+/// The first key of a data block, which stands for all of the block.
+pub(super) struct Sample {
+    pub(super) key: KeyBytes,
+    pub(super) expiry: Option<u64>,
+}
+
+/// Decodes the value of a span in a root or an index.
+pub(super) fn child<T: DeserializeOwned>(span: Span<'_>) -> Result<T, StoreError> {
+    span.value.and_then(protocol::decode).ok_or_else(malformed)
+}
+
+fn read_block(file: &StoreFile, handle: Handle) -> Result<Block, StoreError> {
+    let mut bytes = vec![0; usize::try_from(handle.length).map_err(|_| malformed())?];
+    file.handle().read(handle.offset, &mut bytes).map_err(|error| classify(file.name(), &error))?;
+    if crc32fast::hash(&bytes) != handle.checksum && !mutant!(IgnoresChecksums) {
+        return Err(StoreError::Damaged(format!(
+            "{}: the block at {} has a wrong checksum",
+            file.name(),
+            handle.offset
+        )));
+    }
+    Ok(Block::new(bytes))
+}
+
+impl Table {
+    pub(super) fn open(directory: &Directory, info: TableInfo) -> Result<Table, StoreError> {
+        let name = info.name.to_string();
+        let file = StoreFile::new(directory.open(&name)?, name, info.root.offset + info.root.length);
+        let root = read_block(&file, info.root)?;
+        let key = KeyBytes::from_slice(root.span(0)?.key);
+        let end = KeyBytes::from_slice(root.span(root.count() - 1)?.end);
+        Ok(Table { info, file, root, key, end })
+    }
+
+    pub(super) fn info(&self) -> TableInfo {
+        self.info
+    }
+
+    pub(super) fn file(&self) -> &Arc<StoreFile> {
+        &self.file
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.file.bytes()
+    }
+
+    pub(super) fn key(&self) -> &[u8] {
+        &self.key
+    }
+
+    pub(super) fn end(&self) -> &[u8] {
+        &self.end
+    }
+
+    fn metadata(&self, handle: Handle, cache: &Cache) -> Result<Block, StoreError> {
+        cache.metadata.get_or_read((self.info.name.number, handle.offset), || read_block(&self.file, handle))
+    }
+
+    fn data(&self, handle: Handle, cache: &Cache) -> Result<Block, StoreError> {
+        cache.data.get_or_read((self.info.name.number, handle.offset), || read_block(&self.file, handle))
+    }
+
+    /// The data block with the span that [`Block::find`] would choose in the whole table, unless that is beyond `limit`.
+    pub(super) fn find_block(
+        &self,
+        position: &[u8],
+        limit: &[u8],
+        direction: Direction,
+        cache: &Cache,
+    ) -> Result<Option<Block>, StoreError> {
+        let is_wanted =
+            |span: &Span<'_>| if direction == Direction::Forward { span.key < limit } else { span.end > limit };
+        let group = self.root.find(position, direction)?.map(|found| self.root.span(found)).transpose()?;
+        let Some(group) = group.filter(is_wanted) else { return Ok(None) };
+        let index = self.metadata(child::<Group>(group)?.index, cache)?;
+        let block = index.span(index.find(position, direction)?.ok_or_else(malformed)?)?;
+        if !is_wanted(&block) {
+            return Ok(None);
+        }
+        self.data(child::<DataBlock>(block)?.handle, cache).map(Some)
+    }
+
+    pub(super) fn row(&self, key: &[u8], hash: KeyHash, cache: &Cache) -> Result<Option<Vec<u8>>, StoreError> {
+        let Some(group) = self.root.covering(key)?.map(child::<Group>).transpose()? else { return Ok(None) };
+        if !hash.may_be_in(self.metadata(group.filter, cache)?.bytes()) {
+            return Ok(None);
+        }
+        let index = self.metadata(group.index, cache)?;
+        let Some(block) = index.covering(key)?.map(child::<DataBlock>).transpose()? else { return Ok(None) };
+        let block = self.data(block.handle, cache)?;
+        Ok(block.covering(key)?.filter(|span| span.key == key).and_then(|span| span.value).map(<[u8]>::to_vec))
+    }
+
+    /// Whether a key for which the table has no row is in one of its removed ranges.
+    pub(super) fn removes(&self, key: &[u8], cache: &Cache) -> Result<bool, StoreError> {
+        let group = self.root.covering(key)?.map(child::<Group>).transpose()?;
+        let Some(group) = group.filter(|group| group.has_removals) else { return Ok(false) };
+        let block = self.metadata(group.index, cache)?.covering(key)?.map(child::<DataBlock>).transpose()?;
+        let Some(block) = block.filter(|block| block.has_removals) else { return Ok(false) };
+        Ok(self.data(block.handle, cache)?.covering(key)?.is_some())
+    }
+
+    /// Describes the data blocks at `count` evenly spaced offsets. A large block can appear several times.
+    pub(super) fn samples(&self, count: u64, cache: &Cache) -> Result<Vec<Sample>, StoreError> {
+        let mut offsets = (0..count).map(|number| self.info.root.offset * (2 * number + 1) / (2 * count)).peekable();
+        let mut samples = Vec::new();
+        for group in 0..self.root.count() {
+            let group: Group = child(self.root.span(group)?)?;
+            // A group's index is written after its other blocks.
+            let group_end = group.index.offset + group.index.length;
+            if offsets.peek().is_none_or(|offset| *offset >= group_end) {
+                continue;
+            }
+            let index = self.metadata(group.index, cache)?;
+            for number in 0..index.count() {
+                let span = index.span(number)?;
+                let block: DataBlock = child(span)?;
+                let end =
+                    if number + 1 == index.count() { group_end } else { block.handle.offset + block.handle.length };
+                while offsets.next_if(|offset| *offset < end).is_some() {
+                    samples.push(Sample { key: KeyBytes::from_slice(span.key), expiry: block.first_expiry });
+                }
+            }
+        }
+        Ok(samples)
+    }
+
+    /// Reads every block from the disk. The checksums of the rows reveal damage from before the table was written.
+    pub(super) fn verify(&self, cancellation: &Cancellation) -> Result<(), StoreError> {
+        let root = read_block(&self.file, self.info.root)?;
+        for group in 0..root.count() {
+            cancellation.check()?;
+            let group: Group = child(root.span(group)?)?;
+            read_block(&self.file, group.filter)?;
+            let index = read_block(&self.file, group.index)?;
+            for number in 0..index.count() {
+                let block = read_block(&self.file, child::<DataBlock>(index.span(number)?)?.handle)?;
+                for number in 0..block.count() {
+                    let span = block.span(number)?;
+                    if let Some(value) = span.value {
+                        verify_row(self.file.name(), span.key, value)?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn verify_row(place: &str, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
+    let damaged = || StoreError::Damaged(format!("{place}: a row has a wrong checksum"));
+    machine::is_intact(key, value).then_some(()).ok_or_else(damaged)
+}

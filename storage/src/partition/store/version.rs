@@ -1,0 +1,150 @@
+//! The durable contents of the store at one moment, and the manifest that records them.
+//!
+//! The manifest is a format byte, a [`Manifest`] in postcard, and the CRC-32 of both (little-endian).
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::cache::Cache;
+use super::filter::KeyHash;
+use super::layers::Cursor;
+use super::legacy::Legacy;
+use super::names::{MANIFEST_FILE, StoreFile};
+use super::run::Run;
+use super::table::{Table, TableInfo};
+use crate::machine::{KeyBytes, StoreError};
+use crate::partition::checkpoint;
+use crate::partition::disk::{Directory, File, classify};
+use crate::protocol::{self, Blob};
+
+/// It covers the manifest and the tables.
+const FORMAT: u8 = 1;
+
+/// It never changes. Its files stay on the disk for as long as it is held.
+#[derive(Clone, Default)]
+pub(super) struct Version {
+    /// Newest first. None is empty.
+    pub(super) runs: Vec<Run>,
+    /// The layer below all runs, until it has been migrated.
+    pub(super) legacy: Option<Legacy>,
+    /// The replica's own state, encoded.
+    pub(super) checkpoint: Blob,
+    /// The log time of that checkpoint. No result depends on the rows that have expired by then.
+    pub(super) time: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+struct StoredRun {
+    start: KeyBytes,
+    tables: Vec<TableInfo>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Manifest {
+    /// The number in the names of its tables.
+    pub(super) store: u64,
+    runs: Vec<StoredRun>,
+    /// The first key that is still read from the file of an earlier version.
+    pub(super) legacy_start: Option<KeyBytes>,
+    checkpoint: Blob,
+    time: u64,
+}
+
+impl Manifest {
+    pub(super) fn read(directory: &Directory) -> Result<Manifest, StoreError> {
+        let file = directory.open(MANIFEST_FILE)?;
+        let read = || {
+            let mut bytes = vec![0; usize::try_from(file.size()?).map_err(std::io::Error::other)?];
+            file.read(0, &mut bytes).map(|()| bytes)
+        };
+        let bytes = read().map_err(|error| classify(MANIFEST_FILE, &error))?;
+        checkpoint::unseal(FORMAT, &bytes, MANIFEST_FILE)
+    }
+
+    pub(super) fn tables(&self) -> impl Iterator<Item = &TableInfo> {
+        self.runs.iter().flat_map(|run| &run.tables)
+    }
+
+    /// Opens the tables. The runs get the ids from 0.
+    pub(super) fn open(self, directory: &Directory, legacy: Option<Legacy>) -> Result<Version, StoreError> {
+        let mut runs = Vec::new();
+        for (id, StoredRun { start, tables }) in (0..).zip(self.runs) {
+            let tables = tables.into_iter().map(|info| Table::open(directory, info).map(Arc::new));
+            runs.push(Run { id, start, tables: tables.collect::<Result<_, _>>()? });
+        }
+        Ok(Version { runs, legacy, checkpoint: self.checkpoint, time: self.time })
+    }
+}
+
+impl Version {
+    pub(super) fn encode(&self, store: u64) -> Vec<u8> {
+        let stored = |run: &Run| StoredRun {
+            start: run.start.clone(),
+            tables: run.tables.iter().map(|table| table.info()).collect(),
+        };
+        let manifest = Manifest {
+            store,
+            runs: self.runs.iter().map(stored).collect(),
+            legacy_start: self.legacy.as_ref().map(|legacy| KeyBytes::from_slice(legacy.start())),
+            checkpoint: self.checkpoint.clone(),
+            time: self.time,
+        };
+        checkpoint::seal(FORMAT, &protocol::encode(&manifest))
+    }
+
+    pub(super) fn tables(&self) -> impl Iterator<Item = &Arc<Table>> {
+        self.runs.iter().flat_map(|run| &run.tables)
+    }
+
+    pub(super) fn files(&self) -> impl Iterator<Item = &Arc<StoreFile>> {
+        self.tables().map(|table| table.file()).chain(self.legacy.iter().map(Legacy::file))
+    }
+
+    /// The size of the tables.
+    pub(super) fn table_bytes(&self) -> u64 {
+        self.runs.iter().map(Run::bytes).sum()
+    }
+
+    /// All layers, newest first.
+    pub(super) fn cursors<'a>(&'a self, cache: &'a Cache) -> impl Iterator<Item = Cursor<'a>> {
+        let runs = self.runs.iter().map(|run| Cursor::Run(run.cursor(cache)));
+        runs.chain(self.legacy.iter().map(|legacy| Cursor::Legacy(Box::new(legacy.cursor()))))
+    }
+
+    /// Filters know only rows, so this looks for a row first. Removed ranges matter only if there is one.
+    pub(super) fn get(&self, key: &[u8], cache: &Cache) -> Result<Option<Vec<u8>>, StoreError> {
+        let (newer, value) = match find_row(&self.runs, key, cache)? {
+            (newer, None) => (newer, self.legacy.as_ref().map_or(Ok(None), |legacy| legacy.get(key))?),
+            found => found,
+        };
+        Ok(if value.is_some() && is_removed(newer, key, cache)? { None } else { value })
+    }
+}
+
+/// The newest row with this key, and the runs before the one that has it.
+fn find_row<'a>(runs: &'a [Run], key: &[u8], cache: &Cache) -> Result<(&'a [Run], Option<Vec<u8>>), StoreError> {
+    let hash = KeyHash::of(key);
+    for (index, run) in runs.iter().enumerate() {
+        if let Some(table) = run.table_of(key)
+            && let Some(value) = table.row(key, hash, cache)?
+        {
+            return Ok((runs.get(..index).unwrap_or_default(), Some(value)));
+        }
+    }
+    Ok((runs, None))
+}
+
+fn is_removed(runs: &[Run], key: &[u8], cache: &Cache) -> Result<bool, StoreError> {
+    for table in runs.iter().filter_map(|run| run.table_of(key)) {
+        if table.removes(key, cache)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Whether these runs replace or remove what older ones have at `key`.
+pub(super) fn hides(runs: &[Run], key: &[u8], cache: &Cache) -> Result<bool, StoreError> {
+    Ok(find_row(runs, key, cache)?.1.is_some() || is_removed(runs, key, cache)?)
+}
