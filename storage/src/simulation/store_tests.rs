@@ -347,3 +347,23 @@ pub(super) fn a_scan_steps_over_removed_rows_only_once() {
         assert!(steps(&mut store) <= 1);
     }
 }
+
+#[test]
+fn expired_rows_are_dropped_without_a_removal() {
+    let (disk, mut rows) = (SimulatedDisk::new(), Rows::new());
+    let mut store = TestStore::create(&disk, SMALL);
+    // These are records of publishers, whose value starts with their expiry.
+    for (number, expiry) in (0..200u8).map(|number| (number, if number < 190 { 10 } else { 100 })) {
+        let key = [8, number];
+        store.rows().insert(&key, &value(&key, expiry, 50)).unwrap();
+        rows.insert(key.to_vec(), value(&key, expiry, 50));
+    }
+    let mut wait_until = |time| {
+        store.checkpoint(time);
+        (0..100).for_each(|_| assert!(store.poll().and_then(|_| store.settle()).is_ok()));
+        contents(&mut store)
+    };
+    assert!(wait_until(9) == rows);
+    let left = wait_until(10);
+    assert!(left.len() < 30 && rows.iter().skip(190).all(|(key, value)| left.get(key) == Some(value)));
+}
