@@ -8,6 +8,7 @@ mod model;
 mod publishers;
 mod random;
 mod records;
+mod removed_rows;
 mod replicas;
 mod tasks;
 
