@@ -115,6 +115,27 @@ mod tests {
     }
 
     #[test]
+    fn a_follower_holds_a_limited_number_of_appends_in_order() {
+        use wrs_raft::{ClusterId, Incarnation, NodeId};
+
+        let append = |prev_index| Message {
+            cluster: ClusterId(1),
+            from: NodeId(1),
+            incarnation: Incarnation(1),
+            to: NodeId(2),
+            term: 1,
+            session: 0,
+            body: Body::Append { prev_index, prev_term: 1, commit: 0, entries: std::iter::empty().collect() },
+        };
+        let mut held = HeldAppends::default();
+        assert!(!held.must_hold(&append(0), Pace::NoAppends) && held.must_hold(&append(0), Pace::NoWrites));
+        assert!((0..HELD_MESSAGES_MAX as u64).all(|index| held.push(append(index))) && !held.push(append(0)));
+        assert!(held.must_hold(&append(0), Pace::All) && !held.can_release(Pace::NoWrites));
+        assert_eq!(held.release().len(), HELD_MESSAGES_MAX);
+        assert!(!held.can_release(Pace::All));
+    }
+
+    #[test]
     fn late_merges_slow_only_appends() {
         let pace = |fill, progress| Backlog { fill, checkpoint_progress: None, merge_progress: Some(progress) }.pace();
         assert_eq!([pace(9, 10), pace(10, 10), pace(500, 10)], [Pace::All, Pace::NoAppends, Pace::NoAppends]);

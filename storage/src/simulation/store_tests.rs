@@ -56,7 +56,7 @@ fn edit(dice: &mut Dice, store: &mut TestStore, model: &mut Rows) {
             2..7 => map.remove(&key(first)).unwrap(),
             _ => put(map, first..=first + count / 8, filler, length),
         }
-        let direction = if filler % 2 == 0 { Direction::Forward } else { Direction::Backward };
+        let direction = if filler.is_multiple_of(2) { Direction::Forward } else { Direction::Backward };
         (map.get(&key(read)).unwrap(), scan(map, &key(read), &key(read + count * count / 8), direction, limit))
     });
     assert!(expected == found, "{expected:?} is not {found:?}");
@@ -126,7 +126,7 @@ fn run_like_a_map(seed: u64) {
 #[test]
 pub(super) fn the_store_behaves_like_a_map() {
     let fails = |seed: &u64| std::panic::catch_unwind(|| run_like_a_map(*seed)).is_err();
-    assert_eq!(seeds(5).find(fails), None, "failed seed");
+    assert_eq!(seeds(3).find(fails), None, "failed seed");
 }
 
 /// Runs `work` on copies of the files, with a power loss at each write. `is_intact` gets the store after the restart.

@@ -65,6 +65,8 @@ pub(super) struct Table {
 
 /// The first key of a data block, which stands for all of the block.
 pub(super) struct Sample {
+    /// How many of the sampled offsets are in the block.
+    pub(super) weight: u64,
     pub(super) key: KeyBytes,
     pub(super) expiry: Option<u64>,
 }
@@ -165,7 +167,7 @@ impl Table {
         Ok(self.data(block.handle, cache)?.covering(key)?.is_some())
     }
 
-    /// Describes the data blocks at `count` evenly spaced offsets. A large block can appear several times.
+    /// Describes the data blocks at `count` evenly spaced offsets.
     pub(super) fn samples(&self, count: u64, cache: &Cache) -> Result<Vec<Sample>, StoreError> {
         let mut offsets = (0..count).map(|number| self.info.root.offset * (2 * number + 1) / (2 * count)).peekable();
         let mut samples = Vec::new();
@@ -182,8 +184,9 @@ impl Table {
                 let block: DataBlock = child(span)?;
                 let end =
                     if number + 1 == index.count() { group_end } else { block.handle.offset + block.handle.length };
-                while offsets.next_if(|offset| *offset < end).is_some() {
-                    samples.push(Sample { key: KeyBytes::from_slice(span.key), expiry: block.first_expiry });
+                let weight = std::iter::from_fn(|| offsets.next_if(|offset| *offset < end)).count() as u64;
+                if weight > 0 {
+                    samples.push(Sample { weight, key: KeyBytes::from_slice(span.key), expiry: block.first_expiry });
                 }
             }
         }

@@ -300,7 +300,7 @@ pub(super) fn survey(shared: &Shared, version: &Version) -> Result<Vec<Garbage>,
                 let is_dead = sample.key < run.start
                     || sample.expiry.is_some_and(|expiry| expiry <= version.time)
                     || version::hides(newer, &sample.key, &cache)?;
-                dead += u64::from(is_dead);
+                dead += if is_dead { sample.weight } else { 0 };
             }
             found.push(Garbage {
                 table: table.info().name.number,
