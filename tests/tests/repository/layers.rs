@@ -31,7 +31,7 @@ const SHARED: [&str; 19] = [
 ];
 
 /// The text of each source file below a folder of the core, by its path in `core/src`.
-fn sources(folder: &str) -> BTreeMap<String, String> {
+pub(super) fn sources(folder: &str) -> BTreeMap<String, String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../core/src");
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(root.join(folder)).unwrap().map(Result::unwrap) {
@@ -45,7 +45,7 @@ fn sources(folder: &str) -> BTreeMap<String, String> {
     found
 }
 
-fn is_test(path: &str) -> bool {
+pub(super) fn is_test(path: &str) -> bool {
     path.ends_with("tests.rs") || path.contains("/tests/")
 }
 

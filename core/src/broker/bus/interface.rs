@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use wrs_storage::protocol::{QueueStats, Size};
 
-use super::outcomes::{DefineError, Defined, DeleteError, Opened, RecheckError, Report};
+use super::outcomes::{CreateError, DefineError, Defined, DeleteError, Opened, RecheckError, Report};
 use crate::auth::answer::{Answers, BackendError};
 use crate::auth::grant::Grant;
 use crate::auth::identity::TokenError;
@@ -23,20 +23,19 @@ use crate::client_memory::Charge;
 use crate::codec::encoding::Form;
 use crate::codec::frame;
 use crate::codec::object::{self, Message};
-use crate::model::catalogue::{Catalogue, Command, Outcome, Removal};
+use crate::model::catalogue::{Command, Outcome, Removal};
 use crate::model::definition::DefinitionError;
 use crate::model::name::ChannelName;
 use crate::model::occupancy::OccupancyPage;
 use crate::model::operator::{Operation, Refused, Standing};
 use crate::model::presence::{PresenceChange, PresencePage};
 use crate::model::refusal::PublishError;
-use crate::model::storage::{StorageError, StorageResponse};
+use crate::model::storage::StorageResponse;
 use crate::peer_message::named::{CacheMiss, Whisper, Word};
 use crate::peer_message::operator::OperatorMessage;
 use crate::peer_message::relay::Responses;
 use crate::peer_message::rights::RecheckCounts;
 use crate::peer_message::{HookState, Page, Tally, Ticket};
-use crate::settings::Config;
 use crate::telemetry::metrics::Metrics;
 use crate::webhook::UrlAnswer;
 
@@ -184,39 +183,6 @@ pub(crate) enum Rejection {
     JwtRevoked,
     /// The cluster cannot decide now.
     Unavailable,
-}
-
-/// Why a named channel was not opened or created.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum CreateError {
-    /// It does not exist, and the request or the namespace does not create it.
-    NoChannel,
-    NamespaceFull,
-    /// The user has reached the namespace's `maxChannelsPerUser`.
-    UserFull,
-    CatalogueFull,
-    /// The client's address has exceeded its creation rate.
-    TooOften,
-    NoFreeId,
-    /// A member runs an older version.
-    TooNew,
-    /// The channel is durable, and a member has no data directory.
-    NeedsDataDir,
-    /// The cluster has not confirmed it in time. It may still be created.
-    Unavailable,
-    /// The store decides whether it exists, and has failed.
-    Store(StorageError),
-}
-
-impl CreateError {
-    /// The limit behind [`Outcome::Full`].
-    pub(crate) fn full(catalogue: &Catalogue, config: &Config) -> Self {
-        if catalogue.len() as u64 >= config.channels_max {
-            CreateError::CatalogueFull
-        } else {
-            CreateError::NamespaceFull
-        }
-    }
 }
 
 /// Messages that were published together.

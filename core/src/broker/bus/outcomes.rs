@@ -1,11 +1,12 @@
 //! The outcomes of opening, defining and deleting channels, and of rechecks. Adapters only turn them into responses.
 
-use super::interface::CreateError;
 use crate::auth::grant::Denied;
 use crate::base::id::ChannelId;
-use crate::model::catalogue::Outcome;
+use crate::model::catalogue::{Catalogue, Outcome};
 use crate::model::channel::Channel;
 use crate::model::definition::DefinitionError;
+use crate::model::storage::StorageError;
+use crate::settings::Config;
 
 /// A result, and what the caller should know in addition.
 #[derive(Debug)]
@@ -41,6 +42,39 @@ pub(crate) struct Opened {
     pub(crate) id: ChannelId,
     /// Whether this request has created it in the engine.
     pub(crate) is_created: bool,
+}
+
+/// Why a named channel was not opened or created.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum CreateError {
+    /// It does not exist, and the request or the namespace does not create it.
+    NoChannel,
+    NamespaceFull,
+    /// The user has reached the namespace's `maxChannelsPerUser`.
+    UserFull,
+    CatalogueFull,
+    /// The client's address has exceeded its creation rate.
+    TooOften,
+    NoFreeId,
+    /// A member runs an older version.
+    TooNew,
+    /// The channel is durable, and a member has no data directory.
+    NeedsDataDir,
+    /// The cluster has not confirmed it in time. It may still be created.
+    Unavailable,
+    /// The store decides whether it exists, and has failed.
+    Store(StorageError),
+}
+
+impl CreateError {
+    /// The limit behind [`Outcome::Full`].
+    pub(crate) fn full(catalogue: &Catalogue, config: &Config) -> Self {
+        if catalogue.len() as u64 >= config.channels_max {
+            CreateError::CatalogueFull
+        } else {
+            CreateError::NamespaceFull
+        }
+    }
 }
 
 #[derive(Debug)]

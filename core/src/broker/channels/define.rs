@@ -11,8 +11,10 @@ use super::open::Opener;
 use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
 use crate::broker::bus::control::Proposer;
-use crate::broker::bus::interface::{CreateError, DEFINE, Key, Notification, Tag};
-use crate::broker::bus::outcomes::{DefineError, DefineLimit, Defined, Opened, Report, SourceLack, Warning};
+use crate::broker::bus::interface::{DEFINE, Key, Notification, Tag};
+use crate::broker::bus::outcomes::{
+    CreateError, DefineError, DefineLimit, Defined, Opened, Report, SourceLack, Warning,
+};
 use crate::broker::store::{self, Placement};
 use crate::model::catalogue::{Command, CreationLimits, Outcome};
 use crate::model::channel::Channel;

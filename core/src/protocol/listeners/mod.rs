@@ -17,9 +17,8 @@ use crate::auth::tokens::May;
 use crate::base::allowance::is_overdue;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
-use crate::broker::bus::interface::{
-    AdapterId, CreateError, Key, Notification, Rejection, Replay, Subscribe, Subscribing, Tag,
-};
+use crate::broker::bus::interface::{AdapterId, Key, Notification, Rejection, Replay, Subscribe, Subscribing, Tag};
+use crate::broker::bus::outcomes::CreateError;
 use crate::broker::channels::open::Opener;
 use crate::codec::frame::CloseCode;
 use crate::model::name::ChannelRef;
