@@ -192,10 +192,11 @@ faults! {
         PerformsRepeatedRequest, "a relay performs a repeated request again";
     }
 
-    /// Faults of the relays' entries for shared channels, with their descriptions.
+    /// Faults of the existence and the settings of shared channels, with their descriptions.
     OF_OPENING {
         OpensWithoutEngine, "a relay takes a shared channel for absent if it has no entry";
         KeepsSettingsAfterReload, "the entries of shared channels do not follow a reload";
+        NeverRenewsFeed, "the history of an idle shared feed expires";
     }
 
     /// Faults of wildcards on shared channels, with their descriptions.

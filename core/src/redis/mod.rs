@@ -17,6 +17,7 @@
 //! | `late_feeds`, `old_relays` | reports of publishes that have bypassed a feed, and of older nodes |
 //! | `hash_copy` | how revocations and definitions are loaded and written back |
 //! | `marks` | the messages that wait for the shared feeds |
+//! | `feed_renewals` | keeps the histories of idle feeds |
 //! | `positions` | how far webhooks have got |
 //! | `scripts` | the calls and their replies |
 
@@ -27,6 +28,7 @@ mod definition_list;
 mod definitions;
 mod dialer;
 mod erasures;
+mod feed_renewals;
 mod hash_copy;
 mod held_rows;
 mod late_feeds;

@@ -2,6 +2,7 @@
 
 use super::definitions::DefinitionSync;
 use super::erasures::Erasures;
+use super::feed_renewals::FeedRenewals;
 use super::leases::Renewal;
 use super::marks::Marks;
 use super::openings::Openings;
@@ -41,5 +42,6 @@ parts! {
     rows: Rows,
     definitions: DefinitionSync,
     marks: Marks,
+    feed_renewals: FeedRenewals,
     positions: Positions,
 }

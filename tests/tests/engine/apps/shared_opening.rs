@@ -260,12 +260,29 @@ fn a_subscriber_renews_a_history_with_the_reloaded_limits() {
 }
 
 #[test]
+fn the_history_of_an_idle_feed_does_not_expire() {
+    let mut relays = start(Kind::Single, &json!({}), &[]);
+    relays.wait(2 * SECOND);
+    let feed = json!({"pattern": "pub-sub", "history": true, "feed": {"channels": "room:*"}});
+    relays.manage(0, "PUT", "/channels/feed:app", &feed.to_string());
+    publish(&mut relays, 0, "room:1");
+    relays.wait(2 * SECOND);
+    let cursor = |relays: &mut Relays| relays.manage(1, "GET", "/channels/feed:app", "")["cursor"].take();
+    let before = cursor(&mut relays);
+    // This saves waiting for ten minutes.
+    relays.command(&["PEXPIRE", "wrs:{feed:app}", "70000"]);
+    relays.wait(80 * SECOND);
+    assert_eq!(cursor(&mut relays), before);
+}
+
+#[test]
 fn these_tests_notice_each_mutant() {
     use wrs_core::unstable::mutation::{Mutation, OF_OPENING, switch_on};
     for (mutant, _) in OF_OPENING {
         let test: fn() = match mutant {
             Mutation::OpensWithoutEngine => only_a_creation_counts_towards_the_quotas,
             Mutation::KeepsSettingsAfterReload => a_reload_applies_to_existing_channels,
+            Mutation::NeverRenewsFeed => the_history_of_an_idle_feed_does_not_expire,
             _ => panic!("{mutant:?} has no test"),
         };
         switch_on(Some(*mutant));
