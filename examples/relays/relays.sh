@@ -15,7 +15,8 @@ start_relays() {
     done
     logs=$(mktemp -d)
     export REDIS_PORT=$(($2 + 4))
-    start_service "$3" 'Ready to accept connections' redis-server --bind 127.0.0.1 --port $REDIS_PORT --dir "$logs" --save ''
+    start_service "$3" 'Ready to accept connections' redis-server --bind 127.0.0.1 --port $REDIS_PORT --dir "$logs" --save '' \
+        --maxmemory 256mb
     for n in 1 2 3; do
         keep_relay_running $n "$1" $(($2 + n)) "$3" &
         services=($! "${services[@]}")

@@ -327,3 +327,17 @@ def test_check_names_what_an_engine_lacks(stack: ExitStack, binary: str) -> None
         for result, cause in zip(pool.map(lambda url: check(binary, url), urls), cases.values(), strict=True):
             assert (result.returncode, "The settings are valid" in result.stdout) == (1, True)
             assert cause in result.stderr
+
+
+def test_check_warns_about_memory_and_buffer_limits(stack: ExitStack, binary: str) -> None:
+    engine = Broker(stack, "redis")
+    result = check(binary, engine.url, WRS_MAX_MESSAGE_SIZE="16MiB")
+    assert result.returncode == 0, result.stderr
+    assert "has no maxmemory" in result.stderr
+    assert "closes a relay's connection at 33554432 unsent bytes" in result.stderr
+
+    cli(engine, "CONFIG", "SET", "maxmemory", "1gb")
+    assert "WRS_ENGINE" not in check(binary, engine.url, WRS_MAX_MESSAGE_SIZE="15MiB").stderr
+    cli(engine, "ACL", "SETUSER", "default", "-config")
+    result = check(binary, engine.url, WRS_MAX_MESSAGE_SIZE="16MiB")
+    assert (result.returncode, "WRS_ENGINE" in result.stderr) == (0, False)

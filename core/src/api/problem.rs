@@ -228,7 +228,8 @@ impl Problem {
             StorageError::Refused(Refusal::QueueFull | Refusal::StorageFull | Refusal::GroupFull)
             | StorageError::Unavailable
             | StorageError::EngineUnavailable
-            | StorageError::EngineFull => StatusCode::SERVICE_UNAVAILABLE,
+            | StorageError::EngineFull
+            | StorageError::EngineShareUsed => StatusCode::SERVICE_UNAVAILABLE,
             StorageError::Unconfirmed => StatusCode::GATEWAY_TIMEOUT,
         };
         let problem = Problem::not_published(status, PublishError::Storage(error));

@@ -1,6 +1,7 @@
 //! Authentication and admission limits.
 
 pub(crate) mod account;
+pub(crate) mod account_counts;
 pub mod admission;
 pub(crate) mod answer;
 pub(crate) mod channel_pattern;

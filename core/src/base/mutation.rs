@@ -181,6 +181,21 @@ faults! {
         AppliesOlderRevocation, "an older entry of the revocations replaces a newer one";
     }
 
+    /// Faults of missed bans and of the shares of accounts on relays, with their descriptions.
+    OF_ACCOUNTS {
+        ServesBeforeScan, "a relay that has reconnected serves its clients before it has scanned the revocations";
+        TrustsReconnectedPrimary, "only the revocations' own primary waits for the scan";
+        WithholdsAllPrimaries, "the outage of the revocations' primary stops the reads on the other primaries";
+        IgnoresStall, "a relay delivers its backlog after a stall before it has read that of the revocations";
+        DeliversBeforeApplying, "deliveries overtake the ban before them on their way to the shards";
+        AcknowledgesBanEarly, "a shard acknowledges a ban before it has closed the connections";
+        IgnoresMemoryShare, "an account may fill the engine";
+        CountsOnlyWhenFull, "an account's share omits what it has published before the engine was three quarters full";
+        ForgetsDepartedPublisher, "a publish counts for nobody if its client leaves at once";
+        IgnoresTurns, "an account has any number of reads in flight, and others wait behind them";
+        LimitsRequestsPerShard, "an account has eight requests for other relays on each shard";
+    }
+
     /// Faults of the relays' leases and of their requests to each other, with their descriptions.
     OF_RELAYS {
         TrustsLeaseAfterFailover, "a relay does not notice an eviction that a failover has undone";

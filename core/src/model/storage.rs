@@ -165,6 +165,8 @@ pub(crate) enum StorageError {
     EngineUnavailable,
     /// The engine has reached its `maxmemory`.
     EngineFull,
+    /// The engine is nearly full, and the publisher's account has used its share of the rest.
+    EngineShareUsed,
     /// The engine may have stored the messages.
     Unconfirmed,
 }
@@ -174,7 +176,7 @@ impl StorageError {
     pub(crate) fn code(self) -> ErrorCode {
         match self {
             StorageError::Unavailable | StorageError::EngineUnavailable => ErrorCode::StorageUnavailable,
-            StorageError::EngineFull => ErrorCode::StorageFull,
+            StorageError::EngineFull | StorageError::EngineShareUsed => ErrorCode::StorageFull,
             StorageError::Unconfirmed => ErrorCode::NotConfirmed,
             StorageError::TooLargeToReplicate => ErrorCode::TooLarge,
             StorageError::Refused(Refusal::Closed) => ErrorCode::Closed,
@@ -204,6 +206,9 @@ impl StorageError {
             StorageError::EngineUnavailable => "shared channels are unavailable (WRS_ENGINE), and nothing was written",
             StorageError::EngineFull => {
                 "the engine of the shared channels has reached its maxmemory; nothing was written"
+            }
+            StorageError::EngineShareUsed => {
+                "the engine is near its maxmemory, and this user or address has used its share; nothing was written"
             }
             StorageError::Unconfirmed => {
                 "the engine did not confirm the messages, which may or may not have been published"

@@ -52,6 +52,8 @@ pub(crate) enum RelayResponse {
     Refused,
     Rechecked(RecheckCounts),
     Failed(Failure),
+    /// The account has too many requests waiting. Only the sender's own node responds with this.
+    TooMany,
 }
 
 /// The nodes that a request is for.

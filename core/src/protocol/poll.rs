@@ -28,7 +28,6 @@ use crate::codec::frame::CloseCode;
 use crate::model::storage::StorageResponse;
 use crate::peer_message::{Page, Wanted};
 use crate::transport::ClientInfo;
-use crate::transport::http1::StreamId;
 
 pub(super) const ID: AdapterId = AdapterId(2);
 
@@ -83,7 +82,7 @@ impl Polls {
             .then(|| ReadHistory::read_at(request.query(), &request.head.headers, wall_clock(io)))
             .transpose()?;
         match read {
-            Some(read) if has_history => self.read_history(io, request.stream, &grant, &read),
+            Some(read) if has_history => self.read_history(io, request, &grant, &read),
             // The response has no body, so a message taken from the queue would be lost.
             Some(read) if !read.wait.is_zero() && request.is_head() => return Ok(Some(no_messages())),
             Some(read) if !read.wait.is_zero() => {
@@ -103,7 +102,8 @@ impl Polls {
         Ok(None)
     }
 
-    fn read_history(&mut self, io: &mut Io, stream: StreamId, grant: &Grant, read: &ReadHistory) {
+    fn read_history(&mut self, io: &mut Io, request: &HttpRequest, grant: &Grant, read: &ReadHistory) {
+        let stream = request.stream;
         let (tag, channel) = (Tag { adapter: ID, key: io.broker.next_key(&mut io.cx) }, grant.channel());
         // No new message can come before a cursor.
         let follow = !read.wait.is_zero() && read.before.is_none() && !io.cx.is_draining();
@@ -112,7 +112,7 @@ impl Polls {
         let source = Source::History { limit, newest, since, before, primary_deadline, arrived: None };
         self.polls.insert(tag.key, Poll { conn: stream.conn(), channel, source });
         io.defer(stream, tag, channel, if follow { io.cx.now + read.wait } else { primary_deadline });
-        io.broker.read(&mut io.cx, tag, grant, Wanted { since, before, limit, newest, follow });
+        io.broker.read_from(&mut io.cx, tag, grant, request.from, Wanted { since, before, limit, newest, follow });
         io.broker.watch_token(&mut io.cx, stream.conn(), grant);
     }
 

@@ -6,6 +6,7 @@ use bytes::BytesMut;
 use wrs_storage::protocol::{Publisher, ShardAddr, Start, Wanted};
 
 use super::link::Link;
+use super::primary::Primary;
 use super::request::{Append, Content, History, Read, Request, Revoke};
 use crate::base::id::{ChannelId, FIRST_SHARD};
 use crate::base::name::ChannelName;
@@ -51,6 +52,8 @@ pub struct Check {
     deadline: Time,
     is_notified: bool,
     last_error: Option<String>,
+    /// `WRS_MAX_MESSAGE_SIZE`, if it is to be compared with the engine's limits.
+    message_bytes_max: Option<u64>,
 }
 
 impl Check {
@@ -58,11 +61,28 @@ impl Check {
     pub fn new(nonce: u64, now: Time) -> Self {
         let name = ChannelName::parse(&format!("wrs-check:{nonce:x}")).unwrap_or_else(|_| ChannelName::lowest());
         let history = History { channel: ChannelId::NONE, name, limits: Retention::default() };
-        Check { history, step: Step::Connection, deadline: now + TIME_MAX, is_notified: false, last_error: None }
+        Check {
+            history,
+            step: Step::Connection,
+            deadline: now + TIME_MAX,
+            is_notified: false,
+            last_error: None,
+            message_bytes_max: None,
+        }
+    }
+
+    /// Also warns if the engine would close a connection that is sent a message of this many bytes. The engine's user needs the
+    /// permission `config|get` for that, and without it nothing is compared.
+    #[must_use]
+    pub fn with_message_size(self, bytes: usize) -> Self {
+        Check { message_bytes_max: Some(bytes as u64), ..self }
     }
 
     /// Call it instead of [`Link::take_messages`] and [`Link::take_log`], until it returns the result or what has failed.
     pub fn advance(&mut self, link: &mut Link, now: Time) -> Option<Result<Findings, String>> {
+        if self.message_bytes_max.is_some() {
+            link.read_buffer_limits();
+        }
         for LogEvent(event) in link.take_log(now) {
             self.last_error = match event {
                 Event::EngineConnectFailed { url, reason } | Event::EngineDisconnected { url, reason } => {
@@ -105,14 +125,15 @@ impl Check {
             link.push(now, Request::new(FIRST_SHARD, request));
         }
         if self.step == Step::Notification && self.is_notified {
-            return Some(Ok(findings(link)));
+            return Some(Ok(findings(link, self.message_bytes_max)));
         }
         has_failed.then(|| Err(self.failure()))
     }
 
     fn read(&self) -> Content {
         let wanted = Wanted { start: Start::Now, before: None, limit: 1, newest: false, follow: true };
-        Content::Read(Read { history: self.history.clone(), ticket: 0, wanted, persists: false })
+        let history = self.history.clone();
+        Content::Read(Read { history, ticket: 0, wanted, persists: false, is_for_clients: true, account: None })
     }
 
     fn append(&self, number: u64) -> Content {
@@ -120,7 +141,7 @@ impl Check {
             (BytesMut::new(), Publisher { shard: ShardAddr { session: 0, shard: 0 }, serial: 0 });
         frame::encode(&mut frames, OpCode::Text, b"wrs check");
         let (history, frames) = (self.history.clone(), frames.freeze());
-        Content::Append(Append { history, number, publisher, key: Some(number.into()), frames })
+        Content::Append(Append { history, number, publisher, key: Some(number.into()), frames, account: None })
     }
 
     fn failure(&self) -> String {
@@ -140,7 +161,23 @@ fn denial(link: &Link) -> Option<String> {
     link.topology().owners().find_map(|primary| Some(format!("{}: {}", primary.dialer().url(), primary.denial()?)))
 }
 
-fn findings(link: &Link) -> Findings {
+/// Compares the largest message with the hard limits in `client-output-buffer-limit`, at which the engine closes a connection.
+fn buffer_warning(primary: &Primary, message_bytes_max: u64) -> Option<String> {
+    // A message is sent twice to a relay that has subscribers of both its channel and a wildcard.
+    let needed = 2 * message_bytes_max;
+    let words: Vec<&str> = primary.buffer_limits()?.split(' ').collect();
+    let (class, limit) = words.as_chunks().0.iter().find_map(|[class, hard, _soft, _seconds]| {
+        let limit = hard.parse::<u64>().ok().filter(|limit| (1..=needed).contains(limit))?;
+        matches!(*class, "normal" | "pubsub").then_some((class, limit))
+    })?;
+    Some(format!(
+        "{} closes a relay's connection at {limit} unsent bytes, and WRS_MAX_MESSAGE_SIZE is {message_bytes_max}. Raise \
+         client-output-buffer-limit {class} to more than twice that size.",
+        primary.dialer().url()
+    ))
+}
+
+fn findings(link: &Link, message_bytes_max: Option<u64>) -> Findings {
     let owners = || link.topology().owners();
     let warnings = owners().filter_map(|primary| {
         let (url, policy) = (primary.dialer().url(), primary.eviction()?);
@@ -150,6 +187,11 @@ fn findings(link: &Link) -> Findings {
         let (url, commands) = (primary.dialer().url(), primary.further_denial()?);
         Some(format!("{url}: the user may not run {commands}, which presence, feeds, webhooks and wildcards need."))
     });
-    let warnings = warnings.chain(denials);
+    let unlimited = owners().filter(|primary| primary.memory().is_none()).map(|primary| {
+        let url = primary.dialer().url();
+        format!("{url} has no maxmemory, so one user can fill its machine. Set it, with maxmemory-policy noeviction.")
+    });
+    let buffers = owners().filter_map(|primary| buffer_warning(primary, message_bytes_max?));
+    let warnings = warnings.chain(denials).chain(unlimited).chain(buffers);
     Findings { primaries: owners().map(|primary| primary.dialer().url()).collect(), warnings: warnings.collect() }
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use super::context::Context;
 use super::late_feeds;
 use super::parts::Parts;
-use super::queue::{Queued, Route};
-use super::reads::{Reads, SentRead};
+use super::queue::Queued;
+use super::reads::{self, Reads, SentRead};
 use super::reports::Reports;
 use super::request::{Content, Request};
 use super::revocations::{Revocations, SentRevocation};
@@ -15,6 +15,7 @@ use super::scripts::{Call, Push, REVOCATIONS_TAG, Reply, Scripts};
 use super::slots::Address;
 use super::subscriptions::Subscriptions;
 use super::topology::{SessionId, Topology};
+use super::withholding::{STALL, Withholding};
 use super::writes::{SentAppends, Writes};
 use crate::base::id::{FIRST_SHARD, ShardId};
 use crate::base::random::Random;
@@ -50,11 +51,14 @@ pub struct Link {
     reads: Reads,
     subscriptions: Subscriptions,
     revocations: Revocations,
+    withholding: Withholding,
     parts: Parts,
     in_flight: BTreeMap<Address, InFlight>,
     next_expiry: Time,
     /// What shard 0 was last told.
     is_connected: bool,
+    /// Whether each probe also asks for `client-output-buffer-limit`. A relay does not, because its user may lack the permission.
+    reads_buffer_limits: bool,
 }
 
 impl Link {
@@ -67,10 +71,12 @@ impl Link {
             reads: Reads::default(),
             subscriptions: Subscriptions::default(),
             revocations: Revocations::new(shards),
+            withholding: Withholding::default(),
             parts: Parts::default(),
             in_flight: BTreeMap::new(),
             next_expiry: now,
             is_connected: false,
+            reads_buffer_limits: false,
         }
     }
 
@@ -90,9 +96,20 @@ impl Link {
         self
     }
 
+    fn set_time(&mut self, now: Time) {
+        let previous = std::mem::replace(&mut self.cx.now, now);
+        if now.since(previous) >= STALL {
+            self.withholding.on_stall(&mut self.cx, &mut self.revocations);
+        }
+    }
+
     /// Runs the timers.
     pub fn tick(&mut self, now: Time) {
-        self.cx.now = now;
+        self.set_time(now);
+        // The network stands still, and the connections will resume in any order.
+        if !self.withholding.has_stalled() && self.cx.topology.owners().all(|primary| primary.is_silent(now)) {
+            self.withholding.on_stall(&mut self.cx, &mut self.revocations);
+        }
         for (address, reason) in self.cx.topology.tick(now, &mut self.cx.reports) {
             self.fail(&address, &reason);
         }
@@ -119,7 +136,8 @@ impl Link {
     /// Removes the node's lease once everything else is written. Call it when the shards have ended, and run the link while
     /// [`Link::has_writes`]. Otherwise, the other nodes wait for the lease to run out.
     pub fn stop(&mut self, now: Time) {
-        (self.cx.now, self.cx.is_stopping) = (now, true);
+        self.set_time(now);
+        self.cx.is_stopping = true;
         self.release_lease();
     }
 
@@ -143,17 +161,18 @@ impl Link {
 
     /// Handles a request of a shard.
     pub fn push(&mut self, now: Time, request: Request) {
+        self.set_time(now);
         let ((shard, content), cx) = (request.into_parts(), &mut self.cx);
-        cx.now = now;
         match content {
             Content::Append(request) => self.writes.push(cx, Queued { shard, since: now, request }),
-            // A read follows the appends before it.
+            // A read follows the appends before it. While a ban may be missing, it waits even if a webhook follows the channel.
             Content::Read(read)
-                if !self.writes.has(&read.history.name) && self.subscriptions.start_at_end(cx, shard, &read) => {}
-            Content::Read(request) => self.reads.push(
-                cx,
-                (Route::to(cx.scripts.history_tag(&request.history.name)), Queued { shard, since: now, request }),
-            ),
+                if !self.writes.has(&read.history.name)
+                    && (!self.revocations.is_loaded() || self.revocations.is_current(cx))
+                    && self.subscriptions.start_at_end(cx, shard, &read) => {}
+            Content::Read(request) => {
+                self.reads.push(cx, (reads::route_of(cx, &request), Queued { shard, since: now, request }))
+            }
             Content::Open(request) => self.parts.openings.push(cx, Queued { shard, since: now, request }),
             Content::Unfollow(name, id) => self.subscriptions.unfollow(cx, &name, shard, id),
             Content::Watch(WatchRequest::Namespaces(namespaces)) => {
@@ -212,7 +231,12 @@ impl Link {
         }
         self.revocations.list().flush(&mut self.cx.outbox);
         self.parts.rows.flush(&mut self.cx);
-        self.cx.outbox.take()
+        let messages = self.cx.outbox.take();
+        self.withholding.release(&mut self.cx, &self.revocations, messages)
+    }
+
+    pub(super) fn read_buffer_limits(&mut self) {
+        self.reads_buffer_limits = true;
     }
 
     pub(super) fn topology(&self) -> &Topology {
@@ -238,7 +262,7 @@ impl Link {
 
     /// Sets the time. Returns the primary of a current session, or `Some(None)` for the locator's.
     fn enter<'i>(&mut self, now: Time, id: &'i SessionId) -> Option<Option<&'i Address>> {
-        self.cx.now = now;
+        self.set_time(now);
         self.is_current(id).then(|| id.primary())
     }
 
@@ -271,6 +295,7 @@ impl Link {
             self.subscriptions.end_on(&mut self.cx, address);
         }
         self.revocations.end_on(address);
+        self.withholding.end_on(address);
         self.parts.all().for_each(|part| part.end_on(&mut self.cx, address));
     }
 
@@ -281,15 +306,21 @@ impl Link {
         let Some(address) = self.enter(now, id)? else { return self.cx.topology.take_query(now).map(|it| vec![it]) };
         let (is_cluster, cx) = (self.cx.topology.is_cluster(), &mut self.cx);
         let (mut pipeline, is_usable) = cx.topology.primary(address)?.start_pipeline(now, &cx.scripts, is_cluster)?;
+        if self.reads_buffer_limits {
+            pipeline.add_buffer_query();
+        }
         if is_usable {
             cx.scripts.prepare_for(cx.topology.primary(address)?);
             let revocations = self.revocations.add_calls(cx, address, &mut pipeline);
             let appends = self.writes.add_calls(cx, address, &mut pipeline);
-            let reads = self.reads.add_calls(cx, &mut self.subscriptions, address, &mut pipeline);
+            let serves_clients = self.withholding.may_serve_clients(cx, &self.revocations, address);
+            let reads = self.reads.add_calls(cx, &mut self.subscriptions, address, &mut pipeline, serves_clients);
             if !(revocations.is_empty() && appends.is_empty() && reads.is_empty()) {
                 self.in_flight.insert(address.clone(), InFlight { revocations, appends, reads });
             }
-            self.parts.all().for_each(|part| part.add_calls(cx, address, &mut pipeline));
+            for part in self.parts.all().filter(|part| serves_clients || !part.is_for_clients()) {
+                part.add_calls(cx, address, &mut pipeline);
+            }
         }
         cx.topology.primary(address)?.send(now, pipeline)
     }

@@ -8,6 +8,8 @@
 //! | `writes`, `reads`, `queue` | requests, their redirects and their timeouts |
 //! | `subscriptions`, `channel` | who follows a channel, and the order of pages and live messages |
 //! | `revocations`, `revocation_list` | the engine's revocations, and this node's copy |
+//! | `withholding` | what waits while this node may have missed a ban |
+//! | `memory_shares`, `turns` | each account's share of the engine's memory and time |
 //! | `part`, `parts`, `port`, `listeners` | the interface of the following parts, with their calls and topics |
 //! | `leases`, `requests`, `erasures` | which nodes are alive, their requests to each other, and deleted histories |
 //! | `openings` | whether a channel exists |
@@ -38,6 +40,7 @@ mod link;
 mod listeners;
 mod locator;
 mod marks;
+mod memory_shares;
 mod old_relays;
 mod openings;
 mod outbox;
@@ -59,8 +62,10 @@ mod slots;
 mod subscriptions;
 mod topics;
 mod topology;
+mod turns;
 mod wildcard_calls;
 mod wildcards;
+mod withholding;
 mod writes;
 
 pub use check::{Check, Findings};
@@ -68,8 +73,8 @@ pub use link::Link;
 pub(crate) use outbox::CREDIT_STEP;
 pub use request::Request;
 pub(crate) use request::{
-    Append, Ask, BacklogRequest, Content, Define, Erase, FeedHistory, History, Open, Read, Revoke, RowChange,
-    RowsRequest,
+    ASKS_PER_ACCOUNT, Append, Ask, BacklogRequest, Content, Define, Erase, FeedHistory, History, Open, Read, Revoke,
+    RowChange, RowsRequest,
 };
 pub use scripts::{Call, Push, Reply};
 pub use topology::SessionId;

@@ -11,6 +11,7 @@ use super::port::{Failure, Port};
 use super::queue::{Queued, REQUEST_WAIT};
 use super::request::Open;
 use super::scripts::{Call, Reply, Script};
+use crate::auth::account_counts::AccountCounts;
 use crate::base::name::ChannelName;
 use crate::peer_message::engine::{Existence, HistoryMessage, HistoryState};
 
@@ -26,11 +27,14 @@ const EXISTS: u64 = 1;
 const CREATED: u64 = 2;
 /// The most requests that may wait or be in flight. Further ones fail at once.
 const PENDING_MAX: usize = 1 << 17;
+/// One account may have one of so many parts of them.
+const ACCOUNT_SHARES: usize = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct Openings {
     port: Port<Queued<Open>>,
     pending: usize,
+    pending_by_account: AccountCounts,
 }
 
 fn is_defined(cx: &Context, name: &ChannelName) -> bool {
@@ -58,21 +62,24 @@ fn respond(cx: &mut Context, job: &Queued<Open>, existence: Option<Existence>, h
 impl Openings {
     pub(super) fn push(&mut self, cx: &mut Context, job: Queued<Open>) {
         let pending_max = if cx.has_small_limits { 256 } else { PENDING_MAX };
-        if self.pending >= pending_max {
+        let account = job.request.account.as_ref();
+        if self.pending >= pending_max || self.pending_by_account.of(account) >= pending_max / ACCOUNT_SHARES {
             cx.reports.add_error("too many channels wait to be opened");
             return respond(cx, &job, None, None);
         }
         self.pending += 1;
+        self.pending_by_account.add(account);
         self.send(cx, job);
     }
 
     fn send(&mut self, cx: &Context, job: Queued<Open>) {
         let name = job.request.name.clone();
-        self.port.call(cx, cx.scripts.history_tag(&name), job);
+        self.port.call_for(cx, job.request.account.clone(), cx.scripts.history_tag(&name), job);
     }
 
     fn finish(&mut self, cx: &mut Context, job: &Queued<Open>, found: Option<(Existence, Option<HistoryState>)>) {
         self.pending -= 1;
+        self.pending_by_account.remove(job.request.account.as_ref());
         let Some((existence, history)) = found else { return respond(cx, job, None, None) };
         let existence = if is_defined(cx, &job.request.name) { Existence::Exists } else { existence };
         respond(cx, job, Some(existence), history);

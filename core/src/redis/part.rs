@@ -18,6 +18,9 @@ pub(super) trait Part {
     /// What one call is for.
     type Job: Debug;
 
+    /// Whether clients get what it reads. It then waits while the node [may have missed a ban](super::withholding).
+    const IS_FOR_CLIENTS: bool = false;
+
     fn port(&mut self) -> &mut Port<Self::Job>;
 
     /// Builds a job's call when it is sent, and again after each redirect. `None` drops the job.
@@ -42,6 +45,7 @@ pub(super) trait Part {
 
 /// The link's view of any [`Part`].
 pub(super) trait AnyPart {
+    fn is_for_clients(&self) -> bool;
     fn run_timers(&mut self, cx: &mut Context);
     fn leases_changed(&mut self, cx: &mut Context);
     /// The slots or the primaries have changed.
@@ -65,6 +69,10 @@ fn report(part: &mut impl Part, cx: &mut Context, events: Vec<(String, TopicEven
 }
 
 impl<P: Part> AnyPart for P {
+    fn is_for_clients(&self) -> bool {
+        P::IS_FOR_CLIENTS
+    }
+
     fn run_timers(&mut self, cx: &mut Context) {
         for job in self.port().take_expired(cx) {
             self.on_reply(cx, job, Err(Failure::Unavailable));
@@ -98,11 +106,11 @@ impl<P: Part> AnyPart for P {
         let calls_max = if cx.has_small_limits { 3 } else { PIPELINE_CALLS };
         while calls < calls_max
             && bytes < PIPELINE_BYTES
-            && let Some((route, mut waiting)) = self.port().pop(cx, address)
+            && let Some((route, mut waiting)) = self.port().pop(cx, address, pipeline)
         {
             let Some(call) = self.build(cx, &mut waiting.job) else { continue };
             (calls, bytes) = (calls + 1, bytes + call.arguments().iter().map(Vec::len).sum::<usize>());
-            pipeline.add(call, route.asks());
+            pipeline.add_on(&route, call);
             self.port().on_sent(address, route, waiting);
         }
     }

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use super::context::Context;
 use super::listeners::Listeners;
+use super::primary::Pipeline;
 use super::queue::{Queue, REQUEST_WAIT, Route};
 use super::scripts::Reply;
 use super::slots::Address;
+use crate::auth::account::Account;
 use crate::base::time::Time;
 
 /// The pause before a part repeats what has failed.
@@ -56,6 +58,11 @@ impl<J> Port<J> {
         self.call_after(cx, Duration::ZERO, tag, job);
     }
 
+    /// Like [`Port::call`], in the [turn](super::turns) of an account.
+    pub(super) fn call_for(&mut self, cx: &Context, account: Option<Account>, tag: &str, job: J) {
+        self.queue.push(cx, Route::to(tag).in_turn_of(account), Waiting { job, since: cx.now });
+    }
+
     pub(super) fn call_after(&mut self, cx: &Context, delay: Duration, tag: &str, job: J) {
         self.queue.push_after(cx, delay, Route::to(tag), Waiting { job, since: cx.now + delay });
     }
@@ -100,9 +107,9 @@ impl<J> Port<J> {
         self.queue.is_idle() && self.listeners.is_idle()
     }
 
-    pub(super) fn pop(&mut self, cx: &Context, address: &Address) -> Option<(Route, Waiting<J>)> {
+    pub(super) fn pop(&mut self, cx: &Context, address: &Address, pipeline: &Pipeline) -> Option<(Route, Waiting<J>)> {
         self.queue.release_due(cx);
-        self.queue.pop(cx, address)
+        self.queue.pop_in_turn(cx, address, pipeline.calls_by_account())
     }
 
     pub(super) fn on_sent(&mut self, address: &Address, route: Route, waiting: Waiting<J>) {

@@ -6,9 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::dialer::Dialer;
+use super::queue::Route;
 use super::reports::Reports;
 use super::scripts::{Call, Reply, Scripts};
 use super::topics::{PING_INTERVAL, Topics};
+use crate::auth::account_counts::AccountCounts;
 use crate::base::time::Time;
 use crate::model::engine_memory::EngineMemory;
 use crate::settings::BridgeServer;
@@ -21,6 +23,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 enum Sent {
     Probe,
+    BufferLimits,
     /// Loads a script, or allows the next call on a slot that is being imported.
     Preparation,
     Request,
@@ -28,13 +31,33 @@ enum Sent {
 
 /// The next calls for a primary.
 #[derive(Debug, Default)]
-pub(super) struct Pipeline(Vec<(Call, Sent)>);
+pub(super) struct Pipeline {
+    calls: Vec<(Call, Sent)>,
+    by_account: AccountCounts,
+}
 
 impl Pipeline {
     /// `asks` says that the call follows an `ASK`.
     pub(super) fn add(&mut self, call: Call, asks: bool) {
-        self.0.extend(asks.then(|| (Call::of(&["ASKING"]), Sent::Preparation)));
-        self.0.push((call, Sent::Request));
+        self.calls.extend(asks.then(|| (Call::of(&["ASKING"]), Sent::Preparation)));
+        self.calls.push((call, Sent::Request));
+    }
+
+    /// Asks for `client-output-buffer-limit` if the pipeline has a probe. A script cannot read that.
+    pub(super) fn add_buffer_query(&mut self) {
+        if matches!(self.calls.first(), Some((_, Sent::Probe))) {
+            self.calls.push((Call::of(&["CONFIG", "GET", "client-output-buffer-limit"]), Sent::BufferLimits));
+        }
+    }
+
+    /// Adds a call, and counts it for the account of its route.
+    pub(super) fn add_on(&mut self, route: &Route, call: Call) {
+        self.by_account.add(route.account());
+        self.add(call, route.asks());
+    }
+
+    pub(super) fn calls_by_account(&self) -> &AccountCounts {
+        &self.by_account
     }
 }
 
@@ -69,6 +92,8 @@ pub(super) struct Primary {
     unavailable_since: Option<Time>,
     /// From the last probe. `None` before the first, and without `maxmemory`.
     memory: Option<EngineMemory>,
+    /// Its `client-output-buffer-limit`, if the link has asked for that and may read it.
+    buffer_limits: Option<String>,
     /// Its `maxmemory-policy`, if that is in effect and removes keys.
     eviction: Option<String>,
     /// Names the necessary commands that the user may not run.
@@ -85,6 +110,7 @@ impl Primary {
             connections: None,
             unavailable_since: Some(now),
             memory: None,
+            buffer_limits: None,
             eviction: None,
             denial: None,
             further_denial: None,
@@ -103,6 +129,10 @@ impl Primary {
         self.memory
     }
 
+    pub(super) fn buffer_limits(&self) -> Option<&str> {
+        self.buffer_limits.as_deref()
+    }
+
     pub(super) fn eviction(&self) -> Option<&str> {
         self.eviction.as_deref()
     }
@@ -117,6 +147,13 @@ impl Primary {
 
     pub(super) fn has_calls(&self) -> bool {
         self.connections.as_ref().is_some_and(|it| !it.calls.is_empty())
+    }
+
+    /// Whether it is not connected, or replies are late on both connections.
+    pub(super) fn is_silent(&self, now: Time) -> bool {
+        self.connections.as_ref().is_none_or(|Connections { calls, called, topics, .. }| {
+            !calls.is_empty() && now.since(*called) >= PING_INTERVAL && topics.is_late(now)
+        })
     }
 
     pub(super) fn topics(&mut self) -> Option<&mut Topics> {
@@ -155,21 +192,21 @@ impl Primary {
         if now >= connections.next_probe {
             connections.next_probe = now + PING_INTERVAL;
             let probe = scripts.probe(is_cluster, connections.replication_id.is_none(), connections.probe_needs_key);
-            pipeline.0.push((probe, Sent::Probe));
+            pipeline.calls.push((probe, Sent::Probe));
         }
         if !std::mem::replace(&mut connections.has_scripts, true) {
             connections.loaded.clear();
-            pipeline.0.extend(Scripts::load().map(|call| (call, Sent::Preparation)));
+            pipeline.calls.extend(Scripts::load().map(|call| (call, Sent::Preparation)));
         }
         Some((pipeline, self.unavailable_since.is_none()))
     }
 
     pub(super) fn send(&mut self, now: Time, pipeline: Pipeline) -> Option<Vec<Call>> {
         let connections = self.connections.as_mut()?;
-        let scripts = pipeline.0.iter().filter_map(|(call, _)| call.script());
+        let scripts = pipeline.calls.iter().filter_map(|(call, _)| call.script());
         let missing = scripts.filter(|script| connections.loaded.insert(script.hash()));
         let loads: Vec<_> = missing.map(|script| (script.load(), Sent::Preparation)).collect();
-        let (calls, sent): (Vec<_>, _) = loads.into_iter().chain(pipeline.0).unzip();
+        let (calls, sent): (Vec<_>, _) = loads.into_iter().chain(pipeline.calls).unzip();
         (connections.calls, connections.called) = (sent, now);
         (!calls.is_empty()).then_some(calls)
     }
@@ -203,6 +240,10 @@ impl Primary {
                     None
                 }
                 (Sent::Probe, _) => Some(reply.complaint()),
+                (Sent::BufferLimits, items) => {
+                    self.buffer_limits = items.and_then(|items| items.get(1)?.text()).map(String::from);
+                    None
+                }
                 (Sent::Preparation, _) => matches!(reply, Reply::Error(_)).then(|| reply.complaint()),
                 (Sent::Request, _) => {
                     requests.push(reply);

@@ -1,10 +1,13 @@
 //! Requests that wait for their primary, or for their next attempt.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::context::Context;
 use super::slots::{Address, Redirect, slot_of};
+use super::turns::Turns;
+use crate::auth::account::Account;
+use crate::auth::account_counts::AccountCounts;
 use crate::base::id::ShardId;
 use crate::base::time::Time;
 
@@ -23,18 +26,28 @@ pub(super) struct Queued<T> {
     pub(super) request: T,
 }
 
-/// Where a call goes.
+/// Where a call goes, and in whose turn.
 #[derive(Debug)]
 pub(super) struct Route {
     slot: u16,
     /// The primary that an `ASK` has named.
     importer: Option<Address>,
     first_redirect: Option<Time>,
+    account: Option<Account>,
 }
 
 impl Route {
     pub(super) fn to(tag: &str) -> Self {
-        Route { slot: slot_of(tag), importer: None, first_redirect: None }
+        Route { slot: slot_of(tag), importer: None, first_redirect: None, account: None }
+    }
+
+    /// Makes the call wait for an account's [turn](super::turns).
+    pub(super) fn in_turn_of(self, account: Option<Account>) -> Self {
+        Route { account, ..self }
+    }
+
+    pub(super) fn account(&self) -> Option<&Account> {
+        self.account.as_ref()
     }
 
     pub(super) fn asks(&self) -> bool {
@@ -56,7 +69,7 @@ impl Route {
 #[derive(Debug)]
 pub(super) struct Queue<T> {
     /// By primary. `None` holds the requests whose slot has none.
-    ready: BTreeMap<Option<Address>, VecDeque<(Route, T)>>,
+    ready: BTreeMap<Option<Address>, Turns<(Route, T)>>,
     delayed: BTreeMap<Time, Vec<(Route, T)>>,
 }
 
@@ -68,7 +81,7 @@ impl<T> Default for Queue<T> {
 
 impl<T> Queue<T> {
     pub(super) fn push(&mut self, cx: &Context, route: Route, item: T) {
-        self.ready.entry(route.target(cx).cloned()).or_default().push_back((route, item));
+        self.ready.entry(route.target(cx).cloned()).or_default().push(route.account.clone(), (route, item));
     }
 
     pub(super) fn push_after(&mut self, cx: &Context, delay: Duration, route: Route, item: T) {
@@ -87,10 +100,15 @@ impl<T> Queue<T> {
         self.ready.get(&Some(address.clone())).is_some_and(|items| !items.is_empty())
     }
 
-    /// Takes the oldest request for a primary. Those whose slot has moved meanwhile go to its new one.
+    /// Like [`Queue::pop_in_turn`], for requests without accounts. It takes the oldest.
     pub(super) fn pop(&mut self, cx: &Context, address: &Address) -> Option<(Route, T)> {
+        self.pop_in_turn(cx, address, &AccountCounts::default())
+    }
+
+    /// Takes the next request for a primary whose pipeline has these `calls`. Those whose slot has moved meanwhile go to its new one.
+    pub(super) fn pop_in_turn(&mut self, cx: &Context, address: &Address, calls: &AccountCounts) -> Option<(Route, T)> {
         loop {
-            let (route, item) = self.ready.get_mut(&Some(address.clone()))?.pop_front()?;
+            let (route, item) = self.ready.get_mut(&Some(address.clone()))?.pop(calls)?;
             if route.target(cx) == Some(address) {
                 return Some((route, item));
             }
@@ -106,7 +124,7 @@ impl<T> Queue<T> {
 
     /// The slots or the primaries have changed.
     pub(super) fn reroute(&mut self, cx: &Context) {
-        for (route, item) in std::mem::take(&mut self.ready).into_values().flatten() {
+        for (route, item) in std::mem::take(&mut self.ready).into_values().flat_map(Turns::into_items) {
             self.push(cx, Route { importer: None, ..route }, item);
         }
     }
@@ -116,8 +134,12 @@ impl<T> Queue<T> {
         let mut extracted = Vec::new();
         self.ready.retain(|address, items| {
             let is_down = cx.topology.is_down(cx.now, address.as_ref());
-            for (route, item) in std::mem::take(items) {
-                if matches(&item, is_down) { extracted.push(item) } else { items.push_back((route, item)) }
+            for (route, item) in std::mem::take(items).into_items() {
+                if matches(&item, is_down) {
+                    extracted.push(item)
+                } else {
+                    items.push(route.account.clone(), (route, item))
+                }
             }
             !items.is_empty()
         });

@@ -39,8 +39,13 @@ pub(super) enum SentRead {
 
 #[derive(Debug, Default)]
 pub(super) struct Reads {
-    queues: BTreeMap<ShardId, Queue<Queued<Read>>>,
+    /// By shard, and by [`Read::is_for_clients`].
+    queues: BTreeMap<(ShardId, bool), Queue<Queued<Read>>>,
     cache: RowCache,
+}
+
+pub(super) fn route_of(cx: &Context, read: &Read) -> Route {
+    Route::to(cx.scripts.history_tag(&read.history.name)).in_turn_of(read.account.clone())
 }
 
 /// Whether one call serves both reads.
@@ -66,7 +71,7 @@ impl Reads {
     }
 
     pub(super) fn push(&mut self, cx: &Context, (route, read): WaitingRead) {
-        self.queues.entry(read.shard).or_default().push(cx, route, read);
+        self.queues.entry((read.shard, read.request.is_for_clients)).or_default().push(cx, route, read);
     }
 
     /// Refuses the reads that have waited for too long.
@@ -85,14 +90,12 @@ impl Reads {
 
     /// Repeats a read after a redirect. Otherwise, it is refused unless it is for established subscribers.
     pub(super) fn retry(&mut self, cx: &mut Context, (mut route, read): WaitingRead, redirect: Option<Redirect>) {
-        let queue = self.queues.entry(read.shard).or_default();
+        let queue = self.queues.entry((read.shard, read.request.is_for_clients)).or_default();
         match redirect.and_then(|redirect| route.redirect(cx.now, redirect)) {
             // The shard reads again after each page of an importing primary.
             Some(_) if route.asks() && read.request.wanted.follow => queue.push_after(cx, REDIRECT_DELAY, route, read),
             Some(delay) => queue.push_after(cx, delay, route, read),
-            None if read.request.persists => {
-                queue.push_after(cx, RETRY_DELAY, Route::to(cx.scripts.history_tag(&read.request.history.name)), read)
-            }
+            None if read.request.persists => queue.push_after(cx, RETRY_DELAY, route_of(cx, &read.request), read),
             None => cx.outbox.send(read.shard, HistoryMessage::ReadFailed { ticket: read.request.ticket }),
         }
     }
@@ -104,10 +107,11 @@ impl Reads {
         subscriptions: &mut Subscriptions,
         address: &Address,
         pipeline: &mut Pipeline,
+        serves_clients: bool,
     ) -> Vec<SentRead> {
         let mut sent = Vec::new();
-        let is_ready = |(shard, queue): &(&ShardId, &mut Queue<_>)| {
-            queue.has_any_for(address) && cx.outbox.has_room_for_pages(**shard)
+        let is_ready = |((shard, is_for_clients), queue): &(&(ShardId, bool), &mut Queue<_>)| {
+            (serves_clients || !is_for_clients) && queue.has_any_for(address) && cx.outbox.has_room_for_pages(*shard)
         };
         let queues: Vec<_> = self.queues.iter_mut().filter(is_ready).map(|(_, queue)| queue).collect();
         let share = PIPELINE_READS.div_ceil(queues.len().max(1));
@@ -115,7 +119,7 @@ impl Reads {
             let (mut taken, mut popped) = (0, 0);
             while taken < share
                 && popped < PIPELINE_SUBSCRIPTIONS
-                && let Some((route, read)) = queue.pop(cx, address)
+                && let Some((route, read)) = queue.pop_in_turn(cx, address, pipeline.calls_by_account())
             {
                 popped += 1;
                 let asks = route.asks();
@@ -137,7 +141,7 @@ impl Reads {
                 }
                 let Read { history, wanted, .. } = &waiting.1.request;
                 let held = self.cache.get(&history.name).filter(|_| !wanted.newest);
-                pipeline.add(cx.scripts.read(history, wanted, held.as_deref()), asks);
+                pipeline.add_on(&waiting.0, cx.scripts.read(history, wanted, held.as_deref()));
                 sent.push(SentRead::Page(vec![(waiting, serial)], held));
             }
         }

@@ -36,6 +36,8 @@ pub(crate) struct Append {
     pub(crate) key: Option<u128>,
     /// They share their memory with the router's batch, which counts towards `WRS_CLIENT_MEMORY`.
     pub(crate) frames: Bytes,
+    /// Whose share of the engine's memory it uses. `None` for the API token and for feeds.
+    pub(crate) account: Option<Account>,
 }
 
 #[derive(Debug)]
@@ -45,6 +47,10 @@ pub(crate) struct Read {
     pub(crate) wanted: Wanted,
     /// Whether it waits through an outage.
     pub(crate) persists: bool,
+    /// Whether clients get the page. The reads of webhooks continue while the node may have missed a ban.
+    pub(crate) is_for_clients: bool,
+    /// In whose turn it runs. `None` for the API token, and for a read that serves several clients.
+    pub(crate) account: Option<Account>,
 }
 
 /// Asks whether a channel exists.
@@ -85,11 +91,16 @@ pub(crate) enum BacklogRequest {
     Copied(u64),
 }
 
+/// The most requests of one account that wait for other relays. A further one gets [`RelayResponse::TooMany`].
+pub(crate) const ASKS_PER_ACCOUNT: usize = 8;
+
 #[derive(Debug)]
 pub(crate) struct Ask {
     pub(crate) ticket: u64,
     pub(crate) to: Recipients,
     pub(crate) request: RelayRequest,
+    /// `None` for the operator and for the node itself.
+    pub(crate) account: Option<Account>,
 }
 
 #[derive(Debug)]
@@ -126,8 +137,8 @@ pub(crate) enum RowsRequest {
     Close(RowSet),
     /// Closes all sets of the shard.
     CloseAll,
-    /// Asks for one page after a position, or for the first.
-    List { set: RowSet, ticket: u64, after: Option<Bytes>, limit: usize },
+    /// Asks for one page after a position, or for the first. It is read in the account's turn.
+    List { set: RowSet, ticket: u64, after: Option<Bytes>, limit: usize, account: Option<Account> },
 }
 
 #[derive(Debug)]

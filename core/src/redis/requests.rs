@@ -13,8 +13,9 @@ use super::leases::topic_for_all;
 use super::listeners::TopicEvent;
 use super::part::Part;
 use super::port::{Failure, Port};
-use super::request::Ask;
+use super::request::{ASKS_PER_ACCOUNT, Ask};
 use super::scripts::{Call, REVOCATIONS_TAG as TAG, Reply};
+use crate::auth::account_counts::AccountCounts;
 use crate::base::id::{FIRST_SHARD, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::peer_message::engine::EngineMessage;
@@ -103,6 +104,7 @@ pub(super) struct Requests {
     own: Option<NodeSession>,
     /// By number, which is a serial of the link. The shards limit how many there are.
     pending: BTreeMap<u64, Pending>,
+    pending_by_account: AccountCounts,
     received: BTreeMap<RequestId, Received>,
 }
 
@@ -113,6 +115,11 @@ fn topic_of(cx: &Context, node: NodeSession) -> String {
 impl Requests {
     /// Sends a shard's request. It completes only after the leases have been read again, unless its one recipient responds.
     pub(super) fn ask(&mut self, cx: &mut Context, shard: ShardId, ask: Ask) {
+        if self.pending_by_account.of(ask.account.as_ref()) >= ASKS_PER_ACCOUNT && !mutant!(LimitsRequestsPerShard) {
+            let responses = Some(vec![RelayResponse::TooMany]);
+            return cx.outbox.send(shard, EngineMessage::RelayResponses { ticket: ask.ticket, responses });
+        }
+        self.pending_by_account.add(ask.account.as_ref());
         let (number, deadline, repeat_at) = (cx.next_serial(), cx.now + TIMEOUT, Some(cx.now));
         self.pending
             .insert(number, Pending { shard, ask, deadline, repeat_at, missing: None, responses: BTreeMap::new() });
@@ -139,6 +146,7 @@ impl Requests {
 
     fn finish(&mut self, cx: &mut Context, number: u64, is_complete: bool) {
         let Some(Pending { shard, ask, responses, .. }) = self.pending.remove(&number) else { return };
+        self.pending_by_account.remove(ask.account.as_ref());
         if let Some(from) = self.own {
             self.received.remove(&RequestId { from, number });
         }

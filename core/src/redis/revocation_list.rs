@@ -46,6 +46,10 @@ pub(super) struct RevocationList {
     changed: BTreeSet<Arc<str>>,
     /// The shards that have not applied the last update yet.
     unapplied: u16,
+    /// Counts the changes. The other two are its latest values of which the shards have been sent all, and have applied all.
+    version: u64,
+    sent_version: u64,
+    applied_version: u64,
     /// The responses that wait for the next update, and for the last one.
     responses: Vec<(ShardId, u64, Outcome)>,
     due: Vec<(ShardId, u64, Outcome)>,
@@ -62,6 +66,11 @@ impl RevocationList {
 
     pub(super) fn set_loaded(&mut self) {
         self.is_dirty |= !std::mem::replace(&mut self.is_loaded, true);
+    }
+
+    /// Returns the number of changes so far, and how many of them every shard has applied.
+    pub(super) fn versions(&self) -> (u64, u64) {
+        (self.version, self.applied_version)
     }
 
     pub(super) fn entries(&self) -> &SharedMap<Arc<str>, SharedRevocation> {
@@ -81,6 +90,7 @@ impl RevocationList {
             self.by_expiry.insert((entry.revocation.expires, user.clone()));
             self.entries.insert(user.clone(), entry);
             self.changed.insert(user.clone());
+            self.version += 1;
             self.is_dirty = true;
         }
         true
@@ -103,6 +113,9 @@ impl RevocationList {
 
     pub(super) fn on_applied(&mut self) {
         self.unapplied = self.unapplied.saturating_sub(1);
+        if self.unapplied == 0 {
+            self.applied_version = self.sent_version;
+        }
     }
 
     pub(super) fn flush(&mut self, outbox: &mut Outbox) {
@@ -118,6 +131,7 @@ impl RevocationList {
         let users: Arc<[Arc<str>]> = std::iter::from_fn(|| self.changed.pop_first()).take(UPDATE_USERS).collect();
         (self.is_dirty, self.unapplied) = (!self.changed.is_empty(), self.shards);
         if !self.is_dirty {
+            self.sent_version = self.version;
             self.due = std::mem::take(&mut self.responses);
         }
         for shard in (0..self.shards).map(ShardId) {

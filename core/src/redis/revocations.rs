@@ -41,15 +41,25 @@ struct Session {
     key: String,
     /// `None` until the subscription is confirmed or refused.
     copy: Option<HashCopy<Arc<str>>>,
+    /// Whether a scan has been completed.
+    has_scanned: bool,
+    /// The fence that follows the notifications from before the last stall.
+    awaited_fence: u64,
 }
 
 #[derive(Debug)]
 pub(super) struct Revocations {
     list: RevocationList,
     session: Option<Session>,
-    next_session: Time,
+    /// No call is sent before this time.
+    paused_until: Time,
     /// The shards limit their number.
     changes: VecDeque<Queued<Revoke>>,
+}
+
+/// The primary that has the revocations.
+pub(super) fn owner(cx: &Context) -> Option<&Address> {
+    cx.topology.owner(slot_of(TAG))
 }
 
 fn refuse(cx: &mut Context, change: &Queued<Revoke>) {
@@ -59,11 +69,45 @@ fn refuse(cx: &mut Context, change: &Queued<Revoke>) {
 impl Revocations {
     pub(super) fn new(shards: u16) -> Self {
         let list = RevocationList::new(shards);
-        Revocations { list, session: None, next_session: Time::ZERO, changes: VecDeque::new() }
+        Revocations { list, session: None, paused_until: Time::ZERO, changes: VecDeque::new() }
     }
 
     pub(super) fn list(&mut self) -> &mut RevocationList {
         &mut self.list
+    }
+
+    pub(super) fn is_loaded(&self) -> bool {
+        self.list.is_loaded()
+    }
+
+    /// See [`RevocationList::versions`].
+    pub(super) fn versions(&self) -> (u64, u64) {
+        self.list.versions()
+    }
+
+    /// Whether the list has every change that the engine has confirmed, as far as this node can tell.
+    pub(super) fn is_current(&self, cx: &mut Context) -> bool {
+        let Some(Session { address, copy: Some(copy), has_scanned: true, awaited_fence, .. }) = &self.session else {
+            return false;
+        };
+        // A full Redis 8 refuses every subscription. Scans at intervals must do then, or no client could read.
+        let is_notified =
+            copy.is_subscribed() || cx.topology.memory(address).is_some_and(|memory| memory.is_above(3, 4));
+        let now = cx.now;
+        is_notified
+            && owner(cx) == Some(address)
+            && cx
+                .topology
+                .topics(address)
+                .is_some_and(|topics| topics.fences() >= *awaited_fence && !topics.is_late(now))
+    }
+
+    /// The list is not current until the notifications that have been sent so far have arrived. Returns false without a session.
+    pub(super) fn await_fence(&mut self, cx: &mut Context) -> bool {
+        let Some(session) = &mut self.session else { return false };
+        let Some(topics) = cx.topology.topics(&session.address) else { return false };
+        session.awaited_fence = topics.request_fence();
+        true
     }
 
     pub(super) fn push(&mut self, change: Queued<Revoke>) {
@@ -72,7 +116,7 @@ impl Revocations {
 
     /// Refuses the changes that have waited for too long, and follows the key to another primary.
     pub(super) fn run_timers(&mut self, cx: &mut Context) {
-        let (now, owner) = (cx.now, cx.topology.owner(slot_of(TAG)).cloned());
+        let (now, owner) = (cx.now, owner(cx).cloned());
         let is_down = cx.topology.is_down(now, owner.as_ref());
         while let Some(change) = self.changes.pop_front_if(|it| is_down || now.since(it.since) >= REDIRECT_WAIT) {
             refuse(cx, &change);
@@ -84,7 +128,21 @@ impl Revocations {
 
     fn restart(&mut self, cx: &mut Context, delay: Duration) {
         self.session.take().into_iter().for_each(|session| cx.unsubscribe(&session.address, TAG));
-        self.next_session = cx.now + delay;
+        self.paused_until = cx.now + delay;
+    }
+
+    /// Scans again after a call has failed. The subscription stays, so that no ban is missed meanwhile.
+    fn rescan(&mut self, cx: &mut Context, delay: Duration) {
+        if self.session.as_ref().is_none_or(|session| Some(&session.address) != owner(cx)) {
+            return self.restart(cx, delay);
+        }
+        // All calls of a pipeline can fail, and each scan starts with a copy of the users.
+        if cx.now >= self.paused_until
+            && let Some(is_subscribed) = self.copy().map(|copy| copy.is_subscribed())
+        {
+            self.start_scan(is_subscribed);
+        }
+        self.paused_until = cx.now + delay;
     }
 
     /// The connections to a primary have ended.
@@ -96,12 +154,12 @@ impl Revocations {
         if self.session.as_ref().is_some_and(|session| session.serial == serial) {
             self.start_scan(is_confirmed);
         }
-        if let Some(copy) = self.session.as_mut().and_then(|session| session.copy.as_mut())
+        if let Some(Session { copy: Some(copy), has_scanned, .. }) = &mut self.session
             && self.list.is_loaded()
             && mutant!(LoadsRevocationsOnce)
         {
             *copy = HashCopy::new(true, std::iter::empty());
-            copy.on_scanned(Time::MAX, "0", 0);
+            *has_scanned = copy.on_scanned(Time::MAX, "0", 0);
         }
     }
 
@@ -137,9 +195,19 @@ impl Revocations {
         address: &Address,
         pipeline: &mut Pipeline,
     ) -> Vec<SentRevocation> {
-        if self.session.is_none() && cx.now >= self.next_session && cx.topology.owner(slot_of(TAG)) == Some(address) {
+        if cx.now < self.paused_until {
+            return Vec::new();
+        }
+        if self.session.is_none() && owner(cx) == Some(address) {
             let (serial, key) = (cx.subscribe(address, TAG), cx.scripts.key(TAG));
-            self.session = Some(Session { address: address.clone(), serial, key, copy: None });
+            self.session = Some(Session {
+                address: address.clone(),
+                serial,
+                key,
+                copy: None,
+                has_scanned: false,
+                awaited_fence: 0,
+            });
         }
         let Some(Session { serial, key, copy: Some(copy), .. }) =
             self.session.as_mut().filter(|it| it.address == *address)
@@ -192,7 +260,7 @@ impl Revocations {
             if let SentRevocation::Change(change) = sent {
                 self.changes.push_front(change);
             }
-            return self.restart(cx, REDIRECT_DELAY);
+            return self.rescan(cx, REDIRECT_DELAY);
         }
         match (sent, reply, reply.items()) {
             (SentRevocation::Scan(_), _, Some([_, Reply::Array(_)])) => self.on_scanned(cx, reply),
@@ -217,19 +285,22 @@ impl Revocations {
                 cx.reports.add_error(reply.complaint());
                 match sent {
                     SentRevocation::Change(change) => refuse(cx, &change),
-                    _ => self.restart(cx, RETRY_DELAY),
+                    _ => self.rescan(cx, RETRY_DELAY),
                 }
             }
         }
     }
 
     fn on_scanned(&mut self, cx: &mut Context, reply: &Reply) {
-        let Some((fields, cursor)) = hash_copy::scanned_fields(reply) else { return self.restart(cx, RETRY_DELAY) };
+        let Some((fields, cursor)) = hash_copy::scanned_fields(reply) else { return self.rescan(cx, RETRY_DELAY) };
         for [user, value] in fields {
             self.merge(cx, user.text().zip(value.text()).and_then(|(user, value)| decode_entry(user, value)));
         }
         let known = self.list.entries().len();
-        if self.copy().is_some_and(|copy| copy.on_scanned(cx.now, cursor, known)) {
+        if let Some(Session { copy: Some(copy), has_scanned, .. }) = &mut self.session
+            && copy.on_scanned(cx.now, cursor, known)
+        {
+            *has_scanned = true;
             self.list.set_loaded();
         }
     }

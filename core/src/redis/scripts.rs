@@ -127,7 +127,7 @@ pub enum Reply {
     Integer(i64),
     /// A bulk string.
     Bytes(Bytes),
-    /// An array.
+    /// An array, or the keys and values of a map in turn.
     Array(Vec<Reply>),
     /// An error, which starts with its code.
     Error(String),

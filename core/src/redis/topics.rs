@@ -59,6 +59,11 @@ impl Topics {
         self.in_flight.as_ref().map(|_| self.sent)
     }
 
+    /// Whether the pipeline in flight has taken as long as the interval between pings, so notifications may be as late.
+    pub(super) fn is_late(&self, now: Time) -> bool {
+        self.sent().is_some_and(|sent| now.since(sent) >= PING_INTERVAL)
+    }
+
     pub(super) fn take_calls(&mut self, now: Time) -> Option<Vec<Call>> {
         if self.in_flight.is_some()
             || self.unsent.is_empty() && !self.needs_fence && now.since(self.sent) < PING_INTERVAL

@@ -174,6 +174,8 @@ impl Wildcards {
 impl Part for Wildcards {
     type Job = Job;
 
+    const IS_FOR_CLIENTS: bool = true;
+
     fn port(&mut self) -> &mut Port<Job> {
         &mut self.port
     }

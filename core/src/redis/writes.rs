@@ -8,6 +8,7 @@ use wrs_storage::protocol::Cursor;
 
 use super::context::Context;
 use super::marks;
+use super::memory_shares::{self, MemoryShares};
 use super::primary::Pipeline;
 use super::queue::{Queue, Queued, REQUEST_WAIT, Route};
 use super::request::Append;
@@ -15,6 +16,8 @@ use super::scripts::{AppendCall, Reply, decode_results, results_of};
 use super::slots::{Address, Redirect, slot_of};
 use super::subscriptions::Subscriptions;
 use crate::base::name::ChannelName;
+use crate::codec::batch_keys::BatchKeys;
+use crate::codec::frame;
 use crate::model::storage::StorageError;
 use crate::peer_message::engine::HistoryMessage;
 use crate::telemetry::event::Event;
@@ -40,6 +43,7 @@ pub(super) struct Writes {
     queue: Queue<ChannelName>,
     /// Whether the engine has refused a call for several histories, because of their slots or the user's rights to one of them.
     needs_single_calls: bool,
+    shares: MemoryShares,
 }
 
 fn respond(cx: &mut Context, Queued { shard, request, .. }: Queued<Append>, result: Result<Cursor, StorageError>) {
@@ -59,7 +63,21 @@ impl Writes {
         &mut self.queue
     }
 
+    /// Counts an append towards its account's share of the engine's memory. Returns false if it does not fit.
+    fn take_share(&mut self, cx: &Context, Append { history, frames, account, .. }: &Append) -> bool {
+        let Some(account) = account else { return true };
+        let primary = cx.topology.owner(slot_of(cx.scripts.history_tag(&history.name)));
+        // An append that is refused for an outage costs nothing.
+        let primary = primary.filter(|address| !cx.topology.is_down(cx.now, Some(address)));
+        let Some(memory) = primary.and_then(|address| cx.topology.memory(address)) else { return true };
+        let cost = memory_shares::cost(frames.len(), frame::count(BatchKeys::split(frames).1));
+        self.shares.take(cx.now, account, cost, memory, cx.leases.nodes().len())
+    }
+
     pub(super) fn push(&mut self, cx: &mut Context, append: Queued<Append>) {
+        if !self.take_share(cx, &append.request) {
+            return respond(cx, append, Err(StorageError::EngineShareUsed));
+        }
         let name = &append.request.history.name;
         if let Some(waiting) = self.waiting.get_mut(name) {
             waiting.push_back(append);
@@ -73,6 +91,7 @@ impl Writes {
 
     /// Refuses the appends that have waited for too long.
     pub(super) fn expire(&mut self, cx: &mut Context) {
+        self.shares.expire(cx.now);
         self.queue.retain(cx, |cx, name, is_down| {
             let (Some(waiting), now) = (self.waiting.get_mut(name), cx.now) else { return false };
             while let Some(append) = waiting.pop_front_if(|it| is_down || now.since(it.since) >= REQUEST_WAIT) {

@@ -104,7 +104,7 @@ fn print_check(config: &Config, mut options: Options, warnings: Vec<String>) -> 
     warnings.extend(checked.warnings.iter().map(|warning| explain(&options, warning)));
     let note = if config_file(&options).is_some() { "" } else { " No configuration file was given with --config." };
     print_line(&format!("{}\n\nThe settings are valid.{note}", describe(&options, config)))?;
-    let engine = options.engine().map(engine::check).transpose();
+    let engine = options.engine().map(|settings| engine::check(settings, config.message_bytes_max)).transpose();
     if let Ok(Some(findings)) = &engine {
         print_line(&format!("The engine is suitable for shared channels: {}", findings.primaries.join(", ")))?;
         warnings.extend(findings.warnings.iter().map(|warning| format!("WRS_ENGINE: {warning}")));

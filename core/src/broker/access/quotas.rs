@@ -60,11 +60,32 @@ pub(in crate::broker) fn check_subscriber(bus: &mut Bus, sender: &Sender, size: 
 #[inline]
 pub(in crate::broker) fn add_subscription(bus: &mut Bus, serial: u64, grant: &Grant, from: IpAddr) {
     let quotas = &mut bus.common.quotas;
-    if quotas.of(bus.catalogue, grant.channel()).is_some_and(|(_, limits)| limits.message_rate.is_some())
+    let has_rate = quotas.of(bus.catalogue, grant.channel()).is_some_and(|(_, limits)| limits.message_rate.is_some());
+    if (has_rate || bus.config.engine.is_some())
         && let Some(account) = grant.account(from)
     {
         quotas.add_account(serial, account);
     }
+}
+
+/// Whose share of the engine a client uses. `None` for the API token, and on a node without an engine.
+#[inline]
+pub(in crate::broker) fn engine_account(bus: &Bus, grant: &Grant, from: IpAddr) -> Option<Account> {
+    if bus.config.engine.is_some() { grant.account(from) } else { None }
+}
+
+/// Records whom a request without a subscription counts for: a publish, or a list of members.
+#[inline]
+pub(in crate::broker) fn add_request(bus: &mut Bus, serial: u64, grant: &Grant, from: IpAddr) {
+    if let Some(account) = engine_account(bus, grant, from) {
+        bus.common.quotas.add_account(serial, account);
+    }
+}
+
+/// A subscription or such a request has ended.
+#[inline]
+pub(in crate::broker) fn remove_client(bus: &mut Bus, serial: u64) {
+    bus.common.quotas.remove_account(serial, bus.router.has_store_requests());
 }
 
 pub(in crate::broker) fn on_rate_used(bus: &mut Bus, used: &RateUse) {

@@ -1,8 +1,12 @@
 //! Reads pages of a history.
 
+use std::net::IpAddr;
+
+use crate::auth::account::Account;
 use crate::auth::grant::Grant;
 use crate::base::cursor::{Cursor, Resume};
 use crate::broker::Broker;
+use crate::broker::access::quotas;
 use crate::broker::bus::interface::{Key, Tag};
 use crate::broker::directory::counts;
 use crate::context::Cx;
@@ -11,9 +15,19 @@ use crate::peer_message::Wanted;
 impl Broker {
     /// `Notification::Page` follows, or `Notification::NewMessages` if the read waits. Call [`Broker::end_read`] afterwards.
     pub(crate) fn read(&mut self, cx: &mut Cx, tag: Tag, grant: &Grant, wanted: Wanted) {
+        self.read_for(cx, tag, grant, None, wanted);
+    }
+
+    /// Like [`Broker::read`], for a client at this address, whose reads take turns with those of others.
+    pub(crate) fn read_from(&mut self, cx: &mut Cx, tag: Tag, grant: &Grant, from: IpAddr, wanted: Wanted) {
+        let account = quotas::engine_account(&self.shared.bus(cx), grant, from);
+        self.read_for(cx, tag, grant, account, wanted);
+    }
+
+    fn read_for(&mut self, cx: &mut Cx, tag: Tag, grant: &Grant, account: Option<Account>, wanted: Wanted) {
         debug_assert!(grant.permissions().receive, "the grant was not requested for reading");
         counts::record_read(&mut self.shared.bus(cx), grant.channel());
-        self.readers.start_read(&mut self.shared.bus(cx), tag, grant.channel(), wanted);
+        self.readers.start_read(&mut self.shared.bus(cx), tag, account, grant.channel(), wanted);
     }
 
     /// Makes a read complete with its first page, even if that is empty. Returns false if it is already waiting for new messages.

@@ -1,9 +1,12 @@
 //! Presence on channels of the catalogue. A subscription with a user is a member from its activation to its end.
 
+use std::net::IpAddr;
+
 use crate::auth::grant::Grant;
 use crate::auth::identity::Identity;
 use crate::broker::Broker;
-use crate::broker::bus::interface::Tag;
+use crate::broker::access::quotas;
+use crate::broker::bus::interface::{Key, Tag};
 use crate::broker::presence::PresencePart;
 use crate::broker::router::Sender;
 use crate::context::Cx;
@@ -32,6 +35,17 @@ impl Broker {
     /// Stops the changes for a slow watcher. If this returns true, it continues with [`Broker::next_presence_part`].
     pub(crate) fn pause_presence(&mut self, sender: &Sender) -> bool {
         self.presence.pause(sender)
+    }
+
+    /// Makes the query with this key take turns with other clients' reads of the engine. Call [`Broker::end_list`] afterwards.
+    pub(crate) fn begin_list(&mut self, cx: &mut Cx, key: Key, grant: &Grant, from: IpAddr) {
+        quotas::add_request(&mut self.shared.bus(cx), key.0, grant, from);
+    }
+
+    /// Ends a query of presence or occupancy. No notification follows.
+    pub(crate) fn end_list(&mut self, cx: &mut Cx, key: Key) {
+        self.cancel(key);
+        quotas::remove_client(&mut self.shared.bus(cx), key.0);
     }
 
     /// `Notification::PresencePage` follows with up to `limit` users after the given one. The key is from [`Broker::next_key`].

@@ -1,5 +1,7 @@
 //! Requests to the other relays of an engine.
 
+use crate::auth::account::Account;
+use crate::base::id::NodeSession;
 use crate::broker::Broker;
 use crate::broker::bus::interface::Tag;
 use crate::broker::bus::relays::Asker;
@@ -16,6 +18,18 @@ impl Broker {
     /// The node must have an engine. The result is a `Notification::Relayed`.
     pub(crate) fn ask_relays(&mut self, cx: &mut Cx, tag: Tag, to: Recipients, request: RelayRequest) {
         self.relays.ask(&mut self.shared.bus(cx), Asker::Adapter(tag), to, request);
+    }
+
+    /// Sends a request about one of another relay's clients. `account` is `None` for the operator. `Notification::Relayed` follows.
+    pub(crate) fn ask_relay(
+        &mut self,
+        cx: &mut Cx,
+        tag: Tag,
+        account: Option<Account>,
+        to: NodeSession,
+        request: RelayRequest,
+    ) {
+        self.relays.ask_for(&mut self.shared.bus(cx), tag, account, to, request);
     }
 
     pub(crate) fn respond_to_relay(&mut self, cx: &mut Cx, id: RequestId, response: RelayResponse) {

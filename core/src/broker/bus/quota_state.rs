@@ -30,8 +30,10 @@ pub(in crate::broker) struct Quotas {
     /// The namespaces that have any limit.
     namespaces: BTreeMap<Arc<str>, NamespaceLimits>,
     limits_messages: bool,
-    /// The subscriptions in namespaces with a message rate, by serial number.
+    /// By serial number: the subscriptions in namespaces with a message rate, and on a relay all subscriptions, publishers and lists.
     accounts: BTreeMap<u64, Account>,
+    /// Those of them that have left while a batch of theirs may still wait for the store.
+    departed: BTreeSet<u64>,
     meters: BTreeMap<(Arc<str>, Account), Meter>,
     /// The meter after which the removal of idle ones continues.
     swept: Option<(Arc<str>, Account)>,
@@ -74,12 +76,27 @@ impl Quotas {
     }
 
     pub(in crate::broker) fn add_account(&mut self, serial: u64, account: Account) {
+        self.departed.remove(&serial);
         self.accounts.insert(serial, account);
     }
 
+    /// If the client's batch `may_be_queued`, the entry stays until [`Quotas::remove_departed`].
     #[inline]
-    pub(in crate::broker) fn remove_account(&mut self, serial: u64) {
-        if !self.accounts.is_empty() {
+    pub(in crate::broker) fn remove_account(&mut self, serial: u64, may_be_queued: bool) {
+        if self.accounts.is_empty() {
+            return;
+        }
+        if may_be_queued && !mutant!(ForgetsDepartedPublisher) {
+            self.departed.extend(self.accounts.contains_key(&serial).then_some(serial));
+        } else {
+            self.accounts.remove(&serial);
+        }
+    }
+
+    /// The store has taken all batches.
+    #[inline]
+    pub(in crate::broker) fn remove_departed(&mut self) {
+        while let Some(serial) = self.departed.pop_first() {
             self.accounts.remove(&serial);
         }
     }

@@ -4,14 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Bus;
 use super::interface::Tag;
+use crate::auth::account::Account;
+use crate::auth::account_counts::AccountCounts;
+use crate::base::id::NodeSession;
 use crate::model::catalogue::Outcome;
 use crate::model::name::ChannelName;
 use crate::peer_message::engine::EngineMessage;
 use crate::peer_message::relay::{Recipients, RelayRequest, RelayResponse};
 use crate::peer_message::{Message, Ticket};
-use crate::redis::{Ask, Content, Erase};
+use crate::redis::{ASKS_PER_ACCOUNT, Ask, Content, Erase};
 
-/// The most requests of one shard that may wait. Further ones get [`RelayResponse::Refused`].
+/// The most requests of one shard that may wait for users, and likewise for the operator. Further ones get [`RelayResponse::Refused`].
 const PENDING_MAX: usize = 4_096;
 
 /// Who gets the responses.
@@ -25,32 +28,57 @@ pub(in crate::broker) enum Asker {
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct RelayRequests {
-    pending: BTreeMap<Ticket, Asker>,
+    pending: BTreeMap<Ticket, (Asker, Option<Account>)>,
+    by_account: AccountCounts,
 }
 
 impl RelayRequests {
     /// Sends a request through the engine. The link reports the result within 10 seconds.
     pub(in crate::broker) fn ask(&mut self, bus: &mut Bus, asker: Asker, to: Recipients, request: RelayRequest) {
-        self.send(bus, asker, |ticket| Content::Ask(Ask { ticket, to, request }));
+        self.send(bus, asker, None, |ticket| Content::Ask(Ask { ticket, to, request, account: None }));
+    }
+
+    /// Like [`RelayRequests::ask`], for a request to one relay that counts towards an account's limit.
+    pub(in crate::broker) fn ask_for(
+        &mut self,
+        bus: &mut Bus,
+        tag: Tag,
+        account: Option<Account>,
+        to: NodeSession,
+        request: RelayRequest,
+    ) {
+        let to = Recipients::One(to);
+        self.send(bus, Asker::Adapter(tag), account.clone(), |ticket| {
+            Content::Ask(Ask { ticket, to, request, account })
+        });
     }
 
     /// Erases a shared history. The one response is `Done`, `Absent` or `Refused`.
     pub(in crate::broker) fn erase(&mut self, bus: &mut Bus, asker: Asker, name: ChannelName) {
-        self.send(bus, asker, |ticket| Content::Erase(Erase { ticket, name }));
+        self.send(bus, asker, None, |ticket| Content::Erase(Erase { ticket, name }));
     }
 
-    fn send(&mut self, bus: &mut Bus, asker: Asker, content: impl FnOnce(u64) -> Content) {
+    fn send(&mut self, bus: &mut Bus, asker: Asker, account: Option<Account>, content: impl FnOnce(u64) -> Content) {
+        let of_users = self.by_account.total();
+        let waiting = if account.is_some() { of_users } else { self.pending.len() - of_users };
+        // The link applies this limit to the whole node. A burst must not take the shard's places until it has responded.
+        let refusal = if self.by_account.of(account.as_ref()) >= ASKS_PER_ACCOUNT {
+            Some(RelayResponse::TooMany)
+        } else {
+            (waiting >= PENDING_MAX).then_some(RelayResponse::Refused)
+        };
         let ticket = bus.next_ticket();
-        self.pending.insert(ticket, asker);
-        if self.pending.len() <= PENDING_MAX {
-            return bus.send_to_engine(content(ticket.0));
-        }
-        let refusal = EngineMessage::RelayResponses { ticket: ticket.0, responses: Some(vec![RelayResponse::Refused]) };
-        bus.send_to_shard(bus.shard(), Message::Engine(Box::new(refusal)));
+        self.by_account.add(account.as_ref());
+        self.pending.insert(ticket, (asker, account));
+        let Some(refusal) = refusal else { return bus.send_to_engine(content(ticket.0)) };
+        let message = EngineMessage::RelayResponses { ticket: ticket.0, responses: Some(vec![refusal]) };
+        bus.send_to_shard(bus.shard(), Message::Engine(Box::new(message)));
     }
 
     pub(in crate::broker) fn take_asker(&mut self, ticket: Ticket) -> Option<Asker> {
-        self.pending.remove(&ticket)
+        let (asker, account) = self.pending.remove(&ticket)?;
+        self.by_account.remove(account.as_ref());
+        Some(asker)
     }
 }
 

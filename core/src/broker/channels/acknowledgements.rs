@@ -8,6 +8,8 @@ pub(in crate::broker) struct Acknowledgements {
     revocations: usize,
     /// The latest change that waits for them. Acknowledging it covers the earlier ones.
     held: Option<u64>,
+    /// Whether the engine's link waits too.
+    owes_engine: bool,
 }
 
 impl Acknowledgements {
@@ -20,6 +22,17 @@ impl Acknowledgements {
         debug_assert!(self.revocations > 0, "no revocation is in progress");
         self.revocations = self.revocations.saturating_sub(1);
         self.held.take_if(|_| self.revocations == 0)
+    }
+
+    /// Like [`Acknowledgements::begin_revocation`], for an update from the engine's link, which sends one at a time.
+    pub(in crate::broker) fn begin_engine_revocation(&mut self) {
+        self.begin_revocation();
+        self.owes_engine = true;
+    }
+
+    /// Returns true once that update may be acknowledged.
+    pub(in crate::broker) fn take_due_for_engine(&mut self) -> bool {
+        self.revocations == 0 && std::mem::take(&mut self.owes_engine)
     }
 
     /// Returns whether the change with this number has to wait.

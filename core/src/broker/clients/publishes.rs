@@ -128,11 +128,12 @@ pub(in crate::broker) struct Publishes {
 }
 
 fn open(bus: &mut Bus, publisher: &Publisher) -> Option<(Sender, FirstHop)> {
-    let Publisher { tag, ref grant, conn, .. } = *publisher;
+    let Publisher { tag, ref grant, conn, from } = *publisher;
     debug_assert!(grant.permissions().send, "the grant was not requested for publishing");
     let channel = grant.channel();
     let slot = bus.begin_request(channel, tag.key)?;
     let way = bus.router.table.at(slot)?.way;
+    quotas::add_request(bus, tag.key.0, grant, from);
     if !matches!(way, FirstHop::Kept | FirstHop::Plain(To::Everyone | To::Others)) {
         bus.common
             .recipients
@@ -347,6 +348,7 @@ impl Publishes {
         if bus.common.recipients.remove(&key).is_some() {
             bus.router.dismiss(channel, key.0);
         }
+        quotas::remove_client(bus, key.0);
         bus.end_request(channel, key);
     }
 

@@ -15,6 +15,7 @@ use crate::auth::identity::TokenError;
 use crate::auth::tokens::May;
 use crate::base::cursor::Since;
 use crate::base::id::{ChannelId, ClientId, FIRST_SHARD, ShardId};
+use crate::broker::access::quotas;
 use crate::broker::bus::interface::{
     AdapterId, Admitted, Key, Notification, Rejection, Replay, Role, Sink, Subscribe, Subscribing, Tag,
 };
@@ -368,7 +369,8 @@ impl Subscriptions {
                     return admit(bus, pending, decision.position, None);
                 };
                 pending.is_granted = true;
-                readers.query(bus, channel, Reader::Pending(key), pending.first_page());
+                let account = quotas::engine_account(bus, &pending.request.grant, pending.request.from);
+                readers.query_for(bus, account, channel, Reader::Pending(key), pending.first_page());
                 self.pending.insert(key, pending);
                 return bus.notify(Tag { adapter, key }, Notification::CatchingUp);
             }
@@ -473,7 +475,7 @@ impl Subscriptions {
     #[inline]
     pub(in crate::broker) fn unsubscribe(bus: &mut Bus, readers: &mut Readers, sender: &Sender) {
         let Sender { client, channel, slot, .. } = *sender;
-        bus.common.quotas.remove_account(client.serial);
+        quotas::remove_client(bus, client.serial);
         if !bus.common.recipients.is_empty() && bus.common.recipients.remove(&Key::of(client)).is_some() {
             // Some subscribers are recipients too. Their departure must not keep an abandoned stream from expiring.
             if bus.router.is_admitted(channel, client.serial) {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::auth::account::Account;
 use crate::base::cursor::{Cursor, Resume, Since};
 use crate::base::id::ChannelId;
 use crate::broker::bus::interface::{AdapterId, BrokerEvent, Key, NewMessages, Notification, Replay, Tag};
@@ -48,8 +49,9 @@ pub(in crate::broker) enum Reader {
     Statistics(Ticket),
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct Query {
+    account: Option<Account>,
     channel: ChannelId,
     reader: Reader,
     wanted: Wanted,
@@ -59,6 +61,7 @@ struct Query {
 #[derive(Debug)]
 struct Read {
     adapter: AdapterId,
+    account: Option<Account>,
     channel: ChannelId,
     wanted: Wanted,
     /// For a read that waits: how its cursor related to the history, and where it waits.
@@ -138,11 +141,23 @@ impl Readers {
         reader: Reader,
         wanted: Wanted,
     ) -> Ticket {
+        self.query_for(bus, None, channel, reader, wanted)
+    }
+
+    /// Like [`Readers::query`], for one client. A store that many nodes share lets the accounts take turns.
+    pub(in crate::broker) fn query_for(
+        &mut self,
+        bus: &mut Bus,
+        account: Option<Account>,
+        channel: ChannelId,
+        reader: Reader,
+        wanted: Wanted,
+    ) -> Ticket {
         let ticket = bus.next_ticket();
-        self.queries.insert(ticket, Query { channel, reader, wanted });
+        self.queries.insert(ticket, Query { account: account.clone(), channel, reader, wanted });
         // Established subscribers wait for as long as it takes.
         let persists = matches!(reader, Reader::Group | Reader::Subscriber(_));
-        store::read(bus, request::Read { channel, ticket, wanted, persists });
+        store::read(bus, request::Read { channel, ticket, wanted, persists }, account);
         ticket
     }
 
@@ -178,10 +193,18 @@ impl Readers {
         }
     }
 
-    pub(in crate::broker) fn start_read(&mut self, bus: &mut Bus, tag: Tag, channel: ChannelId, wanted: Wanted) {
+    pub(in crate::broker) fn start_read(
+        &mut self,
+        bus: &mut Bus,
+        tag: Tag,
+        account: Option<Account>,
+        channel: ChannelId,
+        wanted: Wanted,
+    ) {
         bus.begin_request(channel, tag.key);
-        self.reads.insert(tag.key, Read { adapter: tag.adapter, channel, wanted, waits_at: None });
-        self.query(bus, channel, Reader::Read(tag.key), wanted);
+        self.reads
+            .insert(tag.key, Read { adapter: tag.adapter, account: account.clone(), channel, wanted, waits_at: None });
+        self.query_for(bus, account, channel, Reader::Read(tag.key), wanted);
     }
 
     /// Makes a read complete with its first page. Returns false if that page has already come.
@@ -220,14 +243,14 @@ impl Readers {
         let Some(Resuming { last_old, mut slot }) = self.resuming else { return };
         for _ in 0..bus.step_size() {
             let Some(oldest) = self.queries.first_entry().filter(|query| *query.key() <= last_old) else { break };
-            let Query { channel, reader, wanted } = oldest.remove();
+            let Query { account, channel, reader, wanted } = oldest.remove();
             let repeats = match reader {
                 Reader::Group => false,
                 Reader::Pending(key) => is_granted(key),
                 Reader::Subscriber(_) | Reader::Read(_) | Reader::Statistics(_) => true,
             };
             if repeats {
-                self.query(bus, channel, reader, wanted);
+                self.query_for(bus, account, channel, reader, wanted);
             }
         }
         for slot in bus.next_slots(&mut slot) {
@@ -262,7 +285,9 @@ impl Readers {
         if let Some((reading, _)) = reading(bus, channel) {
             reading.apart.insert(key.0, Apart { at, standing: Standing::Asked });
             let limit = if needs_small_pages(bus) { SMALL_PAGE_MESSAGES } else { CATCH_UP_MESSAGES };
-            self.query(bus, channel, Reader::Subscriber(key), Wanted { limit, ..following(Since::Cursor(at)) });
+            let (account, wanted) =
+                (bus.common.quotas.account(key.0), Wanted { limit, ..following(Since::Cursor(at)) });
+            self.query_for(bus, account, channel, Reader::Subscriber(key), wanted);
         }
     }
 
@@ -455,8 +480,8 @@ impl Readers {
             self.query_for_subscriber(bus, channel, key, at);
         }
         for key in reads.into_iter().map(Key) {
-            if let Some(wanted) = self.reads.get(&key).map(|read| read.wanted) {
-                self.query(bus, channel, Reader::Read(key), wanted);
+            if let Some((account, wanted)) = self.reads.get(&key).map(|read| (read.account.clone(), read.wanted)) {
+                self.query_for(bus, account, channel, Reader::Read(key), wanted);
             }
         }
     }

@@ -3,7 +3,7 @@
 use crate::auth::admission::Verdict;
 use crate::base::id::{ChannelId, NodeSession};
 use crate::broker::Broker;
-use crate::broker::bus::interface::Notification;
+use crate::broker::bus::interface::{BrokerEvent, Notification};
 use crate::broker::channels::statistics::Purpose;
 use crate::broker::clients::publishes::Sent;
 use crate::broker::consumers::readers::Reader;
@@ -39,8 +39,17 @@ impl Broker {
                     bus.send_to_engine(Content::Session { session: bus.life(), delivers_webhooks: bus.config.hooks });
                 }
                 bus.common.engine_revocations = EngineRevocations::Loaded(entries);
-                users.iter().for_each(|user| _ = self.users.on_revoked(bus, user));
-                bus.send_to_engine(Content::RevocationsApplied);
+                let mut has_connections = false;
+                for user in users.iter() {
+                    has_connections |= self.users.on_revoked(bus, user);
+                }
+                // Closing many connections takes several iterations, and the link holds back its deliveries until then.
+                if has_connections && !mutant!(AcknowledgesBanEarly) {
+                    self.acknowledgements.begin_engine_revocation();
+                    bus.emit(BrokerEvent::RevocationReported);
+                } else {
+                    bus.send_to_engine(Content::RevocationsApplied);
+                }
             }
             EngineMessage::Definitions { entries, changed } => {
                 self.with_definitions(cx, |definitions, bus| definitions.on_definitions(bus, entries, changed))

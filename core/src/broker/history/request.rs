@@ -1,6 +1,7 @@
 //! What a shard asks of its history store, if no primary on another shard has to respond.
 
 use super::NumberedBatch;
+use crate::auth::account::Account;
 use crate::base::cursor::Since;
 use crate::base::id::ChannelId;
 use crate::peer_message::{Ticket, Wanted};
@@ -26,7 +27,8 @@ pub(in crate::broker) struct Read {
 #[derive(Debug)]
 pub(in crate::broker) enum StoreRequest {
     Append(NumberedBatch, TaskOptions),
-    Read(Read),
+    /// With the account in whose turn it runs.
+    Read(Read, Option<Account>),
     /// Stops a channel's live messages, unless a read after this ticket has asked for them.
     Unfollow(ChannelId, Ticket),
     Sizes(Ticket, Vec<ChannelId>),

@@ -14,6 +14,7 @@ use crate::model::channel::Channel;
 use crate::model::storage::StorageCommand;
 use crate::peer_message::Order;
 use crate::peer_message::catalogue::{Applied, Update};
+use crate::redis::Content;
 
 impl Broker {
     /// On shard 0: applies a committed change of the catalogue. Call [`Broker::share_catalogue`] before handling anything else.
@@ -137,6 +138,9 @@ impl Broker {
     pub(crate) fn end_revocation(&mut self, cx: &mut Cx) {
         if let Some(number) = self.acknowledgements.end_revocation() {
             self.send_order(cx, FIRST_SHARD, Order::Applied(number));
+        }
+        if self.acknowledgements.take_due_for_engine() {
+            self.shared.bus(cx).send_to_engine(Content::RevocationsApplied);
         }
     }
 

@@ -89,7 +89,8 @@ impl Peers {
             Peers::Shards { .. } => bus.unicast(None, to, PresenceUnicast::Request(request)),
             Peers::Engine(set) => {
                 let (after, MembersRequest { id, limit, .. }) = (after_key(request.after.user.as_bytes()), request);
-                send(bus, RowsRequest::List { set: set.clone(), ticket: id, after: Some(after), limit })
+                let account = bus.common.quotas.account(id);
+                send(bus, RowsRequest::List { set: set.clone(), ticket: id, after: Some(after), limit, account })
             }
         }
     }
@@ -97,7 +98,8 @@ impl Peers {
     /// Asks the engine for the page after a row.
     pub(super) fn request_after(&self, bus: &mut Bus, ticket: u64, last: &StoredRow, limit: usize) {
         if let Peers::Engine(set) = self {
-            send(bus, RowsRequest::List { set: set.clone(), ticket, after: Some(last.end()), limit });
+            let account = bus.common.quotas.account(ticket);
+            send(bus, RowsRequest::List { set: set.clone(), ticket, after: Some(last.end()), limit, account });
         }
     }
 

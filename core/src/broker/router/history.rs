@@ -100,6 +100,11 @@ impl Router {
         self.store_requests.push_back(request);
     }
 
+    #[inline]
+    pub(in crate::broker) fn has_store_requests(&self) -> bool {
+        !self.store_requests.is_empty()
+    }
+
     pub(in crate::broker) fn next_store_request(&mut self) -> Option<StoreRequest> {
         let request = self.store_requests.pop_front();
         if request.is_none() && self.store_requests.capacity() > IDLE_REQUESTS {

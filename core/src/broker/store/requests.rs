@@ -4,6 +4,7 @@
 //! that were published before it.
 
 use super::{HistoryStore, Kind, finish_append, open, refusal_by_feed};
+use crate::auth::account::Account;
 use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
 use crate::broker::history::Batch;
@@ -26,7 +27,7 @@ pub(in crate::broker) fn append(bus: &mut Bus, channel: ChannelId, batch: Batch)
 }
 
 /// [`StoreEvent::Page`] or [`StoreEvent::ReadFailed`] follows, unless no epoch is open. Repeat the read whenever one opens.
-pub(in crate::broker) fn read(bus: &mut Bus, read: Read) {
+pub(in crate::broker) fn read(bus: &mut Bus, read: Read, account: Option<Account>) {
     let Read { channel, ticket, wanted, .. } = read;
     match Kind::of(bus.catalogue, channel) {
         _ if !bus.is_epoch_open() => {}
@@ -34,7 +35,7 @@ pub(in crate::broker) fn read(bus: &mut Bus, read: Read) {
             let question = Box::new(Question { from: bus.addr(), ticket, wanted });
             bus.send(Mail::Read { channel, epoch: bus.epoch(), question });
         }
-        Kind::Disk | Kind::Redis => bus.router.request_store(StoreRequest::Read(read)),
+        Kind::Disk | Kind::Redis => bus.router.request_store(StoreRequest::Read(read, account)),
     }
 }
 
@@ -132,16 +133,19 @@ impl HistoryStore {
         {
             match request {
                 StoreRequest::Append(batch, options) => self.append(bus, batch, options),
-                StoreRequest::Read(read) => match Kind::of(bus.catalogue, read.channel) {
+                StoreRequest::Read(read, account) => match Kind::of(bus.catalogue, read.channel) {
                     // The channel is deleted, which ends its readers.
                     Kind::Memory => {}
                     Kind::Disk => self.disk.read(bus, read),
-                    Kind::Redis => self.redis.read(bus, read),
+                    Kind::Redis => self.redis.read(bus, read, account),
                 },
                 StoreRequest::Unfollow(channel, _) if self.consumers.has(channel) => {}
                 StoreRequest::Unfollow(channel, ticket) => self.stop_following(bus, channel, ticket),
                 StoreRequest::Sizes(ticket, channels) => self.disk.query_sizes(bus, ticket, channels),
             }
+        }
+        if !bus.router.has_store_requests() {
+            bus.common.quotas.remove_departed();
         }
     }
 

@@ -24,6 +24,7 @@ use crate::api::operator::{
 };
 use crate::api::problem::Problem;
 use crate::api::{self, RETRY_AFTER, presence_state};
+use crate::auth::account::Account;
 use crate::auth::admission::Credentials;
 use crate::base::error_code::ErrorCode;
 use crate::base::id::{ClientId, NodeId, ShardId};
@@ -252,11 +253,9 @@ impl Operations {
             let detail = "A node of the cluster runs an older version. Retry after all nodes have been upgraded.";
             return Err(Problem::unavailable(detail, RETRY_AFTER));
         }
-        if query.operation.is_by_user() {
-            let user = io.user_of(request.head);
-            io.note_user(request.conn(), user);
-        }
-        self.queries.start(io, request.stream, query)?;
+        let user = if query.operation.is_by_user() { io.user_of(request.head) } else { None };
+        io.note_user(request.conn(), user.clone());
+        self.queries.start(io, request.stream, user.map(Account::User), query)?;
         self.schedule(io);
         Ok(())
     }

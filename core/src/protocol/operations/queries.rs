@@ -11,15 +11,18 @@ use super::rows::Rows;
 use super::{ID, client_not_found};
 use crate::api::problem::Problem;
 use crate::api::{Answer, RETRY_AFTER};
+use crate::auth::account::Account;
 use crate::base::allowance::is_overdue;
+use crate::base::error_code::ErrorCode;
 use crate::base::id::{ClientId, NodeId};
 use crate::base::time::{Time, earlier};
 use crate::broker::bus::interface::{Key, ShardAddr, Tag};
 use crate::peer_message::operator::{Operation, OperatorMessage};
-use crate::peer_message::relay::{Recipients, RelayRequest, RelayResponse, Responses};
+use crate::peer_message::relay::{RelayRequest, RelayResponse, Responses};
 use crate::protocol::io::Io;
 use crate::protocol::refusal_state::Caller;
 use crate::protocol::request::shutting_down;
+use crate::telemetry::metrics::Limit;
 use crate::transport::http1::StreamId;
 
 /// A shard that sends nothing for this long is given up.
@@ -30,7 +33,7 @@ const REFRESH_SILENCE_MAX: Duration = Duration::from_secs(10);
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// The most lists that one shard is collecting.
 const LISTS_MAX: usize = 16;
-/// The most requests about single clients that wait on one shard.
+/// The most requests about single clients of this cluster that wait on one shard, for users and likewise for the operator.
 const CONFIRMATIONS_MAX: usize = 1_024;
 
 /// What a request responds with.
@@ -76,8 +79,29 @@ pub(super) struct NewQuery {
     pub(super) message: &'static str,
 }
 
+/// Requests of one kind cannot take the places of another.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Pool {
+    Lists,
+    Users,
+    Operator,
+    /// The broker limits these.
+    OtherRelays,
+}
+
+impl Pool {
+    fn size(self) -> usize {
+        match self {
+            Pool::Lists => LISTS_MAX,
+            Pool::Users | Pool::Operator => CONFIRMATIONS_MAX,
+            Pool::OtherRelays => usize::MAX,
+        }
+    }
+}
+
 #[derive(Debug)]
 struct Query {
+    pool: Pool,
     stream: StreamId,
     caller: Caller,
     reply: Reply,
@@ -128,28 +152,41 @@ fn no_response() -> Problem {
 pub(super) struct Queries {
     pending: BTreeMap<u64, Query>,
     last_request: u64,
-    lists: usize,
+    /// How many of `pending` are in each pool.
+    counts: BTreeMap<Pool, usize>,
     /// No shard is given up before this time.
     deadline: Option<Time>,
 }
 
 impl Queries {
-    pub(super) fn start(&mut self, io: &mut Io, stream: StreamId, new: NewQuery) -> Result<(), Problem> {
+    /// `account` is `None` for the operator.
+    pub(super) fn start(
+        &mut self,
+        io: &mut Io,
+        stream: StreamId,
+        account: Option<Account>,
+        new: NewQuery,
+    ) -> Result<(), Problem> {
         let NewQuery { operation, shards, reply, message } = new;
-        let is_list = matches!(reply, Reply::List { .. });
-        let is_full =
-            if is_list { self.lists >= LISTS_MAX } else { self.pending.len() - self.lists >= CONFIRMATIONS_MAX };
-        if is_full {
+        let pool = match reply {
+            Reply::List { .. } => Pool::Lists,
+            Reply::Confirmation if account.is_some() => Pool::Users,
+            Reply::Confirmation => Pool::Operator,
+            Reply::OfRelay(_) => Pool::OtherRelays,
+        };
+        let count = self.counts.entry(pool).or_default();
+        if *count >= pool.size() {
             return Err(too_many());
         }
+        *count += 1;
         self.last_request += 1;
         let caller = io.services.refusals.caller(stream.conn()).cloned().unwrap_or_default();
         let (waiting, until) = (BTreeMap::new(), io.cx.now + WAIT_MAX);
-        let mut query = Query { stream, caller, reply, message, waiting, until, failure: None };
+        let mut query = Query { pool, stream, caller, reply, message, waiting, until, failure: None };
         if let Reply::OfRelay(ClientId { life, shard, .. }) = query.reply {
             let tag = Tag { adapter: ID, key: Key(self.last_request) };
             let request = RelayRequest::Connection { shard: shard.0, operation };
-            io.broker.ask_relays(&mut io.cx, tag, Recipients::One(life), request);
+            io.broker.ask_relay(&mut io.cx, tag, account, life, request);
             self.pending.insert(self.last_request, query);
             return Ok(());
         }
@@ -160,7 +197,6 @@ impl Queries {
         }
         query.waiting = shards.into_iter().map(|(shard, node)| (shard, (node, silent_at))).collect();
         self.pending.insert(self.last_request, query);
-        self.lists += usize::from(is_list);
         self.deadline = earlier(self.deadline, Some(silent_at));
         self.complete_if_done(io, self.last_request);
         Ok(())
@@ -191,15 +227,26 @@ impl Queries {
 
     /// Handles the response of another relay. There is none if the relay has stopped or was evicted.
     pub(super) fn on_relayed(&mut self, io: &mut Io, request: u64, responses: Responses) {
-        let Some(query) = self.pending.remove(&request) else { return };
+        let Some(query) = self.take(request) else { return };
         let failure = match responses.map(|mut responses| responses.pop()) {
             None => Some(no_response()),
             Some(Some(RelayResponse::Done)) => None,
             Some(Some(RelayResponse::Failed(failure))) => Some(failure.into()),
             Some(Some(RelayResponse::Refused)) => Some(too_many()),
+            Some(Some(RelayResponse::TooMany)) => {
+                io.limit_reached(Limit::RelayRequestsPerUser);
+                let detail = "Too many requests of this user are waiting for other relays. Retry later.";
+                Some(Problem::too_many(detail, 1).coded(ErrorCode::RateLimit))
+            }
             Some(_) => Some(client_not_found()),
         };
         Query { failure, ..query }.respond(io);
+    }
+
+    fn take(&mut self, request: u64) -> Option<Query> {
+        let query = self.pending.remove(&request)?;
+        self.counts.entry(query.pool).and_modify(|count| *count -= 1);
+        Some(query)
     }
 
     fn complete_if_done(&mut self, io: &mut Io, request: u64) {
@@ -207,9 +254,8 @@ impl Queries {
             .pending
             .get(&request)
             .is_some_and(|query| query.waiting.is_empty() && !matches!(query.reply, Reply::OfRelay(_)))
-            && let Some(query) = self.pending.remove(&request)
+            && let Some(query) = self.take(request)
         {
-            self.lists -= usize::from(matches!(query.reply, Reply::List { .. }));
             self.deadline = self.deadline.filter(|_| !self.pending.is_empty());
             query.respond(io);
         }
@@ -239,7 +285,8 @@ impl Queries {
 
     /// Responds to all requests, because the node is about to stop.
     pub(super) fn fail_all(&mut self, io: &mut Io) {
-        (self.lists, self.deadline) = (0, None);
+        self.counts.clear();
+        self.deadline = None;
         for query in std::mem::take(&mut self.pending).into_values() {
             let is_list = matches!(query.reply, Reply::List { .. });
             Query { failure: Some(if is_list { shutting_down() } else { no_response() }), ..query }.respond(io);

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::calls::Page;
 use super::suspects::has_ended;
+use crate::auth::account::Account;
 use crate::base::id::ShardId;
 use crate::base::time::Time;
 use crate::model::row_set::{RowPage, RowSet};
@@ -24,6 +25,7 @@ pub(in crate::redis) struct Listing {
     pub(super) ticket: u64,
     pub(super) after: Bytes,
     pub(super) limit: usize,
+    pub(super) account: Option<Account>,
     pub(super) since: Time,
     pub(super) is_repeated: bool,
 }

@@ -73,7 +73,8 @@ impl Io<'_> {
 
     fn list(&mut self, listings: Vec<Listing>) {
         for listing in listings {
-            self.call(&listing.set.clone(), Job::List(listing));
+            let tag = calls::tag(self.cx, &listing.set).to_owned();
+            self.port.call_for(self.cx, listing.account.clone(), &tag, Job::List(listing));
         }
     }
 
@@ -160,9 +161,9 @@ impl Rows {
                     self.with_set(cx, &set, |set, io| set.close(io.cx.now, shard));
                 }
             }
-            RowsRequest::List { set: id, ticket, after, limit } => {
+            RowsRequest::List { set: id, ticket, after, limit, account } => {
                 let (set, after) = (id.clone(), after.unwrap_or(calls::START));
-                let listing = Listing { set, shard, ticket, after, limit, since: cx.now, is_repeated: false };
+                let listing = Listing { set, shard, ticket, after, limit, account, since: cx.now, is_repeated: false };
                 self.with_set(cx, &id, |set, _| set.list(listing));
             }
         }
@@ -234,6 +235,8 @@ fn decode_page(cx: &mut Context, set: &RowSet, reply: Result<&Reply, Failure>) -
 
 impl Part for Rows {
     type Job = Job;
+
+    const IS_FOR_CLIENTS: bool = true;
 
     fn port(&mut self) -> &mut Port<Job> {
         &mut self.port

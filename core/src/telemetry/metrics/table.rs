@@ -146,6 +146,10 @@ table! {
         NamespaceStorage => "maxStorage",
         NamespaceMessageSize => "maxMessageSize",
         NamespaceMessageRate => "maxMessageRate",
+        // A user's share of the engine. Only the first has a setting, which is the engine's.
+        EngineMemoryPerUser => "maxmemory",
+        EngineReadsPerUser => "engine-reads-per-user",
+        RelayRequestsPerUser => "relay-requests-per-user",
     }
 }
 

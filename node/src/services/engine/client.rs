@@ -144,6 +144,9 @@ fn reply(value: Value) -> Reply {
         Value::Int(number) => Reply::Integer(number),
         Value::BulkString(bytes) => Reply::Bytes(bytes.into()),
         Value::Array(items) => Reply::Array(items.into_iter().map(reply).collect()),
+        Value::Map(pairs) => {
+            Reply::Array(pairs.into_iter().flat_map(|(key, value)| [reply(key), reply(value)]).collect())
+        }
         Value::ServerError(error) => Reply::Error(format!("{} {}", error.code(), error.details().unwrap_or_default())),
         _ => Reply::Other,
     }

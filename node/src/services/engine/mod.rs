@@ -85,8 +85,8 @@ fn random<const N: usize>() -> io::Result<[u8; N]> {
 }
 
 /// Tests an engine for `wrs check`.
-pub(crate) fn check(settings: &BridgeSettings) -> io::Result<Findings> {
-    let (link, mut check) =
-        (Link::new(settings, 1, random()?, now()), Check::new(u64::from_le_bytes(random()?), now()));
+pub(crate) fn check(settings: &BridgeSettings, message_bytes_max: usize) -> io::Result<Findings> {
+    let link = Link::new(settings, 1, random()?, now());
+    let mut check = Check::new(u64::from_le_bytes(random()?), now()).with_message_size(message_bytes_max);
     Client::new()?.run(link, &AtomicWaker::new(), |link| check.advance(link, now())).map_err(io::Error::other)
 }

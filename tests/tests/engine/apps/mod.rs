@@ -38,6 +38,7 @@ mod real_redis;
 mod rechecks;
 mod relays;
 mod revocations;
+mod shared_accounts;
 mod shared_feed_outages;
 mod shared_feeds;
 mod shared_histories;

@@ -32,7 +32,8 @@ impl Listing {
     }
 
     fn ask(&self, bus: &mut Bus, ticket: u64) {
-        self.registry.list(bus, self.feed, ticket, self.position(), self.limit - self.rows.len());
+        let account = bus.common.quotas.account(self.tag.key.0);
+        self.registry.list(bus, account, self.feed, ticket, self.position(), self.limit - self.rows.len());
     }
 }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use super::rows::Rows;
 use super::{CHANGE_BYTES, REPEAT, pending_bytes_max};
+use crate::auth::account::Account;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
@@ -122,9 +123,17 @@ impl Registry {
     }
 
     /// Asks for up to `limit` rows after one.
-    pub(super) fn list(&self, bus: &mut Bus, id: ChannelId, ticket: u64, after: Option<&Row>, limit: usize) {
+    pub(super) fn list(
+        &self,
+        bus: &mut Bus,
+        account: Option<Account>,
+        id: ChannelId,
+        ticket: u64,
+        after: Option<&Row>,
+        limit: usize,
+    ) {
         match self {
-            Registry::Store(stored) => stored.list(bus, ticket, after, limit),
+            Registry::Store(stored) => stored.list(bus, account, ticket, after, limit),
             Registry::Collectors(feed, _) => {
                 let primary = bus.membership().placement(id).map(|(primary, _)| primary);
                 if let Some(primary) = primary.filter(|primary| bus.router.has_room_toward(*primary)) {

@@ -17,6 +17,8 @@ use wildcards::Watches;
 use wrs_storage::protocol::{APPEND_BYTES_MAX, Page, Publisher, Resume, ShardAddr};
 
 use super::{Kind, convert, finish_append};
+use crate::auth::account::Account;
+use crate::auth::account_counts::AccountCounts;
 use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
 use crate::base::serial_map::SerialMap;
@@ -29,11 +31,13 @@ use crate::model::storage::StorageError;
 use crate::peer_message::engine::{Existence, FollowId, HistoryMessage, HistoryState, OpenCaller};
 use crate::peer_message::{Ticket, Wanted};
 use crate::redis::{self, Append, CREDIT_STEP, Content, History};
-use crate::telemetry::metrics::Counter;
+use crate::telemetry::metrics::{Counter, Limit};
 use crate::webhook::HookId;
 
 /// The most writes of one shard that may wait. The same limit applies to reads.
 const PENDING_MAX: usize = 1 << 16;
+/// The most of those reads that one account may have. A read stays after its client has left, so connections do not limit them.
+const READS_PER_ACCOUNT: usize = PENDING_MAX / 8;
 
 /// Whom a page is for.
 #[derive(Debug)]
@@ -47,6 +51,7 @@ enum Purpose {
 #[derive(Debug)]
 struct PendingRead {
     purpose: Purpose,
+    account: Option<Account>,
     history: History,
     persists: bool,
     /// What it has asked for, until that is adapted to a closed stream.
@@ -67,6 +72,7 @@ pub(super) struct Redis {
     /// The batches that the link has, by their numbers.
     appends: SerialMap<u64, NumberedBatch>,
     reads: BTreeMap<u64, PendingRead>,
+    reads_by_account: AccountCounts,
     /// The reads of established subscribers that wait for the node's lease.
     withheld: BTreeMap<u64, PendingRead>,
     followed: BTreeMap<ChannelId, Followed>,
@@ -117,16 +123,33 @@ impl Redis {
             publisher,
             key: batch.key,
             frames: batch.frames.clone(),
+            account: bus.common.quotas.account(batch.from.serial),
         }));
         self.appends.insert(number, pending);
     }
 
-    pub(super) fn read(&mut self, bus: &mut Bus, Read { channel, ticket, wanted, persists }: Read) {
+    pub(super) fn read(
+        &mut self,
+        bus: &mut Bus,
+        Read { channel, ticket, wanted, persists }: Read,
+        account: Option<Account>,
+    ) {
+        if !persists && self.reads_by_account.of(account.as_ref()) >= READS_PER_ACCOUNT {
+            bus.limit_reached(Limit::EngineReadsPerUser);
+            return bus.report_store(StoreEvent::ReadFailed(ticket, StorageError::EngineUnavailable));
+        }
         match history(bus, channel).filter(|_| persists || self.reads.len() < PENDING_MAX) {
             Some(history) => self.send_read(
                 bus,
                 ticket.0,
-                PendingRead { purpose: Purpose::Reader, history, persists, wanted: Some(wanted), sent: wanted },
+                PendingRead {
+                    purpose: Purpose::Reader,
+                    account,
+                    history,
+                    persists,
+                    wanted: Some(wanted),
+                    sent: wanted,
+                },
             ),
             None => bus.report_store(StoreEvent::ReadFailed(ticket, StorageError::EngineUnavailable)),
         }
@@ -143,14 +166,31 @@ impl Redis {
     ) {
         let persists = matches!(purpose, Purpose::Consumer(_));
         if let Some(history) = history(bus, channel).filter(|_| persists || self.reads.len() < PENDING_MAX) {
-            self.send_read(bus, ticket, PendingRead { purpose, history, persists, wanted: None, sent: wanted });
+            self.send_read(
+                bus,
+                ticket,
+                PendingRead { purpose, account: None, history, persists, wanted: None, sent: wanted },
+            );
         }
     }
 
     fn send_read(&mut self, bus: &mut Bus, ticket: u64, pending: PendingRead) {
-        let (history, persists, wanted) = (pending.history.clone(), pending.persists, pending.sent);
-        bus.send_to_engine(Content::Read(redis::Read { history, ticket, wanted: convert::wanted(wanted), persists }));
+        bus.send_to_engine(Content::Read(redis::Read {
+            history: pending.history.clone(),
+            ticket,
+            wanted: convert::wanted(pending.sent),
+            persists: pending.persists,
+            is_for_clients: matches!(pending.purpose, Purpose::Reader),
+            account: pending.account.clone(),
+        }));
+        self.reads_by_account.add(pending.account.as_ref());
         self.reads.insert(ticket, pending);
+    }
+
+    fn take_read(&mut self, ticket: u64) -> Option<PendingRead> {
+        let pending = self.reads.remove(&ticket)?;
+        self.reads_by_account.remove(pending.account.as_ref());
+        Some(pending)
     }
 
     /// Stops the channel's live messages, unless a read after `ticket` has asked for them.
@@ -178,12 +218,14 @@ impl Redis {
         let event = match message {
             HistoryMessage::Written { number, result, .. } => {
                 let Some(batch) = self.appends.remove(&number) else { return };
+                if result == Err(StorageError::EngineShareUsed) {
+                    bus.limit_reached(Limit::EngineMemoryPerUser);
+                }
                 return finish_append(bus, batch, result.map(convert::cursor));
             }
             HistoryMessage::Page { ticket, page, follow } => self.on_page(bus, ticket, page, follow),
             HistoryMessage::ReadFailed { ticket } => self
-                .reads
-                .remove(&ticket)
+                .take_read(ticket)
                 .filter(|pending| matches!(pending.purpose, Purpose::Reader))
                 .map(|_| StoreEvent::ReadFailed(Ticket(ticket), StorageError::EngineUnavailable)),
             HistoryMessage::Live { channel, before, batch } => match self.followed.get(&channel) {
@@ -203,7 +245,7 @@ impl Redis {
     }
 
     fn on_page(&mut self, bus: &mut Bus, ticket: u64, page: Page, follow: Option<FollowId>) -> Option<StoreEvent> {
-        let pending = self.reads.remove(&ticket)?;
+        let pending = self.take_read(ticket)?;
         let (channel, name) = (pending.history.channel, pending.history.name.clone());
         // The id may belong to another channel by now.
         if Kind::of(bus.catalogue, channel) != Kind::Redis || bus.catalogue.name_of(channel) != Some(&name) {

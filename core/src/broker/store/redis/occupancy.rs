@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 
 use super::history;
+use crate::auth::account::Account;
 use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
 use crate::broker::bus::Bus;
@@ -83,9 +84,16 @@ impl StoredOccupancy {
     }
 
     /// Asks for the rows after one. Pass the response to [`StoredOccupancy::read_page`].
-    pub(in crate::broker) fn list(&self, bus: &mut Bus, ticket: u64, after: Option<&Row>, limit: usize) {
+    pub(in crate::broker) fn list(
+        &self,
+        bus: &mut Bus,
+        account: Option<Account>,
+        ticket: u64,
+        after: Option<&Row>,
+        limit: usize,
+    ) {
         let (after, limit) = (after.map(|row| after_key(&key(row))), limit.max(PAGE_ROWS_MIN) + 1);
-        bus.send_to_engine(Content::Rows(RowsRequest::List { set: self.set.clone(), ticket, after, limit }));
+        bus.send_to_engine(Content::Rows(RowsRequest::List { set: self.set.clone(), ticket, after, limit, account }));
     }
 
     /// Adds up the shards' rows. Each occupied source gets a row of its own, and each user the info of the newest token.

@@ -1,0 +1,145 @@
+//! Missed bans, and each account's share of the engine. `shared_sim/accounts` has the random cases.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::app::{API_TOKEN, body};
+use super::relays::{Kind, Relays, Socket, on_each_engine};
+
+const SECOND: Duration = Duration::from_secs(1);
+const MESSAGES: &str = "/channels/room:1/messages";
+
+/// One relay with one shard. Everyone may use `room:1`, even without a JWT.
+fn start(kind: Kind) -> Relays {
+    let allow = json!({"channels": "room:1", "may": ["receive", "send"], "anonymous": true});
+    let namespaces = json!({"room": {"pattern": "pub-sub", "shared": true, "allow": allow}});
+    let mut relays = Relays::start_with_shards(kind, &[1], &namespaces, &["WRS_HOOKS=true"]);
+    relays.manage(0, "POST", MESSAGES, "first");
+    relays
+}
+
+fn times_reached(relays: &mut Relays, limit: &str) -> u64 {
+    let metrics = String::from_utf8(relays.request(0, "GET", "/metrics", API_TOKEN, "", "").body.to_vec()).unwrap();
+    metrics.lines().find_map(|line| line.split_once(&format!("\"{limit}\"}} "))).unwrap().1.parse().unwrap()
+}
+
+fn status(relays: &Relays, request: &Socket) -> Option<u16> {
+    relays.response(request).map(|response| response.status)
+}
+
+#[test]
+fn publishes_and_webhooks_continue_while_subscribers_wait_for_the_revocations() {
+    on_each_engine(|kind| {
+        let mut relays = start(kind);
+        let fields = json!({"url": "https://receiver.example/", "verify": false}).to_string();
+        relays.manage(0, "POST", "/channels/room:1/hooks", &fields);
+        let token = relays.jwt("ada", &json!({}));
+        let mut early = relays.socket(0, "/channels/room:1/connect", &token);
+        relays.engine().denied.insert("hscan".to_owned());
+        relays.cut_off(0);
+        relays.reconnect(0);
+        relays.wait(3 * SECOND);
+
+        // The webhook follows the channel, so a subscription from now on would need no read.
+        let late = relays.socket(0, "/channels/room:1/connect", &token);
+        relays.manage(0, "POST", MESSAGES, "second");
+        relays.wait(SECOND);
+        assert_eq!(relays.take_calls().len(), 1);
+        assert_eq!((relays.texts(&mut early), status(&relays, &late)), (vec![], None));
+
+        relays.engine().denied.clear();
+        relays.wait(2 * SECOND);
+        assert_eq!((relays.texts(&mut early), status(&relays, &late)), (vec!["second".to_owned()], Some(101)));
+    });
+}
+
+#[test]
+fn reads_wait_while_only_the_notifications_are_late() {
+    let mut relays = start(Kind::Single);
+    relays.faults(0).push_delay = 4_000;
+    relays.wait(2 * SECOND + SECOND / 5);
+    relays.faults(0).push_delay = 0;
+    let read = relays.send(0, "GET", MESSAGES, "", "", "");
+    assert_eq!(status(&relays, &read), None);
+    relays.wait_until(4 * SECOND, |relays| status(relays, &read) == Some(200));
+}
+
+#[test]
+fn a_refused_call_does_not_end_the_subscription_to_bans() {
+    let mut relays = start(Kind::Single);
+    relays.manage(0, "POST", "/revocations", r#"{"user":"bob"}"#);
+    let socket = relays.socket(0, "/channels/room:1/connect", &relays.jwt("eve", &json!({})));
+    relays.engine().denied.extend(["hlen", "hscan"].map(str::to_owned));
+    relays.wait(2 * SECOND);
+    relays.command(&["SPUBLISH", "wrs:{revocations}", "1 253402300799 253402300799 eve"]);
+    assert_eq!(relays.close_code(&socket), Some(4401));
+}
+
+#[test]
+fn an_address_gets_its_share_of_a_nearly_full_engine_again_after_ten_minutes() {
+    let mut relays = start(Kind::Single);
+    let publish = |relays: &mut Relays| relays.request(0, "POST", MESSAGES, "", "", &"x".repeat(1_000));
+    relays.engine().max_memory = 160_000;
+    relays.engine().used_memory = 120_000;
+    relays.wait(2 * SECOND);
+    assert_eq!([(); 3].map(|()| publish(&mut relays).status), [200; 3]);
+
+    // One more byte makes the share 2,499 bytes.
+    relays.engine().used_memory += 1;
+    relays.wait(2 * SECOND);
+    let refusal = publish(&mut relays);
+    assert_eq!((refusal.status, &body(&refusal)["code"]), (503, &json!("storage-full")));
+    assert_eq!(times_reached(&mut relays, "maxmemory"), 1);
+    relays.wait(595 * SECOND);
+    assert_eq!(publish(&mut relays).status, 503);
+    relays.wait(5 * SECOND);
+    assert_eq!([(); 2].map(|()| publish(&mut relays).status), [200, 503]);
+
+    relays.engine().max_memory = 0;
+    relays.wait(2 * SECOND);
+    assert_eq!(publish(&mut relays).status, 200);
+}
+
+#[test]
+fn abandoned_reads_of_one_user_leave_room_for_others() {
+    let mut relays = start(Kind::Single);
+    let [eve, ada] = ["eve", "ada"].map(|user| relays.jwt(user, &json!({})));
+    relays.hold_packets(0, true);
+    for _ in 0..8_192 {
+        let read = relays.send(0, "GET", MESSAGES, &eve, "", "");
+        relays.disconnect(&read);
+    }
+    let [refused, other] = [&eve, &ada].map(|token| relays.send(0, "GET", MESSAGES, token, "", ""));
+    relays.hold_packets(0, false);
+    assert_eq!([status(&relays, &refused), status(&relays, &other)], [Some(503), Some(200)]);
+    assert_eq!(times_reached(&mut relays, "engine-reads-per-user"), 1);
+    assert_eq!(relays.request(0, "GET", MESSAGES, &eve, "", "").status, 200);
+}
+
+#[test]
+fn users_cannot_take_the_places_of_local_requests_or_of_the_operator() {
+    let mut relays = start(Kind::Single);
+    let other = relays.add_relay();
+    let token = relays.jwt("ada", &json!({}));
+    let [local, remote] = [0, other].map(|relay| {
+        let mut socket = relays.socket(relay, "/connect", &token);
+        relays.frames(&mut socket)[0]["client"].as_str().unwrap().to_owned()
+    });
+    let unknown = format!("/connections/{:016x}{}/token", 1, &remote[16..]);
+    relays.hold_packets(0, true);
+    for user in 0..512 {
+        let token = relays.jwt(&format!("user{user}"), &json!({}));
+        for _ in 0..8 {
+            relays.send(0, "PUT", &unknown, &token, "", "");
+        }
+    }
+    for (user, expected) in [("user0", 429), ("bob", 503)] {
+        assert_eq!(relays.request(0, "PUT", &unknown, &relays.jwt(user, &json!({})), "", "").status, expected);
+    }
+    assert_eq!(times_reached(&mut relays, "relay-requests-per-user"), 1);
+    assert_eq!(relays.request(0, "PUT", &format!("/connections/{local}/token"), &token, "", "").status, 200);
+    let disconnect = relays.send(0, "DELETE", &format!("/connections/{remote}"), API_TOKEN, "", "");
+    relays.hold_packets(0, false);
+    assert_eq!(status(&relays, &disconnect), Some(200));
+}
