@@ -19,7 +19,7 @@ fn faults() -> Vec<Fault> {
     use wrs_tests::cluster_sim::{
         self, attendance, closing, durable, kept, names, present, races, rechecks, retention, straggler,
     };
-    use wrs_tests::shared_sim::{application, histories};
+    use wrs_tests::shared_sim::{accounts, application, histories};
     let mut of_application = [
         mutation::OF_OPENING,
         mutation::OF_RELAYS,
@@ -43,6 +43,7 @@ fn faults() -> Vec<Fault> {
         (mutation::OF_WILDCARDS, |seed| durable::wildcards::run(seed).err()),
         (mutation::OF_LISTS, |seed| durable::crowd::run(seed).err()),
         (mutation::OF_SHARED, |seed| histories::run(seed).err()),
+        (mutation::OF_ACCOUNTS, |seed| accounts::run(seed).err()),
         (&of_application, |seed| application::run(seed).err()),
         (mutation::OF_CLOSING, |seed| closing::run(seed).err()),
         (mutation::OF_NAMES, |seed| names::run(seed).err()),
@@ -65,6 +66,7 @@ fn faults() -> Vec<Fault> {
                 Mutation::HearsEarlierLives => |seed| races::a_shard_reads_announcements_after_an_eviction(seed).err(),
                 Mutation::TrustsOldMeetings => |seed| races::a_new_voter_is_cut_off(seed).err(),
                 Mutation::NotesInterestEarly => |seed| races::a_publisher_hangs_during_a_subscription(seed).err(),
+                Mutation::AcknowledgesBanEarly => |seed| accounts::ban_a_crowd(seed).err(),
                 _ => run,
             },
         }));

@@ -4,9 +4,11 @@
 //! |---|---|
 //! | `histories` | The simulation of histories and revocations |
 //! | `application` | The simulation of presence, rechecks, feeds, webhooks and wildcards |
+//! | `accounts` | The simulation of missed bans and greedy users |
 //! | `redis`, `server`, `stored` | The model, its interface, and what the scripts store in it |
 //! | `relay`, `uplink`, `connection` | A relay's process, its network to the engine, and a client's connection to it |
 
+pub mod accounts;
 pub mod application;
 mod connection;
 pub mod histories;

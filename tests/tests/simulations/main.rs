@@ -1,5 +1,6 @@
 //! The deterministic simulations of nodes, clusters and Raft. Select one by name: `--test simulations history_simulation`.
 
+mod accounts_simulation;
 mod closing_simulation;
 mod cluster_simulation;
 mod crowd_simulation;

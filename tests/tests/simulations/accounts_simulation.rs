@@ -1,0 +1,39 @@
+//! Simulates relays that miss bans, and users who ask for too much of the engine.
+
+// Tests report failures by panicking.
+#![allow(clippy::print_stdout)]
+
+use wrs_core::unstable::mutation::{Mutation, OF_ACCOUNTS, switch_on};
+use wrs_tests::cluster_sim::replay;
+use wrs_tests::shared_sim::accounts::{self, Report};
+
+#[test]
+fn bans_come_before_deliveries_and_each_user_gets_a_share() {
+    let runs = replay::side_by_side(&replay::seeds(0..4, 0..1_000), accounts::run);
+    let mut counts = Report::new();
+    for (what, count) in runs.iter().flatten() {
+        *counts.entry(what).or_default() += count;
+    }
+    println!("{} seeds: {counts:?}", runs.len());
+    assert!(counts.contains_key("refused publishes"));
+}
+
+#[test]
+fn deliveries_wait_until_all_connections_of_a_banned_user_are_closed() {
+    assert_eq!(accounts::ban_a_crowd(0), Ok(()));
+}
+
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn the_simulator_notices_each_mutant() {
+    for (mutant, _) in OF_ACCOUNTS {
+        switch_on(Some(*mutant));
+        let failure = match mutant {
+            Mutation::AcknowledgesBanEarly => accounts::ban_a_crowd(0).err(),
+            _ => (0..40).find_map(|seed| accounts::run(seed).err()),
+        };
+        switch_on(None);
+        let why = failure.unwrap_or_else(|| panic!("{mutant:?} was not noticed"));
+        println!("{mutant:?}: {:.160}", why.replace(char::is_control, " "));
+    }
+}
