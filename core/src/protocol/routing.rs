@@ -514,10 +514,11 @@ impl Adapters {
             }
             ChannelCall::Get => {
                 // Names can be guessed, so any right on the channel is required.
-                if io.broker.catalogue().name_of(id).is_some() {
-                    authorize(io.broker, request.head, id, Intent::Describe)?;
-                }
-                management.get(io, stream, id)?
+                let account = match io.broker.catalogue().name_of(id) {
+                    Some(_) => authorize(io.broker, request.head, id, Intent::Describe)?.account(request.from),
+                    None => None,
+                };
+                management.get(io, stream, account, id)?
             }
             ChannelCall::Update => management.update(io, request, id)?,
             ChannelCall::Delete | ChannelCall::DeleteByGet => management.delete(io, request, ChannelRef::Id(id))?,

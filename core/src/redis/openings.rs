@@ -63,7 +63,11 @@ impl Openings {
     pub(super) fn push(&mut self, cx: &mut Context, job: Queued<Open>) {
         let pending_max = if cx.has_small_limits { 256 } else { PENDING_MAX };
         let account = job.request.account.as_ref();
-        if self.pending >= pending_max || self.pending_by_account.of(account) >= pending_max / ACCOUNT_SHARES {
+        if self.pending_by_account.of(account) >= pending_max / ACCOUNT_SHARES {
+            cx.reports.add_error("too many channels of one user or address wait to be opened");
+            return respond(cx, &job, None, None);
+        }
+        if self.pending >= pending_max {
             cx.reports.add_error("too many channels wait to be opened");
             return respond(cx, &job, None, None);
         }

@@ -62,7 +62,6 @@ pub(crate) struct Open {
     /// Whether an absent channel is created.
     pub(crate) creates: bool,
     /// Whose request it is. `None` if no limits per user apply.
-    #[allow(dead_code)]
     pub(crate) account: Option<Account>,
 }
 

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use crate::auth::account::Account;
 use crate::base::id::ChannelId;
 use crate::broker::Broker;
 use crate::broker::bus::calls::Caller;
@@ -27,12 +28,19 @@ impl Broker {
         self.statistics.query(&mut self.shared.bus(cx), &mut self.readers, Purpose::Describe(tag), channels);
     }
 
+    /// Like [`Broker::describe`], for a client with this account, whose requests take turns with those of others.
+    pub(crate) fn describe_for(&mut self, cx: &mut Cx, tag: Tag, account: Option<Account>, channel: ChannelId) {
+        let bus = &mut self.shared.bus(cx);
+        self.statistics.query_for(bus, &mut self.readers, account, Purpose::Describe(tag), vec![channel]);
+    }
+
     /// Like [`Broker::describe`], for a channel that was just created and has no subscribers.
     pub(crate) fn describe_new(&mut self, cx: &mut Cx, tag: Tag, channel: ChannelId) {
         let count = Tally { clients: 0, active: cx.now };
         self.statistics.add_history_ends(
             &mut self.shared.bus(cx),
             &mut self.readers,
+            None,
             Purpose::Describe(tag),
             vec![channel],
             vec![count],

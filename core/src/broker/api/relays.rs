@@ -4,20 +4,14 @@ use crate::auth::account::Account;
 use crate::base::id::NodeSession;
 use crate::broker::Broker;
 use crate::broker::bus::interface::Tag;
-use crate::broker::bus::relays::Asker;
 use crate::context::Cx;
 use crate::model::leases::Leases;
-use crate::peer_message::relay::{Recipients, RelayRequest, RelayResponse, RequestId};
+use crate::peer_message::relay::{RelayRequest, RelayResponse, RequestId};
 use crate::redis::Content;
 
 impl Broker {
     pub(crate) fn leases(&self) -> &Leases {
         &self.shared.common.leases
-    }
-
-    /// The node must have an engine. The result is a `Notification::Relayed`.
-    pub(crate) fn ask_relays(&mut self, cx: &mut Cx, tag: Tag, to: Recipients, request: RelayRequest) {
-        self.relays.ask(&mut self.shared.bus(cx), Asker::Adapter(tag), to, request);
     }
 
     /// Sends a request about one of another relay's clients. `account` is `None` for the operator. `Notification::Relayed` follows.

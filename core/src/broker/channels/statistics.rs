@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use wrs_storage::protocol::{QueueStats, Size};
 
+use crate::auth::account::Account;
 use crate::base::cursor::{Cursor, Since};
 use crate::base::id::{ChannelId, FIRST_SHARD, NodeSession};
 use crate::base::time::Time;
@@ -40,6 +41,7 @@ pub(in crate::broker) enum Purpose {
 #[derive(Debug)]
 struct Query {
     purpose: Purpose,
+    account: Option<Account>,
     channels: Vec<ChannelId>,
     counts: Vec<Tally>,
     /// The indexes of the channels that each peer has yet to report.
@@ -125,10 +127,22 @@ impl Statistics {
         purpose: Purpose,
         channels: Vec<ChannelId>,
     ) {
+        self.query_for(bus, readers, None, purpose, channels);
+    }
+
+    /// Like [`Statistics::query`]. A store that many nodes share is asked in the account's turn.
+    pub(in crate::broker) fn query_for(
+        &mut self,
+        bus: &mut Bus,
+        readers: &mut Readers,
+        account: Option<Account>,
+        purpose: Purpose,
+        channels: Vec<ChannelId>,
+    ) {
         // Shard 0 includes the subscribers of the sibling that asks it.
         let own = |count: Tally| if bus.is_first_shard() { count } else { Tally { clients: 0, ..count } };
         let counts = channels.iter().map(|channel| own(local_count(bus, *channel))).collect();
-        let query = Query { purpose, counts, missing: peers_to_ask(bus, purpose, &channels), channels };
+        let query = Query { purpose, account, counts, missing: peers_to_ask(bus, purpose, &channels), channels };
         if query.missing.is_empty() {
             return self.complete(bus, readers, query);
         }
@@ -197,9 +211,9 @@ impl Statistics {
     }
 
     fn complete(&mut self, bus: &mut Bus, readers: &mut Readers, query: Query) {
-        let Query { purpose, channels, counts, .. } = query;
+        let Query { purpose, account, channels, counts, .. } = query;
         match purpose {
-            Purpose::Describe(_) => self.add_history_ends(bus, readers, purpose, channels, counts),
+            Purpose::Describe(_) => self.add_history_ends(bus, readers, account, purpose, channels, counts),
             Purpose::Inspect(_) => report(bus, purpose, Description { channels, counts, ..Description::default() }),
             Purpose::Receipt(tag, cursor) => {
                 let clients = counts.first().map_or(0, |count| count.clients);
@@ -219,6 +233,7 @@ impl Statistics {
         &mut self,
         bus: &mut Bus,
         readers: &mut Readers,
+        account: Option<Account>,
         purpose: Purpose,
         channels: Vec<ChannelId>,
         counts: Vec<Tally>,
@@ -236,7 +251,7 @@ impl Statistics {
         }
         let ticket = bus.next_ticket();
         self.incomplete.insert(ticket, Incomplete { purpose, description, missing: histories.len() });
-        for channel in store::describe(bus, ticket, histories) {
+        for channel in store::describe(bus, account, ticket, histories) {
             readers.query(bus, channel, Reader::Statistics(ticket), position_of(Since::Now));
         }
     }

@@ -51,7 +51,12 @@ pub(in crate::broker) fn unfollow(bus: &mut Bus, channel: ChannelId, ticket: Tic
 ///
 /// Returns the histories whose end must be read. For each of the others, [`StoreEvent::Opened`] follows with its size and its end,
 /// because a read would create or renew it.
-pub(in crate::broker) fn describe(bus: &mut Bus, ticket: Ticket, channels: Vec<ChannelId>) -> Vec<ChannelId> {
+pub(in crate::broker) fn describe(
+    bus: &mut Bus,
+    account: Option<Account>,
+    ticket: Ticket,
+    channels: Vec<ChannelId>,
+) -> Vec<ChannelId> {
     let has_sizes = bus.all_support(UPDATES_SINCE);
     let (mut on_disk, mut to_read) = (Vec::new(), Vec::new());
     for channel in channels {
@@ -64,7 +69,7 @@ pub(in crate::broker) fn describe(bus: &mut Bus, ticket: Ticket, channels: Vec<C
             Kind::Disk => on_disk.push(channel),
             Kind::Redis => {
                 if let Some(name) = bus.catalogue.name_of(channel) {
-                    open(bus, OpenCaller::Description(ticket.0, channel), name, false, None);
+                    open(bus, OpenCaller::Description(ticket.0, channel), name, false, account.clone());
                     continue;
                 }
             }

@@ -9,6 +9,7 @@ use crate::api::feed::{make_feed, too_many_feeds};
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
 use crate::api::{Answer, ChannelObject, RETRY_AFTER};
+use crate::auth::account::Account;
 use crate::auth::admission::TokenHash;
 use crate::auth::grant::{Denied, Intent};
 use crate::base::error_code::ErrorCode;
@@ -234,9 +235,15 @@ impl Management {
         }
     }
 
-    pub(in crate::protocol) fn get(&mut self, io: &mut Io, stream: StreamId, id: ChannelId) -> Result<(), Problem> {
+    pub(in crate::protocol) fn get(
+        &mut self,
+        io: &mut Io,
+        stream: StreamId,
+        account: Option<Account>,
+        id: ChannelId,
+    ) -> Result<(), Problem> {
         channel(io.broker, id)?;
-        io.broker.describe(&mut io.cx, self.wait(stream, Pending::Get), vec![id]);
+        io.broker.describe_for(&mut io.cx, self.wait(stream, Pending::Get), account, id);
         Ok(())
     }
 
@@ -247,11 +254,13 @@ impl Management {
         request: &HttpRequest,
         id: ChannelId,
     ) -> Result<(), Problem> {
-        let mut may = authorize(io.broker, request.head, id, Intent::Connect)?.permissions().words();
+        let grant = authorize(io.broker, request.head, id, Intent::Connect)?;
+        let mut may = grant.permissions().words();
         if authorize(io.broker, request.head, id, Intent::Manage).is_ok() {
             may.push("manage");
         }
-        io.broker.describe(&mut io.cx, self.wait(request.stream, Pending::Permissions(may)), vec![id]);
+        let tag = self.wait(request.stream, Pending::Permissions(may));
+        io.broker.describe_for(&mut io.cx, tag, grant.account(request.from), id);
         Ok(())
     }
 

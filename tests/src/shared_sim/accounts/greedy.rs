@@ -79,8 +79,8 @@ pub fn read(world: &mut World) -> Check {
     let first = world.request(USERS, "GET /channels/hall:1/messages", &modest, "");
     world.expect(first, 200)?;
     // Equal reads would share a call.
-    let route = if world.random.coin() { "messages" } else { "presence" };
-    let target = |limit: u64| format!("GET /channels/hall:1/{route}?limit={limit}");
+    let route = *world.random.pick(&["/messages", "/presence", ""]).unwrap();
+    let target = |limit: u64| format!("GET /channels/hall:1{route}?limit={limit}");
     let backlog = world.random.between(30, 80);
     let reads: Vec<_> = (10..10 + backlog).map(|limit| world.request(USERS, &target(limit), &greedy, "")).collect();
     let others: Vec<_> = (1..=2).map(|limit| world.request(USERS, &target(limit), &modest, "")).collect();

@@ -118,6 +118,23 @@ fn abandoned_reads_of_one_user_leave_room_for_others() {
 }
 
 #[test]
+fn first_uses_of_one_user_leave_room_for_others() {
+    let allow = json!({"channels": "room:*", "may": "receive"});
+    let namespaces = json!({"room": {"pattern": "pub-sub", "shared": true, "allow": allow}});
+    let mut relays = Relays::start_with_small_limits(Kind::Single, &[1], &namespaces, &["WRS_MAX_CREATE_RATE=0"]);
+    relays.wait(SECOND);
+    let [eve, ada] = ["eve", "ada"].map(|user| relays.jwt(user, &json!({})));
+    relays.hold_packets(0, true);
+    let mut get = |number, token| relays.send(0, "GET", &format!("/channels/room:{number}"), token, "", "");
+    let requests: Vec<_> = (0..300).map(|number| get(number, &eve)).collect();
+    let other = get(300, &ada);
+    relays.hold_packets(0, false);
+    relays.wait(SECOND);
+    assert_eq!(requests.iter().filter(|request| status(&relays, request) == Some(503)).count(), 300 - 32);
+    assert_eq!(status(&relays, &other), Some(404));
+}
+
+#[test]
 fn users_cannot_take_the_places_of_local_requests_or_of_the_operator() {
     let mut relays = start(Kind::Single);
     let other = relays.add_relay();

@@ -69,7 +69,7 @@ impl Inspection {
         wanted: usize,
     ) -> Self {
         let id = bus.next_ticket();
-        parts.statistics.add_history_ends(bus, parts.readers, Purpose::Inspect(id), channels, Vec::new());
+        parts.statistics.add_history_ends(bus, parts.readers, None, Purpose::Inspect(id), channels, Vec::new());
         Inspection { id, stage: Stage::HistoryEnds, deadline: bus.now + TIMEOUT, idle_min, wanted, deleted: 0 }
     }
 
