@@ -127,10 +127,12 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
   });
 
   test('a bad message does not fail those that share its request', async () => {
-    const room = unique('room');
-    const results = await Promise.allSettled([relay.publish(room, 'a'), relay.publish(room, 'b', { name: 'a b' }), relay.publish(room, 'c')]);
-    assert.deepEqual(results.map(({ reason }) => reason?.status), [undefined, 400, undefined]);
+    const [room, other] = [unique('room'), unique('room')];
+    const calls = [[room, 'a'], [room, 'b', { name: 'a b' }], [room, 'c'], [other, 'd'], ['nowhere:1', 'e']];
+    const results = await Promise.allSettled(calls.map((call) => relay.publish(...call)));
+    assert.deepEqual(results.map(({ reason }) => reason?.status), [undefined, 400, undefined, undefined, 404]);
     assert.deepEqual((await relay.history(room)).map(({ data }) => data), ['a', 'c']);
+    assert.deepEqual((await relay.history(other)).map(({ data }) => data), ['d']);
   });
 
   test('a publish to a list retries each channel, and names those that fail', async () => {

@@ -5,6 +5,7 @@ import { once } from 'node:events';
 import http from 'node:http';
 import { json } from 'node:stream/consumers';
 import { test } from 'node:test';
+import { setImmediate } from 'node:timers/promises';
 import { Relay } from '../../clients/js/backend/index.js';
 
 const NUMBERED = /^~([\w-]{22})\.(0|[1-9]\d*)\.(0|[1-9]\d*)$/;
@@ -36,7 +37,54 @@ test('calls that follow each other share a publisher, and concurrent batches do 
   const [, publisher] = NUMBERED.exec(requests[0].keys[0]);
   assert.deepEqual(requests, [`~${publisher}.0.0`, 'invoice-1', `~${publisher}.1.1`].map((key) => ({ query: { keys: 'strict' }, keys: [key] })));
   await Promise.all([relay.publish('a', 'third'), relay.publish('b', 'third')]);
-  assert.equal(new Set(requests.map(({ keys }) => NUMBERED.exec(keys[0])?.[1]).filter(Boolean)).size, 2);
+  assert.equal(new Set(requests.flatMap(({ keys }) => keys).map((key) => NUMBERED.exec(key)?.[1]).filter(Boolean)).size, 2);
+});
+
+test('channels share requests of at most 16 KiB, and each call gets its own receipt', async (t) => {
+  const sizes = [];
+  const echo = (response, messages) => {
+    sizes.push(JSON.stringify(messages).length);
+    response.end(JSON.stringify({ data: messages.map(({ channels, data }) => ({ status: 200, cursor: `${channels[0]}-${data.length}` })) }));
+  };
+  const { relay } = await scripted(t, Array(100).fill(echo));
+  const receipts = await Promise.all(Array.from({ length: 200 }, (_, index) => relay.publish(`room:${index % 100}`, 'x'.repeat(index))));
+  assert.deepEqual(receipts.map(({ cursor }) => cursor), Array.from({ length: 200 }, (_, index) => `room:${index % 100}-${index}`));
+  assert.equal(sizes.length, 3);
+  assert.ok(Math.max(...sizes) <= 16 * 1024, String(sizes));
+});
+
+test('a channel that is retried holds up no other channel of its request, and keeps its order', async (t) => {
+  const stored = [];
+  let isFull = true;
+  const respond = (response, messages) => {
+    const accepts = ({ channels }) => !(isFull && channels[0] === 'full');
+    stored.push(...messages.filter(accepts).map(({ data }) => data));
+    response.end(JSON.stringify({ data: messages.map((message) => (accepts(message) ? { status: 200 } : { status: 429, code: 'queue-full' })) }));
+  };
+  const { relay, requests } = await scripted(t, Array(1000).fill(respond), { retryFor: 600 });
+  const first = relay.publish('full', 'first');
+  await relay.publish('other', 'a');
+  const second = relay.publish('full', 'second');
+  await relay.publish('other', 'b');
+  isFull = false;
+  await Promise.all([first, second]);
+  assert.deepEqual([requests[0].keys.length, stored], [2, ['a', 'b', 'first', 'second']]);
+});
+
+test('after a shared request is lost, each channel resends its own key, apart from new messages', async (t) => {
+  let hasRetried = false;
+  const noteRetry = (response, messages) => {
+    hasRetried ||= messages.some(({ data }) => data === 'lost');
+    store(response, messages);
+  };
+  const { relay, requests } = await scripted(t, [lose, ...Array(100_000).fill(noteRetry)]);
+  const lost = Promise.all([relay.publish('a', 'lost'), relay.publish('b', 'lost')]);
+  while (!requests.length) await setImmediate();
+  while (!hasRetried) await relay.publish('c', 'new');
+  await lost;
+  const [first, ...later] = requests;
+  const resent = later.filter(({ query }) => query.resent);
+  assert.deepEqual(resent.map(({ keys }) => keys).sort(), first.keys.map((key) => [key]).sort());
 });
 
 test('a burst never gets more than 255 above its floor', async (t) => {

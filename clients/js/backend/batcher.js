@@ -1,6 +1,9 @@
 // Publishes messages in the order of the calls, for each channel.
 //
 // A channel has one request in flight. Messages that wait for it share the next request, so concurrent callers need few round trips.
+// The batches of different channels that start together share a request too. Each keeps its own publisher and its own retries, so a
+// channel that fails holds up no other.
+import { setImmediate as endOfIteration } from 'node:timers/promises';
 import { Delivery, relayError, retryPending, sendAttempt } from './delivery.js';
 import { RelayError, warn } from './http.js';
 import { KEY_LENGTH_MAX, UNSETTLED_MAX } from './keys.js';
@@ -9,6 +12,7 @@ import { KEY_LENGTH_MAX, UNSETTLED_MAX } from './keys.js';
 /** @import { Receipt } from './types.js' */
 /** @typedef {{ data: string, key?: string, group?: string | number }} Message */
 /** @typedef {{ deliveries: ChannelDelivery[], room: number, isFailing: boolean, done: Promise<void> }} Batch */
+/** @typedef {{ batches: ChannelDelivery[][], room: number, done: Promise<void> }} SharedRequest */
 
 // Every server accepts a body of this size, whatever its maximum message size.
 const BATCH_BYTES_MAX = 16 * 1024;
@@ -32,6 +36,8 @@ export class Batcher {
   #http;
   /** The newest unfinished batch of each channel. @type {Map<string, Batch>} */
   #newest = new Map();
+  /** The request that further batches can still join. @type {SharedRequest | undefined} */
+  #open;
 
   /** @param {Http} http */
   constructor(http) {
@@ -66,12 +72,13 @@ export class Batcher {
       room: BATCH_BYTES_MAX,
       isFailing: false,
       done: Promise.allSettled([firstMessage, ...earlier.map(({ done }) => done)]).then(async () => {
+        const size = BATCH_BYTES_MAX - batch.room;
         batch.room = 0;
         // During an outage, the time in the queue counts as time spent retrying.
         const since = earlier.some(({ isFailing }) => isFailing) ? queued : performance.now();
         earlier.length = 0;
         try {
-          await this.#deliver(batch.deliveries, since);
+          await this.#deliver(batch.deliveries, size, since);
           batch.isFailing = batch.deliveries.some(({ outcome }) => outcome instanceof RelayError && outcome.isTemporary);
         } finally {
           for (const channel of channels) if (this.#newest.get(channel) === batch) this.#newest.delete(channel);
@@ -82,21 +89,43 @@ export class Batcher {
     return batch;
   }
 
-  /** Gives each delivery its outcome. @param {ChannelDelivery[]} deliveries @param {number} since */
-  async #deliver(deliveries, since) {
+  /** Gives each delivery its outcome. @param {ChannelDelivery[]} deliveries @param {number} size @param {number} since */
+  async #deliver(deliveries, size, since) {
     const publisher = this.#http.publishers.borrow();
     for (const { message } of deliveries) message.key ??= publisher.nextKey();
     try {
       await retryPending(this.#http, deliveries, async (pending) => {
-        for (const part of split(pending)) await this.#send(part);
+        // A retry goes alone, because its `resent` would apply to the whole request.
+        if (size <= BATCH_BYTES_MAX && pending[0].outcome === undefined) await this.#share(pending, size);
+        else for (const part of split(pending)) await this.#send([part]);
       }, { since });
     } finally {
       this.#http.publishers.giveBack(publisher);
     }
   }
 
-  /** Makes one attempt. @param {ChannelDelivery[]} deliveries */
-  async #send(deliveries) {
+  /** Makes the first attempt at a batch, with the others that start in this iteration of the event loop. @param {ChannelDelivery[]} deliveries @param {number} size */
+  #share(deliveries, size) {
+    if (!this.#open || size > this.#open.room) {
+      /** @type {SharedRequest} */
+      const request = {
+        batches: [],
+        room: BATCH_BYTES_MAX,
+        done: endOfIteration().then(() => {
+          if (this.#open === request) this.#open = undefined;
+          return this.#send(request.batches);
+        }),
+      };
+      this.#open = request;
+    }
+    this.#open.batches.push(deliveries);
+    this.#open.room -= size;
+    return this.#open.done;
+  }
+
+  /** Makes one attempt, in one request. @param {ChannelDelivery[][]} batches */
+  async #send(batches) {
+    const deliveries = batches.flat();
     const isOneMessage = deliveries.every(({ message }) => message === deliveries[0].message);
     const messages = isOneMessage
       ? [{ ...deliveries[0].message, channels: deliveries.map(({ channel }) => channel) }]
@@ -111,8 +140,9 @@ export class Batcher {
     } catch (caught) {
       const error = relayError(caught);
       // Nothing was published, and one bad message must not fail those of other callers.
-      if (!isOneMessage && [400, 413].includes(error.status)) for (const delivery of deliveries) await this.#send([delivery]);
-      else for (const delivery of deliveries) delivery.record(error);
+      if (isOneMessage || ![400, 413].includes(error.status)) for (const delivery of deliveries) delivery.record(error);
+      else if (batches.length > 1) await Promise.all(batches.map((batch) => this.#send([batch])));
+      else for (const delivery of deliveries) await this.#send([[delivery]]);
     }
   }
 }
