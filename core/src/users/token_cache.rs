@@ -57,24 +57,27 @@ impl TokenCache {
 }
 
 /// The latest tokens that were signed with a secret, which a node never changes. Verifying one takes about as long as a publish, and
-/// most are used only once, so this has a slot for each first byte of the hash and no order to keep.
+/// most are used only once, so this has two slots for each first byte of the hash, the newer token first. With one slot, a fifth of
+/// 64 busy users would evict each other.
 #[derive(Default, Debug)]
-pub(super) struct RecentTokens(Vec<Option<(TokenHash, Arc<Identity>)>>);
+pub(super) struct RecentTokens(Vec<[Option<RecentToken>; 2]>);
+
+type RecentToken = (TokenHash, Arc<Identity>);
 
 impl RecentTokens {
     /// A larger identity is not kept.
     const IDENTITY_BYTES_MAX: usize = 2 << 10;
 
     pub(super) fn get(&self, token: &TokenHash) -> Option<&Arc<Identity>> {
-        let (known, identity) = self.0.get(usize::from(token.as_bytes()[0]))?.as_ref()?;
-        (known == token).then_some(identity)
+        let slots = self.0.get(usize::from(token.as_bytes()[0]))?;
+        slots.iter().flatten().find(|(known, _)| known == token).map(|(_, identity)| identity)
     }
 
     pub(super) fn insert(&mut self, token: &TokenHash, identity: &Arc<Identity>) {
-        self.0.resize(1 << u8::BITS, None);
-        let slot = self.0.get_mut(usize::from(token.as_bytes()[0]));
-        if let Some(slot) = slot.filter(|_| identity.bytes() <= Self::IDENTITY_BYTES_MAX) {
-            *slot = Some((*token, Arc::clone(identity)));
+        self.0.resize(1 << u8::BITS, [None, None]);
+        let slots = self.0.get_mut(usize::from(token.as_bytes()[0]));
+        if let Some([newer, older]) = slots.filter(|_| identity.bytes() <= Self::IDENTITY_BYTES_MAX) {
+            *older = newer.replace((*token, Arc::clone(identity)));
         }
     }
 }
