@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, BytesMut};
 use http::StatusCode;
 use serde_json::value::RawValue;
+use smallvec::SmallVec;
 
-use super::Answer;
 use super::answer::{put_json_text, put_message};
-use super::json_message::{JsonMessage, MessageFields, malformed, string_field};
+use super::json_message::{JsonMessage, MessageFields, malformed, str_field, string_field};
 use super::message_key::{KeyName, KeyParameters, MessageKey, digest, header_digest};
 use super::meta::{check_user, requested_meta};
 use super::problem::Problem;
@@ -19,7 +19,8 @@ use crate::base::cursor::Cursor;
 use crate::base::duration_scale::Scale;
 use crate::base::error_code::ErrorCode;
 use crate::base::text;
-use crate::codec::http::RequestHead;
+use crate::codec::events::put_cursor;
+use crate::codec::http::{RequestHead, put_decimal};
 use crate::codec::members::{self, BodyFault};
 use crate::codec::message::{Kind, document_bytes_max};
 use crate::codec::meta::MessageMeta;
@@ -32,9 +33,14 @@ const PAIRS_MAX: usize = 1_000;
 const PAYLOAD_FACTOR: usize = 16;
 /// The maximum length of a channel name or id in a request. The response repeats it in the pair's result.
 const CHANNEL_BYTES_MAX: usize = 1_024;
+/// The usual size of a response without its results, and of each result.
+const RESPONSE_BYTES: usize = 128;
+const RESULT_BYTES: usize = 96;
 
 const ENTRY_FIELDS: [&str; 10] =
     ["channels", "data", "type", "name", "key", "resent", "token", "user", "delay", "group"];
+/// The values of [`ENTRY_FIELDS`].
+type EntryFields<'b> = [Option<&'b RawValue>; ENTRY_FIELDS.len()];
 const ENTRY: Schema = Schema {
     hints: &[("event", Hint::Use("name")), ("id idempotencyKey", Hint::Use("key")), ("sender from", Hint::Use("user"))],
     ..Schema::of(&ENTRY_FIELDS)
@@ -49,7 +55,7 @@ const QUERY: Schema = Schema {
 #[derive(Debug)]
 pub(crate) struct BatchEntry {
     pub(crate) kind: Kind,
-    pub(crate) payload: Bytes,
+    pub(crate) payload: Vec<u8>,
     /// The requested user and event name. The caller must check that the request may set the user.
     pub(crate) meta: MessageMeta,
     /// The idempotency key, not yet scoped to its publisher.
@@ -66,8 +72,17 @@ pub(crate) struct BatchEntry {
 #[derive(Debug)]
 pub(crate) struct BatchPair {
     /// The name or the id, as it was written.
-    pub(crate) channel: String,
-    pub(crate) entry: Arc<BatchEntry>,
+    pub(crate) channel: Arc<str>,
+    /// An index into [`BatchRequest::entries`].
+    pub(crate) entry: usize,
+}
+
+/// The content of a request. Most have one message for one channel.
+#[derive(Debug)]
+pub(crate) struct BatchRequest {
+    pub(crate) entries: SmallVec<[BatchEntry; 1]>,
+    pub(crate) pairs: SmallVec<[BatchPair; 1]>,
+    pub(crate) wants_strict_keys: bool,
 }
 
 /// The outcome of a pair that was published.
@@ -86,32 +101,36 @@ pub(crate) fn read_batch(
     config: &Config,
     now: Duration,
     warnings: &mut Warnings,
-) -> Result<Vec<BatchPair>, Problem> {
+) -> Result<BatchRequest, Problem> {
     let (meta, key) = (requested_meta(&head.headers)?, header_digest(&head.headers)?);
     let delay_ms = DELAY.in_query(head.target.query(), now)?.unwrap_or(0);
-    let resent_ms = KeyParameters::read(head.target.query())?.resent_ms;
+    let KeyParameters { is_strict, resent_ms } = KeyParameters::read(head.target.query())?;
     warnings.check_query(head.target.query(), &QUERY);
     let body = text::decode(body).map_err(|why| malformed(BodyFault::NotText(why).to_string()))?;
-    let ([messages], has_unknown) =
-        members::raw_and_unknown(text::trim(&body), ["messages"]).map_err(|fault| malformed(fault.to_string()))?;
-    if has_unknown {
-        warnings.check_object("", text::trim(&body), &Schema::of(&["messages", "auth"]));
-    }
-    let (mut pairs, mut bytes) = (Vec::new(), 0_usize);
-    for (index, entry) in list("messages", messages)?.into_iter().enumerate() {
-        let locate =
-            |problem: Problem| Problem { detail: format!("messages[{index}]: {}", problem.detail).into(), ..problem };
+    let body = text::trim(&body);
+    let mut request = BatchRequest { entries: SmallVec::new(), pairs: SmallVec::new(), wants_strict_keys: is_strict };
+    let mut bytes = 0_usize;
+    let mut add = |fields: &EntryFields| {
+        let index = request.entries.len();
         // A key is ASCII, so the first byte keeps this input apart from every key of a single message.
         let key = key.map(|key| KeyName::Own(digest(&[&[0xFD], &key.to_le_bytes(), &(index as u64).to_le_bytes()])));
         let defaults = Defaults { delay_ms, key, resent_ms };
-        let (channels, mut entry) = read_entry(entry, defaults, config, now, warnings).map_err(locate)?;
+        let (channels, mut entry) =
+            read_entry(fields, defaults, config, now).map_err(|problem| locate(index, problem))?;
         entry.meta.user = entry.meta.user.or_else(|| meta.user.clone());
         entry.meta.name = entry.meta.name.or_else(|| meta.name.clone());
         bytes = bytes.saturating_add(entry.payload.len().saturating_mul(channels.len()));
-        let entry = Arc::new(entry);
-        pairs.extend(channels.into_iter().map(|channel| BatchPair { channel, entry: entry.clone() }));
-        if pairs.len() > PAIRS_MAX {
-            return Err(too_many_pairs());
+        request.entries.push(entry);
+        request.pairs.extend(channels.into_iter().map(|channel| BatchPair { channel, entry: index }));
+        if request.pairs.len() > PAIRS_MAX { Err(too_many_pairs()) } else { Ok(()) }
+    };
+    match members::listed_objects(body, "messages", ENTRY_FIELDS, PAIRS_MAX) {
+        Some(entries) => entries.iter().try_for_each(add)?,
+        // Reading one level at a time finds what is wrong or unknown, and where.
+        None => {
+            for (index, entry) in listed_entries(body, warnings)?.into_iter().enumerate() {
+                add(&entry_fields(entry, warnings).map_err(|problem| locate(index, problem))?)?;
+            }
         }
     }
     let limit = config.message_bytes_max.saturating_mul(PAYLOAD_FACTOR);
@@ -121,7 +140,32 @@ pub(crate) fn read_batch(
              WRS_MAX_MESSAGE_SIZE)."
         )));
     }
-    Ok(pairs)
+    Ok(request)
+}
+
+/// Adds the position of a message to an error about it.
+fn locate(index: usize, problem: Problem) -> Problem {
+    Problem { detail: format!("messages[{index}]: {}", problem.detail).into(), ..problem }
+}
+
+fn listed_entries<'b>(body: &'b str, warnings: &mut Warnings) -> Result<SmallVec<[&'b RawValue; 1]>, Problem> {
+    let ([messages], has_unknown) =
+        members::raw_and_unknown(body, ["messages"]).map_err(|fault| malformed(fault.to_string()))?;
+    if has_unknown {
+        warnings.check_object("", body, &Schema::of(&["messages", "auth"]));
+    }
+    list("messages", messages)
+}
+
+fn entry_fields<'b>(entry: &'b RawValue, warnings: &mut Warnings) -> Result<EntryFields<'b>, Problem> {
+    let (fields, has_unknown) = members::raw_and_unknown(entry.get(), ENTRY_FIELDS).map_err(|fault| match fault {
+        BodyFault::Malformed(why) => malformed(format!("The message is malformed: {why}.")),
+        _ => malformed("The message is not a JSON object."),
+    })?;
+    if has_unknown {
+        warnings.check_object("messages[]", entry.get(), &ENTRY);
+    }
+    Ok(fields)
 }
 
 fn too_large(detail: String) -> Problem {
@@ -141,7 +185,7 @@ fn too_many_pairs() -> Problem {
 }
 
 /// Reads a required list with 1 to [`PAIRS_MAX`] elements.
-fn list<'b>(name: &str, value: Option<&'b RawValue>) -> Result<Vec<&'b RawValue>, Problem> {
+fn list<'b>(name: &str, value: Option<&'b RawValue>) -> Result<SmallVec<[&'b RawValue; 1]>, Problem> {
     let invalid = || malformed(format!("The field \"{name}\" must be a list with at least one element."));
     let json = value.ok_or_else(invalid)?.get();
     // Counted first, because a long list of short elements takes many times its size in memory.
@@ -161,25 +205,19 @@ struct Defaults {
 }
 
 fn read_entry(
-    entry: &RawValue,
+    fields: &EntryFields,
     defaults: Defaults,
     config: &Config,
     now: Duration,
-    warnings: &mut Warnings,
-) -> Result<(Vec<String>, BatchEntry), Problem> {
-    let ([channels, data, optional @ ..], has_unknown) =
-        members::raw_and_unknown(entry.get(), ENTRY_FIELDS).map_err(|fault| match fault {
-            BodyFault::Malformed(why) => malformed(format!("The message is malformed: {why}.")),
-            _ => malformed("The message is not a JSON object."),
-        })?;
-    if has_unknown {
-        warnings.check_object("messages[]", entry.get(), &ENTRY);
-    }
+) -> Result<(SmallVec<[Arc<str>; 1]>, BatchEntry), Problem> {
+    let [channels, data, optional @ ..] = *fields;
     let [kind, name, key, resent, token, user, delay, group] =
         optional.map(|value| value.filter(|value| value.get() != "null"));
     let channel = |value: &RawValue| {
-        let text = serde_json::from_str::<String>(value.get()).ok().filter(|text| text.len() <= CHANNEL_BYTES_MAX);
-        text.ok_or_else(|| malformed("The field \"channels\" must list channel names or ids."))
+        let text = str_field("channels", Some(value)).ok().flatten().filter(|text| text.len() <= CHANNEL_BYTES_MAX);
+        text.as_deref()
+            .map(Arc::<str>::from)
+            .ok_or_else(|| malformed("The field \"channels\" must list channel names or ids."))
     };
     let channels = list("channels", channels)?.into_iter().map(channel).collect::<Result<_, _>>()?;
     let JsonMessage { kind, payload, name, key, resent_ms, delay_ms, group } =
@@ -196,57 +234,61 @@ fn read_entry(
     Ok((channels, BatchEntry { kind, payload, delay_ms, group, meta, key, token: string_field("token", token)? }))
 }
 
-impl Answer {
-    /// 200 with the channel and the outcome of each pair. The response's `message` explains the first failure.
-    pub(crate) fn batch_results(results: &[(String, Result<Receipt, Problem>)], has_strict_keys: bool) -> Answer {
-        let mut failures = results.iter().filter_map(|(channel, result)| Some((channel, result.as_ref().err()?)));
-        let failed = failures.clone().count();
-        let mut body = BytesMut::with_capacity(128 + 80 * results.len());
-        match failures.next() {
-            None => put_message(&mut body, "Success: the messages were sent."),
-            Some((channel, problem)) => put_message(
-                &mut body,
-                &format!(
-                    "{failed} of {} messages failed. The first was for {channel}: {}",
-                    results.len(),
-                    problem.detail
-                ),
-            ),
+/// Writes the body of a response, with the channel and the outcome of each pair. Its `message` explains the first failure.
+pub(crate) fn put_results<'r>(
+    body: &mut BytesMut,
+    results: impl Iterator<Item = (&'r str, &'r Result<Receipt, Problem>)> + Clone,
+    has_strict_keys: bool,
+) {
+    let mut failures = results.clone().filter_map(|(channel, result)| Some((channel, result.as_ref().err()?)));
+    let total = results.clone().count();
+    let failed = failures.clone().count();
+    body.reserve(RESPONSE_BYTES + RESULT_BYTES * total);
+    match failures.next() {
+        None => body.put_slice(br#"{"message":"Success: the messages were sent.""#),
+        Some((channel, Problem { detail, .. })) => {
+            put_message(body, &format!("{failed} of {total} messages failed. The first was for {channel}: {detail}"))
         }
-        if has_strict_keys {
-            body.put_slice(br#","keys":"strict""#);
+    }
+    if has_strict_keys {
+        body.put_slice(br#","keys":"strict""#);
+    }
+    body.put_slice(br#","failed":"#);
+    put_decimal(body, failed as u64);
+    body.put_slice(br#","data":["#);
+    for (index, (channel, result)) in results.enumerate() {
+        body.put_slice(if index == 0 { br#"{"channel":"# } else { br#",{"channel":"# });
+        put_json_text(body, channel);
+        match result {
+            Ok(receipt) => put_receipt_fields(body, receipt),
+            Err(problem) => put_failure_fields(body, problem),
         }
-        body.put_slice(format!(",\"failed\":{failed},\"data\":[").as_bytes());
-        for (index, (channel, result)) in results.iter().enumerate() {
-            body.put_slice(if index == 0 { b"{\"channel\":" } else { b",{\"channel\":" });
-            put_json_text(&mut body, channel);
-            body.put_slice(result_members(result).as_bytes());
-            body.put_u8(b'}');
-        }
-        body.put_slice(b"]}");
-        Answer::json(StatusCode::OK, body)
+        body.put_u8(b'}');
+    }
+    body.put_slice(b"]}");
+}
+
+fn put_receipt_fields(body: &mut BytesMut, receipt: &Receipt) {
+    body.put_slice(br#","status":200,"cursor":"#);
+    put_cursor(body, receipt.cursor);
+    body.put_slice(br#","clients":"#);
+    put_decimal(body, receipt.clients);
+    if let Some(group) = &receipt.group {
+        body.put_slice(br#","group":"#);
+        put_json_text(body, group);
     }
 }
 
-/// Encodes the JSON fields of a result that follow `channel`.
-fn result_members(result: &Result<Receipt, Problem>) -> String {
-    let quoted = |text: Option<String>| text.map_or_else(|| "null".to_owned(), |text| format!("\"{text}\""));
-    match result {
-        Ok(Receipt { cursor, clients, group }) => {
-            let group = group.as_ref().map(|group| format!(",\"group\":\"{group}\"")).unwrap_or_default();
-            format!(
-                ",\"status\":200,\"cursor\":{},\"clients\":{clients}{group}",
-                quoted(cursor.map(|cursor| cursor.to_string()))
-            )
-        }
-        Err(problem) => {
-            let retry = problem.fields.iter().find(|(name, _)| *name == "Retry-After");
-            let retry = retry.map(|(_, seconds)| format!(",\"retryAfter\":{seconds}")).unwrap_or_default();
-            format!(
-                ",\"status\":{},\"code\":{}{retry}",
-                problem.status.as_u16(),
-                quoted(problem.code.map(|code| code.as_str().to_owned()))
-            )
-        }
+fn put_failure_fields(body: &mut BytesMut, problem: &Problem) {
+    body.put_slice(br#","status":"#);
+    put_decimal(body, problem.status.as_u16().into());
+    body.put_slice(br#","code":"#);
+    match problem.code {
+        Some(code) => put_json_text(body, code.as_str()),
+        None => body.put_slice(b"null"),
+    }
+    if let Some((_, seconds)) = problem.fields.iter().find(|(name, _)| *name == "Retry-After") {
+        body.put_slice(br#","retryAfter":"#);
+        body.put_slice(seconds.as_bytes());
     }
 }

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use http::Method;
 
+use super::batch::BATCH_PATH;
 use super::pusher::is_pusher_path;
 use super::routes::{Guard, Routes, Row, TABLE, Verb, old_spelling, split_channel};
 use crate::base::id::ChannelId;
@@ -11,7 +12,7 @@ use crate::base::name::{ChannelName, ChannelRef};
 use crate::model::catalogue::Catalogue;
 use crate::settings::{Config, Rules};
 
-/// The paths below a channel that carry its messages.
+/// The paths below a channel that carry its messages. The first is also the path of a batch.
 const MESSAGE_RESOURCES: [&str; 5] = ["/messages", "/connect", "/events", "/stream", "/requests"];
 
 impl Routes {
@@ -57,7 +58,8 @@ impl Routes {
 /// Whether a request needs the API token. A rule covers a named channel by its name and by its id.
 pub(crate) fn is_request_guarded(config: &Config, catalogue: &Catalogue, method: &Method, path: &str) -> bool {
     config.auth.as_ref().is_some_and(|auth| {
-        let is_open = split_channel(path).is_some_and(|(_, resource)| is_always_open(&auth.rules, resource));
+        let resource = split_channel(path).map(|(_, resource)| resource).or((path == BATCH_PATH).then_some(path));
+        let is_open = resource.is_some_and(|resource| is_always_open(&auth.rules, resource));
         !is_open && is_covered(config, &auth.rules, catalogue, method, path)
     })
 }
@@ -124,6 +126,7 @@ mod tests {
             assert!(is_covered(&Method::DELETE, format!("/channels/{channel}")));
             for method in [Method::GET, Method::HEAD, Method::POST, Method::PUT, Method::PATCH, Method::DELETE] {
                 assert!(!MESSAGE_RESOURCES.iter().any(|it| is_covered(&method, format!("/channels/{channel}{it}"))));
+                assert!(!is_covered(&method, BATCH_PATH.to_owned()));
             }
         }
         assert!(!is_always_open(&Rules::parse("manage POST:/channels/a").unwrap(), "/messages"));

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
@@ -63,7 +62,7 @@ pub(crate) struct MessageFields<'a> {
 #[derive(Clone, Debug)]
 pub(crate) struct JsonMessage {
     pub(crate) kind: Kind,
-    pub(crate) payload: Bytes,
+    pub(crate) payload: Vec<u8>,
     pub(crate) name: Option<Arc<str>>,
     /// The same value as for an `Idempotency-Key` header with this text.
     pub(crate) key: Option<KeyName>,
@@ -80,7 +79,7 @@ impl JsonMessage {
         let data = fields.data.ok_or_else(|| malformed("The field \"data\" is required."))?;
         let text = || string_field("data", Some(data)).map(Option::unwrap_or_default);
         let string = data.get().strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
-        let (kind, payload) = match str_field("type", fields.kind)?.as_deref() {
+        let (kind, payload): (Kind, Vec<u8>) = match str_field("type", fields.kind)?.as_deref() {
             None | Some("text") if let Some(string) = string => {
                 (Kind::Text, unescape(string.as_bytes()).map_or_else(|| text().map(String::into_bytes), Ok)?)
             }
@@ -92,7 +91,7 @@ impl JsonMessage {
             Some(_) => return Err(malformed("The field \"type\" must be \"text\" or \"binary\".")),
         };
         let (name, key) = (str_field("name", fields.name)?, str_field("key", fields.key)?);
-        let message = JsonMessage::new(kind, payload.into(), name, key, config)?;
+        let message = JsonMessage::new(kind, payload, name, key, config)?;
         Ok(JsonMessage {
             delay_ms: DELAY.in_field(fields.delay.map(RawValue::get), now)?.unwrap_or(0),
             resent_ms: fields.resent.map(resent_field).transpose()?,
@@ -108,11 +107,12 @@ impl JsonMessage {
     /// Checks a message that was decoded from another format.
     pub(crate) fn new(
         kind: Kind,
-        payload: Bytes,
+        payload: impl Into<Vec<u8>>,
         name: Option<impl Deref<Target = str>>,
         key: Option<impl Deref<Target = str>>,
         config: &Config,
     ) -> Result<Self, Problem> {
+        let payload = payload.into();
         if payload.len() > config.message_bytes_max {
             return Err(Problem::message_too_large(config.message_bytes_max).coded(ErrorCode::TooLarge));
         }

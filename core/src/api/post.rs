@@ -227,9 +227,14 @@ impl Default for Receipts {
 
 impl Receipts {
     pub(crate) fn next(&mut self, cursor: Option<Cursor>, clients: u64, has_strict_keys: bool) -> &Answer {
+        self.next_with(|body| put_receipt(body, cursor, clients, has_strict_keys))
+    }
+
+    /// Returns a 200 with the JSON that `put_body` writes. It must be small, because the buffer never shrinks.
+    pub(crate) fn next_with(&mut self, put_body: impl FnOnce(&mut BytesMut)) -> &Answer {
         // The buffer reclaims its memory once nothing else refers to it.
         self.last.body = Bytes::new();
-        put_receipt(&mut self.buffer, cursor, clients, has_strict_keys);
+        put_body(&mut self.buffer);
         self.last.body = self.buffer.split().freeze();
         &self.last
     }

@@ -10,7 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use crate::base::text;
 
 /// The length of a log id.
-const LOG_ID_CHARS: usize = 8;
+pub(crate) const LOG_ID_CHARS: usize = 8;
 const ALPHABET: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 /// The number of distinct log ids.
 const LOG_IDS: u64 = 62u64.pow(LOG_ID_CHARS as u32);

@@ -66,19 +66,24 @@ impl ChannelName {
     }
 
     pub(crate) fn parse(text: &str) -> Result<Self, BadName> {
+        ChannelName::check(text).map(|()| ChannelName(text.into()))
+    }
+
+    fn check(text: &str) -> Result<(), BadName> {
         if text.len() > NAME_BYTES_MAX {
             return Err(BadName::TooLong);
         }
         if let Some(character) = text.chars().find(|c| *c != SEPARATOR && !is_segment_character(*c)) {
             return Err(BadName::Character(character));
         }
-        if !(2..=SEGMENTS_MAX).contains(&text.split(SEPARATOR).count()) {
+        let segments = || text.as_bytes().split(|byte| char::from(*byte) == SEPARATOR);
+        if !(2..=SEGMENTS_MAX).contains(&segments().count()) {
             return Err(BadName::SegmentCount);
         }
-        if text.split(SEPARATOR).any(str::is_empty) {
+        if segments().any(<[u8]>::is_empty) {
             return Err(BadName::EmptySegment);
         }
-        Ok(ChannelName(text.into()))
+        Ok(())
     }
 
     /// Parses a name in which any segment but the first may be `*`.
@@ -145,6 +150,14 @@ impl ChannelRef {
         match ChannelId::parse(text, id_length) {
             Some(id) => Ok(ChannelRef::Id(id)),
             None => ChannelName::parse(text).map(ChannelRef::Name),
+        }
+    }
+
+    /// Like [`ChannelRef::parse`], and a name shares the text.
+    pub(crate) fn parse_shared(text: &Arc<str>, id_length: usize) -> Result<Self, BadName> {
+        match ChannelId::parse(text, id_length) {
+            Some(id) => Ok(ChannelRef::Id(id)),
+            None => ChannelName::check(text).map(|()| ChannelRef::Name(ChannelName(text.clone()))),
         }
     }
 

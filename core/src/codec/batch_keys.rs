@@ -12,6 +12,8 @@ use super::frame::{self, OpCode};
 /// The first byte of a frame with digests, and of one with [`StrictKeys`].
 const DIGESTS: u8 = 0x84;
 const STRICT: u8 = 0x85;
+/// The longest encoding of [`StrictKeys`], without their sequences.
+const STRICT_BYTES_MAX: usize = 40;
 
 /// The frame of keys, or nothing if a batch has none.
 #[derive(Clone, Copy, Debug)]
@@ -38,9 +40,21 @@ impl<'a> BatchKeys<'a> {
 
     /// Starts a batch with strict keys.
     pub(crate) fn encode_strict(keys: &StrictKeys, out: &mut BytesMut) {
-        let encoded = stored::encode(keys);
-        encode_header(STRICT, encoded.len(), out);
-        out.put_slice(&encoded);
+        let length = stored::encoded_len(keys);
+        encode_header(STRICT, length, out);
+        let start = out.len();
+        out.resize(start + length, 0);
+        stored::encode_into(keys, out.get_mut(start..).unwrap_or_default());
+    }
+
+    /// An upper bound for the size of the frame with these keys.
+    #[inline]
+    pub(crate) fn len_max(digests: &[u128], strict: Option<&StrictKeys>) -> usize {
+        match strict.map(|keys| keys.numbered.as_ref().map_or(0, |numbered| numbered.sequences.len())) {
+            Some(sequences) => frame::HEADER_BYTES_MAX + STRICT_BYTES_MAX + sequences * size_of::<u64>(),
+            None if digests.is_empty() => 0,
+            None => frame::HEADER_BYTES_MAX + size_of_val(digests),
+        }
     }
 
     #[inline]
@@ -108,6 +122,7 @@ mod tests {
             let message = frame::text_frame(b"message");
             let mut batch = BytesMut::new();
             BatchKeys::encode_strict(&keys, &mut batch);
+            assert!(batch.len() <= BatchKeys::len_max(&[], Some(&keys)));
             batch.extend_from_slice(&message);
             let (found, frames) = BatchKeys::split(&batch);
             assert_eq!((found.strict(), found.digests().len(), frames), (Some(keys), 0, &message[..]));

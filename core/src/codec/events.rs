@@ -10,9 +10,9 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::{BufMut, BytesMut};
 
 use super::frame::{self, OpCode};
-use super::http::put_decimal;
+use super::http::{decimal_len, put_decimal};
 use super::json::put_string;
-use crate::base::cursor::{Cursor, Resume};
+use crate::base::cursor::{Cursor, LOG_ID_CHARS, Resume};
 
 /// A message to deliver, with its cursor and time.
 #[derive(Clone, Copy, Debug)]
@@ -294,6 +294,11 @@ pub(crate) fn put_cursor(out: &mut BytesMut, cursor: Option<Cursor>) {
     out.put_slice(b"\"");
     put_bare_cursor(out, cursor);
     out.put_slice(b"\"");
+}
+
+/// The size of what [`put_cursor`] appends.
+pub(crate) fn cursor_len(cursor: Option<Cursor>) -> usize {
+    cursor.map_or("null".len(), |cursor| r#""-""#.len() + LOG_ID_CHARS + decimal_len(cursor.offset))
 }
 
 /// The `Display` format of a cursor, without the cost of a formatter.

@@ -288,6 +288,16 @@ pub fn encode_header(out: &mut BytesMut, opcode: OpCode, rsv1: bool, length: usi
     }
 }
 
+/// The size of a server frame whose payload has `length` bytes.
+#[inline]
+pub(crate) fn encoded_len(length: usize) -> usize {
+    match length {
+        0..=CONTROL_BYTES_MAX => 2 + length,
+        _ if u16::try_from(length).is_ok() => 4 + length,
+        _ => 10 + length,
+    }
+}
+
 /// Appends a complete, uncompressed server frame.
 ///
 /// A control frame's payload must not exceed [`CONTROL_BYTES_MAX`]. The payload of a received ping never does.
@@ -336,13 +346,8 @@ const THIRD_VALUE: u8 = 0;
 /// value is left out if it is empty, and only nodes with feeds can read it.
 pub(crate) fn encode_annotated(out: &mut BytesMut, annotation: Annotation<'_>, opcode: OpCode, payload: &[u8]) {
     let [first, second, third] = annotation.map(|value| value.get(..usize::from(u8::MAX)).unwrap_or(value));
-    let header = match payload.len() {
-        0..=CONTROL_BYTES_MAX => 2,
-        length if u16::try_from(length).is_ok() => 4,
-        _ => 10,
-    };
     let third_bytes = if third.is_empty() { 0 } else { 2 + third.len() };
-    let length = 2 + first.len() + second.len() + third_bytes + header + payload.len();
+    let length = 2 + first.len() + second.len() + third_bytes + encoded_len(payload.len());
     out.reserve(2 * HEADER_BYTES_MAX + length);
     let start = out.len();
     encode_header(out, opcode, false, length);

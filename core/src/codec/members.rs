@@ -7,8 +7,9 @@
 use std::fmt;
 
 use serde::Deserializer;
-use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, Visitor};
+use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
+use smallvec::SmallVec;
 
 use super::http::{QUERY_PARAMETERS_MAX, Query};
 use crate::base::text::{self, NotText, is_same_name};
@@ -81,11 +82,78 @@ pub(crate) fn raw_and_unknown<'j, const N: usize>(
         return Err(if object.starts_with("'{") { BodyFault::Unquoted } else { BodyFault::NotObject });
     }
     let mut json = serde_json::Deserializer::from_str(object);
-    let members = json.deserialize_map(Members(names)).and_then(|members| json.end().map(|()| members));
+    let members = json.deserialize_map(Members(&names)).and_then(|members| json.end().map(|()| members));
     members.map_err(|error| match object.contains('"') {
         true => BodyFault::Malformed(error.to_string()),
         false => BodyFault::Unquoted,
     })
+}
+
+/// The named fields of each object in a list.
+pub(crate) type Objects<'j, const N: usize> = SmallVec<[[Option<&'j RawValue>; N]; 1]>;
+
+/// Reads `{"LIST":[{…},…]}` in one pass, where [`raw`] needs one for each level. Returns `None` for any other text, for an unknown
+/// field, and unless the list has 1 to `len_max` objects.
+pub(crate) fn listed_objects<'j, const N: usize>(
+    object: &'j str,
+    list: &'static str,
+    names: [&'static str; N],
+    len_max: usize,
+) -> Option<Objects<'j, N>> {
+    let mut json = serde_json::Deserializer::from_str(object);
+    let objects = json.deserialize_map(OnlyField(list, ObjectList { names: &names, len_max })).ok()?;
+    (json.end().is_ok() && !objects.is_empty()).then_some(objects)
+}
+
+/// A visitor for an object that has exactly the field with this name.
+struct OnlyField<S>(&'static str, S);
+
+impl<'de, S: DeserializeSeed<'de>> Visitor<'de> for OnlyField<S> {
+    type Value = S::Value;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<S::Value, A::Error> {
+        // The deserializer refuses an object with fields that are left unread.
+        match object.next_key_seed(Place(&[self.0]))?.flatten() {
+            Some(_) => object.next_value_seed(self.1),
+            None => Err(A::Error::missing_field(self.0)),
+        }
+    }
+}
+
+struct ObjectList<'n, const N: usize> {
+    names: &'n [&'static str; N],
+    len_max: usize,
+}
+
+impl<'de, const N: usize> DeserializeSeed<'de> for ObjectList<'_, N> {
+    type Value = Objects<'de, N>;
+
+    fn deserialize<D: Deserializer<'de>>(self, list: D) -> Result<Self::Value, D::Error> {
+        list.deserialize_seq(self)
+    }
+}
+
+impl<'de, const N: usize> Visitor<'de> for ObjectList<'_, N> {
+    type Value = Objects<'de, N>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a list")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
+        let mut objects = Objects::new();
+        while let Some((fields, has_unknown)) = list.next_element_seed(Members(self.names))? {
+            if has_unknown || objects.len() == self.len_max {
+                return Err(A::Error::custom("an unknown field, or too many objects"));
+            }
+            objects.push(fields);
+        }
+        Ok(objects)
+    }
 }
 
 /// Calls `visit` with the name and the JSON text of each field of an object, up to its first syntax error.
@@ -137,9 +205,17 @@ pub fn of_fields<const N: usize>(
 }
 
 /// A visitor that collects the named fields of an object.
-struct Members<const N: usize>([&'static str; N]);
+struct Members<'n, const N: usize>(&'n [&'static str; N]);
 
-impl<'de, const N: usize> Visitor<'de> for Members<N> {
+impl<'de, const N: usize> DeserializeSeed<'de> for Members<'_, N> {
+    type Value = ([Option<&'de RawValue>; N], bool);
+
+    fn deserialize<D: Deserializer<'de>>(self, object: D) -> Result<Self::Value, D::Error> {
+        object.deserialize_map(self)
+    }
+}
+
+impl<'de, const N: usize> Visitor<'de> for Members<'_, N> {
     type Value = ([Option<&'de RawValue>; N], bool);
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -148,7 +224,7 @@ impl<'de, const N: usize> Visitor<'de> for Members<N> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Self::Value, A::Error> {
         let (mut values, mut has_unknown) = ([const { None }; N], false);
-        while let Some(index) = object.next_key_seed(Place(&self.0))? {
+        while let Some(index) = object.next_key_seed(Place(self.0))? {
             let place = index.and_then(|index| Some((self.0.get(index)?, values.get_mut(index)?)));
             let Some((name, value)) = place else {
                 object.next_value::<IgnoredAny>()?;

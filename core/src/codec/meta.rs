@@ -45,6 +45,16 @@ impl<'a> MetaRef<'a> {
         self.user.is_none() && self.name.is_none()
     }
 
+    /// The size of what [`MetaRef::encode`] appends for a payload of `length` bytes.
+    #[inline]
+    pub(crate) fn encoded_len(self, length: usize) -> usize {
+        let plain = frame::encoded_len(length);
+        if self.is_empty() {
+            return plain;
+        }
+        frame::encoded_len(2 + self.user.map_or(0, str::len) + self.name.map_or(0, str::len) + plain)
+    }
+
     /// Appends a message to a batch. Without metadata this is a plain server frame.
     pub(crate) fn encode(self, out: &mut BytesMut, opcode: OpCode, payload: &[u8]) {
         if self.is_empty() {

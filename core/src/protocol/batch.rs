@@ -1,14 +1,18 @@
 //! `POST /messages`: publishes messages to many channels, with one result for each pair of a message and a channel.
 //!
 //! Each pair is published like a single POST, in a task of its own, so that a large batch does not stall other clients. The pairs of
-//! a channel that is being created wait, and keep their order.
+//! a channel that is being created wait, and keep their order. A request with one pair, which is what the packages mostly send, needs
+//! no task: it is published at once, and its receipt precedes the deliveries.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ::http::{Method, StatusCode};
+use bytes::BytesMut;
+use smallvec::SmallVec;
 
 use super::adapter::{Adapter, NodeEvent};
 use super::io::Io;
@@ -18,14 +22,14 @@ use super::request::{
     HttpRequest, authenticate, channel, check_delay, message_meta, not_serving, task_group, wall_clock,
 };
 use super::tasks::Task;
-use crate::api::batch::{BatchEntry, BatchPair, Receipt, read_batch};
-use crate::api::message_key::KeyParameters;
+use crate::api::batch::{BatchEntry, BatchPair, BatchRequest, Receipt, put_results, read_batch};
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
-use crate::api::{Answer, RETRY_AFTER, check_reply, is_guarded};
+use crate::api::{Answer, RETRY_AFTER, Receipts, check_reply, is_guarded};
 use crate::auth::answer::Answers;
 use crate::auth::grant::{Denied, Intent};
 use crate::base::id::{ChannelId, ConnId};
+use crate::base::serial_map::SerialMap;
 use crate::broker::bus::interface::{AdapterId, Key, Notification, Tag};
 use crate::broker::channels::open::Opener;
 use crate::broker::clients::publishes::Publisher;
@@ -80,7 +84,6 @@ struct Client {
     conn: ConnId,
     from: IpAddr,
     principal: Principal,
-    wants_strict_keys: bool,
 }
 
 impl Client {
@@ -95,9 +98,13 @@ impl Client {
 #[derive(Debug)]
 struct Batch {
     client: Client,
-    pairs: Vec<(BatchPair, State)>,
-    /// The indices of the pairs to start next, in order.
-    queue: VecDeque<usize>,
+    request: BatchRequest,
+    /// One for each pair.
+    states: SmallVec<[State; 1]>,
+    /// The indices of the pairs that have not had a turn.
+    unstarted: Range<usize>,
+    /// Those of the pairs that start before them, because they have waited for their channel.
+    resumed: VecDeque<usize>,
     /// The pairs that wait for each channel that is being created, or the failure to create it.
     absent: BTreeMap<ChannelName, Result<Vec<usize>, Problem>>,
     /// The number of pairs without a result.
@@ -109,9 +116,23 @@ struct Batch {
 }
 
 impl Batch {
+    fn has_pairs_to_start(&self) -> bool {
+        !self.resumed.is_empty() || !self.unstarted.is_empty()
+    }
+
+    fn is_single(&self) -> bool {
+        self.states.len() == 1
+    }
+
+    /// A pair's channel as it was written, and its message.
+    fn pair(&self, index: usize) -> Option<(&Arc<str>, &BatchEntry)> {
+        let BatchPair { channel, entry } = self.request.pairs.get(index)?;
+        Some((channel, self.request.entries.get(*entry)?))
+    }
+
     /// Records the result of a pair.
     fn settle(&mut self, io: &mut Io, index: usize, result: Result<Receipt, Problem>) {
-        let Some((pair, state)) = self.pairs.get_mut(index) else { return };
+        let Some((pair, state)) = self.request.pairs.get(index).zip(self.states.get_mut(index)) else { return };
         if let Err(problem) = &result {
             self.client.record_refusal(io, &pair.channel, problem);
         }
@@ -124,24 +145,24 @@ impl Batch {
     }
 
     /// Checks a pair like a single POST, and publishes it.
-    fn start(&self, io: &mut Io, pair: &BatchPair) -> Result<Started, Problem> {
-        let (Client { conn, from, principal, wants_strict_keys }, catalogue) = (&self.client, io.broker.catalogue());
-        let target = target(io, pair)?;
+    fn start(&self, io: &mut Io, channel_text: &Arc<str>, entry: &BatchEntry) -> Result<Started, Problem> {
+        let (Client { conn, from, principal }, catalogue) = (&self.client, io.broker.catalogue());
+        let target = target(io, channel_text)?;
         if !principal.has_api_token() && is_guarded(io.cx.config, catalogue, &Method::POST, &target, "/messages") {
             return Err(Problem::guarded_channel(principal.has_other_token()));
         }
         if !io.broker.is_serving(io.cx.now) {
             return Err(not_serving(io.broker));
         }
-        let own = pair.entry.token.as_ref().map(|token| principal.clone().with_channel_token(token));
+        let own = entry.token.as_ref().map(|token| principal.clone().with_channel_token(token));
         let access = io.broker.authorize_as(own.as_ref().unwrap_or(principal), &target, Intent::Publish)?;
         let identity = if let Access::Granted(grant) = &access { grant.identity() } else { principal.identity() };
-        let meta = message_meta(io.broker, pair.entry.meta.clone(), identity, || principal.has_api_token())?;
+        let meta = message_meta(io.broker, entry.meta.clone(), identity, || principal.has_api_token())?;
         let grant = match (access, target) {
             // The channel can appear before its creation is confirmed. Earlier pairs must not be overtaken.
             (_, ChannelRef::Name(name)) if self.absent.contains_key(&name) => return Ok(Started::Absent(name)),
             (Access::Create(name), _) if io.broker.is_publish_dropped(&name) => {
-                let message = std::iter::once((pair.entry.kind, &pair.entry.payload[..]));
+                let message = std::iter::once((entry.kind, &entry.payload[..]));
                 let pending =
                     io.broker.publish_absent(&mut io.cx, (ID, *conn, *from), &name, meta.borrowed(), message)?;
                 return Ok(pending.map_or(Started::Done(NOBODY), |publisher| Started::Sent(publisher, None)));
@@ -149,10 +170,10 @@ impl Batch {
             (Access::Create(name), _) => return Ok(Started::Absent(name)),
             (Access::Granted(grant), _) => grant,
         };
-        let BatchEntry { kind, ref payload, key, delay_ms, .. } = *pair.entry;
+        let BatchEntry { kind, ref payload, key, delay_ms, .. } = *entry;
         check_delay(io.broker, grant.channel(), delay_ms)?;
         let group =
-            pair.entry.group.as_ref().map(|it| task_group(io.broker, grant.channel(), it)).transpose()?.flatten();
+            entry.group.as_ref().map(|group| task_group(io.broker, grant.channel(), group)).transpose()?.flatten();
         match FirstHop::for_channel(channel(io.broker, grant.channel())?) {
             FirstHop::Plain(To::Sender) => {
                 io.broker.record_use(&mut io.cx, &grant);
@@ -161,9 +182,10 @@ impl Batch {
             FirstHop::Envelopes(_) => check_reply(payload)?,
             FirstHop::Plain(_) | FirstHop::Kept => {}
         }
-        let keys = StoredKeys::of(io, &grant, key, *wants_strict_keys);
+        let keys = StoredKeys::of(io, &grant, key, self.request.wants_strict_keys);
         let publisher = Publisher { tag: new_tag(io), grant, conn: *conn, from: *from };
-        let options = BatchOptions { delay_ms, group: group.as_deref(), ..keys.options() };
+        let options =
+            BatchOptions { delay_ms, group: group.as_deref(), is_receipt_first: self.is_single(), ..keys.options() };
         io.broker.publish_batch(
             &mut io.cx,
             &publisher,
@@ -177,8 +199,8 @@ impl Batch {
 }
 
 /// Pairs by name and by id must keep their order, so a channel with a name is always addressed by that.
-fn target(io: &Io, pair: &BatchPair) -> Result<ChannelRef, Problem> {
-    Ok(match ChannelRef::parse(&pair.channel, io.cx.config.id_length)? {
+fn target(io: &Io, channel: &Arc<str>) -> Result<ChannelRef, Problem> {
+    Ok(match ChannelRef::parse_shared(channel, io.cx.config.id_length)? {
         ChannelRef::Id(id) => io.broker.catalogue().name_of(id).cloned().map_or(ChannelRef::Id(id), ChannelRef::Name),
         name @ ChannelRef::Name(_) => name,
     })
@@ -195,33 +217,37 @@ fn spawn(io: &mut Io, key: Key) {
 /// The pending batches of one shard.
 #[derive(Debug, Default)]
 pub(super) struct Batches {
-    batches: BTreeMap<Key, Batch>,
+    batches: SerialMap<Key, Box<Batch>>,
     /// The batch and the purpose of each pending request to the broker.
-    requests: BTreeMap<Key, (Key, Purpose)>,
+    requests: SerialMap<Key, (Key, Purpose)>,
+    /// The responses for single pairs.
+    receipts: Receipts,
 }
 
 impl Batches {
     pub(super) fn publish(&mut self, io: &mut Io, request: &HttpRequest) -> Result<(), Problem> {
         let principal = authenticate(io, request.head)?.for_many_channels();
         let mut warnings = crate::api::Warnings::default();
-        let pairs = read_batch(request.head, request.body, io.cx.config, wall_clock(io), &mut warnings)?;
+        let content = read_batch(request.head, request.body, io.cx.config, wall_clock(io), &mut warnings)?;
         io.transport.response_options().set_warnings(request.conn(), warnings);
-        let wants_strict_keys = KeyParameters::read(request.query())?.is_strict;
-        let bytes = request.body.len() + pairs.len() * PAIR_BYTES;
+        let pairs = content.pairs.len();
+        let bytes = request.body.len() + pairs * PAIR_BYTES;
         let charge = io.cx.env.memory.try_charge(bytes).map_err(|_| io.memory_exhausted())?;
         let (tag, conn) = (new_tag(io), request.conn());
-        let delay = io.delay_publish(conn, || pairs.len());
+        let delay = io.delay_publish(conn, || pairs);
         io.defer(request.stream, tag, ChannelId::named([0; 12]), delay.unwrap_or(io.cx.now + BATCH_TIMEOUT));
-        let batch = Batch {
-            client: Client { conn, from: request.from, principal, wants_strict_keys },
-            queue: (0..pairs.len()).collect(),
+        let batch = Box::new(Batch {
+            client: Client { conn, from: request.from, principal },
+            request: content,
+            states: (0..pairs).map(|_| State::Unsent).collect(),
+            unstarted: 0..pairs,
+            resumed: VecDeque::new(),
             absent: BTreeMap::new(),
-            open: pairs.len(),
-            pairs: pairs.into_iter().map(|pair| (pair, State::Unsent)).collect(),
+            open: pairs,
             is_delayed: delay.is_some(),
             answers: None,
             _charge: charge,
-        };
+        });
         self.batches.insert(tag.key, batch);
         if delay.is_none() {
             self.begin(io, tag.key);
@@ -231,12 +257,21 @@ impl Batches {
 
     /// Asks the backend about all channels that it decides on, and starts the batch once it has answered.
     fn begin(&mut self, io: &mut Io, key: Key) {
-        let Some(Batch { client: Client { principal, .. }, pairs, .. }) = self.batches.get(&key) else { return };
+        let Some(batch) = self.batches.get(&key) else { return };
+        let principal = &batch.client.principal;
         let asks = || !principal.has_api_token() && io.broker.namespaces().endpoints().next().is_some();
-        let Some(identity) = principal.identity().filter(|_| asks()) else { return spawn(io, key) };
-        let needs_answer = |(pair, _): &(BatchPair, State)| {
-            let own = pair.entry.token.as_ref().map(|token| principal.clone().with_channel_token(token));
-            let target = target(io, pair).ok()?;
+        let Some(identity) = principal.identity().filter(|_| asks()) else {
+            if batch.is_single() {
+                self.on_task(io, key);
+            } else {
+                spawn(io, key);
+            }
+            return;
+        };
+        let needs_answer = |index| {
+            let (channel, entry) = batch.pair(index)?;
+            let own = entry.token.as_ref().map(|token| principal.clone().with_channel_token(token));
+            let target = target(io, channel).ok()?;
             let refused =
                 io.broker.authorize_held(own.as_ref().unwrap_or(principal), &target, Intent::Publish, NOTHING);
             match (refused, target) {
@@ -244,7 +279,7 @@ impl Batches {
                 _ => None,
             }
         };
-        let channels: Vec<ChannelName> = pairs.iter().filter_map(needs_answer).collect();
+        let channels: Vec<ChannelName> = batch.unstarted.clone().filter_map(needs_answer).collect();
         let tag = new_tag(io);
         self.requests.insert(tag.key, (key, Purpose::Rights));
         io.broker.ask_backend(&mut io.cx, tag, identity, channels);
@@ -253,22 +288,21 @@ impl Batches {
     /// Starts the next pair of a batch. Returns the work that this took.
     fn start_next(&mut self, io: &mut Io, key: Key) -> Option<usize> {
         let batch = self.batches.get_mut(&key)?;
-        let index = batch.queue.pop_front()?;
-        if !batch.queue.is_empty() {
+        let index = batch.resumed.pop_front().or_else(|| batch.unstarted.next())?;
+        if batch.has_pairs_to_start() {
             spawn(io, key);
         }
-        let pair = &batch.pairs.get(index)?.0;
+        let (channel, entry) = batch.pair(index)?;
+        let mut work = entry.payload.len();
         io.broker.use_answers(batch.answers.clone());
-        let started = batch.start(io, pair);
+        let started = batch.start(io, channel, entry);
         io.broker.use_answers(None);
-        let (pair, state) = batch.pairs.get_mut(index)?;
-        let mut work = pair.entry.payload.len();
         match started {
             Ok(Started::Sent(publisher, group)) => {
                 work +=
                     DELIVERY_WORK * io.broker.local(publisher.grant.channel()).map_or(0, |local| local.receivers.len());
                 self.requests.insert(publisher.tag.key, (key, Purpose::Receipt(index, group)));
-                *state = State::Sent(publisher);
+                *batch.states.get_mut(index)? = State::Sent(publisher);
             }
             Ok(Started::Absent(name)) => match batch.absent.get_mut(&name) {
                 Some(Ok(waiting)) => waiting.push(index),
@@ -295,22 +329,27 @@ impl Batches {
     fn on_created(&mut self, io: &mut Io, key: Key, name: ChannelName, result: Result<(), Problem>) {
         let Some(batch) = self.batches.get_mut(&key) else { return };
         let Some(Ok(waiting)) = batch.absent.remove(&name) else { return };
-        if batch.queue.is_empty() {
+        if !batch.has_pairs_to_start() {
             spawn(io, key);
         }
-        waiting.into_iter().rev().for_each(|index| batch.queue.push_front(index));
+        for index in waiting.into_iter().rev() {
+            batch.resumed.push_front(index);
+        }
         let exists = || io.broker.catalogue().find(name.as_str()).map(|_| ()).ok_or_else(Problem::no_channel);
         if let Err(problem) = result.and_then(|()| exists()) {
             batch.absent.insert(name, Err(problem));
         }
     }
 
-    fn remove(&mut self, io: &mut Io, key: Key) -> Option<Batch> {
+    fn remove(&mut self, io: &mut Io, key: Key) -> Option<Box<Batch>> {
         let batch = self.batches.remove(&key)?;
         if batch.open > 0 {
-            self.requests.retain(|_, (of, _)| *of != key);
+            let own = self.requests.iter().filter(|(_, (batch, _))| *batch == key);
+            for request in own.map(|(request, _)| request).collect::<Vec<_>>() {
+                self.requests.remove(&request);
+            }
         }
-        for (_, state) in &batch.pairs {
+        for state in &batch.states {
             if let State::Sent(publisher) = state {
                 io.broker.end_publish(&mut io.cx, publisher);
             }
@@ -327,14 +366,11 @@ impl Batches {
 
     /// Responds now. `why` says why some pairs have no result, and `reason` is recorded for those that were not sent.
     fn respond(&mut self, io: &mut Io, key: Key, why: &str, reason: Reason) {
-        let Some(Batch { client, pairs, .. }) = self.remove(io, key) else { return };
-        let mut results = Vec::with_capacity(pairs.len());
-        for (BatchPair { channel, .. }, state) in pairs {
+        let Some(mut batch) = self.remove(io, key) else { return };
+        let Batch { client, request, states, .. } = &mut *batch;
+        for (pair, state) in request.pairs.iter().zip(states.iter_mut()) {
             let problem = match state {
-                State::Done(result) => {
-                    results.push((channel, result));
-                    continue;
-                }
+                State::Done(_) => continue,
                 State::Unsent => {
                     Problem::unavailable(format!("{why} The message was not published; retry."), RETRY_AFTER)
                         .because(reason)
@@ -347,11 +383,22 @@ impl Batches {
                     format!("{why} The message may or may not have been published."),
                 ),
             };
-            client.record_refusal(io, &channel, &problem);
-            results.push((channel, Err(problem)));
+            client.record_refusal(io, &pair.channel, &problem);
+            *state = State::Done(Err(problem));
         }
-        let has_strict_keys = applies_strict_keys(io, client.wants_strict_keys);
-        io.complete(client.conn, Ok(Answer::batch_results(&results, has_strict_keys)));
+        let has_strict_keys = applies_strict_keys(io, request.wants_strict_keys);
+        let Some(stream) = io.remove_request(client.conn) else { return };
+        let results = request.pairs.iter().zip(states.iter()).filter_map(|(pair, state)| match state {
+            State::Done(result) => Some((&*pair.channel, result)),
+            State::Unsent | State::Sent(_) => None,
+        });
+        if states.len() == 1 {
+            io.conns().respond(stream, self.receipts.next_with(|body| put_results(body, results, has_strict_keys)));
+        } else {
+            let mut body = BytesMut::new();
+            put_results(&mut body, results, has_strict_keys);
+            io.conns().respond(stream, &Answer::json(StatusCode::OK, body));
+        }
     }
 }
 
@@ -367,7 +414,9 @@ impl Adapter for Batches {
                 return self.on_created(io, key, name, result.map(|_| ()).map_err(Problem::from));
             }
             (Purpose::Rights, Notification::Answered(answers)) => {
-                self.batches.entry(key).and_modify(|batch| batch.answers = Some(answers));
+                if let Some(batch) = self.batches.get_mut(&key) {
+                    batch.answers = Some(answers);
+                }
                 return spawn(io, key);
             }
             // A job returns to a publisher only if it is in the queue, and a batch sends no requests that could get replies.
@@ -386,7 +435,7 @@ impl Adapter for Batches {
             NodeEvent::Evicted => ("This node is no longer part of its cluster.", Reason::Unavailable),
             NodeEvent::Draining | NodeEvent::Stopped | NodeEvent::Unavailable | NodeEvent::NodeEnded(_) => return,
         };
-        while let Some(key) = self.batches.keys().next().copied() {
+        while let Some((key, _)) = self.batches.first() {
             self.respond(io, key, why, reason);
         }
     }

@@ -62,6 +62,7 @@ impl StoredKeys {
             // A publisher is not scoped to a user or a token. It is too random to guess, and outlives a token.
             let publisher = first.separate(key.publisher());
             let mut numbered = NumberedKeys { publisher, floor: key.floor(), sequences: [key.sequence()][..].into() };
+            numbered.sequences.reserve(later.size_hint().1.unwrap_or(0));
             for name in later {
                 if let KeyName::Numbered(key) = name {
                     numbered.floor = numbered.floor.max(key.floor());

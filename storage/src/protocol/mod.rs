@@ -124,9 +124,14 @@ pub struct Leadership {
 pub fn encode(message: &impl Serialize) -> Bytes {
     // A vector without spare capacity becomes `Bytes` without another allocation.
     let mut encoded = vec![0; encoded_len(message)];
-    let result = postcard::to_slice(message, &mut encoded);
-    debug_assert!(result.is_ok(), "{result:?}");
+    encode_into(message, &mut encoded);
     encoded.into()
+}
+
+/// Like [`encode`], into a buffer of [`encoded_len`] bytes.
+pub fn encode_into(message: &impl Serialize, out: &mut [u8]) {
+    let result = postcard::to_slice(message, out);
+    debug_assert!(result.is_ok(), "{result:?}");
 }
 
 /// Returns the length of what [`encode`] returns, without encoding anything.

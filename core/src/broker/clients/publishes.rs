@@ -228,8 +228,7 @@ impl Publishes {
         debug_assert!(way == FirstHop::Kept, "the channel has no history");
         bus.flush();
         let Some(pattern) = bus.router.table.at(sender.slot).map(|local| local.pattern) else { return };
-        let mut frames = BytesMut::new();
-        options.encode_keys(&mut frames);
+        let mut frames = options.start_frames();
         for (kind, payload) in messages {
             bus.metrics().message_in(pattern, payload.len());
             meta.encode(&mut frames, kind.opcode(), payload);
@@ -270,7 +269,7 @@ impl Publishes {
         sender: Sender,
         way: FirstHop,
         options: BatchOptions,
-        messages: impl Iterator<Item = NewMessage<'m>>,
+        messages: impl Iterator<Item = NewMessage<'m>> + Clone,
     ) -> Option<Sent> {
         let (mut origins, is_subscriber) = (BTreeSet::new(), Key::of(sender.client) != tag.key);
         let (channel, has_envelopes) = (sender.channel, matches!(way, FirstHop::Envelopes(_)));
@@ -286,7 +285,8 @@ impl Publishes {
             }
             origins.remove(&bus.addr());
         } else {
-            bus.router.post_messages(bus.now, sender, way, options, messages, bus.out);
+            let frames_len = messages.clone().map(|message| message.meta.encoded_len(message.payload.len())).sum();
+            bus.router.post_messages(bus.now, sender, way, BatchOptions { frames_len, ..options }, messages, bus.out);
         }
         bus.flush();
         if !bus.router.published.is_empty() {

@@ -38,16 +38,25 @@ pub(crate) struct BatchOptions<'a> {
     pub(crate) is_receipt_first: bool,
     /// Whether the metrics have counted the messages already, in a batch that the store has refused.
     pub(crate) is_counted: bool,
+    /// The size of the messages' frames, or 0 if it is not known.
+    pub(crate) frames_len: usize,
 }
 
 impl BatchOptions<'_> {
-    /// Starts a batch for a history with the frame of its keys, if it needs one.
+    /// Returns the buffer for a batch. It starts with the frame of the keys, if the batch needs one.
     #[inline]
-    pub(crate) fn encode_keys(&self, out: &mut BytesMut) {
-        match self.strict_keys {
-            Some(keys) => BatchKeys::encode_strict(keys, out),
-            None => BatchKeys::encode(self.message_keys, out),
+    pub(crate) fn start_frames(&self) -> BytesMut {
+        let mut frames = BytesMut::new();
+        if self.frames_len > 0 {
+            // The encoders reserve room for the longest headers.
+            let keys_len = BatchKeys::len_max(self.message_keys, self.strict_keys);
+            frames = BytesMut::with_capacity(keys_len + self.frames_len + 2 * frame::HEADER_BYTES_MAX);
         }
+        match self.strict_keys {
+            Some(keys) => BatchKeys::encode_strict(keys, &mut frames),
+            None => BatchKeys::encode(self.message_keys, &mut frames),
+        }
+        frames
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Each has its own client id so that replies can reach it. It receives no other messages.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::{Addressing, BatchOptions, NewMessage, Router, Sender};
 use crate::base::id::ChannelId;
@@ -84,8 +84,8 @@ impl Router {
         let local = self.table.at(slot)?;
         local.active = now;
         let pattern = local.pattern;
-        let (mut frames, mut count) = (BytesMut::new(), 0);
-        options.encode_keys(&mut frames);
+        let mut frames = options.start_frames();
+        let mut count = 0;
         for NewMessage { kind, payload, meta } in messages {
             if !options.is_counted {
                 self.metrics.message_in(pattern, payload.len());

@@ -20,8 +20,8 @@ pub use body::{Body, BodyKind};
 pub use date::{Date, Dated};
 pub use fields::{FieldBlock, FieldName, Fields, ascii};
 pub use head::{Head, HeadScan, RequestHead};
-pub(crate) use response::put_decimal;
 pub use response::{BodyStream, CONTINUE, LAST_CHUNK, ResponseHead, put_chunk};
+pub(crate) use response::{decimal_len, put_decimal};
 pub use target::{Query, Target};
 pub use terms::Terms;
 

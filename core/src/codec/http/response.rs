@@ -185,6 +185,11 @@ pub(crate) fn put_decimal(out: &mut BytesMut, number: u64) {
     put_digits::<10>(out, number);
 }
 
+/// The size of what [`put_decimal`] appends.
+pub(crate) fn decimal_len(number: u64) -> usize {
+    number.checked_ilog10().unwrap_or(0) as usize + 1
+}
+
 fn put_hexadecimal(out: &mut BytesMut, number: u64) {
     put_digits::<16>(out, number);
 }

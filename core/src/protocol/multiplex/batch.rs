@@ -9,7 +9,7 @@ use bytes::BytesMut;
 
 use super::event::Event;
 use super::operation::{ChannelAction, ChannelOperation, Operation, Parsed, Reply};
-use super::session::Session;
+use super::session::{Attempt, Session};
 use crate::api::json_message::JsonMessage;
 use crate::api::message_key::KeyName;
 use crate::base::cursor::Cursor;
@@ -59,42 +59,47 @@ impl Joined {
 impl Session<'_, '_> {
     /// Like [`Session::submit_parsed`]. Call [`Session::start_held`] at the end of the read.
     #[inline]
-    pub(super) fn submit_or_hold(&mut self, parsed: Parsed) {
-        let parsed = match parsed {
+    pub(super) fn submit_or_hold(&mut self, mut parsed: Parsed) {
+        let is_held = match &mut parsed {
             Ok(Operation::Channel(operation))
                 if operation.pipeline.is_some() || self.io.broker.may_prefer_batches() =>
             {
-                match self.hold_publish(operation) {
-                    Some(operation) => Ok(Operation::Channel(operation)),
-                    None => return,
-                }
+                self.prepare_to_hold(operation)
             }
-            other => other,
+            _ => false,
         };
-        self.start_held();
-        self.submit_parsed(parsed);
+        match parsed {
+            Ok(Operation::Channel(operation)) if is_held => self.queue().hold(operation),
+            _ => {
+                self.start_held();
+                self.submit_parsed(parsed);
+            }
+        }
     }
 
-    /// Returns the operation unless it is held.
-    fn hold_publish(&mut self, mut operation: ChannelOperation) -> Option<ChannelOperation> {
-        self.resolve_name(&mut operation);
+    /// Returns whether the operation must be held, for which it is then charged.
+    fn prepare_to_hold(&mut self, operation: &mut ChannelOperation) -> bool {
+        self.resolve_name(operation);
         let is_held = self.client.queue.as_ref().is_some_and(|queue| queue.is_holding(&operation.channel));
-        let can_wait = plain_message(&operation).is_some()
-            && (is_held || self.find(&operation.channel).is_some_and(|id| self.prefers_batches(&operation, id)));
-        if !can_wait || self.queue().charge(&operation).is_err() {
-            return Some(operation);
+        let can_wait = plain_message(operation).is_some()
+            && (is_held || self.find(&operation.channel).is_some_and(|id| self.prefers_batches(operation, id)));
+        if !can_wait || self.queue().charge(operation).is_err() {
+            return false;
         }
         if let Some(pipeline) = operation.pipeline {
             self.client.pipelines.on_received(pipeline);
         }
-        self.queue().hold(operation);
-        None
+        true
     }
 
     #[inline]
     pub(super) fn start_held(&mut self) {
-        while let Some(channel) = self.client.queue.as_mut().and_then(|queue| queue.next_held()) {
-            self.start_waiting(Some(channel));
+        while self.ending.is_none()
+            && let Some(operation) = self.client.queue.as_mut().and_then(|queue| queue.next_held())
+        {
+            let lane = operation.channel.clone();
+            self.start(operation, Attempt::First);
+            self.start_waiting(Some(lane));
         }
     }
 

@@ -98,7 +98,7 @@ impl Session<'_, '_> {
         self.queue().charge(operation).map_err(|_| self.io.memory_exhausted())
     }
 
-    fn start(&mut self, mut operation: ChannelOperation, attempt: Attempt) {
+    pub(super) fn start(&mut self, mut operation: ChannelOperation, attempt: Attempt) {
         // Thousands of clients may subscribe at once, as after the failure of a node.
         if attempt == Attempt::First && matches!(operation.action, ChannelAction::Subscribe(_)) {
             if let Err(problem) = self.charge(&operation) {

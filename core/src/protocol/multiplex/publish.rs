@@ -108,7 +108,9 @@ impl Session<'_, '_> {
     /// The channel token of a subscription also counts for the messages on its channel. Their user is that of the connection's
     /// current JWT, which may have changed since it subscribed.
     fn authorize_publish(&self, operation: &ChannelOperation) -> Result<Access, Problem> {
-        let subscription = self.find(&operation.channel).and_then(|channel| self.client.subscriptions.get(channel));
+        let subscriptions = &self.client.subscriptions;
+        let channel = if subscriptions.len() == 0 { None } else { self.find(&operation.channel) };
+        let subscription = channel.and_then(|channel| subscriptions.get(channel));
         let grant = subscription.and_then(|subscription| subscription.token_grant.as_deref());
         match grant.filter(|_| operation.token.is_none()) {
             Some(grant) if grant.permissions().send => {

@@ -1,5 +1,6 @@
 //! The operations of one connection that are in progress, and those that wait for an earlier one on their channel.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 
 use super::operation::ChannelOperation;
@@ -26,8 +27,9 @@ struct Lane {
 pub(super) struct Queue {
     requests: Vec<Key>,
     lanes: BTreeMap<ChannelRef, Lane>,
-    /// The channels whose lanes wait only for the end of the current read, in the order of their first operations.
-    held: VecDeque<ChannelRef>,
+    /// The first operation of each lane that waits only for the end of the current read. Most of these lanes get no second one,
+    /// and so allocate nothing.
+    held: VecDeque<ChannelOperation>,
     /// The operations that are in progress or wait.
     pending: usize,
     charge: Charge,
@@ -102,21 +104,28 @@ impl Queue {
     }
 
     /// Queues an operation that was charged, whether or not its channel has a blocker.
+    #[inline]
     pub(super) fn hold(&mut self, operation: ChannelOperation) {
-        if !self.lanes.contains_key(&operation.channel) {
-            self.held.push_back(operation.channel.clone());
-            self.lanes.insert(operation.channel.clone(), Lane::default());
+        self.pending += 1;
+        match self.lanes.entry(operation.channel.clone()) {
+            Entry::Occupied(lane) => lane.into_mut().waiting.push_back(operation),
+            Entry::Vacant(lane) => {
+                lane.insert(Lane::default());
+                self.held.push_back(operation);
+            }
         }
-        self.push(operation);
     }
 
     /// Whether the last lane that [`Queue::hold`] has opened is that of this channel.
     pub(super) fn is_holding(&self, channel: &ChannelRef) -> bool {
-        self.held.back() == Some(channel)
+        self.held.back().is_some_and(|operation| operation.channel == *channel)
     }
 
-    /// A channel whose operations were held. Call [`Queue::next`] afterwards until it returns `None`.
-    pub(super) fn next_held(&mut self) -> Option<ChannelRef> {
+    /// Takes the first operation of a lane that was held. Start it, and then call [`Queue::next`] until it returns `None`.
+    #[inline]
+    pub(super) fn next_held(&mut self) -> Option<ChannelOperation> {
+        self.charge.shrink(self.held.front()?.bytes());
+        self.pending -= 1;
         self.held.pop_front()
     }
 

@@ -138,6 +138,10 @@ fn an_invalid_request_publishes_nothing() {
         (r#"{"messages":[]}"#.to_owned(), 400, "\"messages\""),
         (r#"{"messages":[{"channels":["log:a"],"data":1,"data":2}]}"#.to_owned(), 400, "more than once"),
         (with(json!("x")), 400, "messages[1]"),
+        (with(json!([["log:a"], "x"])), 400, "messages[1]"),
+        (format!(r#"{{"messages":[{good}],"messages":[{good}]}}"#), 400, "more than once"),
+        (format!(r#"{{"messages":[{good}]}}}}"#), 400, "malformed"),
+        (json!({"messages": vec![json!({}); 1001]}).to_string(), 413, "1000"),
         (with(json!({"channel": "log:a", "data": "x"})), 400, "\"channels\""),
         (with(json!({"channels": [1], "data": "x"})), 400, "\"channels\""),
         (with(json!({"channels": ["log:a"]})), 400, "\"data\""),
@@ -156,6 +160,26 @@ fn an_invalid_request_publishes_nothing() {
     let expired = app.jwt("ada", &json!({"iat": app.node.seconds() - 120, "exp": app.node.seconds() - 60}));
     assert_eq!(app.request("POST", "/messages", &expired, "", &with(good.clone())).status, 401);
     assert_eq!(history(&mut app, "log:a"), json!([]));
+}
+
+#[test]
+fn a_request_may_have_1000_messages_with_or_without_unknown_fields() {
+    let mut app = start(&[]);
+    let messages = vec![json!({"channels": ["user:ada"], "data": "x"}); 1_000];
+    for request in [json!({"messages": messages}), json!({"messages": messages, "other": 1})] {
+        let response = body(&app.request("POST", "/messages", API_TOKEN, "", &request.to_string()));
+        assert_eq!(column(&response["data"], "status"), json!(vec![200; 1_000]));
+        assert_eq!(response.get("warnings").is_some(), request.get("other").is_some(), "{}", response["warnings"]);
+    }
+}
+
+#[test]
+fn a_rule_for_the_batch_route_guards_it() {
+    let mut app = start(&["WRS_AUTH_RESOURCES=manage POST:/messages"]);
+    let ada = app.jwt("ada", &json!({}));
+    let request = json!({"messages": [{"channels": ["user:ada"], "data": "x"}]}).to_string();
+    let statuses = [&ada, API_TOKEN].map(|token| app.request("POST", "/messages", token, "", &request).status);
+    assert_eq!(statuses, [401, 200]);
 }
 
 #[test]

@@ -83,6 +83,23 @@ fn each_publish_gets_the_cursor_of_its_own_message() {
     assert_eq!([cursor("d")][..], field(&stored(&mut app, "log:b"), "cursor"));
 }
 
+#[test]
+fn interleaved_channels_keep_their_order_and_every_kind_of_id_is_repeated() {
+    let (mut app, mut socket) = start(&[]);
+    let ids = [json!(7), json!(-1.5), json!("a\"b"), json!("é\u{2028}"), json!("x".repeat(64)), json!("\n".repeat(64))];
+    let operation = |(index, id): (usize, &Value)| {
+        let channel = ["log:a", "log:b"][index % 2];
+        publish(&index.to_string(), &json!({"id": id, "channel": channel, "pipeline": 1}))
+    };
+    let receipts = send(&mut app, &mut socket, &Vec::from_iter(ids.iter().enumerate().map(operation)));
+    let messages = ["log:a", "log:b"].map(|channel| stored(&mut app, channel));
+    assert_eq!([field(&messages[0], "data"), field(&messages[1], "data")], [["0", "2", "4"], ["1", "3", "5"]]);
+    for (index, id) in ids.iter().enumerate() {
+        let cursor = &messages[index % 2][index / 2]["cursor"];
+        assert!(receipts.contains(&json!({"event": "ok", "id": id, "cursor": cursor, "clients": 0})), "{receipts:?}");
+    }
+}
+
 /// A message of a pipeline waits for the previous one's receipt, unless both are in one batch.
 #[test]
 fn a_batch_is_refused_as_a_whole_and_ends_its_pipeline() {

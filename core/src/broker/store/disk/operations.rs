@@ -95,7 +95,8 @@ pub(super) fn append(batch: &Batch, frames: &[u8], settings: Settings, time: u64
             frame::annotated(&frame).map(|([user, name, _], _, payload)| user.len() + name.len() + payload.len()).sum();
         Message { size: u32::try_from(size).unwrap_or(u32::MAX), frame: Blob(frame) }
     };
-    let messages = frame::ranges(frames).map(message).collect();
+    let mut messages = stored::Messages::with_capacity(frame::count(frames));
+    messages.extend(frame::ranges(frames).map(message));
     Append {
         settings,
         publisher: batch.from.serial,

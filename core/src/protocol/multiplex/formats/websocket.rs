@@ -1,9 +1,12 @@
 //! `GET /connect`: one JSON object per WebSocket text frame.
 
-use bytes::BytesMut;
+use bytes::{BufMut, BytesMut};
 
+use crate::base::cursor::Cursor;
 use crate::codec::encoding::Form;
+use crate::codec::events::{cursor_len, put_cursor};
 use crate::codec::frame::{self, CloseCode, OpCode};
+use crate::codec::http::{decimal_len, put_decimal};
 use crate::codec::object::Message;
 use crate::model::name::ChannelName;
 use crate::protocol::io::Io;
@@ -18,12 +21,36 @@ pub(super) static FORMAT: Format = Format { is_direct: true, ..Format::new(Trans
 #[derive(Debug)]
 struct WebSocket;
 
+/// Appends the frame of an [`Event::Receipt`] without a group. `id` is JSON.
+fn put_receipt(out: &mut BytesMut, id: &str, cursor: Option<Cursor>, clients: u64) {
+    const ID: &[u8] = br#"{"event":"ok","id":"#;
+    const CURSOR: &[u8] = br#","cursor":"#;
+    const CLIENTS: &[u8] = br#","clients":"#;
+    let length = ID.len() + id.len() + CURSOR.len() + cursor_len(cursor) + CLIENTS.len() + decimal_len(clients) + 1;
+    // A buffer without spare capacity becomes `Bytes` without another allocation.
+    out.reserve(frame::encoded_len(length));
+    frame::encode_header(out, OpCode::Text, false, length);
+    out.put_slice(ID);
+    out.put_slice(id.as_bytes());
+    out.put_slice(CURSOR);
+    put_cursor(out, cursor);
+    out.put_slice(CLIENTS);
+    put_decimal(out, clients);
+    out.put_u8(b'}');
+}
+
 impl Behavior for WebSocket {
     fn form(&self, _: bool) -> Form {
         Form::TAGGED
     }
 
     fn put_event(&self, out: &mut BytesMut, event: &Event) {
+        // Every publish gets one, and a general encoding needs a second buffer.
+        if let Event::Receipt { id, cursor, clients, group: None } = *event
+            && id.get().is_ascii()
+        {
+            return put_receipt(out, id.get(), cursor, clients);
+        }
         let json = event.to_json();
         let parts = json.object(b"");
         let length = parts.iter().map(|part| part.len()).sum();
