@@ -256,6 +256,13 @@ impl Node {
         self.finish_turn();
     }
 
+    /// Ends an iteration of shard 0 in which it has read several connections.
+    pub(super) fn run_due_timers(&mut self) {
+        if self.sides.first().and_then(|side| side.shard.deadline()).is_some_and(|at| at <= self.now) {
+            self.advance(std::time::Duration::ZERO);
+        }
+    }
+
     /// What shard 0 has sent to the storage thread and to the engine's link.
     pub(super) fn store_requests(&mut self) -> Option<(&mut Vec<wrs_storage::protocol::Input>, &mut Vec<Request>)> {
         self.sides.first_mut().map(|side| (&mut side.hands.storage_inputs, &mut side.hands.engine_requests))

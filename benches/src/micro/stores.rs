@@ -1,4 +1,4 @@
-//! Cases of publishing to a durable or shared history. They count the shard and the partition or the link, without I/O.
+//! Cases of publishing to a durable or shared history, or as the packages do. They count the shard and the partition or the link, without I/O.
 
 #[allow(clippy::unwrap_used, clippy::indexing_slicing, dead_code)]
 #[path = "../../../tests/src/memory_disk.rs"]
@@ -25,6 +25,7 @@ use crate::payload;
 const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 const PIPELINED: u64 = 16;
 const PUBLISHERS: u64 = 64;
+const SUBSCRIBERS: u64 = 2;
 /// The start of each key. The sequence and the floor after it are replaced in every iteration.
 const KEY_PREFIX: &str = "~k3Jx9QpL2mZa0123456789.";
 const FIRST_SEQUENCE: u64 = 1_000_000;
@@ -37,8 +38,11 @@ const START_STEPS: usize = 500;
 pub const CASES: &[Case] = &[
     case("POST 200 B, durable", 1, 32.0, || post("durable")),
     Case { turns: 10, ..case(CONCURRENT_POSTS, PUBLISHERS, 14.0, concurrent_posts) },
-    case("publish 200 B, durable, as wrs.js, 16 per read", PIPELINED, 12.5, || as_wrs_js(true)),
-    case("publish 200 B, durable, as wrs.js without keys, 16 per read", PIPELINED, 12.5, || as_wrs_js(false)),
+    Case { turns: 10, ..case("POST /messages 200 B, durable, 64 publishers", PUBLISHERS, 20.0, durable_package_posts) },
+    case("POST /messages 200 B to 2 subscribers", 1, 16.0, live_package_post),
+    case("publish 200 B, durable, as wrs.js, 16 per read", PIPELINED, 8.0, || as_wrs_js(true, 1)),
+    case("publish 200 B, durable, as wrs.js, 16 channels per read", PIPELINED, 18.0, || as_wrs_js(true, PIPELINED)),
+    case("publish 200 B, durable, as wrs.js without keys, 16 per read", PIPELINED, 8.0, || as_wrs_js(false, 1)),
     case("publish 200 B, durable, 16 per read", PIPELINED, 9.5, pipelined),
     case("POST 200 B, shared", 1, 52.0, || post("shared")),
 ];
@@ -81,7 +85,7 @@ fn reply(call: &Call, last: &mut i64) -> Reply {
             *last += 1;
             Reply::Array(vec![Reply::Array(vec![Reply::Integer(1), Reply::Integer(*last)])])
         }
-        Some(b"EVAL") => Reply::Array(vec![text("replication id")]),
+        Some(b"EVAL") => Reply::Array(vec![text("replication id"), Reply::Integer(0), Reply::Integer(0)]),
         Some(b"HSCAN") => Reply::Array(vec![text("0"), Reply::Array(Vec::new())]),
         Some(b"CLUSTER") => Reply::Error("ERR This instance has cluster support disabled".to_owned()),
         _ => Reply::Other,
@@ -89,9 +93,10 @@ fn reply(call: &Call, last: &mut i64) -> Reply {
 }
 
 impl Rig {
-    /// Starts a node with the channel `room:1`, whose namespace has the setting `store`.
+    /// Starts a node with the channel `room:1`, whose namespace has the setting `store`. `live:*` has no history.
     fn start(store: &str) -> Result<Self, Failure> {
-        let namespaces = json!({"room": {"pattern": "pub-sub", "history": {"size": 100}, store: true}}).to_string();
+        let room = json!({"pattern": "pub-sub", "history": {"size": 100}, store: true});
+        let namespaces = json!({"room": room, "live": {"pattern": "pub-sub"}}).to_string();
         let place = if store == "shared" { ("WRS_ENGINE", "redis://engine") } else { ("WRS_DATA_DIR", "data") };
         let auth = [("WRS_AUTH", "true"), ("WRS_AUTH_TOKEN", API_TOKEN), ("WRS_AUTH_RESOURCES", "manage")];
         let variables = auth.into_iter().chain([place, ("WRS_NAMESPACES", &namespaces), ("WRS_JWT_SECRET", API_TOKEN)]);
@@ -105,7 +110,7 @@ impl Rig {
                 "ada",
                 SOME_DAY,
                 Duration::from_secs(3_600),
-                r#"{"wrs":{"send":["room:*"]}}"#,
+                r#"{"wrs":{"send":["room:*","live:*"]}}"#,
             )?,
             partition: Partition::new(MemoryDisk::default(), 7),
             link: options.engine().map(|engine| Link::new(engine, 1, [7; 32], Time::ZERO)),
@@ -129,6 +134,7 @@ impl Rig {
     /// Runs the stores until they have nothing more for the shard.
     fn settle(&mut self) {
         loop {
+            self.node.run_due_timers();
             let mut messages = self.run_link();
             let now = self.node.now().since(Time::ZERO).as_millis() as u64;
             let Some((inputs, _)) = self.node.store_requests() else { return };
@@ -186,9 +192,9 @@ impl Rig {
                 node.turn(*conn, &request);
             }
         };
-        // The first response may have more, such as a greeting.
+        // The first request may create channels, and its response may have more, such as a greeting.
         send(&mut self.node);
-        self.settle();
+        self.wait();
         self.node.record();
         send(&mut self.node);
         self.settle();
@@ -229,7 +235,49 @@ fn concurrent_posts() -> Result<Turn, Failure> {
     rig.repeat(conns, request, PUBLISHERS)
 }
 
-fn as_wrs_js(has_keys: bool) -> Result<Turn, Failure> {
+/// The request of the Node package's `publish`. The Python package sends the same fields, with fewer headers.
+fn package_request(jwt: &str, channel: &str) -> Vec<u8> {
+    let key = format!("{KEY_PREFIX}{FIRST_SEQUENCE}.{FIRST_SEQUENCE}");
+    let body = format!(r#"{{"messages":[{{"key":"{key}","data":{},"channels":["{channel}"]}}]}}"#, json!(message()));
+    let head = format!(
+        "POST /messages?keys=strict HTTP/1.1\r\nhost: 127.0.0.1\r\nconnection: keep-alive\r\n\
+         Content-Type: application/json\r\nAuthorization: Bearer {jwt}\r\naccept: */*\r\naccept-language: *\r\n\
+         sec-fetch-mode: cors\r\nuser-agent: node\r\naccept-encoding: gzip, deflate\r\ncontent-length: {}\r\n\r\n",
+        body.len()
+    );
+    (head + &body).into_bytes()
+}
+
+fn durable_package_posts() -> Result<Turn, Failure> {
+    let mut rig = Rig::start("durable")?;
+    let conns = (0..PUBLISHERS).map(|_| rig.node.open(0)).collect();
+    let request = package_request(&rig.jwt, "room:1");
+    rig.repeat(conns, request, PUBLISHERS)
+}
+
+fn live_package_post() -> Result<Turn, Failure> {
+    let mut rig = Rig::start("durable")?;
+    for _ in 0..SUBSCRIBERS {
+        let conn = rig.node.open(0);
+        rig.node.turn(conn, &upgrade_request("/connect", &format!("Authorization: Bearer {API_TOKEN}\r\n")));
+        rig.node.turn(conn, &masked(Kind::Text, br#"{"op":"subscribe","channel":"live:1"}"#));
+        rig.wait();
+    }
+    let conn = rig.node.open(0);
+    // A channel without a history ignores keys, so the same one can be repeated.
+    let request = package_request(&rig.jwt, "live:1");
+    let written = rig.node.ask(conn, &request);
+    if !written.contains(&format!(r#""status":200,"cursor":null,"clients":{SUBSCRIBERS}"#)) {
+        return Err(written);
+    }
+    Ok(Box::new(move || {
+        let before = rig.node.sends();
+        rig.node.turn(conn, &request);
+        u64::from(rig.node.sends() - before == SUBSCRIBERS + 1)
+    }))
+}
+
+fn as_wrs_js(has_keys: bool, channels: u64) -> Result<Turn, Failure> {
     let mut rig = Rig::start("durable")?;
     let conn = rig.node.open(0);
     rig.node.turn(conn, &upgrade_request(&format!("/connect?keys=strict&token={}", rig.jwt), ""));
@@ -237,7 +285,8 @@ fn as_wrs_js(has_keys: bool) -> Result<Turn, Failure> {
     let key =
         if has_keys { format!(r#""key":"{KEY_PREFIX}{FIRST_SEQUENCE}.{FIRST_SEQUENCE}","#) } else { String::new() };
     for id in 0..PIPELINED {
-        let text = format!(r#"{{"op":"publish","channel":"room:1","data":{data},{key}"pipeline":1,"id":{id}}}"#);
+        let room = 1 + id % channels;
+        let text = format!(r#"{{"op":"publish","channel":"room:{room}","data":{data},{key}"pipeline":1,"id":{id}}}"#);
         // A mask of zeros lets the keys be replaced.
         frames.extend([&[0x81, 0x80 | 126][..], &(text.len() as u16).to_be_bytes(), &[0; 4], text.as_bytes()].concat());
     }

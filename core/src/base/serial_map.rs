@@ -50,6 +50,11 @@ impl<K: Ord + Copy, V> SerialMap<K, V> {
     pub(crate) fn insert(&mut self, key: K, value: V) {
         match self.position(&key) {
             Ok(at) => self.len += usize::from(self.values.get_mut(at).is_some_and(|old| old.replace(value).is_none())),
+            Err(at) if at == self.keys.len() => {
+                self.keys.push_back(key);
+                self.values.push_back(Some(value));
+                self.len += 1;
+            }
             Err(at) => {
                 self.keys.insert(at, key);
                 self.values.insert(at, Some(value));
@@ -91,6 +96,13 @@ impl<K: Ord + Copy, V> SerialMap<K, V> {
     /// Iterates in key order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (K, &V)> {
         self.keys.iter().zip(&self.values).filter_map(|(key, value)| Some((*key, value.as_ref()?)))
+    }
+
+    /// Iterates in key order over the entries whose keys are greater than `key`.
+    pub(crate) fn iter_after(&self, key: K) -> impl Iterator<Item = (K, &V)> + Clone {
+        let start = self.keys.partition_point(|other| *other <= key);
+        let entries = self.keys.range(start..).zip(self.values.range(start..));
+        entries.filter_map(|(key, value)| Some((*key, value.as_ref()?)))
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (K, &mut V)> {

@@ -177,6 +177,13 @@ impl Partition {
                     replica.on_request(from, leadership, request);
                 }
             }
+            Input::Writes { from, leadership, writes } => {
+                if let Some(replica) = self.lifecycle.replica() {
+                    for write in writes {
+                        replica.on_request(from, leadership, crate::protocol::Request::Write(write));
+                    }
+                }
+            }
             Input::Peer { session, message } => {
                 self.run(now, output, &mut |lifecycle, _, cx| lifecycle.on_peer(cx, session, &message));
             }

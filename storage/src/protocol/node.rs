@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Blob, Leadership, QueueCounts, Request, Response, ShardAddr};
+use super::{Blob, Leadership, QueueCounts, Request, Response, ShardAddr, Write};
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[expect(clippy::large_enum_variant, reason = "most are writes, and a box would cost each an allocation")]
@@ -18,6 +18,8 @@ pub enum Input {
     Recover { ticket: u64, discards_data: bool },
     /// A step of the backup with this ticket. It concerns only this node.
     Backup { ticket: u64, command: BackupCommand },
+    /// The same as a [`Request::Write`] for each, in this order. The leader needs protocol version 9.
+    Writes { from: ShardAddr, leadership: Leadership, writes: Vec<Write> },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

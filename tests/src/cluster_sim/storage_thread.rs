@@ -22,6 +22,8 @@ pub(super) struct StorageThread {
     step_at: Option<u64>,
     hangs_until: u64,
     status: Status,
+    /// How many [`Input::Writes`] have come from other nodes.
+    remote_write_batches: u64,
 }
 
 impl StorageThread {
@@ -35,7 +37,11 @@ impl StorageThread {
     }
 
     pub(super) fn kill(&mut self) {
-        *self = StorageThread { disk: self.disk.clone(), ..StorageThread::default() };
+        *self = StorageThread {
+            disk: self.disk.clone(),
+            remote_write_batches: self.remote_write_batches,
+            ..StorageThread::default()
+        };
     }
 }
 
@@ -43,9 +49,18 @@ impl State {
     pub(super) fn send_to_storage(&mut self, slot: usize, input: &[u8]) {
         let thread = &mut self.storage[slot];
         thread.partition.get_or_insert_with(|| Partition::new(thread.disk.clone(), self.random.bits()));
-        thread.inputs.push(protocol::decode(input).expect("shards send valid inputs"));
+        let input = protocol::decode(input).expect("shards send valid inputs");
+        if let Input::Writes { from, leadership, writes } = &input {
+            assert!(writes.is_sorted_by_key(|write| write.number), "a batch of writes is out of order");
+            thread.remote_write_batches += u64::from(from.session != leadership.session);
+        }
+        thread.inputs.push(input);
         let at = self.now() + self.random.exponential(STEP_DELAY);
         self.wake_storage_at(slot, at);
+    }
+
+    pub(super) fn remote_write_batches(&self) -> u64 {
+        self.storage.iter().map(|thread| thread.remote_write_batches).sum()
     }
 
     fn wake_storage_at(&mut self, slot: usize, at: u64) {

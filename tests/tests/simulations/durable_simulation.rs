@@ -17,6 +17,16 @@ fn nothing_confirmed_is_lost_or_duplicated() {
     let evictions: u64 = runs.iter().map(|run| run.evictions).sum();
     println!("{} seeds: {messages} messages, {dead_letters} dead letters, {evictions} evictions", runs.len());
     assert!(dead_letters > 0 || runs.len() == 1, "no task has used up its attempts");
+    let write_batches: u64 = runs.iter().map(|run| run.write_batches).sum();
+    assert!(write_batches > 0 || runs.len() == 1, "no batch of writes has crossed nodes");
+}
+
+/// Of the two nodes that do not lead, each shard sends its first write alone, and the others in two batches.
+#[test]
+fn writes_to_many_channels_share_messages_unless_a_node_is_older() {
+    for (protocol, batches) in [(PROTOCOL, 8), (8, 0)] {
+        assert_eq!(durable::spread::run(0, protocol), Ok(batches), "protocol version {protocol}");
+    }
 }
 
 #[test]

@@ -103,6 +103,8 @@ pub(super) enum StoreTimer {
     Handover,
     Pages,
     Partition,
+    /// The end of the iteration, at which its appends are sent to the partition.
+    Writes,
 }
 
 /// Work that runs once all earlier events have been handled.

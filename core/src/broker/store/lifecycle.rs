@@ -160,6 +160,7 @@ impl HistoryStore {
             StoreTimer::Retention(channel) => self.memory.apply_limits(bus, channel),
             StoreTimer::Handover => self.memory.on_timer(bus),
             StoreTimer::Pages => self.memory.serve_queued_pages(bus),
+            StoreTimer::Writes => self.disk.on_iteration_end(bus),
             StoreTimer::Partition => {
                 self.disk.on_timer(bus, control, |channel, ticket| self.consumers.is_current(channel, ticket))
             }

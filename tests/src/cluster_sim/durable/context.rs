@@ -41,6 +41,11 @@ impl Channel {
         Channel { id: text(&body["data"]["id"]), token: text(&body["token"]) }
     }
 
+    /// A message for this channel in `POST /messages`.
+    pub(super) fn batch_entry(&self, data: &str) -> Value {
+        serde_json::json!({"channels": [self.id], "token": self.token, "data": data})
+    }
+
     /// A path below the channel, to which `&name=value` can be appended.
     pub(super) fn path(&self, suffix: &str) -> String {
         format!("/channels/{}{suffix}?token={}", self.id, self.token)

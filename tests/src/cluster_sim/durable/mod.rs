@@ -17,6 +17,7 @@
 //! | `narrow` | A separate run with saturated links |
 //! | `pushed` | A separate run in which a webhook is the worker of a queue with groups |
 //! | `restart` | A separate run about `can-stop` while a replica restarts |
+//! | `spread` | A separate run in which each shard publishes to many channels at once |
 
 /// Returns the formatted message as an error unless the condition holds.
 macro_rules! ensure {
@@ -41,6 +42,7 @@ pub mod pushed;
 mod readers;
 pub mod restart;
 mod setup;
+pub mod spread;
 mod tasks;
 mod updates;
 pub mod wildcards;
@@ -73,6 +75,8 @@ pub struct Report {
     pub dead_letters: usize,
     /// How often a node was evicted.
     pub evictions: u64,
+    /// How many messages with several writes have crossed nodes.
+    pub write_batches: u64,
     /// A hash of all events.
     pub digest: u64,
 }
@@ -184,7 +188,13 @@ fn play(driver: &mut Driver) -> Result<Report, String> {
     let messages = Kind::ALL.into_iter().map(|kind| driver.cx.ledger(kind).newest()).sum();
     let state = &driver.cx.world.state;
     let evictions = state.nodes.iter().map(|node| node.evictions).sum();
-    Ok(Report { messages, dead_letters, evictions, digest: state.digest.value() })
+    Ok(Report {
+        messages,
+        dead_letters,
+        evictions,
+        write_batches: state.remote_write_batches(),
+        digest: state.digest.value(),
+    })
 }
 
 /// Runs one seed.

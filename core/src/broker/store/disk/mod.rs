@@ -304,6 +304,10 @@ impl Disk {
         }
     }
 
+    pub(super) fn on_iteration_end(&mut self, bus: &mut Bus) {
+        self.session.on_iteration_end(bus);
+    }
+
     /// A proposal of the coordinator has ended. One that has failed is repeated at the next check.
     pub(in crate::broker) fn on_settled(&mut self, bus: &mut Bus, has_succeeded: bool) {
         self.coordinator.on_settled();

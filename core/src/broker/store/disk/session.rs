@@ -2,6 +2,9 @@
 //!
 //! A write gets its number when it is first sent, and is then kept until its result arrives. One that was never sent can still
 //! be refused, with the guarantee that nothing was written.
+//!
+//! While earlier writes have no result, an append is numbered at once but leaves at the end of the iteration, in one message with
+//! those of all other channels. Any other request takes the waiting appends along, so the leader gets all requests in order.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +18,7 @@ use super::window::{Window, WriteSize};
 use crate::base::id::NodeSession;
 use crate::base::serial_map::SerialMap;
 use crate::base::time::Time;
-use crate::broker::bus::Bus;
+use crate::broker::bus::{Bus, StoreTimer, Timer};
 
 /// How long a request waits for a leader. An election takes less.
 const LEADER_WAIT: Duration = Duration::from_secs(5);
@@ -25,6 +28,12 @@ const RESPONSE_WAIT: Duration = Duration::from_secs(10);
 const PENDING_MAX: usize = 1 << 16;
 /// The most writes, counted from the oldest without a result, that the leader is sent.
 const WINDOW_WRITES: u64 = 8_192;
+/// The most writes in one message to the leader.
+const BATCH_WRITES_MAX: usize = 128;
+/// The most bytes in the messages of those writes, unless there is only one.
+const BATCH_BYTES_MAX: usize = 64 << 10;
+/// The protocol version that introduced [`Input::Writes`].
+const BATCHES_SINCE: u8 = 9;
 
 #[derive(Debug)]
 struct PendingWrite<W> {
@@ -49,9 +58,13 @@ struct PendingQuery<Q> {
 #[derive(Debug)]
 pub(super) struct Session<W, Q> {
     leader: Option<Leadership>,
-    unsent: Turns<PendingWrite<W>>,
-    writes: SerialMap<u64, PendingWrite<W>>,
+    /// A write is boxed, because moving it from queue to queue costs more than the allocation.
+    unsent: Turns<Box<PendingWrite<W>>>,
+    writes: SerialMap<u64, Box<PendingWrite<W>>>,
     last_write: u64,
+    /// The writes after this number wait for the end of the iteration.
+    last_flushed: u64,
+    flush_timer: Option<Time>,
     window: Window,
     queries: BTreeMap<u64, PendingQuery<Q>>,
     /// The cost of the responses for which the leader has no credit yet.
@@ -61,16 +74,41 @@ pub(super) struct Session<W, Q> {
 
 impl<W, Q> Default for Session<W, Q> {
     fn default() -> Self {
-        let (unsent, writes, window, queries, key_offers) = Default::default();
-        Session { leader: None, unsent, writes, last_write: 0, window, queries, uncredited: 0, key_offers }
+        Session {
+            leader: None,
+            unsent: Turns::default(),
+            writes: SerialMap::default(),
+            last_write: 0,
+            last_flushed: 0,
+            flush_timer: None,
+            window: Window::default(),
+            queries: BTreeMap::new(),
+            uncredited: 0,
+            key_offers: KeyOffers::default(),
+        }
     }
 }
 
+fn own_address(bus: &Bus) -> ShardAddr {
+    ShardAddr { session: bus.life().0, shard: bus.shard().0 }
+}
+
+/// Call [`Session::flush`] first, unless the request may overtake appends.
 fn send(bus: &mut Bus, leader: Option<Leadership>, request: Request) {
     if let Some(leadership) = leader {
-        let from = ShardAddr { session: bus.life().0, shard: bus.shard().0 };
-        messages::send_input(bus, NodeSession(leadership.session), Input::Request { from, leadership, request });
+        let input = Input::Request { from: own_address(bus), leadership, request };
+        messages::send_input(bus, NodeSession(leadership.session), input);
     }
+}
+
+/// How many of the first writes with these sizes fit into one message.
+fn count_fitting(sizes: impl Iterator<Item = usize>) -> usize {
+    let mut total = 0;
+    let fitting = sizes.take_while(|bytes| {
+        total += bytes;
+        total <= BATCH_BYTES_MAX
+    });
+    fitting.count()
 }
 
 impl<W, Q> Session<W, Q> {
@@ -94,13 +132,14 @@ impl<W, Q> Session<W, Q> {
                 }
             }
         }
-        let confirmed = self.confirmed();
-        for (number, write) in self.writes.iter_mut().filter(|_| !mutant!(SkipsRepeatingWrites)) {
+        for (_, write) in self.writes.iter_mut() {
             write.since = bus.now;
-            let operation = write.operation.clone();
-            send(bus, leader, Request::Write(Write { number, confirmed, channel: write.channel, operation }));
+        }
+        if !mutant!(SkipsRepeatingWrites) {
+            self.last_flushed = 0;
         }
         self.send_unsent(bus);
+        self.flush(bus);
         self.key_offers.on_new_leader();
         let needs_key = self
             .writes
@@ -119,7 +158,7 @@ impl<W, Q> Session<W, Q> {
 
     pub(super) fn offer_lease_key(&mut self, bus: &mut Bus) {
         if let Some(offer) = self.leader.and_then(|_| self.key_offers.next(bus)) {
-            send(bus, self.leader, offer);
+            self.notify(bus, offer);
         }
     }
 
@@ -139,10 +178,12 @@ impl<W, Q> Session<W, Q> {
         self.queries.len() < PENDING_MAX
     }
 
+    #[inline]
     pub(super) fn write(&mut self, bus: &mut Bus, channel: ChannelKey, operation: Operation, purpose: W) {
         let bytes =
             operation.append().map_or(0, |append| append.messages.iter().map(|message| message.frame.0.len()).sum());
-        let (write, size) = (PendingWrite { channel, operation, since: bus.now, bytes, purpose }, WriteSize::of(bytes));
+        let write = Box::new(PendingWrite { channel, operation, since: bus.now, bytes, purpose });
+        let size = WriteSize::of(bytes);
         if self.unsent.is_empty() && self.may_send(bus.now, size) {
             return self.send_write(bus, write);
         }
@@ -176,14 +217,51 @@ impl<W, Q> Session<W, Q> {
         }
     }
 
-    #[inline]
-    fn send_write(&mut self, bus: &mut Bus, mut write: PendingWrite<W>) {
-        let (number, confirmed, operation) = (self.last_write + 1, self.confirmed(), write.operation.clone());
-        send(bus, self.leader, Request::Write(Write { number, confirmed, channel: write.channel, operation }));
+    fn send_write(&mut self, bus: &mut Bus, mut write: Box<PendingWrite<W>>) {
+        // A lone publisher has nobody to share a message with, and should not pay for the timer.
+        let may_wait = self.writes.len() > 0 && write.operation.append().is_some();
         self.window.on_sent(write.bytes);
         write.since = bus.now;
-        self.writes.insert(number, write);
-        self.last_write = number;
+        self.last_write += 1;
+        self.writes.insert(self.last_write, write);
+        if !may_wait {
+            self.flush(bus);
+        } else if self.flush_timer.is_none() {
+            bus.set_timer(&mut self.flush_timer, Timer::Store(StoreTimer::Writes), Some(bus.now));
+        }
+    }
+
+    pub(super) fn on_iteration_end(&mut self, bus: &mut Bus) {
+        self.flush_timer = None;
+        self.flush(bus);
+    }
+
+    /// Sends the numbered writes that the current leader does not have yet.
+    fn flush(&mut self, bus: &mut Bus) {
+        let Some(leadership) = self.leader.filter(|_| self.last_flushed < self.last_write) else { return };
+        let flushed = std::mem::replace(&mut self.last_flushed, self.last_write);
+        let confirmed = self.confirmed();
+        let count_max = if bus.all_support(BATCHES_SINCE) { bus.scaled(BATCH_WRITES_MAX) } else { 1 };
+        let mut waiting = self.writes.iter_after(flushed).map(|(number, write)| (number, &**write));
+        let copy = |(number, write): (u64, &PendingWrite<W>)| Write {
+            number,
+            confirmed,
+            channel: write.channel,
+            operation: write.operation.clone(),
+        };
+        loop {
+            let count = count_fitting(waiting.clone().take(count_max).map(|(_, write)| write.bytes));
+            if count > 1 {
+                let mut writes = Vec::with_capacity(count);
+                writes.extend(waiting.by_ref().take(count).map(copy));
+                let input = Input::Writes { from: own_address(bus), leadership, writes };
+                messages::send_input(bus, NodeSession(leadership.session), input);
+            } else if let Some(write) = waiting.next() {
+                send(bus, self.leader, Request::Write(copy(write)));
+            } else {
+                return;
+            }
+        }
     }
 
     /// A write that was sent and has no result yet.
@@ -192,12 +270,13 @@ impl<W, Q> Session<W, Q> {
     }
 
     pub(super) fn query(&mut self, bus: &mut Bus, ticket: u64, request: Request, purpose: Q) {
-        send(bus, self.leader, request.clone());
+        self.notify(bus, request.clone());
         self.queries.insert(ticket, PendingQuery { request, since: bus.now, purpose });
     }
 
-    /// Sends a request that has no response, and that the next leader does not need.
-    pub(super) fn notify(&self, bus: &mut Bus, request: Request) {
+    /// Sends a request once. It is not repeated for the next leader.
+    pub(super) fn notify(&mut self, bus: &mut Bus, request: Request) {
+        self.flush(bus);
         send(bus, self.leader, request);
     }
 
@@ -206,6 +285,7 @@ impl<W, Q> Session<W, Q> {
         if self.leader.is_none() {
             return self.finish_query(ticket);
         }
+        self.flush(bus);
         let query = self.queries.get_mut(&ticket)?;
         if let Request::Take { channel, waits: waits @ true, limit, .. } = &mut query.request {
             // A later leader only confirms the cancellation.
@@ -256,6 +336,6 @@ impl<W, Q> Session<W, Q> {
 
     /// The node session has ended, and so have all clients. Write numbers continue.
     pub(super) fn reset(&mut self) {
-        *self = Session { last_write: self.last_write, ..Session::default() };
+        *self = Session { last_write: self.last_write, flush_timer: self.flush_timer, ..Session::default() };
     }
 }
