@@ -36,7 +36,7 @@ const START_STEPS: usize = 500;
 
 /// The cases of this module.
 pub const CASES: &[Case] = &[
-    case("POST 200 B, durable", 1, 32.0, || post("durable")),
+    case("POST 200 B, durable", 1, 33.0, || post("durable")),
     Case { turns: 10, ..case(CONCURRENT_POSTS, PUBLISHERS, 14.0, concurrent_posts) },
     Case { turns: 10, ..case("POST /messages 200 B, durable, 64 publishers", PUBLISHERS, 20.0, durable_package_posts) },
     case("POST /messages 200 B to 2 subscribers", 1, 16.0, live_package_post),
