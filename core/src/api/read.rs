@@ -199,6 +199,14 @@ impl Answer {
         self
     }
 
+    /// Adds the field `translated` to [`Answer::messages`].
+    pub(crate) fn with_translated(mut self, cursor: Option<Cursor>) -> Answer {
+        if let Some((fields, cursor)) = self.body.strip_suffix(b"}").zip(cursor) {
+            self.body = [fields, format!(",\"translated\":\"{cursor}\"}}").as_bytes()].concat().into();
+        }
+        self
+    }
+
     /// Adds the far end of the requested range to the `next` link of [`Answer::messages`]: `before` when reading forwards, and `since`
     /// when reading backwards. This is a separate step because requests for different ranges can share a page.
     pub(crate) fn limit_next_link(&mut self, excerpt: &Excerpt, since: Since, before: Option<Cursor>, now: Duration) {

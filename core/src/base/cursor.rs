@@ -112,6 +112,17 @@ impl Resume {
     }
 }
 
+/// Messages that a connected subscriber has missed.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct Gap {
+    /// Delivery continues after this cursor, if the channel has a history.
+    pub(crate) cursor: Option<Cursor>,
+    /// Their number, if it is known.
+    pub(crate) lost: Option<u64>,
+    /// After a reset of a shared history: the cursor up to which the subscriber already has the messages that follow.
+    pub(crate) translated: Option<Cursor>,
+}
+
 /// Where a subscriber starts reading.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Since {

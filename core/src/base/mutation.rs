@@ -283,6 +283,16 @@ faults! {
         ExpiresChannelWithWebhooks, "a shared channel expires although it has webhooks";
     }
 
+    /// Faults of the generations of shared histories, with their descriptions.
+    OF_GENERATIONS {
+        ForgetsGenerations, "the cursor of an earlier generation is not translated";
+        TranslatesBeyondGeneration, "a cursor after lost messages skips the new ones that reuse their offsets";
+        TranslatesToEndOfGeneration, "a translated cursor skips the surviving messages after it";
+        RenamesOldMessages, "webhooks and feeds get surviving messages under the cursors of the newest generation";
+        ForgetsLostGeneration, "a webhook starts over if the engine has lost the generation of its position";
+        IgnoresSameProcess, "a backup ends the connections to a primary and starts a generation";
+    }
+
     /// Faults of channel names and revocations, with their descriptions.
     OF_NAMES {
         UsesUnconfirmedName, "clients use a name before every node has applied its creation";

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
-use crate::base::cursor::Cursor;
+use crate::base::cursor::{Cursor, Gap};
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
 use crate::codec::deflate::{Deflate, Effort, Window};
-use crate::codec::events::{Note, put_quoted};
+use crate::codec::events::{Note, NoteFields, put_quoted};
 use crate::codec::frame::{self, OpCode};
 use crate::codec::grpc::Variant;
 use crate::codec::http::put_chunk;
@@ -120,20 +120,20 @@ impl Form {
 
     /// Encodes a control message. Returns `None` if this encoding cannot distinguish one from data.
     pub fn note(self, note: Note, retry: Option<u64>) -> Option<Bytes> {
-        self.note_with_evicted(note, retry, 0)
+        self.note_with(note, retry, NoteFields::default())
     }
 
-    /// Like [`Form::note`]. An `open` note also reports `evicted`, unless that is zero.
-    pub(crate) fn note_with_evicted(self, note: Note, retry: Option<u64>, evicted: u64) -> Option<Bytes> {
+    /// Like [`Form::note`], with further fields.
+    pub(crate) fn note_with(self, note: Note, retry: Option<u64>, fields: NoteFields) -> Option<Bytes> {
         if matches!(self.base(), Form::Frames | Form::Deflated(_) | Form::Held) {
             return None;
         }
         let mut encoded = BytesMut::with_capacity(96);
         match self.base() {
-            Form::Events { .. } => note.put_event_with(&mut encoded, retry, evicted),
-            Form::Lines { .. } => note.put_line_with(&mut encoded, evicted),
+            Form::Events { .. } => note.put_event_with(&mut encoded, retry, fields),
+            Form::Lines { .. } => note.put_line_with(&mut encoded, fields),
             Form::Quoted { .. } => note.put_quoted(&mut encoded),
-            _ => note.put_frame_with(&mut encoded, evicted),
+            _ => note.put_frame_with(&mut encoded, fields),
         }
         if let Some(variant) = self.grpc_variant() {
             let line = encoded.split();
@@ -249,13 +249,14 @@ impl Encoder {
         std::mem::take(&mut self.labels)
     }
 
-    /// Encodes the report that messages before `at` are missing. Returns `None` if the encoding has none.
-    pub(crate) fn gap(&self, channel: ChannelId, form: Form, at: Option<Cursor>, lost: Option<u64>) -> Option<Bytes> {
+    /// Encodes the report that messages are missing. Returns `None` if the encoding has none.
+    pub(crate) fn gap(&self, channel: ChannelId, form: Form, gap: Gap) -> Option<Bytes> {
         if !form.is_tagged() {
-            return form.note(Note::Gap(at, lost), None);
+            let fields = NoteFields { evicted: 0, translated: gap.translated };
+            return form.note_with(Note::Gap(gap.cursor, gap.lost), None, fields);
         }
         let mut object = BytesMut::new();
-        self.labels.get(&channel)?.put_gap(&mut object, at, lost);
+        self.labels.get(&channel)?.put_gap(&mut object, gap);
         Some(frame::text_frame(&object))
     }
 

@@ -47,6 +47,15 @@ pub enum Note {
     Close(u16),
 }
 
+/// The optional fields of a [`Note`].
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct NoteFields {
+    /// How many of the requested messages are no longer stored. Zero is left out.
+    pub(crate) evicted: u64,
+    /// See [`Gap::translated`](crate::base::cursor::Gap::translated).
+    pub(crate) translated: Option<Cursor>,
+}
+
 impl Note {
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -58,7 +67,7 @@ impl Note {
     }
 
     /// Appends the event's JSON fields, each preceded by a comma. Server-Sent Events omit the cursor, because it is their `id`.
-    fn put_members(self, out: &mut BytesMut, with_cursor: bool, evicted: u64) {
+    fn put_members(self, out: &mut BytesMut, with_cursor: bool, fields: NoteFields) {
         if let (Note::Open(cursor, _), true) = (self, with_cursor) {
             out.put_slice(b",\"cursor\":");
             put_cursor(out, cursor);
@@ -67,23 +76,26 @@ impl Note {
             Note::Open(_, resume) => {
                 put(out, format_args!(",\"resume\":\"{}\"", resume.as_str()));
                 put_lost(out, resume.lost());
-                if evicted > 0 {
-                    put(out, format_args!(",\"evicted\":{evicted}"));
-                }
             }
             Note::Gap(_, lost) => put_lost(out, lost),
             Note::Beat => {}
             Note::Close(code) => put(out, format_args!(",\"code\":{code}")),
         }
+        if fields.evicted > 0 {
+            put(out, format_args!(",\"evicted\":{}", fields.evicted));
+        }
+        if let Some(cursor) = fields.translated {
+            put(out, format_args!(",\"translated\":\"{cursor}\""));
+        }
     }
 
     /// Appends this as a Server-Sent Event. `retry` sets how many milliseconds a browser waits before it reconnects.
     pub fn put_event(self, out: &mut BytesMut, retry: Option<u64>) {
-        self.put_event_with(out, retry, 0);
+        self.put_event_with(out, retry, NoteFields::default());
     }
 
-    /// Like [`Note::put_event`]. An `open` note also reports `evicted`, unless that is zero.
-    pub(super) fn put_event_with(self, out: &mut BytesMut, retry: Option<u64>, evicted: u64) {
+    /// Like [`Note::put_event`], with further fields.
+    pub(super) fn put_event_with(self, out: &mut BytesMut, retry: Option<u64>, fields: NoteFields) {
         if let Some(retry) = retry {
             put(out, format_args!("retry: {retry}\n"));
         }
@@ -92,18 +104,18 @@ impl Note {
             put(out, format_args!("id: {cursor}\n"));
         }
         out.put_slice(b"data: ");
-        self.put_object(out, false, evicted);
+        self.put_object(out, false, fields);
         out.put_slice(b"\n\n");
     }
 
     /// Appends this as a JSON line, such as `{"event":"gap","lost":3}`.
     pub fn put_line(self, out: &mut BytesMut) {
-        self.put_line_with(out, 0);
+        self.put_line_with(out, NoteFields::default());
     }
 
-    pub(super) fn put_line_with(self, out: &mut BytesMut, evicted: u64) {
+    pub(super) fn put_line_with(self, out: &mut BytesMut, fields: NoteFields) {
         put(out, format_args!("{{\"event\":\"{}\"", self.name()));
-        self.put_members(out, true, evicted);
+        self.put_members(out, true, fields);
         out.put_slice(b"}\n");
     }
 
@@ -119,19 +131,19 @@ impl Note {
 
     /// Appends this as a text frame for a WebSocket with cursor-prefixed messages, such as `!gap {"lost":3}`.
     pub fn put_frame(self, out: &mut BytesMut) {
-        self.put_frame_with(out, 0);
+        self.put_frame_with(out, NoteFields::default());
     }
 
-    pub(super) fn put_frame_with(self, out: &mut BytesMut, evicted: u64) {
+    pub(super) fn put_frame_with(self, out: &mut BytesMut, fields: NoteFields) {
         let mut text = BytesMut::with_capacity(96);
         put(&mut text, format_args!("!{} ", self.name()));
-        self.put_object(&mut text, true, evicted);
+        self.put_object(&mut text, true, fields);
         frame::encode(out, OpCode::Text, &text);
     }
 
-    fn put_object(self, out: &mut BytesMut, with_cursor: bool, evicted: u64) {
+    fn put_object(self, out: &mut BytesMut, with_cursor: bool, fields: NoteFields) {
         let start = out.len();
-        self.put_members(out, with_cursor, evicted);
+        self.put_members(out, with_cursor, fields);
         // Replace the comma before the first field with the opening brace.
         match out.get_mut(start) {
             Some(comma) => *comma = b'{',

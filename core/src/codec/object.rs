@@ -9,7 +9,7 @@ use super::events::{Told, escape_line_separators};
 use super::frame::{self, OpCode};
 use super::meta::MetaRef;
 use super::source::Source;
-use crate::base::cursor::Cursor;
+use crate::base::cursor::{Cursor, Gap};
 
 /// How a message object refers to its channel: by name, or else by id. Neither has characters that JSON escapes.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -25,11 +25,12 @@ impl Label {
         &self.0
     }
 
-    /// Appends the `gap` event of a multiplexed connection. `at` is the cursor after which reading continues.
-    pub(crate) fn put_gap(&self, out: &mut BytesMut, at: impl Into<Option<Cursor>>, lost: Option<u64>) {
-        let at = at.into().map_or_else(|| "null".to_owned(), |at| format!("\"{at}\""));
-        let lost = lost.map_or_else(|| "null".to_owned(), |lost| lost.to_string());
-        let written = write!(out, r#"{{"event":"gap","channel":"{}","cursor":{at},"lost":{lost}}}"#, self.0);
+    /// Appends the `gap` event of a multiplexed connection.
+    pub(crate) fn put_gap(&self, out: &mut BytesMut, gap: Gap) {
+        let at = gap.cursor.map_or_else(|| "null".to_owned(), |at| format!("\"{at}\""));
+        let lost = gap.lost.map_or_else(|| "null".to_owned(), |lost| lost.to_string());
+        let rest = gap.translated.map(|cursor| format!(r#","translated":"{cursor}""#)).unwrap_or_default();
+        let written = write!(out, r#"{{"event":"gap","channel":"{}","cursor":{at},"lost":{lost}{rest}}}"#, self.0);
         debug_assert!(written.is_ok());
     }
 }

@@ -7,6 +7,7 @@ pub(crate) mod durable_names;
 pub(crate) mod engine_memory;
 pub(crate) mod feed;
 pub(crate) mod feed_index;
+pub(crate) mod generations;
 pub(crate) mod inheritance;
 pub(crate) mod leases;
 pub mod members;

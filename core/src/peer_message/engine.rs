@@ -15,6 +15,7 @@ use crate::base::shared_map::SharedMap;
 use crate::model::catalogue::Outcome;
 use crate::model::definition::{DefinitionError, Definitions};
 use crate::model::feed::FeedKey;
+use crate::model::generations::Generations;
 use crate::model::leases::Leases;
 use crate::model::revocations::SharedRevocation;
 use crate::model::storage::StorageError;
@@ -74,7 +75,7 @@ pub(crate) enum HistoryMessage {
     /// `follow` is present if live messages follow the page.
     Page {
         ticket: u64,
-        page: Page,
+        page: SharedPage,
         follow: Option<FollowId>,
     },
     ReadFailed {
@@ -122,6 +123,14 @@ pub(crate) struct HistoryState {
     pub(crate) size: Size,
 }
 
+/// A page of a shared history.
+#[derive(Clone, Debug)]
+pub(crate) struct SharedPage {
+    /// Its cursors are those of the newest generation.
+    pub(crate) contents: Page,
+    pub(crate) generations: Generations,
+}
+
 /// To the shard that writes the records of a shared feed which the node owns.
 #[derive(Clone, Debug)]
 pub(crate) enum BacklogMessage {
@@ -135,7 +144,7 @@ pub(crate) enum BacklogMessage {
 #[derive(Clone, Debug)]
 pub(crate) struct MarkedMessages {
     pub(crate) source: ChannelName,
-    /// How many earlier ones are no longer stored, or `None` if their history is gone.
+    /// How many earlier ones are no longer stored, or `None` if their history is gone or has started a generation.
     pub(crate) lost: Option<u64>,
     pub(crate) before: Cursor,
     pub(crate) batches: Vec<Batch>,
@@ -152,7 +161,7 @@ impl HistoryMessage {
     pub(crate) fn cost(&self) -> usize {
         match self {
             HistoryMessage::Page { page, .. } => {
-                OVERHEAD + page.batches.iter().map(|batch| OVERHEAD + batch.frames.0.len()).sum::<usize>()
+                OVERHEAD + page.contents.batches.iter().map(|batch| OVERHEAD + batch.frames.0.len()).sum::<usize>()
             }
             HistoryMessage::Live { batch, .. } => OVERHEAD + batch.frames.0.len(),
             HistoryMessage::Watch(message) => {

@@ -136,7 +136,7 @@ impl Polls {
         Some((poll, io.broker.end_read(&mut io.cx, key)))
     }
 
-    fn respond_with_page(&mut self, io: &mut Io, key: Key, mut page: Box<Page>) {
+    fn respond_with_page(&mut self, io: &mut Io, key: Key, mut page: Box<Page>, translated: Option<Cursor>) {
         let Some((Poll { conn, channel, source: Source::History { limit, newest, since, before, .. } }, _)) =
             self.remove(io, key)
         else {
@@ -158,7 +158,7 @@ impl Polls {
             Since::Last(count) if closed.is_some() => Since::Last(count.saturating_add(1)),
             since => since,
         };
-        let range = Range { since, before, limit, evicted, has_end: closed.is_some() };
+        let range = Range { since, before, limit, evicted, translated, has_end: closed.is_some() };
         respond_with_messages(io, conn, channel, excerpt, timed_frames(&page), range);
     }
 
@@ -176,7 +176,7 @@ impl Polls {
         let Some((Poll { conn, channel, source }, position)) = self.remove(io, key) else { return 0 };
         let response = match (source, position) {
             (Source::History { limit, newest, since, arrived: Some((messages, resume)), .. }, _) => {
-                let NewMessages { before, end, ref batches, closed, .. } = *messages;
+                let NewMessages { before, end, ref batches, closed, translated, .. } = *messages;
                 // Limits that are not reached give equal responses.
                 let count = limit.min(end.offset.saturating_sub(before.offset));
                 let last = Cursor { offset: before.offset + count, ..end };
@@ -184,8 +184,14 @@ impl Polls {
                 let next = closed.unwrap_or(if newest { end } else { last });
                 let excerpt = Excerpt { before, next, resume, limit: count, more: last != end, newest };
                 let evicted = since.evicted_before(before);
-                let range =
-                    Range { since: Since::Cursor(before), before: None, limit, evicted, has_end: closed.is_some() };
+                let range = Range {
+                    since: Since::Cursor(before),
+                    before: None,
+                    limit,
+                    evicted,
+                    translated,
+                    has_end: closed.is_some(),
+                };
                 let batches = batches.iter().map(|(time, frames)| (*time, &frames[..]));
                 return respond_with_messages(io, conn, channel, excerpt, batches, range);
             }
@@ -212,6 +218,8 @@ struct Range {
     limit: u64,
     /// How many of its messages are no longer stored.
     evicted: u64,
+    /// After a reset: the cursor up to which the client already has them.
+    translated: Option<Cursor>,
     /// Whether the response reaches the end of a closed stream.
     has_end: bool,
 }
@@ -223,7 +231,7 @@ fn respond_with_messages<'m>(
     channel: ChannelId,
     excerpt: Excerpt,
     batches: impl Iterator<Item = (u64, &'m [u8])> + Clone,
-    Range { since, before, limit, evicted, has_end }: Range,
+    Range { since, before, limit, evicted, translated, has_end }: Range,
 ) -> usize {
     let length = batches.clone().map(|(_, frames)| frames.len()).sum();
     let encode = |_: &mut Broker| {
@@ -233,14 +241,14 @@ fn respond_with_messages<'m>(
     let key = if has_end { PageKey::ClosedJson(excerpt, evicted) } else { PageKey::Json(excerpt, evicted) };
     let (mut response, encoded) = io.cached_page(channel, length, key, encode);
     response.limit_next_link(&excerpt, since, before, wall_clock(io));
-    io.complete(conn, Ok(response.keep_page_size(limit)));
+    io.complete(conn, Ok(response.keep_page_size(limit).with_translated(translated)));
     encoded
 }
 
 impl Adapter for Polls {
     fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
         match notification {
-            Notification::Page(page) => self.respond_with_page(io, key, page),
+            Notification::Page(page, translated) => self.respond_with_page(io, key, page, translated),
             Notification::Storage(StorageResponse::Failed(error)) => {
                 if let Some((poll, _)) = self.remove(io, key) {
                     io.complete(poll.conn, Err(Problem::storage(error)));

@@ -85,7 +85,7 @@ impl Streams {
         let (conn, from, Options { form, heartbeat_events }) =
             (handshake.stream.conn(), admitted.request().from, handshake.options);
         streaming::send_head(io, handshake.stream, form, admitted.client(), admitted.start());
-        streaming::send_open(io, conn, form, admitted.request().since, admitted.start());
+        streaming::send_open(io, conn, form, Some(&admitted));
         let (sender, replay) = io.broker.activate(&mut io.cx, ID, admitted, Sink::Direct { conn, form });
         let client = ClientInfo { adapter: ID, sender, from };
         io.conns().start_client(

@@ -13,9 +13,10 @@ use crate::api::problem::Problem;
 use crate::api::{self, StreamTiming, WARNING_HEADER};
 use crate::base::cursor::{Cursor, Resume, Since};
 use crate::base::id::{ClientId, ConnId};
+use crate::broker::bus::interface::Admitted;
 use crate::broker::bus::interface::Key;
 use crate::codec::encoding::Form;
-use crate::codec::events::Note;
+use crate::codec::events::{Note, NoteFields};
 use crate::codec::frame::CloseCode;
 use crate::codec::grpc::{ACCEPT_ENCODING, Status, Variant};
 use crate::codec::http::{Dated, FieldName, Fields, LAST_CHUNK, RequestHead, ResponseHead, ascii};
@@ -44,12 +45,13 @@ fn send_note(io: &mut Io, conn: ConnId, form: Form, note: Note) {
     }
 }
 
-/// Tells a subscriber that has asked for `since` where its messages start.
-pub(super) fn send_open(io: &mut Io, conn: ConnId, form: Form, since: Since, start: Option<(Cursor, Resume)>) {
-    let (cursor, resume) = start.unzip();
-    let evicted = cursor.map_or(0, |cursor| since.evicted_before(cursor));
+/// Tells a subscriber where its messages start. One that the broker has not `admitted` gets only new ones.
+pub(super) fn send_open(io: &mut Io, conn: ConnId, form: Form, admitted: Option<&Admitted>) {
+    let (cursor, resume) = admitted.and_then(Admitted::start).unzip();
+    let evicted = admitted.zip(cursor).map_or(0, |(admitted, cursor)| admitted.request().since.evicted_before(cursor));
+    let fields = NoteFields { evicted, translated: admitted.and_then(Admitted::translated) };
     let note = Note::Open(cursor, resume.unwrap_or(Resume::New));
-    if let Some(bytes) = form.note_with_evicted(note, Some(retry_millis(io, conn)), evicted) {
+    if let Some(bytes) = form.note_with(note, Some(retry_millis(io, conn)), fields) {
         io.conns().send(conn, bytes);
     }
 }

@@ -264,7 +264,7 @@ impl Pending {
                 Ok(()) => self.find_start(io),
                 Err(why) => return Some(Err(Problem::not_confirmed(&why))),
             },
-            (Notification::Page(page), Stage::Position) => {
+            (Notification::Page(page, _), Stage::Position) => {
                 io.broker.end_read(&mut io.cx, self.tag.key);
                 self.commit(io, Some(page.before));
             }

@@ -90,7 +90,7 @@ impl WebSockets {
         if form == Form::Numbered && !permissions.receive && has_history() {
             io.conns().send(conn, text_frame(OPEN_FOR_PUBLISHER));
         } else if form != Form::Frames {
-            streaming::send_open(io, conn, form, admitted.request().since, start);
+            streaming::send_open(io, conn, form, Some(&admitted));
         }
         let (sender, replay) = io.broker.activate(&mut io.cx, ID, admitted, Sink::Direct { conn, form });
         let client = ClientInfo { adapter: ID, sender, from };

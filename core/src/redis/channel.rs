@@ -15,7 +15,8 @@ use crate::base::id::{ChannelId, ShardId};
 use crate::base::time::Time;
 use crate::codec::end::has_end;
 use crate::codec::frame;
-use crate::peer_message::engine::{FollowId, HistoryMessage};
+use crate::model::generations::Generations;
+use crate::peer_message::engine::{FollowId, HistoryMessage, SharedPage};
 
 /// How long a page waits for the notifications before its end.
 const NOTIFICATION_WAIT: Duration = Duration::from_secs(1);
@@ -42,7 +43,7 @@ pub(super) struct Followers {
     reads: usize,
     notifications: VecDeque<Notification>,
     /// Each with its time of arrival. One without a reader only checks the end of the history.
-    pages: VecDeque<(Time, Option<Reader>, Page)>,
+    pages: VecDeque<(Time, Option<Reader>, SharedPage)>,
 }
 
 impl Followers {
@@ -68,8 +69,10 @@ impl Followers {
         let is_settled = self.is_followed() && !self.is_closed && self.reads == 0 && self.pages.is_empty();
         let Some(end) = self.position.filter(|at| is_settled && has_own(at)) else { return false };
         let (resume, first, batches) = (Resume::New, end.offset + 1, Vec::new());
-        let page = Page { resume, before: end, end, first, is_closed: false, more: false, follows: true, batches };
-        self.start_following(outbox, Some(reader), page);
+        let contents = Page { resume, before: end, end, first, is_closed: false, more: false, follows: true, batches };
+        // The reader has no cursor to translate.
+        let generations = Generations::new(Vec::new(), end);
+        self.start_following(outbox, Some(reader), SharedPage { contents, generations });
         true
     }
 
@@ -78,7 +81,7 @@ impl Followers {
     }
 
     /// Ends a read, with its page if that follows. Call [`Followers::deliver`] next.
-    pub(super) fn end_read(&mut self, now: Time, page: Option<(Option<Reader>, Page)>) {
+    pub(super) fn end_read(&mut self, now: Time, page: Option<(Option<Reader>, SharedPage)>) {
         self.reads = self.reads.saturating_sub(1);
         self.pages.extend(page.map(|(reader, page)| (now, reader, page)));
     }
@@ -115,7 +118,7 @@ impl Followers {
     pub(super) fn deliver(&mut self, now: Time, outbox: &mut Outbox) -> usize {
         let mut freed = 0;
         loop {
-            let end = self.pages.front().map(|(arrived, _, page)| (*arrived, page.end));
+            let end = self.pages.front().map(|(arrived, _, page)| (*arrived, page.contents.end));
             let position = self.position.filter(|_| self.is_followed());
             let is_early = |end: Cursor| position.is_some_and(|at| at.log == end.log && at.offset < end.offset);
             let takes_notification =
@@ -129,15 +132,16 @@ impl Followers {
             let Some((_, reader, page)) = end.filter(is_due).and_then(|_| self.pages.pop_front()) else {
                 return freed;
             };
-            if position != Some(page.end) {
+            if position != Some(page.contents.end) {
                 self.interrupt(outbox);
             }
             self.start_following(outbox, reader, page);
         }
     }
 
-    fn start_following(&mut self, outbox: &mut Outbox, reader: Option<Reader>, page: Page) {
-        (self.position, self.is_closed) = (Some(page.end), page.is_closed);
+    fn start_following(&mut self, outbox: &mut Outbox, reader: Option<Reader>, page: SharedPage) {
+        self.position = Some(page.contents.end);
+        self.is_closed = page.contents.is_closed;
         if let Some(Reader { shard, channel, ticket, follow }) = reader {
             // The entry of a name can be replaced, and a late page of the old one must not silence the new one.
             if let Some((other, _)) =

@@ -15,6 +15,7 @@ use crate::peer_message::relay::RelayResponse;
 static ERASE: Script = Script::new(concat!(
     "#!lua flags=allow-oom\n",
     include_str!("replication.lua"),
+    include_str!("header.lua"),
     include_str!("watch.lua"),
     include_str!("history.lua"),
     include_str!("marks.lua"),

@@ -1,29 +1,20 @@
--- Loads a history. It is one list: a row for each message, and then the header.
+-- Loads a history. It is one list: a row for each message, and then the header (`header.lua`).
 -- A row starts with its time and the sizes of all earlier messages. The rest comes from the relay.
-local ROW, HEADER, LOG_IDS = '>dd', '>dddddB', 62 ^ 8
+local ROW = '>dd'
 local key = KEYS[1]
 local size_max, bytes_max, ttl = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3])
--- `context` has a random id, and the bytes that marks may hold. Most calls need neither, so it is parsed on demand.
-local expiry, context, CONTEXT = ARGV[4], ARGV[5], '^(%d+) (%d+)'
+-- `context` has a random id, the bytes that marks may hold, and the primary's process at the relay's last probe. Most calls need none
+-- of them, so it is parsed on demand.
+local expiry, context, CONTEXT = ARGV[4], ARGV[5], '^(%d+) (%d+) (%x*)$'
 
--- A log id that every call under this replication id computes alike, so that a read can use it without storing it.
-local function derive_log(text)
-  return math.fmod(tonumber('0x' .. string.sub(redis.sha1hex(replication_id .. text), 1, 13)), LOG_IDS)
-end
-
-local creation, log, last, bytes, last_time, closed = 0, 0, 0, 0, 0, 0
-local stored_header, is_reset = redis.call('LINDEX', key, '-1'), true
+local creation, log, last, bytes, last_time, closed, lineage, is_outdated = 0, 0, 0, 0, 0, 0, '', false
+local stored_header = redis.call('LINDEX', key, '-1')
 if stored_header then
-  local rest
-  creation, log, last, bytes, last_time, closed, rest = struct.unpack(HEADER, stored_header)
-  -- Under another replication id, the list may lack messages whose cursors were handed out.
-  is_reset = string.sub(stored_header, rest) ~= replication_id
-  if is_reset then
-    log = derive_log(struct.pack('>d', log))
-  end
+  creation, log, last, bytes, last_time, closed, lineage, is_outdated = decode_header(stored_header)
 else
-  creation = tonumber((string.match(context, CONTEXT)))
-  log = creation
+  local random_id, _, process = string.match(context, CONTEXT)
+  creation = tonumber(random_id)
+  log = derive_log(struct.pack('>d', creation), process)
 end
 local now = math.max(last_time, read_clock())
 
@@ -34,7 +25,7 @@ local function locate(length)
 end
 
 local function header()
-  return struct.pack(HEADER, creation, log, last, bytes, last_time, closed) .. replication_id
+  return struct.pack(HEADER, creation, log, last, bytes, last_time, closed) .. replication_id .. lineage
 end
 
 -- Returns the first offset from `low` that matches, or `high`. All later ones must match too.

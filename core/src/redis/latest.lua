@@ -3,7 +3,7 @@
 --
 -- The result is published on the relay's own topic, so that it keeps its place among the notifications of new messages. It has the
 -- request's serial, the number of histories that were examined, and for each message its history's index, its cursor and its row.
-local ROW, HEADER, LOG_IDS = '>dd', '>dddddB', 62 ^ 8
+local ROW = '>dd'
 local topic, serial, ttl, bytes_max = ARGV[1], tonumber(ARGV[2]), tonumber(ARGV[3]), tonumber(ARGV[4])
 local clock = redis.call('TIME')
 local now = clock[1] * 1000 + math.floor(clock[2] / 1000)
@@ -14,14 +14,10 @@ local function latest(key)
   if #tail < 2 then
     return nil
   end
-  local _, log, last, _, _, closed, rest = struct.unpack(HEADER, tail[2])
+  local _, log, last, _, _, closed = decode_header(tail[2])
   local row = closed == 0 and tail[1] or redis.call('LINDEX', key, -3)
   if not row or now >= struct.unpack(ROW, row) + ttl then
     return nil
-  end
-  if string.sub(tail[2], rest) ~= replication_id then
-    local digest = redis.sha1hex(replication_id .. struct.pack('>d', log))
-    log = math.fmod(tonumber('0x' .. string.sub(digest, 1, 13)), LOG_IDS)
   end
   return struct.pack('>ddI4', log, last - closed - 1, #row) .. row
 end

@@ -17,6 +17,7 @@ use crate::peer_message::engine::{Existence, HistoryMessage, HistoryState};
 
 static OPEN: Script = Script::new(concat!(
     include_str!("replication.lua"),
+    include_str!("header.lua"),
     include_str!("history.lua"),
     include_str!("empty.lua"),
     include_str!("open.lua")

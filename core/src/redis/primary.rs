@@ -65,6 +65,8 @@ impl Pipeline {
 struct Connections {
     /// Known once the server has proved to be a usable primary.
     replication_id: Option<Bytes>,
+    /// Identifies the server's process while that stays a primary (`replication.lua`).
+    process: String,
     has_scripts: bool,
     /// The hashes of the other scripts that have been loaded.
     loaded: BTreeSet<&'static str>,
@@ -131,6 +133,11 @@ impl Primary {
 
     pub(super) fn buffer_limits(&self) -> Option<&str> {
         self.buffer_limits.as_deref()
+    }
+
+    /// From the last probe of the current connections.
+    pub(super) fn process(&self) -> &str {
+        self.connections.as_ref().map_or("", |connections| &connections.process)
     }
 
     pub(super) fn eviction(&self) -> Option<&str> {
@@ -219,7 +226,7 @@ impl Primary {
         for (sent, reply) in std::mem::take(&mut connections.calls).into_iter().zip(replies) {
             connections.has_scripts &= !reply.has_code("NOSCRIPT");
             let failure = match (sent, reply.items()) {
-                (Sent::Probe, Some([Reply::Bytes(id), used, max, findings @ ..])) => {
+                (Sent::Probe, Some([Reply::Bytes(id), process, is_trusted, used, max, findings @ ..])) => {
                     self.memory = used.number().zip(max.number()).and_then(|(used, max)| EngineMemory::new(used, max));
                     if connections.replication_id.is_none() {
                         let finding =
@@ -231,8 +238,13 @@ impl Primary {
                             reports.add_error(denial);
                         }
                     }
-                    let is_same = connections.replication_id.get_or_insert_with(|| id.clone()) == id;
-                    (!is_same).then_some("the replication id has changed")
+                    let process = process.text().filter(|_| !mutant!(IgnoresSameProcess)).unwrap_or("0");
+                    let has_new_id = connections.replication_id.replace(id.clone()).is_some_and(|old| old != id);
+                    // A backup changes the id too. Reconnecting then would give wildcards a gap.
+                    let is_same_primary = is_trusted.number() == Some(1) && connections.process == process;
+                    process.clone_into(&mut connections.process);
+                    let has_failed_over = has_new_id && (!is_same_primary || mutant!(IgnoresSameProcess));
+                    has_failed_over.then_some("the replication id has changed")
                 }
                 (Sent::Probe, _) if reply.has_code("READONLY") => Some("the server is a replica"),
                 (Sent::Probe, _) if reply.has_code("ERR") && connections.may_probe_with_key() => {

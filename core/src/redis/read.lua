@@ -10,7 +10,7 @@ locate()
 -- The offset of the oldest message within the retention.
 local first = list_start
 if stored_header then
-  if is_reset then
+  if is_outdated then
     try_write('LSET', key, -1, header())
   end
   local kept_bytes
@@ -69,4 +69,5 @@ if newest then
     rows[index], rows[#rows + 1 - index] = rows[#rows + 1 - index], rows[index]
   end
 end
-return {log, first, last, closed, lost, newest and upto - #rows or start, held + #rows < upto - start and 1 or 0, join(rows), held}
+local before, has_more = newest and upto - #rows or start, held + #rows < upto - start
+return {log, first, last, closed, lost, before, has_more and 1 or 0, join(rows), held, string.sub(lineage, GENERATIONS_AT)}

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use wrs_storage::protocol::{Page, Start, Wanted};
+use wrs_storage::protocol::{Start, Wanted};
 
 use super::channel::Reader;
 use super::context::Context;
@@ -18,7 +18,7 @@ use super::slots::{Address, Redirect};
 use super::subscriptions::{Subscriptions, WaitingRead};
 use crate::base::id::ShardId;
 use crate::base::name::ChannelName;
-use crate::peer_message::engine::{FollowId, HistoryMessage};
+use crate::peer_message::engine::{FollowId, HistoryMessage, SharedPage};
 
 /// The most reads in a pipeline, and likewise the most checks. A page has up to 256 KiB.
 const PIPELINE_READS: usize = 64;
@@ -183,7 +183,7 @@ impl Reads {
         // The cache would have to copy the rows that a read still refers to.
         drop(held);
         let page = decoded.map(|(page, before, rows)| {
-            self.cache.add(cx.now, &first.request.history.name, (before, rows), page.first);
+            self.cache.add(cx.now, &first.request.history.name, (before, rows), page.contents.first);
             page
         });
         let result = page.ok_or_else(|| cx.topology.follow_redirect(cx.now, from, reply));
@@ -202,14 +202,14 @@ impl Reads {
         subscriptions: &mut Subscriptions,
         (route, read): WaitingRead,
         serial: Option<u64>,
-        result: Result<Page, Option<Redirect>>,
+        result: Result<SharedPage, Option<Redirect>>,
     ) {
         let (shard, Read { history, ticket, .. }) = (read.shard, &read.request);
         let (name, channel, ticket) = (history.name.clone(), history.channel, *ticket);
         let reader = Reader { shard, channel, ticket, follow: FollowId(cx.next_serial()) };
         let mut following = None;
         match (result, serial) {
-            (Ok(page), _) if !page.follows => {
+            (Ok(page), _) if !page.contents.follows => {
                 cx.outbox.send(shard, HistoryMessage::Page { ticket, page, follow: None })
             }
             (Ok(page), Some(serial)) if subscriptions.is_current(&name, serial) => {

@@ -19,13 +19,16 @@ use crate::codec::batch_keys::BatchKeys;
 use crate::codec::end::{has_end, is_end};
 use crate::codec::frame;
 use crate::model::channel::Retention;
+use crate::model::generations::Generations;
 use crate::model::revocations::{REVOCATIONS_MAX, Revocation};
 use crate::model::storage::StorageError;
+use crate::peer_message::engine::SharedPage;
 
 const PROBE: &str = concat!("#!lua flags=no-writes\n", include_str!("replication.lua"), include_str!("probe.lua"));
 const APPEND: &str = concat!(
     "#!lua\n",
     include_str!("replication.lua"),
+    include_str!("header.lua"),
     "local function append(KEYS, ARGV)\n",
     include_str!("watch.lua"),
     include_str!("history.lua"),
@@ -37,6 +40,7 @@ const APPEND: &str = concat!(
 );
 const READ: &str = concat!(
     include_str!("replication.lua"),
+    include_str!("header.lua"),
     include_str!("history.lua"),
     include_str!("marks.lua"),
     include_str!("empty.lua"),
@@ -208,6 +212,8 @@ pub(super) struct Scripts {
     layout: Layout,
     /// What marks may hold on the primary whose calls are being built.
     held_bytes_max: u64,
+    /// The process of that primary, from which new histories derive their log ids.
+    process: String,
 }
 
 impl Scripts {
@@ -219,6 +225,7 @@ impl Scripts {
             random,
             layout: Layout::default(),
             held_bytes_max: 0,
+            process: String::new(),
         }
     }
 
@@ -227,6 +234,7 @@ impl Scripts {
         // Publishers need the last eighth more than a feed that is behind does.
         let is_nearly_full = primary.memory().is_some_and(|memory| memory.is_above(7, 8));
         self.held_bytes_max = if is_nearly_full || mutant!(TrimsMarkedRows) { 0 } else { HELD_BYTES_MAX };
+        primary.process().clone_into(&mut self.process);
     }
 
     /// Its reply starts with the replication id. A replica refuses it.
@@ -305,7 +313,7 @@ impl Scripts {
     pub(super) fn add_limits(&mut self, call: &mut Call, limits: Retention) {
         let numbers = [limits.size, limits.bytes, limits.ttl_ms, limits.ttl_ms.max(EXPIRY_MS_MIN)];
         call.add(numbers.map(|number| number.min(NUMBER_MAX)));
-        call.add_bytes(format!("{} {}", self.random.below(LOG_IDS), self.held_bytes_max));
+        call.add_bytes(format!("{} {} {}", self.random.below(LOG_IDS), self.held_bytes_max, self.process));
     }
 
     /// Adds the batches of one history to a call. `further` are the hashes in which it gets a mark, and then its
@@ -481,10 +489,25 @@ pub(super) fn decode_results(reply: &Reply, count: usize) -> Option<Vec<Result<C
     offsets.iter().map(result).collect()
 }
 
+/// Decodes the earlier generations in a header (`header.lua`).
+pub(super) fn decode_generations(earlier: &Reply, end: Cursor) -> Option<Generations> {
+    let decode = |mut entry: &[u8]| {
+        Some(Cursor { log: entry.try_get_f64().ok()? as u64, offset: entry.try_get_f64().ok()? as u64 })
+    };
+    let earlier = earlier.bytes()?.chunks(2 * size_of::<f64>()).map(decode).collect::<Option<_>>()?;
+    Some(Generations::new(earlier, end))
+}
+
 /// Also returns the rows that the engine has sent, and the cursor before them.
-pub(super) fn decode_page(reply: &Reply, wanted: &Wanted, held: Option<&HeldRows>) -> Option<(Page, Cursor, Bytes)> {
+pub(super) fn decode_page(
+    reply: &Reply,
+    wanted: &Wanted,
+    held: Option<&HeldRows>,
+) -> Option<(SharedPage, Cursor, Bytes)> {
     let Reply::Array(items) = reply else { return None };
-    let [log, first, last, closed, Reply::Integer(lost), before, more, Reply::Bytes(rows), omitted] = &items[..] else {
+    let [log, first, last, closed, Reply::Integer(lost), before, more, Reply::Bytes(rows), omitted, earlier] =
+        &items[..]
+    else {
         return None;
     };
     let (log, last, before, omitted) = (log.number()?, last.number()?, before.number()?, omitted.number()?);
@@ -508,5 +531,6 @@ pub(super) fn decode_page(reply: &Reply, wanted: &Wanted, held: Option<&HeldRows
         follows: wanted.follow && before + count == last,
         batches,
     };
-    Some((page, Cursor { log, offset: before + omitted }, rows.clone()))
+    let generations = decode_generations(earlier, page.end)?;
+    Some((SharedPage { contents: page, generations }, Cursor { log, offset: before + omitted }, rows.clone()))
 }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use wrs_storage::protocol::{Cursor, Page, Start};
+use wrs_storage::protocol::{Cursor, Start};
 
 use super::channel::{Followers, Reader};
 use super::context::Context;
@@ -17,7 +17,7 @@ use super::slots::{Address, slot_of};
 use crate::base::id::ShardId;
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
-use crate::peer_message::engine::FollowId;
+use crate::peer_message::engine::{FollowId, SharedPage};
 
 /// How often a followed channel is read, which renews its expiry and checks its end.
 const CHECK_INTERVAL: Duration = Duration::from_secs(200);
@@ -147,7 +147,7 @@ impl Subscriptions {
         cx: &mut Context,
         name: &ChannelName,
         serial: u64,
-        page: Option<(Option<Reader>, Page)>,
+        page: Option<(Option<Reader>, SharedPage)>,
     ) {
         if let Some(subscription) = self.all.get_mut(name).filter(|subscription| subscription.serial == serial) {
             subscription.followers.end_read(cx.now, page);

@@ -9,7 +9,8 @@ use crate::base::name::{ChannelName, SEPARATOR};
 use crate::codec::frame;
 use crate::peer_message::watch::{NamedValue, WatchMessage};
 
-static LATEST: Script = Script::new(concat!(include_str!("replication.lua"), include_str!("latest.lua")));
+static LATEST: Script =
+    Script::new(concat!(include_str!("replication.lua"), include_str!("header.lua"), include_str!("latest.lua")));
 
 /// The first `count` names after `after` whose first segments are `prefix`.
 pub(super) fn names(

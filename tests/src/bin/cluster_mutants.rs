@@ -21,6 +21,7 @@ fn faults() -> Vec<Fault> {
     };
     use wrs_tests::shared_sim::{accounts, application, histories};
     let mut of_application = [
+        mutation::OF_GENERATIONS,
         mutation::OF_OPENING,
         mutation::OF_RELAYS,
         mutation::OF_ROW_SETS,
@@ -60,6 +61,9 @@ fn faults() -> Vec<Fault> {
             switch: Box::new(move |on| mutation::switch_on(on.then_some(fault))),
             run: match fault {
                 Mutation::AppendsUnreadable => |seed| straggler::run(seed).err(),
+                Mutation::TranslatesBeyondGeneration | Mutation::TranslatesToEndOfGeneration => {
+                    |seed| histories::run(seed).err()
+                }
                 Mutation::ReadyEarly => |seed| races::a_shard_opens_late(seed).err(),
                 Mutation::TakesOldLifeForNew => |seed| races::an_evicted_node_returns(seed).err(),
                 Mutation::AnswersForTheDead => |seed| races::a_decision_is_for_a_failed_node(seed).err(),

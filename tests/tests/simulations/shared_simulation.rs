@@ -14,6 +14,7 @@ fn no_subscriber_stalls_skips_or_repeats_and_revocations_converge() {
     let counts = [
         ("deliveries", sum(|run| run.deliveries)),
         ("resets", sum(|run| run.resets)),
+        ("translated cursors", sum(|run| run.translations)),
         ("unconfirmed publishes", sum(|run| run.unconfirmed)),
         ("redirects", sum(|run| run.redirects)),
         ("changes of revocations", sum(|run| run.revocations)),

@@ -12,7 +12,7 @@ use crate::auth::answer::{Answers, BackendError};
 use crate::auth::grant::Grant;
 use crate::auth::identity::TokenError;
 use crate::auth::tokens::May;
-use crate::base::cursor::{Cursor, Resume, Since};
+use crate::base::cursor::{Cursor, Gap, Resume, Since};
 use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession, ShardId};
 use crate::broker::history::page::{StoredBatch, batches};
 use crate::broker::history::stream_end::resumes_at_end;
@@ -135,6 +135,7 @@ pub(crate) struct Admitted {
     /// Its position in the round-robin queue.
     pub(in crate::broker) position: Option<u64>,
     pub(in crate::broker) page: Option<Box<Page>>,
+    pub(in crate::broker) translated: Option<Cursor>,
     pub(in crate::broker) role: Role,
 }
 
@@ -150,6 +151,11 @@ impl Admitted {
     /// On a channel with a history: the cursor before its first message, and how that relates to the one it asked for.
     pub(crate) fn start(&self) -> Option<(Cursor, Resume)> {
         self.page.as_ref().map(|page| (if self.resumes_at_end() { page.end } else { page.before }, page.resume))
+    }
+
+    /// If it starts with a reset: see [`Gap::translated`].
+    pub(crate) fn translated(&self) -> Option<Cursor> {
+        self.translated
     }
 
     /// Whether it has asked for what follows the end of a closed stream.
@@ -245,6 +251,8 @@ pub(crate) struct NewMessages {
     pub(crate) batches: Vec<(u64, Bytes)>,
     /// The cursor of the stream's end, if that follows the messages.
     pub(crate) closed: Option<Cursor>,
+    /// If they follow a reset: see [`Gap::translated`].
+    pub(crate) translated: Option<Cursor>,
     /// For the frames.
     pub(in crate::broker) _charge: Charge,
 }
@@ -362,11 +370,8 @@ pub(crate) enum Notification {
     /// The pending subscription is granted and now waits for the history.
     CatchingUp,
     Messages(Batch),
-    /// Messages of an added subscription are missing, `lost` if the number is known. Delivery continues after `cursor`.
-    Gap {
-        cursor: Option<Cursor>,
-        lost: Option<u64>,
-    },
+    /// Messages of an added subscription are missing.
+    Gap(Gap),
     /// The scoped token of an added subscription has expired or was revoked.
     TokenEnded,
     /// A message of this client reached nobody.
@@ -378,8 +383,8 @@ pub(crate) enum Notification {
         cursor: Option<Cursor>,
         clients: u64,
     },
-    /// It may contain the end of a closed stream. See `stream_end::take_end`.
-    Page(Box<Page>),
+    /// It may contain the end of a closed stream. See `stream_end::take_end`. The cursor is [`Gap::translated`].
+    Page(Box<Page>, Option<Cursor>),
     NewMessages(Arc<NewMessages>, Resume),
     /// A proposed change is applied on every shard, or has failed.
     Changed(Outcome),

@@ -13,7 +13,7 @@ use crate::auth::answer::Scope;
 use crate::auth::grant::Grant;
 use crate::auth::identity::TokenError;
 use crate::auth::tokens::May;
-use crate::base::cursor::Since;
+use crate::base::cursor::{Cursor, Since};
 use crate::base::id::{ChannelId, ClientId, FIRST_SHARD, ShardId};
 use crate::broker::access::quotas;
 use crate::broker::bus::interface::{
@@ -166,6 +166,7 @@ impl Subscriptions {
                 slot: Some(slot),
                 position: None,
                 page: None,
+                translated: None,
                 role,
             }));
         }
@@ -366,7 +367,7 @@ impl Subscriptions {
                     && pending.slot.is_some_and(|slot| has_history(bus, slot))
                     && !bus.catalogue.is(channel, |it| it.pattern == Pattern::WorkQueue);
                 let Some(adapter) = pending.adapter.filter(|_| needs_page) else {
-                    return admit(bus, pending, decision.position, None);
+                    return admit(bus, pending, decision.position, None, None);
                 };
                 pending.is_granted = true;
                 let account = quotas::engine_account(bus, &pending.request.grant, pending.request.from);
@@ -404,9 +405,15 @@ impl Subscriptions {
         }
     }
 
-    pub(in crate::broker) fn on_first_page(&mut self, bus: &mut Bus, key: Key, page: Box<Page>) {
+    pub(in crate::broker) fn on_first_page(
+        &mut self,
+        bus: &mut Bus,
+        key: Key,
+        page: Box<Page>,
+        translated: Option<Cursor>,
+    ) {
         if let Some(pending) = self.take(bus, key) {
-            admit(bus, pending, None, Some(page));
+            admit(bus, pending, None, Some(page), translated);
         }
     }
 
@@ -530,9 +537,9 @@ impl Subscriptions {
     }
 }
 
-fn admit(bus: &mut Bus, pending: Pending, position: Option<u64>, page: Option<Box<Page>>) {
+fn admit(bus: &mut Bus, pending: Pending, position: Option<u64>, page: Option<Box<Page>>, translated: Option<Cursor>) {
     let Pending { adapter, client, request, slot, role, .. } = pending;
-    let admitted = Admitted { client, request, slot, position, page, role };
+    let admitted = Admitted { client, request, slot, position, page, translated, role };
     match adapter {
         Some(adapter) => bus.notify(Tag { adapter, key: Key::of(client) }, Notification::Admitted(admitted)),
         None => abandon(bus, admitted),
@@ -562,7 +569,7 @@ pub(in crate::broker) fn activate(
     admitted: Admitted,
     sink: Sink,
 ) -> (Sender, Option<Replay>) {
-    let Admitted { client, request, slot, position, page, role } = admitted;
+    let Admitted { client, request, slot, position, page, role, .. } = admitted;
     let (channel, key, is_subscriber) = (request.grant.channel(), Key::of(client), request.grant.permissions().receive);
     if role == Role::Client {
         bus.metrics().joined();

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::auth::account::Account;
-use crate::base::cursor::{Cursor, Resume, Since};
+use crate::base::cursor::{Cursor, Gap, Resume, Since};
 use crate::base::id::ChannelId;
 use crate::broker::bus::interface::{AdapterId, BrokerEvent, Key, NewMessages, Notification, Replay, Tag};
 use crate::broker::bus::{Bus, Deferred, Recipient};
@@ -55,6 +55,8 @@ struct Query {
     channel: ChannelId,
     reader: Reader,
     wanted: Wanted,
+    /// See [`Gap::translated`]. The store reports it just before the page.
+    translated: Option<Cursor>,
 }
 
 /// A single read by an adapter.
@@ -154,7 +156,7 @@ impl Readers {
         wanted: Wanted,
     ) -> Ticket {
         let ticket = bus.next_ticket();
-        self.queries.insert(ticket, Query { account: account.clone(), channel, reader, wanted });
+        self.queries.insert(ticket, Query { account: account.clone(), channel, reader, wanted, translated: None });
         // Established subscribers wait for as long as it takes.
         let persists = matches!(reader, Reader::Group | Reader::Subscriber(_));
         store::read(bus, request::Read { channel, ticket, wanted, persists }, account);
@@ -243,7 +245,7 @@ impl Readers {
         let Some(Resuming { last_old, mut slot }) = self.resuming else { return };
         for _ in 0..bus.step_size() {
             let Some(oldest) = self.queries.first_entry().filter(|query| *query.key() <= last_old) else { break };
-            let Query { account, channel, reader, wanted } = oldest.remove();
+            let Query { account, channel, reader, wanted, .. } = oldest.remove();
             let repeats = match reader {
                 Reader::Group => false,
                 Reader::Pending(key) => is_granted(key),
@@ -291,13 +293,19 @@ impl Readers {
         }
     }
 
-    /// Returns the page if it is for a pending subscription or a statistics query.
+    pub(in crate::broker) fn on_translated(&mut self, ticket: Ticket, cursor: Cursor) {
+        if let Some(query) = self.queries.get_mut(&ticket) {
+            query.translated = Some(cursor);
+        }
+    }
+
+    /// Returns the page and the translated cursor if they are for a pending subscription or a statistics query.
     pub(in crate::broker) fn on_page(
         &mut self,
         bus: &mut Bus,
         channel: ChannelId,
         page: Box<Page>,
-    ) -> Option<(Reader, Box<Page>)> {
+    ) -> Option<(Reader, Box<Page>, Option<Cursor>)> {
         // The reader may be gone together with the channel's entry, and the primary must still be told to stop.
         if page.follows
             && let Some(reading) = bus.local_or_insert(channel).and_then(|local| local.reading.as_deref_mut())
@@ -306,11 +314,12 @@ impl Readers {
         }
         // A pending subscription joins the group only when its adapter activates it.
         bus.defer(Deferred::UnfollowIfIdle(channel));
-        match self.queries.remove(&page.ticket)?.reader {
-            Reader::Group => self.continue_group(bus, channel, page),
-            Reader::Subscriber(key) => self.continue_subscriber(bus, channel, key, page),
-            Reader::Read(key) => self.continue_read(bus, key, page),
-            reader @ (Reader::Pending(_) | Reader::Statistics(_)) => return Some((reader, page)),
+        let Query { reader, translated, .. } = self.queries.remove(&page.ticket)?;
+        match reader {
+            Reader::Group => self.continue_group(bus, channel, page, translated),
+            Reader::Subscriber(key) => self.continue_subscriber(bus, channel, key, page, translated),
+            Reader::Read(key) => self.continue_read(bus, key, page, translated),
+            Reader::Pending(_) | Reader::Statistics(_) => return Some((reader, page, translated)),
         }
         None
     }
@@ -330,7 +339,8 @@ impl Readers {
             bus.deliver_committed(slot, &batch);
         }
         if !reads.is_empty() {
-            self.wake_reads(bus, reads, before, vec![(time, batch.frames)], Resume::Exact, closed);
+            let messages = new_messages(bus, before, vec![(time, batch.frames)], closed);
+            self.wake_reads(bus, reads, messages, Resume::Exact);
             self.unfollow_if_idle(bus, channel);
         }
         if let Some(end) = closed {
@@ -347,19 +357,8 @@ impl Readers {
         self.unfollow_if_idle(bus, channel);
     }
 
-    fn wake_reads(
-        &self,
-        bus: &mut Bus,
-        keys: BTreeSet<u64>,
-        before: Cursor,
-        batches: Vec<(u64, Bytes)>,
-        resume: Resume,
-        closed: Option<Cursor>,
-    ) {
-        let mut charge = bus.env.memory.empty_charge();
-        charge.resize(batches.iter().map(|(_, frames)| frames.len()).sum());
-        let end = batches.iter().fold(before, |at, (_, frames)| after(at, frames));
-        let messages = Arc::new(NewMessages { before, end, batches, closed, _charge: charge });
+    fn wake_reads(&self, bus: &mut Bus, keys: BTreeSet<u64>, messages: NewMessages, resume: Resume) {
+        let messages = Arc::new(messages);
         for key in keys.into_iter().map(Key) {
             if let Some(read) = self.reads.get(&key) {
                 let notification = Notification::NewMessages(messages.clone(), read.resume(resume));
@@ -368,7 +367,7 @@ impl Readers {
         }
     }
 
-    fn continue_group(&mut self, bus: &mut Bus, channel: ChannelId, mut page: Box<Page>) {
+    fn continue_group(&mut self, bus: &mut Bus, channel: ChannelId, mut page: Box<Page>, translated: Option<Cursor>) {
         let Some(slot) = bus.router.table.find(channel) else { return };
         let Some((reading, subscribers)) =
             reading(bus, channel).filter(|(reading, _)| reading.asked == Some(page.ticket))
@@ -381,7 +380,7 @@ impl Readers {
         let reads = if has_news { std::mem::take(&mut reading.polls) } else { BTreeSet::new() };
         if let Resume::Gap(lost) = page.resume {
             for (key, subscriber) in live_group(bus, channel) {
-                report_gap(bus, channel, key, subscriber, page.before, lost);
+                report_gap(bus, channel, key, subscriber, page.before, lost, translated);
             }
         }
         let closed = take_end(&mut page);
@@ -390,7 +389,8 @@ impl Readers {
         }
         if !reads.is_empty() {
             let batches = batches(&page).map(|batch| (batch.time, batch.frames)).collect();
-            self.wake_reads(bus, reads, page.before, batches, page.resume, closed);
+            let messages = NewMessages { translated, ..new_messages(bus, page.before, batches, closed) };
+            self.wake_reads(bus, reads, messages, page.resume);
         }
         if let Some(end) = closed {
             self.end_group(bus, channel, end);
@@ -401,10 +401,17 @@ impl Readers {
         }
     }
 
-    fn continue_subscriber(&mut self, bus: &mut Bus, channel: ChannelId, key: Key, page: Box<Page>) {
+    fn continue_subscriber(
+        &mut self,
+        bus: &mut Bus,
+        channel: ChannelId,
+        key: Key,
+        page: Box<Page>,
+        translated: Option<Cursor>,
+    ) {
         let Some(subscriber) = bus.router.table.receiver(key.0).copied() else { return };
         if let Resume::Gap(lost) = page.resume
-            && !report_gap(bus, channel, key, subscriber, page.before, lost)
+            && !report_gap(bus, channel, key, subscriber, page.before, lost, translated)
         {
             return;
         }
@@ -450,12 +457,12 @@ impl Readers {
     }
 
     /// Completes a read, or lets it wait with the live group.
-    fn continue_read(&mut self, bus: &mut Bus, key: Key, mut page: Box<Page>) {
+    fn continue_read(&mut self, bus: &mut Bus, key: Key, mut page: Box<Page>, translated: Option<Cursor>) {
         let Some(read) = self.reads.get_mut(&key) else { return };
         let has_news = !page.frames.is_empty() || matches!(page.resume, Resume::Gap(_));
         page.resume = read.resume(page.resume);
         if has_news || !read.wanted.follow {
-            return bus.notify(Tag { adapter: read.adapter, key }, Notification::Page(page));
+            return bus.notify(Tag { adapter: read.adapter, key }, Notification::Page(page, translated));
         }
         (read.waits_at, read.wanted.since) = (Some((page.resume, page.end)), Since::Cursor(page.end));
         let channel = read.channel;
@@ -528,6 +535,13 @@ impl Readers {
     }
 }
 
+fn new_messages(bus: &mut Bus, before: Cursor, batches: Vec<(u64, Bytes)>, closed: Option<Cursor>) -> NewMessages {
+    let mut charge = bus.env.memory.empty_charge();
+    charge.resize(batches.iter().map(|(_, frames)| frames.len()).sum());
+    let end = batches.iter().fold(before, |at, (_, frames)| after(at, frames));
+    NewMessages { before, end, batches, closed, translated: None, _charge: charge }
+}
+
 /// The subscribers that are not catching up.
 fn live_group(bus: &Bus, channel: ChannelId) -> Vec<(Key, Receiver)> {
     let Some(local) = bus.router.table.get(channel) else { return Vec::new() };
@@ -544,20 +558,13 @@ fn end_subscriber(bus: &mut Bus, channel: ChannelId, key: Key, subscriber: Recei
     bus.emit(BrokerEvent::StreamEnded { conn: subscriber.conn, subscriber: key, end });
 }
 
-/// Tells a subscriber that messages before `at` are missing. Returns false if its encoding cannot say so.
-pub(in crate::broker) fn send_gap(
-    bus: &mut Bus,
-    channel: ChannelId,
-    key: Key,
-    subscriber: Receiver,
-    at: Option<Cursor>,
-    lost: Option<u64>,
-) -> bool {
+/// Tells a subscriber that messages are missing. Returns false if its encoding cannot say so.
+pub(in crate::broker) fn send_gap(bus: &mut Bus, channel: ChannelId, key: Key, subscriber: Receiver, gap: Gap) -> bool {
     bus.metrics().increase(Counter::Gaps, 1);
-    if let Some(bytes) = bus.router.encoder.gap(channel, subscriber.form, at, lost) {
+    if let Some(bytes) = bus.router.encoder.gap(channel, subscriber.form, gap) {
         bus.out.emit(Effect::Send { conn: subscriber.conn, bytes });
     } else if let Some(&Recipient { adapter, added_to: Some(_), .. }) = bus.common.recipients.get(&key) {
-        bus.notify(Tag { adapter, key }, Notification::Gap { cursor: at, lost });
+        bus.notify(Tag { adapter, key }, Notification::Gap(gap));
     } else {
         return false;
     }
@@ -573,13 +580,14 @@ fn report_gap(
     subscriber: Receiver,
     at: Cursor,
     lost: Option<u64>,
+    translated: Option<Cursor>,
 ) -> bool {
     let skips = bus.catalogue.is(channel, |it| it.slow == Slow::Skip);
     if let Some(lost) = lost.filter(|_| skips) {
         bus.router.skipping.add_to_total(subscriber.conn, lost);
         bus.metrics().increase(Counter::MessagesSkipped, lost);
     }
-    if send_gap(bus, channel, key, subscriber, Some(at), lost) || skips {
+    if send_gap(bus, channel, key, subscriber, Gap { cursor: Some(at), lost, translated }) || skips {
         return true;
     }
     if let Some((reading, _)) = reading(bus, channel) {

@@ -1,6 +1,7 @@
 //! Applies a channel's `slow` and `sendBuffer` settings to subscribers that do not read fast enough.
 
 use super::readers::{Backlog, CATCH_UP_BELOW, Readers, SendLimits, send_gap};
+use crate::base::cursor::Gap;
 use crate::broker::bus::interface::{Batch, Key, Notification, Tag};
 use crate::broker::bus::{Bus, Recipient};
 use crate::broker::router::table::Receiver;
@@ -54,7 +55,7 @@ fn resume(bus: &mut Bus, sender: &Sender, subscriber: Receiver, Missed { lost, n
     };
     let (channel, key) = (sender.channel, Key::of(sender.client));
     if lost > 0 {
-        send_gap(bus, channel, key, subscriber, None, Some(lost));
+        send_gap(bus, channel, key, subscriber, Gap { lost: Some(lost), ..Gap::default() });
     }
     bus.metrics().messages_out(1, frames.len());
     if subscriber.form != Form::Held {

@@ -36,6 +36,7 @@ impl Broker {
                 self.send_receipts(cx, sent);
             }
             StoreEvent::Page(channel, page, counts) => self.on_page(cx, channel, page, counts),
+            StoreEvent::Translated(ticket, cursor) => self.readers.on_translated(ticket, cursor),
             StoreEvent::ReadFailed(ticket, error) => {
                 if let Some((channel, reader)) = self.readers.fail_query(bus, ticket, error) {
                     self.on_query_dropped(cx, channel, reader, Verdict::Undecided);
@@ -66,12 +67,14 @@ impl Broker {
     fn on_page(&mut self, cx: &mut Cx, channel: ChannelId, page: Box<Page>, counts: Option<QueueStats>) {
         let bus = &mut self.shared.bus(cx);
         match self.readers.on_page(bus, channel, page) {
-            Some((Reader::Pending(key), page)) => self.subscriptions.on_first_page(bus, key, page),
-            Some((Reader::Statistics(ticket), page)) => {
+            Some((Reader::Pending(key), page, translated)) => {
+                self.subscriptions.on_first_page(bus, key, page, translated)
+            }
+            Some((Reader::Statistics(ticket), page, _)) => {
                 self.statistics.on_queue_counts(ticket, channel, counts);
                 self.statistics.on_history_end(bus, ticket, channel, Some(&page))
             }
-            Some((Reader::Group | Reader::Subscriber(_) | Reader::Read(_), _)) | None => {}
+            Some((Reader::Group | Reader::Subscriber(_) | Reader::Read(_), ..)) | None => {}
         }
     }
 }

@@ -24,6 +24,8 @@ pub(in crate::broker) enum StoreEvent {
     Stored(NumberedBatch, Result<Cursor, StorageError>),
     /// The result of a read. A work queue has no messages in it, but counts.
     Page(ChannelId, Box<Page>, Option<QueueStats>),
+    /// The next page of this read resets its cursor. The reader already has the surviving messages up to this one.
+    Translated(Ticket, Cursor),
     ReadFailed(Ticket, StorageError),
     /// New messages after a page that follows.
     Live(ChannelId, StoredBatch),
@@ -75,6 +77,8 @@ pub(in crate::broker) struct Status {
 pub(in crate::broker) struct Progress {
     /// It has finished the messages up to this cursor.
     pub(in crate::broker) at: Cursor,
+    /// That cursor's offset in the current log, if the store has translated it.
+    pub(in crate::broker) translated: Option<u64>,
     pub(in crate::broker) status: Status,
 }
 

@@ -134,10 +134,12 @@ impl HistoryStore {
 
     pub(in crate::broker) fn release(&mut self, channel: ChannelId) {
         self.consumers.0.remove(&channel);
+        self.redis.release(channel);
     }
 
     pub(in crate::broker) fn release_all(&mut self) {
         self.consumers.0.clear();
+        self.redis.release_all();
     }
 
     /// A consumer stops or starts again, so the response to its request is dropped.

@@ -16,7 +16,7 @@ pub(super) fn cursor(cursor: stored::Cursor) -> Cursor {
     Cursor { edition: LogId::of_bits(cursor.log), offset: cursor.offset }
 }
 
-fn stored_cursor(cursor: Cursor) -> stored::Cursor {
+pub(super) fn stored_cursor(cursor: Cursor) -> stored::Cursor {
     stored::Cursor { log: cursor.edition.bits(), offset: cursor.offset }
 }
 

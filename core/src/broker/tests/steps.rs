@@ -247,7 +247,7 @@ fn pending_reads_are_repeated_in_steps() {
     rig.change(Command::Node(NodeChange::Gone { life: NodeSession(2), closed: true }));
     let mut pages = 0;
     rig.finish_in_steps(MANY, |_, notifications| {
-        pages += notifications.iter().filter(|one| matches!(one, Notification::Page(_))).count();
+        pages += notifications.iter().filter(|one| matches!(one, Notification::Page(..))).count();
         pages
     });
 }

@@ -32,6 +32,8 @@ pub(super) struct Start {
     #[serde(skip_serializing_if = "Option::is_none")]
     evicted: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    translated: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     member: Option<MemberId>,
 }
 
@@ -44,8 +46,13 @@ impl Start {
             resume: resume.as_str(),
             lost: resume.lost(),
             evicted,
+            translated: None,
             member: None,
         }
+    }
+
+    pub(super) fn with_translated(self, cursor: Option<Cursor>) -> Self {
+        Start { translated: cursor.map(|cursor| cursor.to_string()), ..self }
     }
 
     pub(super) fn with_member(self, member: Option<MemberId>) -> Self {
@@ -169,6 +176,8 @@ pub(super) enum Event<'a> {
         channel: &'a str,
         cursor: Option<String>,
         lost: Option<u64>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        translated: Option<String>,
     },
     Synced {
         channel: &'a str,
@@ -299,7 +308,7 @@ mod tests {
             (Event::Ok { id: id(r#""a""#) }, r#"{"event":"ok","id":"a"}"#),
             (Event::Login { id: id("1.0"), user: "ada" }, r#"{"event":"ok","id":1.0,"user":"ada"}"#),
             (
-                Event::Gap { channel: "a:b", cursor: None, lost: None },
+                Event::Gap { channel: "a:b", cursor: None, lost: None, translated: None },
                 r#"{"event":"gap","channel":"a:b","cursor":null,"lost":null}"#,
             ),
             (

@@ -322,9 +322,7 @@ impl Adapter for Multiplex {
             Notification::Wildcard(event) => self.with_key(io, key, |session| session.on_wildcard_event(key, event)),
             Notification::PresenceChanged(update) => self.on_presence(io, &update),
             notification if is_request => self.with_key(io, key, |session| session.on_response(key, notification)),
-            Notification::Gap { cursor, lost } => {
-                self.with_key(io, key, |session| session.stream_gap(key, cursor, lost))
-            }
+            Notification::Gap(gap) => self.with_key(io, key, |session| session.stream_gap(key, gap)),
             Notification::Refused(refusal) => self.with_key(io, key, |session| session.on_refused(key, refusal)),
             Notification::PresenceReady => self.with_key(io, key, |session| session.on_presence_ready(key)),
             Notification::RightsChanged(change) => {

@@ -12,7 +12,7 @@ use super::query::Listed;
 use super::session::{Ending, Session};
 use crate::api::RETRY_AFTER;
 use crate::api::problem::Problem;
-use crate::base::cursor::{Cursor, Since};
+use crate::base::cursor::{Cursor, Gap, Since};
 use crate::broker::bus::interface::{Key, Tag};
 use crate::codec::frame::CloseCode;
 use crate::effect::Effect;
@@ -137,9 +137,10 @@ impl Session<'_, '_> {
         }
     }
 
-    pub(super) fn stream_gap(&mut self, key: Key, cursor: Option<Cursor>, lost: Option<u64>) {
+    pub(super) fn stream_gap(&mut self, key: Key, Gap { cursor, lost, translated }: Gap) {
         let Some(channel) = self.client.subscriptions.by_key(key).map(|it| it.label(self.io.cx.config)) else { return };
-        let event = Event::Gap { channel: &channel, cursor: cursor.map(|cursor| cursor.to_string()), lost };
+        let translated = translated.map(|cursor| cursor.to_string());
+        let event = Event::Gap { channel: &channel, cursor: cursor.map(|cursor| cursor.to_string()), lost, translated };
         self.write_pieces(Some(key), &[Piece { bytes: self.client.format.encode_event(&event), cursor }]);
     }
 

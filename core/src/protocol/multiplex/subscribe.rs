@@ -129,6 +129,7 @@ impl Session<'_, '_> {
     ) {
         let (grant, echo, start) = (admitted.request().grant.clone(), admitted.request().echo, admitted.start());
         let (cursor, start) = (start.map(|(cursor, _)| cursor), Start::new(admitted.request().since, start));
+        let start = start.with_translated(admitted.translated());
         let (mut permissions, mut renewed) = (grant.permissions(), None);
         // The JWT may have been replaced or dropped while the subscription was pending.
         let user = |identity: Option<&Arc<Identity>>| identity.map(|identity| identity.user().clone());

@@ -243,8 +243,12 @@ impl Session<'_, '_> {
         let Some(wildcard) = self.wildcard(key) else { return };
         wildcard.awaits_room = wildcard.has_snapshots;
         let pattern = wildcard.pattern.clone();
-        let bytes =
-            self.client.format.encode_event(&Event::Gap { channel: pattern.as_str(), cursor: None, lost: None });
+        let bytes = self.client.format.encode_event(&Event::Gap {
+            channel: pattern.as_str(),
+            cursor: None,
+            lost: None,
+            translated: None,
+        });
         self.write_pieces(Some(key), &[Piece { bytes, cursor: None }]);
     }
 

@@ -10,7 +10,6 @@ use bytes::Bytes;
 use super::{Connect, ID, Pusher};
 use crate::api::Answer;
 use crate::api::problem::Problem;
-use crate::base::cursor::Since;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::bus::interface::{Admitted, Key, Sink};
 use crate::broker::ephemeral::{NamedMessage, SubscribeNamed};
@@ -51,7 +50,7 @@ impl Watchers {
     /// Sends the `open` event once a subscription is confirmed, if it is a watcher's.
     pub(super) fn on_subscribed(&self, io: &mut Io, key: Key) {
         if let Some(watcher) = self.0.get(&key) {
-            streaming::send_open(io, watcher.conn, watcher.request.form, Since::Now, None);
+            streaming::send_open(io, watcher.conn, watcher.request.form, None);
         }
     }
 

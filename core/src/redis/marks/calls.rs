@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use bytes::Buf;
 use wrs_storage::protocol::Cursor;
 
 use crate::base::name::ChannelName;
 use crate::peer_message::engine::MarkedMessages;
-use crate::redis::scripts::{Call, Reply, Script, decode_rows};
+use crate::redis::scripts::{Call, Reply, Script, decode_generations, decode_rows};
 
 /// Makes `history.lua` a function, because these scripts open many histories. It returns `nil` for one that does not exist.
 macro_rules! script {
@@ -14,8 +15,9 @@ macro_rules! script {
         Script::new(concat!(
             concat!("#!lua flags=", $flags, "\n"),
             include_str!("../replication.lua"),
+            include_str!("../header.lua"),
             include_str!("mark.lua"),
-            "local function open_history(name)\nlocal KEYS, ARGV = {name}, {0, 0, 0, 0, '0 0'}\n",
+            "local function open_history(name)\nlocal KEYS, ARGV = {name}, {0, 0, 0, 0, '0 0 0'}\n",
             include_str!("../history.lua"),
             include_str!("opened.lua"),
             "end\n",
@@ -35,9 +37,9 @@ pub(super) type Source = Arc<str>;
 #[derive(Debug)]
 pub(in crate::redis) struct Position {
     pub(super) source: Source,
-    /// `None` if the history is gone.
-    log: Option<u64>,
-    offset: u64,
+    /// The history's log id at the time, or `None` if it was gone.
+    read_log: Option<u64>,
+    end: Cursor,
 }
 
 /// What a read has found for a source with a mark.
@@ -65,30 +67,56 @@ pub(super) fn read(hash: &str, sources: &[Source], bytes_max: usize) -> Call {
     call
 }
 
+/// The first `count` rows of a reply, or all if it has fewer.
+fn first_rows(rows: &[u8], count: u64) -> &[u8] {
+    let mut rest = rows;
+    for _ in 0..count {
+        let Ok(length) = rest.try_get_u32() else { return rows };
+        rest = rest.get(length as usize..).unwrap_or_default();
+    }
+    rows.get(..rows.len() - rest.len()).unwrap_or_default()
+}
+
+/// Decodes what follows a mark. It takes the messages of one generation, so that each record has its message's first cursor.
+fn decode_found(source: &Source, mark: Cursor, history: &[Reply]) -> Option<Found> {
+    let mut found = Found {
+        messages: MarkedMessages { source: name_of(source)?, lost: None, before: mark, batches: Vec::new() },
+        end: Position { source: source.clone(), read_log: None, end: mark },
+        lag: 1,
+        bytes: source.len(),
+    };
+    if history.is_empty() {
+        return Some(found);
+    }
+    let [log, last, earlier, before, rows] = history.as_array()?;
+    let end = Cursor { log: log.number()?, offset: last.number()? };
+    let next = decode_generations(earlier, end)?.continue_after(mark, before.number()? + 1);
+    let rows = first_rows(rows.bytes()?, next.count);
+    let (batches, count) = decode_rows(rows)?;
+    found.messages = MarkedMessages { lost: next.lost, before: next.before, batches, ..found.messages };
+    found.end.read_log = Some(end.log);
+    found.end.end = Cursor { offset: next.before.offset + count, ..next.before };
+    found.lag = next.lost.unwrap_or(1) + end.offset.saturating_sub(next.before.offset);
+    found.bytes += rows.len();
+    Some(found)
+}
+
 /// Returns an entry for each of the first sources. It is `None` if the source has no mark.
 pub(super) fn decode_read(reply: &Reply, sources: &[Source]) -> Option<Vec<Option<Found>>> {
-    let decode = |(reply, source): (&Reply, &Source)| {
-        let [log, lost, before, last, rows] = match reply.items()? {
-            [] => return Some(None),
-            items => items.as_array()?,
-        };
-        let (before, lost, last) =
-            (Cursor { log: log.number()?, offset: before.number()? }, lost.number(), last.number());
-        let (batches, count) = decode_rows(rows.bytes()?)?;
-        Some(Some(Found {
-            end: Position { source: source.clone(), log: last.and(Some(before.log)), offset: before.offset + count },
-            lag: lost.unwrap_or(1) + last.unwrap_or(0).saturating_sub(before.offset),
-            bytes: rows.bytes()?.len() + source.len(),
-            messages: MarkedMessages { source: name_of(source)?, lost, before, batches },
-        }))
+    let decode = |(reply, source): (&Reply, &Source)| match reply.items()? {
+        [log, offset, history @ ..] => {
+            decode_found(source, Cursor { log: log.number()?, offset: offset.number()? }, history).map(Some)
+        }
+        _ => Some(None),
     };
     reply.items().filter(|items| !items.is_empty())?.iter().zip(sources).map(decode).collect()
 }
 
 pub(super) fn advance(hash: &str, positions: &[Position]) -> Call {
     let mut call = start(&COPIED, hash, positions.iter().map(|position| &position.source));
-    for Position { log, offset, .. } in positions {
-        call.add([log.map_or("-1".to_owned(), |log| log.to_string()), offset.to_string()]);
+    for Position { read_log, end, .. } in positions {
+        call.add([read_log.map_or("-1".to_owned(), |log| log.to_string())]);
+        call.add([end.log, end.offset]);
     }
     call
 }

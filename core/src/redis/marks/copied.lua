@@ -1,6 +1,6 @@
--- Advances the marks of the histories in KEYS[2..], and removes those that reach the end. Each has two arguments: the log id that
--- was read or -1 if the history was gone, and the last offset that the feed has. Returns how many messages of each still wait, as far as
--- that is known.
+-- Advances the marks of the histories in KEYS[2..], and removes those that reach the end. Each has three arguments: the history's log id
+-- when it was read or -1 if it was gone, and the log id and offset up to which the feed has it. Returns how many messages of each still
+-- wait, as far as that is known.
 local marks, results = KEYS[1], {}
 
 -- Moves a mark to the start of the next history with this name. Returns false if there is none with a message.
@@ -9,24 +9,27 @@ local function enter_next(key, mark)
   if not history or history.last == 0 then
     return false
   end
-  mark.creation, mark.offset, mark.log = history.creation, 0, history.log
+  mark.creation, mark.offset = history.creation, 0
+  history = open_marked(key, mark)
+  mark.log = history.generations == '' and history.log or struct.unpack(GENERATION, history.generations)
   return true
 end
 
-local function advance(key, log, offset)
+local function advance(key, read_log, log, offset)
   local mark = load_mark(marks, key)
   if not mark then
     return 0
   end
   local history, is_deleted = open_marked(key, mark)
-  -- After a failover, the offsets that were read can belong to other messages. A former owner must not move the mark back.
-  if log ~= (history and history.log or -1) or offset < mark.offset then
+  -- A failover since the read may have lost the records too, so they are copied again. A former owner must not move the mark back.
+  if read_log ~= (history and history.log or -1) or offset < mark.offset then
     return 1
   end
-  if history and offset < history.last then
+  -- At the end of an earlier generation, the feed still needs its gap.
+  if history and (offset < history.last or log ~= history.log) then
     mark.offset, mark.log = offset, log
     store_mark(marks, key, mark)
-    return history.last - offset
+    return math.max(1, history.last - offset)
   end
   if is_deleted then
     table.remove(mark.deletions, 1)
@@ -43,6 +46,7 @@ local function advance(key, log, offset)
 end
 
 for index = 2, #KEYS do
-  results[index - 1] = advance(KEYS[index], tonumber(ARGV[2 * index - 3]), tonumber(ARGV[2 * index - 2]))
+  local at = 3 * (index - 2)
+  results[index - 1] = advance(KEYS[index], tonumber(ARGV[at + 1]), tonumber(ARGV[at + 2]), tonumber(ARGV[at + 3]))
 end
 return results

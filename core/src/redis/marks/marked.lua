@@ -4,7 +4,7 @@ local function open_marked(key, mark)
   local deletion = mark.deletions[1]
   if deletion and deletion.creation == mark.creation then
     local history = deletion.held_bytes > 0 and open_history(deleted_key(key, deletion.creation))
-    return history or {log = deletion.log, last = deletion.last, list_start = deletion.last + 1}, true
+    return history or {log = deletion.log, last = deletion.last, list_start = deletion.last + 1, generations = ''}, true
   end
   local history = open_history(key)
   return history and history.creation == mark.creation and history or nil, false

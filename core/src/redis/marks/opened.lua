@@ -4,6 +4,7 @@ if not stored_header then
 end
 locate()
 local history = {creation = creation, log = log, last = last, list_start = list_start, key = key, join = join}
+history.generations = string.sub(lineage, GENERATIONS_AT)
 
 -- One mark less needs this deleted history.
 function history.release()

@@ -1,7 +1,7 @@
 -- Reads the messages after the marks of the histories in KEYS[2..], until it has ARGV[1] bytes. With 0, it only counts them.
--- Returns a list for each history that it has reached. That is empty without a mark. Otherwise it has the log id, the number of
--- messages that are no longer stored or -1 if that is unknown, the offset before the rows, the last offset or -1 if the history is
--- gone, and the rows.
+-- Returns a list for each history that it has reached. That is empty without a mark. Otherwise it has the mark's log id and offset.
+-- Unless the history is gone, it continues with the log id, the last offset, the earlier generations, the offset before the rows, and
+-- the rows.
 local ROWS_PER_CALL = 16
 local marks, bytes_max, size, results = KEYS[1], tonumber(ARGV[1]), 0, {}
 
@@ -24,9 +24,9 @@ for index = 2, #KEYS do
   local history = mark and open_marked(KEYS[index], mark)
   if history then
     local before = math.max(mark.offset, history.list_start - 1)
-    result = {history.log, before - mark.offset, before, history.last, read(history, before)}
+    result = {mark.log, mark.offset, history.log, history.last, history.generations, before, read(history, before)}
   elseif mark then
-    result = {mark.log, -1, mark.offset, -1, ''}
+    result = {mark.log, mark.offset}
   end
   results[#results + 1] = result
   if size >= bytes_max and bytes_max > 0 then

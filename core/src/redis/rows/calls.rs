@@ -28,6 +28,7 @@ macro_rules! occupancy {
         Script::new(concat!(
             $first_line,
             include_str!("../replication.lua"),
+            include_str!("../header.lua"),
             include_str!("stamp.lua"),
             include_str!("change.lua"),
             "local function append(ARGV)\n",

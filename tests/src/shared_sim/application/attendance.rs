@@ -148,7 +148,7 @@ impl Attendance {
 
     /// Whether a user has closed a connection around a reset. Its row can come and go before another relay has written its own again.
     pub fn has_closed_around_reset(&self, stage: &Stage, room: usize, user: usize) -> bool {
-        stage.has_reset()
+        stage.has_reset_rows()
             && stage.now() <= stage.due.last()
             && self.records[room][user].lingering.is_some_and(|at| at >= stage.failed_at)
     }

@@ -21,6 +21,10 @@ pub struct Consumer {
     unmarked: BTreeSet<u64>,
     gaps: BTreeMap<String, u64>,
     order: Order,
+    /// The `source.cursor` and the time of each message's first record.
+    copies: BTreeMap<u64, (Value, u64)>,
+    /// The time and the message of each record.
+    records: BTreeSet<(u64, u64)>,
     rooms: [Users; ROOMS],
     /// The engine's time of the newest record. Older ones are repeated after a gap.
     newest_time: u64,
@@ -96,9 +100,16 @@ impl Consumer {
         let Some(name) = record["name"].as_str().and_then(|name| name.strip_prefix("wrs.feed.")) else {
             let (source, number) = (&record["source"], parse_number(&record["data"]));
             let is_first = self.backlog.receive(stage, number);
+            let (cursor, copied) = self.copies.entry(number).or_insert((source["cursor"].clone(), time));
+            ensure!(*cursor == source["cursor"], "its first copy had the cursor {cursor}");
+            // After a gap in the feed, this reads the same records again.
+            let is_repeat = self.records.insert((time, number)) && !is_first;
+            ensure!(!is_repeat || stage.may_repeat(*copied - stage.unix_time_of(0)), "the source is replayed");
             stage.count(if is_first { "copied messages" } else { "repeated copies" });
+            // The feed may have lost records that its sources count as copied.
+            let may_skip = stage.has_reset() && stage.lost_at.is_some();
             return self.order.check(
-                stage,
+                may_skip,
                 source["channel"].as_str().unwrap(),
                 parse_cursor(&source["cursor"]),
                 number,
@@ -106,7 +117,7 @@ impl Consumer {
         };
         match name {
             "resync" => {
-                ensure!(self.resynced_at.is_none() || stage.has_reset(), "a resync without a reset of the engine");
+                ensure!(self.resynced_at.is_none() || stage.has_reset_rows(), "a resync without a reset of the engine");
                 self.rooms = [0; ROOMS];
                 if time + 1 >= stage.unix_time_of(stage.failed_at) {
                     self.resynced_at = Some(stage.now());

@@ -23,16 +23,18 @@ pub struct Endpoint {
     pub channel: &'static str,
     backlog: Backlog,
     order: Order,
-    /// The `webhook-id` of each request, by its first cursor.
+    /// The `webhook-id` of each request, by its first and its last cursor.
     ids: BTreeMap<String, String>,
+    /// The first cursor of each message and when it has arrived, by its offset, its time and its number.
+    deliveries: BTreeMap<(u64, u64, u64), (Value, u64)>,
     /// The relay of the last request, and when it gets its response.
     busy: Option<(usize, u64)>,
 }
 
 impl Endpoint {
     pub fn new(host: &'static str, channel: &'static str) -> Self {
-        let (backlog, order, ids, busy) = Default::default();
-        Endpoint { host, channel, backlog, order, ids, busy }
+        let (backlog, order, ids, deliveries, busy) = Default::default();
+        Endpoint { host, channel, backlog, order, ids, deliveries, busy }
     }
 
     pub fn expect(&mut self, stage: &Stage, message: &Message) {
@@ -68,14 +70,21 @@ impl Endpoint {
             }
             _ => return Err("an unexpected request".to_owned()),
         };
-        if let Some(earlier) = self.ids.insert(messages[0]["cursor"].to_string(), id.to_owned()) {
-            ensure!(earlier == id || stage.has_reset(), "the request {earlier} is repeated as {id}");
+        let range = format!("{} to {}", messages[0]["cursor"], messages[messages.len() - 1]["cursor"]);
+        if let Some(earlier) = self.ids.insert(range, id.to_owned()) {
+            ensure!(earlier == id, "the request {earlier} is repeated as {id}");
             stage.count("repeated webhook requests");
         }
         for message in messages {
             // A feed's other records have a name.
             let number = if message["name"].is_null() { parse_number(&message["data"]) } else { 0 };
-            self.order.check(stage, self.channel, parse_cursor(&message["cursor"]), number)?;
+            let (log, offset) = parse_cursor(&message["cursor"]);
+            let first = (message["cursor"].clone(), stage.now());
+            let (cursor, received) =
+                self.deliveries.entry((offset, message["time"].as_u64().unwrap(), number)).or_insert(first);
+            ensure!(*cursor == message["cursor"], "a message had the cursor {cursor} before");
+            ensure!(stage.may_repeat(*received), "the history is replayed");
+            self.order.check(false, self.channel, (log, offset), number)?;
             self.backlog.receive(stage, number);
         }
         stage.count("webhook requests");

@@ -21,6 +21,12 @@ pub enum Failure {
     CutOff,
     Unreachable,
     Failover,
+    /// A primary restarts from a file, which can be older than a failover.
+    OlderFile,
+    /// A replaced primary accepts writes for some seconds.
+    TwoPrimaries,
+    /// The replication id changes without a failover.
+    Backup,
     DataLoss,
     SlotMove,
     Full,
@@ -29,15 +35,18 @@ pub enum Failure {
 }
 
 impl Failure {
-    pub const ALL: [(Failure, &str); 10] = [
+    pub const ALL: [(Failure, &str); 13] = [
         (Failure::Stop, "a relay stops"),
         (Failure::Failover, "a failover"),
         (Failure::Kill, "a relay is killed"),
         (Failure::Full, "the engine is full"),
+        (Failure::OlderFile, "a primary restarts from a file"),
         (Failure::SlotMove, "a slot is moved"),
         (Failure::Stall, "a relay stalls"),
+        (Failure::Backup, "a backup"),
         (Failure::DataLoss, "the engine loses its data"),
         (Failure::CutOff, "a relay is cut off"),
+        (Failure::TwoPrimaries, "two primaries"),
         (Failure::Unreachable, "the engine is unreachable"),
         (Failure::Storm, "failures overlap"),
     ];
@@ -52,6 +61,9 @@ impl World {
             Failure::Stall | Failure::CutOff => self.isolate_relay(failure),
             Failure::Unreachable => self.lose_engine(),
             Failure::Failover | Failure::DataLoss => self.reset_primary(failure),
+            Failure::OlderFile => self.restore_file(),
+            Failure::TwoPrimaries => self.split_primary(),
+            Failure::Backup => self.back_up(),
             Failure::SlotMove => self.move_slot(),
             Failure::Full => self.fill_engine(),
             Failure::Storm => self.storm(),
@@ -209,6 +221,54 @@ impl World {
         Ok(())
     }
 
+    fn pick_primary(&mut self) -> usize {
+        let key = self.pick_key();
+        self.stage.fleet.engine.primary_of(&key)
+    }
+
+    fn restore_file(&mut self) -> Check {
+        let primary = self.pick_primary();
+        self.stage.fleet.engine.save(primary);
+        self.work(1_000)?;
+        self.stage.due = Due::all(OPEN);
+        if self.stage.random.coin() {
+            self.stage.reset_at = Some(self.stage.now());
+            self.stage.fleet.engine.fail_over(primary, false);
+            self.work(3_000)?;
+        }
+        self.stage.fleet.engine.restart_from_file(primary);
+        self.stage.reset_at = Some(self.stage.now());
+        self.stage.lost_at = self.stage.reset_at;
+        self.stage.due = Due::all(self.stage.now() + EVICTION);
+        Ok(())
+    }
+
+    /// One relay reconnects at once, and the others when they learn of the new primary.
+    fn split_primary(&mut self) -> Check {
+        let (primary, relay) = (self.pick_primary(), self.stage.pick_relay());
+        self.stage.due = Due::all(OPEN);
+        self.stage.is_storm = true;
+        self.stage.reset_at = Some(self.stage.now());
+        let fleet = &mut self.stage.fleet;
+        fleet.engine.split(primary);
+        fleet.relays[relay].break_connection(&mut fleet.engine);
+        let time = self.stage.random.between(1_000, LEASE / 2);
+        self.work(time)?;
+        self.stage.fleet.engine.end_split();
+        self.stage.lost_at = Some(self.stage.now());
+        self.stage.due = Due::all(self.stage.now() + EVICTION);
+        Ok(())
+    }
+
+    /// Only the row sets are written again. Histories get no gap, and deliveries do not wait.
+    fn back_up(&mut self) -> Check {
+        let primary = self.pick_primary();
+        self.stage.fleet.engine.back_up(primary);
+        self.stage.backed_up_at = Some(self.stage.now());
+        self.stage.due = Due { deliveries: self.stage.due.deliveries, ..Due::all(self.stage.now() + EVICTION) };
+        Ok(())
+    }
+
     fn move_slot(&mut self) -> Check {
         let key = self.pick_key();
         (self.stage.due, self.publishers.is_slot_moving) = (Due::all(OPEN), true);
@@ -264,7 +324,7 @@ impl World {
     /// One of a storm's failures, or the end of one.
     fn strike(&mut self) -> Check {
         let has_spare_relay = self.stage.serving.len() > 1;
-        match self.stage.random.weighted(&[2, 3, 3, 3, 2, 1, 2, 4, 1, 2]) {
+        match self.stage.random.weighted(&[2, 3, 3, 3, 2, 1, 2, 4, 1, 2, 1]) {
             0 if has_spare_relay => {
                 let relay = self.pick_victim()?;
                 if self.stage.random.coin() {
@@ -305,6 +365,11 @@ impl World {
             8 => {
                 self.stage.fleet.engine.is_full ^= true;
                 trace!("! the engine is full: {}", self.stage.fleet.engine.is_full);
+            }
+            10 => {
+                let primary = self.pick_primary();
+                self.stage.fleet.engine.back_up(primary);
+                self.stage.backed_up_at = Some(self.stage.now());
             }
             _ => self.stage.fleet.engine.flush_scripts(0),
         }

@@ -5,6 +5,7 @@
 //! - Nothing is late. A change takes `LAG`, or as long as the current failure allows (`failures`).
 //! - Nobody leaves who has not been absent, and no state, value or message follows a newer one.
 //! - Each confirmed message reaches the feed and the webhooks, unless the engine has lost it.
+//! - They get nothing again that they had before the failure, and a repeat has the same cursor and id.
 //! - No message that is published after a recheck reaches the user whom it has refused.
 
 mod attendance;
@@ -30,13 +31,13 @@ use world::World;
 /// How often each failure, and each thing of interest, has happened.
 pub type Report = BTreeMap<&'static str, usize>;
 
-/// Runs a seed. Its first two failures are taken in turn, so that any five seeds in a row have all.
+/// Runs a seed. Its failures are taken in turn, so that any five seeds in a row have all.
 ///
 /// # Errors
 /// The check that has failed.
 pub fn run(seed: u64) -> Result<Report, String> {
     let mut random = Random::new(seed);
-    let mut failures = [0, 1, random.below(10)].map(|n| Failure::ALL[((seed * 2 + n) % 10) as usize]);
+    let mut failures = [0, 1, 2].map(|n| Failure::ALL[(seed as usize * 3 + n) % Failure::ALL.len()]);
     random.shuffle(&mut failures);
     let moves_slot = failures.iter().any(|(failure, _)| *failure == Failure::SlotMove);
     let kind = if moves_slot {

@@ -128,9 +128,9 @@ pub struct Order {
 }
 
 impl Order {
-    pub fn check(&mut self, stage: &Stage, channel: &str, (log, offset): (String, u64), number: u64) -> Check {
+    pub fn check(&mut self, may_skip: bool, channel: &str, (log, offset): (String, u64), number: u64) -> Check {
         let messages = self.logs.entry((channel.to_owned(), log)).or_default();
-        if let Some((last, _)) = messages.last_key_value().filter(|_| !stage.has_reset() || stage.lost_at.is_none()) {
+        if let Some((last, _)) = messages.last_key_value().filter(|_| !may_skip) {
             ensure!(offset <= last + 1, "the messages after offset {last} of {channel} were skipped");
         }
         ensure!(*messages.entry(offset).or_insert(number) == number, "a cursor of {channel} names two messages");

@@ -72,8 +72,10 @@ pub struct Stage {
     pub failed_at: u64,
     /// Whether failures overlap. Then only order, rechecks and the final state are promised.
     pub is_storm: bool,
-    /// When a primary last got a new replication id, lost its data, or took over a slot.
+    /// When a primary was last replaced, lost its data, or took over a slot.
     pub reset_at: Option<u64>,
+    /// When a primary last got a new replication id without any of that.
+    pub backed_up_at: Option<u64>,
     /// When the engine last lost data.
     pub lost_at: Option<u64>,
     /// Whether a primary has lost its data while a slot was moving, and so perhaps only some keys of that slot.
@@ -121,6 +123,17 @@ impl Stage {
     /// Whether the current failure has reset a part of the engine.
     pub fn has_reset(&self) -> bool {
         self.reset_at.is_some_and(|at| at >= self.failed_at)
+    }
+
+    /// Whether the current failure has made the relays write some of their rows of presence and occupancy again.
+    pub fn has_reset_rows(&self) -> bool {
+        self.has_reset() || self.backed_up_at.is_some_and(|at| at >= self.failed_at)
+    }
+
+    /// Whether a consumer that got a message at this time may get it again, because the failure can have undone its progress. If only
+    /// some keys of a slot were lost, a history can have survived its positions.
+    pub fn may_repeat(&self, received: u64) -> bool {
+        received + LAG >= self.failed_at || self.has_partial_loss
     }
 
     /// Whether the engine may have lost what was sent at this time.

@@ -72,6 +72,7 @@ impl World {
             failed_at: 0,
             is_storm: false,
             reset_at: None,
+            backed_up_at: None,
             lost_at: None,
             has_partial_loss: false,
             counts,

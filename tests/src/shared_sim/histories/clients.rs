@@ -21,6 +21,7 @@ pub struct Record {
     pub results: BTreeMap<String, bool>,
     pub deliveries: usize,
     pub resets: usize,
+    pub translations: usize,
     pub unconfirmed: usize,
 }
 
@@ -39,13 +40,25 @@ pub struct Subscriber {
     position: Option<(String, u64)>,
     /// The last message since the last gap.
     newest: Option<String>,
+    /// The messages since the last reset, by their offsets.
+    received: BTreeMap<u64, String>,
+    /// If the last reset had a translated cursor: its offset, and the messages from before the reset.
+    translation: Option<(u64, BTreeMap<u64, String>)>,
     is_refused: bool,
 }
 
 impl Subscriber {
     pub fn new(relays: &mut [Relay], relay: usize, channel: String) -> Self {
         let connection = Connection::connect(relays, relay);
-        Subscriber { channel, connection, position: None, newest: None, is_refused: true }
+        Subscriber {
+            channel,
+            connection,
+            position: None,
+            newest: None,
+            received: BTreeMap::new(),
+            translation: None,
+            is_refused: true,
+        }
     }
 
     pub fn move_to(&mut self, relays: &mut [Relay], relay: usize) {
@@ -97,8 +110,38 @@ impl Subscriber {
             (Some(None), _) => (self.newest, record.resets) = (None, record.resets + 1),
             _ => {}
         }
+        if skipped == Some(None) {
+            self.on_reset(object, record)?;
+        } else if let Some(data) = object["data"].as_str() {
+            self.check_translation(offset, data)?;
+            self.received.insert(offset, data.to_owned());
+        }
         self.position = Some((log, offset));
         Ok(())
+    }
+
+    fn on_reset(&mut self, gap: &Value, record: &mut Record) -> Result<(), String> {
+        let received = std::mem::take(&mut self.received);
+        self.translation = None;
+        let Some((log, offset)) = gap.get("translated").map(parse_cursor) else { return Ok(()) };
+        let (new_log, start) = parse_cursor(&gap["cursor"]);
+        let own = self.position.as_ref().map_or(0, |(_, offset)| *offset);
+        if log != new_log || !(start..=own.max(start)).contains(&offset) {
+            return Err("the translated cursor skips messages".to_owned());
+        }
+        self.translation = Some((offset, received));
+        record.translations += 1;
+        Ok(())
+    }
+
+    /// A client that continues at the translated cursor must neither miss this message nor get it again.
+    fn check_translation(&self, offset: u64, data: &str) -> Result<(), String> {
+        let Some((translated, received)) = &self.translation else { return Ok(()) };
+        match received.get(&offset) {
+            Some(old) if offset <= *translated && old != data => Err("the translated cursor skips it".to_owned()),
+            Some(old) if offset > *translated && old == data => Err("the translated cursor repeats it".to_owned()),
+            _ => Ok(()),
+        }
     }
 }
 

@@ -1,9 +1,10 @@
 //! Simulates relays with shared channels on a model of their engine.
 //!
 //! Each round has faults for some seconds: replies and notifications are delayed or dropped, connections break, primaries fail over
-//! and lose data, revocations are evicted, and slots move. Then everything heals, except that an engine may stay full or refuse
+//! and lose data, restart from older files or have a rival, revocations are evicted, and slots move. Then everything heals, except that an engine may stay full or refuse
 //! writes, and these must hold:
 //! - Every subscriber has its channel's newest message. It has skipped or repeated none, and a cursor names one message.
+//! - After a reset, the translated cursor separates the messages that a subscriber already has from the new ones.
 //! - A message with a receipt was stored once, one that was refused never, and those of one publisher in their order.
 //! - All relays enforce the same revocations, which include the last confirmed change of each user.
 
@@ -40,6 +41,7 @@ const RECOVERY_FROM_DROPS: u64 = 200_000 + RECOVERY;
 pub struct Report {
     pub deliveries: usize,
     pub resets: usize,
+    pub translations: usize,
     pub unconfirmed: usize,
     pub redirects: usize,
     pub revocations: usize,
@@ -69,8 +71,9 @@ pub fn run(seed: u64) -> Result<Report, String> {
     for round in 0..ROUNDS {
         world.run_round().map_err(|why| format!("seed {seed} in round {round}: {why}"))?;
     }
-    let (Record { deliveries, resets, unconfirmed, .. }, redirects) = (world.record, world.fleet.engine.redirects);
-    Ok(Report { deliveries, resets, unconfirmed, redirects, revocations: world.revocations })
+    let (Record { deliveries, resets, translations, unconfirmed, .. }, redirects) =
+        (world.record, world.fleet.engine.redirects);
+    Ok(Report { deliveries, resets, translations, unconfirmed, redirects, revocations: world.revocations })
 }
 
 impl World {
@@ -102,6 +105,7 @@ impl World {
             self.step(10)?;
         }
         self.fleet.engine.finish_moving_slot();
+        self.fleet.engine.end_split();
         self.fleet.relays.iter_mut().for_each(|relay| *relay.faults() = Faults::default());
         let mut waited = 0;
         while let Err(why) = self.check_recovery() {
@@ -118,7 +122,7 @@ impl World {
         let World { random, fleet: Fleet { engine, relays, .. }, .. } = self;
         let (relay, channel) = (random.below(RELAYS) as usize, format!("room:{}", random.below(CHANNELS)));
         let primary = random.below(engine.primaries() as u64) as usize;
-        match random.weighted(&[800, 120, 30, 10, 3, 3, 20, 14, 10, 2, 10]) {
+        match random.weighted(&[800, 120, 30, 10, 3, 3, 20, 14, 10, 2, 10, 4, 2, 2]) {
             1 => self.publishers[relay].publish(relays, &channel, random.between(1, 3), random.coin()),
             2 => {
                 let index = random.below(self.subscribers.len() as u64) as usize;
@@ -148,6 +152,12 @@ impl World {
             9 => _ = engine.command(&["DEL", REVOCATIONS]),
             10 if random.chance(300_000) => engine.resume_replication(primary),
             10 => engine.pause_replication(primary),
+            11 => engine.back_up(primary),
+            // In a cluster, the file or the rival could have the keys of a slot that has moved.
+            12 | 13 if engine.kind() == Kind::Cluster => {}
+            12 if random.coin() => engine.save(primary),
+            12 => engine.restart_from_file(primary),
+            13 => engine.split(primary),
             _ => {}
         }
     }

@@ -1,6 +1,7 @@
 //! Routes a command, decides whether the server refuses it, and runs it.
 
 use super::lua::{Request, Script};
+use super::replication::Process;
 use super::slots::slot_of;
 use super::value::{Outcome, Value, integer, text, unknown, upper};
 use super::{Engine, Kind, OUT_OF_MEMORY, SENTINEL_PORT};
@@ -197,7 +198,9 @@ impl Engine {
         Ok(match (name, arguments) {
             ("PING", []) => Value::Status("PONG".to_owned()),
             ("TIME", []) => Value::Array(vec![Value::text(now / 1_000), Value::text(now % 1_000 * 1_000)]),
-            ("INFO", [section]) => Value::text(self.info(primary, &upper(section))),
+            ("INFO", [_, ..]) => {
+                Value::text(arguments.iter().map(|section| self.info(primary, &upper(section))).collect::<String>())
+            }
             ("SPUBLISH", [topic, payload]) => Value::count(self.publish(port, topic, payload)),
             ("PUBSUB", [subcommand, topics @ ..]) if upper(subcommand) == "SHARDNUMSUB" => {
                 let pair = |topic: &Vec<u8>| {
@@ -222,8 +225,13 @@ impl Engine {
 
     fn info(&self, primary: usize, section: &str) -> String {
         let id = self.primaries[primary].replication_id;
+        let Process { run_id, replicated_bytes, previous_id } = self.primaries[primary].process;
         match section {
-            "REPLICATION" => format!("# Replication\r\nrole:master\r\nmaster_replid:{id:040x}\r\n"),
+            "REPLICATION" => format!(
+                "# Replication\r\nrole:master\r\nmaster_replid:{id:040x}\r\nmaster_replid2:{previous_id:040x}\r\n"
+            ),
+            "SERVER" => format!("# Server\r\nrun_id:{run_id:040x}\r\n"),
+            "STATS" => format!("# Stats\r\ntotal_net_repl_input_bytes:{replicated_bytes}\r\n"),
             "MEMORY" => {
                 let max = self.max_memory;
                 let used = if self.is_full { max } else { self.used_memory };

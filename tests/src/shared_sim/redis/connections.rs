@@ -31,6 +31,13 @@ impl Connections {
         self.open.retain(|_, connection| connection.port != port);
     }
 
+    /// The open connections to one port belong to another from now on.
+    pub fn move_all(&mut self, from: u16, to: u16) {
+        for connection in self.open.values_mut().filter(|connection| connection.port == from) {
+            connection.port = to;
+        }
+    }
+
     /// `None` if the connection is closed.
     pub fn port(&self, id: ConnectionId) -> Option<u16> {
         self.open.get(&id).map(|connection| connection.port)

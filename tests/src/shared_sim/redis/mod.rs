@@ -9,6 +9,7 @@ mod keyspace;
 mod lists;
 mod lua;
 mod packing;
+mod replication;
 mod slots;
 mod sorted_sets;
 mod value;
@@ -24,6 +25,7 @@ use commands::Caller;
 use connections::Connections;
 use keyspace::Keyspace;
 use lua::Script;
+use replication::Process;
 pub use slots::slot_of;
 use slots::{Migration, Slots};
 use value::{Outcome, Value, text, unknown, upper};
@@ -40,20 +42,26 @@ pub enum Kind {
     Cluster,
 }
 
+#[derive(Clone)]
 struct Primary {
     port: u16,
     replication_id: u64,
+    process: Process,
     /// By their SHA-1.
     scripts: BTreeMap<String, Rc<Script>>,
     keys: Keyspace,
     /// What its replica has, while that lags.
     replicated: Option<Keyspace>,
+    /// What was last saved.
+    file: Keyspace,
     is_down: bool,
 }
 
 pub struct Engine {
     kind: Kind,
     primaries: Vec<Primary>,
+    /// A replaced primary that still accepts writes, with the index of its successor.
+    deposed: Option<(usize, Primary)>,
     slots: Slots,
     connections: Connections,
     last_replication_id: u64,
@@ -90,14 +98,17 @@ impl Engine {
         let primary = |n: u16| Primary {
             port: FIRST_PORT + n,
             replication_id: n.into(),
+            process: Process::new(n.into()),
             scripts: BTreeMap::new(),
             keys: Keyspace::default(),
             replicated: None,
+            file: Keyspace::default(),
             is_down: false,
         };
         Engine {
             kind,
             primaries: (0..count).map(primary).collect(),
+            deposed: None,
             slots: Slots::new(count.into()),
             connections: Connections::default(),
             last_replication_id: 9,
@@ -190,6 +201,7 @@ impl Engine {
         trace!("! primary {primary} is flushed");
         let primary = &mut self.primaries[primary];
         (primary.keys, primary.replicated) = (Keyspace::default(), None);
+        primary.file = Keyspace::default();
     }
 
     /// While a primary is down, its connections break at once. It keeps its slots and its data.
@@ -215,8 +227,10 @@ impl Engine {
     /// `keeps_connections`, it was demoted, or promoted again, while it ran.
     pub fn fail_over(&mut self, primary: usize, keeps_connections: bool) {
         trace!("! primary {primary} fails over, and keeps connections: {keeps_connections}");
+        self.end_split();
         self.last_replication_id += 1;
         let primary = &mut self.primaries[primary];
+        primary.process = primary.process.promoted(primary.replication_id, self.last_replication_id, keeps_connections);
         (primary.replication_id, primary.scripts) = (self.last_replication_id, BTreeMap::new());
         if let Some(replicated) = primary.replicated.take() {
             primary.keys = replicated;
@@ -236,6 +250,7 @@ impl Engine {
     /// Starts to move a key's slot to the next primary.
     pub fn start_moving_slot(&mut self, key: &str) {
         trace!("! the slot of {key} starts to move");
+        self.end_split();
         self.slots.start_migration(slot_of(key.as_bytes()));
     }
 
@@ -296,7 +311,8 @@ impl Server for Engine {
         let (port, mut asks) = (self.connections.port(id).unwrap(), false);
         let run = |call: &Call| {
             let asks = std::mem::replace(&mut asks, call.arguments() == [b"ASKING"]);
-            let reply = self.execute(Caller { port, asks }, call.arguments()).unwrap_or_else(Value::Error).into();
+            let reply = self.on_port(port, |engine| engine.execute(Caller { port, asks }, call.arguments()));
+            let reply = reply.unwrap_or_else(Value::Error).into();
             trace!("  #{id} to {port}: {} => {}", trace::words(call.arguments()), trace::reply(&reply));
             reply
         };
@@ -307,7 +323,7 @@ impl Server for Engine {
         let (port, mut errors) = (self.connections.port(id).unwrap(), Vec::new());
         for call in calls {
             trace!("  #{id} to {port}: {}", trace::words(call.arguments()));
-            match self.change_subscription(port, call.arguments()) {
+            match self.on_port(port, |engine| engine.change_subscription(port, call.arguments())) {
                 Ok(push) => self.connections.push(id, push),
                 Err(error) => errors.push(Reply::Error(error)),
             }

@@ -41,6 +41,7 @@ mod revocations;
 mod shared_accounts;
 mod shared_feed_outages;
 mod shared_feeds;
+mod shared_generations;
 mod shared_histories;
 mod shared_occupancy;
 mod shared_opening;

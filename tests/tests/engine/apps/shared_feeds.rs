@@ -624,6 +624,7 @@ fn the_marks_of_a_slot_move_with_it() {
     relays.wait(MOMENT);
     assert_eq!(summaries(&mut relays, other), ["room:1 first", "room:2 another slot"]);
     relays.finish_moving_slot();
+    published.push(r#"room:1 {"lost":null}"#.to_owned());
     published.push(publish(&mut relays, other, "room:1", "moved"));
     relays.wait(3 * SECOND);
     published.push(publish(&mut relays, other, "room:1", "later"));

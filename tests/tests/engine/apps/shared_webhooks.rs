@@ -260,7 +260,7 @@ fn webhooks_wait_for_the_engine_and_get_a_gap_after_its_failures() {
         post(&mut relays, other, "lost");
         accept(&mut relays, 2 * SECOND, &["lost"]);
         relays.fail_over(POSITIONS);
-        accept(&mut relays, 15 * SECOND, &["gap", "1", "2", "3", "4", "5"]);
+        accept(&mut relays, 15 * SECOND, &["gap"]);
 
         relays.flush();
         relays.wait(5 * SECOND);
@@ -276,7 +276,7 @@ fn a_moved_slot_keeps_the_webhook() {
     let (mut relays, _, _, other) = start_delivering(Kind::Cluster);
     relays.move_slot(POSITIONS);
     post(&mut relays, other, "2");
-    accept(&mut relays, 5 * SECOND, &["gap", "1", "2"]);
+    accept(&mut relays, 5 * SECOND, &["gap", "2"]);
 }
 
 #[test]

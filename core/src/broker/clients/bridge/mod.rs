@@ -7,6 +7,7 @@ pub(in crate::broker) mod exports;
 mod imports;
 mod waits;
 
+use crate::base::cursor::Gap;
 use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::Key;
@@ -41,6 +42,6 @@ pub(in crate::broker) fn on_message(bus: &mut Bus, imports: &mut Imports, messag
 pub(in crate::broker) fn report_gap_here(bus: &mut Bus, channel: ChannelId) {
     let subscribers = bus.router.table.get(channel).into_iter().flat_map(|local| local.receivers.iter());
     for (key, subscriber) in subscribers.map(|(serial, it)| (Key(*serial), *it)).collect::<Vec<_>>() {
-        send_gap(bus, channel, key, subscriber, None, None);
+        send_gap(bus, channel, key, subscriber, Gap::default());
     }
 }

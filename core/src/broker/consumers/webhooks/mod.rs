@@ -453,10 +453,15 @@ impl Webhooks {
         let Extent { first, end, mut consumers } = extent;
         let stored = (end.offset + 1).saturating_sub(first);
         let state = |(id, hook): (HookId, &Hook)| {
-            let own = self.deliveries.get(&(channel, id)).map(|it| Progress { at: it.mark.at, status: status_of(it) });
-            let Progress { at, status: Status { last, next_try } } =
-                consumers.remove(&id).or(own).unwrap_or(Progress { at: hook.start, status: Status::default() });
-            let lag = if at.edition == end.edition { end.offset.saturating_sub(at.offset).min(stored) } else { stored };
+            let own = self.deliveries.get(&(channel, id));
+            let Progress { at, translated, status: Status { last, next_try } } =
+                consumers.remove(&id).unwrap_or_else(|| Progress {
+                    at: own.map_or(hook.start, |delivery| delivery.mark.at),
+                    translated: None,
+                    status: own.map(status_of).unwrap_or_default(),
+                });
+            let offset = if at.edition == end.edition { Some(at.offset) } else { translated };
+            let lag = offset.map_or(stored, |offset| end.offset.saturating_sub(offset).min(stored));
             let next_ms = next_try.map(|at| u64::try_from(at.since(bus.now).as_millis()).unwrap_or(u64::MAX));
             let reason = last.error.unwrap_or_default();
             HookState { hook: id, at, lag, status: last.status.map(u64::from), reason, next_ms }

@@ -80,7 +80,14 @@ fn decode_progress(bus: &Bus, channel: ChannelId, fields: &Fields) -> BTreeMap<H
         let offset = fields.get(&Field::Position(id)).and_then(|it| decode_offset(bus, Some(hook), &Blob(it.clone())));
         let mark = offset.and_then(|offset| offset.mark).filter(|mark| mark.turn == hook.turn);
         let status = fields.get(&Field::Status(id)).and_then(|stored| decode_status(bus, hook, stored));
-        (id, Progress { at: mark.map_or(hook.start, |mark| mark.at), status: status.unwrap_or_default() })
+        (
+            id,
+            Progress {
+                at: mark.map_or(hook.start, |mark| mark.at),
+                translated: None,
+                status: status.unwrap_or_default(),
+            },
+        )
     };
     bus.catalogue.hooks().of(channel).map(progress).collect()
 }

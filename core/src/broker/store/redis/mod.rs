@@ -6,6 +6,7 @@ mod backlog;
 mod consumers;
 pub(super) mod definitions;
 pub(super) mod entries;
+mod generations;
 pub(super) mod occupancy;
 mod wildcards;
 mod withheld;
@@ -13,8 +14,9 @@ mod withheld;
 use std::collections::BTreeMap;
 
 use consumers::Consumers;
+use generations::{Ancestry, Next};
 use wildcards::Watches;
-use wrs_storage::protocol::{APPEND_BYTES_MAX, Page, Publisher, Resume, ShardAddr};
+use wrs_storage::protocol::{APPEND_BYTES_MAX, Publisher, Resume, ShardAddr};
 
 use super::{Kind, convert, finish_append};
 use crate::auth::account::Account;
@@ -28,7 +30,7 @@ use crate::broker::history::request::Read;
 use crate::broker::history::{NumberedBatch, Place};
 use crate::model::feed::FeedKey;
 use crate::model::storage::StorageError;
-use crate::peer_message::engine::{Existence, FollowId, HistoryMessage, HistoryState, OpenCaller};
+use crate::peer_message::engine::{Existence, FollowId, HistoryMessage, HistoryState, OpenCaller, SharedPage};
 use crate::peer_message::{Ticket, Wanted};
 use crate::redis::{self, Append, CREDIT_STEP, Content, History};
 use crate::telemetry::metrics::{Counter, Limit};
@@ -44,6 +46,8 @@ const READS_PER_ACCOUNT: usize = PENDING_MAX / 8;
 enum Purpose {
     Reader,
     Consumer(HookId),
+    /// A consumer in an earlier generation, with what it has asked for and that generation's log id.
+    OldMessages(HookId, Wanted, u64),
     /// The query of a shard, with what it has read so far.
     Extent(Place, Ticket, BTreeMap<HookId, Progress>),
 }
@@ -78,6 +82,7 @@ pub(super) struct Redis {
     followed: BTreeMap<ChannelId, Followed>,
     watches: Watches,
     consumers: Consumers,
+    ancestry: Ancestry,
     uncredited: usize,
     backlogs: BTreeMap<FeedKey, backlog::Backlog>,
 }
@@ -244,7 +249,13 @@ impl Redis {
         }
     }
 
-    fn on_page(&mut self, bus: &mut Bus, ticket: u64, page: Page, follow: Option<FollowId>) -> Option<StoreEvent> {
+    fn on_page(
+        &mut self,
+        bus: &mut Bus,
+        ticket: u64,
+        page: SharedPage,
+        follow: Option<FollowId>,
+    ) -> Option<StoreEvent> {
         let pending = self.take_read(ticket)?;
         let (channel, name) = (pending.history.channel, pending.history.name.clone());
         // The id may belong to another channel by now.
@@ -260,21 +271,49 @@ impl Redis {
             self.withhold(bus, ticket, pending);
             return self.interrupt(bus, channel);
         }
-        if let Some(wanted) = pending.wanted.and_then(|wanted| convert::adapt_to_end(wanted, &page)) {
+        if let Some(wanted) = pending.wanted.and_then(|wanted| convert::adapt_to_end(wanted, &page.contents)) {
             self.send_read(bus, ticket, PendingRead { wanted: None, sent: wanted, ..pending });
             return None;
         }
-        let event = match pending.purpose {
+        let (consumer, next) = match pending.purpose {
             Purpose::Reader => {
-                bus.metrics().increase(Counter::EngineResets, u64::from(page.resume == Resume::Gap(None)));
-                return Some(StoreEvent::Page(channel, Box::new(convert::page(Ticket(ticket), page, bus.now)), None));
+                bus.metrics().increase(Counter::EngineResets, u64::from(page.contents.resume == Resume::Gap(None)));
+                if let Some(cursor) = generations::translated_cursor(pending.sent.since, &page) {
+                    bus.report_store(StoreEvent::Translated(Ticket(ticket), convert::cursor(cursor)));
+                }
+                let page = convert::page(Ticket(ticket), page.contents, bus.now);
+                return Some(StoreEvent::Page(channel, Box::new(page), None));
             }
-            Purpose::Consumer(id) => ConsumerEvent::Page(id, Box::new(convert::page(Ticket(ticket), page, bus.now))),
-            Purpose::Extent(to, query, consumers) => {
-                let extent = Extent { first: page.first, end: convert::cursor(page.end), consumers };
-                ConsumerEvent::Extent(to, query, Some(extent))
+            Purpose::Extent(to, query, mut consumers) => {
+                for progress in consumers.values_mut() {
+                    progress.translated = page.generations.translate(convert::stored_cursor(progress.at));
+                }
+                let extent = Extent { first: page.contents.first, end: convert::cursor(page.contents.end), consumers };
+                return Some(StoreEvent::Consumer(channel, ConsumerEvent::Extent(to, query, Some(extent))));
             }
+            Purpose::Consumer(id) => (id, self.ancestry.continue_webhook(channel, pending.sent, page)),
+            Purpose::OldMessages(id, wanted, log) => (id, generations::rename(wanted, log, page.contents)),
         };
-        Some(StoreEvent::Consumer(channel, event))
+        match next {
+            Next::Page(page) => {
+                let page = Box::new(convert::page(Ticket(ticket), page, bus.now));
+                Some(StoreEvent::Consumer(channel, ConsumerEvent::Page(consumer, page)))
+            }
+            Next::Read(sent, log) => {
+                let purpose =
+                    log.map_or(Purpose::Consumer(consumer), |log| Purpose::OldMessages(consumer, pending.sent, log));
+                self.send_read(bus, ticket, PendingRead { purpose, sent, ..pending });
+                None
+            }
+        }
+    }
+
+    /// This shard no longer runs the channel's consumers.
+    pub(super) fn release(&mut self, channel: ChannelId) {
+        self.ancestry.remove(channel);
+    }
+
+    pub(super) fn release_all(&mut self) {
+        self.ancestry = Ancestry::default();
     }
 }

@@ -158,7 +158,7 @@ fn socketcluster_has_packets_only_for_responses_and_kick_outs() {
     assert_eq!(packet(&encode(Event::Reply { id, payload: br#"{"data":[1]}"# })), json!({"rid": 3, "data": [1]}));
     let kick_out = packet(&encode(Event::Unsubscribed { channel: "42", code: 4401 }));
     assert_eq!((&kick_out["event"], &kick_out["data"]["channel"]), (&json!("#kickOut"), &json!("42")));
-    for event in [EXPIRING, error(None), Event::Gap { channel: "42", cursor: None, lost: None }] {
+    for event in [EXPIRING, error(None), Event::Gap { channel: "42", cursor: None, lost: None, translated: None }] {
         assert!(encode(event).is_empty());
     }
 }

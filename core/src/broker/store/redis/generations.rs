@@ -1,0 +1,106 @@
+//! Continues readers and webhooks after a shared history has started a generation.
+//!
+//! The engine treats the cursor of an earlier generation like any other unknown one, and lists the generations with each page.
+//! A reader gets that page, and its translated cursor. A webhook gets the rest of its generation under the old log id, and then a gap.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use wrs_storage::protocol::{Cursor, Page, Resume};
+
+use crate::base::cursor::Since;
+use crate::base::id::ChannelId;
+use crate::broker::store::convert;
+use crate::model::generations::{Continuation, Generations};
+use crate::peer_message::Wanted;
+use crate::peer_message::engine::SharedPage;
+
+/// The most generations of a channel that a shard remembers. The engine lists half as many.
+const PARENTS_MAX: usize = 16;
+
+/// The cursor that a page has reset.
+fn reset_cursor(since: Since, page: &Page) -> Option<Cursor> {
+    match since {
+        Since::Cursor(cursor) if page.resume == Resume::Gap(None) => Some(convert::stored_cursor(cursor)),
+        _ => None,
+    }
+}
+
+/// The cursor after the surviving messages that a reader already has, if the page has reset it.
+pub(super) fn translated_cursor(since: Since, page: &SharedPage) -> Option<Cursor> {
+    let offset = page.generations.translate(reset_cursor(since, &page.contents)?)?;
+    // An earlier cursor would get a second gap.
+    Some(Cursor { offset: offset.max(page.contents.first.saturating_sub(1)), ..page.contents.end })
+}
+
+/// What a webhook's read has led to.
+#[derive(Debug)]
+pub(super) enum Next {
+    Page(Page),
+    /// It needs this read. If there is a log id, the result is to be [renamed](rename) to it.
+    Read(Wanted, Option<u64>),
+}
+
+/// Gives the messages of an earlier generation the cursors that they had. `wanted` is what the webhook has asked for.
+pub(super) fn rename(wanted: Wanted, log: u64, mut page: Page) -> Next {
+    if page.resume != Resume::Exact {
+        // Messages have expired since the first read, or another generation has started.
+        return Next::Read(wanted, None);
+    }
+    page.before.log = log;
+    // The gap follows, so a batch need not wait to fill.
+    page.more = true;
+    Next::Page(page)
+}
+
+/// The generations that the webhooks on this shard have seen, each with the end of the one before it.
+///
+/// A second failover or an older file can lose a whole generation, which the engine then no longer lists. A webhook in it continues
+/// where that generation had started.
+#[derive(Debug, Default)]
+pub(super) struct Ancestry {
+    parents: BTreeMap<ChannelId, VecDeque<(u64, Cursor)>>,
+}
+
+impl Ancestry {
+    pub(super) fn remove(&mut self, channel: ChannelId) {
+        self.parents.remove(&channel);
+    }
+
+    fn add(&mut self, channel: ChannelId, generations: &Generations) {
+        for parent in generations.parents() {
+            let parents = self.parents.entry(channel).or_default();
+            if !parents.contains(&parent) {
+                parents.push_front(parent);
+                parents.truncate(PARENTS_MAX);
+            }
+        }
+    }
+
+    /// The same position in the newest ancestor of the cursor's generation that the engine still lists.
+    fn surviving(&self, channel: ChannelId, mut cursor: Cursor, generations: &Generations) -> Option<Cursor> {
+        for _ in 0..=PARENTS_MAX {
+            if generations.translate(cursor).is_some() {
+                return Some(cursor);
+            }
+            let parents = self.parents.get(&channel).filter(|_| !mutant!(ForgetsLostGeneration))?;
+            let (_, parent) = parents.iter().find(|(log, _)| *log == cursor.log)?;
+            cursor = Cursor { log: parent.log, offset: parent.offset.min(cursor.offset) };
+        }
+        None
+    }
+
+    /// Handles the page that a webhook has got for `wanted`.
+    pub(super) fn continue_webhook(&mut self, channel: ChannelId, wanted: Wanted, page: SharedPage) -> Next {
+        let SharedPage { contents: page, generations } = page;
+        self.add(channel, &generations);
+        let Some(cursor) = reset_cursor(wanted.since, &page) else { return Next::Page(page) };
+        let surviving = self.surviving(channel, cursor, &generations).unwrap_or(cursor);
+        let Continuation { before, count, lost } = generations.continue_after(surviving, page.first);
+        let lost = if surviving == cursor { lost } else { None };
+        if lost != Some(0) {
+            return Next::Page(Page { resume: Resume::Gap(lost), before, batches: Vec::new(), ..page });
+        }
+        let since = Since::Cursor(convert::cursor(Cursor { log: generations.end().log, ..before }));
+        Next::Read(Wanted { since, limit: wanted.limit.min(count), ..wanted }, Some(before.log))
+    }
+}
