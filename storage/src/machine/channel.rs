@@ -11,7 +11,7 @@ use super::queue::{Selection, Sweep, TASK_CHARGE, group_charge};
 use super::sessions::Outcome;
 use super::spans::Spans;
 use super::update::{Update, effort};
-use super::{feeds, groups, offsets, publishers};
+use super::{feeds, groups, offsets};
 use crate::protocol::{
     Append, AppendOptions, Feeds, GroupRun, Operation, Publisher, PublisherRecord, Quota, Refusal, ShardAddr,
     StrictKeys, Verdict, Written,
@@ -183,7 +183,9 @@ impl Header {
     fn append(&mut self, update: &mut Update, append: Append, parts: Parts, origin: Origin) -> Result<Outcome> {
         let Parts { runs, keys, strict } = parts;
         let numbered = strict.and_then(|strict| strict.numbered.as_ref());
-        let record = numbered.map(|keys| publishers::find(update, keys)).transpose()?;
+        let record = numbered
+            .map(|keys| update.publishers.find(update.map, update.channel, update.now.time, keys))
+            .transpose()?;
         match self.check_keys(update, append.key, parts, record.as_ref())? {
             Verdict::New => {}
             Verdict::Stored(offset) => return Ok(Ok(Written::Appended(update.cursor(offset)))),
@@ -228,8 +230,9 @@ impl Header {
             _ => {}
         }
         self.content = content;
-        if let (Some(numbered), Some(record)) = (numbered, record) {
-            publishers::insert(update, record, numbered, self.last())?;
+        if let (Some(numbered), Some(mut record)) = (numbered, record) {
+            record.insert(numbered, self.last());
+            update.publishers.insert(update.map, update.channel, update.now.time, numbered, record)?;
         }
         if let Some(digest) = key {
             self.keys.insert(update, digest, self.last())?;

@@ -51,7 +51,7 @@ pub(crate) trait Map {
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<()>;
 
-    /// Removes the rows in `start..end`. The caller limits their number.
+    /// Removes the rows in `start..end`. The store does that without reading them.
     fn remove_range(&mut self, start: &[u8], end: &[u8]) -> Result<()> {
         let mut keys = Vec::new();
         self.scan(start, end, Direction::Forward, &mut |key, _| {

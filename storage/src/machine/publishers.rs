@@ -16,7 +16,6 @@ use super::clock::after;
 use super::keys::{Key, Space};
 use super::map::{Map, Result};
 use super::rows;
-use super::update::Update;
 use crate::protocol::{ChannelKey, KEY_AGE_MS, NumberedKeys, PublisherRecord};
 
 /// The memory of the cached publishers, which is enough for about 80,000.
@@ -78,48 +77,7 @@ pub(crate) fn expiry(key: &[u8], value: &[u8]) -> Option<u64> {
     Some(expires)
 }
 
-/// Returns the publisher's record in the channel, as far as it matters for these keys.
-pub(super) fn find(update: &mut Update, keys: &NumberedKeys) -> Result<PublisherRecord> {
-    let now = update.now.time;
-    let row = &update.publishers.load(update.map, keys.publisher)?.row;
-    if now >= row.latest.expires {
-        return Ok(PublisherRecord::default());
-    }
-    if row.channel == update.channel {
-        return Ok(row.latest.record.clone());
-    }
-    // Keys above all earlier ones are new, and their floor discards whatever the record holds.
-    let lowest = keys.sequences.iter().copied().fold(keys.floor, u64::min);
-    if lowest > row.highest || mutant!(NeverReadsRecords) {
-        return Ok(PublisherRecord::default());
-    }
-    let stored = rows::get::<RecordRow>(update.map, &record_key(keys.publisher, update.channel))?;
-    let current = stored.filter(|stored| now < stored.expires || mutant!(ReadsExpiredRecords));
-    Ok(current.unwrap_or_default().record)
-}
-
-/// Records an append that ends at the offset `last`. `record` is what [`find`] has returned.
-pub(super) fn insert(update: &mut Update, mut record: PublisherRecord, keys: &NumberedKeys, last: u64) -> Result<()> {
-    record.insert(keys, last);
-    let now = update.now.time;
-    let cached = update.publishers.load(update.map, keys.publisher)?;
-    let old = &cached.row;
-    let mut highest = keys.sequences.iter().copied().fold(keys.floor, u64::max);
-    if now < old.latest.expires {
-        highest = highest.max(old.highest);
-        if old.channel != update.channel {
-            rows::put(update.map, &record_key(keys.publisher, old.channel), &old.latest, &[])?;
-        }
-    }
-    let old_bytes = cached.bytes();
-    let latest = RecordRow { expires: after(now, KEY_AGE_MS), record };
-    *cached = Cached { row: PublisherRow { latest, channel: update.channel, highest }, is_changed: true };
-    let new_bytes = cached.bytes();
-    update.publishers.bytes = update.publishers.bytes + new_bytes - old_bytes;
-    Ok(())
-}
-
-/// A write-back cache of the publishers' own rows. What it holds affects no result.
+/// All records, with a write-back cache of the publishers' own rows. What that holds affects no result.
 pub(super) struct Publishers {
     cached: BTreeMap<u128, Cached>,
     bytes: usize,
@@ -129,6 +87,57 @@ pub(super) struct Publishers {
 impl Publishers {
     pub(super) fn new(bytes_max: usize) -> Self {
         Publishers { cached: BTreeMap::new(), bytes: 0, bytes_max }
+    }
+
+    /// Returns the publisher's record in a channel at the log time `now`, as far as it matters for these keys.
+    pub(super) fn find(
+        &mut self,
+        map: &mut dyn Map,
+        channel: ChannelKey,
+        now: u64,
+        keys: &NumberedKeys,
+    ) -> Result<PublisherRecord> {
+        let row = &self.load(map, keys.publisher)?.row;
+        if now >= row.latest.expires {
+            return Ok(PublisherRecord::default());
+        }
+        if row.channel == channel {
+            return Ok(row.latest.record.clone());
+        }
+        // Keys above all earlier ones are new, and their floor discards whatever the record holds.
+        let lowest = keys.sequences.iter().copied().fold(keys.floor, u64::min);
+        if lowest > row.highest || mutant!(NeverReadsRecords) {
+            return Ok(PublisherRecord::default());
+        }
+        let stored = rows::get::<RecordRow>(map, &record_key(keys.publisher, channel))?;
+        let current = stored.filter(|stored| now < stored.expires || mutant!(ReadsExpiredRecords));
+        Ok(current.unwrap_or_default().record)
+    }
+
+    /// Stores the record that [`Publishers::find`] has returned, after the same keys were added to it.
+    pub(super) fn insert(
+        &mut self,
+        map: &mut dyn Map,
+        channel: ChannelKey,
+        now: u64,
+        keys: &NumberedKeys,
+        record: PublisherRecord,
+    ) -> Result<()> {
+        let cached = self.load(map, keys.publisher)?;
+        let old = &cached.row;
+        let mut highest = keys.sequences.iter().copied().fold(keys.floor, u64::max);
+        if now < old.latest.expires {
+            highest = highest.max(old.highest);
+            if old.channel != channel {
+                rows::put(map, &record_key(keys.publisher, old.channel), &old.latest, &[])?;
+            }
+        }
+        let old_bytes = cached.bytes();
+        let latest = RecordRow { expires: after(now, KEY_AGE_MS), record };
+        *cached = Cached { row: PublisherRow { latest, channel, highest }, is_changed: true };
+        let new_bytes = cached.bytes();
+        self.bytes = self.bytes + new_bytes - old_bytes;
+        Ok(())
     }
 
     /// An unknown publisher gets a row that has expired.
