@@ -35,7 +35,8 @@ impl Sources {
         }
         let is_test = |name: &Name| {
             let (parent, own) = name.rsplit_once("::")?;
-            Some(sources.0.get(parent)?.contains(&format!("#[cfg(test)]\nmod {own};")))
+            let text = sources.0.get(parent)?;
+            Some(["mod", "pub(crate) mod"].iter().any(|start| text.contains(&format!("#[cfg(test)]\n{start} {own};"))))
         };
         let tests: Vec<Name> = sources.0.keys().filter(|name| is_test(name) == Some(true)).cloned().collect();
         sources.0.retain(|name, _| !tests.iter().any(|test| is_inside(name, test)));
