@@ -9,7 +9,6 @@ use std::collections::{BTreeSet, VecDeque};
 use super::context::Context;
 use super::definition_list as list;
 use super::hash_copy::{self, HashCopy, Step};
-use super::late_feeds;
 use super::listeners::TopicEvent;
 use super::marks;
 use super::part::Part;
@@ -132,7 +131,8 @@ impl DefinitionSync {
         let age = definition.revision.cmp(&cx.definitions.revision(&name));
         if age == Ordering::Greater || age == Ordering::Less && mutant!(AppliesOlderDefinition) {
             let deletions_max = deletions_max(cx);
-            late_feeds::on_definition(cx, &name, &definition);
+            let known = cx.definitions.entries().get(&name).and_then(|known| known.feed_key());
+            cx.late_feeds.on_definition(&name, known, &definition, &mut cx.reports);
             cx.definitions.insert(&name, definition, deletions_max);
             self.changed.insert(name.clone());
         }

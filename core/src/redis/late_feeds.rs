@@ -10,13 +10,12 @@ use std::time::Duration;
 use serde_json::Value;
 use wrs_storage::protocol::Cursor;
 
-use super::context::Context;
-use crate::base::id::ShardId;
+use super::reports::Reports;
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::model::definition::Definition;
 use crate::model::feed::{Feed, FeedKey};
-use crate::peer_message::engine::{BacklogMessage, EngineMessage, MarkedMessages};
+use crate::peer_message::engine::MarkedMessages;
 use crate::telemetry::event::Event;
 
 /// How long the names are kept after the first publish. Running nodes reconnect within 5 seconds.
@@ -72,36 +71,40 @@ impl LateFeeds {
             Published::Forgotten => vec![name.clone()],
         }
     }
-}
 
-/// Call it before a definition replaces the known one.
-pub(super) fn on_definition(cx: &mut Context, name: &ChannelName, definition: &Definition) {
-    let known = cx.definitions.entries().get(name).and_then(|known| known.feed_key());
-    if known == definition.feed_key() {
-        return;
+    /// A definition replaces the known one, which has the feed `known`.
+    pub(super) fn on_definition(
+        &mut self,
+        name: &ChannelName,
+        known: Option<FeedKey>,
+        definition: &Definition,
+        reports: &mut Reports,
+    ) {
+        if known == definition.feed_key() {
+            return;
+        }
+        if let Some(replaced) = known {
+            self.gaps.remove(&replaced);
+        }
+        let Some(feed) = definition.feed.as_ref().and_then(|(_, channel)| channel.feed.as_deref()) else { return };
+        // A revision is the engine's time of the last change.
+        let is_older_than_node = self.started.is_none_or(|started| definition.revision < started);
+        if !is_older_than_node || !feed.events.message {
+            return;
+        }
+        let sources = self.published_sources(name, feed);
+        if !sources.is_empty() {
+            let reason = "this relay has published while the engine lacked the feed's definition";
+            reports.add(Event::FeedBypassed { channel: name.to_string(), reason });
+            self.gaps.insert(feed.key, sources);
+        }
     }
-    if let Some(replaced) = known {
-        cx.late_feeds.gaps.remove(&replaced);
-    }
-    let Some(feed) = definition.feed.as_ref().and_then(|(_, channel)| channel.feed.as_deref()) else { return };
-    // A revision is the engine's time of the last change.
-    let is_older_than_node = cx.late_feeds.started.is_none_or(|started| definition.revision < started);
-    if !is_older_than_node || !feed.events.message {
-        return;
-    }
-    let sources = cx.late_feeds.published_sources(name, feed);
-    if !sources.is_empty() {
-        let reason = "this relay has published while the engine lacked the feed's definition";
-        cx.reports.add(Event::FeedBypassed { channel: name.to_string(), reason });
-        cx.late_feeds.gaps.insert(feed.key, sources);
-    }
-}
 
-/// Passes a feed's gaps to the shard that can now write its records.
-pub(super) fn send_gaps(cx: &mut Context, shard: ShardId, feed: FeedKey) {
-    let Some(sources) = cx.late_feeds.gaps.remove(&feed) else { return };
-    // The offset 0 stands for no cursor.
-    let gap = |source| MarkedMessages { source, lost: None, before: Cursor { log: 0, offset: 0 }, batches: Vec::new() };
-    let page = BacklogMessage::Page(cx.next_serial(), sources.into_iter().map(gap).collect());
-    cx.outbox.send(shard, EngineMessage::Backlog(feed, page));
+    /// Returns a feed's gaps, for the shard that can now write its records.
+    pub(super) fn take_gaps(&mut self, feed: FeedKey) -> Option<Vec<MarkedMessages>> {
+        // The offset 0 stands for no cursor.
+        let before = Cursor { log: 0, offset: 0 };
+        let gap = |source| MarkedMessages { source, lost: None, before, batches: Vec::new() };
+        Some(self.gaps.remove(&feed)?.into_iter().map(gap).collect())
+    }
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::context::Context;
-use super::late_feeds;
 use super::parts::Parts;
 use super::queue::Queued;
 use super::reads::{self, Reads, SentRead};
@@ -22,7 +21,7 @@ use crate::base::random::Random;
 use crate::base::time::Time;
 use crate::input::PeerMessage;
 use crate::peer_message::Message;
-use crate::peer_message::engine::EngineMessage;
+use crate::peer_message::engine::{BacklogMessage, EngineMessage};
 use crate::peer_message::relay::Recipients;
 use crate::peer_message::watch::WatchRequest;
 use crate::settings::{BridgeServer, BridgeSettings};
@@ -190,7 +189,10 @@ impl Link {
             Content::Rows(request) => self.parts.rows.push(cx, shard, request),
             Content::Define(request) => self.parts.definitions.push(cx, Queued { shard, since: now, request }),
             Content::Backlog(feed, request) => {
-                late_feeds::send_gaps(cx, shard, feed);
+                if let Some(gaps) = cx.late_feeds.take_gaps(feed) {
+                    let page = BacklogMessage::Page(cx.next_serial(), gaps);
+                    cx.outbox.send(shard, EngineMessage::Backlog(feed, page));
+                }
                 self.parts.marks.push(cx, shard, feed, request);
             }
             Content::Revoke(request) => self.revocations.push(Queued { shard, since: now, request }),

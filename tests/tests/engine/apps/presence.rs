@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::app::{API_TOKEN, App, Socket, body};
-use super::stores::{Store, on_stores};
+use super::stores::{Store, current_store, on_stores};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -130,7 +130,9 @@ fn members_count_towards_client_memory_until_they_leave() {
     };
     assert_eq!(refusal.status, 503);
     assert!(body(&refusal).to_string().contains("WRS_CLIENT_MEMORY"));
-    assert!((400..500).contains(&sockets.len()), "{}", sockets.len());
+    // The link to Redis has two more copies of each of the node's own members.
+    let expected = if current_store() == Store::Redis { 150..200 } else { 400..500 };
+    assert!(expected.contains(&sockets.len()), "{}", sockets.len());
     app.node.disconnect(sockets[0].conn);
     join(&mut app, "ada", &claims);
 }

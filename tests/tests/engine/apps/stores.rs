@@ -40,6 +40,10 @@ pub fn on_stores(stores: &[Store], scenarios: &[fn()]) {
     STORE.set(Store::Memory);
 }
 
+pub fn current_store() -> Store {
+    STORE.get()
+}
+
 /// Puts a channel's history, and with Redis also its presence, into the current store.
 pub fn choose_storage(settings: &mut Value) {
     let is_room = settings["presence"] == true && settings["pattern"] == "pub-sub";
