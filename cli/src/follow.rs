@@ -45,6 +45,9 @@ pub struct Line<'a> {
     resume: Option<Cow<'a, str>>,
     #[serde(default)]
     lost: Option<u64>,
+    /// In a gap after a failover of the engine: the reader's position under the new cursors.
+    #[serde(borrow, default)]
+    translated: Option<Cow<'a, str>>,
     #[serde(default)]
     evicted: Option<u64>,
     #[serde(default)]
@@ -157,6 +160,11 @@ impl<'a> Follower<'a> {
                 let (message, channel) = (line.message().ok_or_else(broken)?, line.channel.map(Cow::into_owned));
                 return Ok(Told { message, whole: Some(text), channel });
             }
+            if let Some(translated) = &line.translated {
+                tell_gap(line.lost);
+                self.skip_to(translated).await?;
+                continue;
+            }
             if let (Some(since), Some(cursor)) = (&mut self.since, &line.cursor) {
                 cursor.as_ref().clone_into(since);
             }
@@ -185,6 +193,16 @@ impl<'a> Follower<'a> {
                 Some(_) => {}
             }
         }
+    }
+
+    /// Replaces the connection, on which the node is about to send all stored messages again.
+    async fn skip_to(&mut self, cursor: &str) -> Result<(), End> {
+        if let Some(since) = &mut self.since {
+            cursor.clone_into(since);
+        }
+        let opened = open(self.node, self.channel, Some(cursor)).await;
+        self.answer = opened.map_err(|_| End::Broken("cannot continue after the gap".to_owned()))?;
+        Ok(())
     }
 
     /// Reconnects with exponential backoff, until that succeeds or the node refuses permanently.

@@ -33,6 +33,8 @@ struct Page<'a> {
     data: Vec<&'a RawValue>,
     resume: String,
     lost: Option<u64>,
+    /// After a failover of the engine: the position of `since` under the new cursors.
+    translated: Option<String>,
     more: bool,
     evicted: Option<u64>,
 }
@@ -42,7 +44,7 @@ struct Page<'a> {
 pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
     let form = Form::of(&arguments)?;
     let limit = arguments.number("--limit", 1..=u64::MAX)?.unwrap_or(u64::MAX);
-    let since = since(&arguments)?.unwrap_or_else(|| "all".to_owned());
+    let mut since = since(&arguments)?.unwrap_or_else(|| "all".to_owned());
     let (node, channel) = Channel::take(&mut arguments, &mut Input::new(), config).await?;
     arguments.done()?;
     let mut newest_first: Vec<String> = Vec::new();
@@ -54,6 +56,10 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
         let page: Page<'_> = serde_json::from_slice(&answer).map_err(|_| no_messages())?;
         if before.is_empty() && page.resume == "gap" {
             tell_gap(page.lost);
+            if let Some(translated) = page.translated {
+                since = translated;
+                continue;
+            }
         }
         if let Some(evicted) = page.evicted.filter(|_| arguments.has("--since")) {
             tell_evicted(evicted);

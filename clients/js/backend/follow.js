@@ -81,11 +81,15 @@ async function* receive(http, channel, { since, stop, resync }, openBy) {
   let hasOpened = false;
   while (!stop?.aborted) {
     const query = new URLSearchParams({ since: cursor ?? since, heartbeat: HEARTBEAT });
+    let isTranslated = false;
     try {
       for await (const line of http.stream(path + query, stop)) {
         if (stop?.aborted) return;
         const frame = JSON.parse(line);
         if ('cursor' in frame && !isWildcard) cursor = frame.cursor;
+        // After a failover of its engine, a relay sends all stored messages again. The translated cursor skips those that were read.
+        isTranslated = 'translated' in frame;
+        if (isTranslated) cursor = frame.translated;
         const isFirst = frame.event === 'open' && !hasOpened;
         let isGap = frame.event === 'gap' || frame.resume === 'gap';
         let { lost } = frame;
@@ -109,8 +113,9 @@ async function* receive(http, channel, { since, stop, resync }, openBy) {
         }
         if (isGap) yield logged(channel, createEvent('gap', { cursor, lost }));
         if (resync && (isFirst || isGap)) yield createEvent('resync', { cursor });
+        if (isTranslated) break;
       }
-      throw new RelayError('The server ended the stream.', 0, 'no-response');
+      if (!isTranslated) throw new RelayError('The server ended the stream.', 0, 'no-response');
     } catch (caught) {
       const error = temporary(caught);
       if (stop?.aborted) return;
@@ -141,6 +146,11 @@ export async function loadHistory(http, channel, since) {
       throw error;
     });
     hasGap ||= page.resume === 'gap' || page.evicted > 0;
+    if (page.translated) {
+      // This page starts with messages from before the cursor.
+      query.set('since', page.translated);
+      continue;
+    }
     messages.push(...page.data.map(parseEvent));
     // Not enumerable, so that the result still equals a plain array.
     if (!page.more) return /** @type {History} */ (Object.defineProperties(messages, { hasGap: { value: hasGap }, isClosed: { value: Boolean(page.closed) } }));

@@ -61,8 +61,12 @@ class Client:
                     raise
                 history.is_closed = True
                 return history
-            history.extend(map(parse_event, page["data"]))
             history.has_gap |= page["resume"] == "gap" or bool(page.get("evicted"))
+            if "translated" in page:
+                # This page starts with messages from before the cursor.
+                since = page["translated"]
+                continue
+            history.extend(map(parse_event, page["data"]))
             history.is_closed = bool(page.get("closed"))
             if history.is_closed or not page["more"]:
                 return history

@@ -98,7 +98,11 @@ class Follower:
                 await self._connect()
             if self._frames and not self._is_closed:
                 with self._frames.node():
-                    self._handle(await self._frames.next())
+                    frame = await self._frames.next()
+                    self._handle(frame)
+                # After a failover of its engine, a relay sends all stored messages again. The translated cursor skips those that were read.
+                if "translated" in frame:
+                    await self._disconnect()
         except BaseException as error:
             await self._disconnect()
             if not (self._is_closed and isinstance(error, Exception)):
@@ -113,7 +117,7 @@ class Follower:
 
     def _handle(self, frame: dict[str, Any]) -> None:
         notice = frame.get("event")
-        self._cursor = None if self._is_wildcard else frame.get("cursor", self._cursor)
+        self._cursor = None if self._is_wildcard else frame.get("translated") or frame.get("cursor", self._cursor)
         if notice is None:
             self._emit(parse_event(frame))
         elif notice == "open":
