@@ -1,6 +1,7 @@
 """Programs that a test starts: any command with its output, and a NATS or Redis server."""
 
 import os
+import pathlib
 import re
 import shutil
 import signal
@@ -13,6 +14,7 @@ from contextlib import ExitStack
 
 import pytest
 
+ROOT = pathlib.Path(__file__).resolve().parents[2]
 PATIENCE = 60
 # Nodes that work correctly never drop a message of another node or of their store.
 DROPPED = re.compile(r"\b(message-(undecodable|unknown|unsendable)|storage-undecodable)\b")
@@ -23,6 +25,15 @@ def installed(program: str) -> str:
     if path is None:
         pytest.skip(f"{program} is not installed")
     return path
+
+
+def released(script: str) -> str:
+    """Runs `build-released` or `extract-released`, and returns the path of the last release's server or source."""
+    done = subprocess.run([ROOT / "scripts" / script], stdout=subprocess.PIPE, text=True, check=False)
+    if done.returncode == 3:
+        pytest.skip("This clone does not have the released commit.")
+    done.check_returncode()
+    return done.stdout.strip()
 
 
 def eventually(condition: Callable[[], object], describe: Callable[[], object], patience: float = PATIENCE) -> None:

@@ -78,6 +78,17 @@ class Cluster:
     def slot(self, channel: str) -> int:
         return int(cli(self.nodes[0], "CLUSTER", "KEYSLOT", f"wrs:{{{channel}}}"))
 
+    def move_slot(self, channel: str, source: Broker, target: Broker) -> None:
+        """Moves a channel's slot one key at a time."""
+        slot = str(self.slot(channel))
+        source_id, target_id = (self.ids[self.nodes.index(node)] for node in (source, target))
+        await_reply(target, f"CLUSTER SETSLOT {slot} IMPORTING {source_id}", "OK")
+        await_reply(source, f"CLUSTER SETSLOT {slot} MIGRATING {target_id}", "OK")
+        while key := cli(source, "CLUSTER", "GETKEYSINSLOT", slot, "1").strip():
+            assert cli(source, "MIGRATE", "127.0.0.1", target.port, key, "0", "60000").strip() in ("OK", "NOKEY")
+        for node in (target, source):
+            await_reply(node, f"CLUSTER SETSLOT {slot} NODE {target_id}", "OK")
+
 
 def read_until(client: Subscriber, last: str) -> tuple[list[str], int]:
     """Returns the messages since the last reset, and the number of resets."""

@@ -3,12 +3,11 @@
 import contextlib
 import json
 import pathlib
-import subprocess
 import sys
 
 import pytest
 from durable_node import API_TOKEN, DurableNode
-from processes import PATIENCE, Process
+from processes import PATIENCE, Process, released
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 STREAMS = {"stream": {"pattern": "pub-sub", "durable": True, "closable": True}}
@@ -52,14 +51,6 @@ const read = (channel) => new Promise((resolve) => {
 console.log(JSON.stringify(Object.fromEntries(await Promise.all(channels.map(read)))));
 relay.close();
 """
-
-
-def released(script: str) -> str:
-    done = subprocess.run([ROOT / "scripts" / script], stdout=subprocess.PIPE, text=True, check=False)
-    if done.returncode == 3:
-        pytest.skip("This clone does not have the released commit.")
-    done.check_returncode()
-    return done.stdout.strip()
 
 
 def run(stack: contextlib.ExitStack, command: list[str], **settings: str) -> Process:
