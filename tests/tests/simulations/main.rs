@@ -4,6 +4,7 @@ mod accounts_simulation;
 mod closing_simulation;
 mod cluster_simulation;
 mod crowd_simulation;
+mod differential_simulation;
 mod durable_simulation;
 mod feed_simulation;
 mod history_simulation;

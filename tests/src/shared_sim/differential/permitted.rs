@@ -1,0 +1,91 @@
+//! The manual's list of differences between relays and one node, and those of them that random steps meet.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use super::observations::Observations;
+
+pub const COUNTS: &str = "counts";
+pub const LIFETIME: &str = "lifetime";
+pub const REFUSED: &str = "refused";
+
+/// The names in the manual's table.
+pub fn names() -> BTreeSet<&'static str> {
+    let page = include_str!("../../../../docs/scaling.md");
+    let section = page.split("\n## ").find(|section| section.starts_with("What stays per relay")).unwrap();
+    section.lines().filter_map(|line| line.strip_prefix("| *")?.split_once("* |")).map(|(name, _)| name).collect()
+}
+
+/// Fails unless the manual lists the difference. Returns its name in the report.
+pub fn listed(name: &str) -> Result<String, String> {
+    if !names().contains(name) {
+        return Err(format!("docs/scaling.md does not list the difference \"{name}\""));
+    }
+    Ok(format!("difference: {name}"))
+}
+
+/// Makes both sides equal where they differ as the manual permits, and returns the names of those differences. The channels in
+/// `expired` have expired on the node, and were deleted on the relays.
+pub fn remove_differences(
+    node: &mut Observations,
+    relays: &mut Observations,
+    expired: &BTreeSet<String>,
+) -> Vec<&'static str> {
+    let mut used = Vec::new();
+    let has_ended_stream = node.values().any(|(_, value)| value["code"] == 4410);
+    for (sequence, expected) in &mut node.0 {
+        for (expected, actual) in expected.iter_mut().zip(relays.0.get_mut(sequence).into_iter().flatten()) {
+            if expired.contains(&sequence.channel) && expected["code"] == 4408 && actual["code"] == 4404 {
+                actual["code"] = expected["code"].clone();
+                used.push(LIFETIME);
+            }
+            // The receipt of a close races with the end of the subscriptions, so a relay can also count more than the node.
+            if has_ended_stream
+                && let Some(clients) = expected.pointer("/body/data/clients")
+                && let Some(own) = actual.pointer_mut("/body/data/clients")
+            {
+                *own = clients.clone();
+            }
+            remove_from_values(expected, actual, &mut used);
+        }
+    }
+    used
+}
+
+fn remove_from_values(node: &mut Value, relays: &mut Value, used: &mut Vec<&'static str>) {
+    if node == relays {
+        return;
+    }
+    match (node, relays) {
+        (Value::Array(node), Value::Array(relays)) => {
+            for (expected, actual) in node.iter_mut().zip(relays) {
+                remove_from_values(expected, actual, used);
+            }
+        }
+        (Value::Object(node), Value::Object(relays)) => node.retain(|field, expected| {
+            let Some(name) = difference_in(field, expected, relays.get(field).unwrap_or(&Value::Null)) else {
+                if let Some(actual) = relays.get_mut(field) {
+                    remove_from_values(expected, actual, used);
+                }
+                return true;
+            };
+            used.push(name);
+            relays.remove(field);
+            false
+        }),
+        _ => {}
+    }
+}
+
+fn difference_in(field: &str, node: &Value, relays: &Value) -> Option<&'static str> {
+    let is_only_about_expiry = |warnings: &Value| matches!(warnings.as_array().map(Vec::as_slice), Some([Value::String(only)]) if only.starts_with("This channel expires"));
+    match field {
+        _ if node == relays => None,
+        "clients" if relays.as_u64()? < node.as_u64()? => Some(COUNTS),
+        "countdown" if node.is_u64() && relays.is_u64() => Some(LIFETIME),
+        "warnings" if is_only_about_expiry(node) && relays.is_null() => Some(LIFETIME),
+        "token" if relays.is_null() => Some(REFUSED),
+        _ => None,
+    }
+}

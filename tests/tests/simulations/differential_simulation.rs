@@ -1,0 +1,62 @@
+//! Applies the same random steps to one node and to three relays, and compares what their clients observe.
+
+// Tests report failures by panicking.
+#![allow(clippy::print_stdout, clippy::panic)]
+
+use wrs_core::unstable::mutation::{self, Mutation};
+use wrs_tests::cluster_sim::replay;
+use wrs_tests::shared_sim::differential::{self, Report};
+
+/// What the default seeds must observe, so that the comparison cannot pass by seeing nothing.
+const COVERED: &[&str] = &[
+    "message",
+    "matching message",
+    "copied message",
+    "presence",
+    "state",
+    "synced",
+    "removed",
+    "wrs.feed.occupied",
+    "wrs.feed.join",
+    "webhook: message",
+    "webhook: gap",
+    "code 4401",
+    "code 4403",
+    "code 4404",
+    "code 4410",
+    "dropped entry",
+    "difference: lifetime",
+];
+
+#[test]
+fn relays_behave_like_one_node() {
+    let seeds = replay::seeds(0..8, 0..1_000);
+    let runs = replay::side_by_side(&seeds, differential::run);
+    let mut counts = Report::new();
+    for (what, count) in runs.iter().flatten() {
+        *counts.entry(what.clone()).or_default() += count;
+    }
+    println!("{} seeds: {counts:?}", runs.len());
+    if seeds.start == 0 && seeds.end >= 8 {
+        let missing: Vec<_> = COVERED.iter().filter(|what| !counts.contains_key(**what)).collect();
+        assert!(missing.is_empty(), "no seed has these: {missing:?}");
+    }
+}
+
+#[test]
+fn the_manual_lists_only_differences_that_exist() {
+    if let Err(why) = differential::check_listed_differences() {
+        panic!("{why}");
+    }
+}
+
+/// The seeds are among the default ones, which pass without a mutant.
+#[test]
+fn fixed_seeds_notice_each_mutant() {
+    for (mutant, seed) in [(Mutation::OpensWithoutEngine, 0), (Mutation::TrimsMarkedRows, 0)] {
+        mutation::switch_on(Some(mutant));
+        let result = differential::run(seed);
+        mutation::switch_on(None);
+        assert!(result.is_err_and(|why| why.contains("difference for")), "seed {seed} does not notice {mutant:?}");
+    }
+}
