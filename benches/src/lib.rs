@@ -149,15 +149,18 @@
 //! # `durable`
 //! Measures acknowledged publishes and acks with 200 B of JSON. Publishers have a JWT and send what the shipped clients send (see
 //! `load/shipped.rs`), which includes a new idempotency key for each message. In its place, Valkey gets `SET key 1 NX EX 300`
-//! before each `XADD`, and JetStream gets `Nats-Msg-Id`. The memory and backup cells send plain POSTs. Each round starts every
-//! system on an empty directory and rotates their order. The memory cells run only wrs and need 20 GB of disk space. They exit with
-//! 1 if a node takes 384 MiB or more, or loses its lease.
+//! before each `XADD`, and JetStream gets `Nats-Msg-Id`. The memory and backup cells send plain POSTs. The systems of a publish or
+//! consume cell keep their data and take turns. Their CPU time includes the background work after a round, and their latency is
+//! measured at half the rate of the slowest. The memory cells run only wrs and need 20 GB of disk space. They exit with 1 if a node
+//! takes 384 MiB or more, or loses its lease.
 //! ```sh
 //! target/release/durable --valkey valkey-server --nats nats-server
 //! cc -shared -fPIC -o target/slow_sync.so benches/slow_sync.c
 //! target/release/durable --valkey valkey-server --preload $PWD/target/slow_sync.so   # every sync takes 2 ms
 //! target/release/durable --nats nats-server --cells delivery   # latency from a publish to its subscribers
-//! target/release/durable --cells cost                          # bytes written, bytes read at a start, a token's CPU time
+//! target/release/durable --cells steady                        # six minutes each with 10,000 and 100,000 channels
+//! target/release/durable --baseline old/wrs --cells read       # catching up on cold histories, with two builds
+//! target/release/durable --cells cost                          # bytes read at a start, a token's CPU time
 //! target/release/durable --cells memory
 //! target/release/durable --cells backup                        # 2 GiB under load, and its restore
 //! target/release/durable --cells feed
@@ -168,21 +171,29 @@
 //! | Cell | Workload |
 //! |---|---|
 //! | `publish-js-single`, `publish-js-concurrent` | One `wrs.js` client, or 64, each with 64 messages in flight, which is its limit. |
-//! | `publish-pipelined` | 64 `wrs.js` clients, each with 16 messages in flight. |
+//! | `publish-pipelined-one`, `-eight`, `-many` | 64 `wrs.js` clients, each with 16 messages in flight, on 1, 8 or 10,000 channels. |
+//! | `publish-pipelined-trimmed` | The same on 10,000 full histories of 100 messages. Valkey trims its streams and rewrites its log. |
+//! | `publish-unkeyed-one`, `-eight` | As `publish-pipelined`, without keys. |
 //! | `publish-single`, `publish-concurrent` | One backend, or 64, send `POST /messages` like the packages and wait for each receipt. |
 //! | `publish-plain` | 64 backends send `POST /channels/ID/messages` without a key. |
 //! | `publish-channels`, `publish-replicated` | As `publish-concurrent`, on 10,000 channels or on three nodes. |
 //! | `publish-streams` | 200 backends each publish to a channel with one SSE subscriber. |
 //! | `consume-single`, `consume-batch` | 16 workers hold one task at a time, or 8 workers hold 100. |
+//! | `consume-backlog` | As `consume-batch`, with a million further tasks in the queue. |
+//! | `consume-drained` | As `consume-single`, after a million tasks have been acknowledged. |
+//! | `steady-small`, `steady-large` | As `publish-pipelined-trimmed`, from an empty directory, on 10,000 or 100,000 channels. One more client reads. |
+//! | `read-long`, `read-short` | After a restart and without the page cache, one client reads one history of 250,000 messages, or 2,000 of 100. |
 //!
 //! | Option | Default | Meaning |
 //! |---|---|---|
 //! | `--server COMMAND` | `target/release/wrs` | the server |
+//! | `--baseline COMMAND` | none | another build of wrs, for the publish, consume, steady and read cells |
 //! | `--valkey COMMAND`, `--nats COMMAND` | none | the peers; JetStream needs NATS 2.10 or later |
 //! | `--cells NAME,…` | `publish,consume` | name prefixes of the cells to run; `list` prints all names |
 //! | `--data-dir DIRECTORY` | `target` | an existing directory on the disk to measure |
 //! | `--preload LIBRARY` | none | `LD_PRELOAD` for wrs and Valkey; JetStream then runs only unsynced with three replicas |
 //! | `--rounds`, `--seconds` | 3, 3 | number of rounds, seconds of each measurement |
+//! | `--minutes` | 6 | the length of a steady cell for each system |
 //! | `--server-core`, `--load-core` | 0, 1 | CPU affinity; `none` disables it |
 //!
 //! # `scale`

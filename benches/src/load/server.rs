@@ -36,16 +36,42 @@ impl Process {
         Ok(self.cpu_by_thread()?.values().sum())
     }
 
-    /// Like [`Process::cpu`], but with the threads that have ended, and in steps of a clock tick.
+    /// Like [`Process::cpu`], but with child processes and the threads that have ended, and in steps of a clock tick.
     ///
     /// # Errors
     /// Fails if the process has exited.
     pub fn total_cpu(self) -> io::Result<Duration> {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.0))?;
-        // The times in user and kernel mode are the 12th and 13th fields after the name.
-        let times = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2);
+        // Fields 12 to 15 after the name are the times in user and kernel mode, of the process and of its ended children.
+        let times = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(4);
         let ticks: u64 = times.filter_map(|ticks| ticks.parse::<u64>().ok()).sum();
-        Ok(Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64))
+        let own = Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64);
+        // Valkey rewrites its log in a child process.
+        let children = std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.0)).unwrap_or_default();
+        let running = children.split_whitespace().filter_map(|id| Process(id.parse().ok()?).total_cpu().ok());
+        Ok(own + running.sum::<Duration>())
+    }
+
+    /// A counter of `/proc/PID/io`, such as `wchar`, without the shards of wrs, which use only sockets.
+    ///
+    /// # Errors
+    /// Fails if the process has exited.
+    pub fn file_bytes(self, counter: &str) -> io::Result<u64> {
+        let process = format!("/proc/{}", self.0);
+        let read = |directory: &str| {
+            let text = std::fs::read_to_string(format!("{directory}/io"))?;
+            let value =
+                text.lines().find_map(|line| line.strip_prefix(counter)?.strip_prefix(": ")?.parse::<u64>().ok());
+            value.ok_or_else(|| io::Error::other(format!("{directory}/io has no {counter}")))
+        };
+        let mut of_shards = 0;
+        for thread in std::fs::read_dir(format!("{process}/task"))? {
+            let thread = thread?.path().display().to_string();
+            if std::fs::read_to_string(format!("{thread}/comm")).is_ok_and(|name| name.starts_with("shard")) {
+                of_shards += read(&thread)?;
+            }
+        }
+        Ok(read(&process)?.saturating_sub(of_shards))
     }
 
     /// CPU time of each thread so far, by thread id.

@@ -2,7 +2,7 @@
 //! HTTP.
 
 use std::io::{self, Write};
-use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::driver::{Client, Messages, unexpected};
@@ -47,9 +47,14 @@ impl Keys {
 
     /// The key of the next message.
     pub fn next_key(&mut self) -> String {
+        self.next_key_after(self.lead)
+    }
+
+    /// The key of the next message, while `unsettled` earlier ones have no receipt.
+    pub fn next_key_after(&mut self, unsettled: u64) -> String {
         let sequence = self.next;
         self.next += 1;
-        format!("~{}.{sequence}.{}", self.publisher, sequence.saturating_sub(self.lead))
+        format!("~{}.{sequence}.{}", self.publisher, sequence.saturating_sub(unsettled))
     }
 }
 
@@ -96,21 +101,21 @@ pub fn parse_response(input: &[u8]) -> io::Result<(usize, u64)> {
 }
 
 /// The names `namespace:0`, `namespace:1` and so on.
-pub fn channel_names(namespace: &str, count: usize) -> Rc<[String]> {
+pub fn channel_names(namespace: &str, count: usize) -> Arc<[String]> {
     (0..count).map(|number| format!("{namespace}:{number}")).collect()
 }
 
 /// A backend that sends [`post`] to random channels.
 pub struct Backend {
     token: String,
-    channels: Rc<[String]>,
+    channels: Arc<[String]>,
     messages: Messages,
     keys: Keys,
 }
 
 impl Backend {
     /// Equal seeds draw equal channels and payloads.
-    pub fn new(token: &str, channels: Rc<[String]>, seed: usize) -> Backend {
+    pub fn new(token: &str, channels: Arc<[String]>, seed: usize) -> Backend {
         Backend { token: token.to_owned(), channels, messages: Messages::new(seed), keys: Keys::new(1) }
     }
 }

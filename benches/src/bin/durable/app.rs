@@ -11,7 +11,7 @@ use wrs_benches::load::shipped::{Backend, channel_names};
 use wrs_benches::load::tokens::{API_TOKEN, AUTH, jwt};
 
 use crate::driver::{self, Client, Connection};
-use crate::setup::{Scratch, Setup, retry};
+use crate::setup::{Scratch, Setup, TRIMMED_SIZE, retry};
 use crate::wrs;
 
 /// The namespace of channels without a history.
@@ -20,6 +20,8 @@ pub const PLAIN: &str = "plain";
 pub const CHAT: &str = "chat";
 /// The namespace of durable histories.
 pub const LOG: &str = "log";
+/// The namespace of short durable histories.
+pub const TRIMMED: &str = "trimmed";
 /// The namespace of work queues.
 pub const JOBS: &str = "jobs";
 
@@ -30,6 +32,10 @@ pub fn environment(setup: &Setup, scratch: &Scratch, node: usize, settings: &[(&
         PLAIN: {"pattern": "pub-sub", "allow": allow(PLAIN)},
         CHAT: {"pattern": "pub-sub", "history": true, "presence": true, "allow": allow(CHAT)},
         LOG: {"pattern": "pub-sub", "durable": true, "maxChannels": 20_000, "allow": allow(LOG)},
+        TRIMMED: {
+            "pattern": "pub-sub", "durable": true, "history": {"size": TRIMMED_SIZE}, "maxChannels": 200_000,
+            "allow": allow(TRIMMED),
+        },
         JOBS: {"pattern": "work-queue", "queue": {"size": 2_000_000, "bytes": "1GiB"}, "allow": allow(JOBS)},
     });
     let namespaces = namespaces.to_string();
@@ -77,8 +83,13 @@ pub struct App {
 impl App {
     /// Starts a server, without waiting for its storage to open.
     pub fn start(setup: &Setup, scratch: &Scratch, settings: &[(&str, &str)]) -> io::Result<App> {
+        App::start_build(&setup.wrs, setup, scratch, settings)
+    }
+
+    /// Like [`App::start`], with a given build of wrs.
+    pub fn start_build(program: &str, setup: &Setup, scratch: &Scratch, settings: &[(&str, &str)]) -> io::Result<App> {
         let environment = environment(setup, scratch, 0, settings);
-        Ok(App { server: Server::start(&setup.wrs, setup.server_core, true, &environment)? })
+        Ok(App { server: Server::start(program, setup.server_core, true, &environment)? })
     }
 
     /// Starts a server with `channels` durable histories.

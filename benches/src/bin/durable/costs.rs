@@ -1,20 +1,18 @@
-//! Costs of wrs alone, as ratios: bytes written, bytes read at a start, and the CPU time of a token.
+//! Costs of wrs alone, as ratios: bytes read at a start, and the CPU time of a token.
 
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
-use wrs_benches::load::shipped::POST_LABEL;
-use wrs_benches::load::tokens::{API_TOKEN, Es256, jwt};
+use wrs_benches::load::tokens::{API_TOKEN, Es256};
 use wrs_benches::report::{summary, two_decimals};
 
 use crate::app::{App, LOG, PLAIN, publishers};
-use crate::driver::{self, Limits, MESSAGE_SIZE, number};
+use crate::driver::{self, Limits, MESSAGE_SIZE};
 use crate::setup::{Setup, retry};
 
 type Cell = fn(&Setup) -> io::Result<String>;
 
-pub const CELLS: [(&str, Cell); 3] = [("cost-writes", writes), ("cost-start", start), ("cost-token", token)];
+pub const CELLS: [(&str, Cell); 2] = [("cost-start", start), ("cost-token", token)];
 const PUBLISHERS: usize = 64;
 
 fn fill(app: &App, (publishers, channels): (usize, usize), batch: usize, messages: u64) -> io::Result<()> {
@@ -22,41 +20,6 @@ fn fill(app: &App, (publishers, channels): (usize, usize), batch: usize, message
     let mut backends =
         (0..publishers).map(|index| app.backend(LOG, channels, index, batch)).collect::<io::Result<Vec<_>>>()?;
     driver::publish(&mut backends, batch as u64, None, Limits { duration: Duration::MAX, messages }).map(drop)
-}
-
-/// A field of `/proc/PID/io`, without the shards, which use only sockets.
-fn file_bytes(app: &App, field: &str) -> io::Result<usize> {
-    let process = format!("/proc/{}", app.server.process().0);
-    let read = |directory: &str| {
-        let text = std::fs::read_to_string(format!("{directory}/io"))?;
-        let value = text.lines().find_map(|line| number(line.strip_prefix(field)?.strip_prefix(':')?.as_bytes()));
-        value.ok_or_else(|| io::Error::other(format!("{directory}/io has no {field}")))
-    };
-    let mut of_shards = 0;
-    for thread in std::fs::read_dir(format!("{process}/task"))? {
-        let thread = thread?.path().display().to_string();
-        if std::fs::read_to_string(format!("{thread}/comm")).is_ok_and(|name| name.starts_with("shard")) {
-            of_shards += read(&thread)?;
-        }
-    }
-    Ok(read(&process)?.saturating_sub(of_shards))
-}
-
-/// Bytes written per byte of a message. The run is long enough for several checkpoints.
-fn writes(setup: &Setup) -> io::Result<String> {
-    const CHANNELS: usize = 10_000;
-    const RATE: f64 = 2_000.0;
-    const DURATION: Duration = Duration::from_secs(90);
-    let scratch = setup.scratch()?;
-    let app = App::start(setup, &scratch, &[])?;
-    fill(&app, (PUBLISHERS, CHANNELS), 1, 6 * CHANNELS as u64)?;
-    let mut backends = publishers(app.address(), &jwt("backend", Value::Null), PUBLISHERS, LOG, CHANNELS)?;
-    let before = file_bytes(&app, "wchar")?;
-    let outcome = driver::publish(&mut backends, 1, Some(RATE), Limits { duration: DURATION, messages: u64::MAX })?;
-    let ratio = (file_bytes(&app, "wchar")? - before) as f64 / (outcome.confirmed as f64 * MESSAGE_SIZE as f64);
-    Ok(format!(
-        "{ratio:.1} bytes written per stored byte, with {CHANNELS} channels at {RATE} messages a second ({POST_LABEL})"
-    ))
 }
 
 /// The megabytes that a cleanly stopped node has read when it serves its first page, and the milliseconds until then.
@@ -68,7 +31,7 @@ fn restart(setup: &Setup, megabytes: u64) -> io::Result<(f64, u128)> {
     app.server.stop()?;
     let (start, app) = (Instant::now(), App::start(setup, &scratch, &[("WRS_NODE_PORT", &node_port)])?);
     let page = retry(|| app.manage("GET", &format!("/channels/{LOG}:0/messages?since=-1"), ""))?;
-    let result = (file_bytes(&app, "rchar")? as f64 / 1e6, start.elapsed().as_millis());
+    let result = (app.server.process().file_bytes("rchar")? as f64 / 1e6, start.elapsed().as_millis());
     page.pointer("/data/0").map(|_| result).ok_or_else(|| io::Error::other("the history is empty"))
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use wrs_benches::load::server::Server;
 
 use crate::driver::{self, Client, Connection, Messages, line, number, unexpected};
-use crate::setup::{Format, Layout, Scratch, Setup, System, cyclic, retry};
+use crate::setup::{Format, Layout, Retention, Scratch, Setup, System, cyclic, retry};
 
 pub struct JetStream {
     servers: Vec<Server>,
@@ -68,10 +68,11 @@ impl JetStream {
             servers.push(Server::start(&command, setup.server_core, false, &[])?);
         }
         let address = cyclic(&servers, 0)?.address;
-        let (retention, replicas) = (if layout.is_queue { "workqueue" } else { "limits" }, layout.nodes);
+        let (retention, replicas) =
+            (if layout.retention == Retention::Queue { "workqueue" } else { "limits" }, layout.nodes);
         let stream = format!(r#"{{"name":"s","storage":"file","retention":"{retention}","num_replicas":{replicas}}}"#);
         call_api(address, "STREAM.CREATE.s", &stream)?;
-        if layout.is_queue {
+        if layout.retention == Retention::Queue {
             let consumer = r#"{"stream_name":"s","config":{"durable_name":"workers","ack_policy":"explicit","max_ack_pending":-1}}"#;
             call_api(address, "CONSUMER.DURABLE.CREATE.s.workers", consumer)?;
         }

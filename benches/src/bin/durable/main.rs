@@ -7,6 +7,8 @@ mod app;
 #[cfg(target_os = "linux")]
 mod backup;
 #[cfg(target_os = "linux")]
+mod contender;
+#[cfg(target_os = "linux")]
 mod costs;
 #[cfg(target_os = "linux")]
 mod delivery;
@@ -15,15 +17,23 @@ mod feeds;
 #[cfg(target_os = "linux")]
 mod jetstream;
 #[cfg(target_os = "linux")]
+mod js_client;
+#[cfg(target_os = "linux")]
 mod memory;
+#[cfg(target_os = "linux")]
+mod reads;
 #[cfg(target_os = "linux")]
 mod relay;
 #[cfg(target_os = "linux")]
 mod setup;
 #[cfg(target_os = "linux")]
+mod steady;
+#[cfg(target_os = "linux")]
 mod throughput;
 #[cfg(target_os = "linux")]
 mod valkey;
+#[cfg(target_os = "linux")]
+mod workload;
 #[cfg(target_os = "linux")]
 mod wrs;
 
@@ -47,6 +57,8 @@ fn run() -> Result<bool, String> {
     let names: Vec<&str> = throughput::CELLS
         .iter()
         .map(|cell| cell.name)
+        .chain(steady::CELLS.map(|cell| cell.0))
+        .chain(reads::CELLS.map(|cell| cell.name))
         .chain(memory::CELLS.map(|cell| cell.0))
         .chain(feeds::CELLS.map(|cell| cell.0))
         .chain(delivery::CELLS.map(|cell| cell.0))
@@ -59,6 +71,8 @@ fn run() -> Result<bool, String> {
     let measure = || {
         wrs_benches::load::server::pin(setup.load_core)?;
         throughput::run(&setup)?;
+        steady::run(&setup)?;
+        reads::run(&setup)?;
         delivery::run(&setup)?;
         costs::run(&setup)?;
         feeds::run(&setup)?;

@@ -2,7 +2,7 @@
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use wrs_benches::load::cluster::has_voters;
@@ -31,11 +31,11 @@ pub fn peak_mib(server: &Server) -> io::Result<usize> {
     Ok(kib.ok_or_else(|| io::Error::other("the process has no VmHWM"))? / 1024)
 }
 
-fn publishers(nodes: &[Server], paths: &Rc<[String]>, count: usize, batch: usize) -> io::Result<Vec<Connection>> {
+fn publishers(nodes: &[Server], paths: &Arc<[String]>, count: usize, batch: usize) -> io::Result<Vec<Connection>> {
     (0..count).map(|index| wrs::publisher(cyclic(nodes, index)?.address, paths.clone(), index, batch)).collect()
 }
 
-fn fill(nodes: &[Server], paths: &Rc<[String]>, messages: u64) -> io::Result<()> {
+fn fill(nodes: &[Server], paths: &Arc<[String]>, messages: u64) -> io::Result<()> {
     let limits = Limits { duration: Duration::MAX, messages };
     let outcome = driver::publish(&mut publishers(nodes, paths, 6, FILL_BATCH)?, FILL_BATCH as u64, None, limits)?;
     writeln!(io::stdout(), "- stored {} messages in {:.1?}", outcome.confirmed, outcome.elapsed)
@@ -54,7 +54,7 @@ fn is_open(mut subscriber: &TcpStream) -> bool {
 }
 
 /// Publishes through `survivors` until the node at `address` is a voter again.
-fn rebuild(survivors: &[Server], address: SocketAddr, paths: &Rc<[String]>) -> io::Result<()> {
+fn rebuild(survivors: &[Server], address: SocketAddr, paths: &Arc<[String]>) -> io::Result<()> {
     let (start, mut longest, mut publishers) = (Instant::now(), Duration::ZERO, publishers(survivors, paths, 64, 1)?);
     let (limits, mut confirmed) = (Limits { duration: Duration::from_secs(1), messages: u64::MAX }, 0);
     while confirmed == 0 || !has_voters(address, survivors.len() + 1)? {
@@ -77,13 +77,13 @@ fn run_cell(setup: &Setup, count: usize) -> io::Result<bool> {
     let nodes = &mut cluster.nodes;
     let first = cyclic(nodes, 0)?.address;
     let histories = (0..HISTORIES).map(|_| Ok(Channel::create(first, wrs::HISTORY)?.path("/messages", "")));
-    let histories: Rc<[String]> = histories.collect::<io::Result<_>>()?;
+    let histories: Arc<[String]> = histories.collect::<io::Result<_>>()?;
     let (queue, idle) =
         (Channel::create(first, wrs::QUEUE)?, Channel::create(first, r#"{"pattern":"pub-sub","timeout":-1}"#)?);
     let mut subscribers =
         nodes.iter().map(|node| retry(|| subscriber(&idle, node.address))).collect::<io::Result<Vec<_>>>()?;
     fill(nodes, &histories, HISTORY_MESSAGES)?;
-    fill(nodes, &Rc::from([queue.path("/messages", "&delay=24h")]), TASKS)?;
+    fill(nodes, &Arc::from([queue.path("/messages", "&delay=24h")]), TASKS)?;
     let mut peaks = nodes.iter().map(peak_mib).collect::<io::Result<Vec<_>>>()?;
     writeln!(io::stdout(), "- peak MiB when full: {peaks:?}")?;
 

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 use std::net::SocketAddr;
-use std::rc::Rc;
+use std::sync::Arc;
 
 use serde_json::{Value, json};
 use wrs_benches::load::cluster::Cluster;
@@ -10,11 +10,12 @@ use wrs_benches::load::server::Server;
 use wrs_benches::load::service::{Room, call};
 use wrs_benches::load::shipped::{self, Backend};
 use wrs_benches::load::tokens::{API_TOKEN, jwt};
-use wrs_benches::load::{conn, frame};
+use wrs_benches::load::{conn, http};
 
-use crate::app::{self, JOBS, LOG};
-use crate::driver::{self, Client, Connection, Messages, unexpected};
-use crate::setup::{Format, Layout, Scratch, Setup, System, cyclic, retry};
+use crate::app::{self, JOBS, LOG, TRIMMED};
+use crate::driver::{self, Client, Connection};
+use crate::js_client::JsClient;
+use crate::setup::{Format, Layout, Retention, Scratch, Setup, System, cyclic, retry};
 use crate::wrs::{self, Worker};
 
 /// The channels that one request creates.
@@ -22,16 +23,21 @@ const CREATE_BATCH: usize = 500;
 
 pub struct Relay {
     cluster: Cluster,
-    channels: Rc<[String]>,
+    channels: Arc<[String]>,
 }
 
 impl Relay {
-    pub fn start(setup: &Setup, scratch: &Scratch, layout: Layout) -> io::Result<Relay> {
+    pub fn start(program: &str, setup: &Setup, scratch: &Scratch, layout: Layout) -> io::Result<Relay> {
         let environment = |node| app::environment(setup, scratch, node, &[]);
-        let cluster = Cluster::start(&setup.wrs, setup.server_core, layout.nodes, true, environment)?;
+        let cluster = Cluster::start(program, setup.server_core, layout.nodes, true, environment)?;
         let address = cyclic(&cluster.nodes, 0)?.address;
-        let channels = shipped::channel_names(if layout.is_queue { JOBS } else { LOG }, layout.channels);
-        if layout.is_queue {
+        let namespace = match layout.retention {
+            Retention::Keep => LOG,
+            Retention::Trim => TRIMMED,
+            Retention::Queue => JOBS,
+        };
+        let channels = shipped::channel_names(namespace, layout.channels);
+        if layout.retention == Retention::Queue {
             let path = format!("/channels/{JOBS}:0?auth={API_TOKEN}");
             retry(|| wrs::request(address, "PUT", &path, "{}"))?;
         } else {
@@ -65,15 +71,8 @@ impl System for Relay {
     fn publisher(&self, index: usize, format: Format) -> io::Result<Connection> {
         let (address, token) = (self.address(index)?, token(index));
         match format {
-            Format::Js(_) | Format::UnkeyedJs => {
-                let keys = if let Format::Js(in_flight) = format { Some(shipped::Keys::new(in_flight)) } else { None };
-                let channel = cyclic(&self.channels, index)?.clone();
-                app::user(
-                    address,
-                    index,
-                    None,
-                    JsPublisher { channel, keys, messages: Messages::new(index), last_id: 0 },
-                )
+            Format::Js | Format::UnkeyedJs => {
+                app::user(address, index, None, JsClient::new(self.channels.clone(), index, format == Format::Js))
             }
             Format::Package => {
                 Ok(Connection::new(driver::connect(address)?, Backend::new(&token, self.channels.clone(), index)))
@@ -93,6 +92,11 @@ impl System for Relay {
         Ok(Connection::new(stream, Worker).with_input(input))
     }
 
+    fn reader(&self) -> io::Result<Connection> {
+        let path = format!("/channels/{}/messages?since=-1&token={}", cyclic(&self.channels, 0)?, token(0));
+        Ok(Connection::new(driver::connect(self.address(0)?)?, NewestReader { path }))
+    }
+
     fn stream(&self, index: usize) -> io::Result<[Connection; 2]> {
         let (address, channel, token) = (self.address(index)?, cyclic(&self.channels, index)?, token(index));
         let mut reader = driver::connect(address)?;
@@ -103,28 +107,16 @@ impl System for Relay {
     }
 }
 
-/// A `wrs.js` client whose queue never runs empty, so it keeps one pipeline.
-struct JsPublisher {
-    channel: String,
-    keys: Option<shipped::Keys>,
-    messages: Messages,
-    last_id: u64,
+struct NewestReader {
+    path: String,
 }
 
-impl Client for JsPublisher {
+impl Client for NewestReader {
     fn request(&mut self, out: &mut Vec<u8>) {
-        self.last_id += 1;
-        let key = self.keys.as_mut().map(shipped::Keys::next_key);
-        frame::text(&shipped::operation(&self.channel, self.messages.payload(), key.as_deref(), 1, self.last_id), out);
+        let _ = write!(out, "GET {} HTTP/1.1\r\nHost: localhost\r\n\r\n", self.path);
     }
 
     fn parse(&mut self, input: &[u8], _: &mut Vec<u8>) -> io::Result<(usize, u64)> {
-        let (mut confirmed, mut error) = (0, None);
-        let used = frame::scan(input, |_, event| match event {
-            _ if event.starts_with(br#"{"event":"ok""#) => confirmed += 1,
-            _ if event.starts_with(br#"{"event":"hello""#) => {}
-            _ => error = Some(unexpected(event)),
-        })?;
-        error.map_or(Ok((used, confirmed)), Err)
+        Ok(http::response(input)?.map_or((0, 0), |(length, _)| (length, 1)))
     }
 }

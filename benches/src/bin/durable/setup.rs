@@ -1,7 +1,9 @@
-//! The command line, and what the three systems have in common.
+//! The command line, and what the systems have in common.
 
 use std::io;
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use wrs_benches::arguments::Arguments;
@@ -15,11 +17,15 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 pub struct Setup {
     pub wrs: String,
+    /// Another build of wrs to compare with.
+    pub baseline: Option<String>,
     pub valkey: Option<String>,
     pub nats: Option<String>,
     pub preload: Option<String>,
     pub rounds: usize,
     pub duration: Duration,
+    /// The length of a steady-state cell.
+    pub minutes: u32,
     pub server_core: Option<usize>,
     pub load_core: Option<usize>,
     data_dir: PathBuf,
@@ -30,6 +36,8 @@ impl Setup {
     pub fn from_arguments() -> Result<Setup, String> {
         let known = [
             "server",
+            "baseline",
+            "minutes",
             "valkey",
             "nats",
             "preload",
@@ -48,6 +56,8 @@ impl Setup {
         let seconds = arguments.get_or("seconds", 3.0)?;
         Ok(Setup {
             wrs: arguments.get_or("server", "target/release/wrs".to_owned())?,
+            baseline: arguments.get("baseline")?,
+            minutes: arguments.get_or("minutes", 6)?,
             valkey: arguments.get("valkey")?,
             nats: arguments.get("nats")?,
             preload: arguments.get("preload")?,
@@ -69,7 +79,9 @@ impl Setup {
     }
 
     pub fn scratch(&self) -> io::Result<Scratch> {
-        let path = self.data_dir.join(format!("durable-{}", std::process::id()));
+        static COUNT: AtomicUsize = AtomicUsize::new(0);
+        let number = COUNT.fetch_add(1, Ordering::Relaxed);
+        let path = self.data_dir.join(format!("durable-{}-{number}", std::process::id()));
         std::fs::create_dir(&path).map_err(|error| io::Error::other(format!("{}: {error}", path.display())))?;
         Ok(Scratch(path))
     }
@@ -82,6 +94,26 @@ impl Scratch {
     pub fn path(&self, name: &str) -> String {
         self.0.join(name).display().to_string()
     }
+
+    /// Every file below the directory.
+    pub fn files(&self) -> Vec<PathBuf> {
+        let mut files = Vec::new();
+        list_files(&self.0, &mut files);
+        files
+    }
+
+    /// The disk space that the files take.
+    pub fn allocated(&self) -> u64 {
+        self.files().iter().filter_map(|file| file.metadata().ok()).map(|metadata| metadata.blocks() * 512).sum()
+    }
+}
+
+/// Skips what a running server deletes meanwhile.
+fn list_files(directory: &Path, files: &mut Vec<PathBuf>) {
+    for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
+        let path = entry.path();
+        if path.is_dir() { list_files(&path, files) } else { files.push(path) }
+    }
 }
 
 impl Drop for Scratch {
@@ -91,13 +123,17 @@ impl Drop for Scratch {
 }
 
 /// Running servers with empty streams, or with one empty queue.
-pub trait System {
+pub trait System: Sync {
     fn servers(&self) -> &[Server];
     /// A client that publishes in this format, or the system's equivalent. Clients are spread over the nodes by their `index`.
     fn publisher(&self, index: usize, format: Format) -> io::Result<Connection>;
     /// A client that holds up to `batch` tasks and acknowledges each.
     fn worker(&self, _index: usize, _batch: usize) -> io::Result<Connection> {
         Err(io::Error::other("this system has no queue"))
+    }
+    /// A client that reads the newest message of a channel.
+    fn reader(&self) -> io::Result<Connection> {
+        Err(io::Error::other("this system has no reader"))
     }
     /// The publisher, in [`Format::Package`], and the subscriber of a channel of their own.
     fn stream(&self, _index: usize) -> io::Result<[Connection; 2]> {
@@ -108,8 +144,8 @@ pub trait System {
 /// What one request of a publisher is.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Format {
-    /// A publish of `wrs.js`, with this many in flight.
-    Js(usize),
+    /// A publish of `wrs.js`.
+    Js,
     /// A publish of `wrs.js` without an idempotency key.
     UnkeyedJs,
     /// A publish of the Node or Python package.
@@ -126,7 +162,7 @@ impl Format {
     /// Makes the idempotency key of a message, if the format has one.
     pub fn new_key(self) -> Option<String> {
         match self {
-            Format::Js(_) | Format::Package => Some(shipped::uuid_key()),
+            Format::Js | Format::Package => Some(shipped::uuid_key()),
             Format::UnkeyedJs | Format::Plain { .. } => None,
         }
     }
@@ -137,8 +173,22 @@ impl Format {
 pub struct Layout {
     pub nodes: usize,
     pub channels: usize,
-    pub is_queue: bool,
+    pub retention: Retention,
 }
+
+/// When a system removes a message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Retention {
+    /// Not within a run.
+    Keep,
+    /// Once its channel has [`TRIMMED_SIZE`] newer ones. Valkey then also rewrites its log, as it does by default.
+    Trim,
+    /// Once a worker has acknowledged it.
+    Queue,
+}
+
+/// The length of a history with [`Retention::Trim`].
+pub const TRIMMED_SIZE: usize = 100;
 
 /// The item at `index` modulo the length.
 pub fn cyclic<T>(items: &[T], index: usize) -> io::Result<&T> {

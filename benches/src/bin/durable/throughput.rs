@@ -1,69 +1,33 @@
-//! Throughput at saturation, CPU time per message, and latency at half of saturation.
+//! Throughput at saturation, CPU time per message, and latency at equal rates.
+//!
+//! The systems of a cell keep their data, and take turns in each round. A fresh store would hide the cost of its checkpoints
+//! and merges. For the same reason the results are means: a median would miss the rounds in which that work falls.
 
 use std::io::{self, Write};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use wrs_benches::load::shipped::{IN_FLIGHT_MAX, JS_LABEL, POST_LABEL};
+use wrs_benches::load::histogram::Histogram;
+use wrs_benches::load::shipped::IN_FLIGHT_MAX;
 
-use crate::driver::{self, Limits, Outcome};
-use crate::jetstream::JetStream;
-use crate::relay::Relay;
-use crate::setup::{Format, Layout, Setup, System};
-use crate::valkey::Valkey;
+use crate::contender::{self, Contender, Kind};
+use crate::driver::{Limits, Outcome};
+use crate::setup::{Layout, Retention, Setup, TRIMMED_SIZE};
+use crate::workload::{self, Publishers, Work};
 
-const WARM_UP: Duration = Duration::from_millis(300);
-/// The number of publishers that fill a queue. They stop at `TASKS_MAX` tasks, or after the duration of a run.
-const FILLERS: usize = 4;
-const FILL_BATCH: usize = 100;
-const TASKS_MAX: u64 = 600_000;
+/// The tasks that the workers acknowledge in one round, unless its time ends first.
+const TASKS_PER_ROUND: u64 = 100_000;
+const MILLION: u64 = 1_000_000;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Work {
-    /// Each client has one publish of the packages in flight.
-    Post,
-    /// The same without a key, to the route of the channel.
-    PlainPost,
-    /// Each `wrs.js` client keeps this many messages in flight.
-    Js(usize),
-    /// The same without keys, which shows what they cost.
-    UnkeyedJs(usize),
-    /// Each client has a channel with one subscriber.
-    Streams,
-    /// Each worker holds this many tasks at a time.
-    Consume(usize),
-}
-
-impl Work {
-    fn format(self) -> Format {
-        match self {
-            Work::Post | Work::Streams => Format::Package,
-            Work::PlainPost => Format::Plain { batch: 1 },
-            Work::Js(in_flight) => Format::Js(in_flight),
-            Work::UnkeyedJs(_) => Format::UnkeyedJs,
-            Work::Consume(_) => Format::Plain { batch: FILL_BATCH },
-        }
-    }
-
-    /// What each client sends to a system.
-    fn label(self, kind: Kind<'_>) -> String {
-        let message = match (kind, self) {
-            (Kind::Wrs, Work::Post | Work::Streams) => POST_LABEL,
-            (Kind::Wrs, Work::PlainPost) => "`POST /channels/ID/messages` with a JWT and 200 B of JSON",
-            (Kind::Wrs, Work::Js(_)) => JS_LABEL,
-            (Kind::Wrs, Work::UnkeyedJs(_)) => "`wrs.js` publish with a JWT and 200 B of JSON, without its key",
-            (Kind::Wrs, Work::Consume(_)) => "confirmed `ack` on a WebSocket with a JWT",
-            (Kind::Valkey { .. }, Work::Post | Work::Js(_)) => "`SET NX EX` and `XADD`",
-            (Kind::Valkey { .. }, Work::Streams) => "`SET NX EX`, `XADD` and `PUBLISH`",
-            (Kind::Valkey { .. }, Work::PlainPost | Work::UnkeyedJs(_)) => "`XADD`",
-            (Kind::Valkey { .. }, Work::Consume(_)) => "`XREADGROUP` and `XACK`",
-            (Kind::JetStream { .. }, Work::Post | Work::Streams | Work::Js(_)) => "`HPUB` with `Nats-Msg-Id`",
-            (Kind::JetStream { .. }, Work::PlainPost | Work::UnkeyedJs(_)) => "`PUB`",
-            (Kind::JetStream { .. }, Work::Consume(_)) => "pull and confirmed ack",
-        };
-        let in_flight =
-            if let Work::Js(count) | Work::UnkeyedJs(count) | Work::Consume(count) = self { count } else { 1 };
-        format!("{message}, {in_flight} in flight")
-    }
+/// What happens before the first round.
+#[derive(Clone, Copy)]
+enum Preparation {
+    None,
+    /// The cell's publishers send at least this many messages.
+    Publish(u64),
+    /// This many tasks are added, and stay in the queue.
+    Backlog(u64),
+    /// This many tasks are added and acknowledged.
+    Drained(u64),
 }
 
 pub struct Cell {
@@ -71,157 +35,200 @@ pub struct Cell {
     layout: Layout,
     clients: usize,
     work: Work,
+    preparation: Preparation,
 }
 
-const ONE: Layout = Layout { nodes: 1, channels: 1, is_queue: false };
-const QUEUE: Layout = Layout { is_queue: true, ..ONE };
-pub const CELLS: [Cell; 12] = [
-    Cell { name: "publish-js-single", layout: ONE, clients: 1, work: Work::Js(IN_FLIGHT_MAX) },
-    Cell { name: "publish-js-concurrent", layout: ONE, clients: 64, work: Work::Js(IN_FLIGHT_MAX) },
-    Cell { name: "publish-single", layout: ONE, clients: 1, work: Work::Post },
-    Cell { name: "publish-concurrent", layout: ONE, clients: 64, work: Work::Post },
-    Cell { name: "publish-pipelined", layout: ONE, clients: 64, work: Work::Js(16) },
-    Cell { name: "publish-unkeyed", layout: ONE, clients: 64, work: Work::UnkeyedJs(16) },
-    Cell { name: "publish-plain", layout: ONE, clients: 64, work: Work::PlainPost },
-    Cell { name: "publish-channels", layout: Layout { channels: 10_000, ..ONE }, clients: 64, work: Work::Post },
-    Cell { name: "publish-streams", layout: Layout { channels: 200, ..ONE }, clients: 200, work: Work::Streams },
-    Cell { name: "publish-replicated", layout: Layout { nodes: 3, ..ONE }, clients: 64, work: Work::Post },
-    Cell { name: "consume-single", layout: QUEUE, clients: 16, work: Work::Consume(1) },
-    Cell { name: "consume-batch", layout: QUEUE, clients: 8, work: Work::Consume(100) },
+const fn histories(name: &'static str, channels: usize, clients: usize, work: Work) -> Cell {
+    // Enough for several checkpoints, and at least ten messages for each channel.
+    let preparation = Preparation::Publish(if clients > 1 { 100_000 } else { 1_000 });
+    Cell { name, layout: Layout { nodes: 1, channels, retention: Retention::Keep }, clients, work, preparation }
+}
+
+const fn queue(name: &'static str, clients: usize, batch: usize, preparation: Preparation) -> Cell {
+    let layout = Layout { nodes: 1, channels: 1, retention: Retention::Queue };
+    Cell { name, layout, clients, work: Work::Consume(batch), preparation }
+}
+
+pub const CELLS: [Cell; 18] = [
+    histories("publish-js-single", 1, 1, Work::Js(IN_FLIGHT_MAX)),
+    histories("publish-js-concurrent", 1, 64, Work::Js(IN_FLIGHT_MAX)),
+    histories("publish-single", 1, 1, Work::Post),
+    histories("publish-concurrent", 1, 64, Work::Post),
+    histories("publish-pipelined-one", 1, 64, Work::Js(16)),
+    histories("publish-pipelined-eight", 8, 64, Work::Js(16)),
+    histories("publish-pipelined-many", 10_000, 64, Work::Js(16)),
+    Cell {
+        name: "publish-pipelined-trimmed",
+        layout: Layout { nodes: 1, channels: 10_000, retention: Retention::Trim },
+        clients: 64,
+        work: Work::Js(16),
+        // Nearly every history is full after this.
+        preparation: Preparation::Publish(12_000 * TRIMMED_SIZE as u64),
+    },
+    histories("publish-unkeyed-one", 1, 64, Work::UnkeyedJs(16)),
+    histories("publish-unkeyed-eight", 8, 64, Work::UnkeyedJs(16)),
+    histories("publish-plain", 1, 64, Work::PlainPost),
+    histories("publish-channels", 10_000, 64, Work::Post),
+    histories("publish-streams", 200, 200, Work::Streams),
+    Cell {
+        layout: Layout { nodes: 3, channels: 1, retention: Retention::Keep },
+        ..histories("publish-replicated", 1, 64, Work::Post)
+    },
+    queue("consume-single", 16, 1, Preparation::None),
+    queue("consume-batch", 8, 100, Preparation::None),
+    queue("consume-backlog", 8, 100, Preparation::Backlog(MILLION)),
+    queue("consume-drained", 16, 1, Preparation::Drained(MILLION)),
 ];
 
-#[derive(Clone, Copy)]
-enum Kind<'a> {
-    Wrs,
-    Valkey { program: &'a str },
-    JetStream { program: &'a str, is_synced: bool },
-}
-
-/// The systems that can run a cell. wrs is the first.
-fn systems(setup: &Setup, layout: Layout) -> Vec<(&'static str, Kind<'_>)> {
-    let mut systems = vec![("wrs", Kind::Wrs)];
-    if let Some(program) = setup.valkey.as_deref().filter(|_| layout.nodes == 1) {
-        systems.push(("Valkey", Kind::Valkey { program }));
-    }
-    if let Some(program) = setup.nats.as_deref().filter(|_| layout.channels == 1) {
-        // A preloaded library cannot slow the syncs of a Go program.
-        if setup.preload.is_none() || layout.nodes > 1 {
-            systems.push(("JetStream, default", Kind::JetStream { program, is_synced: false }));
-        }
-        if setup.preload.is_none() {
-            systems.push(("JetStream, synced", Kind::JetStream { program, is_synced: true }));
-        }
-    }
-    systems
-}
-
+/// The sums of one or more rounds.
+#[derive(Clone, Copy, Default)]
 struct Sample {
-    rate: f64,
-    cpu_micros: f64,
-    /// The median, p99 and maximum in milliseconds. Workers have no latency.
-    latency: Option<[f64; 3]>,
+    messages: f64,
+    seconds: f64,
+    cpu_seconds: f64,
 }
 
-fn with_cpu(system: &dyn System, work: impl FnOnce() -> io::Result<Outcome>) -> io::Result<Sample> {
-    let cpu = || system.servers().iter().map(|server| server.process().total_cpu()).sum::<io::Result<Duration>>();
-    let (before, outcome) = (cpu()?, work()?);
-    let cpu_micros = cpu()?.saturating_sub(before).as_secs_f64() * 1e6 / outcome.confirmed as f64;
-    Ok(Sample { rate: outcome.rate(), cpu_micros, latency: None })
-}
-
-fn publish(system: &dyn System, cell: &Cell, duration: Duration) -> io::Result<Sample> {
-    let (mut publishers, mut subscribers) = (Vec::new(), Vec::new());
-    for index in 0..cell.clients {
-        if cell.work == Work::Streams {
-            let [publisher, subscriber] = system.stream(index)?;
-            publishers.push(publisher);
-            subscribers.push(subscriber);
-        } else {
-            publishers.push(system.publisher(index, cell.work.format())?);
+impl Sample {
+    fn sum(samples: &[Sample]) -> Sample {
+        let mut sum = Sample::default();
+        for sample in samples {
+            sum.messages += sample.messages;
+            sum.seconds += sample.seconds;
+            sum.cpu_seconds += sample.cpu_seconds;
         }
+        sum
     }
-    let copies = u64::from(cell.work == Work::Streams);
-    let mut run = |rate, duration| match cell.work {
-        Work::Js(window) | Work::UnkeyedJs(window) => driver::publish_ahead(&mut publishers, window, rate, duration),
-        _ => {
-            let limits = Limits { duration, messages: u64::MAX };
-            driver::publish_to(&mut publishers, 1, rate, limits, &mut subscribers, copies)
-        }
-    };
-    run(None, WARM_UP)?;
-    let sample = with_cpu(system, || run(None, duration))?;
-    let latency = run(Some(sample.rate / 2.0), duration)?.latency;
-    Ok(Sample { latency: Some([0.5, 0.99, 1.0].map(|share| latency.percentile(share).as_secs_f64() * 1e3)), ..sample })
-}
 
-fn consume(system: &dyn System, cell: &Cell, batch: usize, duration: Duration) -> io::Result<Sample> {
-    let mut fillers =
-        (0..FILLERS).map(|index| system.publisher(index, cell.work.format())).collect::<io::Result<Vec<_>>>()?;
-    let filled = driver::publish(&mut fillers, FILL_BATCH as u64, None, Limits { duration, messages: TASKS_MAX })?;
-    with_cpu(system, || {
-        // wrs leases tasks as soon as a worker connects.
-        let start = Instant::now();
-        let workers: io::Result<Vec<_>> = (0..cell.clients).map(|index| system.worker(index, batch)).collect();
-        driver::consume(&mut workers?, start, Limits { duration, messages: filled.confirmed })
-    })
-}
+    fn rate(self) -> f64 {
+        self.messages / self.seconds
+    }
 
-fn measure(setup: &Setup, cell: &Cell, kind: Kind<'_>) -> io::Result<Sample> {
-    let scratch = setup.scratch()?;
-    let system: Box<dyn System> = match kind {
-        Kind::Wrs => Box::new(Relay::start(setup, &scratch, cell.layout)?),
-        Kind::Valkey { program } => Box::new(Valkey::start(program, setup, &scratch, cell.layout)?),
-        Kind::JetStream { program, is_synced } => {
-            Box::new(JetStream::start(program, is_synced, setup, &scratch, cell.layout)?)
-        }
-    };
-    match cell.work {
-        Work::Consume(batch) => consume(&*system, cell, batch, setup.duration),
-        _ => publish(&*system, cell, setup.duration),
+    fn cpu_micros(self) -> f64 {
+        self.cpu_seconds * 1e6 / self.messages
     }
 }
 
-/// The median with the range, or nothing if there are no values.
-fn summary(values: impl Iterator<Item = f64>, digits: usize) -> String {
-    let mut values: Vec<f64> = values.collect();
-    values.sort_by(f64::total_cmp);
-    match (values.get(values.len() / 2), values.first(), values.last()) {
-        (Some(median), Some(low), Some(high)) => format!("{median:.digits$} ({low:.digits$}–{high:.digits$})"),
-        _ => String::new(),
+/// One system in one cell.
+struct Row<'a> {
+    name: &'static str,
+    kind: Kind<'a>,
+    cell: &'a Cell,
+    contender: Contender,
+    /// The tasks in the queue, apart from the backlog.
+    queued: u64,
+    samples: Vec<Sample>,
+}
+
+impl Row<'_> {
+    fn publishers(&self) -> io::Result<Publishers> {
+        Publishers::connect(self.contender.system(), self.cell.work, self.cell.clients)
+    }
+
+    fn prepare(&mut self) -> io::Result<()> {
+        let system = self.contender.system();
+        match self.cell.preparation {
+            Preparation::None => {}
+            Preparation::Publish(messages) => {
+                let mut publishers = self.publishers()?;
+                let mut confirmed = 0;
+                while confirmed < messages {
+                    confirmed += publishers.run(None, Duration::from_millis(500))?.confirmed;
+                }
+            }
+            Preparation::Backlog(tasks) => workload::fill(system, tasks)?,
+            Preparation::Drained(tasks) => {
+                workload::fill(system, tasks)?;
+                workload::consume(system, 8, 100, Limits { duration: Duration::MAX, messages: tasks })?;
+            }
+        }
+        self.contender.settle()?;
+        self.contender.take_cpu().map(drop)
+    }
+
+    fn consume(&mut self, batch: usize, duration: Duration) -> io::Result<Outcome> {
+        // Valkey does not hand out again what the workers of the last round held, so those tasks are replaced too.
+        let held = (self.cell.clients * batch) as u64;
+        workload::fill(self.contender.system(), (TASKS_PER_ROUND + held).saturating_sub(self.queued))?;
+        self.contender.settle()?;
+        self.contender.take_cpu()?;
+        let limits = Limits { duration, messages: TASKS_PER_ROUND };
+        let outcome = workload::consume(self.contender.system(), self.cell.clients, batch, limits)?;
+        self.queued = TASKS_PER_ROUND.saturating_sub(outcome.confirmed + held);
+        Ok(outcome)
+    }
+
+    fn run_round(&mut self, duration: Duration) -> io::Result<()> {
+        let outcome = match self.cell.work {
+            Work::Consume(batch) => self.consume(batch, duration)?,
+            _ => self.publishers()?.run(None, duration)?,
+        };
+        self.contender.settle()?;
+        self.samples.push(Sample {
+            messages: outcome.confirmed as f64,
+            seconds: outcome.elapsed.as_secs_f64(),
+            cpu_seconds: self.contender.take_cpu()?.as_secs_f64(),
+        });
+        Ok(())
+    }
+
+    /// Workers have no latency.
+    fn latency(&self, rate: f64, duration: Duration) -> io::Result<Option<Histogram>> {
+        if matches!(self.cell.work, Work::Consume(_)) {
+            return Ok(None);
+        }
+        let latency = self.publishers()?.run(Some(rate), duration)?.latency;
+        self.contender.settle()?;
+        Ok(Some(latency))
+    }
+
+    fn name_error(&self, error: &io::Error) -> io::Error {
+        io::Error::other(format!("{}, {}: {error}", self.cell.name, self.name))
+    }
+
+    /// A figure of all rounds together, and its range over the single rounds. `figure` gets the sample of wrs, and this system's.
+    fn summary(&self, wrs: &[Sample], digits: usize, figure: impl Fn(Sample, Sample) -> f64) -> String {
+        let rounds = || wrs.iter().zip(&self.samples).map(|(wrs, own)| figure(*wrs, *own));
+        let low = rounds().fold(f64::INFINITY, f64::min);
+        let high = rounds().fold(0.0, f64::max);
+        let mean = figure(Sample::sum(wrs), Sample::sum(&self.samples));
+        format!("{mean:.digits$} ({low:.digits$}–{high:.digits$})")
     }
 }
 
 fn run_cell(setup: &Setup, cell: &Cell) -> io::Result<()> {
-    let mut rows: Vec<_> =
-        systems(setup, cell.layout).into_iter().map(|(name, kind)| (name, kind, Vec::new())).collect();
+    let mut rows = Vec::new();
+    for (name, kind) in contender::kinds(setup, cell.layout) {
+        let contender = Contender::start(setup, kind, cell.layout)?;
+        let mut row = Row { name, kind, cell, contender, queued: 0, samples: Vec::new() };
+        row.prepare().map_err(|error| row.name_error(&error))?;
+        rows.push(row);
+    }
     for round in 0..setup.rounds {
         let first = round % rows.len();
         let (earlier, later) = rows.split_at_mut(first);
-        for (name, kind, samples) in later.iter_mut().chain(earlier) {
-            let sample = measure(setup, cell, *kind);
-            samples.push(sample.map_err(|error| io::Error::other(format!("{}, {name}: {error}", cell.name)))?);
+        for row in later.iter_mut().chain(earlier) {
+            row.run_round(setup.duration).map_err(|error| row.name_error(&error))?;
         }
     }
-    for (name, kind, samples) in &rows {
-        let wrs = rows.iter().take(1).flat_map(|(_, _, samples)| samples);
-        let latency = |index| summary(samples.iter().filter_map(|sample| sample.latency?.get(index).copied()), 1);
+    let wrs = rows.first().map_or(&[][..], |row| &row.samples);
+    let common_rate = rows.iter().map(|row| Sample::sum(&row.samples).rate()).fold(f64::INFINITY, f64::min) / 2.0;
+    for row in &rows {
+        let latency = row.latency(common_rate, setup.duration).map_err(|error| row.name_error(&error))?;
+        let millis = |share| match &latency {
+            Some(latency) => format!("{:.1}", latency.percentile(share).as_secs_f64() * 1e3),
+            None => String::new(),
+        };
         let columns = [
-            summary(samples.iter().map(|sample| sample.rate / 1e3), 2),
-            summary(wrs.clone().zip(samples).map(|(wrs, sample)| wrs.rate / sample.rate), 2),
-            summary(samples.iter().map(|sample| sample.cpu_micros), 1),
-            summary(wrs.zip(samples).map(|(wrs, sample)| sample.cpu_micros / wrs.cpu_micros), 2),
-            latency(0),
-            latency(1),
-            latency(2),
+            format!("{} × {}", cell.clients, cell.work.label(row.kind)),
+            row.summary(wrs, 1, |_, own| own.rate() / 1e3),
+            row.summary(wrs, 2, |wrs, own| wrs.rate() / own.rate()),
+            row.summary(wrs, 1, |_, own| own.cpu_micros()),
+            row.summary(wrs, 2, |wrs, own| own.cpu_micros() / wrs.cpu_micros()),
+            millis(0.5),
+            millis(0.99),
+            millis(1.0),
         ];
-        writeln!(
-            io::stdout(),
-            "| {} | {name} | {} × {} | {} |",
-            cell.name,
-            cell.clients,
-            cell.work.label(*kind),
-            columns.join(" | ")
-        )?;
+        writeln!(io::stdout(), "| {} | {} | {} |", cell.name, row.name, columns.join(" | "))?;
     }
     Ok(())
 }

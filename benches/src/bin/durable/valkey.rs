@@ -6,19 +6,21 @@ use wrs_benches::load::resp::{command, value_end};
 use wrs_benches::load::server::Server;
 
 use crate::driver::{self, Client, Connection, Messages, unexpected};
-use crate::setup::{Format, Layout, Scratch, Setup, System};
+use crate::setup::{Format, Layout, Retention, Scratch, Setup, System, TRIMMED_SIZE};
 
 pub struct Valkey {
     server: Server,
-    channels: usize,
+    layout: Layout,
 }
 
 impl Valkey {
     pub fn start(program: &str, setup: &Setup, scratch: &Scratch, layout: Layout) -> io::Result<Valkey> {
-        let options = "--save '' --appendonly yes --appendfsync always --auto-aof-rewrite-percentage 0";
+        let rewrite = if layout.retention == Retention::Trim { 100 } else { 0 };
+        let options =
+            format!("--save '' --appendonly yes --appendfsync always --auto-aof-rewrite-percentage {rewrite}");
         let command = format!("{program} --bind 127.0.0.1 --port {{port}} --dir '{}' {options}", scratch.path(""));
         let server = Server::start(&command, setup.server_core, false, &setup.environment())?;
-        if layout.is_queue {
+        if layout.retention == Retention::Queue {
             let (mut stream, mut response) = (driver::connect(server.address)?, String::new());
             stream.write_all(b"XGROUP CREATE s0 workers 0 MKSTREAM\r\n")?;
             BufReader::new(stream).read_line(&mut response)?;
@@ -26,7 +28,7 @@ impl Valkey {
                 return Err(unexpected(response.as_bytes()));
             }
         }
-        Ok(Valkey { server, channels: layout.channels })
+        Ok(Valkey { server, layout })
     }
 }
 
@@ -36,13 +38,18 @@ impl System for Valkey {
     }
 
     fn publisher(&self, index: usize, format: Format) -> io::Result<Connection> {
-        let publisher = Publisher { channels: self.channels, format, messages: Messages::new(index) };
+        let size_max = (self.layout.retention == Retention::Trim).then(|| TRIMMED_SIZE.to_string());
+        let publisher = Publisher { channels: self.layout.channels, size_max, format, messages: Messages::new(index) };
         Ok(Connection::new(driver::connect(self.server.address)?, publisher))
     }
 
     fn worker(&self, index: usize, batch: usize) -> io::Result<Connection> {
         let fetch = format!("XREADGROUP GROUP workers w{index} COUNT {batch} STREAMS s0 >\r\n");
         Ok(Connection::new(driver::connect(self.server.address)?, Worker { fetch }))
+    }
+
+    fn reader(&self) -> io::Result<Connection> {
+        Ok(Connection::new(driver::connect(self.server.address)?, NewestReader))
     }
 
     fn stream(&self, index: usize) -> io::Result<[Connection; 2]> {
@@ -61,6 +68,22 @@ impl System for Valkey {
 fn claim_key(format: Format, out: &mut Vec<u8>) {
     if let Some(key) = format.new_key() {
         command(&[b"SET", key.as_bytes(), b"1", b"NX", b"EX", b"300"], out);
+    }
+}
+
+struct NewestReader;
+
+impl Client for NewestReader {
+    fn request(&mut self, out: &mut Vec<u8>) {
+        out.extend_from_slice(b"XREVRANGE s0 + - COUNT 1\r\n");
+    }
+
+    fn parse(&mut self, input: &[u8], _: &mut Vec<u8>) -> io::Result<(usize, u64)> {
+        match value_end(input, 0, &mut Vec::new()) {
+            Some(end) if input.starts_with(b"*") => Ok((end, 1)),
+            Some(_) => Err(unexpected(input)),
+            None => Ok((0, 0)),
+        }
     }
 }
 
@@ -90,6 +113,7 @@ impl Client for StreamWriter {
 
 struct Publisher {
     channels: usize,
+    size_max: Option<String>,
     format: Format,
     messages: Messages,
 }
@@ -99,7 +123,13 @@ impl Client for Publisher {
         for _ in 0..self.format.batch() {
             claim_key(self.format, out);
             let key = format!("s{}", self.messages.channel(self.channels));
-            command(&[b"XADD", key.as_bytes(), b"*", b"d", self.messages.payload().as_bytes()], out);
+            let payload = self.messages.payload().as_bytes();
+            match &self.size_max {
+                Some(size) => {
+                    command(&[b"XADD", key.as_bytes(), b"MAXLEN", b"~", size.as_bytes(), b"*", b"d", payload], out)
+                }
+                None => command(&[b"XADD", key.as_bytes(), b"*", b"d", payload], out),
+            }
         }
     }
 

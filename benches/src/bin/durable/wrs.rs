@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 use std::net::SocketAddr;
-use std::rc::Rc;
+use std::sync::Arc;
 
 use serde_json::Value;
 use wrs_benches::load::cluster::{Cluster, has_voters};
@@ -58,12 +58,12 @@ pub fn wait_for_voters(address: SocketAddr, count: usize) -> io::Result<()> {
 }
 
 /// A client that posts to random ones of `paths`.
-pub fn publisher(address: SocketAddr, paths: Rc<[String]>, index: usize, batch: usize) -> io::Result<Connection> {
+pub fn publisher(address: SocketAddr, paths: Arc<[String]>, index: usize, batch: usize) -> io::Result<Connection> {
     Ok(Connection::new(driver::connect(address)?, Publisher { paths, batch, messages: Messages::new(index) }))
 }
 
 struct Publisher {
-    paths: Rc<[String]>,
+    paths: Arc<[String]>,
     batch: usize,
     messages: Messages,
 }

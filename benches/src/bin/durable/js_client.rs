@@ -1,0 +1,89 @@
+//! A `wrs.js` client that publishes to random channels.
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::Arc;
+
+use wrs_benches::load::frame;
+use wrs_benches::load::shipped::{self, Keys};
+
+use crate::driver::{Client, Messages, number, unexpected};
+
+/// The state of a channel while it has messages in flight, as in `clients/js/src/outbox.js`.
+struct Outbox {
+    keys: Keys,
+    pipeline: u64,
+    in_flight: u64,
+}
+
+pub struct JsClient {
+    channels: Arc<[String]>,
+    has_keys: bool,
+    messages: Messages,
+    /// By the index of their channel.
+    outboxes: HashMap<usize, Outbox>,
+    /// The publishers that no outbox has borrowed.
+    idle_keys: Vec<Keys>,
+    /// The channel of each operation in flight, by its id.
+    pending: HashMap<usize, usize>,
+    last_id: usize,
+}
+
+impl JsClient {
+    pub fn new(channels: Arc<[String]>, seed: usize, has_keys: bool) -> JsClient {
+        JsClient {
+            channels,
+            has_keys,
+            messages: Messages::new(seed),
+            outboxes: HashMap::new(),
+            idle_keys: Vec::new(),
+            pending: HashMap::new(),
+            last_id: 0,
+        }
+    }
+
+    /// Settles the operation that a receipt names. Returns `None` for any other event.
+    fn settle(&mut self, event: &[u8]) -> Option<()> {
+        const ID: &[u8] = br#""id":"#;
+        let fields = event.strip_prefix(br#"{"event":"ok""#)?;
+        let digits = fields.get(fields.windows(ID.len()).position(|window| window == ID)? + ID.len()..)?;
+        let id = number(digits.split(|byte| !byte.is_ascii_digit()).next()?)?;
+        let channel = self.pending.remove(&id)?;
+        let outbox = self.outboxes.get_mut(&channel)?;
+        outbox.in_flight -= 1;
+        if outbox.in_flight == 0 {
+            self.idle_keys.push(self.outboxes.remove(&channel)?.keys);
+        }
+        Some(())
+    }
+}
+
+impl Client for JsClient {
+    fn request(&mut self, out: &mut Vec<u8>) {
+        self.last_id += 1;
+        let id = self.last_id as u64;
+        let channel = self.messages.channel(self.channels.len());
+        self.pending.insert(self.last_id, channel);
+        let outbox = self.outboxes.entry(channel).or_insert_with(|| {
+            let keys = self.idle_keys.pop().unwrap_or_else(|| Keys::new(1));
+            Outbox { keys, pipeline: id, in_flight: 0 }
+        });
+        let key = self.has_keys.then(|| outbox.keys.next_key_after(outbox.in_flight));
+        outbox.in_flight += 1;
+        let name = self.channels.get(channel).map_or("", String::as_str);
+        frame::text(&shipped::operation(name, self.messages.payload(), key.as_deref(), outbox.pipeline, id), out);
+    }
+
+    fn parse(&mut self, input: &[u8], _: &mut Vec<u8>) -> io::Result<(usize, u64)> {
+        let mut confirmed = 0;
+        let mut error = None;
+        let used = frame::scan(input, |_, event| {
+            if self.settle(event).is_some() {
+                confirmed += 1;
+            } else if !event.starts_with(br#"{"event":"hello""#) {
+                error = Some(unexpected(event));
+            }
+        })?;
+        error.map_or(Ok((used, confirmed)), Err)
+    }
+}
