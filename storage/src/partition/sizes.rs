@@ -31,6 +31,8 @@ pub(crate) struct Sizes {
     pub(crate) group_blocks: usize,
     /// The size of a table in a small store. It is also the work of one step of a merge.
     pub(crate) table: u64,
+    /// The tables that keep a file descriptor between reads. They are part of what a node reserves for itself.
+    pub(crate) open_tables: usize,
     /// The cache of blocks.
     pub(crate) cache: usize,
     /// The disk space that appends leave free on the leader. A node with less hands over, gets no new replica and keeps a short log.
@@ -59,6 +61,7 @@ impl Sizes {
         block: 8 << 10,
         group_blocks: 64,
         table: 8 << 20,
+        open_tables: 12,
         cache: 32 << 20,
         low_disk: 256 << 20,
         follower_reserve: 32 << 20,

@@ -190,6 +190,11 @@ impl SimulatedDisk {
         self.0.lock().unwrap()
     }
 
+    /// The clones of this disk, of which each open file has one.
+    pub(super) fn handles(&self) -> usize {
+        Arc::strong_count(&self.0)
+    }
+
     /// A copy of the current files, as a backup would make it.
     pub(super) fn copy(&self) -> SimulatedDisk {
         let names = &self.state().names;

@@ -278,6 +278,26 @@ fn a_store_that_an_earlier_version_has_created_since_takes_precedence() {
 }
 
 #[test]
+fn a_store_of_many_tables_keeps_few_of_them_open() {
+    let disk = SimulatedDisk::new();
+    let mut store = TestStore::create(&disk, SMALL);
+    let handles_when_empty = disk.handles();
+    put(&mut store.rows(), 0..200, 1, 500);
+    store.set_stored_bytes(100_000);
+    store.checkpoint(0);
+    assert_eq!(contents(&mut store).len(), 200);
+    assert!(disk.list().unwrap().len() > 10 * SMALL.open_tables);
+    assert_eq!(disk.handles() - handles_when_empty, SMALL.open_tables);
+
+    store.rows().remove_range(&key(0), &key(200)).unwrap();
+    store.set_stored_bytes(0);
+    store.checkpoint(0);
+    let tables = disk.list().unwrap().iter().filter(|name| name.starts_with("table-")).count();
+    assert!(tables < SMALL.open_tables);
+    assert!(disk.handles() - handles_when_empty <= tables, "a deleted table is still open");
+}
+
+#[test]
 pub(super) fn merges_keep_the_runs_few_and_write_a_row_once_per_tier() {
     let disk = SimulatedDisk::new();
     let mut store = TestStore::create(&disk, Sizes { block: 4 << 10, table: 32 << 10, ..SMALL });

@@ -25,6 +25,7 @@ pub(super) const SIZES: Sizes = Sizes {
     block: 1 << 10,
     group_blocks: 3,
     table: 8 << 10,
+    open_tables: 3,
     cache: 256 << 10,
     low_disk: 1 << 20,
     follower_reserve: 256 << 10,

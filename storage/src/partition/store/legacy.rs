@@ -78,6 +78,7 @@ impl Drop for Opened {
 #[derive(Clone)]
 pub(super) struct Legacy {
     opened: Arc<Opened>,
+    handle: OpenFile,
     file: Arc<StoreFile>,
     /// The rows before this key have been migrated.
     start: KeyBytes,
@@ -88,8 +89,8 @@ impl Legacy {
     pub(super) fn open(file: OpenFile, start: &[u8], cache: usize, verifies: bool) -> Result<Legacy, StoreError> {
         let opened = Arc::new(Opened::new(&file, cache, verifies, &Cancellation::default())?);
         let bytes = file.allocated().map_err(store_error)?;
-        let file = StoreFile::new(file, ADOPTED_LEGACY_FILE.to_owned(), bytes);
-        Ok(Legacy { opened, file, start: KeyBytes::from_slice(start) })
+        let listed = StoreFile::new(ADOPTED_LEGACY_FILE.to_owned(), bytes);
+        Ok(Legacy { opened, handle: file, file: listed, start: KeyBytes::from_slice(start) })
     }
 
     /// Opens the file, and makes durable what a killed process may have left in the page cache.
@@ -101,7 +102,7 @@ impl Legacy {
 
     /// Reads every page from the disk, which takes about 2 s per GiB.
     pub(super) fn verify(&self, cancellation: &Cancellation) -> Result<(), StoreError> {
-        let verified = Opened::new(self.file.handle(), CHECK_CACHE_BYTES, true, cancellation)?;
+        let verified = Opened::new(&self.handle, CHECK_CACHE_BYTES, true, cancellation)?;
         // A repair could have gone back to an earlier commit than the one that is being read.
         if verified.get(CHECKPOINT_KEY)? != self.checkpoint()? {
             return Err(StoreError::Damaged(format!("the last commit in {LEGACY_FILE} is unreadable")));

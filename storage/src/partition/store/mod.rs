@@ -17,6 +17,7 @@ mod layers;
 mod legacy;
 mod merger;
 mod names;
+mod open_tables;
 mod opening;
 mod policy;
 mod rows;

@@ -6,8 +6,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde::{Deserialize, Serialize};
 
-use crate::partition::disk::OpenFile;
-
 pub(in crate::partition) const MANIFEST_FILE: &str = "store.manifest";
 pub(super) const NEXT_MANIFEST_FILE: &str = "store.manifest.new";
 /// The store of version 0.4 and earlier.
@@ -63,21 +61,16 @@ pub(in crate::partition) fn data_files(names: &[String]) -> Vec<&str> {
     names.iter().map(String::as_str).filter(is_data).collect()
 }
 
-/// An open file with rows. It is deleted once it is retired and nothing else refers to it.
+/// A file with rows. It is deleted once it is retired and nothing else refers to it.
 pub(super) struct StoreFile {
-    handle: OpenFile,
     name: String,
     bytes: u64,
     is_retired: AtomicBool,
 }
 
 impl StoreFile {
-    pub(super) fn new(handle: OpenFile, name: String, bytes: u64) -> Arc<StoreFile> {
-        Arc::new(StoreFile { handle, name, bytes, is_retired: AtomicBool::new(false) })
-    }
-
-    pub(super) fn handle(&self) -> &OpenFile {
-        &self.handle
+    pub(super) fn new(name: String, bytes: u64) -> Arc<StoreFile> {
+        Arc::new(StoreFile { name, bytes, is_retired: AtomicBool::new(false) })
     }
 
     pub(super) fn name(&self) -> &str {

@@ -2,6 +2,7 @@
 
 use super::legacy::{FIRST_ROW, Legacy};
 use super::names::{self, ADOPTED_LEGACY_FILE, LEGACY_FILE, NEW_LEGACY_FILE, NEXT_MANIFEST_FILE, TableName};
+use super::open_tables::OpenTables;
 use super::shared::{Root, Shared};
 use super::version::{Manifest, Version};
 use crate::machine::StoreError;
@@ -45,7 +46,7 @@ pub(super) fn create(cx: &Context<'_>) -> Result<Shared, StoreError> {
     let store = unused_store_number(&cx.directory.list()?).max(existing.wrapping_add(1));
     cx.directory.create(&names::incoming_file(store))?;
     cx.directory.sync()?;
-    Ok(Shared::new(cx.directory, cx.sizes, store, Root::None, Version::default()))
+    Ok(Shared::new(cx, OpenTables::new(cx.directory, cx.sizes), store, Root::None, Version::default()))
 }
 
 pub(super) fn open(cx: &Context<'_>, check: Check) -> Result<Opened, StoreError> {
@@ -58,6 +59,7 @@ pub(super) fn open(cx: &Context<'_>, check: Check) -> Result<Opened, StoreError>
             cx.view.members.len() > 1 || is_first(file.allocated().map_err(|error| classify(name, &error))?);
         Legacy::open(file, start, cx.sizes.cache / 2, has_verified_legacy)
     };
+    let open_tables = OpenTables::new(cx.directory, cx.sizes);
     let (store, root, version) = if names::root_file(&cx.directory.list()?) == Some(LEGACY_FILE) {
         let legacy = open_legacy(LEGACY_FILE, FIRST_ROW)?;
         let checkpoint = Blob(legacy.checkpoint()?.unwrap_or_default().into());
@@ -65,13 +67,13 @@ pub(super) fn open(cx: &Context<'_>, check: Check) -> Result<Opened, StoreError>
     } else {
         let manifest = Manifest::read(cx.directory)?;
         let legacy = manifest.legacy_start.as_ref().map(|start| open_legacy(ADOPTED_LEGACY_FILE, start)).transpose()?;
-        (manifest.store, Root::Manifest, manifest.open(cx.directory, legacy)?)
+        (manifest.store, Root::Manifest, manifest.open(&open_tables, legacy)?)
     };
     let has_verified_tables = is_first(version.table_bytes());
     if has_verified_tables && !mutant!(SkipsIntegrityCheck) {
         version.tables().try_for_each(|table| table.verify(&Cancellation::default()))?;
     }
-    let shared = Shared::new(cx.directory, cx.sizes, store, root, version);
+    let shared = Shared::new(cx, open_tables, store, root, version);
     Ok(Opened { shared, has_verified_legacy, has_verified_tables })
 }
 

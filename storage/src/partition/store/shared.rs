@@ -5,15 +5,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::names::{self, ADOPTED_LEGACY_FILE, LEGACY_FILE, MANIFEST_FILE, NEXT_MANIFEST_FILE, StoreFile, TableName};
+use super::open_tables::OpenTables;
 use super::table::Table;
 use super::version::Version;
 use super::writer::TableWriter;
 use crate::machine::StoreError;
 use crate::partition::Sizes;
 use crate::partition::background::Cancellation;
+use crate::partition::context::Context;
 use crate::partition::disk::{Directory, File, classify};
 
-/// Tables grow with the store, so that it has a few hundred open files at most.
+/// Tables grow with the store, so that it has a few hundred files at most.
 const TABLES_PER_STORE: u64 = 128;
 
 /// What makes a store the one that the directory has.
@@ -30,6 +32,7 @@ pub(super) struct Shared {
     pub(super) sizes: Sizes,
     /// Ends all background work when the store is closed.
     pub(super) cancellation: Cancellation,
+    open_tables: Arc<OpenTables>,
     store: u64,
     /// For the next table or run.
     next_number: AtomicU64,
@@ -45,12 +48,19 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Shared {
-    pub(super) fn new(directory: &Directory, sizes: &Sizes, store: u64, root: Root, version: Version) -> Shared {
+    pub(super) fn new(
+        cx: &Context<'_>,
+        open_tables: Arc<OpenTables>,
+        store: u64,
+        root: Root,
+        version: Version,
+    ) -> Shared {
         let numbers = version.tables().map(|table| table.info().name.number);
         let next_number = numbers.chain(version.runs.iter().map(|run| run.id)).max().map_or(1, |last| last + 1);
         Shared {
-            directory: directory.clone(),
-            sizes: *sizes,
+            directory: cx.directory.clone(),
+            sizes: *cx.sizes,
+            open_tables,
             cancellation: Cancellation::default(),
             store,
             next_number: AtomicU64::new(next_number),
@@ -76,7 +86,8 @@ impl Shared {
 
     pub(super) fn create_table(&self) -> Result<TableWriter<'_>, StoreError> {
         self.adopt_legacy_file()?;
-        TableWriter::create(&self.directory, &self.sizes, TableName { store: self.store, number: self.draw_number() })
+        let name = TableName { store: self.store, number: self.draw_number() };
+        TableWriter::create(&self.directory, &self.open_tables, &self.sizes, name)
     }
 
     /// Puts the file of an earlier version under a manifest, before anything depends on that. The rename completes it.

@@ -13,10 +13,11 @@ use super::block::{Block, malformed};
 use super::cache::Cache;
 use super::filter::KeyHash;
 use super::names::{StoreFile, TableName};
+use super::open_tables::OpenTables;
 use super::span::Span;
 use crate::machine::{self, Direction, KeyBytes, StoreError};
 use crate::partition::background::Cancellation;
-use crate::partition::disk::{Directory, File, classify};
+use crate::partition::disk::{File, classify};
 use crate::protocol;
 
 /// Where a block is.
@@ -56,6 +57,7 @@ pub(super) struct TableInfo {
 
 pub(super) struct Table {
     info: TableInfo,
+    reader: Reader,
     file: Arc<StoreFile>,
     root: Block,
     /// The bounds of all spans together.
@@ -76,27 +78,41 @@ pub(super) fn child<T: DeserializeOwned>(span: Span<'_>) -> Result<T, StoreError
     span.value.and_then(protocol::decode).ok_or_else(malformed)
 }
 
-fn read_block(file: &StoreFile, handle: Handle) -> Result<Block, StoreError> {
-    let mut bytes = vec![0; usize::try_from(handle.length).map_err(|_| malformed())?];
-    file.handle().read(handle.offset, &mut bytes).map_err(|error| classify(file.name(), &error))?;
-    if crc32fast::hash(&bytes) != handle.checksum && !mutant!(IgnoresChecksums) {
-        return Err(StoreError::Damaged(format!(
-            "{}: the block at {} has a wrong checksum",
-            file.name(),
-            handle.offset
-        )));
+/// Reads the blocks of one table, and closes its file when it is dropped.
+struct Reader {
+    name: TableName,
+    open_tables: Arc<OpenTables>,
+}
+
+impl Reader {
+    fn read(&self, handle: Handle) -> Result<Block, StoreError> {
+        let mut bytes = vec![0; usize::try_from(handle.length).map_err(|_| malformed())?];
+        let file = self.open_tables.get(self.name)?;
+        file.read(handle.offset, &mut bytes).map_err(|error| classify(&self.name.to_string(), &error))?;
+        if crc32fast::hash(&bytes) != handle.checksum && !mutant!(IgnoresChecksums) {
+            return Err(StoreError::Damaged(format!(
+                "{}: the block at {} has a wrong checksum",
+                self.name, handle.offset
+            )));
+        }
+        Ok(Block::new(bytes))
     }
-    Ok(Block::new(bytes))
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        self.open_tables.take(self.name);
+    }
 }
 
 impl Table {
-    pub(super) fn open(directory: &Directory, info: TableInfo) -> Result<Table, StoreError> {
-        let name = info.name.to_string();
-        let file = StoreFile::new(directory.open(&name)?, name, info.root.offset + info.root.length);
-        let root = read_block(&file, info.root)?;
+    pub(super) fn open(open_tables: &Arc<OpenTables>, info: TableInfo) -> Result<Table, StoreError> {
+        let reader = Reader { name: info.name, open_tables: Arc::clone(open_tables) };
+        let file = StoreFile::new(info.name.to_string(), info.root.offset + info.root.length);
+        let root = reader.read(info.root)?;
         let key = KeyBytes::from_slice(root.span(0)?.key);
         let end = KeyBytes::from_slice(root.span(root.count() - 1)?.end);
-        Ok(Table { info, file, root, key, end })
+        Ok(Table { info, reader, file, root, key, end })
     }
 
     pub(super) fn info(&self) -> TableInfo {
@@ -120,11 +136,11 @@ impl Table {
     }
 
     fn metadata(&self, handle: Handle, cache: &Cache) -> Result<Block, StoreError> {
-        cache.metadata.get_or_read((self.info.name.number, handle.offset), || read_block(&self.file, handle))
+        cache.metadata.get_or_read((self.info.name.number, handle.offset), || self.reader.read(handle))
     }
 
     fn data(&self, handle: Handle, cache: &Cache) -> Result<Block, StoreError> {
-        cache.data.get_or_read((self.info.name.number, handle.offset), || read_block(&self.file, handle))
+        cache.data.get_or_read((self.info.name.number, handle.offset), || self.reader.read(handle))
     }
 
     /// The data block with the span that [`Block::find`] would choose in the whole table, unless that is beyond `limit`.
@@ -195,14 +211,14 @@ impl Table {
 
     /// Reads every block from the disk. The checksums of the rows reveal damage from before the table was written.
     pub(super) fn verify(&self, cancellation: &Cancellation) -> Result<(), StoreError> {
-        let root = read_block(&self.file, self.info.root)?;
+        let root = self.reader.read(self.info.root)?;
         for group in 0..root.count() {
             cancellation.check()?;
             let group: Group = child(root.span(group)?)?;
-            read_block(&self.file, group.filter)?;
-            let index = read_block(&self.file, group.index)?;
+            self.reader.read(group.filter)?;
+            let index = self.reader.read(group.index)?;
             for number in 0..index.count() {
-                let block = read_block(&self.file, child::<DataBlock>(index.span(number)?)?.handle)?;
+                let block = self.reader.read(child::<DataBlock>(index.span(number)?)?.handle)?;
                 for number in 0..block.count() {
                     let span = block.span(number)?;
                     if let Some(value) = span.value {

@@ -11,6 +11,7 @@ use super::filter::KeyHash;
 use super::layers::Cursor;
 use super::legacy::Legacy;
 use super::names::{MANIFEST_FILE, StoreFile};
+use super::open_tables::OpenTables;
 use super::run::Run;
 use super::table::{Table, TableInfo};
 use crate::machine::{KeyBytes, StoreError};
@@ -67,10 +68,10 @@ impl Manifest {
     }
 
     /// Opens the tables. The runs get the ids from 0.
-    pub(super) fn open(self, directory: &Directory, legacy: Option<Legacy>) -> Result<Version, StoreError> {
+    pub(super) fn open(self, open_tables: &Arc<OpenTables>, legacy: Option<Legacy>) -> Result<Version, StoreError> {
         let mut runs = Vec::new();
         for (id, StoredRun { start, tables }) in (0..).zip(self.runs) {
-            let tables = tables.into_iter().map(|info| Table::open(directory, info).map(Arc::new));
+            let tables = tables.into_iter().map(|info| Table::open(open_tables, info).map(Arc::new));
             runs.push(Run { id, start, tables: tables.collect::<Result<_, _>>()? });
         }
         Ok(Version { runs, legacy, checkpoint: self.checkpoint, time: self.time })

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::block::BlockBuilder;
 use super::filter::{self, KeyHash};
 use super::names::TableName;
+use super::open_tables::OpenTables;
 use super::span::Span;
 use super::table::{DataBlock, Group, Handle, Table, TableInfo};
 use crate::machine::{self, StoreError};
@@ -18,6 +19,7 @@ const UNSYNCED_BYTES_MAX: usize = 1 << 20;
 /// Dropping it before it is finished deletes the file.
 pub(super) struct TableWriter<'a> {
     directory: &'a Directory,
+    open_tables: &'a Arc<OpenTables>,
     sizes: &'a Sizes,
     name: TableName,
     file: OpenFile,
@@ -36,9 +38,15 @@ pub(super) struct TableWriter<'a> {
 }
 
 impl<'a> TableWriter<'a> {
-    pub(super) fn create(directory: &'a Directory, sizes: &'a Sizes, name: TableName) -> Result<Self, StoreError> {
+    pub(super) fn create(
+        directory: &'a Directory,
+        open_tables: &'a Arc<OpenTables>,
+        sizes: &'a Sizes,
+        name: TableName,
+    ) -> Result<Self, StoreError> {
         Ok(TableWriter {
             directory,
+            open_tables,
             sizes,
             name,
             file: directory.create(&name.to_string())?,
@@ -137,7 +145,7 @@ impl<'a> TableWriter<'a> {
         self.root.finish(&mut self.buffer);
         let info = TableInfo { name: self.name, root: self.handle_from(start), removal_bytes: self.removal_bytes };
         self.sync()?;
-        let table = Table::open(self.directory, info)?;
+        let table = Table::open(self.open_tables, info)?;
         self.is_finished = true;
         Ok(Arc::new(table))
     }
