@@ -79,13 +79,21 @@ fn reply(call: &Call, last: &mut i64) -> Reply {
                 node,
                 text(""),
                 version,
+                text(""),
             ])
+        }
+        // A call without a message opens the channel: it exists, and has its log id, its last offset and no retained messages.
+        Some(b"EVALSHA") if call.arguments().iter().all(|argument| argument.len() < MESSAGE_SIZE) => {
+            Reply::Array([1, 1, *last, 0, 0, 0].map(Reply::Integer).into())
         }
         Some(b"EVALSHA") => {
             *last += 1;
             Reply::Array(vec![Reply::Array(vec![Reply::Integer(1), Reply::Integer(*last)])])
         }
-        Some(b"EVAL") => Reply::Array(vec![text("replication id"), Reply::Integer(0), Reply::Integer(0)]),
+        // The probe finds an unknown process without a memory limit.
+        Some(b"EVAL") => {
+            Reply::Array(std::iter::once(text("replication id")).chain([0; 4].map(Reply::Integer)).collect())
+        }
         Some(b"HSCAN") => Reply::Array(vec![text("0"), Reply::Array(Vec::new())]),
         Some(b"CLUSTER") => Reply::Error("ERR This instance has cluster support disabled".to_owned()),
         _ => Reply::Other,
