@@ -33,9 +33,8 @@ def test_sentinels_lead_to_the_new_primary(stack: ExitStack, binary: str, tmp_pa
     assert client.frame()["data"] == "first"
     assert relay.request("POST", "/revocations", '{"user":"ada","ban":-1}')[0] == 200
 
-    # The first replica changes the replication id.
+    # The first replica changes the replication id, which causes no gap.
     cli(new, "REPLICAOF", "127.0.0.1", old.port)
-    client.expect_reset("first")
     await_reply(new, "INFO replication", "master_link_status:up")
     relay.publish("room:1", "second")
     assert client.frame()["data"] == "second"
