@@ -204,12 +204,15 @@ struct Defaults {
     resent_ms: Option<u32>,
 }
 
+/// The channels of one entry, which usually has only one.
+type ChannelNames = SmallVec<[Arc<str>; 1]>;
+
 fn read_entry(
     fields: &EntryFields,
     defaults: Defaults,
     config: &Config,
     now: Duration,
-) -> Result<(SmallVec<[Arc<str>; 1]>, BatchEntry), Problem> {
+) -> Result<(ChannelNames, BatchEntry), Problem> {
     let [channels, data, optional @ ..] = *fields;
     let [kind, name, key, resent, token, user, delay, group] =
         optional.map(|value| value.filter(|value| value.get() != "null"));

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, SystemTime};
 
@@ -186,7 +187,7 @@ impl Relay {
     }
 
     /// `count` backends on all nodes that publish like the packages, to random ones of the channels.
-    pub fn backends(&self, count: usize, channels: &Rc<[String]>) -> io::Result<Vec<Connection>> {
+    pub fn backends(&self, count: usize, channels: &Arc<[String]>) -> io::Result<Vec<Connection>> {
         let token = jwt("backend", Value::Null);
         (0..count).map(|index| self.http(index, Backend::new(&token, channels.clone(), index))).collect()
     }

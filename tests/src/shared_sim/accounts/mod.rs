@@ -24,7 +24,8 @@ pub type Report = BTreeMap<&'static str, usize>;
 pub fn run(seed: u64) -> Result<Report, String> {
     let kind = [Kind::Cluster, Kind::Single, Kind::Cluster, Kind::Sentinel][seed as usize % 4];
     let mut world = World::new(kind, seed);
-    let mut rounds: Vec<(&str, fn(&mut World) -> Check)> = vec![
+    type Round = fn(&mut World) -> Check;
+    let mut rounds: Vec<(&str, Round)> = vec![
         ("a relay is cut off", bans::while_cut_off),
         ("a relay stalls", bans::while_stalled),
         ("the network stalls", bans::while_packets_are_held),
