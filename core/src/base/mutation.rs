@@ -207,6 +207,11 @@ faults! {
         PerformsRepeatedRequest, "a relay performs a repeated request again";
     }
 
+    /// Faults that only the comparison of relays with one node shows, with their descriptions.
+    OF_DIFFERENCES {
+        DeletesBeforeLastMessages, "in Redis Cluster, the deletion of a channel overtakes its last messages";
+    }
+
     /// Faults of the existence and the settings of shared channels, with their descriptions.
     OF_OPENING {
         OpensWithoutEngine, "a relay takes a shared channel for absent if it has no entry";

@@ -405,6 +405,7 @@ impl Link {
                     }
                 }
                 self.parts.all().for_each(|part| part.on_push(cx, address, push));
+                self.parts.requests.release_deletions(cx);
             }
         }
     }

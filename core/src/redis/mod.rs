@@ -28,6 +28,7 @@ mod check;
 mod context;
 mod definition_list;
 mod definitions;
+mod deletion_fences;
 mod dialer;
 mod erasures;
 mod feed_renewals;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::context::Context;
+use super::deletion_fences::DeletionFences;
 use super::leases::topic_for_all;
 use super::listeners::TopicEvent;
 use super::part::Part;
@@ -106,6 +107,12 @@ pub(super) struct Requests {
     pending: BTreeMap<u64, Pending>,
     pending_by_account: AccountCounts,
     received: BTreeMap<RequestId, Received>,
+    deletions: DeletionFences,
+}
+
+fn pass_to_shard(cx: &mut Context, id: RequestId, request: RelayRequest) {
+    let shard = Some(request.shard()).filter(|shard| shard.0 < cx.shards).unwrap_or(FIRST_SHARD);
+    cx.outbox.send(shard, EngineMessage::RelayRequest(id, request));
 }
 
 fn topic_of(cx: &Context, node: NodeSession) -> String {
@@ -173,8 +180,16 @@ impl Requests {
         // A node whose shards have ended is about to remove its lease.
         if !cx.is_stopping {
             self.received.insert(id, Received { response: None, has_job: false, seen_at: cx.now });
-            let shard = Some(request.shard()).filter(|shard| shard.0 < cx.shards).unwrap_or(FIRST_SHARD);
-            cx.outbox.send(shard, EngineMessage::RelayRequest(id, request));
+            if let Some(request) = self.deletions.admit(cx, id, request) {
+                pass_to_shard(cx, id, request);
+            }
+        }
+    }
+
+    /// Passes on the deletions whose channels' last messages have arrived.
+    pub(super) fn release_deletions(&mut self, cx: &mut Context) {
+        for (id, request) in self.deletions.take_ready(cx) {
+            pass_to_shard(cx, id, request);
         }
     }
 
@@ -270,6 +285,7 @@ impl Part for Requests {
     fn tick(&mut self, cx: &mut Context) {
         // A node that subscribes to the revocations and not to this topic counts as one of 0.4.0.
         self.port.listen(cx, &topic_for_all(cx));
+        self.release_deletions(cx);
         let now = cx.now;
         while let Some((&number, _)) = self.pending.first_key_value().filter(|(_, it)| now >= it.deadline) {
             self.finish(cx, number, false);

@@ -50,10 +50,12 @@ fn the_manual_lists_only_differences_that_exist() {
     }
 }
 
-/// The seeds are among the default ones, which pass without a mutant.
 #[test]
 fn fixed_seeds_notice_each_mutant() {
-    for (mutant, seed) in [(Mutation::OpensWithoutEngine, 0), (Mutation::TrimsMarkedRows, 0)] {
+    let mutants =
+        [(Mutation::OpensWithoutEngine, 0), (Mutation::TrimsMarkedRows, 0), (Mutation::DeletesBeforeLastMessages, 17)];
+    for (mutant, seed) in mutants {
+        assert_eq!(differential::run(seed).err(), None);
         mutation::switch_on(Some(mutant));
         let result = differential::run(seed);
         mutation::switch_on(None);

@@ -152,13 +152,9 @@ impl Deployment {
     }
 
     /// Runs only one relay and the engine, so that the next request can overtake what the other relays have to do.
-    /// In Redis Cluster all relays run, because a deletion could overtake messages, which is part of the difference `deletion`.
     pub fn settle_relay(&mut self, relay: usize) {
         if let Servers::Relays(fleet) = &mut self.servers {
             while fleet.relays[relay].exchange(&mut fleet.engine) {}
-            if fleet.engine.kind() == Kind::Cluster {
-                fleet.settle();
-            }
         }
         self.collect();
     }
