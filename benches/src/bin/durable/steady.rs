@@ -1,7 +1,7 @@
 //! Minutes of saturation on many short histories, beyond the five minutes after which keys expire.
 
 use std::io::{self, Write};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::contender::{self, Contender, Kind};
 use crate::driver::{self, Limits, Outcome};
@@ -15,14 +15,26 @@ const WORK: Work = Work::Js(16);
 /// Each line of the table covers this time.
 const SLICE: Duration = Duration::from_secs(30);
 const SLICES_PER_MINUTE: u32 = 2;
-/// Reads per second of the client that measures stalls.
-const READ_RATE: f64 = 50.0;
+/// The pause between the requests of the client that measures stalls.
+const READ_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Publishes for one slice while another thread reads. Returns the outcomes of both.
-fn run_slice(system: &dyn System, publishers: &mut Publishers) -> io::Result<(Outcome, Outcome)> {
+/// Reads for one slice, and returns the time of the longest read.
+fn longest_read(system: &dyn System) -> io::Result<Duration> {
+    let mut reader = [system.reader()?];
+    let start = Instant::now();
+    let mut longest = Duration::ZERO;
+    while start.elapsed() < SLICE {
+        let read = driver::publish(&mut reader, 1, None, Limits { duration: Duration::MAX, messages: 1 })?;
+        longest = longest.max(read.elapsed);
+        std::thread::sleep(READ_INTERVAL);
+    }
+    Ok(longest)
+}
+
+/// Publishes for one slice while another thread reads. Also returns the time of the longest read.
+fn run_slice(system: &dyn System, publishers: &mut Publishers) -> io::Result<(Outcome, Duration)> {
     std::thread::scope(|scope| {
-        let limits = Limits { duration: SLICE, messages: u64::MAX };
-        let reader = scope.spawn(move || driver::publish(&mut [system.reader()?], 1, Some(READ_RATE), limits));
+        let reader = scope.spawn(|| longest_read(system));
         let published = publishers.run(None, SLICE)?;
         Ok((published, reader.join().map_err(|_| io::Error::other("the reader has panicked"))??))
     })
@@ -36,18 +48,18 @@ fn run_system(setup: &Setup, title: &str, kind: Kind<'_>, layout: Layout) -> io:
     contender.take_cpu()?;
     for slice in 1..=setup.minutes * SLICES_PER_MINUTE {
         let written_before = process.file_bytes("wchar")?;
-        let (published, read) = run_slice(contender.system(), &mut publishers)?;
+        let (published, longest_read) = run_slice(contender.system(), &mut publishers)?;
         let messages = published.confirmed as f64;
-        let millis = |outcome: &Outcome, share| outcome.latency.percentile(share).as_secs_f64() * 1e3;
+        let millis = |share| published.latency.percentile(share).as_secs_f64() * 1e3;
         let columns = [
             published.rate() / 1e3,
             contender.take_cpu()?.as_secs_f64() * 1e6 / messages,
             (process.file_bytes("wchar")? - written_before) as f64 / messages,
             (process.memory()?.resident >> 20) as f64,
             (contender.scratch().allocated() >> 20) as f64,
-            millis(&published, 0.99),
-            millis(&published, 1.0),
-            millis(&read, 1.0),
+            millis(0.99),
+            millis(1.0),
+            longest_read.as_secs_f64() * 1e3,
         ];
         let columns = columns.map(|value| format!("{value:.1}")).join(" | ");
         writeln!(io::stdout(), "| {title} | {} | {columns} |", (SLICE * slice).as_secs())?;
