@@ -41,7 +41,12 @@ impl Broker {
         // Without the right, a client must not learn whether the channel exists.
         let holder = subscription.map(|(holder, _)| holder);
         let answer = self.authorize_state(holder, identity, &name).map_err(StateError::Denied)?;
-        if self.catalogue().find(name.as_str()).is_some_and(|id| !self.catalogue().is(id, |it| it.presence_state)) {
+        let is_disabled = match self.catalogue().find(name.as_str()) {
+            Some(id) => !self.catalogue().is(id, |channel| channel.presence_state),
+            // The channel may exist on other relays, so its namespace decides.
+            None => self.namespaces.settings_on_use(&name).is_some_and(|(settings, _)| !settings.presence_state),
+        };
+        if is_disabled {
             return Err(StateError::NotEnabled);
         }
         let (holder, sender) = subscription.ok_or(StateError::NotSubscribed)?;
