@@ -123,6 +123,17 @@ impl Observations {
         self.0.entry(sequence).or_default().push(value);
     }
 
+    /// Removes the member lists of subscriptions to a closed stream. They end at once, and a list that has to come from another
+    /// shard or from the engine is then too late.
+    pub fn remove_lists_of_closed_streams(&mut self) {
+        let closed = self.values().filter(|(_, value)| value["code"] == 4410);
+        let closed: Vec<Sequence> = closed.map(|(sequence, _)| sequence.clone()).collect();
+        self.0.retain(|sequence, _| {
+            let is_same = |other: &Sequence| other.receiver == sequence.receiver && other.channel == sequence.channel;
+            sequence.topic != "presence" || !closed.iter().any(is_same)
+        });
+    }
+
     pub fn values(&self) -> impl Iterator<Item = (&Sequence, &Value)> {
         self.0.iter().flat_map(|(sequence, values)| values.iter().map(move |value| (sequence, value)))
     }

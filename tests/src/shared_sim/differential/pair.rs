@@ -137,6 +137,10 @@ impl Pair {
                 return Err(format!("{} gets no response", request.target));
             }
             self.advance_to_next_instant();
+            // A channel can expire meanwhile, and the step's next request must find it gone on both sides.
+            if !request.target.starts_with("DELETE") {
+                self.delete_expired_channels()?;
+            }
         }
         Ok(())
     }
@@ -264,6 +268,8 @@ impl Pair {
     fn take_equal_observations(&mut self) -> Result<Observations, String> {
         let mut expected = self.node.observations.clone();
         let mut actual = self.relays.observations.clone();
+        expected.remove_lists_of_closed_streams();
+        actual.remove_lists_of_closed_streams();
         let used = permitted::remove_differences(&mut expected, &mut actual, &self.expired);
         // Values that are still on their way can change the order of first use, so aliases count only once both sides agree.
         let mut node_aliases = self.node.aliases.clone();

@@ -35,8 +35,10 @@ pub fn remove_differences(
     let mut used = Vec::new();
     let has_ended_stream = node.values().any(|(_, value)| value["code"] == 4410);
     for (sequence, expected) in &mut node.0 {
+        // A connection with several channels ends with the code of its last one, and does not name it.
+        let has_expired = expired.contains(&sequence.channel) || sequence.channel.is_empty() && !expired.is_empty();
         for (expected, actual) in expected.iter_mut().zip(relays.0.get_mut(sequence).into_iter().flatten()) {
-            if expired.contains(&sequence.channel) && expected["code"] == 4408 && actual["code"] == 4404 {
+            if has_expired && expected["code"] == 4408 && actual["code"] == 4404 {
                 actual["code"] = expected["code"].clone();
                 used.push(LIFETIME);
             }
