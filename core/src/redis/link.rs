@@ -312,7 +312,8 @@ impl Link {
             pipeline.add_buffer_query();
         }
         if is_usable {
-            cx.scripts.prepare_for(cx.topology.primary(address)?);
+            let primary = cx.topology.primary(address)?;
+            cx.scripts.prepare_for(primary.memory(), primary.process());
             let revocations = self.revocations.add_calls(cx, address, &mut pipeline);
             let appends = self.writes.add_calls(cx, address, &mut pipeline);
             let serves_clients = self.withholding.may_serve_clients(cx, &self.revocations, address);

@@ -11,7 +11,6 @@ use wrs_storage::protocol::{
 
 use super::held_rows::{HeldRows, ROW_BYTES};
 use super::layout::Layout;
-use super::primary::Primary;
 use super::request::{Append, History, Revoke};
 use crate::base::name::ChannelName;
 use crate::base::random::Random;
@@ -19,6 +18,7 @@ use crate::codec::batch_keys::BatchKeys;
 use crate::codec::end::{has_end, is_end};
 use crate::codec::frame;
 use crate::model::channel::Retention;
+use crate::model::engine_memory::EngineMemory;
 use crate::model::generations::Generations;
 use crate::model::revocations::{REVOCATIONS_MAX, Revocation};
 use crate::model::storage::StorageError;
@@ -229,12 +229,12 @@ impl Scripts {
         }
     }
 
-    /// The following calls go to this primary.
-    pub(super) fn prepare_for(&mut self, primary: &Primary) {
+    /// The following calls go to the primary with this memory and process id.
+    pub(super) fn prepare_for(&mut self, memory: Option<EngineMemory>, process: &str) {
         // Publishers need the last eighth more than a feed that is behind does.
-        let is_nearly_full = primary.memory().is_some_and(|memory| memory.is_above(7, 8));
+        let is_nearly_full = memory.is_some_and(|memory| memory.is_above(7, 8));
         self.held_bytes_max = if is_nearly_full || mutant!(TrimsMarkedRows) { 0 } else { HELD_BYTES_MAX };
-        primary.process().clone_into(&mut self.process);
+        process.clone_into(&mut self.process);
     }
 
     /// Its reply starts with the replication id. A replica refuses it.
