@@ -8,8 +8,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from processes import Process, installed
-from test_stream_releases import released
+from processes import Process, installed, released
 
 DRIVER = str(Path(__file__).parent / "model/main.mjs")
 # A seed that does not settle takes two minutes to fail, and one more to shrink.

@@ -98,11 +98,13 @@ pub(super) fn a_deleted_channel_stays_deleted_after_a_failover() {
     let mut world = running(13, 3);
     world.clients.load = Load::Short(1);
     world.node(1).process.as_mut().unwrap().shard.delete(SHORT);
+    world.run_until("the deletion is committed", 1_000, |world| world.clients.checker.refused > 0);
     world.run_for(100);
     world.crash(1, Trip::PowerLoss);
     let confirmed = world.clients.checker.confirmed;
-    world.run_for(5_000);
-    assert!(world.clients.checker.refused > 100 && world.clients.checker.confirmed == confirmed);
+    let refused = world.clients.checker.refused;
+    world.run_until("the new leader refuses appends", 20_000, |world| world.clients.checker.refused > refused + 100);
+    assert_eq!(world.clients.checker.confirmed, confirmed);
 }
 
 #[test]

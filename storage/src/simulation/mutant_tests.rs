@@ -8,8 +8,9 @@ use super::{
 };
 use crate::mutants::{self, Mutant};
 
+/// The seeds of a long run. It ends at the first that fails.
 fn random_faults() {
-    (0..random::SEEDS).for_each(random::run);
+    (0..4 * random::SEEDS).for_each(random::run);
 }
 
 /// The seeds of a long run. It ends at the first that fails.
@@ -44,7 +45,7 @@ caught! {
     not_cancelling_a_leased_task: CancelSkipsLeased by grouped_tasks;
     log_time_from_the_clock: StampsOwnClock by random_faults;
     applying_a_repeated_write: ReappliesRepeats by group_tests::a_write_whose_result_is_lost_is_applied_once;
-    ignoring_idempotency_keys: IgnoresKeys by power_tests::all_nodes_lose_power_at_each_write;
+    ignoring_idempotency_keys: IgnoresKeys by random_faults;
     checking_the_first_key_of_a_batch: ChecksFirstKeyOnly by random_faults;
     storing_the_first_key_of_a_batch: StoresFirstKeyOnly by random_faults;
     ignoring_the_records_of_publishers: IgnoresRecords by random_faults;

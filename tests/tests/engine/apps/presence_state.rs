@@ -9,7 +9,7 @@ use wrs_tests::in_memory::{Conn, Node};
 use super::app::{API_TOKEN, App, Socket, body};
 use super::authorize::Rig;
 use super::events::received;
-use super::stores::{Store, on_stores};
+use super::stores::{Store, current_store, on_stores};
 
 const ITERATION: Duration = Duration::from_millis(1);
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -442,7 +442,9 @@ fn a_state_that_does_not_fit_the_memory_leaves_the_previous_one() {
         }
         sockets.push(socket);
     }
-    assert!((200..260).contains(&sockets.len()), "{}", sockets.len());
+    // The link to Redis has two more copies of each state.
+    let expected = if current_store() == Store::Redis { 100..130 } else { 200..260 };
+    assert!(expected.contains(&sockets.len()), "{}", sockets.len());
     app.wait(10 * INTERVAL);
     states(&mut app, &mut ada);
     assert_eq!(app.call(&mut ada.socket, &operation("room:1", &json!("x".repeat(1_020))))[0]["status"], 503);
