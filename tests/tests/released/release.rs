@@ -154,7 +154,7 @@ impl Release {
                 assert_contains(&node.describe(wanted)["feed"], &wanted["feed"]);
                 stored.check_shared_feed();
             } else {
-                stored.check_durable_history();
+                stored.check_shared_history();
             }
         }
         for deleted in items(&store["deletedFeeds"]) {
@@ -315,6 +315,19 @@ impl Stored<'_> {
             } else {
                 check_position(webhook, wanted);
             }
+        }
+    }
+
+    /// A webhook gets the messages after its stored position, then the gap of the restart, and then the new message.
+    fn check_shared_history(&self) {
+        check_messages(self.server, self.channel, self.wanted);
+        for webhook in items(&self.wanted["hooks"]) {
+            let messages = items(&self.wanted["messages"]).iter();
+            let waiting = messages.filter(|message| offset(&message["cursor"]) > offset(&webhook["cursor"]));
+            let mut due: Vec<Value> = waiting.map(|message| json!({"data": message["data"]})).collect();
+            due.extend([json!({"lost": null}), json!({"data": "more"})]);
+            let delivered: Value = calls_to(webhook, due.len()).iter().map(|call| call.body["data"].clone()).collect();
+            assert_contains(&delivered, &json!(due));
         }
     }
 
