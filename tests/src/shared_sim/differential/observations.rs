@@ -123,14 +123,18 @@ impl Observations {
         self.0.entry(sequence).or_default().push(value);
     }
 
-    /// Removes the member lists of subscriptions to a closed stream. They end at once, and a list that has to come from another
-    /// shard or from the engine is then too late.
-    pub fn remove_lists_of_closed_streams(&mut self) {
-        let closed = self.values().filter(|(_, value)| value["code"] == 4410);
-        let closed: Vec<Sequence> = closed.map(|(sequence, _)| sequence.clone()).collect();
+    /// Removes the presence events that race with the end of their subscription, as they do between the shards of one node: the
+    /// member list of a closed stream, and the cleared states of members that are disconnected in the same step.
+    pub fn remove_presence_of_ended_subscriptions(&mut self) {
+        let ends = self.values().filter(|(_, value)| matches!(value["code"].as_u64(), Some(4000..)));
+        let ends: Vec<Sequence> = ends.map(|(sequence, _)| sequence.clone()).collect();
         self.0.retain(|sequence, _| {
-            let is_same = |other: &Sequence| other.receiver == sequence.receiver && other.channel == sequence.channel;
-            sequence.topic != "presence" || !closed.iter().any(is_same)
+            let can_race = sequence.topic == "presence" || sequence.topic.starts_with("state null ");
+            // The end of a whole connection names no channel.
+            let is_ended_by = |end: &Sequence| {
+                end.receiver == sequence.receiver && (end.channel.is_empty() || end.channel == sequence.channel)
+            };
+            !(can_race && ends.iter().any(is_ended_by))
         });
     }
 

@@ -272,8 +272,8 @@ impl Pair {
     fn take_equal_observations(&mut self) -> Result<Observations, String> {
         let mut expected = self.node.observations.clone();
         let mut actual = self.relays.observations.clone();
-        expected.remove_lists_of_closed_streams();
-        actual.remove_lists_of_closed_streams();
+        expected.remove_presence_of_ended_subscriptions();
+        actual.remove_presence_of_ended_subscriptions();
         let used = permitted::remove_differences(&mut expected, &mut actual, &self.expired);
         // Values that are still on their way can change the order of first use, so aliases count only once both sides agree.
         let mut node_aliases = self.node.aliases.clone();
