@@ -110,7 +110,7 @@ impl<P: Part> AnyPart for P {
         {
             let Some(call) = self.build(cx, &mut waiting.job) else { continue };
             (calls, bytes) = (calls + 1, bytes + call.arguments().iter().map(Vec::len).sum::<usize>());
-            pipeline.add_on(&route, call);
+            pipeline.add_for(route.account(), call, route.asks());
             self.port().on_sent(address, route, waiting);
         }
     }

@@ -6,10 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::dialer::Dialer;
-use super::queue::Route;
 use super::reports::Reports;
 use super::scripts::{Call, Reply, Scripts};
 use super::topics::{PING_INTERVAL, Topics};
+use crate::auth::account::Account;
 use crate::auth::account_counts::AccountCounts;
 use crate::base::time::Time;
 use crate::model::engine_memory::EngineMemory;
@@ -50,10 +50,10 @@ impl Pipeline {
         }
     }
 
-    /// Adds a call, and counts it for the account of its route.
-    pub(super) fn add_on(&mut self, route: &Route, call: Call) {
-        self.by_account.add(route.account());
-        self.add(call, route.asks());
+    /// Like [`Pipeline::add`], and counts the call for an account.
+    pub(super) fn add_for(&mut self, account: Option<&Account>, call: Call, asks: bool) {
+        self.by_account.add(account);
+        self.add(call, asks);
     }
 
     pub(super) fn calls_by_account(&self) -> &AccountCounts {

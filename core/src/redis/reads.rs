@@ -141,7 +141,8 @@ impl Reads {
                 }
                 let Read { history, wanted, .. } = &waiting.1.request;
                 let held = self.cache.get(&history.name).filter(|_| !wanted.newest);
-                pipeline.add_on(&waiting.0, cx.scripts.read(history, wanted, held.as_deref()));
+                let call = cx.scripts.read(history, wanted, held.as_deref());
+                pipeline.add_for(waiting.0.account(), call, waiting.0.asks());
                 sent.push(SentRead::Page(vec![(waiting, serial)], held));
             }
         }

@@ -7,9 +7,11 @@ use std::fmt;
 
 use serde_json::Value;
 
-use super::pair::TICK;
 use crate::in_memory::START;
 
+/// Steps start at multiples of this many milliseconds. It divides no timeout, so a timer that fires slightly later on one side
+/// still fires between the same two steps.
+pub const TICK: u64 = 700;
 /// Fields with a random value. Only their presence is compared.
 const RANDOM_FIELDS: [&str; 4] = ["member", "secret", "token", "retryAfter"];
 

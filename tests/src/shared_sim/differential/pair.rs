@@ -6,16 +6,13 @@ use serde_json::Value;
 
 use super::action::{Action, Caller, RELAYS, Request};
 use super::deployment::Deployment;
-use super::observations::Observations;
+use super::observations::{Observations, TICK};
 use super::permitted::{self, LIFETIME};
 use super::report::{Report, describe_difference, kind_of};
 use crate::shared_sim::redis::Kind;
 use crate::shared_sim::trace::trace;
 use crate::sim::random::Random;
 
-/// Steps start at multiples of this many milliseconds. It divides no timeout, so a timer that fires slightly later on one side
-/// still fires between the same two steps.
-pub const TICK: u64 = 700;
 /// The times within a tick at which the servers run. Work that takes several iterations needs those that are close together.
 const INSTANTS: [u64; 8] = [1, 2, 150, 400, 650, 698, 699, TICK];
 /// A long wait proceeds in strides, which are well below the duration of a lease.
