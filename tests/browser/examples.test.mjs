@@ -3,7 +3,8 @@
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
+import { mkdtempSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs';
+import { rm } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
 import { after, before, describe, test } from 'node:test';
@@ -55,7 +56,8 @@ function shell(commands, env = {}) {
     async stop() {
       try { process.kill(-child.pid, 'SIGTERM'); } catch { /* All have ended. */ }
       await ended;
-      rmSync(folder, { recursive: true });
+      // A server that the shell has started in the background may still be writing its last checkpoint.
+      await rm(folder, { recursive: true, maxRetries: 20 });
     },
   };
 }
