@@ -338,7 +338,9 @@ impl Stored<'_> {
             let records = self.server.get(&self.channel.below("messages", "&limit=1000")).json()["data"].take();
             let mut copies = Copies::new(self.duplicates);
             let mut by_source: BTreeMap<String, Vec<&Value>> = BTreeMap::new();
-            for record in items(&records).iter().filter(|record| record["source"]["cursor"].is_string()) {
+            // After the restart of Redis, each marked source also gets a gap.
+            let is_copy = |record: &&Value| record["source"]["cursor"].is_string() && record["name"] != "wrs.feed.gap";
+            for record in items(&records).iter().filter(is_copy) {
                 if copies.is_first(record) {
                     by_source.entry(text(&record["source"]["channel"])).or_default().push(&record["data"]);
                 }

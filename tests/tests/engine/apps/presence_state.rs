@@ -441,9 +441,12 @@ fn a_state_that_does_not_fit_the_memory_leaves_the_previous_one() {
             break;
         }
         sockets.push(socket);
+        // The link to Redis has two more copies of each state, which are charged when it has got them.
+        if current_store() == Store::Redis {
+            app.wait(2 * INTERVAL);
+        }
     }
-    // The link to Redis has two more copies of each state.
-    let expected = if current_store() == Store::Redis { 100..130 } else { 200..260 };
+    let expected = if current_store() == Store::Redis { 80..110 } else { 200..260 };
     assert!(expected.contains(&sockets.len()), "{}", sockets.len());
     app.wait(10 * INTERVAL);
     states(&mut app, &mut ada);
@@ -452,10 +455,16 @@ fn a_state_that_does_not_fit_the_memory_leaves_the_previous_one() {
     assert_eq!(listed[0]["states"], json!({ada.id.as_str().unwrap(): 1}));
     set(&mut app, &ada, &json!(2));
     assert_eq!(states(&mut app, &mut ada), [2], "a value of the same size needs no room");
-    app.node.disconnect(sockets[0].conn);
+    // A relay charges the link's copies after it has admitted a member, and keeps them until the member has stopped lingering.
+    let (leaving, wait) =
+        if current_store() == Store::Redis { (2, Duration::from_secs(5)) } else { (1, Duration::ZERO) };
+    for socket in &sockets[..leaving] {
+        app.node.disconnect(socket.conn);
+    }
+    app.wait(wait);
     set(&mut app, &ada, &large);
     app.wait(3 * INTERVAL);
-    assert_eq!(states(&mut app, &mut ada), [Value::Null, large]);
+    assert_eq!(states(&mut app, &mut ada), [vec![Value::Null; leaving], vec![large]].concat());
 }
 
 #[test]
