@@ -229,7 +229,8 @@ def test_kubernetes_relays_require_the_api_token_and_share_channels(binary, star
     assert container["image"] == manifests("base")["StatefulSet", "wrs"]["spec"]["template"]["spec"]["containers"][0]["image"]
 
     keys = re.findall(r"--from-literal=([\w-]+)=", shell_block("deployment.md", "create secret generic wrs-shared "))
-    values = {"api-token": "api-token" * 8, "jwt-secret": "jwt-secret" * 8, "engine": Broker(stack, "redis").url}
+    engine = Broker(stack, "redis", "--maxmemory", "256mb")
+    values = {"api-token": "api-token" * 8, "jwt-secret": "jwt-secret" * 8, "engine": engine.url}
     secrets = [({"secretKeyRef": {"name": "wrs-shared", "key": key}}, values[key]) for key in keys]
     settings = {each["name"]: each["value"] for each in container["env"] if "value" in each}
     settings |= {each["name"]: value for each in container["env"] for source, value in secrets if each.get("valueFrom") == source}
