@@ -322,6 +322,13 @@ for (const [transport, WebSocket] of [['websocket', Socket], ['sse', undefined]]
       });
     }
 
+    test('refresh() succeeds on a connection that has no token and gets none', async (t) => {
+      const [client, [room]] = [clientOf(t, { token: () => null }), unique('room:')];
+      watch(t, client.channel(room));
+      await soon(() => client.status, 'open');
+      await client.refresh();
+    });
+
     test('views continue from their cursors after close() and retry()', async (t) => {
       const [client, [room]] = [clientOf(t), unique('room:')];
       const view = watch(t, logged(client, room));

@@ -90,6 +90,8 @@ export class Authenticator {
       if (link.hasEnded || Date.now() > deadline) throw errorOf({ message: link.hasEnded ? CLOSED : NO_RECEIPT });
       const current = transport();
       if (!current || !hasToken) continue;
+      // The connection is anonymous and stays so, as after a logout that a revocation has overtaken.
+      if (!this.#token) return;
       const result = await this.#apply(current);
       // Subscriptions and messages may be waiting for this token.
       if (!isFailure(result)) return link.wakeWaiters();
