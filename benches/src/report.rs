@@ -77,7 +77,7 @@ fn line(text: &mut String, (sheet, beside): (&Sheet, Option<&Sheet>), row: &Row,
     let lost: u64 = runs.iter().map(|run| run.lost).sum();
     let mut notes = runs.last().map(|run| run.notes.clone()).unwrap_or_default();
     if let Some((base, other)) =
-        beside.and_then(|base| Some((base, base.rows.iter().find(|it| it.server == row.server)?)))
+        beside.and_then(|base| Some((base, base.rows.iter().find(|other| other.server == row.server)?)))
     {
         let [each, byte] = [|run: &Outcome| run.figure, |run: &Outcome| run.figure * run.bytes];
         if let Some(each) = summary(&ratios(row, other, each), |ratio| format!("{ratio:.3}")) {

@@ -53,7 +53,9 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
         let cannot_write = |error| Failure::refused(format!("cannot write to standard output: {error}"));
         let description = download(&node, |bytes| io::stdout().write_all(bytes).map_err(cannot_write)).await?;
         io::stdout().flush().map_err(cannot_write)?;
-        description.lines().for_each(note);
+        for line in description.lines() {
+            note(line);
+        }
         return Ok(());
     }
     let cannot_write = |error| Failure::refused(format!("cannot write {name}: {error}"));
@@ -147,7 +149,8 @@ impl Progress {
         if self.shown_at.is_some_and(|at| at.elapsed() >= PROGRESS_INTERVAL) {
             let total = reader.header().map_or(0, |header| header.storage_bytes).max(reader.row_bytes());
             let line = format!("{} of about {}", format_size(reader.row_bytes()), format_size(total));
-            (self.shown_at, self.width) = (Some(Instant::now()), self.width.max(line.len()));
+            self.shown_at = Some(Instant::now());
+            self.width = self.width.max(line.len());
             let _ = write!(io::stderr(), "\r{line:0$}", self.width);
         }
     }

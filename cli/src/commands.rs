@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn every_command_has_help_that_fits_a_small_terminal() {
-        assert!(Subcommand::TABLE.iter().all(|(it, ..)| it.uses_settings() || !grammar(*it).needs_node));
+        assert!(Subcommand::TABLE.iter().all(|(command, ..)| command.uses_settings() || !grammar(*command).needs_node));
         for Command { name, grammar, .. } in table() {
             let text = help(&grammar, "wrs");
             assert!(text.starts_with(&format!("usage: wrs {name}")), "{text}");

@@ -104,7 +104,10 @@ async fn check_settings(arguments: &Arguments, node: &Node, answer: &Value, chan
         .find(|(field, flag)| arguments.has(flag) && !is_applied(*field));
     let Some((_, flag)) = ignored else { return Ok(()) };
     let is_deleted = !channel.token.is_empty()
-        && node.ask("DELETE", &format!("/channels/{}", channel.id), None).await.is_ok_and(|it| it.status == 200);
+        && node
+            .ask("DELETE", &format!("/channels/{}", channel.id), None)
+            .await
+            .is_ok_and(|response| response.status == 200);
     let outcome =
         if is_deleted { "no channel was created".to_owned() } else { format!("channel {} lacks it", channel.id) };
     Err(Failure::refused(format!("the node does not support {flag} and must be upgraded; {outcome}")))

@@ -112,7 +112,9 @@ fn write_all(files: &[NewFile]) -> Result<(), Failure> {
         });
         if let Err(error) = written {
             // The first error is the one to report.
-            created.into_iter().for_each(|path| drop(fs::remove_file(path)));
+            for path in created {
+                drop(fs::remove_file(path));
+            }
             return Err(cannot_create(&file.path, &error));
         }
     }

@@ -45,7 +45,7 @@ pub async fn run(mut arguments: Arguments, options: &Options) -> Result<(), Fail
     let mut own = Map::new();
     for (flag, right) in [("--receive", "receive"), ("--send", "send")] {
         if let Some(patterns) = arguments.text(flag) {
-            own.insert(right.to_owned(), patterns.split([',', ' ']).filter(|it| !it.is_empty()).collect());
+            own.insert(right.to_owned(), patterns.split([',', ' ']).filter(|pattern| !pattern.is_empty()).collect());
         }
     }
     if let Some(info) = arguments.text("--info") {

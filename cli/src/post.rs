@@ -49,7 +49,7 @@ impl TaskOptions {
     /// An older node ignores the group, and does not repeat it in its receipt.
     fn check(&self, receipt: &Answer) -> Result<(), Failure> {
         let has_group =
-            || serde_json::from_slice::<Value>(&receipt.body).is_ok_and(|it| it.pointer("/data/group").is_some());
+            || serde_json::from_slice::<Value>(&receipt.body).is_ok_and(|body| body.pointer("/data/group").is_some());
         match self.group.is_none() || has_group() {
             true => Ok(()),
             false => {

@@ -78,7 +78,9 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     #[cfg(unix)]
     {
         stop.attend_hangup();
-        [&stop, &abort].into_iter().for_each(|interrupt| interrupt.attend_also(async_signal::Signal::Quit));
+        for interrupt in [&stop, &abort] {
+            interrupt.attend_also(async_signal::Signal::Quit);
+        }
     }
     let credentials = stop.unless(Credentials::take(&mut arguments, config)).await?;
     arguments.done()?;

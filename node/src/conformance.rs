@@ -137,7 +137,9 @@ impl Machine for MockShard {
             Input::Measured { ticket, usage } => Observed::Measured { ticket, usage },
             Input::Timeout => {
                 self.next = now + POLL_INTERVAL;
-                self.actions.try_iter().for_each(|action| out.emit(action.into()));
+                for action in self.actions.try_iter() {
+                    out.emit(action.into());
+                }
                 return;
             }
             Input::AcceptPaused { .. }
@@ -243,7 +245,8 @@ struct TestNode {
 impl TestNode {
     fn open(serve: Serve, config: Config) -> TestNode {
         let (observer, observed) = channel();
-        let (mut actions, mut shards) = (Vec::new(), Vec::new());
+        let mut actions = Vec::new();
+        let mut shards = Vec::new();
         for shard in 0..SHARDS {
             let (action, receiver) = channel();
             actions.push(action);
@@ -259,11 +262,13 @@ impl TestNode {
         let unmatched = VecDeque::new();
         let mut test_node =
             TestNode { actions, observed, unmatched, mocks, thread, port: 0, node_port: 0, stored: None };
-        (test_node.port, test_node.node_port, test_node.stored) =
-            test_node.expect("the start", |observed| match observed {
-                Observed::Made { node_port, port, stored } => Some((*port, *node_port, stored.clone())),
-                _ => None,
-            });
+        let (port, node_port, stored) = test_node.expect("the start", |observed| match observed {
+            Observed::Made { node_port, port, stored } => Some((*port, *node_port, stored.clone())),
+            _ => None,
+        });
+        test_node.port = port;
+        test_node.node_port = node_port;
+        test_node.stored = stored;
         test_node
     }
 
@@ -358,7 +363,9 @@ impl TestNode {
 
     /// Stops all shards and returns the node's result.
     fn close(mut self) -> Result<(), Failure> {
-        self.actions.iter().for_each(|actions| actions.send(Action::Stop).unwrap());
+        for actions in &self.actions {
+            actions.send(Action::Stop).unwrap();
+        }
         join(self.thread.take().unwrap()).unwrap()
     }
 }
@@ -366,7 +373,9 @@ impl TestNode {
 impl Drop for TestNode {
     fn drop(&mut self) {
         if let Some(thread) = self.thread.take() {
-            self.actions.iter().for_each(|actions| drop(actions.send(Action::Stop)));
+            for actions in &self.actions {
+                drop(actions.send(Action::Stop));
+            }
             let ended = join(thread);
             assert!(thread::panicking() || matches!(ended, Some(Ok(()))), "{ended:?}");
         }

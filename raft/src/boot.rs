@@ -69,7 +69,8 @@ impl Boot {
     pub fn force_voters(mut self, voters: impl IntoIterator<Item = NodeId>) -> Boot {
         self.snapshot.conf = Conf::of_voters(voters);
         for entry in self.entries.iter_mut().filter(|entry| entry.kind == EntryKind::Conf) {
-            (entry.kind, entry.payload) = (EntryKind::Normal, Bytes::new());
+            entry.kind = EntryKind::Normal;
+            entry.payload = Bytes::new();
         }
         self.hard.term += 1;
         self.hard.vote = None;

@@ -491,7 +491,11 @@ impl Changer {
         insert(&mut self.created, node);
         let stay = Stay { node, since: self.index, incarnation: Incarnation(0) };
         match self.conf.stays.binary_search_by_key(&node, |stay| stay.node) {
-            Ok(at) => self.conf.stays.iter_mut().skip(at).take(1).for_each(|known| *known = stay),
+            Ok(at) => {
+                if let Some(known) = self.conf.stays.get_mut(at) {
+                    *known = stay;
+                }
+            }
             Err(at) => self.conf.stays.insert(at, stay),
         }
     }

@@ -128,7 +128,9 @@ impl Log {
             batches,
         } = self;
         (base, last, committed, applying, applied).hash(state);
-        runs.iter().flat_map(Entries::as_slice).for_each(|entry| entry.hash(state));
+        for entry in runs.iter().flat_map(Entries::as_slice) {
+            entry.hash(state);
+        }
         (applying_bytes, applying_paused, applying_bytes_max, stable, written).hash(state);
         (snapshot, snapshot_written, writes.len(), conf_changes, batches).hash(state);
         for Write { record, upto, snapshot } in writes {

@@ -52,8 +52,8 @@ impl Writes {
         writing.retain(|id| driver.hands.conns.get(*id).is_some_and(|conn| conn.waiting.take()));
         let mut left = writing.as_slice();
         while !left.is_empty() {
-            let group;
-            (group, left) = left.split_at(batch_len(driver, left).clamp(1, left.len()));
+            let (group, rest) = left.split_at(batch_len(driver, left).clamp(1, left.len()));
+            left = rest;
             self.write_batch(driver, group);
             for id in group.iter().copied() {
                 driver.write(now, id);

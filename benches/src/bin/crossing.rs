@@ -166,7 +166,8 @@ mod linux {
         println!("|---|---|---|---|---|---|---|---|---|---|");
         let mut sound = true;
         for (count, load) in nodes.iter().flat_map(|count| loads.iter().map(move |load| (*count, load))) {
-            let mut table: Vec<(Carrier, Vec<Crossed>)> = carriers.iter().map(|it| (*it, Vec::new())).collect();
+            let mut table: Vec<(Carrier, Vec<Crossed>)> =
+                carriers.iter().map(|carrier| (*carrier, Vec::new())).collect();
             for _ in 0..rounds {
                 for (carrier, row) in &mut table {
                     row.push(run(load, *carrier, count).map_err(|error| format!("{}: {error}", carrier.name()))?);
@@ -180,12 +181,12 @@ mod linux {
                     "| {count} | {} | {} | {:.0} | {} | {:.0} | {} | {:.0} % | {:.0} % | {lost} |",
                     load.window,
                     carrier.name(),
-                    middle(|it| it.per_cpu),
-                    ratios(row, cluster, |it| it.per_cpu),
-                    middle(|it| it.per_second),
-                    ratios(row, cluster, |it| it.per_second),
-                    middle(|it| it.nodes * 100.0),
-                    middle(|it| it.load * 100.0),
+                    middle(|run| run.per_cpu),
+                    ratios(row, cluster, |run| run.per_cpu),
+                    middle(|run| run.per_second),
+                    ratios(row, cluster, |run| run.per_second),
+                    middle(|run| run.nodes * 100.0),
+                    middle(|run| run.load * 100.0),
                 );
                 sound &= lost == 0;
             }
@@ -222,8 +223,8 @@ mod linux {
                     let added = each.iter().map(|(near, far)| far - near);
                     format!(
                         "{:.0} | {:.0} | {:.0} ({:.0}–{:.0})",
-                        middle(|it| it.0),
-                        middle(|it| it.1),
+                        middle(|(near, _)| *near),
+                        middle(|(_, far)| *far),
                         median(added.clone()),
                         added.clone().fold(f64::INFINITY, f64::min),
                         added.fold(f64::NEG_INFINITY, f64::max),
@@ -287,17 +288,17 @@ mod linux {
             let middle = |figure: fn(&Crossed) -> f64| median(row.iter().map(figure));
             let percent = |figure: fn(&Crossed) -> f64, whole: f64| format!("{:.0}", middle(figure) / whole * 100.0);
             let used = match share {
-                Some(share) => format!("{}–{}", percent(|it| it.least, share), percent(|it| it.most, share)),
-                None => percent(|it| it.nodes, 1.0),
+                Some(share) => format!("{}–{}", percent(|run| run.least, share), percent(|run| run.most, share)),
+                None => percent(|run| run.nodes, 1.0),
             };
             println!(
                 "| {pattern} | {} | {:.0} | {} | {:.0} | {} | {used} % | {} % | {lost} |",
                 cell.name(),
-                middle(|it| it.per_cpu),
-                ratios(row, one, |it| it.per_cpu),
-                middle(|it| it.per_second),
-                ratios(row, one, |it| it.per_second),
-                percent(|it| it.load, 1.0),
+                middle(|run| run.per_cpu),
+                ratios(row, one, |run| run.per_cpu),
+                middle(|run| run.per_second),
+                ratios(row, one, |run| run.per_second),
+                percent(|run| run.load, 1.0),
             );
             sound &= lost == 0;
         }
@@ -306,7 +307,7 @@ mod linux {
 
     /// Formats the median of the per-round ratios, with their minimum and maximum.
     fn ratios(row: &[Crossed], one: &[Crossed], figure: fn(&Crossed) -> f64) -> String {
-        let ratios: Vec<f64> = row.iter().zip(one).map(|(it, one)| figure(it) / figure(one)).collect();
+        let ratios: Vec<f64> = row.iter().zip(one).map(|(run, one)| figure(run) / figure(one)).collect();
         let least = ratios.iter().copied().fold(f64::INFINITY, f64::min);
         let most = ratios.iter().copied().fold(0.0, f64::max);
         format!("{:.2} ({least:.2}–{most:.2})", median(ratios.iter().copied()))

@@ -148,6 +148,8 @@ all take     --seconds 2 --warm-up 0.3 --pid PID (figures per CPU-second of that
             println!("p50 {p50:?}, p99 {p99:?}, p99.9 {p999:?}");
         }
         println!("lost {}", outcome.lost);
-        outcome.notes.iter().for_each(|note| println!("{note}"));
+        for note in &outcome.notes {
+            println!("{note}");
+        }
     }
 }

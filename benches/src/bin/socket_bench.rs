@@ -87,7 +87,9 @@ mod linux {
         let wanted: String = arguments.get_or("cells", "fanout,echo".to_owned())?;
         let cells = cells();
         if wanted == "list" {
-            cells.iter().for_each(|(name, _)| println!("{name}"));
+            for (name, _) in &cells {
+                println!("{name}");
+            }
             return Ok(true);
         }
         let wanted: Vec<&str> = wanted.split(',').filter(|name| !name.is_empty()).collect();

@@ -48,18 +48,24 @@ impl Hop {
     /// Fails if a connection fails or closes.
     pub fn run(&self, cluster: &Cluster, warm_up: Duration, length: Duration) -> io::Result<Hopped> {
         let mut poll = Poll::new()?;
-        let (mut senders, mut receivers) = (Vec::new(), Vec::new());
+        let mut senders = Vec::new();
+        let mut receivers = Vec::new();
         self.open(cluster, &poll, &mut senders, &mut receivers)?;
         let template = Template::new(self.size);
         let filler = payload::text(self.size.saturating_sub(60));
         let interval = Duration::from_secs(1) / self.rate.max(1);
         let count = |span: Duration| (span.as_secs_f64() * f64::from(self.rate)) as u64;
-        let (skipped, all) = (count(warm_up), count(warm_up + length));
+        let skipped = count(warm_up);
+        let all = count(warm_up + length);
         let start = Instant::now();
         let due = |number: u64| start + interval.saturating_mul(u32::try_from(number).unwrap_or(u32::MAX));
-        let (mut sent, mut came, mut progress) = (0, vec![false; all as usize], start);
-        let (mut hopped, mut left) = (Hopped::default(), all);
-        let (mut buffer, mut ready) = (vec![0; READ_SIZE], Vec::new());
+        let mut sent = 0;
+        let mut came = vec![false; all as usize];
+        let mut progress = start;
+        let mut hopped = Hopped::default();
+        let mut left = all;
+        let mut buffer = vec![0; READ_SIZE];
+        let mut ready = Vec::new();
         while left > 0 && progress.elapsed() < DRAIN_TIMEOUT {
             while sent < all && due(sent) <= Instant::now() {
                 let at = sent as usize % senders.len();
@@ -81,7 +87,10 @@ impl Hop {
                 conn.receive(&mut buffer, |payload| {
                     let number = number(payload);
                     match came.get_mut(number as usize).filter(|came| !**came) {
-                        Some(came) => (*came, left) = (true, left - 1),
+                        Some(came) => {
+                            *came = true;
+                            left -= 1;
+                        }
                         None => return hopped.lost += 1,
                     }
                     let times = if key.is_multiple_of(2) { &mut hopped.near } else { &mut hopped.far };

@@ -106,9 +106,11 @@ impl Connection {
     }
 
     fn parse(&mut self, out: &mut Vec<u8>) -> io::Result<u64> {
-        let (mut used, mut confirmed) = (0, 0);
+        let mut used = 0;
+        let mut confirmed = 0;
         while let (length @ 1.., count) = self.client.parse(self.input.get(used..).unwrap_or_default(), out)? {
-            (used, confirmed) = (used + length, confirmed + count);
+            used += length;
+            confirmed += count;
         }
         self.input.drain(..used);
         self.pending.1 += confirmed;

@@ -79,7 +79,9 @@ mod tests {
     #[test]
     fn percentiles_are_where_the_samples_are() {
         let mut times = Histogram::default();
-        (1..=1000).for_each(|micros| times.add(Duration::from_micros(micros)));
+        for micros in 1..=1000 {
+            times.add(Duration::from_micros(micros));
+        }
         for (share, micros) in [(0.5, 500.0), (0.99, 990.0), (0.999, 999.0)] {
             let found = times.percentile(share).as_secs_f64() * 1e6;
             assert!(found >= micros && found <= micros * 1.016, "{share}: {found}");

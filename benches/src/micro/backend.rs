@@ -58,9 +58,13 @@ fn trigger() -> Result<Turn, Failure> {
 /// Reads the newest messages. With `is_published`, a publish precedes each read, so the page is never cached.
 fn read(is_published: bool) -> Result<Turn, Failure> {
     let mut node = Node::new(1, false);
-    let (conn, Channel { id, token }) = (node.open(0), node.create_kept(PAGE_MESSAGES)?);
-    let (post, read) = (backend::post(&id, &token, &message()), backend::read(&id, &token, "-100"));
-    (0..PAGE_MESSAGES).for_each(|_| node.turn(conn, &post));
+    let conn = node.open(0);
+    let Channel { id, token } = node.create_kept(PAGE_MESSAGES)?;
+    let post = backend::post(&id, &token, &message());
+    let read = backend::read(&id, &token, "-100");
+    for _ in 0..PAGE_MESSAGES {
+        node.turn(conn, &post);
+    }
     let page = node.ask(conn, &read);
     if page.matches(r#""type":"text""#).count() != PAGE_MESSAGES {
         return Err(page);

@@ -86,6 +86,8 @@ fn message(batch: usize) -> Result<i64, Failure> {
     let read = masked(Kind::Text, &[b'f'; 64]).repeat(batch);
     node.turn(sender, &read);
     let before = Tally::so_far();
-    (0..CLIENTS / batch).for_each(|_| node.turn(sender, &read));
+    for _ in 0..CLIENTS / batch {
+        node.turn(sender, &read);
+    }
     Ok(Tally::so_far().since(before).live / CLIENTS as i64)
 }

@@ -185,7 +185,8 @@ impl Node {
 
     /// Creates a node with these settings, and with those that only `Options` can express.
     pub fn with_options(config: Config, options: Option<&Options>) -> Self {
-        let (shards, config) = (config.shards, Arc::new(config));
+        let shards = config.shards;
+        let config = Arc::new(config);
         let read = vec![0; config.read_buffer_bytes];
         let boot = Boot::new(config, [7; 32], PORT, None);
         let side = |here| Side {
@@ -196,7 +197,9 @@ impl Node {
         let sides = (0..shards).map(side).collect();
         let mut node = Node { sides, now: Time::ZERO, read, scratch: Vec::new(), written: 0, seen: None };
         // Set the clock as a real server does, so that the cost of the `Date` header is counted.
-        (0..usize::from(shards)).for_each(|here| node.tell(here, Input::Clock { since_epoch: SOME_DAY }));
+        for here in 0..usize::from(shards) {
+            node.tell(here, Input::Clock { since_epoch: SOME_DAY });
+        }
         node
     }
 

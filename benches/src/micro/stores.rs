@@ -159,11 +159,15 @@ impl Rig {
     fn run_link(&mut self) -> Vec<(ShardId, PeerMessage)> {
         let now = self.node.now();
         let (Some(link), Some((_, requests))) = (&mut self.link, self.node.store_requests()) else { return Vec::new() };
-        requests.drain(..).for_each(|request| link.push(now, request));
+        for request in requests.drain(..) {
+            link.push(now, request);
+        }
         link.tick(now);
         if link.sessions().any(|(id, _)| !self.sessions.contains(&id)) {
             let known = std::mem::replace(&mut self.sessions, link.sessions().map(|(id, _)| id).collect());
-            self.sessions.iter().filter(|id| !known.contains(id)).for_each(|id| link.on_connected(id));
+            for id in self.sessions.iter().filter(|id| !known.contains(id)) {
+                link.on_connected(id);
+            }
         }
         for id in &self.sessions {
             if let Some(calls) = link.take_calls(now, id) {
@@ -186,8 +190,10 @@ impl Rig {
     /// Repeats a request on each connection. Together they must get `units` receipts, and no other output. Each key is new.
     fn repeat(mut self, conns: Vec<Conn>, mut request: Vec<u8>, units: u64) -> Result<Turn, Failure> {
         let windows = request.windows(KEY_PREFIX.len()).enumerate();
-        let keys: Vec<usize> =
-            windows.filter(|(_, it)| *it == KEY_PREFIX.as_bytes()).map(|(at, it)| at + it.len()).collect();
+        let keys: Vec<usize> = windows
+            .filter(|(_, window)| *window == KEY_PREFIX.as_bytes())
+            .map(|(at, window)| at + window.len())
+            .collect();
         let mut sequence = FIRST_SEQUENCE;
         let mut send = move |node: &mut Node| {
             for conn in &conns {

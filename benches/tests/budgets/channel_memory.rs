@@ -39,9 +39,13 @@ fn field<'r>(response: &'r str, name: &str) -> &'r str {
 fn bytes_per_channel(shards: u16, create: fn(&mut Backend, i64)) -> i64 {
     let mut node = Node::new(shards, false);
     let mut backend = Backend { conn: node.open(usize::from(shards) - 1), node };
-    (CHANNELS..2 * CHANNELS).for_each(|number| create(&mut backend, number));
+    for number in CHANNELS..2 * CHANNELS {
+        create(&mut backend, number);
+    }
     let before = Tally::so_far();
-    (0..CHANNELS).for_each(|number| create(&mut backend, number));
+    for number in 0..CHANNELS {
+        create(&mut backend, number);
+    }
     Tally::so_far().since(before).live / CHANNELS
 }
 
@@ -86,10 +90,13 @@ fn a_latest_value_adds_little_to_its_channel() {
         format!("{path}/messages?token={}", field(&created, "token"))
     };
     let targets: Vec<_> = (0..DEVICES).map(create).collect();
-    let (connections, before) = ([backend.conn, backend.node.open(1)], Tally::so_far());
+    let connections = [backend.conn, backend.node.open(1)];
+    let before = Tally::so_far();
     for conn in connections {
         backend.conn = conn;
-        targets.iter().for_each(|target| _ = backend.request("POST", target, &"x".repeat(64)));
+        for target in &targets {
+            backend.request("POST", target, &"x".repeat(64));
+        }
     }
     let bytes = Tally::so_far().since(before).live / DEVICES;
     assert!((64..=580).contains(&bytes), "{bytes} B");

@@ -28,14 +28,16 @@ const LENGTH_MIN: usize = 128;
 #[unsafe(no_mangle)]
 unsafe extern "C" fn memcpy(to: *mut u8, from: *const u8, length: usize) -> *mut u8 {
     if length >= LENGTH_MIN {
-        let ((payload, mut count), mut searched) = (WATCHED.get(), 0);
+        let (payload, mut count) = WATCHED.get();
+        let mut searched = 0;
         while !payload.is_empty() {
             // SAFETY: the caller promises `length` bytes at `from`, and `searched` is at most that.
             let found = unsafe { memmem(from.add(searched), length - searched, payload.as_ptr(), payload.len()) };
             if found.is_null() {
                 break;
             }
-            (count, searched) = (count + 1, found.addr() - from.addr() + payload.len());
+            count += 1;
+            searched = found.addr() - from.addr() + payload.len();
         }
         WATCHED.set((payload, count));
     }

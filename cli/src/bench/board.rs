@@ -170,7 +170,9 @@ impl Board {
     /// Tells the publishers to stop.
     pub fn stop(&self) {
         self.stopping.store(true, Relaxed);
-        self.lanes.iter().for_each(Lane::wake);
+        for lane in &self.lanes {
+            lane.wake();
+        }
     }
 
     /// Whether the publishers have been told to stop.

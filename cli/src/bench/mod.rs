@@ -266,12 +266,14 @@ impl Crew {
             Ok(())
         };
         let ended = within(CONNECT_TIMEOUT, "stopping the publishers", ended).await;
-        let (mut seen, mut since) = (board.delivered(), Instant::now());
+        let mut seen = board.delivered();
+        let mut since = Instant::now();
         while seen < board.expected() && since.elapsed() < QUIET {
             Timer::after(DRAIN_LOOK_INTERVAL).await;
             let now = board.delivered();
             if now != seen {
-                (seen, since) = (now, Instant::now());
+                seen = now;
+                since = Instant::now();
             }
         }
         ended

@@ -237,7 +237,9 @@ mod tests {
     #[test]
     fn lines_are_written_in_order() {
         let (output, reader) = pipe();
-        (0..1_000).for_each(|number| output.write_line(number.to_string()));
+        for number in 0..1_000 {
+            output.write_line(number.to_string());
+        }
         output.flush();
         drop(output);
         let expected: Vec<String> = (0..1_000).map(|number| number.to_string()).collect();
@@ -269,10 +271,14 @@ mod tests {
         let lines = reading.join().unwrap();
         let (last, lines) = lines.split_last().unwrap();
         // A writing thread that starts late makes room in between, so there can be several gaps.
-        let (mut next, mut missing) = (0, 0);
+        let mut next = 0;
+        let mut missing = 0;
         for line in lines {
             match line.strip_suffix(" missing").map(|count| count.parse::<usize>().unwrap()) {
-                Some(count) => (next, missing) = (next + count, missing + count),
+                Some(count) => {
+                    next += count;
+                    missing += count;
+                }
                 None => {
                     assert_eq!(*line, format!("{next:01000}"));
                     next += 1;

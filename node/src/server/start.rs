@@ -307,7 +307,9 @@ impl Greeting {
                 self.log.write_event(&client_limit);
             }
         }
-        self.listeners.iter().for_each(|event| self.log.write_event(event));
+        for event in &self.listeners {
+            self.log.write_event(event);
+        }
     }
 }
 

@@ -60,9 +60,13 @@ impl Reloader {
         if let Some(namespaces) = &reloaded.namespaces {
             (self.publish)(namespaces);
         }
-        reloaded.events.iter().for_each(|event| self.log.write_event(event));
+        for event in &reloaded.events {
+            self.log.write_event(event);
+        }
         // With a configuration file, the namespaces were reloaded above, from the path that applies now.
-        if let Some(path) = self.options.namespaces_path().filter(|_| config_file(&self.options).is_none()) {
+        if let Some(path) = self.options.namespaces_path()
+            && config_file(&self.options).is_none()
+        {
             let bridge = self.options.bridge().map(BridgeSettings::system);
             let loaded = reread_file(path, NAMESPACES_BYTES_MAX);
             let reload = Reload::namespaces(loaded.as_deref().map_err(String::clone), &self.config).for_bridge(bridge);
@@ -120,7 +124,7 @@ fn load_keys(source: &KeySource, causes: &Receiver<Cause>, log: &Log, publish: &
 
 /// Like [`read_file`], for a file that was already read at startup. A pipe would be empty now, or would block until it has a writer.
 fn reread_file(path: &Path, limit: usize) -> Result<Vec<u8>, String> {
-    if path.metadata().is_ok_and(|it| !it.is_file() && !it.is_dir()) {
+    if path.metadata().is_ok_and(|metadata| !metadata.is_file() && !metadata.is_dir()) {
         return Err("it is a pipe or a device, which is read only at startup; use a regular file".to_owned());
     }
     read_file(path, limit)

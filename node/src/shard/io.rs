@@ -231,7 +231,11 @@ impl<W: Watched> Host for ShardIo<W> {
     fn finish(&mut self, id: ConnId) {
         match self.conns.get(id) {
             Some(conn) if conn.protocol != Protocol::Http2 => conn.line.finish(),
-            Some(_) => self.http2.connections.get(id).into_iter().for_each(|connection| connection.shut_down()),
+            Some(_) => {
+                if let Some(connection) = self.http2.connections.get(id) {
+                    connection.shut_down();
+                }
+            }
             None => return self.update_stream(id, 0, |stream, _| stream.finish()),
         }
         self.schedule_write(id);

@@ -116,7 +116,11 @@ impl Mesh {
     /// The thread that loads keys cannot be started.
     pub fn start_reloading(&self, config: Arc<Config>, options: &Options, log: Log) -> io::Result<()> {
         let queues = self.0.clone();
-        let publish = move |reload: &Reload| queues.iter().for_each(|queue| queue.send_reload(reload.clone()));
+        let publish = move |reload: &Reload| {
+            for queue in queues.iter() {
+                queue.send_reload(reload.clone());
+            }
+        };
         let reloader = Reloader::start(config, options, log, Arc::new(publish))?;
         self.1.get_or_init(|| reloader);
         Ok(())
@@ -154,7 +158,9 @@ impl Mesh {
                     queue.push(Envelope::Peer(shard, message));
                 }
             }
-            shards.into_iter().filter_map(queue).for_each(ShardQueue::wake);
+            for queue in shards.into_iter().filter_map(queue) {
+                queue.wake();
+            }
         })
     }
 
@@ -182,7 +188,9 @@ impl Mesh {
 
     /// Sends an envelope to every shard.
     pub fn broadcast(&self, envelope: impl Fn() -> Envelope) {
-        self.0.iter().for_each(|queue| queue.send(envelope()));
+        for queue in self.0.iter() {
+            queue.send(envelope());
+        }
     }
 
     /// Returns a notifier that delivers completions to a shard.

@@ -161,7 +161,9 @@ mod tests {
 
     #[test]
     fn full_socket_is_written_early_and_only_once() {
-        let (mut outbox, mut pending, mut full) = (Outbox::default(), PendingWrite::default(), Vec::new());
+        let mut outbox = Outbox::default();
+        let mut pending = PendingWrite::default();
+        let mut full = Vec::new();
         outbox.add(conn(1), &mut pending, CLIENT_FULL_BYTES as usize - 1, false);
         assert_eq!(outbox.full(), 0);
         outbox.add(conn(1), &mut pending, 1, false);
@@ -172,7 +174,9 @@ mod tests {
         assert_eq!(due(&mut outbox, 0), [1]);
         assert!(!pending.take(), "it has been written");
         outbox.add(conn(1), &mut pending, CLIENT_FULL_BYTES as usize, false);
-        (2..9).for_each(|other| outbox.add(conn(other), &mut PendingWrite::default(), 1, false));
+        for other in 2..9 {
+            outbox.add(conn(other), &mut PendingWrite::default(), 1, false);
+        }
         assert_eq!(due(&mut outbox, BUSY_INPUTS), [1], "full at the end of an iteration");
     }
 

@@ -56,9 +56,13 @@ impl Hash for Raft {
             progress.hash(state);
         } else {
             // The other fields are reset when the role changes.
-            progress.iter().for_each(|(node, peer)| (node, peer.learner, peer.session).hash(state));
+            for (node, peer) in progress.iter() {
+                (node, peer.learner, peer.session).hash(state);
+            }
         }
-        held.iter().for_each(|(record, message)| (next_record.0.wrapping_sub(record.0), message).hash(state));
+        for (record, message) in held {
+            (next_record.0.wrapping_sub(record.0), message).hash(state);
+        }
         log.hash_relative_to(*next_record, state);
     }
 }

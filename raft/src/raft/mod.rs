@@ -392,7 +392,9 @@ impl Raft {
         while !self.must_write() {
             if let Some(newest) = self.log.newest_write() {
                 let fresh = self.held.partition_point(|(record, _)| *record < self.next_record);
-                self.held.iter_mut().skip(fresh).for_each(|(record, _)| *record = newest);
+                for (record, _) in self.held.iter_mut().skip(fresh) {
+                    *record = newest;
+                }
                 return;
             }
             // With no write in progress, only newly held messages remain. Releasing a message to this node itself may
@@ -498,11 +500,13 @@ impl Raft {
             Body::Vote { .. } => {
                 // Keep the election timer running. Only a granted vote or a leader resets it, so that a candidate that
                 // cannot win does not keep all others from campaigning (dissertation, section 3.4).
-                let timer = (self.election_since, self.election_after);
+                let election_since = self.election_since;
+                let election_after = self.election_after;
                 let waits = self.role == Role::Follower;
                 self.become_follower(message.term, None);
                 if waits {
-                    (self.election_since, self.election_after) = timer;
+                    self.election_since = election_since;
+                    self.election_after = election_after;
                 }
             }
             // A pre-vote request and its grant carry a proposed term, which does not advance the current term.

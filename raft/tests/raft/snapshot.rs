@@ -18,9 +18,11 @@ proptest! {
     fn a_snapshot_arrives_intact_over_a_faulty_link(len in 0usize..5000, chunk in 1u64..2000, faults in proptest::collection::vec(0u8..8, 0..200)) {
         let bytes = Bytes::from((0..len).map(|at| (at * 31 % 251) as u8).collect::<Vec<u8>>());
         let id = SnapshotId::of(5, 2, &bytes);
-        let (mut sender, mut receiver) = (Outgoing::new(id, chunk, RETRY), Incoming::new(id));
+        let mut sender = Outgoing::new(id, chunk, RETRY);
+        let mut receiver = Incoming::new(id);
         let mut copy: Vec<u8> = Vec::new();
-        let (mut late, mut faults) = (None, faults.into_iter());
+        let mut late = None;
+        let mut faults = faults.into_iter();
         for turn in 0..20_000u64 {
             if sender.is_done() {
                 break;
@@ -47,7 +49,8 @@ proptest! {
                 match fault {
                     Some(4) => receiver = Incoming::resume(id, &copy),
                     Some(5) => {
-                        (receiver, copy) = (Incoming::new(id), Vec::new());
+                        receiver = Incoming::new(id);
+                        copy = Vec::new();
                     }
                     Some(6) => sender = Outgoing::new(id, chunk, RETRY),
                     Some(7) => continue,

@@ -76,11 +76,14 @@ struct Tracked {
 #[ignore = "needs etcd's test vectors: scripts/test-long"]
 fn confchange_58_steps() {
     let cases = common::json_lines("confchange.jsonl");
-    let (mut file, mut last_index, mut at) = (String::new(), 0, Tracked::default());
+    let mut file = String::new();
+    let mut last_index = 0;
+    let mut at = Tracked::default();
     for case in &cases {
         if file != case["file"].as_str().unwrap() {
             file = case["file"].as_str().unwrap().to_owned();
-            (last_index, at) = (0, Tracked::default());
+            last_index = 0;
+            at = Tracked::default();
         }
         let tokens = case["changes"].as_array().unwrap().iter();
         let changes: Vec<Change> = tokens.map(|token| common::change(token.as_str().unwrap())).collect();
@@ -95,7 +98,7 @@ fn confchange_58_steps() {
             (Ok(changed), None) => {
                 let fresh = u64::max(last_index, 1);
                 let next = changed.conf.members().into_iter().map(|id| {
-                    let kept = at.next.get(&id).copied().filter(|_| !changed.created.contains(&id));
+                    let kept = if changed.created.contains(&id) { None } else { at.next.get(&id).copied() };
                     (id, kept.unwrap_or(fresh))
                 });
                 let next = next.collect();

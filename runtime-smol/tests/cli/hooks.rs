@@ -29,7 +29,11 @@ pub(super) fn receiver() -> (String, Receiver<Value>) {
         let answer = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{challenge}", challenge.len());
         reader.get_mut().write_all(answer.as_bytes()).unwrap();
     };
-    std::thread::spawn(move || listener.incoming().for_each(|stream| serve(stream.unwrap())));
+    std::thread::spawn(move || {
+        for stream in listener.incoming() {
+            serve(stream.unwrap());
+        }
+    });
     (url, taken)
 }
 

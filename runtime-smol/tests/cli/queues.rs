@@ -280,7 +280,9 @@ fn a_task_is_released_only_after_the_children_of_its_command_have_ended() {
         let mut worker = jobs.work(&["--count", "1"], &format!("rm -f ready; {child}; {ending}"));
         let mut lines = worker.lines();
         assert_eq!(lines.next().unwrap(), "started ");
-        signals.iter().for_each(|signal| worker.signal(*signal));
+        for signal in signals {
+            worker.signal(*signal);
+        }
         until("the worker's exit", || worker.child().try_wait().unwrap());
         jobs.touch("go");
         assert_eq!((lines.next(), worker.finish().code), (None, Some(code)), "{ending}");

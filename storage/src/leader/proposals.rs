@@ -45,7 +45,8 @@ pub(super) fn write_bytes(write: &Write) -> usize {
     let groups = |runs: &[GroupRun]| {
         runs.iter().map(|run| MESSAGE_BYTES + run.group.as_ref().map_or(0, String::len)).sum::<usize>()
     };
-    let frames = |append: &Append| append.messages.iter().map(|it| MESSAGE_BYTES + it.frame.0.len()).sum::<usize>();
+    let frames =
+        |append: &Append| append.messages.iter().map(|message| MESSAGE_BYTES + message.frame.0.len()).sum::<usize>();
     let further = |options: &AppendOptions| {
         let records = options.records.iter().flat_map(|records| &records.records);
         let records: usize = records.map(|record| MESSAGE_BYTES + record.message.frame.0.len()).sum();
@@ -108,17 +109,20 @@ impl Proposals {
 
     /// Returns the next entry. Each offer has the current time, so that waiting for Raft shortens no lease or delay.
     pub(super) fn offer(&mut self, time: u64, bytes_max: u64) -> Option<Bytes> {
-        let (mut count, mut total) = (0, 0);
+        let mut count = 0;
+        let mut total = 0;
         for size in self.queue.iter().map(bytes) {
             if count > 0 && total + size > ENTRY_BYTES {
                 break;
             }
-            (count, total) = (count + 1, total + size);
+            count += 1;
+            total += size;
         }
         if self.in_flight_bytes > 0 && self.in_flight_bytes + total > IN_FLIGHT_BYTES_MAX {
             return None;
         }
-        (self.offered, self.offered_with) = ((count, total), (time, bytes_max));
+        self.offered = (count, total);
+        self.offered_with = (time, bytes_max);
         let entry = Entry::Commands { time, bytes_max, commands: Head(&self.queue, count) };
         (count > 0 || self.needs_entry).then(|| protocol::encode(&entry))
     }

@@ -163,7 +163,7 @@ impl Leader {
         let mut effects = Vec::new();
         let proposed = self.proposals.take_committed();
         debug_assert!(
-            proposed.as_ref().is_none_or(|it| crate::protocol::encode(it) == entry),
+            proposed.as_ref().is_none_or(|proposed| crate::protocol::encode(proposed) == entry),
             "another entry was proposed"
         );
         machine.apply_with_effects(map, proposed.map_or_else(|| Entry::decode(entry), Ok)?, &mut effects)?;

@@ -64,7 +64,9 @@ impl Node {
 
     fn apply(&mut self, entries: &[Bytes]) {
         self.entries += entries.len();
-        entries.iter().for_each(|entry| self.leader.apply(&mut self.machine, &mut self.rows, entry).unwrap());
+        for entry in entries {
+            self.leader.apply(&mut self.machine, &mut self.rows, entry).unwrap();
+        }
     }
 
     /// Commits and confirms everything, and polls only when the leader asks for it.
@@ -108,7 +110,9 @@ const NONE: [&str; 0] = [];
 #[test]
 fn writes_share_entries_and_keep_their_order_when_raft_refuses() {
     let mut node = Node::new();
-    (0..3).for_each(|_| node.append(messages(HISTORY, 1, 100 << 10)));
+    for _ in 0..3 {
+        node.append(messages(HISTORY, 1, 100 << 10));
+    }
     let refused = node.leader.proposal(node.now).unwrap();
     node.append(messages(HISTORY, 1, 300 << 10));
     assert_eq!(node.leader.deadline(), None);
@@ -179,7 +183,9 @@ fn live_messages_precede_the_result_and_stop_after_unfollow() {
 #[test]
 fn a_slow_shard_falls_behind_and_its_reads_wait_for_credit() {
     let mut node = Node::new();
-    [A, B].into_iter().for_each(|shard| node.read(shard, 1, Start::Now));
+    for shard in [A, B] {
+        node.read(shard, 1, Start::Now);
+    }
     node.settle();
     for offset in 0..6 {
         node.append(messages(HISTORY, 1, 1 << 20));
@@ -191,7 +197,9 @@ fn a_slow_shard_falls_behind_and_its_reads_wait_for_credit() {
         assert_eq!(node.responses(), expected);
         node.leader.on_request(B, Request::Credit { bytes: 1 << 20 });
     }
-    (2..5).for_each(|ticket| node.read(A, ticket, Start::Oldest));
+    for ticket in 2..5 {
+        node.read(A, ticket, Start::Oldest);
+    }
     node.read(B, 2, Start::Oldest);
     assert_eq!(node.responses(), ["B2 page"]);
     node.leader.on_request(A, Request::Credit { bytes: WINDOW });
@@ -201,18 +209,24 @@ fn a_slow_shard_falls_behind_and_its_reads_wait_for_credit() {
 #[test]
 fn a_shard_follows_all_histories_until_it_stops_or_falls_behind() {
     let mut node = Node::new();
-    [A, B].into_iter().for_each(|shard| node.leader.on_request(shard, Request::FollowAll { ticket: 1 }));
+    for shard in [A, B] {
+        node.leader.on_request(shard, Request::FollowAll { ticket: 1 });
+    }
     node.append(messages(HISTORY, 1, 1 << 20));
     assert_eq!(node.responses(), ["A1 follows all", "B1 follows all", "A appended 0", "B appended 0"]);
     node.leader.on_request(B, Request::UnfollowAll);
-    (0..5).for_each(|_| node.append(messages(HISTORY, 1, 1 << 20)));
+    for _ in 0..5 {
+        node.append(messages(HISTORY, 1, 1 << 20));
+    }
     assert_eq!(node.responses(), ["A appended 1", "A appended 2", "A appended 3", "A behind all"]);
 }
 
 #[test]
 fn many_reads_are_served_over_several_polls() {
     let mut node = Node::new();
-    (0..200).for_each(|ticket| node.read(A, ticket, Start::Now));
+    for ticket in 0..200 {
+        node.read(A, ticket, Start::Now);
+    }
     let round = node.leader.read_request().unwrap();
     node.leader.on_read_index(round);
     node.poll();
@@ -222,9 +236,9 @@ fn many_reads_are_served_over_several_polls() {
 #[test]
 fn waiting_takes_cost_no_entry_and_are_served_in_order_with_the_append() {
     let mut node = Node::new();
-    [(B, 1, 2), (A, 1, 1), (B, 2, 5), (A, 2, 1)]
-        .into_iter()
-        .for_each(|(shard, ticket, limit)| node.take(shard, ticket, limit, true));
+    for (shard, ticket, limit) in [(B, 1, 2), (A, 1, 1), (B, 2, 5), (A, 2, 1)] {
+        node.take(shard, ticket, limit, true);
+    }
     assert_eq!((node.responses(), node.entries, node.leader.deadline()), (Vec::new(), 0, None));
     node.append(messages(QUEUE, 4, 1));
     assert_eq!(node.responses(), ["B1 [1, 2]", "A1 [3]", "B2 [4]"]);
@@ -237,7 +251,9 @@ fn waiting_takes_cost_no_entry_and_are_served_in_order_with_the_append() {
 #[test]
 fn a_take_whose_lease_finds_nothing_keeps_its_place_unless_it_was_cancelled() {
     let mut node = Node::new();
-    (1..=3).for_each(|ticket| node.take(A, ticket, 1, true));
+    for ticket in 1..=3 {
+        node.take(A, ticket, 1, true);
+    }
     node.append(messages(Settings { size: 1, ..QUEUE }, 2, 1));
     let entries = node.propose();
     node.leader.on_request(A, Request::CancelTake { ticket: 2, channel: CHANNEL });
@@ -257,7 +273,9 @@ fn a_take_that_does_not_wait_is_empty_only_if_no_task_is_ready() {
     node.append(Append { delay_ms: 100, ..messages(QUEUE, 1, 1) });
     node.settle();
     // The first take claims both tasks, but only one fits.
-    [(2, 0), (3, 2), (4, 2), (5, 2)].into_iter().for_each(|(ticket, limit)| node.take(A, ticket, limit, false));
+    for (ticket, limit) in [(2, 0), (3, 2), (4, 2), (5, 2)] {
+        node.take(A, ticket, limit, false);
+    }
     let round = node.leader.read_request().unwrap();
     node.leader.on_read_index(round);
     assert_eq!(node.responses(), ["A2 []", "A3 [1]", "A4 [2]", "A5 []"]);
@@ -271,7 +289,9 @@ fn a_take_that_does_not_wait_is_empty_only_if_no_task_is_ready() {
 #[test]
 fn takes_of_a_shard_without_room_wait_and_let_others_pass() {
     let mut node = Node::new();
-    (1..=4).for_each(|ticket| node.take(A, ticket, 1, true));
+    for ticket in 1..=4 {
+        node.take(A, ticket, 1, true);
+    }
     node.take(B, 1, 1, true);
     node.append(messages(QUEUE, 5, 1 << 20));
     assert_eq!(node.responses(), ["A1 [1]", "A2 [2]", "B1 [3]"]);
@@ -283,7 +303,9 @@ fn takes_of_a_shard_without_room_wait_and_let_others_pass() {
 fn time_entries_come_at_deadlines_and_every_ten_seconds_until_then() {
     let mut node = Node::new();
     node.take(A, 1, 1, true);
-    [25_000, 25_001].into_iter().for_each(|delay_ms| node.append(Append { delay_ms, ..messages(QUEUE, 1, 1) }));
+    for delay_ms in [25_000, 25_001] {
+        node.append(Append { delay_ms, ..messages(QUEUE, 1, 1) });
+    }
     node.settle();
     let mut pauses = Vec::new();
     while node.machine.totals().tasks.delayed > 0 {
@@ -326,7 +348,9 @@ fn time_without_a_leader_does_not_count() {
 fn the_shards_of_an_ended_session_get_nothing() {
     let mut node = Node::new();
     node.leader.set_sessions(&[WRITER.session, A.session]);
-    [A, B].into_iter().for_each(|shard| node.take(shard, 1, 1, true));
+    for shard in [A, B] {
+        node.take(shard, 1, 1, true);
+    }
     node.read(A, 2, Start::Now);
     node.leader.set_sessions(&[]);
     node.take(A, 3, 1, true);
@@ -337,15 +361,22 @@ fn the_shards_of_an_ended_session_get_nothing() {
 
 #[test]
 fn a_queue_that_exceeds_its_limit_ends_the_leadership() {
-    let (mut writes, mut reads) = (Node::new(), Node::new());
+    let mut writes = Node::new();
+    let mut reads = Node::new();
     let append = messages(HISTORY, 1, 1 << 20);
     // One is admitted, and the others wait.
-    (0..1 + 255).for_each(|_| writes.append(append.clone()));
-    (0..1 << 18).for_each(|ticket| reads.read(A, ticket, Start::Now));
+    for _ in 0..1 + 255 {
+        writes.append(append.clone());
+    }
+    for ticket in 0..1 << 18 {
+        reads.read(A, ticket, Start::Now);
+    }
     for mut node in [writes, reads] {
         assert!(!node.leader.is_overloaded());
         node.append(append.clone());
-        (0..2).for_each(|ticket| node.read(A, ticket, Start::Now));
+        for ticket in 0..2 {
+            node.read(A, ticket, Start::Now);
+        }
         assert!(node.leader.is_overloaded());
     }
 }
@@ -360,7 +391,9 @@ fn these_tests_catch_mutants() {
 fn no_entry_is_encoded_while_16_mib_are_unapplied() {
     let mut node = Node::new();
     // Large writes would wait for admission.
-    (0..3_000).for_each(|_| node.append(messages(HISTORY, 1, 7 << 10)));
+    for _ in 0..3_000 {
+        node.append(messages(HISTORY, 1, 7 << 10));
+    }
     let entries = node.propose();
     assert!((15 << 20..=16 << 20).contains(&entries.iter().map(Bytes::len).sum::<usize>()));
     assert_eq!(node.propose().len(), 0);

@@ -64,8 +64,10 @@ pub(super) fn add(
 /// Advances the positions of the feed that is being updated. A cursor from before a recovery is ignored, because its offset may
 /// have been given to another message.
 pub(super) fn advance(update: &mut Update, copied: &[(ChannelKey, Cursor)]) -> Result<()> {
-    let (feed, now, mut count) = (update.channel, update.now, 0);
-    for (source, cursor) in copied.iter().filter(|(source, it)| *it == now.cursor(*source, it.offset)) {
+    let feed = update.channel;
+    let now = update.now;
+    let mut count = 0;
+    for (source, cursor) in copied.iter().filter(|(source, cursor)| *cursor == now.cursor(*source, cursor.offset)) {
         let key = key(feed, *source);
         let Some((old, name)) = rows::get_with_raw::<Position>(update.map, &key)? else { continue };
         let copied = cursor.offset.min(old.last).max(old.copied);

@@ -169,8 +169,12 @@ impl History {
 
     /// Deletes rows that readers no longer see, and sets the timer for the others.
     pub(super) fn trim(&mut self, update: &mut Update) -> Result<()> {
-        let (first, first_by_size, time) = (self.trimmed + 1, self.first_by_size(), update.now.time);
-        let (mut budget, mut refund, mut due) = (update.budget, 0, None);
+        let first = self.trimmed + 1;
+        let first_by_size = self.first_by_size();
+        let time = update.now.time;
+        let mut budget = update.budget;
+        let mut refund = 0;
+        let mut due = None;
         let offsets = first..self.removable_end();
         scan_messages(update.map, update.channel, offsets, Direction::Forward, |offset, row, frame| {
             if offset >= first_by_size && self.retains(&row, time) {
@@ -182,7 +186,8 @@ impl History {
                 let charge = MESSAGE_CHARGE + frame.len() as u64;
                 refund += charge;
                 update.spans.on_deleted(offset, charge);
-                (self.trimmed, self.bytes_trimmed) = (offset, row.bytes_before + u64::from(row.size));
+                self.trimmed = offset;
+                self.bytes_trimmed = row.bytes_before + u64::from(row.size);
             }
             due.is_none()
         })?;

@@ -113,6 +113,8 @@ impl Reader<'_> {
 fn batch(messages: &[Stored]) -> Option<Batch> {
     let (MessageRow { publisher, time, .. }, _) = *messages.first()?;
     let mut frames = Vec::with_capacity(messages.iter().map(|(_, frame)| frame.len()).sum());
-    messages.iter().for_each(|(_, frame)| frames.extend_from_slice(frame));
+    for (_, frame) in messages {
+        frames.extend_from_slice(frame);
+    }
     Some(Batch { publisher, time, frames: Blob(frames.into()) })
 }

@@ -63,7 +63,8 @@ impl Sessions {
 
     pub(super) fn admit(&mut self, from: ShardAddr, write: &Write, time: u64) -> Admission {
         let session = self.by_shard.entry(from).or_default();
-        (session.active, session.is_changed) = (time, true);
+        session.active = time;
+        session.is_changed = true;
         // The shard is ahead if its session was dropped, or if a recovery has lost writes.
         session.newest = session.newest.max(write.confirmed);
         let unconfirmed = usize::try_from(session.newest - write.confirmed).unwrap_or(usize::MAX);

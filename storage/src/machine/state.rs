@@ -228,7 +228,8 @@ impl Machine {
     ) -> Result<()> {
         let admission = self.sessions.admit(from, &write, self.now.time);
         let Write { number, channel, operation, .. } = write;
-        let is_from_other_log = operation.lease().is_some_and(|it| it.task != self.now.cursor(channel, it.task.offset));
+        let is_from_other_log =
+            operation.lease().is_some_and(|lease| lease.task != self.now.cursor(channel, lease.task.offset));
         let cancelled = if let Operation::Cancel(task) = operation { Some(task) } else { None };
         let result = match admission {
             Admission::Ignored => return Ok(()),

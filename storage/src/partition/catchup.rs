@@ -135,7 +135,8 @@ impl Catchup {
                 self.acknowledged_bytes +=
                     log.raft.log().slice(self.index + 1, progress.matched, u64::MAX).payload_bytes();
             }
-            (self.index, self.progressed_at) = (progress.matched, cx.now);
+            self.index = progress.matched;
+            self.progressed_at = cx.now;
         }
         if matches!(self.source, Source::Log { .. }) {
             self.acknowledge(cx.now, progress.matched);

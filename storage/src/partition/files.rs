@@ -136,10 +136,12 @@ pub(super) fn replay(
     store: &mut Store,
     checkpoint: &Checkpoint,
 ) -> Result<(Machine, (u64, u64)), StoreError> {
-    let (mut rows, (entries, commit)) = (store.rows(), salvage_log(cx, checkpoint)?);
+    let mut rows = store.rows();
+    let (entries, commit) = salvage_log(cx, checkpoint)?;
     let mut machine = Machine::open(&rows)?;
     // Another leader may have replaced the entries that are not known to be committed, and given their offsets to other tasks.
-    let is_alone = checkpoint.position.members.len() == 1 && entries.iter().all(|it| it.kind == EntryKind::Normal);
+    let is_alone =
+        checkpoint.position.members.len() == 1 && entries.iter().all(|entry| entry.kind == EntryKind::Normal);
     let commands = entries.iter().filter(|entry| entry.kind == EntryKind::Normal && !entry.payload.is_empty());
     let mut commands = commands.peekable();
     while let Some(entry) = commands.next_if(|entry| entry.index <= commit || is_alone) {

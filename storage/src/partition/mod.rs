@@ -194,7 +194,8 @@ impl Partition {
             Input::Backup { ticket, command } => {
                 let mut is_handled = false;
                 self.run(now, output, &mut |lifecycle, _, cx| {
-                    is_handled = lifecycle.replica().map_or(Ok(false), |it| it.on_backup(cx, ticket, command))?;
+                    is_handled =
+                        lifecycle.replica().map_or(Ok(false), |replica| replica.on_backup(cx, ticket, command))?;
                     Ok(())
                 });
                 if !is_handled && command != BackupCommand::Cancel {

@@ -182,7 +182,8 @@ impl Replica {
     pub(super) fn has_majority(&self, open: impl Fn(u64) -> Option<u64>) -> bool {
         let conf = self.raft.conf();
         let is_open = |node: &&NodeId| {
-            node.0 == self.checkpoint.node || conf.stay(**node).is_some_and(|it| open(node.0) == Some(it.incarnation.0))
+            node.0 == self.checkpoint.node
+                || conf.stay(**node).is_some_and(|stay| open(node.0) == Some(stay.incarnation.0))
         };
         conf.voters.iter().filter(is_open).count() > conf.voters.len() / 2
     }
@@ -235,13 +236,15 @@ impl Replica {
 
     pub(super) fn describe(&self, cx: &Context<'_>, status: &mut Status) {
         let lag = |node| {
-            let progress = self.raft.progress().get(NodeId(node)).filter(|_| self.supervisor.is_some());
+            let progress = if self.supervisor.is_some() { self.raft.progress().get(NodeId(node)) } else { None };
             progress.map_or(0, |progress| self.raft.log().committed().saturating_sub(progress.matched))
         };
         status.replicas =
             self.members(cx).map(|(node, is_voter)| protocol::Replica { node, is_voter, lag: lag(node) }).collect();
         let totals = self.machine.totals();
-        (status.bytes, status.channels, status.tasks) = (totals.bytes, totals.channels, totals.tasks);
+        status.bytes = totals.bytes;
+        status.channels = totals.channels;
+        status.tasks = totals.tasks;
     }
 
     pub(super) fn deadline(&self) -> Option<u64> {
@@ -425,7 +428,9 @@ impl Replica {
         }
         self.tell_raft(cx, Input::Timeout);
         self.follow_role();
-        self.backup.iter_mut().for_each(|backup| backup.poll(cx, &mut self.raft));
+        if let Some(backup) = &mut self.backup {
+            backup.poll(cx, &mut self.raft);
+        }
         self.backup.take_if(|backup| backup.has_ended());
         if let Some((_, supervisor)) = &mut self.supervisor {
             supervisor.advance_catchups(cx, &Log { raft: &self.raft, wal: &self.wal, checkpoint: &self.checkpoint })?;

@@ -68,7 +68,8 @@ impl Writer {
             .collect();
         self.file.write_parts(self.end, &mut parts).and_then(|()| self.file.sync()).map_err(log_error)?;
         self.file_size = self.file_size.max(end + zeros.len() as u64);
-        (self.end, self.buffered_bytes) = (end, 0);
+        self.end = end;
+        self.buffered_bytes = 0;
         self.buffer.clear();
         Ok(())
     }
@@ -131,7 +132,8 @@ impl Wal {
 
     pub(super) fn sync(&mut self, cx: &Context<'_>) -> Result<(), StoreError> {
         self.writer.sync(cx)?;
-        (self.durable, self.needs_sync) = (self.appended, false);
+        self.durable = self.appended;
+        self.needs_sync = false;
         Ok(())
     }
 

@@ -69,7 +69,9 @@ fn assert_holds(disk: &SimulatedDisk, confirmed: &BTreeSet<u64>) {
 
 /// Replaces the cluster with one node on the restored files. The checker fails if a cursor names another message than before.
 fn continue_from(world: &mut World, (disk, founding): (SimulatedDisk, Founding)) {
-    world.ids().into_iter().for_each(|id| world.remove_node(id));
+    for id in world.ids() {
+        world.remove_node(id);
+    }
     world.clients.retries.clear();
     world.clients.checker.expect_loss();
     world.founding = Some(founding);
@@ -125,7 +127,9 @@ pub(super) fn each_restore_has_new_cursors_and_can_grow() {
             parts = back_up(&mut world, RESTORED, |_| ()).unwrap();
         }
     }
-    (1..=2).for_each(|offset| world.add_node(RESTORED + offset));
+    for offset in 1..=2 {
+        world.add_node(RESTORED + offset);
+    }
     world.verify();
 }
 

@@ -85,7 +85,9 @@ pub(super) fn a_scrub_finds_damage_on_an_idle_follower() {
 #[test]
 fn a_scrub_is_not_disturbed_by_checkpoints() {
     let mut world = World::new(6, 0);
-    (world.sizes.scrub_interval_ms, world.sizes.changes, world.background_percent) = (0, 2 << 10, 2);
+    world.sizes.scrub_interval_ms = 0;
+    world.sizes.changes = 2 << 10;
+    world.background_percent = 2;
     world.start_together(1);
     world.run_for(20_000);
     let read = world.node(1).disk.take_traffic().read;

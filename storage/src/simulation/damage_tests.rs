@@ -55,7 +55,8 @@ fn newest_segment(disk: &SimulatedDisk) -> String {
 
 fn wipe(world: &mut World, id: u64) {
     world.note(&format!("wipe {id}"));
-    (world.node(id).disk, world.node(id).may_be_damaged) = (SimulatedDisk::new(), true);
+    world.node(id).disk = SimulatedDisk::new();
+    world.node(id).may_be_damaged = true;
 }
 
 fn recover(world: &mut World, id: u64) -> Result<(), String> {
@@ -169,9 +170,13 @@ fn a_stale_and_a_wiped_node_wait_for_the_third() {
     world.stop(1);
     world.run_for(3_000);
     world.wait_for_write(5_000);
-    (2..=3).for_each(|id| world.stop(id));
+    for id in 2..=3 {
+        world.stop(id);
+    }
     wipe(&mut world, 2);
-    (1..=2).for_each(|id| world.start(id));
+    for id in 1..=2 {
+        world.start(id);
+    }
     world.assert_unavailable(30_000);
     assert_eq!(world.leader(), None);
     world.start(3);
@@ -188,9 +193,13 @@ fn the_leader_can_be_stopped_as_soon_as_a_rebuilt_replica_is_reported_as_a_voter
         world.wait_for_full_group();
         world.clients.load = Load::Idle;
         world.background_percent = 10;
-        (1..=3).for_each(|id| world.stop(id));
+        for id in 1..=3 {
+            world.stop(id);
+        }
         wipe(&mut world, 2);
-        [1, 3].into_iter().for_each(|id| world.start(id));
+        for id in [1, 3] {
+            world.start(id);
+        }
         world.run_until("a node leads", 10_000, |world| world.leader().is_some());
         // The leader's periodic report must be able to fall between the removal of the old replica and its checkpoint.
         world.run_for(delay);
@@ -234,8 +243,12 @@ pub(super) fn a_recovery_keeps_the_whole_log_of_the_last_replica() {
     nodes.get_mut(&1).unwrap().process.as_mut().unwrap().shard.publish_new(clients, dice, ARCHIVE);
     world.wait_for_write(1_000);
     world.clients.load = Load::Mixed;
-    (1..=3).for_each(|id| world.crash(id, Trip::PowerLoss));
-    (2..=3).for_each(|id| wipe(&mut world, id));
+    for id in 1..=3 {
+        world.crash(id, Trip::PowerLoss);
+    }
+    for id in 2..=3 {
+        wipe(&mut world, id);
+    }
     world.heal();
     world.assert_unavailable(5_000);
     assert_eq!(recover(&mut world, 2), Err("node 0000000000000001 has newer data; recover there".to_owned()));
@@ -291,9 +304,12 @@ pub(super) fn two_recoveries_of_one_backup_have_different_cursors() {
     let mut world = World::new(10, 1);
     world.run_for(1_000);
     world.stop(1);
-    let (backup, founding) = (world.node(1).disk.copy(), world.founding);
+    let backup = world.node(1).disk.copy();
+    let founding = world.founding;
     for _ in 0..2 {
-        (world.node(1).disk, world.founding, world.clients.load) = (backup.copy(), founding, Load::Idle);
+        world.node(1).disk = backup.copy();
+        world.founding = founding;
+        world.clients.load = Load::Idle;
         world.clients.retries.clear();
         world.clients.checker.expect_loss();
         world.start(1);

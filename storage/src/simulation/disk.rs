@@ -222,8 +222,10 @@ impl SimulatedDisk {
 
     /// A copy of each subdirectory.
     pub(super) fn subdirectories(&self) -> Vec<SimulatedDisk> {
-        let (state, mut directories) = (self.state(), BTreeMap::<_, Vec<_>>::new());
-        for ((directory, name), inode) in state.names.iter().filter_map(|(path, it)| Some((path.split_once('/')?, it)))
+        let state = self.state();
+        let mut directories = BTreeMap::<_, Vec<_>>::new();
+        for ((directory, name), inode) in
+            state.names.iter().filter_map(|(path, inode)| Some((path.split_once('/')?, inode)))
         {
             directories.entry(directory).or_default().push((name, inode.lock().unwrap().current.clone()));
         }
@@ -243,7 +245,9 @@ impl SimulatedDisk {
     /// Runs the work that the partition has left to another thread.
     pub(crate) fn run_background(&self) {
         let background = std::mem::take(&mut self.state().background);
-        background.into_iter().for_each(|work| work());
+        for work in background {
+            work();
+        }
     }
 
     pub(super) fn trip_after(&self, writes: u64, trip: Trip) {
@@ -261,7 +265,8 @@ impl SimulatedDisk {
 
     pub(super) fn reset_trip(&self) {
         let mut state = self.state();
-        (state.countdown, state.tripped) = (None, None);
+        state.countdown = None;
+        state.tripped = None;
     }
 
     /// Keeps a random subset of what was not synced.

@@ -38,7 +38,9 @@ fn the_second_of_two_founders_joins_the_first() {
     let mut world = World::new(3, 2);
     // Node 2 believes that it is the only live member.
     let process = world.node(2).process.as_mut().unwrap();
-    process.views.iter_mut().for_each(|(_, view)| view.members[0].session = None);
+    for (_, view) in &mut process.views {
+        view.members[0].session = None;
+    }
     world.run_until("node 2 has created files", 100, |world| !world.nodes[&2].disk.list().unwrap().is_empty());
     world.wait_for_write(5_000);
     assert_eq!(world.founding.unwrap().node, 1);
@@ -124,7 +126,8 @@ pub(super) fn a_leader_hands_over_when_it_stops_or_its_disk_fills_up() {
 #[test]
 pub(super) fn a_follower_catches_up_from_the_log_on_disk() {
     let mut world = World::new(7, 0);
-    (world.sizes.segment, world.sizes.retained_log) = (4 << 10, 1 << 20);
+    world.sizes.segment = 4 << 10;
+    world.sizes.retained_log = 1 << 20;
     world.start_together(3);
     world.wait_for_write(5_000);
     world.stop(3);
@@ -141,10 +144,12 @@ pub(super) fn a_follower_catches_up_from_the_log_on_disk() {
 #[test]
 pub(super) fn a_rebuild_ends_although_producers_are_faster_than_the_link() {
     let mut world = World::new(8, 0);
-    (world.sizes.message, world.sizes.retained_log) = (256, 192 << 10);
+    world.sizes.message = 256;
+    world.sizes.retained_log = 192 << 10;
     world.start_together(1);
     world.run_for(10_000);
-    (world.network.delay_max, world.clients.load) = (300, Load::Short(4));
+    world.network.delay_max = 300;
+    world.clients.load = Load::Short(4);
     world.add_node(2);
     world.run_until("the new replica votes", 120_000, |world| {
         assert!(world.count_log("copying the store") <= 1, "the log was dropped during the rebuild");

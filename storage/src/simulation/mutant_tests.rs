@@ -10,16 +10,22 @@ use crate::mutants::{self, Mutant};
 
 /// The seeds of a long run. It ends at the first that fails.
 fn random_faults() {
-    (0..4 * random::SEEDS).for_each(random::run);
+    for seed in 0..4 * random::SEEDS {
+        random::run(seed);
+    }
 }
 
 /// The seeds of a long run. It ends at the first that fails.
 fn operator_commands() {
-    (0..4 * operator::SEEDS).for_each(operator::run);
+    for seed in 0..4 * operator::SEEDS {
+        operator::run(seed);
+    }
 }
 
 fn grouped_tasks() {
-    (0..task_groups::SEEDS).for_each(task_groups::run);
+    for seed in 0..task_groups::SEEDS {
+        task_groups::run(seed);
+    }
 }
 
 macro_rules! caught {

@@ -73,7 +73,9 @@ impl Operator {
             world.note(&format!("wipe {prefix}* on {id}"));
             world.node(id).may_be_damaged = true;
             let names = disk.list().unwrap();
-            names.iter().filter(|name| name.starts_with(prefix)).for_each(|name| disk.remove(name).unwrap());
+            for name in names.iter().filter(|name| name.starts_with(prefix)) {
+                disk.remove(name).unwrap();
+            }
             disk.sync_directory().unwrap();
         });
     }
@@ -160,7 +162,9 @@ impl Operator {
                 self.wipe(id, prefix);
             }
             6..=7 => {
-                ids.iter().filter(|other| **other != id).for_each(|other| self.wipe(*other, ""));
+                for other in ids.iter().filter(|other| **other != id) {
+                    self.wipe(*other, "");
+                }
                 self.world.stop(id);
                 let other = *self.world.dice.pick(&ids);
                 self.world.start(other);
@@ -173,7 +177,9 @@ impl Operator {
             14..=17 if ids.len() > 1 => self.remove(id),
             18 => self.replace_disks(),
             _ => {
-                if let Some(id) = self.world.unused_id().filter(|_| ids.len() < 5) {
+                if let Some(id) = self.world.unused_id()
+                    && ids.len() < 5
+                {
                     self.world.add_node(id);
                 }
             }

@@ -28,9 +28,13 @@ fn is_ready(world: &World, id: u64) -> bool {
 #[test]
 fn an_empty_node_does_not_recover_while_the_last_replica_is_down_blocked_or_damaged() {
     let mut operator = running(1, 3);
-    (2..=3).for_each(|id| operator.wipe(id, ""));
+    for id in 2..=3 {
+        operator.wipe(id, "");
+    }
     operator.world.stop(1);
-    (2..=3).for_each(|id| operator.world.start(id));
+    for id in 2..=3 {
+        operator.world.start(id);
+    }
     assert_refused(&mut operator, 2, false, "0001 is down");
     operator.world.start(1);
     operator.world.pause(1, 11_000);
@@ -45,7 +49,9 @@ fn an_empty_node_does_not_recover_while_the_last_replica_is_down_blocked_or_dama
 #[test]
 fn an_empty_node_recovers_once_every_member_has_said_that_it_has_nothing() {
     let mut operator = running(2, 3);
-    (1..=2).for_each(|id| operator.wipe(id, ""));
+    for id in 1..=2 {
+        operator.wipe(id, "");
+    }
     operator.wipe(3, "store");
     operator.world.heal();
     assert_refused(&mut operator, 1, false, "0003 has files that are damaged");
@@ -64,8 +70,12 @@ fn a_working_storage_is_not_recovered_even_between_two_leaders() {
     // An election takes more round trips than the recovery's poll.
     operator.world.network.delay_max = 300;
     for id in 3..=4 {
-        (1..=3).for_each(|id| operator.world.stop(id));
-        (2..=3).for_each(|id| operator.world.start(id));
+        for id in 1..=3 {
+            operator.world.stop(id);
+        }
+        for id in 2..=3 {
+            operator.world.start(id);
+        }
         assert_refused(&mut operator, id, true, "electing a leader");
     }
 }
@@ -75,7 +85,9 @@ fn a_working_storage_is_not_recovered_even_between_two_leaders() {
 pub(super) fn discarded_data_is_moved_aside_and_can_be_recovered() {
     let mut operator = running(4, 3);
     let before = operator.world.clients.checker.archived();
-    (2..=3).for_each(|id| operator.wipe(id, ""));
+    for id in 2..=3 {
+        operator.wipe(id, "");
+    }
     operator.world.heal();
     operator.world.run_for(5_000);
     assert!(operator.recover(2, true));
@@ -83,9 +95,13 @@ pub(super) fn discarded_data_is_moved_aside_and_can_be_recovered() {
     operator.assert_nothing_destroyed();
     assert_eq!(operator.world.process(1).unwrap().disk_status.unused_stores, 1);
 
-    (1..=3).for_each(|id| operator.world.stop(id));
+    for id in 1..=3 {
+        operator.world.stop(id);
+    }
     let old = operator.world.node(1).disk.subdirectories().remove(0);
-    (1..=3).for_each(|id| operator.wipe(id, ""));
+    for id in 1..=3 {
+        operator.wipe(id, "");
+    }
     operator.world.node(1).disk = old;
     operator.world.heal();
     assert!(operator.recover(1, false));
@@ -166,7 +182,9 @@ fn a_node_is_ready_in_the_end_if_the_storage_needs_an_operator() {
         let mut operator = running(8, 3);
         operator.wipe(3, "");
         fault(&mut operator);
-        (2..=3).for_each(|id| operator.world.start(id));
+        for id in 2..=3 {
+            operator.world.start(id);
+        }
         operator.world.run_for(15_000);
         assert!(!is_ready(&operator.world, 3));
         operator.world.run_until("the node is ready", 10_000, |world| is_ready(world, 3));
@@ -189,7 +207,8 @@ fn a_replica_stays_while_no_other_node_can_take_it() {
 #[test]
 fn a_voter_that_is_down_or_blocked_is_not_reported_as_one() {
     let mut world = running(10, 3).world;
-    let voters = |world: &World| world.process(1).unwrap().status.replicas.iter().filter(|it| it.is_voter).count();
+    let voters =
+        |world: &World| world.process(1).unwrap().status.replicas.iter().filter(|replica| replica.is_voter).count();
     assert_eq!(voters(&world), 3);
     world.stop(3);
     world.run_until("two voters are reported", 100, |world| voters(world) == 2);

@@ -58,7 +58,9 @@ pub(super) fn all_nodes_lose_power_at_each_write() {
     let crash_all = |world: &mut World, _| {
         // The responses that have already left still arrive.
         world.run_for(3);
-        (1..=3).for_each(|id| world.crash(id, Trip::PowerLoss));
+        for id in 1..=3 {
+            world.crash(id, Trip::PowerLoss);
+        }
     };
     at_each_write(10, prepare, |world| world.clients.checker.confirmed >= 10, crash_all);
 }
@@ -79,7 +81,9 @@ fn the_leader_loses_power_at_each_write_while_the_group_grows() {
     let prepare = |seed| {
         let mut world = World::new(seed, 1);
         world.run_for(1_000);
-        (2..=3).for_each(|id| world.add_node(id));
+        for id in 2..=3 {
+            world.add_node(id);
+        }
         (world, 1)
     };
     at_each_write(11, prepare, |world| world.has_voters(3), |_, _| {});
@@ -166,13 +170,15 @@ fn a_failed_sync_ends_the_process_before_any_response() {
 #[test]
 fn writes_are_confirmed_and_kept_while_a_checkpoint_is_being_written() {
     let mut world = World::new(7, 0);
-    (world.sizes.segment, world.sizes.changes) = (1 << 20, 1 << 20);
+    world.sizes.segment = 1 << 20;
+    world.sizes.changes = 1 << 20;
     world.start_together(1);
     world.run_for(3_000);
     world.background_percent = 0;
     world.run_for(2_000);
     let store = |world: &World| world.process(1).unwrap().partition.inspect().unwrap().saved;
-    let (before, confirmed) = (store(&world), world.clients.checker.confirmed);
+    let before = store(&world);
+    let confirmed = world.clients.checker.confirmed;
     world.run_for(3_000);
     assert!(world.clients.checker.confirmed > confirmed + 10);
     assert!(store(&world) == before, "the partition's thread has written the checkpoint");

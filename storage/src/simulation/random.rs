@@ -19,14 +19,22 @@ pub(super) fn disturb(world: &mut World) {
 fn inject_fault(world: &mut World, kinds: u64) {
     let ids = world.ids();
     let any = *world.dice.pick(&ids);
-    let id = world.leader().filter(|_| world.dice.chance(50)).unwrap_or(any);
-    let (disk, writes) = (world.node(id).disk.clone(), world.dice.below(40));
+    let id = match world.leader() {
+        Some(leader) if world.dice.chance(50) => leader,
+        _ => any,
+    };
+    let disk = world.node(id).disk.clone();
+    let writes = world.dice.below(40);
     match world.dice.below(kinds) {
         0..=2 => disk.trip_after(writes, Trip::PowerLoss),
         3 => disk.trip_after(writes, Trip::Kill),
         4 => disk.trip_after(writes, Trip::Hang(world.dice.below(6_000))),
         5 => disk.trip_after(writes, Trip::SyncFailure),
-        6 => ids.iter().for_each(|id| world.crash(*id, Trip::PowerLoss)),
+        6 => {
+            for id in &ids {
+                world.crash(*id, Trip::PowerLoss);
+            }
+        }
         7 => world.stop(id),
         8 => {
             world.node(id).member.is_stopping = true;

@@ -138,7 +138,8 @@ impl Shard {
             return;
         }
         self.leadership = Some(leadership);
-        (self.is_following, self.uncredited) = (false, 0);
+        self.is_following = false;
+        self.uncredited = 0;
         self.pending.clear();
         let confirmed = self.confirmed();
         let repeat = |(write, _): &(Write, _)| Request::Write(Write { confirmed, ..write.clone() });
@@ -251,7 +252,9 @@ impl Shard {
     }
 
     pub(super) fn start_drain(&mut self) {
-        (self.has_read_archive, self.counts, self.has_listed_dead) = (false, None, false);
+        self.has_read_archive = false;
+        self.counts = None;
+        self.has_listed_dead = false;
         self.pending.retain(|_, pending| matches!(pending, Pending::Take { .. } | Pending::TakeGrouped { .. }));
         self.is_following = false;
         self.cursors.remove(&ARCHIVE);
@@ -295,7 +298,9 @@ impl Shard {
                 let ids: Vec<u64> =
                     (0..=dice.below(3)).map(|_| clients.checker.new_id() + dice.below(4) * 1_000_001).collect();
                 let operation = if roll == 0 { clients.groups.cancel(dice) } else { clients.groups.append(&ids) };
-                operation.into_iter().for_each(|operation| self.write(GROUPED, operation, None));
+                if let Some(operation) = operation {
+                    self.write(GROUPED, operation, None);
+                }
             }
             (Load::Grouped { adds: false }, 0) if self.pending.len() < 4 => {
                 self.request(Pending::Other, |ticket| Request::DescribeQueues { ticket, channels: vec![GROUPED] })
@@ -338,7 +343,8 @@ impl Shard {
         if self.uncredited >= Response::CREDIT_STEP {
             self.requests.push(Request::Credit { bytes: std::mem::take(&mut self.uncredited) });
         }
-        let (checker, generation) = (&mut clients.checker, from.generation);
+        let checker = &mut clients.checker;
+        let generation = from.generation;
         match response.normalize() {
             Response::Written { number, result }
                 if self.unconfirmed.front().is_some_and(|(write, _)| write.channel == GROUPED) =>
@@ -394,7 +400,9 @@ impl Shard {
                 self.counts = self.pending.remove(&ticket).map(|_| description.counts);
             }
             Response::DeadLetters { ticket, letters, more } => {
-                letters.iter().for_each(|letter| checker.on_dead_letter(letter.attempts, &letter.frame.0));
+                for letter in &letters {
+                    checker.on_dead_letter(letter.attempts, &letter.frame.0);
+                }
                 self.has_listed_dead = self.pending.remove(&ticket).is_some() && !more;
             }
             other => panic!("{other:?} was not requested"),

@@ -76,7 +76,9 @@ fn fill_up_and_delete(world: &mut World) {
     world.clients.load = Load::Idle;
     world.run_for(1_000);
     let shard = &mut world.node(1).process.as_mut().unwrap().shard;
-    (1..CHANNELS).for_each(|number| shard.delete(ChannelKey(SHORT.0 + number)));
+    for number in 1..CHANNELS {
+        shard.delete(ChannelKey(SHORT.0 + number));
+    }
     world.clients.load = Load::Mixed;
 }
 
@@ -98,7 +100,9 @@ fn space_returns_after_a_deletion_without_further_writes() {
     };
     let before = table_bytes(&world);
     let shard = &mut world.node(1).process.as_mut().unwrap().shard;
-    (0..CHANNELS).for_each(|number| shard.delete(ChannelKey(SHORT.0 + number)));
+    for number in 0..CHANNELS {
+        shard.delete(ChannelKey(SHORT.0 + number));
+    }
     world.run_until("the space has returned", 5_000, |world| table_bytes(world) < before / 4);
 }
 
@@ -106,7 +110,9 @@ fn space_returns_after_a_deletion_without_further_writes() {
 pub(super) fn small_followers_keep_room_for_deletes() {
     let mut world = filled(7, 3);
     let free = 2 * world.sizes.follower_reserve;
-    (2..=3).for_each(|id| leave_free(&mut world, id, free));
+    for id in 2..=3 {
+        leave_free(&mut world, id, free);
+    }
     fill_up_and_delete(&mut world);
     world.wait_for_write(3_000);
     assert_eq!(world.count_log("is closed until"), 0);
@@ -126,12 +132,16 @@ fn one_small_follower_does_not_stop_writes() {
 fn replicas_without_room_for_the_log_recover_after_a_deletion_and_reads_continue() {
     let mut world = filled(9, 3);
     // Something else has filled the disks, so that the deleted data is all the room there is.
-    (world.sizes.low_disk, world.sizes.log_room, world.sizes.follower_reserve) = (400 << 10, 400 << 10, 400 << 10);
+    world.sizes.low_disk = 400 << 10;
+    world.sizes.log_room = 400 << 10;
+    world.sizes.follower_reserve = 400 << 10;
     for id in 1..=3 {
         world.stop(id);
         leave_free(&mut world, id, 256 << 10);
     }
-    (1..=3).for_each(|id| world.start(id));
+    for id in 1..=3 {
+        world.start(id);
+    }
     world.run_for(3_000);
     let confirmed = world.clients.checker.confirmed;
     fill_up_and_delete(&mut world);

@@ -47,12 +47,21 @@ fn has_file(disk: &SimulatedDisk, prefix: &str) -> bool {
 /// Makes one random change to both, and compares some reads.
 fn edit(dice: &mut Dice, store: &mut TestStore, model: &mut Rows) {
     const KEYS: u64 = 400;
-    let (roll, first, count, filler) = (dice.below(20), dice.below(KEYS), dice.below(30), dice.below(256) as u8);
-    let (length, read, limit) = (*dice.pick(&[0, 10, 10, 10, 30, 300]), dice.below(KEYS), 1 + dice.below(12) as usize);
+    let roll = dice.below(20);
+    let first = dice.below(KEYS);
+    let count = dice.below(30);
+    let filler = dice.below(256) as u8;
+    let length = *dice.pick(&[0, 10, 10, 10, 30, 300]);
+    let read = dice.below(KEYS);
+    let limit = 1 + dice.below(12) as usize;
     let [expected, found] = [model as &mut dyn Map, &mut store.rows()].map(|map| {
         match roll {
             0 => map.remove_range(&key(first), &key(first + count)).unwrap(),
-            1 => (first..first + count / 3).for_each(|number| map.remove(&key(number)).unwrap()),
+            1 => {
+                for number in first..first + count / 3 {
+                    map.remove(&key(number)).unwrap();
+                }
+            }
             2..7 => map.remove(&key(first)).unwrap(),
             _ => put(map, first..=first + count / 8, filler, length),
         }
@@ -64,8 +73,10 @@ fn edit(dice: &mut Dice, store: &mut TestStore, model: &mut Rows) {
 
 /// Changes, checkpoints and merges in any order, among power losses and full disks. Every third run starts with a migration.
 fn run_like_a_map(seed: u64) {
-    let (mut dice, disk) = (Dice::new(seed), SimulatedDisk::new());
-    let (mut store, mut model) = (TestStore::create(&disk, SMALL), Rows::new());
+    let mut dice = Dice::new(seed);
+    let disk = SimulatedDisk::new();
+    let mut store = TestStore::create(&disk, SMALL);
+    let mut model = Rows::new();
     put(&mut model, 0..400, 1, 30);
     put(&mut store.rows(), 0..400, 1, 30);
     store.checkpoint(0);
@@ -75,7 +86,8 @@ fn run_like_a_map(seed: u64) {
         store = TestStore::open(&disk, SMALL).unwrap();
     }
     // The rows of the last checkpoint that is known to be durable, and of the one that has started last.
-    let (mut durable, mut started) = (model.clone(), model.clone());
+    let mut durable = model.clone();
+    let mut started = model.clone();
     let mut snapshot = None;
     for _ in 0..300 {
         for _ in 0..dice.below(4) {
@@ -116,7 +128,8 @@ fn run_like_a_map(seed: u64) {
         assert!(store.index() == index || was_committing, "a checkpoint is lost");
         model = if store.index() == index { started } else { durable };
         assert!(contents(&mut store) == model, "the rows are not those of the checkpoint");
-        (durable, started) = (model.clone(), model.clone());
+        durable = model.clone();
+        started = model.clone();
     }
     drop(snapshot);
     assert!(contents(&mut store) == model);
@@ -322,7 +335,9 @@ pub(super) fn a_removal_reads_nothing_and_its_space_returns_even_on_a_nearly_ful
         disk.set_capacity(used + free);
         disk.take_traffic();
         store.rows().remove_range(&key(105), &key(905)).unwrap();
-        (0..100).filter(|number| number % 4 > 0).for_each(|number| store.rows().remove(&key(number)).unwrap());
+        for number in (0..100).filter(|number| number % 4 > 0) {
+            store.rows().remove(&key(number)).unwrap();
+        }
         assert_eq!(disk.take_traffic().read, 0);
         store.set_stored_bytes(125_000);
         store.checkpoint(0);
@@ -356,7 +371,9 @@ pub(super) fn a_scan_steps_over_removed_rows_only_once() {
         let mut store = TestStore::new();
         put(&mut store.rows(), 0..1_002, 1, 1);
         store.checkpoint(0);
-        (1..=1_000).for_each(|number| store.rows().remove(&key(number)).unwrap());
+        for number in 1..=1_000 {
+            store.rows().remove(&key(number)).unwrap();
+        }
         let steps = |store: &mut TestStore| {
             let before = store.skipped();
             assert_eq!(scan(&store.rows(), &key(0), &key(2_000), direction, 2).len(), 2);
@@ -370,7 +387,8 @@ pub(super) fn a_scan_steps_over_removed_rows_only_once() {
 
 #[test]
 fn expired_rows_are_dropped_without_a_removal() {
-    let (disk, mut rows) = (SimulatedDisk::new(), Rows::new());
+    let disk = SimulatedDisk::new();
+    let mut rows = Rows::new();
     let mut store = TestStore::create(&disk, SMALL);
     // These are records of publishers, whose value starts with their expiry.
     for (number, expiry) in (0..200u8).map(|number| (number, if number < 190 { 10 } else { 100 })) {
@@ -380,7 +398,9 @@ fn expired_rows_are_dropped_without_a_removal() {
     }
     let mut wait_until = |time| {
         store.checkpoint(time);
-        (0..100).for_each(|_| assert!(store.poll().and_then(|_| store.settle()).is_ok()));
+        for _ in 0..100 {
+            assert!(store.poll().and_then(|_| store.settle()).is_ok());
+        }
         contents(&mut store)
     };
     assert!(wait_until(9) == rows);

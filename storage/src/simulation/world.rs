@@ -122,7 +122,9 @@ impl World {
 
     /// Starts the first nodes. All of them are live when the first durable channel is created.
     pub(super) fn start_together(&mut self, nodes: u64) {
-        (1..=nodes).for_each(|id| self.add_node(id));
+        for id in 1..=nodes {
+            self.add_node(id);
+        }
         for process in self.nodes.values_mut().filter_map(|node| node.process.as_mut()) {
             process.views.drain(..process.views.len() - 1);
             process.views[0].0 = self.now;
@@ -232,14 +234,18 @@ impl World {
     /// Gives a running node a new session, as when it regains its lease.
     pub(super) fn renew_session(&mut self, id: u64) {
         self.sessions += 1;
-        let (node, session) = (self.nodes.get_mut(&id).unwrap(), network::session(id, self.sessions));
+        let node = self.nodes.get_mut(&id).unwrap();
+        let session = network::session(id, self.sessions);
         let Some(process) = &mut node.process else { return };
         std::mem::replace(&mut process.shard, Shard::new(session)).end(&mut self.clients);
-        (process.session, node.member.session) = (session, Some(session));
+        process.session = session;
+        node.member.session = Some(session);
         self.publish_views();
         // A node knows its own session before anybody can use it.
         let now = self.now;
-        self.node(id).process.as_mut().unwrap().views.iter_mut().for_each(|(at, _)| *at = now);
+        for (at, _) in &mut self.node(id).process.as_mut().unwrap().views {
+            *at = now;
+        }
     }
 
     /// The control plane notices that a node is gone.

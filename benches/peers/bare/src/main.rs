@@ -214,7 +214,9 @@ impl Server {
             }
         }
         self.audience = audience;
-        gone.into_iter().for_each(|index| self.drop_client(index));
+        for index in gone {
+            self.drop_client(index);
+        }
         self.broadcast = frames;
         self.broadcast.clear();
     }

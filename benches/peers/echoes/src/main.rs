@@ -121,7 +121,9 @@ impl wtx::stream::StreamWriter for Corked {
     }
 
     async fn write_all_vectored(&mut self, parts: &[&[u8]]) -> wtx::Result<()> {
-        parts.iter().for_each(|part| self.unsent.extend_from_slice(part));
+        for part in parts {
+            self.unsent.extend_from_slice(part);
+        }
         Ok(())
     }
 }

@@ -48,7 +48,9 @@ fn digest(app: &App, counts: &[usize]) -> io::Result<u64> {
         let mut since = "all".to_owned();
         while left > 0 {
             let mut page = read(app, channel, &format!("since={since}&limit={}", left.min(1_000)))?;
-            page.iter().for_each(|(_, data)| data.hash(&mut hasher));
+            for (_, data) in &page {
+                data.hash(&mut hasher);
+            }
             left = left.saturating_sub(page.len());
             since = page.pop().ok_or_else(|| io::Error::other(format!("{LOG}:{channel} lacks {left} messages")))?.0;
         }
@@ -77,7 +79,8 @@ pub fn run(setup: &Setup) -> io::Result<bool> {
         (spawn(setup, &["backup", &file, "--url", &url])?, 0, Duration::ZERO);
     while backup.try_wait()?.is_none() {
         let outcome = driver::publish(&mut publishers, 1, Some(RATE), limits)?;
-        (confirmed, longest) = (confirmed + outcome.confirmed, longest.max(outcome.latency.percentile(1.0)));
+        confirmed += outcome.confirmed;
+        longest = longest.max(outcome.latency.percentile(1.0));
     }
     wait(backup)?;
     let (elapsed, mib, peak) = (start.elapsed(), std::fs::metadata(&file)?.len() >> 20, peak_mib(&app.server)?);

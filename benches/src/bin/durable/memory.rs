@@ -62,7 +62,8 @@ fn rebuild(survivors: &[Server], address: SocketAddr, paths: &Arc<[String]>) -> 
             return Err(io::Error::other("the rebuild did not end"));
         }
         let outcome = driver::publish(&mut publishers, 1, Some(REBUILD_RATE), limits)?;
-        (confirmed, longest) = (confirmed + outcome.confirmed, longest.max(outcome.latency.percentile(1.0)));
+        confirmed += outcome.confirmed;
+        longest = longest.max(outcome.latency.percentile(1.0));
     }
     writeln!(
         io::stdout(),

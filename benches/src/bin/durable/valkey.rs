@@ -163,7 +163,9 @@ impl Client for Worker {
             [b'*', b'-', ..] => {}
             // The stream's name is followed by an id, a field and a value for each entry.
             [b'*', ..] => {
-                strings.iter().skip(1).step_by(3).for_each(|id| command(&[b"XACK", b"s0", b"workers", id], out));
+                for id in strings.iter().skip(1).step_by(3) {
+                    command(&[b"XACK", b"s0", b"workers", id], out);
+                }
                 self.request(out);
             }
             _ => return Err(unexpected(input)),

@@ -157,7 +157,9 @@ impl Publisher {
 
 impl Client for Publisher {
     fn request(&mut self, out: &mut Vec<u8>) {
-        (self.sent..self.sent + self.batch).for_each(|sequence| self.template.encode(sequence, out));
+        for sequence in self.sent..self.sent + self.batch {
+            self.template.encode(sequence, out);
+        }
         self.sent += self.batch;
     }
 

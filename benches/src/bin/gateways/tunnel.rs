@@ -81,7 +81,9 @@ fn measure(run: &Run, proxy: Proxy, direction: Direction, data: &[u8]) -> io::Re
 
 fn binary_messages(data: &[u8], size: usize) -> Vec<u8> {
     let mut frames = Vec::new();
-    data.chunks(size).for_each(|message| frame::control(BINARY, message, &mut frames));
+    for message in data.chunks(size) {
+        frame::control(BINARY, message, &mut frames);
+    }
     frames
 }
 

@@ -69,12 +69,14 @@ struct Network {
 impl Network {
     /// Identifies the node that opened a link, by the public address in its hello.
     fn caller(&self, incoming: &TcpStream) -> Option<usize> {
-        let (start, mut buffer) = (Instant::now(), [0; 1_024]);
+        let start = Instant::now();
+        let mut buffer = [0; 1_024];
         incoming.set_read_timeout(Some(HELLO_TIMEOUT)).ok()?;
         while start.elapsed() < HELLO_TIMEOUT {
             let length = incoming.peek(&mut buffer).ok().filter(|length| *length > 0)?;
             let hello = String::from_utf8_lossy(buffer.get(..length)?);
-            if let Some(node) = self.endpoints.iter().position(|it| hello.contains(&it.public.to_string())) {
+            if let Some(node) = self.endpoints.iter().position(|endpoint| hello.contains(&endpoint.public.to_string()))
+            {
                 return incoming.set_read_timeout(None).ok().map(|()| node);
             }
             sleep(Duration::from_millis(5));

@@ -96,13 +96,16 @@ fn wildcards(run: &Run) -> io::Result<()> {
     let path = format!("/connect?auth={API_TOKEN}");
     let command = |verb: &str, user: usize| json!({ "op": verb, "channel": format!("user:{user}:*") }).to_string();
     let start = |shards: usize| -> io::Result<_> {
-        let (shards, namespaces) = (shards.to_string(), r#"{"user":{"pattern":"pub-sub","wildcards":true}}"#);
+        let shards = shards.to_string();
+        let namespaces = r#"{"user":{"pattern":"pub-sub","wildcards":true}}"#;
         let settings = [&AUTH[..], &[("WRS_SHARDS", &shards), ("WRS_NAMESPACES", namespaces)]].concat();
         let relay = Relay::start_with(run, run.server(), 1, true, &settings)?;
         let resident = |first: usize| {
             let mut frames = Vec::new();
             let users = (first..).take(PATTERNS_PER_CONNECTION);
-            users.for_each(|user| frame::text(command("subscribe", user).as_bytes(), &mut frames));
+            for user in users {
+                frame::text(command("subscribe", user).as_bytes(), &mut frames);
+            }
             relay.websocket(0, &path, Script::cyclic(vec![frames], clients::subscriptions))
         };
         let residents = (0..PATTERNS).step_by(PATTERNS_PER_CONNECTION).map(resident);
@@ -111,17 +114,21 @@ fn wildcards(run: &Run) -> io::Result<()> {
         let cycling = cycling_clients(&relay, &path, |verb, user| Some(command(verb, PATTERNS + user)))?;
         Ok((cycling, residents, relay))
     };
-    let ((many, _residents_of_many, _many), (one, _residents_of_one, _one)) = (start(SHARDS)?, start(1)?);
+    let (many, _residents_of_many, _many) = start(SHARDS)?;
+    let (one, _residents_of_one, _one) = start(1)?;
     subscribe(run, "wildcard subscription beside 10,000 patterns", many, one)
 }
 
 /// Clients that subscribe to channels of their own and leave earlier ones. `command` gets a verb and the index of a channel.
 fn cycling_clients(relay: &Relay, path: &str, command: impl Fn(&str, usize) -> Option<String>) -> io::Result<Workload> {
     let request = |client: usize, set: usize| {
-        let (first, mut frames) = (|set: usize| (client * SETS + set % SETS) * WINDOW, Vec::new());
+        let first = |set: usize| (client * SETS + set % SETS) * WINDOW;
+        let mut frames = Vec::new();
         for (new, old) in (first(set)..).zip(first(set + SETS / 2)..).take(WINDOW) {
             let commands = command("unsubscribe", old).into_iter().chain(command("subscribe", new));
-            commands.for_each(|command| frame::text(command.as_bytes(), &mut frames));
+            for command in commands {
+                frame::text(command.as_bytes(), &mut frames);
+            }
         }
         frames
     };

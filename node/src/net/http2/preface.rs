@@ -25,15 +25,16 @@ impl Protocol {
     pub(crate) fn detect(&mut self, input: &[u8]) -> Detected {
         let Protocol::Undecided(matched) = *self else { return Detected::Nothing };
         let (withheld, rest) = PREFACE.split_at(usize::from(matched).min(PREFACE.len()));
-        let detected;
-        (*self, detected) = if input.starts_with(rest) {
-            (Protocol::Http2, Detected::Http2(withheld))
+        if input.starts_with(rest) {
+            *self = Protocol::Http2;
+            Detected::Http2(withheld)
         } else if rest.starts_with(input) {
-            (Protocol::Undecided(matched + input.len() as u8), Detected::Nothing)
+            *self = Protocol::Undecided(matched + input.len() as u8);
+            Detected::Nothing
         } else {
-            (Protocol::Other, Detected::Other(withheld))
-        };
-        detected
+            *self = Protocol::Other;
+            Detected::Other(withheld)
+        }
     }
 }
 

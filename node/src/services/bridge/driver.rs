@@ -44,7 +44,9 @@ impl Inbox {
 
     pub(super) fn push(&self, commands: impl Iterator<Item = Command>) {
         let mut queue = self.queue();
-        commands.for_each(|command| queue.push(command));
+        for command in commands {
+            queue.push(command);
+        }
         drop(queue);
         self.waker.wake();
     }
@@ -173,11 +175,14 @@ impl Driver {
     }
 
     fn flush(&self) {
-        let (mut link, now) = (self.link(), now());
+        let mut link = self.link();
+        let now = now();
         let messages = link.take_messages(now);
         if !messages.is_empty() {
             (self.sink)(messages);
         }
-        link.take_log(now).iter().for_each(|event| self.log.write_event(event));
+        for event in &link.take_log(now) {
+            self.log.write_event(event);
+        }
     }
 }

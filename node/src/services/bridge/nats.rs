@@ -101,7 +101,9 @@ async fn subscribe(
         }
         // Without a barrier, a subscription is confirmed by its first message.
         if let outcome @ (Outcome::Accepted | Outcome::Doubtful) = barrier.pass().await {
-            changes.subscribe.iter().for_each(|subject| driver.on_subscription(subject, outcome == Outcome::Accepted));
+            for subject in &changes.subscribe {
+                driver.on_subscription(subject, outcome == Outcome::Accepted);
+            }
         }
     }
 }
@@ -127,7 +129,9 @@ async fn publish(driver: &Driver, client: &Client, barrier: &Barrier) -> Result<
             let subject = Subject::from(publication.subject());
             for (headers, payload) in publication.messages() {
                 let mut map = HeaderMap::new();
-                headers.iter().for_each(|(name, value)| map.insert(HeaderName::from_static(name), value));
+                for (name, value) in headers.iter() {
+                    map.insert(HeaderName::from_static(name), value);
+                }
                 match client.publish_with_headers(subject.clone(), map, payload).await {
                     Ok(()) => {}
                     Err(error) if error.kind() == PublishErrorKind::MaxPayloadExceeded => refused += 1,
@@ -153,7 +157,9 @@ async fn watch_events(driver: &Driver, mut events: UnboundedReceiver<Event>, bar
                 driver.link().on_error(&error);
                 barrier.on_error(&error);
                 // The server also sends this error when a reload of its configuration ends a subscription.
-                denied_subject(&error).into_iter().for_each(|subject| driver.on_subscription(subject, false));
+                if let Some(subject) = denied_subject(&error) {
+                    driver.on_subscription(subject, false);
+                }
             }
             Some(_) => {}
         }

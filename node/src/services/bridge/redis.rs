@@ -108,7 +108,8 @@ fn hello() -> Cmd {
 /// Reads the response to [`hello`]. In a Redis Cluster, a replica passes messages on like any other node.
 fn is_replica(response: &Value) -> bool {
     let has = |name: &str, value: &str| {
-        let is = |field: &Value, text: &str| redis::from_redis_value::<String>(field).is_ok_and(|it| it == text);
+        let is =
+            |field: &Value, text: &str| redis::from_redis_value::<String>(field).is_ok_and(|actual| actual == text);
         response.as_map_iter().is_some_and(|mut fields| fields.any(|field| is(field.0, name) && is(field.1, value)))
     };
     has("role", "replica") && !has("mode", "cluster")
@@ -133,13 +134,20 @@ fn is_accepted(driver: &Driver, response: Value) -> bool {
 
 async fn subscribe(driver: &Driver, mut connection: MultiplexedConnection) -> Result<(), String> {
     loop {
-        let (changes, mut commands) = (driver.next_changes().await, Pipeline::new());
+        let changes = driver.next_changes().await;
+        let mut commands = Pipeline::new();
         // One channel per command, because the library expects one response for each.
-        changes.subscribe.iter().for_each(|channel| _ = commands.cmd("SUBSCRIBE").arg(&**channel));
-        changes.unsubscribe.iter().for_each(|channel| _ = commands.cmd("UNSUBSCRIBE").arg(&**channel));
+        for channel in &changes.subscribe {
+            commands.cmd("SUBSCRIBE").arg(&**channel);
+        }
+        for channel in &changes.unsubscribe {
+            commands.cmd("UNSUBSCRIBE").arg(&**channel);
+        }
         for (index, response) in send(&mut connection, &commands).await?.into_iter().enumerate() {
             let is_accepted = is_accepted(driver, response);
-            changes.subscribe.get(index).into_iter().for_each(|channel| driver.on_subscription(channel, is_accepted));
+            if let Some(channel) = changes.subscribe.get(index) {
+                driver.on_subscription(channel, is_accepted);
+            }
         }
     }
 }

@@ -279,8 +279,11 @@ mod tests {
         let last = last.max();
         let (sender, completions) = channel();
         let (queue, receiver) = channel();
-        stores.into_iter().for_each(|store| queue.send(store).unwrap());
-        let (mut queue, mut reports) = (Some(queue), Reports::default());
+        for store in stores {
+            queue.send(store).unwrap();
+        }
+        let mut queue = Some(queue);
+        let mut reports = Reports::default();
         thread::scope(|scope| {
             scope.spawn(move || {
                 let notifier = Notifier::new(move |completion| drop(sender.send(completion)));
@@ -338,7 +341,9 @@ mod tests {
         let scratch = Scratch::new();
         let directory = Directory::open(scratch.path()).unwrap().directory;
         let disk = Disk::start(directory, Notifier::new(drop)).unwrap();
-        appends(500).into_iter().for_each(|store| disk.store(store));
+        for store in appends(500) {
+            disk.store(store);
+        }
         drop(disk);
         assert_eq!(log(&scratch).len(), 500 * ENTRY);
     }
@@ -446,7 +451,9 @@ mod tests {
         let directory = Directory::open_with(scratch.path(), Box::new(limited)).unwrap().directory;
         let (sender, completions) = channel();
         let disk = Disk::start(directory, Notifier::new(move |completion| drop(sender.send(completion)))).unwrap();
-        appends(3).into_iter().for_each(|store| disk.store(store));
+        for store in appends(3) {
+            disk.store(store);
+        }
         drop(disk);
         let reported: Vec<Completion> = completions.iter().collect();
         assert!(matches!(reported[..], [Completion::Fact(Input::StorePaused { full: true, .. })]), "{reported:?}");

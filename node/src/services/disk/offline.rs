@@ -50,7 +50,7 @@ impl NewDirectory {
     pub(crate) fn create(path: &Path) -> Result<NewDirectory, String> {
         let is_system = |entry: &fs::DirEntry| is_system_name(&entry.file_name().to_string_lossy());
         let has_existed = match fs::read_dir(path)
-            .map(|mut entries| entries.all(|it| it.is_ok_and(|it| is_system(&it))))
+            .map(|mut entries| entries.all(|entry| entry.is_ok_and(|entry| is_system(&entry))))
         {
             Ok(true) => true,
             Ok(false) => return Err(format!("{} is not empty; restore into a new or empty directory", path.display())),

@@ -265,7 +265,8 @@ mod tests {
             });
             let stores: Vec<(u64, Store)> = numbered.collect();
             let mut disk = DiskModel::default();
-            let (mut expected, mut done) = (Files::new(), stores.iter());
+            let mut expected = Files::new();
+            let mut done = stores.iter();
             let mut acknowledged = 0;
             for step in plan(stores.iter().map(|(_, store)| store.clone())) {
                 disk.apply(&step);
@@ -283,7 +284,9 @@ mod tests {
                     prop_assert!(disk.durable.get(file).is_some_and(|durable| durable.starts_with(bytes)), "{file}");
                 }
             }
-            done.for_each(|(_, next)| store(&mut expected, next));
+            for (_, next) in done {
+                store(&mut expected, next);
+            }
             prop_assert_eq!(&disk.now, &expected);
             prop_assert_eq!(&disk.durable, &expected);
             let last = stores.iter().filter_map(|(_, store)| match store {

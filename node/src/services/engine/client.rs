@@ -106,7 +106,9 @@ impl Session<'_> {
             let mut pipeline = Pipeline::new();
             for call in until(|| take(&mut self.link.borrow_mut(), now(), &self.id)).await {
                 let mut command = redis::Cmd::new();
-                call.arguments().iter().for_each(|argument| _ = command.arg(&argument[..]));
+                for argument in call.arguments() {
+                    command.arg(&argument[..]);
+                }
                 pipeline.add_command(command);
             }
             let replies = send(&mut connection, &pipeline).await?.into_iter().map(reply).collect();

@@ -64,9 +64,12 @@ impl Service for EngineThread {
 
 /// Connects the link to the shards and the log. Returns `Some` when the node stops and nothing is left to write.
 fn exchange(link: &mut Link, inbox: &Inbox, sink: &Sink, log: &Log) -> Option<()> {
-    let (is_stopping, now) = (inbox.is_stopping.load(Ordering::SeqCst), now());
+    let is_stopping = inbox.is_stopping.load(Ordering::SeqCst);
+    let now = now();
     let requests = std::mem::take(&mut *inbox.requests.lock().unwrap_or_else(PoisonError::into_inner));
-    requests.into_iter().for_each(|request| link.push(now, request));
+    for request in requests {
+        link.push(now, request);
+    }
     if is_stopping {
         link.stop(now);
     }
@@ -74,7 +77,9 @@ fn exchange(link: &mut Link, inbox: &Inbox, sink: &Sink, log: &Log) -> Option<()
     if !messages.is_empty() {
         sink(messages);
     }
-    link.take_log(now).iter().for_each(|event| log.write_event(event));
+    for event in &link.take_log(now) {
+        log.write_event(event);
+    }
     (is_stopping && !link.has_writes()).then_some(())
 }
 

@@ -267,7 +267,9 @@ impl Client {
             Timer::after(IDLE_TIMEOUT).await;
             let now = Instant::now();
             let mut idle = self.idle.borrow_mut();
-            idle.values_mut().for_each(|streams| streams.retain(|(until, _)| *until > now));
+            for streams in idle.values_mut() {
+                streams.retain(|(until, _)| *until > now);
+            }
             idle.retain(|_, streams| !streams.is_empty());
             if !idle.is_empty() {
                 let _ = self.has_idle.0.try_send(());
@@ -659,7 +661,9 @@ mod tests {
         webhooks.send(ShardId(0), CallId(1), challenge(port), notifier);
         assert_eq!(next(&completions).1.unwrap().status, 204);
         join(received);
-        (1..=200).for_each(|number| webhooks.cancel(ShardId(1), CallId(number)));
+        for number in 1..=200 {
+            webhooks.cancel(ShardId(1), CallId(number));
+        }
         held.set_read_timeout(Some(WITHIN)).unwrap();
         let mut sent = Vec::new();
         // The connection ends with either EOF or a reset.

@@ -154,7 +154,8 @@ fn unfold(mut input: &mut [u8]) {
         match (line, rest.first()) {
             ([b'\n'] | [b'\r', b'\n'], _) => return,
             ([.., carriage_return @ b'\r', line_feed], Some(b' ' | b'\t')) => {
-                (*carriage_return, *line_feed) = (b' ', b' ')
+                *carriage_return = b' ';
+                *line_feed = b' ';
             }
             ([.., line_feed], Some(b' ' | b'\t')) => *line_feed = b' ',
             _ => {}

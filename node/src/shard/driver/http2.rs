@@ -83,7 +83,9 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             // `h2` wakes a stream whenever it writes. Without new input there is no reset or request to find.
             if !has_input && self.hands.http2.streams.get(stream).is_some_and(|state| state.is_only_sending()) {
                 self.hands.http2.schedule_unsent(stream);
-                self.connection(id).into_iter().for_each(|connection| connection.defer(stream));
+                if let Some(connection) = self.connection(id) {
+                    connection.defer(stream);
+                }
             } else {
                 holds_input |= self.serve_stream(now, stream) == Some(true);
             }

@@ -433,7 +433,9 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             perform(&mut self.actions, &mut self.hands);
         }
         let mut plain = std::mem::take(&mut self.plain);
-        plain.chunks_mut(self.read_buffer.max(1)).for_each(|bytes| self.receive_plain(now, id, protocol, bytes));
+        for bytes in plain.chunks_mut(self.read_buffer.max(1)) {
+            self.receive_plain(now, id, protocol, bytes);
+        }
         self.plain = plain;
         match incoming {
             Incoming::Open if has_changed => self.report_buffered(now, id),

@@ -48,7 +48,8 @@ impl Newcomers {
         }
         self.inputs.insert(id, input.to_vec());
         self.order.push_back(id);
-        (self.bytes, self.deferred) = (self.bytes + input.len(), self.deferred + 1);
+        self.bytes += input.len();
+        self.deferred += 1;
         true
     }
 }
@@ -84,7 +85,8 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     /// Starts an iteration with the input that has waited longest. Returns the number of inputs.
     #[inline]
     pub(super) fn serve_newcomers(&mut self, now: Time) -> usize {
-        (self.newcomers.spent, self.newcomers.deferred) = (Duration::ZERO, 0);
+        self.newcomers.spent = Duration::ZERO;
+        self.newcomers.deferred = 0;
         let mut served = 0;
         while self.newcomers.spent < TIME_PER_ITERATION
             && let Some(id) = self.newcomers.order.pop_front()

@@ -57,15 +57,21 @@ impl Queue {
         sweep: Sweep,
         progress: Option<Cancellation>,
     ) -> Result<Outcome> {
-        let (time, sequence) = progress.map_or((update.now.time, self.sequence), |it| (it.time, it.sequence));
-        let (list, limit, mut after, mut count) = (selection.list, update.budget, progress.map(|it| it.after), 0);
+        let (time, sequence) =
+            progress.map_or((update.now.time, self.sequence), |progress| (progress.time, progress.sequence));
+        let list = selection.list;
+        let limit = update.budget;
+        let mut after = progress.map(|progress| progress.after);
+        let mut count = 0;
         let is_judged_by_lease = matches!(list, TaskList::Leased | TaskList::Dead);
         for row in self.reader(update).index(selection, after, limit + 1)? {
             let ListPosition([first, second, third]) = row.position;
             if list == TaskList::Ready && (first, second) > (time, sequence) && !mutant!(CancelsLaterTasks) {
                 break;
             }
-            if let Some(after) = after.filter(|_| update.budget == 0) {
+            if update.budget == 0
+                && let Some(after) = after
+            {
                 self.extra.numbers_leases |= is_judged_by_lease;
                 return Ok(Ok(Written::Cancelled(count, Cancellation { time, sequence, after })));
             }

@@ -39,7 +39,8 @@ impl TaskState {
         if (1..=plain).contains(&lease.serial) {
             return Some(lease.serial);
         }
-        let (serials, numbers) = (serials?, (plain + 1..=self.leases).rev());
+        let serials = serials?;
+        let numbers = (plain + 1..=self.leases).rev();
         numbers.take(LEASES_RECOGNIZED).find(|number| serials.serial(channel, lease.task, *number) == lease.serial)
     }
 }
@@ -88,7 +89,8 @@ impl Queue {
             }
             self.relink(update, offset, state, leased)?;
             let task = update.cursor(offset);
-            let serial = update.serials.map_or(state.leases, |it| it.serial(update.channel, task, state.leases));
+            let serial =
+                update.serials.map_or(state.leases, |serials| serials.serial(update.channel, task, state.leases));
             let lease = Lease { task, serial };
             tasks.push(Task { lease, attempt: state.attempts, time: body.time, frame, group: body.into_group() });
         }

@@ -343,7 +343,8 @@ impl Queue {
         self.size = self.size.saturating_sub(1);
         self.bytes = self.bytes.saturating_sub(state.size.into());
         if self.size == 0 {
-            (self.frame_max, self.extra.numbers_leases) = (0, false);
+            self.frame_max = 0;
+            self.extra.numbers_leases = false;
         }
         match state.extra.group {
             Some(group) if state.position.is_active() || mutant!(UnblocksOnAnyDelete) => {

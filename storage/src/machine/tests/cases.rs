@@ -159,8 +159,11 @@ fn an_append_costs_one_insert() {
     let mut store = Store::new();
     let append = messages(Settings { size: 1_000, ..HISTORY }, 1, 256);
     store.append(append.clone()).unwrap();
-    (store.map.inserts, store.map.reads) = (0, Cell::new(0));
-    (1..1_000).for_each(|_| assert!(store.append(append.clone()).is_ok()));
+    store.map.inserts = 0;
+    store.map.reads = Cell::new(0);
+    for _ in 1..1_000 {
+        assert!(store.append(append.clone()).is_ok());
+    }
     assert_eq!((store.map.inserts, store.map.reads.get(), store.map.removals), (999, 0, 0));
     for _ in 0..3_200 {
         let removals = store.map.removals;
@@ -370,7 +373,9 @@ fn a_guessed_lease_changes_nothing() {
             store.refuses(Lease { task: Cursor { offset, ..own.task }, serial }, Refusal::Foreign);
         }
     }
-    leases.into_iter().for_each(|lease| assert_eq!(store.write(Operation::Ack(lease)), Ok(Written::Done)));
+    for lease in leases {
+        assert_eq!(store.write(Operation::Ack(lease)), Ok(Written::Done));
+    }
     assert_eq!(store.counts(), [1, 0, 0, 0]);
 }
 
@@ -378,7 +383,9 @@ fn a_guessed_lease_changes_nothing() {
 fn serials_depend_on_the_first_key_and_on_the_log() {
     let serial = |keys: &[u8], generation| {
         let mut store = Store::new();
-        keys.iter().for_each(|key| store.set_lease_key(*key));
+        for key in keys {
+            store.set_lease_key(*key);
+        }
         store.machine.apply(&mut store.map, &generation_entry(generation)).unwrap();
         store.append(messages(QUEUE, 1, 1)).unwrap();
         store.lease(1)[0].lease.serial
@@ -433,7 +440,9 @@ fn a_lease_from_before_a_recovery_is_lost() {
         store.machine.apply(&mut store.map, &generation_entry(generation)).unwrap();
         store.settle();
     };
-    let (mut store, mut backup, mut empty) = (Store::new(), Store::new(), Store::new());
+    let mut store = Store::new();
+    let mut backup = Store::new();
+    let mut empty = Store::new();
     for store in [&mut store, &mut backup] {
         store.append(messages(QUEUE, 2, 1)).unwrap();
     }
@@ -444,7 +453,9 @@ fn a_lease_from_before_a_recovery_is_lost() {
     let secret = store.lease(1)[0].lease;
     for store in [&mut store, &mut backup, &mut empty] {
         recover(store, third);
-        [plain, secret].into_iter().for_each(|lease| store.refuses(lease, Refusal::LeaseLost));
+        for lease in [plain, secret] {
+            store.refuses(lease, Refusal::LeaseLost);
+        }
     }
     let current = backup.lease(1)[0].lease;
     backup.refuses(Lease { serial: 9, ..current }, Refusal::Foreign);
@@ -475,7 +486,9 @@ fn the_oldest_idempotency_key_is_evicted() {
     const KEYS_MAX: u64 = crate::protocol::KEYS_MAX as u64;
     let mut store = Store::new();
     let keyed = |key: u64| Append { key: Some(key.into()), ..messages(HISTORY, 1, 1) };
-    (1..=KEYS_MAX + 1).for_each(|key| assert_eq!(store.append(keyed(key)), Ok(key)));
+    for key in 1..=KEYS_MAX + 1 {
+        assert_eq!(store.append(keyed(key)), Ok(key));
+    }
     assert_eq!([2, 1].map(|key| store.append(keyed(key))), [Ok(2), Ok(KEYS_MAX + 2)]);
     store.time = 400_000;
     assert_eq!(store.settle(), 10);
@@ -561,7 +574,8 @@ fn the_storage_format_is_stable() {
 fn messages_wait_for_a_feed_until_it_has_copied_them() {
     const FEED: ChannelKey = ChannelKey(77);
     const OTHER: ChannelKey = ChannelKey(u64::MAX);
-    let (mut store, settings) = (Store::new(), Settings { size: 4, ..HISTORY });
+    let mut store = Store::new();
+    let settings = Settings { size: 4, ..HISTORY };
     let append = |store: &mut Store, channel, count| {
         let feeds = Feeds { name: "room:a".to_owned(), keys: vec![FEED] };
         let operation = Operation::AppendForFeeds(messages(settings, count, 10), None, feeds);
@@ -571,7 +585,10 @@ fn messages_wait_for_a_feed_until_it_has_copied_them() {
     // The lag, and for each source what is lost and the offset after which its messages follow.
     let waiting = |store: &Store, after| {
         let sources = store.machine.waiting(&store.map, FEED, after, 10, store.time).unwrap();
-        let sources: Vec<_> = sources.iter().map(|it| (it.source, it.lost, it.is_deleted, it.before.offset)).collect();
+        let sources: Vec<_> = sources
+            .iter()
+            .map(|backlog| (backlog.source, backlog.lost, backlog.is_deleted, backlog.before.offset))
+            .collect();
         (Machine::lag(&store.map, FEED).unwrap(), sources)
     };
     let is_awaited = |store: &Store| store.machine.is_awaited(&store.map, CHANNEL, &[FEED], store.time).unwrap();

@@ -250,21 +250,28 @@ impl Channel {
             }
             Operation::CancelAll(list, _) => {
                 let tasks = self.list(list);
-                tasks.iter().for_each(|task| self.remove(task.cursor.offset));
+                for task in &tasks {
+                    self.remove(task.cursor.offset);
+                }
                 return Ok(Written::Count(tasks.len() as u64));
             }
             Operation::CancelGroup(list, ref group, _) => {
                 let tasks = self.list_group(list, group);
-                tasks.iter().for_each(|task| self.remove(task.cursor.offset));
+                for task in &tasks {
+                    self.remove(task.cursor.offset);
+                }
                 return Ok(Written::Count(tasks.len() as u64));
             }
             Operation::RetryGroup(ref group, _) => {
                 let tasks = self.list_group(TaskList::Dead, group);
-                tasks.iter().for_each(|task| _ = self.sweep(Some(task.cursor), true).unwrap());
+                for task in &tasks {
+                    self.sweep(Some(task.cursor), true).unwrap();
+                }
                 return Ok(Written::Count(tasks.len() as u64));
             }
             Operation::Reported(ref tasks) => {
-                for task in self.list(TaskList::Dead).iter().filter(|it| tasks.contains(&(it.cursor, it.leases))) {
+                for task in self.list(TaskList::Dead).iter().filter(|task| tasks.contains(&(task.cursor, task.leases)))
+                {
                     self.item(task.cursor.offset).is_reported = true;
                 }
             }
@@ -347,11 +354,16 @@ impl Channel {
             _ if is_full && !is_bare_close => return Err(Refusal::StorageFull),
             _ => {}
         }
-        (self.settings, self.is_closed) = (Some(append.settings), append.closes);
-        let (batch, publisher, log_time) = (self.last + 1, Publisher { shard, serial: append.publisher }, self.now);
+        self.settings = Some(append.settings);
+        self.is_closed = append.closes;
+        let batch = self.last + 1;
+        let publisher = Publisher { shard, serial: append.publisher };
+        let log_time = self.now;
         for (message, group) in append.messages.iter().cloned().zip(GroupRun::expand(runs)) {
             self.last += 1;
-            let (group, error, is_reported) = (group.map(str::to_owned), None, false);
+            let group = group.map(str::to_owned);
+            let error = None;
+            let is_reported = false;
             let state = self.join(&group, end_of(self.now, append.delay_ms));
             let item = Item {
                 message,
@@ -383,7 +395,9 @@ impl Channel {
         let ready: BTreeMap<_, _> = ready.collect();
         let lease = |task: Cursor| {
             let item = self.item(task.offset);
-            (item.state, item.attempts, item.serial) = (State::Leased(deadline), item.attempts + 1, item.serial + 1);
+            item.state = State::Leased(deadline);
+            item.attempts += 1;
+            item.serial += 1;
             let lease = Lease { task, serial: item.serial };
             Task {
                 lease,

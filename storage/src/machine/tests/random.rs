@@ -148,7 +148,9 @@ fn address(shard: usize) -> ShardAddr {
 impl Run {
     fn new() -> Self {
         let mut channels: [Channel; 4] = Default::default();
-        (0..).zip(&mut channels).for_each(|(index, channel)| channel.start_generation(log_id(key(index), 1)));
+        for (index, channel) in (0..).zip(&mut channels) {
+            channel.start_generation(log_id(key(index), 1));
+        }
         let machines = [Machine::open_with(&Rows::new(), CacheSizes::FULL), Machine::open(&Rows::new())];
         let replicas = machines.map(|machine| (machine.unwrap(), Rows::new()));
         Run { replicas, channels, shards: Default::default(), leases: Vec::new(), time: 0 }
@@ -166,14 +168,17 @@ impl Run {
     }
 
     fn command(&mut self, command: Option<Command>, is_full: bool) -> Option<Effect> {
-        self.channels.iter_mut().for_each(|channel| channel.advance(self.time));
+        for channel in &mut self.channels {
+            channel.advance(self.time);
+        }
         let bytes_max = if is_full { 0 } else { u64::MAX };
         self.apply(&encode(&Entry::Commands { time: self.time, bytes_max, commands: Vec::from_iter(command) }))
     }
 
     fn send(&mut self, shard: usize, mut write: Write, is_full: bool) -> Option<Outcome> {
         let Shard { number, unconfirmed, active } = &mut self.shards[shard];
-        (write.confirmed, *active) = (*number - unconfirmed.len() as u64, self.time);
+        write.confirmed = *number - unconfirmed.len() as u64;
+        *active = self.time;
         match self.command(Some(Command::Write { from: address(shard), write }), is_full)? {
             Effect::Written { result, .. } => Some(result),
             other => panic!("{other:?}"),
@@ -195,7 +200,8 @@ impl Run {
                 let frame = |index: u8, size| Blob(vec![index ^ time as u8; size as usize + 2].into());
                 let messages =
                     (0..).zip(sizes).map(|(index, size)| Message { size, frame: frame(index, size) }).collect();
-                let (settings, closes) = (SETTINGS[channel], closes && channel < 2);
+                let settings = SETTINGS[channel];
+                let closes = closes && channel < 2;
                 let append = Append { settings, publisher: time % 2, key, time: time / 4, delay_ms, closes, messages };
                 let run = |index: u64| GroupRun {
                     group: ["a", "b"].get(index as usize % 3).map(|name| (*name).into()),
@@ -257,7 +263,9 @@ impl Run {
             Step::Wait(millis) => {
                 self.time += millis;
                 let idle = self.shards.iter_mut().filter(|shard| self.time - shard.active > SESSION_IDLE_MS);
-                idle.for_each(|shard| shard.unconfirmed.clear());
+                for shard in idle {
+                    shard.unconfirmed.clear();
+                }
                 self.command(None, false);
             }
             Step::Repeat(index) if !self.shards[shard].unconfirmed.is_empty() => {
@@ -266,7 +274,8 @@ impl Run {
                     end.log = log_id(write.channel, self.replicas[0].0.generation());
                 }
                 let generation = self.replicas[0].0.generation();
-                let is_old = write.operation.lease().is_some_and(|it| it.task.log != log_id(write.channel, generation));
+                let is_old =
+                    write.operation.lease().is_some_and(|lease| lease.task.log != log_id(write.channel, generation));
                 if first == Err(Refusal::Foreign) && is_old && generation > 1 {
                     first = Err(Refusal::LeaseLost);
                 }
@@ -330,8 +339,10 @@ impl Run {
             assert_eq!(machine.describe(rows, key(index)), Ok(description));
             assert_eq!(machine.dead_letters(rows, key(index), None, 1_000), Ok((model.dead_letters(), false)));
             assert_eq!(machine.offsets(rows, key(index)), Ok(model.offsets.clone().into_iter().collect()));
-            (tasks.ready, tasks.delayed) = (tasks.ready + counts.ready, tasks.delayed + counts.delayed);
-            (tasks.leased, tasks.dead) = (tasks.leased + counts.leased, tasks.dead + counts.dead);
+            tasks.ready += counts.ready;
+            tasks.delayed += counts.delayed;
+            tasks.leased += counts.leased;
+            tasks.dead += counts.dead;
         }
         assert_eq!(machine.totals().tasks, tasks);
     }
@@ -362,7 +373,9 @@ impl Run {
     fn flush(&mut self) {
         // A deleted channel is no longer charged, but its rows remain until the next entry.
         self.command(None, false);
-        self.replicas.iter_mut().for_each(|(machine, rows)| machine.flush(rows).unwrap());
+        for (machine, rows) in &mut self.replicas {
+            machine.flush(rows).unwrap();
+        }
         let [(machine, rows), (_, other)] = &self.replicas;
         assert_eq!(rows, other);
         let data = rows.iter().filter(|(key, _)| matches!(key[0], 5 | 10 | 11));
@@ -390,7 +403,9 @@ impl Run {
         for (index, model) in self.channels.iter().enumerate().filter(|(_, model)| !model.describe().is_closed) {
             assert_eq!(machine.header(rows, key(index)).charged, 0, "{:?}", model.describe());
         }
-        (0..4).for_each(|channel| self.step(0, Step::Delete { channel }));
+        for channel in 0..4 {
+            self.step(0, Step::Delete { channel });
+        }
         self.step(0, Step::Wait(2 * SESSION_IDLE_MS));
         self.flush();
         let (machine, rows) = &self.replicas[0];
@@ -403,7 +418,9 @@ fn run(steps: Vec<(usize, Step)>) {
     for (shard, step) in steps {
         run.step(shard, step);
         run.compare();
-        (2..4).for_each(|channel| run.compare_tasks(channel));
+        for channel in 2..4 {
+            run.compare_tasks(channel);
+        }
     }
     run.finish();
 }

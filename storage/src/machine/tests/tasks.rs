@@ -61,7 +61,9 @@ fn the_rows_that_an_operation_touches_do_not_depend_on_the_size_of_the_queue() {
 fn a_task_without_a_group_touches_one_row_fewer_than_in_format_1() {
     let cost = |mut store: Store| {
         store.append(messages(QUEUE, 100, 1)).unwrap();
-        store.lease(100).into_iter().for_each(|task| _ = store.write(Operation::Ack(task.lease)).unwrap());
+        for task in store.lease(100) {
+            store.write(Operation::Ack(task.lease)).unwrap();
+        }
         store.map.touched()
     };
     assert_eq!(cost(store()) + 100, cost(Store::new()), "its first lease looks for no state");
@@ -77,12 +79,17 @@ fn cancel_all(list: TaskList) {
         }
         while list == TaskList::Leased && !store.lease(1_000).is_empty() {}
     };
-    let (mut store, count) = (store(), 2 * STEP_ROWS + 100);
+    let mut store = store();
+    let count = 2 * STEP_ROWS + 100;
     enter(&mut store, count + usize::from(list == TaskList::Blocked));
-    let (mut progress, mut counts) = (None, Vec::new());
+    let mut progress = None;
+    let mut counts = Vec::new();
     let last = loop {
         match store.write(Operation::CancelAll(list, progress)).unwrap() {
-            Written::Cancelled(count, next) => (_, progress) = (counts.push(count), Some(next)),
+            Written::Cancelled(count, next) => {
+                counts.push(count);
+                progress = Some(next);
+            }
             Written::Count(count) => break count,
             other => panic!("{other:?}"),
         }
@@ -135,7 +142,10 @@ fn steps(store: &mut Store, mut operation: Operation) -> Vec<u64> {
     let mut counts = Vec::new();
     loop {
         match store.write(operation.clone()).unwrap() {
-            Written::Cancelled(count, next) => (_, _) = (counts.push(count), operation.continue_after(next)),
+            Written::Cancelled(count, next) => {
+                counts.push(count);
+                operation.continue_after(next);
+            }
             Written::Count(count) => return [counts, vec![count]].concat(),
             other => panic!("{other:?}"),
         }
@@ -196,7 +206,9 @@ fn a_dead_letter_that_a_sweep_has_yet_to_reach_is_delayed_or_gone() {
             store.machine.list_tasks(&store.map, CHANNEL, (TaskList::Unswept, None), 1, 0).unwrap().0.len()
         };
         assert_eq!(unswept(&store), 1);
-        (0..4).for_each(|_| _ = store.apply(None));
+        for _ in 0..4 {
+            store.apply(None);
+        }
         assert_eq!(unswept(&store), 0);
         assert_eq!(store.counts(), [status.map_or(0, |_| 4 * STEP_ROWS as u64 - 1), 0, 0, 0]);
     }
@@ -207,7 +219,9 @@ fn the_entries_and_rows_of_format_2_do_not_change() {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let options = QueueOptions { group_limit: 2, report_as: Some(9) };
     let kind = Kind::QueueWithOptions { lease_ms: 1_000, attempts: None, backoff_ms: 0, options };
-    let (mut store, settings, mut text) = (store(), Settings { size: 99, bytes: 99, kind }, String::new());
+    let mut store = store();
+    let settings = Settings { size: 99, bytes: 99, kind };
+    let mut text = String::new();
     let task = add(&mut store, settings, [("g".into(), 6)]);
     writeln!(text, "entry {}", hex(&store.last_entry)).unwrap();
     store.append(messages(settings, 1, 1)).unwrap();
@@ -226,6 +240,8 @@ fn the_entries_and_rows_of_format_2_do_not_change() {
         writeln!(text, "entry {}", hex(&store.last_entry)).unwrap();
     }
     store.machine.flush(&mut store.map).unwrap();
-    store.map.rows.iter().for_each(|(key, value)| writeln!(text, "{} {}", hex(key), hex(value)).unwrap());
+    for (key, value) in &store.map.rows {
+        writeln!(text, "{} {}", hex(key), hex(value)).unwrap();
+    }
     assert!(text == include_str!("format-2.txt"), "\n{text}");
 }

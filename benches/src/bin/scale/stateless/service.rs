@@ -106,11 +106,14 @@ pub struct Service {
 impl Service {
     pub fn start(run: &Run, program: &str, count: usize) -> io::Result<Service> {
         let engine = Valkey::start(run, program)?;
-        let namespaces: Value = Namespace::ALL.iter().map(|it| (it.name(), it.settings())).collect();
-        let (namespaces, url) = (namespaces.to_string(), engine.url());
+        let namespaces: Value =
+            Namespace::ALL.iter().map(|namespace| (namespace.name(), namespace.settings())).collect();
+        let namespaces = namespaces.to_string();
+        let url = engine.url();
         let own = [("WRS_NAMESPACES", &*namespaces), ("WRS_ENGINE", &url), ("WRS_MAX_SUBSCRIPTIONS", "4096")];
         let relays = Relay::start_with(run, run.server(), count, false, &[&AUTH[..], &own].concat())?;
-        let (crowd, idle) = (Crowd::new()?, Cost::default());
+        let crowd = Crowd::new()?;
+        let idle = Cost::default();
         let mut service = Service { crowd, relays, engine, idle, readers: Vec::new(), channels_named: 0 };
         service.idle = service.measure_idle_second()?;
         Ok(service)
