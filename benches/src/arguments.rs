@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_value_counts_and_all_are_kept() {
+    fn the_last_value_wins_and_all_are_kept() {
         let arguments = parse("--size 1 --peer a --size 2 --peer b").unwrap();
         assert_eq!(arguments.get_or("size", 9), Ok(2));
         assert_eq!(arguments.all("peer").collect::<Vec<_>>(), ["a", "b"]);
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_named() {
+    fn errors_name_the_invalid_argument() {
         assert!(parse("--sise 1").unwrap_err().starts_with("--sise: unknown"));
         assert_eq!(parse("--size").unwrap_err(), "--size: no value");
         assert!(parse("--size x").unwrap().get_or("size", 9).unwrap_err().starts_with("--size x:"));

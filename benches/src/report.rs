@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cell_is_seen_beside_another() {
+    fn a_cell_is_compared_with_another() {
         let sheet = |cell: &str, base: Option<&str>, figure| Sheet {
             cell: cell.into(),
             base: base.map(str::to_owned),
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn loss_and_failure_of_a_server_are_not_sound_those_of_a_peer_are_its_own() {
+    fn losses_and_failures_fail_the_run_only_for_a_server_and_not_for_a_peer() {
         let sheet = |rows| Sheet { cell: String::new(), base: None, unit: "", rows };
         assert!(sheet(vec![row("s", false, &[1.0], 0), row("p", true, &[1.0], 5)]).is_sound());
         assert!(!sheet(vec![row("s", false, &[1.0], 1)]).is_sound());
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn the_median_of_an_even_number_lies_between() {
+    fn the_median_of_an_even_count_is_between_the_middle_values() {
         assert_eq!(median(&[4.0, 1.0, 2.0, 3.0]), Some(2.5));
         assert_eq!(median(&[]), None);
     }

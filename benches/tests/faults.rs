@@ -1,7 +1,7 @@
 //! Runs the load generator against deliberately faulty servers, to check that it detects loss, duplication and
 //! reordering.
 #![cfg(target_os = "linux")]
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test's server may fail with the test")]
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic in the mock server fails the test")]
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -104,7 +104,7 @@ fn run_all(fault: Fault) -> Vec<(Work, Outcome)> {
 
 #[test]
 #[ignore = "long: scripts/test-long"]
-fn a_right_server_loses_nothing_and_has_a_figure() {
+fn a_correct_server_loses_nothing_and_gets_a_result() {
     for (work, outcome) in run_all(Fault::None) {
         assert_eq!(outcome.lost, 0, "{work:?}");
         assert!(outcome.figure > 0.0 && outcome.times.total() > 0, "{work:?}");
@@ -113,7 +113,7 @@ fn a_right_server_loses_nothing_and_has_a_figure() {
 
 #[test]
 #[ignore = "long: scripts/test-long"]
-fn a_message_that_does_not_arrive_is_lost() {
+fn a_missing_message_counts_as_lost() {
     for (work, outcome) in run_all(Fault::Drop) {
         assert!(outcome.lost > 0, "{work:?}");
     }
@@ -121,7 +121,7 @@ fn a_message_that_does_not_arrive_is_lost() {
 
 #[test]
 #[ignore = "long: scripts/test-long"]
-fn a_message_that_arrives_twice_is_wrong() {
+fn a_duplicate_message_is_detected() {
     for (work, outcome) in run_all(Fault::Double) {
         assert!(outcome.lost > 0, "{work:?}");
     }
@@ -129,7 +129,7 @@ fn a_message_that_arrives_twice_is_wrong() {
 
 #[test]
 #[ignore = "long: scripts/test-long"]
-fn a_message_out_of_order_is_wrong() {
+fn a_reordered_message_is_detected() {
     for (work, outcome) in run_all(Fault::Swap) {
         assert!(outcome.lost > 0, "{work:?}");
     }

@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_stand_anywhere_in_both_spellings_and_the_last_one_wins() {
+    fn flags_are_accepted_anywhere_in_both_spellings_and_the_last_one_wins() {
         let mut arguments = read("--count=3 x --json --count 4 - --url http://h").unwrap();
         assert_eq!(arguments.number("--count", 1..=9), Ok(Some(4)));
         assert!(arguments.has("--json") && !arguments.has("--insecure") && read("x -j").unwrap().has("--json"));
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn what_begins_like_a_number_or_stands_behind_two_dashes_is_no_flag() {
+    fn negative_numbers_and_arguments_after_two_dashes_are_not_flags() {
         assert_eq!(read("-5").unwrap().next().as_deref(), Some("-5"));
         assert_eq!(read("-- --json").unwrap().next().as_deref(), Some("--json"));
         assert_eq!(read("x --count -1").unwrap().number("--count", -1..=5), Ok(Some(-1)));
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_read_as_people_write_it() {
+    fn values_are_parsed_in_their_common_notations() {
         let arguments = read("x --COUNT \"5.0\"\r --json=no --url= --auth \u{feff}abc\n").unwrap();
         assert_eq!(arguments.number("--count", 1..=9), Ok(Some(5)));
         assert!(!arguments.has("--json"));
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dash_is_standard_input_unless_two_dashes_stand_before_it() {
+    fn a_dash_is_standard_input_except_after_two_dashes() {
         let mut arguments = read("- x").unwrap();
         assert!(arguments.next_is_input() && arguments.next().is_some() && !arguments.next_is_input());
         let mut arguments = read("- -- -").unwrap();
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn help_comes_before_everything_that_is_missing() {
+    fn help_takes_precedence_over_missing_arguments() {
         let text = read("-h").unwrap_err();
         assert!(text.starts_with("usage: wrs try A [B]\n\nTries.\n"), "{text}");
         assert!(text.contains("--count N") && text.contains("--insecure"), "{text}");

@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sender_is_no_audience_but_in_echo() {
+    fn a_sender_counts_as_a_receiver_only_in_echo() {
         let heard = |pattern, clients| is_heard(&json!({"data": {"pattern": pattern, "clients": clients}}), 1);
         assert!(!heard("pub-sub", 1) && !heard("push-pull", 1));
         assert!(heard("pub-sub", 2) && heard("echo", 1));

@@ -333,7 +333,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_channel_that_is_none_is_named_and_its_token_not_shown() {
+    fn an_invalid_channel_is_reported_without_its_token() {
         for (id, token, part) in [
             ("", Some("s3cret"), "CHANNEL"),
             ("s3cret/../x", Some("s3cret"), "CHANNEL"),
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn the_answer_to_a_creation_names_a_channel() {
+    fn the_response_to_a_creation_names_a_channel() {
         let answer = json!({"message": "", "token": "abc", "data": {"id": "D679-05F5"}});
         assert_eq!(Channel::created(&answer), Channel::new("D679-05F5", Some("abc")));
         assert!(matches!(Channel::created(&json!([])), Err(Failure::Refused(_))));

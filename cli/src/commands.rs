@@ -71,7 +71,7 @@ mod tests {
             assert!(text.starts_with(&format!("usage: wrs {name}")), "{text}");
             assert_eq!(text.contains("--url") && text.contains("--auth"), grammar.needs_node, "{text}");
             assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
-            assert!(text.lines().count() < 24, "with the next prompt it fits: {text}");
+            assert!(text.lines().count() < 24, "the help and the next prompt must fit: {text}");
         }
     }
 }

@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quote_in_a_meaning_ends_nothing() {
+    fn quotes_in_descriptions_are_escaped() {
         assert_eq!(quoted("the node's"), "'the node'\\''s'");
     }
 }

@@ -285,7 +285,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_a_message_or_a_note() {
+    fn a_line_is_a_message_or_an_event() {
         let message = |line: &str| serde_json::from_str::<Line<'_>>(line).unwrap().message();
         let text = r#"{"cursor":"q8Zt1LmC-2","time":1,"type":"text","data":"a\n\"b\""}"#;
         assert_eq!(message(text), Some(Received::Text("a\n\"b\"".into())));

@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_whole_only_with_its_last_byte_however_it_comes() {
+    fn a_response_is_complete_only_with_its_last_byte_however_it_is_split() {
         for (text, body) in [
             ("HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello", "hello"),
             ("HTTP/1.1 200 OK\r\nTransfer-Encoding: Chunked\r\n\r\n3\r\nhel\r\n2;x=y\r\nlo\r\n0\r\n", "hello"),
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_long_or_malformed_is_refused() {
+    fn oversized_and_malformed_responses_are_refused() {
         let long = format!("HTTP/1.1 200 OK\r\nX: {}", "y".repeat(HEAD_BYTES_MAX));
         let long_chunk =
             format!("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1;{}", "y".repeat(2 * HEAD_BYTES_MAX));

@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_paragraph_is_broken_between_words_and_an_example_is_not() {
+    fn paragraphs_are_wrapped_and_examples_are_not() {
         let mut out = String::new();
         let word = "x".repeat(COLUMNS / 2 - 1);
         wrap(&mut out, &format!("{word} {word} {word}"), "  ");

@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hooks_stand_in_columns() {
+    fn webhooks_are_listed_in_columns() {
         let hook =
             json!({"id": "0123456789abcdef", "state": "failing", "lag": 3, "lastStatus": null, "url": "https://a"});
         let text =
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_lead_to_another_path_is_no_hook() {
+    fn a_webhook_id_that_could_change_the_path_is_refused() {
         for text in ["", "..", "0123456789abcde/", "0123456789abcdef0"] {
             assert!(id(text).is_err(), "{text}");
         }

@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_has_the_nodes_own_words() {
+    fn a_refusal_includes_the_nodes_message() {
         let refusal = |body: &str| Answer { status: 404, body: body.into() }.success();
         let detail = r#"{"title":"Not Found","detail":"There is no such channel.","message":"x"}"#;
         assert_eq!(refusal(detail), Err(Failure::refused("the node returned 404: There is no such channel.")));

@@ -3,9 +3,9 @@
 //! ```text
 //! channel=$(wrs create pub-sub)           ID TOKEN
 //! wrs sub $channel &                      prints each message on a line of its own
-//! tail -f access.log | wrs pub $channel   sends its arguments, or each line of standard input
+//! tail -f access.log | wrs pub $channel   publishes its arguments, or each line of standard input
 //! wrs create pub-sub | wrs connect -      a dash: the channel is the first line of standard input
-//! wrs sub $channel --since all            what its history holds, then on, also after a lost connection
+//! wrs sub $channel --since all            prints the history, then new messages, and resumes after a reconnect
 //! ```
 //!
 //! The module `commands` lists all commands. `wrs COMMAND --help` and `wrs help COMMAND` describe each one.

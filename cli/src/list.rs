@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_said_in_its_two_largest_units() {
+    fn a_duration_is_formatted_in_its_two_largest_units() {
         for (ms, words) in [
             (86_400_000, "1d 0h"),
             (86_399_988, "23h 59m"),
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn channels_stand_in_columns() {
+    fn channels_are_listed_in_columns() {
         let few = json!({"id": "D679-05F5", "pattern": "echo", "clients": 3, "clientLimit": -1, "countdown": -1});
         let full =
             json!({"id": "E679-05F5", "pattern": "fan-in-out", "clients": 12, "clientLimit": 12, "countdown": 61_000});

@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_channel_is_known_by_what_people_have_at_hand() {
+    fn a_channel_is_accepted_in_every_notation() {
         let here = |place: &str| (ID.to_owned(), Some("85E9".to_owned()), Some(place.to_owned()));
         for (text, place) in [
             ("http://h:8080/channels/D679-05F5/connect?token=85E9", "http://h:8080"),
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_url_says_more_than_the_channel() {
+    fn a_url_also_carries_credentials_and_options() {
         let url = "ws://h/channels/D679-05F5/connect?token=1&auth=a+b%2Bc&pull=false&since=all&x=1";
         let named = Named::read(url).unwrap_or_default();
         assert_eq!(
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn what_names_no_channel_is_refused_without_its_token() {
+    fn an_invalid_channel_is_refused_without_showing_its_token() {
         for text in [
             "http://h/channels?token=s3cret",
             "http://h/channels/?token=s3cret",
@@ -184,8 +184,8 @@ mod tests {
     }
 
     #[test]
-    fn json_over_several_lines_is_awaited() {
+    fn multiline_json_is_read_to_its_end() {
         assert!(is_unfinished("{") && is_unfinished("{\"a\":\n") && !is_unfinished("{}") && !is_unfinished("D679"));
-        assert!(!is_unfinished("{a"), "what can never become JSON is not waited for");
+        assert!(!is_unfinished("{a"), "malformed JSON does not count as unfinished");
     }
 }

@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wait_has_an_end() {
+    fn a_wait_times_out() {
         let never = within(Duration::from_millis(1), "waiting", smol::future::pending::<Result<(), Failure>>());
         assert_eq!(smol::block_on(never), Err(Failure::refused("waiting timed out after 0.001 s")));
     }

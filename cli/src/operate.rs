@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_lead_to_another_path_is_no_address() {
+    fn an_address_that_could_change_the_path_is_refused() {
         for text in ["", "a/b", "..%2f", "a?force=true", "a b"] {
             assert!(path_segment(text).is_err(), "{text}");
         }

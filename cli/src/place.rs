@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_says_where_a_node_is() {
+    fn node_urls_are_parsed() {
         for (url, place) in [
             ("http://localhost", "http://localhost:80"),
             ("HTTPS://relay.example.org/", "https://relay.example.org:443"),
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_url_of_a_node_is_refused() {
+    fn invalid_node_urls_are_refused() {
         for url in [
             "localhost:8080",
             "ftp://h",
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn this_machine_is_known_by_each_of_its_names() {
+    fn the_local_machine_is_recognized_by_each_of_its_names() {
         let is_same = |a: &str, b: &str| Place::parse(a).unwrap().is_same_node(&Place::parse(b).unwrap());
         assert!(is_same("http://localhost:8080", "http://127.0.0.1:8080") && is_same("http://h", "ws://H:80/"));
         for other in ["http://127.0.0.1:8081", "https://127.0.0.1:8080", "http://h:8080", "http://127.0.0.1:8080/relay"]
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn the_configurations_own_node_is_met_on_this_machine() {
+    fn the_configured_node_is_reached_on_the_local_machine() {
         let at = |bind: &str| Place::of(&Config { bind: bind.parse().unwrap(), ..Config::default() }).authority();
         assert_eq!(at("0.0.0.0"), "127.0.0.1:8080");
         assert_eq!(at("::"), "127.0.0.1:8080");

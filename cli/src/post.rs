@@ -240,7 +240,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_stays_as_it_is_shares_a_request() {
+    fn messages_share_a_request_only_if_that_leaves_them_unchanged() {
         assert!(fits_line(&Message::text("a b")));
         for alone in [Message::text(""), Message::text("a\nb"), Message::text("a\r"), Message::binary(vec![1])] {
             assert!(!fits_line(&alone), "{alone:?}");

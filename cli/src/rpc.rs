@@ -115,14 +115,14 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_request_passes_as_it_is() {
+    fn a_complete_request_is_sent_unchanged() {
         let whole = r#"{"type":"request", "what":1}"#;
         assert_eq!(Request::new(whole, 7), Request { text: whole.into(), id: None });
         assert!(Request::new(r#"{"type":"other"}"#, 7).text.contains(r#""data":{"type":"other"}"#));
     }
 
     #[test]
-    fn a_reply_goes_to_the_origin_with_number_and_data_as_they_were_written() {
+    fn a_reply_goes_to_the_origin_with_its_id_and_data_unchanged() {
         let message = br#"{"origin":"\u0061b","type":"request","id":1.50,"data":{"b":1,"a":2}}"#;
         let request = Envelope::read(message).unwrap();
         assert_eq!(request.reply(request.data), r#"{"type":"reply","origin":"ab","id":1.50,"data":{"b":1,"a":2}}"#);
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_complaint_is_the_relays_alone() {
+    fn only_error_messages_describe_an_error() {
         let complaint = |message: &str| Envelope::read(message.as_bytes()).and_then(|envelope| envelope.complaint());
         let error = r#"{"type":"error","code":"no-recipient","message":"nobody is there"}"#;
         assert_eq!(complaint(error).as_deref(), Some("the node returned the error no-recipient: nobody is there"));

@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_handshake_is_told_in_the_nodes_words_or_in_ours() {
+    fn a_refused_handshake_is_reported_with_the_nodes_message_or_a_default() {
         let told = |body: &[u8]| refusal(&Answer { status: 401, body: body.to_vec() });
         let problem = br#"{"detail":"The token is wrong."}"#;
         assert_eq!(told(problem), Failure::refused("the node returned 401: The token is wrong."));
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proxy_that_lets_no_websocket_through_is_told_from_a_node_that_refuses() {
+    fn a_proxy_that_blocks_websockets_is_distinguished_from_a_node_that_refuses() {
         let told = |status, body: &[u8]| refusal(&Answer { status, body: body.to_vec() });
         for (status, body) in
             [(403, &b"<html>"[..]), (502, b""), (400, br#"{"error":"no"}"#), (426, br#"{"detail":"x"}"#)]

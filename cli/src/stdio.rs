@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_terminal_gets_no_control_characters_of_strangers() {
+    fn untrusted_control_characters_do_not_reach_a_terminal() {
         assert_eq!(printable("a\u{1b}[2Jb\r\n\u{9b}"), "a\\u{1b}[2Jb\\r\\n\\u{9b}");
         assert!(matches!(printable("Grüße, 世界\t!"), Cow::Borrowed(_)));
     }

@@ -34,7 +34,7 @@ pub enum Outcome {
 pub struct RingSocket {
     watched: Watched,
     /// The input that was buffered during a pause. It is `None` rather than empty.
-    #[expect(clippy::box_collection, reason = "few sockets keep anything, and each has this field")]
+    #[expect(clippy::box_collection, reason = "every socket has this field, but few use it")]
     kept: Option<Box<Vec<u8>>>,
 }
 

@@ -15,7 +15,7 @@ fn in_shell(script: &str) -> Output {
 }
 
 #[test]
-fn too_little_locked_memory_is_one_line_that_names_the_smol_server_and_exit_2() {
+fn too_little_locked_memory_exits_with_2_and_suggests_the_smol_server() {
     let output = in_shell("ulimit -l 64 && WRS_API_PORT=0 exec \"$0\"");
     let said = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(2), "{said}");
@@ -35,7 +35,7 @@ fn a_soft_limit_on_locked_memory_is_raised() {
 }
 
 #[test]
-fn what_needs_no_ring_works_without_one_and_has_the_programs_own_name() {
+fn commands_that_need_no_ring_work_without_one_and_use_the_programs_name() {
     for (arguments, start) in [
         ("--version", "wrs-glommio "),
         ("--help", "wrs-glommio "),

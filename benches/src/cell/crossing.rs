@@ -249,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_is_replied_to_at_its_origin_and_nothing_else_is() {
+    fn only_requests_get_a_reply_which_goes_to_their_origin() {
         let mut out = Vec::new();
         reply(br#"{"type":"reply","origin":"a"}"#, &mut out);
         reply(br#"{"type":"request"}"#, &mut out);

@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_says_its_number_whatever_its_pattern() {
+    fn a_message_carries_its_number_in_every_pattern() {
         let mut payload = br##"{"seq":"#00000000007","note":""}"##.to_vec();
         assert_eq!(number(&payload), 7);
         payload = br#"{"type":"request","n":"12","d":"x","origin":"a"}"#.to_vec();
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn percentiles_are_those_of_each_kind() {
+    fn percentiles_are_computed_per_kind() {
         let times = |from: u64| (from..from + 100).map(Duration::from_micros).collect();
         let hopped = Hopped { near: times(1), far: times(101), lost: 0 };
         assert_eq!(hopped.percentiles(0.5), (Duration::from_micros(50), Duration::from_micros(150)));

@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_found_in_whatever_is_around_them() {
+    fn messages_are_found_in_any_framing() {
         let [plain, escaped, partial] = [7, 8, 9].map(|sequence| Messages::new(64).text(sequence));
         let escaped = serde_json::json!({ "data": escaped });
         let stream = format!("1c\r\nid: a-1\ndata: {plain}\n\n\r\n{escaped}data: {}", &partial[..40]);
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn a_poll_goes_on_where_the_answer_ended() {
+    fn a_poll_resumes_where_the_response_ended() {
         let answer_of = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nWRS-Cursor: a-7\r\n\r\n{}HTTP";
         let (body, end) = answer(answer_of).unwrap().unwrap();
         assert_eq!(&answer_of[body..end], b"{}");

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_template_carries_its_number_at_every_length_form() {
+    fn a_template_carries_its_number_in_every_length_encoding() {
         for (size, head) in [(SIZE_MIN, 2), (64, 2), (125, 2), (126, 4), (1024, 4), (65535, 4), (65536, 10)] {
             let mut sent = Vec::new();
             Template::new(size).encode(77, &mut sent);
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_is_left_until_it_is_whole() {
+    fn an_incomplete_frame_is_not_consumed() {
         let mut sent = Vec::new();
         Template::new(200).encode(1, &mut sent);
         let frame = served(&sent, 4, 200);

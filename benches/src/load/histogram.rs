@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bucket_holds_its_time_within_a_sixty_fourth() {
+    fn buckets_are_accurate_to_one_sixty_fourth() {
         for nanos in (0..20_000).chain((10..40).map(|bits| (1 << bits) + 12_345)) {
             let end = bucket_end(bucket(nanos));
             assert!(end >= nanos && end - nanos <= nanos / 64, "{nanos} in a bucket that ends at {end}");
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn percentiles_are_where_the_samples_are() {
+    fn percentiles_match_the_samples() {
         let mut times = Histogram::default();
         for micros in 1..=1000 {
             times.add(Duration::from_micros(micros));

@@ -132,7 +132,7 @@ mod tests {
     use std::time::Instant;
 
     #[test]
-    fn a_group_is_sought_where_this_process_is_and_above_in_both_versions() {
+    fn the_current_cgroup_and_its_ancestors_are_searched_in_v1_and_v2() {
         let mounts = "tmpfs /sys tmpfs rw 0 0\ncgroup /c/set cgroup rw,cpuset 0 0\ncgroup /c/cpu cgroup rw,relatime,cpu,cpuacct 0 0\n\
                       cgroup2 /c/u cgroup2 rw,relatime 0 0\n";
         let own = "3:cpuset:/other\n2:cpu,cpuacct:/a/b\n0::/x.slice\n";
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_share_below_what_the_kernel_takes_is_refused() {
+    fn a_share_below_the_kernels_minimum_is_refused() {
         for share in [0.0, -1.0, 0.05, f64::NAN, f64::INFINITY] {
             assert!(Quota::new(share).unwrap_err().to_string().contains("the least is 0.1"), "{share}");
         }
@@ -153,7 +153,7 @@ mod tests {
 
     /// Where cgroups are unavailable, this only checks the error of [`Quota::new`].
     #[test]
-    fn a_busy_process_gets_its_share_and_no_more_and_the_group_goes_with_it() {
+    fn a_busy_process_is_limited_to_its_share_and_its_cgroup_is_removed() {
         let quota = match Quota::new(0.1) {
             Ok(quota) => quota,
             Err(error) => return assert!(error.to_string().starts_with("no control group"), "{error}"),

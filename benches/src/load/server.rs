@@ -240,7 +240,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_that_works_uses_cpu_and_holds_memory() {
+    fn a_busy_process_reports_cpu_time_and_memory() {
         let own = Process(std::process::id());
         // The threads of other tests leave the total when they end, so only this thread is compared.
         let thread = std::fs::read_link("/proc/thread-self").unwrap().file_name().unwrap().to_owned();
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_ends_at_once_is_an_error() {
+    fn a_server_that_exits_immediately_is_an_error() {
         assert!(Server::start("true", None, false, &[]).is_err());
     }
 }

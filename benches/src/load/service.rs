@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_says_what_kind_of_server_it_is() {
+    fn the_url_determines_the_kind_of_server() {
         let address = "127.0.0.1:80".parse().unwrap();
         assert_eq!(Service::parse("http://127.0.0.1:80/").unwrap(), Service::Relay(address));
         assert_eq!(Service::parse("ws://127.0.0.1:80").unwrap(), Service::Peer(address));
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn id_and_token_are_found_in_the_answer() {
+    fn id_and_token_are_found_in_the_response() {
         let answer = r#"{"message":"…","token":"T","data":{"id":"A-B","pattern":"echo"}}"#;
         assert_eq!(channel(answer).unwrap(), ("A-B".into(), "T".into()));
         assert!(channel("{}").is_err());

@@ -22,7 +22,7 @@ use wrs_core::unstable::codec::message::Kind;
 static ALLOCATOR: Counting = Counting;
 
 #[test]
-fn the_allocator_counts_what_is_made_grown_and_given_back() {
+fn the_allocator_counts_allocations_growth_and_deallocations() {
     let before = Tally::so_far();
     let mut list: Vec<u8> = Vec::with_capacity(100);
     list.reserve_exact(300);
@@ -33,13 +33,13 @@ fn the_allocator_counts_what_is_made_grown_and_given_back() {
 }
 
 #[test]
-fn no_case_allocates_more_than_it_may() {
+fn no_case_exceeds_its_allocation_budget() {
     assert!(check_allocations(false) > 30);
 }
 
 #[test]
 #[ignore = "needs an optimized build: scripts/test-long load"]
-fn no_case_with_many_channels_allocates_more_than_it_may() {
+fn no_case_with_many_channels_exceeds_its_allocation_budget() {
     assert!(check_allocations(true) >= 3);
 }
 
@@ -53,7 +53,7 @@ fn check_allocations(many_channels: bool) -> usize {
 }
 
 #[test]
-fn what_is_idle_keeps_no_more_than_it_may() {
+fn idle_state_stays_within_its_memory_budget() {
     let holdings: Vec<_> = memory::HOLDINGS.iter().map(|one| (one, (one.measure)().unwrap())).collect();
     assert!(holdings.iter().all(|(_, bytes)| *bytes > 0), "something was counted");
     assert_eq!(report::broken(&[], &holdings), [""; 0]);
@@ -78,7 +78,7 @@ fn a_request_takes_no_more_instructions_with_many_channels() {
 /// tables and messages in flight.
 #[test]
 #[ignore = "long: scripts/test-long"]
-fn histories_take_no_more_memory_than_they_may() {
+fn histories_stay_within_their_memory_limit() {
     const MEMORY: usize = 1 << 20;
     const BESIDE: usize = 384 << 10;
     let mut node = Node::of(Config { shards: 1, history_bytes_max: MEMORY, ..Config::default() });
@@ -105,7 +105,7 @@ fn histories_take_no_more_memory_than_they_may() {
 
 /// Every slot in a queue between shards has the size of the largest variant, so large and rare variants must be boxed.
 #[test]
-fn what_shards_send_each_other_stays_small() {
+fn messages_between_shards_stay_small() {
     let (mail, message) =
         (size_of::<wrs_core::unstable::peer_message::Mail>(), size_of::<wrs_core::host::PeerMessage>());
     assert!(mail <= 144 && message <= 160, "{mail} and {message} bytes");

@@ -175,7 +175,7 @@ impl Board {
         }
     }
 
-    /// Whether the publishers have been told to stop.
+    /// Whether the publishers must stop.
     pub fn is_stopping(&self) -> bool {
         self.stopping.load(Relaxed)
     }
@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stamp_is_read_as_it_was_written() {
+    fn a_stamp_round_trips() {
         let stamp = Stamp { publisher: 7, number: u64::MAX - 1, at: Duration::from_nanos(123_456_789) };
         let mut message = [0xFF; STAMP_BYTES + 3];
         stamp.write(&mut message);
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_has_arrived_when_it_has_reached_as_many_as_receive() {
+    fn a_message_has_arrived_once_all_its_recipients_have_it() {
         let board = Board::new(2, 3, 1).unwrap();
         let stamp = Stamp { publisher: 1, number: 1, at: Duration::ZERO };
         let lane = &board.lanes[1];
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_fault_is_kept_and_none_after_the_end() {
+    fn only_the_first_failure_before_the_end_is_kept() {
         let board = Board::new(1, 1, 1).unwrap();
         board.fail(Failure::refused("first"));
         board.fail(Failure::refused("second"));

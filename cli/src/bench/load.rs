@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_opens_as_messages_arrive_or_are_given_up() {
+    fn a_window_opens_as_messages_arrive_or_count_as_lost() {
         let plan = plan(4, 0.0);
         let mut pace = Pace { plan: &plan, index: 0, sent: 10, given_up: 0 };
         assert_eq!([pace.room(6), pace.room(8), pace.room(10), pace.room(11)], [0, 2, 4, 4]);

@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_reaches_as_many_as_the_pattern_says() {
+    fn the_pattern_determines_the_number_of_recipients() {
         for (line, receivers) in [
             ("", 10),
             ("--publishers 3 --subscribers 4", 6),

@@ -151,7 +151,7 @@ mod tests {
         let mut queue = WriteQueue::default();
         let (mut states, _) = burst(&mut queue, 100);
         let (queued, state) = (queue.deferred.len(), &mut states[99]);
-        assert!(!queue.admit(conn(99), state, MESSAGE), "being writable is no reason");
+        assert!(!queue.admit(conn(99), state, MESSAGE), "writability alone does not give priority");
         state.note_output();
         assert!(queue.admit(conn(99), state, 2 * MESSAGE));
         state.note_write();

@@ -33,7 +33,7 @@ fn e1_entries_of_earlier_terms_are_not_committed_by_counting() {
         let ack = group.message(peer, 1, term, Body::Appended { index: 2 });
         group.deliver(ack).unwrap();
     }
-    assert_eq!(group.status(1).commit, 1, "index 2 is of term 2, and everywhere but on node 5");
+    assert_eq!(group.status(1).commit, 1, "index 2 has term 2, and is on every node except 5");
     for peer in [2, 3] {
         let ack = group.message(peer, 1, term, Body::Appended { index: 3 });
         group.deliver(ack).unwrap();

@@ -382,7 +382,7 @@ fn m6_a_demoted_leader_steps_down() {
 fn m7_keeps_quorum_detects_a_change_that_loses_the_quorum() {
     let mut group = Group::led(1);
     let add = |node| ConfChange::single(ChangeKind::AddVoter, id(node));
-    assert!(!group.node(1).raft.keeps_quorum(&add(2)), "node 2 is not there");
+    assert!(!group.node(1).raft.keeps_quorum(&add(2)), "node 2 is unreachable");
     group.join(2);
     group.change(1, ChangeKind::AddLearner, 2).unwrap();
     group.pass(ELECTION * 2);
@@ -398,7 +398,7 @@ fn m7_keeps_quorum_detects_a_change_that_loses_the_quorum() {
     group.pass(ELECTION);
     group.pass(HEARTBEAT * 5);
     let remove = ConfChange::single(ChangeKind::Remove, id(2));
-    assert!(!group.node(1).raft.keeps_quorum(&remove), "1 and 3 are no quorum while 3 is gone");
+    assert!(!group.node(1).raft.keeps_quorum(&remove), "1 and 3 cannot form a quorum while 3 is down");
 }
 
 /// An operator can manually restart the survivor of a group that has lost its quorum, with a new cluster id.
@@ -432,7 +432,7 @@ fn a_node_joins_catches_up_and_is_promoted() {
     group.change(1, ChangeKind::AddLearner, 4).unwrap();
     group.pass(HEARTBEAT * 5);
     assert_eq!(group.status(4).commit, group.status(1).commit);
-    assert!(group.status(4).snapshot > applied, "a snapshot from before it was added is not for it");
+    assert!(group.status(4).snapshot > applied, "a node rejects a snapshot from before it was added");
     group.change(1, ChangeKind::AddVoter, 4).unwrap();
     group.pass(HEARTBEAT * 5);
     assert_eq!(group.status(4).conf.voters, ids(1..=4));

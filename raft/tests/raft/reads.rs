@@ -436,19 +436,19 @@ fn l3_a_leader_reports_when_its_lease_expires() {
     group.pass(Duration::from_millis(350));
     let until = group.node(1).raft.lease_until().unwrap();
     assert!(until > at && until <= group.now + timeout.mul_f64(0.999));
-    assert_eq!(group.node(2).raft.lease_until(), None, "it does not lead");
+    assert_eq!(group.node(2).raft.lease_until(), None, "the node is not the leader");
     group.isolate(1);
     group.pass(Duration::from_millis(300));
-    assert_eq!(group.node(1).raft.lease_until(), Some(until), "nobody answers any more");
+    assert_eq!(group.node(1).raft.lease_until(), Some(until), "no follower responds any more");
     group.heal();
     group.pass(Duration::from_millis(300));
     group.step(1, Input::TransferLeader { to: id(2) }).unwrap();
-    assert_eq!(group.node(1).raft.lease_until(), None, "it hands leadership over");
+    assert_eq!(group.node(1).raft.lease_until(), None, "a leadership transfer is in progress");
 
     let mut alone = Group::with(1, |c| Config { reads: ReadMode::Lease { drift_ppm_max: 500 }, ..c });
     let _ = alone.step(1, Input::Campaign);
     alone.settle();
-    assert_eq!(alone.status(1).role, Role::Leader, "the only voter has promised nobody anything");
+    assert_eq!(alone.status(1).role, Role::Leader, "a single voter elects itself");
     assert_eq!(alone.node(1).raft.lease_until(), Some(Time::MAX));
 }
 

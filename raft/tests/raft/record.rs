@@ -48,7 +48,7 @@ fn three() -> Vec<Record> {
 fn records_round_trip() {
     let (bytes, _) = write(&segment(0), &three(), 0);
     let found = recover(std::slice::from_ref(&bytes), RecordId(3)).unwrap();
-    assert_eq!(found.boot.entries, vec![entry(1, 1, b"a"), entry(2, 2, b"B")], "the third record cuts at index 2");
+    assert_eq!(found.boot.entries, vec![entry(1, 1, b"a"), entry(2, 2, b"B")], "the third record truncates at index 2");
     assert_eq!(found.boot.hard, HardState { term: 2, vote: Some(NodeId(2)), commit: 0 });
     assert_eq!((found.boot.record, found.end, found.cut_bytes), (RecordId(3), bytes.len() as u64, 0));
     assert_eq!(found.segment, segment(0));
@@ -116,10 +116,14 @@ fn a_recycled_or_moved_frame_is_ignored() {
     let mut recycled = BytesMut::from(&new[..ends[0]]);
     recycled.extend_from_slice(&old[ends[0]..]);
     let found = recover(&[recycled.freeze()], RecordId(0)).unwrap();
-    assert_eq!(found.boot.record, RecordId(1), "the old file's salt does not fit");
+    assert_eq!(found.boot.record, RecordId(1), "the old file's salt does not match");
     let mut moved = BytesMut::from(&new[..]);
     moved.extend_from_slice(&new[ends[1]..]);
-    assert_eq!(recover(&[moved.freeze()], RecordId(0)).unwrap().boot.record, RecordId(3), "nor the other offset");
+    assert_eq!(
+        recover(&[moved.freeze()], RecordId(0)).unwrap().boot.record,
+        RecordId(3),
+        "the other offset does not match"
+    );
 }
 
 #[test]

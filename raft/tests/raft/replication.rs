@@ -499,7 +499,10 @@ fn a_truncated_proposal_is_not_dropped_while_it_may_be_restored() {
     let other = group.message(3, 1, term + 1, append(2, term, 2, &[term + 1]));
     group.step(1, Input::Receive(other)).unwrap();
     assert_eq!(group.terms(1), [2, term + 1]);
-    assert!(!group.node(1).events.iter().any(|action| matches!(action, Action::Dropped { .. })), "nothing is certain");
+    assert!(
+        !group.node(1).events.iter().any(|action| matches!(action, Action::Dropped { .. })),
+        "the outcome is still unknown"
+    );
     // Node 2 still has the proposal and restores it.
     let payload = Bytes::from_static(b"a");
     let back = Entry { term, index: 3, kind: EntryKind::Normal, payload };

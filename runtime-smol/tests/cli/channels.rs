@@ -38,7 +38,7 @@ fn create_many(node: &Node, count: usize) {
 }
 
 #[test]
-fn thousands_of_channels_are_listed_for_people_and_for_programs() {
+fn thousands_of_channels_are_listed_as_a_table_and_as_json() {
     let node = Node::start(&[]);
     assert_eq!(node.run(&["list"]).done().lines().count(), 1, "the titles");
     assert_eq!(node.run(&["list", "--json"]).done(), "");
@@ -53,7 +53,11 @@ fn thousands_of_channels_are_listed_for_people_and_for_programs() {
 
     let table = node.run(&["list"]).done();
     let ids: BTreeSet<&str> = table.lines().skip(1).filter_map(|line| line.split_whitespace().next()).collect();
-    assert_eq!((table.lines().count(), ids.len()), (MANY + 2, MANY + 1), "each once, on every page");
+    assert_eq!(
+        (table.lines().count(), ids.len()),
+        (MANY + 2, MANY + 1),
+        "each channel is listed once across all pages"
+    );
     let row = table.lines().find(|line| line.starts_with(&limited)).unwrap();
     assert!(row.split_whitespace().skip(1).eq(["fan-in-out", "1", "7", "no", "end"]), "{row}");
     let titles = table.lines().next().unwrap();
@@ -66,7 +70,7 @@ fn thousands_of_channels_are_listed_for_people_and_for_programs() {
 }
 
 #[test]
-fn a_list_needs_the_api_token_where_it_is_guarded() {
+fn list_needs_the_api_token_if_the_node_requires_authentication() {
     let node = Node::start(&[("WRS_AUTH", "true"), ("WRS_AUTH_TOKEN", "0pen-api")]);
     assert!(node.run(&["list"]).failed(1).contains("401"));
     node.run(&["list", "--auth", "0pen-api"]).done();
@@ -81,7 +85,7 @@ fn a_list_needs_the_api_token_where_it_is_guarded() {
 }
 
 #[test]
-fn a_channel_is_named_by_whatever_people_have() {
+fn commands_accept_a_channel_in_every_notation() {
     let node = Node::start(&[]);
     let json = node.run(&["create", "echo", "--json"]).done();
     let answer: Value = serde_json::from_str(&json).unwrap();
@@ -122,7 +126,7 @@ fn a_channel_is_named_by_whatever_people_have() {
 }
 
 #[test]
-fn a_channels_url_leads_to_its_node_and_takes_no_token_of_ours_along() {
+fn a_channel_url_selects_its_node_which_does_not_get_the_configured_token() {
     let node = Node::start(&[]);
     let [id, token] = node.create("echo");
     let mut command = wrs(&[]);
@@ -151,7 +155,7 @@ fn a_channels_url_leads_to_its_node_and_takes_no_token_of_ours_along() {
 }
 
 #[test]
-fn what_names_no_channel_is_refused_without_its_token() {
+fn an_invalid_channel_is_refused_without_showing_its_token() {
     let empty = format!("@{}", file("empty", b"").display());
     for (arguments, part) in [
         (&["sub", "@/nowhere"][..], "from /nowhere"),
@@ -178,7 +182,7 @@ fn remark(command: &mut Running) -> String {
 }
 
 #[test]
-fn who_asks_or_answers_where_there_are_no_requests_is_told_so_and_goes_on() {
+fn req_and_reply_warn_and_continue_on_a_pattern_without_requests() {
     let node = Node::start(&[]);
     for pattern in ["echo", "pub-sub", "push-pull"] {
         let [id, token] = node.create(pattern);

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use crate::{Node, PATIENCE, Running};
 
 #[test]
-fn lines_go_out_and_messages_are_printed_until_the_input_has_ended() {
+fn lines_are_published_and_messages_are_printed_until_the_input_ends() {
     let node = Node::start(&[]);
     let [id, token] = node.create("echo");
     assert_eq!(
@@ -42,7 +42,7 @@ fn a_reader_that_pauses_misses_nothing() {
 }
 
 #[test]
-fn an_answer_that_takes_its_time_is_awaited() {
+fn a_slow_reply_is_awaited() {
     let node = Node::start(&[]);
     let [id, token] = node.create("req-repl");
     let _reply = node.start_command(&["reply", &id, &token, "--data", "42"]);
@@ -66,7 +66,7 @@ fn an_answer_that_takes_its_time_is_awaited() {
 }
 
 #[test]
-fn two_people_talk() {
+fn two_clients_exchange_messages() {
     let node = Node::start(&[]);
     let [id, token] = node.create("pub-sub");
     let person = || {
@@ -92,7 +92,7 @@ fn two_people_talk() {
 }
 
 #[test]
-fn what_connect_cannot_do_is_told() {
+fn connect_reports_its_errors() {
     let node = Node::start(&[]);
     let [id, token] = node.create("echo");
     assert!(node.run_with(b"\xff\n", &["connect", &id, &token]).failed(1).contains("message 1 is not UTF-8"));
@@ -102,7 +102,7 @@ fn what_connect_cannot_do_is_told() {
 
 #[cfg(unix)]
 #[test]
-fn ctrl_c_ends_a_connection_as_it_ends_anyway() {
+fn ctrl_c_closes_a_connection_normally() {
     let node = Node::start(&[]);
     let [id, token] = node.create("echo");
     let mut running = node.start_command(&["connect", &id, &token, "--no-close"]);

@@ -119,15 +119,15 @@ fn keeping(node: &Node, size: &str) -> [String; 2] {
 }
 
 #[test]
-fn what_nobody_was_there_to_hear_is_read_later() {
+fn messages_published_without_subscribers_are_read_later() {
     let node = Node::start(&[]);
     let [id, token] = keeping(&node, "3000");
     let published = node.run(&["pub", &id, &token, "one", "two\nlines", ""]);
-    assert_eq!((published.code, published.err.as_str()), (Some(0), ""), "nobody has to be there");
+    assert_eq!((published.code, published.err.as_str()), (Some(0), ""), "no subscriber is needed");
     assert_eq!(node.run(&["history", &id, &token]).done(), "one\ntwo\nlines\n\n");
     assert_eq!(node.run(&["sub", &id, &token, "--since", "all", "--count", "2"]).done(), "one\ntwo\nlines\n");
     let url = format!("{}/channels/{id}/connect?token={token}&since=-3", node.url);
-    assert_eq!(node.run(&["sub", &url, "--count", "1"]).done(), "one\n", "an address says where to begin as well");
+    assert_eq!(node.run(&["sub", &url, "--count", "1"]).done(), "one\n", "a URL can also set the start position");
     let last = node.run(&["history", &id, &token, "--since", "10m", "--limit", "1", "--json"]).done();
     let last: Value = serde_json::from_str(&last).unwrap();
     assert_eq!((&last["type"], &last["data"]), (&Value::from("text"), &Value::from("")));
@@ -144,7 +144,7 @@ fn what_nobody_was_there_to_hear_is_read_later() {
 }
 
 #[test]
-fn a_history_is_asked_for_where_there_is_one() {
+fn only_a_channel_with_a_history_can_be_read() {
     let node = Node::start(&[]);
     let [id, token] = node.create("pub-sub");
     assert!(node.run(&["history", &id, &token]).failed(1).contains("has no history"));
@@ -156,7 +156,7 @@ fn a_history_is_asked_for_where_there_is_one() {
 }
 
 #[test]
-fn a_subscriber_that_is_cut_off_goes_on_where_it_was() {
+fn a_disconnected_subscriber_resumes_from_its_cursor() {
     let node = Node::start(&[]);
     let [id, token] = keeping(&node, "3");
     let proxy = Proxy::before(&node, None);
@@ -174,7 +174,7 @@ fn a_subscriber_that_is_cut_off_goes_on_where_it_was() {
     assert_eq!([lines.next(), lines.next()].map(Option::unwrap), ["2", "3"]);
 
     proxy.close();
-    assert!(remarks.next().unwrap().contains("reconnecting"), "nothing was missing, so nothing was said of it");
+    assert!(remarks.next().unwrap().contains("reconnecting"), "no gap is reported if nothing is missing");
     node.run(&["pub", &id, &token, "4", "5", "6", "7", "8"]).done();
     proxy.open();
     assert_eq!([lines.next(), lines.next(), lines.next()].map(Option::unwrap), ["6", "7", "8"]);
@@ -182,7 +182,7 @@ fn a_subscriber_that_is_cut_off_goes_on_where_it_was() {
 
     node.run(&["delete", &id]).done();
     let finished = sub_end(sub);
-    assert_eq!(finished, Some(1), "a channel that is gone is not waited for");
+    assert_eq!(finished, Some(1), "sub does not wait for a deleted channel");
     assert!(remarks.next().unwrap().contains("4404: channel deleted"));
 }
 
@@ -212,7 +212,7 @@ fn commands_wait_for_a_node_that_is_starting() {
 }
 
 #[test]
-fn where_no_websocket_gets_through_plain_requests_do() {
+fn commands_fall_back_to_http_if_websockets_are_blocked() {
     let node = Node::start(&[]);
     let refusals =
         ["HTTP/1.1 403 Forbidden\r\nContent-Length: 6\r\n\r\n<html>", "HTTP/1.1 502 Bad Gateway\r\n\r\n", ""];
@@ -247,7 +247,7 @@ fn where_no_websocket_gets_through_plain_requests_do() {
 }
 
 #[test]
-fn a_message_whose_receipt_is_lost_is_sent_again_only_where_it_is_known() {
+fn a_message_whose_receipt_is_lost_is_retried_only_if_it_is_deduplicated() {
     let node = Node::start(&[]);
     let proxy = Proxy::before(&node, None);
     let [id, token] = keeping(&node, "100");

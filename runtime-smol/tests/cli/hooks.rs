@@ -38,7 +38,7 @@ pub(super) fn receiver() -> (String, Receiver<Value>) {
 }
 
 #[test]
-fn a_hook_is_added_listed_replayed_and_removed() {
+fn a_webhook_is_added_listed_replayed_and_removed() {
     let node = Node::start(&[("WRS_HOOKS", "true"), ("WRS_HOOKS_ALLOW", "127.0.0.1")]);
     let line = node.run(&["create", "pub-sub", "--history"]).done();
     let (id, token) = line.trim_end().split_once(' ').unwrap();

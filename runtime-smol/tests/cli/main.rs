@@ -210,7 +210,7 @@ impl Node {
 }
 
 #[test]
-fn what_is_published_by_arguments_and_lines_is_printed_line_by_line() {
+fn messages_from_arguments_and_input_are_printed_line_by_line() {
     let node = Node::start(&[]);
     let [id, token] = node.create("pub-sub");
     let sub = node.start_command(&["sub", &id, &token, "--count", "6"]);
@@ -252,7 +252,7 @@ fn publish_subscribe_and_port_work_like_their_short_forms() {
 }
 
 #[test]
-fn a_message_is_printed_when_it_comes_and_not_later() {
+fn a_message_is_printed_as_soon_as_it_arrives() {
     let node = Node::start(&[]);
     let [id, token] = node.create("pub-sub");
     let mut sub = node.start_command(&["sub", &id, &token]);
@@ -349,7 +349,7 @@ fn binary_input_loses_no_byte() {
 
 #[cfg(unix)]
 #[test]
-fn an_argument_that_is_no_text_is_refused_by_every_command() {
+fn every_command_refuses_an_argument_that_is_not_utf_8() {
     use std::ffi::OsStr;
     use std::os::unix::ffi::OsStrExt;
     let wrong = OsStr::from_bytes(b"gr\xfcn");
@@ -364,7 +364,7 @@ fn an_argument_that_is_no_text_is_refused_by_every_command() {
 }
 
 #[test]
-fn many_messages_pass_a_pipe_whole_and_in_order() {
+fn many_messages_pass_through_a_pipe_intact_and_in_order() {
     let node = Node::start(&[]);
     let [id, token] = node.create("pub-sub");
     let sub = node.start_command(&["sub", &id, &token, "--count", "20000"]);
@@ -375,7 +375,7 @@ fn many_messages_pass_a_pipe_whole_and_in_order() {
 }
 
 #[test]
-fn a_reader_that_has_had_enough_is_no_fault() {
+fn a_closed_output_pipe_is_not_an_error() {
     let node = Node::start(&[]);
     let [id, token] = node.create("pub-sub");
     let mut sub = node.start_command(&["sub", &id, &token]);
@@ -395,7 +395,7 @@ fn a_reader_that_has_had_enough_is_no_fault() {
 
 #[cfg(unix)]
 #[test]
-fn ctrl_c_ends_what_has_no_end_and_interrupts_what_has_one() {
+fn ctrl_c_ends_an_endless_command_normally_and_interrupts_a_finite_one() {
     use rustix::process::Signal;
     let node = Node::start(&[]);
     let [id, token] = node.create("req-repl");
@@ -427,7 +427,7 @@ fn ctrl_c_ends_what_has_no_end_and_interrupts_what_has_one() {
 }
 
 #[test]
-fn requests_are_answered_with_their_own_data_or_other() {
+fn reply_sends_the_requests_data_or_fixed_data() {
     let node = Node::start(&[]);
     for pattern in ["req-repl", "fan-in-out"] {
         let [id, token] = node.create(pattern);
@@ -449,7 +449,7 @@ fn requests_are_answered_with_their_own_data_or_other() {
 }
 
 #[test]
-fn several_replies_are_waited_for_and_missing_ones_told() {
+fn several_replies_are_awaited_and_missing_ones_are_reported() {
     let node = Node::start(&[]);
     let [id, token] = node.create("req-repl");
     assert!(node.run(&["req", &id, &token, "1"]).failed(1).contains("no-recipient"));
@@ -466,7 +466,7 @@ fn several_replies_are_waited_for_and_missing_ones_told() {
 }
 
 #[test]
-fn a_pipe_answers_requests() {
+fn replies_are_read_from_a_pipe() {
     let node = Node::start(&[]);
     let [id, token] = node.create("req-repl");
     let mut command = node.command(&["reply", &id, &token, "--pipe"]);
@@ -542,7 +542,7 @@ fn bench_counts_every_delivery_and_leaves_nothing_behind() {
 
 #[test]
 #[ignore = "long: scripts/test-long"]
-fn an_operator_asks_a_node_without_a_shell() {
+fn operator_commands_work_without_a_shell() {
     let mut node = Node::start(&[]);
     assert!(node.run(&["health"]).done().ends_with(" is ready\n"));
     assert!(node.run(&["health", "--live"]).done().ends_with(" is alive\n"));
@@ -597,7 +597,7 @@ fn delete_takes_what_create_prints() {
 }
 
 #[test]
-fn a_token_for_others_listens_only_until_it_is_revoked() {
+fn a_scoped_token_can_subscribe_only_until_it_is_revoked() {
     let node = Node::start(&[]);
     let own = node.create("pub-sub");
     let on = |more: &[&str]| node.run(&[&["token", &own[0], &own[1]][..], more].concat());
@@ -623,7 +623,7 @@ fn a_token_for_others_listens_only_until_it_is_revoked() {
 }
 
 #[test]
-fn what_cannot_be_read_is_named_without_its_value_and_exits_with_2() {
+fn an_invalid_argument_is_named_without_its_value_and_exits_with_2() {
     for (arguments, part) in [
         (&["health", "--url", "s3cret"][..], "--url must be"),
         (&["health", "--url", "http://user:s3cret@host"], "--url must be"),
@@ -685,7 +685,7 @@ fn no_refusal_shows_a_token() {
 }
 
 #[test]
-fn why_the_node_closed_a_connection_is_told() {
+fn the_reason_for_a_close_is_reported() {
     let node = Node::start(&[("WRS_MAX_MESSAGE_SIZE", "1KiB")]);
     let [id, token] = node.create("pub-sub");
     let long = "x".repeat(1025);
@@ -697,7 +697,7 @@ fn why_the_node_closed_a_connection_is_told() {
 
 #[cfg(unix)]
 #[test]
-fn a_node_that_goes_is_told_from_one_that_breaks() {
+fn a_shutdown_is_distinguished_from_a_crash() {
     use rustix::process::Signal;
     for (signal, part) in [(Signal::TERM, "1001: the node is shutting down"), (Signal::KILL, "connection lost")] {
         let mut node = Node::start(&[]);
@@ -718,7 +718,7 @@ fn a_node_that_goes_is_told_from_one_that_breaks() {
 }
 
 #[test]
-fn what_is_no_node_is_told() {
+fn a_server_that_is_not_a_node_is_reported() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let answers = [(&b""[..], "cannot reach"), (b"SSH-2.0-x\r\n\r\n", "invalid HTTP response")];
@@ -757,7 +757,7 @@ fn self_signed(authority: bool) -> [PathBuf; 2] {
 }
 
 #[test]
-fn a_certificate_is_checked_unless_told_otherwise() {
+fn a_certificate_is_verified_unless_that_is_disabled() {
     let certificates = [self_signed(false), self_signed(true)];
     for [cert, key] in &certificates {
         let (cert, key) = (cert.to_str().unwrap(), key.to_str().unwrap());

@@ -80,7 +80,7 @@ fn a_message_that_looks_like_a_token_is_never_dropped() {
 }
 
 #[test]
-fn a_webhook_id_is_not_taken_for_a_token_and_a_bare_word_is_no_channel() {
+fn a_webhook_id_is_not_taken_for_a_token_nor_a_bare_word_for_a_channel() {
     let auth = [("WRS_AUTH", "true"), ("WRS_AUTH_TOKEN", API_TOKEN), ("WRS_AUTH_RESOURCES", "manage")];
     let node = Node::start(&[&auth[..], &[("WRS_HOOKS", "true"), ("WRS_HOOKS_ALLOW", "127.0.0.1")]].concat());
     let run = |words: &[&str]| node.run(&[words, &["--auth", API_TOKEN]].concat());

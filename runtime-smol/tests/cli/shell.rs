@@ -81,7 +81,7 @@ fn fish_completes_commands_and_values() {
 }
 
 #[test]
-fn a_shell_that_nobody_knows_is_refused() {
+fn an_unknown_shell_is_refused() {
     let mut command = wrs(&[]);
     command.args(["completions", "tcsh"]);
     assert!(Running::start(command).finish().failed(2).contains("bash, zsh and fish"));

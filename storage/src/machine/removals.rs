@@ -112,7 +112,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_behaves_like_the_map_below_it(steps in prop::collection::vec((0..20u8, 0..3u8, 0..8u64), 0..200)) {
+        fn removals_behave_like_the_underlying_map(steps in prop::collection::vec((0..20u8, 0..3u8, 0..8u64), 0..200)) {
             let (mut plain, mut below) = (Rows::new(), Rows::new());
             let mut merged = MergedRemovals::new(&mut below);
             for (step, table, number) in steps {

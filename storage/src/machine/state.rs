@@ -102,7 +102,7 @@ pub(crate) struct Backlog {
     pub(crate) is_due: bool,
 }
 
-/// Who has sent a write, and the limit for the stored bytes in its entry.
+/// The sender of a write, and the limit for the stored bytes in its entry.
 #[derive(Clone, Copy)]
 struct Writer {
     shard: ShardAddr,

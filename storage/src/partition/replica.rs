@@ -71,7 +71,7 @@ pub(super) struct Replica {
     /// The stored bytes at the last checkpoint, and at the last one without an unfinished deletion.
     stored_bytes: u64,
     settled_bytes: u64,
-    /// What the leader was last told.
+    /// The last value that was reported to the leader.
     reported_room: Option<Room>,
     actions: Vec<Action>,
 }
@@ -223,7 +223,7 @@ impl Replica {
     }
 
     /// Each member's node, and whether it counts towards a majority. A change counts once it is in a checkpoint, but a member that
-    /// is removed, down or behind stops counting at once, so that an operator is never told of more voters than there are.
+    /// is removed, down or behind stops counting at once, so that the status never shows more voters than there are.
     pub(super) fn members(&self, cx: &Context<'_>) -> impl Iterator<Item = (u64, bool)> {
         self.checkpoint.position.members.iter().map(move |member| {
             let is_present = match &self.supervisor {

@@ -190,7 +190,7 @@ pub(super) fn a_slow_backup_gives_way_to_publishers_and_its_space_is_reused() {
     assert_eq!(world.backup_event, None);
     let capacity = disk.used_bytes() + low_disk + (88 << 10);
     disk.set_capacity(capacity);
-    world.run_until("the backup gives way", 2_000, |world| world.backup_event.is_some());
+    world.run_until("the backup is aborted", 2_000, |world| world.backup_event.is_some());
     disk.set_capacity(capacity + (424 << 10));
     assert_eq!(world.backup_event, Some(BackupEvent::Failed(BackupError::DiskLow)));
     world.run_for(5_000);

@@ -47,7 +47,7 @@ fn an_empty_node_does_not_recover_while_the_last_replica_is_down_blocked_or_dama
 }
 
 #[test]
-fn an_empty_node_recovers_once_every_member_has_said_that_it_has_nothing() {
+fn an_empty_node_recovers_once_every_member_has_reported_that_it_has_no_data() {
     let mut operator = running(2, 3);
     for id in 1..=2 {
         operator.wipe(id, "");

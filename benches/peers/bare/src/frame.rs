@@ -60,7 +60,7 @@ pub fn relay(out: &mut Vec<u8>, opcode: u8, masked: &[u8], key: [u8; 4]) {
     let key8 = u64::from_ne_bytes([key[0], key[1], key[2], key[3], key[0], key[1], key[2], key[3]]);
     let mut words = out[start..].chunks_exact_mut(8);
     for word in &mut words {
-        let word: &mut [u8; 8] = word.try_into().expect("chunks are of 8 bytes");
+        let word: &mut [u8; 8] = word.try_into().expect("each chunk has 8 bytes");
         *word = (u64::from_ne_bytes(*word) ^ key8).to_ne_bytes();
     }
     for (byte, key) in words.into_remainder().iter_mut().zip(key) {

@@ -51,7 +51,7 @@ struct Server {
     /// The frames of this iteration for all clients of `/pub`.
     broadcast: Vec<u8>,
     /// The output for the client whose input is being handled.
-    answers: Vec<u8>,
+    responses: Vec<u8>,
 }
 
 fn main() -> io::Result<()> {
@@ -70,7 +70,7 @@ fn main() -> io::Result<()> {
         free: Vec::new(),
         audience: Vec::new(),
         broadcast: Vec::new(),
-        answers: Vec::new(),
+        responses: Vec::new(),
     };
     let mut events = Vec::with_capacity(1024);
     let mut buffer = vec![0; READ_SIZE];
@@ -78,7 +78,7 @@ fn main() -> io::Result<()> {
         events.clear();
         match epoll::wait(&server.epoll, rustix::buffer::spare_capacity(&mut events), None) {
             Err(rustix::io::Errno::INTR) => continue,
-            answer => answer?,
+            result => result?,
         };
         for event in &events {
             server.turn(event.data.u64(), event.flags, &mut buffer);
@@ -151,11 +151,11 @@ impl Server {
         if let Some(client) = &mut self.clients[index] {
             client.inbox = rest;
         }
-        if !self.answers.is_empty() {
-            let answers = std::mem::take(&mut self.answers);
-            self.send(index, &answers);
-            self.answers = answers;
-            self.answers.clear();
+        if !self.responses.is_empty() {
+            let responses = std::mem::take(&mut self.responses);
+            self.send(index, &responses);
+            self.responses = responses;
+            self.responses.clear();
         }
     }
 
@@ -169,14 +169,14 @@ impl Server {
                 return (bytes.len() < HEAD_MAX).then(|| bytes.to_vec());
             };
             at = end + 4;
-            let (path, answer) = upgrade(std::str::from_utf8(&bytes[..at]).ok()?)?;
+            let (path, response) = upgrade(std::str::from_utf8(&bytes[..at]).ok()?)?;
             client.path = path;
-            self.answers.extend_from_slice(answer.as_bytes());
+            self.responses.extend_from_slice(response.as_bytes());
             if path == Path::Pub {
                 self.audience.push(index);
             }
         }
-        let out = if client.path == Path::Pub { &mut self.broadcast } else { &mut self.answers };
+        let out = if client.path == Path::Pub { &mut self.broadcast } else { &mut self.responses };
         while let Some(head) = frame::head(&bytes[at..])? {
             let end = at + head.size + head.payload;
             if end > bytes.len() {
@@ -274,8 +274,8 @@ fn upgrade(head: &str) -> Option<(Path, String)> {
     })?;
     let digest = Sha1::new().chain_update(key).chain_update("258EAFA5-E914-47DA-95CA-C5AB0DC85B11").finalize();
     let accept = base64::engine::general_purpose::STANDARD.encode(digest);
-    let answer = format!(
+    let response = format!(
         "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: {accept}\r\n\r\n"
     );
-    Some((path, answer))
+    Some((path, response))
 }

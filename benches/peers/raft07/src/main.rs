@@ -16,7 +16,7 @@ struct Node {
 
 struct Group {
     nodes: Vec<Node>,
-    mail: Vec<Message>,
+    outbox: Vec<Message>,
 }
 
 impl Group {
@@ -34,7 +34,7 @@ impl Group {
             };
             Node { raft: RawNode::new(&config, storage, &logger).unwrap(), applied: 0, compacted: 0 }
         };
-        Group { nodes: vec![node(1), node(2), node(3)], mail: Vec::new() }
+        Group { nodes: vec![node(1), node(2), node(3)], outbox: Vec::new() }
     }
 
     /// Handles each node's `Ready` and delivers messages, until the group is idle.
@@ -44,10 +44,10 @@ impl Group {
             for node in &mut self.nodes {
                 while node.raft.has_ready() {
                     busy = true;
-                    node.ready(&mut self.mail);
+                    node.ready(&mut self.outbox);
                 }
             }
-            for message in std::mem::take(&mut self.mail) {
+            for message in std::mem::take(&mut self.outbox) {
                 busy = true;
                 let to = message.to as usize - 1;
                 self.nodes[to].raft.step(message).unwrap();
@@ -60,9 +60,9 @@ impl Group {
 }
 
 impl Node {
-    fn ready(&mut self, mail: &mut Vec<Message>) {
+    fn ready(&mut self, outbox: &mut Vec<Message>) {
         let mut ready = self.raft.ready();
-        mail.extend(ready.take_messages());
+        outbox.extend(ready.take_messages());
         self.apply(ready.take_committed_entries());
         let storage = self.raft.raft.raft_log.store.clone();
         if !ready.entries().is_empty() {
@@ -71,12 +71,12 @@ impl Node {
         if let Some(hard) = ready.hs() {
             storage.wl().set_hardstate(hard.clone());
         }
-        mail.extend(ready.take_persisted_messages());
+        outbox.extend(ready.take_persisted_messages());
         let mut light = self.raft.advance(ready);
         if let Some(commit) = light.commit_index() {
             storage.wl().mut_hard_state().set_commit(commit);
         }
-        mail.extend(light.take_messages());
+        outbox.extend(light.take_messages());
         self.apply(light.take_committed_entries());
         self.raft.advance_apply();
         if self.applied >= self.compacted + 4096 {

@@ -43,7 +43,7 @@ async fn accept(listener: TcpListener) {
 async fn serve(socket: TcpStream, audience: Audience) -> Result<(), Error> {
     socket.set_nodelay(true)?;
     let mut path = String::new();
-    #[allow(clippy::result_large_err, reason = "the handshake's own type")]
+    #[allow(clippy::result_large_err, reason = "tungstenite's callback dictates this type")]
     let look = |request: &Request, response: Response| {
         path = request.uri().path().to_owned();
         Ok(response)

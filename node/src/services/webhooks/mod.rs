@@ -483,14 +483,14 @@ mod tests {
         let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
         let port = listener.local_addr().unwrap().port();
         let run = move || {
-            let answer = |answer: &str| {
+            let respond = |answer: &str| {
                 let (mut stream, _) = listener.accept().unwrap();
                 let mut bytes = vec![0; 4_096];
                 let length = stream.read(&mut bytes).unwrap();
                 stream.write_all(answer.as_bytes()).unwrap();
                 String::from_utf8(bytes[..length].to_vec()).unwrap()
             };
-            answers.into_iter().map(answer).collect()
+            answers.into_iter().map(respond).collect()
         };
         (port, thread::spawn(run))
     }

@@ -96,7 +96,7 @@ fn work_through_a_queue() {
 }
 
 #[test]
-fn a_queue_does_not_pass_its_finished_tasks() {
+fn a_queue_does_not_scan_its_finished_tasks() {
     work_through_a_queue();
     assert!(fails_with(Mutant::NeverScansIndexHeads, work_through_a_queue));
 }
@@ -111,13 +111,13 @@ fn fire_timers() {
 }
 
 #[test]
-fn the_next_timer_does_not_pass_those_that_have_fired() {
+fn finding_the_next_timer_does_not_scan_those_that_have_fired() {
     fire_timers();
     assert!(fails_with(Mutant::KeepsRemovedSpans, fire_timers));
 }
 
 #[test]
-fn a_history_does_not_pass_its_trimmed_messages() {
+fn a_history_does_not_scan_its_trimmed_messages() {
     let mut node = Node::new();
     node.repeat(|node, _| {
         // Each is large enough to be deleted on its own.

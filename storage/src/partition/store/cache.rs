@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_keeps_the_blocks_in_use_within_its_limit() {
+    fn the_cache_keeps_the_blocks_in_use_within_its_limit() {
         let cache = BlockCache::new(16 << 10);
         let is_read = |offset, bytes| {
             let mut is_read = false;

@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn it_has_all_its_keys_and_few_others() {
+    fn a_filter_matches_all_its_keys_and_few_others() {
         let filter = build(&Vec::from_iter((0..2_000).map(hash)));
         assert!((0..2_000).all(|number| hash(number).may_be_in(&filter)));
         let false_positives = (2_000..12_000).filter(|number| hash(*number).may_be_in(&filter)).count();
