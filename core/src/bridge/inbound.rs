@@ -77,7 +77,8 @@ impl Inbound {
         let batch = self.open.entry(subject.clone()).or_default();
         let before = batch.frames.len();
         meta.encode(&mut batch.frames, kind.opcode(), payload);
-        (batch.messages, batch.key) = (batch.messages + 1, key);
+        batch.messages += 1;
+        batch.key = key;
         self.open_bytes += batch.frames.len() - before;
         if key.is_some() || batch.frames.len() >= BATCH_BYTES || batch.messages >= BATCH_MESSAGES_MAX {
             self.close(subject, subscription);
@@ -108,7 +109,9 @@ impl Inbound {
         }
         if !self.is_full() {
             for subject in std::mem::take(&mut self.missed) {
-                if let Some((_, subscription)) = subscriptions.get(&subject).filter(|(_, it)| it.is_confirmed()) {
+                if let Some((_, subscription)) =
+                    subscriptions.get(&subject).filter(|(_, subscription)| subscription.is_confirmed())
+                {
                     self.report_gap(&subject, subscription);
                 }
             }

@@ -132,13 +132,17 @@ impl Link {
         for shard in (0..self.shards).map(ShardId) {
             self.inbound.send(shard, BridgeMessage::PayloadMax(self.payload_max as u64));
         }
-        self.settings.servers().get(self.server).into_iter().for_each(|server| self.reports.connected(server));
+        if let Some(server) = self.settings.servers().get(self.server) {
+            self.reports.connected(server);
+        }
     }
 
     /// The connection has ended, or could not be opened. Returns the delay before the next attempt, which uses the next server.
     pub fn on_disconnected(&mut self, now: Time, reason: &str) -> Duration {
         let servers = self.settings.servers();
-        servers.get(self.server).into_iter().for_each(|server| self.reports.disconnected(server, reason));
+        if let Some(server) = servers.get(self.server) {
+            self.reports.disconnected(server, reason);
+        }
         self.server = self.primary.take().unwrap_or(self.server + 1) % servers.len().max(1);
         self.is_on_replica = false;
         self.on_published(u64::MAX);
@@ -153,7 +157,9 @@ impl Link {
 
     /// The server has reported an error that does not end the connection, such as a missing permission.
     pub fn on_error(&mut self, reason: &str) {
-        self.settings.servers().get(self.server).into_iter().for_each(|server| self.reports.error(server, reason));
+        if let Some(server) = self.settings.servers().get(self.server) {
+            self.reports.error(server, reason);
+        }
     }
 
     /// The server is a Redis replica. It receives what is published on its primary, but passes nothing on to it. Outgoing messages
@@ -171,7 +177,8 @@ impl Link {
 
     /// The server at this index of [`Link::servers`] is a primary. End the connection, and the next attempt uses that server.
     pub fn on_primary_found(&mut self, index: usize) {
-        (self.primary, self.failures) = (Some(index), 0);
+        self.primary = Some(index);
+        self.failures = 0;
     }
 
     // The shards.

@@ -100,7 +100,8 @@ impl Reports {
         if is_connected == self.reported_as_connected && (self.metrics == unchanged || now < self.next_metrics) {
             return None;
         }
-        (self.reported_as_connected, self.next_metrics) = (is_connected, now + METRICS_INTERVAL);
+        self.reported_as_connected = is_connected;
+        self.next_metrics = now + METRICS_INTERVAL;
         Some(std::mem::replace(&mut self.metrics, unchanged))
     }
 

@@ -110,18 +110,20 @@ impl Subscriptions {
 
     /// Returns the subscription if this is its first confirmation.
     pub(super) fn confirm(&mut self, subject: &str) -> Option<&Subscription> {
-        let subscription = self.by_subject.get_mut(subject).filter(|it| it.state == State::Sent)?;
-        (subscription.state, subscription.refusals) = (State::Confirmed, 0);
+        let subscription = self.by_subject.get_mut(subject).filter(|subscription| subscription.state == State::Sent)?;
+        subscription.state = State::Confirmed;
+        subscription.refusals = 0;
         Some(subscription)
     }
 
     /// Schedules another attempt for a subscription that has been sent.
     pub(super) fn refuse(&mut self, now: Time, subject: &str) {
-        let is_sent = |it: &&mut Subscription| matches!(it.state, State::Sent | State::Confirmed);
+        let is_sent = |subscription: &&mut Subscription| matches!(subscription.state, State::Sent | State::Confirmed);
         let Some(subscription) = self.by_subject.get_mut(subject).filter(is_sent) else { return };
         let due = now + RETRY.delay(subscription.refusals.into());
         self.failed_retries.1 += u32::from(subscription.refusals > 0);
-        (subscription.state, subscription.refusals) = (State::Refused(due), subscription.refusals.saturating_add(1));
+        subscription.state = State::Refused(due);
+        subscription.refusals = subscription.refusals.saturating_add(1);
         self.retries.insert((due, subject.into()));
     }
 
@@ -139,7 +141,7 @@ impl Subscriptions {
     pub(super) fn take_changes(&mut self) -> Option<Changes> {
         let mut changes = Changes::default();
         for subject in std::iter::from_fn(|| self.changed.pop_first()).take(CHANGES_MAX) {
-            match self.by_subject.get_mut(&subject).filter(|it| !it.shards.is_empty()) {
+            match self.by_subject.get_mut(&subject).filter(|subscription| !subscription.shards.is_empty()) {
                 Some(subscription) => {
                     subscription.state = State::Sent;
                     changes.subscribe.push(subject);
@@ -155,8 +157,10 @@ impl Subscriptions {
         (!changes.subscribe.is_empty() || !changes.unsubscribe.is_empty()).then_some(changes)
     }
 
-    fn update_all(&mut self, update: impl FnMut(&mut Subscription)) {
-        self.by_subject.values_mut().for_each(update);
+    fn update_all(&mut self, mut update: impl FnMut(&mut Subscription)) {
+        for subscription in self.by_subject.values_mut() {
+            update(subscription);
+        }
         for subject in self.by_subject.keys().cloned().collect::<Vec<_>>() {
             self.review(&subject);
         }

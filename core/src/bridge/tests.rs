@@ -64,7 +64,9 @@ fn log(link: &mut Link, now: Time) -> Vec<String> {
 
 fn batch(key: Option<u128>, meta: MetaRef, messages: &[(OpCode, &[u8])]) -> BridgeMessage {
     let mut frames = BytesMut::new();
-    messages.iter().for_each(|(opcode, payload)| meta.encode(&mut frames, *opcode, payload));
+    for (opcode, payload) in messages {
+        meta.encode(&mut frames, *opcode, payload);
+    }
     BridgeMessage::Batch { name: name(), key, frames: frames.freeze() }
 }
 
@@ -148,8 +150,11 @@ fn invalid_messages_are_dropped_with_a_gap_and_few_log_lines() {
 
 #[test]
 fn a_full_window_stalls_the_link_and_then_drops_with_a_gap() {
-    let (mut link, payload) = (subscribed("nats://a"), vec![0xff; 1 << 20]);
-    (0..4).for_each(|_| link.on_message(SUBJECT, Headers::default(), &payload));
+    let mut link = subscribed("nats://a");
+    let payload = vec![0xff; 1 << 20];
+    for _ in 0..4 {
+        link.on_message(SUBJECT, Headers::default(), &payload);
+    }
     let until = link.stall_until(NOW).unwrap();
     assert_eq!((until.since(NOW).as_secs(), link.stall_until(until)), (2, None));
     link.on_message(SUBJECT, Headers::default(), b"dropped");
@@ -210,7 +215,8 @@ fn servers_are_tried_in_turn_with_growing_delays() {
 #[test]
 fn a_user_with_surrounding_white_space_is_quoted() {
     for user in ["admin ", " admin", "admin\u{a0}", " ", " \"a\" ", &" ".repeat(255)] {
-        let (mut link, mut queue) = (subscribed("nats://a?users=true"), Queue::default());
+        let mut link = subscribed("nats://a?users=true");
+        let mut queue = Queue::default();
         let event = "n".repeat(64);
         let sent = |key| batch(key, MetaRef { user: Some(user), name: Some(&event) }, &[(OpCode::Binary, b"a")]);
         export(&mut queue, sent(Some(9)));
@@ -219,7 +225,8 @@ fn a_user_with_surrounding_white_space_is_quoted() {
         let lines: usize = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n").len()).sum();
         assert!("NATS/1.0\r\n\r\n".len() + lines <= (1 << 20) - PAYLOAD_MAX_DEFAULT);
         assert!(headers.iter().all(|(name, _)| name != "WRS-User"));
-        let trimmed = headers.iter().filter(|(name, _)| *name != "WRS-Cluster").map(|(name, it)| (name, it.trim()));
+        let trimmed =
+            headers.iter().filter(|(name, _)| *name != "WRS-Cluster").map(|(name, value)| (name, value.trim()));
         link.on_message(SUBJECT, Headers::read(trimmed), &payload);
         assert_eq!(for_owner(&mut link), [sent(Some(9))]);
     }
@@ -258,9 +265,12 @@ fn only_failed_retries_are_limited_per_second() {
     for number in 0..500 {
         command(&mut link, Control::Subscribe(ShardId(1), ChannelName::parse(&format!("room:{number}")).unwrap()));
     }
-    link.take_changes().unwrap().subscribe.iter().for_each(|subject| link.on_refused(NOW, subject));
+    for subject in &link.take_changes().unwrap().subscribe {
+        link.on_refused(NOW, subject);
+    }
     let mut retry = |seconds, is_accepted| {
-        let (now, mut count) = (NOW + Duration::from_secs(seconds), 0);
+        let now = NOW + Duration::from_secs(seconds);
+        let mut count = 0;
         while let Some(Changes { subscribe, .. }) = link.take_retry(now) {
             count += 1;
             if is_accepted { link.on_subscribed(&subscribe[0]) } else { link.on_refused(now, &subscribe[0]) }

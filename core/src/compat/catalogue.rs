@@ -99,7 +99,7 @@ impl Command {
 pub fn applied_commands(message: &PeerMessage) -> Vec<(u64, Command)> {
     match (message, message.carried()) {
         (_, Some(Message::Order(peer_message::Order::Catalogue(_, update)))) => {
-            update.changes.iter().filter_map(|it| Some((it.number, Command::of(&it.command)?))).collect()
+            update.changes.iter().filter_map(|applied| Some((applied.number, Command::of(&applied.command)?))).collect()
         }
         (PeerMessage::Order(Order::Apply(number, command)), _) => vec![(*number, command.clone())],
         _ => Vec::new(),
@@ -143,7 +143,9 @@ impl Catalogue {
             }
             (Command::Reset, _) => {
                 self.hooks = Hooks::default();
-                std::mem::take(&mut self.entries).into_keys().for_each(|id| removed(id, Removal::Deleted));
+                for id in std::mem::take(&mut self.entries).into_keys() {
+                    removed(id, Removal::Deleted);
+                }
             }
             (Command::Hook { channel, .. }, _) => self.hooks.copy_channel(*channel, self.engine.hooks()),
             _ => {}

@@ -81,7 +81,9 @@ impl Hooks {
     /// Replaces a channel's webhooks with the engine's.
     pub(super) fn copy_channel(&mut self, channel: ChannelId, engine: &webhook::Hooks) {
         let old: Vec<HookId> = self.of(channel).map(|(id, _)| id).collect();
-        old.into_iter().for_each(|id| _ = self.0.remove(&(channel, id)));
+        for id in old {
+            self.0.remove(&(channel, id));
+        }
         self.0.extend(engine.of(channel).filter_map(|(id, hook)| Some(((channel, id), Hook::of(hook)?))));
     }
 

@@ -144,7 +144,9 @@ impl Part for Vec<ChannelId> {
 
     fn put(&self, _: Time, out: &mut BytesMut) {
         put_number(out, self.len() as u64);
-        self.iter().for_each(|channel| put_channel(out, *channel));
+        for channel in self {
+            put_channel(out, *channel);
+        }
     }
 
     fn read(reader: &mut Reader, _: Time) -> Option<Self> {
@@ -217,7 +219,9 @@ impl Part for Turns {
             Turns::Taken(taken) => {
                 out.put_u8(0);
                 put_number(out, taken.shards().len() as u64);
-                taken.shards().iter().for_each(|place| put_address(out, place));
+                for place in taken.shards() {
+                    put_address(out, place);
+                }
                 put_optional(out, taken.passed);
                 put_number(out, taken.turns().len() as u64);
                 let mut before = 0;
@@ -268,7 +272,8 @@ impl Part for Parcel {
     }
 
     fn read(reader: &mut Reader, _: Time) -> Option<Self> {
-        let (epoch, mut before) = (reader.optional()?, 0);
+        let epoch = reader.optional()?;
+        let mut before = 0;
         let mut handed = list(reader, 1, |reader| {
             let serial = reader.number()?;
             let stamp = if epoch.is_some() { read_delta(reader, &mut before)? } else { 0 };
@@ -278,7 +283,8 @@ impl Part for Parcel {
         let mut ranges = frame::ranges(&frames);
         for part in &mut handed {
             let range = ranges.next()?;
-            (part.start, part.end) = (range.start, range.end);
+            part.start = range.start;
+            part.end = range.end;
         }
         // There must be exactly one frame per recipient.
         let is_whole = handed.last().is_some_and(|last| last.end == frames.len());

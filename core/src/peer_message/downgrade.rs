@@ -45,7 +45,8 @@ fn strip_parcel(Parcel { handed, frames, .. }: &mut Parcel) {
     for part in handed {
         let start = plain.len();
         plain.extend_from_slice(frame::without_annotation(&part.frame(frames)));
-        (part.start, part.end) = (start, plain.len());
+        part.start = start;
+        part.end = plain.len();
     }
     *frames = plain.freeze();
 }

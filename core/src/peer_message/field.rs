@@ -308,7 +308,9 @@ impl Field for Arc<Member> {
 impl<T: Field> Field for Option<T> {
     fn write(&self, out: &mut impl Sink) {
         self.is_some().write(out);
-        self.iter().for_each(|value| value.write(out));
+        if let Some(value) = self {
+            value.write(out);
+        }
     }
 
     fn read(reader: &mut Reader) -> Option<Self> {
@@ -330,7 +332,9 @@ impl<A: Field, B: Field> Field for (A, B) {
 impl<T: Field> Field for Vec<T> {
     fn write(&self, out: &mut impl Sink) {
         out.list_length(self.len());
-        self.iter().for_each(|entry| entry.write(out));
+        for entry in self {
+            entry.write(out);
+        }
     }
 
     fn read(reader: &mut Reader) -> Option<Self> {

@@ -57,7 +57,9 @@ macro_rules! lists {
 
             fn put(&self, now: Time, out: &mut BytesMut) {
                 put_number(out, self.len() as u64);
-                self.iter().for_each(|entry| entry.put(now, out));
+                for entry in self {
+                    entry.put(now, out);
+                }
             }
 
             fn read(reader: &mut Reader, now: Time) -> Option<Self> {

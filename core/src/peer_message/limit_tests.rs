@@ -190,7 +190,9 @@ fn mail(v: Values, n: usize) -> Vec<Mail> {
 /// Returns what arrives, or `None` if the message cannot be encoded.
 fn over_link(mail: &Mail) -> Option<Mail> {
     let mut out = BytesMut::new();
-    mail.encode(NOW, PROTOCOL, &mut out)?.pieces().for_each(|piece| out.extend_from_slice(piece));
+    for piece in mail.encode(NOW, PROTOCOL, &mut out)?.pieces() {
+        out.extend_from_slice(piece);
+    }
     let arrived = Mail::decode(out.freeze(), NOW, PROTOCOL);
     assert!(arrived.is_some(), "the decoder refuses a message of kind {:?} that was encoded", mail.kind());
     arrived
@@ -256,7 +258,7 @@ fn a_reason_is_encoded_only_if_it_is_read() {
 fn these_tests_cover_every_unicast_with_a_list_and_no_broadcast_has_one() {
     let variant = |message: &Unicast| format!("{message:?}").split('(').take(2).map(String::from).collect::<Vec<_>>();
     let name =
-        |message: &Unicast| variant(message).into_iter().filter(|it| it.chars().all(char::is_alphabetic)).collect();
+        |message: &Unicast| variant(message).into_iter().filter(|part| part.chars().all(char::is_alphabetic)).collect();
     let covered: BTreeSet<Vec<String>> = unicasts(Values::SMALLEST, 1).iter().map(name).collect();
     let mut recorded = BTreeSet::new();
     for (what, hex) in include_str!("link_bytes.txt").lines().filter_map(|line| line.split_once(": ")) {

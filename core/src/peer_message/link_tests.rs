@@ -76,7 +76,9 @@ fn check(samples: impl IntoIterator<Item = (impl AsRef<str>, Bytes)>, reencode: 
 
 fn encode(mail: &Mail, version: u8) -> Option<Bytes> {
     let mut out = BytesMut::new();
-    mail.encode(NOW, version, &mut out)?.pieces().for_each(|piece| out.extend_from_slice(piece));
+    for piece in mail.encode(NOW, version, &mut out)?.pieces() {
+        out.extend_from_slice(piece);
+    }
     Some(out.freeze())
 }
 
@@ -213,8 +215,8 @@ fn storage_unicasts() -> Vec<(&'static str, StorageMessage)> {
     let responses = vec![Response::Written { number: 12, result: Err(Refusal::QueueFull) }];
     let output = Output::Responses { to: ShardAddr { session: 8, shard: 2 }, leadership, responses };
     let status = Status { leadership: Some(leadership), bytes: 70_000, ..Status::default() };
-    let (input, notice) =
-        (Input::Recover { ticket: 300, discards_data: true }, |it| StorageMessage::Notice(Ok(Box::new(it))));
+    let input = Input::Recover { ticket: 300, discards_data: true };
+    let notice = |notice| StorageMessage::Notice(Ok(Box::new(notice)));
     vec![
         ("unicast StorageInput", StorageMessage::Input(stored::encode(&input))),
         ("unicast StorageOutput", StorageMessage::Output(Ok(Box::new(output)))),

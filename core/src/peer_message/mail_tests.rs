@@ -131,7 +131,9 @@ fn bytes(message: &Mail) -> Option<Bytes> {
     let mut out = BytesMut::new();
     let payload = message.encode(NOW, 1, &mut out)?;
     assert_eq!(payload.bytes(), payload.pieces().map(<[u8]>::len).sum::<usize>());
-    payload.pieces().for_each(|piece| out.put_slice(piece));
+    for piece in payload.pieces() {
+        out.put_slice(piece);
+    }
     Some(out.freeze())
 }
 
@@ -168,7 +170,9 @@ fn encode_again(read: &[u8]) -> Option<Vec<u8>> {
     let message = Mail::decode(Bytes::copy_from_slice(read), now, 1)?;
     let mut out = BytesMut::new();
     let payload = message.encode(now, 1, &mut out).unwrap();
-    payload.pieces().for_each(|piece| out.put_slice(piece));
+    for piece in payload.pieces() {
+        out.put_slice(piece);
+    }
     Some(out.to_vec())
 }
 
@@ -221,8 +225,11 @@ fn a_delivery_encodes_only_the_frames_for_its_shard() {
 fn every_message_has_the_bytes_of_the_first_release() {
     let client = ClientId { life: NodeSession(0x1122_3344_5566_7788), shard: ShardId(300), serial: 9 };
     let other = ClientId { life: NodeSession(7), shard: ShardId(1), serial: 2 };
-    let (channel, to, epoch) = (ChannelId::from_bits(0xAB_CDEF, 4), (NodeSession(7), ShardId(1)), 200);
-    let (now, active) = (Time::from_millis(1_000), Time::from_millis(999));
+    let channel = ChannelId::from_bits(0xAB_CDEF, 4);
+    let to = (NodeSession(7), ShardId(1));
+    let epoch = 200;
+    let now = Time::from_millis(1_000);
+    let active = Time::from_millis(999);
     let mut frames = BytesMut::new();
     frame::encode(&mut frames, frame::OpCode::Text, b"a");
     let end = frames.len();
@@ -275,7 +282,9 @@ fn every_message_has_the_bytes_of_the_first_release() {
     ] {
         let mut out = BytesMut::new();
         let payload = mail.encode(now, 1, &mut out).unwrap();
-        payload.pieces().for_each(|piece| out.put_slice(piece));
+        for piece in payload.pieces() {
+            out.put_slice(piece);
+        }
         let written: String = out.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(written, wanted, "{mail:?}");
     }

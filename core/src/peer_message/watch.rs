@@ -68,7 +68,9 @@ impl WatchMessage {
         match self {
             WatchMessage::Appended { batch, .. } => (1, batch.frames.0.len()),
             WatchMessage::Removed(_) => (1, 0),
-            WatchMessage::Latest(_, values, _) => (values.len(), values.iter().map(|it| it.batch.frames.0.len()).sum()),
+            WatchMessage::Latest(_, values, _) => {
+                (values.len(), values.iter().map(|value| value.batch.frames.0.len()).sum())
+            }
             WatchMessage::Started(..) | WatchMessage::Interrupted(..) | WatchMessage::Names(..) => (0, 0),
         }
     }

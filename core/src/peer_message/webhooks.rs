@@ -141,7 +141,9 @@ impl Part for Vec<MarkAt> {
 
     fn put(&self, now: Time, out: &mut BytesMut) {
         put_number(out, self.len() as u64);
-        self.iter().for_each(|entry| entry.put(now, out));
+        for entry in self {
+            entry.put(now, out);
+        }
     }
 
     fn read(reader: &mut Reader, now: Time) -> Option<Self> {
@@ -156,7 +158,9 @@ impl Part for Vec<HookState> {
 
     fn put(&self, now: Time, out: &mut BytesMut) {
         put_number(out, self.len() as u64);
-        self.iter().for_each(|entry| entry.put(now, out));
+        for entry in self {
+            entry.put(now, out);
+        }
     }
 
     fn read(reader: &mut Reader, now: Time) -> Option<Self> {

@@ -142,7 +142,8 @@ impl Control {
     }
 
     fn wake_cluster(&mut self) {
-        (self.has_work, self.has_cluster_work) = (true, true);
+        self.has_work = true;
+        self.has_cluster_work = true;
     }
 
     /// Handles an input about a link, the probe or the disk.
@@ -204,7 +205,8 @@ impl Control {
     }
 
     pub(super) fn on_timeout(&mut self, io: &mut Io) {
-        let (now, out) = (io.cx.now, &mut *io.cx.out);
+        let now = io.cx.now;
+        let out = &mut *io.cx.out;
         self.has_work = true;
         if self.has_batch && !self.has_cluster_work && self.due.is_none_or(|at| now < at) {
             // Only messages for other nodes have waited for the end of the iteration.
@@ -222,7 +224,9 @@ impl Control {
         }
         if let Some(probe) = self.probe.take_if(|probe| probe.deadline() <= now) {
             self.end_probe(now);
-            probe.conn().into_iter().for_each(|conn| out.emit(Effect::Close { conn }));
+            if let Some(conn) = probe.conn() {
+                out.emit(Effect::Close { conn });
+            }
         }
     }
 
@@ -334,7 +338,8 @@ impl Control {
 
     fn on_link_event(&mut self, io: &mut Io, event: Heard) {
         self.has_cluster_work |= !matches!(event, Heard::Mail(..));
-        let (now, cluster) = (io.cx.now, &mut self.cluster);
+        let now = io.cx.now;
+        let cluster = &mut self.cluster;
         match event {
             Heard::Up { life, introduction, from } => cluster.link_up(now, life, &introduction, from),
             Heard::Succeeded { life, introduction, .. } => cluster.succeeded(now, life, &introduction),
@@ -343,21 +348,27 @@ impl Control {
             Heard::Post(life, bytes) => cluster.heard(now, life, &bytes),
             Heard::Mail(life, mail) => io.broker.on_mail(&mut io.cx, PeerId::Node(life), mail),
             Heard::Met { dial, introduction, from, .. } => {
-                self.dials.remove(&dial).into_iter().for_each(|dial| cluster.met(now, dial, &introduction, from));
+                if let Some(dial) = self.dials.remove(&dial) {
+                    cluster.met(now, dial, &introduction, from);
+                }
             }
             Heard::Unmet { dial, why } => {
-                self.dials.remove(&dial).into_iter().for_each(|dial| cluster.unmet(now, dial, &why))
+                if let Some(dial) = self.dials.remove(&dial) {
+                    cluster.unmet(now, dial, &why);
+                }
             }
         }
     }
 
     /// Applies a change and those that directly follow it, and sends the siblings one version of the catalogue.
     fn change_catalogue(&mut self, io: &mut Io, first: Directive) {
-        let (mut next, mut last) = (Some(first), 0);
+        let mut next = Some(first);
+        let mut last = 0;
         while let Some(Directive::Apply { number, command, own: _ }) = next {
             let outcome = io.broker.change_catalogue(&mut io.cx, number, command);
             self.cluster.outcome(number, outcome);
-            (next, last) = (self.cluster.next_catalogue_change(), number);
+            next = self.cluster.next_catalogue_change();
+            last = number;
         }
         io.broker.share_catalogue(&mut io.cx, last);
         self.on_applied(io, last);

@@ -95,7 +95,8 @@ impl Shard {
     ///
     /// Without it, each shard has an even part of the default limit.
     pub fn with_client_memory(mut self, memory: ClientMemory) -> Self {
-        (self.transport, self.services) = (Transport::new(&self.config, &memory), Services::new(&self.config, &memory));
+        self.transport = Transport::new(&self.config, &memory);
+        self.services = Services::new(&self.config, &memory);
         self.env.memory = memory;
         self
     }

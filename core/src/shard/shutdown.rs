@@ -24,8 +24,8 @@ impl Dispatcher<'_> {
         if let Some(control) = &mut self.control {
             control.begin_handover(io.cx.now);
         }
-        (*self.drain, io.cx.env.phase) =
-            (Drain::Announced(io.cx.now + io.cx.config.drain_delay), context::Phase::Stopping);
+        *self.drain = Drain::Announced(io.cx.now + io.cx.config.drain_delay);
+        io.cx.env.phase = context::Phase::Stopping;
         if io.cx.config.drain_delay.is_zero() {
             self.continue_drain();
         }
@@ -41,13 +41,14 @@ impl Dispatcher<'_> {
 
     /// The drain's timer is due.
     pub(super) fn continue_drain(&mut self) {
-        let (now, config) = (self.io.cx.now, self.io.cx.config);
+        let now = self.io.cx.now;
+        let config = self.io.cx.config;
         match &mut *self.drain {
             Drain::Announced(_) => {
                 let until = now + config.drain_timeout;
                 let last_call = until - config.discard_timeout.min(config.drain_timeout / 4);
-                (*self.drain, self.io.cx.env.phase) =
-                    (Drain::Until { last_call, until, timer: Some(last_call) }, context::Phase::Draining);
+                *self.drain = Drain::Until { last_call, until, timer: Some(last_call) };
+                self.io.cx.env.phase = context::Phase::Draining;
                 self.io.cx.out.emit(Effect::StopListening);
                 self.adapters.on_node(&mut self.io, NodeEvent::Draining);
             }
@@ -61,7 +62,9 @@ impl Dispatcher<'_> {
                     self.io.cx.report(Event::DrainTimedOut);
                 }
                 self.io.broker.leave();
-                self.io.transport.all().into_iter().for_each(|conn| self.io.conns().abort(conn));
+                for conn in self.io.transport.all() {
+                    self.io.conns().abort(conn);
+                }
             }
             Drain::No | Drain::Done => {}
         }

@@ -83,8 +83,12 @@ impl UrlRequest {
         let source = Source::decode(source);
         if source.is_some() || name.starts_with(FEED_PREFIX) {
             let name = std::str::from_utf8(name).ok().filter(|name| !name.is_empty());
-            name.into_iter().for_each(|name| self.set_header("WRS-Name", name));
-            source.into_iter().for_each(|source| self.set_header("WRS-Source", source.channel));
+            if let Some(name) = name {
+                self.set_header("WRS-Name", name);
+            }
+            if let Some(source) = source {
+                self.set_header("WRS-Source", source.channel);
+            }
         }
         self.set_header("Content-Type", raw_content_type(opcode, payload));
     }

@@ -185,7 +185,8 @@ impl Delivery {
             }
             Err(_) => self.mark.next = None,
         }
-        (self.stage, self.is_marked) = (Stage::Marking, false);
+        self.stage = Stage::Marking;
+        self.is_marked = false;
         Step::Mark
     }
 
@@ -216,7 +217,8 @@ impl Delivery {
     /// Records that the replica has the mark. The caller should then determine the next step.
     pub fn marked(&mut self) {
         if self.stage == Stage::Marking {
-            (self.stage, self.is_marked) = (Stage::Idle, true);
+            self.stage = Stage::Idle;
+            self.is_marked = true;
         }
     }
 
@@ -234,31 +236,42 @@ impl Delivery {
     /// Moves past a [`Step::Call`] without sending it.
     pub(crate) fn skip(&mut self) {
         if let Some(parcel) = self.mark.next.take() {
-            (self.mark.at, self.is_marked, self.stage) = (parcel.end, false, Stage::Idle);
+            self.mark.at = parcel.end;
+            self.is_marked = false;
+            self.stage = Stage::Idle;
         }
     }
 
     /// Handles the outcome of a request. `wall` is the current time in milliseconds since 1970, and `chance` is a random number.
     /// After [`Step::Rest`], the caller should determine the next step.
     pub fn answered(&mut self, now: Time, wall: u64, answered: Answered, chance: u64) -> Step {
-        let Some(parcel) = self.mark.next.filter(|_| self.is_calling()) else { return Step::Rest(None) };
+        if !self.is_calling() {
+            return Step::Rest(None);
+        }
+        let Some(parcel) = self.mark.next else { return Step::Rest(None) };
         let (status, error, retry_after) = match answered {
             Answered::Status(status, _) if (200..300).contains(&status) => {
                 self.mark = Mark { at: parcel.end, next: None, failing_since: 0, ..self.mark };
-                (self.is_marked, self.stage, self.failures) = (false, Stage::Idle, 0);
+                self.is_marked = false;
+                self.stage = Stage::Idle;
+                self.failures = 0;
                 self.last = LastTry { status: Some(status), error: None };
                 self.successes += 1;
                 if self.successes == SUCCESSES_TO_GROW {
-                    (self.size_limit, self.successes) = (self.size_limit.saturating_mul(2), 0);
+                    self.size_limit = self.size_limit.saturating_mul(2);
+                    self.successes = 0;
                 }
                 return Step::Rest(None);
             }
             Answered::Status(413, retry_after) if message_count(self.mark.at, &parcel) > 1 => {
                 // The endpoint has processed none of the messages, so they can be sent in smaller batches with new ids.
-                (self.size_limit, self.successes) = (message_count(self.mark.at, &parcel) / 2, 0);
+                self.size_limit = message_count(self.mark.at, &parcel) / 2;
+                self.successes = 0;
                 self.last = LastTry { status: Some(413), error: Some(describe_status(413)) };
                 let until = retry_after.map(|wait| now + wait.min(RETRY_AFTER_MAX));
-                (self.mark.next, self.is_marked, self.stage) = (None, false, until.map_or(Stage::Idle, Stage::Waiting));
+                self.mark.next = None;
+                self.is_marked = false;
+                self.stage = until.map_or(Stage::Idle, Stage::Waiting);
                 return Step::Rest(until);
             }
             Answered::Status(410, _) => {
@@ -271,7 +284,8 @@ impl Delivery {
         self.last = LastTry { status, error: Some(error) };
         self.failures += 1;
         if self.mark.failing_since == 0 {
-            (self.mark.failing_since, self.is_marked) = (wall.max(1), false);
+            self.mark.failing_since = wall.max(1);
+            self.is_marked = false;
         } else if wall.saturating_sub(self.mark.failing_since) >= FAILING_MS_MAX {
             self.stage = Stage::Over;
             return Step::Disable;

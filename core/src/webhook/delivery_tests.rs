@@ -192,7 +192,8 @@ fn a_new_place_to_begin_at_voids_what_was_marked() {
     let mut hook = hook(None);
     let mark = Mark { at: at(5), ..Mark::initial(&hook) };
     assert_eq!(Delivery::resume(&hook, Some(mark)).mark.at, at(5));
-    (hook.turn, hook.start) = (1, at(2));
+    hook.turn = 1;
+    hook.start = at(2);
     assert_eq!(Delivery::resume(&hook, Some(mark)).mark.at, at(2));
     hook.is_disabled = true;
     let step = History { gone: 0, last: 9 }.step(secs(1), &mut Delivery::resume(&hook, None), &hook);
@@ -233,11 +234,15 @@ proptest! {
         events in prop::collection::vec(event(), 1..120), size in 0..4u64,
     ) {
         let hook = hook((size > 0).then_some(Batch { size, delay_ms: 500 }));
-        let (mut delivery, mut history, mut now) = (Delivery::resume(&hook, None), History::default(), secs(1));
+        let mut delivery = Delivery::resume(&hook, None);
+        let mut history = History::default();
+        let mut now = secs(1);
         // The replica's mark, and the mark that is in flight to it.
-        let (mut heir, mut sent) = (delivery.mark, None);
+        let mut heir = delivery.mark;
+        let mut sent = None;
         // The offset that the receiver has reached, and the last request.
-        let (mut known, mut last) = (0, None::<(String, Parcel)>);
+        let mut known = 0;
+        let mut last = None::<(String, Parcel)>;
         let mut began = 0;
         let mut calling = None;
         let quiet = [Event::Answer(200), Event::Time];
@@ -247,7 +252,8 @@ proptest! {
                 Event::Arrive(count) => history.last += count,
                 Event::Expire(count) => history.gone = (history.gone + count).min(history.last),
                 Event::Answer(_) | Event::Lose => if let Some(parcel) = calling.take() {
-                    let (name, place) = (delivery.mark.name(HookId(1), &parcel), delivery.mark.at.offset);
+                    let name = delivery.mark.name(HookId(1), &parcel);
+                    let place = delivery.mark.at.offset;
                     let is_repeat = last.as_ref() == Some(&(name.clone(), parcel));
                     let stands_for_it = parcel.what != Contents::Messages && place == began;
                     prop_assert!(is_repeat || stands_for_it || place == known, "{:?} behind {}", parcel, known);
@@ -258,13 +264,16 @@ proptest! {
                     };
                     // A receiver that responds with an error may still have processed the request.
                     if !matches!(event, Event::Answer(302..)) {
-                        (known, last, began) = (parcel.end.offset, Some((name, parcel)), place);
+                        known = parcel.end.offset;
+last = Some((name, parcel));
+began = place;
                     }
                     delivery.answered(now, 1, answer, 7);
                 },
                 Event::Die(arrives) => {
                     heir = sent.take().filter(|_| arrives).unwrap_or(heir);
-                    (delivery, calling) = (Delivery::resume(&hook, Some(heir)), None);
+                    delivery = Delivery::resume(&hook, Some(heir));
+calling = None;
                 }
                 Event::Time => {
                     now = now + Duration::from_secs(301);

@@ -29,7 +29,7 @@ pub(in crate::broker) struct UserConnections {
 impl UserConnections {
     #[inline]
     pub(in crate::broker) fn identity(&self, conn: ConnId) -> Option<&Arc<Identity>> {
-        if self.by_conn.is_empty() { None } else { self.by_conn.get(&conn).map(|it| &it.identity) }
+        if self.by_conn.is_empty() { None } else { self.by_conn.get(&conn).map(|connection| &connection.identity) }
     }
 
     pub(in crate::broker) fn needs(&self, conn: ConnId) -> Option<May> {
@@ -91,7 +91,9 @@ impl UserConnections {
     /// Returns whether the user has connections here.
     pub(in crate::broker) fn on_revoked(&mut self, bus: &mut Bus, user: &Arc<str>) -> bool {
         let conns: Vec<ConnId> = self.of(user).collect();
-        conns.iter().for_each(|conn| self.check(bus, *conn));
+        for conn in &conns {
+            self.check(bus, *conn);
+        }
         !conns.is_empty()
     }
 

@@ -24,7 +24,8 @@ impl Broker {
     /// no history. Then call [`Broker::publish_absent`].
     pub(crate) fn is_publish_dropped(&self, name: &ChannelName) -> bool {
         // A message rate is counted where a channel is published to, which includes the way to the bridge and to wildcards.
-        let has_rate = || self.namespaces.get(name.namespace()).is_some_and(|it| it.limits.message_rate.is_some());
+        let has_rate =
+            || self.namespaces.get(name.namespace()).is_some_and(|namespace| namespace.limits.message_rate.is_some());
         open::is_publish_dropped(self.catalogue(), &self.namespaces, name)
             && self.supports_apps()
             && !(has_rate() && self.is_forwarded(name))

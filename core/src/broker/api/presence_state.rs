@@ -81,7 +81,7 @@ impl Broker {
 
     /// Stops the states for a slow watcher. If this returns true, it continues with [`Broker::next_presence_part`].
     pub(crate) fn pause_presence_states(&mut self, sender: &Sender) -> bool {
-        self.catalogue().is(sender.channel, |it| it.presence_state) && self.presence.pause(sender)
+        self.catalogue().is(sender.channel, |channel| channel.presence_state) && self.presence.pause(sender)
     }
 
     fn hold_of(&self, holder: Holder) -> Option<&Hold> {
@@ -97,10 +97,13 @@ impl Broker {
     ) -> Result<Option<May>, Denied> {
         self.shared.current().check(identity).map_err(Denied::Token)?;
         let hold = holder.and_then(|holder| self.hold_of(holder));
-        let hold = hold.filter(|it| !it.is_for_state() && it.identity.token() == identity.token());
+        let hold = hold.filter(|hold| !hold.is_for_state() && hold.identity.token() == identity.token());
         let (send, answer) = match hold.and_then(|hold| hold.answer) {
             Some(answer) if self.needs_answer(identity, name, Intent::Publish) => (answer.send, Some(answer)),
-            _ => self.decide(Some(identity), name, Intent::Publish).map(|it| (it.may.send, it.answer))?,
+            _ => {
+                let decision = self.decide(Some(identity), name, Intent::Publish)?;
+                (decision.may.send, decision.answer)
+            }
         };
         match (send, answer) {
             (true, _) => Ok(answer),

@@ -120,7 +120,7 @@ impl Broker {
     pub(crate) fn review_right(&mut self, holder: Holder, channel: &ChannelName, had: May, needs: May) {
         let Some(identity) = self.users.identity(holder.conn) else { return };
         let is_held =
-            self.hold(holder.conn, holder.subscription.map(|tag| tag.key)).is_some_and(|it| !it.is_for_state());
+            self.hold(holder.conn, holder.subscription.map(|tag| tag.key)).is_some_and(|hold| !hold.is_for_state());
         if !is_held && !authorization::permissions(&self.namespaces, Some(identity), channel).includes(had) {
             let hold = Hold { identity: identity.clone(), channel: channel.clone(), answer: None, needs };
             self.set_hold(holder, Some(hold));

@@ -40,7 +40,8 @@ impl Calls {
     pub(in crate::broker) fn start(&mut self, out: &mut Actions, caller: Caller, request: UrlRequest) -> CallId {
         // Adapters limit the size of their own requests.
         let bytes = if let Caller::Webhook(..) = caller { request.weight() } else { 0 };
-        (self.last, self.bytes) = (self.last + 1, self.bytes + bytes);
+        self.last += 1;
+        self.bytes += bytes;
         let call = match caller {
             Caller::Configured(_) => CallId::configured(self.last),
             Caller::Task(_) => CallId::for_task(self.last),

@@ -156,7 +156,8 @@ impl ControlRequests {
         }
         if let Some(name) = name {
             self.shared.insert(name.clone(), vec![(from, ticket)]);
-            (from, ticket) = (FIRST_SHARD, bus.next_ticket());
+            from = FIRST_SHARD;
+            ticket = bus.next_ticket();
             self.proposals.insert(ticket, Proposer::Shared(name.clone()));
         }
         bus.request_control(ControlRequest::Propose { from, ticket, command });

@@ -509,7 +509,9 @@ impl<'a> Bus<'a> {
     }
 
     pub(super) fn end_request(&mut self, channel: ChannelId, key: Key) {
-        self.local(channel).into_iter().for_each(|local| local.remove_request(key.0));
+        if let Some(local) = self.local(channel) {
+            local.remove_request(key.0);
+        }
         if self.has_many_entries() || !self.membership().tracks_route(channel) {
             self.remove_if_idle(channel);
         }

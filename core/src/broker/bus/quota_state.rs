@@ -146,7 +146,9 @@ impl Quotas {
         self.swept = visited.get(step - 1).map(|(key, _)| (*key).clone());
         let idle: Vec<_> =
             visited.into_iter().filter(|(_, meter)| meter.full_at <= now).map(|(key, _)| key.clone()).collect();
-        idle.iter().for_each(|key| _ = self.meters.remove(key));
+        for key in &idle {
+            self.meters.remove(key);
+        }
         let pause = if self.swept.is_some() { Duration::from_millis(1) } else { SECOND };
         (!self.meters.is_empty()).then_some(now + pause)
     }

@@ -100,12 +100,17 @@ fn peers_to_ask(bus: &Bus, purpose: Purpose, channels: &[ChannelId]) -> BTreeMap
     let mut peers: BTreeMap<PeerId, Vec<usize>> = BTreeMap::new();
     for (index, channel) in channels.iter().enumerate() {
         let mut ask = |peer| peers.entry(peer).or_default().push(index);
-        let (local, directory) = (bus.router.table.get(*channel), bus.membership().directory(*channel));
+        let local = bus.router.table.get(*channel);
+        let directory = bus.membership().directory(*channel);
         // The directory records the activity of shards without subscribers.
         let shards = local.iter().flat_map(|local| &local.elsewhere).copied().filter(|shard| *shard != directory);
-        shards.chain((directory != FIRST_SHARD).then_some(directory)).for_each(|shard| ask(PeerId::Shard(shard)));
-        if let Some(known) = local.and_then(|local| local.nodes.as_ref()).filter(|_| nodes) {
-            known.interested.iter().filter(|node| is_live(bus, **node)).for_each(|node| ask(PeerId::Node(*node)));
+        for shard in shards.chain((directory != FIRST_SHARD).then_some(directory)) {
+            ask(PeerId::Shard(shard));
+        }
+        if nodes && let Some(known) = local.and_then(|local| local.nodes.as_ref()) {
+            for node in known.interested.iter().filter(|node| is_live(bus, **node)) {
+                ask(PeerId::Node(*node));
+            }
         }
     }
     peers
@@ -182,7 +187,8 @@ impl Statistics {
         let Some(query) = self.queries.get_mut(&ticket) else { return };
         for (index, count) in query.missing.remove(&peer).unwrap_or_default().into_iter().zip(counts) {
             if let Some(sum) = query.counts.get_mut(index) {
-                (sum.clients, sum.active) = (sum.clients + count.clients, sum.active.max(count.active));
+                sum.clients += count.clients;
+                sum.active = sum.active.max(count.active);
             }
         }
         if query.missing.is_empty()

@@ -170,7 +170,9 @@ impl Publishes {
         }
         let rate = self.rates.entry(conn).or_default();
         let until = rate.wait(bus.now, limit);
-        (0..messages()).for_each(|_| rate.count(until.unwrap_or(bus.now), limit));
+        for _ in 0..messages() {
+            rate.count(until.unwrap_or(bus.now), limit);
+        }
         bus.metrics().increase(Counter::RateLimited, u64::from(until.is_some()));
         until
     }
@@ -330,7 +332,9 @@ impl Publishes {
         messages: impl Iterator<Item = (Kind, &'m [u8])>,
     ) -> bool {
         let mut frames = BytesMut::new();
-        messages.for_each(|(kind, payload)| meta.encode(&mut frames, kind.opcode(), payload));
+        for (kind, payload) in messages {
+            meta.encode(&mut frames, kind.opcode(), payload);
+        }
         let Some(to) = forwarding::publish(bus, matched, conn, frames.freeze()) else { return false };
         bus.send(Mail::Trip { to, home: bus.addr(), ticket: Ticket(tag.key.0) });
         let (channel, stage, count) = (ChannelId::NONE, Stage::RoundTrips(1), Count::Known(0));
@@ -403,7 +407,11 @@ impl Publishes {
         // A publisher without a receipt gets one error per message.
         match self.pending.remove(&key) {
             Some(Pending { adapter, .. }) => refuse(bus, Tag { adapter, key }, error),
-            None => (0..frame::count(BatchKeys::split(&batch.frames).1)).for_each(|_| bus.refuse(batch.from, error)),
+            None => {
+                for _ in 0..frame::count(BatchKeys::split(&batch.frames).1) {
+                    bus.refuse(batch.from, error);
+                }
+            }
         }
         None
     }

@@ -227,8 +227,11 @@ impl Subscriptions {
     /// This shard's interest is acknowledged.
     pub(in crate::broker) fn request_admission(&mut self, bus: &mut Bus, key: Key) {
         if bus.router.exports.is_some()
-            && let Some(channel) =
-                self.pending.get(&key).filter(|it| it.is_subscriber()).map(|it| it.request.grant.channel())
+            && let Some(channel) = self
+                .pending
+                .get(&key)
+                .filter(|pending| pending.is_subscriber())
+                .map(|pending| pending.request.grant.channel())
             && let Some(name) = Waits::needed(bus, channel)
         {
             return self.bridge_waits.add(bus, channel, name, key);
@@ -365,8 +368,9 @@ impl Subscriptions {
                 // The workers of a queue lease their tasks instead.
                 let needs_page = pending.is_subscriber()
                     && pending.slot.is_some_and(|slot| has_history(bus, slot))
-                    && !bus.catalogue.is(channel, |it| it.pattern == Pattern::WorkQueue);
-                let Some(adapter) = pending.adapter.filter(|_| needs_page) else {
+                    && !bus.catalogue.is(channel, |channel| channel.pattern == Pattern::WorkQueue);
+                let adapter = if needs_page { pending.adapter } else { None };
+                let Some(adapter) = adapter else {
                     return admit(bus, pending, decision.position, None, None);
                 };
                 pending.is_granted = true;
@@ -400,7 +404,7 @@ impl Subscriptions {
         {
             bus.send_to_shard(FIRST_SHARD, Order::Uncount(pending.request.from));
         }
-        if let Some(slot) = pending.slot.filter(|_| exists) {
+        if exists && let Some(slot) = pending.slot {
             interest::release(bus, channel, slot);
         }
     }
@@ -570,7 +574,9 @@ pub(in crate::broker) fn activate(
     sink: Sink,
 ) -> (Sender, Option<Replay>) {
     let Admitted { client, request, slot, position, page, role, .. } = admitted;
-    let (channel, key, is_subscriber) = (request.grant.channel(), Key::of(client), request.grant.permissions().receive);
+    let channel = request.grant.channel();
+    let key = Key::of(client);
+    let is_subscriber = request.grant.permissions().receive;
     if role == Role::Client {
         bus.metrics().joined();
     }
@@ -578,7 +584,7 @@ pub(in crate::broker) fn activate(
     // The adapter of an added subscription reports its refusals, which plain pub-sub has only with a bridge or quotas.
     let may_be_refused = || {
         bus.catalogue.get(channel).is_some_and(|entry| entry.channel.pattern != Pattern::PubSub)
-            || bus.catalogue.is(channel, |it| it.has_storage_settings() || it.feed.is_some())
+            || bus.catalogue.is(channel, |channel| channel.has_storage_settings() || channel.feed.is_some())
             || bus.router.exports.is_some()
             || bus.common.quotas.of(bus.catalogue, channel).is_some()
     };

@@ -37,7 +37,8 @@ impl Rebalance {
             for (channel, _) in bus.catalogue.range(last).take(size) {
                 store.forget_ended_publishers(bus, channel);
                 assign(bus, channel);
-                (last, count) = (Some(channel), count + 1);
+                last = Some(channel);
+                count += 1;
             }
             self.progress = if count < size { Progress::Done } else { Progress::After(last) };
         }

@@ -374,8 +374,11 @@ impl Readers {
         else {
             return;
         };
-        let (is_idle, end) = (reading.is_idle(subscribers), after(page.before, &page.frames));
-        (reading.at, reading.follows, reading.asked) = (Some(end), page.follows, None);
+        let is_idle = reading.is_idle(subscribers);
+        let end = after(page.before, &page.frames);
+        reading.at = Some(end);
+        reading.follows = page.follows;
+        reading.asked = None;
         let has_news = page.resume != Resume::Exact || !page.frames.is_empty();
         let reads = if has_news { std::mem::take(&mut reading.polls) } else { BTreeSet::new() };
         if let Resume::Gap(lost) = page.resume {
@@ -464,7 +467,8 @@ impl Readers {
         if has_news || !read.wanted.follow {
             return bus.notify(Tag { adapter: read.adapter, key }, Notification::Page(page, translated));
         }
-        (read.waits_at, read.wanted.since) = (Some((page.resume, page.end)), Since::Cursor(page.end));
+        read.waits_at = Some((page.resume, page.end));
+        read.wanted.since = Since::Cursor(page.end);
         let channel = read.channel;
         let Some((reading, subscribers)) = reading(bus, channel) else { return };
         let is_first = reading.is_idle(subscribers);
@@ -528,7 +532,9 @@ impl Readers {
         let Some((reading, subscribers)) = reading(bus, channel) else { return };
         if reading.is_idle(subscribers) && reading.followed != Ticket(0) {
             let ticket = std::mem::replace(&mut reading.followed, Ticket(0));
-            (reading.at, reading.follows, reading.asked) = (None, false, None);
+            reading.at = None;
+            reading.follows = false;
+            reading.asked = None;
             store::unfollow(bus, channel, ticket);
             self.unpark(bus, channel);
         }
@@ -582,8 +588,8 @@ fn report_gap(
     lost: Option<u64>,
     translated: Option<Cursor>,
 ) -> bool {
-    let skips = bus.catalogue.is(channel, |it| it.slow == Slow::Skip);
-    if let Some(lost) = lost.filter(|_| skips) {
+    let skips = bus.catalogue.is(channel, |channel| channel.slow == Slow::Skip);
+    if skips && let Some(lost) = lost {
         bus.router.skipping.add_to_total(subscriber.conn, lost);
         bus.metrics().increase(Counter::MessagesSkipped, lost);
     }

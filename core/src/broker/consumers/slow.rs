@@ -17,7 +17,8 @@ pub(in crate::broker) fn subscriber_flushed(
     sender: &Sender,
     unsent: usize,
 ) -> Backlog {
-    let (channel, serial) = (sender.channel, sender.client.serial);
+    let channel = sender.channel;
+    let serial = sender.client.serial;
     let local = bus.router.table.get(channel);
     let subscriber = local.and_then(|local| local.receivers.get(&serial)).copied();
     let has_history = local.is_some_and(|local| local.reading.is_some());
@@ -25,7 +26,8 @@ pub(in crate::broker) fn subscriber_flushed(
     let settings = subscriber.and_then(|_| bus.catalogue.channel(channel));
     let limits = limits(settings, bus.config.send_buffer_bytes_max);
     // A subscriber that is being skipped catches up even if the setting has changed since.
-    let skips = settings.is_some_and(|it| it.slow == Slow::Skip) || bus.router.skipping.contains(channel, serial);
+    let skips =
+        settings.is_some_and(|settings| settings.slow == Slow::Skip) || bus.router.skipping.contains(channel, serial);
     let Some(subscriber) = subscriber.filter(|_| skips && !has_history) else {
         return readers.subscriber_flushed(bus, sender, unsent, limits);
     };

@@ -30,7 +30,7 @@ fn reports_counts(bus: &Bus, node: NodeSession) -> bool {
 
 /// Whether all live nodes report their counts. During an upgrade they do not.
 pub(in crate::broker) fn are_reported(bus: &Bus) -> bool {
-    is_alone(bus) || bus.members().iter().all(|(_, it)| it.life.is_none() || it.version >= USAGE_SINCE)
+    is_alone(bus) || bus.members().iter().all(|(_, member)| member.life.is_none() || member.version >= USAGE_SINCE)
 }
 
 fn on_this_node(local: &Local) -> u64 {
@@ -61,7 +61,7 @@ pub(in crate::broker) fn on_local_change(bus: &mut Bus, channel: ChannelId, most
 /// At the directory: a sibling has this many subscribers now.
 pub(in crate::broker) fn on_shard_count(bus: &mut Bus, shard: ShardId, channel: ChannelId, count: u64) {
     if let Some(local) = bus.local(channel) {
-        local.update_registrations(|it| it.set_shard(shard, count));
+        local.update_registrations(|registrations| registrations.set_shard(shard, count));
         on_node_change(bus, channel);
     }
 }
@@ -107,10 +107,11 @@ pub(in crate::broker) fn record_named_use(bus: &mut Bus, channel: ChannelId) {
 /// The readers of a closable stream do not, so that its timeout ends their wait if the publisher has died. The exceptions are streams
 /// whose messages can arrive without restarting the countdown: shared channels, feeds, and channels that a bridge writes to.
 pub(in crate::broker) fn is_kept_by_readers(bus: &Bus, channel: ChannelId) -> bool {
-    let is_imported = || bus.router.exports.as_ref().is_some_and(|it| it.imported(bus.catalogue, channel).is_some());
-    bus.catalogue.is(channel, |it| {
-        let is_stream = it.closable && it.timeout_ms.is_some();
-        it.name.is_some() && (!is_stream || it.has_indirect_writers() || is_imported())
+    let is_imported =
+        || bus.router.exports.as_ref().is_some_and(|exports| exports.imported(bus.catalogue, channel).is_some());
+    bus.catalogue.is(channel, |settings| {
+        let is_stream = settings.closable && settings.timeout_ms.is_some();
+        settings.name.is_some() && (!is_stream || settings.has_indirect_writers() || is_imported())
     })
 }
 
@@ -212,7 +213,7 @@ pub(in crate::broker) fn on_node_report(bus: &mut Bus, node: NodeSession, list: 
         if let Some(count) = clients {
             // The pass that removes a node visits the channels that have this record.
             local.nodes();
-            local.update_registrations(|it| it.set_node(node, count));
+            local.update_registrations(|registrations| registrations.set_node(node, count));
             update_remote(bus, channel);
         }
         bus.remove_if_idle(channel);
@@ -221,11 +222,15 @@ pub(in crate::broker) fn on_node_report(bus: &mut Bus, node: NodeSession, list: 
 
 /// On shard 0: tells the directory if the number of subscribers on other nodes has changed.
 pub(in crate::broker) fn update_remote(bus: &mut Bus, channel: ChannelId) {
-    let (is_counted, is_directory) = (bus.catalogue.get(channel).is_some(), bus.membership().is_directory(channel));
-    let Some(local) = bus.local(channel).filter(|_| is_counted) else { return };
-    let on_node = |node: &NodeSession| 1 + local.registrations().map_or(0, |it| it.additional_on(*node));
+    if bus.catalogue.get(channel).is_none() {
+        return;
+    }
+    let is_directory = bus.membership().is_directory(channel);
+    let Some(local) = bus.local(channel) else { return };
+    let on_node =
+        |node: &NodeSession| 1 + local.registrations().map_or(0, |registrations| registrations.additional_on(*node));
     let count = local.nodes.iter().flat_map(|nodes| &nodes.interested).map(on_node).sum();
-    if local.update_registrations(|it| it.set_remote(count)) && !is_directory {
+    if local.update_registrations(|registrations| registrations.set_remote(count)) && !is_directory {
         bus.send_to_directory(channel, DirectoryMessage::RemoteSubscribers(channel, count));
     }
 }
@@ -233,6 +238,6 @@ pub(in crate::broker) fn update_remote(bus: &mut Bus, channel: ChannelId) {
 /// Handles [`DirectoryMessage::RemoteSubscribers`].
 pub(in crate::broker) fn on_remote_count(bus: &mut Bus, channel: ChannelId, count: u64) {
     if let Some(local) = bus.local_or_insert(channel) {
-        local.update_registrations(|it| it.set_remote(count));
+        local.update_registrations(|registrations| registrations.set_remote(count));
     }
 }

@@ -30,8 +30,11 @@ impl Departures {
 
     pub(in crate::broker) fn step(&mut self, bus: &mut Bus) {
         for slot in bus.next_slots(&mut self.next) {
-            if let Some(channel) = bus.router.table.at(slot).filter(|it| it.nodes.is_some()).map(|it| it.id) {
-                self.ended.iter().for_each(|node| interest::remove_node(bus, *node, channel));
+            if let Some(channel) = bus.router.table.at(slot).filter(|entry| entry.nodes.is_some()).map(|entry| entry.id)
+            {
+                for node in &self.ended {
+                    interest::remove_node(bus, *node, channel);
+                }
             }
         }
         if self.next >= bus.router.table.slot_count() {

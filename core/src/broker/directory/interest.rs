@@ -75,7 +75,8 @@ pub(in crate::broker) fn withdraw(bus: &mut Bus, channel: ChannelId) {
         && let Some(local) = bus.local(channel).filter(|local| !local.is_routed_everywhere())
     {
         // The directory no longer updates this copy.
-        (local.elsewhere, local.abroad) = Default::default();
+        local.elsewhere = Default::default();
+        local.abroad = false;
     }
     bus.remove_if_idle(channel);
 }
@@ -224,7 +225,9 @@ pub(in crate::broker) fn add_node(bus: &mut Bus, node: NodeSession, channel: Cha
     local.nodes().interested.insert(node);
     if !std::mem::replace(&mut local.abroad, true) {
         let told = send_remote_interest(bus, channel, true);
-        bus.local(channel).into_iter().for_each(|local| local.nodes().siblings_left += told);
+        if let Some(local) = bus.local(channel) {
+            local.nodes().siblings_left += told;
+        }
     }
     counts::update_remote(bus, channel);
 }
@@ -272,7 +275,7 @@ pub(in crate::broker) fn on_remote_interest_acknowledged(bus: &mut Bus, channel:
 /// On shard 0: drops the interest of a node that has left, and stops waiting for its acknowledgement.
 pub(in crate::broker) fn remove_node(bus: &mut Bus, node: NodeSession, channel: ChannelId) {
     let Some(local) = bus.local(channel) else { return };
-    local.update_registrations(|it| it.set_node(node, 0));
+    local.update_registrations(|registrations| registrations.set_node(node, 0));
     if local.nodes().interested.contains(&node) {
         restart_countdown(bus, channel);
     }

@@ -57,9 +57,11 @@ pub(super) fn publish_change(bus: &mut Bus, channel: ChannelId, change: Change) 
     if !change.is_addition() {
         return;
     }
-    match bus.local(channel).filter(|_| (is_waiting || !copies.is_empty()) && !mutant!(ConfirmsBeforeRoutes)) {
-        Some(local) => local.update_registrations(|it| it.wait(waiter, copies.len())),
-        None => confirm(bus, channel, waiter),
+    let must_wait = (is_waiting || !copies.is_empty()) && !mutant!(ConfirmsBeforeRoutes);
+    if must_wait && let Some(local) = bus.local(channel) {
+        local.update_registrations(|registrations| registrations.wait(waiter, copies.len()));
+    } else {
+        confirm(bus, channel, waiter);
     }
 }
 
@@ -88,7 +90,8 @@ pub(super) fn on_change_applied(bus: &mut Bus, channel: ChannelId) {
 /// Handles [`DirectoryMessage::Registered`]. It replaces whatever changes have arrived before it.
 pub(super) fn on_registered(bus: &mut Bus, channel: ChannelId, route: Route) {
     if let Some(local) = bus.local(channel).filter(|local| local.is_announced()) {
-        (local.elsewhere, local.abroad) = (route.shards.into_iter().collect(), route.has_remote);
+        local.elsewhere = route.shards.into_iter().collect();
+        local.abroad = route.has_remote;
     }
 }
 

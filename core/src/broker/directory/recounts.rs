@@ -33,7 +33,9 @@ pub(in crate::broker) struct Recounts {
 impl Recounts {
     /// A channel's settings have changed.
     pub(in crate::broker) fn add(&mut self, bus: &mut Bus, channel: ChannelId) {
-        if bus.router.table.get(channel).is_some() && bus.catalogue.is(channel, |it| it.client_limit.is_some()) {
+        if bus.router.table.get(channel).is_some()
+            && bus.catalogue.is(channel, |channel| channel.client_limit.is_some())
+        {
             let first = Progress { after: None, is_repeat: false };
             // The first part precedes this shard's acknowledgement of the change.
             if bus.is_epoch_open() {
@@ -48,7 +50,8 @@ impl Recounts {
     pub(in crate::broker) fn on_timer(&mut self, bus: &mut Bus) {
         self.timer = None;
         for _ in 0..bus.step_size().div_ceil(bus.list_max()) {
-            let Some(entry) = self.due.first_entry().filter(|it| it.key().0 <= bus.now && bus.is_epoch_open()) else {
+            let Some(entry) = self.due.first_entry().filter(|entry| entry.key().0 <= bus.now && bus.is_epoch_open())
+            else {
                 break;
             };
             let ((_, channel), progress) = entry.remove_entry();
@@ -70,7 +73,9 @@ impl Recounts {
         let serials: Vec<u64> =
             local.receivers.iter_after(progress.after).map(|(serial, _)| *serial).take(limit).collect();
         for serial in &serials {
-            local.receivers.get_mut(serial).into_iter().for_each(|subscriber| subscriber.seated = true);
+            if let Some(subscriber) = local.receivers.get_mut(serial) {
+                subscriber.seated = true;
+            }
         }
         if serials.len() == limit {
             self.due.insert((bus.now, channel), Progress { after: serials.last().copied(), ..progress });
@@ -89,6 +94,8 @@ pub(in crate::broker) fn on_report(bus: &mut Bus, channel: ChannelId, epoch: u64
     if epoch == bus.epoch()
         && let Some(owner) = bus.router.homes.get_mut(&channel)
     {
-        clients.into_iter().for_each(|client| owner.restore_next(client, None));
+        for client in clients {
+            owner.restore_next(client, None);
+        }
     }
 }

@@ -11,21 +11,24 @@ use crate::peer_message::{Mail, PeerId};
 /// Delivers a relayed message here, and forwards it. Returns a peer whose window is now full.
 pub(in crate::broker) fn forward(bus: &mut Bus, origin: ShardId, relay: Relay) -> Option<PeerId> {
     let Relay { channel, from, payload } = relay;
-    let (slot, is_for_others) = (bus.router.table.find(channel)?, matches!(payload, Relayed::FramesForOthers(_)));
+    let slot = bus.router.table.find(channel)?;
+    let is_for_others = matches!(payload, Relayed::FramesForOthers(_));
     // Shard 0 has a route of its own, so the way to other nodes is never the one that is left out.
     debug_assert!(!is_for_others || origin != FIRST_SHARD, "shard 0 publishes directly");
     let is_left_out = is_for_others && bus.router.table.at(slot)?.elsewhere.remove(&origin);
     match payload {
         Relayed::Broadcast(message) => {
             bus.router.broadcast(slot, (channel, from), &message.clone().into(), None, bus.out);
-            if bus.router.table.in_slot(slot).is_some_and(|it| it.is_announced()) {
+            if bus.router.table.in_slot(slot).is_some_and(|entry| entry.is_announced()) {
                 bus.emit(BrokerEvent::Named(NamedEvent::Broadcast(channel, message)));
             }
         }
         Relayed::Frames(frames) | Relayed::FramesForOthers(frames) => {
             if !is_for_others {
                 // The sender did not know whether the channel exists.
-                frame::own(&frames).for_each(|(_, text)| bus.metrics().message_in(Routing::PubSub, text.len()));
+                for (_, text) in frame::own(&frames) {
+                    bus.metrics().message_in(Routing::PubSub, text.len());
+                }
             }
             bus.router.fan_out(slot, &frames, frame::count(&frames), from, true, bus.out);
             let publish = || Mail::Publish { channel, from, back: true, frames: frames.clone() };

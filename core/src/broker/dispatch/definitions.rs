@@ -45,8 +45,10 @@ impl Broker {
         (tag, outcome, deleted): (Tag, Outcome, Option<ChannelName>),
         responses: Responses,
     ) {
-        let is_applied = responses.is_some_and(|all| !all.iter().any(|it| matches!(it, RelayResponse::Refused)));
-        let (bus, outcome) = (&mut self.shared.bus(cx), if is_applied { outcome } else { Outcome::Unknown });
+        let is_applied =
+            responses.is_some_and(|all| !all.iter().any(|response| matches!(response, RelayResponse::Refused)));
+        let bus = &mut self.shared.bus(cx);
+        let outcome = if is_applied { outcome } else { Outcome::Unknown };
         match (deleted, outcome) {
             (Some(name), _) => self.relays.erase(bus, Asker::Edit(tag, outcome, None), name),
             (None, Outcome::Unknown) => bus.notify(tag, Notification::NotDefined(DefinitionError::Unconfirmed)),

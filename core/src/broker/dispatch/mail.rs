@@ -88,7 +88,9 @@ impl Broker {
                 subscriptions.on_decision(bus, readers, Key::of(client), epoch, Decision { verdict, position: stamp });
             }
             Mail::Leave { client, channel } => {
-                bus.router.homes.get_mut(&channel).into_iter().for_each(|owner| owner.leave(client))
+                if let Some(owner) = bus.router.homes.get_mut(&channel) {
+                    owner.leave(client);
+                }
             }
             Mail::Interest { channel } => interest::on_interest(bus, peer, channel),
             Mail::InterestNoted { channel } => match peer {

@@ -49,7 +49,9 @@ impl Broker {
                 bus.emit(BrokerEvent::Operator((id.from, VIA_ENGINE), request));
             }
             RelayRequest::Definition { channel, revision } => match ChannelName::parse(&channel) {
-                Ok(name) => self.with_definitions(cx, |it, bus| it.on_request(bus.now, id, name, revision)),
+                Ok(name) => {
+                    self.with_definitions(cx, |definitions, bus| definitions.on_request(bus.now, id, name, revision))
+                }
                 Err(_) => bus.send_to_engine(Content::Respond(id, RelayResponse::Refused)),
             },
             RelayRequest::Delete { channel } => match store::entry_to_delete(bus.catalogue, &channel) {

@@ -69,7 +69,9 @@ impl NamedChannels {
     }
 
     pub(in crate::broker) fn on_occupancy_timer(&mut self) {
-        self.occupancy.iter_mut().for_each(Occupancy::drop_moved);
+        if let Some(occupancy) = &mut self.occupancy {
+            occupancy.drop_moved();
+        }
     }
 
     /// Runs [`Task::Sweep`]. Returns the work done.
@@ -95,7 +97,9 @@ impl NamedChannels {
             self.defer(bus, Task::Sweep);
         } else {
             self.sweep.ended.clear();
-            self.occupancy.iter_mut().for_each(|occupancy| occupancy.expire_moved(bus));
+            if let Some(occupancy) = &mut self.occupancy {
+                occupancy.expire_moved(bus);
+            }
         }
         Some(work)
     }
@@ -115,11 +119,16 @@ impl NamedChannels {
         let mut lost = BTreeSet::new();
         if is_oldest && named.owner.is_some_and(|(node, _)| ended.contains(&node)) {
             lost.extend(dead.iter().map(|(_, member)| member.user.clone()));
-            alive.iter().for_each(|(_, member)| _ = lost.remove(&member.user));
+            for (_, member) in &alive {
+                lost.remove(&member.user);
+            }
         }
         let starts_departing = named.list.departure_count() == 0 && !dead.is_empty();
-        dead.into_iter().for_each(|(client, _)| _ = named.list.depart(client));
-        let (starts_admitting, is_reported) = (named.complete_sync(), named.owner.is_some());
+        for (client, _) in dead {
+            named.list.depart(client);
+        }
+        let starts_admitting = named.complete_sync();
+        let is_reported = named.owner.is_some();
         if starts_departing {
             self.defer(bus, Task::Depart(channel));
         }

@@ -260,8 +260,11 @@ impl NamedChannels {
     /// The node was evicted, and the subscription table is reset.
     pub(super) fn reset(&mut self, retired: &mut Retired) {
         retired.add_nested(std::mem::take(&mut self.channels), |(_, channel)| channel.list.present_count());
-        (self.scheduler, self.sweep) = Default::default();
-        self.occupancy.iter_mut().for_each(Occupancy::clear);
+        self.scheduler = Scheduler::default();
+        self.sweep = Sweep::default();
+        if let Some(occupancy) = &mut self.occupancy {
+            occupancy.clear();
+        }
     }
 
     pub(super) fn subscribe(&mut self, bus: &mut Bus, request: SubscribeNamed) -> Result<(), Exhausted> {

@@ -182,13 +182,17 @@ mod tests {
 
     #[test]
     fn a_channel_that_moves_back_does_not_keep_its_earlier_members() {
-        let (mut occupancy, channel) = (Occupancy::default(), ChannelId::named([1; 12]));
+        let mut occupancy = Occupancy::default();
+        let channel = ChannelId::named([1; 12]);
         let changes = MembershipChanges { generation: 0, ended: &[] };
         Rig::new(1).call(|broker, cx| {
             let bus = &mut broker.shared.bus(cx);
             for (life, user, is_known) in [(NodeSession(1), "anna", false), (NodeSession(2), "ben", true)] {
-                let (from, client) = ((life, ShardId(0)), ClientId { life, shard: ShardId(0), serial: 1 });
-                occupancy.channels.values_mut().for_each(|occupied| occupied.has_moved = true);
+                let from = (life, ShardId(0));
+                let client = ClientId { life, shard: ShardId(0), serial: 1 };
+                for occupied in occupancy.channels.values_mut() {
+                    occupied.has_moved = true;
+                }
                 occupancy.on_report(
                     bus,
                     changes,

@@ -157,7 +157,8 @@ impl NamedChannels {
         let named = self.channels.get_mut(&channel).filter(|named| named.list.is_complete())?;
         let free = MEMBERS_MAX.saturating_sub(named.list.present_count());
         let size = (BATCH_BYTES_MAX / (named.list.members().text_bytes() + 1)).clamp(1, bus.scaled(ADMIT_BATCH_MAX));
-        let (mut admitted, mut released) = (Vec::new(), 0);
+        let mut admitted = Vec::new();
+        let mut released = 0;
         for (key, waiting) in std::iter::from_fn(|| named.waiting.pop_first()).take(size) {
             match waiting.and_then(|waiting| Some((waiting.member.clone()?, waiting))) {
                 Some(new) if admitted.len() < free => admitted.push(new),
@@ -173,7 +174,9 @@ impl NamedChannels {
             self.defer(bus, Task::Admit(channel));
         }
         let work = if admitted.is_empty() { 0 } else { self.add_subscribers(bus, channel, &admitted).unwrap_or(0) };
-        (0..released).for_each(|_| self.release(bus, channel));
+        for _ in 0..released {
+            self.release(bus, channel);
+        }
         Some(work + released)
     }
 

@@ -73,12 +73,14 @@ impl Budget {
     fn fair_limit(&self) -> usize {
         let mut usage = self.usage.clone();
         usage.sort_unstable();
-        let (mut left, mut sharing) = (self.bytes_max, self.shards);
+        let mut left = self.bytes_max;
+        let mut sharing = self.shards;
         for bytes in usage {
             if bytes > left / sharing || sharing == 1 {
                 break;
             }
-            (left, sharing) = (left - bytes, sharing - 1);
+            left -= bytes;
+            sharing -= 1;
         }
         (left / sharing / self.unit * self.unit).max(self.bytes_max / self.shards)
     }

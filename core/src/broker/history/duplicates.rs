@@ -67,14 +67,18 @@ impl Senders {
         if number >= sender.newest.0 {
             return (number == sender.newest.0).then_some(Some(sender.newest.1));
         }
-        let find = |earlier: &Offsets| Some(earlier[earlier.binary_search_by_key(&number, |it| it.0).ok()?].1);
+        let find = |earlier: &Offsets| Some(earlier[earlier.binary_search_by_key(&number, |entry| entry.0).ok()?].1);
         Some(sender.earlier.as_deref().and_then(find))
     }
 
     /// Records a batch, and forgets those of its sender up to the number `confirmed`.
     pub(super) fn record(&mut self, place: Place, number: u64, offset: u64, confirmed: u64) {
         match self.0.binary_search_by_key(&place, Sender::place) {
-            Ok(at) => self.0.get_mut(at).into_iter().for_each(|sender| sender.record((number, offset), confirmed)),
+            Ok(at) => {
+                if let Some(sender) = self.0.get_mut(at) {
+                    sender.record((number, offset), confirmed);
+                }
+            }
             Err(at) => self.edit(|senders| {
                 senders.reserve_exact(1);
                 senders.insert(at, Sender { node: place.0, shard: place.1, newest: (number, offset), earlier: None });
@@ -94,9 +98,9 @@ impl Senders {
 
     /// A transfer has room for each sender's newest offsets. An older batch is still recognized by its number.
     pub(super) fn export(&self) -> Vec<SeenAt> {
-        let export = |it: &Sender| {
-            let excess = it.offsets().count().saturating_sub(MAIL_LIST_MAX);
-            SeenAt { place: it.place(), newest: it.newest.0, offsets: it.offsets().skip(excess).collect() }
+        let export = |sender: &Sender| {
+            let excess = sender.offsets().count().saturating_sub(MAIL_LIST_MAX);
+            SeenAt { place: sender.place(), newest: sender.newest.0, offsets: sender.offsets().skip(excess).collect() }
         };
         self.0.iter().map(export).collect()
     }
@@ -106,7 +110,9 @@ impl Senders {
         let mut senders = Senders::default();
         for SeenAt { place, newest, offsets } in list {
             senders.record(*place, *newest, last, 0);
-            offsets.iter().for_each(|(number, offset)| senders.record(*place, *number, *offset, 0));
+            for (number, offset) in offsets {
+                senders.record(*place, *number, *offset, 0);
+            }
         }
         senders
     }

@@ -478,7 +478,9 @@ impl Copy {
         log.keys = records;
         log.last = piece.after;
         log.senders = Senders::import(&piece.seen, piece.last);
-        piece.keys.iter().for_each(|Key { key, offset, since }| log.keys.record(*key, *offset, *since));
+        for Key { key, offset, since } in &piece.keys {
+            log.keys.record(*key, *offset, *since);
+        }
         log
     }
 
@@ -506,7 +508,9 @@ impl Copy {
     fn discard_through(&mut self, last: u64) {
         self.batches.clear();
         self.shrink();
-        (self.last, self.payload, self.allocated) = (last, 0, 0);
+        self.last = last;
+        self.payload = 0;
+        self.allocated = 0;
     }
 }
 
@@ -529,7 +533,9 @@ mod tests {
     /// Appends a batch whose payloads are their own offsets.
     fn append(log: &mut Copy, number: u64, count: u64, now: Time) -> Option<Run> {
         let mut frames = BytesMut::new();
-        (1..=count).for_each(|n| frame::encode(&mut frames, OpCode::Text, (log.last + n).to_string().as_bytes()));
+        for n in 1..=count {
+            frame::encode(&mut frames, OpCode::Text, (log.last + n).to_string().as_bytes());
+        }
         let origin = Origin { place: PLACE, number, heard: number.saturating_sub(2), key: None };
         log.append_batch(&origin, FROM, &frames, now, 0).cloned()
     }
@@ -562,10 +568,13 @@ mod tests {
         let batch = |keys: &[u128]| {
             let mut frames = BytesMut::new();
             BatchKeys::encode(keys, &mut frames);
-            keys.iter().for_each(|_| frame::encode(&mut frames, OpCode::Text, b"x"));
+            for _ in keys {
+                frame::encode(&mut frames, OpCode::Text, b"x");
+            }
             frames
         };
-        let (mut log, batches) = (log(&[]), [batch(&[1, 2]), batch(&[3, 2]), batch(&[4, 5])]);
+        let mut log = log(&[]);
+        let batches = [batch(&[1, 2]), batch(&[3, 2]), batch(&[4, 5])];
         for is_resent in [false, true] {
             for ((number, frames), is_refused) in (1..).zip(&batches).zip([false, true, false]) {
                 let origin = Origin { place: PLACE, number, heard: 0, key: None };

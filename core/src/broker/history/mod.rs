@@ -184,7 +184,8 @@ impl Histories {
 
     /// Removes all logs.
     pub(crate) fn take_logs(&mut self) -> BTreeMap<ChannelId, Copy> {
-        (self.usage, self.idle_primaries) = Default::default();
+        self.usage = Usage::default();
+        self.idle_primaries = 0;
         std::mem::take(&mut self.copies)
     }
 
@@ -244,7 +245,8 @@ impl Histories {
     /// Stops serving and transferring at an epoch change, until all shards have reported their logs.
     pub fn hold(&mut self) {
         self.keepers.clear();
-        (self.generation, self.idle_primaries) = (self.generation + 1, 0);
+        self.generation += 1;
+        self.idle_primaries = 0;
         self.arriving.clear();
         self.moving.clear();
         self.stalled.clear();

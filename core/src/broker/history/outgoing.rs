@@ -291,7 +291,9 @@ mod tests {
     fn a_confirmation_visits_only_the_paused_connections_of_its_channel() {
         let conn = |index| ConnId { index, generation: 0 };
         let mut outgoing = Outgoing::new(1_000);
-        (0..1_000).for_each(|index| _ = outgoing.pause(conn(index), channel(1)));
+        for index in 0..1_000 {
+            outgoing.pause(conn(index), channel(1));
+        }
         // One connection moves on to another channel, and one closes.
         assert!(!outgoing.pause(conn(0), channel(2)));
         outgoing.forget(conn(1));

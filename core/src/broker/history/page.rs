@@ -44,11 +44,14 @@ pub(crate) fn after(before: Cursor, frames: &Bytes) -> Cursor {
 }
 
 pub(crate) fn batches(page: &Page) -> impl Iterator<Item = StoredBatch> + '_ {
-    let (mut start, mut next) = (0, page.before);
+    let mut start = 0;
+    let mut next = page.before;
     page.runs.iter().map(move |run| {
         let end = (start + run.bytes).min(page.frames.len());
-        let (frames, before) = (page.frames.slice(start.min(end)..end), next);
-        (start, next) = (end, after(before, &frames));
+        let frames = page.frames.slice(start.min(end)..end);
+        let before = next;
+        start = end;
+        next = after(before, &frames);
         StoredBatch { before, time: run.time, from: run.from, frames }
     })
 }
@@ -76,5 +79,6 @@ pub(in crate::broker) fn shorten(page: &mut Page, messages: usize, bytes: usize)
         left -= run.bytes;
         run.bytes > 0
     });
-    (page.more, page.follows) = (true, false);
+    page.more = true;
+    page.follows = false;
 }

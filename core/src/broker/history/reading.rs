@@ -53,7 +53,9 @@ impl Reading {
     /// group must be at the same cursor or empty. `members` is its current number of subscribers.
     pub fn admits(&mut self, end: Cursor, members: usize) -> bool {
         if members == 0 && self.polls.is_empty() {
-            (self.at, self.follows, self.asked) = (Some(end), true, None);
+            self.at = Some(end);
+            self.follows = true;
+            self.asked = None;
         }
         self.follows && self.at == Some(end)
     }

@@ -198,8 +198,12 @@ mod tests {
 
     #[test]
     fn older_node_is_done_after_a_quiet_period_and_is_notified_once_upgraded() {
-        let (mut members, mut cluster, own) = (Members::new(), ClusterReplication::default(), NodeSession(1));
-        [(1, 4), (2, 4), (3, 3)].into_iter().for_each(|(number, version)| join(&mut members, number, version));
+        let mut members = Members::new();
+        let mut cluster = ClusterReplication::default();
+        let own = NodeSession(1);
+        for (number, version) in [(1, 4), (2, 4), (3, 3)] {
+            join(&mut members, number, version);
+        }
         cluster.note_transfer(Time::from_millis(5_000));
         cluster.node_reported(NodeSession(2), members.epoch() - 1);
         assert_eq!(cluster.others_done_at(own, &members), None, "a report of an earlier epoch");

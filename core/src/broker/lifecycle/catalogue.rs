@@ -45,7 +45,9 @@ impl Broker {
 
     pub(in crate::broker) fn on_update(&mut self, cx: &mut Cx, update: &Update) {
         self.shared.catalogue = update.catalogue.clone();
-        update.changes.iter().for_each(|applied| self.on_applied(cx, applied));
+        for applied in &update.changes {
+            self.on_applied(cx, applied);
+        }
     }
 
     /// Adjusts this shard to a change. On a sibling, the catalogue may already include later changes.
@@ -127,7 +129,9 @@ impl Broker {
     fn on_updated(&mut self, cx: &mut Cx, id: ChannelId) {
         let bus = &mut self.shared.bus(cx);
         let now = bus.now;
-        bus.local(id).into_iter().for_each(|local| local.active = now);
+        if let Some(local) = bus.local(id) {
+            local.active = now;
+        }
         expiry::set_timer(bus, id, None);
         expiry::start(bus, id);
         self.recounts.add(bus, id);

@@ -31,7 +31,7 @@ impl Broker {
     /// On shard 0: whether this node has started, and the replica of the durable channels that it has or needs does not vote yet.
     pub(crate) fn is_replica_starting(&self) -> bool {
         self.catalogue().storage().founding.is_some()
-            && self.own_node().is_some_and(|it| self.store.partition().is_starting(it))
+            && self.own_node().is_some_and(|node| self.store.partition().is_starting(node))
     }
 
     /// This node's id, while it is live.

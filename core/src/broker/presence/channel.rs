@@ -65,11 +65,12 @@ pub(super) struct PresenceChannel {
 impl PresenceChannel {
     /// Asks the peers for their members. They must already know of this shard's interest in the channel.
     pub(super) fn open(bus: &mut Bus, id: ChannelId) -> Self {
-        let (mut users, peers) = (Users::default(), Peers::of(bus, id));
+        let mut users = Users::default();
+        let peers = Peers::of(bus, id);
         let shards = peers.sources(bus, id).unwrap_or_else(|| peers.sources_in(bus, &Route::default()));
         let others = users.list_mut().start_sync(shards.into_iter(), bus.addr());
         users.list_mut().complete_sync();
-        let states = bus.catalogue.is(id, |it| it.presence_state).then(|| {
+        let states = bus.catalogue.is(id, |channel| channel.presence_state).then(|| {
             let own = OwnStates::new(bus.env.random.bits128(), bus.env.memory.empty_charge());
             Box::new(ChannelStates { own, all: States::default(), next_batch_at: Time::ZERO, is_scheduled: false })
         });
@@ -205,13 +206,17 @@ impl PresenceChannel {
             self.announce(bus, key, PresenceBroadcast::Left, None);
         }
         self.watchers.remove(key);
-        self.states.iter_mut().for_each(|states| states.own.remove(key));
+        if let Some(states) = &mut self.states {
+            states.own.remove(key);
+        }
         self.own.remove(key)
     }
 
     /// Returns whether the client lingers.
     pub(super) fn on_left(&mut self, client: ClientId) -> bool {
-        self.states.iter_mut().for_each(|states| states.all.on_left(client));
+        if let Some(states) = &mut self.states {
+            states.all.on_left(client);
+        }
         self.users.leave(client)
     }
 
@@ -222,7 +227,9 @@ impl PresenceChannel {
     /// Returns the work done.
     pub(super) fn end_nodes(&mut self, bus: &Bus) -> usize {
         let has_ended = |node| self.peers.has_ended(bus, node);
-        self.states.iter_mut().for_each(|states| states.all.end_nodes(has_ended));
+        if let Some(states) = &mut self.states {
+            states.all.end_nodes(has_ended);
+        }
         self.users.end_nodes(has_ended);
         self.users.shown().client_count() / SCANNED_PER_WORK
     }
@@ -238,7 +245,9 @@ impl PresenceChannel {
         let recipients = self.watchers.live_count();
         let mut batch = self.users.apply(recipients);
         if let Some(states) = &mut self.states {
-            batch.arrived.iter().for_each(|client| states.all.on_arrived(*client));
+            for client in &batch.arrived {
+                states.all.on_arrived(*client);
+            }
             // A state is cleared before its user leaves.
             let cleared: Vec<_> = batch.removed.iter().filter_map(|client| states.all.on_removed(*client)).collect();
             batch.bytes += cleared.iter().map(encoded_bytes).sum::<usize>();
@@ -251,10 +260,14 @@ impl PresenceChannel {
         let is_synced = !self.is_scheduled && self.users.list_mut().complete_sync();
         let ready = match is_synced {
             true => self.watchers.waiting(),
-            false => batch.arrived.into_iter().filter(|it| (it.life, it.shard) == here).map(Key::of).collect(),
+            false => {
+                batch.arrived.into_iter().filter(|client| (client.life, client.shard) == here).map(Key::of).collect()
+            }
         };
         work += ready.len();
-        ready.into_iter().for_each(|key| self.notify_if_ready(bus, key));
+        for key in ready {
+            self.notify_if_ready(bus, key);
+        }
         (work, self.is_scheduled)
     }
 
@@ -319,7 +332,8 @@ impl PresenceChannel {
         let (changes, bytes) = states.all.apply(self.users.shown(), recipients);
         // Timers are no more precise than a step, and small channels need no delay.
         let delay = Some(BATCH_DELAY_PER_WATCHER * recipients as u32).filter(|delay| *delay >= STEP_INTERVAL);
-        (states.next_batch_at, states.is_scheduled) = (bus.now + delay.unwrap_or_default(), false);
+        states.next_batch_at = bus.now + delay.unwrap_or_default();
+        states.is_scheduled = false;
         self.notify(bus, &changes);
         changes.len() * MEMBER_WORK + batch_work(changes.len(), bytes, recipients)
     }

@@ -103,7 +103,7 @@ pub(super) struct Presence {
 }
 
 fn has_presence(bus: &Bus, channel: ChannelId) -> bool {
-    bus.catalogue.is(channel, |it| it.presence)
+    bus.catalogue.is(channel, |channel| channel.presence)
 }
 
 /// The user as which a subscription counts on a channel with presence. Polls and publishers do not count.
@@ -150,7 +150,7 @@ impl Presence {
     fn open(&mut self, bus: &mut Bus, sender: &Sender) -> Option<&mut PresenceChannel> {
         let id = sender.channel;
         let is_subscribed =
-            || bus.router.table.get(id).is_some_and(|it| it.receivers.contains_key(&sender.client.serial));
+            || bus.router.table.get(id).is_some_and(|entry| entry.receivers.contains_key(&sender.client.serial));
         if !has_presence(bus, id) || !is_subscribed() {
             return None;
         }
@@ -254,7 +254,9 @@ impl Presence {
 
     pub(super) fn cancel_query(&mut self, key: Key) {
         self.queries.cancel(key.0);
-        self.unrouted.range_mut((key, 0)..=(key, u8::MAX)).for_each(|(_, query)| *query = None);
+        for (_, query) in self.unrouted.range_mut((key, 0)..=(key, u8::MAX)) {
+            *query = None;
+        }
     }
 
     // Peer messages.
@@ -354,7 +356,9 @@ impl Presence {
     pub(super) fn end_nodes(&mut self, bus: &mut Bus, ended: &[NodeSession]) {
         if !ended.is_empty() {
             self.queries.end_nodes(bus, ended);
-            self.channels.keys().for_each(|channel| self.scheduler.push(Task::EndNodes(*channel)));
+            for channel in self.channels.keys() {
+                self.scheduler.push(Task::EndNodes(*channel));
+            }
             self.set_timer(bus);
         }
     }
@@ -418,7 +422,9 @@ impl Presence {
         self.timer = None;
         for _ in 0..bus.scaled(STEP_WORK) {
             let Some((_, id, client)) = self.lingering.pop_front_if(|(until, ..)| *until <= bus.now) else { break };
-            self.channels.get_mut(&id).into_iter().for_each(|channel| channel.stop_lingering(client));
+            if let Some(channel) = self.channels.get_mut(&id) {
+                channel.stop_lingering(client);
+            }
             self.defer(id);
         }
         if self.lingering.is_empty() {

@@ -89,7 +89,8 @@ impl OwnStates {
         }
         let state = self.by_key.get_mut(&key).filter(|state| !(state.is_scheduled && mutant!(DropsMergedState)))?;
         self.charge.resize(self.charge.bytes() + charged_bytes(&value) - charged_bytes(&state.newest));
-        (state.newest, state.source) = (value, source);
+        state.newest = value;
+        state.source = source;
         let is_changed = state.newest != state.published.value;
         (is_changed && !std::mem::replace(&mut state.is_scheduled, true)).then_some(state.next_at)
     }
@@ -101,7 +102,8 @@ impl OwnStates {
         if state.newest == state.published.value {
             return None;
         }
-        (state.published.value, state.next_at) = (state.newest.clone(), next_at);
+        state.published.value = state.newest.clone();
+        state.next_at = next_at;
         Some((state.published.clone(), state.source))
     }
 

@@ -94,10 +94,13 @@ impl Queries {
         shards: Vec<ShardAddr>,
     ) {
         let after = after.map(|user| Position { user, serial: u64::MAX }).unwrap_or_default();
-        let has_states = bus.catalogue.is(channel, |it| it.presence_state);
-        let (peers, missing) = (Peers::of(bus, channel), shards.iter().copied().collect());
+        let has_states = bus.catalogue.is(channel, |channel| channel.presence_state);
+        let peers = Peers::of(bus, channel);
+        let missing = shards.iter().copied().collect();
         let query = Query { tag, limit, has_states, peers, missing, users: BTreeMap::new() };
-        shards.into_iter().for_each(|shard| query.request(bus, shard, channel, after.clone()));
+        for shard in shards {
+            query.request(bus, shard, channel, after.clone());
+        }
         self.pending.insert(tag.key.0, query);
     }
 
@@ -154,6 +157,8 @@ impl Queries {
             query.missing.retain(|(node, _)| !ended.contains(node));
             query.missing.is_empty()
         });
-        complete.for_each(|(_, query)| query.finish(bus));
+        for (_, query) in complete {
+            query.finish(bus);
+        }
     }
 }

@@ -97,7 +97,7 @@ impl Reader {
                 let Some((last, _)) = missed.last() else {
                     self.next = log.end;
                     return Some(states?.read(&mut self.next_state))
-                        .filter(|it| !it.is_empty())
+                        .filter(|changes| !changes.is_empty())
                         .map(PresencePart::Changes);
                 };
                 self.next = last + 1;
@@ -154,7 +154,8 @@ impl Watchers {
     fn stop_reading(&mut self, key: Key) -> Option<Tag> {
         let reader = self.reading.remove(&key)?;
         if self.reading.is_empty() {
-            (self.reading, self.log.changes) = Default::default();
+            self.reading = BTreeMap::new();
+            self.log.changes = VecDeque::new();
         }
         Some(reader.tag)
     }
@@ -182,8 +183,9 @@ impl Watchers {
     /// Records changes of a list that now has `users` users. Returns the keys of the live watchers' tags, by adapter.
     pub(super) fn record(&mut self, changes: &[PresenceChange], users: usize) -> BTreeMap<AdapterId, Vec<Key>> {
         let log = &mut self.log;
-        let logged =
-            changes.iter().filter(|change| !matches!(change, PresenceChange::State(it) if it.state.value.is_some()));
+        let logged = changes
+            .iter()
+            .filter(|change| !matches!(change, PresenceChange::State(update) if update.state.value.is_some()));
         log.end += logged.clone().count() as u64;
         if !self.reading.is_empty() {
             log.changes.extend(logged.cloned());
@@ -223,7 +225,9 @@ mod tests {
     impl Channel {
         fn with_users(count: u64) -> Self {
             let mut channel = Channel::default();
-            (0..count).for_each(|user| channel.toggle(user));
+            for user in 0..count {
+                channel.toggle(user);
+            }
             channel.watchers.add(KEY, Tag { adapter: AdapterId(0), key: KEY });
             channel.watchers.start_reading(KEY).unwrap();
             channel
@@ -255,10 +259,15 @@ mod tests {
                     assert!(users.len() <= PART_MAX);
                     assert!(users.iter().all(|member| self.partial.insert(member.user.clone())));
                     if !more {
-                        (self.known, self.lists) = (std::mem::take(&mut self.partial), self.lists + 1);
+                        self.known = std::mem::take(&mut self.partial);
+                        self.lists += 1;
                     }
                 }
-                Some(PresencePart::Changes(changes)) => changes.iter().for_each(|change| self.apply(change)),
+                Some(PresencePart::Changes(changes)) => {
+                    for change in &changes {
+                        self.apply(change);
+                    }
+                }
                 None => return false,
             }
             true
@@ -294,7 +303,9 @@ mod tests {
         let mut channel = Channel::with_users(3);
         channel.read_all_and_compare();
         assert!(channel.watchers.pause(KEY, None));
-        (0..2 * LOG_EXTRA + 1).for_each(|_| channel.toggle(7));
+        for _ in 0..2 * LOG_EXTRA + 1 {
+            channel.toggle(7);
+        }
         assert_eq!(channel.watchers.log.changes.len(), LOG_EXTRA + 4);
         channel.read_all_and_compare();
         assert_eq!((channel.lists, channel.known.len()), (2, 4));

@@ -228,7 +228,9 @@ mod tests {
 
     fn frames(count: usize) -> Bytes {
         let mut frames = BytesMut::new();
-        (0..count).for_each(|_| frame::encode(&mut frames, OpCode::Text, b"x"));
+        for _ in 0..count {
+            frame::encode(&mut frames, OpCode::Text, b"x");
+        }
         frames.freeze()
     }
 
@@ -315,7 +317,9 @@ mod tests {
             let mut slow = queue.clone();
             for (sender, count) in batches {
                 let mut expected = Taken::default();
-                (0..count).for_each(|_| expected.push(slow.choose(client(sender)).unwrap()));
+                for _ in 0..count {
+                    expected.push(slow.choose(client(sender)).unwrap());
+                }
                 let turns = assign_from_queue(&mut queue, Wish::Pull, client(sender), count, Taken::default());
                 prop_assert_eq!(turns, Turns::Taken(expected));
             }

@@ -207,7 +207,8 @@ impl Assignments {
         self.first += self.batches.len() as u64;
         self.batches.clear();
         self.newest.clear();
-        (self.bytes, self.messages) = (0, 0);
+        self.bytes = 0;
+        self.messages = 0;
         std::mem::take(&mut self.paused)
     }
 }
@@ -227,7 +228,9 @@ mod tests {
     /// Returns a batch of `count` messages of `bytes` bytes each.
     fn batch(serial: u64, awaited: Awaited, count: usize, bytes: usize) -> Run {
         let mut frames = BytesMut::new();
-        (0..count).for_each(|_| frame::encode(&mut frames, OpCode::Binary, &vec![0; bytes]));
+        for _ in 0..count {
+            frame::encode(&mut frames, OpCode::Binary, &vec![0; bytes]);
+        }
         Run { channel: ChannelId::from_bits(1, 4), from: client(serial), awaited, frames: frames.freeze() }
     }
 

@@ -93,7 +93,8 @@ impl Authority {
     /// A new epoch has begun. One that is not newer belongs to another cluster, which counts its epochs from the start.
     pub(crate) fn begin(&mut self, epoch: u64) {
         if epoch <= self.sealed {
-            (self.sealed, self.spent) = (0, 0);
+            self.sealed = 0;
+            self.spent = 0;
         }
     }
 
@@ -107,7 +108,8 @@ impl Authority {
     }
 
     pub(crate) fn open(&mut self, epoch: u64) {
-        (self.opened, self.suspended) = (epoch, 0);
+        self.opened = epoch;
+        self.suspended = 0;
     }
 }
 

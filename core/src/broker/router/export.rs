@@ -34,8 +34,8 @@ pub(crate) struct Exports {
 
 /// The name of a pub-sub channel. A channel that was created with another pattern is not bridged, whatever its namespace says. Nor is a feed.
 fn bridgeable_name(catalogue: &Catalogue, channel: ChannelId) -> Option<&ChannelName> {
-    let is_pub_sub = catalogue.is(channel, |it| it.pattern == Pattern::PubSub && it.feed.is_none());
-    catalogue.name_of(channel).filter(|_| is_pub_sub)
+    let is_pub_sub = catalogue.is(channel, |channel| channel.pattern == Pattern::PubSub && channel.feed.is_none());
+    if is_pub_sub { catalogue.name_of(channel) } else { None }
 }
 
 impl Exports {
@@ -100,7 +100,9 @@ impl Router {
     pub(in crate::broker) fn place(&mut self, catalogue: &Catalogue, channel: ChannelId, entry: &Entry) -> SlotIndex {
         self.table.find(channel).unwrap_or_else(|| {
             let slot = self.table.find_or_insert(channel, &entry.channel, entry.since);
-            self.exports.iter_mut().for_each(|exports| exports.set_slot(slot, catalogue, channel));
+            if let Some(exports) = &mut self.exports {
+                exports.set_slot(slot, catalogue, channel);
+            }
             slot
         })
     }
@@ -118,7 +120,8 @@ impl Router {
     /// Refuses the messages of a batch that should go out and are too large for that. Returns the others, if there are any.
     #[inline(never)]
     pub(super) fn without_oversized(&mut self, sender: &Sender, frames: Bytes) -> Option<Bytes> {
-        let exports = self.exports.as_ref().filter(|it| !it.fits(&frames) && it.name_for(sender).is_some());
+        let exports =
+            self.exports.as_ref().filter(|exports| !exports.fits(&frames) && exports.name_for(sender).is_some());
         let Some(exports) = exports else { return Some(frames) };
         let mut accepted = BytesMut::new();
         for message in frame::ranges(&frames).filter_map(|range| frames.get(range)) {

@@ -66,14 +66,19 @@ mod tests {
 
     /// Every kind of peer message that carries client messages.
     fn mail(meta: MetaRef) -> Vec<Mail> {
-        let (channel, to, epoch) = (ChannelId::from_bits(1, 4), (NodeSession(2), FIRST_SHARD), 1);
+        let channel = ChannelId::from_bits(1, 4);
+        let to = (NodeSession(2), FIRST_SHARD);
+        let epoch = 1;
         let from = ClientId { life: NodeSession(1), shard: FIRST_SHARD, serial: 1 };
         let batch = |meta: MetaRef| -> Bytes {
             let mut frames = BytesMut::new();
-            [1, 200, 3].into_iter().for_each(|size| meta.encode(&mut frames, OpCode::Text, &vec![b'x'; size]));
+            for size in [1, 200, 3] {
+                meta.encode(&mut frames, OpCode::Text, &vec![b'x'; size]);
+            }
             frames.freeze()
         };
-        let (frames, mut log) = (batch(meta), Copy::new(LogId::of_bits(1)));
+        let frames = batch(meta);
+        let mut log = Copy::new(LogId::of_bits(1));
         for (number, frames) in (1..).zip([batch(MetaRef::default()), frames.clone()]) {
             log.append_batch(&Origin { place: to, number, heard: 0, key: None }, from, &frames, Time::ZERO, 0);
         }
@@ -99,11 +104,10 @@ mod tests {
 
     /// Returns the message as a node of this version decodes it.
     fn send(mail: Mail, version: u8) -> Mail {
-        let (mut router, node, life) = (
-            Router::new(Membership::new(FIRST_SHARD, 1, NodeSession(1), Default::default()), &Config::default()),
-            NodeId(2),
-            NodeSession(2),
-        );
+        let mut router =
+            Router::new(Membership::new(FIRST_SHARD, 1, NodeSession(1), Default::default()), &Config::default());
+        let node = NodeId(2);
+        let life = NodeSession(2);
         let address = NodeAddress::parse("127.0.0.1:4000").unwrap();
         router.membership.apply(&NodeChange::Join {
             node,
@@ -111,9 +115,12 @@ mod tests {
         });
         router.membership.apply(&NodeChange::Live { node, life });
         router.forward(PeerId::Node(life), mail, None, &mut Actions::new());
-        let (sent, mut bytes) = (router.outbox.pop_front().unwrap().1, BytesMut::new());
+        let sent = router.outbox.pop_front().unwrap().1;
+        let mut bytes = BytesMut::new();
         let payload = sent.encode(Time::ZERO, version, &mut bytes).unwrap();
-        payload.pieces().for_each(|piece| bytes.extend_from_slice(piece));
+        for piece in payload.pieces() {
+            bytes.extend_from_slice(piece);
+        }
         let received = Mail::decode(bytes.freeze(), Time::ZERO, version).unwrap();
         let charged = router.metrics.counter_value(crate::telemetry::metrics::Counter::PeerBytes);
         assert_eq!(received.data().map(|bytes| bytes as u64), Some(charged), "the credit must match the charge");

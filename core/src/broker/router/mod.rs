@@ -654,7 +654,11 @@ impl Router {
                 out.emit(Effect::Send { conn: receiver.conn, bytes: frames });
             }
             None if self.is_publish_only(address) => self.inbox.push_back(Order::Caught(to.serial, frames).into()),
-            None => (0..count).for_each(|_| self.miss(address, out)),
+            None => {
+                for _ in 0..count {
+                    self.miss(address, out);
+                }
+            }
         }
     }
 

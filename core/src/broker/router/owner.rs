@@ -72,7 +72,9 @@ impl Home {
     /// Adds a subscription that a shard has reported. Call this in the order of the queue positions.
     pub(crate) fn restore_next(&mut self, client: ClientId, position: Option<u64>) {
         self.clients.insert(client);
-        position.into_iter().for_each(|position| self.queue.restore_next(client, position));
+        if let Some(position) = position {
+            self.queue.restore_next(client, position);
+        }
     }
 
     /// Returns the number of admitted clients.

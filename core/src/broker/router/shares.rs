@@ -136,14 +136,19 @@ impl Router {
         source: Option<ConnId>,
         out: &mut Actions,
     ) {
-        let (slot, mut ranges) = (self.table.find(channel), frame::ranges(frames));
+        let slot = self.table.find(channel);
+        let mut ranges = frame::ranges(frames);
         for same in origins.chunk_by(ClientId::eq) {
             let Some(&to) = same.first() else { continue };
             let part = |Range { start, end }| Handed { serial: to.serial, stamp: 0, start, end };
             let parts = ranges.by_ref().take(same.len()).map(part);
             match self.membership.toward(to.life, to.shard) {
                 Some(_) => self.share(to, parts, same.len()),
-                None => parts.for_each(|_| self.miss(Addressing { slot, from, to, tell: true }, out)),
+                None => {
+                    for _ in parts {
+                        self.miss(Addressing { slot, from, to, tell: true }, out);
+                    }
+                }
             }
         }
         self.send_shares(BatchHeader { channel, from, slot }, None, frames, source, out);

@@ -92,10 +92,14 @@ impl HistoryStore {
     /// The node has renewed its lease in Redis, so the owners of shared channels may have changed.
     pub(super) fn review_consumers(&mut self, bus: &mut Bus) {
         let Some(is_new_term) = self.redis.review_standing(bus) else { return };
-        let (catalogue, mut unserved) = (bus.catalogue, None);
-        for channel in catalogue.hooks().channels(None).filter(|it| Kind::of(catalogue, *it) == Kind::Redis) {
-            let (consumed, may_deliver) = (self.consumers.0.get(&channel), self.may_deliver(bus, channel));
-            if let Some(consumed) = consumed.filter(|_| is_new_term || !may_deliver) {
+        let catalogue = bus.catalogue;
+        let mut unserved = None;
+        for channel in catalogue.hooks().channels(None).filter(|channel| Kind::of(catalogue, *channel) == Kind::Redis) {
+            let consumed = self.consumers.0.get(&channel);
+            let may_deliver = self.may_deliver(bus, channel);
+            if (is_new_term || !may_deliver)
+                && let Some(consumed) = consumed
+            {
                 bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::Revoked(consumed.since)));
             }
             if may_deliver && (is_new_term || consumed.is_none()) {
@@ -152,8 +156,9 @@ impl HistoryStore {
     /// [`ConsumerEvent::Page`] follows, and then [`ConsumerEvent::Advanced`] for new messages. It does nothing while the consumer
     /// waits for another response.
     pub(in crate::broker) fn read_next(&mut self, bus: &mut Bus, channel: ChannelId, consumer: HookId, wanted: Wanted) {
-        let consumed = self.consumers.0.get_mut(&channel).filter(|it| !it.pending.contains_key(&consumer));
-        let (Some(consumed), ticket) = (consumed, bus.next_ticket()) else { return };
+        let consumed = self.consumers.0.get_mut(&channel).filter(|consumed| !consumed.pending.contains_key(&consumer));
+        let ticket = bus.next_ticket();
+        let Some(consumed) = consumed else { return };
         consumed.pending.insert(consumer, Pending::Page(ticket));
         match Kind::of(bus.catalogue, channel) {
             Kind::Memory => self.memory.read_next(bus, (channel, consumer), ticket, wanted),

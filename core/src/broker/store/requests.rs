@@ -120,7 +120,7 @@ pub(in crate::broker) fn can_close(bus: &Bus, channel: ChannelId) -> bool {
 pub(in crate::broker) fn prefers_batches(catalogue: &Catalogue, channel: ChannelId) -> bool {
     match Kind::of(catalogue, channel) {
         Kind::Memory | Kind::Redis => false,
-        Kind::Disk => catalogue.is(channel, |it| it.queue().is_none()),
+        Kind::Disk => catalogue.is(channel, |channel| channel.queue().is_none()),
     }
 }
 

@@ -69,7 +69,9 @@ fn a_wave_of_joins_or_leaves_is_delivered_in_bounded_batches() {
     const USERS: usize = 9_000;
     let mut rig = watched_by(WATCHERS as u32);
     for joins in [true, false] {
-        (0..USERS).for_each(|serial| broadcast(&mut rig, serial, joins));
+        for serial in 0..USERS {
+            broadcast(&mut rig, serial, joins);
+        }
         let mut steps = vec![take_updates(&mut rig)];
         while let Some(at) = rig.broker.deadline().filter(|at| *at < rig.now + Duration::from_secs(4)) {
             assert!(at >= rig.now + STEP_INTERVAL, "the shard serves its sockets between steps");
@@ -87,7 +89,9 @@ fn a_wave_of_joins_or_leaves_is_delivered_in_bounded_batches() {
 #[test]
 fn a_full_channel_refuses_further_members_until_one_leaves() {
     let mut rig = watched_by(1);
-    (1..MEMBERS_MAX).for_each(|serial| broadcast(&mut rig, serial, true));
+    for serial in 1..MEMBERS_MAX {
+        broadcast(&mut rig, serial, true);
+    }
     assert!(rig.subscribe(signed_in(), Sink::Adapter(None)).is_ok());
     assert_eq!(rig.subscribe(signed_in(), Sink::Adapter(None)).err(), Some(Rejection::PresenceFull));
     assert!(rig.subscribe(anonymous(), Sink::Adapter(None)).is_ok(), "only members are limited");

@@ -143,7 +143,9 @@ fn subscriptions_are_reported_in_steps() {
 fn logs_are_reported_in_steps() {
     let mut rig = Rig::with_small_steps(1);
     let grants = rig.create_many(Pattern::PubSub, HISTORY);
-    grants.iter().for_each(|grant| drop(rig.publish(grant.clone(), "hi")));
+    for grant in &grants {
+        drop(rig.publish(grant.clone(), "hi"));
+    }
     rig.add_node(2);
     rig.finish_in_steps(rig.owned_by_other(&grants), |rig, _| {
         let count =
@@ -203,7 +205,9 @@ fn an_owner_is_restored_in_steps_and_in_the_order_of_its_queue() {
 fn the_interests_of_a_failed_node_are_dropped_in_steps_and_nothing_waits_for_it() {
     let mut rig = Rig::with_small_steps(2);
     let grants = rig.create_many(Pattern::PubSub, None);
-    grants.iter().for_each(|grant| rig.receive(OTHER, Mail::Interest { channel: grant.channel() }));
+    for grant in &grants {
+        rig.receive(OTHER, Mail::Interest { channel: grant.channel() });
+    }
     rig.change(Command::Node(NodeChange::Gone { life: NodeSession(2), closed: true }));
     let last = grants.last().unwrap();
     assert!(rig.broker.local(last.channel()).unwrap().abroad);
@@ -257,7 +261,9 @@ fn an_eviction_rejects_pending_subscriptions_in_steps() {
     let mut rig = Rig::with_small_steps(1);
     let grant = rig.create(Pattern::PushPull, None, None);
     let request = Subscribe { grant, from: FROM, echo: true, pull: true, since: Since::Now, once: false };
-    (0..MANY).for_each(|_| _ = rig.call(|broker, cx| broker.subscribe(cx, ADAPTER, request.clone())));
+    for _ in 0..MANY {
+        rig.call(|broker, cx| broker.subscribe(cx, ADAPTER, request.clone()));
+    }
     rig.order(Order::Out(1));
     let mut rejected = 0;
     rig.finish_in_steps(MANY, |_, notifications| {
@@ -271,7 +277,9 @@ fn an_eviction_rejects_pending_subscriptions_in_steps() {
 fn an_eviction_frees_logs_and_the_subscription_table_in_steps() {
     let mut rig = Rig::with_small_steps(1);
     let grants = rig.create_many(Pattern::PubSub, HISTORY);
-    grants.iter().for_each(|grant| drop(rig.publish(grant.clone(), "hi")));
+    for grant in &grants {
+        drop(rig.publish(grant.clone(), "hi"));
+    }
     rig.order(Order::Out(1));
     rig.notifications();
     assert_eq!(rig.broker.locals().count(), 0);
@@ -281,7 +289,9 @@ fn an_eviction_frees_logs_and_the_subscription_table_in_steps() {
     assert!((2 * MANY / STEP..=4 * MANY / STEP).contains(&iterations), "{iterations}");
     // Idle entries linger for less than this, and the messages would expire later.
     rig.now = rig.now + Duration::from_secs(6);
-    (0..2 * MANY / STEP).for_each(|_| rig.next_iteration());
+    for _ in 0..2 * MANY / STEP {
+        rig.next_iteration();
+    }
     assert_eq!(rig.broker.deadline(), None, "the timers of the logs are cancelled");
 }
 

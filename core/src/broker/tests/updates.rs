@@ -49,7 +49,9 @@ impl Pair {
     /// Applies a run of changes. Returns the number of versions that the sibling has received.
     fn change(&mut self, changes: impl IntoIterator<Item = Command>) -> usize {
         self.gate.call(|broker, cx| {
-            changes.into_iter().for_each(|change| _ = broker.change_catalogue(cx, 1, change));
+            for change in changes {
+                broker.change_catalogue(cx, 1, change);
+            }
             broker.share_catalogue(cx, 1);
         });
         self.forward()

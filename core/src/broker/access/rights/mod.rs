@@ -139,7 +139,9 @@ impl BackendRights {
         let mut void = None;
         match message {
             RightsMessage::Ask(queries) => {
-                queries.into_iter().for_each(|query| self.requests.ask(bus, namespaces, &self.cache, from, query));
+                for query in queries {
+                    self.requests.ask(bus, namespaces, &self.cache, from, query);
+                }
                 self.requests.start_queued(bus);
             }
             RightsMessage::Answer { question, channel, answer, until } => {

@@ -105,10 +105,13 @@ impl Questions {
                 question.answers.extend(missing.into_iter().map(|channel| (channel, Err(error.clone()))));
                 return Some(question);
             };
-            (question.deadline, question.charge) = (Some(bus.now + WAIT_MAX), Some((first.clone(), charge)));
+            question.deadline = Some(bus.now + WAIT_MAX);
+            question.charge = Some((first.clone(), charge));
         }
         self.last += 1;
-        missing.into_iter().for_each(|channel| push(&mut self.unsent, bus, (self.last, &question), channel));
+        for channel in missing {
+            push(&mut self.unsent, bus, (self.last, &question), channel);
+        }
         self.pending.insert(self.last, question);
         None
     }
@@ -130,16 +133,22 @@ impl Questions {
             return None;
         }
         let question = self.pending.remove(&number)?;
-        question.charge.iter().for_each(|(channel, charge)| self.budget.release(channel, charge));
+        if let Some((channel, charge)) = &question.charge {
+            self.budget.release(channel, charge);
+        }
         Some(question)
     }
 
     /// Asks again for the answers in a scope that incomplete questions already have.
     pub(super) fn forget(&mut self, bus: &mut Bus, scope: &Scope) {
-        for (number, question) in self.pending.iter_mut().filter(|(_, it)| scope.has_user(it.identity.user())) {
+        for (number, question) in
+            self.pending.iter_mut().filter(|(_, question)| scope.has_user(question.identity.user()))
+        {
             let void: Vec<_> = question.answers.extract_if(.., |channel, _| scope.has_channel(channel)).collect();
             question.missing += void.len();
-            void.into_iter().for_each(|(channel, _)| push(&mut self.unsent, bus, (*number, question), channel));
+            for (channel, _) in void {
+                push(&mut self.unsent, bus, (*number, question), channel);
+            }
         }
     }
 }

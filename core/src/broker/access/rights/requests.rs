@@ -190,7 +190,9 @@ impl Requests {
     /// Sends the requests that the limits allow.
     pub(super) fn start_queued(&mut self, bus: &mut Bus) {
         for backend in self.backends.values_mut() {
-            while let Some((number, request)) = backend.start_next().and_then(|it| Some((it, self.all.get_mut(&it)?))) {
+            while let Some((number, request)) =
+                backend.start_next().and_then(|number| Some((number, self.all.get_mut(&number)?)))
+            {
                 request.stage = Stage::Sent;
                 self.timers.set(&mut request.timer, number, Some(bus.now + request.timeout));
                 let stamp = (format!("msg_{}", bus.env.random.hex(32)), bus.millis());
@@ -205,7 +207,9 @@ impl Requests {
         let mut request = self.all.remove(&number)?;
         self.timers.set(&mut request.timer, number, None);
         self.by_token.remove(&(request.identity.token(), number));
-        self.backends.get_mut(request.url.as_str()).into_iter().for_each(|backend| backend.remove(number));
+        if let Some(backend) = self.backends.get_mut(request.url.as_str()) {
+            backend.remove(number);
+        }
         Some(request)
     }
 
@@ -229,7 +233,9 @@ impl Requests {
     fn record_outcome(&mut self, bus: &mut Bus, url: &Url, failure: Option<&str>) {
         let counter = if failure.is_some() { Counter::AuthorizeFailed } else { Counter::AuthorizeAnswered };
         bus.metrics().increase(counter, 1);
-        self.backends.get_mut(url.as_str()).into_iter().for_each(|it| it.record_outcome(bus, url, failure));
+        if let Some(backend) = self.backends.get_mut(url.as_str()) {
+            backend.record_outcome(bus, url, failure);
+        }
     }
 
     /// Ends the stages that are due, for a limited number of requests.
@@ -255,7 +261,7 @@ impl Requests {
         let sent: Vec<u64> = self.backends.values().flat_map(Backend::sent).collect();
         let mut discarded = Vec::new();
         for number in sent {
-            if let Some(request) = self.all.get_mut(&number).filter(|it| scope.has_user(it.identity.user())) {
+            if let Some(request) = self.all.get_mut(&number).filter(|request| scope.has_user(request.identity.user())) {
                 let channels = request.channels.extract_if(.., |channel, _| scope.has_channel(channel));
                 discarded.push((request.identity.clone(), channels.collect()));
             }
@@ -266,7 +272,8 @@ impl Requests {
     /// Starts all requests over, because their URLs may have changed.
     pub(super) fn restart(&mut self, bus: &mut Bus, namespaces: &Namespaces) {
         let mut discarded = Vec::new();
-        while let Some((number, request)) = self.all.keys().next().copied().and_then(|it| Some((it, self.remove(it)?)))
+        while let Some((number, request)) =
+            self.all.keys().next().copied().and_then(|number| Some((number, self.remove(number)?)))
         {
             if request.stage == Stage::Sent {
                 bus.out.emit(Effect::HangUp { call: CallId::authorization(number) });
@@ -301,7 +308,9 @@ fn succeed(bus: &mut Bus, namespaces: &Namespaces, cache: &mut AnswerCache, requ
         let time = namespaces.endpoint(&channel).map_or(Duration::ZERO, |endpoint| endpoint.cache_time(may));
         let until = bus.now + time.min(token_left);
         cache_answer(bus, cache, &request.identity, &channel, (may, until));
-        waiters.into_iter().for_each(|waiter| waiter.respond(bus, &channel, Ok(may), until));
+        for waiter in waiters {
+            waiter.respond(bus, &channel, Ok(may), until);
+        }
     }
 }
 

@@ -64,7 +64,8 @@ impl Search {
             return parts.control.submit(bus, proposal);
         }
         if self.waiting.is_empty() {
-            (self.seen, self.since) = (0, bus.now);
+            self.seen = 0;
+            self.since = bus.now;
         }
         self.waiting.push_back((bus.now + WAIT_MAX, proposal));
     }
@@ -82,15 +83,20 @@ impl Search {
             self.step(bus, parts);
         }
         let (deadline, _) = self.waiting.front()?;
-        Some(self.inspection.as_ref().and_then(|it| it.deadline(now)).unwrap_or(self.next_step).min(*deadline))
+        // No step runs during an inspection, so its deadline takes precedence over that of the next step.
+        let inspection_deadline = self.inspection.as_ref().and_then(|inspection| inspection.deadline(now));
+        Some(inspection_deadline.unwrap_or(self.next_step).min(*deadline))
     }
 
     /// Passes on one creation for each channel that was deleted, unless others have taken the room.
     fn admit(&mut self, bus: &mut Bus, parts: &mut Parts, deleted: usize) {
         for _ in 0..deleted {
-            (self.seen, self.since) = (0, bus.now);
+            self.seen = 0;
+            self.since = bus.now;
             let namespace = self.namespace.as_deref();
-            if let Some((_, proposal)) = self.waiting.pop_front_if(|(_, it)| !is_at_limit(bus, namespace, it)) {
+            if let Some((_, proposal)) =
+                self.waiting.pop_front_if(|(_, proposal)| !is_at_limit(bus, namespace, proposal))
+            {
                 parts.control.submit(bus, proposal);
             }
         }
@@ -115,11 +121,13 @@ impl Search {
     fn sample(&mut self, bus: &Bus, parts: &Parts, count: usize) -> Vec<ChannelId> {
         // A long search takes larger samples.
         let size = (self.waiting.len() + SAMPLE_SURPLUS).max(self.seen).min(CHANNELS_MAX);
-        let (namespace, after) = (self.namespace.as_deref(), self.after.clone());
+        let namespace = self.namespace.as_deref();
+        let after = self.after.clone();
         let names = bus.catalogue.names(namespace, after.as_ref()).chain(bus.catalogue.names(namespace, None));
         let mut sample = Vec::new();
         for (name, channel) in names.take(count) {
-            (self.after, self.seen) = (Some(name.clone()), self.seen + 1);
+            self.after = Some(name.clone());
+            self.seen += 1;
             sample.extend(is_candidate(bus, parts.namespaces, channel, IDLE_MIN).then_some(channel));
             if sample.len() == size {
                 break;

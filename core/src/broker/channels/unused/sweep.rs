@@ -41,7 +41,9 @@ impl Sweep {
 
     /// Forgets the channels that have had a message.
     pub(super) fn on_described(&mut self, description: &Description) {
-        description.ends.iter().filter(|(_, end)| end.offset > 0).for_each(|(channel, _)| self.remove(*channel));
+        for (channel, _) in description.ends.iter().filter(|(_, end)| end.offset > 0) {
+            self.remove(*channel);
+        }
     }
 
     pub(super) fn inspection(&mut self) -> Option<&mut Inspection> {

@@ -156,13 +156,17 @@ impl Imports {
         // The gap takes the same route as the responses, so it does not reach the subscribers that have waited.
         report_gap(bus, channel);
         if let State::Requested(_, waiting) = std::mem::replace(state, State::Active) {
-            waiting.into_iter().for_each(|shard| send_ready(bus, shard, name));
+            for shard in waiting {
+                send_ready(bus, shard, name);
+            }
         }
     }
 
     /// A shard has subscribers that wait. They do not if the link has been down for longer than they would wait.
     pub(in crate::broker) fn on_query(&mut self, bus: &mut Bus, from: ShardAddr, name: ChannelName) {
-        bus.catalogue.find(name.as_str()).into_iter().for_each(|channel| self.review(bus, channel));
+        if let Some(channel) = bus.catalogue.find(name.as_str()) {
+            self.review(bus, channel);
+        }
         match self.find(bus, &name) {
             Some((_, State::Requested(since, waiting))) if bus.now < *since + WAIT_MAX => _ = waiting.insert(from),
             // Without a subscription the owner is changing, and the subscribers will get a gap.
@@ -194,7 +198,8 @@ fn publish(bus: &mut Bus, channel: ChannelId, key: Option<u128>, frames: Bytes) 
     let Some(slot) = bus.slot(channel) else { return debug_assert!(false, "{channel:?} is not in the catalogue") };
     bus.flush();
     let sender = Sender { client: bus.client(Key(BRIDGE)), conn: LINK, channel, slot, form: Form::Frames };
-    let (count, bytes) = frame::own(&frames).fold((0, 0), |(count, bytes), (_, it)| (count + 1, bytes + it.len()));
+    let (count, bytes) =
+        frame::own(&frames).fold((0, 0), |(count, bytes), (_, payload)| (count + 1, bytes + payload.len()));
     bus.metrics().messages_in(Routing::PubSub, count as u64, bytes);
     match bus.retention(channel) {
         Some(_) => {

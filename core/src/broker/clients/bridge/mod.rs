@@ -25,7 +25,9 @@ pub(in crate::broker) fn on_message(bus: &mut Bus, imports: &mut Imports, messag
         BridgeMessage::Batch { name, key, frames } => imports.on_batch(bus, &name, key, frames),
         BridgeMessage::Subscribed(name) => imports.on_subscribed(bus, &name),
         BridgeMessage::PayloadMax(bytes) => {
-            bus.router.exports.iter_mut().for_each(|exports| exports.set_payload_max(bytes as usize))
+            if let Some(exports) = &mut bus.router.exports {
+                exports.set_payload_max(bytes as usize);
+            }
         }
         BridgeMessage::Metrics(LinkMetrics { is_connected, sent, received, dropped }) => {
             let metrics = bus.metrics();
@@ -41,7 +43,7 @@ pub(in crate::broker) fn on_message(bus: &mut Bus, imports: &mut Imports, messag
 /// Tells this shard's subscribers that messages may be missing. Those whose encoding cannot say so stay connected.
 pub(in crate::broker) fn report_gap_here(bus: &mut Bus, channel: ChannelId) {
     let subscribers = bus.router.table.get(channel).into_iter().flat_map(|local| local.receivers.iter());
-    for (key, subscriber) in subscribers.map(|(serial, it)| (Key(*serial), *it)).collect::<Vec<_>>() {
+    for (key, subscriber) in subscribers.map(|(serial, subscriber)| (Key(*serial), *subscriber)).collect::<Vec<_>>() {
         send_gap(bus, channel, key, subscriber, Gap::default());
     }
 }

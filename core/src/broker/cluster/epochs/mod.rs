@@ -105,7 +105,9 @@ impl Epochs {
 
     /// A newer epoch has begun, and starts from its own reports.
     pub(in crate::broker) fn abandon_steps(&mut self) {
-        (self.sealing, self.reporting, self.opening) = (None, None, None);
+        self.sealing = None;
+        self.reporting = None;
+        self.opening = None;
     }
 
     pub(in crate::broker) fn is_busy(&self) -> bool {
@@ -235,7 +237,9 @@ impl Epochs {
         let PeerId::Node(node) = peer else { return };
         // A new node admits no clients before its epoch opens, so these need no acknowledgement to the other node.
         let interests = std::mem::take(&mut ledger.interests);
-        interests.iter().for_each(|channel| interest::add_node(bus, node, *channel));
+        for channel in &interests {
+            interest::add_node(bus, node, *channel);
+        }
         if !interests.is_empty() {
             // The directories must have them before any shard of this node publishes.
             self.unsynced += usize::from(bus.shards()) - 1;

@@ -26,16 +26,18 @@ impl Sealing {
     }
 
     fn add_subscriptions(&mut self, bus: &Bus) -> bool {
-        let (table, mut left) = (&bus.router.table, bus.step_size());
+        let table = &bus.router.table;
+        let mut left = bus.step_size();
         while self.slot < table.slot_count() && !mutant!(ForgetsSeats) {
             if let Some(local) = table.in_slot(self.slot) {
                 for (serial, subscriber) in local.receivers.iter_after(self.last_subscriber) {
                     if left == 0 {
                         return false;
                     }
-                    (left, self.last_subscriber) = (left - 1, Some(*serial));
+                    left -= 1;
+                    self.last_subscriber = Some(*serial);
                     if subscriber.seated {
-                        let stamp = subscriber.stamp.filter(|_| !mutant!(ForgetsStamps));
+                        let stamp = if mutant!(ForgetsStamps) { None } else { subscriber.stamp };
                         self.ledger.seats.push(Seat { client: bus.client(Key(*serial)), channel: local.id, stamp });
                     }
                 }
@@ -43,7 +45,9 @@ impl Sealing {
             if left == 0 {
                 return false;
             }
-            (left, self.slot, self.last_subscriber) = (left - 1, self.slot + 1, None);
+            left -= 1;
+            self.slot += 1;
+            self.last_subscriber = None;
         }
         true
     }

@@ -92,7 +92,8 @@ impl Collector {
 
     /// This shard is no longer one of the two. A standby knows nothing that its primary lacks, if that still collects.
     pub(super) fn resign(self, collectors: &[ShardAddr], handover: &mut Handover, retired: &mut Retired) {
-        let is_covered = self.successor.is_none() && self.collectors.first().is_some_and(|it| collectors.contains(it));
+        let is_covered =
+            self.successor.is_none() && self.collectors.first().is_some_and(|first| collectors.contains(first));
         if is_covered && self.inherited.0.is_empty() || mutant!(ResignsWithoutHandover) {
             return self.retire(retired);
         }
@@ -145,7 +146,9 @@ impl Collector {
             nodes.flat_map(|(node, shards)| (0..shards).map(move |shard| (node, ShardId(shard)))).collect();
         self.unsettled = self.incomplete.clone();
         self.watch = Watch { epoch: bus.epoch(), round: bus.next_ticket().0, is_primary };
-        (self.is_active, self.asks_at, self.sweep) = (true, bus.now, None);
+        self.is_active = true;
+        self.asks_at = bus.now;
+        self.sweep = None;
         self.needs_resync = !(mutant!(SkipsResync) && self.was_complete);
         self.older.1 = bus.now;
         if is_primary {
@@ -167,19 +170,23 @@ impl Collector {
         let changed = report.changed.iter().map(|(row, state)| (row, state.as_ref(), true));
         let was_complete = self.was_complete;
         for (row, state, is_change) in
-            changed.chain(report.listed.iter().map(|(row, it)| (row, Some(it), was_complete)))
+            changed.chain(report.listed.iter().map(|(row, state)| (row, Some(state), was_complete)))
         {
             let before = is_change.then(|| self.state(row));
             self.rows.remove_shard(row, from);
-            state.into_iter().for_each(|state| self.rows.insert(row, (from, report.round), state.clone()));
-            before.into_iter().for_each(|before| self.compare(bus, row, before, state.is_none()));
+            if let Some(state) = state {
+                self.rows.insert(row, (from, report.round), state.clone());
+            }
+            if let Some(before) = before {
+                self.compare(bus, row, before, state.is_none());
+            }
         }
         if report.is_settled {
             self.unsettled.remove(&from);
         }
         if report.is_complete && self.incomplete.remove(&from) && self.incomplete.is_empty() {
             self.was_complete = true;
-            self.sweep = Some((bus.now + LINGER, None)).filter(|_| !mutant!(KeepsEvictedSubscribers));
+            self.sweep = if mutant!(KeepsEvictedSubscribers) { None } else { Some((bus.now + LINGER, None)) };
         }
     }
 
@@ -209,7 +216,9 @@ impl Collector {
 
     fn limit_changes(&mut self, bus: &Bus) {
         if (self.changes.len() + self.older.0.len()) * CHANGE_BYTES > pending_bytes_max(bus) {
-            (self.changes, self.older.0, self.needs_resync) = (Changes::new(), Changes::new(), true);
+            self.changes = Changes::new();
+            self.older.0 = Changes::new();
+            self.needs_resync = true;
         }
     }
 

@@ -10,8 +10,9 @@ use crate::model::feed::{EXPIRY_DELAY_MAX, FeedKey};
 /// On the owner of a channel that has timed out, and was last used at `active`: the feeds for which it may have to wait.
 pub(in crate::broker) fn waiting_feeds(bus: &Bus, channel: ChannelId, active: Time) -> Vec<FeedKey> {
     let feeds: Vec<_> =
-        bus.catalogue.feeds_of(channel).filter(|(_, it)| it.events.message).map(|(_, it)| it.key).collect();
-    let timeout = Duration::from_millis(bus.catalogue.channel(channel).and_then(|it| it.timeout_ms).unwrap_or(0));
+        bus.catalogue.feeds_of(channel).filter(|(_, feed)| feed.events.message).map(|(_, feed)| feed.key).collect();
+    let timeout =
+        Duration::from_millis(bus.catalogue.channel(channel).and_then(|channel| channel.timeout_ms).unwrap_or(0));
     let is_overdue = bus.now.since(active) >= timeout + EXPIRY_DELAY_MAX || mutant!(ExpiresAwaitedSource);
     if is_overdue || bus.retention(channel).is_none() { Vec::new() } else { feeds }
 }

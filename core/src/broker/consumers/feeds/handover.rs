@@ -49,7 +49,9 @@ impl Handover {
     }
 
     pub(super) fn retire(self, retired: &mut Retired) {
-        self.rows.into_iter().for_each(|rows| rows.retire(retired));
+        if let Some(rows) = self.rows {
+            rows.retire(retired);
+        }
         retired.add(self.changes);
     }
 

@@ -67,8 +67,12 @@ impl Lane {
     }
 
     pub(super) fn retire(self, retired: &mut Retired) {
-        self.reporter.into_iter().for_each(|reporter| reporter.retire(retired));
-        self.collector.into_iter().for_each(|collector| collector.retire(retired));
+        if let Some(reporter) = self.reporter {
+            reporter.retire(retired);
+        }
+        if let Some(collector) = self.collector {
+            collector.retire(retired);
+        }
         self.handover.retire(retired);
     }
 
@@ -80,8 +84,12 @@ impl Lane {
     /// The epoch has ended. The records in the outbox are still sent.
     pub(super) fn suspend(&mut self) {
         self.has_role = false;
-        self.reporter.iter_mut().for_each(|reporter| reporter.registry_mut().suspend());
-        self.collector.iter_mut().for_each(Collector::suspend);
+        if let Some(reporter) = &mut self.reporter {
+            reporter.registry_mut().suspend();
+        }
+        if let Some(collector) = &mut self.collector {
+            collector.suspend();
+        }
     }
 
     /// The shard that would hold the replica of the feed's history stands by, because it is the primary if that fails.
@@ -185,7 +193,9 @@ impl Lane {
     // Subscribers.
 
     pub(super) fn add_subscriber(&mut self, bus: &Bus, key: Key, source: &ChannelName, identity: Option<&Identity>) {
-        self.reporter.iter_mut().for_each(|reporter| reporter.add(bus, key, source, identity));
+        if let Some(reporter) = &mut self.reporter {
+            reporter.add(bus, key, source, identity);
+        }
     }
 
     /// Returns when the subscriber stops counting, if it was one of a source.
@@ -194,7 +204,9 @@ impl Lane {
     }
 
     pub(super) fn on_watch(&mut self, bus: &Bus, from: ShardAddr, watch: Watch) {
-        self.reporter.iter_mut().for_each(|reporter| reporter.registry_mut().on_watch(bus, from, watch));
+        if let Some(reporter) = &mut self.reporter {
+            reporter.registry_mut().on_watch(bus, from, watch);
+        }
     }
 
     /// A handover that finds no primary here any more is passed on.
@@ -204,7 +216,9 @@ impl Lane {
             Some(collector) if collector.is_primary() => collector.inherit(bus.now, report),
             _ if report.is_inherited() => {
                 let mut rows = Rows::new(bus.env.memory.empty_charge());
-                report.changed.iter().for_each(|(row, _)| rows.insert_bare(row));
+                for (row, _) in &report.changed {
+                    rows.insert_bare(row);
+                }
                 self.handover.add_rows(rows);
             }
             _ => {}
@@ -219,7 +233,9 @@ impl Lane {
     }
 
     pub(super) fn on_overflow(&mut self, bus: &mut Bus, round: u64) {
-        self.collector.iter_mut().for_each(|collector| collector.on_overflow(bus, round));
+        if let Some(collector) = &mut self.collector {
+            collector.on_overflow(bus, round);
+        }
     }
 
     pub(super) fn page(&self, bus: &Bus, after: Option<&Row>, limit: usize) -> Option<OccupancyPage> {

@@ -47,7 +47,8 @@ pub(super) struct Listings {
 
 impl Listings {
     pub(super) fn start(&mut self, bus: &mut Bus, tag: Tag, feed: ChannelId, after: Option<Row>, limit: usize) {
-        let Some(key) = bus.catalogue.channel(feed).and_then(|channel| channel.feed.as_ref()).map(|it| it.key) else {
+        let Some(key) = bus.catalogue.channel(feed).and_then(|channel| channel.feed.as_ref()).map(|feed| feed.key)
+        else {
             return;
         };
         let registry = Registry::new(bus, feed, key);

@@ -129,7 +129,9 @@ impl Feeds {
     }
 
     pub(in crate::broker) fn on_epoch_ended(&mut self) {
-        self.lanes.values_mut().for_each(|lane| lane.suspend());
+        for lane in self.lanes.values_mut() {
+            lane.suspend();
+        }
     }
 
     /// Whether a stopping node has to wait for this shard, because another node can take over what it knows.
@@ -140,7 +142,9 @@ impl Feeds {
 
     /// The node was evicted. Its logs and its clients are gone.
     pub(in crate::broker) fn reset(&mut self, retired: &mut Retired) {
-        std::mem::take(&mut self.lanes).into_values().for_each(|lane| lane.retire(retired));
+        for lane in std::mem::take(&mut self.lanes).into_values() {
+            lane.retire(retired);
+        }
     }
 
     /// Call this before the channel's log is removed. `expired` is its name unless a client has deleted it.
@@ -152,7 +156,9 @@ impl Feeds {
         expired: Option<&ChannelName>,
     ) {
         if !self.lanes.is_empty() {
-            self.lanes.values_mut().for_each(|lane| lane.remove_source(bus, store, channel, expired));
+            for lane in self.lanes.values_mut() {
+                lane.remove_source(bus, store, channel, expired);
+            }
             self.wake_soon(bus);
         }
     }
@@ -171,7 +177,9 @@ impl Feeds {
         source: ChannelId,
         batch: &StoredBatch,
     ) {
-        self.lanes.values_mut().for_each(|lane| lane.on_committed(bus, store, source, batch));
+        for lane in self.lanes.values_mut() {
+            lane.on_committed(bus, store, source, batch);
+        }
         self.wake_soon(bus);
     }
 
@@ -200,15 +208,16 @@ impl Feeds {
 
     /// A client has started, or has a new token. Polls and publishers do not count.
     pub(in crate::broker) fn add_subscriber(&mut self, bus: &mut Bus, sender: &Sender, identity: Option<&Identity>) {
-        let local = bus.router.table.get(sender.channel).filter(|_| !sender.client.is_once());
-        if !local.is_some_and(|local| local.receivers.contains_key(&sender.client.serial)) {
+        let local = bus.router.table.get(sender.channel);
+        if sender.client.is_once() || !local.is_some_and(|local| local.receivers.contains_key(&sender.client.serial)) {
             return;
         }
         let catalogue = bus.catalogue;
         for (source, feed) in catalogue.feeds_of(sender.channel).filter(|(_, feed)| feed.events.follows_subscribers()) {
-            let shows_users = feed.events.presence && catalogue.is(sender.channel, |it| it.presence);
+            let shows_users = feed.events.presence && catalogue.is(sender.channel, |channel| channel.presence);
             if let Some(lane) = self.lanes.get_mut(&feed.key) {
-                lane.add_subscriber(bus, Key::of(sender.client), source, identity.filter(|_| shows_users));
+                let identity = if shows_users { identity } else { None };
+                lane.add_subscriber(bus, Key::of(sender.client), source, identity);
                 self.wake_soon(bus);
             }
         }
@@ -257,21 +266,30 @@ impl Feeds {
             FeedMessage::Listed(ticket, rows, more) => return self.listings.on_rows(bus, ticket, rows, more),
             FeedMessage::List(feed, ticket, after, limit) => {
                 let page = self.lanes.get(&feed).and_then(|lane| lane.page(bus, after.as_deref(), limit));
-                return page
-                    .into_iter()
-                    .for_each(|it| bus.unicast(None, from, FeedMessage::Listed(ticket, it.rows, it.more)));
+                if let Some(page) = page {
+                    bus.unicast(None, from, FeedMessage::Listed(ticket, page.rows, page.more));
+                }
+                return;
             }
             FeedMessage::Watch(feed, watch) => {
-                self.lanes.get_mut(&feed).into_iter().for_each(|lane| lane.on_watch(bus, from, watch))
+                if let Some(lane) = self.lanes.get_mut(&feed) {
+                    lane.on_watch(bus, from, watch);
+                }
             }
             FeedMessage::Report(feed, report) => {
-                self.lanes.get_mut(&feed).into_iter().for_each(|lane| lane.on_report(bus, from, &report))
+                if let Some(lane) = self.lanes.get_mut(&feed) {
+                    lane.on_report(bus, from, &report);
+                }
             }
             FeedMessage::Changed(feed, rows) => {
-                self.lanes.get_mut(&feed).into_iter().for_each(|lane| lane.on_changed(bus, &rows))
+                if let Some(lane) = self.lanes.get_mut(&feed) {
+                    lane.on_changed(bus, &rows);
+                }
             }
             FeedMessage::Overflow(feed, round) => {
-                self.lanes.get_mut(&feed).into_iter().for_each(|lane| lane.on_overflow(bus, round))
+                if let Some(lane) = self.lanes.get_mut(&feed) {
+                    lane.on_overflow(bus, round);
+                }
             }
         }
         self.wake_now(bus);

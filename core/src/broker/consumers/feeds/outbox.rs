@@ -127,7 +127,7 @@ impl Outbox {
         let frames = frame::annotated(&self.frames).zip(&self.records);
         frames.filter(|(_, record)| record.origin == Origin::Change).filter_map(|(([user, _, source], ..), _)| {
             let source = ChannelName::parse(Source::decode(source)?.channel).ok()?;
-            Some(Row { source, user: std::str::from_utf8(user).ok().filter(|it| !it.is_empty()).map(Into::into) })
+            Some(Row { source, user: std::str::from_utf8(user).ok().filter(|user| !user.is_empty()).map(Into::into) })
         })
     }
 
@@ -250,7 +250,10 @@ impl Outbox {
     /// Sends the next batch if the previous one is finished. Returns when to try again.
     pub(super) fn send(&mut self, bus: &mut Bus) -> Option<Time> {
         self.charge.resize(self.bytes());
-        let limits = bus.retention(self.feed).filter(|_| self.sending.is_none() && !self.records.is_empty())?;
+        if self.sending.is_some() || self.records.is_empty() {
+            return None;
+        }
+        let limits = bus.retention(self.feed)?;
         if bus.now < self.paused_until {
             return Some(self.paused_until);
         }
@@ -261,13 +264,17 @@ impl Outbox {
         if self.replaceable_size().is_some_and(|size| size > limits.bytes) {
             self.replace_larger_than(limits.bytes);
         }
-        let (mut records, mut bytes, mut size) = (0, 0, 0);
+        let mut records = 0;
+        let mut bytes = 0;
+        let mut size = 0;
         let count_max = self.batch_max.min(usize::try_from(limits.size).unwrap_or(usize::MAX));
         for record in self.records.iter().take(count_max) {
             if records > 0 && (bytes + record.bytes > BATCH_BYTES || size + record.size > limits.bytes) {
                 break;
             }
-            (records, bytes, size) = (records + 1, bytes + record.bytes, size + record.size);
+            records += 1;
+            bytes += record.bytes;
+            size += record.size;
         }
         let frames = Bytes::copy_from_slice(self.frames.get(..bytes)?);
         let number = store::append(bus, self.feed, Batch { from: bus.client(FEED_WRITER), key: None, frames });
@@ -291,7 +298,8 @@ impl Outbox {
         match result {
             Ok(()) => {
                 self.stored += records as u64;
-                (self.batch_max, self.refusals) = (self.batch_max.saturating_mul(2), 0);
+                self.batch_max = self.batch_max.saturating_mul(2);
+                self.refusals = 0;
             }
             // The partition has other settings than this shard's catalogue.
             Err(StorageError::Refused(Refusal::TooLarge)) if records == 1 && self.replaceable_size().is_some() => {
@@ -304,7 +312,8 @@ impl Outbox {
                 return true;
             }
             Err(_) => {
-                (self.batch_max, self.paused_until) = (1, bus.now + PAUSE.next(&mut self.refusals));
+                self.batch_max = 1;
+                self.paused_until = bus.now + PAUSE.next(&mut self.refusals);
                 return true;
             }
         }
@@ -314,7 +323,8 @@ impl Outbox {
             on_finished(record.origin);
         }
         if self.records.is_empty() {
-            (self.records, self.frames) = Default::default();
+            self.records = VecDeque::new();
+            self.frames = BytesMut::new();
         }
         is_limited
     }

@@ -84,7 +84,7 @@ impl Registry {
     pub(super) fn on_watch(&mut self, bus: &Bus, addr: ShardAddr, watch: Watch) {
         if let Registry::Collectors(_, watchers) = self
             && watch.epoch == bus.epoch()
-            && !watchers.iter().any(|it| (it.addr, it.watch) == (addr, watch))
+            && !watchers.iter().any(|watcher| (watcher.addr, watcher.watch) == (addr, watch))
         {
             watchers.retain(|watcher| watcher.addr != addr);
             watchers.push(Watcher { addr, watch, listed: None, is_complete: false, is_settled: false });
@@ -160,11 +160,13 @@ fn report(bus: &mut Bus, feed: FeedKey, watchers: &mut [Watcher], pending: &mut 
     let size = bus.list_max();
     let changed = pending.take(size);
     for watcher in &mut *watchers {
-        let (mut listed, was) = (Vec::new(), (watcher.is_complete, watcher.is_settled));
+        let mut listed = Vec::new();
+        let was = (watcher.is_complete, watcher.is_settled);
         while !watcher.is_complete && pending.changed.is_empty() && listed.len() < size {
             let row = pending.rows.next(watcher.listed.as_ref());
             listed.extend(row.and_then(|row| Some((row.clone(), pending.rows.get(row)?.clone()))));
-            (watcher.listed, watcher.is_complete) = (row.cloned(), row.is_none());
+            watcher.listed = row.cloned();
+            watcher.is_complete = row.is_none();
         }
         watcher.is_settled |= watcher.is_complete && pending.is_settled;
         let Watcher { addr, watch: Watch { round, .. }, is_complete, is_settled, .. } = *watcher;

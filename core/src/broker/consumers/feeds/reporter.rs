@@ -90,7 +90,9 @@ impl Reporter {
             let slots = bus.next_slots(&mut next);
             self.scan = Some(next).filter(|next| *next < bus.router.table.slot_count());
             let channels = slots.filter_map(|slot| bus.router.table.in_slot(slot));
-            channels.for_each(|local| self.add_existing(bus, presence, local.id));
+            for local in channels {
+                self.add_existing(bus, presence, local.id);
+            }
         }
         let pending =
             Pending { rows: &self.rows, changed: &mut self.changed, is_complete: self.scan.is_none(), is_settled };

@@ -71,7 +71,9 @@ impl Rows {
     /// Removes what one shard holds of a row.
     pub(super) fn remove_shard(&mut self, row: &Row, shard: ShardAddr) {
         let held = (row.clone(), (shard, 0))..=(row.clone(), (shard, u64::MAX));
-        self.entries.extract_if(held, |_, _| true).for_each(|(_, old)| self.charge.shrink(bytes(row, &old)));
+        for (_, old) in self.entries.extract_if(held, |_, _| true) {
+            self.charge.shrink(bytes(row, &old));
+        }
     }
 
     /// The state of a row that anybody holds. For a user it is that of the newest token.

@@ -60,7 +60,7 @@ fn of_channel(channel: ChannelId) -> std::ops::RangeInclusive<WebhookId> {
 }
 
 fn is_queue(bus: &Bus, channel: ChannelId) -> bool {
-    bus.catalogue.is(channel, |it| it.queue_features().is_some())
+    bus.catalogue.is(channel, |channel| channel.queue_features().is_some())
 }
 
 fn has_webhooks(bus: &Bus, channel: ChannelId) -> bool {
@@ -178,7 +178,10 @@ impl Webhooks {
                 }
             }
             ConsumerEvent::Advanced(offset) => {
-                let due = self.deliveries.range(of_channel(channel)).filter(|(_, it)| it.is_curious(bus.now, offset));
+                let due = self
+                    .deliveries
+                    .range(of_channel(channel))
+                    .filter(|(_, delivery)| delivery.is_curious(bus.now, offset));
                 for webhook in due.map(|(webhook, _)| *webhook).collect::<Vec<_>>() {
                     self.advance(bus, store, webhook, None);
                 }

@@ -178,7 +178,7 @@ impl Wildcards {
 
     fn emit_matched(&self, bus: &mut Bus, pattern: ChannelName, items: Arc<[MatchedItem]>) {
         let open = self.patterns.keys(&pattern).filter_map(|key| {
-            let subscriber = self.subscribers.get(&key).filter(|it| it.is_open)?;
+            let subscriber = self.subscribers.get(&key).filter(|subscriber| subscriber.is_open)?;
             Some(Tag { adapter: subscriber.adapter, key })
         });
         for tags in open.collect::<Vec<_>>().chunk_by(|one, next| one.adapter == next.adapter) {
@@ -200,7 +200,10 @@ impl Wildcards {
     /// Drops what waits. The subscribers that it was for get a gap.
     #[cold]
     fn drop_backlog(&mut self, bus: &mut Bus) {
-        let (mut patterns, mut keys, mut opened, mut dropped) = (BTreeSet::new(), Vec::new(), Vec::new(), 0);
+        let mut patterns = BTreeSet::new();
+        let mut keys = Vec::new();
+        let mut opened = Vec::new();
+        let mut dropped = 0;
         while let Some(entry) = self.backlog.pop() {
             match entry {
                 Entry::Matched(pattern, item) => {
@@ -218,7 +221,9 @@ impl Wildcards {
         }
         keys.extend(patterns.iter().flat_map(|pattern| self.patterns.keys(pattern)));
         for key in keys {
-            if let Some(subscriber) = self.subscribers.get_mut(&key).filter(|it| it.status == Status::Connected) {
+            if let Some(subscriber) =
+                self.subscribers.get_mut(&key).filter(|subscriber| subscriber.status == Status::Connected)
+            {
                 subscriber.status = Status::Interrupted;
                 self.snapshots.suspend(key);
                 self.to_connect.insert(key);

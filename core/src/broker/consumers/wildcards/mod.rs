@@ -177,7 +177,9 @@ impl Wildcards {
     }
 
     fn connect(&mut self, bus: &mut Bus, store: &HistoryStore, key: Key) {
-        let Some(subscriber) = self.subscribers.get_mut(&key).filter(|it| it.status != Status::Connected) else {
+        let Some(subscriber) =
+            self.subscribers.get_mut(&key).filter(|subscriber| subscriber.status != Status::Connected)
+        else {
             return;
         };
         if !store.is_watching(subscriber.pattern.namespace()) || !self.patterns.is_known(&subscriber.pattern) {
@@ -233,7 +235,8 @@ impl Wildcards {
 
     /// The live nodes have changed, or this node was evicted.
     pub(in crate::broker) fn on_epoch_ended(&mut self, bus: &mut Bus) {
-        (bus.router.wildcards, self.versions) = (WildcardTable::default(), Versions::default());
+        bus.router.wildcards = WildcardTable::default();
+        self.versions = Versions::default();
         self.patterns.restart();
         self.interrupt(|_| true);
         if !is_supported(bus) {
@@ -243,7 +246,9 @@ impl Wildcards {
 
     /// Makes the adapters close the subscribers in some namespaces.
     fn close(&self, bus: &mut Bus, is_affected: impl Fn(&str) -> bool) {
-        for (&key, subscriber) in self.subscribers.iter().filter(|(_, it)| is_affected(it.pattern.namespace())) {
+        for (&key, subscriber) in
+            self.subscribers.iter().filter(|(_, subscriber)| is_affected(subscriber.pattern.namespace()))
+        {
             bus.notify(Tag { adapter: subscriber.adapter, key }, Notification::Wildcard(WildcardEvent::Unsupported));
         }
     }

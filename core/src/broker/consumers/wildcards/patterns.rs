@@ -61,7 +61,8 @@ impl Patterns {
     }
 
     pub(super) fn remove(&mut self, pattern: &ChannelName, key: Key) {
-        let is_last = self.groups.get_mut(pattern).is_some_and(|it| it.keys.remove(&key) && it.keys.is_empty());
+        let is_last =
+            self.groups.get_mut(pattern).is_some_and(|group| group.keys.remove(&key) && group.keys.is_empty());
         match is_last.then(|| self.groups.remove(pattern)).flatten() {
             Some(Group { is_sent: true, .. }) => self.changes.insert(pattern.clone(), false),
             Some(_) => self.changes.remove(pattern),
@@ -73,7 +74,10 @@ impl Patterns {
     pub(super) fn restart(&mut self) {
         self.round = None;
         self.changes = self.groups.keys().map(|pattern| (pattern.clone(), true)).collect();
-        self.groups.values_mut().for_each(|group| (group.is_sent, group.is_known) = (false, false));
+        for group in self.groups.values_mut() {
+            group.is_sent = false;
+            group.is_known = false;
+        }
     }
 
     pub(super) fn can_announce(&self) -> bool {
@@ -86,11 +90,15 @@ impl Patterns {
             return;
         }
         let changes: Vec<_> = std::iter::from_fn(|| self.changes.pop_first()).take(bus.list_max()).collect();
-        let added: Vec<_> = changes.iter().filter(|(_, is_added)| *is_added).map(|(it, _)| it.clone()).collect();
+        let added: Vec<_> =
+            changes.iter().filter(|(_, is_added)| *is_added).map(|(pattern, _)| pattern.clone()).collect();
         for pattern in &added {
-            self.groups.get_mut(pattern).into_iter().for_each(|group| group.is_sent = true);
+            if let Some(group) = self.groups.get_mut(pattern) {
+                group.is_sent = true;
+            }
         }
-        let (ticket, nodes) = (bus.next_ticket().0, bus.members().lives().collect::<Vec<_>>());
+        let ticket = bus.next_ticket().0;
+        let nodes = bus.members().lives().collect::<Vec<_>>();
         for node in &nodes {
             bus.unicast(None, (*node, FIRST_SHARD), WildcardMessage::Announce(bus.epoch(), ticket, changes.clone()));
         }

@@ -100,7 +100,9 @@ impl Snapshots {
     /// Takes a snapshot out of the turns, and ignores the responses to its step.
     pub(super) fn suspend(&mut self, key: Key) {
         let Some(snapshot) = self.running.get_mut(&key) else { return };
-        snapshot.turn.take().into_iter().for_each(|at| _ = self.turns.remove(&(at, key)));
+        if let Some(at) = snapshot.turn.take() {
+            self.turns.remove(&(at, key));
+        }
         for (_, step) in self.steps.extract_if(.., |_, step| step.key == key) {
             snapshot.unread.extend(step.channels);
         }
@@ -112,7 +114,7 @@ impl Snapshots {
     }
 
     pub(super) fn request_step(&mut self, now: Time, key: Key) {
-        if let Some(snapshot) = self.running.get_mut(&key).filter(|it| it.turn.is_none())
+        if let Some(snapshot) = self.running.get_mut(&key).filter(|snapshot| snapshot.turn.is_none())
             && self.steps.values().all(|step| step.key != key)
         {
             self.turns.insert((*snapshot.turn.insert(snapshot.not_before.max(now)), key));
@@ -197,7 +199,8 @@ impl Snapshots {
                 step.again.push(history);
                 continue;
             }
-            (step.values, step.bytes) = (step.values + 1, step.bytes + frame.len());
+            step.values += 1;
+            step.bytes += frame.len();
             latest.push((name.clone(), Batch { frames: frame, before: Some(before), time, is_repeated: false }));
         }
         if !latest.is_empty() {

@@ -55,16 +55,24 @@ impl Walk {
         let mut found = Vec::new();
         let mut names = names.into_iter();
         for _ in 0..count {
-            let is_wanted = |name: &ChannelName| !self.has_wrapped || self.stop.as_ref().is_some_and(|it| name <= it);
+            let is_wanted =
+                |name: &ChannelName| !self.has_wrapped || self.stop.as_ref().is_some_and(|stop| name <= stop);
             let next = names.next().filter(|listed| is_wanted(&listed.name));
             self.is_truncated |= next.is_some() && self.examined >= names_max;
             let Some(Listed { name, history }) = next.filter(|_| self.examined < names_max) else {
                 self.is_done = self.has_wrapped || self.stop.is_none();
-                (self.after, self.examined, self.has_wrapped) = (None, 0, true);
+                self.after = None;
+                self.examined = 0;
+                self.has_wrapped = true;
                 break;
             };
-            found.extend(history.filter(|_| pattern.matches(&name)));
-            (self.after, self.examined) = (Some(name), self.examined + 1);
+            if let Some(history) = history
+                && pattern.matches(&name)
+            {
+                found.push(history);
+            }
+            self.after = Some(name);
+            self.examined += 1;
         }
         found
     }

@@ -111,8 +111,10 @@ impl Disk {
 
     /// The partition responds once messages wait.
     fn read_backlog(&mut self, bus: &mut Bus, feed: FeedKey, limit: u32) {
-        if let Some(backlog) = self.backlogs.get_mut(&feed).filter(|it| it.is_owner && it.read.is_none()) {
-            let (ticket, after) = (*backlog.read.insert(bus.next_ticket().0), ChannelKey(backlog.after));
+        if let Some(backlog) = self.backlogs.get_mut(&feed).filter(|backlog| backlog.is_owner && backlog.read.is_none())
+        {
+            let ticket = *backlog.read.insert(bus.next_ticket().0);
+            let after = ChannelKey(backlog.after);
             self.query(
                 bus,
                 ticket,
@@ -132,7 +134,8 @@ impl Disk {
 
     pub(super) fn on_backlog(&mut self, bus: &mut Bus, feed: FeedKey, sources: Vec<stored::Waiting>, lag: u64) {
         let Some(backlog) = self.backlogs.get_mut(&feed) else { return };
-        (backlog.read, backlog.lag) = (None, lag);
+        backlog.read = None;
+        backlog.lag = lag;
         for waiting in sources {
             backlog.add(waiting);
         }

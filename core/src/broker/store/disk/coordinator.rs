@@ -133,7 +133,9 @@ impl Coordinator {
     /// The leader's last report does not cover a node that has restarted since, whose replica may be closed or gone.
     fn discount_ended_sessions(&mut self, new: &View) {
         let Some(old) = &self.view else { return };
-        let session = |view: &View, node| view.members.iter().find(|it| it.node == node).and_then(|it| it.session);
+        let session = |view: &View, node| {
+            view.members.iter().find(|member| member.node == node).and_then(|member| member.session)
+        };
         let Overview { local, leader, .. } = &mut self.overview;
         for status in [local, leader].into_iter().filter(|status| status.leadership.is_some()) {
             for replica in &mut status.replicas {

@@ -150,7 +150,8 @@ pub(in crate::broker) struct Disk {
 
 /// A channel that has been deleted gets the key 0, which has no data.
 fn key_of(bus: &Bus, channel: ChannelId) -> ChannelKey {
-    ChannelKey(bus.catalogue.channel(channel).and_then(|it| it.storage.as_deref()).map_or(0, |storage| storage.key))
+    let storage = bus.catalogue.channel(channel).and_then(|channel| channel.storage.as_deref());
+    ChannelKey(storage.map_or(0, |storage| storage.key))
 }
 
 impl Disk {
@@ -270,7 +271,7 @@ impl Disk {
         for purpose in self.session.expire_writes(bus.now) {
             match purpose {
                 Write::Offset(channel, consumer, ticket, offset) if is_consumed(channel, ticket) => {
-                    self.store_offset(bus, (channel, consumer), ticket, offset.map(|it| *it))
+                    self.store_offset(bus, (channel, consumer), ticket, offset.map(|offset| *offset))
                 }
                 purpose => self.finish_write(bus, purpose, Err(StorageError::Unavailable)),
             }
@@ -395,7 +396,7 @@ impl Disk {
                 messages::send(bus, to, StorageMessage::Output(Ok(Box::new(output))))
             }
             Output::Responses { leadership, responses, .. } => {
-                self.responses.extend(responses.into_iter().map(|it| (leadership, it)))
+                self.responses.extend(responses.into_iter().map(|response| (leadership, response)))
             }
             Output::Peer { session, message } => {
                 messages::send_input(bus, NodeSession(session), Input::Peer { session: bus.life().0, message })

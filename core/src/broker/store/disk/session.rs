@@ -122,7 +122,8 @@ impl<W, Q> Session<W, Q> {
     }
 
     pub(super) fn set_leader(&mut self, bus: &mut Bus, leader: Option<Leadership>) {
-        (self.leader, self.uncredited) = (leader, 0);
+        self.leader = leader;
+        self.uncredited = 0;
         if mutant!(RenumbersRepeatedWrites) {
             let first = self.confirmed() + 1;
             for number in first..=self.last_write {
@@ -289,7 +290,9 @@ impl<W, Q> Session<W, Q> {
         let query = self.queries.get_mut(&ticket)?;
         if let Request::Take { channel, waits: waits @ true, limit, .. } = &mut query.request {
             // A later leader only confirms the cancellation.
-            (*waits, *limit, query.since) = (false, 0, bus.now);
+            *waits = false;
+            *limit = 0;
+            query.since = bus.now;
             send(bus, self.leader, Request::CancelTake { ticket, channel: *channel });
         }
         None

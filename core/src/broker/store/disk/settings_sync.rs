@@ -53,15 +53,18 @@ impl SettingsSync {
         leadership: Option<Leadership>,
     ) -> Vec<(ChannelId, ChannelKey, Operation)> {
         if leadership != self.leadership {
-            (self.leadership, self.outdated) = (leadership, BTreeSet::new());
+            self.leadership = leadership;
+            self.outdated = BTreeSet::new();
             self.restart();
         }
         let room = bus.scaled(STEP).saturating_sub(self.writes);
         let mut channels: Vec<ChannelId> = std::iter::from_fn(|| self.outdated.pop_first()).take(room).collect();
-        if let Some(from) = self.pass.filter(|_| channels.len() < room) {
+        if channels.len() < room
+            && let Some(from) = self.pass
+        {
             let next = bus.catalogue.storage_keys().iter_from(from.as_ref()).map(|(id, _)| *id);
             channels.extend(next.take(room - channels.len()));
-            self.pass = channels.last().filter(|_| channels.len() == room).map(|last| Bound::Excluded(*last));
+            self.pass = if channels.len() == room { channels.last().map(|last| Bound::Excluded(*last)) } else { None };
         }
         if mutant!(SkipsSettingsSync) {
             channels.clear();

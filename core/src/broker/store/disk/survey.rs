@@ -47,7 +47,8 @@ impl Survey {
         }
         self.next_step = bus.now + CHECK_INTERVAL / 2;
         if local.leadership.is_none() || local.tasks == QueueCounts::default() || !bus.all_support(TASKS_SINCE) {
-            (self.pass_after, self.largest) = (None, Vec::new());
+            self.pass_after = None;
+            self.largest = Vec::new();
             bus.metrics().set_queues(Vec::new());
             return requests;
         }
@@ -73,9 +74,12 @@ impl Survey {
         let from = self.pass_after.map_or(Bound::Unbounded, Bound::Excluded);
         let next = bus.catalogue.storage_keys().iter_from(from.as_ref()).take(bus.scaled(STEP_CHANNELS));
         let next: Vec<_> = next.map(|(id, key)| (*id, ChannelKey(*key))).collect();
-        self.pass_after = next.last().filter(|_| next.len() == bus.scaled(STEP_CHANNELS)).map(|(id, _)| *id);
+        let is_full_step = next.len() == bus.scaled(STEP_CHANNELS);
+        self.pass_after = if is_full_step { next.last().map(|(id, _)| *id) } else { None };
         next.into_iter()
-            .filter(|(id, _)| bus.catalogue.is(*id, |it| it.name.is_some() && it.queue_features().is_some()))
+            .filter(|(id, _)| {
+                bus.catalogue.is(*id, |channel| channel.name.is_some() && channel.queue_features().is_some())
+            })
             .unzip()
     }
 
@@ -87,7 +91,9 @@ impl Survey {
     }
 
     pub(super) fn on_failed(&mut self) {
-        (self.pending, self.pass_after, self.largest) = (self.pending.saturating_sub(1), None, Vec::new());
+        self.pending = self.pending.saturating_sub(1);
+        self.pass_after = None;
+        self.largest = Vec::new();
     }
 
     pub(super) fn on_response(&mut self, bus: &mut Bus, channels: Vec<ChannelId>, response: Response) {

@@ -60,14 +60,16 @@ impl Tombstones {
 
     /// Returns the next requests. `may_start`: this node leads the partition, and the catalogue has the result of the last batch.
     pub(super) fn step(&mut self, bus: &Bus, may_start: bool) -> Vec<Step> {
-        let (now, catalogue) = (bus.now, bus.catalogue);
-        let (all, mut steps) = (&catalogue.storage().tombstones, Vec::new());
+        let now = bus.now;
+        let catalogue = bus.catalogue;
+        let all = &catalogue.storage().tombstones;
+        let mut steps = Vec::new();
         if self.discarded.len() > all.len() || self.awaited.len() > all.len() {
             self.discarded.retain(|key| all.contains(key));
             self.awaited.retain(|key, _| all.contains(key));
         }
         if may_start && self.batch.is_empty() && self.purged.is_empty() {
-            let is_due = |key: &u64| self.awaited.get(key).is_none_or(|it| it.next_check <= now);
+            let is_due = |key: &u64| self.awaited.get(key).is_none_or(|awaited| awaited.next_check <= now);
             self.batch = all.iter().copied().filter(is_due).take(bus.scaled(BATCH_MAX)).collect();
             self.expiry = catalogue.last_expiry();
             if mutant!(PurgesWithoutDeleting) {
@@ -89,7 +91,7 @@ impl Tombstones {
 
     /// Returns whether the data is to be deleted now. `is_awaited` is also true if the partition is unavailable.
     pub(super) fn on_checked(&mut self, now: Time, key: u64, is_awaited: bool) -> bool {
-        let since = self.awaited.remove(&key).map_or(now, |it| it.since);
+        let since = self.awaited.remove(&key).map_or(now, |awaited| awaited.since);
         let stays = is_awaited && now.since(since) < EXPIRY_DELAY_MAX;
         if stays {
             self.awaited.insert(key, Awaited { since, next_check: now + RECHECK_AFTER });

@@ -79,13 +79,16 @@ mod tests {
 
     /// Fills the window, and returns how many writes are in flight in each round.
     fn rounds(round_trip: Duration) -> Vec<usize> {
-        let (mut window, mut now) = (Window::default(), Time::ZERO);
+        let mut window = Window::default();
+        let mut now = Time::ZERO;
         let round = |_| {
             let sent =
                 std::iter::from_fn(|| window.has_room(now, WriteSize::Large).then(|| window.on_sent(WRITE))).count();
             assert!(window.has_room(now, WriteSize::Small));
             now = now + round_trip;
-            (0..sent).for_each(|_| window.on_confirmed(now, WRITE));
+            for _ in 0..sent {
+                window.on_confirmed(now, WRITE);
+            }
             sent
         };
         (0..7).map(round).collect()

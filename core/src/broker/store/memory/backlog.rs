@@ -47,7 +47,8 @@ impl Backlog {
     /// The position after the last message that the feed has taken. `None` if the feed has no position in the source.
     fn next(&self, memory: &Memory, source: ChannelId) -> Option<Cursor> {
         let stored = memory.position(source, self.feed)?;
-        Some(self.queued.get(&source).filter(|it| it.edition == stored.edition).map_or(stored, |it| stored.max(*it)))
+        let queued = self.queued.get(&source).filter(|queued| queued.edition == stored.edition);
+        Some(queued.map_or(stored, |queued| stored.max(*queued)))
     }
 
     /// The committed messages of a source that the feed has not taken.

@@ -37,8 +37,10 @@ impl Memory {
             return;
         }
         let offset = |(id, hook): (HookId, &Hook)| {
-            let wait = self.retry_afters.get(channel, id).filter(|it| it.version == hook.version && it.until > bus.now);
-            (id, Offset { mark: self.offsets.get(&(channel, id)).copied(), wait: wait.map(|it| (it.until, it.status)) })
+            let wait =
+                self.retry_afters.get(channel, id).filter(|wait| wait.version == hook.version && wait.until > bus.now);
+            let wait = wait.map(|wait| (wait.until, wait.status));
+            (id, Offset { mark: self.offsets.get(&(channel, id)).copied(), wait })
         };
         let offsets = bus.catalogue.hooks().of(channel).map(offset).collect();
         bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::Offsets(ticket, offsets)));
@@ -126,10 +128,11 @@ impl Memory {
 
     /// The offsets to send with a log. `None` if the history has no consumers.
     pub(super) fn offsets_to_send(&self, bus: &Bus, channel: ChannelId) -> Option<Vec<MarkAt>> {
-        let (hooks, feeds) = (bus.catalogue.hooks(), bus.catalogue.feeds());
+        let hooks = bus.catalogue.hooks();
+        let feeds = bus.catalogue.feeds();
         let offsets =
             self.offsets.range(of_channel(channel)).map(|((_, hook), mark)| MarkAt { hook: *hook, mark: *mark });
-        let exists = |it: &MarkAt| hooks.get(channel, it.hook).is_some() || feeds.has(FeedKey(it.hook.0));
+        let exists = |entry: &MarkAt| hooks.get(channel, entry.hook).is_some() || feeds.has(FeedKey(entry.hook.0));
         has_consumers(bus, channel).then(|| offsets.filter(exists).filter(|_| !mutant!(ForgetsMarks)).collect())
     }
 

@@ -31,7 +31,7 @@ impl Memory {
         if self.histories.keepers.contains_key(&channel)
             || self.histories.idle_log(channel).is_some()
             || bus.retention(channel).is_none()
-            || !bus.catalogue.is(channel, |it| it.has_primary())
+            || !bus.catalogue.is(channel, |channel| channel.has_primary())
         {
             return;
         }
@@ -40,7 +40,8 @@ impl Memory {
             return;
         };
         let logs = self.shard.copies(channel);
-        let (count, source) = (logs.len(), logs.keys().next().copied());
+        let count = logs.len();
+        let source = logs.keys().next().copied();
         let has_log = logs.contains_key(&here) && self.log(channel).is_some();
         self.histories.keepers.insert(channel, Keeper::new(replica, logs));
         match source {
@@ -116,7 +117,9 @@ impl Memory {
         let last = self.log(channel).map(|log| log.last);
         let primary = self.histories.keepers.get_mut(&channel).filter(|primary| !primary.is_open());
         let (Some(last), Some(primary)) = (last, primary) else { return };
-        (primary.stage, primary.released, primary.copied) = (Stage::Open, last, last);
+        primary.stage = Stage::Open;
+        primary.released = last;
+        primary.copied = last;
         let requests = std::mem::take(&mut primary.waiting);
         self.finish_move(bus, channel);
         if has_consumers(bus, channel) {

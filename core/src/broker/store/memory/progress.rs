@@ -87,8 +87,9 @@ impl Memory {
             HistoryNotice::Limit(bytes) => return self.set_limit(bus, bytes),
             HistoryNotice::Usage(bytes) => {
                 if let Some(limit) = self.budget.update(shard, bytes) {
-                    (0..bus.shards())
-                        .for_each(|shard| bus.unicast(None, (node, ShardId(shard)), HistoryNotice::Limit(limit)));
+                    for shard in 0..bus.shards() {
+                        bus.unicast(None, (node, ShardId(shard)), HistoryNotice::Limit(limit));
+                    }
                 }
                 return self.check_headroom(bus);
             }

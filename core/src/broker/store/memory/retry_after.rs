@@ -42,12 +42,16 @@ impl RetryAfters {
         wait: RetryAfter,
     ) {
         self.0.entry(channel).or_default().insert(hook, wait);
-        replica.into_iter().for_each(|to| send(bus, to, channel, hook, wait));
+        if let Some(to) = replica {
+            send(bus, to, channel, hook, wait);
+        }
     }
 
     /// Sends a channel's waits ahead of its log.
     pub(super) fn send_all(&self, bus: &mut Bus, to: ShardAddr, channel: ChannelId) {
-        self.0.get(&channel).into_iter().flatten().for_each(|(hook, wait)| send(bus, to, channel, *hook, *wait));
+        for (hook, wait) in self.0.get(&channel).into_iter().flatten() {
+            send(bus, to, channel, *hook, *wait);
+        }
     }
 
     pub(in crate::broker::store) fn on_message(&mut self, bus: &Bus, wait: WebhookWait) {

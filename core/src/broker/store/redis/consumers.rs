@@ -77,7 +77,8 @@ fn decode_status(bus: &Bus, hook: &Hook, stored: &Bytes) -> Option<Status> {
 
 fn decode_progress(bus: &Bus, channel: ChannelId, fields: &Fields) -> BTreeMap<HookId, Progress> {
     let progress = |(id, hook): (HookId, &Hook)| {
-        let offset = fields.get(&Field::Position(id)).and_then(|it| decode_offset(bus, Some(hook), &Blob(it.clone())));
+        let offset =
+            fields.get(&Field::Position(id)).and_then(|bytes| decode_offset(bus, Some(hook), &Blob(bytes.clone())));
         let mark = offset.and_then(|offset| offset.mark).filter(|mark| mark.turn == hook.turn);
         let status = fields.get(&Field::Status(id)).and_then(|stored| decode_status(bus, hook, stored));
         (
@@ -164,7 +165,7 @@ impl Redis {
         offset: Offset,
     ) {
         let hook = bus.catalogue.hooks().get(claim.channel, consumer);
-        let stored = hook.and_then(|hook| encode_offset(bus, hook, offset)).map(|it| it.0).unwrap_or_default();
+        let stored = hook.and_then(|hook| encode_offset(bus, hook, offset)).map(|blob| blob.0).unwrap_or_default();
         send(bus, claim.channel, PositionRequest::Set(claim, Field::Position(consumer), stored, Some(ticket)));
     }
 

@@ -155,9 +155,11 @@ impl AppliedDefinitions {
             (Command::Create { channel, .. } | Command::Update { channel, .. }, _) => {
                 channel.name.as_ref().filter(|_| channel.is_shared_feed())
             }
-            (Command::Hook { channel, .. }, _) => {
-                bus.catalogue.channel(*channel).filter(|it| it.shared).and_then(|it| it.name.as_ref())
-            }
+            (Command::Hook { channel, .. }, _) => bus
+                .catalogue
+                .channel(*channel)
+                .filter(|channel| channel.shared)
+                .and_then(|channel| channel.name.as_ref()),
             _ => None,
         };
         let all = matches!(removed, Removed::All(_)).then(|| wanted.iter().map(|(name, _)| name));
@@ -199,7 +201,8 @@ impl AppliedDefinitions {
     fn finish(&mut self, bus: &mut Bus, name: &ChannelName, revision: u64) {
         self.blocked.remove(name);
         self.delayed.remove(name);
-        let requests = self.requests.get_mut(name).map(|it| it.extract_if(.., |request| request.revision <= revision));
+        let requests =
+            self.requests.get_mut(name).map(|requests| requests.extract_if(.., |request| request.revision <= revision));
         for request in requests.into_iter().flatten() {
             bus.send_to_engine(Content::Respond(request.id, RelayResponse::Done));
         }

@@ -257,15 +257,19 @@ impl Redis {
         follow: Option<FollowId>,
     ) -> Option<StoreEvent> {
         let pending = self.take_read(ticket)?;
-        let (channel, name) = (pending.history.channel, pending.history.name.clone());
+        let channel = pending.history.channel;
+        let name = pending.history.name.clone();
         // The id may belong to another channel by now.
         if Kind::of(bus.catalogue, channel) != Kind::Redis || bus.catalogue.name_of(channel) != Some(&name) {
-            follow.into_iter().for_each(|id| bus.send_to_engine(Content::Unfollow(name.clone(), id)));
+            if let Some(id) = follow {
+                bus.send_to_engine(Content::Unfollow(name.clone(), id));
+            }
             return None;
         }
         if let Some(id) = follow {
             let followed = self.followed.entry(channel).or_insert(Followed { name, ticket, id });
-            (followed.ticket, followed.id) = (followed.ticket.max(ticket), id);
+            followed.ticket = followed.ticket.max(ticket);
+            followed.id = id;
         }
         if bus.is_withheld(pending.history.name.namespace()) {
             self.withhold(bus, ticket, pending);

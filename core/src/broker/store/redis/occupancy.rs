@@ -110,7 +110,8 @@ impl StoredOccupancy {
         }
         let mut rows: Vec<(Row, Occupant)> = Vec::new();
         for group in groups {
-            let Some((row, occupant)) = group.iter().filter_map(decode).max_by_key(|(_, it)| it.issued) else {
+            let Some((row, occupant)) = group.iter().filter_map(decode).max_by_key(|(_, occupant)| occupant.issued)
+            else {
                 bus.report(Event::EngineError { reason: "a row of a feed's occupancy is malformed".into(), times: 1 });
                 continue;
             };

@@ -39,9 +39,12 @@ impl Watches {
     /// Returns the request that tells the link, and the namespaces that have been added or removed, if there are any.
     pub(in crate::broker::store) fn set_namespaces(&mut self, all: &Namespaces) -> Option<(Content, BTreeSet<String>)> {
         let shared = all.iter().filter(|(_, namespace)| namespace.settings.shared);
-        let ttls = shared.filter_map(|(name, it)| Some((name.into(), it.wildcards.as_ref()?.defaults.history?.ttl_ms)));
-        let (old, new) = (std::mem::replace(&mut self.namespaces, ttls.collect()), &self.namespaces);
-        let changed = old.keys().chain(new.keys()).filter(|it| old.contains_key(*it) != new.contains_key(*it));
+        let ttls = shared.filter_map(|(name, namespace)| {
+            Some((name.into(), namespace.wildcards.as_ref()?.defaults.history?.ttl_ms))
+        });
+        let old = std::mem::replace(&mut self.namespaces, ttls.collect());
+        let new = &self.namespaces;
+        let changed = old.keys().chain(new.keys()).filter(|name| old.contains_key(*name) != new.contains_key(*name));
         let changed: BTreeSet<_> = changed.map(|namespace| namespace.to_string()).collect();
         (!changed.is_empty())
             .then(|| (Content::Watch(WatchRequest::Namespaces(new.keys().cloned().collect())), changed))
@@ -90,7 +93,7 @@ impl Watches {
 
     /// The names are those of one namespace. Returns whether a response follows.
     pub(in crate::broker::store) fn read_latest(&self, bus: &mut Bus, ticket: u64, names: Vec<ChannelName>) -> bool {
-        let Some((namespace, &ttl_ms)) = names.first().and_then(|it| self.namespaces.get_key_value(it.namespace()))
+        let Some((namespace, &ttl_ms)) = names.first().and_then(|name| self.namespaces.get_key_value(name.namespace()))
         else {
             return false;
         };
@@ -115,12 +118,15 @@ impl Watches {
     }
 
     pub(super) fn on_message(&mut self, bus: &mut Bus, message: WatchMessage) {
-        if let Some(namespace) = message.namespace().filter(|it| bus.is_withheld(it) && !mutant!(WatchesWithoutLease)) {
+        if let Some(namespace) =
+            message.namespace().filter(|namespace| bus.is_withheld(namespace) && !mutant!(WatchesWithoutLease))
+        {
             return self.withhold(bus, namespace);
         }
         let event = match message {
             WatchMessage::Started(namespace, id) => {
-                let Some(watch) = self.watched.get_mut(&namespace).filter(|it| **it == Watch::Requested(id)) else {
+                let Some(watch) = self.watched.get_mut(&namespace).filter(|watch| **watch == Watch::Requested(id))
+                else {
                     return;
                 };
                 *watch = Watch::Started(id);
@@ -151,7 +157,8 @@ impl Watches {
                     time: batch.time,
                     frame: batch.frames.0,
                 };
-                let (values, again) = (values.into_iter().map(value), again.into_iter().map(HistoryRef::Name));
+                let values = values.into_iter().map(value);
+                let again = again.into_iter().map(HistoryRef::Name);
                 WatchEvent::Latest(ticket, values.collect(), again.collect())
             }
         };
