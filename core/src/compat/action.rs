@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_released_host_gets_each_effect_from_the_method_that_returned_it_then() {
+    fn a_released_host_gets_each_effect_from_the_same_method_as_in_its_release() {
         let mut actions = mixed();
         assert_eq!(actions.drain_log().map(|event| event.name()).collect::<Vec<_>>(), ["node-stalled"]);
         assert_eq!(actions.drain_storage().collect::<Vec<_>>(), ["x"]);

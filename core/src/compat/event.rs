@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_one_line_in_both_formats_whatever_it_says() {
+    fn an_event_is_one_line_in_both_formats_whatever_its_content() {
         for event in all() {
             let text = event.text(4).to_string();
             assert!(text.starts_with(&format!("{} {}", event.level().as_str(), event.name())), "{text}");
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_stand_there_as_people_know_them() {
+    fn fields_are_logged_in_their_familiar_notation() {
         let lost = Event::LeaderChanged { leader: None, term: 3 };
         let shown: Vec<String> = all().iter().chain([&lost]).map(|event| event.text(4).to_string()).collect();
         for expected in [
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_that_is_hit_all_the_time_makes_a_line_every_ten_seconds() {
+    fn a_limit_that_is_hit_constantly_is_logged_every_ten_seconds() {
         let mut log = LimitLog::new();
         let mut said = Vec::new();
         for ms in (0..25_000).step_by(10) {
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_has_the_time_and_the_format_that_the_configuration_asks_for() {
+    fn a_line_has_a_timestamp_and_the_configured_format() {
         let event = Event::AcceptPaused { why: "too many files".to_owned() };
         let at = Duration::from_millis(951_782_400_007);
         let text = Config { log_format: LogFormat::Text, ..Config::default() };
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_for_a_debug_log_is_no_line_without_one() {
+    fn debug_events_are_logged_only_at_debug_level() {
         let event = Event::ClientRefused { from: IpAddr::from([192, 0, 2, 1]), status: 401 };
         let config = |debug| Config { debug, ..Config::default() };
         assert_eq!(event.level(), Level::Debug);

@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn every_documented_request_is_a_call() {
+    fn every_documented_request_is_routed_to_a_call() {
         let join = |address: &str, force| Call::Join { address: NodeAddress::parse(address).unwrap(), force };
         for (name, path, wanted) in [
             ("POST", "/channels", Call::CreateChannel),
@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn a_parameter_that_cannot_be_read_is_named() {
+    fn the_error_names_an_invalid_parameter() {
         for (name, path, parameter) in [
             ("GET", "/channels?after=x", "after"),
             ("GET", "/channels?limit=-1", "limit"),
@@ -480,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn every_page_is_where_it_says() {
+    fn every_page_is_served_at_its_own_path() {
         for page in Page::ALL {
             assert_eq!(call(PLAIN, "GET", page.path()), Ok(Call::Page(page)));
         }
@@ -498,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_checked_as_everything_it_does() {
+    fn a_request_is_checked_for_every_operation_that_it_performs() {
         let deeds = |resources, name: &str, path: &str| {
             let method = method(name);
             let deeds = guarded_as(&method, path, resources);
@@ -529,7 +529,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_spelling_is_routed_past_the_rules(
+        fn no_spelling_of_a_path_bypasses_the_rules(
             path in "(/|//|/\\./|/x/\\.\\./)(channels?|%63hannel|reset)(/|//|/\\.)?(D679-05F5|d679-05f5|D67905f5|create)?(/(delete|connect))?/?",
             name in prop_oneof![Just("GET"), Just("HEAD"), Just("DELETE"), Just("POST")],
         ) {

@@ -19,7 +19,7 @@ const CLIENT_BYTES_MIN: usize = 8 + 1 + 1;
 /// The minimum encoded size of a shard address: node session and shard.
 const ADDRESS_BYTES_MIN: usize = 8 + 1;
 
-/// A field of a `Mail`.
+/// A field of a `LinkMessage`.
 pub(super) trait Part: Sized {
     /// Returns whether it is within its limits, and can be encoded.
     fn fits(&self) -> bool {

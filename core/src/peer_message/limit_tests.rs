@@ -132,7 +132,7 @@ fn unicasts(v: Values, n: usize) -> Vec<Unicast> {
     ]
 }
 
-/// The same for `Mail`. `Ask` and `Deliver` need at least one entry.
+/// The same for `LinkMessage`. `Ask` and `Deliver` need at least one entry.
 fn mail(v: Values, n: usize) -> Vec<Mail> {
     let (to, from, channel, epoch, ticket, end) =
         (v.address(), v.client(), v.channel(), v.number, Ticket(v.number), v.cursor());

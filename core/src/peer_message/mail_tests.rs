@@ -304,7 +304,7 @@ fn a_list_beyond_its_limit_is_neither_written_nor_read() {
 }
 
 #[test]
-fn time_between_nodes_is_an_age() {
+fn times_are_sent_between_nodes_as_ages() {
     let written =
         bytes(&Mail::Disinterest { channel: ChannelId::from_bits(1, 4), active: Time::from_millis(999_000) }).unwrap();
     let there = Time::from_millis(5_000);

@@ -1,7 +1,7 @@
 //! Messages between shards, on one node or across nodes.
 //!
 //! The engine sends and receives one type, `Message`. Within a node it is a value, which a host moves in an opaque
-//! `PeerMessage`. It is encoded only for a link, with the tags in `table`. [`Mail`], which can cross nodes, and `Order`, which
+//! `PeerMessage`. It is encoded only for a link, with the tags in `table`. [`Mail`], which can cross nodes, and `NodeCommand`, which
 //! cannot, are two of its variants.
 //!
 //! A shard that plays both roles sends the same messages to itself, so behaviour does not depend on the number of

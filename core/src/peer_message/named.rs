@@ -1,4 +1,4 @@
-//! Peer messages about named channels, and those of the adapters that use them.
+//! Peer messages about ephemeral channels, and those of the adapters that use them.
 
 use std::sync::Arc;
 

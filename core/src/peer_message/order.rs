@@ -70,7 +70,7 @@ pub(crate) enum Order {
     Rights(Box<RightsMessage>),
     Wildcards(WildcardOrder),
     /// From shard 0, to a channel's directory, or on a req-repl channel to every shard: whether remote nodes have subscribers.
-    /// If so, the shard sends `AbroadNoted`.
+    /// If so, the shard sends `RemoteInterestAcknowledged`.
     Abroad(ChannelId, bool),
     /// To shard 0: acknowledges the remote interest.
     AbroadNoted(ChannelId),
@@ -99,7 +99,7 @@ pub(crate) enum Order {
     Operated(Ticket, Result<Box<Standing>, Refused>),
 
     /// From shard 0: in this node session, all other nodes have stopped this step for epochs before the given one.
-    /// `Mail::Held` reports the same for one node.
+    /// `LinkMessage::Held` reports the same for one node.
     HeldAbroad(Step, NodeSession, u64),
     /// To shard 0: this shard has sealed the epoch before this one, with this state.
     Sealed(u64, Box<Ledger>),

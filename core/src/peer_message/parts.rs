@@ -61,7 +61,7 @@ pub struct Ledger {
     pub seats: Vec<Seat>,
     /// The channels on which it has subscribers, for nodes that have just become live.
     pub interests: Vec<ChannelId>,
-    /// Its logs, for the new primaries. Between nodes they are sent separately, in `Mail::Copies`.
+    /// Its logs, for the new primaries. Between nodes they are sent separately, in `LinkMessage::Copies`.
     pub copies: Vec<CopyAt>,
 }
 

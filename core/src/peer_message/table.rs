@@ -29,7 +29,7 @@ use crate::base::time::Time;
 use crate::codec::compact::Reader;
 
 table! {
-    // The first byte of a message, and the link version that introduced it. `Mail` is released, so it gets no further rows.
+    // The first byte of a message, and the link version that introduced it. `LinkMessage` is released, so it gets no further rows.
     Mail {
         1 since 1 Seat { client, channel, pull, epoch }
         2 since 1 Seated { client, verdict, epoch, stamp }
@@ -70,7 +70,7 @@ table! {
         37 since 3 Word { to, from, note }
     }
 
-    /// A message to one shard. On a link it is the payload of a `Mail::Word`.
+    /// A message to one shard. On a link it is the payload of a `LinkMessage::Word`.
     enum Unicast {
         /// Closes all connections of the Pusher user with this `#server-to-user-` channel.
         [0x0E] TerminateUser(user: ChannelId)
@@ -78,7 +78,7 @@ table! {
         /// To a replica or a new primary.
         [0x60] RetryAfter(wait: WebhookWait)
         [0x61] CacheMiss(miss: CacheMiss)
-        /// Before the first `Mail::Piece` of a log.
+        /// Before the first `LinkMessage::Piece` of a log.
         [0x62] Records(channel: ChannelId, epoch: u64, part: Box<RecordsPart>)
         /// To shard 0 of every node: asks the backend again for a user's rights, those on a channel, or both.
         [0xA0, 1] Recheck(ticket: u64, user: Option<String>, channel: Option<ChannelName>)
@@ -148,7 +148,7 @@ table! {
         }
     }
 
-    /// A message to every shard with subscribers on a channel. On a link it is the payload of a `Mail::Whisper`.
+    /// A message to every shard with subscribers on a channel. On a link it is the payload of a `LinkMessage::Whisper`.
     enum Broadcast {
         /// From a bridged channel's owner: messages may be missing.
         [0xB0, 7] BridgeGap

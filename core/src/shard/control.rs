@@ -39,16 +39,16 @@ pub(super) struct Control {
     applied: Vec<u64>,
     /// The same for this shard.
     applied_here: u64,
-    /// The control plane's ids for the gate's dials.
+    /// The control plane's ids for the dials of the links.
     dials: BTreeMap<DialId, DialId>,
     /// The pending request to `WRS_DOMAIN`.
     probe: Option<Probe>,
     public_port: u16,
     /// The number of siblings that have drained.
     drained: usize,
-    /// Whether the control plane was told to leave the cluster.
+    /// Whether the control plane was asked to leave the cluster.
     is_leaving: bool,
-    /// Whether the control plane or the gate may have something to do.
+    /// Whether the control plane or the links may have something to do.
     has_work: bool,
     /// Whether the control plane has had an input since it last ran. Most iterations only relay messages, and must not pay for Raft.
     has_cluster_work: bool,
@@ -58,7 +58,7 @@ pub(super) struct Control {
     has_batch: bool,
     /// Their next deadline, which is cached because hosts ask for it in every iteration.
     due: Option<Time>,
-    /// The same without the gate's.
+    /// The same for the control plane alone.
     cluster_due: Option<Time>,
 }
 
@@ -279,7 +279,7 @@ impl Control {
         self.cluster.applied(now, self.applied.iter().copied().fold(self.applied_here, u64::min));
     }
 
-    /// Does one thing that the gate or the control plane has ready. Returns false if neither has anything.
+    /// Does one thing that the links or the control plane have ready. Returns false if neither has anything.
     pub(super) fn step(&mut self, io: &mut Io) -> bool {
         if !self.has_work {
             return false;

@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_of_what_has_changed_meanwhile_is_refused() {
+    fn a_change_based_on_an_outdated_version_is_refused() {
         let (channel, id) = (ChannelId::from_bits(1, 4), HookId(5));
         let mut hooks = Hooks::default();
         let mut apply = |change| hooks.apply(channel, id, &change);
@@ -159,8 +159,8 @@ mod tests {
         assert_eq!(apply(HookChange::Create(hook(0))), Ok(()));
         assert_eq!(apply(HookChange::Create(hook(0))), Err(Unchanged::Late));
         assert_eq!(apply(replace(hook(1))), Ok(()));
-        assert_eq!(apply(replace(hook(1))), Err(Unchanged::Late), "somebody was faster");
-        assert_eq!(apply(HookChange::Gone(0)), Err(Unchanged::Late), "it leads elsewhere by now");
+        assert_eq!(apply(replace(hook(1))), Err(Unchanged::Late), "a concurrent change came first");
+        assert_eq!(apply(HookChange::Gone(0)), Err(Unchanged::Late), "the 410 came from an earlier version");
         assert_eq!(apply(HookChange::Disable(0)), Err(Unchanged::Late));
         assert_eq!(apply(HookChange::Disable(1)), Ok(()));
         assert_eq!(apply(HookChange::Gone(2)), Ok(()));
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_channel_has_so_many_hooks_and_takes_them_with_it() {
+    fn webhooks_are_limited_per_channel_and_removed_with_it() {
         let [one, other] = [1, 2].map(|bits| ChannelId::from_bits(bits, 4));
         let mut hooks = Hooks::default();
         for n in 0..=HOOKS_PER_CHANNEL_MAX as u64 {

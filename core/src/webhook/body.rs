@@ -121,7 +121,7 @@ mod tests {
     use crate::codec::frame;
 
     #[test]
-    fn messages_are_those_of_a_poll() {
+    fn messages_have_the_same_format_as_in_a_poll() {
         let mut run = BytesMut::new();
         frame::encode(&mut run, OpCode::Text, "é\"".as_bytes());
         frame::encode(&mut run, OpCode::Binary, b"\xFF");

@@ -39,7 +39,7 @@ pub struct Ahead {
 pub enum Step {
     /// Wait until the given time, if any, or until the next event.
     Rest(Option<Time>),
-    /// Replicate the mark, and call [`Delivery::marked`] once the replica has it.
+    /// Replicate the offset, and call [`Delivery::marked`] once the replica has it.
     Mark,
     /// Send a request for this range, and call [`Delivery::answered`] with the result.
     Call(Parcel),
@@ -73,7 +73,7 @@ enum Stage {
     Idle,
     /// Waiting for a batch to fill, until this time or until the message with this offset arrives.
     Gathering(Time, u64),
-    /// The mark is being replicated.
+    /// The offset is being replicated.
     Marking,
     /// A request is in flight.
     Calling,
@@ -88,7 +88,7 @@ enum Stage {
 pub struct Delivery {
     /// The delivery progress.
     pub mark: Mark,
-    /// Whether the replica has the current mark.
+    /// Whether the replica has the current offset.
     is_marked: bool,
     stage: Stage,
     /// The number of consecutive failures.
@@ -106,7 +106,7 @@ pub struct Delivery {
 }
 
 impl Delivery {
-    /// Resumes from a mark. A mark that predates the webhook's current start cursor is ignored.
+    /// Resumes from a consumer offset. One that predates the webhook's current start cursor is ignored.
     pub(crate) fn resume(hook: &Hook, mark: Option<Mark>) -> Self {
         let mut mark = mark.filter(|mark| mark.turn == hook.turn).unwrap_or_else(|| Mark::initial(hook));
         // A request that was planned before the batch size was lowered is planned again.
@@ -114,7 +114,7 @@ impl Delivery {
         mark.next = mark.next.filter(|parcel| message_count(mark.at, parcel) <= size);
         Delivery {
             mark,
-            // The stored mark may not have reached the replica.
+            // The stored offset may not have reached the replica.
             is_marked: false,
             stage: Stage::Idle,
             failures: 0,
@@ -214,7 +214,7 @@ impl Delivery {
         Ok(Parcel { end: ahead.end, what: Contents::Messages })
     }
 
-    /// Records that the replica has the mark. The caller should then determine the next step.
+    /// Records that the replica has the offset. The caller should then determine the next step.
     pub fn marked(&mut self) {
         if self.stage == Stage::Marking {
             self.stage = Stage::Idle;

@@ -50,7 +50,7 @@ impl History {
         delivery.next_step(now, hook, &ahead)
     }
 
-    /// Returns the next step, with a replica that acknowledges marks immediately.
+    /// Returns the next step, with a replica that acknowledges offsets immediately.
     fn step(self, now: Time, delivery: &mut Delivery, hook: &Hook) -> Step {
         loop {
             match self.look(now, delivery, hook) {
@@ -66,27 +66,31 @@ fn messages(end: u64) -> Step {
 }
 
 #[test]
-fn one_message_after_another_each_once_the_heir_knows_of_it() {
+fn messages_are_sent_one_at_a_time_after_the_replica_has_the_offset() {
     let (hook, now) = (hook(None), secs(1));
     let mut delivery = Delivery::resume(&hook, None);
     let history = History { gone: 0, last: 2 };
     assert_eq!(history.look(now, &mut delivery, &hook), Step::Mark);
-    assert_eq!(history.look(now, &mut delivery, &hook), Step::Rest(None), "the heir has not answered");
+    assert_eq!(
+        history.look(now, &mut delivery, &hook),
+        Step::Rest(None),
+        "the replica has not acknowledged the offset"
+    );
     delivery.marked();
     assert_eq!(history.look(now, &mut delivery, &hook), messages(1));
-    assert_eq!(history.look(now, &mut delivery, &hook), Step::Rest(None), "one request is under way");
+    assert_eq!(history.look(now, &mut delivery, &hook), Step::Rest(None), "a request is in flight");
     assert_eq!(delivery.answered(now, 1, Answered::Status(204, None), 0), Step::Rest(None));
     assert_eq!(delivery.mark.at, at(1));
     assert_eq!(history.step(now, &mut delivery, &hook), messages(2));
     delivery.answered(now, 1, Answered::Status(200, None), 0);
-    assert_eq!(history.look(now, &mut delivery, &hook), Step::Mark, "the heir hears of the end, too");
+    assert_eq!(history.look(now, &mut delivery, &hook), Step::Mark, "the final offset is replicated too");
     delivery.marked();
     assert_eq!(history.look(now, &mut delivery, &hook), Step::Rest(None));
     assert_eq!((delivery.mark.at, delivery.mark.next), (at(2), None));
 }
 
 #[test]
-fn a_failure_is_tried_again_later_and_later_until_it_is_a_day_old() {
+fn a_failed_request_is_retried_with_backoff_for_a_day() {
     let hook = hook(None);
     let mut delivery = Delivery::resume(&hook, None);
     let history = History { gone: 0, last: 1 };
@@ -97,7 +101,11 @@ fn a_failure_is_tried_again_later_and_later_until_it_is_a_day_old() {
         let wall = began + now.as_nanos() / 1_000_000;
         match delivery.answered(now, wall, Answered::Status(500, None), 20) {
             Step::Rest(Some(until)) => {
-                assert_eq!(history.look(now, &mut delivery, &hook), Step::Rest(Some(until)), "it waits");
+                assert_eq!(
+                    history.look(now, &mut delivery, &hook),
+                    Step::Rest(Some(until)),
+                    "the retry is not due yet"
+                );
                 assert_eq!(delivery.next_try(), Some(until));
                 waits.push(until.since(now).as_secs());
                 now = until;
@@ -112,14 +120,14 @@ fn a_failure_is_tried_again_later_and_later_until_it_is_a_day_old() {
 }
 
 #[test]
-fn chance_moves_a_wait_by_a_fifth_at_most() {
+fn jitter_changes_a_delay_by_at_most_a_fifth() {
     let waits: Vec<u128> = (0..1_000).map(|chance| back_off(4, chance).as_millis()).collect();
     assert_eq!((waits.iter().min(), waits.iter().max()), (Some(&6_400), Some(&9_600)));
     assert_eq!(back_off(u32::MAX, 20), RETRY.max);
 }
 
 #[test]
-fn a_receiver_may_ask_for_time_and_for_the_end() {
+fn a_receiver_can_delay_retries_and_delete_the_webhook() {
     let (hook, now) = (hook(None), secs(10));
     let history = History { gone: 0, last: 1 };
     let mut delivery = Delivery::resume(&hook, None);
@@ -127,12 +135,16 @@ fn a_receiver_may_ask_for_time_and_for_the_end() {
     let wait = |seconds| Answered::Status(429, Some(Duration::from_secs(seconds)));
     assert_eq!(delivery.answered(now, 1, wait(60), 20), Step::Rest(Some(secs(70))));
     history.step(secs(70), &mut delivery, &hook);
-    assert_eq!(delivery.answered(secs(70), 1, wait(1), 20), Step::Rest(Some(secs(72))), "less than our own wait");
+    assert_eq!(
+        delivery.answered(secs(70), 1, wait(1), 20),
+        Step::Rest(Some(secs(72))),
+        "a Retry-After shorter than the backoff is ignored"
+    );
     history.step(secs(72), &mut delivery, &hook);
     assert_eq!(delivery.answered(secs(72), 1, Answered::Status(410, None), 0), Step::Delete);
     assert_eq!(history.look(secs(99), &mut delivery, &hook), Step::Rest(None));
     delivery.goes_on(secs(100));
-    assert_eq!(history.step(secs(100), &mut delivery, &hook), messages(1), "the cluster did not delete it");
+    assert_eq!(history.step(secs(100), &mut delivery, &hook), messages(1), "delivery resumes if the deletion fails");
 }
 
 #[test]
@@ -151,7 +163,11 @@ fn a_batch_waits_for_its_delay_or_until_it_is_full() {
     let mut delivery = Delivery::resume(&hook, None);
     let few = History { gone: 0, last: 2 };
     assert_eq!(few.step(secs(1), &mut delivery, &hook), Step::Rest(Some(secs(3))));
-    assert_eq!(few.step(secs(2), &mut delivery, &hook), Step::Rest(Some(secs(3))), "from the first message on");
+    assert_eq!(
+        few.step(secs(2), &mut delivery, &hook),
+        Step::Rest(Some(secs(3))),
+        "the delay starts with the first message"
+    );
     assert_eq!(few.step(secs(3), &mut delivery, &hook), messages(2));
     delivery.answered(secs(3), 1, Answered::Status(200, None), 0);
     assert_eq!(History { gone: 0, last: 9 }.step(secs(3), &mut delivery, &hook), messages(5));
@@ -160,11 +176,11 @@ fn a_batch_waits_for_its_delay_or_until_it_is_full() {
 }
 
 #[test]
-fn a_parcel_stays_what_it_is_whatever_comes_meanwhile() {
+fn a_retry_keeps_its_range_when_more_messages_arrive() {
     let hook = hook(Some(Batch { size: 10, delay_ms: 0 }));
     let mut delivery = Delivery::resume(&hook, None);
     assert_eq!(History { gone: 0, last: 2 }.step(secs(1), &mut delivery, &hook), messages(2));
-    delivery.answered(secs(1), 1, Answered::Nothing("no answer".to_owned()), 20);
+    delivery.answered(secs(1), 1, Answered::Nothing("no response".to_owned()), 20);
     let more = History { gone: 0, last: 9 };
     assert_eq!(more.step(secs(2), &mut delivery, &hook), messages(2));
     // The primary fails, and the replica takes over.
@@ -173,7 +189,7 @@ fn a_parcel_stays_what_it_is_whatever_comes_meanwhile() {
 }
 
 #[test]
-fn what_the_history_has_let_go_is_told_as_a_gap() {
+fn evicted_messages_are_reported_as_a_gap() {
     let hook = hook(None);
     let mut delivery = Delivery::resume(&hook, None);
     History { gone: 0, last: 2 }.step(secs(1), &mut delivery, &hook);
@@ -181,14 +197,18 @@ fn what_the_history_has_let_go_is_told_as_a_gap() {
     let gap = Step::Call(Parcel { end: at(5), what: Contents::Gap(Some(5)) });
     assert_eq!(History { gone: 5, last: 7 }.step(secs(2), &mut delivery, &hook), gap);
     delivery.answered(secs(2), 1, Answered::Status(500, None), 20);
-    assert_eq!(History { gone: 6, last: 7 }.step(secs(4), &mut delivery, &hook), gap, "the same under the same name");
+    assert_eq!(
+        History { gone: 6, last: 7 }.step(secs(4), &mut delivery, &hook),
+        gap,
+        "a retry keeps its range and its id"
+    );
     delivery.answered(secs(4), 1, Answered::Status(200, None), 0);
     let rest = Step::Call(Parcel { end: at(6), what: Contents::Gap(Some(1)) });
     assert_eq!(History { gone: 6, last: 7 }.step(secs(4), &mut delivery, &hook), rest);
 }
 
 #[test]
-fn a_new_place_to_begin_at_voids_what_was_marked() {
+fn a_new_start_cursor_discards_the_stored_offset() {
     let mut hook = hook(None);
     let mark = Mark { at: at(5), ..Mark::initial(&hook) };
     assert_eq!(Delivery::resume(&hook, Some(mark)).mark.at, at(5));
@@ -208,7 +228,7 @@ enum Event {
     Answer(u16),
     /// The receiver has processed the request, but its response is lost.
     Lose,
-    /// The primary fails. The flag says whether the latest mark has reached the replica.
+    /// The primary fails. The flag says whether the latest offset has reached the replica.
     Die(bool),
     Time,
 }
@@ -230,14 +250,14 @@ proptest! {
     /// The receiver gets every message, or a gap that covers it, in order. Only the previous request is ever repeated, and it keeps
     /// its id. A gap replaces it only if the history has evicted some of its messages in the meantime.
     #[test]
-    fn nothing_is_skipped_and_only_the_last_request_comes_again(
+    fn nothing_is_skipped_and_only_the_last_request_is_repeated(
         events in prop::collection::vec(event(), 1..120), size in 0..4u64,
     ) {
         let hook = hook((size > 0).then_some(Batch { size, delay_ms: 500 }));
         let mut delivery = Delivery::resume(&hook, None);
         let mut history = History::default();
         let mut now = secs(1);
-        // The replica's mark, and the mark that is in flight to it.
+        // The replica's offset, and the offset that is in flight to it.
         let mut heir = delivery.mark;
         let mut sent = None;
         // The offset that the receiver has reached, and the last request.
@@ -256,7 +276,7 @@ proptest! {
                     let place = delivery.mark.at.offset;
                     let is_repeat = last.as_ref() == Some(&(name.clone(), parcel));
                     let stands_for_it = parcel.what != Contents::Messages && place == began;
-                    prop_assert!(is_repeat || stands_for_it || place == known, "{:?} behind {}", parcel, known);
+                    prop_assert!(is_repeat || stands_for_it || place == known, "{:?} after {}", parcel, known);
                     prop_assert!(last.as_ref().is_none_or(|(other, was)| (*other == name) == (*was == parcel)));
                     let answer = match event {
                         Event::Answer(status) => Answered::Status(status, None),
@@ -286,7 +306,7 @@ calling = None;
             match history.look(now, &mut delivery, &hook) {
                 Step::Mark => sent = Some(delivery.mark),
                 Step::Call(parcel) => {
-                    prop_assert_eq!(heir, delivery.mark, "the heir does not know what is sent");
+                    prop_assert_eq!(heir, delivery.mark, "the replica lacks the offset of the request");
                     prop_assert!(calling.is_none());
                     calling = Some(parcel);
                 }
@@ -294,6 +314,6 @@ calling = None;
                 step => prop_assert!(false, "{step:?}"),
             }
         }
-        prop_assert_eq!(known, history.last, "something never came");
+        prop_assert_eq!(known, history.last, "some messages were never delivered");
     }
 }

@@ -155,7 +155,7 @@ impl Hook {
 /// The delivery progress of a webhook. It is stored with the channel's history on both the primary and the replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Mark {
-    /// The webhook's `turn` when this mark was created.
+    /// The webhook's `turn` when this offset was created.
     pub turn: u64,
     /// The receiver has acknowledged everything up to this cursor.
     pub at: Cursor,
@@ -184,7 +184,7 @@ pub enum Contents {
 }
 
 impl Mark {
-    /// Returns the mark of a webhook that has not sent anything yet.
+    /// Returns the offset of a webhook that has not sent anything yet.
     pub(crate) fn initial(hook: &Hook) -> Self {
         Mark { turn: hook.turn, at: hook.start, next: None, failing_since: 0 }
     }
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hooks_id_reads_what_it_writes() {
+    fn a_webhook_id_round_trips() {
         let id = HookId(0xAB_CDEF);
         assert_eq!(id.to_string(), "0000000000abcdef");
         assert_eq!(HookId::parse("0000000000ABCdef"), Some(id));

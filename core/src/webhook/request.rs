@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operator_may_name_addresses_but_not_the_relays_own_ports() {
+    fn an_operator_can_allow_addresses_but_not_the_relays_own_ports() {
         let block = |text| AddressBlock::parse(text).unwrap();
         let own_ports = vec![8080, 4000];
         let callable = Callable { allowed: vec![block("127.0.0.0/8"), block("10.1.0.0/16")], own_ports };

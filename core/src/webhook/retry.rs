@@ -34,7 +34,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_date_that_is_written_is_read(seconds in 0..250_000_000_000u64) {
+        fn every_formatted_date_is_parsed(seconds in 0..250_000_000_000u64) {
             let time = Duration::from_secs(seconds);
             prop_assert_eq!(retry_after(&http_date(time), 0), Some(time));
         }

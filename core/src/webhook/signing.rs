@@ -43,7 +43,7 @@ mod tests {
 
     /// Uses the test vector of the standard's reference libraries.
     #[test]
-    fn a_request_is_signed_as_the_standard_says() {
+    fn a_request_is_signed_according_to_the_standard() {
         let key = STANDARD.decode("C2FVsBQIhrscChlQIMV+b5sSYspob7oD").unwrap();
         let body = br#"{"email":"test@example.com","username":"test_user"}"#;
         let signed = signature(&key, "msg_27UH4WbU6Z5A5EzD8u03UvzRbpk", 1_649_367_553, body);
@@ -51,7 +51,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_shown_to_its_receiver_and_to_no_log() {
+    fn a_key_is_shown_to_its_receiver_but_never_logged() {
         let key = Key([7; KEY_BYTES]);
         assert_eq!(STANDARD.decode(key.shown().strip_prefix(PREFIX).unwrap()).unwrap(), key.0);
         assert_eq!(format!("{key:?}"), "Key(…)");

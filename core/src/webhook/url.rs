@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_says_where_to_connect_and_what_to_ask_for() {
+    fn a_url_is_split_into_address_and_request_target() {
         for (text, tls, host, port, target, authority) in [
             ("https://example.com", true, "example.com", 443, "/", "example.com"),
             ("HTTP://example.com:8080/a/b?c=d", false, "example.com", 8080, "/a/b?c=d", "example.com:8080"),
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn the_challenge_joins_a_query_that_is_there() {
+    fn the_challenge_is_appended_to_an_existing_query() {
         for (text, target) in [
             ("http://a/b", "/b?challenge=x"),
             ("http://a/b?", "/b?challenge=x"),
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_url_of_a_hook_is_refused_with_its_reason() {
+    fn an_invalid_webhook_url_is_refused_with_a_reason() {
         for (text, why) in [
             ("", "absolute URL"),
             ("example.com", "absolute URL"),

@@ -54,7 +54,7 @@ impl Broker {
         Subscriptions::unsubscribe(bus, &mut self.readers, sender);
     }
 
-    /// Asks for the admission of a client that subscribes later. `label` is [`ChannelId::NONE`] or a named channel's id, which stands
+    /// Asks for the admission of a client that subscribes later. `label` is [`ChannelId::NONE`] or an ephemeral channel's id, which stands
     /// for it in the log.
     pub(crate) fn connect(&mut self, cx: &mut Cx, adapter: AdapterId, label: ChannelId, from: IpAddr) -> Subscribing {
         Subscribing::Pending(self.subscriptions.connect(&mut self.shared.bus(cx), adapter, label, from))
@@ -121,7 +121,7 @@ impl Broker {
         subscriptions::abandon(&mut self.shared.bus(cx), admitted);
     }
 
-    /// Ends a client that was activated. Its adapter ends its subscriptions to named channels first.
+    /// Ends a client that was activated. Its adapter ends its subscriptions to ephemeral channels first.
     pub(crate) fn disconnect(&mut self, cx: &mut Cx, sender: &Sender, from: IpAddr) {
         self.unwatch_token(sender.conn);
         let bus = &mut self.shared.bus(cx);

@@ -1,4 +1,4 @@
-//! Named channels, and the messages between the adapters of different shards.
+//! Ephemeral channels, and the messages between the adapters of different shards.
 
 use bytes::Bytes;
 
@@ -26,7 +26,7 @@ impl Broker {
         self.named.publish(&mut self.shared.bus(cx), message);
     }
 
-    /// Whether a named channel has subscribers on other shards or nodes, if this shard knows.
+    /// Whether an ephemeral channel has subscribers on other shards or nodes, if this shard knows.
     pub(crate) fn has_other_subscribers(&mut self, cx: &mut Cx, channel: ChannelId) -> Option<bool> {
         directory::known_route(&self.shared.bus(cx), channel).map(|route| !route.is_empty())
     }

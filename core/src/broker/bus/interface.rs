@@ -421,7 +421,7 @@ pub(crate) enum Notification {
     RightsChanged(RightsChange),
     /// The result of `Broker::locate`: whether the channel has subscribers anywhere.
     Located(bool),
-    /// A subscription to a named channel is confirmed.
+    /// A subscription to an ephemeral channel is confirmed.
     Subscribed(ChannelId),
     /// The presence channel with this name has no room for the client.
     PresenceFull(String),
@@ -441,7 +441,7 @@ pub(crate) enum Notification {
     MatchedWaits(Key, u64),
 }
 
-/// A change of who uses a named channel. It is reported once in the cluster.
+/// A change of who uses an ephemeral channel. It is reported once in the cluster.
 #[derive(Debug)]
 pub(crate) enum OccupancyChange {
     Occupied,
@@ -450,7 +450,7 @@ pub(crate) enum OccupancyChange {
     UserRemoved(String),
 }
 
-/// An event about named channels that is not addressed to one client.
+/// An event about ephemeral channels that is not addressed to one client.
 #[derive(Debug)]
 pub(crate) enum NamedEvent {
     /// This shard has no subscribers on the channel any more.
@@ -497,7 +497,7 @@ pub(crate) enum ControlRequest {
     SiblingDrained,
     /// Nothing more is sent to a node that has left.
     DropLink(NodeSession),
-    /// A heartbeat or a similar message, which must not wait behind other mail and may be lost.
+    /// A heartbeat or a similar message, which must not wait behind other messages and may be lost.
     SendUrgently(NodeSession, Box<crate::peer_message::Mail>),
     /// The files of the durable channels could not be synced.
     StorageFailed(String),

@@ -110,7 +110,7 @@ pub(super) enum StoreTimer {
 /// Work that runs once all earlier events have been handled.
 #[derive(Debug)]
 pub(super) enum Deferred {
-    /// A `Mail::Deliver` that has admitted some of its recipients.
+    /// A `LinkMessage::Deliver` that has admitted some of its recipients.
     Deliver {
         channel: ChannelId,
         from: ClientId,

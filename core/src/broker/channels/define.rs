@@ -198,7 +198,7 @@ impl NewChannel {
             }
             (_, Notification::NotDefined(error), _) => Err(DefineError::Engine(error)),
             (stage, result, _) => {
-                debug_assert!(false, "{result:?} is no response to {stage:?}");
+                debug_assert!(false, "{result:?} is not a response to {stage:?}");
                 Err(DefineError::Cluster(Outcome::Unknown))
             }
         }
@@ -247,7 +247,7 @@ fn finish_webhook(bus: &mut Bus, caller: Tag, channel: ChannelId, is_new: bool, 
         Notification::Changed(Outcome::Full) => Err(DefineError::Limit(store::webhook_limit(catalogue, channel))),
         Notification::Changed(outcome) => Err(DefineError::Cluster(outcome)),
         Notification::NotDefined(error) => Err(DefineError::Engine(error)),
-        other => return debug_assert!(false, "{other:?} is no response to a proposal"),
+        other => return debug_assert!(false, "{other:?} is not a response to a proposal"),
     };
     let warning = if is_new { store::webhook_warning(catalogue, channel) } else { None };
     report(bus, caller, result, Vec::from_iter(warning));

@@ -88,7 +88,7 @@ impl Pending {
                 }
                 self.warnings.extend(bus.leases().has_old_nodes().then_some(Warning::OldRelay));
             }
-            (step, result) => debug_assert!(false, "{result:?} is no response to {step:?}"),
+            (step, result) => debug_assert!(false, "{result:?} is not a response to {step:?}"),
         }
         Ok(())
     }

@@ -159,7 +159,7 @@ impl Statistics {
         self.queries.insert(ticket, query);
     }
 
-    /// Handles `Mail::Survey`. Shard 0 includes its siblings, and for a sibling also the other nodes.
+    /// Handles `LinkMessage::Survey`. Shard 0 includes its siblings, and for a sibling also the other nodes.
     pub(in crate::broker) fn on_query(
         &mut self,
         bus: &mut Bus,
@@ -175,7 +175,7 @@ impl Statistics {
         bus.send_to(peer, Mail::Surveyed { ticket, tallies });
     }
 
-    /// Handles `Mail::Surveyed`.
+    /// Handles `LinkMessage::Surveyed`.
     pub(in crate::broker) fn on_response(
         &mut self,
         bus: &mut Bus,

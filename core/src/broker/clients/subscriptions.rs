@@ -315,7 +315,7 @@ impl Subscriptions {
         bus.send(Mail::Seated { client, verdict, epoch, stamp });
     }
 
-    /// Handles `Mail::Seated`.
+    /// Handles `LinkMessage::Seated`.
     pub(in crate::broker) fn on_decision(
         &mut self,
         bus: &mut Bus,

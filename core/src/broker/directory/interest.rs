@@ -97,7 +97,7 @@ pub(in crate::broker) fn release(bus: &mut Bus, channel: ChannelId, slot: SlotIn
     }
 }
 
-/// Handles `Mail::Interest`.
+/// Handles `LinkMessage::Interest`.
 pub(in crate::broker) fn on_interest(bus: &mut Bus, peer: PeerId, channel: ChannelId) {
     match peer {
         PeerId::Shard(shard) => {
@@ -181,7 +181,7 @@ pub(in crate::broker) fn on_node_acknowledged(bus: &mut Bus, node: NodeSession, 
     }
 }
 
-/// Handles `Mail::Disinterest`: a peer has no subscribers any more. An older node also reports a use with it.
+/// Handles `LinkMessage::Disinterest`: a peer has no subscribers any more. An older node also reports a use with it.
 pub(in crate::broker) fn on_disinterest(bus: &mut Bus, peer: PeerId, channel: ChannelId, active: Time) {
     let Some(local) = bus.local_or_insert(channel) else { return };
     local.active = local.active.max(active);

@@ -20,7 +20,7 @@ use crate::peer_message::{Broadcast, Message, PeerId, Unicast};
 use crate::telemetry::undecodable::Undecodable;
 
 impl Broker {
-    /// Handles the payload of a `Mail::Word`.
+    /// Handles the payload of a `LinkMessage::Word`.
     pub(super) fn on_encoded_unicast(
         &mut self,
         cx: &mut Cx,
@@ -36,7 +36,7 @@ impl Broker {
         }
     }
 
-    /// Handles the payload of a `Mail::Whisper`.
+    /// Handles the payload of a `LinkMessage::Whisper`.
     pub(super) fn on_encoded_broadcast(
         &mut self,
         cx: &mut Cx,

@@ -1,4 +1,4 @@
-//! Applies a change of the cluster's membership to all named channels of a shard, in bounded steps, and keeps their owners informed.
+//! Applies a change of the cluster's membership to all ephemeral channels of a shard, in bounded steps, and keeps their owners informed.
 //!
 //! A sweep visits every channel. A channel that is used before the sweep reaches it is brought up to date first, and its
 //! generation tells whether it still has to be.

@@ -1,4 +1,4 @@
-//! Named channels: channels that are in no catalogue and exist while they have subscribers.
+//! Ephemeral channels: channels that are in no catalogue and exist while they have subscribers.
 //!
 //! An adapter derives a channel's id from its name, and messages are routed like those of any pub-sub channel. A subscription is
 //! confirmed once this shard's interest is acknowledged. Work that grows with subscribers or channels goes through a [`Scheduler`].
@@ -49,7 +49,7 @@ const ROUTE_BYTES: usize = size_of::<Local>() + 96;
 /// The shards that have one for a channel's first subscriber: its own, the directory and shard 0.
 const ROUTES_MAX: usize = 3;
 
-/// How a protocol encodes what the broker sends to the subscribers of a named channel. Each method returns one text message.
+/// How a protocol encodes what the broker sends to the subscribers of an ephemeral channel. Each method returns one text message.
 pub(crate) trait NamedEncoding: std::fmt::Debug + Sync + std::panic::RefUnwindSafe {
     /// The confirmation of a subscription. A presence channel has `members`.
     fn subscribed(&self, name: &str, members: Option<&PresenceSet>) -> Vec<u8>;
@@ -57,7 +57,7 @@ pub(crate) trait NamedEncoding: std::fmt::Debug + Sync + std::panic::RefUnwindSa
     fn user_removed(&self, name: &str, user: &Member) -> Vec<u8>;
 }
 
-/// A request for a subscription to a named channel. The adapter has authorized it.
+/// A request for a subscription to an ephemeral channel. The adapter has authorized it.
 pub(crate) struct SubscribeNamed<'a> {
     pub(crate) client: ClientId,
     pub(crate) adapter: AdapterId,
@@ -87,7 +87,7 @@ impl<'a> SubscribeNamed<'a> {
     }
 }
 
-/// A text message for the subscribers of a named channel.
+/// A text message for the subscribers of an ephemeral channel.
 pub(crate) struct NamedMessage<'a> {
     pub(crate) channel: ChannelId,
     /// The client that does not receive it. It must be an id of this node.
@@ -108,7 +108,7 @@ struct Waiting {
     member: Option<Arc<Member>>,
 }
 
-/// A named channel with subscribers on this shard.
+/// An ephemeral channel with subscribers on this shard.
 #[derive(Debug)]
 pub(crate) struct NamedChannel {
     namespace: Arc<str>,
@@ -192,7 +192,7 @@ impl Queued for Task {
     }
 }
 
-/// The named channels of one shard.
+/// The ephemeral channels of one shard.
 #[derive(Debug, Default)]
 pub(crate) struct NamedChannels {
     channels: BTreeMap<ChannelId, NamedChannel>,
@@ -276,7 +276,7 @@ impl NamedChannels {
         if encoding.is_some() && !bus.env.memory.has_room_for_subscriptions(bytes + base_bytes) {
             return Err(Exhausted);
         }
-        debug_assert!(bus.is_named(channel), "named channels are disabled, or this is not the id of one");
+        debug_assert!(bus.is_named(channel), "ephemeral channels are disabled, or the id is not ephemeral");
         let Some(slot) = bus.slot(channel) else { return Ok(()) };
         let named = self.channels.entry(channel).or_insert_with(|| NamedChannel {
             namespace: Arc::clone(namespace),
@@ -309,7 +309,7 @@ impl NamedChannels {
         Ok(())
     }
 
-    /// This shard's interest is acknowledged. Returns whether `key` waits for a named channel.
+    /// This shard's interest is acknowledged. Returns whether `key` waits for an ephemeral channel.
     pub(super) fn on_interest_known(&mut self, bus: &mut Bus, channel: ChannelId, key: Key) -> bool {
         let Some(named) = self.channels.get_mut(&channel).filter(|named| named.waiting.contains_key(&key)) else {
             return false;

@@ -1,4 +1,4 @@
-//! Finds the shards that messages about named channels go to.
+//! Finds the shards that messages about ephemeral channels go to.
 
 use crate::base::id::{ChannelId, ConnId, NodeSession, ShardId};
 use crate::broker::bus::Bus;
@@ -11,7 +11,7 @@ use crate::peer_message::named::Whisper;
 /// The first protocol version with these messages.
 pub(super) const SINCE: u8 = 3;
 
-/// Every live node that supports named channels, and its number of shards.
+/// Every live node that supports ephemeral channels, and its number of shards.
 pub(crate) fn nodes(members: &Members) -> impl Iterator<Item = (NodeSession, u16)> {
     let members = members.iter().filter(|(_, member)| member.version >= SINCE);
     members.filter_map(|(_, member)| Some((member.life?, member.shards.max(1))))

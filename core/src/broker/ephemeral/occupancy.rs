@@ -1,4 +1,4 @@
-//! Reports once in the cluster when a named channel gets its first subscriber or loses its last, and when users come and go.
+//! Reports once in the cluster when an ephemeral channel gets its first subscriber or loses its last, and when users come and go.
 //!
 //! The channel's owner does this from the reports of all shards with subscribers. If the owner dies, the shard with the oldest
 //! member tells the next owner which users were lost with it. What only the dead node knew is never reported.

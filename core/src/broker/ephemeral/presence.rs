@@ -1,4 +1,4 @@
-//! Presence on named channels, whose protocols send the whole list with the confirmation of a subscription.
+//! Presence on ephemeral channels, whose protocols send the whole list with the confirmation of a subscription.
 //!
 //! A wave of subscriptions therefore costs the square of the channel's size. Clients are admitted in batches, which share one buffer
 //! of notifications and one list. See [`MemberList`](crate::broker::presence::member_list::MemberList) for how shards agree on the members.

@@ -1,4 +1,4 @@
-//! One shard's copy of the members of a presence channel, whether that is a named channel or a channel of the catalogue.
+//! One shard's copy of the members of a presence channel, whether that is an ephemeral channel or a channel of the catalogue.
 //!
 //! Presence needs no coordinator (ADR 17). A shard asks every other shard for its members once, and then applies the changes that
 //! they broadcast. When a node dies, every shard removes its clients.

@@ -131,7 +131,7 @@ impl Membership {
         if self.shards == 1 {
             return FIRST_SHARD;
         }
-        // An adapter may pair two named channels by the last bit of their ids. A message to both then wakes only one shard.
+        // An adapter may pair two ephemeral channels by the last bit of their ids. A message to both then wakes only one shard.
         let bits = if channel.is_named() { channel.bits() & !1 } else { channel.bits() };
         home_of(ChannelId::from_bits(bits, ChannelId::GROUP_DIGITS_MAX), self.shards)
     }

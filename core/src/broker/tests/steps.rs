@@ -92,7 +92,7 @@ impl Rig {
             }
             is_done
         });
-        count.expect("it is never done")
+        count.expect("the steps never finish")
     }
 
     /// The parts of reports that were sent to a node, and whether more follow.

@@ -128,7 +128,7 @@ impl Epochs {
         }
     }
 
-    /// Handles `Order::Opened` for the current epoch.
+    /// Handles `NodeCommand::Opened` for the current epoch.
     pub(in crate::broker) fn start_opening(&mut self, reported: Ledger) {
         self.opening = Some(Opening::new(reported));
     }
@@ -140,7 +140,7 @@ impl Epochs {
         Some(logs)
     }
 
-    /// Handles `Mail::Held`: a sibling, or all shards of another node, have reached a barrier.
+    /// Handles `LinkMessage::Held`: a sibling, or all shards of another node, have reached a barrier.
     pub(in crate::broker) fn on_held(&mut self, bus: &mut Bus, peer: PeerId, step: Step, reached: Position) {
         let (own, barrier) = (position(bus), self.barriers.of(step));
         match peer {
@@ -225,7 +225,7 @@ impl Epochs {
         }
     }
 
-    /// On shard 0: handles `Mail::Reported`.
+    /// On shard 0: handles `LinkMessage::Reported`.
     pub(in crate::broker) fn on_report(
         &mut self,
         bus: &mut Bus,
@@ -259,7 +259,7 @@ impl Epochs {
         self.open_if_complete(bus);
     }
 
-    /// On shard 0: handles `Mail::Copies`, which precedes a report.
+    /// On shard 0: handles `LinkMessage::Copies`, which precedes a report.
     pub(in crate::broker) fn on_logs_reported(&mut self, bus: &Bus, epoch: u64, logs: Vec<CopyAt>) {
         if epoch >= bus.epoch() {
             self.reports.entry(epoch).or_default().add(bus, Ledger { copies: logs, ..Ledger::default() });

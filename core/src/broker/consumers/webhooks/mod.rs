@@ -424,14 +424,14 @@ impl Webhooks {
         self.queries.retain(|_, (asker, _)| *asker != tag);
     }
 
-    /// Handles `Mail::HookStates`.
+    /// Handles `LinkMessage::HookStates`.
     pub(in crate::broker) fn on_states(&mut self, bus: &mut Bus, ticket: Ticket, states: Vec<HookState>) {
         if let Some((tag, _)) = self.queries.remove(&ticket) {
             bus.notify(tag, Notification::Webhooks(states));
         }
     }
 
-    /// On the owner: responds to `Mail::AskHooks`.
+    /// On the owner: responds to `LinkMessage::AskHooks`.
     pub(in crate::broker) fn report_states(
         &mut self,
         bus: &mut Bus,

@@ -235,7 +235,7 @@ impl Disk {
                 let value = latest::of_page(channel, convert::page(Ticket(ticket), page, bus.now));
                 StoreEvent::Watch(WatchEvent::latest(step, Vec::from_iter(value), Vec::new()))
             }
-            (purpose, response) => return debug_assert!(false, "{response:?} is no response for {purpose:?}"),
+            (purpose, response) => return debug_assert!(false, "{response:?} is not a response to {purpose:?}"),
         };
         bus.report_store(event);
     }

@@ -117,7 +117,7 @@ impl Survey {
                 self.largest.truncate(LARGEST_MAX);
                 self.end_step(bus);
             }
-            other => debug_assert!(false, "{other:?} is no response to a survey"),
+            other => debug_assert!(false, "{other:?} is not a response to a survey"),
         }
     }
 }

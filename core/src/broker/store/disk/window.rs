@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn it_grows_only_while_writes_are_confirmed_quickly() {
+    fn the_window_grows_only_while_writes_are_confirmed_quickly() {
         assert_eq!(rounds(Duration::from_millis(1)), [2, 2, 2, 3, 5, 7, 11]);
         assert_eq!(rounds(Duration::from_secs(1)), [2; 7]);
     }

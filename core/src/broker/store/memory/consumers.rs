@@ -120,7 +120,7 @@ impl Memory {
         self.offsets.extract_if(of_channel(channel), |_, _| true).for_each(drop);
     }
 
-    /// Handles `Mail::Marks`, which precedes a log.
+    /// Handles `LinkMessage::Marks`, which precedes a log.
     pub(in crate::broker::store) fn replace_offsets(&mut self, channel: ChannelId, offsets: Vec<MarkAt>) {
         self.remove_offsets(channel);
         self.offsets.extend(offsets.into_iter().map(|MarkAt { hook, mark }| ((channel, hook), mark)));

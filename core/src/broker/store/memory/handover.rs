@@ -88,7 +88,7 @@ impl Memory {
         }
     }
 
-    /// Handles `Mail::Drop`.
+    /// Handles `LinkMessage::Drop`.
     pub(in crate::broker::store) fn on_drop(
         &mut self,
         bus: &mut Bus,
@@ -102,7 +102,7 @@ impl Memory {
         bus.send(Mail::Dropped { to: primary, from: bus.addr(), channel, epoch });
     }
 
-    /// Handles `Mail::Dropped`.
+    /// Handles `LinkMessage::Dropped`.
     pub(in crate::broker::store) fn on_dropped(&mut self, bus: &mut Bus, from: ShardAddr, channel: ChannelId) {
         if let Some(Keeper { stage: Stage::Dropping(others), .. }) = self.histories.keepers.get_mut(&channel) {
             others.remove(&from);
@@ -178,7 +178,7 @@ impl Memory {
         }
     }
 
-    /// Handles `Mail::Piece`, at a primary that has fetched the log or at a replica.
+    /// Handles `LinkMessage::Piece`, at a primary that has fetched the log or at a replica.
     pub(in crate::broker::store) fn on_piece(
         &mut self,
         bus: &mut Bus,

@@ -2,7 +2,8 @@
 //!
 //! A page is copied out of the log only when the window to the reader's shard has room, and within the iteration's
 //! [`Allowance`]. Other requests wait here, at most one for each reader. Channels are served round-robin, so many readers of one
-//! channel do not delay those of another. The requests of one shard for one channel keep their order, which `Mail::Unfollow` relies on.
+//! channel do not delay those of another. The requests of one shard for one channel keep their order, which
+//! `LinkMessage::Unfollow` relies on.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -64,7 +65,7 @@ impl PageRequests {
 }
 
 impl Memory {
-    /// Handles `Mail::Read`.
+    /// Handles `LinkMessage::Read`.
     pub(in crate::broker::store) fn request_page(
         &mut self,
         bus: &mut Bus,

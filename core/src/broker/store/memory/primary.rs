@@ -29,7 +29,7 @@ fn origin_of(put: &Put) -> Origin {
 }
 
 impl Memory {
-    /// Handles `Mail::Put`.
+    /// Handles `LinkMessage::Put`.
     pub(in crate::broker::store) fn append(&mut self, bus: &mut Bus, channel: ChannelId, epoch: u64, put: Box<Put>) {
         if let Some(queue) = self.request_queue(bus, channel) {
             return queue.push(Mail::Put { channel, epoch, put });
@@ -85,7 +85,7 @@ impl Memory {
         self.arm_expiry(bus, channel, Time::ZERO);
     }
 
-    /// At the replica: handles `Mail::Copy`.
+    /// At the replica: handles `LinkMessage::Copy`.
     pub(in crate::broker::store) fn append_to_replica(
         &mut self,
         bus: &mut Bus,
@@ -112,7 +112,7 @@ impl Memory {
         }
     }
 
-    /// Handles `Mail::Copied`: the replica has everything up to `end`.
+    /// Handles `LinkMessage::Copied`: the replica has everything up to `end`.
     pub(in crate::broker::store) fn on_replicated(&mut self, bus: &mut Bus, channel: ChannelId, end: Cursor) {
         let Some(primary) = self.histories.keepers.get_mut(&channel) else { return };
         match primary.stage {
@@ -187,7 +187,7 @@ impl Memory {
         }
     }
 
-    /// Handles `Mail::Unfollow`. A later request of the same shard takes precedence.
+    /// Handles `LinkMessage::Unfollow`. A later request of the same shard takes precedence.
     pub(in crate::broker::store) fn on_unfollow(&mut self, channel: ChannelId, from: ShardAddr, ticket: Ticket) {
         if let Some(primary) = self.histories.keepers.get_mut(&channel)
             && primary.followers.get(&from).is_some_and(|newest| *newest <= ticket)
