@@ -13,7 +13,7 @@ use crate::model::operator::{DiskTrouble, Operation, Refused, Standing};
 use crate::peer_message::{self, Ledger, Step, Ticket};
 use crate::telemetry::metrics::Metrics;
 
-/// Defines the enum and both conversions, given the variants that the engine's enum has too.
+/// Defines the enum and both conversions, given the variants that are the same in the engine's enum.
 macro_rules! orders {
     ($($name:ident $(($($value:ident: $type:ty),*))? $({ $($field:ident: $field_type:ty),* })?,)*) => {
         /// A command within one node.
@@ -23,6 +23,9 @@ macro_rules! orders {
             Propose(Ticket, Command, Option<IpAddr>),
             Apply(u64, Command),
             $($name $(($($type),*))? $({ $($field: $field_type),* })?,)*
+            Abroad(ChannelId, bool),
+            AbroadNoted(ChannelId),
+            HeldAbroad(Step, NodeSession, u64),
             Errand(u64),
         }
 
@@ -36,6 +39,11 @@ macro_rules! orders {
                         None => return Err(peer_message::Order::Propose(ticket, command, from)),
                     },
                     peer_message::Order::Apply(number, change) => Order::Apply(number, Command::Node(change)),
+                    peer_message::Order::RemoteInterest(channel, is_interested) => {
+                        Order::Abroad(channel, is_interested)
+                    }
+                    peer_message::Order::RemoteInterestAcknowledged(channel) => Order::AbroadNoted(channel),
+                    peer_message::Order::RemoteHeld(step, node, epoch) => Order::HeldAbroad(step, node, epoch),
                     $(peer_message::Order::$name $(($($value),*))? $({ $($field),* })? => {
                         Order::$name $(($($value),*))? $({ $($field),* })?
                     })*
@@ -50,6 +58,11 @@ macro_rules! orders {
                         peer_message::Order::Propose(ticket, Box::new(command.to_engine()), from)
                     }
                     Order::Apply(number, Command::Node(change)) => peer_message::Order::Apply(number, change),
+                    Order::Abroad(channel, is_interested) => {
+                        peer_message::Order::RemoteInterest(channel, is_interested)
+                    }
+                    Order::AbroadNoted(channel) => peer_message::Order::RemoteInterestAcknowledged(channel),
+                    Order::HeldAbroad(step, node, epoch) => peer_message::Order::RemoteHeld(step, node, epoch),
                     $(Order::$name $(($($value),*))? $({ $($field),* })? => {
                         peer_message::Order::$name $(($($value),*))? $({ $($field),* })?
                     })*
@@ -66,8 +79,6 @@ orders! {
     Settled(ticket: Ticket, outcome: Outcome),
     Count { client: ClientId, channel: ChannelId, from: IpAddr, pull: bool, sits: bool, epoch: u64 },
     Uncount(address: IpAddr),
-    Abroad(channel: ChannelId, is_interested: bool),
-    AbroadNoted(channel: ChannelId),
     Lease(until: Time),
     Out(evictions: u64),
     Life(life: NodeSession),
@@ -78,7 +89,6 @@ orders! {
     Fail,
     Operate(ticket: Ticket, operation: Operation),
     Operated(ticket: Ticket, result: Result<Box<Standing>, Refused>),
-    HeldAbroad(step: Step, life: NodeSession, epoch: u64),
     Sealed(epoch: u64, ledger: Box<Ledger>),
     Opened(epoch: u64, ledger: Box<Ledger>),
     Caught(serial: u64, frames: Bytes),

@@ -38,7 +38,7 @@ macro_rules! tagged {
 
 macro_rules! table {
     (
-        Mail { $($number:literal since $since:literal $mail:ident { $($part:ident),* })* }
+        released { $($number:literal since $since:literal $message:ident { $($part:ident),* })* }
         $(
             $(#[$about:meta])*
             enum $name:ident {
@@ -54,26 +54,26 @@ macro_rules! table {
             /// Returns the message's tag and the link version that introduced it.
             pub(super) fn kind(&self) -> (u8, u8) {
                 match self {
-                    $(Mail::$mail { .. } => ($number, $since),)*
+                    $(Mail::$message { .. } => ($number, $since),)*
                 }
             }
 
             /// Returns whether all lists are within their limits.
             pub(super) fn fits(&self) -> bool {
                 match self {
-                    $(Mail::$mail { $($part,)* } => true $(&& Part::fits($part))*,)*
+                    $(Mail::$message { $($part,)* } => true $(&& Part::fits($part))*,)*
                 }
             }
 
             pub(super) fn write_fields(&self, now: Time, out: &mut BytesMut) {
                 match self {
-                    $(Mail::$mail { $($part,)* } => { $(Part::put($part, now, out);)* })*
+                    $(Mail::$message { $($part,)* } => { $(Part::put($part, now, out);)* })*
                 }
             }
 
             pub(super) fn read_fields(tag: u8, reader: &mut Reader, now: Time) -> Option<Mail> {
                 Some(match tag {
-                    $($number => Mail::$mail { $($part: Part::read(reader, now)?,)* },)*
+                    $($number => Mail::$message { $($part: Part::read(reader, now)?,)* },)*
                     _ => return None,
                 })
             }

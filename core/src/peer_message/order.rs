@@ -71,9 +71,9 @@ pub(crate) enum Order {
     Wildcards(WildcardOrder),
     /// From shard 0, to a channel's directory, or on a req-repl channel to every shard: whether remote nodes have subscribers.
     /// If so, the shard sends `RemoteInterestAcknowledged`.
-    Abroad(ChannelId, bool),
+    RemoteInterest(ChannelId, bool),
     /// To shard 0: acknowledges the remote interest.
-    AbroadNoted(ChannelId),
+    RemoteInterestAcknowledged(ChannelId),
 
     /// From shard 0: when this node's lease expires.
     Lease(Time),
@@ -100,7 +100,7 @@ pub(crate) enum Order {
 
     /// From shard 0: in this node session, all other nodes have stopped this step for epochs before the given one.
     /// `LinkMessage::Held` reports the same for one node.
-    HeldAbroad(Step, NodeSession, u64),
+    RemoteHeld(Step, NodeSession, u64),
     /// To shard 0: this shard has sealed the epoch before this one, with this state.
     Sealed(u64, Box<Ledger>),
     /// From shard 0: all nodes have reported, so owners may serve. Carries the state for this shard's channels.
@@ -124,10 +124,10 @@ impl Order {
     pub(crate) fn ends_with_session(&self) -> bool {
         matches!(
             self,
-            Order::Abroad(..)
-                | Order::AbroadNoted(_)
+            Order::RemoteInterest(..)
+                | Order::RemoteInterestAcknowledged(_)
                 | Order::Serves
-                | Order::HeldAbroad(..)
+                | Order::RemoteHeld(..)
                 | Order::Sealed(..)
                 | Order::Opened(..)
                 | Order::Wildcards(WildcardOrder::Table(..) | WildcardOrder::Applied(_))

@@ -30,7 +30,7 @@ use crate::codec::compact::Reader;
 
 table! {
     // The first byte of a message, and the link version that introduced it. `LinkMessage` is released, so it gets no further rows.
-    Mail {
+    released {
         1 since 1 Seat { client, channel, pull, epoch }
         2 since 1 Seated { client, verdict, epoch, stamp }
         3 since 1 Leave { client, channel }

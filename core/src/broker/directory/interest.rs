@@ -235,12 +235,12 @@ pub(in crate::broker) fn add_node(bus: &mut Bus, node: NodeSession, channel: Cha
 /// On shard 0: tells the shards that track a channel's route whether other nodes have subscribers. Returns how many that are.
 fn send_remote_interest(bus: &mut Bus, channel: ChannelId, is_interested: bool) -> usize {
     if bus.shards() == 1 || is_routed_everywhere(bus, channel) {
-        bus.send_to_siblings(|| Order::Abroad(channel, is_interested));
+        bus.send_to_siblings(|| Order::RemoteInterest(channel, is_interested));
         return usize::from(bus.shards()) - 1;
     }
     match bus.membership().is_directory(channel) {
         true => super::publish_change(bus, channel, Change::Remote(is_interested)),
-        false => bus.send_to_directory(channel, Order::Abroad(channel, is_interested)),
+        false => bus.send_to_directory(channel, Order::RemoteInterest(channel, is_interested)),
     }
     1
 }
@@ -253,7 +253,7 @@ pub(in crate::broker) fn on_remote_interest(bus: &mut Bus, channel: ChannelId, i
     if updates_copies(bus, channel) {
         super::publish_change(bus, channel, Change::Remote(is_interested));
     } else if is_interested {
-        bus.send_to_shard(FIRST_SHARD, Order::AbroadNoted(channel));
+        bus.send_to_shard(FIRST_SHARD, Order::RemoteInterestAcknowledged(channel));
     }
     if !is_interested {
         bus.remove_if_idle(channel);

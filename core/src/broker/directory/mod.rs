@@ -67,7 +67,7 @@ pub(super) fn publish_change(bus: &mut Bus, channel: ChannelId, change: Change) 
 
 fn confirm(bus: &mut Bus, channel: ChannelId, waiter: Waiter) {
     match waiter {
-        Waiter::Remote => bus.send_to_shard(FIRST_SHARD, Order::AbroadNoted(channel)),
+        Waiter::Remote => bus.send_to_shard(FIRST_SHARD, Order::RemoteInterestAcknowledged(channel)),
         Waiter::Shard(shard) if shard == FIRST_SHARD || shard == bus.shard() => {
             bus.send_to_shard(shard, Mail::InterestNoted { channel })
         }

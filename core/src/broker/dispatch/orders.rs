@@ -89,8 +89,8 @@ impl Broker {
             }
             Order::Wildcards(order) => self.wildcards.on_order(bus, from, order),
             Order::Uncount(address) => self.subscriptions.uncount(address),
-            Order::Abroad(channel, is_interested) => interest::on_remote_interest(bus, channel, is_interested),
-            Order::AbroadNoted(channel) => interest::on_remote_interest_acknowledged(bus, channel),
+            Order::RemoteInterest(channel, is_interested) => interest::on_remote_interest(bus, channel, is_interested),
+            Order::RemoteInterestAcknowledged(channel) => interest::on_remote_interest_acknowledged(bus, channel),
             Order::Lease(until) => self.on_lease(cx, until),
             Order::Out(evictions) => self.on_evicted(cx, from, evictions),
             Order::Life(life) => {
@@ -107,7 +107,7 @@ impl Broker {
                 bus.request_control(ControlRequest::Operate { from, ticket, operation })
             }
             Order::Operated(ticket, result) => self.control.on_operated(bus, ticket, result),
-            Order::HeldAbroad(step, node, epoch) => {
+            Order::RemoteHeld(step, node, epoch) => {
                 self.epochs.on_others_held(step, Position { node, epoch });
                 self.seal_if_ready(cx);
             }

@@ -156,7 +156,7 @@ impl Epochs {
             }
         }
         if barrier.take_cluster_report(own, bus.members()) {
-            bus.send_to_all_shards(|| Order::HeldAbroad(step, own.node, own.epoch));
+            bus.send_to_all_shards(|| Order::RemoteHeld(step, own.node, own.epoch));
         }
     }
 
