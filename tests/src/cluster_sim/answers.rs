@@ -34,7 +34,8 @@ impl Model {
         };
         self.clients[number].answer = Some(response.clone());
         if let Err(why) = told {
-            let (slot, channel) = (self.clients[number].slot, self.clients[number].channel);
+            let slot = self.clients[number].slot;
+            let channel = self.clients[number].channel;
             self.break_off(format!(
                 "conn {number} at node {slot} asked {:?} (channel {channel:?}) and got {status}: {why}: {}",
                 asked.want, response.head

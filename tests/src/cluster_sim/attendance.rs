@@ -94,7 +94,8 @@ impl Client {
         while let Some(piece) = self.stream.next(inflate)? {
             match piece {
                 Piece::Answer(answer) if answer.status == 101 => {
-                    (self.is_open, self.id) = (true, answer.field("WRS-Client-Id").unwrap_or_default().to_owned());
+                    self.is_open = true;
+                    self.id = answer.field("WRS-Client-Id").unwrap_or_default().to_owned();
                 }
                 Piece::Answer(answer) if matches!(answer.status, 503 | 504) => return Ok(None),
                 Piece::Answer(answer) => return Err(format!("a handshake got {answer:?}")),
@@ -115,7 +116,9 @@ impl Client {
     /// Invariant: each join and leave changes the list, and a user is always in their own list.
     fn handle(&mut self, event: &Value) -> Result<bool, String> {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let (name, channel, user) = (text(&event["event"]), text(&event["channel"]), text(&event["user"]));
+        let name = text(&event["event"]);
+        let channel = text(&event["channel"]);
+        let user = text(&event["user"]);
         let fits = match (name.as_str(), self.lists.get_mut(&channel)) {
             ("hello", _) => true,
             ("open", None) => {
@@ -190,7 +193,9 @@ impl Attendance {
 
     /// Passes received bytes to a client. Returns the bytes to send back, or `None` if it disconnects.
     pub(super) fn read(&mut self, number: usize, bytes: &[u8]) -> Result<Option<Vec<u8>>, String> {
-        self.requests.get_mut(&number).into_iter().for_each(|response| response.feed(bytes));
+        if let Some(response) = self.requests.get_mut(&number) {
+            response.feed(bytes);
+        }
         self.clients.get_mut(&number).map_or(Ok(Some(Vec::new())), |client| client.read(bytes, &mut self.inflate))
     }
 
@@ -202,7 +207,8 @@ impl Attendance {
         for login in logins.into_iter().filter(|login| login.channels.contains(&channel)) {
             if let Some(user) = &login.user {
                 let (info, connections) = users.entry(user.clone()).or_default();
-                (*info, *connections) = (login.info.clone(), *connections + 1);
+                *info = login.info.clone();
+                *connections += 1;
             }
         }
         users
@@ -273,7 +279,8 @@ impl World {
 
     fn log_in(&mut self, login: Login, is_slow: bool) {
         let Some((number, slot)) = self.send_anywhere(login.request(), is_slow) else { return };
-        let (node, (stream, id, states, lists)) = ((slot, self.state.nodes[slot].run), Default::default());
+        let node = (slot, self.state.nodes[slot].run);
+        let (stream, id, states, lists) = Default::default();
         self.state
             .attendance()
             .clients
@@ -281,7 +288,8 @@ impl World {
     }
 
     fn log_in_anybody(&mut self, is_slow: bool) {
-        let ((issued, info), random) = (self.state.next_token(), &mut self.state.random);
+        let (issued, info) = self.state.next_token();
+        let random = &mut self.state.random;
         let is_multiplexed = random.below(4) > 0;
         let channels = match random.below(2 + 2 * u64::from(is_multiplexed)) as usize {
             index @ 0..2 => vec![CHANNELS[index]],
@@ -299,7 +307,8 @@ impl World {
         else {
             return;
         };
-        (login.issued, login.info) = (issued, info);
+        login.issued = issued;
+        login.info = info;
         let mut bytes = Vec::new();
         frame(&mut bytes, 0x81, json!({"op": "token", "token": login.token()}).to_string().as_bytes(), [1, 2, 3, 4]);
         self.state.program_sends(number, bytes);
@@ -331,7 +340,8 @@ impl World {
     fn converge(&mut self) -> Result<(), String> {
         self.become_whole(self.patience()).map_err(|why| format!("the cluster does not heal: {why}"))?;
         self.read_promptly();
-        let (until, mut right_since) = (self.state.now() + CONVERGENCE, self.state.now());
+        let until = self.state.now() + CONVERGENCE;
+        let mut right_since = self.state.now();
         while !self.is_broken() && self.state.now() < right_since + 4 * SECOND {
             self.pass(100 * MILLI);
             self.state.drop_orphans();
@@ -385,16 +395,21 @@ impl World {
         let clients = self.state.attendance().clients.iter().filter(|(_, client)| client.login.user == user);
         let (numbers, logins): (Vec<usize>, _) =
             clients.map(|(number, client)| (*number, client.login.clone())).unzip();
-        numbers.into_iter().for_each(|number| self.state.present_ends(number));
+        for number in numbers {
+            self.state.present_ends(number);
+        }
         logins
     }
 
     /// Invariant: a user who reconnects to any node within 3 seconds causes no event. One who stays away leaves after 3 seconds.
     fn check_reload_and_leave(&mut self) -> Result<(), String> {
         let before = self.state.attendance().changes_by_client();
-        let (logins, away) = (self.close_user(), self.state.random.below(1_500 * MILLI));
+        let logins = self.close_user();
+        let away = self.state.random.below(1_500 * MILLI);
         self.pass(away);
-        logins.into_iter().for_each(|login| self.log_in(login, false));
+        for login in logins {
+            self.log_in(login, false);
+        }
         self.pass(5 * SECOND);
         if self.state.attendance().changes_since(&before) > 0 {
             return Err(format!("a reload after {} ms caused events", away / MILLI));
@@ -414,7 +429,9 @@ impl World {
         let rounds = 1 + self.state.random.below(ROUNDS_MAX);
         for round in 1..=rounds {
             self.attend();
-            (0..1 + self.state.random.below(2)).for_each(|_| super::nemesis::fault(self));
+            for _ in 0..1 + self.state.random.below(2) {
+                super::nemesis::fault(self);
+            }
             self.attend();
             if !self.is_broken() && (round == rounds || self.state.random.coin()) {
                 self.heal();
@@ -470,8 +487,10 @@ fn simulate(seed: u64, has_states: bool) -> Result<Received, String> {
     let mut plan = present::plan(seed, &root);
     plan.options = Some(options(root.branch(10).coin(), has_states)?);
     if has_states {
-        (plan.nodes, plan.slots) = (3, 3);
-        (plan.config.message_bytes_max, plan.config.send_buffer_bytes_max) = (4 << 10, 16 << 10);
+        plan.nodes = 3;
+        plan.slots = 3;
+        plan.config.message_bytes_max = 4 << 10;
+        plan.config.send_buffer_bytes_max = 16 << 10;
         plan.shards.resize(3, 2);
         plan.drift_ppm.resize(3, 0);
     }
@@ -482,6 +501,8 @@ fn simulate(seed: u64, has_states: bool) -> Result<Received, String> {
         return Err(format!("seed {seed} at {:.6} s: {broken}", world.state.now() as f64 / 1e9));
     }
     let Attendance { clients, received, .. } = world.state.attendance();
-    clients.values().for_each(|client| received.add(client));
+    for client in clients.values() {
+        received.add(client);
+    }
     Ok(*received)
 }

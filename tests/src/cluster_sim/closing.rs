@@ -116,7 +116,9 @@ impl Run {
 
     fn reply(&mut self, conn: Option<usize>) -> Reply {
         match self.finish(conn).pop() {
-            Some(Piece::Answer(it)) => (it.status, serde_json::from_slice(&it.body).unwrap_or_default()),
+            Some(Piece::Answer(response)) => {
+                (response.status, serde_json::from_slice(&response.body).unwrap_or_default())
+            }
             _ => (0, Value::Null),
         }
     }
@@ -149,7 +151,8 @@ impl Run {
     }
 
     fn subscribe(&mut self, Channel { id, token }: &Channel, since: &str) -> Option<usize> {
-        let (slot, path) = (self.any_node(), format!("/channels/{id}/connect?token={token}&since={since}"));
+        let slot = self.any_node();
+        let path = format!("/channels/{id}/connect?token={token}&since={since}");
         self.open(slot, upgrade(&path, "Sec-WebSocket-Protocol: wrs.cursor\r\n"))
     }
 
@@ -187,7 +190,8 @@ impl Run {
     fn race(&mut self, Channel { id, token }: &Channel) -> Vec<Write> {
         let victim = self.any_node();
         let random = &mut self.world.state.random;
-        let (fails_at, spread) = (random.below(RACERS), pick(random, &[1, MILLI / 4, MILLI, 5 * MILLI]));
+        let fails_at = random.below(RACERS);
+        let spread = pick(random, &[1, MILLI / 4, MILLI, 5 * MILLI]);
         let mut sent = Vec::new();
         for number in 0..RACERS {
             if number == fails_at {
@@ -196,7 +200,8 @@ impl Run {
             let random = &mut self.world.state.random;
             let closes = number >= RACERS / 3 && random.below(4) == 0;
             let body = if closes && random.coin() { String::new() } else { format!("message {number}") };
-            let (is_for_victim, pause) = (random.coin(), random.below(spread));
+            let is_for_victim = random.coin();
+            let pause = random.below(spread);
             let slot = if is_for_victim && self.world.state.is_up(victim) { victim } else { self.any_node() };
             let target = format!("/channels/{id}/{}?token={token}", if closes { "close" } else { "messages" });
             sent.push((self.send(slot, "POST", &target, &body), closes, body));
@@ -230,7 +235,8 @@ impl Run {
     }
 
     fn round(&mut self) -> Result<(), String> {
-        let (channel, expiring) = (self.create("1h")?, self.create("1ms")?);
+        let channel = self.create("1h")?;
+        let expiring = self.create("1ms")?;
         let expiring_end = self.close(&expiring)?;
         let reader = |_| Reader { conn: self.subscribe(&channel, "all"), messages: Vec::new(), has_end: false };
         let mut readers: Vec<Reader> = (0..READERS).map(reader).collect();
@@ -305,7 +311,9 @@ fn plan(seed: u64, root: &Random) -> Plan {
     plan.slots = plan.nodes;
     plan.shards = (0..plan.slots).map(|_| pick(random, &[1, 2, 3])).collect();
     plan.drift_ppm = (0..plan.slots).map(|_| random.below(20_001) as i32 - 10_000).collect();
-    (plan.memory, plan.forming, plan.nemesis) = (random.coin(), Forming::Seeds, Nemesis::default());
+    plan.memory = random.coin();
+    plan.forming = Forming::Seeds;
+    plan.nemesis = Nemesis::default();
     plan.config = Config { channels_max: 1_000, snapshot_length: pick(random, &[4, 20]), ..plan.config };
     plan
 }

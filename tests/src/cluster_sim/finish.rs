@@ -223,7 +223,8 @@ impl World {
         }
         self.formed = true;
         for slot in 0..self.state.plan.nodes {
-            (self.open[slot], self.belongs[slot]) = (true, true);
+            self.open[slot] = true;
+            self.belongs[slot] = true;
         }
     }
 
@@ -247,7 +248,8 @@ impl World {
         // A member that is not ready may have a shard that still responds for the node's previous cluster.
         let found = view.as_ref().is_some_and(|view| view.nodes.len() > 1);
         if view.is_some_and(|view| found && view.ready) || self.state.up().len() == 1 {
-            (self.open[slot], self.belongs[slot]) = (true, true);
+            self.open[slot] = true;
+            self.belongs[slot] = true;
             return;
         }
         if !found
@@ -299,7 +301,9 @@ impl World {
         // Nodes that have not found a cluster start last. Otherwise a restarted node could join one of them instead of the main
         // cluster.
         let lone = self.seekers();
-        lone.iter().for_each(|slot| self.stop(*slot, false, false));
+        for slot in &lone {
+            self.stop(*slot, false, false);
+        }
         let known = (0..self.state.nodes.len()).filter(|slot| !lone.contains(slot));
         for slot in known.chain(lone.iter().copied()) {
             self.mend_disk(slot);
@@ -353,7 +357,8 @@ impl World {
             return self.state.model.break_off(format!("the cluster does not heal: {why}"));
         }
         for slot in self.state.up() {
-            (self.open[slot], self.belongs[slot]) = (true, true);
+            self.open[slot] = true;
+            self.belongs[slot] = true;
         }
         self.state.rush.over = true;
         // Let pending work finish: old node sessions, queued round-robin assignments and slow readers.
@@ -455,7 +460,8 @@ impl World {
     fn check_times(&mut self) {
         let patience = 5 * SECOND + 2 * self.state.plan.config.election_timeout_max.as_nanos() as u64;
         let started = self.state.nodes.iter().map(|node| node.started).max().unwrap_or(0);
-        let (now, since) = (self.state.now(), self.state.trouble.max(started));
+        let now = self.state.now();
+        let since = self.state.trouble.max(started);
         let is_over = |channel: &super::model::Channel| {
             let idle = now.saturating_sub(channel.active.max(channel.made.time).max(since) + patience) / MILLI;
             channel.is_mortal() && channel.timeout.is_some_and(|timeout| timeout < idle)

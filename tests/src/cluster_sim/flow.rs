@@ -65,7 +65,9 @@ impl Flow {
             Some(taking) if unsent > 0 => taking.took(now, taken),
             taking => *taking = None,
         }
-        (self.unsent, self.since_flush, self.flushed) = (unsent, 0, now);
+        self.unsent = unsent;
+        self.since_flush = 0;
+        self.flushed = now;
     }
 
     /// Records that the client has read bytes.

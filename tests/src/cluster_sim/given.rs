@@ -46,7 +46,8 @@ impl Model {
             (None, _) => false,
         };
         if !right {
-            let (faults, unsent) = (&client.faults, client.flow.unsent);
+            let faults = &client.faults;
+            let unsent = client.flow.unsent;
             let what =
                 format!("conn {number} is closed with {code} for no reason (faults {faults:?}, {unsent} unsent)");
             self.break_off(what);
@@ -71,7 +72,9 @@ impl Model {
             return self.break_off(format!("conn {number} is given message {mark} as {got}"));
         }
         message.got.push((number, at));
-        let (sender, serial, verb) = (message.sender, message.serial, message.verb);
+        let sender = message.sender;
+        let serial = message.serial;
+        let verb = message.verb;
         let client = &self.clients[number];
         let message = &self.messages[mark];
         let is_old = |at: At| self.exact.as_ref().is_some_and(|exact| at < exact.rest && !exact.rates());

@@ -94,7 +94,8 @@ impl Kept {
         let before = hook.before.replace(stood.clone()).unwrap_or_else(|| stood.clone());
         match kind.as_str() {
             Some("gap") => {
-                let (end, lost) = (data["cursor"].as_str().and_then(place).ok_or("no cursor")?, data["lost"].as_u64());
+                let end = data["cursor"].as_str().and_then(place).ok_or("no cursor")?;
+                let lost = data["lost"].as_u64();
                 let begins = |at: &Place| at.0 == end.0 && Some(at.1) == lost.and_then(|lost| end.1.checked_sub(lost));
                 let from = if begins(&before) { before } else { stood };
                 self.check_gap(reader, &from, lost, Some(&end))?;

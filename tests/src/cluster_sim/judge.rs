@@ -25,7 +25,8 @@ impl Model {
                 Err(why) => return self.break_off(format!("{}: {why}", self.shown(number, taken.time))),
                 Ok(Some((error, sure))) => {
                     let (least, most) = &mut self.clients[message.sender].due[error];
-                    (*least, *most) = (*least + u64::from(sure), *most + 1);
+                    *least += u64::from(sure);
+                    *most += 1;
                 }
                 Ok(None) => {}
             }
@@ -44,7 +45,8 @@ impl Model {
     /// Describes a message for a failure report.
     fn shown(&self, number: usize, taken: u64) -> String {
         let message = &self.messages[number];
-        let (sender, channel) = (&self.clients[message.sender], &self.channels[message.channel]);
+        let sender = &self.clients[message.sender];
+        let channel = &self.channels[message.channel];
         let got: Vec<(usize, usize, u64)> =
             message.got.iter().map(|(n, at)| (*n, self.clients[*n].slot, at.time / 1_000_000)).collect();
         format!(

@@ -230,9 +230,9 @@ impl Kept {
         let message = number(text).ok_or_else(|| format!("reader {reader} gets {text}"))?;
         self.note(&at, message)?;
         self.given += 1;
-        let it = &mut self.readers[reader];
-        let stood = it.at.replace(at.clone());
-        let follows = match (&stood, it.gap.take()) {
+        let subscriber = &mut self.readers[reader];
+        let stood = subscriber.at.replace(at.clone());
+        let follows = match (&stood, subscriber.gap.take()) {
             (None, _) => true,
             (Some(_), Some(None)) => true,
             (Some((edition, offset)), Some(Some(lost))) => *edition == at.0 && offset + lost + 1 == at.1,
@@ -244,9 +244,9 @@ impl Kept {
     /// Checks the start of a subscription at the cursor `at`. Invariant: `exact` resumes at the reader's own cursor, and `new`
     /// occurs only if it had none.
     fn begin(&mut self, reader: usize, at: Place, resume: &str, lost: Option<u64>) -> Result<(), String> {
-        let it = &mut self.readers[reader];
-        let stood = it.at.replace(at.clone());
-        it.gap = None;
+        let subscriber = &mut self.readers[reader];
+        let stood = subscriber.at.replace(at.clone());
+        subscriber.gap = None;
         match (stood, resume) {
             // A gap may open while a poll without a cursor waits.
             (None, "new" | "gap") => Ok(()),
@@ -321,22 +321,22 @@ impl Kept {
 
     /// Handles bytes that a client has received. Returns whether the client is done with the connection.
     fn read(&mut self, conn: usize, bytes: &[u8]) -> Result<bool, String> {
-        let Some(it) = self.conns.get_mut(&conn) else { return Ok(false) };
-        if let Who::Reader(reader, Way::Lines | Way::MultiplexedEvents) = it.who {
-            it.text.extend_from_slice(bytes);
+        let Some(connection) = self.conns.get_mut(&conn) else { return Ok(false) };
+        if let Who::Reader(reader, Way::Lines | Way::MultiplexedEvents) = connection.who {
+            connection.text.extend_from_slice(bytes);
             return self.read_lines(conn, reader);
         }
-        it.stream.feed(bytes);
+        connection.stream.feed(bytes);
         loop {
-            let Some(it) = self.conns.get_mut(&conn) else { return Ok(true) };
-            let who = it.who;
-            match (it.stream.next(&mut self.inflate)?, who) {
+            let Some(connection) = self.conns.get_mut(&conn) else { return Ok(true) };
+            let who = connection.who;
+            match (connection.stream.next(&mut self.inflate)?, who) {
                 (None, _) => return Ok(false),
                 (
                     Some(Piece::Answer(answer)),
                     Who::Reader(_, Way::Numbered | Way::Multiplexed) | Who::Sender | Who::Publisher,
                 ) => {
-                    it.is_open = answer.status == 101;
+                    connection.is_open = answer.status == 101;
                     if answer.status != 101 {
                         return if answer.status == 503 {
                             Ok(true)
@@ -412,11 +412,11 @@ impl Kept {
     }
 
     fn read_lines(&mut self, conn: usize, reader: usize) -> Result<bool, String> {
-        while let Some(it) = self.conns.get_mut(&conn) {
-            let end = if it.is_open { &b"\n"[..] } else { b"\r\n\r\n" };
-            let Some(at) = it.text.windows(end.len()).position(|part| part == end) else { return Ok(false) };
-            let line: Vec<u8> = it.text.drain(..at + end.len()).collect();
-            if !std::mem::replace(&mut it.is_open, true) {
+        while let Some(connection) = self.conns.get_mut(&conn) {
+            let end = if connection.is_open { &b"\n"[..] } else { b"\r\n\r\n" };
+            let Some(at) = connection.text.windows(end.len()).position(|part| part == end) else { return Ok(false) };
+            let line: Vec<u8> = connection.text.drain(..at + end.len()).collect();
+            if !std::mem::replace(&mut connection.is_open, true) {
                 if !line.starts_with(b"HTTP/1.1 200") {
                     return if line.starts_with(b"HTTP/1.1 503") {
                         Ok(true)
@@ -426,8 +426,8 @@ impl Kept {
                 }
                 continue;
             }
-            if it.who == Who::Reader(reader, Way::MultiplexedEvents) {
-                if let Some(event) = it.events.line(&String::from_utf8_lossy(&line))? {
+            if connection.who == Who::Reader(reader, Way::MultiplexedEvents) {
+                if let Some(event) = connection.events.line(&String::from_utf8_lossy(&line))? {
                     self.object(reader, &event)?;
                 }
                 continue;
@@ -482,7 +482,10 @@ impl State {
         let Some(kept) = &self.kept else { return };
         let is_gone = |(slot, run): (usize, u64)| !self.is_up(slot) || self.nodes[slot].run != run;
         let gone = kept.conns.iter().filter(|(_, conn)| is_gone(conn.node)).map(|(number, _)| *number);
-        gone.collect::<Vec<_>>().into_iter().for_each(|number| self.kept_ends(number));
+        let gone: Vec<usize> = gone.collect();
+        for number in gone {
+            self.kept_ends(number);
+        }
     }
 
     /// Ends the connection of a client of a history run.
@@ -513,7 +516,9 @@ impl World {
             kept.readers[reader].conn = Some(number);
         }
         let must = kept.receipt.clone();
-        let (stream, text, node) = (Stream::default(), Vec::new(), (slot, self.state.nodes[slot].run));
+        let stream = Stream::default();
+        let text = Vec::new();
+        let node = (slot, self.state.nodes[slot].run);
         kept.all.insert(number);
         kept.conns.insert(
             number,
@@ -567,7 +572,9 @@ impl World {
         let (key, resent) = kept.attempt(message, now);
         let resent = resent.map(|millis| format!("&resent={millis}")).unwrap_or_default();
         let strict = kept.keys_parameter();
-        let (id, token, body) = (&kept.id, &kept.token, format!("#{message}#"));
+        let id = &kept.id;
+        let token = &kept.token;
+        let body = format!("#{message}#");
         let request = format!(
             "POST /channels/{id}/messages?token={token}{strict}{resent} HTTP/1.1\r\nHost: a\r\nIdempotency-Key: {key}\r\n\
              Authorization: Bearer {API_TOKEN}\r\n{headers}Content-Length: {}\r\n\r\n{body}",
@@ -619,13 +626,16 @@ impl World {
     /// Publishes as `wrs.js` does, with a key for each message. Retries of the latest messages, which may first have gone to
     /// another node, are sent before or after the `count` new ones.
     fn send_pipeline(&mut self, number: usize, count: u64) {
-        let (now, retries, new_first) = (self.state.now(), self.state.random.below(4), self.state.random.coin());
+        let now = self.state.now();
+        let retries = self.state.random.below(4);
+        let new_first = self.state.random.coin();
         let Some(kept) = &mut self.state.kept else { return };
         kept.pipelined.retain(|(_, sent_at)| now < sent_at + RETRY_WINDOW);
         let latest = kept.pipelined.iter().skip(kept.pipelined.len().saturating_sub(retries as usize));
         let mut messages: Vec<u64> =
             latest.map(|(message, _)| *message).filter(|message| kept.may_retry(*message)).collect();
-        let (retries, new) = (messages.len(), kept.sent + 1..=kept.sent + count);
+        let retries = messages.len();
+        let new = kept.sent + 1..=kept.sent + count;
         messages.extend(new.clone());
         if new_first {
             messages.rotate_left(retries);
@@ -648,7 +658,8 @@ impl World {
 
     /// Performs a random client action.
     fn kept_act(&mut self) {
-        let (chance, some) = (self.state.random.below(10), self.state.random.bits());
+        let chance = self.state.random.below(10);
+        let some = self.state.random.bits();
         let now = self.state.now();
         let Some(kept) = &mut self.state.kept else { return };
         let reader = (some % kept.readers.len() as u64) as usize;
@@ -737,7 +748,9 @@ impl World {
             if careful {
                 self.single_trouble();
             } else {
-                (0..1 + self.state.random.below(3)).for_each(|_| super::nemesis::fault(self));
+                for _ in 0..1 + self.state.random.below(3) {
+                    super::nemesis::fault(self);
+                }
             }
             self.kept_acts(ACTS);
             if careful && !self.is_broken() {
@@ -812,14 +825,17 @@ impl World {
 /// Describes the first invariant that was violated, and when.
 pub fn run(seed: u64) -> Result<[u64; 4], String> {
     let root = Random::new(seed);
-    let (random, is_careful) = (&mut root.branch(7), seed.is_multiple_of(2));
+    let random = &mut root.branch(7);
+    let is_careful = seed.is_multiple_of(2);
     let lag_us = pick(random, &[0, 0, 4_000, 20_000]);
     let mut plan = Plan::of(seed, Aim { lag_us, ..Aim::default() }, &mut root.branch(1));
     plan.nodes = pick(random, &[2, 3, 3, 3, 4, 5]);
     plan.slots = plan.nodes + pick(random, &[0, 1]);
     plan.shards = (0..plan.slots).map(|_| pick(random, &[1, 1, 2, 3])).collect();
     plan.drift_ppm = (0..plan.slots).map(|_| random.below(20_001) as i32 - 10_000).collect();
-    (plan.forming, plan.memory, plan.nemesis.disk) = (Forming::Given, true, 0);
+    plan.forming = Forming::Given;
+    plan.memory = true;
+    plan.nemesis.disk = 0;
     plan.nemesis =
         Nemesis { mean_ms: 0, crash: 3, drain: 1, pause: 2, partition: 2, cut: 2, stall: 1, ..Nemesis::default() };
     plan.config.channels_max = 1_000;

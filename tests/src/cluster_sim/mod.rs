@@ -149,7 +149,9 @@ impl World {
     fn report(&self) -> Result<Report, String> {
         let state = &self.state;
         if let Some(broken) = &state.model.broken {
-            let (seed, time, tick) = (state.plan.seed, state.now() as f64 / 1e9, state.model.at.tick);
+            let seed = state.plan.seed;
+            let time = state.now() as f64 / 1e9;
+            let tick = state.model.at.tick;
             return Err(format!("seed {seed} at {time:.6} s, event {tick}: {broken}"));
         }
         Ok(Report {

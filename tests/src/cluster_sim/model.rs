@@ -417,14 +417,20 @@ impl Model {
         };
         let want = asked.want.clone();
         if let Some(of) = of {
-            let (sure, gone) = (self.is_sure(of), self.channels[of].gone.is_some() && !self.channels[of].vague);
+            let sure = self.is_sure(of);
+            let gone = self.channels[of].gone.is_some() && !self.channels[of].vague;
             if let Some(asked) = self.clients[number].asked.iter_mut().rfind(|asked| asked.since.is_some()) {
-                (asked.sure, asked.gone) = (sure, gone);
+                asked.sure = sure;
+                asked.gone = gone;
             }
         }
         match want {
             Want::Delete(channel) => self.channels[channel].removers += 1,
-            Want::Reset => self.channels.iter_mut().for_each(|channel| channel.removers += 1),
+            Want::Reset => {
+                for channel in &mut self.channels {
+                    channel.removers += 1;
+                }
+            }
             _ => {}
         }
     }

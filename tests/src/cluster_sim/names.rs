@@ -73,8 +73,10 @@ impl Run {
     ) -> Vec<Option<usize>> {
         let spread = pick(&mut self.world.state.random, &[1, MILLI, 4 * MILLI, 20 * MILLI]);
         let send = |_| {
-            let (slot, body) = (self.any_node(), body(&mut self.world.state.random));
-            let (conn, pause) = (self.send(slot, request, headers, &body), self.world.state.random.below(spread));
+            let slot = self.any_node();
+            let body = body(&mut self.world.state.random);
+            let conn = self.send(slot, request, headers, &body);
+            let pause = self.world.state.random.below(spread);
             self.world.pass(pause);
             conn
         };
@@ -88,7 +90,9 @@ impl Run {
             client.answer.is_some() || !client.lasts()
         });
         let response = self.world.state.model.clients[conn].answer.clone();
-        response.map_or((0, Value::Null), |it| (it.status, serde_json::from_slice(&it.body).unwrap_or_default()))
+        response.map_or((0, Value::Null), |response| {
+            (response.status, serde_json::from_slice(&response.body).unwrap_or_default())
+        })
     }
 
     fn close(&mut self, conn: Option<usize>) {
@@ -144,8 +148,10 @@ impl Run {
     /// Deletes a channel, revokes a user or lifts a revocation, and checks the response against the known state.
     fn change(&mut self) -> Result<(), String> {
         let random = &mut self.world.state.random;
-        let (name, user) = (format!("fixed:{}", random.below(NAMES)), format!("user{}", random.below(USERS)));
-        let (kind, ban) = (random.below(4), pick(random, &["0", "1h", "-1"]));
+        let name = format!("fixed:{}", random.below(NAMES));
+        let user = format!("user{}", random.below(USERS));
+        let kind = random.below(4);
+        let ban = pick(random, &["0", "1h", "-1"]);
         let (request, body) = match kind {
             0 => (format!("DELETE /channels/{name}"), String::new()),
             1 => (format!("DELETE /revocations?user={user}"), String::new()),
@@ -204,7 +210,9 @@ impl Run {
             self.change()?;
         }
         if !self.world.state.plan.memory && self.world.state.random.below(3) == 0 {
-            self.running().into_iter().for_each(|slot| self.crash(slot));
+            for slot in self.running() {
+                self.crash(slot);
+            }
         }
         self.heal()?;
         self.verify()
@@ -255,7 +263,8 @@ impl Run {
     /// them all.
     fn race_for_first_use(&mut self, name: &str) -> Result<(), String> {
         // A node that lags applies the creation after the others have started to use it.
-        let (slot, lag) = (self.any_node(), self.world.state.random.below(60 * MILLI));
+        let slot = self.any_node();
+        let lag = self.world.state.random.below(60 * MILLI);
         let shard = self.world.state.random.below(self.world.state.nodes[slot].desks.len() as u64) as usize;
         self.world.hang_until(slot, shard, self.world.state.now() + lag);
         let conns = self.race(&format!("GET /channels/{name}/connect"), UPGRADE, |_| String::new());
@@ -271,7 +280,9 @@ impl Run {
                 return Err(format!("{name} has {RACERS} clients, and node {slot} shows {body}"));
             }
         }
-        conns.into_iter().for_each(|conn| self.close(conn));
+        for conn in conns {
+            self.close(conn);
+        }
         self.created += 1;
         Ok(())
     }
@@ -306,7 +317,9 @@ fn plan(seed: u64, root: &Random) -> Result<Plan, String> {
     plan.slots = plan.nodes;
     plan.shards = (0..plan.slots).map(|_| pick(random, &[1, 2, 2, 3])).collect();
     plan.drift_ppm = (0..plan.slots).map(|_| random.below(20_001) as i32 - 10_000).collect();
-    (plan.memory, plan.forming, plan.nemesis) = (random.coin(), Forming::Seeds, Nemesis::default());
+    plan.memory = random.coin();
+    plan.forming = Forming::Seeds;
+    plan.nemesis = Nemesis::default();
     // The simulator's own requests have no token.
     let rules = Rules::parse("DELETE:/reset").map_err(|error| error.to_string())?;
     let auth = Some(Auth { token: Secret::new(API_TOKEN), rules });

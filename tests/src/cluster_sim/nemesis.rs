@@ -235,7 +235,9 @@ impl World {
             let garbage = whole && self.state.random.below(3) == 0;
             let keep = if garbage { all } else { self.state.random.below(all as u64 + 1) as usize };
             let mut noise = vec![0; 1 + self.state.random.below(40) as usize];
-            noise.iter_mut().for_each(|byte| *byte = self.state.random.bits() as u8);
+            for byte in &mut noise {
+                *byte = self.state.random.bits() as u8;
+            }
             let pipe = &mut self.state.wires[wire].pipes[side];
             let mut left = keep;
             for chunk in &mut pipe.flight {
@@ -254,7 +256,8 @@ impl World {
 
     fn stall(&mut self) {
         let slots = self.state.plan.slots as u64;
-        let (from, to) = (self.state.random.below(slots) as usize, self.state.random.below(slots) as usize);
+        let from = self.state.random.below(slots) as usize;
+        let to = self.state.random.below(slots) as usize;
         let span = self.state.random.below(4 * SECOND);
         self.state.say(|| format!("from node {from} to {to} nothing comes for {} ms", span / MILLI));
         self.trouble(&[from, to]);

@@ -91,7 +91,8 @@ impl Sock {
     /// Removes up to `room` queued bytes and returns them.
     pub fn write(&mut self, mut room: usize, scratch: &mut Vec<u8>, backlog: &mut Backlog) -> Vec<u8> {
         let mut out = Vec::new();
-        (self.dirty, self.blocked) = (false, false);
+        self.dirty = false;
+        self.blocked = false;
         while !self.blocked {
             let piece = self.line.piece(scratch);
             if piece.is_empty() {

@@ -98,7 +98,8 @@ impl Aim {
         if random.below(4) == 0 {
             return Aim { harsh, disks, upgrade, ..Aim::default() };
         }
-        let (lag_us, hang) = (pick(random, &[0, 500, 4_000, 20_000]), random.below(3) == 0);
+        let lag_us = pick(random, &[0, 500, 4_000, 20_000]);
+        let hang = random.below(3) == 0;
         Aim { harsh, disks, upgrade, rush: true, lag_us, hang, straggler: false }
     }
 }

@@ -180,7 +180,10 @@ impl State {
         let Some(present) = &self.present else { return };
         let is_gone = |(slot, run): (usize, u64)| !self.is_up(slot) || self.nodes[slot].run != run;
         let gone = present.conns.iter().filter(|(_, conn)| is_gone(conn.node)).map(|(number, _)| *number);
-        gone.collect::<Vec<_>>().into_iter().for_each(|number| self.present_ends(number));
+        let gone: Vec<usize> = gone.collect();
+        for number in gone {
+            self.present_ends(number);
+        }
     }
 }
 
@@ -192,7 +195,8 @@ impl World {
         let shard = self.state.random.below(self.state.nodes[slot].desks.len() as u64) as usize;
         let from = std::net::IpAddr::from([172, 17, 0, 1]);
         let Some(number) = self.connect_from(from, slot, shard, Reading::Prompt, WINDOW_PROMPT) else { return };
-        let (user, node) = (self.state.random.below(USERS), (slot, self.state.nodes[slot].run));
+        let user = self.state.random.below(USERS);
+        let node = (slot, self.state.nodes[slot].run);
         let public_channels = if self.state.random.below(BUSY_ONE_IN) == 0 { BUSY_CHANNELS } else { 0 };
         let Some(present) = &mut self.state.present else { return };
         present.all.insert(number);
@@ -210,7 +214,8 @@ impl World {
             self.state.present_give_up();
             let open: Vec<usize> =
                 self.state.present.iter().flat_map(|present| present.conns.keys().copied()).collect();
-            let (chance, some) = (self.state.random.below(10), self.state.random.pick(&open).copied());
+            let chance = self.state.random.below(10);
+            let some = self.state.random.pick(&open).copied();
             match some {
                 Some(number) if chance < 4 || open.len() >= CLIENTS => self.state.present_ends(number),
                 _ => self.user_comes(),
@@ -295,7 +300,9 @@ impl World {
     fn users_and_troubles(&mut self) {
         for _ in 0..1 + self.state.random.below(TROUBLES) {
             self.users_act(ACTS);
-            (0..1 + self.state.random.below(2)).for_each(|_| super::nemesis::fault(self));
+            for _ in 0..1 + self.state.random.below(2) {
+                super::nemesis::fault(self);
+            }
             self.users_act(ACTS);
             if self.state.random.coin() && !self.is_broken() {
                 self.heal();
@@ -317,7 +324,9 @@ pub(super) fn plan(seed: u64, root: &Random) -> Plan {
     plan.drift_ppm = (0..plan.slots).map(|_| random.below(20_001) as i32 - 10_000).collect();
     // With hundreds of channels, smaller steps would look like a shard that spins.
     plan.config.list_chunk = 4;
-    (plan.forming, plan.memory, plan.nemesis.disk) = (Forming::Given, true, 0);
+    plan.forming = Forming::Given;
+    plan.memory = true;
+    plan.nemesis.disk = 0;
     plan.nemesis =
         Nemesis { mean_ms: 0, crash: 3, drain: 1, pause: 2, partition: 2, cut: 2, stall: 1, ..Nemesis::default() };
     plan

@@ -105,8 +105,10 @@ fn leave(world: &mut World, number: usize) {
 /// Invariant: a channel that has survived the faults still enforces its client limit exactly, and distributes round-robin.
 pub(super) fn old_channel(world: &mut World, at: usize) {
     let slot = somewhere(world);
-    let (there, limit) = (world.state.model.there(at), world.state.model.channels[at].limit);
-    let (is_full, no_room) = (limit.is_some_and(|limit| there as u64 >= limit), world.state.model.is_full());
+    let there = world.state.model.there(at);
+    let limit = world.state.model.channels[at].limit;
+    let is_full = limit.is_some_and(|limit| there as u64 >= limit);
+    let no_room = world.state.model.is_full();
     let seated = seat(world, slot, at, false);
     if world.is_broken() || world.state.model.channels[at].timed_out.is_some() {
         return;
@@ -318,7 +320,9 @@ fn new_channel(world: &mut World, pattern: Pattern) {
     if world.state.random.coin() {
         delete(world, at, &seated);
     } else {
-        seated.into_iter().for_each(|number| leave(world, number));
+        for number in seated {
+            leave(world, number);
+        }
         world.pass(300 * MILLI);
     }
 }
@@ -348,7 +352,8 @@ fn arrive(world: &mut World, marks: &[usize], pattern: Pattern, seated: &[usize]
 
 /// Invariant: a deleted channel is gone on every node, and its clients are closed with 4404.
 fn delete(world: &mut World, at: usize, seated: &[usize]) {
-    let (slot, id) = (somewhere(world), world.state.model.channels[at].id.clone());
+    let slot = somewhere(world);
+    let id = world.state.model.channels[at].id.clone();
     let path = format!("/channels/{id}");
     let status = world.ask_node(slot, "DELETE", &path, Want::Delete(at)).map(|answer| answer.status);
     if status != Some(200) && !world.is_broken() {

@@ -76,7 +76,9 @@ impl World {
         let (id, token) =
             (self.state.model.channels[channel].id.clone(), self.state.model.channels[channel].token.clone());
         let client = &mut self.state.model.clients[number];
-        (client.channel, client.pull, client.echo) = (Some(channel), pull, echo);
+        client.channel = Some(channel);
+        client.pull = pull;
+        client.echo = echo;
         let mut query = String::new();
         if !pull {
             query.push_str("&pull=false");
@@ -201,7 +203,8 @@ impl State {
         let client = &mut self.model.clients[number];
         client.serial += 1;
         client.marks.push_back((client.sent + out.len() as u64, Mark::Message(mark)));
-        let (serial, channel) = (client.serial, client.channel.unwrap_or(usize::MAX));
+        let serial = client.serial;
+        let channel = client.channel.unwrap_or(usize::MAX);
         self.model.messages.push(Message {
             sender: number,
             channel,
@@ -288,7 +291,8 @@ pub fn act(world: &mut World) {
         }
         15..=26 if room && !channels.is_empty() => {
             let channel = channels[world.state.random.below(channels.len() as u64) as usize];
-            let (pull, echo) = (world.state.random.below(4) > 0, world.state.random.below(4) > 0);
+            let pull = world.state.random.below(4) > 0;
+            let echo = world.state.random.below(4) > 0;
             let prompt = world.state.random.below(25) > 0;
             if let Some(number) = world.join(slot, channel, pull, echo, prompt) {
                 world.members.push(number);

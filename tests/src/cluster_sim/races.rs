@@ -32,11 +32,17 @@ fn cluster(seed: u64, nodes: usize) -> World {
 fn cluster_with(seed: u64, nodes: usize, adjust: impl FnOnce(&mut Plan)) -> World {
     let root = Random::new(seed);
     let mut plan = Plan::of(seed, Aim::default(), &mut root.branch(1));
-    (plan.nodes, plan.slots, plan.forming, plan.memory) = (nodes, nodes + 1, Forming::Seeds, true);
-    (plan.shards, plan.drift_ppm, plan.nemesis) = (vec![2; plan.slots], vec![0; plan.slots], Nemesis::default());
+    plan.nodes = nodes;
+    plan.slots = nodes + 1;
+    plan.forming = Forming::Seeds;
+    plan.memory = true;
+    plan.shards = vec![2; plan.slots];
+    plan.drift_ppm = vec![0; plan.slots];
+    plan.nemesis = Nemesis::default();
     let config = &mut plan.config;
-    [config.heartbeat, config.election_timeout_min, config.election_timeout_max] =
-        [100, 600, 900].map(Duration::from_millis);
+    config.heartbeat = Duration::from_millis(100);
+    config.election_timeout_min = Duration::from_millis(600);
+    config.election_timeout_max = Duration::from_millis(900);
     config.channels_max = 1_000;
     adjust(&mut plan);
     let mut world = World::of(plan, &root);
@@ -135,7 +141,9 @@ pub fn a_shard_opens_late(seed: u64) -> Result<(), String> {
 /// # Errors
 /// Another client takes its place.
 pub fn an_evicted_node_returns(seed: u64) -> Result<(), String> {
-    let (mut world, evicted, survivor) = (cluster(seed, 3), seed as usize % 3, (seed as usize + 1) % 3);
+    let mut world = cluster(seed, 3);
+    let evicted = seed as usize % 3;
+    let survivor = (seed as usize + 1) % 3;
     let channel = probes::create(&mut world, Pattern::PubSub, Some(1), None).ok_or("no channel is created")?;
     world.subscribe_on(evicted, SIBLING, channel)?;
     let until = world.state.now() + PATIENCE;
@@ -184,13 +192,19 @@ pub fn a_decision_is_for_a_failed_node(seed: u64) -> Result<(), String> {
 /// # Errors
 /// The shard later sends a request to those subscribers, instead of reporting that nobody receives it.
 pub fn a_shard_reads_announcements_after_an_eviction(seed: u64) -> Result<(), String> {
-    let (evicted, survivor, announcing) = (seed as usize % 3, (seed as usize + 1) % 3, SIBLING + 1);
-    let mut world = cluster_with(seed, 3, |plan| (plan.shards[evicted], plan.config.list_chunk) = (3, 1));
+    let evicted = seed as usize % 3;
+    let survivor = (seed as usize + 1) % 3;
+    let announcing = SIBLING + 1;
+    let mut world = cluster_with(seed, 3, |plan| {
+        plan.shards[evicted] = 3;
+        plan.config.list_chunk = 1;
+    });
     let create = |_| probes::create(&mut world, Pattern::ReqRepl, None, None).ok_or("no channel is created");
     let channels = (0..ANNOUNCED_CHANNELS).map(create).collect::<Result<Vec<_>, _>>()?;
     let until = world.state.now() + PATIENCE;
     world.hang_until(evicted, SIBLING, until);
-    let pending = channels.iter().map(|it| world.ask_on(evicted, announcing, *it)).collect::<Result<Vec<_>, _>>()?;
+    let pending =
+        channels.iter().map(|channel| world.ask_on(evicted, announcing, *channel)).collect::<Result<Vec<_>, _>>()?;
     world.pass(50 * MILLI);
     world.evict(evicted, survivor)?;
     world.pause_for(evicted, 0);
@@ -201,7 +215,9 @@ pub fn a_shard_reads_announcements_after_an_eviction(seed: u64) -> Result<(), St
     world.hang_until(evicted, SIBLING, 0);
     world.state.wake(evicted, SIBLING);
     world.become_whole(PATIENCE)?;
-    channels.into_iter().for_each(|channel| probes::alone_at(&mut world, channel, evicted, SIBLING));
+    for channel in channels {
+        probes::alone_at(&mut world, channel, evicted, SIBLING);
+    }
     world.report().map(drop)
 }
 
@@ -234,7 +250,9 @@ pub fn a_new_voter_is_cut_off(seed: u64) -> Result<(), String> {
 /// # Errors
 /// The subscriber misses a later message.
 pub fn a_backend_publishes_during_a_subscription(seed: u64) -> Result<(), String> {
-    let (mut world, node, other) = (cluster(seed, 3), seed as usize % 3, (seed as usize + 1) % 3);
+    let mut world = cluster(seed, 3);
+    let node = seed as usize % 3;
+    let other = (seed as usize + 1) % 3;
     let channel = probes::create(&mut world, Pattern::PubSub, None, None).ok_or("no channel is created")?;
     let until = world.state.now() + 200 * MILLI;
     world.hang_until(other, 0, until);
@@ -258,7 +276,9 @@ pub fn a_backend_publishes_during_a_subscription(seed: u64) -> Result<(), String
 /// # Errors
 /// The subscriber misses the message.
 pub fn a_publisher_hangs_during_a_subscription(seed: u64) -> Result<(), String> {
-    let (mut world, node, other) = (cluster(seed, 3), seed as usize % 3, (seed as usize + 1) % 3);
+    let mut world = cluster(seed, 3);
+    let node = seed as usize % 3;
+    let other = (seed as usize + 1) % 3;
     let channel = probes::create(&mut world, Pattern::PubSub, None, None).ok_or("no channel is created")?;
     let publisher = world.ask_on(other, SIBLING, channel)?;
     world.status_of(publisher);
@@ -275,7 +295,9 @@ pub fn a_publisher_hangs_during_a_subscription(seed: u64) -> Result<(), String> 
 /// # Errors
 /// The crashed node counts towards the majority.
 pub fn an_operator_asks_right_after_a_crash(seed: u64) -> Result<(), String> {
-    let (mut world, crashed, asked) = (cluster(seed, 3), seed as usize % 3, (seed as usize + 1) % 3);
+    let mut world = cluster(seed, 3);
+    let crashed = seed as usize % 3;
+    let asked = (seed as usize + 1) % 3;
     let until = world.state.now() + PATIENCE;
     while !world.serves(asked, SIBLING, "/cluster/can-stop") {
         world.require(world.state.now() < until, "no node of a healthy cluster may stop")?;

@@ -71,7 +71,8 @@ impl Run {
     /// Subscribes over any transport. Tokens with the same `serial` share their answers.
     fn subscribe(&mut self, slot: usize, user: &'static str, serial: u64) {
         let claims = json!({"sub": user, "iat": UNIX_START, "exp": UNIX_START + 86_400, "jti": serial});
-        let (token, channel) = (jwt::sign(JWT_SECRET, &claims), &self.channel);
+        let token = jwt::sign(JWT_SECRET, &claims);
+        let channel = &self.channel;
         let request = match self.world.state.random.below(3) {
             0 => upgrade(&format!("/channels/{channel}/connect?token={token}"), ""),
             1 => upgrade(&format!("/connect?channels={channel}&token={token}"), ""),
@@ -84,7 +85,8 @@ impl Run {
     fn subscribe_anyone(&mut self, tokens: u64) {
         let slot = self.any_node();
         let random = &mut self.world.state.random;
-        let (user, serial) = (USERS[usize::from(random.below(4) == 0)], random.below(tokens));
+        let user = USERS[usize::from(random.below(4) == 0)];
+        let serial = random.below(tokens);
         self.subscribe(slot, user, serial);
     }
 
@@ -109,7 +111,9 @@ impl Run {
         });
         self.hang_up(conn);
         match pieces(&self.world, conn).pop() {
-            Some(Piece::Answer(it)) => (it.status, serde_json::from_slice(&it.body).unwrap_or_default()),
+            Some(Piece::Answer(response)) => {
+                (response.status, serde_json::from_slice(&response.body).unwrap_or_default())
+            }
             _ => (0, Value::Null),
         }
     }
@@ -137,7 +141,9 @@ impl Run {
     fn fail_a_node(&mut self) {
         let victim = self.any_node();
         let random = &mut self.world.state.random;
-        let (kind, is_silent, span) = (random.below(6), random.coin(), random.below(8 * SECOND));
+        let kind = random.below(6);
+        let is_silent = random.coin();
+        let span = random.below(8 * SECOND);
         if kind < 3 {
             self.world.trouble(&[victim]);
         }
@@ -153,17 +159,20 @@ impl Run {
     fn delay_a_shard(&mut self) {
         let slot = self.any_node();
         let state = &mut self.world.state;
-        let (shard, lag) = (state.random.below(state.nodes[slot].desks.len() as u64), state.random.below(60 * MILLI));
+        let shard = state.random.below(state.nodes[slot].desks.len() as u64);
+        let lag = state.random.below(60 * MILLI);
         self.world.hang_until(slot, shard as usize, self.world.state.now() + lag);
     }
 
     /// Withdraws the right while clients are connecting. Returns the node that confirmed the recheck.
     fn withdraw(&mut self) -> Result<usize, String> {
-        let (channel, random) = (self.channel.clone(), &mut self.world.state.random);
+        let channel = self.channel.clone();
+        let random = &mut self.world.state.random;
         let scopes =
             [json!({"user": USERS[0]}), json!({"channel": channel}), json!({"user": USERS[0], "channel": channel})];
         let scope = scopes[random.below(3) as usize].to_string();
-        let (withdraws_at, spread) = (random.below(RACERS), pick(random, &[MILLI / 4, MILLI, 10 * MILLI]));
+        let withdraws_at = random.below(RACERS);
+        let spread = pick(random, &[MILLI / 4, MILLI, 10 * MILLI]);
         let mut sent = (0, None);
         for number in 0..RACERS {
             if number + 3 == withdraws_at {
@@ -198,23 +207,32 @@ impl Run {
     fn round(&mut self, round: usize) -> Result<(), String> {
         let random = &mut self.world.state.random;
         let channel = format!("{}:{round}", pick(random, &["room", "log"]));
-        let (delay_max, fails) = (pick(random, &[MILLI, 20 * MILLI, 400 * MILLI]), random.below(4) == 0);
+        let delay_max = pick(random, &[MILLI, 20 * MILLI, 400 * MILLI]);
+        let fails = random.below(4) == 0;
         let backend = self.backend();
-        (backend.delay_max, backend.fails) = (delay_max, fails);
-        USERS.iter().for_each(|user| backend.memberships.set(user, &channel, BOTH));
+        backend.delay_max = delay_max;
+        backend.fails = fails;
+        for user in USERS {
+            backend.memberships.set(user, &channel, BOTH);
+        }
         self.channel = channel;
-        (0..EARLY).for_each(|_| self.subscribe_anyone(2));
+        for _ in 0..EARLY {
+            self.subscribe_anyone(2);
+        }
         self.world.pass(SECOND);
 
         let slot = self.withdraw()?;
         self.publish(slot)?;
         self.heal()?;
-        (self.backend().delay_max, self.backend().fails) = (MILLI, false);
+        self.backend().delay_max = MILLI;
+        self.backend().fails = false;
         // Requests that the backend has left without a response time out, and each user has its whole burst again.
         self.world.pass(3 * SECOND);
         let first_late = self.clients.len();
         for slot in self.world.state.up() {
-            (0..4).for_each(|serial| self.subscribe(slot, USERS[0], serial));
+            for serial in 0..4 {
+                self.subscribe(slot, USERS[0], serial);
+            }
             self.subscribe(slot, USERS[1], 0);
         }
         self.world.pass(500 * MILLI);
@@ -227,7 +245,9 @@ impl Run {
     /// A node is cut off while its clients stay connected. One of them publishes after the other's right was withdrawn elsewhere.
     fn withdraw_from_cut_off_node(&mut self) -> Result<(), String> {
         self.channel = "room:cut".to_owned();
-        USERS.iter().for_each(|user| self.backend().memberships.set(user, "room:cut", BOTH));
+        for user in USERS {
+            self.backend().memberships.set(user, "room:cut", BOTH);
+        }
         let victim = self.any_node();
         self.subscribe(victim, USERS[0], 0);
         let publisher = self.open(victim, upgrade(&format!("/channels/room:cut/connect?auth={API_TOKEN}"), ""));
@@ -301,7 +321,9 @@ fn plan(seed: u64, root: &Random) -> Result<Plan, String> {
     plan.slots = plan.nodes;
     plan.shards = (0..plan.slots).map(|_| pick(random, &[1, 2, 3])).collect();
     plan.drift_ppm = (0..plan.slots).map(|_| random.below(20_001) as i32 - 10_000).collect();
-    (plan.memory, plan.forming, plan.nemesis) = (random.coin(), Forming::Seeds, Nemesis::default());
+    plan.memory = random.coin();
+    plan.forming = Forming::Seeds;
+    plan.nemesis = Nemesis::default();
     // The simulator's own requests have no token.
     let rules = Rules::parse("DELETE:/reset").map_err(|error| error.to_string())?;
     let auth = Some(Auth { token: Secret::new(API_TOKEN), rules });

@@ -74,7 +74,9 @@ impl Sum {
         self.given += report.given;
         self.conns += report.conns;
         for (sum, of) in [(&mut self.codes, &report.codes), (&mut self.statuses, &report.statuses)] {
-            of.iter().for_each(|(number, count)| *sum.entry(*number).or_default() += count);
+            for (number, count) in of {
+                *sum.entry(*number).or_default() += count;
+            }
         }
     }
 }
@@ -85,7 +87,9 @@ impl Sum {
 /// A seed failed, did not replay, or had fewer than `events_min` events. With `WRS_SIM_FIRST` set the first failure ends the test.
 pub fn all(test: &str, seeds: &[u64], twice_every: u64, events_min: u64, run: fn(u64) -> Result<Report, String>) {
     let run = |seed| caught(seed, run);
-    let (mut sum, mut failures, begin) = (Sum::default(), Vec::new(), Instant::now());
+    let mut sum = Sum::default();
+    let mut failures = Vec::new();
+    let begin = Instant::now();
     for (done, seed) in seeds.iter().copied().enumerate() {
         if done > 0 && done.is_multiple_of(TELL_EVERY) {
             eprintln!("before seed {seed}: {} events, {} failures", sum.events, failures.len());

@@ -94,7 +94,8 @@ impl State {
 pub fn act(world: &mut World) {
     let now = world.state.now();
     let rush = &mut world.state.rush;
-    let (fast, slow) = (now <= rush.until, now <= rush.slow_until);
+    let fast = now <= rush.until;
+    let slow = now <= rush.slow_until;
     if rush.over || !world.formed || !(fast || slow) {
         rush.runs = false;
         return;
@@ -165,7 +166,8 @@ fn come(world: &mut World, channel: usize) {
         let clients = &world.state.model.clients;
         return world.members.retain(|number| clients[*number].lasts());
     }
-    let (pull, echo) = (world.state.random.below(6) > 0, world.state.random.below(4) > 0);
+    let pull = world.state.random.below(6) > 0;
+    let echo = world.state.random.below(4) > 0;
     if let Some(number) = world.join(slot, channel, pull, echo, true) {
         world.members.push(number);
     }

@@ -125,7 +125,8 @@ impl World {
             self.pause_for(comes, self.state.plan.counted_out_after() + 200 * MILLI);
             self.pass_until(PATIENCE, |world| world.state.model.lives_over.len() > before);
         }
-        let (pace, mut marks) = (self.state.random.pick(&PACES).copied().unwrap_or(MILLI), Vec::new());
+        let pace = self.state.random.pick(&PACES).copied().unwrap_or(MILLI);
+        let mut marks = Vec::new();
         for sender in senders.iter().cycle().take(MARKS) {
             let mark = match promise(pattern).requests {
                 true => Some(self.state.send_request(*sender)),
@@ -214,7 +215,8 @@ impl World {
     /// Connects clients with the same serial numbers to shard 0 of two nodes. Returns those on the second node, whose channels
     /// have no workers, so that their requests get errors.
     fn alike(&mut self, quiet: usize, first: usize, of: &[usize], second: usize) -> Option<Vec<usize>> {
-        let (mut a, mut b) = (self.come_to(quiet, first)?, self.come_to(quiet, second)?);
+        let mut a = self.come_to(quiet, first)?;
+        let mut b = self.come_to(quiet, second)?;
         for _ in 0..ALIGNED_MAX {
             match a.0.cmp(&b.0) {
                 std::cmp::Ordering::Equal => break,

@@ -427,18 +427,18 @@ impl State {
     pub fn send(&mut self, wire: usize, side: usize, chunk: Chunk) {
         let now = self.now();
         let State { wires, network, random, agenda, bandwidth, .. } = self;
-        let it = &mut wires[wire];
-        let pipe = &mut it.pipes[side];
+        let connection = &mut wires[wire];
+        let pipe = &mut connection.pipes[side];
         let mut transmission = 0;
         if let Chunk::Data(bytes) = &chunk {
             pipe.flight_bytes += bytes.len();
-            transmission = it.route.and(*bandwidth).map_or(0, |rate| bytes.len() as u64 * SECOND / rate);
+            transmission = connection.route.and(*bandwidth).map_or(0, |rate| bytes.len() as u64 * SECOND / rate);
         }
         pipe.flight.push_back(chunk);
         if pipe.stalled {
             return;
         }
-        let arrives = match it.route {
+        let arrives = match connection.route {
             None => Some(now + 30 * MICRO + random.exponential(100 * MICRO)),
             Some((a, b)) => {
                 let (from, to) = if side == 0 { (a, b) } else { (b, a) };
@@ -461,11 +461,11 @@ impl State {
     pub fn release(&mut self) {
         let now = self.now();
         let State { wires, network, agenda, .. } = self;
-        for (wire, it) in wires.iter_mut().enumerate() {
-            let Some((a, b)) = it.route else { continue };
+        for (wire, connection) in wires.iter_mut().enumerate() {
+            let Some((a, b)) = connection.route else { continue };
             for side in 0..2 {
                 let (from, to) = if side == 0 { (a, b) } else { (b, a) };
-                let pipe = &mut it.pipes[side];
+                let pipe = &mut connection.pipes[side];
                 if !pipe.stalled || network.is_broken(from, to) {
                     continue;
                 }
@@ -481,8 +481,8 @@ impl State {
 
     /// Closes one end of a connection. If `dark` is set, the other end is not notified.
     pub fn drop_end(&mut self, wire: usize, side: usize, dark: bool) {
-        let it = &mut self.wires[wire];
-        let end = std::mem::replace(&mut it.ends[side], if dark { End::Dark } else { End::Gone });
+        let connection = &mut self.wires[wire];
+        let end = std::mem::replace(&mut connection.ends[side], if dark { End::Dark } else { End::Gone });
         let chunk = match end {
             End::Shard { slot, shard, sock } => {
                 self.nodes[slot].desks[shard].give_back(sock.id);
@@ -663,7 +663,8 @@ impl Host for Hands<'_> {
                 self.state.rush();
             }
         }
-        let (bytes, window) = (message.data().unwrap_or(0), self.state.plan.config.peer_window_bytes);
+        let bytes = message.data().unwrap_or(0);
+        let window = self.state.plan.config.peer_window_bytes;
         let desks = &mut self.state.nodes[self.slot].desks;
         desks[from].owed[to] += bytes;
         desks[from].has_filled |= bytes > 0 && desks[from].owed[to] > window;
@@ -694,7 +695,8 @@ impl Host for Hands<'_> {
 
     fn store(&mut self, store: Store) {
         self.say(|| format!("{store:?}").chars().take(200).collect());
-        let (slot, run) = (self.slot, self.state.nodes[self.slot].run);
+        let slot = self.slot;
+        let run = self.state.nodes[self.slot].run;
         match &mut self.state.nodes[slot].directory {
             Some(directory) => {
                 if let Some(delay) = directory.store(store) {

@@ -71,7 +71,8 @@ impl State {
     }
 
     pub(super) fn step_storage(&mut self, slot: usize) {
-        let (now, local_ms) = (self.now(), self.local(slot).as_nanos() / MILLI);
+        let now = self.now();
+        let local_ms = self.local(slot).as_nanos() / MILLI;
         let thread = &mut self.storage[slot];
         if thread.step_at.take_if(|at| *at == now).is_none() {
             return;
@@ -80,13 +81,16 @@ impl State {
         if resumes_at > now {
             return self.wake_storage_at(slot, resumes_at);
         }
-        let (partition, mut outputs) = (thread.partition.as_mut().expect("it has had an input"), Vec::new());
+        let partition = thread.partition.as_mut().expect("it has had an input");
+        let mut outputs = Vec::new();
         partition.step(local_ms, thread.inputs.drain(..), &mut |output| outputs.push(output));
         if let Some(deadline) = partition.deadline() {
             let at = self.nodes[slot].clock.true_at(deadline * MILLI);
             self.wake_storage_at(slot, at.max(now + 20 * MICRO));
         }
-        outputs.into_iter().for_each(|output| self.deliver_storage_output(slot, output));
+        for output in outputs {
+            self.deliver_storage_output(slot, output);
+        }
     }
 
     fn deliver_storage_output(&mut self, slot: usize, output: Output) {

@@ -242,7 +242,9 @@ impl Directory {
         }
         self.queue.clear();
         self.news.clear();
-        (self.busy, self.failed, self.paused) = (false, false, false);
+        self.busy = false;
+        self.failed = false;
+        self.paused = false;
         let crash = match (power, self.random.below(3)) {
             (false, _) => Crash::KeepAll,
             (true, 0) => Crash::LoseAll,

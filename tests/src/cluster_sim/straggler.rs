@@ -32,11 +32,13 @@ pub enum First {
 /// Both changes or neither were committed, or another invariant was violated.
 pub fn run(seed: u64) -> Result<First, String> {
     let mut rehearsal = begin(seed);
-    let (start, before) = (rehearsal.state.now(), rehearsal.state.entered);
+    let start = rehearsal.state.now();
+    let before = rehearsal.state.entered;
     if !rehearsal.pass_until(PATIENCE, |world| world.state.entered > before) {
         return Err(format!("seed {seed}: an older node is not let in, though it could read everything"));
     }
-    let (mut world, random) = (begin(seed), &mut Random::new(seed).branch(8));
+    let mut world = begin(seed);
+    let random = &mut Random::new(seed).branch(8);
     let spread = HOPS * (world.state.plan.delay.0 + world.state.plan.delay.1) + MILLI;
     world.pass((rehearsal.state.now() - start + random.below(2 * spread)).saturating_sub(spread));
     let creator = world.connect(random.below(NODES as u64) as usize, true).ok_or("nobody listens")?;
@@ -57,7 +59,9 @@ fn begin(seed: u64) -> World {
     let root = Random::new(seed);
     let random = &mut root.branch(7);
     let mut plan = Plan::of(seed, Aim { straggler: true, ..Aim::default() }, &mut root.branch(1));
-    (plan.nodes, plan.slots, plan.forming) = (NODES, NODES + 1, Forming::Seeds);
+    plan.nodes = NODES;
+    plan.slots = NODES + 1;
+    plan.forming = Forming::Seeds;
     plan.shards = (0..plan.slots).map(|_| pick(random, &[1, 2])).collect();
     plan.drift_ppm = vec![0; plan.slots];
     let mut world = World::of(plan, &root);

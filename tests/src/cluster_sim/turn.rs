@@ -44,7 +44,8 @@ impl World {
         let (since, count) = &mut state.nodes[slot].desks[here].timeouts;
         if kind == 8 {
             if local.since(*since) > std::time::Duration::from_millis(1) {
-                (*since, *count) = (local, 0);
+                *since = local;
+                *count = 0;
             }
             *count += 1;
             if *count > TIMEOUTS_AT_ONCE_MAX {
@@ -71,7 +72,8 @@ impl World {
 
     /// Invariant: no connection stays paused without a cause.
     fn check_pauses(&mut self, slot: usize, here: usize) {
-        let (shard, paused) = (&self.processes[slot][here], &self.state.nodes[slot].desks[here].paused);
+        let shard = &self.processes[slot][here];
+        let paused = &self.state.nodes[slot].desks[here].paused;
         if let Some(conn) = paused.iter().find(|conn| must_be_read(shard, **conn)) {
             self.state.model.break_off(format!("{conn:?} on shard {here} of node {slot} stays paused without a cause"));
         }
@@ -241,7 +243,9 @@ impl World {
         let State { wires, nodes, .. } = &mut self.state;
         let Some(sock) = wires[wire].ends[side].sock() else { return };
         let out = sock.write(room, &mut self.scratch, &mut nodes[slot].desks[here].backlog);
-        let (conn, unsent, blocked) = (sock.id, sock.line.unsent(), sock.blocked);
+        let conn = sock.id;
+        let unsent = sock.line.unsent();
+        let blocked = sock.blocked;
         let fin = sock.line.is_finished() && !std::mem::replace(&mut sock.fin_sent, sock.line.is_finished());
         if !out.is_empty() {
             self.state.send(wire, side, Chunk::Data(out));
@@ -295,7 +299,9 @@ impl World {
     /// Tells the shard how much memory unsent bytes take, as long as there are any.
     fn tell_backlog(&mut self, slot: usize, here: usize) {
         let all: Vec<usize> = self.state.nodes[slot].desks.iter().map(|desk| desk.held.bytes()).collect();
-        let (shard, most, node) = (all[here], all.iter().copied().max().unwrap_or_default(), all.iter().sum());
+        let shard = all[here];
+        let most = all.iter().copied().max().unwrap_or_default();
+        let node = all.iter().sum();
         if shard > 0 || self.processes[slot][here].metrics().gauge(Gauge::Unsent) > 0 {
             if let Some(exact) = &mut self.state.model.exact {
                 exact.crowded |= node > exact.config.unsent_bytes_max;

@@ -130,8 +130,12 @@ impl World {
         }
         node.run += 1;
         self.looks[slot] = None;
-        (node.life, node.paused, node.draining, node.failed) = (Life::Up, None, false, None);
-        (node.trouble, node.started) = (now, now);
+        node.life = Life::Up;
+        node.paused = None;
+        node.draining = false;
+        node.failed = None;
+        node.trouble = now;
+        node.started = now;
         let node = &mut self.state.nodes[slot];
         node.desks = (0..count).map(|_| Desk::new(count)).collect();
         let mut boot = self.state.plan.boot(slot, node.run);
@@ -152,7 +156,9 @@ impl World {
             let shards = std::mem::take(&mut self.processes[slot]);
             self.processes[slot] = shards.into_iter().map(|shard| shard.with_options(&options)).collect();
             let since_epoch = std::time::Duration::from_nanos(super::plan::UNIX_START * SECOND + now);
-            (0..count).for_each(|here| self.tell(slot, here, wrs_core::input::Input::Clock { since_epoch }));
+            for here in 0..count {
+                self.tell(slot, here, wrs_core::input::Input::Clock { since_epoch });
+            }
         }
         let run = self.state.nodes[slot].run;
         self.state.agenda.after(700 * MILLI, Event::Look { slot, run });
@@ -268,11 +274,11 @@ impl World {
 
     fn arrive(&mut self, wire: usize, from: usize) {
         let state = &mut self.state;
-        let it = &mut state.wires[wire];
-        let pipe = &mut it.pipes[from];
+        let connection = &mut state.wires[wire];
+        let pipe = &mut connection.pipes[from];
         pipe.scheduled = pipe.scheduled.saturating_sub(1);
         let to = 1 - from;
-        if let End::Program(number) = it.ends[to] {
+        if let End::Program(number) = connection.ends[to] {
             let later = match state.model.clients[number].reading {
                 Reading::Never => return,
                 Reading::Slow => state.random.below(8) > 0,
@@ -289,8 +295,8 @@ impl World {
         if let Chunk::Data(bytes) = &chunk {
             pipe.flight_bytes -= bytes.len();
         }
-        let link = it.route.is_some();
-        match (&mut it.ends[to], chunk) {
+        let link = connection.route.is_some();
+        match (&mut connection.ends[to], chunk) {
             (End::Shard { sock, .. }, chunk) => {
                 match chunk {
                     Chunk::Data(bytes) => {
@@ -333,7 +339,7 @@ impl World {
                 self.state.drop_end(wire, to, false);
             }
             (End::Gone, Chunk::Data(_)) => {
-                if !matches!(it.ends[from], End::Gone | End::Dark) {
+                if !matches!(connection.ends[from], End::Gone | End::Dark) {
                     state.send(wire, to, Chunk::Reset);
                 }
             }
@@ -415,7 +421,8 @@ impl World {
         let route = (slot != target).then_some((slot, target));
         self.state.wires.push(Wire::new([near, far], window, route));
         let ephemeral = 40_000 + (wire % 20_000) as u16;
-        let (here, there) = (SocketAddr::new(ip(slot), ephemeral), SocketAddr::new(ip(target), NODE_PORT));
+        let here = SocketAddr::new(ip(slot), ephemeral);
+        let there = SocketAddr::new(ip(target), NODE_PORT);
         self.state.say(|| format!("wire {wire}: node {slot} reaches node {target} over {over:?}"));
         match over {
             Over::Link => self.state.fact(target, 0, Fact::Linked { conn: far_id, from: here, dial: None }),

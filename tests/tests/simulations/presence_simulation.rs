@@ -35,7 +35,7 @@ fn lists_of_catalogue_channels_converge_on_every_node() {
 fn states_converge_on_three_nodes_with_kills_and_slow_readers() {
     let runs = replay::side_by_side(&replay::seeds(0..3, LONG), attendance::run_with_states);
     let (states, lists) =
-        runs.iter().fold((0, 0), |(states, lists), it| (states + it.states, lists + it.repeated_lists));
+        runs.iter().fold((0, 0), |(states, lists), run| (states + run.states, lists + run.repeated_lists));
     println!("{} seeds: clients received {states} states, and slow ones {lists} further lists", runs.len());
     assert!(states > 100 * runs.len() as u64, "clients received only {states} states");
     assert!(lists > 0 || runs.len() < 3, "no reader was slow enough to be paused");

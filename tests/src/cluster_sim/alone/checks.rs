@@ -43,7 +43,8 @@ impl State {
     /// Records a write that has left `unsent` bytes. Invariant: a client's backlog exceeds `send-buffer` by no more than what was
     /// queued since the previous write.
     pub fn has_written(&mut self, number: usize, unsent: usize) {
-        let (now, most) = (self.now(), self.plan.config.send_buffer_bytes_max);
+        let now = self.now();
+        let most = self.plan.config.send_buffer_bytes_max;
         let client = &mut self.model.clients[number];
         let new = client.flow.since_flush;
         client.flow.flush(now, unsent);
@@ -80,8 +81,10 @@ impl Model {
     /// Invariant: a node does not close a socket while its client is reading fast enough.
     pub fn check_cut(&mut self, number: usize, unsent: usize) {
         let Some(exact) = self.exact.as_ref().filter(|exact| !exact.may_break_off(self.at.time)) else { return };
-        let (now, client) = (self.at.time, &self.clients[number]);
-        let (time, least) = (exact.config.keepalive_timeout, exact.config.answer_bytes_min());
+        let now = self.at.time;
+        let client = &self.clients[number];
+        let time = exact.config.keepalive_timeout;
+        let least = exact.config.answer_bytes_min();
         let is_user = client.program.is_user();
         let kept_up = client.flow.taking.as_ref().is_some_and(|taking| taking.kept_up(now, time, least));
         let drips = client.flow.taking.as_ref().is_some_and(|taking| taking.lasts(now, time) && !kept_up);
@@ -113,8 +116,11 @@ impl World {
         let State { model, wires, .. } = &mut self.state;
         let (Some(exact), client) = (&model.exact, &model.clients[number]) else { return Ok(()) };
         let Some(sock) = wires[client.wire].ends[1].sock() else { return Ok(()) };
-        let (config, now, flow) = (&exact.config, model.at.time, &client.flow);
-        let (is_there, is_prompt) = (client.is_there(), client.is_prompt());
+        let config = &exact.config;
+        let now = model.at.time;
+        let flow = &client.flow;
+        let is_there = client.is_there();
+        let is_prompt = client.is_prompt();
         let rated = is_there && exact.rates();
         let clogged = !is_there && !is_prompt;
         if !sock.reads && !rated && !clogged {
@@ -123,7 +129,8 @@ impl World {
         if let Some(asked) = model.waits_for(number).filter(|_| is_prompt && !rated) {
             return Err(format!("has no answer to {:?}", asked.want));
         }
-        let (time, least) = (config.keepalive_timeout, config.answer_bytes_min());
+        let time = config.keepalive_timeout;
+        let least = config.answer_bytes_min();
         // After a stall, a node gives each client its full timeout again.
         let since = now.saturating_sub(nanos(time) + SLACK);
         let drips = flow.taking.as_ref().is_some_and(|taking| !taking.keeps_up(since, time, least));
@@ -150,7 +157,8 @@ impl World {
     }
 
     fn check_queues(&mut self) {
-        let (plan, desks) = (&self.state.plan, &self.state.nodes[0].desks);
+        let plan = &self.state.plan;
+        let desks = &self.state.nodes[0].desks;
         // Once its window is full, a shard may still forward one read from each socket, and the messages that awaited a
         // round-robin assignment. Between shards, a message counts for up to 128 bytes more than its length.
         let read = plan.config.read_buffer_bytes.min(70_000) * 24 + plan.config.message_bytes_max + 512;

@@ -258,7 +258,8 @@ fn join(state: &mut State, number: usize, hostile: bool) {
     let alive: Vec<usize> =
         (0..channels.len()).filter(|at| channels[*at].gone.is_none() || random.below(20) == 0).collect();
     let Some(at) = random.pick(&alive).copied() else { return };
-    let (echo, pull) = (random.below(4) > 0, random.below(4) > 0);
+    let echo = random.below(4) > 0;
+    let pull = random.below(4) > 0;
     let floods = state.plan.alone.as_ref().is_some_and(|alone| alone.floods);
     let burst = match random.below(3) {
         0 if floods => 40,
@@ -271,7 +272,9 @@ fn join(state: &mut State, number: usize, hostile: bool) {
     let request = handshake(&channels[at].id, &query, deflate, way, &channels[at].token).into_bytes();
     let cut = (random.below(8) == 0).then(|| 1 + random.below(request.len() as u64 - 1) as usize);
     let client = &mut state.model.clients[number];
-    (client.channel, client.echo, client.pull) = (Some(at), echo, pull);
+    client.channel = Some(at);
+    client.echo = echo;
+    client.pull = pull;
     client.program.kind = Kind::Member { joined: false, burst, fault };
     match cut {
         Some(cut) => {
@@ -377,7 +380,8 @@ fn user_acts(state: &mut State, number: usize) {
 /// Draws a request. Returns its method, path and body, and the expected response.
 fn wish(state: &mut State) -> (&'static str, String, String, Want) {
     let channels = &state.model.channels;
-    let (all, alive) = (channels.len(), channels.iter().filter(|channel| channel.gone.is_none()).count());
+    let all = channels.len();
+    let alive = channels.iter().filter(|channel| channel.gone.is_none()).count();
     let random = &mut state.random;
     let newest = all.saturating_sub(1 + random.below(4) as usize);
     let some = if random.below(3) > 0 { newest } else { random.below(all.max(1) as u64) as usize };

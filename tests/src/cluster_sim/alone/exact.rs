@@ -75,7 +75,8 @@ impl Model {
     pub fn check_limits(&self, number: usize) -> Result<(), String> {
         let Some(exact) = &self.exact else { return Ok(()) };
         let there = || self.clients.iter().filter(|client| client.is_there());
-        let (all, most) = (there().count() as u64, exact.config.clients_max);
+        let all = there().count() as u64;
+        let most = exact.config.clients_max;
         if all > most {
             return Err(format!("{all} clients on a node of at most {most}"));
         }
@@ -119,7 +120,9 @@ impl Model {
     /// Invariant: at rest, every message has reached its receivers, every expired channel is gone, and `max-channels` holds.
     pub fn settle(&mut self) {
         let Some(exact) = &self.exact else { return };
-        let (last, rates, most) = (exact.rest, exact.rates(), exact.config.channels_max);
+        let last = exact.rest;
+        let rates = exact.rates();
+        let most = exact.config.channels_max;
         if !rates {
             let open = self.open.clone();
             self.judge();
@@ -166,7 +169,8 @@ impl Model {
             });
             let counts: Vec<(usize, u64)> =
                 queued.map(|number| (*number, given.get(number).copied().unwrap_or(0))).collect();
-            let (least, most) = (counts.iter().map(|c| c.1).min(), counts.iter().map(|c| c.1).max());
+            let least = counts.iter().map(|c| c.1).min();
+            let most = counts.iter().map(|c| c.1).max();
             if most.unwrap_or(0) > least.unwrap_or(0) + 1 {
                 return self.break_off(format!("channel {at}: the turns of its queue were {counts:?}"));
             }
@@ -198,7 +202,8 @@ impl Model {
         let (now, channel) = (self.at.time, &self.channels[at]);
         let rates = self.exact.as_ref().is_some_and(Exact::rates);
         if now < channel.lives_until && !rates {
-            let (until, timeout) = (channel.lives_until as f64 / 1e9, channel.timeout);
+            let until = channel.lives_until as f64 / 1e9;
+            let timeout = channel.timeout;
             self.break_off(format!("channel {at} times out before {until:.6} s (timeout {timeout:?} ms)"));
         }
     }

@@ -61,7 +61,9 @@ pub fn faulty(fault: Fault, message_bytes_max: usize, mask: [u8; 4]) -> (Vec<u8>
     let limit = message_bytes_max;
     let frames = |frames: &[(u8, &[u8])]| {
         let mut out = Vec::new();
-        frames.iter().for_each(|(first, payload)| frame(&mut out, *first, payload, mask));
+        for (first, payload) in frames {
+            frame(&mut out, *first, payload, mask);
+        }
         out
     };
     match fault {

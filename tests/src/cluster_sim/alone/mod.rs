@@ -168,9 +168,11 @@ impl World {
     fn ask_about(&mut self, at: usize) -> Result<(), String> {
         let path = format!("/channels/{}", self.state.model.channels[at].id);
         // No client joins during the request, but one may be disconnected, or the channel may expire.
-        let (before, there) = (self.state.now(), self.state.model.there(at));
+        let before = self.state.now();
+        let there = self.state.model.there(at);
         let answer = self.ask_node(0, "GET", &path, Want::Get(at)).ok_or("no answer")?;
-        let (model, rates) = (&self.state.model, self.state.plan.config.message_rate_max > 0);
+        let model = &self.state.model;
+        let rates = self.state.plan.config.message_rate_max > 0;
         let channel = &model.channels[at];
         if answer.status == 404 {
             let ends = channel.removers > 0 || channel.timed_out.is_some();

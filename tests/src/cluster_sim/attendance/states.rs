@@ -81,7 +81,11 @@ fn summarize<'a>(states: impl Iterator<Item = (&'a str, &'a Value)>) -> Summary 
 
 impl Attendance {
     fn true_states(&self, channel: &str) -> Summary {
-        summarize(self.clients.values().filter_map(|it| Some((it.login.user.as_deref()?, it.states.own.get(channel)?))))
+        summarize(
+            self.clients
+                .values()
+                .filter_map(|client| Some((client.login.user.as_deref()?, client.states.own.get(channel)?))),
+        )
     }
 
     /// Describes the first client whose states differ from those that were set.
@@ -118,9 +122,9 @@ impl Attendance {
 
     /// The subscriptions that can set a state with an operation, or else those that need the route.
     fn writers(&self, is_multiplexed: bool) -> Vec<(usize, &'static str)> {
-        let writers = self.clients.iter().filter(|(_, it)| it.is_open && it.login.user.is_some());
-        let writers = writers.filter(|(_, it)| it.login.is_multiplexed == is_multiplexed);
-        writers.flat_map(|(number, it)| it.login.channels.iter().map(|channel| (*number, *channel))).collect()
+        let writers = self.clients.iter().filter(|(_, client)| client.is_open && client.login.user.is_some());
+        let writers = writers.filter(|(_, client)| client.login.is_multiplexed == is_multiplexed);
+        writers.flat_map(|(number, client)| client.login.channels.iter().map(|channel| (*number, *channel))).collect()
     }
 
     fn states_received(&self) -> BTreeMap<usize, u64> {
@@ -141,7 +145,8 @@ impl World {
 
     fn set_state(&mut self, (number, channel): (usize, &'static str), state: Value) {
         let Some(client) = self.state.attendance().clients.get_mut(&number) else { return };
-        let (operation, mut bytes) = (json!({"op": "state", "channel": channel, "state": state}), Vec::new());
+        let operation = json!({"op": "state", "channel": channel, "state": state});
+        let mut bytes = Vec::new();
         match state {
             Value::Null => client.states.own.remove(channel),
             state => client.states.own.insert(channel, state),
@@ -223,7 +228,9 @@ impl World {
         let mut reverted = state.clone();
         reverted["reverted"] = true.into();
         self.set_state(writer, reverted);
-        (0..2).for_each(|_| self.log_in_anybody(false));
+        for _ in 0..2 {
+            self.log_in_anybody(false);
+        }
         self.pass(70 * MILLI);
         self.set_state(writer, state);
         self.expect_states("a reverted update")
@@ -241,11 +248,14 @@ impl World {
     fn check_slow_reader(&mut self) -> Result<(), String> {
         let Some((slow, _)) = self.pick_writer(true) else { return Ok(()) };
         let Some(Client { login, .. }) = self.state.attendance().clients.get(&slow) else { return Ok(()) };
-        let (channels, mut writers) = (login.channels.clone(), self.state.attendance().writers(true));
+        let channels = login.channels.clone();
+        let mut writers = self.state.attendance().writers(true);
         writers.retain(|(_, channel)| channels.contains(channel));
         self.set_reading(slow, Reading::Slow, WINDOW_SLOW);
         for _ in 0..100_usize.div_ceil(writers.len()) {
-            writers.iter().for_each(|writer| _ = self.set_new_state(*writer, PADDING));
+            for writer in &writers {
+                self.set_new_state(*writer, PADDING);
+            }
             self.pass(105 * MILLI);
         }
         self.read_promptly();

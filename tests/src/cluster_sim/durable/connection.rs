@@ -92,7 +92,9 @@ impl Connection {
     pub(super) fn send(&self, world: &mut World, messages: &[String]) {
         if let Some(number) = self.number.filter(|_| self.can_send(world)) {
             let mut bytes = Vec::new();
-            messages.iter().for_each(|text| frame(&mut bytes, 0x81, text.as_bytes(), [1, 2, 3, 4]));
+            for text in messages {
+                frame(&mut bytes, 0x81, text.as_bytes(), [1, 2, 3, 4]);
+            }
             world.state.program_sends(number, bytes);
         }
     }
@@ -111,7 +113,8 @@ impl Connection {
     }
 
     fn has_ended(&self, world: &World) -> bool {
-        let (now, clients) = (world.state.now(), &world.state.model.clients);
+        let now = world.state.now();
+        let clients = &world.state.model.clients;
         let is_late = !self.has_response && now > self.opened_at + RESPONSE_TIMEOUT;
         is_late || self.number.is_none_or(|number| clients[number].ended.is_some_and(|(at, _)| now > at.time + LINGER))
     }
@@ -119,8 +122,8 @@ impl Connection {
     /// Returns the outcome of a request once there is one, and closes the connection.
     pub(super) fn reply(&mut self, world: &mut World) -> Option<Reply> {
         let reply = match self.next_piece(world) {
-            Some(Piece::Answer(it)) => {
-                Reply { status: it.status, body: serde_json::from_slice(&it.body).unwrap_or_default() }
+            Some(Piece::Answer(response)) => {
+                Reply { status: response.status, body: serde_json::from_slice(&response.body).unwrap_or_default() }
             }
             _ if self.has_ended(world) => Reply::default(),
             _ => return None,

@@ -146,7 +146,8 @@ impl Context {
     }
 
     pub(super) fn websocket(&mut self, kind: Kind, query: &str, headers: &str) -> Connection {
-        let (target, path) = (self.target(), self.path(kind, "/connect") + query);
+        let target = self.target();
+        let path = self.path(kind, "/connect") + query;
         Connection::websocket(&mut self.world, target, &path, headers)
     }
 }

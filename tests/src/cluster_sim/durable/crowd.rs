@@ -67,9 +67,12 @@ impl Client {
                 Some("hello") => self.connection.send(&mut cx.world, &std::mem::take(&mut self.unsent)),
                 Some("open" | "ok") => self.unanswered -= 1,
                 Some("synced") => self.is_synced = true,
-                Some("gap") => (self.messages, self.is_synced) = (BTreeMap::new(), false),
+                Some("gap") => {
+                    self.messages.clear();
+                    self.is_synced = false;
+                }
                 Some("presence") => {
-                    self.users.extend(frame["users"].as_array().into_iter().flatten().map(|it| text(&it["user"])))
+                    self.users.extend(frame["users"].as_array().into_iter().flatten().map(|entry| text(&entry["user"])))
                 }
                 Some("join") => _ = self.users.insert(text(&frame["user"])),
                 Some("leave") => _ = self.users.remove(&text(&frame["user"])),
@@ -141,10 +144,14 @@ impl Run {
     }
 
     fn subscribe(&mut self) -> Result<(), String> {
-        let (cx, home) = (&mut self.driver.cx, self.home);
+        let cx = &mut self.driver.cx;
+        let home = self.home;
         let mut connect = |channels: Vec<String>, per_connection: usize, since: Value| {
             let subscribe = |channel| json!({"op": "subscribe", "channel": channel, "since": since});
-            channels.chunks(per_connection).map(|it| Client::connect(cx, home, it.iter().map(subscribe))).collect()
+            channels
+                .chunks(per_connection)
+                .map(|chunk| Client::connect(cx, home, chunk.iter().map(subscribe)))
+                .collect()
         };
         let patterns = (0..PATTERNS).map(|number| format!("device:{number}:*")).collect();
         self.watchers = connect(patterns, PATTERNS_PER_CONNECTION, "now".into());
@@ -175,9 +182,10 @@ impl Run {
             let is_missing = |clients: &[Client], per_connection: usize, number: usize| {
                 clients[number / per_connection].latest(&device(number)) != Some(value)
             };
-            let watcher = (0..PATTERNS).find(|it| is_missing(&run.watchers, PATTERNS_PER_CONNECTION, *it));
+            let watcher = (0..PATTERNS).find(|number| is_missing(&run.watchers, PATTERNS_PER_CONNECTION, *number));
             ensure!(watcher.is_none(), "the wildcard of device {watcher:?} gets no message");
-            let subscriber = (0..DEVICES).find(|it| is_missing(&run.subscribers, SUBSCRIPTIONS_PER_CONNECTION, *it));
+            let subscriber =
+                (0..DEVICES).find(|number| is_missing(&run.subscribers, SUBSCRIPTIONS_PER_CONNECTION, *number));
             ensure!(subscriber.is_none(), "the subscriber of device {subscriber:?} gets no message");
             Ok(())
         })
@@ -202,7 +210,8 @@ impl Run {
 
     /// The feed must have a copy of every message, and a `vacated` for every device.
     fn check_feed(&mut self) -> Result<(), String> {
-        let (mut uncopied, mut occupied) = (self.published.clone(), (0..DEVICES).map(device).collect::<BTreeSet<_>>());
+        let mut uncopied = self.published.clone();
+        let mut occupied = (0..DEVICES).map(device).collect::<BTreeSet<_>>();
         self.eventually(|run| {
             let since = run.records.last().map_or("all".to_owned(), |record| text(&record["cursor"]));
             let page = run.request(None, &format!("GET /channels/feed:app/messages?limit=1000&since={since}&"), "")?;
@@ -223,7 +232,8 @@ impl Run {
 
     fn fail_and_return(&mut self, victim: usize) -> Result<(), String> {
         let cx = &mut self.driver.cx;
-        let (fault, starts) = (cx.pick(&[Fault::Kill, Fault::Drain]), cx.world.state.nodes[victim].run);
+        let fault = cx.pick(&[Fault::Kill, Fault::Drain]);
+        let starts = cx.world.state.nodes[victim].run;
         fault.inject(&mut cx.world, victim, 0);
         self.driver.step(5 * SECOND)?;
         faults::heal(&mut self.driver.cx.world);
@@ -236,7 +246,8 @@ impl Run {
 
     /// A client of another node must see all users of a full room, and then see them leave together.
     fn check_presence(&mut self, observer: Target) -> Result<(), String> {
-        let (world, home) = (&mut self.driver.cx.world, self.home);
+        let world = &mut self.driver.cx.world;
+        let home = self.home;
         let join = |user: usize| {
             let claims = json!({"sub": user.to_string(), "iat": UNIX_START, "exp": UNIX_START + 86_400});
             let path = format!("/channels/{HALL}/connect?token={}", jwt::sign(JWT_SECRET, &claims));
@@ -252,7 +263,9 @@ impl Run {
                 ensure!(seen == count, "a client sees {seen} users instead of {count}");
                 Ok(())
             })?;
-            users.drain(..).for_each(|mut user| user.close(&mut self.driver.cx.world));
+            for mut user in users.drain(..) {
+                user.close(&mut self.driver.cx.world);
+            }
         }
         Ok(())
     }
@@ -316,10 +329,14 @@ fn options() -> Result<Options, String> {
 /// Describes the first invariant that was violated.
 pub fn run(seed: u64) -> Result<usize, String> {
     let root = Random::new(seed);
-    let (mut plan, random) = (super::plan(seed, &root), &mut root.branch(8));
+    let mut plan = super::plan(seed, &root);
+    let random = &mut root.branch(8);
     wrs_storage::steps::set_small(false);
     let shards = pick(random, &[1, 1, 2]);
-    (plan.nodes, plan.slots, plan.shards, plan.drift_ppm) = (NODES, NODES, vec![shards; NODES], vec![0; NODES]);
+    plan.nodes = NODES;
+    plan.slots = NODES;
+    plan.shards = vec![shards; NODES];
+    plan.drift_ppm = vec![0; NODES];
     // The simulator's own requests have no token.
     let rules = Rules::parse("DELETE:/reset").map_err(|error| error.to_string())?;
     let auth = Some(Auth { token: Secret::new(AUTH.trim_start_matches("auth=")), rules });
@@ -327,12 +344,13 @@ pub fn run(seed: u64) -> Result<usize, String> {
     // The catalogue gets snapshots, which are written in several slices.
     let config = Config { auth, ping_interval: None, snapshot_length: 500, ..Config::default() };
     plan.config = Config { cluster_secret, bind, startup_delay_max, ..config };
-    (plan.options, plan.link_window) = (Some(options()?), 1 << 20);
+    plan.options = Some(options()?);
+    plan.link_window = 1 << 20;
     let home = (random.below(NODES as u64) as usize, random.below(shards.into()) as usize);
     let mut world = World::of(plan, &root);
     world.form();
-    let (driver, (watchers, dashboard, subscribers, records, published)) =
-        (Driver::new(Context::new(world)), Default::default());
+    let driver = Driver::new(Context::new(world));
+    let (watchers, dashboard, subscribers, records, published) = Default::default();
     let mut run = Run { driver, home, watchers, dashboard, subscribers, records, published };
     run.play().map_err(|why| format!("seed {seed} at {:.3} s: {why}", run.driver.cx.now() as f64 / 1e9))
 }

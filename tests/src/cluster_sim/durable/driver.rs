@@ -33,7 +33,8 @@ impl Driver {
 
     pub(super) fn add_any(&mut self) {
         let cx = &mut self.cx;
-        let (history, any) = (cx.pick(&Kind::HISTORIES), cx.pick(&Kind::ALL));
+        let history = cx.pick(&Kind::HISTORIES);
+        let any = cx.pick(&Kind::ALL);
         self.clients.push(match cx.below(5) {
             0 => Box::new(Poll::new(cx, history)),
             1 => Box::new(HttpWorker::new(cx)),
@@ -91,7 +92,8 @@ impl Driver {
     /// Invariant: after a fault, every shard accepts a publish, and the subscribers receive all of them. This is checked in each
     /// round, because the next fault could hide a stalled shard.
     pub(super) fn check_recovery(&mut self) -> Result<(), String> {
-        let (line, mut offset) = (format!("POST {}", self.cx.path(Kind::Complete, "/messages")), 0);
+        let line = format!("POST {}", self.cx.path(Kind::Complete, "/messages"));
+        let mut offset = 0;
         for slot in self.cx.world.state.up() {
             for shard in 0..usize::from(self.cx.world.state.plan.shards[slot]) {
                 let message = self.cx.new_message().replace(' ', "-");

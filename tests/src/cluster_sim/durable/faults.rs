@@ -43,11 +43,20 @@ impl Fault {
 
     /// Pauses and hangs end by themselves after `span`.
     pub(super) fn inject(self, world: &mut World, victim: usize, span: u64) {
-        let (until, state) = (world.state.now() + span, &mut world.state);
+        let until = world.state.now() + span;
+        let state = &mut world.state;
         state.say(|| format!("{self:?} of node {victim} for {span} ns"));
         match self {
-            Fault::KillAll | Fault::KillAllWithTombstone => state.up().into_iter().for_each(|slot| world.kill(slot)),
-            Fault::Others => (0..3).for_each(|_| nemesis::fault(world)),
+            Fault::KillAll | Fault::KillAllWithTombstone => {
+                for slot in state.up() {
+                    world.kill(slot);
+                }
+            }
+            Fault::Others => {
+                for _ in 0..3 {
+                    nemesis::fault(world);
+                }
+            }
             _ if !state.is_up(victim) || state.nodes[victim].draining => {}
             Fault::Kill => world.kill(victim),
             Fault::Drain => world.drain(victim),

@@ -104,7 +104,9 @@ fn start_clients(driver: &mut Driver) -> Result<(), String> {
         driver.cx.channels.push(channel);
     }
     for kind in Kind::HISTORIES {
-        (0..SUBSCRIBERS_PER_HISTORY).for_each(|_| driver.add(Subscriber::new(kind)));
+        for _ in 0..SUBSCRIBERS_PER_HISTORY {
+            driver.add(Subscriber::new(kind));
+        }
     }
     for kind in [Kind::Complete, Kind::Queue] {
         let publisher = SocketPublisher::new(&mut driver.cx, kind);
@@ -118,7 +120,9 @@ fn start_clients(driver: &mut Driver) -> Result<(), String> {
 fn delete_before_snapshot(driver: &mut Driver, channel: &Channel) -> Result<(), String> {
     let state = &mut driver.cx.world.state;
     let until = state.now() + 10 * SECOND;
-    state.storage.iter_mut().for_each(|thread| thread.hang_until(until));
+    for thread in &mut state.storage {
+        thread.hang_until(until);
+    }
     driver.request(None, &format!("DELETE {}", channel.path("")), "")?;
     (0..2 * SNAPSHOT_LENGTH)
         .try_for_each(|_| driver.request(None, "POST /channels", r#"{"pattern":"pub-sub"}"#).map(drop))
@@ -142,9 +146,12 @@ fn round(
         faults::move_wall_clocks(&mut driver.cx.world);
     }
     let cx = &mut driver.cx;
-    let (victim, spread) = (faults::choose_victim(cx), cx.pick(&[MILLI / 4, MILLI, 5 * MILLI]));
+    let victim = faults::choose_victim(cx);
+    let spread = cx.pick(&[MILLI / 4, MILLI, 5 * MILLI]);
     let span = cx.pick(&[300, 2_500, 4_000, 7_000, 12_000]) * MILLI;
-    let (fails_at, deletes_at, closes_at) = (RACERS / 2 + cx.below(RACERS / 2), cx.below(RACERS), cx.below(RACERS));
+    let fails_at = RACERS / 2 + cx.below(RACERS / 2);
+    let deletes_at = cx.below(RACERS);
+    let closes_at = cx.below(RACERS);
     cx.victim = Some(victim);
     for racer in 0..RACERS {
         if racer == fails_at {
@@ -177,7 +184,8 @@ fn round(
 fn play(driver: &mut Driver) -> Result<Report, String> {
     start_clients(driver)?;
     let updated = Updated::create(driver)?;
-    let (closes_in, moves_clocks) = (1 + driver.cx.below(ROUNDS - 1), driver.cx.below(2) == 0);
+    let closes_in = 1 + driver.cx.below(ROUNDS - 1);
+    let moves_clocks = driver.cx.below(2) == 0;
     let mut temporary = Vec::new();
     for number in 0..ROUNDS {
         // Only this fault changes the leader without a new epoch, in which all subscriptions restart anyway.

@@ -38,7 +38,10 @@ pub struct Saturation {
 pub(super) fn world(seed: u64, protocol: u8) -> World {
     let root = Random::new(seed);
     let mut plan = plan(seed, &root);
-    (plan.nodes, plan.slots, plan.shards, plan.drift_ppm) = (NODES, NODES, vec![2; NODES], vec![0; NODES]);
+    plan.nodes = NODES;
+    plan.slots = NODES;
+    plan.shards = vec![2; NODES];
+    plan.drift_ppm = vec![0; NODES];
     let Config { cluster_secret, bind, startup_delay_max, .. } = plan.config;
     plan.config = Config { cluster_secret, bind, startup_delay_max, protocol, ..Config::default() };
     plan.link_window = BUFFER_BYTES;
@@ -63,7 +66,8 @@ pub fn saturate(seed: u64, protocol: u8, is_durable: bool) -> Result<Saturation,
     let publishers = (0..NODES * PUBLISHERS_PER_NODE).map(|number| (number, &*publish, &*message));
     let checks = (0..NODES).map(|number| (number, "GET /readyz", ""));
     let mut clients: Vec<_> = publishers.chain(checks).map(|client| (client, None::<Connection>)).collect();
-    let (mut seen, mut leaderships) = (Saturation::default(), BTreeSet::new());
+    let mut seen = Saturation::default();
+    let mut leaderships = BTreeSet::new();
     for _ in 0..TICKS {
         let world = &mut driver.cx.world;
         for ((number, line, body), pending) in &mut clients {

@@ -61,8 +61,11 @@ impl Client for Post {
             let line = if self.may_be_stored { format!("{}&resent=1000", self.line) } else { self.line.clone() };
             self.connection = Some(cx.request(&line, &self.headers, &self.message));
         }
-        let Some(reply) = self.connection.as_mut().and_then(|it| it.reply(&mut cx.world)) else { return Ok(false) };
-        (self.connection, self.sends_at) = (None, cx.now() + RETRY_DELAY);
+        let Some(reply) = self.connection.as_mut().and_then(|connection| connection.reply(&mut cx.world)) else {
+            return Ok(false);
+        };
+        self.connection = None;
+        self.sends_at = cx.now() + RETRY_DELAY;
         self.may_be_stored |= reply.is_unknown();
         self.tries_left -= 1;
         match reply.status {
@@ -169,8 +172,8 @@ impl Client for Pipeline {
     fn poll(&mut self, cx: &mut Context) -> Result<bool, String> {
         if self.connection.is_none() && cx.now() >= self.sends_at {
             let target = cx.target();
-            (self.connection, self.is_sent) =
-                (Some(Connection::websocket(&mut cx.world, target, "/connect?keys=strict", "")), false);
+            self.connection = Some(Connection::websocket(&mut cx.world, target, "/connect?keys=strict", ""));
+            self.is_sent = false;
             self.messages.push(cx.new_message());
         }
         let Some(mut connection) = self.connection.take() else { return Ok(false) };
@@ -179,7 +182,8 @@ impl Client for Pipeline {
                 continue;
             }
             connection.close(&mut cx.world);
-            (self.tries_left, self.sends_at) = (self.tries_left - 1, cx.now() + RETRY_DELAY);
+            self.tries_left -= 1;
+            self.sends_at = cx.now() + RETRY_DELAY;
             let is_done = self.tries_left == 0 || self.confirmed == self.messages.len();
             if is_done {
                 cx.ledger(self.kind).add_sequence(self.messages[..self.confirmed].to_vec(), true);

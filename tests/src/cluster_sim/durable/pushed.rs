@@ -51,7 +51,8 @@ fn play(driver: &mut Driver) -> Result<(), String> {
     driver.cx.world.become_whole(HEALING_TIMEOUT)?;
     // These tasks show that the queue's current owner still delivers.
     add_tasks(driver, &queue, ROUNDS)?;
-    let (line, count) = (format!("GET {}", queue.path("")), (ROUNDS + 1) * TASKS_PER_ROUND);
+    let line = format!("GET {}", queue.path(""));
+    let count = (ROUNDS + 1) * TASKS_PER_ROUND;
     loop {
         let settled = endpoint(driver).settled.len();
         let is_empty = driver.eventually(|driver| {

@@ -64,7 +64,8 @@ impl Position {
             self.on_message(cx, &text(&message["cursor"]), &text(&message["data"]))?;
         }
         let ledger = cx.ledger(self.kind);
-        let (offset, is_closed) = (ledger.offset(&text(&page["cursor"]))?, page["closed"] == true);
+        let offset = ledger.offset(&text(&page["cursor"]))?;
+        let is_closed = page["closed"] == true;
         if is_closed {
             ledger.see_end(offset)?;
         }
@@ -155,7 +156,8 @@ impl Client for Subscriber {
                 }
                 SocketEvent::Ended(code) => {
                     ensure!(code.is_none_or(|code| code < 4400), "{self:?} is closed with {code:?}");
-                    (self.connection, self.connects_at) = (None, cx.now() + cx.below(2 * SECOND));
+                    self.connection = None;
+                    self.connects_at = cx.now() + cx.below(2 * SECOND);
                 }
             }
         }

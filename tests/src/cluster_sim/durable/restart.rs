@@ -38,7 +38,8 @@ pub fn run(seed: u64) -> Result<(), String> {
     let threads = &driver.cx.world.state.storage;
     let leader =
         threads.iter().position(|thread| thread.status().leadership.is_some()).ok_or("the storage has no leader")?;
-    let (restarted, asked) = ((leader + 1) % 3, if seed % 4 < 2 { leader } else { (leader + 2) % 3 });
+    let restarted = (leader + 1) % 3;
+    let asked = if seed % 4 < 2 { leader } else { (leader + 2) % 3 };
     await_permission(&mut driver, asked)?;
 
     let world = &mut driver.cx.world;

@@ -12,7 +12,8 @@ use crate::sim::SECOND;
 /// Records a task object that a worker has asked for at `asked_at`.
 fn receive(cx: &mut Context, task: &Value, asked_at: u64) -> Result<Lease, String> {
     let attempt = task["attempt"].as_u64().ok_or_else(|| format!("a worker got {task}"))?;
-    let (lease, now) = (Lease { id: text(&task["lease"]), text: text(&task["data"]), attempt }, cx.now());
+    let lease = Lease { id: text(&task["lease"]), text: text(&task["data"]), attempt };
+    let now = cx.now();
     let ledger = cx.ledger(Kind::Queue);
     let offset = ledger.offset(&text(&task["cursor"]))?;
     ledger.see(offset, &lease.text)?;
@@ -134,7 +135,8 @@ impl Client for SocketWorker {
 
     fn poll(&mut self, cx: &mut Context) -> Result<bool, String> {
         if self.connection.is_none() && cx.now() >= self.acts_at {
-            (self.connection, self.asked_at) = (Some(cx.websocket(Kind::Queue, "&confirm=true", "")), cx.now());
+            self.connection = Some(cx.websocket(Kind::Queue, "&confirm=true", ""));
+            self.asked_at = cx.now();
         }
         while let Some(connection) = &mut self.connection
             && let Some(event) = connection.next_event(&mut cx.world)?

@@ -36,7 +36,8 @@ pub(super) fn pause(load: &mut Workload) -> Result<usize, String> {
     let span =
         if state.random.coin() { state.random.below(10 * SECOND) } else { SECOND + state.random.below(2 * SECOND) };
     let shard = state.random.below(state.nodes[slot].desks.len() as u64) as usize;
-    let (until, kind) = (state.now() + span, pick(&mut state.random, &["process", "process", "shard", "network"]));
+    let until = state.now() + span;
+    let kind = pick(&mut state.random, &["process", "process", "shard", "network"]);
     load.world.trouble(&[slot]);
     match kind {
         "process" => load.world.pause_for(slot, span),

@@ -17,7 +17,8 @@ fn check_limit(load: &mut Workload) -> Result<u64, String> {
 }
 
 pub(super) fn many_keys(load: &mut Workload) -> Result<usize, String> {
-    let (busy, quiet) = (load.create(8, 1)?, load.create(4, 1)?);
+    let busy = load.create(8, 1)?;
+    let quiet = load.create(4, 1)?;
     let mut newest = None;
     // Each of three nodes holds two thirds of the keys, which still exceeds the limit.
     for (key, channel) in (0..2 * LIMIT / KEY_BYTES).zip(busy.cycle()) {
@@ -40,7 +41,8 @@ pub(super) fn many_keys(load: &mut Workload) -> Result<usize, String> {
 }
 
 pub(super) fn large_history(load: &mut Workload) -> Result<usize, String> {
-    let (large, small) = (load.create(1, 1_000)?.start, load.create(1, 1_000)?.start);
+    let large = load.create(1, 1_000)?.start;
+    let small = load.create(1, 1_000)?.start;
     load.publish(small, 100)?;
     if load.metric("wrs_history_headroom_low") > 0 {
         return Err("an empty node warns of low headroom".to_owned());

@@ -58,7 +58,8 @@ impl Scenario {
 /// # Errors
 /// Describes the first invariant that was violated.
 pub fn run(seed: u64) -> Result<usize, String> {
-    let (root, scenario) = (Random::new(seed), Scenario::of(seed));
+    let root = Random::new(seed);
+    let scenario = Scenario::of(seed);
     let mut world = World::of(plan(seed, scenario, &root), &root);
     world.form();
     let mut load = Workload::new(world);
@@ -92,7 +93,9 @@ fn plan(seed: u64, scenario: Scenario, root: &Random) -> Plan {
     plan.drift_ppm = (0..plan.slots).map(|_| random.below(20_001) as i32 - 10_000).collect();
     // A stopped node with a data directory remains a voter, so fewer than five cannot do without two.
     plan.memory = random.coin() || scenario == Scenario::ScaleDown && plan.nodes < 5;
-    (plan.forming, plan.nemesis, plan.link_window) = (Forming::Seeds, Nemesis::default(), 4_000);
+    plan.forming = Forming::Seeds;
+    plan.nemesis = Nemesis::default();
+    plan.link_window = 4_000;
     let defaults = Config::default();
     let is_about_memory = matches!(scenario, Scenario::ManyKeys | Scenario::LargeHistory);
     plan.config = Config {

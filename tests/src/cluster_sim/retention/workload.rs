@@ -119,7 +119,8 @@ impl Workload {
         while !self.world.is_broken() && self.world.state.now() < until {
             if self.world.state.random.below(3) == 0 {
                 let channel = self.world.state.random.below(self.channels.len() as u64) as usize;
-                let (head, text) = (self.publish_head(channel), self.next_text(8));
+                let head = self.publish_head(channel);
+                let text = self.next_text(8);
                 let conn = self.send(format!("{head}\r\nHost: a\r\nContent-Length: {}\r\n\r\n{text}", text.len()));
                 self.pending.extend(conn.map(|conn| Pending { conn, channel, text }));
             }
@@ -207,7 +208,9 @@ impl Workload {
             let head = format!("GET /channels/{id}/messages?since=all&limit=1000&token={token} HTTP/1.1");
             let page: Value = serde_json::from_slice(&self.request(&head, "")?.body).map_err(|why| why.to_string())?;
             let messages = page["data"].as_array().ok_or("a page without data")?;
-            let has = |cursor: &str, text: &str| messages.iter().any(|it| it["cursor"] == cursor && it["data"] == text);
+            let has = |cursor: &str, text: &str| {
+                messages.iter().any(|message| message["cursor"] == cursor && message["data"] == text)
+            };
             lost += self.channels[at].acknowledged.iter().filter(|(cursor, text)| !has(cursor, text)).count();
         }
         let all = self.channels.iter().map(|channel| channel.acknowledged.len()).sum();

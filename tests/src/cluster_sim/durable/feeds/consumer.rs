@@ -42,7 +42,7 @@ impl Consumer {
             };
             self.request = Some(cx.request(&format!("GET /channels/feed:log/{path}&{AUTH}"), "", ""));
         }
-        let Some(reply) = self.request.as_mut().and_then(|it| it.reply(&mut cx.world)) else { return Ok(()) };
+        let Some(reply) = self.request.as_mut().and_then(|request| request.reply(&mut cx.world)) else { return Ok(()) };
         self.request = None;
         if reply.status != 200 {
             ensure!(reply.is_temporary(), "the consumer got {reply:?}");
@@ -70,11 +70,13 @@ impl Consumer {
     }
 
     fn apply(&mut self, record: &Value) -> Result<(), String> {
-        let (source, user) = (text(&record["source"]["channel"]), text(&record["user"]));
+        let source = text(&record["source"]["channel"]);
+        let user = text(&record["user"]);
         match (record["name"].as_str(), &mut self.occupancy) {
             (None, _) => {}
             (Some("wrs.feed.resync"), _) => {
-                (self.occupancy, self.after) = (Some(Occupancy::new()), Some(String::new()))
+                self.occupancy = Some(Occupancy::new());
+                self.after = Some(String::new());
             }
             (Some("wrs.feed.occupied"), Some(occupancy)) => _ = occupancy.entry(source).or_default(),
             (Some("wrs.feed.vacated"), Some(occupancy)) => _ = occupancy.remove(&source),

@@ -114,7 +114,8 @@ impl Run {
 
     fn converge(&mut self) -> Result<(), String> {
         self.eventually(|run| {
-            let (known, truth) = (run.consumer.occupancy(), run.subscribers.truth());
+            let known = run.consumer.occupancy();
+            let truth = run.subscribers.truth();
             ensure!(known.is_some() && known == truth.as_ref(), "the consumer knows {known:?} instead of {truth:?}");
             Ok(())
         })
@@ -137,17 +138,20 @@ impl Run {
     }
 
     fn round(&mut self, number: u64, fault: Fault) -> Result<(), String> {
-        let (name, message) = (format!("brief:{number}"), self.driver.cx.new_message().replace(' ', "-"));
+        let name = format!("brief:{number}");
+        let message = self.driver.cx.new_message().replace(' ', "-");
         let receipt = self.request(&format!("POST /channels/{name}/messages"), &message)?;
         self.messages.confirm(&name, &text(&receipt["data"]["cursor"]), &message);
-        let (victim, lone) = (faults::choose_victim(&mut self.driver.cx), format!("room:lone{number}"));
+        let victim = faults::choose_victim(&mut self.driver.cx);
+        let lone = format!("room:lone{number}");
         self.subscribers.add(&mut self.driver.cx, &lone, Some(victim));
         self.pass(SECOND, true)?;
         self.converge()?;
         self.pass(100 * MILLI, false)?;
         let is_watched =
             fault == Fault::Kill && self.driver.cx.world.state.up().len() >= 3 && self.subscribers.has(&lone);
-        let (others, records) = (self.disturbances(Some(victim)), self.consumer.records().len());
+        let others = self.disturbances(Some(victim));
+        let records = self.consumer.records().len();
 
         let cx = &mut self.driver.cx;
         let (span, spread) =
@@ -189,7 +193,8 @@ impl Run {
         let disturbances = self.disturbances(None);
         self.subscribers.add(&mut self.driver.cx, ROOM, None);
         self.converge()?;
-        let (records, was_there) = (self.consumer.records().len(), self.subscribers.has(ROOM));
+        let records = self.consumer.records().len();
+        let was_there = self.subscribers.has(ROOM);
         self.subscribers.remove(&mut self.driver.cx, ROOM);
         self.pass(SECOND, false)?;
         self.subscribers.add(&mut self.driver.cx, ROOM, None);
@@ -211,7 +216,8 @@ impl Run {
         self.pass(SECOND, false)?;
         self.converge()?;
         let evictions = |run: &Run| run.driver.cx.world.state.nodes.iter().map(|node| node.evictions).sum::<u64>();
-        let (before, were_there) = (evictions(self), rooms.iter().all(|room| self.subscribers.has(room)));
+        let before = evictions(self);
+        let were_there = rooms.iter().all(|room| self.subscribers.has(room));
         for slot in &slots {
             self.driver.cx.world.drain(*slot);
             self.heal()?;
@@ -222,7 +228,7 @@ impl Run {
         self.restarts += 1;
         self.eventually(|run| {
             for (room, name) in
-                rooms.iter().flat_map(|room| ["wrs.feed.leave", "wrs.feed.vacated"].map(|it| (room, it)))
+                rooms.iter().flat_map(|room| ["wrs.feed.leave", "wrs.feed.vacated"].map(|name| (room, name)))
             {
                 let mut records = run.consumer.records().iter();
                 let is_there = records.any(|record| record["name"] == name && record["source"]["channel"] == **room);
@@ -242,7 +248,9 @@ impl Run {
             cx.world.state.plan.shards[slot] = cx.pick(&[1, 2, 3]);
         }
         self.heal()?;
-        (0..4).for_each(|_| self.subscribers.add(&mut self.driver.cx, "room:resized", None));
+        for _ in 0..4 {
+            self.subscribers.add(&mut self.driver.cx, "room:resized", None);
+        }
         self.converge()?;
         self.request("GET /channels/feed:log/occupancy", "").map(drop)
     }
@@ -251,9 +259,13 @@ impl Run {
     fn check_burst(&mut self) -> Result<(), String> {
         let slot = self.driver.cx.target().0;
         let rooms: Vec<_> = (0..12).map(|number| format!("room:burst{number}")).collect();
-        rooms.iter().for_each(|room| self.subscribers.add(&mut self.driver.cx, room, Some(slot)));
+        for room in &rooms {
+            self.subscribers.add(&mut self.driver.cx, room, Some(slot));
+        }
         self.converge()?;
-        rooms.iter().for_each(|room| self.subscribers.remove(&mut self.driver.cx, room));
+        for room in &rooms {
+            self.subscribers.remove(&mut self.driver.cx, room);
+        }
         self.converge()
     }
 
@@ -329,7 +341,9 @@ impl Run {
             "PUT /channels/feed:queue",
             &json!({"pattern": "work-queue", "queue": queue, "feed": feed}).to_string(),
         )?;
-        (0..12).for_each(|_| self.messages.publish_any(&mut self.driver.cx));
+        for _ in 0..12 {
+            self.messages.publish_any(&mut self.driver.cx);
+        }
         self.pass(SECOND, false)?;
         for number in 0..ROUNDS {
             let fault = self.driver.cx.pick(&FAULTS);
@@ -344,7 +358,8 @@ impl Run {
         self.check_burst()?;
         self.check_reconnect()?;
         self.check_expiry()?;
-        let (messages, records) = (self.check_copies()?, self.consumer.records().len());
+        let messages = self.check_copies()?;
+        let records = self.consumer.records().len();
         Ok(Report { messages, records, vacated_by_failure: self.vacated_by_failure, restarts: self.restarts })
     }
 }

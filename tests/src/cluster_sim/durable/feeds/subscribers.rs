@@ -54,7 +54,9 @@ impl Subscribers {
     }
 
     pub(super) fn remove(&mut self, cx: &mut Context, room: &str) {
-        self.all.extract_if(.., |it| it.room == room).for_each(|mut it| it.connection.close(&mut cx.world));
+        for mut subscriber in self.all.extract_if(.., |subscriber| subscriber.room == room) {
+            subscriber.connection.close(&mut cx.world);
+        }
     }
 
     pub(super) fn has(&self, room: &str) -> bool {
@@ -66,7 +68,8 @@ impl Subscribers {
         if let Some(at) = random.get(cx.below(RANDOM_CLIENTS_MAX as u64) as usize) {
             return self.all.remove(*at).connection.close(&mut cx.world);
         }
-        let (room, info) = (format!("room:{}", cx.below(ROOMS)), json!({"colour": cx.below(2)}));
+        let room = format!("room:{}", cx.below(ROOMS));
+        let info = json!({"colour": cx.below(2)});
         let user = (cx.below(4) > 0).then(|| (format!("u{}", cx.below(USERS)), info));
         self.connect(cx, &room, None, user, true);
     }

@@ -47,7 +47,8 @@ impl Mirror {
 
     /// Uses a pattern that no other subscriber has if `is_new` is set, so that the nodes have to learn it.
     pub(super) fn connect(&mut self, cx: &mut Context, target: Target, is_new: bool) {
-        let (since, rest) = (if self.has_snapshots { "-1" } else { "now" }, if is_new { "*:*" } else { "*" });
+        let since = if self.has_snapshots { "-1" } else { "now" };
+        let rest = if is_new { "*:*" } else { "*" };
         let path = format!("/connect?channels={}:{rest}&since={since}&{AUTH}", self.namespace);
         self.close(cx);
         self.connection = Some(match self.is_slow {
@@ -57,8 +58,11 @@ impl Mirror {
     }
 
     pub(super) fn close(&mut self, cx: &mut Context) {
-        self.connection.take().into_iter().for_each(|mut connection| connection.close(&mut cx.world));
-        (self.session, self.reconnects_at) = (Session::default(), cx.now() + RECONNECT_DELAY);
+        if let Some(mut connection) = self.connection.take() {
+            connection.close(&mut cx.world);
+        }
+        self.session = Session::default();
+        self.reconnects_at = cx.now() + RECONNECT_DELAY;
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -88,7 +92,8 @@ impl Mirror {
     }
 
     fn on_frame(&mut self, cx: &mut Context, publishers: &mut Publishers, frame: &Value) -> Result<(), String> {
-        let (name, session) = (text(&frame["channel"]), &mut self.session);
+        let name = text(&frame["channel"]);
+        let session = &mut self.session;
         match frame["event"].as_str() {
             Some("hello" | "beat") => {}
             Some("error") if frame["status"] == 503 => self.close(cx),
@@ -98,7 +103,9 @@ impl Mirror {
             }
             _ if session.opened_at.is_none() => return Err(format!("{frame} arrives before open")),
             Some("gap") => {
-                (session.last_gap_at, session.is_synced, self.gaps) = (Some(cx.now()), false, self.gaps + 1);
+                session.last_gap_at = Some(cx.now());
+                session.is_synced = false;
+                self.gaps += 1;
                 self.stale = self.values.keys().cloned().collect();
             }
             Some("synced") => {
@@ -121,7 +128,8 @@ impl Mirror {
     }
 
     fn on_message(&mut self, publishers: &mut Publishers, name: String, frame: &Value) -> Result<(), String> {
-        let (message, session) = (text(&frame["data"]).trim_end().to_owned(), &mut self.session);
+        let message = text(&frame["data"]).trim_end().to_owned();
+        let session = &mut self.session;
         ensure!(name.starts_with(self.namespace) && frame["match"].is_string(), "{frame} does not match");
         let is_new = session.messages.insert(message.clone());
         ensure!(is_new || self.has_snapshots, "{message} arrives twice");

@@ -79,17 +79,21 @@ impl Run {
         match cx.below(16) {
             0 => {
                 let name = self.publishers.delete_any(cx);
-                (0..3).for_each(|_| self.publish(name.clone()));
+                for _ in 0..3 {
+                    self.publish(name.clone());
+                }
             }
             1 => {
                 // Only the first of these channels exists.
-                let (name, slot) = (channel("live", cx.below(2)), cx.target().0);
+                let name = channel("live", cx.below(2));
+                let slot = cx.target().0;
                 let shards = cx.world.state.plan.shards[slot].into();
                 let targets = (0..8).map(|_| (slot, cx.below(shards) as usize)).collect();
                 self.publishers.start_sequence(cx, name, targets);
             }
             2 => {
-                let (index, target) = (cx.below(self.mirrors.len() as u64) as usize, cx.target());
+                let index = cx.below(self.mirrors.len() as u64) as usize;
+                let target = cx.target();
                 self.mirrors[index].connect(cx, target, false);
             }
             _ => {
@@ -156,7 +160,9 @@ impl Run {
     /// the pattern, and then gets a message published on any shard. The subscriber's own shard is stalled next, so that a
     /// sequence of messages waits in several siblings' queues, and must still arrive in order.
     fn race_with_hanging_shards(&mut self) -> Result<(), String> {
-        let (index, target, hanging) = (self.mirrors.len(), self.driver.cx.target(), self.driver.cx.target());
+        let index = self.mirrors.len();
+        let target = self.driver.cx.target();
+        let hanging = self.driver.cx.target();
         let until = self.hang_briefly(hanging);
         self.mirrors.push(Mirror::new("fresh", false, false));
         self.mirrors[index].connect(&mut self.driver.cx, target, true);
@@ -171,7 +177,7 @@ impl Run {
         let until = self.hang_briefly(target);
         for number in 0..3 {
             let shards =
-                (0..usize::from(self.driver.cx.world.state.plan.shards[target.0])).filter(|it| *it != target.1);
+                (0..usize::from(self.driver.cx.world.state.plan.shards[target.0])).filter(|shard| *shard != target.1);
             let targets = shards.map(|shard| (target.0, shard)).cycle().take(4).collect();
             self.publishers.start_sequence(&mut self.driver.cx, channel("fresh", number), targets);
         }
@@ -179,7 +185,9 @@ impl Run {
             self.tick(MILLI / 2)?;
         }
         self.settle()?;
-        self.mirrors.pop().into_iter().for_each(|mut mirror| mirror.close(&mut self.driver.cx));
+        if let Some(mut mirror) = self.mirrors.pop() {
+            mirror.close(&mut self.driver.cx);
+        }
         Ok(())
     }
 
@@ -193,7 +201,10 @@ impl Run {
     /// The last message of each history. The channels of `brief` must have expired.
     fn latest(&mut self) -> Result<BTreeMap<String, Position>, String> {
         let mut latest = BTreeMap::new();
-        for name in ["memory", "disk"].into_iter().flat_map(|it| (0..CHANNELS).map(move |number| channel(it, number))) {
+        for name in ["memory", "disk"]
+            .into_iter()
+            .flat_map(|namespace| (0..CHANNELS).map(move |number| channel(namespace, number)))
+        {
             let page = self.request(&format!("GET /channels/{name}/messages?since=-1&"))?;
             latest.extend(Position::parse(&page["data"][0]["cursor"]).map(|position| (name, position)));
         }
@@ -225,7 +236,8 @@ impl Run {
         self.rush(20)?;
         self.pass(SECOND / 2)?;
         let cx = &mut self.driver.cx;
-        let (fault, victim) = (cx.pick(&FAULTS), faults::choose_victim(cx));
+        let fault = cx.pick(&FAULTS);
+        let victim = faults::choose_victim(cx);
         let span = cx.pick(&[300, 2_500, 4_000, 7_000]) * MILLI;
         cx.victim = Some(victim);
         // One snapshot is interrupted by the fault, and another starts while the histories move.
@@ -260,11 +272,14 @@ impl Run {
         for namespace in ["memory", "memory", "disk", "brief", "live"] {
             self.mirrors.push(Mirror::new(namespace, namespace != "live", false));
         }
-        self.mirrors
-            .extend([("memory", true), ("disk", true), ("live", false)].map(|(it, has)| Mirror::new(it, has, true)));
+        self.mirrors.extend(
+            [("memory", true), ("disk", true), ("live", false)]
+                .map(|(namespace, has_snapshots)| Mirror::new(namespace, has_snapshots, true)),
+        );
         self.mirrors.extend(["memory", "disk"].map(|namespace| Mirror::new(namespace, false, false)));
         (0..ROUNDS).try_for_each(|number| self.round(number))?;
-        let (gaps, removals) = self.mirrors.iter().fold((0, 0), |sum, it| (sum.0 + it.gaps, sum.1 + it.removals));
+        let (gaps, removals) =
+            self.mirrors.iter().fold((0, 0), |sum, mirror| (sum.0 + mirror.gaps, sum.1 + mirror.removals));
         Ok(Report { messages: self.publishers.confirmed("").count(), gaps, removals })
     }
 }
@@ -279,7 +294,8 @@ fn options() -> Result<Options, String> {
         "fresh": {},
     });
     for namespace in namespaces.as_object_mut().into_iter().flat_map(|all| all.values_mut()) {
-        (namespace["pattern"], namespace["wildcards"]) = ("pub-sub".into(), true.into());
+        namespace["pattern"] = "pub-sub".into();
+        namespace["wildcards"] = true.into();
     }
     let variables = [
         ("WRS_AUTH", "true"),
@@ -303,7 +319,8 @@ pub fn run(seed: u64) -> Result<Report, String> {
     // The simulator's own requests have no token.
     let rules = Rules::parse("DELETE:/reset").map_err(|error| error.to_string())?;
     plan.config.auth = Some(Auth { token: Secret::new(AUTH.trim_start_matches("auth=")), rules });
-    (plan.config.message_bytes_max, plan.config.send_buffer_bytes_max) = (1_000, 64_000);
+    plan.config.message_bytes_max = 1_000;
+    plan.config.send_buffer_bytes_max = 64_000;
     plan.options = Some(options()?);
     let mut world = World::of(plan, &root);
     world.form();

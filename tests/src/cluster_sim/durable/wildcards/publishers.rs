@@ -71,7 +71,8 @@ pub(super) struct Publishers {
 impl Publishers {
     fn send(&mut self, cx: &mut Context, target: Target, name: String, message: String, then: Option<Sequence>) {
         // The padding fills the send buffer of a slow subscriber.
-        let (line, body) = (format!("POST /channels/{name}/messages?{AUTH}"), format!("{message:400}"));
+        let line = format!("POST /channels/{name}/messages?{AUTH}");
+        let body = format!("{message:400}");
         let connection = Connection::request(&mut cx.world, target, &line, "", &body);
         self.pending.push((connection, Sent { name, message, at: cx.now(), receipt: None }, then));
     }
@@ -96,7 +97,8 @@ impl Publishers {
 
     fn continue_sequence(&mut self, cx: &mut Context, mut sequence: Sequence) {
         if let Some(target) = sequence.targets.pop() {
-            let (name, message) = (sequence.name.clone(), format!("{}#{}", sequence.label, sequence.next));
+            let name = sequence.name.clone();
+            let message = format!("{}#{}", sequence.label, sequence.next);
             self.send(cx, target, name, message, Some(Sequence { next: sequence.next + 1, ..sequence }));
         }
     }
@@ -105,7 +107,8 @@ impl Publishers {
         for deletion in self.deletions.iter_mut().filter(|deletion| !deletion.is_answered) {
             let Some(reply) = deletion.connection.reply(&mut cx.world) else { continue };
             ensure!(reply.is_temporary() || matches!(reply.status, 200 | 404), "a deletion got {reply:?}");
-            (deletion.is_answered, deletion.ended_at) = (true, (!reply.is_temporary()).then(|| cx.now()));
+            deletion.is_answered = true;
+            deletion.ended_at = (!reply.is_temporary()).then(|| cx.now());
         }
         for (mut connection, mut sent, then) in std::mem::take(&mut self.pending) {
             match connection.reply(&mut cx.world) {
@@ -116,7 +119,9 @@ impl Publishers {
                         sent.receipt = Some((cx.now(), position));
                     }
                     self.confirmed.push(sent);
-                    then.into_iter().for_each(|sequence| self.continue_sequence(cx, sequence));
+                    if let Some(sequence) = then {
+                        self.continue_sequence(cx, sequence);
+                    }
                 }
                 Some(reply) => ensure!(reply.is_temporary() || reply.status == 404, "a publish got {reply:?}"),
             }
@@ -130,14 +135,21 @@ impl Publishers {
 
     /// Ends the deletions with an unknown outcome. The cluster must be healthy and idle.
     pub(super) fn end_deletions(&mut self, now: u64) {
-        self.deletions.iter_mut().for_each(|deletion| _ = deletion.ended_at.get_or_insert(now));
+        for deletion in &mut self.deletions {
+            deletion.ended_at.get_or_insert(now);
+        }
     }
 
     /// The start of the earliest deletion of its channel that was in progress when a message was published. During a
     /// deletion, one shard can still store messages in a channel that another has removed.
     pub(super) fn concurrent_deletion(&self, sent: &Sent) -> Option<u64> {
-        let unfinished = |it: &&Deletion| it.name == sent.name && it.ended_at.is_none_or(|at| at >= sent.at);
-        self.deletions.iter().filter(unfinished).map(|it| it.connection.opened_at()).find(|at| *at <= sent.at)
+        let unfinished =
+            |deletion: &&Deletion| deletion.name == sent.name && deletion.ended_at.is_none_or(|at| at >= sent.at);
+        self.deletions
+            .iter()
+            .filter(unfinished)
+            .map(|deletion| deletion.connection.opened_at())
+            .find(|at| *at <= sent.at)
     }
 
     pub(super) fn confirmed(&self, namespace: &str) -> impl Iterator<Item = &Sent> {
@@ -170,7 +182,8 @@ impl Publishers {
 
     /// Invariant: a snapshot omits a log only if it was deleted or lost, so that log cannot be among the `latest`.
     pub(super) fn check_omissions(&self, latest: &BTreeMap<String, Position>) -> Result<(), String> {
-        let omitted = latest.iter().find(|(name, it)| self.omitted.contains(&((*name).clone(), it.log.clone())));
+        let omitted =
+            latest.iter().find(|(name, position)| self.omitted.contains(&((*name).clone(), position.log.clone())));
         omitted
             .map_or(Ok(()), |(name, position)| Err(format!("a snapshot has omitted {name}, which is at {position:?}")))
     }
