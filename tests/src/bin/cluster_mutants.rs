@@ -17,7 +17,7 @@ struct Fault {
 fn faults() -> Vec<Fault> {
     use wrs_core::unstable::mutation::{self, Mutation};
     use wrs_tests::cluster_sim::{
-        self, attendance, closing, durable, kept, names, present, races, rechecks, retention, straggler,
+        self, attendance, closing, durable, names, present, races, rechecks, retention, straggler,
     };
     use wrs_tests::shared_sim::{accounts, application, histories};
     let mut of_application = [
@@ -35,8 +35,8 @@ fn faults() -> Vec<Fault> {
     type Run = fn(u64) -> Option<String>;
     let lists: [(&[(Mutation, &str)], Run); _] = [
         (mutation::OF_CLUSTER, |seed| cluster_sim::run(seed).err()),
-        (mutation::OF_HISTORIES, |seed| kept::run(seed).err()),
-        (mutation::OF_KEYED_BATCHES, |seed| kept::run(seed).err()),
+        (mutation::OF_HISTORIES, |seed| cluster_sim::kept::run(seed).err()),
+        (mutation::OF_KEYED_BATCHES, |seed| cluster_sim::kept::run(seed).err()),
         (mutation::OF_PRESENCE, |seed| present::run(seed).err()),
         (mutation::OF_DIRECTORY, |seed| cluster_sim::run(seed).err()),
         (mutation::OF_DURABLE, |seed| durable::run(seed).err()),
@@ -79,10 +79,12 @@ fn faults() -> Vec<Fault> {
 }
 
 fn main() {
-    let number = |at: usize, default: u64| std::env::args().nth(at).map_or(default, |n| n.parse().expect("a number"));
+    let number = |at: usize, default: u64| {
+        std::env::args().nth(at).map_or(default, |n| n.parse().expect("the argument is a number"))
+    };
     let (most, first) = (number(1, 300), number(2, 0));
     std::panic::set_hook(Box::new(|_| {}));
-    println!("| fault | seeds | noticed as |\n|---|---|---|");
+    println!("| mutant | seeds | violation |\n|---|---|---|");
     let names: Vec<String> = std::env::args().skip(3).collect();
     let (mut missed, mut run_of) = (0, 0);
     for Fault { name, what, switch, run } in faults() {
@@ -90,7 +92,7 @@ fn main() {
             continue;
         }
         run_of += 1;
-        let run = |seed| std::panic::catch_unwind(|| run(seed)).unwrap_or(Some("a panic".to_owned()));
+        let run = |seed| std::panic::catch_unwind(|| run(seed)).unwrap_or(Some("the run panicked".to_owned()));
         let mut found = None;
         for seed in first..first + most {
             switch(true);
@@ -106,12 +108,12 @@ fn main() {
             Some((seeds, why)) => (seeds.to_string(), why),
             None => {
                 missed += 1;
-                (format!("> {most}"), "not noticed".to_owned())
+                (format!("> {most}"), "survived".to_owned())
             }
         };
         let why: String = why.split_once(": ").map_or(&*why, |(_, why)| why).chars().take(90).collect();
         println!("| {name}: {what} | {seeds} | {} |", why.replace(['|', '\n'], " "));
     }
-    println!("\n{run_of} faults, {missed} not noticed");
+    println!("\n{run_of} mutants, {missed} survived");
     std::process::exit(i32::from(missed > 0));
 }

@@ -14,17 +14,17 @@ impl Model {
             return;
         }
         let Some(asked) = self.clients[number].asked.pop_front() else {
-            return self.break_off(format!("conn {number} got an answer to nothing: {}", response.head));
+            return self.break_off(format!("client {number} got a response without a request: {}", response.head));
         };
         let Some(since) = asked.since else {
-            return self.break_off(format!("conn {number} got {status} before its request was whole"));
+            return self.break_off(format!("client {number} got {status} before its request was complete"));
         };
         let told = match asked.want.clone() {
             Want::Join => self.joined(number, &asked, response),
             Want::Create(..) => self.created(since, &asked.want, response),
             Want::Get(channel) => self.existence(channel, &asked, status).and_then(|()| {
                 let right = status != 200 || response.text("id").as_deref() == Some(&self.channels[channel].id[..]);
-                right.then_some(()).ok_or("another channel's data".to_owned())
+                right.then_some(()).ok_or("the response describes another channel".to_owned())
             }),
             Want::Delete(channel) => self.deleted(channel, &asked, status),
             Want::Reset => self.reset(since, status),
@@ -37,24 +37,24 @@ impl Model {
             let slot = self.clients[number].slot;
             let channel = self.clients[number].channel;
             self.break_off(format!(
-                "conn {number} at node {slot} asked {:?} (channel {channel:?}) and got {status}: {why}: {}",
+                "client {number} on node {slot} got {status} for {:?} (channel {channel:?}): {why}: {}",
                 asked.want, response.head
             ));
         }
     }
 
     fn is_one_of(status: u16, statuses: &[u16]) -> Result<(), String> {
-        if statuses.contains(&status) { Ok(()) } else { Err(format!("not one of {statuses:?}")) }
+        if statuses.contains(&status) { Ok(()) } else { Err(format!("the status must be one of {statuses:?}")) }
     }
 
     fn existence(&self, at: usize, asked: &Asked, status: u16) -> Result<(), String> {
         let channel = &self.channels[at];
         match status {
-            200 | 101 if asked.gone && !channel.vague => Err(format!("channel {at} was gone before")),
-            404 if asked.sure && self.is_sure(at) => Err(format!("channel {at} must be there")),
+            200 | 101 if asked.gone && !channel.vague => Err(format!("channel {at} was deleted before the request")),
+            404 if asked.sure && self.is_sure(at) => Err(format!("channel {at} must exist")),
             200 | 101 | 404 => Ok(()),
             503 if self.may_refuse(&asked.want, 503) => Ok(()),
-            _ => Err("neither there nor gone".to_owned()),
+            _ => Err("the status is not valid for this request".to_owned()),
         }
     }
 
@@ -74,7 +74,7 @@ impl Model {
                 return Err(format!("channel {at} is missing from {ids:?}"));
             }
             if there && !channel.vague && channel.gone.is_some_and(|gone| gone < since) {
-                return Err(format!("channel {at} was gone before"));
+                return Err(format!("channel {at} was deleted before the request"));
             }
         }
         Ok(())
@@ -84,7 +84,7 @@ impl Model {
     fn is_no_answer(&self, want: &Want, status: u16) -> Result<(), String> {
         match self.may_refuse(want, status) || status == 504 && self.exact.is_none() {
             true => Ok(()),
-            false => Err("a refusal for no reason".to_owned()),
+            false => Err("the request was refused without a cause".to_owned()),
         }
     }
 
@@ -96,13 +96,13 @@ impl Model {
         if response.status != 201 {
             return self.is_no_answer(want, response.status);
         }
-        let id = response.text("id").ok_or("no id")?;
-        let token = response.text("token").ok_or("no token")?;
+        let id = response.text("id").ok_or("the response has no id")?;
+        let token = response.text("token").ok_or("the response has no token")?;
         if response.field("location") != Some(&format!("/channels/{id}")) {
-            return Err("it is said to be somewhere else".to_owned());
+            return Err("the Location header does not match the id".to_owned());
         }
         if self.channels.iter().any(|channel| channel.id == id && channel.gone.is_none() && !channel.vague) {
-            return Err(format!("the id {id} is another channel's"));
+            return Err(format!("the id {id} already belongs to another channel"));
         }
         let under_way = |asked: &&Asked| asked.want == Want::Reset && asked.since.is_some();
         let removers = self.clients.iter().flat_map(|client| &client.asked).filter(under_way).count() as u32;
@@ -139,10 +139,10 @@ impl Model {
         // This request is itself counted in `removers`.
         let only = channel.removers == 1;
         match status {
-            200 if asked.gone && !channel.vague => return Err("it was gone before".to_owned()),
+            200 if asked.gone && !channel.vague => return Err("the channel was already deleted".to_owned()),
             200 => drop(channel.gone.get_or_insert(now)),
             404 if asked.sure && only && channel.gone.is_none() && channel.timed_out.is_none() && !channel.vague => {
-                return Err("nobody else removed it".to_owned());
+                return Err("the channel must exist, because no other request deleted it".to_owned());
             }
             404 => {}
             503 => {
@@ -171,19 +171,19 @@ impl Model {
     }
 
     fn joined(&mut self, number: usize, asked: &Asked, response: &Response) -> Result<(), String> {
-        let at = self.clients[number].channel.ok_or("no channel")?;
+        let at = self.clients[number].channel.ok_or("the client requested no channel")?;
         match response.status {
             101 | 404 | 503 => self.existence(at, asked, response.status)?,
             429 if self.channels[at].limit.is_some() || self.may_refuse(&asked.want, 429) => {}
-            other => return Err(format!("{other}")),
+            other => return Err(format!("a join must not get {other}")),
         }
         if response.status != 101 {
             self.end(number, Why::Left);
             return Ok(());
         }
-        let id = response.field("WRS-Client-Id").ok_or("no id")?.to_owned();
+        let id = response.field("WRS-Client-Id").ok_or("the response has no id")?.to_owned();
         if self.clients.iter().any(|client| client.id == id) {
-            return Err(format!("the id {id} is another client's"));
+            return Err(format!("the id {id} already belongs to another client"));
         }
         if self.clients[number].ended.is_some() {
             return Ok(());
@@ -200,7 +200,7 @@ impl Model {
         channel.most = channel.most.max(there);
         match channel.limit {
             Some(limit) if there > limit => {
-                Err(format!("channel {at} has {there} clients of at most {limit}: {ids:?}"))
+                Err(format!("channel {at} has {there} clients, above its limit of {limit}: {ids:?}"))
             }
             _ => self.check_limits(number),
         }

@@ -140,7 +140,11 @@ impl Client {
             _ => false,
         };
         self.changes += u64::from(matches!(name.as_str(), "join" | "leave"));
-        if fits { Ok(true) } else { Err(format!("{:?} with {:?} received {event}", self.login, self.lists)) }
+        if fits {
+            Ok(true)
+        } else {
+            Err(format!("client {:?} has the lists {:?}, which contradict {event}", self.login, self.lists))
+        }
     }
 }
 
@@ -222,7 +226,7 @@ impl Attendance {
                 let list = client.lists.get(channel);
                 if !client.is_open || client.login.is_multiplexed && list != Some(&truth) {
                     return Some(format!(
-                        "{channel} has {truth:?}, and conn {number} on {:?} knows {list:?}",
+                        "{channel} has the users {truth:?}, but client {number} on {:?} lists {list:?}",
                         client.node
                     ));
                 }
@@ -338,7 +342,7 @@ impl World {
 
     /// Invariant: in a healed cluster every list becomes correct, and stays so for longer than the delay before a `leave`.
     fn converge(&mut self) -> Result<(), String> {
-        self.become_whole(self.patience()).map_err(|why| format!("the cluster does not heal: {why}"))?;
+        self.become_whole(self.patience()).map_err(|why| format!("the cluster did not recover: {why}"))?;
         self.read_promptly();
         let until = self.state.now() + CONVERGENCE;
         let mut right_since = self.state.now();
@@ -383,7 +387,7 @@ impl World {
             let entry = |(user, (info, connections))| json!({"user": user, "info": info, "connections": connections});
             let truth: Vec<Value> = self.state.attendance().truth(channel).into_iter().map(entry).collect();
             if listed != truth {
-                return Err(format!("{channel} has {truth:?}, and the route lists {listed:?}"));
+                return Err(format!("{channel} has the users {truth:?}, but the presence route lists {listed:?}"));
             }
         }
         Ok(())

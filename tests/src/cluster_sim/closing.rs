@@ -230,7 +230,7 @@ impl Run {
         let data = pages[0]["data"].as_array().cloned().unwrap_or_default();
         match pages.iter().all(|page| *page == pages[0] && page["closed"] == true && page["cursor"] == end) {
             true => Ok(data.iter().map(|message| (text(&message["cursor"]), text(&message["data"]))).collect()),
-            false => Err(format!("the stream ends at {end}, and polls show {pages:?}")),
+            false => Err(format!("all nodes must report the end at {end}, but polls returned {pages:?}")),
         }
     }
 
@@ -247,12 +247,12 @@ impl Run {
         let is_refused = |write: &Write| write.reply.0 == 409 && write.reply.1["code"] == "closed";
         let witness = writes.iter().find(|write| is_refused(write) || write.closes && write.reply.0 == 200);
         if witness.is_some() && !self.is_closed(&channel)? {
-            return Err(format!("the stream is open after {witness:?}"));
+            return Err(format!("the stream must stay closed after {witness:?}"));
         }
         let end = self.close(&channel)?;
         let messages = self.poll(&channel, &end)?;
         if offset(&end) != messages.len() + 1 {
-            return Err(format!("the end is at {end}, after {messages:?}"));
+            return Err(format!("the end at {end} does not directly follow the messages {messages:?}"));
         }
         for write in &writes {
             let position = messages.iter().position(|(_, text)| *text == write.body);
@@ -268,7 +268,7 @@ impl Run {
                 _ => false,
             };
             if !fits {
-                return Err(format!("{write:?} does not fit the end {end} after {messages:?}"));
+                return Err(format!("{write:?} contradicts the end {end} after {messages:?}"));
             }
         }
         for reader in &mut readers {

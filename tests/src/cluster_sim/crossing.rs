@@ -69,7 +69,10 @@ impl World {
             _ => {}
         }
         if let Err(why) = self.become_whole(self.patience()) {
-            return self.state.model.break_off(format!("the cluster does not heal after one change: {why}"));
+            return self
+                .state
+                .model
+                .break_off(format!("the cluster did not recover from a single membership change: {why}"));
         }
         self.open[victim] = true;
         self.state.rush.over = true;

@@ -25,7 +25,7 @@ impl EventReader {
         if let Some(cursor) = event["cursor"].as_str()
             && id != Some(format!(",{cursor}"))
         {
-            return Err(format!("{event} has the id {id:?}"));
+            return Err(format!("the id {id:?} does not match the cursor of {event}"));
         }
         if let Some(name) = name {
             event["event"] = name.into();

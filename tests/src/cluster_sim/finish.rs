@@ -111,17 +111,23 @@ impl World {
             if !self.formed && !matches!(self.state.plan.forming, Forming::Domain | Forming::ByHand) {
                 self.knock_at_all_shards(slot);
             }
-            let Some(view) = self.view(slot) else { return Err(format!("node {slot} does not tell its cluster")) };
+            let Some(view) = self.view(slot) else {
+                return Err(format!("node {slot} did not respond to GET /cluster"));
+            };
             if view.leader.is_empty() {
-                return Err(format!("node {slot} knows no leader"));
+                return Err(format!("node {slot} has no leader"));
             }
             if view.nodes.len() < up.len() {
-                return Err(format!("node {slot} knows {} nodes of {}", view.nodes.len(), up.len()));
+                return Err(format!("node {slot} lists only {} of {} nodes", view.nodes.len(), up.len()));
             }
             match &first {
                 None => first = Some((slot, view)),
                 Some((_, other)) if *other == view => {}
-                Some((at, other)) => return Err(format!("node {at} says {other:?}, node {slot} {view:?}")),
+                Some((at, other)) => {
+                    return Err(format!(
+                        "nodes disagree: node {at} reports {other:?}, and node {slot} reports {view:?}"
+                    ));
+                }
             }
         }
         Ok(())
@@ -143,7 +149,7 @@ impl World {
             let had_expired = desk.renewed_late >= began || desk.lease.is_some_and(|end| end <= self.state.local(slot));
             let is_right = status == Some(200) || status == Some(503) && had_expired;
             if !is_right && !self.is_broken() {
-                let why = format!("node {slot} is ready, and its shard {shard} answers {status:?}");
+                let why = format!("node {slot} is ready, but its shard {shard} responded with {status:?}");
                 self.state.model.break_off(why);
             }
             self.state.hang_up(number);
@@ -213,13 +219,13 @@ impl World {
             if domain && !at_once {
                 self.pass(310 * MILLI);
                 if let Err(why) = self.become_whole(bound) {
-                    return self.state.model.break_off(format!("node {slot} finds no cluster: {why}"));
+                    return self.state.model.break_off(format!("node {slot} did not join the cluster: {why}"));
                 }
             }
         }
         self.pass(310 * MILLI);
         if let Err(why) = self.become_whole(bound) {
-            self.state.model.break_off(format!("no cluster is formed: {why}"));
+            self.state.model.break_off(format!("the nodes did not form a cluster: {why}"));
         }
         self.formed = true;
         for slot in 0..self.state.plan.nodes {
@@ -288,7 +294,7 @@ impl World {
         if !self.pass_until(timeout, stopped) && !self.is_broken() {
             let slow: Vec<usize> =
                 self.state.up().into_iter().filter(|slot| self.state.nodes[*slot].draining).collect();
-            self.state.model.break_off(format!("nodes {slow:?} do not stop in time"));
+            self.state.model.break_off(format!("nodes {slow:?} did not exit within the drain timeout"));
         }
         let hangs = self.state.nodes.iter().flat_map(|node| &node.desks).map(|desk| desk.late_until).max().unwrap_or(0);
         self.pass(hangs.saturating_sub(self.state.now()));
@@ -354,7 +360,7 @@ impl World {
             directory.sync_max = sync_max;
         }
         if let Err(why) = self.become_whole(self.patience()) {
-            return self.state.model.break_off(format!("the cluster does not heal: {why}"));
+            return self.state.model.break_off(format!("the cluster did not recover: {why}"));
         }
         for slot in self.state.up() {
             self.open[slot] = true;
@@ -391,15 +397,18 @@ impl World {
     /// The ids of the channels that a node lists.
     pub fn list(&mut self, slot: usize) -> Option<Vec<String>> {
         let Some(answer) = self.ask_node(slot, "GET", "/channels", Want::List) else {
-            self.state.model.break_off(format!("node {slot} does not list its channels"));
+            self.state.model.break_off(format!("node {slot} did not respond to GET /channels"));
             return None;
         };
         if answer.status != 200 {
-            self.state.model.break_off(format!("node {slot} does not list its channels: {}", answer.status));
+            self.state.model.break_off(format!("node {slot} responded to GET /channels with {}", answer.status));
             return None;
         }
         let Ok(all) = serde_json::from_slice::<Value>(&answer.body) else {
-            self.state.model.break_off(format!("node {slot} lists {}", answer.body.escape_ascii()));
+            self.state.model.break_off(format!(
+                "node {slot} returned a channel list that is not JSON: {}",
+                answer.body.escape_ascii()
+            ));
             return None;
         };
         let list = all.get("data").and_then(Value::as_array).cloned().unwrap_or_default();
@@ -415,16 +424,19 @@ impl World {
             for (at, channel) in self.state.model.channels.iter().enumerate() {
                 let there = ids.contains(&channel.id);
                 if self.state.model.is_sure(at) && !there {
-                    return self.state.model.break_off(format!("channel {at} is lost on node {slot}"));
+                    return self.state.model.break_off(format!("confirmed channel {at} is missing on node {slot}"));
                 }
                 if there && channel.gone.is_some() && !channel.vague {
-                    return self.state.model.break_off(format!("channel {at} is back on node {slot}"));
+                    return self.state.model.break_off(format!("deleted channel {at} has reappeared on node {slot}"));
                 }
             }
             let known = |id: &&String| !self.state.model.channels.iter().any(|channel| channel.id == **id);
             let strangers = ids.iter().filter(known).count() as u64;
             if strangers > self.state.model.unknown_creations() && !self.state.model.loss {
-                return self.state.model.break_off(format!("node {slot} has {strangers} channels that nobody made"));
+                return self
+                    .state
+                    .model
+                    .break_off(format!("node {slot} has {strangers} channels that no client created"));
             }
             let mortal = |id: &String| self.state.model.channels.iter().any(|c| c.id == *id && c.is_mortal());
             let lasting: Vec<String> = ids.iter().filter(|id| !mortal(id)).cloned().collect();
@@ -432,7 +444,8 @@ impl World {
                 None => first = Some(lasting),
                 Some(other) if *other == lasting => {}
                 Some(other) => {
-                    let what = format!("node {slot} has the channels {lasting:?}, another {other:?}");
+                    let what =
+                        format!("catalogues differ: node {slot} lists {lasting:?}, and another node lists {other:?}");
                     return self.state.model.break_off(what);
                 }
             }
@@ -441,7 +454,7 @@ impl World {
         let gone: std::collections::BTreeSet<String> = gone.collect();
         let back = first.unwrap_or_default().into_iter().find(|id| gone.contains(id));
         if let Some(id) = back {
-            self.state.model.break_off(format!("{id} is back"));
+            self.state.model.break_off(format!("deleted channel {id} has reappeared"));
         }
     }
 
@@ -451,7 +464,7 @@ impl World {
             |client: &super::model::Client| client.lasts() && client.asked.iter().any(|asked| asked.since.is_some());
         if let Some(number) = self.state.model.clients.iter().position(waits) {
             let client = &self.state.model.clients[number];
-            let what = format!("conn {number} at node {} still has no answer to {:?}", client.slot, client.asked);
+            let what = format!("client {number} on node {} still has no response to {:?}", client.slot, client.asked);
             self.state.model.break_off(what);
         }
     }
@@ -474,7 +487,7 @@ impl World {
         for slot in self.state.up() {
             let Some(ids) = self.list(slot) else { return };
             if let Some(at) = over.iter().find(|at| ids.contains(&self.state.model.channels[**at].id)) {
-                return self.state.model.break_off(format!("channel {at} should have timed out on node {slot}"));
+                return self.state.model.break_off(format!("channel {at} should have expired on node {slot}"));
             }
         }
     }
@@ -492,7 +505,7 @@ impl World {
                 let answer = self.ask_node(slot, "GET", &format!("/channels/{id}"), Want::Get(at));
                 let told = answer.as_ref().and_then(|answer| answer.number("clients"));
                 if told != Some(clients) && !self.is_broken() {
-                    let what = format!("channel {at} has {told:?} clients as node {slot} says, not {clients}");
+                    let what = format!("channel {at} has {clients} clients, but node {slot} reports {told:?}");
                     return self.state.model.break_off(what);
                 }
             }
@@ -511,7 +524,7 @@ impl World {
                 .filter_map(|client| client.id.get(..16))
                 .collect();
             if lives.len() > 1 {
-                let what = format!("node {slot} has clients of several lives: {lives:?}");
+                let what = format!("node {slot} has clients of several node sessions: {lives:?}");
                 return self.state.model.break_off(what);
             }
         }

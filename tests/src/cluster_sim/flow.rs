@@ -82,7 +82,7 @@ impl Flow {
     /// # Errors
     /// It differs from what the node queued.
     pub fn next(&mut self, inflate: &mut Inflate) -> Result<Option<Piece>, String> {
-        let piece = self.seen.next(inflate).map_err(|why| format!("reads rubbish: {why}"))?;
+        let piece = self.seen.next(inflate).map_err(|why| format!("read malformed data: {why}"))?;
         let Some(piece) = piece else { return Ok(None) };
         let digest = digest(&piece);
         while self.truncated && self.on_the_way.front().is_some_and(|next| *next != digest) {
@@ -90,7 +90,7 @@ impl Flow {
         }
         match self.on_the_way.pop_front() {
             Some(next) if next == digest => Ok(Some(piece)),
-            _ => Err(format!("reads what was not sent: {piece:?}")),
+            _ => Err(format!("read data that the node did not queue: {piece:?}")),
         }
     }
 

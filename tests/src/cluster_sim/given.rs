@@ -13,7 +13,7 @@ impl Model {
             8 => self.close_queued(number, payload),
             1 | 2 => self.message_queued(number, first & 0x0F, payload),
             9 | 10 if !self.is_over(number) => {}
-            _ => self.break_off(format!("conn {number} is sent a frame {first:#x}")),
+            _ => self.break_off(format!("client {number} was sent an unexpected frame {first:#x}")),
         }
     }
 
@@ -30,7 +30,7 @@ impl Model {
         let client = &self.clients[number];
         if client.ended.is_some() {
             if matches!(client.ended, Some((_, Why::Closed(_)))) {
-                self.break_off(format!("conn {number} is closed twice"));
+                self.break_off(format!("client {number} was closed twice"));
             }
             return;
         }
@@ -49,27 +49,27 @@ impl Model {
             let faults = &client.faults;
             let unsent = client.flow.unsent;
             let what =
-                format!("conn {number} is closed with {code} for no reason (faults {faults:?}, {unsent} unsent)");
+                format!("client {number} got close code {code} without a cause (expected {faults:?}, {unsent} unsent)");
             self.break_off(what);
         }
     }
 
     fn message_queued(&mut self, number: usize, opcode: u8, payload: &[u8]) {
         if self.is_over(number) {
-            return self.break_off(format!("conn {number} is given something after its end"));
+            return self.break_off(format!("client {number} received a message after it was closed"));
         }
         if self.clients[number].seated.is_none() && self.clients[number].ended.is_none() {
-            return self.break_off(format!("conn {number} is given something before its 101"));
+            return self.break_off(format!("client {number} received a message before its 101"));
         }
         let Some(mark) = mark_of(payload) else { return self.told_error(number, payload) };
         self.given += 1;
         let at = self.at;
         let Some(message) = self.messages.get_mut(mark) else {
-            return self.break_off(format!("conn {number} is given a message that never was"));
+            return self.break_off(format!("client {number} received a message that no client sent"));
         };
         if message.payload != payload || message.opcode != opcode {
             let got = payload.escape_ascii().to_string();
-            return self.break_off(format!("conn {number} is given message {mark} as {got}"));
+            return self.break_off(format!("client {number} received message {mark} corrupted: {got}"));
         }
         message.got.push((number, at));
         let sender = message.sender;
@@ -79,11 +79,11 @@ impl Model {
         let message = &self.messages[mark];
         let is_old = |at: At| self.exact.as_ref().is_some_and(|exact| at < exact.rest && !exact.rates());
         let fault = if Some(message.channel) != client.channel {
-            Some("of another channel")
+            Some("from another channel")
         } else if message.taken.is_none() {
-            Some("that nobody took in")
+            Some("before any node accepted it")
         } else if message.taken.is_some_and(is_old) {
-            Some("that was settled long ago")
+            Some("although it was accepted before the node was last quiescent")
         } else if let Some(last) = client.last.get(&sender).filter(|last| **last >= serial) {
             Some(if *last == serial { "twice" } else { "out of order" })
         } else {
@@ -92,7 +92,7 @@ impl Model {
         if let Some(fault) = fault {
             let last = client.last.get(&sender).copied();
             let what = format!(
-                "conn {number} is given message {mark} ({serial} of conn {sender}, {verb:?}, last {last:?}) {fault}; got {:?}",
+                "client {number} received message {mark} (number {serial} of client {sender}, {verb:?}, last {last:?}) {fault}; deliveries: {:?}",
                 message.got
             );
             return self.break_off(what);
@@ -109,11 +109,15 @@ impl Model {
     fn fault_of(&self, number: usize, message: &Message) -> Option<&'static str> {
         let place = self.clients[number].place(message.sender == number);
         match due(self.channels[message.channel].pattern, message.verb) {
-            Due::Malformed => Some("that is malformed"),
-            Due::Reply(to) => (to != Some(number)).then_some("for somebody else"),
-            Due::Promised(promise) if promise.one && message.got.len() > 1 => Some("that another has"),
+            Due::Malformed => Some("although it is malformed"),
+            Due::Reply(to) => (to != Some(number)).then_some("although it is a reply to another client"),
+            Due::Promised(promise) if promise.one && message.got.len() > 1 => {
+                Some("although another worker has received it")
+            }
             Due::Promised(promise) if promise.may_reach(place) => None,
-            Due::Promised(_) => Some(if place.own { "that is its own" } else { "that is not for it" }),
+            Due::Promised(_) => {
+                Some(if place.own { "although it is the sender" } else { "although the pattern excludes this client" })
+            }
         }
     }
 
@@ -122,7 +126,7 @@ impl Model {
         let code = text.split_once("\"code\":\"").and_then(|(_, rest)| rest.split_once('"')).map(|(code, _)| code);
         match ERRORS.iter().position(|known| Some(*known) == code) {
             Some(error) => self.clients[number].errors[error] += 1,
-            None => self.break_off(format!("conn {number} is sent {text}")),
+            None => self.break_off(format!("client {number} received an unknown error: {text}")),
         }
     }
 }

@@ -70,31 +70,38 @@ impl Kept {
             return Ok(Some((MILLI, answer(200, word))));
         }
         let number = head.strip_prefix("POST /").and_then(|rest| rest.split(' ').next()?.parse::<usize>().ok());
-        let number = number.ok_or("a request to nobody")?;
-        let id = head.split("\r\n").find_map(|line| line.strip_prefix("webhook-id: ")).ok_or("a request without id")?;
+        let number = number.ok_or("a webhook request has an unknown path")?;
+        let id = head
+            .split("\r\n")
+            .find_map(|line| line.strip_prefix("webhook-id: "))
+            .ok_or("a webhook request has no id")?;
         let (is_taken, follows) = self.receiver.mood();
         if is_taken {
             let mut body: Value = serde_json::from_slice(&request.bytes[1]).map_err(|error| error.to_string())?;
             self.take(number, id, &body["type"].take(), &body["data"].take())
-                .map_err(|why| format!("hook {number}: {why}"))?;
+                .map_err(|why| format!("webhook {number}: {why}"))?;
         }
         Ok(follows)
     }
 
     fn take(&mut self, number: usize, id: &str, kind: &Value, data: &Value) -> Result<(), String> {
-        let hook = self.receiver.hooks.get_mut(number).ok_or("nobody has made it")?;
+        let hook = self.receiver.hooks.get_mut(number).ok_or("no client has created this webhook")?;
         if let Some((last, contents)) = &hook.last
             && last == id
         {
-            return if contents == data { Ok(()) } else { Err(format!("{id} was {contents}, and is {data}")) };
+            return if contents == data {
+                Ok(())
+            } else {
+                Err(format!("the retry of {id} changed its contents from {contents} to {data}"))
+            };
         }
         hook.last = Some((id.to_owned(), data.clone()));
         let reader = hook.reader;
-        let stood = self.readers[reader].at.clone().ok_or("it begins nowhere")?;
+        let stood = self.readers[reader].at.clone().ok_or("the webhook has no start cursor")?;
         let before = hook.before.replace(stood.clone()).unwrap_or_else(|| stood.clone());
         match kind.as_str() {
             Some("gap") => {
-                let end = data["cursor"].as_str().and_then(place).ok_or("no cursor")?;
+                let end = data["cursor"].as_str().and_then(place).ok_or("the cursor is missing or invalid")?;
                 let lost = data["lost"].as_u64();
                 let begins = |at: &Place| at.0 == end.0 && Some(at.1) == lost.and_then(|lost| end.1.checked_sub(lost));
                 let from = if begins(&before) { before } else { stood };
@@ -104,7 +111,7 @@ impl Kept {
             }
             Some("message") => self.object(reader, data),
             Some("messages") => data.as_array().into_iter().flatten().try_for_each(|one| self.object(reader, one)),
-            other => Err(format!("it brings {other:?}")),
+            other => Err(format!("the request has the unknown type {other:?}")),
         }
     }
 }
@@ -116,7 +123,7 @@ impl State {
             (Some(backend), ..) => Ok(backend.called(&mut self.random, request)),
             (None, Some(kept), _) => kept.called(request),
             (None, None, Some(endpoint)) => endpoint.on_request(request),
-            (None, None, None) => Err("a URL is called".to_owned()),
+            (None, None, None) => Err("a node sent an HTTP request in a run without an endpoint".to_owned()),
         };
         match called {
             Ok(Some((delay, outcome))) => {
@@ -143,7 +150,9 @@ impl World {
             self.pass_until(30 * SECOND, |world| world.state.model.clients[program].answer.is_some());
             let answer = self.state.model.clients[program].answer.clone();
             let at = answer.as_ref().and_then(|answer| answer.text("cursor")).as_deref().and_then(place);
-            let Some(at) = at else { return self.state.model.break_off(format!("no hook: {answer:?}")) };
+            let Some(at) = at else {
+                return self.state.model.break_off(format!("the webhook was not created: {answer:?}"));
+            };
             if let Some(kept) = &mut self.state.kept {
                 kept.readers.push(Reader::called_from(at));
             }

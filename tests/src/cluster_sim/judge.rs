@@ -17,7 +17,7 @@ impl Model {
             let Some(taken) = message.taken else {
                 if self.clients[message.sender].lasts() {
                     let sender = message.sender;
-                    return self.break_off(format!("message {number} of conn {sender} was never taken in"));
+                    return self.break_off(format!("message {number} of connected client {sender} was never accepted"));
                 }
                 continue;
             };
@@ -35,7 +35,7 @@ impl Model {
             for (error, (least, most)) in client.due.iter().enumerate() {
                 let told = client.errors[error];
                 if told > *most || (client.lasts() && told < *least) {
-                    let what = format!("conn {number} was told error {error} {told} times, not {least} to {most}");
+                    let what = format!("client {number} got error {error} {told} times, expected {least} to {most}");
                     return self.break_off(what);
                 }
             }
@@ -50,7 +50,7 @@ impl Model {
         let got: Vec<(usize, usize, u64)> =
             message.got.iter().map(|(n, at)| (*n, self.clients[*n].slot, at.time / 1_000_000)).collect();
         format!(
-            "message {number} ({} of conn {} at node {}, {:?} {:?}, channel {} {}, taken {:.3}, got {got:?})",
+            "message {number} (number {} of client {} on node {}, {:?} {:?}, channel {} {}, accepted at {:.3}, deliveries {got:?})",
             message.serial,
             message.sender,
             sender.slot,
@@ -81,7 +81,10 @@ impl Model {
                 if let Some(number) =
                     self.channels[message.channel].clients.iter().find(|number| lasts && missed(number))
                 {
-                    return Err(format!("conn {number} at node {} missed it", self.clients[*number].slot));
+                    return Err(format!(
+                        "subscriber {number} on node {} did not receive it",
+                        self.clients[*number].slot
+                    ));
                 }
                 let told = promise.otherwise == Otherwise::Told && message.got.is_empty();
                 Ok(told.then(|| (1, self.was_alone(message, promise, time))))
@@ -92,7 +95,7 @@ impl Model {
                 let was_there = |client: &Client| client.seated.is_some_and(|at| at.tick < tick);
                 match (message.got.is_empty(), origin) {
                     (true, Some(origin)) if lasts && origin.lasts() && was_there(origin) => {
-                        Err("the reply is lost".to_owned())
+                        Err("the reply was lost although both clients stayed connected".to_owned())
                     }
                     // If the requester's node failed, the reply may be lost without an error (`docs/durability.md`, "Live
                     // messages").
@@ -117,12 +120,12 @@ impl Model {
     ) -> Result<Option<(usize, bool)>, String> {
         let own = message.got.iter().any(|(receiver, _)| *receiver == message.sender);
         if own && let Some(other) = self.stood_there(message, promise, tick) {
-            return Err(format!("its sender got it back though conn {other} was queued"));
+            return Err(format!("it returned to its sender although worker {other} was connected"));
         }
         if lasts && message.got.is_empty() && !self.somebody_left(message, promise, time) {
             let other = self.stood_there(message, promise, tick);
             if promise.otherwise == Otherwise::Back || other.is_some() {
-                return Err(format!("lost; queued was {other:?}"));
+                return Err(format!("it was lost although no receiver disconnected (connected worker: {other:?})"));
             }
         }
         let told = promise.otherwise == Otherwise::Told && message.got.is_empty();

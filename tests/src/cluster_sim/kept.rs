@@ -177,11 +177,11 @@ impl Kept {
     fn note(&mut self, at: &Place, message: u64) -> Result<(), String> {
         let known = *self.truth.entry(at.clone()).or_insert(message);
         if known != message {
-            return Err(format!("{}-{} was message {known}, and is {message}", at.0, at.1));
+            return Err(format!("cursor {}-{} names both message {known} and message {message}", at.0, at.1));
         }
         let offset = *self.places.entry((at.0.clone(), message)).or_insert(at.1);
         if offset != at.1 {
-            return Err(format!("message {message} is in {} twice, at {offset} and {}", at.0, at.1));
+            return Err(format!("message {message} is stored twice in log {}, at {offset} and {}", at.0, at.1));
         }
         Ok(())
     }
@@ -206,7 +206,11 @@ impl Kept {
     fn on_unknown(&mut self, message: u64) -> Result<(), String> {
         self.unknown += 1;
         self.open.retain(|open| *open != message);
-        if self.evicts_keys { Ok(()) } else { Err(format!("the outcome of {message} is needlessly unknown")) }
+        if self.evicts_keys {
+            Ok(())
+        } else {
+            Err(format!("message {message} got outcome-unknown although no keys are evicted"))
+        }
     }
 
     /// Whether a client retries a message while there are faults. A store never refuses a first attempt, not even one that arrives
@@ -227,7 +231,7 @@ impl Kept {
 
     /// Records a delivery. Invariant: a message directly follows the reader's cursor, or the gap that was reported.
     fn give(&mut self, reader: usize, at: Place, text: &str) -> Result<(), String> {
-        let message = number(text).ok_or_else(|| format!("reader {reader} gets {text}"))?;
+        let message = number(text).ok_or_else(|| format!("reader {reader} received an unknown payload: {text}"))?;
         self.note(&at, message)?;
         self.given += 1;
         let subscriber = &mut self.readers[reader];
@@ -238,7 +242,11 @@ impl Kept {
             (Some((edition, offset)), Some(Some(lost))) => *edition == at.0 && offset + lost + 1 == at.1,
             (Some((edition, offset)), None) => *edition == at.0 && offset + 1 == at.1,
         };
-        if follows { Ok(()) } else { Err(format!("reader {reader} stands at {stood:?} and gets {}-{}", at.0, at.1)) }
+        if follows {
+            Ok(())
+        } else {
+            Err(format!("reader {reader} at {stood:?} received {}-{}, which is not the next message", at.0, at.1))
+        }
     }
 
     /// Checks the start of a subscription at the cursor `at`. Invariant: `exact` resumes at the reader's own cursor, and `new`
@@ -252,7 +260,7 @@ impl Kept {
             (None, "new" | "gap") => Ok(()),
             (Some(stood), "exact") if stood == at => Ok(()),
             (Some(stood), "gap") => self.check_gap(reader, &stood, lost, Some(&at)),
-            (stood, _) => Err(format!("reader {reader} stood at {stood:?}, and begins {resume} at {at:?}")),
+            (stood, _) => Err(format!("reader {reader} was at {stood:?}, but resumed at {at:?} as {resume}")),
         }
     }
 
@@ -269,16 +277,21 @@ impl Kept {
         let Some(lost) = lost else {
             let is_news = at.is_none_or(|at| at.0 != stood.0);
             return match self.is_careful || !is_news {
-                true => Err(format!("reader {reader} stood at {stood:?} and is told of another history, {at:?}")),
+                true => Err(format!("reader {reader} at {stood:?} got an unjustified gap of unknown size, to {at:?}")),
                 false => Ok(()),
             };
         };
         if at.is_some_and(|at| at.0 != stood.0 || at.1 != stood.1 + lost) {
-            return Err(format!("reader {reader} stood at {stood:?} and misses {lost} before {at:?}"));
+            return Err(format!(
+                "reader {reader} got a gap of {lost} messages, which does not lead from {stood:?} to {at:?}"
+            ));
         }
         // The log has at most `sent` messages, so the last one missed is among the newest `size`, which must be retained.
         if self.is_careful && self.sent - (stood.1 + lost).min(self.sent) < self.size {
-            return Err(format!("reader {reader} misses {lost} behind {stood:?} of {} messages", self.sent));
+            return Err(format!(
+                "reader {reader} missed {lost} messages after {stood:?}, of which some must be retained ({} sent)",
+                self.sent
+            ));
         }
         Ok(())
     }
@@ -288,11 +301,11 @@ impl Kept {
         let lost = said["lost"].as_u64();
         match event {
             "open" => {
-                let at = said["cursor"].as_str().and_then(place).ok_or("no cursor")?;
+                let at = said["cursor"].as_str().and_then(place).ok_or("the cursor is missing or invalid")?;
                 self.begin(reader, at, said["resume"].as_str().unwrap_or_default(), lost)
             }
             "gap" => {
-                let stood = self.readers[reader].at.clone().ok_or("a gap before the beginning")?;
+                let stood = self.readers[reader].at.clone().ok_or("a gap arrived before the subscription opened")?;
                 // Consecutive gaps add up.
                 let before = self.readers[reader].gap.unwrap_or(Some(0));
                 let lost = before.zip(lost).map(|(before, lost)| before + lost);
@@ -300,7 +313,7 @@ impl Kept {
                 self.check_gap(reader, &stood, lost, None)
             }
             "beat" | "close" => Ok(()),
-            other => Err(format!("reader {reader} is told {other}")),
+            other => Err(format!("reader {reader} received the unexpected event {other}")),
         }
     }
 
@@ -313,7 +326,7 @@ impl Kept {
         let published = number(text).and_then(|message| self.meta.get(&message)).cloned().unwrap_or_default();
         let shown = ["user", "name"].map(|member| said.get(member).cloned());
         if shown != published.clone().map(|value| value.map(Value::from)) {
-            return Err(format!("reader {reader} gets {said}, which was published with {published:?}"));
+            return Err(format!("reader {reader} received {said}, but its user and name were {published:?}"));
         }
         self.given_with_meta += u64::from(shown != [None, None]);
         self.give(reader, at, text)
@@ -376,12 +389,12 @@ impl Kept {
                     }
                     let text = String::from_utf8_lossy(&payload).into_owned();
                     if let Some(note) = text.strip_prefix('!') {
-                        let (event, said) = note.split_once(' ').ok_or("half a note")?;
+                        let (event, said) = note.split_once(' ').ok_or("an event has no body")?;
                         let said = serde_json::from_str(said).map_err(|error| error.to_string())?;
                         self.hear(reader, event, &said)?;
                     } else if first & 0x0F <= 2 {
                         let (cursor, message) = text.split_once('\n').ok_or("a message without a cursor")?;
-                        self.give(reader, place(cursor).ok_or("no cursor")?, message)?;
+                        self.give(reader, place(cursor).ok_or("the cursor is missing or invalid")?, message)?;
                     }
                 }
                 (Some(Piece::Frame(first, _)), _) if first & 0x0F == 8 => return Ok(true),
@@ -453,7 +466,7 @@ impl Kept {
         let must = self.conns.get(&conn).and_then(|conn| conn.must.clone());
         match must {
             Some(must) if said["more"] == false && must.0 == next.0 && must.1 > next.1 => {
-                Err(format!("a poll ends at {next:?}, and {must:?} was confirmed before it"))
+                Err(format!("a poll ended at {next:?} although {must:?} was confirmed before it began"))
             }
             _ => Ok(()),
         }
@@ -473,7 +486,7 @@ impl State {
             Ok(false) => {}
             Ok(true) => self.kept_ends(number),
             Err(why) if self.model.loss && why.contains("404") => kept.is_over = true,
-            Err(why) => self.model.break_off(format!("conn {number}: {why}")),
+            Err(why) => self.model.break_off(format!("client {number}: {why}")),
         }
     }
 
@@ -755,7 +768,7 @@ impl World {
             self.kept_acts(ACTS);
             if careful && !self.is_broken() {
                 if let Err(why) = self.become_whole(self.patience()) {
-                    return self.state.model.break_off(format!("the cluster does not heal: {why}"));
+                    return self.state.model.break_off(format!("the cluster did not recover: {why}"));
                 }
                 self.pass(SECOND);
             }
@@ -766,7 +779,7 @@ impl World {
     /// no loss, that includes every message of a connected sender.
     fn compare(&mut self) {
         if let Err(why) = self.become_whole(self.patience()) {
-            return self.state.model.break_off(format!("the cluster does not heal: {why}"));
+            return self.state.model.break_off(format!("the cluster did not recover: {why}"));
         }
         for client in &mut self.state.model.clients {
             client.reading = Reading::Prompt;
@@ -810,8 +823,10 @@ impl World {
             }
             if self.state.now() > until {
                 let at: Vec<_> = kept.readers.iter().map(|reader| (reader.at.clone(), reader.conn)).collect();
-                let what =
-                    format!("the history ends at {end:?}, readers stand at {at:?}, posts {:?} are open", kept.open);
+                let what = format!(
+                    "clients did not catch up: the history ends at {end:?}, readers are at {at:?}, and POSTs {:?} are unconfirmed",
+                    kept.open
+                );
                 return self.state.model.break_off(what);
             }
         }
@@ -849,13 +864,15 @@ pub fn run(seed: u64) -> Result<[u64; 4], String> {
     let mut world = World::of(plan, &root);
     world.form();
     if !world.is_broken() {
-        let Some(number) = world.connect(0, true) else { return Err(format!("seed {seed}: nobody listens")) };
+        let Some(number) = world.connect(0, true) else { return Err(format!("seed {seed}: no shard is listening")) };
         let body = format!("{{\"pattern\":\"pub-sub\",\"timeout\":-1,\"history\":{{\"size\":{size},\"ttl\":\"1d\"}}}}");
         world.request(number, "POST", "/channels", &body, Want::Anything);
         world.pass_until(30 * SECOND, |world| world.state.model.clients[number].answer.is_some());
         let answer = world.state.model.clients[number].answer.clone();
         let told = answer.as_ref().and_then(|answer| Some((answer.text("id")?, answer.text("token")?)));
-        let Some((id, token)) = told else { return Err(format!("seed {seed}: no channel: {answer:?}")) };
+        let Some((id, token)) = told else {
+            return Err(format!("seed {seed}: the channel was not created: {answer:?}"));
+        };
         let readers = (0..readers).map(|_| Reader::default()).collect();
         // Loss is permitted if memory is short, because the primary and the replica may evict at different times
         // (`docs/limits.md`, "History memory"). It is also permitted with two nodes, since neither is a majority alone

@@ -461,14 +461,16 @@ impl Model {
         let client = &self.clients[number];
         let owed = |asked: &Asked| asked.since.is_some() && !(stops && asked.want == Want::List);
         if client.ended.is_none() && client.seated.is_some() {
-            return self.break_off(format!("conn {number} is cut off without a word, {unsent} bytes unsent"));
+            return self.break_off(format!(
+                "client {number} was disconnected without a close frame, with {unsent} bytes unsent"
+            ));
         }
         // A request timeout closes the connection, so pipelined requests get no response (`handshake-timeout` in
         // `docs/limits.md`).
         let excused = client.late || self.exact.as_ref().is_some_and(|exact| exact.may_break_off(self.at.time));
         if client.ended.is_none() && client.is_prompt() && !excused && client.asked.iter().any(owed) {
             let asked = &client.asked;
-            return self.break_off(format!("conn {number} is cut off and has no answer to {asked:?}"));
+            return self.break_off(format!("client {number} was disconnected without a response to {asked:?}"));
         }
         self.end(number, Why::Cut);
     }
@@ -493,10 +495,13 @@ impl Model {
             let calm = self.calm.is_some_and(|calm| calm + 1_000_000_000 < channel.active);
             let grace = 1_000_000_000;
             match timeout {
-                None => self.break_off(format!("channel {id} has no timeout and times out")),
+                None => self.break_off(format!("channel {id} expired although it has no timeout")),
                 Some(timeout) if calm && idle > grace && idle < timeout / 100 * 98 => {
-                    let what =
-                        format!("channel {id} times out after {} ms of {}", idle / 1_000_000, timeout / 1_000_000);
+                    let what = format!(
+                        "channel {id} expired after {} ms, before its timeout of {} ms",
+                        idle / 1_000_000,
+                        timeout / 1_000_000
+                    );
                     self.break_off(what);
                 }
                 Some(_) => {}

@@ -252,7 +252,7 @@ impl Run {
             for (key, known) in self.channels.iter_mut().chain(&mut self.revocations) {
                 let found = view.get(key);
                 if known.get_or_insert_with(|| found.cloned()).as_ref() != found {
-                    return Err(format!("{key} is known as {known:?}, and node {slot} has {found:?}"));
+                    return Err(format!("{key} must be {known:?}, but node {slot} has {found:?}"));
                 }
             }
         }
@@ -277,7 +277,7 @@ impl Run {
         for slot in self.running() {
             let (_, body) = self.request(slot, &format!("GET /channels/{name}"), "");
             if body["data"]["clients"] != RACERS {
-                return Err(format!("{name} has {RACERS} clients, and node {slot} shows {body}"));
+                return Err(format!("{name} has {RACERS} clients, but node {slot} reports {body}"));
             }
         }
         for conn in conns {

@@ -124,14 +124,16 @@ impl Conn {
                 let ids = data["presence"]["ids"].as_array().cloned().unwrap_or_default();
                 let ids: BTreeSet<String> = ids.iter().filter_map(|id| id.as_str().map(str::to_owned)).collect();
                 if !ids.contains(&format!("u{}", self.user)) {
-                    return Err(format!("user {} is not among {ids:?}", self.user));
+                    return Err(format!("user {} is missing from their own member list {ids:?}", self.user));
                 }
                 *users = Some(ids);
             }
             ("pusher_internal:member_added", Some(users)) if !users.contains(&user) => drop(users.insert(user)),
             ("pusher_internal:member_removed", Some(users)) if users.contains(&user) => drop(users.remove(&user)),
             ("client-event", Some(_)) => self.events.extend(data["number"].as_u64()),
-            _ => return Err(format!("a client with {:?} is told {event} {data}", self.users)),
+            _ => {
+                return Err(format!("a client has the member list {:?}, which contradicts {event} {data}", self.users));
+            }
         }
         Ok(())
     }
@@ -162,7 +164,7 @@ impl State {
             Ok(Some(answer)) if answer.is_empty() => {}
             Ok(Some(answer)) => self.program_sends(number, answer),
             Ok(None) => self.present_ends(number),
-            Err(why) => self.model.break_off(format!("conn {number}: {why}")),
+            Err(why) => self.model.break_off(format!("client {number}: {why}")),
         }
     }
 
@@ -227,7 +229,7 @@ impl World {
     /// Invariant: in a healed cluster, every client's list converges to the connected users.
     fn compare_lists(&mut self) {
         if let Err(why) = self.become_whole(self.patience()) {
-            return self.state.model.break_off(format!("the cluster does not heal: {why}"));
+            return self.state.model.break_off(format!("the cluster did not recover: {why}"));
         }
         let until = self.state.now() + REST;
         while !self.is_broken() {
@@ -240,7 +242,7 @@ impl World {
             }
             if self.state.now() > until {
                 let lists: Vec<_> = present.conns.values().map(|conn| (conn.node, conn.user, &conn.users)).collect();
-                let what = format!("{truth:?} are there, and clients know {lists:?}");
+                let what = format!("the connected users are {truth:?}, but the member lists are {lists:?}");
                 return self.state.model.break_off(what);
             }
         }
@@ -262,7 +264,7 @@ impl World {
         for (number, conn) in &present.conns {
             let got = conn.events.iter().filter(|got| **got == event).count();
             if got != usize::from(*number != sender) {
-                let what = format!("conn {number} got event {event} of {sender} {got} times");
+                let what = format!("client {number} received event {event} of client {sender} {got} times");
                 return self.state.model.break_off(what);
             }
         }
@@ -339,7 +341,7 @@ pub(super) fn plan(seed: u64, root: &Random) -> Plan {
 pub fn run(seed: u64) -> Result<u64, String> {
     let root = Random::new(seed);
     let mut plan = plan(seed, &root);
-    let Some(app) = PusherApp::parse("a:k:secret") else { return Err("no app".to_owned()) };
+    let Some(app) = PusherApp::parse("a:k:secret") else { return Err("the Pusher app is invalid".to_owned()) };
     plan.config.pusher = vec![app.clone()];
     let mut world = World::of(plan, &root);
     let (all, conns, backends) = Default::default();

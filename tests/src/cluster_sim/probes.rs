@@ -60,9 +60,9 @@ fn newer_channel(world: &mut World) {
         _ => false,
     };
     if !right {
-        state
-            .model
-            .break_off(format!("a newer channel at node {slot}, all nodes upgraded: {all}, is answered {told:?}"));
+        state.model.break_off(format!(
+            "creating a channel of the newest version on node {slot} got {told:?} (all nodes upgraded: {all})"
+        ));
     }
 }
 
@@ -89,7 +89,10 @@ pub(super) fn is_seated(world: &mut World, number: usize) -> bool {
         Some(503) if world.state.model.exact.is_some() => false,
         Some(404) if client.channel.is_some_and(|at| world.state.model.channels[at].timed_out.is_some()) => false,
         other => {
-            let what = format!("a probe on channel {:?} at node {} got {other:?}", client.channel, client.slot);
+            let what = format!(
+                "a probe must be admitted to channel {:?} on node {}, but got {other:?}",
+                client.channel, client.slot
+            );
             world.state.model.break_off(what);
             false
         }
@@ -115,7 +118,7 @@ pub(super) fn old_channel(world: &mut World, at: usize) {
     }
     match seated {
         Some(number) if is_full && world.state.model.there(at) > there => {
-            world.state.model.break_off(format!("channel {at} was full, and conn {number} got a seat"));
+            world.state.model.break_off(format!("channel {at} was full, but admitted client {number}"));
         }
         Some(number) => {
             turns(world, at, number);
@@ -123,7 +126,10 @@ pub(super) fn old_channel(world: &mut World, at: usize) {
             world.pass(100 * MILLI);
         }
         None if is_full || no_room => {}
-        None => world.state.model.break_off(format!("channel {at} has {there} clients of {limit:?}, and is full")),
+        None => world
+            .state
+            .model
+            .break_off(format!("channel {at} refused a client with {there} clients and a limit of {limit:?}")),
     }
 }
 
@@ -150,10 +156,9 @@ pub(super) fn alone_at(world: &mut World, at: usize, slot: usize, shard: usize) 
     world.pass_until(2 * SECOND, |world| world.state.model.clients[number].errors[1] > before);
     let told = world.state.model.clients[number].errors[1] - before;
     if told != 1 && world.state.model.channels[at].timed_out.is_none() && !world.is_broken() {
-        return world
-            .state
-            .model
-            .break_off(format!("conn {number} is alone on channel {at}, and was told so {told} times"));
+        return world.state.model.break_off(format!(
+            "client {number} is alone on channel {at}, but got {told} no-recipient errors instead of one"
+        ));
     }
     leave(world, number);
     world.pass(100 * MILLI);
@@ -198,7 +203,10 @@ fn turns(world: &mut World, at: usize, sender: usize) {
     let n = queued.len();
     let round = order.windows(n + 1).all(|window| window[0] == window[n]);
     if lasting && !(exact && round) && !world.is_broken() {
-        world.state.model.break_off(format!("channel {at}: the turns of {queued:?} were {order:?}"));
+        world
+            .state
+            .model
+            .break_off(format!("channel {at} is not round-robin: workers {queued:?} received in the order {order:?}"));
     }
 }
 
@@ -233,7 +241,7 @@ fn make_room(world: &mut World, slot: usize) -> bool {
         let path = format!("/channels/{}", world.state.model.channels[at].id);
         let status = world.ask_node(slot, "DELETE", &path, Want::Delete(at)).map(|answer| answer.status);
         if status != Some(200) && !world.is_broken() {
-            world.state.model.break_off(format!("node {slot} does not delete channel {at}: {status:?}"));
+            world.state.model.break_off(format!("node {slot} failed to delete channel {at}: {status:?}"));
         }
     }
     true
@@ -253,7 +261,7 @@ pub(super) fn create(world: &mut World, pattern: Pattern, limit: Option<u64>, ti
     world.state.hang_up(number);
     if world.state.model.channels.len() == before {
         if !world.is_broken() {
-            world.state.model.break_off(format!("node {slot} does not create a channel: {status:?}"));
+            world.state.model.break_off(format!("node {slot} failed to create a channel: {status:?}"));
         }
         return None;
     }
@@ -282,7 +290,10 @@ fn new_channel(world: &mut World, pattern: Pattern) {
         racing.into_iter().filter(|number| world.state.model.clients[*number].is_there()).collect();
     if seated.len() as u64 != limit {
         if !world.is_broken() {
-            world.state.model.break_off(format!("channel {at} of limit {limit} gave {statuses:?}"));
+            world
+                .state
+                .model
+                .break_off(format!("channel {at} must admit exactly {limit} clients, but they got {statuses:?}"));
         }
         return;
     }
@@ -312,8 +323,10 @@ fn new_channel(world: &mut World, pattern: Pattern) {
         let expected = expected(world, mark, pattern, &seated);
         let message = &world.state.model.messages[mark];
         if message.got.len() != expected && !world.is_broken() {
-            let what =
-                format!("message {mark} on the new {pattern:?} channel {at} got to {:?}, not {expected}", message.got);
+            let what = format!(
+                "message {mark} on {pattern:?} channel {at} must reach {expected} clients, but reached {:?}",
+                message.got
+            );
             return world.state.model.break_off(what);
         }
     }
@@ -357,19 +370,22 @@ fn delete(world: &mut World, at: usize, seated: &[usize]) {
     let path = format!("/channels/{id}");
     let status = world.ask_node(slot, "DELETE", &path, Want::Delete(at)).map(|answer| answer.status);
     if status != Some(200) && !world.is_broken() {
-        return world.state.model.break_off(format!("node {slot} does not delete channel {at}: {status:?}"));
+        return world.state.model.break_off(format!("node {slot} failed to delete channel {at}: {status:?}"));
     }
     for slot in world.state.up() {
         let status = world.ask_node(slot, "GET", &path, Want::Get(at)).map(|answer| answer.status);
         if status != Some(404) && !world.is_broken() {
-            return world.state.model.break_off(format!("node {slot} has channel {at} still: {status:?}"));
+            return world.state.model.break_off(format!("node {slot} still has deleted channel {at}: {status:?}"));
         }
     }
     world.pass(SECOND);
     for number in seated {
         let ended = world.state.model.clients[*number].ended.map(|(_, why)| why);
         if ended != Some(Why::Closed(4404)) && !world.is_broken() {
-            return world.state.model.break_off(format!("conn {number} on deleted channel {at}: {ended:?}"));
+            return world
+                .state
+                .model
+                .break_off(format!("client {number} of deleted channel {at} must be closed with 4404: {ended:?}"));
         }
     }
 }
@@ -385,11 +401,11 @@ fn time(world: &mut World) {
     }
     world.pass(100 * MILLI);
     if !world.state.model.clients[number].is_there() && !world.is_broken() {
-        return world.state.model.break_off(format!("channel {at} was used and timed out"));
+        return world.state.model.break_off(format!("channel {at} expired while it was in use"));
     }
     world.pass(2_600 * MILLI);
     let ended = world.state.model.clients[number].ended.map(|(_, why)| why);
     if ended != Some(Why::Closed(4408)) && !world.is_broken() {
-        world.state.model.break_off(format!("channel {at} should have timed out: {ended:?}"));
+        world.state.model.break_off(format!("idle channel {at} must close its client with 4408: {ended:?}"));
     }
 }

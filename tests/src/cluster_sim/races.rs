@@ -76,7 +76,7 @@ impl World {
 
     /// Requests a subscription on one shard, and returns the client's index in the model.
     fn ask_on(&mut self, slot: usize, shard: usize, channel: usize) -> Result<usize, String> {
-        let number = self.connect_at(slot, shard, true).ok_or("the node does not listen")?;
+        let number = self.connect_at(slot, shard, true).ok_or("the node is not listening")?;
         self.ask_to_be_on(number, channel, true, true);
         Ok(number)
     }
@@ -84,7 +84,7 @@ impl World {
     fn subscribe_on(&mut self, slot: usize, shard: usize, channel: usize) -> Result<(), String> {
         let number = self.ask_on(slot, shard, channel)?;
         let status = self.status_of(number);
-        self.require(status == Some(101), "a subscription is refused")
+        self.require(status == Some(101), "a subscription was refused")
     }
 
     /// Pauses one of three nodes until the `survivor` reports that it was evicted.
@@ -93,7 +93,7 @@ impl World {
         self.pause_for(slot, PATIENCE);
         loop {
             self.pass(50 * MILLI);
-            self.require(self.state.now() < until, "a paused node is not evicted")?;
+            self.require(self.state.now() < until, "a paused node was not evicted")?;
             let view = self.get_from(survivor, 0, "/cluster").map(|response| response.body).unwrap_or_default();
             if String::from_utf8_lossy(&view).matches(r#""live":true"#).count() == 2 {
                 return Ok(());
@@ -124,11 +124,11 @@ pub fn a_shard_opens_late(seed: u64) -> Result<(), String> {
     let is_seal = |message: &PeerMessage| matches!(message, PeerMessage::Order(Order::Sealed(..)));
     let has_sealed =
         world.pass_until(PATIENCE, |world| world.state.nodes[newcomer].desks[0].parcels[SIBLING].iter().any(is_seal));
-    world.require(has_sealed, "a new node seals no epoch")?;
+    world.require(has_sealed, "a new node did not seal an epoch")?;
     let until = world.state.now() + 300 * MILLI;
     world.hang_until(newcomer, SIBLING, until);
     while !world.serves(newcomer, 0, "/readyz") {
-        world.require(world.state.now() < until + PATIENCE, "a new node does not become ready")?;
+        world.require(world.state.now() < until + PATIENCE, "a new node did not become ready")?;
         world.pass(10 * MILLI);
     }
     let serves = world.serves(newcomer, SIBLING, "/channels");
@@ -144,7 +144,7 @@ pub fn an_evicted_node_returns(seed: u64) -> Result<(), String> {
     let mut world = cluster(seed, 3);
     let evicted = seed as usize % 3;
     let survivor = (seed as usize + 1) % 3;
-    let channel = probes::create(&mut world, Pattern::PubSub, Some(1), None).ok_or("no channel is created")?;
+    let channel = probes::create(&mut world, Pattern::PubSub, Some(1), None).ok_or("the channel was not created")?;
     world.subscribe_on(evicted, SIBLING, channel)?;
     let until = world.state.now() + PATIENCE;
     world.hang_until(evicted, SIBLING, until);
@@ -153,9 +153,9 @@ pub fn an_evicted_node_returns(seed: u64) -> Result<(), String> {
     // The cluster waits for `out_after` before it assumes that the clients are closed.
     let until = world.state.now() + world.state.plan.config.out_after().as_nanos() as u64 / 2;
     while world.state.now() < until {
-        let number = world.join(survivor, channel, true, true, true).ok_or("the node does not listen")?;
+        let number = world.join(survivor, channel, true, true, true).ok_or("the node is not listening")?;
         let status = world.status_of(number);
-        world.require(status != Some(101), "a channel with a limit of one client has two")?;
+        world.require(status != Some(101), "a channel with a limit of one client admitted a second")?;
         world.pass(50 * MILLI);
     }
     Ok(())
@@ -168,7 +168,8 @@ pub fn an_evicted_node_returns(seed: u64) -> Result<(), String> {
 /// One of those is refused.
 pub fn a_decision_is_for_a_failed_node(seed: u64) -> Result<(), String> {
     let (mut world, failed, survivor, third) = (cluster(seed, 3), 0, 1, 2);
-    let mut create = |limit| probes::create(&mut world, Pattern::PubSub, limit, None).ok_or("no channel is created");
+    let mut create =
+        |limit| probes::create(&mut world, Pattern::PubSub, limit, None).ok_or("the channel was not created");
     let unlimited = create(None)?;
     let full = (0..FULL_CHANNELS).map(|_| create(Some(1))).collect::<Result<Vec<_>, _>>()?;
     full.iter().try_for_each(|channel| world.subscribe_on(third, 0, *channel))?;
@@ -183,7 +184,7 @@ pub fn a_decision_is_for_a_failed_node(seed: u64) -> Result<(), String> {
     world.hang_until(survivor, SIBLING, 0);
     world.state.wake(survivor, SIBLING);
     let is_refused = pending.into_iter().any(|number| world.status_of(number) == Some(429));
-    world.require(!is_refused, "a channel without a limit is full")
+    world.require(!is_refused, "a channel without a limit refused a client with 429")
 }
 
 /// A shard hangs while a sibling announces subscriptions, and then their node is evicted. The sibling drops them without withdrawing
@@ -199,7 +200,7 @@ pub fn a_shard_reads_announcements_after_an_eviction(seed: u64) -> Result<(), St
         plan.shards[evicted] = 3;
         plan.config.list_chunk = 1;
     });
-    let create = |_| probes::create(&mut world, Pattern::ReqRepl, None, None).ok_or("no channel is created");
+    let create = |_| probes::create(&mut world, Pattern::ReqRepl, None, None).ok_or("the channel was not created");
     let channels = (0..ANNOUNCED_CHANNELS).map(create).collect::<Result<Vec<_>, _>>()?;
     let until = world.state.now() + PATIENCE;
     world.hang_until(evicted, SIBLING, until);
@@ -234,7 +235,7 @@ pub fn a_new_voter_is_cut_off(seed: u64) -> Result<(), String> {
     let until = world.state.now() + PATIENCE;
     let has_learner = |body: &[u8]| String::from_utf8_lossy(body).contains("learner");
     while world.ask_node(0, "GET", "/cluster", Want::Anything).is_none_or(|answer| has_learner(&answer.body)) {
-        world.require(world.state.now() < until, "a restarted node does not become a voter")?;
+        world.require(world.state.now() < until, "a restarted node did not become a voter")?;
         world.pass(10 * MILLI);
     }
     world.pass(100 * MILLI);
@@ -242,7 +243,7 @@ pub fn a_new_voter_is_cut_off(seed: u64) -> Result<(), String> {
     world.reset_links();
     world.pass(4 * SECOND);
     let is_ready = (0..2).any(|slot| world.serves(slot, 0, "/readyz"));
-    world.require(!is_ready, "one of two voters continues alone")
+    world.require(!is_ready, "one of two voters is ready without a majority")
 }
 
 /// A backend publishes on a shard whose first subscriber is still waiting for the other shards to learn of it.
@@ -253,22 +254,22 @@ pub fn a_backend_publishes_during_a_subscription(seed: u64) -> Result<(), String
     let mut world = cluster(seed, 3);
     let node = seed as usize % 3;
     let other = (seed as usize + 1) % 3;
-    let channel = probes::create(&mut world, Pattern::PubSub, None, None).ok_or("no channel is created")?;
+    let channel = probes::create(&mut world, Pattern::PubSub, None, None).ok_or("the channel was not created")?;
     let until = world.state.now() + 200 * MILLI;
     world.hang_until(other, 0, until);
     let subscriber = world.ask_on(node, SIBLING, channel)?;
     world.pass(50 * MILLI);
-    let backend = world.connect_at(node, SIBLING, true).ok_or("the node does not listen")?;
+    let backend = world.connect_at(node, SIBLING, true).ok_or("the node is not listening")?;
     let known = &world.state.model.channels[channel];
     let path = format!("/channels/{}/messages?token={}", known.id, known.token);
     world.request(backend, "POST", &path, "to nobody", Want::Anything);
     let statuses = [backend, subscriber].map(|number| world.status_of(number));
-    world.require(statuses == [Some(200), Some(101)], "a request is refused")?;
+    world.require(statuses == [Some(200), Some(101)], "the publish or the subscription was refused")?;
     let publisher = world.ask_on(other, 0, channel)?;
     world.status_of(publisher);
     let message = world.state.send_message(publisher).ok_or("the publisher is not subscribed")?;
     let has_arrived = world.pass_until(PATIENCE, |world| world.state.model.messages[message].got.len() == 2);
-    world.require(has_arrived, "a subscriber misses a message")
+    world.require(has_arrived, "a confirmed subscriber missed a message")
 }
 
 /// A publisher's shard hangs while a client subscribes on another node. The publisher sends as soon as that is confirmed.
@@ -279,7 +280,7 @@ pub fn a_publisher_hangs_during_a_subscription(seed: u64) -> Result<(), String> 
     let mut world = cluster(seed, 3);
     let node = seed as usize % 3;
     let other = (seed as usize + 1) % 3;
-    let channel = probes::create(&mut world, Pattern::PubSub, None, None).ok_or("no channel is created")?;
+    let channel = probes::create(&mut world, Pattern::PubSub, None, None).ok_or("the channel was not created")?;
     let publisher = world.ask_on(other, SIBLING, channel)?;
     world.status_of(publisher);
     let until = world.state.now() + 200 * MILLI;
@@ -287,7 +288,7 @@ pub fn a_publisher_hangs_during_a_subscription(seed: u64) -> Result<(), String> 
     world.subscribe_on(node, 0, channel)?;
     let message = world.state.send_message(publisher).ok_or("the publisher is not subscribed")?;
     let has_arrived = world.pass_until(PATIENCE, |world| world.state.model.messages[message].got.len() == 2);
-    world.require(has_arrived, "a subscriber misses a message")
+    world.require(has_arrived, "a confirmed subscriber missed a message")
 }
 
 /// One of three nodes crashes, and an operator asks whether another may stop before the first has been evicted.
@@ -300,11 +301,11 @@ pub fn an_operator_asks_right_after_a_crash(seed: u64) -> Result<(), String> {
     let asked = (seed as usize + 1) % 3;
     let until = world.state.now() + PATIENCE;
     while !world.serves(asked, SIBLING, "/cluster/can-stop") {
-        world.require(world.state.now() < until, "no node of a healthy cluster may stop")?;
+        world.require(world.state.now() < until, "can-stop never succeeded in a healthy cluster")?;
         world.pass(10 * MILLI);
     }
     world.stop(crashed, false, false);
     world.pass(100 * MILLI);
     let status = world.get_from(asked, SIBLING, "/cluster/can-stop").map(|response| response.status);
-    world.require(status == Some(409), "a second of three nodes may stop")
+    world.require(status == Some(409), "can-stop allowed a second of three nodes to stop")
 }

@@ -281,8 +281,8 @@ impl Run {
             let why = match (user == USERS[1], text.contains(SECRET_TEXT)) {
                 (false, true) => Some("has received a message after its recheck"),
                 (true, _) if is_refused => Some("was refused although the backend allows it"),
-                (true, false) if index >= first_late => Some("receives nothing"),
-                (false, false) if index >= first_late && !is_refused => Some("is not refused"),
+                (true, false) if index >= first_late => Some("did not receive the message"),
+                (false, false) if index >= first_late && !is_refused => Some("was not refused after its recheck"),
                 _ => None,
             };
             if let Some(why) = why {

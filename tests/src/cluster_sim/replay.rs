@@ -14,12 +14,12 @@ const SHOWN: usize = 30;
 
 /// The seeds that the environment asks for: `WRS_SIM_SEED=n` for one, `WRS_SIM_SEEDS=from..to` for several. `None` if it asks for none.
 pub fn wanted() -> Option<Range<u64>> {
-    let number = |text: &str| text.trim().parse::<u64>().expect("a number");
+    let number = |text: &str| text.trim().parse::<u64>().expect("a seed is a number");
     if let Ok(one) = std::env::var("WRS_SIM_SEED") {
         return Some(number(&one)..number(&one) + 1);
     }
     let range = std::env::var("WRS_SIM_SEEDS").ok()?;
-    let (from, to) = range.split_once("..").expect("from..to");
+    let (from, to) = range.split_once("..").expect("WRS_SIM_SEEDS has the form from..to");
     Some(number(from)..number(to))
 }
 
@@ -47,13 +47,13 @@ pub fn side_by_side<T: Send>(seeds: &Range<u64>, run: fn(u64) -> Result<T, Strin
     });
     let failed: Vec<&str> = runs.iter().filter_map(|run| run.as_ref().err()).map(String::as_str).collect();
     let shown = failed.iter().take(SHOWN).copied().collect::<Vec<_>>().join("\n");
-    assert!(failed.is_empty(), "{} of {} seeds fail:\n{shown}", failed.len(), runs.len());
+    assert!(failed.is_empty(), "{} of {} seeds failed:\n{shown}", failed.len(), runs.len());
     runs.into_iter().flatten().collect()
 }
 
 /// Runs a seed, and reports a panic as a failure of that seed.
 fn caught<T>(seed: u64, run: fn(u64) -> Result<T, String>) -> Result<T, String> {
-    std::panic::catch_unwind(|| run(seed)).unwrap_or_else(|_| Err(format!("seed {seed}: a panic")))
+    std::panic::catch_unwind(|| run(seed)).unwrap_or_else(|_| Err(format!("seed {seed}: the run panicked")))
 }
 
 /// The totals of all runs.
@@ -98,7 +98,7 @@ pub fn all(test: &str, seeds: &[u64], twice_every: u64, events_min: u64, run: fn
             Ok(report) => {
                 sum.add(seed, &report);
                 if seed.is_multiple_of(twice_every) {
-                    assert_eq!(run(seed), Ok(report), "seed {seed} does not replay");
+                    assert_eq!(run(seed), Ok(report), "seed {seed} is not deterministic");
                 }
             }
             Err(why) => {
@@ -114,6 +114,6 @@ pub fn all(test: &str, seeds: &[u64], twice_every: u64, events_min: u64, run: fn
     }
     eprintln!("{} seeds in {:.1} s: {sum:?}", seeds.len(), begin.elapsed().as_secs_f64());
     let (least, seed) = sum.least.unwrap_or((u64::MAX, 0));
-    assert!(least >= events_min, "seed {seed} has {least} events");
-    assert!(failures.is_empty(), "{} of {} seeds:\n{}", failures.len(), seeds.len(), failures.join("\n"));
+    assert!(least >= events_min, "seed {seed} ran only {least} events");
+    assert!(failures.is_empty(), "{} of {} seeds failed:\n{}", failures.len(), seeds.len(), failures.join("\n"));
 }

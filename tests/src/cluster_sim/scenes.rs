@@ -83,7 +83,7 @@ impl World {
         }
         self.pass(span + 100 * MILLI);
         if let Err(why) = self.become_whole(self.patience()) {
-            return self.state.model.break_off(format!("the cluster does not heal after a head hung: {why}"));
+            return self.state.model.break_off(format!("the cluster did not recover from a stall of shard 0: {why}"));
         }
         self.pass(2 * SECOND + 2 * self.state.plan.config.election_timeout_max.as_nanos() as u64);
         for at in fresh {
@@ -137,7 +137,7 @@ impl World {
             self.pass(pause);
         }
         if let Err(why) = self.become_whole(self.patience()) {
-            self.state.model.break_off(format!("the cluster does not heal after a node has come: {why}"));
+            self.state.model.break_off(format!("the cluster did not recover after a node joined: {why}"));
         }
         self.open[comes] = true;
         self.pass(2 * SECOND + 2 * self.state.plan.config.election_timeout_max.as_nanos() as u64);
@@ -149,8 +149,10 @@ impl World {
         };
         let counts: Vec<usize> = queued.iter().map(got).collect();
         if whole && !self.is_broken() && counts.iter().any(|count| *count != marks.len() / QUEUED) {
-            let what =
-                format!("of {} messages on channel {at} while a node came {queued:?} got {counts:?}", marks.len());
+            let what = format!(
+                "{} messages on channel {at} were distributed unevenly while a node joined: workers {queued:?} got {counts:?}",
+                marks.len()
+            );
             self.state.model.break_off(what);
         }
         true
@@ -193,7 +195,7 @@ impl World {
         self.pause_for(dies, out + 400 * MILLI);
         self.pass(out + 500 * MILLI);
         if let Err(why) = self.become_whole(self.patience()) {
-            return self.state.model.break_off(format!("the cluster does not heal after late answers: {why}"));
+            return self.state.model.break_off(format!("the cluster did not recover from late responses: {why}"));
         }
         self.pass(2 * SECOND + 2 * self.state.plan.config.election_timeout_max.as_nanos() as u64);
     }

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use bytes::Bytes;
 use wrs_core::action::{Over, Store};
 use wrs_core::config::NodeAddress;
-use wrs_core::event::Event as Told;
+use wrs_core::event::Event as CoreEvent;
 use wrs_core::event::LogEvent;
 use wrs_core::host::{CallId, Host, PeerMessage, UrlAnswer, UrlRequest};
 use wrs_core::id::{ConnId, DialId, ShardId};
@@ -573,7 +573,7 @@ impl Hands<'_> {
         if let (Command::Create { id, .. }, true) = (command, number > 0)
             && !self.state.model.told.insert(told(id))
         {
-            self.state.model.break_off(format!("node {} applies the creation of {id:?} again", self.slot));
+            self.state.model.break_off(format!("node {} applied the creation of {id:?} twice", self.slot));
         }
         if let (Command::Delete { id, .. }, 0) = (command, number) {
             self.state.model.told.remove(&told(id));
@@ -655,7 +655,10 @@ impl Host for Hands<'_> {
         let (from, to) = (self.shard, usize::from(peer.0));
         self.say(|| format!("to shard {to}: {}", format!("{message:?}").chars().take(400).collect::<String>()));
         if to == from || to >= self.state.nodes[self.slot].desks.len() {
-            return self.state.model.break_off(format!("shard {from} of node {} forwards to {to}", self.slot));
+            return self
+                .state
+                .model
+                .break_off(format!("shard {from} of node {} forwarded a message to invalid sibling {to}", self.slot));
         }
         for (number, command) in applied_commands(&message) {
             self.applied(number, to, &command);
@@ -703,7 +706,7 @@ impl Host for Hands<'_> {
                     self.state.agenda.after(delay, Event::Disk { slot, run });
                 }
             }
-            None => self.state.model.break_off(format!("node {slot} stores something and has no data directory")),
+            None => self.state.model.break_off(format!("node {slot} wrote to disk without a data directory")),
         }
     }
 
@@ -714,7 +717,7 @@ impl Host for Hands<'_> {
     fn fail(&mut self, why: String) {
         self.say(|| format!("fails: {why}"));
         if why.contains("the log contains a change") {
-            self.state.model.break_off(format!("node {} stops: {why}", self.slot));
+            self.state.model.break_off(format!("node {} failed on an unreadable log entry: {why}", self.slot));
         }
         self.state.nodes[self.slot].failed.get_or_insert(why);
     }
@@ -724,26 +727,30 @@ impl Host for Hands<'_> {
         let is_mixed = self.state.plan.aim.upgrade || self.state.plan.aim.straggler;
         let is_expected = is_mixed && event.name() == "message-unsendable";
         if dropped::is_event(&event) && !is_expected {
-            self.state.model.break_off(format!("node {} logs {}", self.slot, event.text(4)));
+            self.state.model.break_off(format!(
+                "node {} must not drop messages, but logged {}",
+                self.slot,
+                event.text(4)
+            ));
         }
     }
 
-    fn report(&mut self, event: Told) {
+    fn report(&mut self, event: CoreEvent) {
         self.say(|| event.text(4).to_string());
         self.log(event.clone().into());
         match event {
-            Told::ChannelDeleted { channel, timed_out: true } => {
+            CoreEvent::ChannelDeleted { channel, timed_out: true } => {
                 self.state.model.timed_out(&channel.display(4).to_string());
             }
-            Told::DrainTimedOut => self.state.check_who_holds_up(self.slot, self.shard),
-            Told::LifeEnded { life } => {
+            CoreEvent::DrainTimedOut => self.state.check_who_holds_up(self.slot, self.shard),
+            CoreEvent::LifeEnded { life } => {
                 self.state.nodes[self.slot].evictions += 1;
                 self.state.model.lives_over.insert(format!("{:016x}", life.0));
                 self.state.rush();
             }
-            Told::LeaderChanged { .. } => self.state.rush(),
-            Told::ClusterEntered { .. } => self.state.entered += 1,
-            Told::LinkUp { .. } => {
+            CoreEvent::LeaderChanged { .. } => self.state.rush(),
+            CoreEvent::ClusterEntered { .. } => self.state.entered += 1,
+            CoreEvent::LinkUp { .. } => {
                 self.state.rush();
                 // A node whose link has come up will soon become live.
                 self.state.rush_slowly(40 * MILLI);
@@ -759,7 +766,7 @@ impl Host for Hands<'_> {
     fn stop(&mut self) {
         self.say(|| "stop".to_owned());
         if std::mem::replace(&mut self.state.nodes[self.slot].desks[self.shard].stopped, true) {
-            self.state.model.break_off(format!("shard {} of node {} stops twice", self.shard, self.slot));
+            self.state.model.break_off(format!("shard {} of node {} stopped twice", self.shard, self.slot));
         }
     }
 }

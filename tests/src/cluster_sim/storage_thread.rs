@@ -81,7 +81,7 @@ impl State {
         if resumes_at > now {
             return self.wake_storage_at(slot, resumes_at);
         }
-        let partition = thread.partition.as_mut().expect("it has had an input");
+        let partition = thread.partition.as_mut().expect("the first input starts the partition");
         let mut outputs = Vec::new();
         partition.step(local_ms, thread.inputs.drain(..), &mut |output| outputs.push(output));
         if let Some(deadline) = partition.deadline() {

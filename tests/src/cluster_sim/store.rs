@@ -260,7 +260,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_survive_their_numbers() {
+    fn file_names_round_trip_through_numbers() {
         for name in [
             FileName::Identity,
             FileName::Segment(0),
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_told_to_be_durable_survives_a_power_cut() {
+    fn confirmed_writes_survive_a_power_cut() {
         for seed in 0..200 {
             let mut directory = Directory::new(Random::new(seed));
             let append = |byte: u8, record| Store::Append {

@@ -35,13 +35,13 @@ pub fn run(seed: u64) -> Result<First, String> {
     let start = rehearsal.state.now();
     let before = rehearsal.state.entered;
     if !rehearsal.pass_until(PATIENCE, |world| world.state.entered > before) {
-        return Err(format!("seed {seed}: an older node is not let in, though it could read everything"));
+        return Err(format!("seed {seed}: an older node was not admitted although it can read the whole log"));
     }
     let mut world = begin(seed);
     let random = &mut Random::new(seed).branch(8);
     let spread = HOPS * (world.state.plan.delay.0 + world.state.plan.delay.1) + MILLI;
     world.pass((rehearsal.state.now() - start + random.below(2 * spread)).saturating_sub(spread));
-    let creator = world.connect(random.below(NODES as u64) as usize, true).ok_or("nobody listens")?;
+    let creator = world.connect(random.below(NODES as u64) as usize, true).ok_or("no shard is listening")?;
     world.create(creator, Pattern::PubSub, None, None, true);
     world.pass(PATIENCE);
     let members = world.view(0).map_or(0, |view| view.nodes.len());
@@ -50,7 +50,9 @@ pub fn run(seed: u64) -> Result<First, String> {
     match answer.map(|answer| (answer.status, answer.text("detail").unwrap_or_default())) {
         Some((201, _)) if members == NODES => Ok(First::Channel),
         Some((503, why)) if members == NODES + 1 && why.contains("an older version") => Ok(First::Newcomer),
-        answer => Err(format!("seed {seed}: the cluster has {members} members, and the creator got {answer:?}")),
+        answer => Err(format!(
+            "seed {seed}: exactly one change must succeed, but there are {members} members and the creation got {answer:?}"
+        )),
     }
 }
 

@@ -49,7 +49,7 @@ impl World {
             }
             *count += 1;
             if *count > TIMEOUTS_AT_ONCE_MAX {
-                state.model.break_off(format!("shard {here} of node {slot} asks for a timeout again and again"));
+                state.model.break_off(format!("shard {here} of node {slot} is in a busy loop of timeouts"));
             }
         } else {
             *count = 0;
@@ -186,7 +186,7 @@ impl World {
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.clear();
         buffer.resize(count, 0);
-        sock.inbox.read_exact(&mut buffer).expect("so much has arrived");
+        sock.inbox.read_exact(&mut buffer).expect("the inbox has at least this many bytes");
         let client = self.client_at(wire, side);
         if let Some(number) = client {
             self.state.digest.add_bytes(&buffer);
@@ -321,7 +321,7 @@ impl State {
         self.model.clients[number].stream.feed(bytes);
         loop {
             let piece = match self.model.clients[number].stream.next(&mut self.inflate) {
-                Err(why) => return self.model.break_off(format!("conn {number} is sent rubbish: {why}")),
+                Err(why) => return self.model.break_off(format!("client {number} was sent malformed data: {why}")),
                 Ok(None) => return,
                 Ok(Some(piece)) => piece,
             };

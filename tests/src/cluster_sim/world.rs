@@ -148,7 +148,7 @@ impl World {
             let boot = if here == 0 { boot.clone() } else { siblings.clone() };
             match super::seam::shard(ShardId(here as u16), boot, local) {
                 Ok(shard) => self.processes[slot].push(shard.with_client_memory(self.client_memory[slot].clone())),
-                Err(why) => return self.state.model.break_off(format!("node {slot} cannot start: {why}")),
+                Err(why) => return self.state.model.break_off(format!("node {slot} failed to start: {why}")),
             }
             self.state.wake(slot, here);
         }
@@ -331,7 +331,7 @@ impl World {
                 let number = *number;
                 let client = &self.state.model.clients[number];
                 if client.is_there() {
-                    self.state.model.break_off(format!("conn {number} ends without a word"));
+                    self.state.model.break_off(format!("the stream of client {number} ended without a close frame"));
                 }
                 self.state.model.end(number, Why::Cut);
                 self.state.kept_ends(number);
@@ -362,14 +362,14 @@ impl World {
     pub(super) fn exit(&mut self, slot: usize) {
         let node = &mut self.state.nodes[slot];
         if !node.draining && node.failed.is_none() {
-            self.state.model.break_off(format!("node {slot} stops for no reason"));
+            self.state.model.break_off(format!("node {slot} exited without a drain or a fatal error"));
         }
         if let Some(directory) = &mut self.state.nodes[slot].directory {
             while directory.done().1.is_some() {}
         }
         let told = |client: &&super::model::Client| client.slot == slot && client.is_there() && client.is_prompt();
         if let Some(client) = self.state.model.clients.iter().find(told) {
-            let what = format!("node {slot} stops and has not closed {}", client.id);
+            let what = format!("node {slot} exited without closing client {}", client.id);
             self.state.model.break_off(what);
         }
         self.check_end(slot);

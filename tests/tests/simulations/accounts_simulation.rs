@@ -1,4 +1,4 @@
-//! Simulates relays that miss bans, and users who ask for too much of the engine.
+//! Simulates relays that miss bans, and users who overload the engine.
 
 // Tests report failures by panicking.
 #![allow(clippy::print_stdout)]
@@ -8,7 +8,7 @@ use wrs_tests::cluster_sim::replay;
 use wrs_tests::shared_sim::accounts::{self, Report};
 
 #[test]
-fn bans_come_before_deliveries_and_each_user_gets_a_share() {
+fn bans_precede_deliveries_and_each_user_gets_a_fair_share() {
     let runs = replay::side_by_side(&replay::seeds(0..4, 0..1_000), accounts::run);
     let mut counts = Report::new();
     for (what, count) in runs.iter().flatten() {
@@ -33,7 +33,7 @@ fn the_simulator_notices_each_mutant() {
             _ => (0..40).find_map(|seed| accounts::run(seed).err()),
         };
         switch_on(None);
-        let why = failure.unwrap_or_else(|| panic!("{mutant:?} was not noticed"));
+        let why = failure.unwrap_or_else(|| panic!("{mutant:?} was not detected"));
         println!("{mutant:?}: {:.160}", why.replace(char::is_control, " "));
     }
 }

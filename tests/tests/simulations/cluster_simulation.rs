@@ -23,73 +23,58 @@ const TWICE_EVERY: u64 = 20;
 
 /// The minimum number of inputs in a run. A shorter run would check too little.
 const EVENTS_MIN: u64 = 2_000;
-/// Regression seeds that run with the default `Aim`, each with the bug that it found. "The model" marks a bug in the
+/// Regression seeds that run with the default `Aim`, each with the bug that it found. The prefix "model:" marks a bug in the
 /// simulator.
 const ONCE_FAILED: &[(u64, &str)] = &[
-    (100_871, "the model: a message went to a client whose 101 was still under way when its node was counted out"),
-    (103_542, "a node with a full disk never answered a list for which it had asked a node that had counted it out"),
-    (104_496, "the model: nobody else came to a node after its life had ended, so that end was not seen"),
+    (100_871, "model: a message went to a client whose 101 was still in flight when its node was evicted"),
+    (103_542, "a node with a full disk never responded to a list request that waited for a peer that had evicted it"),
+    (104_496, "model: the end of a node session went unnoticed, because no client connected to the node afterwards"),
     (105_517, "as 103542"),
 ];
 
 /// Regression seeds for runs in which more nodes fail than the cluster tolerates.
 const ONCE_FAILED_HARSH: &[(u64, &str)] = &[
-    (
-        7,
-        "who joined a cluster that a survivor had founded anew took that survivor's life for ended, and sent it nothing",
-    ),
+    (7, "a node joined a cluster that a survivor had bootstrapped again, and treated its session as ended"),
     (13, "as 7"),
     (65, "as 7"),
-    (77, "the model: an operator told the node that had channels to join one that had none"),
-    (445, "the model: the only node ended, and should have kept what it had in memory"),
-    (287, "who waited for a seat when the node stopped was cut off without an answer"),
-    (884, "who asked about a channel when the node stopped was cut off without an answer"),
-    (1_624, "as 884: an operator's question"),
+    (77, "model: the operator joined the node that had channels to one that had none"),
+    (445, "model: it expected in-memory state to survive the exit of the only node"),
+    (287, "a pending subscription was disconnected without a response when the node stopped"),
+    (884, "a pending request for a channel was disconnected without a response when the node stopped"),
+    (1_624, "as 884, for an operator's request"),
 ];
 
 /// Regression seeds that run with the `Aim` derived from the seed.
 const ONCE_FAILED_AIMED: &[(u64, &str)] = &[
-    (23_682, "the model: the only seed forgot its cluster, in which nobody is obliged to look for it"),
-    (200_671, "the answer that a node with a full disk gave let the next question run, which was not answered"),
-    (
-        305_041,
-        "who was still learning did not follow the survivor of a majority that was gone: it believed in a dead leader",
-    ),
-    (
-        162,
-        "on a machine that had been up for long a node took itself for forgotten at once, and began anew without end",
-    ),
+    (23_682, "model: the only seed lost its state, and the other members are not required to look for it"),
+    (200_671, "a response of a node with a full disk unblocked the next request, which got no response"),
+    (305_041, "after the loss of a majority, a learner kept its dead leader instead of following the survivor"),
+    (162, "on a machine with a long uptime, a node concluded at once that it was forgotten, and reset in a loop"),
     (164, "as 162"),
     (172, "as 162"),
-    (202_340, "the model: it waited for a node that could not come back"),
+    (202_340, "model: it waited for a node that could not return"),
     (205_619, "as 400904"),
-    (212_251, "a run longer than the span of what is remembered was given twice"),
+    (212_251, "a sequence of messages longer than the deduplication window was delivered twice"),
     (251_427, "as 212251"),
     (262_044, "as 400904"),
-    (264_699, "a node that had been alone never said to a newcomer that the last client of a channel had gone"),
-    (306_560, "who was counted out, and led next, never said that its clients were gone: seats were 503 for long"),
-    (400_904, "seats were given to others while a shard that hung still had the clients of the node's last life"),
-    (602_775, "a node that was leaving and lost its lease ended its life again and again"),
+    (264_699, "a formerly single node did not notify a new node when the last client of a channel left"),
+    (306_560, "an evicted node became leader and never reported its clients as closed, so subscriptions got 503"),
+    (400_904, "new clients were admitted while a stalled shard still had the clients of the previous node session"),
+    (602_775, "a draining node that lost its lease ended its session in a loop"),
     (606_425, "as 306560"),
     (610_668, "as 306560"),
-    (613_519, "most of the seeds were started again at once, and founded a second cluster"),
-    (623_472, "the model: it counted on a message that had not been sent"),
-    (
-        1_266_917,
-        "the model: it sent users to a node that was not ready, and had a shard which had not heard of its new cluster",
-    ),
-    (
-        4_068_084,
-        "the model: the load balancer showed each of two nodes itself eight times, and they were to be one by then",
-    ),
+    (613_519, "a majority of the seeds restarted at once and bootstrapped a second cluster"),
+    (623_472, "model: it expected a message that had not been sent"),
+    (1_266_917, "model: it sent clients to an unready node, one of whose shards did not know its new cluster yet"),
+    (4_068_084, "model: it expected two nodes to merge, although the load balancer routed each to itself eight times"),
 ];
 
 /// Regression seeds for rolling upgrades.
 const ONCE_FAILED_UPGRADING: &[(u64, &str)] =
-    &[(90_967, "the model: a healed disk stalled for so long that its node stood aside, and answered 503")];
+    &[(90_967, "model: a healed disk stalled for so long that its node withdrew and responded with 503")];
 
 #[test]
-fn seeds_that_once_failed_hold() {
+fn regression_seeds_pass() {
     let plain = ONCE_FAILED.iter().map(|(seed, what)| (seed, what, Aim::default()));
     // These seeds failed in clusters of a single version, so they are replayed without an upgrade.
     let aim = |seed: u64| Aim { upgrade: false, ..Aim::of(seed) };
@@ -105,7 +90,7 @@ fn seeds_that_once_failed_hold() {
 
 /// Every node has its log on a disk that can fail, hang or fill up. Faults hit one disk or all at once.
 #[test]
-fn disks_that_hang_and_are_full_break_no_promise() {
+fn invariants_hold_with_stalled_and_full_disks() {
     let range =
         if std::env::var_os("WRS_SIM_SEED").is_some() { 0..0 } else { 0..if replay::is_long() { 12 } else { 2 } };
     for seed in range {
@@ -115,15 +100,15 @@ fn disks_that_hang_and_are_full_break_no_promise() {
 }
 
 #[test]
-fn a_newcomer_hears_when_the_last_client_of_a_node_that_was_alone_has_gone() {
+fn a_new_node_learns_that_the_last_client_of_a_formerly_single_node_has_left() {
     let runs =
         (0..1_000).map(|seed| cluster_sim::scenes::the_last_leaves_after_a_newcomer(seed).map_err(|why| (seed, why)));
     let done = runs.filter(|run| run.as_ref().unwrap() == &true).count();
-    assert!(done > 3, "{done}");
+    assert!(done > 3, "only {done} seeds had a plan for this scenario");
 }
 
 #[test]
-fn of_an_older_node_and_a_newer_channel_exactly_one_gets_in() {
+fn exactly_one_of_an_older_node_and_a_newer_channel_is_accepted() {
     let firsts = replay::side_by_side(&replay::seeds(0..8, 0..40), straggler::run);
     assert!(firsts.len() < 40 || firsts.contains(&First::Channel) && firsts.contains(&First::Newcomer), "{firsts:?}");
 }
@@ -181,7 +166,7 @@ fn messages_that_a_link_cannot_carry_return_their_credit() {
 }
 
 #[test]
-fn every_promise_holds_for_every_seed() {
+fn invariants_hold_for_every_seed() {
     let seeds: Vec<u64> = replay::seeds(QUICK, LONG).collect();
     replay::all("cluster_simulation", &seeds, TWICE_EVERY, EVENTS_MIN, cluster_sim::run);
 }

@@ -39,7 +39,7 @@ fn relays_behave_like_one_node() {
     println!("{} seeds: {counts:?}", runs.len());
     if seeds.start == 0 && seeds.end >= 8 {
         let missing: Vec<_> = COVERED.iter().filter(|what| !counts.contains_key(**what)).collect();
-        assert!(missing.is_empty(), "no seed has these: {missing:?}");
+        assert!(missing.is_empty(), "no seed covered {missing:?}");
     }
 }
 
@@ -59,6 +59,6 @@ fn fixed_seeds_notice_each_mutant() {
         mutation::switch_on(Some(mutant));
         let result = differential::run(seed);
         mutation::switch_on(None);
-        assert!(result.is_err_and(|why| why.contains("difference for")), "seed {seed} does not notice {mutant:?}");
+        assert!(result.is_err_and(|why| why.contains("difference for")), "seed {seed} did not detect {mutant:?}");
     }
 }

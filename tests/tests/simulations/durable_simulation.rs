@@ -52,7 +52,7 @@ fn saturated_links_evict_no_node_and_depose_no_leader() {
 
 /// Shows that the load does saturate the links: in protocol version 6, heartbeats queue behind all other traffic.
 #[test]
-fn saturated_links_of_version_6_cost_leases() {
+fn saturated_links_make_nodes_unready_in_protocol_version_6() {
     let seen = narrow::saturate(0, 6, true).unwrap();
     assert!(seen.unready > 0, "{seen:?}");
 }

@@ -17,19 +17,19 @@ const LONG: Range<u64> = 0..200;
 
 /// Regression seeds, each with the bug that it found.
 const ONCE_FAILED: [(u64, &str); 4] = [
-    (365, "a home that was cut off went on calling a receiver that the next one had called"),
+    (365, "a partitioned primary kept delivering to a webhook that its successor had taken over"),
     (1358, "the check for lost messages did not wait for a publisher's queued operations"),
-    (4499, "a node that had kept marks without their copy sent what a receiver had long had"),
-    (8632, "a home without a lease for long missed that its heir had everything, and never served"),
+    (4499, "a node that had kept consumer offsets without their log redelivered old messages to a webhook"),
+    (8632, "a primary that had long been without a lease missed that its replica had caught up, and never served"),
 ];
 
 #[test]
-fn nobody_misses_a_message_unless_told() {
+fn every_missed_message_is_reported_as_a_gap() {
     let runs = replay::side_by_side(&replay::seeds(QUICK, LONG), kept::run);
     let [given, with_meta, gaps, unknown] =
         [0, 1, 2, 3].map(|at| runs.iter().filter_map(|counts| counts.get(at)).sum::<u64>());
     println!(
-        "{} seeds: {given} messages read, {with_meta} with a user or a name, {gaps} gaps told, {unknown} outcomes unknown",
+        "{} seeds: {given} messages read, {with_meta} with a user or a name, {gaps} gaps, {unknown} unknown outcomes",
         runs.len()
     );
     assert!(given > 20 * runs.len() as u64, "readers got only {given} messages");
@@ -37,7 +37,7 @@ fn nobody_misses_a_message_unless_told() {
 }
 
 #[test]
-fn what_once_failed_is_mended() {
+fn regression_seeds_pass() {
     for (seed, found) in ONCE_FAILED {
         kept::run(seed).unwrap_or_else(|why| panic!("{found}: {why}"));
     }

@@ -17,7 +17,7 @@ const ONCE_FAILED: &[(u64, &str)] = &[];
 const TWICE_EVERY: u64 = 50;
 
 #[test]
-fn every_promise_holds_for_every_seed() {
+fn invariants_hold_for_every_seed() {
     let usual = || replay::seeds(QUICK, LONG).chain(ONCE_FAILED.iter().map(|(seed, _)| *seed)).collect();
     let seeds: Vec<u64> = replay::wanted().map_or_else(usual, Iterator::collect);
     replay::all("node_simulation", &seeds, TWICE_EVERY, 0, alone::run);

@@ -16,11 +16,11 @@ const QUICK: Range<u64> = 0..16;
 const LONG: Range<u64> = 0..200;
 
 #[test]
-fn everybody_knows_who_is_there() {
+fn pusher_member_lists_converge() {
     let runs = replay::side_by_side(&replay::seeds(QUICK, LONG), present::run);
     let told: u64 = runs.iter().sum();
-    println!("{} seeds: clients were told {told} things", runs.len());
-    assert!(told > 50 * runs.len() as u64, "clients were told only {told} things");
+    println!("{} seeds: clients received {told} events", runs.len());
+    assert!(told > 50 * runs.len() as u64, "clients received only {told} events");
 }
 
 #[test]

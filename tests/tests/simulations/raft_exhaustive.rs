@@ -16,7 +16,7 @@ fn is_thorough() -> bool {
 }
 
 #[test]
-fn no_run_of_a_tiny_cluster_breaks_a_rule() {
+fn no_execution_of_a_tiny_cluster_violates_an_invariant() {
     let some: &[(u64, u8, u8)] = &[(1, 1, 1), (1, 2, 0), (2, 1, 0)];
     let more: &[(u64, u8, u8)] = &[(1, 2, 1), (2, 1, 1), (2, 2, 0)];
     for (terms, entries, crashes) in some.iter().chain(more.iter().filter(|_| is_thorough())).copied() {
@@ -27,7 +27,7 @@ fn no_run_of_a_tiny_cluster_breaks_a_rule() {
 }
 
 #[test]
-fn what_a_search_leaves_out_meets_nothing_new() {
+fn pruning_does_not_change_the_results_of_the_search() {
     for crashes in if is_thorough() { 0..=1 } else { 0..=0 } {
         let bounds = Bounds { outlined: true, ..Bounds::new(1, 1, crashes) };
         let least = walk(bounds);
@@ -46,7 +46,7 @@ fn what_a_search_leaves_out_meets_nothing_new() {
 
 /// Checks that the search detects injected bugs. `raft_sim exhaust-mutants` tries all mutants.
 #[test]
-fn faults_are_found() {
+fn the_search_detects_mutants() {
     use wrs_raft::mutant::{Mutant, switch_on};
     for mutant in [
         Mutant::VotesTwice,
@@ -62,6 +62,6 @@ fn faults_are_found() {
         let explored = explore(&Bounds { states_max: 20_000, ..Bounds::new(2, 2, 1) }, &mut |_| {});
         switch_on(None);
         println!("{mutant:?}: {} states: {:?}", explored.states, explored.violation);
-        assert!(explored.violation.is_some(), "{mutant:?} is not found");
+        assert!(explored.violation.is_some(), "{mutant:?} was not detected");
     }
 }

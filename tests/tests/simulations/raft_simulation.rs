@@ -16,7 +16,7 @@ fn setting(name: &str, default: u64) -> u64 {
 }
 
 #[test]
-fn no_seed_breaks_a_rule() {
+fn invariants_hold_for_every_seed() {
     let seeds = setting("RAFT_SIM_SEEDS", if replay::is_long() { 2_000 } else { 12 });
     let from = setting("RAFT_SIM_FROM", 0);
     let plan = Plan {
@@ -27,12 +27,12 @@ fn no_seed_breaks_a_rule() {
         failures_max: 5,
     };
     let summary = run_seeds(&RaftCluster, &plan, &|_, _| {});
-    println!("{} seeds, {} events, {} ran twice alike", summary.seeds, summary.events, summary.compared);
+    println!("{} seeds, {} events, {} replayed identically", summary.seeds, summary.events, summary.compared);
     println!("{}", summary.coverage);
     for (spec, violation) in &summary.failures {
         println!("{violation}\n  cargo run --profile sim -p wrs-tests --bin raft_sim -- replay {spec}");
     }
-    assert!(summary.failures.is_empty(), "{} seeds broke a rule", summary.failures.len());
+    assert!(summary.failures.is_empty(), "{} seeds violated an invariant", summary.failures.len());
     let shallow = shallow(&summary.coverage);
     assert!(seeds < SEEDS_DEEP || shallow.is_empty(), "{shallow:?}");
 }
@@ -40,7 +40,7 @@ fn no_seed_breaks_a_rule() {
 /// Regression seeds. The simulator's random draws have changed since they failed, so each also has a directed test in
 /// the Raft crate.
 #[test]
-fn seeds_that_once_broke_a_rule_break_none() {
+fn regression_seeds_pass() {
     use wrs_tests::sim::{Scenario, Spec};
     let seeds = [
         6_102, 9_452, 103_998, 1_000_329, 1_002_615, 1_005_198, 1_006_108, 1_016_181, 1_023_241, 1_027_991, 2_003_234,
@@ -53,7 +53,7 @@ fn seeds_that_once_broke_a_rule_break_none() {
 }
 
 #[test]
-fn a_seed_replays_to_the_byte() {
+fn a_seed_replays_identically() {
     use wrs_tests::sim::{Scenario, Spec};
     for seed in [1, 2, 3] {
         let spec = Spec::new(seed, 4_000);

@@ -24,7 +24,7 @@ fn no_subscriber_stalls_skips_or_repeats_and_revocations_converge() {
 }
 
 #[test]
-fn an_application_gets_what_the_table_of_failures_promises() {
+fn an_application_gets_the_documented_guarantees_under_failures() {
     let seeds = replay::seeds(0..5, 0..1_000);
     let runs = replay::side_by_side(&seeds, application::run);
     if runs.len() > 1 {
@@ -50,7 +50,7 @@ fn an_application_gets_what_the_table_of_failures_promises() {
         "rechecks past an isolated relay",
     ];
     for what in Failure::ALL.map(|(_, name)| name).into_iter().chain(events).filter(|_| runs.len() >= 5) {
-        assert!(counts.contains_key(what), "no seed has this: {what}");
+        assert!(counts.contains_key(what), "no seed covered {what}");
     }
 }
 

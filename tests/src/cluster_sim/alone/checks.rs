@@ -25,7 +25,8 @@ impl State {
         match owed.checked_sub(bytes) {
             Some(left) => *owed = left,
             None => {
-                let what = format!("shard {shard} of node {slot} is credited {bytes} bytes of {owed}");
+                let what =
+                    format!("shard {shard} of node {slot} got credit for {bytes} bytes, but had only {owed} in flight");
                 self.model.break_off(what);
             }
         }
@@ -36,7 +37,7 @@ impl State {
         let client = &self.model.clients[number];
         let (is_there, wire) = (client.is_there(), client.wire);
         if filled && is_there && self.wires[wire].ends[1].sock().is_some_and(|sock| sock.reads) {
-            self.model.break_off(format!("conn {number} has filled a window and is read on"));
+            self.model.break_off(format!("client {number} filled a sibling's window, but was not paused"));
         }
     }
 
@@ -49,7 +50,9 @@ impl State {
         let new = client.flow.since_flush;
         client.flow.flush(now, unsent);
         if client.is_there() && unsent > most + new {
-            self.model.break_off(format!("conn {number} has {unsent} bytes unsent, {new} of this turn"));
+            self.model.break_off(format!(
+                "client {number} exceeds its send buffer: {unsent} bytes unsent, {new} from this iteration"
+            ));
         }
     }
 
@@ -60,7 +63,7 @@ impl State {
         let kept = self.wires[wire].ends[1].sock().map_or(0, |sock| sock.line.unsent());
         let most = self.plan.config.message_bytes_max + KEPT_BESIDE_A_MESSAGE;
         if payload.starts_with(&1013u16.to_be_bytes()) && kept > most {
-            self.model.break_off(format!("conn {number} reads too slowly, and {kept} bytes are kept for it"));
+            self.model.break_off(format!("slow client {number} was closed, but {kept} bytes are still queued for it"));
         }
     }
 
@@ -72,7 +75,7 @@ impl State {
             whole && wires[client.wire].ends[1].place() == Some((slot, shard))
         });
         if let Some(number) = polite.filter(|_| model.exact.is_some()) {
-            model.break_off(format!("conn {number} was polite and holds up the drain"));
+            model.break_off(format!("the drain timed out while well-behaved client {number} was still connected"));
         }
     }
 }
@@ -91,9 +94,9 @@ impl Model {
         let moves = now.saturating_sub(client.flow.flushed) < 100 * MILLI && !drips && client.is_prompt();
         let polite = !client.program.dawdles && (!client.fin || is_user);
         if moves && unsent > 0 && polite {
-            self.break_off(format!("conn {number} is closed with {unsent} bytes unsent, though it reads"));
+            self.break_off(format!("client {number} was closed with {unsent} bytes unsent although it is reading"));
         } else if kept_up && is_user && !client.late {
-            self.break_off(format!("conn {number} is closed within an answer that moves"));
+            self.break_off(format!("client {number} was closed while it read a response fast enough"));
         }
     }
 }
@@ -105,7 +108,7 @@ impl World {
         self.state.model.settle();
         for number in 0..self.state.model.clients.len() {
             if let Err(why) = self.check_client(number) {
-                return self.state.model.break_off(format!("conn {number} {why}"));
+                return self.state.model.break_off(format!("client {number} {why}"));
             }
         }
         self.check_queues();
@@ -124,10 +127,10 @@ impl World {
         let rated = is_there && exact.rates();
         let clogged = !is_there && !is_prompt;
         if !sock.reads && !rated && !clogged {
-            return Err("is paused for good".to_owned());
+            return Err("is paused without a cause".to_owned());
         }
         if let Some(asked) = model.waits_for(number).filter(|_| is_prompt && !rated) {
-            return Err(format!("has no answer to {:?}", asked.want));
+            return Err(format!("has no response to {:?}", asked.want));
         }
         let time = config.keepalive_timeout;
         let least = config.answer_bytes_min();
@@ -135,23 +138,23 @@ impl World {
         let since = now.saturating_sub(nanos(time) + SLACK);
         let drips = flow.taking.as_ref().is_some_and(|taking| !taking.keeps_up(since, time, least));
         if drips && client.seated.is_none() && !client.program.is_opaque() {
-            return Err("takes an answer byte by byte and lives".to_owned());
+            return Err("reads a response too slowly, but is still connected".to_owned());
         }
         // The same applies to pings. A client with a backlog may also be slow to send its pong.
         let patience = if flow.unsent > 0 { config.keepalive_timeout } else { Duration::ZERO };
         let silence = now.saturating_sub(client.heard.max(flow.read));
         let lost = config.ping_interval.is_some_and(|ping| silence >= nanos(ping * 4 + patience) + SLACK);
         if is_there && lost && !exact.rates() {
-            return Err(format!("has been silent for {} ms and lives", silence / MILLI));
+            return Err(format!("has been silent for {} ms, but is still connected", silence / MILLI));
         }
         if is_there && !client.faults.is_empty() && sock.inbox.is_empty() && !rated {
-            return Err(format!("lives in spite of {:?}", client.faults));
+            return Err(format!("should have been closed with one of {:?}", client.faults));
         }
         if is_there && flow.unsent > config.send_buffer_bytes_max {
-            return Err(format!("owes {} bytes and lives", flow.unsent));
+            return Err(format!("exceeds its send buffer with {} bytes, but is still connected", flow.unsent));
         }
         if is_there && client.channel.is_some_and(|at| model.channels[at].gone.is_some()) {
-            return Err("lives on a channel that is gone".to_owned());
+            return Err("is still connected to a deleted channel".to_owned());
         }
         Ok(())
     }
@@ -165,7 +168,9 @@ impl World {
         let bound = (plan.config.peer_window_bytes + plan.conns_max * read) * desks.len().max(2);
         let most = desks.iter().map(|desk| desk.most_waiting).max().unwrap_or(0);
         if most > bound {
-            self.state.model.break_off(format!("{most} bytes were between two shards, bound {bound}"));
+            self.state
+                .model
+                .break_off(format!("{most} bytes were queued between two shards, above the bound of {bound}"));
         }
     }
 
@@ -180,7 +185,8 @@ impl World {
             let there = (accepted().filter(|(wire, _)| is_there(*wire)).count(), accepted().count());
             let told = (of(Gauge::Clients), of(Gauge::Connections));
             if told != there {
-                let what = format!("shard {here} says (clients, connections) {told:?}, there are {there:?}");
+                let what =
+                    format!("the gauges (clients, connections) of shard {here} are {told:?}, expected {there:?}");
                 return self.state.model.break_off(what);
             }
         }
@@ -194,12 +200,12 @@ impl World {
         }
         let desks = &self.state.nodes[slot].desks;
         if desks.iter().any(|desk| desk.listening) {
-            self.state.model.break_off("a shard that has stopped listens".to_owned());
+            self.state.model.break_off("a stopped shard is still listening".to_owned());
         }
         let mut open =
             desks.iter().flat_map(|desk| &desk.slab).filter_map(|(_, at)| self.state.model.client_of(at.as_ref()?.0));
         if let Some(number) = open.next() {
-            self.state.model.break_off(format!("conn {number} outlives the node"));
+            self.state.model.break_off(format!("client {number} is still connected after the node has stopped"));
         }
         let charged = self.client_memory[slot].used();
         if charged > 0 {
@@ -211,7 +217,7 @@ impl World {
             self.state.model.channels.iter().any(|channel| channel.gone.is_none() && channel.timeout.is_some());
         let timer = self.processes[slot].iter().find_map(wrs_core::shard::Shard::deadline);
         if let Some(timer) = timer.filter(|_| !asked && !counts) {
-            self.state.model.break_off(format!("a stopped shard waits for {timer:?}"));
+            self.state.model.break_off(format!("a stopped shard still has a timer at {timer:?}"));
         }
     }
 }

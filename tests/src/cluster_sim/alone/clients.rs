@@ -72,7 +72,7 @@ impl State {
         self.model.clients[number].flow.read(now, bytes);
         while !self.model.clients[number].program.is_opaque() {
             match self.model.clients[number].flow.next(&mut self.inflate) {
-                Err(why) => return self.model.break_off(format!("conn {number} {why}")),
+                Err(why) => return self.model.break_off(format!("client {number} {why}")),
                 Ok(None) => return,
                 Ok(Some(piece)) => self.has_read(number, piece),
             }
@@ -85,7 +85,7 @@ impl State {
         let client = &self.model.clients[number];
         let excused = self.model.exact.as_ref().is_some_and(|exact| exact.may_break_off(self.now()));
         if client.flow.is_cut() && !client.program.is_opaque() && !excused {
-            self.model.break_off(format!("conn {number} was ended within a frame or answer"));
+            self.model.break_off(format!("the stream of client {number} ended within a frame or response"));
         }
         self.end_of(number);
     }

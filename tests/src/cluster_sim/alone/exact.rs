@@ -78,14 +78,14 @@ impl Model {
         let all = there().count() as u64;
         let most = exact.config.clients_max;
         if all > most {
-            return Err(format!("{all} clients on a node of at most {most}"));
+            return Err(format!("the node has {all} clients, above max-clients of {most}"));
         }
         let (of_address, most) = (
             there().filter(|client| client.from == self.clients[number].from).count() as u64,
             exact.config.clients_per_address_max,
         );
         if most > 0 && of_address > most {
-            return Err(format!("{of_address} clients of one address, of at most {most}"));
+            return Err(format!("one address has {of_address} clients, above max-clients-per-address of {most}"));
         }
         Ok(())
     }
@@ -131,7 +131,7 @@ impl Model {
         }
         let sure = (0..self.channels.len()).filter(|at| self.is_sure(*at)).count() as u64;
         if sure > most {
-            self.break_off(format!("{sure} channels of at most {most}"));
+            self.break_off(format!("the node has {sure} channels, above max-channels of {most}"));
         }
         self.settled.push(self.at.time);
         if let Some(exact) = &mut self.exact {
@@ -172,7 +172,8 @@ impl Model {
             let least = counts.iter().map(|c| c.1).min();
             let most = counts.iter().map(|c| c.1).max();
             if most.unwrap_or(0) > least.unwrap_or(0) + 1 {
-                return self.break_off(format!("channel {at}: the turns of its queue were {counts:?}"));
+                return self
+                    .break_off(format!("round-robin on channel {at} is unfair: the workers' counts are {counts:?}"));
             }
         }
     }
@@ -187,7 +188,7 @@ impl Model {
             }
             let latest = channel.active.max(channel.made.time) + timeout * 1_000_000;
             if now > latest {
-                broken = Some(format!("channel {at} should have timed out at {:.6}", latest as f64 / 1e9));
+                broken = Some(format!("channel {at} should have expired at {:.6}", latest as f64 / 1e9));
             }
             // The channel still exists, so its last message arrived before it could expire.
             channel.lives_until = channel.lives_until.max(channel.active + timeout * 1_000_000);
@@ -204,7 +205,7 @@ impl Model {
         if now < channel.lives_until && !rates {
             let until = channel.lives_until as f64 / 1e9;
             let timeout = channel.timeout;
-            self.break_off(format!("channel {at} times out before {until:.6} s (timeout {timeout:?} ms)"));
+            self.break_off(format!("channel {at} expired before {until:.6} s (timeout {timeout:?} ms)"));
         }
     }
 

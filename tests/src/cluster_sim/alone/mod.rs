@@ -114,7 +114,7 @@ impl World {
                 return;
             }
             if self.state.now() > until || !self.step() {
-                return self.state.model.break_off("the node does not come to rest".to_owned());
+                return self.state.model.break_off("the node did not become quiescent".to_owned());
             }
         }
     }
@@ -170,27 +170,31 @@ impl World {
         // No client joins during the request, but one may be disconnected, or the channel may expire.
         let before = self.state.now();
         let there = self.state.model.there(at);
-        let answer = self.ask_node(0, "GET", &path, Want::Get(at)).ok_or("no answer")?;
+        let answer = self.ask_node(0, "GET", &path, Want::Get(at)).ok_or("the node did not respond")?;
         let model = &self.state.model;
         let rates = self.state.plan.config.message_rate_max > 0;
         let channel = &model.channels[at];
         if answer.status == 404 {
             let ends = channel.removers > 0 || channel.timed_out.is_some();
-            return ends.then_some(()).ok_or("gone, and nobody knows why".to_owned());
+            return ends
+                .then_some(())
+                .ok_or("it is missing although it was not deleted and has not expired".to_owned());
         }
-        let clients = answer.number("clients").ok_or("no number of clients")?;
+        let clients = answer.number("clients").ok_or("the response has no client count")?;
         if !(model.there(at) as i64..=there as i64).contains(&clients) {
-            return Err(format!("{clients} clients, not {there}"));
+            return Err(format!("the client count is {clients}, expected {there}"));
         }
-        let told = answer.number("countdown").ok_or("no countdown")?;
+        let told = answer.number("countdown").ok_or("the response has no countdown")?;
         let Some(timeout) = channel.timeout else {
-            return (told == -1).then_some(()).ok_or(format!("{told} ms left of no time"));
+            return (told == -1)
+                .then_some(())
+                .ok_or(format!("the countdown is {told} ms although there is no timeout"));
         };
         let latest = channel.active.max(channel.made.time) + timeout * MILLI;
         let least = channel.lives_until.saturating_sub(self.state.now()) / MILLI;
         let most = latest.saturating_sub(before) / MILLI + 1;
         let is_right = (least as i64..=most as i64).contains(&told) || rates;
-        is_right.then_some(()).ok_or(format!("{told} ms left, not {least} to {most}"))
+        is_right.then_some(()).ok_or(format!("the countdown is {told} ms, expected {least} to {most}"))
     }
 
     /// Keeps the clients silent, apart from pongs, until every timeout has passed. Invariant: only channel clients stay
@@ -218,7 +222,9 @@ impl World {
         };
         if let Some(number) = (0..state.model.clients.len()).find(is_open) {
             let program = format!("{:?}", state.model.clients[number].program);
-            self.state.model.break_off(format!("conn {number} is still open after a long silence: {program}"));
+            self.state
+                .model
+                .break_off(format!("idle client {number} is still connected after all timeouts: {program}"));
         }
     }
 
@@ -250,7 +256,9 @@ impl World {
         let is_over = |world: &World| world.state.nodes[0].life != Life::Up;
         if !self.pass_until((until + 3 * SECOND).saturating_sub(self.state.now()), is_over) && !self.is_broken() {
             let stopped: Vec<bool> = self.state.nodes[0].desks.iter().map(|desk| desk.stopped).collect();
-            self.state.model.break_off(format!("the node does not stop in time: {stopped:?}"));
+            self.state
+                .model
+                .break_off(format!("the node did not exit within the drain timeout (stopped shards: {stopped:?})"));
         }
     }
 

@@ -99,7 +99,7 @@ impl Attendance {
                 let own = known.zip(states.members.get(channel)).and_then(|(known, member)| known.get(member));
                 if summary != truth || own.map(|(_, state)| state) != states.own.get(channel) {
                     return Some(format!(
-                        "conn {number} on {node:?} knows the states {summary:?} of {channel}, not {truth:?}"
+                        "client {number} on {node:?} has the states {summary:?} of {channel}, expected {truth:?}"
                     ));
                 }
             }
@@ -260,7 +260,12 @@ impl World {
         }
         self.read_promptly();
         self.expect_states("a pause")?;
-        self.state.attendance().clients.get(&slow).map(drop).ok_or(format!("states have closed the slow conn {slow}"))
+        self.state
+            .attendance()
+            .clients
+            .get(&slow)
+            .map(drop)
+            .ok_or(format!("state updates disconnected slow client {slow}"))
     }
 
     pub(super) fn check_states(&mut self) -> Result<(), String> {

@@ -238,7 +238,7 @@ impl Run {
         self.driver.step(5 * SECOND)?;
         faults::heal(&mut self.driver.cx.world);
         self.eventually(|run| {
-            ensure!(run.driver.cx.world.state.nodes[victim].run > starts, "node {victim} does not return");
+            ensure!(run.driver.cx.world.state.nodes[victim].run > starts, "node {victim} did not restart");
             Ok(())
         })?;
         self.driver.cx.world.become_whole(90 * SECOND)

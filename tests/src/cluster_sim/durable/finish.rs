@@ -20,7 +20,7 @@ pub(super) fn finish(driver: &mut Driver, updated: &Updated, temporary: &[Channe
     driver.eventually(|driver| {
         faults::heal(&mut driver.cx.world);
         let is_draining = driver.cx.world.state.nodes.iter().any(|node| node.draining);
-        Ok(if is_draining { Err("a node does not stop".to_owned()) } else { Ok(()) })
+        Ok(if is_draining { Err("a draining node did not exit".to_owned()) } else { Ok(()) })
     })?;
     driver.step(0)?;
     driver.cx.world.become_whole(HEALING_TIMEOUT)?;
@@ -73,7 +73,7 @@ fn empty_queue(driver: &mut Driver) -> Result<BTreeSet<String>, String> {
         ledger.see(offset, &text(&letter["data"]))?;
         dead.insert(text(&letter["data"]));
     }
-    ensure!(dead.len() as u64 == count, "the queue counts {count} dead letters, and lists {dead:?}");
+    ensure!(dead.len() as u64 == count, "the queue counts {count} dead letters, but lists {dead:?}");
     Ok(dead)
 }
 

@@ -36,7 +36,7 @@ impl Ledger {
     pub(super) fn offset(&mut self, cursor: &str) -> Result<u64, String> {
         let (log_id, offset) = cursor.rsplit_once('-').ok_or_else(|| format!("{cursor:?} is not a cursor"))?;
         let first = self.log_id.get_or_insert_with(|| log_id.to_owned());
-        ensure!(first == log_id, "the log {first} has become {log_id}");
+        ensure!(first == log_id, "the log was reset: its id changed from {first} to {log_id}");
         offset.parse().map_err(|_| format!("{cursor:?} is not a cursor"))
     }
 
@@ -80,7 +80,11 @@ impl Ledger {
             ensure!(offsets.is_sorted(), "a publisher's messages {texts:?} are stored at {offsets:?}");
         }
         let newest = self.newest();
-        ensure!(self.end.is_none_or(|end| end == newest + 1), "{:?} is the end, and {newest} a message", self.end);
+        ensure!(
+            self.end.is_none_or(|end| end == newest + 1),
+            "the end at {:?} does not directly follow the last message at {newest}",
+            self.end
+        );
         Ok(())
     }
 }

@@ -45,7 +45,7 @@ fn play(driver: &mut Driver) -> Result<(), String> {
     driver.eventually(|driver| {
         faults::heal(&mut driver.cx.world);
         let is_draining = driver.cx.world.state.nodes.iter().any(|node| node.draining);
-        Ok(if is_draining { Err("a node does not stop".to_owned()) } else { Ok(()) })
+        Ok(if is_draining { Err("a draining node did not exit".to_owned()) } else { Ok(()) })
     })?;
     driver.step(0)?;
     driver.cx.world.become_whole(HEALING_TIMEOUT)?;
@@ -67,7 +67,10 @@ fn play(driver: &mut Driver) -> Result<(), String> {
         })?;
         if is_empty {
             let settled = &endpoint(driver).settled;
-            ensure!(settled.len() as u64 == count, "tasks are gone, and the endpoint has only {settled:?}");
+            ensure!(
+                settled.len() as u64 == count,
+                "tasks were lost: the queue is empty, but the endpoint has only {settled:?}"
+            );
             return Ok(());
         }
     }

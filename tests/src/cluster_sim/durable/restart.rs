@@ -20,7 +20,7 @@ fn can_stop(driver: &mut Driver, slot: usize) -> Result<bool, String> {
 fn await_permission(driver: &mut Driver, slot: usize) -> Result<(), String> {
     let deadline = driver.cx.world.state.now() + 60 * SECOND;
     while !can_stop(driver, slot)? {
-        ensure!(driver.cx.world.state.now() < deadline, "no node of a healthy cluster may stop");
+        ensure!(driver.cx.world.state.now() < deadline, "can-stop never succeeded in a healthy cluster");
         driver.step(100 * MILLI)?;
     }
     Ok(())
@@ -53,7 +53,7 @@ pub fn run(seed: u64) -> Result<(), String> {
     // The other nodes see the old connections close.
     driver.pass(100 * MILLI)?;
     while driver.cx.world.state.now() < opens_at - 100 * MILLI {
-        ensure!(!can_stop(&mut driver, asked)?, "a second of three nodes may stop");
+        ensure!(!can_stop(&mut driver, asked)?, "can-stop allowed a second of three nodes to stop");
     }
     await_permission(&mut driver, asked)
 }

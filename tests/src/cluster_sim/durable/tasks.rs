@@ -88,7 +88,7 @@ impl Tasks {
             let task = self.task(text);
             match dead.contains(text) {
                 true => ensure!(task.acked_at.is_none(), "{text:?} is dead after a confirmed ack"),
-                false => ensure!(task.acks > 0, "{text:?} is gone without an ack"),
+                false => ensure!(task.acks > 0, "{text:?} left the queue without an ack"),
             }
             for (earlier, later) in task.attempts.values().zip(task.attempts.values().skip(1)) {
                 ensure!(later.received_at >= earlier.lasts_until, "a lease of {text:?} has ended early: {task:?}");

@@ -13,7 +13,11 @@ const KEY_BYTES: u64 = 64;
 fn check_limit(load: &mut Workload) -> Result<u64, String> {
     load.world.pass(SECOND);
     let used = load.metric("wrs_history_bytes");
-    if used <= LIMIT + LIMIT / 8 { Ok(used) } else { Err(format!("histories take {used} bytes of {LIMIT}")) }
+    if used <= LIMIT + LIMIT / 8 {
+        Ok(used)
+    } else {
+        Err(format!("histories use {used} bytes, above the limit of {LIMIT}"))
+    }
 }
 
 pub(super) fn many_keys(load: &mut Workload) -> Result<usize, String> {
@@ -30,7 +34,7 @@ pub(super) fn many_keys(load: &mut Workload) -> Result<usize, String> {
     if let Some((channel, key, cursor)) = newest
         && load.publish_keyed(channel, key, 1)? != cursor
     {
-        return Err("the newest idempotency key is forgotten".to_owned());
+        return Err("the newest idempotency key was evicted".to_owned());
     }
     load.world.pass(310 * SECOND);
     // Twelve histories are left with one short message each, or two at a replica.

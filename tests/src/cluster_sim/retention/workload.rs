@@ -66,7 +66,7 @@ impl Workload {
         let until = self.world.state.now() + PATIENCE;
         loop {
             let conn = self.send(format!("{head}\r\nHost: a\r\nContent-Length: {}\r\n\r\n{body}", body.len()));
-            let conn = conn.ok_or("no node listens")?;
+            let conn = conn.ok_or("no node is listening")?;
             self.world.pass_until(PATIENCE, |world| world.state.model.clients[conn].answer.is_some());
             self.world.state.hang_up(conn);
             match self.world.state.model.clients[conn].answer.take() {
@@ -101,7 +101,10 @@ impl Workload {
     /// Publishes a message that must stay readable, and waits for its receipt.
     pub(super) fn publish(&mut self, channel: usize, bytes: usize) -> Result<(), String> {
         let text = self.next_text(bytes);
-        let cursor = self.request(&self.publish_head(channel), &text)?.text("cursor").ok_or("no cursor")?;
+        let cursor = self
+            .request(&self.publish_head(channel), &text)?
+            .text("cursor")
+            .ok_or("the cursor is missing or invalid")?;
         self.channels[channel].acknowledged.insert(cursor, text);
         Ok(())
     }
@@ -110,7 +113,7 @@ impl Workload {
     pub(super) fn publish_keyed(&mut self, channel: usize, key: u64, bytes: usize) -> Result<String, String> {
         let (head, text) =
             (format!("{}\r\nIdempotency-Key: k{key}", self.publish_head(channel)), self.next_text(bytes));
-        self.request(&head, &text)?.text("cursor").ok_or_else(|| "no cursor".to_owned())
+        self.request(&head, &text)?.text("cursor").ok_or_else(|| "the cursor is missing or invalid".to_owned())
     }
 
     /// Runs the simulation for `span` while clients publish at random.
@@ -148,7 +151,7 @@ impl Workload {
         let until = self.world.state.now() + PATIENCE;
         while !done(self) {
             if self.world.is_broken() || self.world.state.now() > until {
-                return Err(format!("waited in vain for {what}"));
+                return Err(format!("timed out waiting for {what}"));
             }
             self.pass(POLL);
         }

@@ -13,7 +13,10 @@ use crate::cluster_sim::durable::context::{Context, text};
 const SOURCES: u64 = 8;
 
 pub(super) fn offset(cursor: &str) -> Result<u64, String> {
-    cursor.split_once('-').and_then(|(_, offset)| offset.parse().ok()).ok_or_else(|| format!("{cursor:?} is no cursor"))
+    cursor
+        .split_once('-')
+        .and_then(|(_, offset)| offset.parse().ok())
+        .ok_or_else(|| format!("{cursor:?} is not a cursor"))
 }
 
 #[derive(Default)]
@@ -82,7 +85,7 @@ impl Messages {
             ensure!(record["name"].is_null(), "no message was evicted, but the feed has {record}");
             let (source, cursor) = (text(&record["source"]["channel"]), text(&record["source"]["cursor"]));
             let end = ends.entry((source.clone(), cursor.split('-').next().map(str::to_owned))).or_insert(0);
-            ensure!(offset(&cursor)? <= *end + 1, "the first copy of {record} follows offset {end}");
+            ensure!(offset(&cursor)? <= *end + 1, "the first copy of {record} leaves a gap after offset {end}");
             *end = offset(&cursor)?.max(*end);
             let first = copies.entry((source, cursor)).or_insert(&record["data"]);
             ensure!(**first == record["data"], "{record} was first copied as {first}");

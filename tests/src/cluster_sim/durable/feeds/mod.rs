@@ -116,7 +116,10 @@ impl Run {
         self.eventually(|run| {
             let known = run.consumer.occupancy();
             let truth = run.subscribers.truth();
-            ensure!(known.is_some() && known == truth.as_ref(), "the consumer knows {known:?} instead of {truth:?}");
+            ensure!(
+                known.is_some() && known == truth.as_ref(),
+                "the consumer's occupancy is {known:?} instead of {truth:?}"
+            );
             Ok(())
         })
     }
@@ -125,7 +128,7 @@ impl Run {
         self.driver.eventually(|driver| {
             faults::heal(&mut driver.cx.world);
             let is_draining = driver.cx.world.state.nodes.iter().any(|node| node.draining);
-            Ok(if is_draining { Err("a node does not stop".to_owned()) } else { Ok(()) })
+            Ok(if is_draining { Err("a draining node did not exit".to_owned()) } else { Ok(()) })
         })?;
         self.driver.step(0)?;
         self.driver.cx.world.become_whole(90 * SECOND)

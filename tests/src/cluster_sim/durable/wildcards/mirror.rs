@@ -134,7 +134,7 @@ impl Mirror {
         let is_new = session.messages.insert(message.clone());
         ensure!(is_new || self.has_snapshots, "{message} arrives twice");
         if let Some((sequence, number)) = message.split_once('#') {
-            let number = number.parse().map_err(|_| format!("nobody has published {message}"))?;
+            let number = number.parse().map_err(|_| format!("no client published {message}"))?;
             let last = session.sequences.insert(sequence.to_owned(), number);
             ensure!(last < Some(number), "{message} arrives after number {last:?}");
         }

@@ -256,7 +256,7 @@ impl Run {
         self.driver.eventually(|driver| {
             faults::heal(&mut driver.cx.world);
             let is_draining = driver.cx.world.state.nodes.iter().any(|node| node.draining);
-            Ok(if is_draining { Err("a node does not stop".to_owned()) } else { Ok(()) })
+            Ok(if is_draining { Err("a draining node did not exit".to_owned()) } else { Ok(()) })
         })?;
         self.driver.step(0)?;
         self.driver.cx.world.become_whole(90 * SECOND)?;
