@@ -10,7 +10,7 @@ use crate::patterns::promise;
 use crate::sim::{MILLI, SECOND};
 
 impl World {
-    /// Adds, restarts or pauses a node while a channel's clients on other nodes are busy. Some seeds run one of `scenes` instead.
+    /// Adds, restarts or pauses a node while a channel's clients on other nodes are busy. Some seeds run one of `scenarios` instead.
     pub(super) fn cross(&mut self) {
         if !self.state.plan.aim.rush || self.state.random.below(3) == 0 {
             return;

@@ -321,7 +321,7 @@ impl World {
                 }
                 self.start(slot);
                 if self.state.plan.forming == Forming::Domain {
-                    // `prove` checks the result again once all nodes are running.
+                    // `check_healed_cluster` checks the result again once all nodes are running.
                     drop(self.become_whole(self.patience() / 3));
                 }
             }

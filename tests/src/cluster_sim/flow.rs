@@ -126,18 +126,18 @@ impl Taking {
         self.steps.push_back((now, bytes));
     }
 
-    /// Whether the total so far is consistent with at least `least` bytes in every period of `time`.
+    /// Whether the total so far is consistent with at least `bytes_min` bytes in every `period`.
     pub fn keeps_up(&self, now: u64, time: Duration, least: usize) -> bool {
         let stretches = (self.bytes / least + 1) as u64;
         now.saturating_sub(self.since) <= nanos(time).saturating_mul(stretches)
     }
 
-    /// Whether bytes have been waiting for as long as `time`.
+    /// Whether bytes have been waiting for as long as `period`.
     pub fn lasts(&self, now: u64, time: Duration) -> bool {
         now.saturating_sub(self.since) >= nanos(time)
     }
 
-    /// Whether the socket accepted at least `least` bytes in the last period of `time`.
+    /// Whether the socket accepted at least `bytes_min` bytes in the last `period`.
     pub fn kept_up(&self, now: u64, time: Duration, least: usize) -> bool {
         let recent = self.steps.iter().filter(|(at, _)| now.saturating_sub(*at) < nanos(time));
         recent.map(|(_, bytes)| bytes).sum::<usize>() >= least

@@ -1,4 +1,4 @@
-//! Webhooks on the channel of a `kept` run, with an endpoint that fails, stalls, redirects and responds late.
+//! Webhooks on the channel of a `histories` run, with an endpoint that fails, stalls, redirects and responds late.
 //!
 //! Invariant: like any other reader, a webhook gets the messages in order, without duplicates or unreported gaps. The exception
 //! is that the latest request may be repeated with the same id and contents (`docs/webhooks.md`, "Retries"). If its messages are
@@ -137,7 +137,7 @@ impl State {
 }
 
 impl World {
-    /// Creates one or two webhooks through the connected client `program`.
+    /// Creates one or two webhooks through a connected API client.
     pub(super) fn make_hooks(&mut self, program: usize, mut random: Random) {
         for number in 0..1 + random.below(2) as usize {
             let Some(kept) = &mut self.state.kept else { return };

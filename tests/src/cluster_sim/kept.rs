@@ -68,7 +68,7 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// Creates the reader for a webhook that starts at the cursor `at`.
+    /// Creates the reader for a webhook that starts at `cursor`.
     pub(super) fn called_from(at: Place) -> Reader {
         Reader { at: Some(at), is_called: true, ..Reader::default() }
     }
@@ -249,7 +249,7 @@ impl Kept {
         }
     }
 
-    /// Checks the start of a subscription at the cursor `at`. Invariant: `exact` resumes at the reader's own cursor, and `new`
+    /// Checks the start of a subscription at `cursor`. Invariant: `exact` resumes at the reader's own cursor, and `new`
     /// occurs only if it had none.
     fn begin(&mut self, reader: usize, at: Place, resume: &str, lost: Option<u64>) -> Result<(), String> {
         let subscriber = &mut self.readers[reader];

@@ -11,29 +11,29 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `plan` | The parameters that a seed determines before the run |
-//! | `net`, `store` | Simulated connections, and a data directory on a simulated disk |
-//! | `state`, `world`, `turn` | The simulated host, the event loop, and one iteration of a shard |
-//! | `program`, `rush` | Random clients, and bursts of activity around faults |
+//! | `net`, `data_directory` | Simulated connections, and a data directory on a simulated disk |
+//! | `state`, `world`, `iteration` | The simulated host, the event loop, and one iteration of a shard |
+//! | `clients`, `bursts` | Random clients, and bursts of activity around faults |
 //! | `nemesis` | Fault injection |
 //! | `model` | The expected state of channels, clients and messages |
-//! | `answers`, `given`, `judge` | Checks of responses, of frames, and of each message's delivery |
+//! | `checks` | Checks of responses, of frames, and of each message's delivery |
 //! | `flow` | The bytes that pass through a client's socket |
-//! | `finish`, `crossing`, `scenes`, `probes` | Forming and healing a cluster, staged races, and the final checks |
-//! | `alone` | Single-node runs, with no node faults but every kind of client |
+//! | `phases`, `membership_change`, `scenarios`, `probes` | Forming and healing a cluster, staged races, and the final checks |
+//! | `single_node` | Single-node runs, with no node faults but every kind of client |
 //! | `replay` | Running many seeds from a test |
-//! | `kept`, `hooked` | Histories, with readers that resume and with webhooks |
+//! | `histories`, `webhooks` | Histories, with readers that resume and with webhooks |
 //! | `retention` | Many histories through pauses, restarts, scale-down and memory pressure, over slow links |
 //! | `names` | Channel names and revocations |
 //! | `rechecks`, `backend` | Rights from the backend |
-//! | `present`, `attendance` | Presence on Pusher's channels, and on channels in the catalogue |
+//! | `pusher_presence`, `presence` | Presence on Pusher's channels, and on channels in the catalogue |
 //! | `durable`, `storage_thread` | Durable histories and work queues, and each node's part of the partition |
-//! | `straggler` | A race between the join of an older node and the creation of a newer channel |
+//! | `version_race` | A race between the join of an older node and the creation of a newer channel |
 //! | `races` | Staged races around the start or the eviction of a node |
 
 pub mod alone;
-pub mod answers;
 pub mod attendance;
 pub mod backend;
+pub mod checks;
 pub mod closing;
 pub mod crossing;
 pub mod durable;
@@ -41,9 +41,7 @@ mod endpoint;
 pub mod event_reader;
 mod finish;
 pub mod flow;
-pub mod given;
 mod hooked;
-pub mod judge;
 pub mod kept;
 pub mod model;
 pub mod names;

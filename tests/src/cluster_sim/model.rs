@@ -1,8 +1,8 @@
 //! A model of the channels, clients and messages, against which the product's guarantees are checked.
 //!
 //! Each event is recorded at the point where a node decides it. A message is *accepted* when its last byte is passed to the
-//! sender's shard. A response or message is *delivered* when it is queued on a socket. `answers` and `given` check what can be
-//! checked immediately, and `judge` checks what depends on which clients stay connected until the end.
+//! sender's shard. A response or message is *delivered* when it is queued on a socket. `checks::responses` and `checks::frames`
+//! check what can be checked immediately, and `checks::delivery` checks what depends on which clients stay connected until the end.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use wrs_core::unstable::pattern::Pattern;
 
 use super::alone::clients::Program;
-use super::alone::exact::Exact;
+use super::alone::strict::Exact;
 use super::flow::{Flow, Reading};
 use crate::patterns::{Due, Place, Verb, due};
 use crate::wire::{Response, Stream};
@@ -157,11 +157,11 @@ pub enum Why {
 /// A client connection.
 #[derive(Debug)]
 pub struct Client {
-    /// The index of its connection in `State::wires`.
+    /// The index of its connection in `State::connections`.
     pub wire: usize,
     /// The slot of its node.
     pub slot: usize,
-    /// Which process in that slot it connected to.
+    /// The process in that slot that it connected to.
     pub run: u64,
     /// Its IP address.
     pub from: IpAddr,
@@ -237,7 +237,7 @@ impl Client {
         self.ended.is_none()
     }
 
-    /// Its role in the routing of a message. `own` says whether it is the sender.
+    /// Its role in the routing of a message.
     pub fn place(&self, own: bool) -> Place {
         Place { own, echo: self.echo, pull: self.pull }
     }
@@ -274,7 +274,7 @@ pub struct Model {
     pub given: u64,
     /// The channel creations that have been applied, by slot, process, shard and channel id.
     pub told: BTreeSet<(usize, u64, usize, u128)>,
-    /// The node sessions that have ended, as prefixes of client ids. `runs_over` has the processes that have ended.
+    /// The node sessions that have ended, as prefixes of client ids. `ended_processes` has the processes that have ended.
     pub lives_over: BTreeSet<String>,
     pub(super) runs_over: BTreeSet<(usize, u64)>,
     /// Whether more voters have lost their state than the cluster tolerates.
@@ -456,7 +456,7 @@ impl Model {
     /// Records that a node has closed a socket.
     ///
     /// Invariant: an admitted client gets a close frame first, and a prompt client gets a response to each complete request. If
-    /// the node is shutting down (`stops`), a channel list may be cut off (`docs/cluster.md`, "Graceful shutdown").
+    /// the node is shutting down (`is_stopping`), a channel list may be cut off (`docs/cluster.md`, "Graceful shutdown").
     pub fn closed_by_node(&mut self, stops: bool, number: usize, unsent: usize) {
         let client = &self.clients[number];
         let owed = |asked: &Asked| asked.since.is_some() && !(stops && asked.want == Want::List);

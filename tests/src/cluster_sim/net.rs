@@ -25,7 +25,7 @@ pub enum Chunk {
 pub struct Pipe {
     /// The chunks in flight, oldest first.
     pub flight: VecDeque<Chunk>,
-    /// The number of bytes in `flight`.
+    /// The number of bytes in `in_flight`.
     pub flight_bytes: usize,
     /// How many of the oldest chunks have their arrival scheduled.
     pub scheduled: usize,

@@ -279,7 +279,7 @@ impl Plan {
         NodeAddress { host: format!("10.0.0.{}", slot + 1), port: Some(NODE_PORT) }
     }
 
-    /// Whether the `run`th process in a slot, counted from 1, uses the newest version of the cluster protocol.
+    /// Whether the process `pid` in a slot uses the newest version of the cluster protocol.
     pub fn is_upgraded(&self, slot: usize, run: u64) -> bool {
         self.aim.upgrade && (run > 1 || slot >= self.nodes)
     }

@@ -133,7 +133,7 @@ pub(super) fn old_channel(world: &mut World, at: usize) {
     }
 }
 
-/// Runs `alone_at` on a random shard.
+/// Runs `check_no_recipient_on` on a random shard.
 pub(super) fn alone(world: &mut World, at: usize) {
     let slot = somewhere(world);
     let shard = world.state.random.below(world.state.nodes[slot].desks.len() as u64) as usize;

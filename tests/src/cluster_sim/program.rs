@@ -1,4 +1,4 @@
-//! The simulated clients: users of the HTTP API, and channel clients that send numbered messages.
+//! The simulated clients: clients of the HTTP API, and channel clients that send numbered messages.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -37,7 +37,7 @@ impl World {
         self.connect_from(from, slot, shard, reading, window)
     }
 
-    /// Connects a client from the address `from`, with a receive window of `window` bytes.
+    /// Connects a client from `address`, with a receive window of `window` bytes.
     pub fn connect_from(
         &mut self,
         from: IpAddr,

@@ -81,7 +81,7 @@ impl Sum {
     }
 }
 
-/// Runs all seeds, and every `twice_every`th of them twice. `test` is the module of the calling test, for the replay command.
+/// Runs all seeds, and replays one in `replay_interval`. `test` is the module of the calling test, for the replay command.
 ///
 /// # Panics
 /// A seed failed, did not replay, or had fewer than `events_min` events. With `WRS_SIM_FIRST` set the first failure ends the test.

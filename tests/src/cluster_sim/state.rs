@@ -45,7 +45,7 @@ pub enum Event {
     Turn {
         /// The node's slot.
         slot: usize,
-        /// Which process in that slot.
+        /// The process in that slot.
         run: u64,
         /// The shard.
         shard: usize,
@@ -54,14 +54,14 @@ pub enum Event {
     Resume {
         /// The node's slot.
         slot: usize,
-        /// Which process in that slot.
+        /// The process in that slot.
         run: u64,
     },
     /// A connection attempt reaches its target.
     Dial {
         /// The slot of the dialing node.
         slot: usize,
-        /// Which process in that slot.
+        /// The process in that slot.
         run: u64,
         /// The node's id for the attempt.
         dial: DialId,
@@ -74,7 +74,7 @@ pub enum Event {
     DialFails {
         /// The slot of the dialing node.
         slot: usize,
-        /// Which process in that slot.
+        /// The process in that slot.
         run: u64,
         /// The node's id for the attempt.
         dial: DialId,
@@ -83,7 +83,7 @@ pub enum Event {
     Resolve {
         /// The slot of the requesting node.
         slot: usize,
-        /// Which process in that slot.
+        /// The process in that slot.
         run: u64,
         /// The host name.
         host: String,
@@ -92,7 +92,7 @@ pub enum Event {
     Disk {
         /// The node's slot.
         slot: usize,
-        /// Which process in that slot.
+        /// The process in that slot.
         run: u64,
     },
     /// A storage thread takes a step, if it is still due then.
@@ -104,7 +104,7 @@ pub enum Event {
     UrlAnswered {
         /// The node's slot.
         slot: usize,
-        /// Which process in that slot.
+        /// The process in that slot.
         run: u64,
         /// The shard.
         shard: usize,
@@ -115,7 +115,7 @@ pub enum Event {
     },
     /// A random client performs an action.
     Act,
-    /// A fault is due. If the plan has bursts, one starts first and `Strike` follows.
+    /// A fault is due. If the plan has bursts, one starts first and `InjectFault` follows.
     Fault,
     /// A fault is injected immediately.
     Strike,
@@ -136,7 +136,7 @@ pub enum Event {
     Look {
         /// The node's slot.
         slot: usize,
-        /// Which process in that slot.
+        /// The process in that slot.
         run: u64,
     },
     /// A disk recovers from a fault.
@@ -234,7 +234,7 @@ pub struct Desk {
     pub has_filled: bool,
     /// How many bytes of clients' messages wait for it from each sibling.
     pub waiting: Vec<usize>,
-    /// The peak of `waiting` for any sibling.
+    /// The peak of `queued_bytes` for any sibling.
     pub most_waiting: usize,
 }
 
@@ -289,7 +289,7 @@ impl Desk {
 pub struct Node {
     /// Whether a process is running.
     pub life: Life,
-    /// The number of processes that have been started in this slot.
+    /// The id of the latest process in this slot. Ids count from 1, so it is also the number of starts.
     pub run: u64,
     /// The node's drifting clock.
     pub clock: Clock,
@@ -479,7 +479,7 @@ impl State {
         }
     }
 
-    /// Closes one end of a connection. If `dark` is set, the other end is not notified.
+    /// Closes one end of a connection. If `is_silent` is set, the other end is not notified.
     pub fn drop_end(&mut self, wire: usize, side: usize, dark: bool) {
         let connection = &mut self.wires[wire];
         let end = std::mem::replace(&mut connection.ends[side], if dark { End::Dark } else { End::Gone });

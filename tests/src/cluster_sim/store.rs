@@ -104,7 +104,7 @@ impl Directory {
         files
     }
 
-    /// Queues an operation. If the disk was idle, returns the time until `done` is due.
+    /// Queues an operation. If the disk was idle, returns the time until `complete` is due.
     pub fn store(&mut self, store: Store) -> Option<u64> {
         self.queue.push_back(store);
         self.begin()
@@ -123,7 +123,7 @@ impl Directory {
         })
     }
 
-    /// Changes the disk's health. If that starts pending work, returns the time until `done` is due.
+    /// Changes the disk's health. If that starts pending work, returns the time until `complete` is due.
     pub fn becomes(&mut self, mood: Mood) -> Option<u64> {
         self.mood = mood;
         if !matches!(mood, Mood::Full(_)) && std::mem::take(&mut self.paused) {
@@ -228,7 +228,7 @@ impl Directory {
         self.sync();
     }
 
-    /// Simulates the end of the process. With `power`, the machine loses power too, and unsynced writes may be lost.
+    /// Simulates the end of the process. With `is_power_cut`, the machine loses power too, and unsynced writes may be lost.
     pub fn crash(&mut self, power: bool) {
         if self.busy && self.random.coin() {
             // The operation in progress may have reached the disk without being confirmed.

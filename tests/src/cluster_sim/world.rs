@@ -9,7 +9,7 @@ use wrs_core::id::{DialId, ShardId};
 use wrs_core::shard::Shard;
 use wrs_core::unstable::codec::deflate::Inflate;
 
-use super::alone::exact::Exact;
+use super::alone::strict::Exact;
 use super::flow::Reading;
 use super::model::{Model, Why};
 use super::net::{Chunk, End, Wire};
@@ -27,7 +27,7 @@ pub struct World {
     pub(super) actions: Actions,
     pub(super) scratch: Vec<u8>,
     pub(super) buffer: Vec<u8>,
-    /// The random channel clients that may still be connected. `users` has the same for clients of the HTTP API.
+    /// The random channel clients that may still be connected. `api_clients` has those of the HTTP API.
     pub(super) members: Vec<usize>,
     pub(super) users: Vec<usize>,
     /// Whether the initial nodes have formed one cluster.
@@ -164,14 +164,14 @@ impl World {
         self.state.agenda.after(700 * MILLI, Event::Look { slot, run });
     }
 
-    /// Ends a process. `power` simulates a power cut for its disk. If `dark` is set, its peers are not notified.
+    /// Ends a process. With `is_power_cut`, its disk may lose unsynced writes. With `is_silent`, its peers are not notified.
     pub fn stop(&mut self, slot: usize, power: bool, dark: bool) {
         let state = &mut self.state;
         state.say(|| format!("node {slot} ends (power {power}, dark {dark})"));
         let desks = std::mem::take(&mut state.nodes[slot].desks);
         let held: Vec<(usize, usize)> =
             desks.iter().flat_map(|desk| desk.slab.iter().filter_map(|(_, at)| *at)).collect();
-        // `drop_end` returns each socket's index to its shard, so the shards' state must be in place.
+        // `close_end` returns each socket's index to its shard, so the shards' state must be in place.
         state.nodes[slot].desks = desks;
         for (wire, side) in held {
             state.drop_end(wire, side, dark);

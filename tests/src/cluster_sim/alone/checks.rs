@@ -1,4 +1,4 @@
-//! Checks of a node's sockets, queues and metrics. Some hold at every step, others only when the node is at rest.
+//! Checks of a node's sockets, queues and metrics. Some hold at every step, others only when the node is quiescent.
 //!
 //! The checks of credit, flow control and send buffers also run in clusters. The others need a single node without faults.
 
@@ -102,7 +102,7 @@ impl Model {
 }
 
 impl World {
-    /// Checks the invariants that hold at rest. No client is paused without a cause, waits for a response, or is still connected
+    /// Checks the invariants that hold on a quiescent node. No client is paused without a cause, waits for a response, or is still connected
     /// after it should have been closed. The queues between shards are bounded, and the gauges are exact.
     pub(super) fn check(&mut self) {
         self.state.model.settle();

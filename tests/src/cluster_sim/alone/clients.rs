@@ -1,4 +1,4 @@
-//! The random clients of a single-node run: channel clients, users of the HTTP API, and misbehaving ones of both kinds.
+//! The random clients of a single-node run: channel clients, API clients, and misbehaving ones of both kinds.
 //!
 //! Unlike the clients of cluster runs, they read what they receive, respond to pings and complete the close handshake.
 
@@ -15,7 +15,7 @@ use super::faults::{FAULTS, Fault, faulty, rude};
 use crate::patterns::Verb;
 use crate::wire::{Piece, frame, handshake};
 
-/// The maximum number of requests that a user pipelines.
+/// The maximum number of requests that an API client pipelines.
 const ASKED_MAX: usize = 6;
 
 /// A client's behavior.
@@ -80,7 +80,7 @@ impl State {
     }
 
     /// Passes the end of the stream to a client, which then shuts down its own side. Invariant: the stream does not end within a
-    /// frame or response, unless `may_break_off` permits it.
+    /// frame or response, unless `may_abort` permits it.
     pub fn program_reads_the_end(&mut self, number: usize) {
         let client = &self.model.clients[number];
         let excused = self.model.exact.as_ref().is_some_and(|exact| exact.may_break_off(self.now()));
@@ -199,7 +199,7 @@ pub fn act(world: &mut World) {
     }
 }
 
-/// Sends a request from every API user on a shard that can still send one.
+/// Sends a request from every API client on a shard that can still send one.
 pub fn ask_something(state: &mut State, shard: usize) {
     for number in 0..state.model.clients.len() {
         let client = &state.model.clients[number];

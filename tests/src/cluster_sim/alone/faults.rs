@@ -38,7 +38,7 @@ pub enum Fault {
     PingFlood,
 }
 
-/// Every variant of `Fault`.
+/// Every variant of `ProtocolViolation`.
 pub const FAULTS: [Fault; 14] = [
     Fault::Unmasked,
     Fault::ReservedBit,

@@ -1,21 +1,21 @@
 //! Runs of a single node with every kind of client, and no node or network faults.
 //!
 //! They use the same shards, sockets and model as cluster runs, but allow stricter checks. No node dies and no clock drifts, so
-//! all work in flight completes once the clients pause. The node is then *at rest*, and the model knows its state exactly. These
+//! all work in flight completes once the clients pause. The node is then *quiescent*, and the model knows its state exactly. These
 //! runs therefore check bytes, limits and deadlines, while cluster runs check what survives a fault.
 //!
 //! | Module | Contents |
 //! |---|---|
 //! | `plan` | The parameters that a seed determines before the run |
 //! | `clients`, `faults` | The kinds of clients, and their protocol violations |
-//! | `exact` | Checks of channels and messages that hold only on a single node |
+//! | `strict` | Checks of channels and messages that hold only on a single node |
 //! | `checks` | Checks of sockets, queues and metrics |
 
 pub mod checks;
 pub mod clients;
-pub mod exact;
 pub mod faults;
 pub mod plan;
+pub mod strict;
 
 use std::time::Duration;
 
@@ -31,9 +31,9 @@ use super::world::World;
 use super::{Report, probes};
 use crate::sim::{MICRO, MILLI, Random, SECOND};
 
-/// How long a node may take to come to rest, in nanoseconds.
+/// How long a node may take to become quiescent, in nanoseconds.
 const REST_MAX: u64 = 60 * SECOND;
-/// Events that are due within this many nanoseconds are processed before the next check for rest.
+/// Events that are due within this many nanoseconds are processed before the next check for quiescence.
 const SOON: u64 = 50 * MICRO;
 
 /// Runs one seed.
@@ -102,7 +102,7 @@ impl World {
         }
     }
 
-    /// Runs the simulation without client actions until the node is at rest.
+    /// Runs the simulation without client actions until the node is quiescent.
     fn rest(&mut self) {
         let until = self.state.now() + REST_MAX;
         while !self.is_broken() {
@@ -144,7 +144,7 @@ impl World {
         }
     }
 
-    /// Probes some channels at rest: their client count, countdown, client limit and round-robin order.
+    /// Probes some channels of a quiescent node: their client count, countdown, client limit and round-robin order.
     fn probe(&mut self) {
         for at in 0..self.state.model.channels.len() {
             if self.state.model.channels[at].gone.is_some() || self.state.random.below(3) > 0 || self.is_broken() {

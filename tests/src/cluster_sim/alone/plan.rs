@@ -10,7 +10,7 @@ use crate::sim::Random;
 /// The client workload of a single-node run.
 #[derive(Clone, Debug)]
 pub struct Alone {
-    /// The number of rounds. After each, the node comes to rest and is checked.
+    /// The number of rounds. After each, the node becomes quiescent and is checked.
     pub rounds: u64,
     /// The number of client actions per round.
     pub acts: u64,

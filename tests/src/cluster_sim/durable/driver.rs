@@ -66,7 +66,7 @@ impl Driver {
         (0..span / TICK).try_for_each(|_| self.tick())
     }
 
-    /// Repeats `check` until its inner result is `Ok`, for at most `PATIENCE`. An outer error ends the run at once.
+    /// Repeats `check` until its inner result is `Ok`, for at most `TIMEOUT`. An outer error ends the run at once.
     pub(super) fn eventually<T>(
         &mut self,
         mut check: impl FnMut(&mut Driver) -> Result<Result<T, String>, String>,

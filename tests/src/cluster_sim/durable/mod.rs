@@ -14,10 +14,10 @@
 //! | `feeds` | A separate run about feeds |
 //! | `wildcards` | A separate run about wildcard subscriptions |
 //! | `crowd` | A separate run with more entries than fit into a real server's pages and peer messages |
-//! | `narrow` | A separate run with saturated links |
-//! | `pushed` | A separate run in which a webhook is the worker of a queue with groups |
+//! | `saturation` | A separate run with saturated links |
+//! | `push_queue` | A separate run in which a webhook is the worker of a queue with groups |
 //! | `restart` | A separate run about `can-stop` while a replica restarts |
-//! | `spread` | A separate run in which each shard publishes to many channels at once |
+//! | `write_batches` | A separate run in which each shard publishes to many channels at once |
 
 /// Returns the formatted message as an error unless the condition holds.
 macro_rules! ensure {

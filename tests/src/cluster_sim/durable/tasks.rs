@@ -51,7 +51,7 @@ impl Tasks {
         self.task(text).ready_at = now + at_least(DELAY_SECONDS);
     }
 
-    /// Records a lease that began between `asked_at` and `now`. Invariant: each attempt goes to one worker, after the task's
+    /// Records a lease that began between `requested_at` and `now`. Invariant: each attempt goes to one worker, after the task's
     /// delay, within the queue's attempts, and never after a confirmed ack.
     pub(super) fn on_lease(&mut self, lease: &Lease, asked_at: u64, now: u64) -> Result<(), String> {
         let task = self.task(&lease.text);

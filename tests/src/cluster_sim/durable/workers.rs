@@ -9,7 +9,7 @@ use super::context::{Client, Context, Kind, Phase, text};
 use super::tasks::Lease;
 use crate::sim::SECOND;
 
-/// Records a task object that a worker has asked for at `asked_at`.
+/// Records a task object that a worker requested at `requested_at`.
 fn receive(cx: &mut Context, task: &Value, asked_at: u64) -> Result<Lease, String> {
     let attempt = task["attempt"].as_u64().ok_or_else(|| format!("a worker got {task}"))?;
     let lease = Lease { id: text(&task["lease"]), text: text(&task["data"]), attempt };

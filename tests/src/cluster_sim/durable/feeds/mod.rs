@@ -302,7 +302,7 @@ impl Run {
             let leased = self.request("POST /channels/feed:queue/leases?limit=8&wait=1s", "")?;
             for task in leased["data"].as_array().into_iter().flatten() {
                 self.tasks.insert(messages::offset(&text(&task["cursor"]))?, task.clone());
-                // An ack to a node that is down would be lost, and the task's backoff could grow beyond the patience.
+                // An ack to a node that is down would be lost, and the task's backoff could grow beyond the timeout.
                 let running = self.driver.cx.world.state.up();
                 let target = (self.driver.cx.pick(&running), 0);
                 let ack = format!("POST /channels/feed:queue/leases/{}/ack?{AUTH}", text(&task["lease"]));

@@ -24,7 +24,7 @@ pub struct Exact {
     pub crowded: bool,
     /// The true time until which the node may time clients out because its own shards were stalled.
     pub late_until: u64,
-    /// When the node was last at rest.
+    /// When the node was last quiescent.
     pub rest: At,
 }
 
@@ -117,7 +117,7 @@ impl Model {
         unsent > exact.config.send_buffer_bytes_max || unsent > 0 && waits || exact.crowded
     }
 
-    /// Invariant: at rest, every message has reached its receivers, every expired channel is gone, and `max-channels` holds.
+    /// Invariant: on a quiescent node, every message has reached its receivers, every expired channel is gone, and `max-channels` holds.
     pub fn settle(&mut self) {
         let Some(exact) = &self.exact else { return };
         let last = exact.rest;

@@ -1,6 +1,6 @@
 //! Checks each HTTP response against the model, and updates the model from it.
 
-use super::model::{Asked, At, Channel, Model, Want, Why};
+use crate::cluster_sim::model::{Asked, At, Channel, Model, Want, Why};
 use crate::wire::Response;
 
 impl Model {
@@ -136,7 +136,7 @@ impl Model {
     fn deleted(&mut self, at: usize, asked: &Asked, status: u16) -> Result<(), String> {
         let now = self.at;
         let channel = &mut self.channels[at];
-        // This request is itself counted in `removers`.
+        // This request is itself counted in `pending_deletes`.
         let only = channel.removers == 1;
         match status {
             200 if asked.gone && !channel.vague => return Err("the channel was already deleted".to_owned()),

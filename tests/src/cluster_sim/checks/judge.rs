@@ -1,6 +1,6 @@
 //! Checks the delivery of every message once nothing is in flight: it reached the right receivers, or its sender got an error.
 
-use super::model::{Client, Message, Model, Why};
+use crate::cluster_sim::model::{Client, Message, Model, Why};
 use crate::patterns::{Due, Otherwise, Promise, due};
 
 /// How long a channel's owner may take to learn that a client has left while there are faults, in nanoseconds.
@@ -106,7 +106,7 @@ impl Model {
         }
     }
 
-    /// Like `verdict`, for a message that is distributed round-robin.
+    /// Like `check_delivery`, for a message that is distributed round-robin.
     ///
     /// Invariant: it does not return to its sender while another worker is connected. It is lost only if a possible receiver
     /// disconnected (`docs/patterns.md`, "push-pull").

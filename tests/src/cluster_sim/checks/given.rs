@@ -3,7 +3,7 @@
 //! Invariant: a client receives only messages that are meant for it, unchanged, at most once and in order per sender. Every close
 //! code has a cause.
 
-use super::model::{At, Message, Model, Why};
+use crate::cluster_sim::model::{At, Message, Model, Why};
 use crate::patterns::{Due, ERRORS, Verb, due};
 
 impl Model {
