@@ -130,7 +130,9 @@ pub trait Machine {
     /// apply to the socket as usual. The default closes it.
     fn connected(&mut self, now: Time, attempt: u64, result: Result<(ConnId, IpAddr), String>, out: &mut Actions) {
         let _ = (now, attempt);
-        result.into_iter().for_each(|(conn, _)| out.emit(Effect::Close { conn }));
+        if let Ok((conn, _)) = result {
+            out.emit(Effect::Close { conn });
+        }
     }
     /// Returns the limits of HTTP/2 connections if `WRS_HTTP2` is set. The default is `None`. A host need not support HTTP/2.
     fn http2_limits(&self) -> Option<Http2Limits> {

@@ -52,7 +52,9 @@ impl Answer {
         // A proxy that compresses the body makes the tag weak (RFC 9110 §8.8.3).
         let is_same = |tag: &str| tag == "*" || tag.strip_prefix("W/").unwrap_or(tag) == asset.etag;
         if known.flat_map(|list| list.split(',')).any(|tag| is_same(tag.trim())) {
-            (answer.status, answer.content_type, answer.body) = (StatusCode::NOT_MODIFIED, None, Bytes::new());
+            answer.status = StatusCode::NOT_MODIFIED;
+            answer.content_type = None;
+            answer.body = Bytes::new();
         }
         answer
     }

@@ -75,7 +75,10 @@ pub(crate) fn make_feed(
             "A feed needs a history or a queue. Set \"durable\" or \"history\", or use the pattern work-queue.",
         ));
     }
-    (channel.timeout_ms, channel.feed) = (channel.timeout_ms.filter(|_| has_timeout), Some(Arc::new(feed)));
+    if !has_timeout {
+        channel.timeout_ms = None;
+    }
+    channel.feed = Some(Arc::new(feed));
     Ok(channel)
 }
 

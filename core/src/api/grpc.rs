@@ -187,8 +187,9 @@ impl Call {
         let Rewrite { method, path, mut parameters, content_type, message, body } = self.rewrite(head, body, config)?;
         // Only credentials are passed on, so that the query cannot change the call.
         let credentials = head.target.query().raw().split('&');
-        parameters
-            .extend(credentials.filter(|it| it.starts_with("token=") || it.starts_with("auth=")).map(str::to_owned));
+        parameters.extend(
+            credentials.filter(|pair| pair.starts_with("token=") || pair.starts_with("auth=")).map(str::to_owned),
+        );
         let fields = [
             ("content-type", content_type),
             ("content-encoding", ""),

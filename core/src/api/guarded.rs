@@ -120,12 +120,18 @@ mod tests {
 
     #[test]
     fn the_rules_of_manage_cover_no_resource_that_is_always_open() {
-        let (config, rules, catalogue) = (Config::default(), Rules::parse("manage").unwrap(), Catalogue::new());
+        let config = Config::default();
+        let rules = Rules::parse("manage").unwrap();
+        let catalogue = Catalogue::new();
         let is_covered = |method: &Method, path: String| is_covered(&config, &rules, &catalogue, method, &path);
         for channel in ["room:1", "AB12-CD34", "reset"] {
             assert!(is_covered(&Method::DELETE, format!("/channels/{channel}")));
             for method in [Method::GET, Method::HEAD, Method::POST, Method::PUT, Method::PATCH, Method::DELETE] {
-                assert!(!MESSAGE_RESOURCES.iter().any(|it| is_covered(&method, format!("/channels/{channel}{it}"))));
+                assert!(
+                    !MESSAGE_RESOURCES
+                        .iter()
+                        .any(|resource| is_covered(&method, format!("/channels/{channel}{resource}")))
+                );
                 assert!(!is_covered(&method, BATCH_PATH.to_owned()));
             }
         }

@@ -61,7 +61,8 @@ fn read_basic_auth(text: &str) -> Result<Option<BasicAuth>, Problem> {
 }
 
 fn read_format(text: &str) -> Result<BodyFormat, Problem> {
-    let known = [BodyFormat::Json, BodyFormat::Raw].into_iter().find(|it| is_same_name(it.as_str(), text::value(text)));
+    let known =
+        [BodyFormat::Json, BodyFormat::Raw].into_iter().find(|format| is_same_name(format.as_str(), text::value(text)));
     known.ok_or_else(|| invalid("format", &format!("is {:?}; it must be \"json\" or \"raw\"", shorten(text))))
 }
 
@@ -88,14 +89,14 @@ impl WantedOptions {
         let concurrency = self
             .concurrency
             .as_deref()
-            .map_or(Some(old.concurrency), |it| text::whole(text::value(it))?.try_into().ok());
-        let timeout_ms = self.timeout.as_deref().map_or(Some(old.timeout_ms), |it| millis(text::value(it)));
+            .map_or(Some(old.concurrency), |given| text::whole(text::value(given))?.try_into().ok());
+        let timeout_ms = self.timeout.as_deref().map_or(Some(old.timeout_ms), |given| millis(text::value(given)));
         Ok(PushOptions {
             concurrency: concurrency
-                .filter(|it| PushOptions::CONCURRENCY.contains(it))
+                .filter(|concurrency| PushOptions::CONCURRENCY.contains(concurrency))
                 .ok_or_else(|| invalid("concurrency", "must be a whole number from 1 to 256"))?,
             timeout_ms: timeout_ms
-                .filter(|it| PushOptions::TIMEOUT_MS.contains(it))
+                .filter(|timeout_ms| PushOptions::TIMEOUT_MS.contains(timeout_ms))
                 .ok_or_else(|| invalid("timeout", "must be a duration from \"1s\" to \"15m\""))?,
         })
     }

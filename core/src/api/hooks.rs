@@ -240,7 +240,10 @@ mod tests {
         assert_eq!(wanted.url.unwrap().host, "a.example");
         assert_eq!(wanted.since, Some(Since::Last(5)));
         assert_eq!(wanted.batch, Some(Some(Batch { size: 10, delay_ms: 2_000 })));
-        assert_eq!(read(r#"{"batch":false,"rotate":true}"#).map(|it| (it.batch, it.rotates)), Ok((Some(None), true)));
+        assert_eq!(
+            read(r#"{"batch":false,"rotate":true}"#).map(|request| (request.batch, request.rotates)),
+            Ok((Some(None), true))
+        );
         assert_eq!(read(r#"{"batch":{}}"#).unwrap().batch, Some(Some(Batch { size: 100, delay_ms: 0 })));
         assert_eq!(read(""), Ok(WantedHook::default()));
     }

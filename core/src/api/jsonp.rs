@@ -25,7 +25,8 @@ pub(crate) fn callback(query: Query<'_>, parameter: &str) -> Result<Box<str>, Pr
 
 /// The parts of a script that passes a JSON body to the callback. The body is only copied if it needs escapes.
 pub(crate) fn wrap(callback: &str, json: &Bytes) -> [Bytes; 3] {
-    let has_separator = ["\u{2028}", "\u{2029}"].iter().any(|it| memchr::memmem::find(json, it.as_bytes()).is_some());
+    let has_separator =
+        ["\u{2028}", "\u{2029}"].iter().any(|separator| memchr::memmem::find(json, separator.as_bytes()).is_some());
     let escaped = has_separator.then(|| {
         let mut escaped = BytesMut::from(&json[..]);
         escape_line_separators(&mut escaped, 0);

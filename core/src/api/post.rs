@@ -168,7 +168,9 @@ impl AskWorker {
 fn question(text: &str) -> Bytes {
     let typed = |before: &str, data: &str, behind: &str| {
         let mut question = BytesMut::with_capacity(before.len() + data.len() + behind.len());
-        [before, data, behind].iter().for_each(|part| question.extend_from_slice(part.as_bytes()));
+        for part in [before, data, behind] {
+            question.extend_from_slice(part.as_bytes());
+        }
         question.freeze()
     };
     match envelope::parse(text.as_bytes()) {

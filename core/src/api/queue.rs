@@ -54,7 +54,8 @@ impl DurationField {
     /// Returns the duration in milliseconds, or a description of the valid values. `now` is the time since the Unix epoch.
     pub(crate) fn parse(&self, text: &str, now: Duration) -> Result<u64, &'static str> {
         const DAY_MS: u64 = 86_400_000;
-        let millis = text::duration(text, Duration::from_millis(1)).and_then(|it| u64::try_from(it.as_millis()).ok());
+        let millis =
+            text::duration(text, Duration::from_millis(1)).and_then(|delay| u64::try_from(delay.as_millis()).ok());
         // A Unix time in seconds is also about three weeks in milliseconds. The range is narrow, so that few real delays fall in it.
         let due = now.saturating_sub(Duration::from_millis(DAY_MS))..=now + Duration::from_millis(*self.millis.end());
         let is_whole_days = millis.is_some_and(|millis| millis.is_multiple_of(DAY_MS));
@@ -331,7 +332,7 @@ impl QueueAction<'_> {
             QueueAction::ListTasks => {
                 let list = optional(query, "state", STATES_ALLOWED, parse_state)?.unwrap_or(TaskList::Ready);
                 let after =
-                    optional(query, "after", "the \"next\" of the previous page", |it| parse_position(list, it))?;
+                    optional(query, "after", "the \"next\" of the previous page", |text| parse_position(list, text))?;
                 let limit = count(query, "limit")?.unwrap_or(LIST_LIMIT_DEFAULT);
                 QueueRequest::ListTasks { list, group: group_filter(query, None)?, after, limit }
             }

@@ -297,7 +297,9 @@ mod tests {
     #[test]
     fn messages_are_in_the_requested_order() {
         let mut run = BytesMut::new();
-        [&b"a"[..], b"\xFF"].iter().for_each(|payload| frame::encode(&mut run, OpCode::Binary, payload));
+        for payload in [&b"a"[..], b"\xFF"] {
+            frame::encode(&mut run, OpCode::Binary, payload);
+        }
         let mut text = BytesMut::new();
         frame::encode(&mut text, OpCode::Text, "é\n".as_bytes());
         let before = Cursor::parse("q8Zt1LmC-4").unwrap();

@@ -162,7 +162,9 @@ pub(crate) fn allow_null_origin(
         return routed;
     }
     let mut response = routed.map_err(|problem| problem.with(NAME, "true"))?;
-    response.iter_mut().for_each(|response| response.fields.push((NAME, "true".into())));
+    if let Some(response) = &mut response {
+        response.fields.push((NAME, "true".into()));
+    }
     Ok(response)
 }
 

@@ -112,7 +112,7 @@ mod tests {
     #[test]
     fn only_a_final_wildcard_covers_several_segments() {
         let set: PatternSet =
-            ["a:*:c", "b:*", "c:d"].into_iter().map(|it| ChannelPattern::parse(it).unwrap()).collect();
+            ["a:*:c", "b:*", "c:d"].into_iter().map(|text| ChannelPattern::parse(text).unwrap()).collect();
         for name in ["a:x:c", "b:x", "b:x:y:z", "c:d"] {
             assert!(set.covers(name), "{name}");
         }

@@ -155,11 +155,14 @@ impl Passes {
 
     /// Returns the number of tokens that the channel has left.
     fn remove_if(&mut self, channel: ChannelId, is_removed: impl Fn(&Pass) -> bool) -> usize {
-        let (mut removed, mut left) = (Vec::new(), 0);
+        let mut removed = Vec::new();
+        let mut left = 0;
         for token in self.of(channel) {
             if is_removed(token) { removed.push(token.id) } else { left += 1 }
         }
-        removed.into_iter().for_each(|id| _ = self.remove(channel, id));
+        for id in removed {
+            self.remove(channel, id);
+        }
         left
     }
 }

@@ -68,7 +68,9 @@ impl Writer {
     }
 
     pub(crate) fn catalogue(&mut self, bytes: &[u8]) {
-        bytes.chunks(CATALOGUE_PART_BYTES).for_each(|part| self.record(CATALOGUE, part));
+        for part in bytes.chunks(CATALOGUE_PART_BYTES) {
+            self.record(CATALOGUE, part);
+        }
     }
 
     pub(crate) fn rows(&mut self, rows: &[u8]) {
@@ -273,7 +275,9 @@ mod tests {
     #[test]
     fn a_backup_is_read_in_pieces_of_any_size() {
         let file = parts(|_| ()).concat();
-        (1..=file.len()).for_each(|step| assert_eq!(read(&file, step).unwrap(), b"onetwo"));
+        for step in 1..=file.len() {
+            assert_eq!(read(&file, step).unwrap(), b"onetwo");
+        }
     }
 
     #[test]

@@ -144,9 +144,13 @@ mod tests {
         let capacity = |map: &DenseMap<u32, ()>| map.blocks().map(Vec::capacity).sum::<usize>();
         let mut map = DenseMap::default();
         map.insert(u32::MAX, ());
-        (0..10_000).for_each(|key| _ = map.insert(key, ()));
+        for key in 0..10_000 {
+            map.insert(key, ());
+        }
         assert!(capacity(&map) <= map.len() + BLOCK, "{}", capacity(&map));
-        (0..10_000).for_each(|key| _ = map.remove(&key));
+        for key in 0..10_000 {
+            map.remove(&key);
+        }
         assert!(capacity(&map) < 16 && map.later.is_empty());
     }
 

@@ -47,7 +47,8 @@ impl fmt::Display for BadName {
 
 /// Whether a text is valid as the group of a task.
 pub(crate) fn is_group(text: &str) -> bool {
-    (1..=NAME_BYTES_MAX).contains(&text.len()) && text.chars().all(|it| it == SEPARATOR || is_segment_character(it))
+    (1..=NAME_BYTES_MAX).contains(&text.len())
+        && text.chars().all(|character| character == SEPARATOR || is_segment_character(character))
 }
 
 fn is_segment_character(character: char) -> bool {

@@ -43,7 +43,8 @@ impl<T> Default for Scheduler<T> {
 impl<T: Queued> Scheduler<T> {
     /// Starts a step with a full budget.
     pub(crate) fn start_step(&mut self, now: Time) {
-        (self.spent, self.step_end) = (0, now + STEP_INTERVAL);
+        self.spent = 0;
+        self.step_end = now + STEP_INTERVAL;
     }
 
     /// Records work that was done.
@@ -112,8 +113,11 @@ mod tests {
 
     #[test]
     fn a_long_queue_does_not_delay_tasks_of_another_kind() {
-        let (mut scheduler, now) = (Scheduler::default(), Time::from_millis(5));
-        (0..1_000).for_each(|serial| scheduler.push(Task::Deliver(serial)));
+        let mut scheduler = Scheduler::default();
+        let now = Time::from_millis(5);
+        for serial in 0..1_000 {
+            scheduler.push(Task::Deliver(serial));
+        }
         assert!(scheduler.may_run(now, &Task::Sweep) && !scheduler.may_run(now, &Task::Deliver(0)));
         scheduler.push(Task::Sweep);
         assert!(matches!([scheduler.pop(now), scheduler.pop(now)], [Some(Task::Sweep), Some(Task::Deliver(0))]));

@@ -139,8 +139,12 @@ mod tests {
     #[test]
     fn an_entry_that_stays_does_not_keep_the_holes_after_it() {
         let mut map = SerialMap::default();
-        (0..10_000).for_each(|key| map.insert(key, ()));
-        (1..9_999).for_each(|key| _ = map.remove(&key));
+        for key in 0..10_000 {
+            map.insert(key, ());
+        }
+        for key in 1..9_999 {
+            map.remove(&key);
+        }
         assert!(map.values.capacity() <= 8 * IDLE_CAPACITY, "{}", map.values.capacity());
         assert_eq!(Vec::from_iter(map.iter().map(|(key, ())| key)), [0, 9_999]);
     }

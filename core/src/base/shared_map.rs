@@ -196,7 +196,10 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
         loop {
             let index = (path % (1 << PATH_BITS)) as usize;
             match node {
-                Node::Branch(children) => (node, path) = (&children.get(index)?.1, path >> PATH_BITS),
+                Node::Branch(children) => {
+                    node = &children.get(index)?.1;
+                    path >>= PATH_BITS;
+                }
                 Node::Leaf(entries) => return entries.get(index),
             }
         }
@@ -207,13 +210,16 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
     where
         K: Borrow<Q>,
     {
-        let (mut node, mut path, mut shift) = (self, 0, 0);
+        let mut node = self;
+        let mut path = 0;
+        let mut shift = 0;
         loop {
             match node {
                 Node::Branch(children) => {
                     let index = child_index(children, key);
                     path |= (index as u64).unbounded_shl(shift);
-                    (node, shift) = (&children.get(index)?.1, shift + PATH_BITS);
+                    node = &children.get(index)?.1;
+                    shift += PATH_BITS;
                 }
                 Node::Leaf(entries) => {
                     let index = search(entries, key).ok()?;
@@ -338,7 +344,8 @@ impl<'a, K: Ord + Clone, V: Clone> Iterator for Iter<'a, K, V> {
     fn next(&mut self) -> Option<Self::Item> {
         if self.position == self.leaf.len() {
             let (last, _) = self.leaf.last()?;
-            (self.leaf, self.position) = (self.root?.leaf_from(Bound::Excluded(last)), 0);
+            self.leaf = self.root?.leaf_from(Bound::Excluded(last));
+            self.position = 0;
         }
         let (key, value) = self.leaf.get(self.position)?;
         self.position += 1;
@@ -406,7 +413,9 @@ impl<K: Ord + Clone> SharedSet<K> {
 
 impl<K: Ord + Clone> Extend<K> for SharedSet<K> {
     fn extend<I: IntoIterator<Item = K>>(&mut self, keys: I) {
-        keys.into_iter().for_each(|key| self.insert(key));
+        for key in keys {
+            self.insert(key);
+        }
     }
 }
 
@@ -445,7 +454,9 @@ mod tests {
 
     fn filled(count: u64) -> Map {
         let mut map = Map::default();
-        (0..count).for_each(|key| _ = map.insert(2 * key, key));
+        for key in 0..count {
+            map.insert(2 * key, key);
+        }
         map
     }
 

@@ -20,7 +20,8 @@ impl<const LINES: u32, const SECONDS: u64> Throttle<LINES, SECONDS> {
     /// Counts an occurrence. If it may be logged, returns how many were suppressed since the last line.
     pub(crate) fn admit(&mut self, now: Time) -> Option<u64> {
         if now >= self.period_end {
-            (self.period_end, self.lines) = (now + Duration::from_secs(SECONDS), 0);
+            self.period_end = now + Duration::from_secs(SECONDS);
+            self.lines = 0;
         }
         if self.lines == LINES {
             self.suppress();

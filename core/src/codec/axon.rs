@@ -146,7 +146,9 @@ fn put_values(out: &mut BytesMut, values: &[&RawValue], id: Option<&str>) {
             _ => put_argument(out, b"j:", value.get().as_bytes()),
         }
     }
-    id.into_iter().for_each(|id| put_argument(out, b"s:", id.as_bytes()));
+    if let Some(id) = id {
+        put_argument(out, b"s:", id.as_bytes());
+    }
 }
 
 /// axon would take a buffer that starts like JSON for JSON, and throw if it is not. It gets such a buffer as an object instead.
@@ -205,21 +207,28 @@ mod tests {
 
     fn encode(arguments: &[&[u8]]) -> Vec<u8> {
         let mut out = BytesMut::from(&[VERSION + arguments.len() as u8][..]);
-        arguments.iter().for_each(|argument| put_argument(&mut out, b"", argument));
+        for argument in arguments {
+            put_argument(&mut out, b"", argument);
+        }
         out.to_vec()
     }
 
     fn delivered(Outgoing { kind, payload, name }: Outgoing) -> Vec<u8> {
-        let (mut frames, mut out) = (BytesMut::new(), BytesMut::new());
+        let mut frames = BytesMut::new();
+        let mut out = BytesMut::new();
         MetaRef { user: None, name }.encode(&mut frames, kind.opcode(), &payload);
-        object::messages(&frames, None, 0).for_each(|message| put_message(&mut out, &message));
+        for message in object::messages(&frames, None, 0) {
+            put_message(&mut out, &message);
+        }
         out.to_vec()
     }
 
     #[test]
     fn a_message_is_found_only_when_it_is_complete() {
         let bytes = b"\x11\0\0\0\x04s:hi";
-        (0..bytes.len()).for_each(|end| assert_eq!(next(&mut &bytes[..end], 10), Ok(None)));
+        for end in 0..bytes.len() {
+            assert_eq!(next(&mut &bytes[..end], 10), Ok(None));
+        }
         assert_eq!(next(&mut &bytes[..], 10), Ok(Some(vec![&b"s:hi"[..]])));
         assert_eq!(next(&mut &b"\x11\0\0\x02\0"[..], 10), Err(Fault::TOO_BIG));
         assert_eq!(next(&mut &b"GET /"[..], 10), Err(NOT_AXON));

@@ -167,7 +167,8 @@ impl Queue {
                 return;
             }
             count -= size;
-            (self.taken, self.to_boundary) = (0, 0);
+            self.taken = 0;
+            self.to_boundary = 0;
             match &mut self.waiting {
                 Some(waiting) => waiting.pop(),
                 None => drop(self.chunks.pop_front()),

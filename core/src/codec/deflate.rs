@@ -301,13 +301,22 @@ mod tests {
     #[test]
     fn a_compressor_outlives_thousands_of_messages_that_do_not_compress() {
         let mut random = crate::base::random::Random::from_key([9; 32]);
-        let (mut deflate, mut inflate) = (Deflate::new(), Inflate::new());
+        let mut deflate = Deflate::new();
+        let mut inflate = Inflate::new();
         for round in 0..120u64 {
             let mut payload = vec![0; random.below(70_000) as usize];
             match round % 3 {
                 0 => random.fill(&mut payload),
-                1 => payload.iter_mut().for_each(|byte| *byte = b"abcdefgh"[random.below(8) as usize]),
-                _ => payload.chunks_mut(1_000).step_by(2).for_each(|part| random.fill(part)),
+                1 => {
+                    for byte in &mut payload {
+                        *byte = b"abcdefgh"[random.below(8) as usize];
+                    }
+                }
+                _ => {
+                    for part in payload.chunks_mut(1_000).step_by(2) {
+                        random.fill(part);
+                    }
+                }
             }
             let mut out = BytesMut::new();
             deflate.encode(&mut out, OpCode::Binary, Window::new(9 + (round % 7) as u8).unwrap(), &payload);

@@ -389,7 +389,9 @@ mod tests {
     #[test]
     fn subscribers_with_the_same_encoding_share_bytes() {
         let mut batch = BytesMut::new();
-        (0..2).for_each(|_| frame::encode(&mut batch, OpCode::Text, &[b'a'; 200]));
+        for _ in 0..2 {
+            frame::encode(&mut batch, OpCode::Text, &[b'a'; 200]);
+        }
         let batch = batch.freeze();
         let mut encoder = Encoder::new();
         let mut copies = encoder.copies(&batch, Place::Passing);
@@ -406,7 +408,9 @@ mod tests {
     #[test]
     fn cursors_continue_from_the_position_of_the_batch() {
         let mut batch = BytesMut::new();
-        [&b"a"[..], b"b"].iter().for_each(|payload| frame::encode(&mut batch, OpCode::Text, payload));
+        for payload in [&b"a"[..], b"b"] {
+            frame::encode(&mut batch, OpCode::Text, payload);
+        }
         let before = Cursor::parse("q8Zt1LmC-9").unwrap();
         let batch = batch.freeze();
         let encoded = |in_chunks| {

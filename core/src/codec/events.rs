@@ -448,7 +448,9 @@ mod tests {
             as_json in any::<bool>(),
         ) {
             let mut out = BytesMut::new();
-            texts.iter().for_each(|text| told(OpCode::Text, text.as_bytes()).put_event(&mut out, as_json));
+            for text in &texts {
+                told(OpCode::Text, text.as_bytes()).put_event(&mut out, as_json);
+            }
             let events = read(&out);
             prop_assert_eq!(events.len(), texts.len());
             for ((kind, id, data), text) in events.iter().zip(&texts) {

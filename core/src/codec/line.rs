@@ -346,13 +346,17 @@ mod tests {
                 // Each run is a slice of a larger buffer, as the router's runs are.
                 let next = frame(&vec![(unsent / size) as u8; size]);
                 let run = Bytes::from([&next[..], &[0; 100]].concat()).slice(..next.len());
-                lines.iter_mut().for_each(|line| line.push_shared(run.clone(), &mut backlog));
+                for line in &mut lines {
+                    line.push_shared(run.clone(), &mut backlog);
+                }
                 unsent += run.len();
             }
             let own = 12 << 10;
             assert!(held.bytes() > unsent, "{size}: {} bytes for {unsent}", held.bytes());
             assert!(held.bytes() < unsent * 5 / 4 + LINES * own, "{size}: {} bytes for {unsent}", held.bytes());
-            lines.iter_mut().for_each(Line::truncate);
+            for line in &mut lines {
+                line.truncate();
+            }
             let in_flight = message.len() + LINES * own;
             assert!(held.bytes() < in_flight, "{size}: {} bytes for one message in flight", held.bytes());
             drop(lines);

@@ -53,7 +53,8 @@ impl Splitter {
                 self.searched = end;
                 return Ok(None);
             };
-            (*input, self.searched) = (rest, 0);
+            *input = rest;
+            self.searched = 0;
             if !line.is_empty() {
                 let is_first = !std::mem::replace(&mut self.has_first_line, true);
                 return if is_first && is_request_line(line) { Err(Violation::WrongProtocol) } else { Ok(Some(line)) };

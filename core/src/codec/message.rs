@@ -225,8 +225,10 @@ impl Reader {
     /// Drops what has arrived of an incomplete message. The rest is read as a binary message, to find the frames after it.
     pub(crate) fn discard_payload(&mut self) {
         if let Some(message) = self.message_mut() {
-            (message.first.opcode, message.first.rsv1) = (OpCode::Binary, false);
-            (message.payload, message.checked) = (Gathered::default(), 0);
+            message.first.opcode = OpCode::Binary;
+            message.first.rsv1 = false;
+            message.payload = Gathered::default();
+            message.checked = 0;
         }
     }
 

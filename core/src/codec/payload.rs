@@ -107,8 +107,11 @@ mod tests {
     fn a_frame_is_made_in_place_with_each_kind_of_header() {
         for length in [0, 1, 125, 126, 65_535, 65_536] {
             let payload: Vec<u8> = (0..length).map(|at| (at % 251) as u8).collect();
-            let (mut gathered, mut expected) = (Gathered::default(), BytesMut::new());
-            payload.chunks(999).for_each(|part| gathered.append(part, [0; 4], length));
+            let mut gathered = Gathered::default();
+            let mut expected = BytesMut::new();
+            for part in payload.chunks(999) {
+                gathered.append(part, [0; 4], length);
+            }
             frame::encode(&mut expected, OpCode::Binary, &payload);
             let end = gathered.as_ptr_range().end;
             let frame = gathered.into_frame(OpCode::Binary);

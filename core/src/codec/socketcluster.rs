@@ -129,8 +129,11 @@ mod tests {
         for (text, data) in
             [(r#"{"a":1}"#, json!({"a": 1})), (r#"1},"event":{"#, json!(r#"1},"event":{"#)), ("", json!(""))]
         {
-            let (frames, mut out) = (frame::text_frame(text.as_bytes()), BytesMut::new());
-            object::messages(&frames, None, 0).for_each(|message| put_message(&mut out, "room", &message));
+            let frames = frame::text_frame(text.as_bytes());
+            let mut out = BytesMut::new();
+            for message in object::messages(&frames, None, 0) {
+                put_message(&mut out, "room", &message);
+            }
             let packet: Value = serde_json::from_slice(frame::own(&out).next().unwrap().1).unwrap();
             assert_eq!(packet, json!({"event": "#publish", "data": {"channel": "room", "data": data}}));
         }

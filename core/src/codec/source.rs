@@ -30,7 +30,9 @@ impl<'a> Source<'a> {
         let (log, offset) = self.cursor.map_or((0, 0), |cursor| (cursor.edition.bits(), cursor.offset));
         let mut buffer = [0; NUMBERS_BYTES + NAME_BYTES_MAX];
         let mut rest = &mut buffer[..];
-        [self.time, log, offset].into_iter().for_each(|number| rest.put_u64_le(number));
+        for number in [self.time, log, offset] {
+            rest.put_u64_le(number);
+        }
         rest.put_slice(self.channel.as_bytes());
         let (value, _) = buffer.split_at(NUMBERS_BYTES + self.channel.len());
         frame::encode_annotated(out, [user, name, value], opcode, payload);

@@ -450,7 +450,9 @@ mod tests {
         let cipher = [record(300), record(0), record(1), record(16_000)[..9_000].to_vec()].concat();
         for size in [1, 2, 5, 306, cipher.len()] {
             let mut partial = PartialRecord::default();
-            cipher.chunks(size).for_each(|part| partial.advance(part));
+            for part in cipher.chunks(size) {
+                partial.advance(part);
+            }
             assert_eq!(partial.arrived, 9_000, "in parts of {size}");
         }
     }

@@ -174,9 +174,13 @@ fn a_restarted_majority_of_seeds_joins_the_existing_cluster() {
         sim.run_for(millis(5_000));
         let stays = (seed % 3) as usize;
         let restarted: Vec<usize> = (0..3).filter(|n| *n != stays).collect();
-        restarted.iter().for_each(|n| sim.kill(*n));
+        for n in &restarted {
+            sim.kill(*n);
+        }
         sim.run_for(millis(500));
-        restarted.iter().for_each(|n| sim.add(*n, None));
+        for n in &restarted {
+            sim.add(*n, None);
+        }
         sim.converge_within(millis(20_000));
         assert_eq!(clusters(&sim), 1, "seed {seed}: {}", sim.describe());
     }

@@ -292,7 +292,10 @@ fn read_hook_options(reader: &mut Reader, change: &mut HookChange) -> Option<()>
     let options = hook_options::read_options(reader)?;
     match change {
         HookChange::Create(hook) if !options.is_default() => hook.options = options,
-        HookChange::Replace { hook, sets_options } => (hook.options, *sets_options) = (options, true),
+        HookChange::Replace { hook, sets_options } => {
+            hook.options = options;
+            *sets_options = true;
+        }
         _ => return None,
     }
     Some(())

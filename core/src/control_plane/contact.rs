@@ -56,7 +56,8 @@ impl Contact {
         let extend = |node| {
             let mut heard = self.nodes.get(&node).copied().unwrap_or(Heard::new(self.elected));
             if heard.extensions < EXTENSIONS_MAX {
-                (heard.extended_until, heard.extensions) = (until, heard.extensions + 1);
+                heard.extended_until = until;
+                heard.extensions += 1;
             }
             (node, heard)
         };
@@ -69,9 +70,13 @@ impl Cluster {
     pub(super) fn note_contact(&mut self, node: NodeId) {
         // Messages that queued up during a pause must not hide the pause.
         self.check_contact();
-        let Some(leadership) = self.leadership.as_mut().filter(|_| self.members.get(node).is_some()) else { return };
+        if self.members.get(node).is_none() {
+            return;
+        }
+        let Some(leadership) = &mut self.leadership else { return };
         let heard = leadership.contact.nodes.entry(node).or_insert(Heard::new(self.now));
-        (heard.at, heard.extensions) = (self.now, 0);
+        heard.at = self.now;
+        heard.extensions = 0;
         if leadership.contact.is_lost {
             self.check_contact();
         }

@@ -176,7 +176,8 @@ pub(super) fn read(files: Vec<(FileName, Bytes)>, random: &mut Random) -> Result
         // Remove the files that a crash left behind while the node was entering or leaving a cluster.
         stores.extend(files.into_keys().filter(|file| *file != FileName::Identity).map(|file| Store::Remove { file }));
         disk.segment.number = segments.last().copied().unwrap_or(0);
-        (disk.segments, disk.snapshots) = (Vec::new(), Vec::new());
+        disk.segments = Vec::new();
+        disk.snapshots = Vec::new();
         return Ok(Loaded { identity, disk, log: None, stores });
     }
     recover(identity, disk, &files)
@@ -212,7 +213,8 @@ fn recover(identity: Identity, mut disk: Disk, files: &BTreeMap<FileName, Bytes>
         stores.push(Store::Remove { file: FileName::Segment(later) });
     }
     let index = recovered.boot.snapshot.index;
-    let (mut decoded, mut raw) = (None, Bytes::new());
+    let mut decoded = None;
+    let mut raw = Bytes::new();
     if let Some(sealed) = files.get(&FileName::Snapshot(index)) {
         raw = unseal(SNAPSHOT_MAGIC, sealed).ok_or_else(|| unusable(format!("snapshot {index} is damaged")))?;
         decoded = Some(snapshot::read(&raw).ok_or_else(|| unusable(format!("snapshot {index} cannot be read")))?);
@@ -225,7 +227,9 @@ fn recover(identity: Identity, mut disk: Disk, files: &BTreeMap<FileName, Bytes>
         }
         *other == index
     });
-    (disk.segment, disk.offset, disk.durable) = (recovered.segment, recovered.end, recovered.boot.record);
+    disk.segment = recovered.segment;
+    disk.offset = recovered.end;
+    disk.durable = recovered.boot.record;
     Ok(Loaded { identity, disk, log: Some((recovered.boot, decoded, raw)), stores })
 }
 
@@ -277,7 +281,8 @@ impl Cluster {
     /// Starts from the loaded data directory. Returns false if it has no log, so that the node is in no cluster yet.
     pub(super) fn start_from_disk(&mut self, loaded: Loaded) -> Result<bool, StartError> {
         let Loaded { identity, disk, log, stores } = loaded;
-        (self.me.node, self.me.incarnation) = (identity.node, identity.incarnation);
+        self.me.node = identity.node;
+        self.me.incarnation = identity.incarnation;
         self.output.extend(stores.into_iter().map(Directive::Store));
         self.disk = Some(disk);
         let Some((boot, decoded, raw)) = log else { return Ok(false) };
@@ -300,13 +305,15 @@ impl Cluster {
 
     /// Creates the log for a cluster that this node is entering.
     pub(super) fn begin_log(&mut self, cluster: u64) {
-        let (node, incarnation) = (self.me.node, self.me.incarnation);
+        let node = self.me.node;
+        let incarnation = self.me.incarnation;
         // Any existing segments belong to the cluster from which this one is being recovered.
         let old = self.disk.as_mut().map(|disk| std::mem::take(&mut disk.segments)).unwrap_or_default();
         if let Some(disk) = &mut self.disk {
             // Pending writes of the old log must not be acknowledged in the new one.
             disk.waiting.clear();
-            (disk.durable, disk.should_rotate) = (RecordId(0), false);
+            disk.durable = RecordId(0);
+            disk.should_rotate = false;
         }
         self.snapshots.storing = false;
         self.begin_segment(cluster);
@@ -327,10 +334,12 @@ impl Cluster {
 
     /// Deletes the log and the snapshots, and stores this node's new identity.
     pub(super) fn end_log(&mut self) {
-        let (node, incarnation) = (self.me.node, self.me.incarnation);
+        let node = self.me.node;
+        let incarnation = self.me.incarnation;
         let Some(disk) = &mut self.disk else { return };
         disk.waiting.clear();
-        (disk.durable, disk.should_rotate) = (RecordId(0), false);
+        disk.durable = RecordId(0);
+        disk.should_rotate = false;
         let segments = std::mem::take(&mut disk.segments).into_iter().map(FileName::Segment);
         let snapshots = std::mem::take(&mut disk.snapshots).into_iter().map(FileName::Snapshot);
         let files: Vec<FileName> = segments.chain(snapshots).collect();

@@ -129,7 +129,9 @@ fn if_every_disk_hangs_all_nodes_serve_but_reject_changes() {
     for seed in 0..seeds(6) {
         let mut sim = cluster_with_disks(seed);
         let ended_sessions: u32 = sim.nodes.values().map(|peer| peer.ended_sessions).sum();
-        (0..3).for_each(|n| sim.set_disk(n, DiskMode::Hangs));
+        for n in 0..3 {
+            sim.set_disk(n, DiskMode::Hangs);
+        }
         let first: Vec<u64> = (0..3).map(|n| sim.create(n)).collect();
         for _ in 0..100 {
             sim.run_for(millis(200));
@@ -138,7 +140,9 @@ fn if_every_disk_hangs_all_nodes_serve_but_reject_changes() {
         let later: Vec<u64> = (0..3).map(|n| sim.create(n)).collect();
         assert!((0..3).all(|n| sim.outcome_of(n, later[n]) == Some(Outcome::NoLeader)));
         assert!((0..3).all(|n| sim.outcome_of(n, first[n]).is_some() && sim.nodes[&n].cluster.not_ready().is_none()));
-        (0..3).for_each(|n| sim.set_disk(n, DiskMode::Works));
+        for n in 0..3 {
+            sim.set_disk(n, DiskMode::Works);
+        }
         sim.run_for(millis(100));
         for n in 0..3 {
             create_within(&mut sim, n, millis(500));
@@ -229,7 +233,9 @@ fn a_full_disk_affects_only_its_own_node() {
 fn if_every_disk_is_full_no_node_is_evicted() {
     for seed in 0..seeds(6) {
         let mut sim = cluster_with_disks(seed);
-        (0..3).for_each(|n| sim.set_disk(n, DiskMode::NearlyFull));
+        for n in 0..3 {
+            sim.set_disk(n, DiskMode::NearlyFull);
+        }
         let first: Vec<u64> = (0..3).map(|n| sim.create(n)).collect();
         sim.run_for(millis(1_000));
         assert!((0..3).all(|n| sim.outcome_of(n, first[n]).is_some()));
@@ -239,7 +245,9 @@ fn if_every_disk_is_full_no_node_is_evicted() {
             assert!((0..3).all(|n| sim.has_lease(n)), "{}", sim.describe());
         }
         assert_eq!(ended_sessions, sim.nodes.values().map(|peer| peer.ended_sessions).sum::<u32>());
-        (0..3).for_each(|n| sim.set_disk(n, DiskMode::Works));
+        for n in 0..3 {
+            sim.set_disk(n, DiskMode::Works);
+        }
         sim.run_for(millis(500));
         for n in 0..3 {
             create_within(&mut sim, n, millis(500));

@@ -65,9 +65,13 @@ fn a_restart_of_the_whole_cluster_brings_every_channel_back() {
 fn a_restarted_node_is_live_only_with_its_new_number_of_shards() {
     for seed in 0..seeds(5) {
         let mut sim = cluster_with_disks(seed);
-        (0..3).for_each(|n| sim.kill(n));
+        for n in 0..3 {
+            sim.kill(n);
+        }
         sim.config.shards = 5;
-        (0..3).for_each(|n| sim.start_with_disk(n));
+        for n in 0..3 {
+            sim.start_with_disk(n);
+        }
         for _ in 0..10_000 {
             sim.run_for(millis(1));
             for cluster in sim.nodes.values().map(|node| &node.cluster) {
@@ -176,7 +180,8 @@ fn an_older_copy_of_a_data_directory_is_rejected_with_advice() {
         sim.run_for(millis(100));
         sim.kill(n);
         let disk = sim.disks.get_mut(&n).unwrap();
-        (disk.files, disk.older) = (copy, true);
+        disk.files = copy;
+        disk.older = true;
         sim.start_with_disk(n);
         sim.run_for(millis(2_000));
         let why = sim.nodes[&n].failed.clone().unwrap();
@@ -267,7 +272,9 @@ fn with_two_new_disks(seed: u64) -> Sim {
     let mut sim = cluster_with_disks(seed);
     sim.create(0);
     sim.run_for(millis(1_000));
-    (0..3).for_each(|n| sim.kill(n));
+    for n in 0..3 {
+        sim.kill(n);
+    }
     for n in 1..3 {
         sim.disks.remove(&n);
         sim.start_with_disk(n);
@@ -298,7 +305,9 @@ fn a_seed_that_is_too_late_keeps_its_cluster_and_the_split_stays_reported() {
     sim.run_for(millis(1_000));
     sim.kill(0);
     sim.config.seeds = (0..3).map(Sim::address).collect();
-    (1..3).for_each(|n| sim.start_with_disk(n));
+    for n in 1..3 {
+        sim.start_with_disk(n);
+    }
     assert!(sim.converge_within(millis(40_000)) >= millis(30_000));
     sim.start_with_disk(0);
     for pause in [12_000, 120_000] {

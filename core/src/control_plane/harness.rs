@@ -274,7 +274,9 @@ impl Sim {
     pub(super) fn split(&mut self, some: &[usize]) {
         let others: Vec<usize> = self.nodes.keys().copied().filter(|n| !some.contains(n)).collect();
         for a in some {
-            others.iter().for_each(|b| self.cut(*a, *b));
+            for b in &others {
+                self.cut(*a, *b);
+            }
         }
     }
 
@@ -520,12 +522,17 @@ impl Sim {
 
     fn perform(&mut self, n: usize) {
         let mut relink = false;
-        let dropped = self.nodes[&n].cluster.output.iter().find(|it| matches!(it, super::Directive::Undecodable(_)));
+        let dropped = self.nodes[&n]
+            .cluster
+            .output
+            .iter()
+            .find(|directive| matches!(directive, super::Directive::Undecodable(_)));
         assert!(dropped.is_none(), "node {n} reports {dropped:?}");
         while let Some(deed) = self.nodes.get_mut(&n).unwrap().cluster.next_deed() {
             relink |= self.execute(n, deed);
         }
-        let (now, paused) = (self.now, self.is_paused(n));
+        let now = self.now;
+        let paused = self.is_paused(n);
         let peer = self.nodes.get_mut(&n).unwrap();
         let at = peer.cluster.deadline().map(|at| true_time(at, peer.drift_ppm, peer.offset));
         peer.next_timeout = at.map(|at| at.max(now + Duration::from_micros(if paused { 20_000 } else { 50 })));
@@ -698,7 +705,9 @@ impl Sim {
         if std::mem::take(&mut disk.is_notified) && self.nodes.contains_key(&n) {
             self.with(n, |cluster, now| cluster.storing(now));
         }
-        (0..waits).for_each(|_| self.send(millis(1), SimEvent::Stored { node: n }));
+        for _ in 0..waits {
+            self.send(millis(1), SimEvent::Stored { node: n });
+        }
     }
 
     /// Starts node `n` with its data directory.

@@ -262,18 +262,23 @@ impl Cluster {
 
     /// Discards this node's cluster state, and takes a new identity.
     pub(super) fn reset(&mut self, node: NodeId, incarnation: u64) {
-        (self.me.node, self.me.incarnation, self.me.cluster) = (node, incarnation, None);
+        self.me.node = node;
+        self.me.incarnation = incarnation;
+        self.me.cluster = None;
         let had_group = self.group.take().is_some();
         self.end_log();
         self.base += self.dispatched;
-        (self.dispatched, self.applied, self.applied_reported) = (0, 0, 0);
+        self.dispatched = 0;
+        self.applied = 0;
+        self.applied_reported = 0;
         self.proposals.session_abandoned();
         let responses = self.proposals.take_responses();
         self.proposals = Proposals::default();
         self.proposals.requeue_responses(responses);
         self.members = Members::new();
         self.log_version = VERSION_MIN;
-        (self.leadership, self.leader) = (None, None);
+        self.leadership = None;
+        self.leader = None;
         self.snapshots = Snapshots::default();
         self.transfers = Transfers::default();
         self.bootstrap.reset();
@@ -391,8 +396,12 @@ impl Cluster {
 
     /// Extends the timeouts of joins and removals by the duration of a stall of this node.
     pub(super) fn postpone_requests(&mut self, stall: Duration) {
-        self.joining.iter_mut().for_each(|joining| joining.since = joining.since + stall);
-        self.removing.iter_mut().for_each(|removing| removing.since = removing.since + stall);
+        if let Some(joining) = &mut self.joining {
+            joining.since = joining.since + stall;
+        }
+        for removing in &mut self.removing {
+            removing.since = removing.since + stall;
+        }
     }
 
     // Leaving.

@@ -106,7 +106,8 @@ impl Lease {
 
     /// Clears the lease for a new session.
     pub(super) fn reset(&mut self) {
-        (self.until, self.was_held) = (Time::ZERO, false);
+        self.until = Time::ZERO;
+        self.was_held = false;
         self.requests.clear();
     }
 
@@ -335,7 +336,8 @@ impl Leadership {
         lives: impl Iterator<Item = (NodeSession, bool)>,
         timeouts: &Timeouts,
     ) -> Vec<NodeSession> {
-        let (since, was_transferred) = (self.since, self.was_transferred);
+        let since = self.since;
+        let was_transferred = self.was_transferred;
         let mut overdue = Vec::new();
         for (life, linked) in lives {
             let unheard = !self.lives.contains_key(&life);
@@ -346,7 +348,8 @@ impl Leadership {
             }
             let record = self.record(life, timeouts);
             if now >= record.until && !record.is_ending {
-                (record.is_ending, record.is_revoked) = (true, true);
+                record.is_ending = true;
+                record.is_revoked = true;
                 overdue.push(life);
             }
         }

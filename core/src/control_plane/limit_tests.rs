@@ -71,7 +71,8 @@ fn channel(margin: usize) -> Channel {
     let channels = (margin..PATTERNS_MAX).map(|_| ChannelPattern::parse(name.as_str()).unwrap()).collect();
     let events = Events { message: true, occupancy: true, presence: true };
     let mut channel = Channel::from(Properties { storage, ..Properties::new(Pattern::WorkQueue) });
-    (channel.name, channel.feed) = (Some(name), Some(Arc::new(Feed { key: FeedKey(u64::MAX), channels, events })));
+    channel.name = Some(name);
+    channel.feed = Some(Arc::new(Feed { key: FeedKey(u64::MAX), channels, events }));
     channel
 }
 
@@ -145,8 +146,10 @@ fn every_part_of_a_message_that_does_not_decode_is_reported() {
     let mut sim = Sim::of(1, 3);
     sim.converge_within(millis(20_000));
     let leader = sim.leader().unwrap();
-    let (now, from) = (sim.local(leader), sim.nodes[&((leader + 1) % 3)].cluster.life());
-    let (garbage, lease) = (Bytes::from_static(b"\x01\x02\x03"), Bytes::from_static(b"\x01\x04\x00"));
+    let now = sim.local(leader);
+    let from = sim.nodes[&((leader + 1) % 3)].cluster.life();
+    let garbage = Bytes::from_static(b"\x01\x02\x03");
+    let lease = Bytes::from_static(b"\x01\x04\x00");
     let part = ControlMessage::Part { message: Bytes::new(), part: garbage.clone() };
     for (bytes, expected) in [
         (lease.clone(), Undecodable::malformed(from, "control", &lease)),
@@ -161,7 +164,8 @@ fn every_part_of_a_message_that_does_not_decode_is_reported() {
         let cluster = &mut sim.nodes.get_mut(&leader).unwrap().cluster;
         cluster.heard(now, from, &bytes);
         let directives = std::iter::from_fn(|| cluster.next_directive());
-        let reported = directives.filter_map(|it| if let Directive::Undecodable(it) = it { Some(it) } else { None });
+        let reported = directives
+            .filter_map(|directive| if let Directive::Undecodable(report) = directive { Some(report) } else { None });
         assert_eq!(reported.collect::<Vec<_>>(), [expected]);
     }
 }

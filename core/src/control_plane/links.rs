@@ -98,7 +98,9 @@ impl<K: Ord + Copy> Since<K> {
 
     /// Moves all start times forward by the duration of a stall of this node.
     pub(super) fn postpone(&mut self, stall: Duration) {
-        self.0.values_mut().for_each(|since| *since = *since + stall);
+        for since in self.0.values_mut() {
+            *since = *since + stall;
+        }
     }
 
     /// Returns the keys whose start time is `at` or earlier.
@@ -137,7 +139,8 @@ impl Discovery {
             return None;
         }
         if self.tried.len() >= ADDRESSES_MAX {
-            (self.tried, self.found) = Default::default();
+            self.tried.clear();
+            self.found.clear();
         }
         self.tried.insert(address.clone(), now);
         self.last += 1;

@@ -63,7 +63,9 @@ pub(super) struct MembershipState {
 impl MembershipState {
     /// Gives new members more time to connect, by the duration of a stall of this node.
     pub(super) fn postpone(&mut self, stall: Duration) {
-        self.awaited.values_mut().for_each(|seen| *seen = *seen + stall);
+        for seen in self.awaited.values_mut() {
+            *seen = *seen + stall;
+        }
     }
 
     /// Cancels the removal of a node, unless it has been proposed already.

@@ -491,7 +491,8 @@ impl Cluster {
         }
         if now >= self.next_tick {
             self.next_tick = now + TICK_INTERVAL;
-            (self.is_dirty, self.expected_is_stale) = (false, true);
+            self.is_dirty = false;
+            self.expected_is_stale = true;
             self.tick();
         }
     }

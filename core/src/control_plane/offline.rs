@@ -62,12 +62,18 @@ fn catalogue_of(state: State) -> Catalogue {
     let State { channels, hooks, passes, revocations, storage, number: _, left: _ } = state;
     let mut catalogue = Catalogue::new();
     let mut apply = |command| _ = catalogue.apply(Time::ZERO, 0, &command);
-    channels.into_iter().for_each(|(id, channel)| apply(Command::create(id, channel)));
+    for (id, channel) in channels {
+        apply(Command::create(id, channel));
+    }
     for (channel, id, hook) in hooks {
         apply(Command::Hook { channel, id, change: HookChange::Create(Box::new(hook)) });
     }
-    passes.into_iter().for_each(|(channel, pass)| apply(Command::Admit { channel, pass, at: 0 }));
-    revocations.into_iter().for_each(|(user, revocation)| apply(Command::RevokeUser { user, revocation, at: 0 }));
+    for (channel, pass) in passes {
+        apply(Command::Admit { channel, pass, at: 0 });
+    }
+    for (user, revocation) in revocations {
+        apply(Command::RevokeUser { user, revocation, at: 0 });
+    }
     apply(Command::Storage(StorageCommand::Replace(storage)));
     catalogue
 }
@@ -103,6 +109,8 @@ pub(crate) fn replay(files: Vec<(FileName, Bytes)>) -> Result<Catalogue, String>
 /// The files of a new cluster with this catalogue, whose only voter is `node`. The identity comes last.
 pub(crate) fn bootstrap(catalogue: Catalogue, node: NodeId, random: &mut Random) -> Vec<(FileName, Bytes)> {
     let mut snapshot = BytesMut::new();
-    Export::new(catalogue).for_each(|part| snapshot.extend_from_slice(&part));
+    for part in Export::new(catalogue) {
+        snapshot.extend_from_slice(&part);
+    }
     disk::new_cluster_files(&snapshot, node, random)
 }

@@ -198,7 +198,8 @@ impl Proposals {
         for applied in std::mem::take(&mut self.applied) {
             self.respond(applied.proposer, Outcome::Unknown);
         }
-        (self.last_seq, self.next_to_send) = (0, 0);
+        self.last_seq = 0;
+        self.next_to_send = 0;
     }
 
     /// Handles a snapshot that replaced log entries. `seen` is the last sequence number of each session in it.
@@ -223,8 +224,12 @@ impl Proposals {
 
     /// Extends the timeouts of all changes by the duration of a stall of this node.
     pub(super) fn postpone(&mut self, stall: Duration) {
-        self.pending.iter_mut().for_each(|change| change.since = change.since + stall);
-        self.applied.iter_mut().for_each(|change| change.since = change.since + stall);
+        for change in &mut self.pending {
+            change.since = change.since + stall;
+        }
+        for change in &mut self.applied {
+            change.since = change.since + stall;
+        }
     }
 
     /// When the oldest change will have waited for `limit`.

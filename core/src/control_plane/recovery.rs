@@ -183,7 +183,8 @@ impl Cluster {
         let conf = wrs_raft::Conf::of_voters([raft_id(self.me.node)]);
         let mut entries = log.slice(taken.index + 1, log.last_index(), u64::MAX).to_vec();
         for entry in entries.iter_mut().filter(|entry| entry.kind == EntryKind::Conf) {
-            (entry.kind, entry.payload) = (EntryKind::Normal, bytes::Bytes::new());
+            entry.kind = EntryKind::Normal;
+            entry.payload = bytes::Bytes::new();
         }
         let boot = Boot {
             hard: HardState { term: raft.term() + 1, vote: None, commit: log.last_index() },
@@ -194,7 +195,8 @@ impl Cluster {
         };
         let cluster = draw(&mut self.random);
         // The member table in the last snapshot stays valid, but this node is now the only voter.
-        (self.leadership, self.leader) = (None, None);
+        self.leadership = None;
+        self.leader = None;
         if let Err(why) = self.enter(cluster, boot) {
             return self.fail(why.to_string());
         }

@@ -60,7 +60,9 @@ fn nodes_with_two_addresses_never_bootstrap_two_clusters() {
     for seed in 0..20 {
         let mut sim = with_two_addresses(seed, 3 + (seed % 3) as usize, seed % 2 == 0);
         let count = sim.config.cluster_size.map_or(0, usize::from);
-        (0..count).for_each(|n| sim.add(n, None));
+        for n in 0..count {
+            sim.add(n, None);
+        }
         for _ in 0..12 {
             let (a, b) = (sim.random.below(count as u64) as usize, sim.random.below(count as u64) as usize);
             if a == b {
@@ -174,7 +176,9 @@ fn a_node_explains_why_a_seed_rejects_its_join() {
 fn a_node_whose_seed_has_lost_its_majority_names_that_and_the_recovery() {
     let mut sim = Sim::new(7);
     sim.config.seeds = (0..3).map(Sim::address).collect();
-    (0..3).for_each(|n| sim.start_with_disk(n));
+    for n in 0..3 {
+        sim.start_with_disk(n);
+    }
     sim.converge_within(millis(10_000));
     sim.create(0);
     sim.run_for(millis(1_000));

@@ -105,7 +105,9 @@ impl Builder {
         put_trailer(&mut self.out, members, seen);
         if log_version >= HANDOVER_SINCE {
             put_count(&mut self.out, members.stopping().len());
-            members.stopping().iter().for_each(|life| self.out.put_u64_le(life.0));
+            for life in members.stopping() {
+                self.out.put_u64_le(life.0);
+            }
         }
     }
 
@@ -252,7 +254,9 @@ fn put_trailer(out: &mut BytesMut, members: &Members, seen: &BTreeMap<NodeSessio
         put_member(out, member);
     }
     put_count(out, members.lingering().count());
-    members.lingering().for_each(|life| out.put_u64_le(life.0));
+    for life in members.lingering() {
+        out.put_u64_le(life.0);
+    }
     put_count(out, seen.len());
     for (life, seq) in seen {
         out.put_u64_le(life.0);
@@ -466,7 +470,9 @@ impl Cluster {
         self.channels = state.channels.len() as u64;
         self.dispatched = index;
         state.number = self.base + index;
-        state.channels.iter().for_each(|(_, channel)| self.catalogue.note_channel(state.number, channel));
+        for (_, channel) in &state.channels {
+            self.catalogue.note_channel(state.number, channel);
+        }
         self.output.push_back(Directive::Restore(Box::new(state)));
         if was_live && !self.is_live() {
             self.proposals.session_abandoned();

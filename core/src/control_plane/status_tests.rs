@@ -44,11 +44,15 @@ fn a_node_without_a_majority_reports_it_and_suggests_recovery() {
     for kept in [true, false] {
         let mut sim = Sim::new(3);
         sim.config.seeds = (0..3).map(Sim::address).collect();
-        (0..3).for_each(|n| if kept { sim.start_with_disk(n) } else { sim.add(n, None) });
+        for n in 0..3 {
+            if kept { sim.start_with_disk(n) } else { sim.add(n, None) }
+        }
         sim.converge_within(millis(15_000));
         sim.run_for(millis(1_000));
         let stays = sim.leader().unwrap();
-        (0..3).filter(|n| *n != stays).for_each(|n| sim.kill(n));
+        for n in (0..3).filter(|n| *n != stays) {
+            sim.kill(n);
+        }
         sim.run_for(millis(10_000));
         let cluster = &sim.nodes[&stays].cluster;
         assert!(!cluster.is_led());
@@ -68,11 +72,15 @@ fn a_node_without_a_majority_reports_it_and_suggests_recovery() {
 fn a_learner_notices_a_dead_leader() {
     let mut sim = Sim::new(4);
     sim.config.seeds = (0..3).map(Sim::address).collect();
-    (0..9).for_each(|n| sim.add(n, None));
+    for n in 0..9 {
+        sim.add(n, None);
+    }
     sim.converge_within(millis(20_000));
     sim.run_for(millis(5_000));
     let learner = sim.nodes.iter().find(|(_, peer)| peer.cluster.part() == Part::Learner).map(|(n, _)| *n).unwrap();
-    (0..9).filter(|n| *n != learner).for_each(|n| sim.kill(n));
+    for n in (0..9).filter(|n| *n != learner) {
+        sim.kill(n);
+    }
     sim.run_for(millis(10_000));
     let cluster = &sim.nodes[&learner].cluster;
     assert!(cluster.leader().is_some() && !cluster.is_led());
@@ -83,17 +91,23 @@ fn a_learner_notices_a_dead_leader() {
 fn a_split_is_no_longer_reported_after_the_other_nodes_join() {
     let mut sim = Sim::new(9);
     sim.config.seeds = (0..3).map(Sim::address).collect();
-    (0..3).for_each(|n| sim.start_with_disk(n));
+    for n in 0..3 {
+        sim.start_with_disk(n);
+    }
     sim.converge_within(millis(15_000));
     run_workload(&mut sim, millis(300));
     sim.run_for(millis(2_000));
     let leader = sim.leader().unwrap();
     let recovers = (leader + 1) % 3;
     let others: Vec<usize> = (0..3).filter(|n| *n != recovers).collect();
-    others.iter().for_each(|n| sim.kill(*n));
+    for n in &others {
+        sim.kill(*n);
+    }
     sim.run_for(millis(6_000));
     sim.with(recovers, |cluster, now| cluster.recover(now, Ticket(1)));
-    others.iter().for_each(|n| sim.start_with_disk(*n));
+    for n in &others {
+        sim.start_with_disk(*n);
+    }
     let mut was_apart = false;
     while !sim.is_converged() {
         sim.run_for(millis(100));

@@ -47,7 +47,9 @@ pub(super) fn read_command(kind: u8, reader: &mut Reader) -> Option<StorageComma
 
 pub(super) fn put_state(out: &mut BytesMut, state: &StorageState) {
     out.put_u8(u8::from(state.founding.is_some()));
-    state.founding.iter().for_each(|founding| put_founding(out, founding));
+    if let Some(founding) = &state.founding {
+        put_founding(out, founding);
+    }
     put_keys(out, state.tombstones.len(), state.tombstones.iter());
 }
 
@@ -68,5 +70,7 @@ fn read_founding(reader: &mut Reader) -> Option<Founding> {
 
 fn put_keys<'k>(out: &mut BytesMut, count: usize, keys: impl Iterator<Item = &'k u64>) {
     put_count(out, count);
-    keys.for_each(|key| out.put_u64_le(*key));
+    for key in keys {
+        out.put_u64_le(*key);
+    }
 }

@@ -250,7 +250,9 @@ pub(super) fn stop_all(sim: &mut Sim, spread: u64) -> Duration {
     while !sim.nodes.is_empty() {
         sim.run_for(millis(10));
         let left: Vec<usize> = sim.nodes.iter().filter(|(_, peer)| peer.left).map(|(n, _)| *n).collect();
-        left.into_iter().for_each(|n| sim.kill(n));
+        for n in left {
+            sim.kill(n);
+        }
         assert!(sim.now.since(begin) < millis(9_000), "{}", sim.describe());
     }
     sim.now.since(begin)
@@ -273,7 +275,9 @@ fn a_stopping_node_does_not_wait_for_dead_nodes() {
         let mut sim = Sim::of(seed, 3);
         sim.converge_within(millis(4_000));
         let dead = 1 + seed as usize % 2;
-        (0..dead).for_each(|n| sim.kill(n));
+        for n in 0..dead {
+            sim.kill(n);
+        }
         if seed % 4 < 2 {
             sim.run_for(millis(5_000));
         }
@@ -468,14 +472,18 @@ fn invariants_hold_while_nodes_join_and_leave() {
             let span = sim.random.below(3_000);
             run_workload(&mut sim, millis(span));
             let left: Vec<usize> = sim.nodes.iter().filter(|(_, peer)| peer.left).map(|(n, _)| *n).collect();
-            left.into_iter().for_each(|n| sim.kill(n));
+            for n in left {
+                sim.kill(n);
+            }
             // One fault at a time, so that a majority is always there.
             let begin = sim.now;
             while !sim.is_converged() {
                 sim.run_for(millis(50));
                 assert!(sim.now.since(begin) < millis(40_000), "seed {seed}: {}", sim.describe());
                 let left: Vec<usize> = sim.nodes.iter().filter(|(_, peer)| peer.left).map(|(n, _)| *n).collect();
-                left.into_iter().for_each(|n| sim.kill(n));
+                for n in left {
+                    sim.kill(n);
+                }
             }
             sim.run_for(millis(1_500));
         }
@@ -554,7 +562,9 @@ fn a_long_snapshot_arrives_although_leaders_change_and_chunks_are_lost() {
             sim.run_for(millis(400));
             // Cut the leader off from all but the node that is catching up, so that it keeps sending the snapshot.
             let Some(leader) = sim.leader() else { continue };
-            (0..4).filter(|n| ![leader, away].contains(n)).for_each(|n| sim.cut(leader, n));
+            for n in (0..4).filter(|n| ![leader, away].contains(n)) {
+                sim.cut(leader, n);
+            }
             sim.run_for(millis(1_600));
             sim.heal();
         }

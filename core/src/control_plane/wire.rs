@@ -236,7 +236,9 @@ pub fn encode(message: &ControlMessage) -> Bytes {
         ControlMessage::Refused { changes, why } => {
             out.put_u8(REFUSED);
             put_count(&mut out, changes.len());
-            changes.iter().for_each(|number| out.put_u64_le(*number));
+            for number in changes.iter() {
+                out.put_u64_le(*number);
+            }
             out.put_u8(match why {
                 Refusal::NotLeader => 0,
                 Refusal::Overloaded => 1,
@@ -280,7 +282,9 @@ pub fn encode(message: &ControlMessage) -> Bytes {
 
 fn put_numbers(out: &mut BytesMut, kind: u8, numbers: &[u64]) {
     out.put_u8(kind);
-    numbers.iter().for_each(|number| out.put_u64_le(*number));
+    for number in numbers {
+        out.put_u64_le(*number);
+    }
 }
 
 fn put_greeting(out: &mut BytesMut, greeting: &Greeting) {

@@ -63,7 +63,9 @@ pub(super) fn put_head(out: &mut BytesMut, kind: u8, body: &[&[u8]]) {
     let length: usize = body.iter().map(|part| part.len()).sum();
     let mut checksum = crc32fast::Hasher::new();
     checksum.update(&[kind]);
-    body.iter().for_each(|part| checksum.update(part));
+    for part in body {
+        checksum.update(part);
+    }
     put_number(out, (CHECKSUM_BYTES + 1 + length) as u64);
     out.put_u32_le(checksum.finalize());
     out.put_u8(kind);
@@ -81,7 +83,9 @@ pub(super) fn put_pieces<'a>(out: &mut BytesMut, kind: u8, length: usize, body: 
     let at = out.len();
     out.put_u32_le(0);
     out.put_u8(kind);
-    body.for_each(|piece| out.extend_from_slice(piece));
+    for piece in body {
+        out.extend_from_slice(piece);
+    }
     if let Some((checksum, rest)) = out.get_mut(at..).and_then(|frame| frame.split_first_chunk_mut()) {
         *checksum = crc32fast::hash(rest).to_le_bytes();
     }

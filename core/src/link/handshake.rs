@@ -183,9 +183,12 @@ impl PeerLinks {
             Link::new(now, conn, entry.from, serial, theirs, limit.max(self.frame_bytes_max)).with_window(&self.config);
         link.muted = self.ended.contains(life);
         link.introduction_due = *handshake.ours() != self.introduction;
-        let (introduction, from, version) = (theirs.introduction.clone(), entry.from, link.version);
+        let introduction = theirs.introduction.clone();
+        let from = entry.from;
+        let version = link.version;
         let peer = self.peers.entry(life).or_default();
-        (peer.link, peer.version) = (Some(link), Some(version));
+        peer.link = Some(link);
+        peer.version = Some(version);
         if let Err(fault) = peer.resume(delivered) {
             peer.link = None;
             return Err(fault);

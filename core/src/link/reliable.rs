@@ -124,7 +124,8 @@ impl Outbox {
         let part = source.slice(start..source.len().min(start.saturating_add(part_bytes)));
         self.sent_in_parts += part.len();
         if self.sent_in_parts == segment.len() {
-            (self.sent, self.sent_in_parts) = (self.sent + 1, 0);
+            self.sent += 1;
+            self.sent_in_parts = 0;
         }
         let mut head = BytesMut::new();
         frame::put_head(&mut head, PART, &[&part]);
@@ -157,7 +158,8 @@ impl Outbox {
         if mutant!(DropsMailOnReconnect) {
             self.segments.clear();
         }
-        (self.sent, self.sent_in_parts) = (0, 0);
+        self.sent = 0;
+        self.sent_in_parts = 0;
         let first = self.segments.front().map(|segment| segment.first);
         Ok(first.unwrap_or(self.last - self.open_count + 1))
     }

@@ -174,7 +174,9 @@ impl Link {
             return bytes;
         }
         let stamp = self.put_ping(now);
-        self.window.iter_mut().for_each(|window| window.on_probe(stamp));
+        if let Some(window) = &mut self.window {
+            window.on_probe(stamp);
+        }
         bytes + conn.send(self.conn, self.control.tail.split().freeze(), out)
     }
 
@@ -255,7 +257,9 @@ impl Peer {
         let link = self.link.as_ref().filter(|link| link.version >= PRIORITY_SINCE && !link.muted);
         let mut body = BytesMut::new();
         let Some(payload) = link.and_then(|link| mail.encode(now, link.version, &mut body)) else { return false };
-        payload.pieces().for_each(|piece| body.extend_from_slice(piece));
+        for piece in payload.pieces() {
+            body.extend_from_slice(piece);
+        }
         self.put_ahead(unsent, URGENT, &body.freeze())
     }
 

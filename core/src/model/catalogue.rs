@@ -278,7 +278,9 @@ impl Catalogue {
         if channel.shared {
             self.shared.insert(id, ());
         }
-        channel.feed.iter().for_each(|feed| self.feeds.insert(id, feed, channel.shared));
+        if let Some(feed) = &channel.feed {
+            self.feeds.insert(id, feed, channel.shared);
+        }
         let created = if channel.is_basic() { 0 } else { number };
         self.channels.insert(id, Entry { channel: self.deduplicated(channel), since: now, created });
         Outcome::Created
@@ -322,7 +324,9 @@ impl Catalogue {
             self.feeds.remove(id);
             self.delete_positions(feed);
         }
-        channel.name.iter().for_each(|name| self.names.remove(name, channel.creator));
+        if let Some(name) = &channel.name {
+            self.names.remove(name, channel.creator);
+        }
         (Outcome::Deleted, Removed::Channel(RemovedChannel::of(&channel)))
     }
 
@@ -343,7 +347,10 @@ impl Catalogue {
         self.durable_names = DurableNames::default();
         self.shared = SharedMap::default();
         self.storage.tombstones.extend(std::mem::take(&mut self.durable).iter().map(|(_, key)| *key));
-        std::mem::take(&mut self.feeds).all().iter().for_each(|(_, feed)| self.delete_positions(feed));
+        let feeds = std::mem::take(&mut self.feeds);
+        for (_, feed) in feeds.all() {
+            self.delete_positions(feed);
+        }
         DeletedChannels {
             channels: std::mem::take(&mut self.channels),
             hooks: std::mem::take(&mut self.hooks),
@@ -556,7 +563,7 @@ mod tests {
         }
         let deletion = catalogue.apply(Time::ZERO, 3, &Command::Delete { id: id(2), why: Removal::Deleted });
         assert!(
-            matches!(deletion, (Outcome::Deleted, Removed::Channel(it)) if it.name.as_ref().unwrap().as_str() == "a:2")
+            matches!(deletion, (Outcome::Deleted, Removed::Channel(channel)) if channel.name.as_ref().unwrap().as_str() == "a:2")
         );
         assert!(catalogue.storage().tombstones.iter().eq(&[2]) && catalogue.find("a:2").is_none());
         catalogue.apply(Time::ZERO, 4, &Command::Reset);

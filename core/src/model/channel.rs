@@ -260,7 +260,9 @@ impl Channel {
     /// Whether both are revisions of one channel. An id alone does not show that, because ids are reused.
     pub(crate) fn is_same_channel(&self, other: &Channel) -> bool {
         let key = |channel: &Channel| channel.storage.as_ref().map(|storage| storage.key);
-        let fixed = |it: &Channel| (it.token, it.pattern, it.history.is_some(), it.shared, it.creator);
+        let fixed = |channel: &Channel| {
+            (channel.token, channel.pattern, channel.history.is_some(), channel.shared, channel.creator)
+        };
         self.name == other.name && fixed(self) == fixed(other) && key(self) == key(other) && self.feed == other.feed
     }
 

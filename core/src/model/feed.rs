@@ -77,7 +77,8 @@ impl Feed {
         if !text.starts_with('{') {
             return Err("The field \"feed\" must be an object such as {\"channels\":[\"room:*\"]}.".to_owned());
         }
-        let [channels, names] = members::read(text.as_bytes(), false, FEED_FIELDS).map_err(|it| it.to_string())?;
+        let [channels, names] =
+            members::read(text.as_bytes(), false, FEED_FIELDS).map_err(|error| error.to_string())?;
         let channels = channels.map_or(Ok(Vec::new()), |given| texts("channels", &given))?;
         if !(1..=PATTERNS_MAX).contains(&channels.len()) {
             return Err(format!("The field \"channels\" of \"feed\" must have 1 to {PATTERNS_MAX} names or patterns."));
@@ -104,7 +105,7 @@ impl Feed {
 
     /// Whether both collect the same.
     pub(crate) fn has_same_settings(&self, other: &Feed) -> bool {
-        let is_within = |one: &Feed, other: &Feed| one.channels.iter().all(|it| other.channels.contains(it));
+        let is_within = |one: &Feed, other: &Feed| one.channels.iter().all(|pattern| other.channels.contains(pattern));
         self.events == other.events && is_within(self, other) && is_within(other, self)
     }
 }

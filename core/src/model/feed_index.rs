@@ -54,12 +54,15 @@ impl Feeds {
 
     /// The name of a channel that can be a source, and the feeds whose source it is.
     pub(crate) fn of<'a>(&'a self, channel: &'a Channel) -> impl Iterator<Item = (&'a ChannelName, &'a Feed)> {
-        let name = channel.name.as_ref().filter(|_| channel.pattern == Pattern::PubSub && channel.feed.is_none());
+        let can_be_source = channel.pattern == Pattern::PubSub && channel.feed.is_none();
+        let name = if can_be_source { channel.name.as_ref() } else { None };
         let mut matches = [false; 2 * FEEDS_MAX];
         if let (Some(name), Some(index)) = (name, &self.0) {
-            index
-                .patterns
-                .for_each_match(name.as_str(), |at| matches.get_mut(*at).into_iter().for_each(|it| *it = true));
+            index.patterns.for_each_match(name.as_str(), |at| {
+                if let Some(is_match) = matches.get_mut(*at) {
+                    *is_match = true;
+                }
+            });
         }
         let feeds = self
             .all()
@@ -79,8 +82,10 @@ impl Feeds {
 
     fn rebuild(&mut self, feeds: Vec<(ChannelId, Arc<Feed>)>, newly_shared: Option<ChannelId>) {
         let shared = feeds.iter().map(|(id, _)| *id).filter(|id| self.is_shared(*id)).chain(newly_shared).collect();
-        let numbered =
-            feeds.iter().zip(0..).flat_map(|((_, feed), at)| feed.channels.iter().map(move |it| (it.clone(), at)));
+        let numbered = feeds
+            .iter()
+            .zip(0..)
+            .flat_map(|((_, feed), at)| feed.channels.iter().map(move |pattern| (pattern.clone(), at)));
         let patterns = numbered.collect();
         self.0 = (!feeds.is_empty()).then(|| Arc::new(Index { feeds, shared, patterns }));
     }

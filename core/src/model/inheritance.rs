@@ -99,7 +99,8 @@ impl PartialSettings {
         // Another pattern may not support the old features.
         let without = PartialSettings { pattern: kept.pattern, ..namespace };
         let mut new = self.complete(Some(&with_old_features)).or_else(|_| self.complete(Some(&without)))?;
-        (new.name, new.creator) = (old.name.clone(), old.creator);
+        new.name = old.name.clone();
+        new.creator = old.creator;
         if !new.shared {
             new.token = old.token;
         }

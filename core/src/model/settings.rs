@@ -230,7 +230,8 @@ impl PartialSettings {
             (channel.presence && is_work_queue, "\"presence\"", "\"presence\":false", self.presence.is_none()),
         ] {
             if is_unsupported {
-                let (name, remedy) = (pattern.as_str(), remedy(value, is_inherited));
+                let name = pattern.as_str();
+                let remedy = remedy(value, is_inherited);
                 return Err(format!("The pattern {name} does not support {what}. Use pub-sub, or {remedy}."));
             }
         }
@@ -266,7 +267,8 @@ impl PartialSettings {
             None => Some(TIMEOUT_MS_DEFAULT),
         };
         let timeout_ms = self.timeout_ms.or(inherited.timeout_ms).unwrap_or(default_timeout);
-        (channel.timeout_ms, channel.history) = (timeout_ms, history);
+        channel.timeout_ms = timeout_ms;
+        channel.history = history;
         Ok(channel)
     }
 }

@@ -59,7 +59,11 @@ impl StorageState {
             | StorageCommand::LeaseKeyOffered
             | StorageCommand::Version8Used
             | StorageCommand::Version9Used => {}
-            StorageCommand::Purged(keys) => keys.iter().for_each(|key| self.tombstones.remove(key)),
+            StorageCommand::Purged(keys) => {
+                for key in keys {
+                    self.tombstones.remove(key);
+                }
+            }
             StorageCommand::Replace(state) => self.clone_from(state),
         }
     }

@@ -68,7 +68,8 @@ impl WildcardTable {
             false => set_member(&mut interest.remote, shard, is_interested),
         }
         self.own += usize::from(!interest.shards.is_empty());
-        self.patterns.set(pattern, Some(interest).filter(|it| !it.shards.is_empty() || !it.remote.is_empty()));
+        self.patterns
+            .set(pattern, Some(interest).filter(|interest| !interest.shards.is_empty() || !interest.remote.is_empty()));
     }
 
     pub(crate) fn for_each_match<'a>(&'a self, name: &ChannelName, visit: impl FnMut(&'a Interest)) {

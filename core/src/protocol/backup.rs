@@ -247,7 +247,9 @@ impl Adapter for Backups {
     }
 
     fn on_timer(&mut self, io: &mut Io, _timer: AdapterTimer) {
-        self.starting.iter_mut().for_each(|starting| starting.timer = None);
+        if let Some(starting) = &mut self.starting {
+            starting.timer = None;
+        }
         self.refuse(io, unavailable("the storage has no leader, or this node's replica is behind"));
     }
 

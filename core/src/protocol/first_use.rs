@@ -98,7 +98,8 @@ pub(super) fn serve(
         _ if require_api_token(io.cx.config, request).is_ok() => (None, false),
         _ => (Some(Intent::Manage), false),
     };
-    let (mut identity, mut opener) = (None, Opener::NODE);
+    let mut identity = None;
+    let mut opener = Opener::NODE;
     if let Some(intent) = intent {
         let principal = authenticate(io, request.head)?;
         identity = principal.identity().cloned();
@@ -124,7 +125,10 @@ pub(super) fn serve(
             posted.message_key(parameters.resent_ms)?;
             let is_absent = io.broker.catalogue().find(name.as_str()).is_none();
             let settings = io.broker.namespaces().get(name.namespace()).map(|namespace| &namespace.settings);
-            if closes && is_absent && settings.is_some_and(|it| it.pattern.is_some() && it.closable != Some(true)) {
+            if closes
+                && is_absent
+                && settings.is_some_and(|settings| settings.pattern.is_some() && settings.closable != Some(true))
+            {
                 return Err(Problem::not_closable());
             }
             if io.broker.is_publish_dropped(&name) && !is_forwarding_delayed(io, request, &name, &posted) {

@@ -170,7 +170,8 @@ impl Adapters {
         self.listeners = Listeners::new(&config.listeners);
         self.multiplex.configure(config);
         self.pusher.configure(config);
-        (self.gateways, self.has_gateway_routes) = (config.gateways.clone(), config.gateways.has_routes());
+        self.gateways = config.gateways.clone();
+        self.has_gateway_routes = config.gateways.has_routes();
     }
 
     #[inline]
@@ -433,7 +434,11 @@ impl Adapters {
             adapter.on_node(io, event);
         }
         match event {
-            NodeEvent::Draining => io.transport.all().into_iter().for_each(|conn| io.spawn(Task::Drain(conn))),
+            NodeEvent::Draining => {
+                for conn in io.transport.all() {
+                    io.spawn(Task::Drain(conn));
+                }
+            }
             NodeEvent::Unavailable => {
                 for conn in io.transport.all() {
                     if io.transport.client(conn).is_some() {

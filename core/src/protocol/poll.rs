@@ -280,7 +280,9 @@ impl Adapter for Polls {
     fn on_node(&mut self, io: &mut Io, event: NodeEvent) {
         self.handshakes.on_node(io, event);
         if event == NodeEvent::Draining {
-            self.polls.keys().for_each(|key| io.spawn(Task::Adapter(Tag { adapter: ID, key: *key })));
+            for key in self.polls.keys() {
+                io.spawn(Task::Adapter(Tag { adapter: ID, key: *key }));
+            }
         }
     }
 

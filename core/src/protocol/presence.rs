@@ -65,9 +65,10 @@ impl PresenceApi {
             }
         };
         let channel = grant.channel();
-        let has_occupancy = |it: &Channel| it.feed.as_ref().is_some_and(|feed| feed.events.follows_subscribers());
+        let has_occupancy =
+            |channel: &Channel| channel.feed.as_ref().is_some_and(|feed| feed.events.follows_subscribers());
         let after_row = match list {
-            List::Users if io.broker.catalogue().is(channel, |it| it.presence) => None,
+            List::Users if io.broker.catalogue().is(channel, |channel| channel.presence) => None,
             List::Users => return Err(Problem::needs_presence()),
             List::Occupancy if io.broker.catalogue().is(channel, has_occupancy) => feed::after(request.query())?,
             List::Occupancy => return Err(feed::needs_feed()),
@@ -115,11 +116,14 @@ fn response(page: &PresencePage) -> Answer {
     let data = page.users.iter().map(|ListedUser { member, connections, states }| {
         let info = member.info.as_deref().and_then(|info| serde_json::from_str(info).ok());
         let states = states.as_ref().map(|states| {
-            states.iter().filter_map(|it| Some((it.id, serde_json::from_str(it.value.as_deref()?).ok()?))).collect()
+            states
+                .iter()
+                .filter_map(|state| Some((state.id, serde_json::from_str(state.value.as_deref()?).ok()?)))
+                .collect()
         });
         User { user: &member.user, info, connections: *connections, states }
     });
-    let next = page.users.last().filter(|_| page.more).map(|last| last.member.user.as_str());
+    let next = if page.more { page.users.last().map(|last| last.member.user.as_str()) } else { None };
     Answer::document(&Page { message: "Success: the channel's users.", data: data.collect(), next })
 }
 

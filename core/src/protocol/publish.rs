@@ -116,7 +116,7 @@ impl Publishers {
         if io.broker.catalogue().feeds().is_feed(id) {
             return Err(PublishError::Feed.into());
         }
-        if closes && !io.broker.catalogue().is(id, |it| it.closable) {
+        if closes && !io.broker.catalogue().is(id, |channel| channel.closable) {
             return Err(Problem::not_closable());
         }
         let posted = Posted::read_for(closes, &request.head.headers, request.body.clone())?;

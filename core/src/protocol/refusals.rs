@@ -216,6 +216,8 @@ impl Io<'_> {
     pub(super) fn summarize_refusals(&mut self) {
         let (log, summary_timer) = self.services.refusals.log_mut();
         self.services.timers.set(summary_timer, Timer::Refusals, None);
-        log.summaries().for_each(|event| self.cx.out.log(event));
+        for event in log.summaries() {
+            self.cx.out.log(event);
+        }
     }
 }

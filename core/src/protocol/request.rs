@@ -203,7 +203,7 @@ pub(super) fn channel(broker: &Broker, id: ChannelId) -> Result<&Channel, Proble
 
 #[inline]
 pub(super) fn is_queue(broker: &Broker, id: ChannelId) -> bool {
-    broker.catalogue().is(id, |it| it.queue().is_some())
+    broker.catalogue().is(id, |channel| channel.queue().is_some())
 }
 
 /// Refuses a reader or a request on a work queue.

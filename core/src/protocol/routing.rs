@@ -143,11 +143,10 @@ impl Adapters {
             Http2Event::Connected { conn } => return io.conns().start_http2(conn),
             Http2Event::Violation { conn, why } => {
                 io.count(Counter::HttpFaults);
-                return io
-                    .transport
-                    .peer_address(conn)
-                    .into_iter()
-                    .for_each(|from| io.record_dropped(from, "protocol-error", &why));
+                if let Some(from) = io.transport.peer_address(conn) {
+                    io.record_dropped(from, "protocol-error", &why);
+                }
+                return;
             }
             Http2Event::Stream { conn, stream, head, has_body } => {
                 // The transport may have to respond before the request is complete, or even read.

@@ -139,8 +139,9 @@ impl EventSource {
 fn cursor_list(head: &RequestHead) -> Option<Box<str>> {
     let header = head.headers.first(FieldName::LastEventId).and_then(ascii).filter(|id| !id.is_empty());
     let list = header.map(Cow::Borrowed).or_else(|| head.target.query().first("since"))?;
-    let cursor =
-        |text: &str| if text.is_empty() { Some(String::new()) } else { Cursor::parse(text).map(|it| it.to_string()) };
+    let cursor = |text: &str| {
+        if text.is_empty() { Some(String::new()) } else { Cursor::parse(text).map(|cursor| cursor.to_string()) }
+    };
     let cursors = list.split(',').map(cursor).collect::<Option<Vec<_>>>()?;
     (cursors.len() > 1).then(|| cursors.join(",").into())
 }

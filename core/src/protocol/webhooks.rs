@@ -98,7 +98,8 @@ fn build(io: &mut Io, old: Option<Box<Hook>>, wanted: WantedHook) -> Result<Box<
         return Ok(Box::new(Hook { batch: wanted.batch.flatten(), ..Hook::new(url, key) }));
     };
     if wanted.rotates {
-        (hook.old_key, hook.key) = (Some((hook.key, io.broker.millis() + OLD_KEY_MS)), key);
+        hook.old_key = Some((hook.key, io.broker.millis() + OLD_KEY_MS));
+        hook.key = key;
     }
     hook.url = wanted.url.unwrap_or(hook.url);
     hook.batch = wanted.batch.unwrap_or(hook.batch);
@@ -133,7 +134,10 @@ impl WebhookApi {
         if !matches!(call, HookCall::List | HookCall::Get(_)) {
             check_disk(io.broker)?;
         }
-        let (mut since, mut needs_challenge, mut is_secret_new, mut sets_options) = (None, false, false, false);
+        let mut since = None;
+        let mut needs_challenge = false;
+        let mut is_secret_new = false;
+        let mut sets_options = false;
         match call {
             HookCall::Create | HookCall::Replace(_) => {
                 let (wanted, wanted_options) =
@@ -157,7 +161,8 @@ impl WebhookApi {
                 let has_moved = hook.as_ref().zip(wanted.url.as_ref()).is_some_and(|(old, url)| old.url != *url);
                 let mut new = build(io, hook, wanted)?;
                 let options = wanted_options.apply(&new, has_moved, is_queue)?;
-                (sets_options, new.options) = (options != new.options, options);
+                sets_options = options != new.options;
+                new.options = options;
                 hook = Some(new);
             }
             HookCall::Replay(_) => {
@@ -238,7 +243,8 @@ impl Pending {
         let change = if self.call == HookCall::Create {
             HookChange::Create(hook.clone())
         } else {
-            (hook.version, hook.is_disabled) = (hook.version + 1, false);
+            hook.version += 1;
+            hook.is_disabled = false;
             if start.is_some() {
                 hook.turn = hook.version;
             }

@@ -68,9 +68,11 @@ impl WebSockets {
     }
 
     fn accept(&mut self, io: &mut Io, handshake: Handshake<Negotiated>, admitted: Admitted) {
-        let (conn, Negotiated { accept, protocol, deflate }) = (handshake.stream.conn(), handshake.options);
-        let (from, permissions, start) =
-            (admitted.request().from, admitted.request().grant.permissions(), admitted.start());
+        let conn = handshake.stream.conn();
+        let Negotiated { accept, protocol, deflate } = handshake.options;
+        let from = admitted.request().from;
+        let permissions = admitted.request().grant.permissions();
+        let start = admitted.start();
         let form = match protocol.as_deref() {
             Some(CURSOR_PROTOCOL) => Form::Numbered,
             _ => deflate.map_or(Form::Frames, |terms| Form::Deflated(terms.window)),
@@ -86,7 +88,7 @@ impl WebSockets {
         }
         io.conns().send(conn, head.freeze());
         let has_history =
-            || channel(io.broker, admitted.request().grant.channel()).is_ok_and(|it| it.history.is_some());
+            || channel(io.broker, admitted.request().grant.channel()).is_ok_and(|channel| channel.history.is_some());
         if form == Form::Numbered && !permissions.receive && has_history() {
             io.conns().send(conn, text_frame(OPEN_FOR_PUBLISHER));
         } else if form != Form::Frames {

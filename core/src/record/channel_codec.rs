@@ -47,7 +47,9 @@ pub(crate) fn put_channel(out: &mut BytesMut, id: ChannelId, channel: &Channel) 
 /// Writes the limits of a history, or zeros if there is none.
 fn put_retention(out: &mut BytesMut, history: Option<Retention>) {
     let limits = history.map_or([0; 3], |Retention { size, ttl_ms, bytes }| [size, ttl_ms, bytes]);
-    limits.into_iter().for_each(|limit| out.put_u64_le(limit));
+    for limit in limits {
+        out.put_u64_le(limit);
+    }
 }
 
 fn read_retention(reader: &mut Reader) -> Option<Option<Retention>> {
@@ -81,7 +83,8 @@ pub(crate) fn read_attributes(reader: &mut Reader, channel: &mut Channel) -> Opt
         "" => None,
         text => Some(ChannelName::parse(text).ok()?),
     };
-    (channel.presence, channel.slow) = (reader.flag()?, if reader.flag()? { Slow::Skip } else { Slow::Close });
+    channel.presence = reader.flag()?;
+    channel.slow = if reader.flag()? { Slow::Skip } else { Slow::Close };
     channel.send_buffer = reader.option()?.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
     Some(())
 }
@@ -130,7 +133,8 @@ pub(crate) fn put_revision(out: &mut BytesMut, channel: &Channel) {
 }
 
 pub(crate) fn read_revision(reader: &mut Reader, channel: &mut Channel) -> Option<()> {
-    (channel.revision, channel.creator) = (u32::from_le_bytes(reader.array()?), NonZeroU64::new(reader.u64()?));
+    channel.revision = u32::from_le_bytes(reader.array()?);
+    channel.creator = NonZeroU64::new(reader.u64()?);
     Some(())
 }
 
@@ -139,15 +143,18 @@ pub(crate) fn put_feed(out: &mut BytesMut, feed: &Feed) {
     let Events { message, occupancy, presence } = feed.events;
     out.put_u64_le(feed.key.0);
     out.put_slice(&[message.into(), occupancy.into(), presence.into(), feed.channels.len() as u8]);
-    feed.channels.iter().for_each(|pattern| put_blob(out, pattern.to_string().as_bytes()));
+    for pattern in &feed.channels {
+        put_blob(out, pattern.to_string().as_bytes());
+    }
 }
 
 pub(crate) fn read_feed(reader: &mut Reader, channel: &mut Channel) -> Option<()> {
     let key = FeedKey(reader.u64()?);
     let events = Events { message: reader.flag()?, occupancy: reader.flag()?, presence: reader.flag()? };
     let count = Some(usize::from(reader.u8()?)).filter(|count| (1..=PATTERNS_MAX).contains(count))?;
-    let pattern =
-        |_| ChannelPattern::parse(str::from_utf8(&reader.blob()?).ok()?).ok().filter(|it| !it.has_placeholder());
+    let pattern = |_| {
+        ChannelPattern::parse(str::from_utf8(&reader.blob()?).ok()?).ok().filter(|pattern| !pattern.has_placeholder())
+    };
     channel.feed = Some(Arc::new(Feed { key, channels: (0..count).map(pattern).collect::<Option<_>>()?, events }));
     Some(())
 }
@@ -173,7 +180,9 @@ pub(crate) fn put_whole(out: &mut BytesMut, id: ChannelId, channel: &Channel) {
         put_storage_settings(out, channel);
     }
     put_revision(out, channel);
-    channel.feed.iter().for_each(|feed| put_feed(out, feed));
+    if let Some(feed) = &channel.feed {
+        put_feed(out, feed);
+    }
 }
 
 pub(crate) fn read_whole(reader: &mut Reader) -> Option<(ChannelId, Channel)> {

@@ -29,11 +29,15 @@ pub(crate) fn decode(name: &ChannelName, revision: u64, bytes: Bytes) -> Option<
     let reader = &mut Reader::new(bytes);
     let feed = if reader.flag()? { Some(channel_codec::read_whole(reader)?) } else { None };
     let hooks = reader.list(1, |reader| {
-        let (id, hook) = (HookId(reader.u64()?), hooks::read_hook(reader)?);
+        let id = HookId(reader.u64()?);
+        let hook = hooks::read_hook(reader)?;
         Some((id, Hook { options: hook_options::read_options(reader)?, ..hook }))
     })?;
-    let is_valid = feed.as_ref().is_none_or(|(_, it)| {
-        it.is_shared_feed() && it.history.is_some() && !it.is_durable() && it.name.as_ref() == Some(name)
+    let is_valid = feed.as_ref().is_none_or(|(_, channel)| {
+        channel.is_shared_feed()
+            && channel.history.is_some()
+            && !channel.is_durable()
+            && channel.name.as_ref() == Some(name)
     });
     is_valid.then(|| Definition { revision, feed, hooks: hooks.into_iter().collect() })
 }

@@ -36,8 +36,12 @@ pub(crate) fn read_options(reader: &mut Reader) -> Option<RequestOptions> {
 }
 
 fn read_push(reader: &mut Reader) -> Option<PushOptions> {
-    let concurrency = Some(u32::from_le_bytes(reader.array()?)).filter(|it| PushOptions::CONCURRENCY.contains(it))?;
-    Some(PushOptions { concurrency, timeout_ms: reader.u64().filter(|it| PushOptions::TIMEOUT_MS.contains(it))? })
+    let concurrency = Some(u32::from_le_bytes(reader.array()?))
+        .filter(|concurrency| PushOptions::CONCURRENCY.contains(concurrency))?;
+    Some(PushOptions {
+        concurrency,
+        timeout_ms: reader.u64().filter(|timeout_ms| PushOptions::TIMEOUT_MS.contains(timeout_ms))?,
+    })
 }
 
 fn read_text(reader: &mut Reader) -> Option<String> {

@@ -93,8 +93,10 @@ impl DefinitionList {
         let had_feed = self.feeds.extract_if(.., |(feed, _)| feed == name).count() > 0;
         self.feeds.extend(definition.feed.iter().map(|(_, channel)| (name.clone(), channel.clone())));
         if had_feed || definition.feed.is_some() {
-            let feeds = self.feeds.iter().filter_map(|(_, it)| it.feed.as_deref()).filter(|feed| feed.events.message);
-            self.sources = feeds.flat_map(|feed| feed.channels.iter().map(|it| (it.clone(), feed.key))).collect();
+            let feeds =
+                self.feeds.iter().filter_map(|(_, channel)| channel.feed.as_deref()).filter(|feed| feed.events.message);
+            self.sources =
+                feeds.flat_map(|feed| feed.channels.iter().map(|pattern| (pattern.clone(), feed.key))).collect();
         }
         self.entries.insert(name.clone(), Arc::new(definition));
         while self.deletions.len() > deletions_max

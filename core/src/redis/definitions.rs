@@ -263,7 +263,9 @@ impl Part for DefinitionSync {
             Job::DeleteMarks(key) => Call::of(&["UNLINK", key]),
             Job::Restore(_, names) => {
                 let mut call = start_call(cx, "restore");
-                for (name, definition) in names.iter().filter_map(|it| Some((it, cx.definitions.entries().get(it)?))) {
+                for (name, definition) in
+                    names.iter().filter_map(|name| Some((name, cx.definitions.entries().get(name)?)))
+                {
                     call.add([name]);
                     call.add_bytes(list::encode(definition));
                 }
@@ -292,7 +294,10 @@ impl Part for DefinitionSync {
         match event {
             TopicEvent::Confirmed => self.start_scan(cx, true),
             TopicEvent::Refused if self.copy.is_none() => self.start_scan(cx, false),
-            TopicEvent::Lost => (self.copy, self.paused_until) = (None, Time::ZERO),
+            TopicEvent::Lost => {
+                self.copy = None;
+                self.paused_until = Time::ZERO;
+            }
             TopicEvent::Message(payload) => {
                 let mut parts = payload.splitn(2, |byte| *byte == b' ');
                 self.merge(cx, parts.next().and_then(|name| str::from_utf8(name).ok()), parts.next());
@@ -304,8 +309,10 @@ impl Part for DefinitionSync {
 
     fn tick(&mut self, cx: &mut Context) {
         self.port.listen(cx, &key(cx));
-        let (now, is_down) = (cx.now, cx.is_down(TAG));
-        while let Some(change) = self.changes.pop_front_if(|it| is_down || now.since(it.since) >= REDIRECT_WAIT) {
+        let now = cx.now;
+        let is_down = cx.is_down(TAG);
+        while let Some(change) = self.changes.pop_front_if(|change| is_down || now.since(change.since) >= REDIRECT_WAIT)
+        {
             respond(cx, &change, Err(DefinitionError::Unavailable));
         }
         self.advance(cx);

@@ -32,7 +32,8 @@ impl Dialer {
     pub(super) fn tick(&mut self, now: Time, last_attempt: &mut u64) {
         if self.attempt.is_none() && now >= self.start {
             *last_attempt += 1;
-            (self.attempt, self.start) = (Some(*last_attempt), now);
+            self.attempt = Some(*last_attempt);
+            self.start = now;
         }
     }
 
@@ -55,11 +56,14 @@ impl Dialer {
     /// Replaces the other servers. The current one stays, as the first if the list lacks it.
     pub(super) fn set_servers(&mut self, mut servers: Vec<BridgeServer>) {
         let index = servers.iter().position(|server| server.url() == self.url());
-        if let Some(current) = self.server().filter(|_| index.is_none()) {
+        if index.is_none()
+            && let Some(current) = self.server()
+        {
             servers.insert(0, current.clone());
         }
         self.failures.retain(|url, _| servers.iter().any(|server| server.url() == url));
-        (self.servers, self.index) = (servers, index.unwrap_or(0));
+        self.servers = servers;
+        self.index = index.unwrap_or(0);
     }
 
     pub(super) fn on_usable(&mut self) {
@@ -87,6 +91,8 @@ impl Dialer {
 
     /// Ends the attempt, and continues with the next server at `start`.
     pub(super) fn try_next(&mut self, start: Time) {
-        (self.attempt, self.start, self.index) = (None, start, (self.index + 1) % self.servers.len().max(1));
+        self.attempt = None;
+        self.start = start;
+        self.index = (self.index + 1) % self.servers.len().max(1);
     }
 }

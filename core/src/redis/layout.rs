@@ -29,7 +29,9 @@ impl Layout {
     pub(super) fn set_namespaces(&mut self, namespaces: Vec<Arc<str>>) -> Vec<Arc<str>> {
         let tags = namespaces.into_iter().map(|namespace| (namespace.clone(), wildcard_tag(&namespace))).collect();
         let old = std::mem::replace(&mut self.tags, tags);
-        let has_moved = |it: &&Arc<str>| self.is_cluster && old.contains_key(*it) != self.tags.contains_key(*it);
+        let has_moved = |namespace: &&Arc<str>| {
+            self.is_cluster && old.contains_key(*namespace) != self.tags.contains_key(*namespace)
+        };
         old.keys().chain(self.tags.keys()).filter(has_moved).cloned().collect()
     }
 

@@ -130,7 +130,9 @@ impl Renewal {
         cx.leases = cx.leases.next(reading);
         cx.late_feeds.on_joined(joined);
         self.old_relays.review(cx);
-        (self.joined, self.replication_id, self.is_new) = (joined, replication_id.clone(), true);
+        self.joined = joined;
+        self.replication_id = replication_id.clone();
+        self.is_new = true;
         announce(cx);
         Some(())
     }
@@ -152,7 +154,8 @@ impl Part for Renewal {
     fn build(&mut self, cx: &mut Context, job: &mut Job) -> Option<Call> {
         let (session, operation) = match job {
             Job::Renew(session, sent) => {
-                (*sent, self.due) = (Sent { at: cx.now, serial: cx.next_serial() }, cx.now + RENEWAL_INTERVAL);
+                *sent = Sent { at: cx.now, serial: cx.next_serial() };
+                self.due = cx.now + RENEWAL_INTERVAL;
                 (session, "renew")
             }
             Job::Remove(session) => (session, "stop"),

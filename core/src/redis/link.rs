@@ -118,7 +118,9 @@ impl Link {
         }
         let cx = &mut self.cx;
         self.writes.queue().release_due(cx);
-        self.reads.queues().for_each(|queue| queue.release_due(cx));
+        for queue in self.reads.queues() {
+            queue.release_due(cx);
+        }
         self.subscriptions.continue_interruptions(cx);
         if now >= self.next_expiry {
             self.next_expiry = now + EXPIRY_INTERVAL;
@@ -126,7 +128,9 @@ impl Link {
             self.reads.expire(cx);
             self.subscriptions.run_timers(cx);
             self.revocations.run_timers(cx);
-            self.parts.all().for_each(|part| part.run_timers(cx));
+            for part in self.parts.all() {
+                part.run_timers(cx);
+            }
         }
         self.requeue_reads();
         self.release_lease();
@@ -147,13 +151,19 @@ impl Link {
     }
 
     fn requeue_reads(&mut self) {
-        self.subscriptions.take_released().into_iter().for_each(|read| self.reads.push(&self.cx, read));
+        for read in self.subscriptions.take_released() {
+            self.reads.push(&self.cx, read);
+        }
     }
 
     fn reroute(&mut self) {
         self.writes.queue().reroute(&self.cx);
-        self.reads.queues().for_each(|queue| queue.reroute(&self.cx));
-        self.parts.all().for_each(|part| part.reroute(&mut self.cx));
+        for queue in self.reads.queues() {
+            queue.reroute(&self.cx);
+        }
+        for part in self.parts.all() {
+            part.reroute(&mut self.cx);
+        }
     }
 
     // The shards.
@@ -223,7 +233,10 @@ impl Link {
     /// Returns the messages for the shards, in order. Pass each as [`Input::Peer`](crate::input::Input::Peer), with the shard
     /// itself as the peer.
     pub fn take_messages(&mut self) -> Vec<(ShardId, PeerMessage)> {
-        self.take_outbox().into_iter().map(|(shard, it)| (shard, Message::Engine(Box::new(it)).into())).collect()
+        self.take_outbox()
+            .into_iter()
+            .map(|(shard, message)| (shard, Message::Engine(Box::new(message)).into()))
+            .collect()
     }
 
     pub(super) fn take_outbox(&mut self) -> Vec<(ShardId, EngineMessage)> {
@@ -286,7 +299,9 @@ impl Link {
 
     fn fail(&mut self, address: &Address, reason: &str) {
         let Context { now, topology, reports, .. } = &mut self.cx;
-        topology.primary(address).into_iter().for_each(|primary| primary.fail(*now, reason, reports));
+        if let Some(primary) = topology.primary(address) {
+            primary.fail(*now, reason, reports);
+        }
         topology.on_primary_failed(*now, reason);
         self.end_subscriptions(address);
         self.end_calls(address, &[]);
@@ -298,15 +313,20 @@ impl Link {
         }
         self.revocations.end_on(address);
         self.withholding.end_on(address);
-        self.parts.all().for_each(|part| part.end_on(&mut self.cx, address));
+        for part in self.parts.all() {
+            part.end_on(&mut self.cx, address);
+        }
     }
 
     // Scripts.
 
     /// Returns the next pipeline for a session's first connection, unless one is in flight.
     pub fn take_calls(&mut self, now: Time, id: &SessionId) -> Option<Vec<Call>> {
-        let Some(address) = self.enter(now, id)? else { return self.cx.topology.take_query(now).map(|it| vec![it]) };
-        let (is_cluster, cx) = (self.cx.topology.is_cluster(), &mut self.cx);
+        let Some(address) = self.enter(now, id)? else {
+            return self.cx.topology.take_query(now).map(|query| vec![query]);
+        };
+        let is_cluster = self.cx.topology.is_cluster();
+        let cx = &mut self.cx;
         let (mut pipeline, is_usable) = cx.topology.primary(address)?.start_pipeline(now, &cx.scripts, is_cluster)?;
         if self.reads_buffer_limits {
             pipeline.add_buffer_query();
@@ -345,15 +365,24 @@ impl Link {
     /// There are no replies if the connection has ended.
     fn end_calls(&mut self, from: &Address, replies: &[Reply]) {
         let InFlight { revocations, appends, reads } = self.in_flight.remove(from).unwrap_or_default();
-        let (cx, mut replies) = (&mut self.cx, replies.iter());
-        revocations.into_iter().for_each(|sent| self.revocations.on_reply(cx, from, sent, replies.next()));
-        appends
-            .into_iter()
-            .for_each(|sent| self.writes.on_reply(cx, &mut self.subscriptions, from, sent, replies.next()));
-        reads.into_iter().for_each(|sent| self.reads.on_reply(cx, &mut self.subscriptions, from, sent, replies.next()));
-        self.parts.all().for_each(|part| part.end_calls(cx, from, &mut replies));
+        let cx = &mut self.cx;
+        let mut replies = replies.iter();
+        for sent in revocations {
+            self.revocations.on_reply(cx, from, sent, replies.next());
+        }
+        for sent in appends {
+            self.writes.on_reply(cx, &mut self.subscriptions, from, sent, replies.next());
+        }
+        for sent in reads {
+            self.reads.on_reply(cx, &mut self.subscriptions, from, sent, replies.next());
+        }
+        for part in self.parts.all() {
+            part.end_calls(cx, from, &mut replies);
+        }
         if self.parts.leases.take_is_new() {
-            self.parts.all().for_each(|part| part.leases_changed(cx));
+            for part in self.parts.all() {
+                part.leases_changed(cx);
+            }
         }
     }
 
@@ -386,26 +415,37 @@ impl Link {
                 match cx.scripts.tag_in(key) {
                     Some(REVOCATIONS_TAG) => self.revocations.on_unsubscribed(address),
                     Some(tag) => self.subscriptions.on_unsubscribed(cx, address, tag),
-                    None => self.parts.all().for_each(|part| part.on_push(cx, address, push)),
+                    None => {
+                        for part in self.parts.all() {
+                            part.on_push(cx, address, push);
+                        }
+                    }
                 }
             }
             Push::Message(key, payload) => match cx.scripts.tag_in(key) {
                 Some(REVOCATIONS_TAG) => self.revocations.on_notification(cx, payload),
                 Some(tag) => self.subscriptions.on_notification(cx, address, tag, payload),
-                None => self.parts.all().for_each(|part| part.on_push(cx, address, push)),
+                None => {
+                    for part in self.parts.all() {
+                        part.on_push(cx, address, push);
+                    }
+                }
             },
             Push::Fence => {
                 for (topic, is_confirmed) in topics.on_fence() {
                     match cx.scripts.tag_in(&topic.key) {
                         Some(REVOCATIONS_TAG) => self.revocations.on_settled(topic.serial, is_confirmed),
                         Some(tag) => self.subscriptions.on_settled(cx.now, tag, topic.serial, is_confirmed),
-                        None => self
-                            .parts
-                            .all()
-                            .for_each(|part| part.on_settled(cx, &topic.key, topic.serial, is_confirmed)),
+                        None => {
+                            for part in self.parts.all() {
+                                part.on_settled(cx, &topic.key, topic.serial, is_confirmed);
+                            }
+                        }
                     }
                 }
-                self.parts.all().for_each(|part| part.on_push(cx, address, push));
+                for part in self.parts.all() {
+                    part.on_push(cx, address, push);
+                }
                 self.parts.requests.release_deletions(cx);
             }
         }

@@ -150,7 +150,9 @@ impl Listeners {
     pub(super) fn on_fence(&mut self, cx: &mut Context, from: &Address) -> Events {
         let done = cx.topology.topics(from).map_or(0, |topics| topics.fences());
         let mut events = Vec::new();
-        while let Some(fence) = self.fences.get_mut(from).and_then(|all| all.pop_front_if(|it| it.pipeline <= done)) {
+        while let Some(fence) =
+            self.fences.get_mut(from).and_then(|all| all.pop_front_if(|fence| fence.pipeline <= done))
+        {
             if self.confirmed(&fence.key).is_some_and(|subscription| subscription.serial == fence.serial) {
                 events.push((fence.key, TopicEvent::Fence(fence.token)));
             }

@@ -101,7 +101,8 @@ impl Locator {
         };
         let map = found.map_err(|reason| self.fail(now, &reason, reports)).ok()?;
         self.dialer.on_usable();
-        (self.state, self.is_cluster) = (State::Idle(now + QUERY_INTERVAL), self.sentinel.is_none() && !is_plain);
+        self.state = State::Idle(now + QUERY_INTERVAL);
+        self.is_cluster = self.sentinel.is_none() && !is_plain;
         Some(map)
     }
 }

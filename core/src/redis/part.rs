@@ -102,14 +102,16 @@ impl<P: Part> AnyPart for P {
             return;
         }
         self.port().listeners().subscribe_waiting(cx, address);
-        let (mut calls, mut bytes) = (0, 0);
+        let mut calls = 0;
+        let mut bytes = 0;
         let calls_max = if cx.has_small_limits { 3 } else { PIPELINE_CALLS };
         while calls < calls_max
             && bytes < PIPELINE_BYTES
             && let Some((route, mut waiting)) = self.port().pop(cx, address, pipeline)
         {
             let Some(call) = self.build(cx, &mut waiting.job) else { continue };
-            (calls, bytes) = (calls + 1, bytes + call.arguments().iter().map(Vec::len).sum::<usize>());
+            calls += 1;
+            bytes += call.arguments().iter().map(Vec::len).sum::<usize>();
             pipeline.add_for(route.account(), call, route.asks());
             self.port().on_sent(address, route, waiting);
         }

@@ -130,14 +130,15 @@ impl<J> Port<J> {
     ) -> Option<(J, Result<&'r Reply, Failure>)> {
         let Some(reply) = reply else { return Some((waiting.job, Err(Failure::Unconfirmed))) };
         let Reply::Error(error) = reply else { return Some((waiting.job, Ok(reply))) };
-        let failure = match cx.topology.follow_redirect(cx.now, from, reply).map(|it| route.redirect(cx.now, it)) {
-            Some(Some(delay)) => {
-                self.queue.push_after(cx, delay, route, waiting);
-                return None;
-            }
-            Some(None) => Failure::Unavailable,
-            None => Failure::Refused(error.clone()),
-        };
+        let failure =
+            match cx.topology.follow_redirect(cx.now, from, reply).map(|redirect| route.redirect(cx.now, redirect)) {
+                Some(Some(delay)) => {
+                    self.queue.push_after(cx, delay, route, waiting);
+                    return None;
+                }
+                Some(None) => Failure::Unavailable,
+                None => Failure::Refused(error.clone()),
+            };
         cx.reports.add_error(error);
         Some((waiting.job, Err(failure)))
     }

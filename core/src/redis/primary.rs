@@ -153,7 +153,7 @@ impl Primary {
     }
 
     pub(super) fn has_calls(&self) -> bool {
-        self.connections.as_ref().is_some_and(|it| !it.calls.is_empty())
+        self.connections.as_ref().is_some_and(|connections| !connections.calls.is_empty())
     }
 
     /// Whether it is not connected, or replies are late on both connections.
@@ -164,7 +164,7 @@ impl Primary {
     }
 
     pub(super) fn topics(&mut self) -> Option<&mut Topics> {
-        self.connections.as_mut().map(|it| &mut it.topics)
+        self.connections.as_mut().map(|connections| &mut connections.topics)
     }
 
     /// Returns why the connections must be closed.
@@ -194,7 +194,10 @@ impl Primary {
         scripts: &Scripts,
         is_cluster: bool,
     ) -> Option<(Pipeline, bool)> {
-        let connections = self.connections.as_mut().filter(|it| it.calls.is_empty() && it.failure.is_none())?;
+        let connections = self
+            .connections
+            .as_mut()
+            .filter(|connections| connections.calls.is_empty() && connections.failure.is_none())?;
         let mut pipeline = Pipeline::default();
         if now >= connections.next_probe {
             connections.next_probe = now + PING_INTERVAL;
@@ -214,7 +217,8 @@ impl Primary {
         let missing = scripts.filter(|script| connections.loaded.insert(script.hash()));
         let loads: Vec<_> = missing.map(|script| (script.load(), Sent::Preparation)).collect();
         let (calls, sent): (Vec<_>, _) = loads.into_iter().chain(pipeline.calls).unzip();
-        (connections.calls, connections.called) = (sent, now);
+        connections.calls = sent;
+        connections.called = now;
         (!calls.is_empty()).then_some(calls)
     }
 
@@ -230,7 +234,7 @@ impl Primary {
                     self.memory = used.number().zip(max.number()).and_then(|(used, max)| EngineMemory::new(used, max));
                     if connections.replication_id.is_none() {
                         let finding =
-                            |index: usize| findings.get(index).and_then(Reply::text).filter(|it| !it.is_empty());
+                            |index: usize| findings.get(index).and_then(Reply::text).filter(|text| !text.is_empty());
                         self.eviction = finding(0).map(String::from);
                         self.denial = finding(1).map(|commands| format!("the user may not run {commands}"));
                         self.further_denial = finding(2).map(String::from);
@@ -248,7 +252,8 @@ impl Primary {
                 }
                 (Sent::Probe, _) if reply.has_code("READONLY") => Some("the server is a replica"),
                 (Sent::Probe, _) if reply.has_code("ERR") && connections.may_probe_with_key() => {
-                    (connections.probe_needs_key, connections.next_probe) = (true, Time::ZERO);
+                    connections.probe_needs_key = true;
+                    connections.next_probe = Time::ZERO;
                     None
                 }
                 (Sent::Probe, _) => Some(reply.complaint()),

@@ -118,7 +118,9 @@ impl<T> Queue<T> {
 
     pub(super) fn release_due(&mut self, cx: &Context) {
         while let Some(due) = self.delayed.first_entry().filter(|entry| *entry.key() <= cx.now) {
-            due.remove().into_iter().for_each(|(route, item)| self.push(cx, route, item));
+            for (route, item) in due.remove() {
+                self.push(cx, route, item);
+            }
         }
     }
 

@@ -116,7 +116,8 @@ impl Reads {
         let queues: Vec<_> = self.queues.iter_mut().filter(is_ready).map(|(_, queue)| queue).collect();
         let share = PIPELINE_READS.div_ceil(queues.len().max(1));
         for queue in queues {
-            let (mut taken, mut popped) = (0, 0);
+            let mut taken = 0;
+            let mut popped = 0;
             while taken < share
                 && popped < PIPELINE_SUBSCRIPTIONS
                 && let Some((route, read)) = queue.pop_in_turn(cx, address, pipeline.calls_by_account())
@@ -124,7 +125,9 @@ impl Reads {
                 popped += 1;
                 let asks = route.asks();
                 let ready = match read.request.wanted.follow && !asks {
-                    true => subscriptions.start_read(cx, address, (route, read)).map(|(it, serial)| (it, Some(serial))),
+                    true => subscriptions
+                        .start_read(cx, address, (route, read))
+                        .map(|(ready, serial)| (ready, Some(serial))),
                     false => Some(((route, read), None)),
                 };
                 let Some((waiting, serial)) = ready else { continue };
@@ -140,7 +143,8 @@ impl Reads {
                     continue;
                 }
                 let Read { history, wanted, .. } = &waiting.1.request;
-                let held = self.cache.get(&history.name).filter(|_| !wanted.newest);
+                let cached = self.cache.get(&history.name);
+                let held = if wanted.newest { None } else { cached };
                 let call = cx.scripts.read(history, wanted, held.as_deref());
                 pipeline.add_for(waiting.0.account(), call, waiting.0.asks());
                 sent.push(SentRead::Page(vec![(waiting, serial)], held));
@@ -177,7 +181,12 @@ impl Reads {
                 };
             }
             (SentRead::Page(reads, held), Some(reply)) => (reads, held, reply),
-            (SentRead::Page(reads, _), None) => return reads.into_iter().for_each(|(read, _)| self.push(cx, read)),
+            (SentRead::Page(reads, _), None) => {
+                for (read, _) in reads {
+                    self.push(cx, read);
+                }
+                return;
+            }
         };
         let Some(((_, first), _)) = reads.first() else { return };
         let decoded = decode_page(reply, &first.request.wanted, held.as_deref());

@@ -204,7 +204,9 @@ impl Requests {
     }
 
     fn send_response(&mut self, cx: &Context, id: RequestId) {
-        if let Some(received) = self.received.get_mut(&id).filter(|it| it.response.is_some() && !it.has_job) {
+        if let Some(received) =
+            self.received.get_mut(&id).filter(|received| received.response.is_some() && !received.has_job)
+        {
             received.has_job = true;
             self.port.call(cx, TAG, Job::Response(id));
         }
@@ -287,7 +289,7 @@ impl Part for Requests {
         self.port.listen(cx, &topic_for_all(cx));
         self.release_deletions(cx);
         let now = cx.now;
-        while let Some((&number, _)) = self.pending.first_key_value().filter(|(_, it)| now >= it.deadline) {
+        while let Some((&number, _)) = self.pending.first_key_value().filter(|(_, pending)| now >= pending.deadline) {
             self.finish(cx, number, false);
         }
         let due = self.pending.iter().filter(|(_, pending)| pending.repeat_at.is_some_and(|at| now >= at));

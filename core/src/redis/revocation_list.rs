@@ -86,7 +86,9 @@ impl RevocationList {
         // The link has no wall clock, but the entry's time has passed.
         self.remove_expired(entry.time / 1_000);
         if known.is_some() || self.entries.len() < ENTRIES_MAX {
-            known.into_iter().for_each(|old| _ = self.by_expiry.remove(&(old.revocation.expires, user.clone())));
+            if let Some(old) = known {
+                self.by_expiry.remove(&(old.revocation.expires, user.clone()));
+            }
             self.by_expiry.insert((entry.revocation.expires, user.clone()));
             self.entries.insert(user.clone(), entry);
             self.changed.insert(user.clone());
@@ -129,7 +131,8 @@ impl RevocationList {
             return;
         }
         let users: Arc<[Arc<str>]> = std::iter::from_fn(|| self.changed.pop_first()).take(UPDATE_USERS).collect();
-        (self.is_dirty, self.unapplied) = (!self.changed.is_empty(), self.shards);
+        self.is_dirty = !self.changed.is_empty();
+        self.unapplied = self.shards;
         if !self.is_dirty {
             self.sent_version = self.version;
             self.due = std::mem::take(&mut self.responses);

@@ -116,9 +116,11 @@ impl Revocations {
 
     /// Refuses the changes that have waited for too long, and follows the key to another primary.
     pub(super) fn run_timers(&mut self, cx: &mut Context) {
-        let (now, owner) = (cx.now, owner(cx).cloned());
+        let now = cx.now;
+        let owner = owner(cx).cloned();
         let is_down = cx.topology.is_down(now, owner.as_ref());
-        while let Some(change) = self.changes.pop_front_if(|it| is_down || now.since(it.since) >= REDIRECT_WAIT) {
+        while let Some(change) = self.changes.pop_front_if(|change| is_down || now.since(change.since) >= REDIRECT_WAIT)
+        {
             refuse(cx, &change);
         }
         if self.session.as_ref().is_some_and(|session| Some(&session.address) != owner.as_ref()) {
@@ -127,7 +129,9 @@ impl Revocations {
     }
 
     fn restart(&mut self, cx: &mut Context, delay: Duration) {
-        self.session.take().into_iter().for_each(|session| cx.unsubscribe(&session.address, TAG));
+        if let Some(session) = self.session.take() {
+            cx.unsubscribe(&session.address, TAG);
+        }
         self.paused_until = cx.now + delay;
     }
 
@@ -199,7 +203,8 @@ impl Revocations {
             return Vec::new();
         }
         if self.session.is_none() && owner(cx) == Some(address) {
-            let (serial, key) = (cx.subscribe(address, TAG), cx.scripts.key(TAG));
+            let serial = cx.subscribe(address, TAG);
+            let key = cx.scripts.key(TAG);
             self.session = Some(Session {
                 address: address.clone(),
                 serial,
@@ -210,7 +215,7 @@ impl Revocations {
             });
         }
         let Some(Session { serial, key, copy: Some(copy), .. }) =
-            self.session.as_mut().filter(|it| it.address == *address)
+            self.session.as_mut().filter(|session| session.address == *address)
         else {
             return Vec::new();
         };

@@ -432,7 +432,8 @@ fn encode_message(publisher: Publisher, starts_batch: bool, frame: &[u8]) -> Vec
 
 /// Returns the batches in some rows, and the number of their messages.
 pub(super) fn decode_rows(mut rows: &[u8]) -> Option<(Vec<Batch>, u64)> {
-    let (mut batches, mut count) = (Vec::<(Publisher, u64, Vec<u8>)>::new(), 0);
+    let mut batches = Vec::<(Publisher, u64, Vec<u8>)>::new();
+    let mut count = 0;
     while !rows.is_empty() {
         let length = rows.try_get_u32().ok()? as usize;
         let (row, rest) = rows.split_at_checked(length)?;
@@ -442,11 +443,12 @@ pub(super) fn decode_rows(mut rows: &[u8]) -> Option<(Vec<Batch>, u64)> {
         }
         let (time, _, starts_batch) = (head.get_f64() as u64, head.get_f64(), head.get_u8() != 0);
         let shard = ShardAddr { session: head.get_u64(), shard: head.get_u16() };
-        match batches.last_mut().filter(|_| !starts_batch) {
-            Some((.., frames)) => frames.extend_from_slice(frame),
-            None => batches.push((Publisher { shard, serial: head.get_u64() }, time, frame.to_vec())),
+        match batches.last_mut() {
+            Some((.., frames)) if !starts_batch => frames.extend_from_slice(frame),
+            _ => batches.push((Publisher { shard, serial: head.get_u64() }, time, frame.to_vec())),
         }
-        (rows, count) = (rest, count + 1);
+        rows = rest;
+        count += 1;
     }
     let batch =
         |(publisher, time, frames): (Publisher, u64, Vec<u8>)| Batch { publisher, time, frames: Blob(frames.into()) };

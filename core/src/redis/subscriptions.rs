@@ -80,11 +80,13 @@ impl Subscriptions {
         Read { history, ticket, wanted, .. }: &Read,
     ) -> bool {
         let is_at_end = wanted.start == Start::Now && wanted.follow && wanted.before.is_none();
-        self.all.get_mut(&history.name).filter(|it| is_at_end && !it.is_refused).is_some_and(|subscription| {
-            let reader =
-                Reader { shard, channel: history.channel, ticket: *ticket, follow: FollowId(cx.next_serial()) };
-            subscription.followers.start_at_end(&mut cx.outbox, reader)
-        })
+        self.all.get_mut(&history.name).filter(|subscription| is_at_end && !subscription.is_refused).is_some_and(
+            |subscription| {
+                let reader =
+                    Reader { shard, channel: history.channel, ticket: *ticket, follow: FollowId(cx.next_serial()) };
+                subscription.followers.start_at_end(&mut cx.outbox, reader)
+            },
+        )
     }
 
     pub(super) fn on_appended(&mut self, name: &ChannelName, end: Cursor) {
@@ -133,7 +135,9 @@ impl Subscriptions {
     pub(super) fn start_check(&mut self, address: &Address) -> Option<(History, u64)> {
         loop {
             let name = self.checks.get_mut(address)?.pop_front()?;
-            let is_due = |it: &&mut Subscription| it.followers.is_followed() && it.address == *address;
+            let is_due = |subscription: &&mut Subscription| {
+                subscription.followers.is_followed() && subscription.address == *address
+            };
             if let Some(subscription) = self.all.get_mut(&name).filter(is_due) {
                 subscription.followers.start_read();
                 return Some((subscription.history.clone(), subscription.serial));
@@ -156,7 +160,9 @@ impl Subscriptions {
     }
 
     pub(super) fn unfollow(&mut self, cx: &mut Context, name: &ChannelName, shard: ShardId, id: FollowId) {
-        self.all.get_mut(name).into_iter().for_each(|subscription| subscription.followers.unfollow(shard, id));
+        if let Some(subscription) = self.all.get_mut(name) {
+            subscription.followers.unfollow(shard, id);
+        }
         self.deliver(cx, name);
     }
 
@@ -189,7 +195,9 @@ impl Subscriptions {
     /// The connections to a primary have ended.
     pub(super) fn end_on(&mut self, cx: &mut Context, address: &Address) {
         self.checks.remove(address);
-        for (name, subscription) in self.all.extract_if(.., |_, it| it.address == *address).collect::<Vec<_>>() {
+        for (name, subscription) in
+            self.all.extract_if(.., |_, subscription| subscription.address == *address).collect::<Vec<_>>()
+        {
             let Subscription { unconfirmed, followers, due, .. } = subscription;
             self.timers.remove(&(due, name.clone()));
             self.released.extend(unconfirmed.into_iter().flatten());
@@ -224,13 +232,18 @@ impl Subscriptions {
             cx.topology.owner(slot_of(cx.scripts.history_tag(name))) != Some(&subscription.address)
         };
         let names: Vec<_> = self.all.iter().filter(has_moved).map(|(name, _)| name.clone()).collect();
-        names.iter().for_each(|name| self.end(cx, name));
+        for name in &names {
+            self.end(cx, name);
+        }
     }
 
     /// Releases the reads that have waited for the subscription. If it was refused because its slot has moved, they follow the slot.
     pub(super) fn on_settled(&mut self, now: Time, tag: &str, serial: u64, is_confirmed: bool) {
-        let Some(subscription) = self.all.get_mut(tag).filter(|it| it.serial == serial) else { return };
-        let (name, reads) = (subscription.history.name.clone(), subscription.unconfirmed.take().unwrap_or_default());
+        let Some(subscription) = self.all.get_mut(tag).filter(|subscription| subscription.serial == serial) else {
+            return;
+        };
+        let name = subscription.history.name.clone();
+        let reads = subscription.unconfirmed.take().unwrap_or_default();
         subscription.is_refused = !is_confirmed;
         // This ends the subscription if its reads expire.
         self.set_timer(&name, now + if mutant!(ReadsBeforeSubscribing) { CHECK_INTERVAL } else { REQUEST_WAIT });
@@ -239,14 +252,17 @@ impl Subscriptions {
 
     /// A confirmed subscription ends like this when its slot has moved. Those that the link has ended have no entry.
     pub(super) fn on_unsubscribed(&mut self, cx: &mut Context, from: &Address, tag: &str) {
-        let is_lost = |it: &&Subscription| it.address == *from && it.unconfirmed.is_none();
-        if let Some(name) = self.all.get(tag).filter(is_lost).map(|it| it.history.name.clone()) {
+        let is_lost =
+            |subscription: &&Subscription| subscription.address == *from && subscription.unconfirmed.is_none();
+        if let Some(name) = self.all.get(tag).filter(is_lost).map(|subscription| subscription.history.name.clone()) {
             self.remove(cx, &name);
         }
     }
 
     pub(super) fn on_notification(&mut self, cx: &mut Context, from: &Address, tag: &str, payload: &[u8]) {
-        let Some(subscription) = self.all.get_mut(tag).filter(|it| it.address == *from) else { return };
+        let Some(subscription) = self.all.get_mut(tag).filter(|subscription| subscription.address == *from) else {
+            return;
+        };
         let name = subscription.history.name.clone();
         // No script has sent it, so nothing is missing.
         let Some(notification) = decode_notification(payload) else {

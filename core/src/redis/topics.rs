@@ -70,13 +70,16 @@ impl Topics {
         {
             return None;
         }
-        let (mut calls, mut topics) = (Vec::new(), Vec::new());
+        let mut calls = Vec::new();
+        let mut topics = Vec::new();
         for (key, serial) in self.unsent.drain(..self.unsent.len().min(PIPELINE_CHANGES)) {
             calls.push(Call::of(&[if serial.is_some() { "SSUBSCRIBE" } else { "SUNSUBSCRIBE" }, &key]));
             topics.extend(serial.map(|serial| Topic { key, serial }));
         }
         calls.push(Call::of(&["UNSUBSCRIBE", "fence"]));
-        (self.in_flight, self.sent, self.needs_fence) = (Some(topics), now, false);
+        self.in_flight = Some(topics);
+        self.sent = now;
+        self.needs_fence = false;
         Some(calls)
     }
 

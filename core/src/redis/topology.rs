@@ -140,7 +140,9 @@ impl Topology {
             locator.tick(now, is_outage, &mut self.last_attempt, reports);
         }
         let primaries = self.primaries.iter_mut();
-        primaries.filter_map(|(address, it)| Some((address.clone(), it.tick(now, &mut self.last_attempt)?))).collect()
+        primaries
+            .filter_map(|(address, primary)| Some((address.clone(), primary.tick(now, &mut self.last_attempt)?)))
+            .collect()
     }
 
     /// Removes a primary that has neither slots nor calls.
@@ -153,8 +155,16 @@ impl Topology {
 
     pub(super) fn on_connected(&mut self, id: &SessionId) {
         match &id.primary {
-            None => self.locator.iter_mut().for_each(Locator::on_connected),
-            Some(address) => self.primary(address).into_iter().for_each(Primary::on_connected),
+            None => {
+                if let Some(locator) = &mut self.locator {
+                    locator.on_connected();
+                }
+            }
+            Some(address) => {
+                if let Some(primary) = self.primary(address) {
+                    primary.on_connected();
+                }
+            }
         }
     }
 
@@ -166,7 +176,9 @@ impl Topology {
     }
 
     pub(super) fn on_locator_failed(&mut self, now: Time, reason: &str, reports: &mut Reports) {
-        self.locator.iter_mut().for_each(|locator| locator.fail(now, reason, reports));
+        if let Some(locator) = &mut self.locator {
+            locator.fail(now, reason, reports);
+        }
     }
 
     pub(super) fn take_query(&mut self, now: Time) -> Option<Call> {
@@ -175,7 +187,9 @@ impl Topology {
 
     /// Returns whether the slots have changed.
     pub(super) fn on_located(&mut self, now: Time, reply: &Reply, reports: &mut Reports) -> bool {
-        let Some(slots) = self.locator.as_mut().and_then(|it| it.on_reply(now, reply, reports)) else { return false };
+        let Some(slots) = self.locator.as_mut().and_then(|locator| locator.on_reply(now, reply, reports)) else {
+            return false;
+        };
         let owners: BTreeSet<Address> = slots.owners().cloned().collect();
         self.locator.take_if(|_| owners.contains(&Address::Configured));
         if slots == self.slots {
@@ -184,22 +198,25 @@ impl Topology {
         for address in self.primaries.keys().filter(|address| !owners.contains(address)) {
             self.spare.entry(address.clone()).or_insert(now);
         }
-        owners.iter().for_each(|address| self.add_owner(now, address));
+        for address in &owners {
+            self.add_owner(now, address);
+        }
         let announced = owners.iter().flat_map(|address| self.servers_at(address));
         let mut servers: Vec<_> = self.settings.servers().iter().cloned().chain(announced).collect();
         let mut urls = BTreeSet::new();
         servers.retain(|server| urls.insert(server.url().to_owned()));
-        self.locator
-            .iter_mut()
-            .filter(|it| it.is_cluster())
-            .for_each(|it| it.set_servers(std::mem::take(&mut servers)));
+        if let Some(locator) = &mut self.locator
+            && locator.is_cluster()
+        {
+            locator.set_servers(servers);
+        }
         self.slots = slots;
         true
     }
 
     /// Reads a reply of the primary at `from` that asks to repeat the call, and connects to the primary that it names.
     pub(super) fn follow_redirect(&mut self, now: Time, from: &Address, reply: &Reply) -> Option<Redirect> {
-        let redirect = Redirect::decode(reply, self.primaries.get(from).map_or("", |it| it.dialer().host()))?;
+        let redirect = Redirect::decode(reply, self.primaries.get(from).map_or("", |primary| primary.dialer().host()))?;
         match &redirect {
             _ if !self.is_cluster() => return Some(Redirect::Again),
             Redirect::Moved(slot, address) => {

@@ -159,7 +159,7 @@ impl Wildcards {
     }
 
     pub(super) fn read(&mut self, cx: &mut Context, shard: ShardId, name: &str, ticket: u64, what: SnapshotRead) {
-        let is_watched = |it: &&mut Namespace| it.is_started && it.shards.contains_key(&shard);
+        let is_watched = |namespace: &&mut Namespace| namespace.is_started && namespace.shards.contains_key(&shard);
         // Otherwise the shard has been sent an interruption.
         let Some(namespace) = self.namespaces.get_mut(name).filter(is_watched) else { return };
         let read = Read { shard, ticket, what, deadline: None };

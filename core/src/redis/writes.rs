@@ -94,7 +94,7 @@ impl Writes {
         self.shares.expire(cx.now);
         self.queue.retain(cx, |cx, name, is_down| {
             let (Some(waiting), now) = (self.waiting.get_mut(name), cx.now) else { return false };
-            while let Some(append) = waiting.pop_front_if(|it| is_down || now.since(it.since) >= REQUEST_WAIT) {
+            while let Some(append) = waiting.pop_front_if(|append| is_down || now.since(append.since) >= REQUEST_WAIT) {
                 respond(cx, append, Err(StorageError::EngineUnavailable));
             }
             !waiting.is_empty() || self.waiting.remove(name).is_none()
@@ -107,8 +107,11 @@ impl Writes {
         address: &Address,
         pipeline: &mut Pipeline,
     ) -> Vec<Vec<SentAppends>> {
-        let (mut bytes, mut count, mut sent, mut call, mut histories) =
-            (0, 0, Vec::new(), AppendCall::default(), Vec::new());
+        let mut bytes = 0;
+        let mut count = 0;
+        let mut sent = Vec::new();
+        let mut call = AppendCall::default();
+        let mut histories = Vec::new();
         let is_single = self.needs_single_calls || cx.topology.is_cluster();
         let histories_max = if is_single {
             1
@@ -127,7 +130,8 @@ impl Writes {
         {
             let mut appends = Vec::new();
             while let Some(append) = waiting.pop_front_if(|_| has_room(bytes, count)) {
-                (bytes, count) = (bytes + append.request.frames.len(), count + 1);
+                bytes += append.request.frames.len();
+                count += 1;
                 appends.push(append);
             }
             let Some(newest) = appends.last() else { continue };
@@ -198,19 +202,27 @@ impl Writes {
         if let Some(delay) = redirect.and_then(|redirect| route.redirect(cx.now, redirect)) {
             match mutant!(RedirectReordersWrites) {
                 true => waiting.extend(appends),
-                false => appends.into_iter().rev().for_each(|append| waiting.push_front(append)),
+                false => {
+                    for append in appends.into_iter().rev() {
+                        waiting.push_front(append);
+                    }
+                }
             }
             return self.queue.push_after(cx, delay, route, name);
         }
         let results = reply.and_then(|reply| decode_results(reply, appends.len())).unwrap_or_else(|| {
-            reply.into_iter().for_each(|reply| cx.reports.add_error(reply.complaint()));
+            if let Some(reply) = reply {
+                cx.reports.add_error(reply.complaint());
+            }
             let error = reply.map_or(StorageError::Unconfirmed, Reply::write_error);
             vec![Err(if was_redirected { StorageError::EngineUnavailable } else { error }); appends.len()]
         });
         if let Some(end) = results.iter().flatten().max() {
             subscriptions.on_appended(&name, *end);
         }
-        appends.into_iter().zip(results).for_each(|(append, result)| respond(cx, append, result));
+        for (append, result) in appends.into_iter().zip(results) {
+            respond(cx, append, result);
+        }
         if waiting.is_empty() {
             self.waiting.remove(&name);
         } else {

@@ -204,10 +204,11 @@ impl BridgeSettings {
         if !urls(text).all(is_default_database) {
             return Err("must use database 0; separate applications with ?prefix=NAME".to_owned());
         }
-        let has_parameter =
-            |start: &str| urls(text).flat_map(|(_, query)| query.split('&')).any(|it| it.starts_with(start));
+        let has_parameter = |start: &str| {
+            urls(text).flat_map(|(_, query)| query.split('&')).any(|parameter| parameter.starts_with(start))
+        };
         let settings = Self::read_list(text, has_parameter("sentinel=")).ok();
-        settings.filter(|it| it.system == BridgeSystem::Redis && !has_parameter("users=")).ok_or_else(|| {
+        settings.filter(|settings| settings.system == BridgeSystem::Redis && !has_parameter("users=")).ok_or_else(|| {
             format!(
                 "must be up to {URLS_MAX} URLs such as redis://USER:PASSWORD@HOST:PORT or rediss://HOST, with no parameters \
                  other than prefix=NAME and sentinel=NAME, which sentinel_password=PASSWORD and then sentinel_user=USER may \
@@ -239,7 +240,8 @@ impl BridgeSettings {
     pub(crate) fn announced(&self, host: &str, port: u16) -> Option<BridgeServer> {
         let mut server = self.servers.first()?.at(host, port);
         if host.parse::<IpAddr>().is_ok() {
-            let hosts: BTreeSet<_> = self.servers.iter().map(BridgeServer::host).filter(|it| *it != host).collect();
+            let hosts: BTreeSet<_> =
+                self.servers.iter().map(BridgeServer::host).filter(|other| *other != host).collect();
             server.aliases = hosts.into_iter().map(String::from).collect();
         }
         Some(server)
@@ -290,7 +292,9 @@ mod tests {
         let redis = BridgeSettings::read("redis://b/0 rediss://:secret@c:1").unwrap();
         assert_eq!((redis.system, redis.prefix(), redis.trusts_users), (BridgeSystem::Redis, "wrs", false));
         let all = nats.servers.iter().chain(&redis.servers);
-        let found: Vec<_> = all.map(|it| (it.url(), it.is_tls, it.user(), it.password().map(Secret::expose))).collect();
+        let found: Vec<_> = all
+            .map(|server| (server.url(), server.is_tls, server.user(), server.password().map(Secret::expose)))
+            .collect();
         assert_eq!(
             found,
             [
@@ -319,7 +323,7 @@ mod tests {
     #[test]
     fn sentinels_can_have_credentials_of_their_own() {
         let credentials = |server: &BridgeServer| {
-            let password = server.password().map(|it| String::from_utf8_lossy(it.expose()).into_owned());
+            let password = server.password().map(|secret| String::from_utf8_lossy(secret.expose()).into_owned());
             format!("{}:{}", server.user().unwrap_or("-"), password.as_deref().unwrap_or("-"))
         };
         for (query, expected) in [

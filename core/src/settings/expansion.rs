@@ -70,7 +70,8 @@ impl<'a> Expansion<'a> {
     where
         'a: 't,
     {
-        let (name, default) = reference.split_once(":-").map_or((reference, None), |(name, it)| (name, Some(it)));
+        let (name, default) =
+            reference.split_once(":-").map_or((reference, None), |(name, default)| (name, Some(default)));
         if !is_name(name) {
             return Err(MALFORMED.to_owned());
         }

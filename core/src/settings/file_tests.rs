@@ -177,7 +177,8 @@ fn a_secret_file_gives_the_same_value_as_the_variable() {
 
 #[test]
 fn a_secret_file_has_one_line_in_any_encoding() {
-    let token = |content: &[u8]| start("--auth-token-file t", &[], &[("t", content)]).map(|it| it.config.api_token);
+    let token =
+        |content: &[u8]| start("--auth-token-file t", &[], &[("t", content)]).map(|started| started.config.api_token);
     for content in [&b"ab"[..], b"ab\n", b"ab\r\n", b"\xEF\xBB\xBFab\r\n", b"\xFF\xFEa\0b\0\r\0\n\0"] {
         assert!(token(content).unwrap().unwrap().matches(b"ab"), "{content:?}");
     }

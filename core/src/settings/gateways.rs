@@ -32,7 +32,7 @@ pub(super) fn parse_tunnels(text: &str) -> Read<Vec<Tunnel>> {
             entry.split_once('=').filter(|(name, _)| Tunnel::right(name).is_some()).and_then(|(name, target)| {
                 Some(Tunnel {
                     name: name.to_owned(),
-                    target: NodeAddress::parse(target).filter(|it| it.port.is_some())?,
+                    target: NodeAddress::parse(target).filter(|address| address.port.is_some())?,
                 })
             });
         let tunnel =

@@ -131,7 +131,8 @@ impl Sources {
         let content = read_text(path, CONFIG_BYTES_MAX, read).map_err(|why| format!("{}: {why}", self.file_name()))?;
         let mut expansion = Expansion::new(&self.environment);
         let entries = file::parse(path, &content, self.scope, &mut expansion)?;
-        (self.is_file_empty, self.expanded) = (entries.is_empty(), expansion.into_used());
+        self.is_file_empty = entries.is_empty();
+        self.expanded = expansion.into_used();
         for file::Entry { row, text, written, line, lines } in entries {
             let given = Given { row, text, written, source: Source::File { line }, secret_file: None, lines };
             self.given.insert(row.file_of.unwrap_or(row.name), given);
@@ -155,7 +156,8 @@ impl Sources {
         for (name, switch) in NEEDS_SWITCH {
             let Some(given) = self.given.get(name).filter(|given| given.is_in_file()) else { continue };
             // A flag or a variable may turn the switch off for one run.
-            if self.given.get(switch).is_none_or(|it| it.is_in_file() && text::switch(&it.text) == Some(false)) {
+            if self.given.get(switch).is_none_or(|value| value.is_in_file() && text::switch(&value.text) == Some(false))
+            {
                 let switch = table::row(switch).map(Variable::key).unwrap_or_default();
                 return Err(format!("{} has no effect without {switch} = true", self.label(given)));
             }

@@ -106,16 +106,20 @@ impl Connections<'_> {
     /// Pings a client, or gives up on it if it has been silent since its last ping was written. After a stall of the node it gets
     /// one more ping.
     fn ping(&mut self, session: &mut Session, has_stalled: bool) {
-        let (now, interval) = (self.cx.now, self.cx.config.ping_interval);
+        let now = self.cx.now;
+        let interval = self.cx.config.ping_interval;
         let is_waiting = session.is_waiting() || session.pauses.request && session.unsent == 0;
         let Phase::Client(client) = &mut session.phase else { return };
         if is_waiting {
             // Its pongs are not read while it is paused.
             client.hear(now);
         }
-        let (is_silent, silence, form) = (client.lost(interval).is_some(), now.since(client.heard), client.sender.form);
+        let is_silent = client.lost(interval).is_some();
+        let silence = now.since(client.heard);
+        let form = client.sender.form;
         let has_tagged_beats = client.beats && form == Form::TAGGED;
-        (client.pinged, client.silent) = (now, true);
+        client.pinged = now;
+        client.silent = true;
         if !is_silent {
             session.spared = false;
         } else if !has_stalled || std::mem::replace(&mut session.spared, true) {
@@ -143,7 +147,8 @@ impl Connections<'_> {
         // `taken` stays 0 if the system does not report acknowledgements.
         let is_lost =
             client.silent && client.taken > 0 && self.cx.now.since(client.heard) >= self.cx.config.keepalive_timeout;
-        (client.pinged, client.silent) = (self.cx.now, true);
+        client.pinged = self.cx.now;
+        client.silent = true;
         if is_lost && !has_stalled {
             return self.emit(TransportEvent::Close(session.conn, CloseCode::TOO_SLOW, ""));
         }

@@ -50,7 +50,8 @@ impl Connections<'_> {
     pub(crate) fn open_emulated(&mut self, from: IpAddr) -> ConnId {
         let conn = self.state.emulated.allocate();
         let mut session = Box::new(Session::new(self.cx.now, conn, from));
-        (session.role, session.connected) = (Role::Emulated, self.state.seconds);
+        session.role = Role::Emulated;
+        session.connected = self.state.seconds;
         self.put_back(session);
         conn
     }

@@ -93,14 +93,19 @@ impl Connections<'_> {
         match translation {
             Translation::Grpc(call) => {
                 let (response, trailers) = call.respond(response);
-                trailers.into_iter().for_each(|trailers| self.cx.out.set_trailers(session.conn, trailers));
+                if let Some(trailers) = trailers {
+                    self.cx.out.set_trailers(session.conn, trailers);
+                }
                 self.send_response(session, terms, &response);
             }
             Translation::Jsonp(callback) => {
-                let (parts, dated) = (jsonp::wrap(&callback, &response.body), Dated { terms, date: &self.state.date });
+                let parts = jsonp::wrap(&callback, &response.body);
+                let dated = Dated { terms, date: &self.state.date };
                 let script = Answer::body(jsonp::CONTENT_TYPE, Bytes::new()).as_script();
                 let head = script.encode_head(dated, &session.cors, parts.iter().map(Bytes::len).sum());
-                std::iter::once(head).chain(parts).for_each(|part| self.send_on(session, part));
+                for part in std::iter::once(head).chain(parts) {
+                    self.send_on(session, part);
+                }
             }
             Translation::JsonLines => self.send_on(session, ErrorBody::of(response).json_lines()),
         }
@@ -120,7 +125,11 @@ impl Connections<'_> {
         let dated = Dated { terms, date: &self.state.date };
         let extend = || response.encode_extended(dated, &session.cors, warnings.object_end());
         match response.status.is_success().then(extend).flatten() {
-            Some(parts) => parts.into_iter().for_each(|part| self.send_on(session, part)),
+            Some(parts) => {
+                for part in parts {
+                    self.send_on(session, part);
+                }
+            }
             None => self.send_response(session, terms, response),
         }
     }
@@ -153,7 +162,10 @@ impl Connections<'_> {
     pub(crate) fn send_list_part(&mut self, conn: ConnId, listing: Listing, bytes: Bytes) {
         if let Some(session) = self.state.sessions.get_mut(conn) {
             match &mut session.phase {
-                Phase::Listing(progress, is_taken) => (**progress, *is_taken) = (listing, false),
+                Phase::Listing(progress, is_taken) => {
+                    **progress = listing;
+                    *is_taken = false;
+                }
                 phase => *phase = Phase::Listing(Box::new(listing), false),
             }
             if bytes.is_empty() { self.emit(TransportEvent::ListWritable(conn)) } else { self.send_part(conn, bytes) }
@@ -173,7 +185,8 @@ impl Connections<'_> {
     /// Closes a streaming response at its next deadline, without sending what is queued.
     pub(crate) fn abort_stream(&mut self, conn: ConnId) {
         self.with(conn, |this, session| {
-            (session.phase, session.is_steady) = (Phase::Discarding(Some(this.cx.now)), false)
+            session.phase = Phase::Discarding(Some(this.cx.now));
+            session.is_steady = false;
         });
     }
 }

@@ -152,13 +152,17 @@ impl Connections<'_> {
             self.cx.out.emit(Effect::Finish { conn });
         }
         let mut session = Box::new(Session::new(self.cx.now, stream, parent.from));
-        (session.phase, session.role) = (Phase::Asked, Role::Http2Stream { is_request_complete: !has_body });
-        (session.is_visitor, session.connected) = (parent.is_visitor, *seconds);
+        session.phase = Phase::Asked;
+        session.role = Role::Http2Stream { is_request_complete: !has_body };
+        session.is_visitor = parent.is_visitor;
+        session.connected = *seconds;
         let mut charge = self.cx.env.memory.empty_charge();
         let is_charged = charge.try_grow(STREAM_BYTES).is_ok();
         connection.streams.insert(stream);
         http2.streams.insert(stream, Stream { connection: conn, charge });
-        translation.into_iter().for_each(|it| self.state.response_options.set_translation(stream, it));
+        if let Some(translation) = translation {
+            self.state.response_options.set_translation(stream, translation);
+        }
         if !is_charged {
             self.cx.limit_reached(self.metrics, Limit::ClientMemory);
             self.interrupt(&mut session, Exhausted.into());
@@ -201,7 +205,10 @@ impl Connections<'_> {
     pub(super) fn forget_http2(&mut self, session: &Session, is_by_client: bool) {
         let http2 = &mut self.state.http2;
         if let Some(connection) = http2.connections.remove(&session.conn) {
-            return connection.streams.into_iter().for_each(|stream| self.abort(stream));
+            for stream in connection.streams {
+                self.abort(stream);
+            }
+            return;
         }
         let Some(Stream { connection: conn, .. }) = http2.streams.remove(&session.conn) else { return };
         let Some(connection) = http2.connections.get_mut(&conn) else { return };

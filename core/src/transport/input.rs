@@ -72,8 +72,8 @@ impl Transport {
             Phase::Head { .. } | Phase::Body(_) if session.unsent <= cx.config.send_buffer_bytes_max => {
                 let mut trust = session.framing.trust();
                 let (used, step) = session.read_request(cx.now, bytes, &self.http_limits, |head| {
-                    let limit;
-                    (limit, trust) = body_max(head);
+                    let (limit, head_trust) = body_max(head);
+                    trust = head_trust;
                     limit
                 });
                 session.framing.set_trust(trust);
@@ -127,7 +127,8 @@ impl Connections<'_> {
                     return None;
                 }
             }
-            (session.pauses.rate, this.state.reading) = (false, Some(conn));
+            session.pauses.rate = false;
+            this.state.reading = Some(conn);
             Some(take_held(session))
         });
         Some((Cause::RateAllows, held??))

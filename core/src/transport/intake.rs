@@ -219,11 +219,14 @@ impl Intake {
     }
 
     fn reserve(&mut self, conn: ConnId) -> bool {
-        let Some((trust, bytes)) = self.entries.get(&conn).map(|it| (it.trust, it.full_size())) else { return false };
+        let Some((trust, bytes)) = self.entries.get(&conn).map(|entry| (entry.trust, entry.full_size())) else {
+            return false;
+        };
         let Ok(reservation) = self.memory.try_reserve(trust, bytes) else { return false };
         self.reset(conn);
         if let Some(entry) = self.entries.get_mut(&conn) {
-            (entry.stage, entry.charge) = (Stage::Reserved(None), reservation);
+            entry.stage = Stage::Reserved(None);
+            entry.charge = reservation;
             *self.reservations.of(trust) += 1;
         }
         true

@@ -437,7 +437,8 @@ impl<'a> Connections<'a> {
     fn finish_session(&mut self, session: &mut Session) {
         self.cx.out.emit(Effect::Finish { conn: session.conn });
         session.phase = Phase::Discarding((session.unsent == 0).then(|| self.cx.now + self.cx.config.discard_timeout));
-        (session.held, session.is_steady) = (Vec::new(), false);
+        session.held = Vec::new();
+        session.is_steady = false;
         let was_paused = session.is_waiting() | std::mem::take(&mut session.pauses).any();
         session.input.complete();
         if was_paused {
@@ -456,8 +457,11 @@ impl<'a> Connections<'a> {
     pub(crate) fn start_client(&mut self, conn: ConnId, info: ClientInfo, options: ClientOptions) {
         self.with(conn, |this, session| {
             let mut client = Box::new(Client::new(this.cx.now, info.sender, options.inflates));
-            (client.only, client.beats) = (options.only, options.heartbeat_events);
-            (session.adapter, session.from, session.is_steady) = (info.adapter, info.from, true);
+            client.only = options.only;
+            client.beats = options.heartbeat_events;
+            session.adapter = info.adapter;
+            session.from = info.from;
+            session.is_steady = true;
             session.framing =
                 if options.sends_sockjs { Framing::SOCKJS } else { Framing::new(false, options.sends_documents) };
             session.framing.set_trust(Trust::of(!options.is_anonymous && options.only != Some(Only::Receives)));
@@ -467,7 +471,8 @@ impl<'a> Connections<'a> {
             }
             this.metrics.answered(if options.is_stream { 200 } else { 101 });
             session.phase = if options.is_stream { Phase::Stream(client) } else { Phase::Client(client) };
-            (session.cors, session.connected) = (Cors::Silent, this.state.seconds);
+            session.cors = Cors::Silent;
+            session.connected = this.state.seconds;
             this.continue_input(session);
         });
     }

@@ -165,7 +165,9 @@ impl Connections<'_> {
     pub(crate) fn refuse_overdue(&mut self, overdue: Vec<ConnId>) {
         self.resume_admitted();
         let expired: Vec<ConnId> = std::iter::from_fn(|| self.state.intake.next_expired(self.cx.now)).collect();
-        overdue.into_iter().chain(expired).for_each(|conn| self.refuse_input(conn));
+        for conn in overdue.into_iter().chain(expired) {
+            self.refuse_input(conn);
+        }
         self.schedule_review();
     }
 

@@ -52,7 +52,9 @@ impl Connections<'_> {
         self.with(info.sender.conn, |this, session| {
             let client = Client { beats: options.heartbeat_events, ..Client::new(this.cx.now, info.sender, false) };
             session.phase = Phase::Client(Box::new(client));
-            (session.adapter, session.from, session.is_steady) = (info.adapter, info.from, true);
+            session.adapter = info.adapter;
+            session.from = info.from;
+            session.is_steady = true;
             session.framing = Framing::new(true, options.sends_documents);
             session.framing.set_trust(Trust::of(!options.is_anonymous));
             this.state.http2.release_charge(session.conn);

@@ -648,7 +648,8 @@ impl Client {
 
     /// Records activity from the client.
     pub fn hear(&mut self, now: Time) {
-        (self.heard, self.silent) = (now, false);
+        self.heard = now;
+        self.silent = false;
     }
 
     /// Records the total number of bytes that the client has acknowledged.

@@ -220,7 +220,8 @@ impl Connections<'_> {
     pub(crate) fn close_websocket(&mut self, conn: ConnId, code: CloseCode, reason: &str, is_answer: bool) {
         self.with(conn, |this, session| {
             let Phase::Client(client) = &mut session.phase else { return };
-            let (reader, inflates) = (std::mem::replace(&mut client.reader, message::Reader::new()), client.inflates);
+            let reader = std::mem::replace(&mut client.reader, message::Reader::new());
+            let inflates = client.inflates;
             let until = this.close_deadline(code);
             session.phase = Phase::Closing(Box::new(Closing { until, reader, inflates, answered: is_answer }));
             let mut bytes = BytesMut::new();
@@ -231,7 +232,8 @@ impl Connections<'_> {
             this.send_on(session, bytes.freeze());
             let mut held = std::mem::take(&mut session.held);
             read_closing(session, &mut this.state.inflate, this.cx.config, &mut held);
-            (session.pauses, session.is_steady) = (Default::default(), false);
+            session.pauses = Default::default();
+            session.is_steady = false;
             session.input.complete();
             this.cx.out.emit(Effect::Resume { conn });
             this.cx.out.emit(Effect::Finish { conn });

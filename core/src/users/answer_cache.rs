@@ -51,14 +51,20 @@ fn bytes(channel: &ChannelName) -> usize {
 impl AnswerCache {
     /// Returns the answer that the current request has waited for, or else a cached one.
     pub(crate) fn get(&self, now: Time, identity: &Identity, channel: &ChannelName) -> Option<Answer> {
-        let own = self.current.as_ref().filter(|it| it.token == identity.token() && it.generation == self.generation);
+        let own = self
+            .current
+            .as_ref()
+            .filter(|current| current.token == identity.token() && current.generation == self.generation);
         let own = own.and_then(|answers| answers.by_channel.get(channel)).cloned();
         own.or_else(|| self.cached(now, identity, channel).map(|(may, _)| Ok(may)))
     }
 
     /// Returns a cached answer and its expiry.
     pub(crate) fn cached(&self, now: Time, identity: &Identity, channel: &ChannelName) -> Option<(May, Time)> {
-        self.entries.get(&key(identity, channel)).filter(|it| now < it.until).map(|it| (it.may, it.until))
+        self.entries
+            .get(&key(identity, channel))
+            .filter(|entry| now < entry.until)
+            .map(|entry| (entry.may, entry.until))
     }
 
     pub(crate) fn current(&self) -> Option<&Arc<Answers>> {
@@ -114,7 +120,9 @@ impl AnswerCache {
                 keys.take_while(|key| key.0 == user).filter(|key| scope.has_channel(&key.2)).cloned().collect()
             }
         };
-        keys.iter().for_each(|key| self.remove(key));
+        for key in &keys {
+            self.remove(key);
+        }
     }
 
     /// When the oldest answer expires.

@@ -59,8 +59,12 @@ pub(crate) fn decide(
         Intent::Subscribe => may.receive,
         Intent::Manage => true,
     };
-    let asks = |it: &&Identity| matches!(it.rights(), Rights::Rules(_)) && namespaces.endpoint(name).is_some();
-    let Some(identity) = identity.filter(|_| !is_enough).filter(asks) else {
+    let asks =
+        |identity: &&Identity| matches!(identity.rights(), Rights::Rules(_)) && namespaces.endpoint(name).is_some();
+    if is_enough {
+        return Ok(Decision { may, answer: None });
+    }
+    let Some(identity) = identity.filter(asks) else {
         return Ok(Decision { may, answer: None });
     };
     let answer = lookup(identity, name).ok_or(Denied::Unanswered)?.map_err(Denied::Backend)?;

@@ -44,10 +44,13 @@ pub(super) struct EndpointSummary<'a> {
 
 impl Endpoint {
     pub(super) fn parse(node: &Node) -> Result<Self, String> {
-        let [url, cache, timeout] = node.fields(["url", "cache", "timeout"])?.map(|it| it.and_then(Node::non_null));
+        let [url, cache, timeout] =
+            node.fields(["url", "cache", "timeout"])?.map(|field| field.and_then(Node::non_null));
         let url = url.ok_or_else(|| node.error("the field \"url\" is missing"))?;
         let duration = |node: Option<Node>, default, range: std::ops::RangeInclusive<Duration>, expected| {
-            let parse = |it: &str| text::duration(it, Duration::from_millis(1)).filter(|it| range.contains(it));
+            let parse = |given: &str| {
+                text::duration(given, Duration::from_millis(1)).filter(|duration| range.contains(duration))
+            };
             node.map_or(Ok(default), |node| node.read(expected, parse))
         };
         Ok(Endpoint {

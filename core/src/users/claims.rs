@@ -110,7 +110,9 @@ impl ClaimsReader {
     fn info(&self, own: Option<&Value>, claims: &Value) -> Arc<str> {
         let json = own.map(Value::to_string).or_else(|| {
             let shown = self.info.iter().filter_map(|path| Some((path.names().pop()?, path.get(claims)?.clone())));
-            Some(shown.collect::<Map<_, _>>()).filter(|shown| !shown.is_empty()).map(|it| Value::Object(it).to_string())
+            Some(shown.collect::<Map<_, _>>())
+                .filter(|shown| !shown.is_empty())
+                .map(|shown| Value::Object(shown).to_string())
         });
         json.as_deref().filter(|json| json.len() <= INFO_BYTES_MAX).unwrap_or("null").into()
     }
@@ -119,7 +121,7 @@ impl ClaimsReader {
 fn patterns(claim: Option<&Value>) -> Result<PatternSet, TokenError> {
     const MALFORMED: TokenError =
         Invalid("The token's claims \"wrs.receive\" and \"wrs.send\" must be arrays of patterns such as \"room:*\".");
-    let parse = |text: &Value| ChannelPattern::parse(text.as_str()?).ok().filter(|it| !it.has_placeholder());
+    let parse = |text: &Value| ChannelPattern::parse(text.as_str()?).ok().filter(|pattern| !pattern.has_placeholder());
     match claim {
         None | Some(Value::Null) => Ok(PatternSet::default()),
         Some(Value::Array(texts)) => texts.iter().map(parse).collect::<Option<_>>().ok_or(MALFORMED),

@@ -75,7 +75,9 @@ impl<'j> Node<'j> {
 
     /// A string, a number or a boolean.
     pub(super) fn scalar(&self) -> Option<Value> {
-        serde_json::from_str(self.json).ok().filter(|it: &Value| it.is_string() || it.is_number() || it.is_boolean())
+        serde_json::from_str(self.json)
+            .ok()
+            .filter(|value: &Value| value.is_string() || value.is_number() || value.is_boolean())
     }
 
     /// The content of a string, or any other value as it is written. `5` and `"5"` are thus the same.
@@ -94,7 +96,7 @@ impl<'j> Node<'j> {
             return vec![Node { json: self.json, path: self.path.clone() }];
         };
         let node =
-            |(index, it): (usize, &'j RawValue)| Node { json: it.get(), path: format!("{}[{index}]", self.path) };
+            |(index, raw): (usize, &'j RawValue)| Node { json: raw.get(), path: format!("{}[{index}]", self.path) };
         elements.into_iter().enumerate().map(node).collect()
     }
 
@@ -107,7 +109,7 @@ impl<'j> Node<'j> {
         }
         let separator = if self.path.is_empty() { "" } else { "." };
         let path = |name: &str| format!("{}{separator}{}", self.path, shorten(name).escape_debug());
-        Ok(entries.into_iter().map(|(name, it)| (name.clone(), Node { json: it.get(), path: path(&name) })).collect())
+        Ok(entries.into_iter().map(|(name, raw)| (name.clone(), Node { json: raw.get(), path: path(&name) })).collect())
     }
 
     /// The fields of an object that may only have these names. Case, `-` and `_` are ignored, as in request bodies.

@@ -148,7 +148,8 @@ impl KeyCache {
                 if !removed.is_empty() {
                     self.removed = removed;
                 }
-                (self.set, self.failing_since) = (Some(set), None);
+                self.set = Some(set);
+                self.failing_since = None;
             }
             None => self.failing_since = self.failing_since.or(Some(now)),
         }
@@ -265,7 +266,9 @@ mod tests {
     #[test]
     fn a_flood_of_unknown_keys_takes_bounded_memory() {
         let mut cache = asking();
-        (0..2_000).for_each(|number| _ = select(&mut cache, &number.to_string(), 0));
+        for number in 0..2_000 {
+            _ = select(&mut cache, &number.to_string(), 0);
+        }
         assert_eq!(cache.asking.len(), 1_024);
     }
 

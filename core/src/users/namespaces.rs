@@ -163,8 +163,9 @@ impl Namespace {
         let pattern =
             settings.pattern.or(Some(if settings.queue.is_some() { Pattern::WorkQueue } else { Pattern::PubSub }));
         let defaults = PartialSettings { pattern, ..settings }.complete(None).map_err(|why| node.error(why))?;
-        let count = |node: Node| node.read("a whole number of at least 1", |it| text::whole(it).filter(|n| *n > 0));
-        let size = |node: Node| node.read("a size such as \"64KiB\"", |it| text::size(it).filter(|n| *n > 0));
+        let count =
+            |node: Node| node.read("a whole number of at least 1", |given| text::whole(given).filter(|n| *n > 0));
+        let size = |node: Node| node.read("a size such as \"64KiB\"", |given| text::size(given).filter(|n| *n > 0));
         Ok(Namespace {
             limits: NamespaceLimits {
                 channels_per_user: per_user.map(count).transpose()?,
@@ -336,7 +337,10 @@ mod tests {
             r#"{"room": {"pattern": "pub-sub", "presence": true, "max_channels": "5"}, "user": {"allow": null}}"#,
         )
         .unwrap();
-        let summary = |name| all.get(name).map(|it| (it.settings.pattern, it.settings.presence, it.max_channels));
+        let summary = |name| {
+            all.get(name)
+                .map(|namespace| (namespace.settings.pattern, namespace.settings.presence, namespace.max_channels))
+        };
         assert_eq!(summary("room"), Some((Some(Pattern::PubSub), Some(true), 5)));
         assert_eq!(summary("user"), Some((None, None, 100_000)));
         assert_eq!(summary("Room"), None);

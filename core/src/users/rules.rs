@@ -65,7 +65,7 @@ impl Rule {
         let [channels, may, conditions, anonymous] = rule.fields(["channels", "may", "if", "anonymous"])?;
         let missing = |field| rule.error(format_args!("the field \"{field}\" is missing or empty"));
         let channels = channels.map_or_else(Vec::new, |channels| channels.elements());
-        let channels: Vec<_> = channels.iter().map(|it| pattern(namespace, it)).collect::<Result<_, _>>()?;
+        let channels: Vec<_> = channels.iter().map(|element| pattern(namespace, element)).collect::<Result<_, _>>()?;
         let words = may.map_or_else(Vec::new, |may| may.elements());
         let may = words.iter().try_fold(NOTHING, |may, word| permission(word).map(|more| union(may, more)))?;
         let conditions = conditions.map_or(Ok(Vec::new()), |node| parse_conditions(&node))?;

@@ -85,12 +85,16 @@ pub(crate) fn prepare(
         if config.engine.is_some() && namespaces.first_shared().is_none() {
             warnings.push("WRS_ENGINE is set, but no namespace has \"shared\"".into());
         }
-        let local = namespaces.iter().filter(|(_, it)| !it.settings.shared);
-        for (name, _) in local.filter(|_| config.engine.is_some() && namespaces.first_shared().is_some()) {
-            warnings
-                .push(format!("the namespace \"{name}\" is not \"shared\", so other relays do not see its channels"));
+        if config.engine.is_some() && namespaces.first_shared().is_some() {
+            for (name, _) in namespaces.iter().filter(|(_, namespace)| !namespace.settings.shared) {
+                warnings.push(format!(
+                    "the namespace \"{name}\" is not \"shared\", so other relays do not see its channels"
+                ));
+            }
         }
-        for (name, _) in namespaces.iter().filter(|(_, it)| it.settings.shared && it.limits.storage.is_some()) {
+        for (name, _) in
+            namespaces.iter().filter(|(_, namespace)| namespace.settings.shared && namespace.limits.storage.is_some())
+        {
             warnings.push(format!("{name}.maxStorage is ignored with \"shared\"; set the engine's maxmemory"));
         }
         match (bridge, namespaces.is_any_bridged()) {
@@ -98,7 +102,8 @@ pub(crate) fn prepare(
             (None, true) => warnings.push("\"bridge\" in WRS_NAMESPACES is ignored without WRS_BRIDGE".into()),
             _ => {}
         }
-        let needs_users = namespaces.iter().any(|(_, it)| it.rules.needs_users() || it.authorize.is_some());
+        let needs_users =
+            namespaces.iter().any(|(_, namespace)| namespace.rules.needs_users() || namespace.authorize.is_some());
         if !config.jwt.is_enabled() && needs_users {
             warnings
                 .push("WRS_NAMESPACES has rules for users, but neither WRS_JWT_SECRET nor WRS_JWT_KEYS is set".into());

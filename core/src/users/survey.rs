@@ -50,7 +50,8 @@ impl Survey {
                 for (channel_name, id) in catalogue.names(Some(name), self.after.as_ref()) {
                     left = left.checked_sub(1)?;
                     self.after = Some(channel_name.clone());
-                    let difference = catalogue.channel(id).map(|it| comparison.difference(it)).unwrap_or_default();
+                    let difference =
+                        catalogue.channel(id).map(|channel| comparison.difference(channel)).unwrap_or_default();
                     if !difference.fields.is_empty() {
                         let differing = self.found.entry(name.clone()).or_default();
                         differing.channels += 1;

@@ -42,7 +42,9 @@ impl TokenCache {
     /// Adds a token that [`TokenCache::get`] has not found, and evicts the oldest ones to make room.
     pub(super) fn insert(&mut self, keys: &Arc<KeySet>, token: &TokenHash, identity: Arc<Identity>) {
         if !self.is_for(keys) {
-            (self.entries, self.by_age, self.bytes) = Default::default();
+            self.entries = BTreeMap::new();
+            self.by_age = VecDeque::new();
+            self.bytes = 0;
             self.keys = Some(Arc::clone(keys));
         }
         self.bytes += ENTRY_BYTES + identity.bytes();
@@ -91,9 +93,13 @@ mod tests {
 
     #[test]
     fn the_oldest_tokens_are_evicted_at_a_shards_part_of_the_limit() {
-        let (mut cache, keys, user) = (TokenCache::new(64), Arc::new(key_set([])), identity(json!({})));
+        let mut cache = TokenCache::new(64);
+        let keys = Arc::new(key_set([]));
+        let user = identity(json!({}));
         let tokens: Vec<_> = (0..2_000).map(|number| TokenHash::of(number.to_string())).collect();
-        tokens.iter().for_each(|token| cache.insert(&keys, token, user.clone()));
+        for token in &tokens {
+            cache.insert(&keys, token, user.clone());
+        }
         let kept = NODE_BYTES_MAX / 64 / (ENTRY_BYTES + user.bytes());
         let (evicted, newest) = tokens.split_at(tokens.len() - kept);
         assert!(evicted.iter().all(|token| cache.get(&keys, token).is_none()));

@@ -135,7 +135,9 @@ fn decode<'k>(
     crypto::install();
     let mut validation = Validation::new(algorithm);
     // The crate would read the system clock for the times, and knows only one claim for the audience.
-    (validation.validate_exp, validation.validate_nbf, validation.validate_aud) = (false, false, false);
+    validation.validate_exp = false;
+    validation.validate_nbf = false;
+    validation.validate_aud = false;
     validation.required_spec_claims.clear();
     for key in keys {
         match jsonwebtoken::decode::<Value>(token, key, &validation) {

@@ -50,8 +50,16 @@ mod tests {
     fn visit<'a>(value: &'a Value, seen: &mut impl FnMut(&'a Value)) {
         seen(value);
         match value {
-            Value::Array(items) => items.iter().for_each(|item| visit(item, seen)),
-            Value::Object(members) => members.values().for_each(|member| visit(member, seen)),
+            Value::Array(items) => {
+                for item in items {
+                    visit(item, seen);
+                }
+            }
+            Value::Object(members) => {
+                for member in members.values() {
+                    visit(member, seen);
+                }
+            }
             _ => {}
         }
     }
@@ -146,7 +154,8 @@ mod tests {
                 || route.contains("/delete");
             if changes && !route.ends_with("/recover") {
                 // A batch reports a timeout in the result of each message.
-                for status in ["401", "503", "504"].into_iter().filter(|it| (&*route, *it) != ("post /messages", "504"))
+                for status in
+                    ["401", "503", "504"].into_iter().filter(|status| (&*route, *status) != ("post /messages", "504"))
                 {
                     assert!(operation["responses"].get(status).is_some(), "{route} {status}");
                 }

@@ -158,12 +158,17 @@ impl Row {
     /// Returns the segments of `path` that stand for parameters, if the rest of it matches. Unused ones are empty.
     #[inline]
     pub(crate) fn capture<'p>(&self, path: &'p str) -> Option<[&'p str; SEGMENTS_MAX]> {
-        let (mut segments, mut rest) = ([""; SEGMENTS_MAX], path.strip_prefix(self.prefix)?);
+        let mut segments = [""; SEGMENTS_MAX];
+        let mut rest = path.strip_prefix(self.prefix)?;
         for (segment, literal) in segments.iter_mut().zip(&self.literals) {
             let Some(literal) = literal else { break };
             let end = position(rest.as_bytes(), b'/').unwrap_or(rest.len());
-            (*segment, rest) = rest.split_at_checked(end).filter(|_| end > 0)?;
-            rest = rest.strip_prefix(literal)?;
+            if end == 0 {
+                return None;
+            }
+            let (captured, after) = rest.split_at_checked(end)?;
+            *segment = captured;
+            rest = after.strip_prefix(literal)?;
         }
         rest.is_empty().then_some(segments)
     }

@@ -196,7 +196,9 @@ mod tests {
     #[test]
     fn early_messages_are_counted() {
         let mut meter = MessageRate::new();
-        (0..3).for_each(|_| meter.count(at(0), 2));
+        for _ in 0..3 {
+            meter.count(at(0), 2);
+        }
         assert_eq!(meter.wait(at(0), 2), Some(at(1_000)));
     }
 

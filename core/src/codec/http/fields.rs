@@ -195,7 +195,9 @@ impl FieldBlock {
         if self.has(FieldName::IdempotencyKey) {
             let keys: Vec<_> = self.untrimmed(FieldName::IdempotencyKey.as_str()).collect();
             self.known.retain(|(name, _)| *name != FieldName::IdempotencyKey);
-            keys.into_iter().for_each(|key| self.note(FieldName::IdempotencyKey, key));
+            for key in keys {
+                self.note(FieldName::IdempotencyKey, key);
+            }
         }
     }
 

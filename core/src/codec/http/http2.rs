@@ -18,7 +18,9 @@ pub(crate) fn read_head(parts: &Parts, has_body: bool, limits: &Limits) -> Resul
     let cookies = parts.headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect::<Vec<_>>().join(&b"; "[..]);
     let cookies = (!cookies.is_empty()).then_some((COOKIE.as_str(), &cookies[..]));
     for (name, value) in authority.into_iter().chain(fields).chain(cookies) {
-        [name.as_bytes(), b": ", value, b"\r\n"].iter().for_each(|part| text.extend_from_slice(part));
+        for part in [name.as_bytes(), b": ", value, b"\r\n"] {
+            text.extend_from_slice(part);
+        }
     }
     text.extend_from_slice(b"\r\n");
     let mut head = HeadScan::default().read(&text, limits)?.ok_or(HttpFault::Header)?;

@@ -74,7 +74,9 @@ impl Listeners {
     fn end_handover(&mut self, io: &mut Io, key: Key, problem: Option<Problem>) {
         self.end_attempt(io, key);
         let Some(client) = self.clients.get_mut(&key) else { return };
-        problem.iter().for_each(|problem| io.record_refusal(client.sender.conn, None, problem));
+        if let Some(problem) = &problem {
+            io.record_refusal(client.sender.conn, None, problem);
+        }
         client.handover = None;
         client.set_timer(io, None);
         io.conns().release_input(client.sender.conn);

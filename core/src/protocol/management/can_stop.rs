@@ -75,13 +75,16 @@ impl StopQuery {
     }
 
     fn check_storage(&mut self, broker: &Broker, view: &ClusterView) {
-        let (overview, members) = (broker.storage_overview(), broker.members());
+        let overview = broker.storage_overview();
+        let members = broker.members();
         if overview.leadership(members).is_none() {
             return self.reasons.push("the durable channels have no leader".to_owned());
         }
         // A replica that is being added may vote by the time the nodes stop.
-        let remaining =
-            overview.replicas(members).filter(|it| it.is_voter && self.keeps_voting(broker, view, it.node)).count();
+        let remaining = overview
+            .replicas(members)
+            .filter(|replica| replica.is_voter && self.keeps_voting(broker, view, replica.node))
+            .count();
         self.check_majority("the durable channels", "replicas", remaining, overview.replicas(members).count());
     }
 

@@ -341,14 +341,16 @@ impl Management {
             }
             Pending::List => {
                 let Some(mut listing) = io.transport.list(stream.conn()) else { return };
-                let (mut bytes, mut first) = (BytesMut::new(), listing.first);
+                let mut bytes = BytesMut::new();
+                let mut first = listing.first;
                 chunk(&listing, &mut bytes, |part| {
                     for object in objects(io, description) {
                         object.put_list_item(part, std::mem::take(&mut first), self.rendering);
                     }
                 });
                 listing.left = listing.left.saturating_sub(description.channels.len() as u64);
-                (listing.first, listing.after) = (first, description.channels.last().copied().or(listing.after));
+                listing.first = first;
+                listing.after = description.channels.last().copied().or(listing.after);
                 io.conns().send_list_part(stream.conn(), listing, bytes.freeze());
             }
             other => debug_assert!(false, "{other:?} has asked for no description"),

@@ -67,16 +67,19 @@ impl Management {
     }
 
     pub(super) fn check_removal(&mut self, io: &mut Io, stream: StreamId, mut removal: Removal) {
-        let (node, now) = (removal.node, io.cx.now);
+        let node = removal.node;
+        let now = io.cx.now;
         if now >= removal.announce_at {
             removal.announce_at = now + ANNOUNCE_INTERVAL;
             io.broker.remove_replica(&mut io.cx, node.0);
         }
-        let (overview, members) = (io.broker.storage_overview(), io.broker.members());
+        let overview = io.broker.storage_overview();
+        let members = io.broker.members();
         // Without a leader, it is unknown who has a replica.
         if overview.leadership(members).is_some() {
             let has_replica = overview.replicas(members).any(|replica| replica.node == node);
-            let is_catching_up = overview.replicas(members).any(|it| it.node != node && it.is_live && !it.is_voter);
+            let is_catching_up =
+                overview.replicas(members).any(|replica| replica.node != node && replica.is_live && !replica.is_voter);
             removal.had_replica |= has_replica;
             // The others need the node's vote until they have learned of its removal.
             let is_needed = has_replica || removal.had_replica && is_catching_up;

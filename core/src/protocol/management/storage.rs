@@ -69,7 +69,8 @@ struct Body<'a> {
 }
 
 fn view(broker: &Broker) -> StorageView {
-    let (overview, members) = (broker.storage_overview(), broker.members());
+    let overview = broker.storage_overview();
+    let members = broker.members();
     let leader = overview.leadership(members).and_then(|leadership| members.node_of(NodeSession(leadership.session)));
     StorageView {
         leader: leader.map(|node| node.to_string()),
@@ -85,7 +86,12 @@ fn view(broker: &Broker) -> StorageView {
         bytes: overview.group_status().bytes,
         replicas: overview
             .replicas(members)
-            .map(|it| ReplicaView { node: it.node.to_string(), live: it.is_live, voter: it.is_voter, lag: it.lag })
+            .map(|replica| ReplicaView {
+                node: replica.node.to_string(),
+                live: replica.is_live,
+                voter: replica.is_voter,
+                lag: replica.lag,
+            })
             .collect(),
     }
 }

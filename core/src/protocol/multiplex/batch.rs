@@ -137,7 +137,8 @@ impl Session<'_, '_> {
     /// Queues the publishes of a refused batch again, ahead of those that have waited for it.
     pub(super) fn publish_singly(&mut self, operations: Vec<ChannelOperation>) {
         if let Err(operations) = self.queue().restore(operations) {
-            let (channel, problem) = (operations.first().map(|it| it.channel.clone()), self.io.memory_exhausted());
+            let channel = operations.first().map(|operation| operation.channel.clone());
+            let problem = self.io.memory_exhausted();
             if let Some(channel) = channel {
                 self.fail_on(&Reply::Batch(operations), &channel, problem);
             }

@@ -53,7 +53,11 @@ impl Session<'_, '_> {
                 self.end_subscription(channel, code, reason);
                 self.fail_publishes(channel);
             }
-            Ended::Identity => self.client.format.log_out.into_iter().for_each(|log_out| log_out(self)),
+            Ended::Identity => {
+                if let Some(log_out) = self.client.format.log_out {
+                    log_out(self);
+                }
+            }
             Ended::Request => {
                 self.io.record_refusal(self.client.conn(), None, &shutting_down());
                 self.end(Ending::Refuse(shutting_down()));

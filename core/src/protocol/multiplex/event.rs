@@ -246,7 +246,9 @@ impl Event<'_> {
         debug_assert!(written.is_ok(), "{written:?}");
         escape_line_separators(&mut json, 0);
         // A user's `info` and a state are copied as they were written, and may have line breaks between their fields.
-        json.iter_mut().filter(|byte| matches!(byte, b'\r' | b'\n')).for_each(|byte| *byte = b' ');
+        for byte in json.iter_mut().filter(|byte| matches!(byte, b'\r' | b'\n')) {
+            *byte = b' ';
+        }
         Json { name: self.name(), json }
     }
 }
@@ -272,7 +274,9 @@ impl Json {
 /// Appends all parts with at most one allocation.
 pub(super) fn put_parts(out: &mut BytesMut, parts: &[&[u8]]) {
     out.reserve(parts.iter().map(|part| part.len()).sum());
-    parts.iter().for_each(|part| out.put_slice(part));
+    for part in parts {
+        out.put_slice(part);
+    }
 }
 
 #[cfg(test)]

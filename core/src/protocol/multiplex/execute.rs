@@ -189,7 +189,7 @@ impl Session<'_, '_> {
         self.io
             .broker
             .hold(self.client.conn(), Some(subscription.key))
-            .filter(|it| !it.is_for_state())
+            .filter(|hold| !hold.is_for_state())
             .and_then(|hold| hold.answer)
     }
 

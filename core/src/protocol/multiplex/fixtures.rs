@@ -62,6 +62,8 @@ pub(super) fn subscription(number: u64, progress: Progress) -> Subscription {
 /// Subscriptions that are numbered from 1.
 pub(super) fn subscriptions(progress: &[Progress]) -> Subscriptions {
     let mut all = Subscriptions::default();
-    (1..).zip(progress).for_each(|(number, progress)| all.insert(subscription(number, *progress)));
+    for (number, progress) in (1..).zip(progress) {
+        all.insert(subscription(number, *progress));
+    }
     all
 }

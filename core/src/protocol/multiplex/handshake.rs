@@ -74,12 +74,16 @@ impl Multiplex {
             wants_strict_keys,
             socketcluster,
         } = options;
-        let (conn, from, in_chunks) = (stream.conn(), admitted.request().from, !stream.terms().http_1_0);
+        let conn = stream.conn();
+        let from = admitted.request().from;
+        let in_chunks = !stream.terms().http_1_0;
         let form = format.behavior.form(in_chunks);
         let (sender, _) = io.broker.activate(&mut io.cx, ID, admitted, Sink::Direct { conn, form });
         let info = ClientInfo { adapter: ID, sender, from };
-        let (principal, rejection) =
-            principal.map_or_else(|problem| (Principal::default(), Some(problem)), |it| (it.for_many_channels(), None));
+        let (principal, rejection) = principal.map_or_else(
+            |problem| (Principal::default(), Some(problem)),
+            |principal| (principal.for_many_channels(), None),
+        );
         self.index.insert(Key::of(sender.client), conn);
         let raw = format.behavior.raw_input(&channels);
         let has_strict_keys = applies_strict_keys(io, wants_strict_keys);

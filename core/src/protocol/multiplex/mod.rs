@@ -134,8 +134,12 @@ impl Multiplex {
 
     #[inline]
     fn apply_endings(&mut self, io: &mut Io, conn: ConnId) {
-        if let Some(ended) = self.endings.take(conn) {
-            self.with_output(io, conn, |session| ended.into_iter().for_each(|ended| session.on_ended(ended)));
+        if let Some(endings) = self.endings.take(conn) {
+            self.with_output(io, conn, |session| {
+                for ended in endings {
+                    session.on_ended(ended);
+                }
+            });
         }
     }
 
@@ -150,7 +154,8 @@ impl Multiplex {
     fn on_token_ended(&mut self, io: &mut Io, key: Key) -> Option<()> {
         let conn = self.index.conn(key)?;
         let subscription = self.clients.get_mut(&conn)?.subscriptions.by_key(key)?;
-        let (channel, token) = (subscription.channel, subscription.token_grant.as_ref().and_then(|it| it.token()));
+        let channel = subscription.channel;
+        let token = subscription.token_grant.as_ref().and_then(|grant| grant.token());
         // An expired token stays in the catalogue for a while.
         let is_known = token.is_some_and(|id| io.broker.catalogue().passes().get(channel, id).is_some());
         self.end_later(io, conn, Ended::Token(channel, if is_known { TOKEN_EXPIRED } else { TOKEN_REVOKED }));
@@ -185,7 +190,9 @@ impl Multiplex {
             Session { client: &mut client, index: &mut self.index, io, subscriptions_max: 0, ending: None }.release();
         if code.is_some() {
             // No message may follow the close frame.
-            senders.iter().for_each(|sender| io.broker.remove_subscription(&mut io.cx, sender));
+            for sender in &senders {
+                io.broker.remove_subscription(&mut io.cx, sender);
+            }
         } else if !senders.is_empty() {
             self.departed.insert(client.key(), senders);
             io.spawn(Task::Adapter(Tag { adapter: ID, key: client.key() }));
@@ -225,9 +232,11 @@ impl Multiplex {
         self.with_output(io, conn, |session| {
             let format = session.client.format;
             let Some(subscription) = session.client.subscriptions.by_key(key) else { return };
-            let (channel, omits_namespace) = (subscription.channel, subscription.omits_namespace);
-            let is_wanted =
-                |it: &Encoded| (it.channel, it.format, it.omits_namespace) == (channel, format, omits_namespace);
+            let channel = subscription.channel;
+            let omits_namespace = subscription.omits_namespace;
+            let is_wanted = |candidate: &Encoded| {
+                (candidate.channel, candidate.format, candidate.omits_namespace) == (channel, format, omits_namespace)
+            };
             if !encoded.iter().any(is_wanted) {
                 let pieces = format.encode_messages(&subscription.label(session.io.cx.config), batch.messages());
                 encoded.push(Encoded { frames: batch.frames.clone(), channel, format, omits_namespace, pieces });
@@ -357,10 +366,14 @@ impl Adapter for Multiplex {
 
     fn on_task(&mut self, io: &mut Io, key: Key) -> usize {
         if let Some(senders) = self.departed.remove(&key) {
-            senders.iter().for_each(|sender| io.broker.remove_subscription(&mut io.cx, sender));
+            for sender in &senders {
+                io.broker.remove_subscription(&mut io.cx, sender);
+            }
             return senders.len() * UNSUBSCRIBE_COST;
         }
-        let (mut started, mut lists, ended) = (0, 0, self.index.conn(key).map_or(0, |conn| self.endings.count(conn)));
+        let mut started = 0;
+        let mut lists = 0;
+        let ended = self.index.conn(key).map_or(0, |conn| self.endings.count(conn));
         self.with_key(io, key, |session| match session.client.key() == key {
             true => {
                 started = session.client.listed.len();
@@ -431,7 +444,7 @@ impl Adapter for Multiplex {
     fn rights_in_use(&self, io: &Io, client: ClientInfo) -> Vec<(ChannelName, Intent)> {
         self.clients
             .get(&client.sender.conn)
-            .map(|it| token::rights_in_use(it, &self.index, io.broker))
+            .map(|state| token::rights_in_use(state, &self.index, io.broker))
             .unwrap_or_default()
     }
 
@@ -463,14 +476,17 @@ impl Adapter for Multiplex {
     }
 
     fn channels_of(&self, io: &Io, client: ClientInfo) -> Vec<String> {
-        let subscriptions = self.clients.get(&client.sender.conn).into_iter().flat_map(|it| it.subscriptions.iter());
-        let wildcards = self.clients.get(&client.sender.conn).into_iter().flat_map(|it| &it.wildcards);
+        let subscriptions =
+            self.clients.get(&client.sender.conn).into_iter().flat_map(|state| state.subscriptions.iter());
+        let wildcards = self.clients.get(&client.sender.conn).into_iter().flat_map(|state| &state.wildcards);
         let labels = subscriptions.map(|subscription| label(&subscription.reference(), io.cx.config));
-        labels.chain(wildcards.filter(|it| it.is_open()).map(|it| it.pattern.to_string())).collect()
+        labels
+            .chain(wildcards.filter(|wildcard| wildcard.is_open()).map(|wildcard| wildcard.pattern.to_string()))
+            .collect()
     }
 
     fn close(&mut self, io: &mut Io, client: ClientInfo, code: CloseCode, reason: &str) {
-        if code == CloseCode::NORMAL && self.clients.get(&client.sender.conn).is_some_and(|it| it.raw.is_some()) {
+        if code == CloseCode::NORMAL && self.clients.get(&client.sender.conn).is_some_and(|state| state.raw.is_some()) {
             return self.with(io, client.sender.conn, |session| session.on_end_of_input());
         }
         if let Some(client) = self.release(io, client.sender.conn, Some(code)) {

@@ -157,7 +157,9 @@ mod tests {
 
     fn settled(is_partial: bool, outcomes: Vec<Outcome>) -> Opening {
         let mut opening = opening(outcomes.len(), is_partial, &ClientMemory::new(1 << 20));
-        outcomes.into_iter().enumerate().rev().for_each(|(index, outcome)| opening.settle(index, None, outcome));
+        for (index, outcome) in outcomes.into_iter().enumerate().rev() {
+            opening.settle(index, None, outcome);
+        }
         opening
     }
 

@@ -64,12 +64,15 @@ impl Positions {
 
     pub(super) fn subscribe(&mut self, index: usize, key: Key, cursor: Option<Cursor>) {
         if let Some(position) = self.0.get_mut(index) {
-            (position.subscription, position.cursor) = (Some(key), cursor);
+            position.subscription = Some(key);
+            position.cursor = cursor;
         }
     }
 
     pub(super) fn set_wildcard(&mut self, index: usize, has_snapshot: bool) {
-        self.0.get_mut(index).into_iter().for_each(|position| position.wildcard = Some(has_snapshot));
+        if let Some(position) = self.0.get_mut(index) {
+            position.wildcard = Some(has_snapshot);
+        }
     }
 
     fn index_of(&self, key: Key) -> Option<usize> {

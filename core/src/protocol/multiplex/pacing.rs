@@ -21,7 +21,10 @@ struct Turns {
 
 impl Turns {
     fn new(subscriptions: &Subscriptions, last: Option<ChannelId>) -> Self {
-        Turns { taken: subscriptions.iter().filter(|it| it.progress == Progress::Reading).count(), last }
+        Turns {
+            taken: subscriptions.iter().filter(|subscription| subscription.progress == Progress::Reading).count(),
+            last,
+        }
     }
 
     /// Returns whether a subscription may catch up now. One that reads a history needs a turn, and gets it if one is free.
@@ -30,7 +33,8 @@ impl Turns {
             if self.taken >= TURNS {
                 return false;
             }
-            (subscription.progress, self.last) = (Progress::Reading, Some(subscription.channel));
+            subscription.progress = Progress::Reading;
+            self.last = Some(subscription.channel);
             self.taken += 1;
         }
         matches!(subscription.progress, Progress::Behind | Progress::Reading)
@@ -88,8 +92,11 @@ impl Session<'_, '_> {
         self.take_turns();
         self.pace_wildcards();
         let client = &mut *self.client;
-        let is_busy = client.subscriptions.iter().any(|it| it.progress != Progress::Live || it.has_presence_parts)
-            || client.wildcards.iter().any(|it| it.is_waiting());
+        let is_busy = client
+            .subscriptions
+            .iter()
+            .any(|subscription| subscription.progress != Progress::Live || subscription.has_presence_parts)
+            || client.wildcards.iter().any(|wildcard| wildcard.is_waiting());
         let is_steady = !is_busy
             && !client.unsent.has_replayed()
             && client.unsent.total() <= self.io.cx.config.send_buffer_bytes_max;
@@ -100,10 +107,11 @@ impl Session<'_, '_> {
     }
 
     fn take_turns(&mut self) {
-        let (client, io) = (&mut *self.client, &mut *self.io);
+        let client = &mut *self.client;
+        let io = &mut *self.io;
         let mut turns = Turns::new(&client.subscriptions, client.last_turn);
         for subscription in client.subscriptions.rotation(client.last_turn) {
-            if turns.admit(subscription, |id| channel(io.broker, id).is_ok_and(|it| it.history.is_some())) {
+            if turns.admit(subscription, |id| channel(io.broker, id).is_ok_and(|channel| channel.history.is_some())) {
                 let sender = subscription.sender(&client.info.sender);
                 if io.broker.subscriber_flushed(&mut io.cx, &sender, client.unsent.total()) == Backlog::CaughtUp {
                     subscription.progress = Progress::Live;
@@ -129,7 +137,10 @@ mod tests {
         has_history: impl Fn(ChannelId) -> bool,
     ) -> Vec<u64> {
         let mut turns = Turns::new(all, *last);
-        let admitted = all.rotation(*last).filter_map(|it| turns.admit(it, &has_history).then_some(it.key.0)).collect();
+        let admitted = all
+            .rotation(*last)
+            .filter_map(|subscription| turns.admit(subscription, &has_history).then_some(subscription.key.0))
+            .collect();
         *last = turns.last;
         admitted
     }
@@ -163,12 +174,15 @@ mod tests {
     proptest! {
         #[test]
         fn channels_read_two_at_a_time_in_round_robin(count in 3..20u64) {
-            let (mut all, mut last) = (subscriptions(&vec![Behind; count as usize]), None);
+            let mut all = subscriptions(&vec![Behind; count as usize]);
+            let mut last = None;
             let mut order = Vec::new();
             for _ in 0..count {
                 let admitted = pass(&mut all, &mut last, |_| true);
                 prop_assert_eq!(admitted.len(), 2);
-                admitted.iter().for_each(|number| page_arrives(&mut all, *number));
+                for number in &admitted {
+                    page_arrives(&mut all, *number);
+                }
                 order.extend(admitted);
             }
             prop_assert_eq!(order, (1..=count).chain(1..=count).collect::<Vec<_>>());

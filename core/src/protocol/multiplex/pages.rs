@@ -38,7 +38,7 @@ impl Session<'_, '_> {
     /// Sends a page, or keeps it until the response starts. Returns the number of bytes that were sent.
     pub(super) fn stream_page(&mut self, replay: &Replay) -> usize {
         let subscription = self.client.subscriptions.by_key(Key::of(replay.client));
-        let Some(label) = subscription.map(|it| it.label(self.io.cx.config)) else { return 0 };
+        let Some(label) = subscription.map(|subscription| subscription.label(self.io.cx.config)) else { return 0 };
         if !self.is_opening() {
             return self.write_page(&label, replay);
         }
@@ -50,8 +50,12 @@ impl Session<'_, '_> {
 
     /// Returns the number of bytes.
     pub(super) fn write_page(&mut self, label: &str, replay: &Replay) -> usize {
-        let (format, form, conn) = (self.client.format, self.client.info.sender.form, self.client.conn());
-        let (key, page, positions) = (Key::of(replay.client), &replay.page, &mut self.client.positions);
+        let format = self.client.format;
+        let form = self.client.info.sender.form;
+        let conn = self.client.conn();
+        let key = Key::of(replay.client);
+        let page = &replay.page;
+        let positions = &mut self.client.positions;
         let (count, bytes) = replay.batches().fold((0, 0), |(count, bytes), batch| {
             (count + frame::count(&batch.frames) as u64, bytes + batch.frames.len())
         });
@@ -59,7 +63,11 @@ impl Session<'_, '_> {
         let parts = if bytes < SHARED_MIN || replay.skips_any() {
             encode_page(format, form, label, positions.as_mut(), replay)
         } else {
-            let id = positions.as_ref().filter(|_| format.has_event_ids).and_then(|it| it.id_for(key));
+            let id = if format.has_event_ids {
+                positions.as_ref().and_then(|positions| positions.id_for(key))
+            } else {
+                None
+            };
             let page_key = PageKey::Multiplexed { before: page.before, form, label: label.to_owned(), id };
             let (encoded, _) = self.io.cached_page(replay.channel, bytes, page_key, |_| {
                 Answer::body("", encode_page(format, form, label, positions.as_mut(), replay).concat().into())
@@ -70,7 +78,9 @@ impl Session<'_, '_> {
             vec![encoded.body]
         };
         let length = parts.iter().map(Bytes::len).sum();
-        parts.into_iter().for_each(|bytes| self.io.cx.out.emit(Effect::Send { conn, bytes }));
+        for bytes in parts {
+            self.io.cx.out.emit(Effect::Send { conn, bytes });
+        }
         length
     }
 }

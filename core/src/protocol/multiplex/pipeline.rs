@@ -72,7 +72,7 @@ mod tests {
         pipelines.on_received(number(2));
         pipelines.on_failure(StatusCode::SERVICE_UNAVAILABLE);
         pipelines.on_received(number(6));
-        assert_eq!([1, 2, 5, 6].map(|it| pipelines.check(number(it)).is_ok()), [false, false, false, true]);
+        assert_eq!([1, 2, 5, 6].map(|sequence| pipelines.check(number(sequence)).is_ok()), [false, false, false, true]);
 
         // The 424 of an old message must not end the pipeline that replaces it.
         let problem = pipelines.check(number(5)).unwrap_err();

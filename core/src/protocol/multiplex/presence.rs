@@ -57,7 +57,8 @@ impl Session<'_, '_> {
     }
 
     fn wants_presence_part(&self) -> bool {
-        self.client.unsent.total() < SENT_BELOW && self.client.subscriptions.iter().any(|it| it.has_presence_parts)
+        self.client.unsent.total() < SENT_BELOW
+            && self.client.subscriptions.iter().any(|subscription| subscription.has_presence_parts)
     }
 
     /// Sends the parts for which the connection has room, now or in a task.
@@ -88,14 +89,17 @@ impl Session<'_, '_> {
     fn send_presence_parts(&mut self) -> usize {
         let mut work = 0;
         while self.client.unsent.total() < SENT_BELOW {
-            let Some(subscription) = self.client.subscriptions.rotation(None).find(|it| it.has_presence_parts) else {
+            let Some(subscription) =
+                self.client.subscriptions.rotation(None).find(|subscription| subscription.has_presence_parts)
+            else {
                 break;
             };
             let Some(part) = self.io.broker.next_presence_part(&subscription.sender(&self.client.info.sender)) else {
                 subscription.has_presence_parts = false;
                 continue;
             };
-            let (format, label) = (self.client.format, subscription.label(self.io.cx.config));
+            let format = self.client.format;
+            let label = subscription.label(self.io.cx.config);
             let length = part.len() * ENTRY_BYTES + part.text_bytes();
             let key = PageKey::Presence(format.behavior.form(false), part.clone());
             let encode = |_: &mut _| Answer::body("", encode_part(format, &label, &part));

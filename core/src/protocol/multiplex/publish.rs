@@ -48,8 +48,9 @@ impl Session<'_, '_> {
                 match self.io.broker.publish_absent(&mut self.io.cx, client, &name, meta, message)? {
                     None => self.send_receipt(&operation.reply, None, 0, None),
                     Some(publisher) => {
-                        let (key, reply, channel) =
-                            (publisher.tag.key, Self::take_reply(operation), ChannelRef::Name(name));
+                        let key = publisher.tag.key;
+                        let reply = Self::take_reply(operation);
+                        let channel = ChannelRef::Name(name);
                         self.begin_request(
                             key,
                             Stage::Publishing { reply, channel, publisher, group: None },
@@ -65,18 +66,24 @@ impl Session<'_, '_> {
         let requested = MessageMeta { user: None, name: message.name.clone() };
         let meta = message_meta(self.io.broker, requested, grant.identity(), || false)?;
         let meta = meta.borrowed();
-        let (kind, payload) = (message.kind, &message.payload[..]);
+        let kind = message.kind;
+        let payload = &message.payload[..];
         // A work queue has no subscriptions, so its tasks are always published as a batch.
         check_delay(self.io.broker, grant.channel(), message.delay_ms)?;
-        let group =
-            message.group.as_ref().map(|it| task_group(self.io.broker, grant.channel(), it)).transpose()?.flatten();
+        let group = message
+            .group
+            .as_ref()
+            .map(|group| task_group(self.io.broker, grant.channel(), group))
+            .transpose()?
+            .flatten();
         let subscription = self.client.subscriptions.get(grant.channel());
         let sender = subscription.map(|subscription| subscription.sender(&self.client.info.sender));
         if let (Some(sender), Reply::Frame(None), None, true) = (&sender, &operation.reply, key, is_pub_sub) {
             self.io.broker.publish_message(&mut self.io.cx, sender, None, NewMessage { kind, payload, meta });
             return Ok(Started::Done);
         }
-        let sender = sender.filter(|_| !is_pub_sub || subscription.is_some_and(|subscription| !subscription.echo));
+        let needs_sender = !is_pub_sub || subscription.is_some_and(|subscription| !subscription.echo);
+        let sender = if needs_sender { sender } else { None };
         let publisher = Publisher {
             tag: self.new_tag(),
             grant: grant.clone(),
@@ -91,13 +98,14 @@ impl Session<'_, '_> {
             is_counted: self.client.queue.as_ref().is_some_and(|queue| queue.is_repeating(&operation.channel)),
             ..keys.options()
         };
-        let (messages, Io { broker, cx, .. }) =
-            (std::iter::once((kind, payload)).chain(joined.later_messages()), &mut *self.io);
+        let messages = std::iter::once((kind, payload)).chain(joined.later_messages());
+        let Io { broker, cx, .. } = &mut *self.io;
         match &sender {
             Some(sender) => broker.publish_as(cx, (publisher.tag, sender), options, meta, messages),
             None => broker.publish_batch(cx, &publisher, options, meta, messages),
         }
-        let (key, channel) = (publisher.tag.key, operation.channel.clone());
+        let key = publisher.tag.key;
+        let channel = operation.channel.clone();
         let blocks = sender.is_some() || operation.pipeline.is_some() || keys.are_per_message();
         let stage =
             Stage::Publishing { reply: joined.into_reply(Self::take_reply(operation)), channel, publisher, group };

@@ -94,13 +94,16 @@ mod tests {
 
     fn starts(parameters: &str, last_event_id: Option<&str>) -> Vec<Since> {
         let all = listed(&format!("channels=a:1,a:2,a:3&{parameters}"), last_event_id).unwrap();
-        all.into_iter().map(|it| it.subscription.unwrap().1.since).collect()
+        all.into_iter().map(|entry| entry.subscription.unwrap().1.since).collect()
     }
 
     #[test]
     fn channels_keep_their_order_across_repeated_parameters() {
         let all = listed("channels=b:1,a:x+y&channels=&echo=false&channels=c:1", None).unwrap();
-        let all = all.into_iter().map(|it| it.subscription.unwrap()).map(|(channel, it)| (channel, it.echo, it.pull));
+        let all = all
+            .into_iter()
+            .map(|entry| entry.subscription.unwrap())
+            .map(|(channel, options)| (channel, options.echo, options.pull));
         assert_eq!(all.collect::<Vec<_>>(), ["b:1", "a:x+y", "c:1"].map(|name| (named(name), false, true)));
     }
 
@@ -131,7 +134,7 @@ mod tests {
     fn an_invalid_entry_refuses_only_its_channel_which_keeps_its_cursor() {
         let all = listed("channels=nameless,a:2,a:3&since=q8Zt1LmC-7,soon,all", None).unwrap();
         let codes: Vec<_> =
-            all.iter().map(|it| it.subscription.as_ref().err().and_then(|problem| problem.code)).collect();
+            all.iter().map(|entry| entry.subscription.as_ref().err().and_then(|problem| problem.code)).collect();
         assert_eq!(codes, [Some(ErrorCode::BadName), Some(ErrorCode::Malformed), None]);
         assert_eq!((all[0].text.as_str(), all[0].cursor), ("nameless", Some(cursor(7))));
     }

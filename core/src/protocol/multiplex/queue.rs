@@ -218,9 +218,12 @@ mod tests {
 
     #[test]
     fn operations_on_a_channel_start_in_order_after_their_blocker() {
-        let (memory, room) = (ClientMemory::new(64 << 20), named("room:1"));
+        let memory = ClientMemory::new(64 << 20);
+        let room = named("room:1");
         let mut queue = blocked(&memory);
-        ["a", "b", "c"].into_iter().for_each(|data| enqueue(&mut queue, data));
+        for data in ["a", "b", "c"] {
+            enqueue(&mut queue, data);
+        }
         assert_eq!((queue.blocker(&room), queue.blocker(&named("room:2"))), (Some(Key(1)), None));
         assert_eq!(next(&mut queue), None);
 
@@ -248,8 +251,12 @@ mod tests {
     #[test]
     fn reading_pauses_at_256_operations() {
         let mut queue = blocked(&ClientMemory::new(64 << 20));
-        (2..=100).for_each(|key| queue.begin(Key(key), None, 1));
-        (101..=255).for_each(|_| enqueue(&mut queue, "a"));
+        for key in 2..=100 {
+            queue.begin(Key(key), None, 1);
+        }
+        for _ in 101..=255 {
+            enqueue(&mut queue, "a");
+        }
         assert!(!queue.is_full());
         enqueue(&mut queue, "a");
         assert!(queue.is_full());

@@ -328,7 +328,9 @@ impl Session<'_, '_> {
             Stage::Publishing { publisher, reply, .. } => {
                 if let Reply::Batch(operations) = reply {
                     let queue = self.queue();
-                    operations.iter().for_each(|operation| queue.release(operation));
+                    for operation in operations.iter() {
+                        queue.release(operation);
+                    }
                 }
                 if self.client.wildcards.iter().any(|wildcard| !wildcard.echo) {
                     self.index.add_published(key, self.client.key());
@@ -365,9 +367,11 @@ impl Session<'_, '_> {
             Reply::Frame(id) => {
                 self.send(&Event::Error { id: id.as_deref(), channel, failure: Failure::new(&problem) })
             }
-            Reply::Batch(operations) => operations.iter().for_each(|operation| {
-                self.send(&Event::Error { id: operation.id(), channel, failure: Failure::new(&problem) })
-            }),
+            Reply::Batch(operations) => {
+                for operation in operations.iter() {
+                    self.send(&Event::Error { id: operation.id(), channel, failure: Failure::new(&problem) });
+                }
+            }
             Reply::Position(position) => self.refuse_position(*position, problem),
             Reply::None => {}
         }
@@ -384,7 +388,9 @@ impl Session<'_, '_> {
         }
         self.release_wildcards();
         let subscriptions = self.client.subscriptions.take_all();
-        subscriptions.iter().for_each(|subscription| self.index.remove(subscription.key));
+        for subscription in &subscriptions {
+            self.index.remove(subscription.key);
+        }
         let key = self.client.key();
         self.index.remove(key);
         self.io.set_timer(&mut self.client.timer, ID, AdapterTimer::Client(key), None);

@@ -56,7 +56,9 @@ impl Session<'_, '_> {
     /// Clears the states that a new JWT does not allow.
     pub(super) fn refresh_states(&mut self, identity: &Identity) {
         let client = &*self.client;
-        for (holder, sender) in client.subscriptions.iter().filter_map(|it| client.subscription_to(it.channel)) {
+        for (holder, sender) in
+            client.subscriptions.iter().filter_map(|subscription| client.subscription_to(subscription.channel))
+        {
             self.io.broker.refresh_presence_state(&mut self.io.cx, holder, &sender, identity);
         }
     }

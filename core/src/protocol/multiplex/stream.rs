@@ -33,7 +33,9 @@ impl Session<'_, '_> {
         self.io.defer(request.stream, tag, self.client.info.sender.channel, self.io.cx.now + OPENING_TIMEOUT);
         let positions = self.client.positions.insert(Positions::new(listed.iter().map(|listed| listed.cursor)));
         for (index, listed) in listed.iter().enumerate() {
-            if let Some((_, options)) = listed.subscription.as_ref().ok().filter(|(it, _)| it.wildcard().is_some()) {
+            if let Some((_, options)) =
+                listed.subscription.as_ref().ok().filter(|(channel, _)| channel.wildcard().is_some())
+            {
                 positions.set_wildcard(index, options.since == Since::Last(1));
             }
         }
@@ -138,7 +140,11 @@ impl Session<'_, '_> {
     }
 
     pub(super) fn stream_gap(&mut self, key: Key, Gap { cursor, lost, translated }: Gap) {
-        let Some(channel) = self.client.subscriptions.by_key(key).map(|it| it.label(self.io.cx.config)) else { return };
+        let Some(channel) =
+            self.client.subscriptions.by_key(key).map(|subscription| subscription.label(self.io.cx.config))
+        else {
+            return;
+        };
         let translated = translated.map(|cursor| cursor.to_string());
         let event = Event::Gap { channel: &channel, cursor: cursor.map(|cursor| cursor.to_string()), lost, translated };
         self.write_pieces(Some(key), &[Piece { bytes: self.client.format.encode_event(&event), cursor }]);
@@ -162,15 +168,19 @@ impl Session<'_, '_> {
         if self.is_opening() {
             return self.hold(Held::Pieces(key, pieces.to_vec()));
         }
-        let (conn, form) = (self.client.conn(), self.client.info.sender.form);
+        let conn = self.client.conn();
+        let form = self.client.info.sender.form;
         let parts = match &mut self.client.positions {
             Some(positions) => positions.write(form, self.client.format.has_event_ids, key, pieces),
             None => {
-                return pieces
-                    .iter()
-                    .for_each(|it| self.io.cx.out.emit(Effect::Send { conn, bytes: it.bytes.clone() }));
+                for piece in pieces {
+                    self.io.cx.out.emit(Effect::Send { conn, bytes: piece.bytes.clone() });
+                }
+                return;
             }
         };
-        parts.into_iter().for_each(|bytes| self.io.cx.out.emit(Effect::Send { conn, bytes }));
+        for bytes in parts {
+            self.io.cx.out.emit(Effect::Send { conn, bytes });
+        }
     }
 }

@@ -127,19 +127,23 @@ impl Session<'_, '_> {
         omits_namespace: bool,
         admitted: Admitted,
     ) {
-        let (grant, echo, start) = (admitted.request().grant.clone(), admitted.request().echo, admitted.start());
-        let (cursor, start) = (start.map(|(cursor, _)| cursor), Start::new(admitted.request().since, start));
+        let grant = admitted.request().grant.clone();
+        let echo = admitted.request().echo;
+        let start = admitted.start();
+        let cursor = start.map(|(cursor, _)| cursor);
+        let start = Start::new(admitted.request().since, start);
         let start = start.with_translated(admitted.translated());
-        let (mut permissions, mut renewed) = (grant.permissions(), None);
+        let mut permissions = grant.permissions();
+        let mut renewed = None;
         // The JWT may have been replaced or dropped while the subscription was pending.
         let user = |identity: Option<&Arc<Identity>>| identity.map(|identity| identity.user().clone());
         let has_logged_out =
             grant.identity().is_some() && user(grant.identity()) != user(self.client.principal.identity());
         // Even with a channel token, the subscription would make its earlier user present.
-        if !has_token || has_logged_out && self.io.broker.catalogue().is(grant.channel(), |it| it.presence) {
+        if !has_token || has_logged_out && self.io.broker.catalogue().is(grant.channel(), |channel| channel.presence) {
             let token = |identity: Option<&Arc<Identity>>| identity.map(|identity| identity.token());
-            let held = grant.answer().filter(|_| token(grant.identity()) == token(self.client.principal.identity()));
-            let held = held.map(|(answer, _)| answer);
+            let is_same_token = token(grant.identity()) == token(self.client.principal.identity());
+            let held = if is_same_token { grant.answer().map(|(answer, _)| answer) } else { None };
             match if has_logged_out {
                 Err(Denied::MissingForName)
             } else {
@@ -155,16 +159,21 @@ impl Session<'_, '_> {
                 }
             }
         }
-        if let Some(opening) = self.client.opening.as_mut().filter(|_| admitted.resumes_at_end()) {
+        if let Some(opening) = &mut self.client.opening
+            && admitted.resumes_at_end()
+        {
             opening.count_resumed_at_end();
         }
-        let (conn, key) = (self.client.conn(), Key::of(admitted.client()));
+        let conn = self.client.conn();
+        let key = Key::of(admitted.client());
         let sink = match self.client.format.is_direct {
             true => Sink::Direct { conn, form: self.client.info.sender.form },
             false => Sink::Adapter(Some(conn)),
         };
         let (sender, replay) = self.io.broker.activate(&mut self.io.cx, ID, admitted, sink);
-        renewed.into_iter().for_each(|grant| self.renew_hold(key, &grant));
+        if let Some(grant) = renewed {
+            self.renew_hold(key, &grant);
+        }
         let subscription = Subscription {
             channel: sender.channel,
             name: self.io.broker.catalogue().name_of(sender.channel).cloned(),
@@ -186,7 +195,7 @@ impl Session<'_, '_> {
         }
         if permissions.receive {
             let is_newer = |current: &&Arc<Identity>| grant.identity().is_none_or(|used| !Arc::ptr_eq(current, used));
-            if let Some(identity) = self.client.principal.identity().filter(|_| !has_token).filter(is_newer) {
+            if !has_token && let Some(identity) = self.client.principal.identity().filter(is_newer) {
                 self.io.broker.refresh_presence(&mut self.io.cx, &sender, identity);
             }
             if self.client.format.has_presence_events {

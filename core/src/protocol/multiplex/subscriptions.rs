@@ -140,7 +140,9 @@ mod tests {
         assert!(subscriptions(&[Progress::Live; 1]).0.capacity() <= 4);
         let mut all = subscriptions(&[Progress::Live; 130]);
         assert!(all.0.capacity() < 150, "{}", all.0.capacity());
-        (1..=125).for_each(|number| _ = all.remove(id(number)));
+        for number in 1..=125 {
+            all.remove(id(number));
+        }
         assert!(all.0.capacity() <= 11, "{}", all.0.capacity());
         assert_eq!((all.take_all().len(), all.0.capacity()), (5, 0));
     }
@@ -148,10 +150,11 @@ mod tests {
     proptest! {
         #[test]
         fn the_table_behaves_like_an_ordered_set(toggles in prop::collection::vec(0..24u64, 0..80), last in prop::option::of(0..24u64)) {
-            let (mut table, mut model) = (Subscriptions::default(), BTreeSet::new());
+            let mut table = Subscriptions::default();
+            let mut model = BTreeSet::new();
             for number in toggles {
                 let expected = model.take(&number).map(Key);
-                prop_assert_eq!(table.remove(id(number)).map(|it| it.key), expected);
+                prop_assert_eq!(table.remove(id(number)).map(|removed| removed.key), expected);
                 if expected.is_none() {
                     model.insert(number);
                     table.insert(subscription(number, Progress::Live));
@@ -159,12 +162,12 @@ mod tests {
             }
             prop_assert_eq!(table.len(), model.len());
             for number in 0..24 {
-                prop_assert_eq!(table.get(id(number)).map(|it| it.key), model.contains(&number).then_some(Key(number)));
-                prop_assert_eq!(table.by_key(Key(number)).map(|it| it.channel), model.contains(&number).then(|| id(number)));
+                prop_assert_eq!(table.get(id(number)).map(|found| found.key), model.contains(&number).then_some(Key(number)));
+                prop_assert_eq!(table.by_key(Key(number)).map(|found| found.channel), model.contains(&number).then(|| id(number)));
             }
             let start = last.map_or(0, |last| last + 1);
             let expected: Vec<u64> = model.range(start..).chain(model.range(..start)).copied().collect();
-            prop_assert_eq!(table.rotation(last.map(id)).map(|it| it.key.0).collect::<Vec<_>>(), expected);
+            prop_assert_eq!(table.rotation(last.map(id)).map(|subscription| subscription.key.0).collect::<Vec<_>>(), expected);
         }
     }
 }

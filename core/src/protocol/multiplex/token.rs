@@ -41,7 +41,8 @@ fn intent_of(permissions: May) -> Intent {
 /// The active and pending subscriptions that rest on the connection's JWT, and their states.
 pub(super) fn rights_in_use(client: &Client, index: &Index, broker: &Broker) -> Vec<(ChannelName, Intent)> {
     let active = client.subscriptions.iter().filter(|subscription| subscription.token_grant.is_none());
-    let active = active.filter_map(|it| Some((it.name.clone()?, intent_of(it.permissions))));
+    let active =
+        active.filter_map(|subscription| Some((subscription.name.clone()?, intent_of(subscription.permissions))));
     let pending = client.queue.iter().flat_map(|queue| queue.requests()).filter_map(|key| match index.stage(*key)? {
         Stage::Subscribing { channel: ChannelRef::Name(name), has_token: false, .. } => {
             Some((name.clone(), Intent::Subscribe))
@@ -49,8 +50,15 @@ pub(super) fn rights_in_use(client: &Client, index: &Index, broker: &Broker) -> 
         _ => None,
     });
     let wildcards = client.wildcards.iter().filter(|_| !client.principal.has_api_token());
-    let states = client.subscriptions.iter().filter_map(|it| broker.right_of_state(&it.sender(&client.info.sender)));
-    active.chain(pending).chain(wildcards.map(|it| (it.pattern.clone(), Intent::Subscribe))).chain(states).collect()
+    let states = client
+        .subscriptions
+        .iter()
+        .filter_map(|subscription| broker.right_of_state(&subscription.sender(&client.info.sender)));
+    active
+        .chain(pending)
+        .chain(wildcards.map(|wildcard| (wildcard.pattern.clone(), Intent::Subscribe)))
+        .chain(states)
+        .collect()
 }
 
 impl Session<'_, '_> {
@@ -81,7 +89,7 @@ impl Session<'_, '_> {
             Ok(identity) => Ok(identity),
         };
         let is_refresh =
-            |new: &&Arc<Identity>| self.client.principal.identity().is_some_and(|it| it.user() == new.user());
+            |new: &&Arc<Identity>| self.client.principal.identity().is_some_and(|current| current.user() == new.user());
         if let Some(identity) = result.as_ref().ok().filter(is_refresh) {
             match self.io.broker.channels_to_ask(identity, rights_in_use(self.client, self.index, self.io.broker)) {
                 Err(error) => return self.client.format.behavior.on_token(self, id, Err(error.into())),
@@ -141,14 +149,20 @@ impl Session<'_, '_> {
         reason: &'static str,
     ) {
         let by_jwt = self.client.subscriptions.iter().filter(|subscription| subscription.token_grant.is_none());
-        let by_jwt: Vec<_> = by_jwt.map(|it| (it.key, it.channel, it.reference(), it.permissions)).collect();
+        let by_jwt: Vec<_> = by_jwt
+            .map(|subscription| {
+                (subscription.key, subscription.channel, subscription.reference(), subscription.permissions)
+            })
+            .collect();
         for (key, id, channel, permissions) in by_jwt {
             match (self.still_allowed(&channel, permissions, None), self.client.subscriptions.by_key(key)) {
                 (Ok(grant), Some(subscription)) => {
                     subscription.permissions.send = grant.permissions().send;
                     let sender = subscription.sender(&self.client.info.sender);
                     self.renew_hold(key, &grant);
-                    if let Some(identity) = identity.filter(|_| permissions.receive) {
+                    if permissions.receive
+                        && let Some(identity) = identity
+                    {
                         self.io.broker.refresh_presence(&mut self.io.cx, &sender, identity);
                     }
                 }
@@ -160,12 +174,12 @@ impl Session<'_, '_> {
 
     /// See `Adapter::review_rights`.
     pub(super) fn review_rights(&mut self) {
-        for subscription in self.client.subscriptions.iter().filter(|it| it.token_grant.is_none()) {
+        for subscription in self.client.subscriptions.iter().filter(|subscription| subscription.token_grant.is_none()) {
             // The connection may have other credentials than its JWT.
             let had = subscription.permissions;
             let grant = self.still_allowed(&subscription.reference(), had, Some(NOTHING));
-            if let Some(name) =
-                subscription.name.as_ref().filter(|_| !grant.is_ok_and(|it| it.permissions().includes(had)))
+            if let Some(name) = &subscription.name
+                && !grant.is_ok_and(|grant| grant.permissions().includes(had))
             {
                 let subscription = Some(Tag { adapter: ID, key: subscription.key });
                 let needs = May { receive: had.receive, send: !had.receive };

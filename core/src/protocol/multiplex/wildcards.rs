@@ -43,7 +43,9 @@ pub(super) fn has_custom_rules(io: &Io) -> bool {
 /// has.
 pub(super) fn is_guarded(io: &Io, name: &ChannelName, removed: Option<ChannelId>) -> bool {
     let protects = |channel: ChannelRef| {
-        RESOURCES.iter().any(|it| api::is_guarded(io.cx.config, io.broker.catalogue(), &Method::GET, &channel, it))
+        RESOURCES
+            .iter()
+            .any(|resource| api::is_guarded(io.cx.config, io.broker.catalogue(), &Method::GET, &channel, resource))
     };
     has_custom_rules(io)
         && (protects(ChannelRef::Name(name.clone())) || removed.map(ChannelRef::Id).is_some_and(protects))
@@ -160,7 +162,9 @@ impl Session<'_, '_> {
 
     /// Ends a subscription whose right is gone, or refuses it if it is not open yet.
     fn end_wildcard(&mut self, key: Key, denied: Denied, code: CloseCode, reason: &'static str) {
-        let Some(Wildcard { pattern, request, .. }) = self.remove_wildcard(|it| it.key == key) else { return };
+        let Some(Wildcard { pattern, request, .. }) = self.remove_wildcard(|wildcard| wildcard.key == key) else {
+            return;
+        };
         if let Some(Stage::Subscribing { reply, channel, .. }) = request.and_then(|key| self.take_request(key)) {
             self.fail_on(&reply, &channel, denied.into());
             return self.start_waiting(Some(channel));
@@ -174,7 +178,9 @@ impl Session<'_, '_> {
 
     /// Ends the wildcards that the connection's credentials no longer cover.
     pub(super) fn check_wildcards(&mut self, code: CloseCode, reason: &'static str) {
-        for (key, pattern) in self.client.wildcards.iter().map(|it| (it.key, it.pattern.clone())).collect::<Vec<_>>() {
+        for (key, pattern) in
+            self.client.wildcards.iter().map(|wildcard| (wildcard.key, wildcard.pattern.clone())).collect::<Vec<_>>()
+        {
             match self.io.broker.authorize_wildcard(&self.client.principal, &pattern) {
                 Ok(answer) => self.hold_answer(key, &pattern, answer),
                 Err(denied) => self.end_wildcard(key, denied, code, reason),
@@ -253,13 +259,17 @@ impl Session<'_, '_> {
     }
 
     fn send_latest(&mut self, key: Key, pattern: &ChannelName, values: &[(ChannelName, Batch)]) {
-        let (format, mut out, mut pieces) = (self.client.format, BytesMut::new(), Vec::new());
+        let format = self.client.format;
+        let mut out = BytesMut::new();
+        let mut pieces = Vec::new();
         for (name, batch) in values {
             if !self.client.principal.has_api_token() && is_guarded(self.io, name, None) {
                 continue;
             }
             self.io.broker.metrics_mut().messages_out(1, batch.frames.len());
-            batch.messages().for_each(|message| format.behavior.put_matched(&mut out, name, pattern, &message));
+            for message in batch.messages() {
+                format.behavior.put_matched(&mut out, name, pattern, &message);
+            }
             if format.has_event_ids {
                 pieces.push(Piece { bytes: out.split().freeze(), cursor: None });
             }
@@ -296,7 +306,7 @@ impl Session<'_, '_> {
     /// Continues the snapshots if the connection has room.
     pub(super) fn pace_wildcards(&mut self) {
         let has_room = self.client.unsent.total() < SNAPSHOT_BELOW;
-        for wildcard in self.client.wildcards.iter_mut().filter(|it| has_room && it.flow == Flow::Live) {
+        for wildcard in self.client.wildcards.iter_mut().filter(|wildcard| has_room && wildcard.flow == Flow::Live) {
             if std::mem::take(&mut wildcard.awaits_room) {
                 self.io.broker.continue_snapshot(&mut self.io.cx, wildcard.key);
             }

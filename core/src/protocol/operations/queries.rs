@@ -273,11 +273,16 @@ impl Queries {
             let Some(query) = self.pending.get_mut(&request) else { continue };
             if is_overdue(now, deadline) && now < query.until {
                 // This node has stalled, so the responses may be waiting to be read.
-                query.waiting.values_mut().for_each(|(_, at)| *at = query.until.min(now + SILENCE_MAX).max(*at));
+                for (_, at) in query.waiting.values_mut() {
+                    *at = query.until.min(now + SILENCE_MAX).max(*at);
+                }
                 continue;
             }
-            let silent = query.waiting.iter().filter(|(_, (_, at))| *at <= now).map(|(shard, _)| *shard);
-            silent.collect::<Vec<_>>().into_iter().for_each(|shard| query.fail(shard, no_response()));
+            let silent: Vec<_> =
+                query.waiting.iter().filter(|(_, (_, at))| *at <= now).map(|(shard, _)| *shard).collect();
+            for shard in silent {
+                query.fail(shard, no_response());
+            }
             self.complete_if_done(io, request);
         }
         self.deadline = self.pending.values().flat_map(|query| query.waiting.values()).map(|(_, at)| *at).min();

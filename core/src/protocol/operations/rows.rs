@@ -57,8 +57,12 @@ impl Rows {
     }
 
     pub(super) fn merge(&mut self, part: Part) {
-        part.cutoff.into_iter().for_each(|cutoff| self.cut(cutoff));
-        part.rows.into_iter().for_each(|(rank, row)| self.insert(rank, row));
+        if let Some(cutoff) = part.cutoff {
+            self.cut(cutoff);
+        }
+        for (rank, row) in part.rows {
+            self.insert(rank, row);
+        }
     }
 
     pub(super) fn into_part(self) -> Part {

@@ -136,7 +136,8 @@ impl Query {
             }
             let (all, most) = self.channels.entry(name).or_default();
             // Each shard counts its own clients, but knows all users.
-            (*all, *most) = (*all + clients, users.max(*most));
+            *all += clients;
+            *most = users.max(*most);
         }
     }
 
@@ -372,9 +373,11 @@ impl Pusher {
         subject: Subject,
         shape: Shape,
     ) -> Result<Option<Answer>, Problem> {
-        let (config, here, key) = (io.cx.config, io.broker.addr(), io.broker.next_key(&mut io.cx));
-        let (app, charge) =
-            (config.pusher.get(index).ok_or_else(app_not_found)?, Some(io.cx.env.memory.empty_charge()));
+        let config = io.cx.config;
+        let here = io.broker.addr();
+        let key = io.broker.next_key(&mut io.cx);
+        let app = config.pusher.get(index).ok_or_else(app_not_found)?;
+        let charge = Some(io.cx.env.memory.empty_charge());
         let mut query = Query {
             conn: stream.conn(),
             shape,
@@ -415,7 +418,9 @@ impl Pusher {
             return query.response(io).map(Some);
         }
         io.defer(stream, Tag { adapter: ID, key }, app_label(config, index)?, io.cx.now + QUERY_TIMEOUT);
-        query.missing.iter().for_each(|shard| send_word(io, *shard, word.clone()));
+        for shard in &query.missing {
+            send_word(io, *shard, word.clone());
+        }
         self.queries.insert(key, query);
         Ok(None)
     }

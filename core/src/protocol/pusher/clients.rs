@@ -185,11 +185,12 @@ impl Pusher {
                     if let Err(fault) = self.on_message(io, key, &text) {
                         break Interrupt::Fault(fault);
                     }
-                    if let Some(resume) = self.busy_until(io).filter(|_| !incoming.is_empty()) {
-                        io.transport
-                            .reader(io.cx.config, conn)
-                            .into_iter()
-                            .for_each(|mut reader| reader.wait_until(resume));
+                    if let Some(resume) = self.busy_until(io)
+                        && !incoming.is_empty()
+                    {
+                        if let Some(mut reader) = io.transport.reader(io.cx.config, conn) {
+                            reader.wait_until(resume);
+                        }
                         break Interrupt::End;
                     }
                 }
@@ -237,7 +238,8 @@ impl Pusher {
         let reply = match &client.user {
             None => {
                 self.users.add(user_key(app, &user), key);
-                (client.user, client.user_info) = (Some(user), codec::read_user_info(user_data));
+                client.user = Some(user);
+                client.user_info = codec::read_user_info(user_data);
                 client.charge.resize(client.charge.bytes() + client.user_info.as_ref().map_or(0, String::len));
                 Told::SignedIn(user_data)
             }

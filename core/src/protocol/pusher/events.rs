@@ -117,8 +117,11 @@ impl Pusher {
             return self.send_frames(io, key, &last);
         }
         let query = self.cache_queries.entry(channel).or_insert_with(|| {
-            let (ticket, missing) = (io.broker.next_key(&mut io.cx), stores(io.broker, channel));
-            missing.iter().for_each(|store| send_word(io, *store, Word::AskKept(ticket.0, channel)));
+            let ticket = io.broker.next_key(&mut io.cx);
+            let missing = stores(io.broker, channel);
+            for store in &missing {
+                send_word(io, *store, Word::AskKept(ticket.0, channel));
+            }
             CacheQuery { ticket, subscribers: BTreeSet::new(), missing, latest: None }
         });
         query.subscribers.insert(key);

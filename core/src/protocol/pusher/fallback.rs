@@ -93,7 +93,8 @@ impl Pusher {
 
     /// Queues encoded lines for a session, or closes it if there is no room for them.
     pub(super) fn queue_lines(&mut self, io: &mut Io, key: Key, lines: Result<Bytes, Exhausted>) {
-        let Some(unsent) = self.sessions.get(key).filter(|session| session.is_open()).map(|it| it.unsent()) else {
+        let Some(unsent) = self.sessions.get(key).filter(|session| session.is_open()).map(|session| session.unsent())
+        else {
             return;
         };
         if lines.as_ref().is_ok_and(|lines| unsent + lines.len() > io.cx.config.send_buffer_bytes_max) {

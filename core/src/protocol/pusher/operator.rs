@@ -17,7 +17,13 @@ impl Pusher {
     /// The user that a client has signed in as, or else that of its first presence subscription.
     pub(super) fn user_of(&self, key: Key) -> Option<Arc<str>> {
         let client = self.clients.get(&key)?;
-        let member = || client.subscriptions.values().find_map(|it| it.member.as_ref()).map(|member| &*member.user);
+        let member = || {
+            client
+                .subscriptions
+                .values()
+                .find_map(|subscription| subscription.member.as_ref())
+                .map(|member| &*member.user)
+        };
         client.user.as_deref().or_else(member).map(Arc::from)
     }
 

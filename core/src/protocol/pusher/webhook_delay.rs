@@ -40,7 +40,8 @@ pub(super) struct Departures {
 impl Departures {
     pub(super) fn push(&mut self, now: Time, departure: Departure) {
         self.cancel(&departure);
-        (self.last, self.bytes) = (self.last + 1, self.bytes + departure.bytes());
+        self.last += 1;
+        self.bytes += departure.bytes();
         let departure = Arc::new(departure);
         self.numbers.insert(Arc::clone(&departure), self.last);
         self.queue.insert(self.last, (now + DELAY, departure));

@@ -122,7 +122,8 @@ impl WebhookSender {
     /// Sends the current request. Its response has the index of the app as its key.
     pub(super) fn attempt(&mut self, io: &mut Io) {
         if let Some(current) = &mut self.current {
-            (current.attempts, current.retry_at) = (current.attempts + 1, None);
+            current.attempts += 1;
+            current.retry_at = None;
             io.count(Counter::HookCalls);
             let tag = Tag { adapter: ID, key: Key(self.app as u64) };
             io.broker.call_configured_url(&mut io.cx, tag, current.request.clone());

@@ -110,7 +110,9 @@ impl Webhooks {
 
     /// The drain has begun, so nothing waits any longer.
     pub(super) fn flush(&mut self, io: &mut Io) {
-        self.senders.values_mut().filter(|sender| sender.retry_at().is_some()).for_each(|sender| sender.attempt(io));
+        for sender in self.senders.values_mut().filter(|sender| sender.retry_at().is_some()) {
+            sender.attempt(io);
+        }
         self.expedite(io);
     }
 
@@ -140,7 +142,9 @@ impl Webhooks {
             }
             self.report_oldest_departure(io);
         }
-        self.senders.values_mut().filter(|sender| is_due(sender.retry_at())).for_each(|sender| sender.attempt(io));
+        for sender in self.senders.values_mut().filter(|sender| is_due(sender.retry_at())) {
+            sender.attempt(io);
+        }
         let next = self.senders.values().filter_map(WebhookSender::retry_at).chain(self.departures.deadline()).min();
         self.wake_by(io, next);
     }

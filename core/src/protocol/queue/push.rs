@@ -127,11 +127,14 @@ impl Pushes {
                 if std::mem::replace(&mut webhook.version, version) != version {
                     webhook.pause = Pause::default();
                     // It asks for tasks with the earlier concurrency and timeout.
-                    webhook.take.into_iter().for_each(|take| io.broker.cancel_take(&mut io.cx, tag(take)));
+                    if let Some(take) = webhook.take {
+                        io.broker.cancel_take(&mut io.cx, tag(take));
+                    }
                 }
                 continue;
             }
-            let (key, not_before) = (self.add(io, Pending::Timer(id)), Time::ZERO);
+            let key = self.add(io, Pending::Timer(id));
+            let not_before = Time::ZERO;
             let (timer, pause, take, in_flight, is_ending, last_status, last_error) = Default::default();
             self.webhooks.insert(
                 id,
@@ -247,7 +250,8 @@ impl Pushes {
             if webhook.last_error != result.error {
                 io.broker.log_webhook(&mut io.cx, channel, hook, result.error.clone());
             }
-            (webhook.last_status, webhook.last_error) = (result.status, result.error);
+            webhook.last_status = result.status;
+            webhook.last_error = result.error;
             let change = match result.endpoint {
                 Endpoint::Gone => Some(HookChange::Gone(version)),
                 Endpoint::Unavailable => webhook
@@ -259,7 +263,9 @@ impl Pushes {
                     None
                 }
             };
-            if let Some(change) = change.filter(|_| !webhook.is_ending) {
+            if let Some(change) = change
+                && !webhook.is_ending
+            {
                 webhook.is_ending = true;
                 let key = self.add(io, Pending::Ending(id));
                 io.broker.propose(&mut io.cx, tag(key), Command::Hook { channel, id: hook, change }, None);
@@ -276,16 +282,17 @@ impl Pushes {
     fn states(&self, io: &Io, queue: ChannelId, ready: u64) -> Vec<HookState> {
         let state = |(hook, record): (HookId, &Hook)| {
             let webhook = self.webhooks.get(&(queue, hook));
-            let mut reason = webhook.and_then(|it| it.last_error.clone()).unwrap_or_default();
+            let mut reason = webhook.and_then(|webhook| webhook.last_error.clone()).unwrap_or_default();
             reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
-            let at = Cursor { offset: webhook.map_or(0, |it| it.in_flight.into()), ..record.start };
-            let next_ms =
-                webhook.and_then(|it| it.pause.until(io.cx.now)).map(|it| it.since(io.cx.now).as_millis() as u64);
+            let at = Cursor { offset: webhook.map_or(0, |webhook| webhook.in_flight.into()), ..record.start };
+            let next_ms = webhook
+                .and_then(|webhook| webhook.pause.until(io.cx.now))
+                .map(|until| until.since(io.cx.now).as_millis() as u64);
             HookState {
                 hook,
                 at,
                 lag: ready,
-                status: webhook.and_then(|it| it.last_status).map(u64::from),
+                status: webhook.and_then(|webhook| webhook.last_status).map(u64::from),
                 reason,
                 next_ms,
             }
@@ -305,7 +312,8 @@ impl Pushes {
             (Some(Pending::Write), _) => {}
             (Some(Pending::Ending(id)), _) => {
                 if let Some(webhook) = self.webhooks.get_mut(&id) {
-                    (webhook.is_ending, webhook.not_before) = (false, io.cx.now + RECHECK_AFTER);
+                    webhook.is_ending = false;
+                    webhook.not_before = io.cx.now + RECHECK_AFTER;
                 }
                 self.advance(io, id);
             }
@@ -322,7 +330,9 @@ impl Pushes {
 
     pub(super) fn on_timer(&mut self, io: &mut Io, key: Key) {
         if let Some(&Pending::Timer(id)) = self.pending.get(&key) {
-            self.webhooks.get_mut(&id).into_iter().for_each(|webhook| webhook.timer = None);
+            if let Some(webhook) = self.webhooks.get_mut(&id) {
+                webhook.timer = None;
+            }
             self.advance(io, id);
         } else if let Some(Pending::Delivery(mut delivery)) = self.pending.remove(&key) {
             delivery.timer = None;
@@ -336,13 +346,15 @@ impl Pushes {
         match event {
             NodeEvent::Draining => {}
             NodeEvent::LastCall => {
-                for (key, pending) in
-                    self.pending.extract_if(.., |_, it| matches!(it, Pending::Delivery(_))).collect::<Vec<_>>()
-                {
+                let deliveries: Vec<_> =
+                    self.pending.extract_if(.., |_, pending| matches!(pending, Pending::Delivery(_))).collect();
+                for (key, pending) in deliveries {
                     let Pending::Delivery(mut delivery) = pending else { continue };
                     io.set_timer(&mut delivery.timer, ID, AdapterTimer::Client(key), None);
                     io.broker.cancel_call(&mut io.cx, delivery.call);
-                    self.webhooks.get_mut(&delivery.webhook).into_iter().for_each(|webhook| webhook.in_flight -= 1);
+                    if let Some(webhook) = self.webhooks.get_mut(&delivery.webhook) {
+                        webhook.in_flight -= 1;
+                    }
                     self.write(
                         io,
                         delivery.webhook.0,
@@ -352,9 +364,12 @@ impl Pushes {
             }
             // The broker has dropped the requests to the store. Deliveries continue.
             NodeEvent::Evicted => {
-                self.pending
-                    .retain(|_, it| matches!(it, Pending::Timer(_) | Pending::Delivery(_) | Pending::Ending(_)));
-                self.webhooks.values_mut().for_each(|webhook| webhook.take = None);
+                self.pending.retain(|_, pending| {
+                    matches!(pending, Pending::Timer(_) | Pending::Delivery(_) | Pending::Ending(_))
+                });
+                for webhook in self.webhooks.values_mut() {
+                    webhook.take = None;
+                }
             }
             NodeEvent::Stopped | NodeEvent::Unavailable | NodeEvent::NodeEnded(_) => return,
         }

@@ -69,7 +69,8 @@ impl PushResult {
                 };
             }
         };
-        let (status, is_dead) = (response.status, response.body == UrlAnswer::DEAD);
+        let status = response.status;
+        let is_dead = response.body == UrlAnswer::DEAD;
         let endpoint = match status {
             410 if !is_dead => Endpoint::Gone,
             429 | 502..=504 if !is_dead => Endpoint::Unavailable,
@@ -77,7 +78,7 @@ impl PushResult {
         };
         let error = (!(200..300).contains(&status)).then(|| describe_status(status));
         let retry_after =
-            response.retry_after.and_then(|text| retry_after(&text, millis)).map(|it| it.min(RETRY_AFTER_MAX));
+            response.retry_after.and_then(|text| retry_after(&text, millis)).map(|delay| delay.min(RETRY_AFTER_MAX));
         PushResult { endpoint, status: Some(status), error, retry_after, is_dead }
     }
 
@@ -85,7 +86,9 @@ impl PushResult {
     pub(super) fn operation(&self, lease: Lease) -> Operation {
         match &self.error {
             None => Operation::Ack(lease),
-            Some(_) => nack(lease, self.retry_after.map(|it| it.as_millis() as u64), self.is_dead, self.error.clone()),
+            Some(_) => {
+                nack(lease, self.retry_after.map(|delay| delay.as_millis() as u64), self.is_dead, self.error.clone())
+            }
         }
     }
 }

@@ -82,8 +82,11 @@ impl Reports {
         let now = io.cx.now;
         if now >= self.next_cleanup {
             self.next_cleanup = now + FORGET_AFTER;
-            let forgotten: Vec<_> = self.queues.extract_if(.., |_, it| it.retry_at + FORGET_AFTER <= now).collect();
-            forgotten.into_iter().for_each(|(_, progress)| _ = self.end_step(io, progress.request));
+            let forgotten: Vec<_> =
+                self.queues.extract_if(.., |_, progress| progress.retry_at + FORGET_AFTER <= now).collect();
+            for (_, progress) in forgotten {
+                self.end_step(io, progress.request);
+            }
         }
         if let Some(&Progress { request, retry_at, .. }) = self.queues.get(&queue) {
             if now < retry_at {
@@ -114,7 +117,9 @@ impl Reports {
     /// Finds or creates the target, and asks for the next dead letters.
     fn start(&mut self, io: &mut Io, queue: ChannelId) {
         let catalogue = io.broker.catalogue();
-        let Some(target) = catalogue.channel(queue).and_then(|it| it.queue_features()?.dead_letters) else { return };
+        let Some(target) = catalogue.channel(queue).and_then(|channel| channel.queue_features()?.dead_letters) else {
+            return;
+        };
         let target = match ChannelRef::parse(target.as_str(), io.cx.config.id_length) {
             Ok(ChannelRef::Id(id)) => id,
             Ok(ChannelRef::Name(name)) => match catalogue.find(name.as_str()) {
@@ -126,7 +131,7 @@ impl Reports {
             },
             Err(_) => return self.fail(io, queue, "Its id is invalid."),
         };
-        if !catalogue.is(target, |it| it.history.is_some()) {
+        if !catalogue.is(target, |channel| channel.history.is_some()) {
             return self.fail(io, queue, "It does not exist, or is neither a history nor a work queue.");
         }
         let limit = if self.queues.get(&queue).is_some_and(|progress| progress.has_failed) { 1 } else { BATCH_MAX };

@@ -62,7 +62,10 @@ const RETRIED: &str = "Success: the dead letters are ready again.";
 fn own_access(io: &mut Io, principal: &Principal, channel: &ChannelRef) -> Option<(Access, Arc<str>)> {
     let Ok(Access::Granted(grant)) = io.broker.authorize_as(principal, channel, Intent::Publish) else { return None };
     let user = grant.identity()?.user().clone();
-    let is_allowed = io.broker.catalogue().is(grant.channel(), |it| it.queue_features().is_some_and(|it| it.own_tasks));
+    let is_allowed = io
+        .broker
+        .catalogue()
+        .is(grant.channel(), |channel| channel.queue_features().is_some_and(|features| features.own_tasks));
     is_allowed.then_some((Access::Granted(grant), user))
 }
 
@@ -146,7 +149,8 @@ impl Requests {
                 return first_use::wait(io, parked, request, &name, creates);
             }
         };
-        let (conn, channel) = (request.conn(), grant.channel());
+        let conn = request.conn();
+        let channel = grant.channel();
         if !is_queue(io.broker, channel) {
             return Err(Problem::needs_queue());
         }
@@ -161,7 +165,8 @@ impl Requests {
         let wanted = match wanted {
             QueueRequest::Lease { limit, lease_ms, wait } => {
                 if !wait.is_zero() {
-                    (pending.waits, timeout) = (true, wait);
+                    pending.waits = true;
+                    timeout = wait;
                 }
                 io.broker.watch_token(&mut io.cx, conn, &grant);
                 StorageRequest::Take { limit, lease_ms, waits: pending.waits }

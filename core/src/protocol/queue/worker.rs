@@ -183,7 +183,9 @@ impl Worker {
 
     fn report_results(&mut self, io: &mut Io, index: &mut RequestIndex) {
         let now = io.cx.now;
-        while let Some(command) = self.commands.pop_front_if(|it| it.result.is_some() || it.deadline <= now) {
+        while let Some(command) =
+            self.commands.pop_front_if(|command| command.result.is_some() || command.deadline <= now)
+        {
             match command.result {
                 Some(Ok(())) if self.options.confirm => io.conns().send(self.conn, text_frame(br#"{"type":"ok"}"#)),
                 Some(Ok(())) => {}
@@ -220,7 +222,9 @@ impl Worker {
         if let Demand::Requested(request) = self.demand {
             index.abandon(io, request);
         }
-        self.commands.iter().for_each(|command| index.abandon(io, command.request));
+        for command in &self.commands {
+            index.abandon(io, command.request);
+        }
         if !keeps_leases && !self.leases.is_empty() {
             let release = Operation::Release(self.leases.iter().copied().collect());
             let request = self.request(io, index, StorageRequest::Write(release));

@@ -107,7 +107,9 @@ impl Workers {
     pub(super) fn on_node(&mut self, io: &mut Io, event: NodeEvent) {
         self.handshakes.on_node(io, event);
         if event == NodeEvent::Draining {
-            self.workers.values().for_each(|worker| worker.cancel_demand(io));
+            for worker in self.workers.values() {
+                worker.cancel_demand(io);
+            }
         }
     }
 

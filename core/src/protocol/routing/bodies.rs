@@ -45,7 +45,10 @@ fn is_verified(now: Time, broker: &mut Broker, head: &RequestHead, is_message: b
         return true;
     }
     deferred_cost(broker, now, head).is_none()
-        && broker.authorizer().authenticate(&credentials).is_ok_and(|it| it.has_api_token() || it.identity().is_some())
+        && broker
+            .authorizer()
+            .authenticate(&credentials)
+            .is_ok_and(|principal| principal.has_api_token() || principal.identity().is_some())
 }
 
 impl Adapters {

@@ -123,7 +123,7 @@ impl Adapters {
     ) -> Routed {
         let head = head
             .rewritten(Method::GET, target, fields)
-            .map_err(|it| Problem::of_fault(it, io.transport.http_limits()))?;
+            .map_err(|fault| Problem::of_fault(fault, io.transport.http_limits()))?;
         self.check_and_route(io, stream, &Request { head, body: Ok(Bytes::new()) }, None)
     }
 

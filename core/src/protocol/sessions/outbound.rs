@@ -28,7 +28,9 @@ pub(in crate::protocol) fn encode<'t>(
     texts: impl Iterator<Item = &'t [u8]>,
 ) -> Result<Bytes, Exhausted> {
     let mut lines = BytesMut::new();
-    texts.for_each(|text| put_quoted(&mut lines, text));
+    for text in texts {
+        put_quoted(&mut lines, text);
+    }
     // The copy drops the spare capacity, which would not be charged.
     memory.try_share(Bytes::copy_from_slice(&lines))
 }
@@ -79,7 +81,8 @@ impl OutboundQueue {
     }
 
     pub(in crate::protocol) fn clear(&mut self) {
-        (self.entries, self.bytes) = (VecDeque::new(), 0);
+        self.entries = VecDeque::new();
+        self.bytes = 0;
         self.charge.resize(0);
     }
 

@@ -175,7 +175,9 @@ pub(in crate::protocol) fn time_out(owner: &mut impl Owner, io: &mut Io, key: Ke
 pub(in crate::protocol) fn close_stream(owner: &mut impl Owner, io: &mut Io, key: Key, code: CloseCode, reason: &str) {
     let Some(Attached { conn, receiver, stream: Some(form), .. }) = take(owner, io, key, true) else { return };
     if code == CloseCode::TOO_SLOW {
-        io.transport.client(conn).into_iter().for_each(|client| io.record_close(client, code, reason));
+        if let Some(client) = io.transport.client(conn) {
+            io.record_close(client, code, reason);
+        }
         return io.conns().abort_stream(conn);
     }
     send_part(io, conn, form, receiver.encode(close_line(code, "")));

@@ -107,7 +107,8 @@ impl Session {
     /// A request has ended, and the session ends too unless another comes within `timeout`. Does nothing if one has come already.
     fn detach(&mut self, io: &mut Io, request: ClientId, timeout: Duration) {
         if self.reader.take_if(|reader| reader.request == request).is_some() {
-            (self.expires, self.heartbeat) = (Some(io.cx.now + timeout), None);
+            self.expires = Some(io.cx.now + timeout);
+            self.heartbeat = None;
             self.arm_timer(io);
         }
     }
@@ -180,7 +181,8 @@ pub(in crate::protocol) fn on_inbox<O: Owner>(owner: &mut O, io: &mut Io, inbox:
         }
         Whisper::Takes(request, is_stream) => {
             let previous = session.reader.replace(Reader { request, is_stream, sent: 0 });
-            (session.expires, session.is_extended) = (None, false);
+            session.expires = None;
+            session.is_extended = false;
             session.heartbeat = (O::DIALECT == Dialect::SockJs).then(|| io.cx.now + HEARTBEAT_INTERVAL);
             session.arm_timer(io);
             if let Some(previous) = previous.filter(|previous| previous.request != request) {
@@ -229,10 +231,12 @@ fn process_inbound<O: Owner>(owner: &mut O, io: &mut Io, key: Key) {
 /// A session has expired, needs a heartbeat, or may process its next inbound message.
 pub(in crate::protocol) fn on_timer(owner: &mut impl Owner, io: &mut Io, key: Key) {
     let (Some(session), now) = (owner.sessions().get_mut(key), io.cx.now) else { return };
-    (session.timer, session.resume) = (None, None);
+    session.timer = None;
+    session.resume = None;
     if !session.is_extended && session.expires.is_some_and(|at| is_overdue(now, at)) {
         // The node itself has stalled, so the client's next request may be waiting to be read.
-        (session.expires, session.is_extended) = (Some(now + REQUEST_TIMEOUT), true);
+        session.expires = Some(now + REQUEST_TIMEOUT);
+        session.is_extended = true;
     }
     if session.expires.is_some_and(|at| at <= now) {
         session.closed = Some((CloseCode::GOING_AWAY, Bytes::new()));
@@ -260,7 +264,9 @@ pub(in crate::protocol) fn queue(owner: &mut impl Owner, io: &mut Io, key: Key, 
 
 /// Drops the lines that wait for a client that reads too slowly.
 pub(in crate::protocol) fn truncate(owner: &mut impl Owner, key: Key) {
-    owner.sessions().get_mut(key).into_iter().for_each(|session| session.outbound.clear());
+    if let Some(session) = owner.sessions().get_mut(key) {
+        session.outbound.clear();
+    }
 }
 
 fn start_delivering(owner: &mut impl Owner, io: &mut Io, key: Key) {
@@ -300,8 +306,9 @@ pub(in crate::protocol) fn deliver<O: Owner>(owner: &mut O, io: &mut Io, key: Ke
 
 /// A node has left, and its requests with it.
 pub(in crate::protocol) fn forget_requests_on<O: Owner>(owner: &mut O, io: &mut Io, node: NodeSession) {
-    let lost =
-        |session: &Session| Some((session.inbox, session.reader.as_ref()?.request)).filter(|(_, it)| it.life == node);
+    let lost = |session: &Session| {
+        Some((session.inbox, session.reader.as_ref()?.request)).filter(|(_, request)| request.life == node)
+    };
     for (inbox, request) in owner.sessions().sessions.values().filter_map(|session| lost(session)).collect::<Vec<_>>() {
         on_inbox(owner, io, inbox, Whisper::TakesNoMore(request, O::DIALECT == Dialect::SockJs));
     }
@@ -343,7 +350,9 @@ pub(in crate::protocol) fn close_all<O: Owner>(owner: &mut O, io: &mut Io, code:
         if unclosed(owner, key).is_some() {
             owner.record_session_close(io, key, code, reason);
         }
-        owner.sessions().get_mut(key).into_iter().for_each(|session| session.closed = Some((code, line.clone())));
+        if let Some(session) = owner.sessions().get_mut(key) {
+            session.closed = Some((code, line.clone()));
+        }
         io.spawn(Task::Adapter(Tag { adapter: O::ID, key }));
     }
 }
@@ -352,7 +361,9 @@ pub(in crate::protocol) fn close_all<O: Owner>(owner: &mut O, io: &mut Io, code:
 pub(in crate::protocol) fn end(owner: &mut impl Owner, io: &mut Io, key: Key) {
     let Some(mut session) = owner.sessions().sessions.remove(&key) else { return };
     let Some((code, line)) = session.closed.take() else { return debug_assert!(false, "{key:?} is not closed") };
-    (session.resume, session.expires, session.heartbeat) = (None, None, None);
+    session.resume = None;
+    session.expires = None;
+    session.heartbeat = None;
     session.arm_timer(io);
     if let Some(reader) = session.reader.take() {
         send_lines(io, reader.request, true, line);

@@ -66,7 +66,9 @@ struct Translated {
 fn client_frame(opcode: OpCode, payload: &[u8]) -> BytesMut {
     let mut out = BytesMut::with_capacity(frame::HEADER_BYTES_MAX + payload.len());
     frame::encode_header(&mut out, opcode, false, payload.len());
-    out.get_mut(1).into_iter().for_each(|length| *length |= 0x80);
+    if let Some(length) = out.get_mut(1) {
+        *length |= 0x80;
+    }
     out.put_u32(0);
     out.put_slice(payload);
     out
@@ -210,7 +212,9 @@ impl SockJs {
             link.state = State::Open(conn);
             link.charge.resize(if refusal.is_some() { OPENING_BYTES } else { 0 });
             self.send_line(io, key, Ok(Bytes::from_static(b"o\n")), &mut None);
-            refusal.into_iter().for_each(|refusal| self.close_link(io, key, refusal.close_code(), &refusal.detail));
+            if let Some(refusal) = refusal {
+                self.close_link(io, key, refusal.close_code(), &refusal.detail);
+            }
             return Some(());
         }
         if !std::ptr::eq(&translated.frames[..], &bytes[..]) {

@@ -51,8 +51,8 @@ impl SockJs {
     ) -> Result<Option<Answer>, Problem> {
         if matches!(route.resource, Resource::XhrSend | Resource::JsonpSend) {
             request.check_origin(io.cx.config)?;
-            let (messages, bytes_max) =
-                (route.messages(request.head, request.body, io.cx.config)?, route.message_bytes_max(io.cx.config));
+            let messages = route.messages(request.head, request.body, io.cx.config)?;
+            let bytes_max = route.message_bytes_max(io.cx.config);
             let response = requests::send(
                 self,
                 io,
@@ -61,7 +61,8 @@ impl SockJs {
                 Sent { inbox: route.inbox(request.head), messages, bytes_max },
             )?;
             // The form is posted in a frame, whose load event needs a body.
-            return Ok(response.map(|it| if route.resource == Resource::JsonpSend { sockjs::text("ok") } else { it }));
+            return Ok(response
+                .map(|response| if route.resource == Resource::JsonpSend { sockjs::text("ok") } else { response }));
         }
         request.check_new_client(&io.cx)?;
         let Some(receiver) = route.receiver(request.query())? else {

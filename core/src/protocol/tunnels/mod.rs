@@ -131,7 +131,9 @@ impl Tunnels {
 
     /// Like [`Tunnels::end`], and records why.
     fn fail(&mut self, io: &mut Io, conn: ConnId, code: CloseCode, reason: &str) {
-        self.get(conn).into_iter().for_each(|tunnel| io.record_close(tunnel.client, code, reason));
+        if let Some(tunnel) = self.get(conn) {
+            io.record_close(tunnel.client, code, reason);
+        }
         self.end(io, conn, code, reason);
     }
 
@@ -175,7 +177,11 @@ impl Adapter for Tunnels {
 
     fn rights_in_use(&self, _io: &Io, client: ClientInfo) -> Vec<(ChannelName, Intent)> {
         let tunnel = self.get(client.sender.conn).filter(|tunnel| !tunnel.has_api_token);
-        tunnel.and_then(|it| settings::Tunnel::right(&it.name)).map(|it| (it, Intent::Connect)).into_iter().collect()
+        tunnel
+            .and_then(|tunnel| settings::Tunnel::right(&tunnel.name))
+            .map(|name| (name, Intent::Connect))
+            .into_iter()
+            .collect()
     }
 
     fn review_rights(&mut self, io: &mut Io, client: ClientInfo) {

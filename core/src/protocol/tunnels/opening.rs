@@ -60,9 +60,11 @@ impl Tunnels {
     ) -> Result<(), Problem> {
         let principal = authenticate(io, request.head)?;
         request.check_new_client(&io.cx)?;
-        let (identity, has_api_token) = (principal.identity().cloned(), principal.has_api_token());
-        let (mut is_allowed, mut hold) = (has_api_token, None);
-        if let Some(right) = settings::Tunnel::right(name).filter(|_| !has_api_token) {
+        let identity = principal.identity().cloned();
+        let has_api_token = principal.has_api_token();
+        let mut is_allowed = has_api_token;
+        let mut hold = None;
+        if !has_api_token && let Some(right) = settings::Tunnel::right(name) {
             let decision = match io.broker.decide(identity.as_deref(), &right, Intent::Connect) {
                 Err(Denied::Unanswered) => return parked.ask_backend(io, request, right),
                 decision => decision?,
@@ -86,12 +88,16 @@ impl Tunnels {
         }
         let tunnel = tunnels.iter().find(|tunnel| tunnel.name == name).cloned();
         let tunnel = tunnel.ok_or(Problem::not_found("Tunnel not found. It must be listed in WRS_TUNNELS."))?;
-        let (upgrade, is_text) = (request.upgrade(io.cx.config)?, api::parameters::switch(request.query(), "text")?);
+        let upgrade = request.upgrade(io.cx.config)?;
+        let is_text = api::parameters::switch(request.query(), "text")?;
         let offered = upgrade.subprotocols.iter().copied().find(|offered| *offered == SUBPROTOCOL);
         let subprotocol = offered.or_else(|| handshake::choose_subprotocol(&upgrade.subprotocols)).map(str::to_owned);
-        let (conn, key) = (request.conn(), io.broker.next_key(&mut io.cx));
+        let conn = request.conn();
+        let key = io.broker.next_key(&mut io.cx);
         io.defer(request.stream, Tag { adapter: ID, key }, ChannelId::NONE, io.cx.now + CONNECT_TIMEOUT);
-        identity.iter().for_each(|identity| io.broker.watch_user(&mut io.cx, conn, identity));
+        if let Some(identity) = &identity {
+            io.broker.watch_user(&mut io.cx, conn, identity);
+        }
         io.broker.set_hold(conn.into(), hold);
         let opening = Opening {
             conn,
@@ -113,7 +119,9 @@ impl Tunnels {
     /// Asks for the next admission, or dials after the second.
     fn advance(&mut self, io: &mut Io, key: Key, admitted: Option<Admitted>) {
         let Some(opening) = self.openings.get_mut(&key) else { return };
-        opening.admitted.extend(admitted.map(|it| io.broker.activate(&mut io.cx, ID, it, Sink::Adapter(None)).0));
+        opening
+            .admitted
+            .extend(admitted.map(|admitted| io.broker.activate(&mut io.cx, ID, admitted, Sink::Adapter(None)).0));
         if opening.admitted.len() == 2 {
             opening.admission = None;
             let address = opening.tunnel.target.clone();
@@ -143,7 +151,9 @@ impl Tunnels {
         if let Some(admission) = opening.admission.filter(|admission| self.admissions.remove(admission).is_some()) {
             io.broker.cancel(admission);
         }
-        opening.admitted.iter().for_each(|sender| io.broker.disconnect(&mut io.cx, sender, opening.from));
+        for sender in &opening.admitted {
+            io.broker.disconnect(&mut io.cx, sender, opening.from);
+        }
         Some(opening.conn)
     }
 
@@ -197,7 +207,9 @@ impl Tunnels {
         let hold = io.broker.hold(conn, None).cloned();
         io.remove_request(conn);
         io.broker.set_hold(conn.into(), hold);
-        identity.iter().for_each(|identity| io.broker.watch_user(&mut io.cx, conn, identity));
+        if let Some(identity) = &identity {
+            io.broker.watch_user(&mut io.cx, conn, identity);
+        }
         let mut head = BytesMut::new();
         handshake::encode_response(&mut head, &accept, subprotocol.as_deref(), None, client.sender.client);
         io.transport.date().add_to_head(&mut head);

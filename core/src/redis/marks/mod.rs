@@ -123,8 +123,12 @@ impl Part for Marks {
         let is_known = self.leased_since.is_some_and(|since| cx.now >= since + TAKEOVER_DELAY);
         let may_own = !cx.is_stopping && (is_known || cx.leases.nodes().len() == 1 || !self.owned.is_empty());
         let is_owner = |(name, _): &(ChannelName, _)| may_own && cx.leases.owns(name.as_str(), cx.now);
-        let wanted: BTreeMap<_, _> =
-            self.writers.iter().filter(|(_, writer)| is_owner(writer)).map(|(feed, (_, it))| (*feed, *it)).collect();
+        let wanted: BTreeMap<_, _> = self
+            .writers
+            .iter()
+            .filter(|(_, writer)| is_owner(writer))
+            .map(|(feed, (_, shard))| (*feed, *shard))
+            .collect();
         for (feed, mut copier) in self.owned.extract_if(.., |feed, copier| wanted.get(feed) != Some(&copier.shard)) {
             copier.report_lag(cx, 0);
             for (_, key) in hashes(cx, feed) {

@@ -162,7 +162,7 @@ pub(super) fn decode_page(reply: &Reply) -> Option<Page> {
         return Some(Page { may_return: subscribers > 0, ..Page::default() });
     }
     let [age, more, rows] = reply.items()? else { return None };
-    let row = |row: &Reply| StoredRow::decode(Bytes::copy_from_slice(row.bytes()?)).filter(|it| it.value().is_some());
+    let row = |row: &Reply| StoredRow::decode(Bytes::copy_from_slice(row.bytes()?)).filter(|row| row.value().is_some());
     let rows = rows.items()?.iter().map(row).collect::<Option<_>>()?;
     Some(Page { age: Some(Duration::from_millis(age.number()?)), may_return: false, rows, more: more.number()? == 1 })
 }

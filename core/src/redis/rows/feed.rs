@@ -50,7 +50,8 @@ impl Feed {
     }
 
     pub(super) fn reopen(&mut self, history: FeedHistory) {
-        (self.history, self.dropped_at) = (history, None);
+        self.history = history;
+        self.dropped_at = None;
     }
 
     pub(super) fn close(&mut self, now: Time) {

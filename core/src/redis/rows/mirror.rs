@@ -69,7 +69,8 @@ impl Mirror {
     // The engine.
 
     pub(super) fn start_round(&mut self) {
-        (self.round, self.removed) = (self.round + 1, None);
+        self.round += 1;
+        self.removed = None;
     }
 
     pub(super) fn start_page(&mut self) {
@@ -87,7 +88,8 @@ impl Mirror {
 
     /// Applies a row or a removal.
     pub(super) fn apply(&mut self, now: Time, row: &StoredRow) {
-        let (id, is_present) = (row.id(), row.value().is_some());
+        let id = row.id();
+        let is_present = row.value().is_some();
         if let Some(entry) = self.rows.get_mut(&id).filter(|entry| entry.row == *row) {
             entry.round = self.round;
             return;
@@ -102,7 +104,9 @@ impl Mirror {
         } else if let Some(removed) = &mut self.removed {
             removed.insert(id.clone());
         }
-        for follower in self.followers.values_mut().filter(|it| it.listed.as_ref().is_none_or(|last| id <= last)) {
+        for follower in
+            self.followers.values_mut().filter(|follower| follower.listed.as_ref().is_none_or(|last| id <= last))
+        {
             let (_, is_known) = follower.changed.entry(id.clone()).or_insert_with(|| (row.removal(), was_present));
             if !is_present && !*is_known {
                 follower.changed.remove(&id);

@@ -203,13 +203,15 @@ impl Rows {
     /// Runs the timers that are due, and continues the pass. Each gets half of the rows of a tick.
     fn run_steps(&mut self, cx: &mut Context) {
         let budget = if cx.has_small_limits { 16 } else { TICK_ROWS / 2 };
-        let (mut work, mut due) = (0, self.timers.iter().take(budget).take_while(|(at, _)| *at <= cx.now).count());
+        let mut work = 0;
+        let mut due = self.timers.iter().take(budget).take_while(|(at, _)| *at <= cx.now).count();
         while work < budget
             && due > 0
             && let Some((_, id)) = self.timers.pop_first()
         {
             self.sets.entry(id.clone()).and_modify(|(_, timer)| *timer = None);
-            (work, due) = (work + self.visit(cx, &id), due - 1);
+            work += self.visit(cx, &id);
+            due -= 1;
         }
         if self.pass.is_none() && std::mem::take(&mut self.needs_pass) {
             self.pass = Some(None);
@@ -275,12 +277,14 @@ impl Part for Rows {
     }
 
     fn on_leases(&mut self, cx: &mut Context) {
-        let (old, new) = (std::mem::replace(&mut self.leases, cx.leases.clone()), &cx.leases);
+        let old = std::mem::replace(&mut self.leases, cx.leases.clone());
+        let new = &cx.leases;
         // The reply that reported an eviction may have been lost, so a lease that has run out counts as one.
         if old.own() != new.own() || old.evictions() != new.evictions() || !old.is_held(cx.now) {
             let generation = self.writer.map_or(0, |writer| writer.generation.wrapping_add(1));
             let generation = if mutant!(RowsHaveOneGeneration) { 0 } else { generation };
-            (self.writer, self.needs_pass) = (new.own().map(|node| Writer { node, generation }), true);
+            self.writer = new.own().map(|node| Writer { node, generation });
+            self.needs_pass = true;
         }
         let ended = self.nodes.extract_if(.., |node, seen| new.has_ended(*node, *seen)).count();
         self.nodes.extend(new.nodes().iter().map(|node| (*node, new.read_at())));

@@ -188,8 +188,11 @@ impl Set {
             mirror.unfollow(shard);
         }
         if self.shards.is_empty() {
-            (self.mirror, self.round, self.remove_missing_at) = (None, None, None);
-            (self.is_loaded, self.is_ready) = (false, false);
+            self.mirror = None;
+            self.round = None;
+            self.remove_missing_at = None;
+            self.is_loaded = false;
+            self.is_ready = false;
             if let Some(feed) = &mut self.feed {
                 feed.close(now);
             }
@@ -272,16 +275,18 @@ impl Set {
 
     /// Does the work that grows with the set. Returns the number of rows that it has visited.
     pub(super) fn on_timer(&mut self, io: &mut Io) -> usize {
-        let (now, mut work) = (io.cx.now, 0);
+        let now = io.cx.now;
+        let mut work = 0;
         let has_node_ended = std::mem::replace(&mut self.ended_nodes, io.ended_nodes) != io.ended_nodes
             && !mutant!(KeepsRowsOfEndedNodes);
         if self.feed.take_if(|feed| feed.dropped_at().is_some_and(|at| at <= now)).is_some() {
-            (self.own, self.suspects) = Default::default();
+            self.own = OwnRows::default();
+            self.suspects = Suspects::default();
         }
         if self.feed.as_mut().is_some_and(|feed| feed.start_sweep(io.cx, has_node_ended, self.round.is_some())) {
             self.round = Some(Round::new(io.cx));
         }
-        if let Some(mirror) = self.mirror.as_ref().filter(|_| has_node_ended) {
+        if has_node_ended && let Some(mirror) = &self.mirror {
             work += mirror.len();
             for (row, seen) in mirror.rows() {
                 self.suspects.check(now, &io.cx.leases, row, seen);
@@ -382,7 +387,9 @@ impl Set {
                 }
                 // No notification follows if the engine had lost the row.
                 if let Some(mirror) = &mut self.mirror {
-                    changes.ended.iter().for_each(|row| mirror.remove_exact(now, row));
+                    for row in &changes.ended {
+                        mirror.remove_exact(now, row);
+                    }
                 }
                 return;
             }
@@ -416,7 +423,8 @@ impl Set {
         let Some((_, subscription)) = &mut self.topic else { return };
         match event {
             TopicEvent::Confirmed => {
-                (*subscription, self.paused_until) = (Subscription::Confirmed, Time::ZERO);
+                *subscription = Subscription::Confirmed;
+                self.paused_until = Time::ZERO;
                 if !mutant!(RewritesNoRowsAfterReconnect) {
                     self.rewrite();
                 }
@@ -432,7 +440,9 @@ impl Set {
             }
             TopicEvent::Lost if self.feed.is_some() => *subscription = Subscription::Pending,
             TopicEvent::Lost => {
-                (*subscription, self.round, self.remove_missing_at) = (Subscription::Pending, None, None)
+                *subscription = Subscription::Pending;
+                self.round = None;
+                self.remove_missing_at = None;
             }
             TopicEvent::Message(payload) => match calls::decode_notification(payload) {
                 Some(notification) => self.on_notification(io, notification),
@@ -499,7 +509,10 @@ impl Set {
         if let Some(feed) = &self.feed {
             feed.check(io.cx, &page.rows, &mut self.suspects);
             match page.last().filter(|_| !mutant!(SweepsFirstPageOnly)) {
-                Some(last) => (round.after, round.step) = (last.end(), Step::Due(io.cx.now)),
+                Some(last) => {
+                    round.after = last.end();
+                    round.step = Step::Due(io.cx.now);
+                }
                 None => self.round = None,
             }
             return;
@@ -515,8 +528,10 @@ impl Set {
     fn apply_page(&mut self, cx: &Context, page: Page) {
         let (Some(mirror), Some(round)) = (&mut self.mirror, &mut self.round) else { return };
         let next = page.last().map(StoredRow::end);
-        let (rows, is_last) = (mirror.end_page(page.rows), next.is_none());
-        (round.after, round.step) = (next.unwrap_or(START), Step::Due(cx.now));
+        let rows = mirror.end_page(page.rows);
+        let is_last = next.is_none();
+        round.after = next.unwrap_or(START);
+        round.step = Step::Due(cx.now);
         self.apply(cx, &rows);
         if is_last {
             self.end_round(cx, page.age);
@@ -531,7 +546,9 @@ impl Set {
             None => self.remove_missing_at.unwrap_or(cx.now + grace),
         };
         let has_missing = self.mirror.as_ref().is_some_and(Mirror::has_missing) && !mutant!(KeepsMissingRows);
-        (self.round, self.is_loaded, self.remove_missing_at) = (None, true, has_missing.then_some(at));
+        self.round = None;
+        self.is_loaded = true;
+        self.remove_missing_at = has_missing.then_some(at);
         self.is_ready |= self.suspects.are_decided(&cx.leases);
         self.remove_missing(cx.now);
     }

@@ -73,7 +73,7 @@ impl Suspects {
 
     /// Whether the leases have been read since each row arrived.
     pub(super) fn are_decided(&self, leases: &Leases) -> bool {
-        self.waiting.values().all(|it| has_ended(leases, &it.row, it.seen).is_some())
+        self.waiting.values().all(|suspect| has_ended(leases, &suspect.row, suspect.seen).is_some())
     }
 
     /// Forgets the rows of live nodes. Those of ended nodes become due `delay` after they were noted.

@@ -200,7 +200,9 @@ impl Metrics {
         }
         for (feed, theirs) in &other.feeds {
             let ours = self.feeds.entry(feed.clone()).or_default();
-            theirs.iter().enumerate().for_each(|(index, value)| add_at(ours, index, *value));
+            for (index, value) in theirs.iter().enumerate() {
+                add_at(ours, index, *value);
+            }
         }
         self.queues.extend_from_slice(&other.queues);
         self.usage = self.usage.or(other.usage);

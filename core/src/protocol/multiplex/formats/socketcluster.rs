@@ -262,17 +262,18 @@ impl Session<'_, '_> {
         if is_bad {
             self.drop_identity();
         }
-        let (error, is_authenticated) =
-            (result.as_ref().err().map(token_error), self.client.principal.identity().is_some());
+        let error = result.as_ref().err().map(token_error);
+        let is_authenticated = self.client.principal.identity().is_some();
         let packet = match error {
             error if is_handshake => {
                 let client = self.client.info.sender.client.to_string();
                 let mut data =
                     json!({"id": client, "pingTimeout": PING_TIMEOUT_MS, "isAuthenticated": is_authenticated});
-                error
-                    .into_iter()
-                    .zip(data.as_object_mut())
-                    .for_each(|(error, data)| _ = data.insert("authError".into(), error));
+                if let Some(error) = error
+                    && let Some(fields) = data.as_object_mut()
+                {
+                    fields.insert("authError".into(), error);
+                }
                 json!({"rid": id, "data": data})
             }
             Some(error) => json!({"rid": id, "error": error}),
@@ -299,8 +300,12 @@ impl Session<'_, '_> {
         }
         self.client.principal = std::mem::take(&mut self.client.principal).without_identity();
         let catalogue = self.io.broker.catalogue();
-        let present =
-            self.client.subscriptions.iter().map(|it| it.channel).filter(|id| catalogue.is(*id, |it| it.presence));
+        let present = self
+            .client
+            .subscriptions
+            .iter()
+            .map(|subscription| subscription.channel)
+            .filter(|id| catalogue.is(*id, |channel| channel.presence));
         for channel in present.collect::<Vec<_>>() {
             self.end_subscription(channel, CloseCode::TOKEN_OVER, "the user has logged out");
         }

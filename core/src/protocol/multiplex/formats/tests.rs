@@ -121,7 +121,8 @@ fn each_format_frames_a_message() {
 fn only_an_event_stream_splits_a_batch() {
     let encode = |format: &Format| format.encode_messages("room:42", [message(184), message(185)].into_iter());
     let second = MESSAGE.replace("-184", "-185");
-    let pieces = |format| encode(format).into_iter().map(|it| (it.bytes, it.cursor.unwrap())).collect::<Vec<_>>();
+    let pieces =
+        |format| encode(format).into_iter().map(|piece| (piece.bytes, piece.cursor.unwrap())).collect::<Vec<_>>();
     assert_eq!(pieces(&ndjson::FORMAT), [(format!("{MESSAGE}\n{second}\n").into(), cursor(185))]);
     assert_eq!(
         pieces(&sse::FORMAT),
@@ -167,7 +168,9 @@ fn socketcluster_has_packets_only_for_responses_and_kick_outs() {
 fn a_websocket_takes_operations_only_in_text_frames() {
     let parse = |kind| websocket::FORMAT.behavior.parse_frame(kind, br#"{"op":"ping"}"#, &Config::default(), NOW);
     assert!(matches!(parse(Kind::Text), Frame::Operation(Ok(Operation::Ping(None)))));
-    assert!(matches!(parse(Kind::Binary), Frame::Operation(Err(it)) if it.problem.code == Some(ErrorCode::Malformed)));
+    assert!(
+        matches!(parse(Kind::Binary), Frame::Operation(Err(rejected)) if rejected.problem.code == Some(ErrorCode::Malformed))
+    );
 }
 
 #[test]

@@ -129,7 +129,9 @@ pub(in super::super) trait Behavior: Debug + Sync + RefUnwindSafe {
     /// Appends the first events of a streaming response.
     fn put_opening(&self, out: &mut BytesMut, session: &mut Session, opening: &Opening) {
         self.put_event(out, &Event::Hello(session.client.hello()));
-        opening.events().for_each(|event| self.put_event(out, &event));
+        for event in opening.events() {
+            self.put_event(out, &event);
+        }
     }
 
     /// Returns a parser if the client's operations arrive without WebSocket frames. `channels` are those of the URL.

@@ -17,7 +17,9 @@ impl SigningKey {
 
     fn digest(&self, parts: &[&str]) -> [u8; 32] {
         let mut context = hmac::Context::with_key(&self.0);
-        parts.iter().for_each(|part| context.update(part.as_bytes()));
+        for part in parts {
+            context.update(part.as_bytes());
+        }
         context.sign().as_ref().first_chunk().copied().unwrap_or_default()
     }
 
