@@ -1,6 +1,6 @@
 //! The node-wide limit on memory that is held for clients (`WRS_CLIENT_MEMORY`).
 //!
-//! All shards of a node share one [`ClientMemory`]. Whoever holds bytes for a client also holds a `Charge`, which returns them to
+//! All shards of a node share one [`ClientMemory`]. Code that holds bytes for a client also holds a `Charge`, which returns them to
 //! the budget when it is dropped. Bytes that are queued on a socket are counted separately, towards `WRS_MAX_UNSENT`.
 //!
 //! The budget has three pools, so that no kind of load can starve the others:
@@ -274,7 +274,7 @@ impl Charge {
 
     /// Returns `bytes` to the budget.
     pub(crate) fn shrink(&mut self, bytes: usize) {
-        debug_assert!(bytes <= self.bytes, "more is returned than was charged");
+        debug_assert!(bytes <= self.bytes, "more bytes were released than charged");
         self.resize(self.bytes.saturating_sub(bytes));
     }
 

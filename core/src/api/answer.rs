@@ -213,7 +213,7 @@ mod tests {
     use crate::model::operator::NodeView;
 
     #[test]
-    fn a_cluster_is_shown() {
+    fn a_cluster_view_is_serialized() {
         let node = NodeView { id: "1".into(), address: None, role: "leader", live: true, version: 1, applied: Some(7) };
         let (id, leader) = ("1".to_owned(), Some("1".to_owned()));
         let cluster = ClusterView { id, role: "leader", term: 1, leader, nodes: vec![node], ..ClusterView::default() };
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_a_response() {
+    fn a_response_is_encoded_with_its_headers_and_body() {
         let terms = Terms { http_1_0: false, head_only: false, keep_alive: true };
         let mut out = BytesMut::new();
         Answer::message("x").encode(terms, &Cors::Any, &mut out);

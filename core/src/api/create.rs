@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_member_is_named() {
+    fn an_invalid_field_is_named_in_the_error() {
         for (text, name) in [
             ("", "pattern"),
             ("  \n", "pattern"),
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_query_says_the_same() {
+    fn settings_are_read_from_the_query_too() {
         assert_eq!(query("pattern=echo"), Ok(ECHO));
         assert_eq!(query("pattern=echo&clientLimit=&timeout=&auth=x"), Ok(ECHO));
         let both = CreateChannel { client_limit: Some(5), timeout_ms: None, ..ECHO };

@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hook_is_read_in_the_usual_ways() {
+    fn a_webhook_is_parsed_from_every_supported_format() {
         let wanted = read(r#"{"url":"https://a.example/x","since":"-5","batch":{"size":"10","delay":"2s"}}"#).unwrap();
         assert_eq!(wanted.url.unwrap().host, "a.example");
         assert_eq!(wanted.since, Some(Since::Last(5)));
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn an_invalid_webhook_is_refused_with_the_reason() {
         for (body, named) in [
             (r#"{"url":"example.com"}"#, "\"url\""),
             (r#"{"since":"yesterday"}"#, "\"since\""),
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hook_is_shown_without_its_secret() {
+    fn a_webhook_is_serialized_without_its_secret() {
         let at = Cursor { edition: LogId::of_bits(1), offset: 4 };
         let key = Key([9; KEY_BYTES]);
         let url = Url::parse("https://a.example").unwrap();

@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn any_other_spelling_is_an_own_key() {
+    fn any_other_spelling_is_an_application_key() {
         let too_large = ".4503599627370496.4503599627370496";
         for numbers in ["", ".1", ".1.", "..1", ".1.2", ".256.0", ".01.1", ".+1.1", ".1.1.1", "x.1.1", too_large] {
             assert_eq!(parse(numbers), None, "{numbers}");

@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_is_whole_or_named() {
+    fn a_number_must_be_an_integer_or_the_error_names_it() {
         for (query, wanted) in
             [("n=7.0", Some(7)), ("n=", None), ("", None), ("n=99999999999999999999", Some(u64::MAX))]
         {

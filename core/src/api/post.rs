@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_has_a_length() {
+    fn the_length_of_a_key_is_limited() {
         let key = |text: &str| {
             let headers = HeaderMap::from_iter([("idempotency-key".parse().unwrap(), text.parse().unwrap())]);
             header_digest(&headers).map_err(|problem| problem.status.as_u16())
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_becomes_a_question() {
+    fn any_body_becomes_a_request() {
         for (text, wanted) in [
             (r#"{"type":"request","a":1}"#, r#"{"type":"request","a":1}"#),
             (r#" {"a":1}"#, r#"{"type":"request","a":1}"#),

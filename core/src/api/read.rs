@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn parameters_are_read_or_named() {
+    fn parameters_are_parsed_or_named_in_the_error() {
         let plain = history("", "").unwrap();
         assert_eq!((plain.since, plain.limit, plain.wait, plain.newest), (None, 100, Duration::ZERO, false));
         let all = history("since=-5&limit=5000&wait=2m&order=newest&before=q8Zt1LmC-9", "").unwrap();

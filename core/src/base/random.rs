@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn below_stays_below_and_reaches_every_value() {
+    fn below_stays_in_range_and_reaches_every_value() {
         let mut random = Random::from_key([1; 32]);
         let mut seen = [false; 5];
         for _ in 0..1_000 {

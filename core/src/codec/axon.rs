@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_binary_message_cannot_pass_for_json() {
+    fn a_binary_message_is_never_mistaken_for_json() {
         let binary = Outgoing { kind: Kind::Binary, payload: "j:{".into(), name: None };
         assert_eq!(delivered(binary), encode(&[br#"j:{"base64":true,"data":"ajp7"}"#]));
     }

@@ -207,7 +207,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn numbers_come_back_and_only_one_encoding_of_each_does(
+        fn numbers_round_trip_and_have_one_encoding(
             wide in any::<u128>(), shift in 0u32..128, bytes in prop::collection::vec(any::<u8>(), 0..24)
         ) {
             let mut out = BytesMut::new();
@@ -223,8 +223,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_wide_or_longer_than_it_must_be_is_no_number() {
-        assert_eq!(reader(&[0x80, 0]).number(), None, "a zero behind the end");
+    fn overflowing_and_overlong_numbers_are_rejected() {
+        assert_eq!(reader(&[0x80, 0]).number(), None, "a trailing zero");
         assert_eq!(reader(&[0xFF; 30]).wide(), None);
         assert_eq!(reader(&[0xFF; 9]).number(), None, "cut short");
         assert_eq!(reader(&[0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 1]).number(), Some(u64::MAX));
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_count_that_the_bytes_or_the_limit_do_not_hold_is_none() {
+    fn a_count_beyond_the_input_or_the_limit_is_rejected() {
         assert_eq!(reader(&[2, 0, 0]).count(1, 10), Some(2));
         assert_eq!(reader(&[3, 0, 0]).count(1, 10), None);
         assert_eq!(reader(&[2, 0, 0]).count(2, 10), None);

@@ -38,7 +38,7 @@ impl Window {
         if bits >= Self::MIN.0 && bits <= Self::MAX.0 { Some(Window(bits)) } else { None }
     }
 
-    /// An invalid window size, which `Form` uses to represent encodings that it has no variant for.
+    /// An invalid window size, which `Encoding` uses to represent encodings that it has no variant for.
     pub(super) const fn reserved(code: u8) -> Self {
         assert!(code < Self::MIN.0 || code > Self::MAX.0);
         Window(code)
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_remembers_nothing_of_the_one_before() {
+    fn messages_share_no_compression_context() {
         let mut inflate = Inflate::new();
         assert_eq!(inflate.inflate(&[0xf2, 0x48, 0xcd, 0xc9, 0xc9, 0x07, 0x00], MAX), Ok(&b"Hello"[..]));
         // The RFC's example of a second message that points back into the first (section 7.2.3.2).
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_inflate_or_ends_within_a_block_is_invalid_data() {
+    fn corrupt_or_truncated_input_is_invalid_data() {
         let mut inflate = Inflate::new();
         let whole = encoded(&mut Deflate::new(), Window::MAX, &repetitive(3000));
         let (_, payload) = taken_apart(&whole);
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bomb_stops_at_the_limit_and_its_memory_is_given_back() {
+    fn a_bomb_stops_at_the_limit_and_its_memory_is_freed() {
         let (mut deflate, mut inflate) = (Deflate::new(), Inflate::new());
         let bomb = encoded(&mut deflate, Window::MAX, &vec![0; 10 << 20]);
         let (compressed, payload) = taken_apart(&bomb);
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_that_would_not_get_shorter_goes_as_it_is() {
+    fn an_incompressible_message_is_sent_uncompressed() {
         let mut deflate = Deflate::new();
         for payload in [&b""[..], b"x", b"Hello", &[0x9d, 0x13, 0x77, 0xe0, 0x4c, 0x2b, 0xa8, 0x51]] {
             assert_eq!(taken_apart(&encoded(&mut deflate, Window::MAX, payload)), (false, payload));
@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn each_window_is_kept_to() {
+    fn every_window_size_is_respected() {
         let mut deflate = Deflate::new();
         let mut sizes = Vec::new();
         for window in (9..=15).filter_map(Window::new) {
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn windows_that_zlib_cannot_make_do_not_exist() {
+    fn window_sizes_that_zlib_does_not_support_are_rejected() {
         let bits: Vec<u8> = (0..=255).filter_map(Window::new).map(Window::bits).collect();
         assert_eq!(bits, [9, 10, 11, 12, 13, 14, 15]);
     }
@@ -458,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn compressed_and_other_messages_mix_however_they_are_cut() {
+    fn compressed_and_plain_messages_mix_at_any_split() {
         let text = repetitive(4000);
         let frame = encoded(&mut Deflate::new(), Window::MAX, &text);
         let (_, body) = taken_apart(&frame);
@@ -486,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn a_compressed_message_keeps_the_rules_of_any_other() {
+    fn a_compressed_message_is_validated_like_any_other() {
         let stored = |payload: &[u8]| {
             let length = payload.len() as u16;
             [&[0x00], &length.to_le_bytes()[..], &(!length).to_le_bytes()[..], payload, &[0x00]].concat()
@@ -504,7 +504,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(128))]
 
         #[test]
-        fn every_message_comes_back(
+        fn every_message_round_trips(
             payload in prop_oneof![
                 prop::collection::vec(any::<u8>(), 0..5000),
                 prop::collection::vec(0u8..4, 0..70_000),
@@ -530,7 +530,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_make_inflating_panic_or_pass_the_limit(payload: Vec<u8>, bytes_max in 0u64..2000) {
+        fn inflating_never_panics_or_exceeds_the_limit(payload: Vec<u8>, bytes_max in 0u64..2000) {
             let mut inflate = Inflate::new();
             if let Ok(inflated) = inflate.inflate(&payload, bytes_max) {
                 prop_assert!(inflated.len() as u64 <= bytes_max);
@@ -539,7 +539,7 @@ mod tests {
         }
 
         #[test]
-        fn what_zlib_makes_at_any_level_fits_and_inflates(payload in prop::collection::vec(any::<u8>(), 0..20_000), level in 0u32..10) {
+        fn zlib_output_of_any_level_fits_and_inflates(payload in prop::collection::vec(any::<u8>(), 0..20_000), level in 0u32..10) {
             let mut compress = Compress::new(Compression::new(level), false);
             let mut out = Vec::with_capacity(payload.len() * 2 + 100);
             compress.compress_vec(&payload, &mut out, FlushCompress::Sync).unwrap();

@@ -353,7 +353,7 @@ mod tests {
         told.put_line(&mut line);
         told.put_event(&mut event, true);
         let json = r#"{"cursor":null,"time":0,"type":"text","data":"a\u2028€\u0085\u2029©\u000b"}"#;
-        assert_eq!(line, format!("\u{2028}{json}\n"), "earlier output is left alone");
+        assert_eq!(line, format!("\u{2028}{json}\n"), "earlier output is unchanged");
         assert_eq!(event, format!("event: wrs.json\ndata: {json}\n\n"));
     }
 
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn notes_say_the_same_in_every_form() {
+    fn notes_have_the_same_content_in_every_encoding() {
         let open = Note::Open(cursor(3), Resume::Gap(None));
         assert_eq!(
             text(|out| open.put_event(out, Some(3412))),
@@ -443,7 +443,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_payload_is_changed_or_forges_anything(
+        fn a_payload_arrives_unchanged_and_cannot_forge_an_event(
             texts in prop::collection::vec("([a\r\n\0: ]|data: |id: x|\u{feff}|é){0,8}", 1..4),
             as_json in any::<bool>(),
         ) {

@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn a_byte_that_is_not_ascii_is_seen_wherever_it_stands() {
+    fn a_non_ascii_byte_is_detected_at_any_position() {
         const MASK: [u8; 4] = [0x9a, 0x02, 0xff, 0x41];
         for length in 0..140 {
             for odd in 0..=length {
@@ -475,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn each_breach_of_the_header_is_told_at_its_byte() {
+    fn each_header_violation_is_reported_at_its_byte() {
         assert_eq!(reason(&[0x83], false), "reserved opcode");
         assert_eq!(reason(&[0x8b], false), "reserved opcode");
         assert_eq!(reason(&[0xa1], true), "reserved bit set");
@@ -505,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_claim_is_a_number_only() {
+    fn the_largest_declared_length_is_only_parsed() {
         let mut bytes = vec![0x82, 0xff, 0x7f];
         bytes.extend([0xff; 7]);
         bytes.extend([0; 4]);
@@ -514,7 +514,7 @@ mod tests {
     }
 
     #[test]
-    fn close_codes_that_never_stand_in_a_frame_are_known() {
+    fn reserved_close_codes_are_recognized() {
         for code in [0, 999, 1004, 1005, 1006, 1015, 1016, 1100, 2000, 2999, 5000, 65535] {
             assert!(!CloseCode(code).may_be_received(), "{code}");
         }
@@ -524,7 +524,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_reason_is_cut_at_a_character() {
+    fn a_long_reason_is_truncated_at_a_character_boundary() {
         let mut out = BytesMut::new();
         encode_close(&mut out, CloseCode::TOO_SLOW, &"ä".repeat(100));
         assert_eq!(out.len(), 2 + 2 + 122);
@@ -564,7 +564,7 @@ mod tests {
         }
 
         #[test]
-        fn a_mask_taken_off_in_parts_is_taken_off_whole(payload: Vec<u8>, mask: [u8; 4], cut: prop::sample::Index) {
+        fn unmasking_in_parts_equals_unmasking_at_once(payload: Vec<u8>, mask: [u8; 4], cut: prop::sample::Index) {
             let cut = cut.index(payload.len() + 1);
             let mut whole = payload.clone();
             unmask(&mut whole, mask, 0);
@@ -575,7 +575,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_make_the_header_panic(bytes: Vec<u8>, compression: bool, position: usize) {
+        fn header_parsing_never_panics(bytes: Vec<u8>, compression: bool, position: usize) {
             if let Ok(Some(header)) = parse(&bytes, compression) {
                 prop_assert!((6..=HEADER_BYTES_MAX).contains(&header.size) && header.size <= bytes.len());
             }

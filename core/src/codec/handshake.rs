@@ -189,7 +189,7 @@ pub fn encode_response(
 
 fn put_display(out: &mut BytesMut, text: std::fmt::Arguments<'_>) {
     let written = out.write_fmt(text);
-    debug_assert!(written.is_ok(), "a buffer in memory takes all text");
+    debug_assert!(written.is_ok(), "writing to a buffer cannot fail");
 }
 
 /// Returns the value of a header, or `None` if the header is missing, repeated or not ASCII.
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_count_in_any_case_place_and_line() {
+    fn header_tokens_match_in_any_case_position_and_line() {
         let fine = |outcome: Outcome<'_>| matches!(outcome, Outcome::Upgrade(_));
         assert!(with("Connection", &["keep-alive, uPgrade"], fine));
         assert!(with("Connection", &["keep-alive", "foo,\tUPGRADE ,, bar"], fine));
@@ -388,14 +388,14 @@ mod tests {
     }
 
     #[test]
-    fn what_asks_for_no_websocket_is_no_upgrade() {
+    fn a_request_for_another_protocol_is_not_an_upgrade() {
         assert!(with("Upgrade", &[], |outcome| outcome == Outcome::NotUpgrade));
         assert!(with("Upgrade", &["h2c, websocket2"], |outcome| outcome == Outcome::NotUpgrade));
         assert_eq!(parse(&Method::GET, Version::HTTP_10, &headers(&BASE), true), Outcome::OldHttp);
     }
 
     #[test]
-    fn another_version_is_told_apart_from_none() {
+    fn an_unsupported_version_differs_from_a_missing_one() {
         assert!(with("Sec-WebSocket-Version", &["8"], |outcome| outcome == Outcome::BadVersion));
         assert!(with("Sec-WebSocket-Version", &["14"], |outcome| outcome == Outcome::BadVersion));
         assert!(with("Sec-WebSocket-Version", &[], is_bad));
@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_handshake_is_bad() {
+    fn a_malformed_handshake_is_rejected() {
         assert!(is_bad(parse(&Method::POST, Version::HTTP_11, &headers(&BASE), true)));
         assert!(with("Connection", &["keep-alive"], is_bad));
         for keys in [
@@ -434,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_subprotocol_that_is_no_token_is_confirmed() {
+    fn the_first_subprotocol_that_is_not_a_token_is_confirmed() {
         assert_eq!(choose_subprotocol(&[]), None);
         assert_eq!(choose_subprotocol(&["wrs.token.A", "chat", "v2"]), Some("chat"));
         assert_eq!(choose_subprotocol(&["wrs.auth.B", "wrs.token.A"]), Some("wrs.token.A"));
@@ -442,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn compression_is_agreed_with_the_window_that_was_asked_for() {
+    fn compression_is_negotiated_with_the_requested_window() {
         assert_eq!(terms(&[]), Ok(None));
         assert_eq!(terms(&["permessage-deflate"]), Ok(Some((15, false))));
         assert_eq!(terms(&["permessage-deflate; client_max_window_bits"]), Ok(Some((15, false))));
@@ -488,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_extensions_are_bad() {
+    fn malformed_extensions_are_rejected() {
         for value in
             ["permessage-deflate;", "a b", ";", "a;b=", "a;b=\"c", "a;b=\"\"", "a;b=\"c d\"", "a,=", "a;b=\"\\"]
         {
@@ -497,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn compression_that_is_off_is_never_agreed() {
+    fn disabled_compression_is_never_negotiated() {
         let mut lines = BASE.to_vec();
         lines.push(("Sec-WebSocket-Extensions", "permessage-deflate"));
         let headers = headers(&lines);
@@ -508,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn the_answer_names_all_that_was_agreed() {
+    fn the_response_lists_everything_that_was_negotiated() {
         let mut out = BytesMut::new();
         let terms = DeflateTerms { window: Window::MIN, window_asked: true };
         encode_response(&mut out, &accept_key(KEY.1.as_bytes()), Some("chat"), Some(terms), "c-1");
@@ -520,7 +520,7 @@ mod tests {
     }
 
     #[test]
-    fn tungstenite_takes_our_answer() {
+    fn tungstenite_accepts_our_response() {
         use tungstenite::handshake::client::{ClientHandshake, generate_request};
         let request = http::Request::get("ws://localhost/channels/A/connect");
         let request = BASE.iter().fold(request, |request, (name, value)| request.header(*name, *value));
@@ -560,7 +560,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn accept_keys_are_tungstenites(key: Vec<u8>) {
+        fn accept_keys_match_those_of_tungstenite(key: Vec<u8>) {
             let theirs = tungstenite::handshake::derive_accept_key(&key);
             prop_assert_eq!(&accept_key(&key)[..], theirs.as_bytes());
         }

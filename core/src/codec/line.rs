@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn small_chunks_of_a_turn_leave_in_one_piece_and_a_large_one_alone() {
+    fn small_chunks_of_an_iteration_are_coalesced_and_a_large_one_is_not() {
         let mut line = Line::plain();
         line.push(frame(b"a"));
         line.push(frame(b"b"));
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_behind_the_frame_in_flight_can_be_dropped() {
+    fn output_after_the_frame_in_flight_can_be_dropped() {
         let mut line = Line::plain();
         line.push([frame(b"first"), frame(b"second"), frame(b"third")].concat().into());
         line.push(frame(b"fourth"));
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_in_flight_means_that_all_is_dropped() {
+    fn everything_is_dropped_if_no_frame_is_in_flight() {
         let mut line = Line::plain();
         line.push(frame(b"first"));
         line.truncate();
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn many_held_up_lines_cost_what_one_does() {
+    fn many_stalled_lines_use_as_much_memory_as_one() {
         const LINES: usize = 50;
         for size in [64, 1 << 10, 20 << 10, 100 << 10] {
             let held = Held::default();
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn a_held_up_line_keeps_nothing_alive_but_its_own_bytes() {
+    fn a_stalled_line_retains_only_its_own_bytes() {
         let mut backlog = Backlog::default();
         let buffer = Bytes::from(vec![0x82; 64 << 10]);
         let mut line = Line::plain();

@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_its_text_however_it_is_written() {
+    fn a_field_yields_its_text_in_any_notation() {
         for (body, texts) in [
             (&br#"{"aB":"x","b":5}"#[..], "x 5"),
             (br#" {"b" : 5.0 , "a\u0062":"\u0078", "c":{"b":1}, "d":1e999} "#, "x 5.0"),
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_form_says_the_same_where_one_may_come() {
+    fn a_form_is_equivalent_to_json_where_forms_are_allowed() {
         assert_eq!(ab("b=1+2&A-b=%C3%BC&c=3&b=\n", true).as_deref(), Ok("\u{fc} 1 2"));
         assert!(ab("aB=1", false).unwrap_err().contains("JSON object"));
         assert!(ab("aB=1&ab=2", true).unwrap_err().contains("\"aB\" appears more than once"));
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_a_body_is_told() {
+    fn an_invalid_body_is_refused_with_the_reason() {
         let deep = "[".repeat(60_000);
         for (body, why) in [
             (&br#"{"b":1,"b":1}"#[..], "\"b\" appears more than once"),

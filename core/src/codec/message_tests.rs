@@ -70,7 +70,7 @@ fn read_cut(bytes: &[u8], cuts: &[usize], limits: &Limits) -> (Vec<Item<'static>
     for cut in cuts.iter().copied().chain([usize::MAX]) {
         let (now, later) = rest.split_at(cut.min(rest.len()));
         let (more, failed) = read(&mut reader, now, limits);
-        assert!(fault.is_none() || (more.is_empty() && failed.is_none()), "something after a fault");
+        assert!(fault.is_none() || (more.is_empty() && failed.is_none()), "an item follows a fault");
         items.extend(more);
         fault = fault.or(failed);
         rest = later;
@@ -112,7 +112,7 @@ fn an_idle_reader_is_two_words_and_holds_nothing_once_a_message_is_whole() {
 }
 
 #[test]
-fn a_claimed_length_reserves_nothing() {
+fn a_declared_length_reserves_no_memory() {
     let limits = Limits { message_bytes_max: u64::MAX };
     let mut reader = Reader::new();
     let head = [0x82, 0xff, 0x7f, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0];
@@ -127,7 +127,7 @@ fn a_claimed_length_reserves_nothing() {
 }
 
 #[test]
-fn a_message_takes_no_more_room_than_its_length() {
+fn a_message_allocates_no_more_than_its_length() {
     let stream = frame(0x82, &[1; 100_000]);
     let mut reader = Reader::new();
     read(&mut reader, &stream[..70_000], &LIMITS);
@@ -184,7 +184,7 @@ fn a_character_may_straddle_fragments_but_not_the_end() {
 }
 
 #[test]
-fn binary_and_pings_are_any_bytes() {
+fn binary_messages_and_pings_accept_any_bytes() {
     let stream = [frame(0x82, b"\xff\xfe"), frame(0x89, b"\xc0"), frame(0x8a, b"\xc1")].concat();
     let items = [
         Item::Message { kind: Kind::Binary, payload: Cow::Borrowed(b"\xff\xfe") },
@@ -195,7 +195,7 @@ fn binary_and_pings_are_any_bytes() {
 }
 
 #[test]
-fn fragments_out_of_order_break_the_protocol() {
+fn fragments_out_of_order_are_a_protocol_error() {
     assert_eq!(fault_of(&[frame(0x80, b"x")]), CloseCode::PROTOCOL);
     assert_eq!(fault_of(&[frame(0x00, b"x")]), CloseCode::PROTOCOL);
     assert_eq!(fault_of(&[frame(0x01, b"x"), frame(0x81, b"y")]), CloseCode::PROTOCOL);
@@ -204,7 +204,7 @@ fn fragments_out_of_order_break_the_protocol() {
 }
 
 #[test]
-fn a_close_says_its_code_and_ends_the_reading() {
+fn a_close_frame_reports_its_code_and_ends_reading() {
     let close = |code, reason| Item::Close { code, reason: Cow::Borrowed(reason) };
     let rest = frame(0x81, b"unread");
     let stream = |payload: &[u8]| [frame(0x88, payload), rest.clone(), vec![0xff; 9]].concat();
@@ -306,7 +306,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn what_tungstenite_sends_comes_out_however_it_is_cut(
+    fn messages_from_tungstenite_are_decoded_at_any_split(
         all in prop::collection::vec(said(), 0..6),
         cuts in prop::collection::vec(prop_oneof![1usize..20, 1usize..2000, 1usize..100_000], 0..60),
     ) {
@@ -315,7 +315,7 @@ proptest! {
     }
 
     #[test]
-    fn what_tungstenite_reads_is_what_we_wrote(
+    fn tungstenite_decodes_our_messages(
         payloads in prop::collection::vec((any::<bool>(), ".{0,200}", 1usize..600), 0..8), pinged: [u8; 7],
     ) {
         let mut out = BytesMut::new();
@@ -342,7 +342,7 @@ proptest! {
     }
 
     #[test]
-    fn cuts_change_nothing_for_hostile_bytes(
+    fn hostile_input_gives_the_same_result_at_any_split(
         frames in prop::collection::vec(
             (prop_oneof![Just(0x00u8), Just(0x01), Just(0x02), Just(0x80), Just(0x81), Just(0x82), Just(0x88), Just(0x89), any::<u8>()],
              prop_oneof![prop::collection::vec(any::<u8>(), 0..10), ".{0,100}".prop_map(String::into_bytes)]), 0..12),
@@ -356,7 +356,7 @@ proptest! {
     }
 
     #[test]
-    fn garbage_makes_nothing_panic(stream: Vec<u8>, cuts in prop::collection::vec(1usize..9, 0..20)) {
+    fn arbitrary_input_never_panics(stream: Vec<u8>, cuts in prop::collection::vec(1usize..9, 0..20)) {
         let (_, fault) = read_cut(&stream, &cuts, &LIMITS);
         prop_assert!(fault.is_none_or(|fault| fault.reason.len() <= frame::REASON_BYTES_MAX));
     }

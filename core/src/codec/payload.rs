@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_keeps_no_memory_for_fragments_that_never_came() {
+    fn a_frame_keeps_no_memory_for_fragments_that_never_arrived() {
         let mut gathered = Gathered::default();
         gathered.append(&[7; 70_000], [0; 4], 1 << 20);
         let frame = gathered.into_frame(OpCode::Text).try_into_mut().unwrap();

@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_with_a_block_that_cannot_be_read_is_refused_whole() {
+    fn a_file_with_an_unreadable_block_is_refused_entirely() {
         let (one, key) = made();
         let (two, _) = made();
         let lines: Vec<&str> = two.lines().collect();
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_needs_a_passphrase_is_told_as_that() {
+    fn a_key_that_needs_a_passphrase_is_reported_as_such() {
         let (_, key) = made();
         let older = key.replacen("-----\n", "-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-256-CBC,00\n\n", 1);
         for locked in [key.replace("PRIVATE", "ENCRYPTED PRIVATE"), older] {
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_says_its_version_unless_it_is_the_first() {
+    fn a_certificate_has_a_version_field_unless_it_is_version_1() {
         let (certificate, _) = made();
         let certificate = certificates(certificate.as_bytes()).unwrap().remove(0);
         assert!(!is_version_1(&certificate));

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn each_transport_wraps_a_frame_in_its_own_way() {
+    fn each_transport_has_its_own_framing() {
         let encode = |receiver: Receiver| receiver.encode("a[\"5% hi\"]\n".into());
         assert_eq!(encode(Receiver::Xhr), "a[\"5% hi\"]\n");
         assert_eq!(encode(Receiver::EventSource), "data: a[\"5%25 hi\"]\r\n\r\n");

@@ -501,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn two_nodes_with_one_certificate_are_linked_whatever_each_is_called() {
+    fn nodes_with_the_same_certificate_link_regardless_of_host_names() {
         let tls = link_tls();
         for host in ["node-1.example", "10.0.0.1", "::1", "a_b", "-"] {
             let client = Line::encrypted_client(tls.client.clone(), host).unwrap();
@@ -568,7 +568,7 @@ mod tests {
     }
 
     #[test]
-    fn both_ends_are_told_in_words_why_there_is_no_link() {
+    fn both_ends_get_a_readable_reason_for_a_failed_link() {
         let (ours, other) = (link_tls(), link_tls());
         let shake = |mut client: Line, mut server: Line| {
             client.push(Bytes::from_static(b"wrs-link"));
@@ -592,18 +592,18 @@ mod tests {
     }
 
     #[test]
-    fn who_shows_no_certificate_is_not_linked() {
+    fn a_peer_without_a_certificate_is_rejected() {
         let client = Line::encrypted_client(probe_config().unwrap(), "node").unwrap();
         let refused = greet(client, Line::encrypted(link_tls().server).unwrap()).unwrap_err();
         assert!(refused.to_lowercase().contains("certificate"), "{refused}");
     }
 
     #[test]
-    fn who_shows_the_certificate_without_its_key_is_not_linked() {
+    fn a_peer_with_the_certificate_but_not_its_key_is_rejected() {
         // The certificate alone is not a secret, because every client that connects receives it.
         let ((certificate, _), (_, other_key)) = (pem(), pem());
         let tls = LinkTls::new(certificate.as_bytes(), other_key.as_bytes());
-        assert!(matches!(tls, Err(TlsError::Unfit(_))), "not even made: {tls:?}");
+        assert!(matches!(tls, Err(TlsError::Unfit(_))), "a mismatched key must be refused: {tls:?}");
     }
 
     #[test]
@@ -615,7 +615,7 @@ mod tests {
     }
 
     #[test]
-    fn rubbish_in_place_of_a_server_is_told_and_harms_nobody() {
+    fn garbage_from_a_server_is_reported_as_an_error() {
         let mut client = Line::encrypted_client(link_tls().client, "node").unwrap();
         let mut plain = Vec::new();
         assert!(matches!(client.received(b"HTTP/1.1 400 Bad Request\r\n\r\n", &mut plain), Incoming::Broken(_)));
@@ -623,7 +623,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_that_hold_no_certificate_or_no_key_are_told_apart() {
+    fn a_missing_certificate_and_a_missing_key_have_different_errors() {
         let (certificate, key) = pem();
         assert!(matches!(LinkTls::new(b"", key.as_bytes()), Err(TlsError::NoCertificate)));
         assert!(matches!(LinkTls::new(certificate.as_bytes(), b""), Err(TlsError::NoKey)));

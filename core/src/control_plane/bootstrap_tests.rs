@@ -133,7 +133,7 @@ fn one_name_that_resolves_to_all_serves_as_seeds() {
     sim.start();
     sim.start();
     sim.run_for(millis(5_000));
-    assert_eq!(clusters(&sim), 0, "one of three is no majority");
+    assert_eq!(clusters(&sim), 0, "one of three is not a majority");
     sim.names.insert("nodes.example".to_owned(), vec![ip(1), ip(0), ip(2)]);
     sim.converge_within(millis(10_000));
     sim.start();

@@ -643,8 +643,7 @@ impl Sim {
             self.check_lease_of(*life);
         }
         if let Command::Node(NodeChange::Closed(life)) = &command {
-            let lives = |peer: &SimNode| peer.cluster.life() == *life;
-            assert!(!self.nodes.values().any(lives), "a session was closed before its node noticed");
+            let has_session = |peer: &SimNode| peer.cluster.life() == *life; assert!(!self.nodes.values().any(has_session), "a session was closed before its node noticed");
         }
         if let Command::Create { id, .. } = &command {
             assert!(!self.rejected.contains(id), "a rejected change was applied");

@@ -115,7 +115,7 @@ fn clusters_without_a_shared_domain_do_not_merge() {
 /// Whenever and wherever a channel is created during a merge, no acknowledged change is lost, and the nodes end up in
 /// one cluster.
 #[test]
-fn a_channel_that_is_made_while_clusters_merge_is_kept() {
+fn a_channel_that_is_created_during_a_merge_is_kept() {
     for seed in from()..seeds(25) {
         let mut sim = two_clusters(seed, 2 + (seed % 2) as usize, 3, seed % 4 == 0);
         put_behind_load_balancer(&mut sim);

@@ -17,7 +17,7 @@ fn ipv4(n: usize) -> IpAddr {
     Sim::address(n).host.parse().unwrap()
 }
 
-/// Nodes behind one DNS name, each with an IPv4 and an IPv6 address. `answer` is whether they respond at the IPv6
+/// Nodes behind one DNS name, each with an IPv4 and an IPv6 address. `responds` is whether they respond at the IPv6
 /// address.
 fn with_two_addresses(seed: u64, count: usize, answer: bool) -> Sim {
     let mut sim = Sim::new(seed);
@@ -46,7 +46,7 @@ fn a_node_with_an_ipv4_and_an_ipv6_address_counts_once() {
         let mut sim = with_two_addresses(seed, 3, seed % 2 == 0);
         sim.start();
         sim.run_for(millis(5_000));
-        assert_eq!(sim.bootstrapped.len(), 0, "one of three is no majority");
+        assert_eq!(sim.bootstrapped.len(), 0, "one of three is not a majority");
         sim.start();
         sim.converge_within(millis(10_000));
         sim.start();
@@ -95,7 +95,7 @@ fn localhost_with_two_addresses_is_one_node() {
 }
 
 #[test]
-fn a_seed_that_is_listed_twice_counts_once_under_whatever_names() {
+fn a_seed_that_is_listed_under_two_names_counts_once() {
     let alias = NodeAddress { host: "node-0.example".to_owned(), port: Some(4000) };
     for twice in [Sim::address(0), alias.clone()] {
         let mut sim = Sim::new(3);
@@ -173,7 +173,7 @@ fn a_node_explains_why_a_seed_rejects_its_join() {
 }
 
 #[test]
-fn a_node_whose_seed_has_lost_its_majority_names_that_and_the_recovery() {
+fn a_node_reports_that_its_seed_has_lost_its_majority_and_suggests_recovery() {
     let mut sim = Sim::new(7);
     sim.config.seeds = (0..3).map(Sim::address).collect();
     for n in 0..3 {

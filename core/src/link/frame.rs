@@ -39,7 +39,7 @@ pub(super) const START: u8 = 16;
 pub(super) const RELIABLE: u8 = 17;
 /// Acknowledges all reliable messages up to this sequence number.
 pub(super) const ACK: u8 = 18;
-/// A best-effort message, which is opaque to the gate.
+/// A best-effort message, which is opaque to the link layer.
 pub(super) const BEST_EFFORT: u8 = 19;
 /// A ping with a number.
 pub(super) const PING: u8 = 20;

@@ -14,7 +14,7 @@
 //! Heartbeats are best-effort messages, so that class overtakes queued reliable messages. Large reliable messages are
 //! sent in parts, and `window` limits the bytes in flight.
 //!
-//! Report connection events to the gate ([`PeerLinks::linked`], [`PeerLinks::received`], …) and poll it for events with
+//! Report connection events to `PeerLinks` ([`PeerLinks::linked`], [`PeerLinks::received`], …) and poll it for events with
 //! [`PeerLinks::next_heard`]. Outgoing messages are buffered until [`PeerLinks::flush`] is called at the end of the event loop
 //! iteration.
 
@@ -71,7 +71,7 @@ pub(crate) const FRAME_BYTES_MIN: usize = 8 << 20;
 /// The upper bound on the frame size that a peer can announce in its hello.
 const FRAME_BYTES_CAP: usize = (1 << 30) + FRAME_OVERHEAD;
 
-/// An event that the gate reports to its node.
+/// An event that [`PeerLinks`] reports to its node.
 #[derive(Debug)]
 pub enum Heard {
     /// The link to a node session is up. Best-effort messages that were sent before this event are lost.
@@ -217,7 +217,7 @@ impl std::fmt::Debug for PeerLinks {
 }
 
 impl PeerLinks {
-    /// Creates a gate without links. `random` must be a stream that only the gate uses.
+    /// Creates an instance without links. `random` must be a stream that nothing else uses.
     pub(crate) fn with_config(config: Arc<Config>, introduction: Introduction, random: Random) -> Self {
         let current = config.cluster_secret.as_ref().map(Secret::expose).unwrap_or_default();
         let secrets = config.cluster_secret_old.as_ref().map(Secret::expose).into_iter().chain([current]);
@@ -251,7 +251,7 @@ impl PeerLinks {
         &self.introduction
     }
 
-    /// Updates the information that this node advertises. A new node session resets the gate: it closes all
+    /// Updates the information that this node advertises. A new node session resets this instance: it closes all
     /// connections, drops all reliable messages and redials the expected peers. Any other change is sent to the linked
     /// peers.
     pub fn set_introduction(&mut self, now: Time, introduction: Introduction, out: &mut Actions) {
@@ -352,7 +352,7 @@ impl PeerLinks {
         more
     }
 
-    /// Handles a failed dial. Returns false if the gate did not start it.
+    /// Handles a failed dial. Returns false if this instance did not start it.
     pub fn dial_failed(&mut self, now: Time, dial: DialId, why: String) -> bool {
         match self.dials.remove(&dial).map(|attempt| attempt.purpose) {
             Some(Purpose::Discover) => self.events.push_back(Heard::Unmet { dial, why: LinkEnd::Unreachable(why) }),
@@ -362,7 +362,7 @@ impl PeerLinks {
         true
     }
 
-    /// Returns whether the gate owns this connection.
+    /// Returns whether this instance owns this connection.
     pub fn has(&self, conn: ConnId) -> bool {
         self.conns.contains_key(&conn)
     }

@@ -112,7 +112,7 @@ pub(super) struct Link {
     ping_due: bool,
     /// Whether this node's updated introduction must be sent to the peer.
     pub(super) introduction_due: bool,
-    /// Whether it is in the gate's list of links to flush.
+    /// Whether it is in the list of links to flush.
     pub(super) dirty: bool,
 }
 

@@ -100,7 +100,7 @@ pub(crate) struct QueueFeatures {
     pub(crate) group_limit: u32,
     /// Whether users can read and cancel the tasks that they have added.
     pub(crate) own_tasks: bool,
-    /// The channel that is told of each new dead letter.
+    /// The channel that is notified of each new dead letter.
     pub(crate) dead_letters: Option<ChannelText>,
 }
 

@@ -1,4 +1,4 @@
-//! Who is on the sources of a feed.
+//! The occupancy of a feed's sources.
 
 use std::sync::Arc;
 

@@ -8,7 +8,7 @@ use crate::auth::grant::Denied;
 /// The largest state, in bytes of JSON.
 pub(crate) const STATE_BYTES_MAX: usize = 1 << 10;
 
-/// The JSON text of a state. `None` stands for `null`, which is no state.
+/// The JSON text of a state. `None` stands for `null`, which means no state.
 pub(crate) type StateValue = Option<Arc<str>>;
 
 /// Identifies a subscription to the other subscribers of its channel. It reveals nothing about the client id.

@@ -9,7 +9,7 @@ use crate::base::id::{NodeSession, ShardId};
 /// The cluster protocol version that introduced wildcards.
 pub(crate) const WILDCARDS_SINCE: u8 = 7;
 
-/// Who has subscribers of one pattern.
+/// The shards and nodes that have subscribers of one pattern.
 #[derive(Clone)]
 pub(crate) struct Interest {
     pub(crate) pattern: ChannelName,

@@ -78,7 +78,7 @@ enum Started {
     Absent(ChannelName),
 }
 
-/// Who has sent a batch.
+/// The sender of a batch.
 #[derive(Debug)]
 struct Client {
     conn: ConnId,
@@ -420,7 +420,7 @@ impl Adapter for Batches {
                 return spawn(io, key);
             }
             // A job returns to a publisher only if it is in the queue, and a batch sends no requests that could get replies.
-            (purpose, other) => return debug_assert!(false, "{other:?} is no response to {purpose:?}"),
+            (purpose, other) => return debug_assert!(false, "{other:?} is not a response to {purpose:?}"),
         };
         if let Some(batch) = self.batches.get_mut(&key) {
             batch.settle(io, index, result);

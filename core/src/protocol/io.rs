@@ -262,7 +262,7 @@ impl Io<'_> {
         self.respond_unrecorded(stream, response);
     }
 
-    /// For an error that is already recorded, or that is no refusal.
+    /// For an error that is already recorded, or that is not a refusal.
     pub(super) fn respond_unrecorded(&mut self, stream: StreamId, response: Result<Answer, Problem>) {
         self.conns().respond(stream, &response.unwrap_or_else(|problem| problem.answer()));
     }

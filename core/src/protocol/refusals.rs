@@ -97,7 +97,7 @@ fn safe_detail(problem: &Problem) -> Cow<'static, str> {
 }
 
 impl Io<'_> {
-    /// Who is on a connection. Returns `None` if the connection is gone.
+    /// Identifies the client on a connection. Returns `None` if the connection is gone.
     pub(super) fn subject(&self, conn: ConnId) -> Option<Subject> {
         let caller = self.services.requests.caller(conn).or_else(|| self.services.refusals.caller(conn));
         let (caller, client) = (caller.cloned().unwrap_or_default(), self.transport.client(conn));

@@ -276,7 +276,7 @@ impl Pending {
             }
             (Notification::Defined(report), _) => return self.on_defined(io, *report),
             (Notification::Webhooks(states), _) => return Some(self.response(io, &states)),
-            (other, stage) => debug_assert!(false, "{other:?} is no response to {stage:?}"),
+            (other, stage) => debug_assert!(false, "{other:?} is not a response to {stage:?}"),
         }
         None
     }

@@ -204,14 +204,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_block_is_refused() {
+    fn an_invalid_block_is_refused() {
         for bad in ["", "10.0.0.0/33", "::/129", "10.0.0/8", "10.0.0.0/", "10.0.0.0/+8", "host", "10.0.0.0/8/8"] {
             assert_eq!(AddressBlock::parse(bad), None, "{bad}");
         }
     }
 
     #[test]
-    fn a_node_address_reads_what_it_writes() {
+    fn a_node_address_round_trips() {
         for text in ["node-1.example:4000", "node_1", "10.0.0.1:65535", "[::1]:4000", "[2001:db8::1]"] {
             assert_eq!(NodeAddress::parse(text).unwrap().to_string(), text);
         }
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_an_origin_is_refused() {
+    fn an_invalid_origin_is_refused() {
         for bad in ["", "app.example", "https://", "https://app.example/", "https://app.example/x", "1://x", "a b://x"]
         {
             assert_eq!(Origin::parse(bad), None, "{bad}");

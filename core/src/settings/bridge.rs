@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn the_configured_hosts_stand_in_for_an_announced_ip_address_only() {
+    fn the_configured_hosts_are_aliases_only_for_an_announced_ip_address() {
         let engine = BridgeSettings::read_engine("rediss://a:1 rediss://a:2 rediss://b").unwrap();
         let names = |host| engine.announced(host, 1).unwrap().certificate_names().collect::<Vec<_>>().join(" ");
         assert_eq!(["10.0.0.1", "::1", "c"].map(names), ["10.0.0.1 a b", "::1 a b", "c"]);

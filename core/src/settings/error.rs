@@ -10,7 +10,7 @@ const COMMAND_BYTES_MAX: usize = 12;
 const LIST_COMMANDS: &str = "Use --help to list the commands.";
 const LIST_FLAGS: &str = "The command \"settings\" lists the flags.";
 
-/// Why there is no configuration. One line; the program prints it on stderr and exits with 2.
+/// A configuration error, in one line. The program prints it on stderr and exits with 2.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ConfigError {
     /// A value that its variable does not allow.
@@ -36,7 +36,7 @@ pub enum ConfigError {
         /// The nearest known flag, if one is near.
         meant: Option<String>,
     },
-    /// An argument that is no command. It may be a stray token, so that only its place is shown.
+    /// An argument that is not a command. It may be a stray token, so only its position is shown.
     UnknownCommand {
         /// Counted from 1.
         position: usize,

@@ -404,7 +404,7 @@ fn a_variable_in_json_namespaces_gets_a_warning() {
 }
 
 #[test]
-fn an_empty_file_is_not_reloaded_unless_the_namespaces_come_from_elsewhere() {
+fn an_empty_file_is_not_reloaded_unless_the_namespaces_have_another_source() {
     let reread = |env: Pairs<'_>, content: &'static str| {
         let sources = start("--config a --auth --auth-token t --auth-resources manage", env, &[("a", b"port = 1")]);
         sources.unwrap().sources.reread(&|_, _| Ok(content.into()), &mut Vec::new()).map_err(|why| why.to_string())

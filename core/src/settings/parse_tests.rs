@@ -28,7 +28,7 @@ fn warnings(env: &[(&str, &str)]) -> Vec<String> {
 }
 
 #[test]
-fn nothing_set_serves_with_the_documented_defaults_and_no_warning() {
+fn an_empty_configuration_has_the_documented_defaults_and_no_warning() {
     let Parsed { command, config, warnings } = run(&[], &[]).unwrap();
     assert_eq!(command, Command::Serve);
     assert_eq!(warnings, Vec::<String>::new());
@@ -42,7 +42,7 @@ fn nothing_set_serves_with_the_documented_defaults_and_no_warning() {
 }
 
 #[test]
-fn every_variable_arrives_in_its_field() {
+fn every_variable_sets_its_field() {
     let config = config(
         &[],
         &[
@@ -133,7 +133,7 @@ fn every_variable_arrives_in_its_field() {
 }
 
 #[test]
-fn flags_win_over_variables_and_the_last_flag_over_the_first() {
+fn flags_override_variables_and_later_flags_override_earlier_ones() {
     let env = [("WRS_API_PORT", "1000"), ("WRS_DEBUG", "true")];
     assert_eq!(config(&["-p", "2000"], &env).api_port, 2000);
     assert_eq!(config(&["-p", "2000", "--api-port=3000"], &env).api_port, 3000);
@@ -149,7 +149,7 @@ fn flags_win_over_variables_and_the_last_flag_over_the_first() {
 }
 
 #[test]
-fn what_stands_around_a_value_is_no_part_of_it() {
+fn whitespace_and_quotes_around_a_value_are_stripped() {
     for text in ["/var/lib/wrs", "\"/var/lib/wrs\"", "'/var/lib/wrs'\r", "/var/lib/wrs\r\n", "\u{feff}/var/lib/wrs "] {
         assert_eq!(config(&[], &[("WRS_DATA_DIR", text)]).data_dir.unwrap().to_str(), Some("/var/lib/wrs"), "{text:?}");
         assert_eq!(config(&["--data-dir", text], &[]).data_dir.unwrap().to_str(), Some("/var/lib/wrs"), "{text:?}");
@@ -160,7 +160,7 @@ fn what_stands_around_a_value_is_no_part_of_it() {
 }
 
 #[test]
-fn nodes_that_took_quotes_for_a_part_of_the_secret_are_linked_too() {
+fn nodes_that_read_quotes_as_part_of_the_secret_can_still_link() {
     let secrets = |env: &[(&str, &str)]| {
         let config = config(&[], env);
         let shown = |secret: Option<Secret>| secret.map(|secret| String::from_utf8(secret.expose().to_vec()).unwrap());
@@ -174,7 +174,7 @@ fn nodes_that_took_quotes_for_a_part_of_the_secret_are_linked_too() {
 
 #[cfg(unix)]
 #[test]
-fn what_is_no_text_is_refused_by_name() {
+fn a_value_that_is_not_utf8_is_refused_by_name() {
     use std::ffi::OsString;
     use std::os::unix::ffi::OsStringExt;
     // As a terminal that is set to Latin-1 sends them: a byte for each letter.
@@ -247,7 +247,7 @@ fn the_port_follows_tls_unless_it_is_set() {
     assert_eq!(config_tls.api_port, 8443);
     assert!(config_tls.public_ssl, "links follow the service");
     assert_eq!(config(&["-p", "443"], &tls).api_port, 443);
-    assert!(config(&["--public-ssl"], &[]).public_ssl, "a proxy may do the TLS");
+    assert!(config(&["--public-ssl"], &[]).public_ssl, "a proxy may terminate TLS");
 }
 
 #[test]
@@ -289,7 +289,7 @@ fn commands_are_read_and_their_arguments_are_left_alone() {
 }
 
 #[test]
-fn a_bad_value_is_named_with_what_is_allowed() {
+fn an_invalid_value_is_reported_with_the_allowed_values() {
     assert_eq!(
         refusal(&[], &[("WRS_API_PORT", "80a")]),
         r#"WRS_API_PORT="80a": must be a whole number from 0 to 65535"#
@@ -327,7 +327,7 @@ fn a_bad_value_is_named_with_what_is_allowed() {
 }
 
 #[test]
-fn what_does_not_fit_together_is_refused() {
+fn conflicting_settings_are_refused() {
     for (env, why) in [
         (&[("WRS_AUTH", "true")][..], "WRS_AUTH_TOKEN"),
         (&[("WRS_AUTH", "true"), ("WRS_AUTH_TOKEN", "")], "WRS_AUTH_TOKEN"),
@@ -388,7 +388,7 @@ fn an_unknown_variable_is_a_warning_with_a_hint() {
 }
 
 #[test]
-fn kubernetes_service_links_are_no_warning() {
+fn kubernetes_service_links_cause_no_warning() {
     let links = [
         ("WRS_SERVICE_HOST", "10.0.0.1"),
         ("WRS_SERVICE_PORT", "80"),
@@ -415,7 +415,7 @@ fn both_spellings_of_a_variable_work_and_the_right_one_wins() {
 }
 
 #[test]
-fn what_is_legal_but_unwise_is_a_warning() {
+fn risky_settings_get_a_warning() {
     assert!(warnings(&[("WRS_BIND", "0.0.0.0")])[0].contains("without WRS_AUTH"));
     assert!(config(&["--bind", "0.0.0.0"], &[]).is_open() && !config(&["--bind", "::1"], &[]).is_open());
     let guarded = [("WRS_BIND", "0.0.0.0"), ("WRS_AUTH", "true"), ("WRS_AUTH_TOKEN", "x")];
@@ -436,7 +436,7 @@ fn what_is_legal_but_unwise_is_a_warning() {
 }
 
 #[test]
-fn the_nodes_own_origin_is_let_in_where_others_are_listed() {
+fn the_nodes_own_origin_is_allowed_when_others_are_listed() {
     let public = ["--domain", "relay.example", "--public-ssl", "--public-api-port", "443"];
     let listed = config(&public, &[("WRS_ALLOWED_ORIGINS", "https://a.example"), ("WRS_CORS_ORIGINS", "none")]);
     assert!(
@@ -501,7 +501,7 @@ proptest! {
     }
 
     #[test]
-    fn distance_is_symmetric_and_zero_for_equals_alone(a in "[ab]{0,6}", b in "[ab]{0,6}") {
+    fn distance_is_symmetric_and_zero_only_for_equal_strings(a in "[ab]{0,6}", b in "[ab]{0,6}") {
         prop_assert_eq!(distance(&a, &b), distance(&b, &a));
         prop_assert_eq!(distance(&a, &b) == 0, a == b);
         prop_assert!(distance(&a, &b) <= a.len().max(b.len()));

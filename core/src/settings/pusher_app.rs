@@ -2,7 +2,7 @@
 
 use super::Secret;
 
-/// The longest id or key of an application, in bytes: both stand in URLs.
+/// The longest id or key of an application, in bytes: both appear in URLs.
 const NAME_BYTES_MAX: usize = 100;
 
 /// One application: who its clients and its backend say that they are.
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_application_is_three_words() {
+    fn an_application_has_an_id_a_key_and_a_secret() {
         let app = PusherApp::parse("3:278d425bdf160c739803:7ad3:x").unwrap();
         assert_eq!((&*app.id, &*app.key, app.secret.expose()), ("3", "278d425bdf160c739803", &b"7ad3:x"[..]));
         let app = PusherApp::parse("shop.test:ZXhhbXBsZQ==:base64:a+b/c=").unwrap();

@@ -116,7 +116,7 @@ fn matches_from_start(regex: &Regex, path: &str) -> bool {
 }
 
 /// The rules of a text without white space. A regex may hold commas of its own (`/x{1,2}`): one separates only where nothing or
-/// another rule stands behind it.
+/// another rule follows it.
 fn split_at_commas(text: &str) -> impl Iterator<Item = &str> {
     let mut rest = text;
     std::iter::from_fn(move || {
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn commas_separate_rules_and_not_what_a_regex_holds() {
+    fn commas_separate_rules_except_inside_a_regex() {
         let texts = |text: &str| rules(text).0.iter().map(|rule| rule.text.clone()).collect::<Vec<_>>().join(" ");
         for (written, read) in [
             ("DELETE:/channels,POST:/channels,*:/reset", "DELETE:/channels POST:/channels *:/reset"),
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ready_set_guards_what_is_managed_and_nothing_that_is_used() {
+    fn the_manage_preset_protects_management_routes_but_not_messaging() {
         for text in ["manage", "Manage", "manage,GET:/readme", "GET:/readme, manage"] {
             let rules = rules(text);
             for (method, path) in [
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_list_guards_everything() {
+    fn an_empty_list_protects_everything() {
         for all in ["", "  ", "*:*", "*:"] {
             assert!(rules(all).guards("GET", "/") && rules(all).guards("DELETE", "/reset"), "{all:?}");
         }
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_and_alternatives_cannot_lift_the_anchor() {
+    fn flags_and_alternatives_cannot_bypass_the_anchor() {
         for text in ["GET:a|/b", "GET:(?i)/B", "GET:(?x)/b#c", "GET:(?m)/b$"] {
             assert!(rules(text).guards("GET", "/b"), "{text}");
             assert!(!rules(text).guards("GET", "/x/b"), "{text}");
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_named_in_one_line() {
+    fn an_invalid_rule_is_reported_in_one_line() {
         for bad in
             ["/channels", "*", "GET", ":/x", "G ET:/x GET", "G*T:/x", "GET:(", "GET:a)|(b", "GET:*/x", "GET:a{9999999}"]
         {

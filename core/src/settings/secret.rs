@@ -52,13 +52,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_never_shows_itself() {
+    fn a_secret_is_never_printed() {
         let secret = Secret::new("hunter2");
         assert_eq!(format!("{secret} {secret:?} {secret:#?}"), "*** *** ***");
     }
 
     #[test]
-    fn a_secret_matches_itself_alone() {
+    fn a_secret_matches_only_itself() {
         let secret = Secret::new("hunter2");
         assert!(secret.matches(b"hunter2"));
         for other in [&b""[..], b"hunter", b"hunter22", b"Hunter2"] {

@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn zero_is_none_only_where_it_says_so() {
+    fn zero_means_none_only_where_documented() {
         assert_eq!((millis_or_none("0", 10, 100), millis_or_none("0s", 10, 100)), (Ok(None), Ok(None)));
         assert_eq!(millis_or_none("10", 10, 100), Ok(Some(Duration::from_millis(10))));
         assert!(millis_or_none("9", 10, 100).is_err() && millis("0", 10, 100).is_err());

@@ -86,11 +86,11 @@ pub(crate) struct Config {
     pub(crate) channels_max: u64,
     /// `WRS_MAX_CLIENTS`.
     pub(crate) clients_max: u64,
-    /// `WRS_MAX_MESSAGE_RATE`. 0 is no limit.
+    /// `WRS_MAX_MESSAGE_RATE`. 0 means unlimited.
     pub(crate) message_rate_max: u64,
-    /// `WRS_MAX_CREATE_RATE`. 0 is no limit.
+    /// `WRS_MAX_CREATE_RATE`. 0 means unlimited.
     pub(crate) create_rate_max: u64,
-    /// `WRS_MAX_CLIENTS_PER_ADDRESS`. 0 is no limit.
+    /// `WRS_MAX_CLIENTS_PER_ADDRESS`. 0 means unlimited.
     pub(crate) clients_per_address_max: u64,
     /// `WRS_MAX_CLIENTS_PER_USER`, or 0 for no limit.
     pub(crate) clients_per_user_max: u64,

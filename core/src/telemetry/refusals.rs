@@ -28,7 +28,7 @@ pub(crate) enum Signal {
     CloseCode(u16),
 }
 
-/// Who was refused, as far as that is known.
+/// The refused client, as far as it is known.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Subject {
     pub(crate) address: IpAddr,

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reason_tells_a_missing_claim_from_a_wrong_one() {
+    fn the_reason_distinguishes_a_missing_claim_from_a_wrong_one() {
         assert_invalid(check("relay", json!({})), "is missing");
         assert_invalid(check("relay", json!({"aud": "web"})), "does not contain");
         assert_invalid(check(r#"{"azp":"web"}"#, json!({})), "No claim");

@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_tells_whether_it_depends_on_the_jwt() {
+    fn a_grant_reports_whether_it_depends_on_the_jwt() {
         let origin = |token| match access(
             after(0, &catalogue()),
             &user(json!({})).with_channel_token(token),

@@ -40,7 +40,7 @@ impl Directions {
     }
 }
 
-/// The quotas of a namespace. `None` is no limit.
+/// The quotas of a namespace. `None` means unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct NamespaceLimits {
     /// The channels that one user has created by first use.

@@ -1,4 +1,4 @@
-//! Who makes a request: the credentials of a request after verification.
+//! The verified credentials of a request.
 
 use std::net::IpAddr;
 use std::sync::Arc;

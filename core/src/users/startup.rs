@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn users_and_namespaces_require_guarded_management() {
+    fn users_and_namespaces_require_authenticated_management() {
         for variable in [JWT, ("WRS_NAMESPACES", "{}")] {
             assert_error(start(&[variable], ""), &format!("{} requires WRS_AUTH=true", variable.0));
             assert_eq!(start_guarded(&[variable], ""), Ok(Vec::new()));

@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marks_and_settings_of_other_tools_are_no_part_of_the_text() {
+    fn byte_order_marks_and_front_matter_are_stripped() {
         let plain = render("# Guide\n\nText.\n").text;
         for text in [
             "\u{feff}# Guide\n\nText.\n",
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn an_attribute_cannot_be_left_by_what_stands_in_it() {
+    fn an_attribute_value_cannot_escape_its_quotes() {
         let guide = render("```\"><script>\nx\n```\n\n[a](/x\"onclick=y 'ti\"tle')\n\n## A \"quoted\" <heading>\n");
         assert!(!guide.text.contains("<script"), "{}", guide.text);
         assert!(guide.text.contains("data-language=\"&quot;&gt;&lt;script&gt;\""), "{}", guide.text);
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_leads_to_the_web_to_mail_or_within_the_node() {
+    fn links_must_be_web_mailto_or_relative_urls() {
         for good in [
             "https://example.org/a:b",
             "HTTP://x",
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_wide_can_be_scrolled_by_keyboard() {
+    fn wide_elements_can_be_scrolled_by_keyboard() {
         let guide = render("| a | b |\n|---|---|\n| 1 | 2 |\n\n    code\n");
         assert!(guide.text.contains("tabindex=\"0\"><table>"), "{}", guide.text);
         assert!(guide.text.contains("</table>\n</div>"), "{}", guide.text);

@@ -506,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn the_policy_allows_the_style_and_script_that_stand_in_the_page_and_no_other() {
+    fn the_policy_allows_only_the_inline_style_and_script_of_the_page() {
         let pages = Pages::new(&context());
         for page in [Page::Landing, Page::Client, Page::Readme, Page::Docs] {
             let asset = pages.get(page);
@@ -563,7 +563,7 @@ mod tests {
     }
 
     #[test]
-    fn every_gap_is_filled_and_the_page_itself_is_marked() {
+    fn every_placeholder_is_filled_and_the_current_page_is_marked() {
         let pages = Pages::new(&context());
         for page in [Page::Landing, Page::Client, Page::Readme, Page::Docs] {
             let html = std::str::from_utf8(&pages.get(page).body).unwrap();
@@ -576,7 +576,7 @@ mod tests {
     }
 
     #[test]
-    fn examples_name_the_service_as_it_is_seen_outside() {
+    fn examples_use_the_public_address_of_the_service() {
         let mut context = context();
         assert!(text(&context, Page::Landing).contains("ws://relay.example:8080</span>/channels/ID/connect"));
         assert!(text(&context, Page::Readme).contains("http://relay.example:8080/channels"));
@@ -598,7 +598,7 @@ mod tests {
     }
 
     #[test]
-    fn the_test_client_shows_the_sign_in_and_the_landing_page_the_address_bar_where_they_serve() {
+    fn the_sign_in_and_the_address_bar_appear_only_where_they_are_useful() {
         let mut context = context();
         assert!(!text(&context, Page::Client).contains("id=\"sign-in\""));
         assert!(!text(&context, Page::Landing).contains("/channels/create"));
@@ -609,7 +609,7 @@ mod tests {
     }
 
     #[test]
-    fn configuration_adds_no_markup_and_is_not_searched_for_gaps() {
+    fn configuration_adds_no_markup_and_is_not_searched_for_placeholders() {
         let mut context = context();
         context.domain = "<script>x</script>{{version}}\"'".to_owned();
         let html = text(&context, Page::Landing);
@@ -643,7 +643,7 @@ mod tests {
     }
 
     #[test]
-    fn every_response_says_what_it_is_and_that_it_is_nothing_else() {
+    fn every_response_has_a_content_type_and_forbids_sniffing() {
         let pages = Pages::new(&context());
         for page in Page::ALL {
             let headers: Vec<_> = pages.get(page).headers().collect();

@@ -81,7 +81,7 @@ mod tests {
         for pattern in Pattern::ALL {
             assert!(schema["description"].as_str().unwrap().contains(&format!("`{}`: ", pattern.as_str())));
         }
-        assert!(!document.to_string().contains("{{"), "every gap is filled");
+        assert!(!document.to_string().contains("{{"), "every placeholder is filled");
     }
 
     #[test]
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn every_reference_leads_somewhere() {
+    fn every_reference_resolves() {
         let document = parsed();
         let mut references = 0;
         visit(&document, &mut |value| {
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_are_named_once_tagged_and_declare_the_parameters_of_their_path() {
+    fn operations_have_unique_ids_tags_and_their_path_parameters() {
         let document = parsed();
         let tags: Vec<&Value> = document["tags"].as_array().unwrap().iter().map(|tag| &tag["name"]).collect();
         let mut names = Vec::new();
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_may_change_something_is_told_what_401_503_and_504_mean() {
+    fn mutating_operations_document_401_503_and_504() {
         let document = parsed();
         for (route, operation) in operations(&document) {
             let changes = route.starts_with("post")

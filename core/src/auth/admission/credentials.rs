@@ -314,7 +314,7 @@ mod tests {
         assert_eq!(
             authorizes(&format!("{}auth=api", "auth=&".repeat(40)), &[], ""),
             (true, false),
-            "empty ones cost nothing"
+            "empty tokens do not count towards the limit"
         );
     }
 

@@ -234,7 +234,7 @@ mod tests {
             if done {
                 return Ok((taken, Some(body.into_bytes())));
             }
-            assert_eq!(taken, given, "all is taken until the body is complete");
+            assert_eq!(taken, given, "all input is consumed until the body is complete");
             if given == input.len() {
                 break;
             }
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_ends_where_it_says() {
+    fn a_body_ends_at_its_declared_length() {
         assert_eq!(read(BodyKind::None, b"GET"), Ok((0, Some(Bytes::new()))));
         assert_eq!(read(BodyKind::Length(3), b"abcGET"), Ok((3, Some(Bytes::from("abc")))));
         assert_eq!(read(BodyKind::Length(3), b"ab"), Ok((2, None)));
@@ -261,14 +261,14 @@ mod tests {
     }
 
     #[test]
-    fn chunks_lose_their_dressing() {
+    fn chunk_framing_is_removed() {
         assert_eq!(chunked("3\r\nabc\r\n00A;x=\"y z\"\r\n0123456789\r\n0\r\n\r\n").unwrap(), "abc0123456789");
         assert_eq!(chunked("1\r\n\n\r\n0;last\r\nA: b\r\nC:\r\n\r\n").unwrap(), "\n");
         assert_eq!(chunked("0\r\n\r\n").unwrap(), "");
     }
 
     #[test]
-    fn doubtful_chunks_are_refused() {
+    fn ambiguous_chunks_are_refused() {
         for bad in [
             "\r\n",
             ";\r\n",
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_that_will_be_too_long_is_refused_before_it_comes() {
+    fn an_oversized_body_is_refused_before_it_arrives() {
         assert_eq!(Body::new(BodyKind::Length(65), &LIMITS).err(), Some(HttpFault::BodyTooLong));
         assert_eq!(Body::new(BodyKind::Length(u64::MAX), &LIMITS).err(), Some(HttpFault::BodyTooLong));
         assert!(Body::new(BodyKind::Length(64), &LIMITS).is_ok());
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_thrown_away_is_bounded_too() {
+    fn discarded_bytes_are_limited_too() {
         let extension = format!("1;{}\r\na\r\n", "x".repeat(1000)).repeat(5);
         assert_eq!(read(BodyKind::Chunked, extension.as_bytes()), Err(HttpFault::ExtensionsTooLong));
         let trailers = format!("0\r\n{}", "A: b\r\n".repeat(1100));
@@ -320,7 +320,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_body_reads_the_same_however_it_is_cut(
+        fn a_body_parses_the_same_at_any_split(
             pieces in proptest::collection::vec("(1\r\na\r\n|5;e\r\nhello\r\n|0\r\n|A: b\r\n|\r\n|.)", 0..8),
             cuts in proptest::collection::vec(1usize..5, 1..20),
             length in 0u64..70,
@@ -332,7 +332,7 @@ mod tests {
         }
 
         #[test]
-        fn chunks_join_to_what_was_cut(
+        fn chunks_are_reassembled_into_the_original_body(
             pieces in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 1..9), 0..8),
             cuts in proptest::collection::vec(1usize..5, 1..20),
         ) {

@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_one_line_and_no_time_is_none() {
+    fn the_date_header_is_present_only_if_the_time_is_known() {
         let date = Date::at(Duration::from_secs(784_111_777));
         assert_eq!(date.line(), b"Date: Sun, 06 Nov 1994 08:49:37 GMT\r\n");
         assert_eq!(Date::UNKNOWN.line(), b"");
@@ -77,6 +77,6 @@ mod tests {
         assert_eq!(std::str::from_utf8(&out).unwrap(), expected);
         let mut half = BytesMut::from(&b"HTTP/1.1 101 Switching Protocols\r\n"[..]);
         date.add_to_head(&mut half);
-        assert!(half.ends_with(b"Protocols\r\n"), "nothing is added to half a head");
+        assert!(half.ends_with(b"Protocols\r\n"), "an incomplete head is unchanged");
     }
 }

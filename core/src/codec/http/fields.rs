@@ -296,7 +296,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_block_answers_as_a_map_does(fields in proptest::collection::vec(field(), 0..=HEADERS_MAX)) {
+        fn a_field_block_behaves_like_a_map(fields in proptest::collection::vec(field(), 0..=HEADERS_MAX)) {
             let (mut text, mut map) = (String::new(), HeaderMap::new());
             for (name, value) in &fields {
                 text += &format!("{name}:{value}\r\n");

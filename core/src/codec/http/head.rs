@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_says_what_the_request_is() {
+    fn a_request_head_is_parsed() {
         let bytes = b"POST /channel?x=1 HTTP/1.1\r\nHost: a:80\r\nContent-Length: 5\r\nX: \xE9\r\n\r\nhelloGET";
         let head = parse(bytes).unwrap().unwrap();
         assert_eq!((head.method.as_str(), head.target.path(), head.host()), ("POST", "/channels", "a:80"));
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn shapes_of_smuggling_are_refused() {
+    fn request_smuggling_patterns_are_refused() {
         use HttpFault::*;
         for (fields, fault) in [
             ("Content-Length: 5\r\nTransfer-Encoding: chunked\r\n", TwoLengths),
@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_http_is_refused_at_once() {
+    fn other_protocols_are_refused_immediately() {
         for garbage in [&b"\x16\x03\x01\x02\x00"[..], b"\x00", b"{", b"\xff", b"GET\0", b"\r\r", b"hello\r\n", b"\n"] {
             assert_eq!(parse(garbage).err().map(HttpFault::status), Some(StatusCode::BAD_REQUEST), "{garbage:?}");
         }
@@ -458,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn host_is_there_once_and_is_a_host() {
+    fn exactly_one_valid_host_header_is_required() {
         assert_eq!(parse(b"GET / HTTP/1.1\r\n\r\n").err(), Some(HttpFault::Host));
         assert_eq!(parse(b"GET / HTTP/1.1\r\nHost: a b\r\n\r\n").err(), Some(HttpFault::Host));
         assert_eq!(parse(b"GET / HTTP/1.1\r\nHost: a/b\r\n\r\n").err(), Some(HttpFault::Host));
@@ -470,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_and_codings_that_are_plain_are_read() {
+    fn unambiguous_lengths_and_codings_are_accepted() {
         assert_eq!(get("").unwrap().body, BodyKind::None);
         assert_eq!(get("Content-Length: 0\r\n").unwrap().body, BodyKind::None);
         assert_eq!(get("Content-Length: \t007 \r\n").unwrap().body, BodyKind::Length(7));
@@ -482,16 +482,16 @@ mod tests {
     }
 
     #[test]
-    fn a_client_is_told_to_continue_only_when_a_body_waits() {
+    fn continue_is_sent_only_if_a_body_is_expected() {
         assert!(get("Expect: 100-Continue\r\nContent-Length: 5\r\n").unwrap().expect_continue);
         assert!(!get("Expect: 100-continue\r\n").unwrap().expect_continue);
         let old = parse(b"POST / HTTP/1.0\r\nExpect: 100-continue\r\nContent-Length: 5\r\n\r\n").unwrap().unwrap();
-        assert!(!old.expect_continue, "an HTTP/1.0 client does not know the answer");
+        assert!(!old.expect_continue, "an HTTP/1.0 client does not understand 100 Continue");
         assert_eq!(HttpFault::Expectation.status().as_u16(), 417);
     }
 
     #[test]
-    fn a_connection_stays_as_long_as_the_version_says() {
+    fn keep_alive_defaults_depend_on_the_http_version() {
         let stays = |version: &str, connection: &str| {
             let head = format!("GET / HTTP/{version}\r\nHost: a\r\nConnection: {connection}\r\n\r\n");
             parse(head.as_bytes()).unwrap().unwrap().keep_alive
@@ -518,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_byte_by_byte_is_searched_once() {
+    fn a_head_that_arrives_byte_by_byte_is_scanned_once() {
         let limits = Limits { header_bytes_max: 1 << 20, ..LIMITS };
         let head = format!("GET / HTTP/1.1\r\nHost: a\r\nX: {}", "a".repeat(100_000));
         let mut scan = HeadScan::default();
@@ -551,7 +551,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_head_reads_the_same_however_it_is_cut(
+        fn a_head_parses_the_same_at_any_split(
             bytes in request(),
             cuts in proptest::collection::vec(1usize..20, 1..20),
         ) {
@@ -559,7 +559,7 @@ mod tests {
         }
 
         #[test]
-        fn garbage_is_no_panic(bytes in proptest::collection::vec(any::<u8>(), 0..700)) {
+        fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..700)) {
             if let Ok(Some(head)) = parse(&bytes) {
                 prop_assert!(head.size <= bytes.len());
             }

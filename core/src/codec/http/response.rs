@@ -41,7 +41,7 @@ pub struct ResponseHead<'a> {
 }
 
 impl<'a> ResponseHead<'a> {
-    /// Writes the status line, and the `Date` header if `terms` includes a date.
+    /// Writes the status line, and the `Date` header if `framing` includes a date.
     pub fn begin<'d>(out: &'a mut BytesMut, terms: impl Into<Dated<'d>>, status: StatusCode) -> Self {
         let Dated { terms, date } = terms.into();
         out.put_slice(b"HTTP/1.1 ");
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chunk_says_how_long_it_is() {
+    fn a_chunk_starts_with_its_length() {
         for length in [1, 15, 16, 300, 70_000] {
             let mut out = BytesMut::from("before");
             put_chunk(&mut out, |out| out.put_bytes(b'x', length));
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_response_reads_back_as_it_was_written() {
+    fn a_response_round_trips() {
         let mut out = BytesMut::new();
         ResponseHead::begin(&mut out, TERMS, StatusCode::CREATED).header("Location", "/channels/A").body(b"hello");
         let fields = pairs(&[("Location", "/channels/A"), ("Content-Length", "5")]);
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_response_says_when_it_was_made_if_that_is_known() {
+    fn a_response_has_a_date_if_the_time_is_known() {
         let date = Date::at(std::time::Duration::from_secs(784_111_777));
         let mut out = BytesMut::new();
         ResponseHead::begin(&mut out, Dated { terms: TERMS, date: &date }, StatusCode::OK).body(b"");
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_that_differs_from_its_version_says_so() {
+    fn the_connection_header_is_sent_if_it_differs_from_the_default() {
         for (terms, connection) in [
             (TERMS, None),
             (TERMS.closing(), Some("close")),
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_would_end_the_line_is_left_out() {
+    fn a_header_value_with_a_line_break_is_omitted() {
         let mut out = BytesMut::new();
         let head = ResponseHead::begin(&mut out, TERMS, StatusCode::OK);
         head.header("A", "b\r\nC: d").header("E", "f\0").header("G", "h\ti").body(b"");
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_written_whole() {
+    fn numbers_are_written_with_all_digits() {
         for number in [0, 9, 10, 65_535, u64::MAX] {
             let mut out = BytesMut::new();
             put_decimal(&mut out, number);
@@ -341,7 +341,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_stream_reads_back_as_it_was_written(
+        fn a_streamed_response_round_trips(
             pieces in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..300), 0..6),
         ) {
             let mut out = BytesMut::new();

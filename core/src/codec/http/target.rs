@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_path_is_refused() {
+    fn an_invalid_path_is_refused() {
         for sent in [
             "",
             "channels",
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn the_asterisk_and_an_authority_are_no_resource() {
+    fn asterisk_and_authority_targets_name_no_resource() {
         assert_eq!(Target::parse(&Method::OPTIONS, b"*").unwrap().path(), "*");
         assert_eq!(Target::parse(&Method::CONNECT, b"a.example:443").unwrap().path(), "*");
         assert!(Target::parse(&Method::CONNECT, b"/channels").is_err());
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_are_names_or_addresses_with_a_port_or_without() {
+    fn hosts_are_names_or_addresses_with_an_optional_port() {
         for good in ["", "a", "a.example", "a:80", "a:", "127.0.0.1:8080", "[::1]", "[::1]:80", "a_b"] {
             assert!(is_host(good), "{good}");
         }
@@ -353,7 +353,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_short_way_and_the_long_way_agree(path in "(/|\\.|channel|s|%2e|%2F|a){0,12}") {
+        fn the_fast_path_and_the_slow_path_agree(path in "(/|\\.|channel|s|%2e|%2F|a){0,12}") {
             let path = format!("/{path}");
             if is_normal(&path) {
                 prop_assert_eq!(normalise(&path), Ok(path));
@@ -361,13 +361,13 @@ mod tests {
         }
 
         #[test]
-        fn a_normal_path_stays_as_it_is(path in "(/|\\.|channel|s|a|é){0,12}") {
+        fn a_normalized_path_is_unchanged(path in "(/|\\.|channel|s|a|é){0,12}") {
             let once = normalise(&format!("/{path}")).unwrap();
             prop_assert_eq!(normalise(&once), Ok(once));
         }
 
         #[test]
-        fn any_bytes_make_a_target_or_a_fault(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
+        fn any_bytes_yield_a_target_or_a_fault(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
             if let Ok(target) = Target::parse(&Method::GET, &bytes) {
                 prop_assert!(target.path().starts_with('/'));
                 prop_assert!(target.query().pairs().count() <= QUERY_PARAMETERS_MAX);

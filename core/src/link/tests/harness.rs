@@ -1,4 +1,4 @@
-//! A test harness with gates, simulated connections and a virtual clock. The seed determines all delays and failures.
+//! A test harness with one `PeerLinks` per node, simulated connections and a virtual clock. The seed determines all delays and failures.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +19,7 @@ enum Scheduled {
     Closed { wire: u32, end: usize },
     /// A dial completes.
     DialCompleted { node: usize, dial: DialId, address: NodeAddress },
-    /// A gate's deadline.
+    /// A node's deadline.
     Timer { node: usize },
 }
 
@@ -40,7 +40,7 @@ pub(super) struct Harness {
     pub(super) gates: Vec<PeerLinks>,
     /// The current session of each node.
     pub(super) sessions: Vec<NodeSession>,
-    /// The events of each gate, except reliable messages.
+    /// The events of each node, except reliable messages.
     pub(super) heard: Vec<Vec<Heard>>,
     /// Reliable messages by receiver and sender.
     pub(super) mail: BTreeMap<(usize, NodeSession), Vec<Mail>>,
@@ -120,7 +120,7 @@ impl Harness {
         }
     }
 
-    /// Calls `act` on node `n`'s gate, then flushes it, performs its actions and collects its events.
+    /// Calls `act` on node `n`'s `PeerLinks`, then flushes it, performs its actions and collects its events.
     pub(super) fn at<T>(&mut self, n: usize, act: impl FnOnce(&mut PeerLinks, Time, &mut Actions) -> T) -> T {
         let (mut out, node) = (Actions::new(), n - 1);
         let result = act(&mut self.gates[node], self.now, &mut out);
@@ -254,7 +254,7 @@ impl Harness {
         }
     }
 
-    /// Marks one end's socket as closed without notifying either gate.
+    /// Marks one end's socket as closed without notifying either node.
     pub(super) fn forget_socket(&mut self, wire: u32, end: usize) {
         self.wires[wire as usize].open[end] = false;
     }

@@ -1,4 +1,4 @@
-//! Tests of gates on a simulated network with connection failures.
+//! Tests of `PeerLinks` on a simulated network with connection failures.
 
 mod harness;
 mod limits;
@@ -183,7 +183,7 @@ fn simultaneous_dials_result_in_one_link_per_pair() {
         for n in 1..=4 {
             let met = harness.heard[n - 1].iter().filter(|heard| matches!(heard, Heard::Met { .. })).count();
             assert_eq!(met, 3, "{:?}", harness.heard[n - 1]);
-            assert_eq!(harness.link_events(n).len(), 3, "nobody's link flaps: {:?}", harness.link_events(n));
+            assert_eq!(harness.link_events(n).len(), 3, "no link flaps: {:?}", harness.link_events(n));
         }
     }
 }
@@ -325,7 +325,7 @@ fn any_modified_handshake_byte_fails_authentication() {
     assert!(shake(None));
     for way in 0..2 {
         for at in 0..110 {
-            assert!(!shake(Some((way, at))), "byte {at} of way {way}");
+            assert!(!shake(Some((way, at))), "byte {at} in direction {way}");
         }
     }
 }
@@ -394,7 +394,7 @@ fn unauthenticated_connections_are_limited_and_time_out() {
     assert_eq!(lines, 3);
     gate.timeout(Time::from_millis(11_000), &mut out);
     let lines = out.drain_effects().filter(|action| matches!(action, Effect::Log(_))).count();
-    assert_eq!(lines, 8, "the log is not filled");
+    assert_eq!(lines, 8, "the log is not flooded");
     gate.timeout(Time::from_millis(20_000), &mut out);
     assert!(gate.conns.is_empty() && gate.deadline().is_none());
 }

@@ -3,7 +3,7 @@
 use super::harness::{Harness, address, introduction, life};
 use super::*;
 
-/// Creates a gate with a current secret and, optionally, the previous one.
+/// Creates a node's `PeerLinks` with a current secret and, optionally, the previous one.
 fn gate(n: usize, secret: &str, old: Option<&str>) -> PeerLinks {
     let (cluster_secret, cluster_secret_old) = (Some(Secret::new(secret)), old.map(Secret::new));
     let config = Arc::new(Config { cluster_secret, cluster_secret_old, ..Config::default() });

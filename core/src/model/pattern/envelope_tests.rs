@@ -286,7 +286,7 @@ proptest! {
 
     #[test]
     fn serde_json_agrees_on_what_json_is(text in json()) {
-        prop_assert!(serde_json::from_str::<&RawValue>(&text).is_ok(), "the strategy makes JSON");
+        prop_assert!(serde_json::from_str::<&RawValue>(&text).is_ok(), "the strategy generates JSON");
         prop_assert!(is_value(text.as_bytes()), "{}", text);
     }
 

@@ -200,7 +200,7 @@ impl Adapter for Management {
                 metrics.write(&mut text);
                 io.respond(stream, Ok(Answer::body(CONTENT_TYPE, text.into())));
             }
-            (other, pending) => debug_assert!(false, "{other:?} is no response to {pending:?}"),
+            (other, pending) => debug_assert!(false, "{other:?} is not a response to {pending:?}"),
         }
     }
 

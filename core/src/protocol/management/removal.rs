@@ -20,7 +20,7 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(45);
 /// How long it waits while nothing is being copied. An election takes less.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// How often the nodes are told again that the node is leaving, because they forget it.
+/// How often the nodes are reminded that the node is leaving, because they forget it.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug)]

@@ -12,7 +12,7 @@ use crate::codec::events::escape_line_separators;
 use crate::model::presence::Member;
 use crate::model::presence_state::MemberId;
 
-/// Who a connection is.
+/// The identity of a connection.
 #[derive(Serialize)]
 pub(super) struct Hello<'a> {
     pub(super) client: String,

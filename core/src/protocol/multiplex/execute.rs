@@ -242,7 +242,7 @@ impl Session<'_, '_> {
                 self.start_waiting(lane);
                 return self.io.broker.use_answers(None);
             }
-            (stage, notification) => debug_assert!(false, "{notification:?} is no response to {stage:?}"),
+            (stage, notification) => debug_assert!(false, "{notification:?} is not a response to {stage:?}"),
         }
         self.start_waiting(lane);
     }

@@ -102,7 +102,7 @@ fn empty_object() -> Answer {
 
 /// Whether the parameter `info` lists an attribute.
 fn wants(info: &str, attribute: &str) -> bool {
-    info.split(',').any(|word| word.trim() == attribute)
+    info.split(',').any(|listed| listed.trim() == attribute)
 }
 
 impl Query {

@@ -349,7 +349,7 @@ impl Pusher {
             match self.clients.get(&key).map(|client| client.websocket) {
                 Some(Some(conn)) => io.spawn(Task::Close(conn, TERMINATED.code, TERMINATED.reason)),
                 Some(None) => self.close_session(io, key, TERMINATED),
-                None => debug_assert!(false, "{key:?} is in the user index, but is no client"),
+                None => debug_assert!(false, "{key:?} is in the user index, but is not a client"),
             }
         }
     }

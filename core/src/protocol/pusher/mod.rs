@@ -72,7 +72,7 @@ struct Closure {
 /// What a client is admitted for.
 #[derive(Debug)]
 enum Connect {
-    /// A WebSocket. A client of an unknown app is told so on it, because its library understands only that.
+    /// A WebSocket. A client of an unknown app gets its error on the socket, because its library understands only that.
     WebSocket {
         accept: [u8; 28],
         app: Option<usize>,

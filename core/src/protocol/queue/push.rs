@@ -324,7 +324,7 @@ impl Pushes {
                 };
                 io.broker.report_webhooks(&mut io.cx, to, ticket, states);
             }
-            (pending, other) => debug_assert!(false, "{other:?} is no response to {pending:?}"),
+            (pending, other) => debug_assert!(false, "{other:?} is not a response to {pending:?}"),
         }
     }
 

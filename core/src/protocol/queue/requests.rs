@@ -272,7 +272,7 @@ impl Requests {
             },
             (Purpose::Single(success), StorageResponse::Written(Written::Count(count))) => Ok(counted(success, count)),
             (Purpose::Single(success), StorageResponse::Written(_)) => Ok(Answer::message(success)),
-            (purpose, response) => return debug_assert!(false, "{response:?} is no response for {purpose:?}"),
+            (purpose, response) => return debug_assert!(false, "{response:?} is not a response for {purpose:?}"),
         };
         if let Some(conn) = conn {
             io.complete(conn, response);

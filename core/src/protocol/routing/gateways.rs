@@ -198,7 +198,7 @@ impl Adapters {
         self.check_and_route(io, stream, &Request { head, body: Ok(body) }, None)
     }
 
-    /// A request to a path of gRPC that is no call.
+    /// A request to a gRPC path that is not a gRPC call.
     fn describe_grpc(&mut self, io: &mut Io, stream: StreamId, head: &RequestHead) -> Routed {
         self.check_cors(io, stream.conn(), head)?;
         check_api_token(io.cx.config, io.broker, head, &[])?;

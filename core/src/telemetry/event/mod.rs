@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_that_is_hit_all_the_time_is_logged_every_ten_seconds() {
+    fn a_limit_that_is_hit_continuously_is_logged_every_ten_seconds() {
         let mut log = LimitLog::new();
         let lines: Vec<String> = (0..15)
             .filter_map(|second| log.record(Time::from_millis(second * 1_000), Limit::ClientMemory))

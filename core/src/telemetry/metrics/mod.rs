@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_counted_is_what_is_written() {
+    fn recorded_values_appear_in_the_output() {
         let mut metrics = Metrics::default();
         metrics.increase(Counter::RateLimited, 3);
         metrics.message_in(Routing::PushPull, 10);
@@ -372,7 +372,7 @@ mod tests {
     /// The rules of the text format: each family once and in one piece, HELP then TYPE then samples; names and labels
     /// of the allowed characters; counters end in `_total`; no series twice.
     #[test]
-    fn the_text_is_what_prometheus_reads() {
+    fn the_output_has_the_prometheus_text_format() {
         let text = text(&Usage::for_tests().into());
         assert!(text.ends_with('\n'));
         let ours = |name: &str| name.starts_with("wrs_") || name.starts_with("process_");

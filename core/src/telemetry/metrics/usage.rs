@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_of_the_process_stand_beside_those_of_the_shards() {
+    fn process_metrics_are_listed_with_shard_metrics() {
         let mut sum = Metrics::default();
         sum.merge(&Usage::for_tests().into());
         sum.merge(&Metrics::default());
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_system_does_not_say_is_left_out() {
+    fn metrics_that_the_system_does_not_report_are_omitted() {
         assert!(!text(&Usage::default().into()).contains("process_"));
         assert!(!text(&Metrics::default()).contains("log_lines"));
     }
