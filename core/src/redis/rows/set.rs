@@ -250,13 +250,20 @@ impl Set {
                 next = Some(at);
             }
         }
-        let is_waiting = self.suspects.has_waiting() || !self.held.is_empty() || !self.listings.is_empty();
-        let renewal = Some(self.renew_at).filter(|_| self.needs_renewals());
+
+        // These times only decide when a write may start. Once they have passed, the check for a write above has seen them.
+        let renewal = self.needs_renewals().then_some(self.renew_at);
+        for at in [Some(self.paused_until), Some(self.full_until), renewal].into_iter().flatten() {
+            if at > now {
+                next = earlier(next, Some(at));
+            }
+        }
+        // `on_timer` drops a closed feed and removes missing rows, so these deadlines count even if they have passed.
         next = earlier(next, self.feed.as_ref().and_then(|feed| feed.dropped_at()));
-        let pauses = [Some(self.paused_until), Some(self.full_until), renewal].into_iter().flatten();
-        let deadlines =
-            pauses.filter(|at| *at > now).map(Some).chain([self.remove_missing_at, is_waiting.then_some(now)]);
-        deadlines.fold(next, earlier)
+        next = earlier(next, self.remove_missing_at);
+        // Suspects and listings have no deadline of their own. `on_timer` reviews them until none is left.
+        let is_waiting = self.suspects.has_waiting() || !self.held.is_empty() || !self.listings.is_empty();
+        earlier(next, is_waiting.then_some(now))
     }
 
     fn update_topic(&mut self, io: &mut Io) {
