@@ -177,7 +177,9 @@ fn mutants(arguments: &[String]) -> ExitCode {
     let mut rows = rows.into_inner().unwrap_or_default();
     rows.sort();
     println!("\n| fault | bug | what it does | seeds until caught | by the rule |\n|---|---|---|---|---|");
-    rows.iter().for_each(|(_, row, _)| println!("{row}"));
+    for (_, row, _) in &rows {
+        println!("{row}");
+    }
     let caught = rows.iter().filter(|(_, _, caught)| *caught).count();
     println!("\n{caught} of {} caught within {seeds} seeds of {events} events", rows.len());
     if caught == rows.len() { ExitCode::SUCCESS } else { ExitCode::FAILURE }

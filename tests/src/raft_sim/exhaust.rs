@@ -203,8 +203,12 @@ impl Walk<'_> {
 
     fn count(&mut self) {
         self.explored.distinct = self.frontier.distinct();
-        (self.explored.machines, self.explored.messages) = self.search.counts();
-        (self.explored.rank, self.explored.waiting) = self.frontier.progress();
+        let (machines, messages) = self.search.counts();
+        self.explored.machines = machines;
+        self.explored.messages = messages;
+        let (rank, waiting) = self.frontier.progress();
+        self.explored.rank = rank;
+        self.explored.waiting = waiting;
     }
 
     fn end(mut self, complete: bool) -> Explored {

@@ -56,7 +56,8 @@ impl Backend {
     pub fn check_nodes(&self, nodes: &[&Server]) {
         let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
         let token = |user| jwt::sign(JWT_SECRET, &json!({"sub": user, "iat": now, "exp": now + 3_600}));
-        let [ada, bob, eve] = ["ada", "bob", "eve"].map(|it| format!("/channels/room:1/connect?token={}", token(it)));
+        let [ada, bob, eve] =
+            ["ada", "bob", "eve"].map(|user| format!("/channels/room:1/connect?token={}", token(user)));
         let post = |node: &Server, path: &str, body: &str| node.post(&format!("{path}?auth={API_TOKEN}"), body);
         self.set("ada", BOTH);
         self.set("bob", &["receive"]);

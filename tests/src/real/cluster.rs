@@ -128,14 +128,18 @@ impl Cluster {
     pub fn seed(&mut self, count: usize) {
         let seeds: Vec<_> = (0..count).map(|index| self.address(index)).collect();
         let setting = format!("WRS_SEEDS={}", seeds.join(" "));
-        (0..self.nodes.len()).for_each(|index| self.set(index, &setting));
+        for index in 0..self.nodes.len() {
+            self.set(index, &setting);
+        }
     }
 
     /// Starts a cluster of `count` nodes, all of which are seeds, and waits until it is ready.
     pub fn of(runtime: &Runtime, count: usize, settings: &[&str]) -> Cluster {
         let mut cluster = Cluster::places(runtime, count, settings);
         cluster.seed(count);
-        (0..count).for_each(|index| cluster.start(index));
+        for index in 0..count {
+            cluster.start(index);
+        }
         cluster.ready();
         cluster
     }

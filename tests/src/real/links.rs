@@ -114,7 +114,9 @@ impl Links {
     /// Cuts a node from all others.
     pub fn isolate(&self, index: usize) {
         let count = self.0.lock().unwrap().places.len();
-        (0..count).filter(|other| *other != index).for_each(|other| self.cut(index, other));
+        for other in (0..count).filter(|other| *other != index) {
+            self.cut(index, other);
+        }
     }
 
     /// Heals all cut and silenced links.
@@ -186,7 +188,9 @@ impl Links {
             let mut state = self.0.lock().unwrap();
             state.over = true;
             state.silent.clear();
-            state.wires.drain(..).for_each(|wire| wire.end());
+            for wire in state.wires.drain(..) {
+                wire.end();
+            }
             state.places.iter().map(|place| place.relay).collect()
         };
         for port in ports {
@@ -201,7 +205,9 @@ impl State {
         let (cut, kept) = std::mem::take(&mut self.wires).into_iter().partition(|wire| wire.pair == pair);
         self.wires = kept;
         let cut: Vec<Wire> = cut;
-        cut.into_iter().for_each(|wire| wire.end());
+        for wire in cut {
+            wire.end();
+        }
     }
 }
 

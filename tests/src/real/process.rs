@@ -22,7 +22,9 @@ pub fn spawn(command: &mut Command) -> io::Result<Child> {
     unsafe {
         std::os::unix::process::CommandExt::pre_exec(command, || {
             // It fails for SIGKILL and SIGSTOP, which are never ignored.
-            (1..32).for_each(|signal| _ = libc::signal(signal, libc::SIG_DFL));
+            for signal in 1..32 {
+                _ = libc::signal(signal, libc::SIG_DFL);
+            }
             Ok(())
         });
     }

@@ -191,7 +191,8 @@ impl Server {
             let status = server.child.try_wait().unwrap();
             return Err(format!("{status:?} {:?} {:?}", server.out.all(), server.err.all()));
         };
-        (server.port, server.node_port) = (port, node_port);
+        server.port = port;
+        server.node_port = node_port;
         Ok(server)
     }
 

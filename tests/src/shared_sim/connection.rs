@@ -115,6 +115,6 @@ impl Connection {
 
 /// The log id and the offset.
 pub fn parse_cursor(cursor: &Value) -> (String, u64) {
-    let (log, offset) = cursor.as_str().and_then(|it| it.split_once('-')).unwrap_or_else(|| panic!("{cursor}"));
+    let (log, offset) = cursor.as_str().and_then(|text| text.split_once('-')).unwrap_or_else(|| panic!("{cursor}"));
     (log.to_owned(), offset.parse().unwrap())
 }

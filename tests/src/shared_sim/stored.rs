@@ -38,7 +38,9 @@ pub fn newest(engine: &mut Engine, key: &str) -> Option<(u64, String)> {
 /// The texts of the messages that were appended since the last call, in order.
 pub fn take_appended(engine: &mut Engine) -> Vec<String> {
     let mut texts = Vec::new();
-    for (_, notification) in engine.published.replace(Vec::new()).iter().flatten().filter(|it| is_history(&it.0)) {
+    for (_, notification) in
+        engine.published.replace(Vec::new()).iter().flatten().filter(|(topic, _)| is_history(topic))
+    {
         let mut rows = notification.get(16..).unwrap_or_default();
         while let Ok(length) = rows.try_get_u32() {
             texts.push(payload(rows.split_off(..length as usize).unwrap()));

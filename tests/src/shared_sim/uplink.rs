@@ -95,7 +95,8 @@ pub struct Uplink {
 impl Uplink {
     /// The settings must include `WRS_ENGINE`.
     pub fn new(settings: &[&str], shards: u16, mut random: Random) -> Self {
-        let variables = settings.iter().map(|it| it.split_once('=').unwrap()).map(|(a, b)| (a.into(), b.into()));
+        let variables =
+            settings.iter().map(|setting| setting.split_once('=').unwrap()).map(|(a, b)| (a.into(), b.into()));
         let (_, options) = Options::parse_os([], variables, &HostFacts::default()).unwrap();
         let link = Link::new(options.engine().unwrap(), shards, [0; 32].map(|_| random.bits() as u8), Time::ZERO);
         let network = Network { faults: Faults::default(), random, now: 0 };
@@ -166,7 +167,8 @@ impl Uplink {
             session.close(server, network);
         }
         for (id, port) in link.sessions().map(|(id, server)| (id, server.port())).collect::<Vec<_>>() {
-            if network.faults.is_cut_off || sessions.get(&id).is_some_and(|it| !server.is_open(it.connection)) {
+            if network.faults.is_cut_off || sessions.get(&id).is_some_and(|session| !server.is_open(session.connection))
+            {
                 if let Some(mut session) = sessions.remove(&id) {
                     session.close(server, network);
                 }
@@ -233,8 +235,7 @@ impl Session {
             network.send(&mut self.replies, server.run(self.connection, calls));
         }
         for push in server.take_pushes(self.connection) {
-            let may_drop =
-                matches!(&push, Pushed::Message(topic, _) if network.faults.drops.is_some_and(|it| it(topic)));
+            let may_drop = matches!(&push, Pushed::Message(topic, _) if network.faults.drops.is_some_and(|should_drop| should_drop(topic)));
             if !(may_drop && network.random.chance(100_000)) {
                 network.send(&mut self.pushes, Inbound::Push(push));
                 self.pushes.delay_last(network.faults.push_delay);

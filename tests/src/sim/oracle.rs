@@ -268,7 +268,8 @@ impl<'a, M: Model> Search<'a, M> {
                 break;
             }
             let Mark { next, before, .. } = self.marks[at];
-            (self.marks[before].next, self.marks[next].before) = if placed { (next, before) } else { (at, at) };
+            self.marks[before].next = if placed { next } else { at };
+            self.marks[next].before = if placed { before } else { at };
         }
     }
 }

@@ -75,7 +75,9 @@ struct Kill {
 fn loads(cluster: &Cluster, stays: &[usize], channels: &[Channel], more: &str) -> Vec<Load> {
     let load = |channel: &Channel| {
         let mut load = Load::default();
-        stays.iter().for_each(|index| load.receiver(cluster.node(*index).join(channel)));
+        for index in stays {
+            load.receiver(cluster.node(*index).join(channel));
+        }
         for index in stays {
             load.sender(&index.to_string(), cluster.node(*index).join_as(channel, more));
         }
@@ -135,7 +137,9 @@ fn kill_leader(cluster: &mut Cluster, acknowledged: &mut BTreeSet<String>) -> Ki
         for heard in load.end(server, channel) {
             assert_eq!(heard.code, Some(4404), "a survivor's worker was closed");
             kill.push_pull = kill.push_pull.max(heard.gap);
-            heard.all().for_each(|message| assert!(all.insert(message.clone()), "{message:?} was given twice"));
+            for message in heard.all() {
+                assert!(all.insert(message.clone()), "{message:?} was given twice");
+            }
         }
         for (name, sent) in &sent {
             kill.told += usize::from(sent.closed.is_some());

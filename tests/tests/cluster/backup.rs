@@ -50,7 +50,7 @@ fn start_on(runtime: &Runtime, directory: &Path) -> Server {
 }
 
 fn names(directory: &Path) -> Vec<String> {
-    let mut names: Vec<_> = fs::read_dir(directory).unwrap().map(|it| it.unwrap().file_name().into_string().unwrap()).collect();
+    let mut names: Vec<_> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
     names.sort();
     names
 }
@@ -68,7 +68,7 @@ fn while_publishing(server: &Server, channel: &Channel, work: impl FnOnce()) -> 
                 confirmed.lock().unwrap().push(message);
             }
         });
-        let before = until("messages are confirmed", || Some(confirmed.lock().unwrap().clone()).filter(|it| it.len() >= 20));
+        let before = until("messages are confirmed", || Some(confirmed.lock().unwrap().clone()).filter(|messages| messages.len() >= 20));
         work();
         is_done.store(true, Ordering::SeqCst);
         before
@@ -268,7 +268,7 @@ pub fn any_replica_is_backed_up_and_the_restored_cluster_grows(runtime: &Runtime
     publish(cluster.node(0), &channel, "start");
     let (replicas, others): (Vec<usize>, _) = until("three nodes vote", || {
         let storage = view(cluster.node(0))["storage"].take();
-        let votes = |id: &Value| storage["replicas"].as_array().unwrap().iter().any(|it| it["node"] == *id && it["voter"] == true);
+        let votes = |id: &Value| storage["replicas"].as_array().unwrap().iter().any(|replica| replica["node"] == *id && replica["voter"] == true);
         let found: (Vec<usize>, Vec<usize>) = (0..4).partition(|index| votes(&view(cluster.node(*index))["id"]));
         (found.0.len() == 3).then_some(found)
     });
@@ -285,7 +285,9 @@ pub fn any_replica_is_backed_up_and_the_restored_cluster_grows(runtime: &Runtime
         assert_eq!(texts(&start_on(runtime, &target), &channel), confirmed);
     }
 
-    (0..4).for_each(|index| cluster.kill(index));
+    for index in 0..4 {
+        cluster.kill(index);
+    }
     drop(cluster);
     let target = |index: usize| scratch.path().join(format!("new-{index}"));
     assert!(restore(runtime, &dirs.0[others[0]], &target(0), &[]).unwrap_err().contains("has a replica"));

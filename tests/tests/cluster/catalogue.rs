@@ -31,13 +31,17 @@ impl Dirs {
 
 pub fn start(cluster: &mut Cluster) {
     cluster.seed(3);
-    (0..3).for_each(|index| cluster.start(index));
+    for index in 0..3 {
+        cluster.start(index);
+    }
     cluster.ready();
 }
 
 impl Drop for Dirs {
     fn drop(&mut self) {
-        self.0.iter().for_each(|dir| drop(std::fs::remove_dir_all(dir)));
+        for dir in &self.0 {
+            drop(std::fs::remove_dir_all(dir));
+        }
     }
 }
 
@@ -92,7 +96,9 @@ pub fn channels_come_back_from_disk(runtime: &Runtime) {
     assert_eq!(stopped.wait().code(), Some(0), "{:#?}", stopped.log());
     cluster.kill(0);
     cluster.kill(2);
-    (0..3).for_each(|index| cluster.start(index));
+    for index in 0..3 {
+        cluster.start(index);
+    }
     cluster.ready();
     for (server, id) in cluster.running().zip(&ids) {
         assert_eq!(view(server)["id"], *id, "who a node is stands on its disk");
@@ -122,8 +128,12 @@ pub fn tokens_hold_on_every_node_and_come_back_from_disk(runtime: &Runtime) {
         server.delete(&tokens.replace("/tokens?", &format!("/tokens/{id}?"))).status
     };
     assert!(brief.iter().enumerate().all(|(round, id)| revoke(cluster.node(round % 3), id) == 200));
-    (0..3).for_each(|index| cluster.kill(index));
-    (0..3).for_each(|index| cluster.start(index));
+    for index in 0..3 {
+        cluster.kill(index);
+    }
+    for index in 0..3 {
+        cluster.start(index);
+    }
     cluster.ready();
     let listed = |server: &Server| server.get(&tokens).json()["data"].as_array().unwrap().len();
     assert_eq!(cluster.running().map(listed).collect::<Vec<_>>(), [2, 2, 2]);

@@ -62,7 +62,9 @@ pub fn a_large_node_reserves_shard_0_for_its_links(runtime: &Runtime) {
     cluster.run_as(0, Runtime { shards: 8, ..*runtime });
     cluster.run_as(1, Runtime { shards: 7, ..*runtime });
     cluster.seed(2);
-    (0..2).for_each(|index| cluster.start(index));
+    for index in 0..2 {
+        cluster.start(index);
+    }
     cluster.ready();
     let channel = cluster.node(0).channel("pub-sub");
     let mut clients = Vec::new();
@@ -74,7 +76,9 @@ pub fn a_large_node_reserves_shard_0_for_its_links(runtime: &Runtime) {
     }
     for sender in [0, CLIENTS] {
         clients[sender].send("hello");
-        clients.iter_mut().for_each(|client| assert_eq!(client.text(), "hello"));
+        for client in &mut clients {
+            assert_eq!(client.text(), "hello");
+        }
     }
 }
 
@@ -300,7 +304,9 @@ pub fn a_client_limit_is_exact_over_nodes(runtime: &Runtime) {
                     let path = channel.path("");
                     scope.spawn(move || {
                         let mut held: Vec<Http> = (0..LIMIT / 2).map(|_| server.http()).collect();
-                        held.iter_mut().for_each(|http| http.write(upgrade_request(&path, &[])));
+                        for http in &mut held {
+                            http.write(upgrade_request(&path, &[]));
+                        }
                         held.retain_mut(|http| match http.read().status {
                             101 => true,
                             status => {
@@ -343,7 +349,9 @@ pub fn messages_cross_links_that_have_tls_and_a_secret(runtime: &Runtime) {
     let mut workers: Vec<Ws> = nodes.iter().map(|node| node.join(&channel)).collect();
     let mut sender = nodes[1].join_as(&channel, "&pull=false");
     let large = "x".repeat(100_000);
-    (0..30).for_each(|number| sender.send(&format!("{number}:{large}")));
+    for number in 0..30 {
+        sender.send(&format!("{number}:{large}"));
+    }
     let mut numbers = BTreeSet::new();
     for worker in &mut workers {
         for _ in 0..10 {

@@ -84,7 +84,9 @@ fn with_broken_disks(runtime: &Runtime, name: &str, run: impl FnOnce((Dirs, Clus
     let [heartbeat, min, max] = DEFAULT_TIMES;
     // Snapshots must be frequent, because they are what syncs whole files and renames them.
     let (dirs, mut cluster) = Dirs::places(runtime, name, &[heartbeat, min, max, "WRS_NODE_SNAPSHOT_LENGTH=50"]);
-    (0..3).for_each(|index| cluster.set(index, &disk.setting(index)));
+    for index in 0..3 {
+        cluster.set(index, &disk.setting(index));
+    }
     start(&mut cluster);
     assert!(cluster.running().all(|server| disk.is_in(server)), "this test needs a dynamically linked server");
     run((dirs, cluster), &disk);

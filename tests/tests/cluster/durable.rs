@@ -51,7 +51,7 @@ pub fn texts(server: &Server, channel: &Channel) -> Vec<String> {
     let (mut texts, mut since) = (Vec::new(), "all".to_owned());
     loop {
         let page = page(server, channel, &since);
-        texts.extend(page["data"].as_array().unwrap().iter().map(|it| it["data"].as_str().unwrap().to_owned()));
+        texts.extend(page["data"].as_array().unwrap().iter().map(|message| message["data"].as_str().unwrap().to_owned()));
         if page["more"] != true {
             return texts;
         }
@@ -131,10 +131,16 @@ pub fn subscribers_miss_nothing_through_failovers_and_a_full_restart(runtime: &R
         cluster.start(leader);
         cluster.ready();
     }
-    (0..3).for_each(|index| cluster.kill(index));
-    (0..3).for_each(|index| cluster.start(index));
+    for index in 0..3 {
+        cluster.kill(index);
+    }
+    for index in 0..3 {
+        cluster.start(index);
+    }
     cluster.ready();
-    cluster.running().for_each(|server| assert_eq!(texts(server, &channel), published));
+    for server in cluster.running() {
+        assert_eq!(texts(server, &channel), published);
+    }
 }
 
 pub fn a_webhook_continues_after_a_kill(runtime: &Runtime) {
@@ -151,7 +157,9 @@ pub fn a_webhook_continues_after_a_kill(runtime: &Runtime) {
     let channel = cluster.node(0).create(DURABLE);
     let hook = json!({"url": receiver.url, "format": "raw"}).to_string();
     assert_eq!(cluster.node(0).post(&channel.below("hooks", ""), &hook).status, 201);
-    ["one", "two", "three"].iter().for_each(|text| _ = publish(cluster.node(0), &channel, text));
+    for text in ["one", "two", "three"] {
+        _ = publish(cluster.node(0), &channel, text);
+    }
     let next = || received.recv_timeout(PATIENCE).unwrap();
     assert_eq!([next(), next()], [("one".into(), true), ("two".into(), false)]);
     cluster.kill(0);
@@ -173,9 +181,13 @@ pub fn a_lost_replica_is_rebuilt_and_never_starts_empty(runtime: &Runtime) {
     await_voters(&cluster, 3);
     cluster.kill(0);
     publish(cluster.node(1), &channel, "two");
-    (1..3).for_each(|index| cluster.kill(index));
+    for index in 1..3 {
+        cluster.kill(index);
+    }
     std::fs::remove_dir_all(partition(&dirs, 1)).unwrap();
-    (0..2).for_each(|index| cluster.start(index));
+    for index in 0..2 {
+        cluster.start(index);
+    }
     cluster.ready();
     for (method, query) in [("POST", ""), ("GET", "&since=all")] {
         let refused = attempt(cluster.node(0).port, method, &channel.below("messages", query), "").unwrap();
@@ -186,7 +198,9 @@ pub fn a_lost_replica_is_rebuilt_and_never_starts_empty(runtime: &Runtime) {
     cluster.ready();
     await_voters(&cluster, 3);
     cluster.kill(2);
-    cluster.running().for_each(|server| assert_eq!(texts(server, &channel), ["all", "two"]));
+    for server in cluster.running() {
+        assert_eq!(texts(server, &channel), ["all", "two"]);
+    }
 }
 
 pub fn an_operator_recovers_from_the_last_replica(runtime: &Runtime) {
@@ -209,7 +223,9 @@ pub fn an_operator_recovers_from_the_last_replica(runtime: &Runtime) {
     await_voters(&cluster, 3);
     assert_eq!(page(cluster.node(1), &channel, &cursor)["resume"], "gap");
     publish(cluster.node(2), &channel, "new");
-    cluster.running().for_each(|server| assert_eq!(texts(server, &channel), ["kept", "also", "new"]));
+    for server in cluster.running() {
+        assert_eq!(texts(server, &channel), ["kept", "also", "new"]);
+    }
 }
 
 /// Follows the restore procedure in the manual of 0.3.0, which had no `wrs restore`.
@@ -224,7 +240,9 @@ pub fn a_backup_of_one_node_is_restored(runtime: &Runtime) {
     assert!(stopped.wait().success());
     let backup = Scratch::copy_of(&dirs.0[leader]);
     let lost = publish(cluster.node((leader + 1) % 3), &channel, "lost");
-    (0..3).for_each(|index| cluster.kill(index));
+    for index in 0..3 {
+        cluster.kill(index);
+    }
     cluster.set(leader, &format!("WRS_DATA_DIR={}", backup.path().display()));
     cluster.start(leader);
     let server = cluster.node(leader);
@@ -275,7 +293,9 @@ pub fn every_member_needs_a_data_directory(runtime: &Runtime) {
     let dirs = Dirs(vec![dir(runtime, "durable-mixed", 0)]);
     cluster.set(0, &format!("WRS_DATA_DIR={}", dirs.0[0].display()));
     cluster.seed(2);
-    (0..2).for_each(|index| cluster.start(index));
+    for index in 0..2 {
+        cluster.start(index);
+    }
     cluster.ready();
     for server in cluster.running() {
         let response = server.post("/channels", DURABLE);

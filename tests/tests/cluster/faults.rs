@@ -30,7 +30,9 @@ fn killed_under_load(runtime: &Runtime, leads: bool) {
     let channels: Vec<Channel> = (0..6).map(|number| cluster.node(number % 3).channel("pub-sub")).collect();
     let mut loads: Vec<Load> = channels.iter().map(|_| Load::with_pace(PACE)).collect();
     for (load, channel) in loads.iter_mut().zip(&channels) {
-        stays.iter().for_each(|index| load.receiver(cluster.node(*index).join(channel)));
+        for index in &stays {
+            load.receiver(cluster.node(*index).join(channel));
+        }
         for index in &stays {
             load.sender(&index.to_string(), cluster.node(*index).join_as(channel, "&echo=false"));
         }
@@ -96,7 +98,9 @@ pub fn work_is_done_once_or_its_sender_is_told_when_a_home_dies(runtime: &Runtim
     let channels: Vec<Channel> = (0..6).map(|number| cluster.node(number % 3).channel("push-pull")).collect();
     let mut loads: Vec<Load> = channels.iter().map(|_| Load::with_pace(PACE)).collect();
     for (load, channel) in loads.iter_mut().zip(&channels) {
-        stays.iter().for_each(|index| load.receiver(cluster.node(*index).join(channel)));
+        for index in &stays {
+            load.receiver(cluster.node(*index).join(channel));
+        }
         for index in &stays {
             load.sender(&index.to_string(), cluster.node(*index).join_as(channel, "&pull=false"));
         }
@@ -217,7 +221,9 @@ pub fn links_that_flap_lose_and_double_nothing(runtime: &Runtime) {
     let pulled: Vec<Channel> = (0..3).map(|number| cluster.node(number).channel("push-pull")).collect();
     let mut loads: Vec<Load> = (0..6).map(|_| Load::with_pace(PACE)).collect();
     for (load, channel) in loads.iter_mut().zip(shared.iter().chain(&pulled)) {
-        cluster.running().for_each(|server| load.receiver(server.join(channel)));
+        for server in cluster.running() {
+            load.receiver(server.join(channel));
+        }
         for server in cluster.running() {
             load.sender(&server.port.to_string(), server.join_as(channel, "&echo=false&pull=false"));
         }
@@ -256,7 +262,9 @@ pub fn links_that_flap_lose_and_double_nothing(runtime: &Runtime) {
                 continue;
             }
             if index < 3 {
-                heard.iter().filter(|heard| heard.code == Some(4404)).for_each(|heard| heard.whole(name, sent.count));
+                for heard in heard.iter().filter(|heard| heard.code == Some(4404)) {
+                    heard.whole(name, sent.count);
+                }
             } else if heard.iter().all(|heard| heard.code == Some(4404)) {
                 let missing: Vec<u64> = (0..sent.count).filter(|n| !all.contains(&(name.clone(), *n))).collect();
                 assert!(missing.is_empty(), "of {} from {name} miss {missing:?}", sent.count);
@@ -334,7 +342,9 @@ fn joined_under_load(runtime: &Runtime, pattern: &str) {
     let to_all = pattern == "pub-sub";
     let mut loads: Vec<Load> = channels.iter().map(|_| Load::with_pace(PACE)).collect();
     for (load, channel) in loads.iter_mut().zip(&channels) {
-        cluster.running().for_each(|server| load.receiver(server.join(channel)));
+        for server in cluster.running() {
+            load.receiver(server.join(channel));
+        }
         for server in cluster.running() {
             load.sender(&server.port.to_string(), server.join_as(channel, "&echo=false&pull=false"));
         }
@@ -364,7 +374,9 @@ fn joined_under_load(runtime: &Runtime, pattern: &str) {
         for (name, sent) in &sent {
             assert_eq!(sent.closed, None);
             if to_all {
-                heard.iter().for_each(|heard| heard.whole(name, sent.count));
+                for heard in &heard {
+                    heard.whole(name, sent.count);
+                }
             } else {
                 assert!((0..sent.count).all(|number| all.contains(&(name.clone(), number))), "lost");
             }
@@ -406,7 +418,9 @@ pub fn nodes_that_stop_together_end_together(runtime: &Runtime) {
     let mut clients = cluster.spread(&channel, 6, "");
     let mut stopped: Vec<Server> = (0..3).map(|index| cluster.take(index)).collect();
     let start = Instant::now();
-    stopped.iter().for_each(|server| server.signal("TERM"));
+    for server in &stopped {
+        server.signal("TERM");
+    }
     assert!(clients.iter_mut().all(|client| client.closed() == 1001));
     for server in &mut stopped {
         assert_eq!(server.wait().code(), Some(0), "{:#?}", server.log());

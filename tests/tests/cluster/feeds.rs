@@ -83,7 +83,9 @@ fn subscribe(cluster: &Cluster, node: usize, user: &str) -> Ws {
 }
 
 fn restart(cluster: &mut Cluster, nodes: &[usize]) {
-    nodes.iter().for_each(|node| cluster.start(*node));
+    for node in nodes {
+        cluster.start(*node);
+    }
     cluster.ready();
     await_voters(cluster, cluster.up().len());
 }
@@ -113,7 +115,9 @@ fn messages_survive_kills(runtime: &Runtime, nodes: usize) {
     thread::scope(|scope| {
         // The publishers also end if this thread panics.
         let _stop = Stop(&is_done);
-        (0..3).for_each(|publisher| _ = scope.spawn(move || publish(publisher)));
+        for publisher in 0..3 {
+            _ = scope.spawn(move || publish(publisher));
+        }
         for node in 0..nodes {
             progress();
             cluster.kill(node);
@@ -157,15 +161,17 @@ fn occupancy_converges(runtime: &Runtime, nodes: usize) {
         consumer.await_connections(&cluster, nodes);
         cluster.kill(node);
         until("the source is vacated", || {
-            let is_it = |it: &Value| it["name"] == "wrs.feed.vacated" && it["source"]["channel"] == format!("user:first{node}");
-            consumer.catch_up(&cluster).records.iter().any(is_it).then_some(())
+            let is_vacated = |record: &Value| record["name"] == "wrs.feed.vacated" && record["source"]["channel"] == format!("user:first{node}");
+            consumer.catch_up(&cluster).records.iter().any(is_vacated).then_some(())
         });
         restart(&mut cluster, &[node]);
         clients[node] = subscribe(&cluster, node, &format!("second{node}"));
     }
     consumer.await_connections(&cluster, nodes);
     let all = cluster.up();
-    all.iter().for_each(|node| cluster.kill(*node));
+    for node in &all {
+        cluster.kill(*node);
+    }
     restart(&mut cluster, &all);
     let _last = subscribe(&cluster, nodes - 1, "last");
     consumer.await_connections(&cluster, 1);
@@ -185,8 +191,8 @@ fn a_webhook_outlives_its_sources(runtime: &Runtime, nodes: usize) {
     call(&cluster, "POST", &format!("{FEED}/hooks"), &json!({"url": receiver.url, "verify": false}).to_string());
     for text in ["first", "second"] {
         call(&cluster, "POST", "/channels/brief:a/messages", text);
-        let is_it = |record: &Value| record["data"] == text && record["source"]["channel"] == "brief:a";
-        until("the webhook has the message", || received.lock().unwrap().iter().any(is_it).then_some(()));
+        let is_copied = |record: &Value| record["data"] == text && record["source"]["channel"] == "brief:a";
+        until("the webhook has the message", || received.lock().unwrap().iter().any(is_copied).then_some(()));
         until("the source expires", || (cluster.node(0).get(&with_token("/channels/brief:a")).status == 404).then_some(()));
     }
 }
@@ -215,7 +221,9 @@ pub fn no_feed_is_created_beside_a_released_node(runtime: &Runtime) {
     let mut cluster = Cluster::places(&Runtime { kind: Kind::Released, ..*runtime }, 2, &settings);
     cluster.seed(2);
     cluster.run_as(1, *runtime);
-    (0..2).for_each(|index| cluster.start(index));
+    for index in 0..2 {
+        cluster.start(index);
+    }
     cluster.ready();
     let settings = json!({"pattern": "pub-sub", "history": true, "feed": {"channels": "user:*", "events": "occupancy"}});
     let refused = cluster.node(1).send("PUT", &with_token(FEED), &[], &settings.to_string());

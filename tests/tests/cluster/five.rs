@@ -17,7 +17,9 @@ fn works(cluster: &Cluster, pattern: &str) -> Channel {
         }
         _ => {
             let mut sender = cluster.node(up[1]).join_as(&channel, "&pull=false");
-            (0..3 * count).for_each(|number| sender.send(&number.to_string()));
+            for number in 0..3 * count {
+                sender.send(&number.to_string());
+            }
             let got: BTreeSet<String> =
                 clients.iter_mut().flat_map(|client| (0..3).map(|_| client.text()).collect::<Vec<_>>()).collect();
             assert_eq!(got.len(), 3 * count);
@@ -39,7 +41,9 @@ pub fn five_nodes_outlive_two(runtime: &Runtime) {
     assert!(cluster.running().all(|server| channels.iter().all(|channel| server.look(channel).is_some())));
     let up = cluster.up();
     staying[up[0]].send("still here");
-    up.iter().for_each(|index| assert_eq!(staying[*index].text(), "still here"));
+    for index in &up {
+        assert_eq!(staying[*index].text(), "still here");
+    }
     cluster.start(leader);
     cluster.start(follower);
     cluster.ready();

@@ -48,13 +48,17 @@ pub fn seeds_found_one_cluster(runtime: &Runtime) {
             assert!(addresses.contains(&cluster.address(index)), "{addresses:?}");
         }
     }
-    cluster.running().for_each(|server| drop(serves(server)));
+    for server in cluster.running() {
+        drop(serves(server));
+    }
 }
 
 pub fn a_majority_of_the_seeds_founds_and_the_last_one_joins(runtime: &Runtime) {
     let mut cluster = Cluster::places(runtime, 3, &[]);
     cluster.seed(3);
-    (0..2).for_each(|index| cluster.start(index));
+    for index in 0..2 {
+        cluster.start(index);
+    }
     cluster.ready();
     let founded = view(cluster.node(0))["cluster"].clone();
     let channel = cluster.node(0).channel("pub-sub");
@@ -130,7 +134,9 @@ pub fn nodes_with_ipv4_and_ipv6_addresses_behind_one_name_count_once(runtime: &R
 
 pub fn nodes_join_by_rest(runtime: &Runtime) {
     let mut cluster = Cluster::places(runtime, 3, &[]);
-    (0..3).for_each(|index| cluster.start(index));
+    for index in 0..3 {
+        cluster.start(index);
+    }
     for server in cluster.running() {
         assert_eq!(view(server)["nodes"].as_array().unwrap().len(), 1);
         assert_eq!(server.get("/readyz").status, 200, "a lone node is a cluster of its own");
@@ -147,7 +153,9 @@ pub fn nodes_join_by_rest(runtime: &Runtime) {
 
 pub fn a_node_that_has_joined_serves_at_once(runtime: &Runtime) {
     let mut cluster = Cluster::places(runtime, 3, &[]);
-    (0..3).for_each(|index| cluster.start(index));
+    for index in 0..3 {
+        cluster.start(index);
+    }
     let channel = cluster.node(0).channel("echo");
     for index in 1..3 {
         join(&cluster, index, index - 1);
@@ -157,7 +165,9 @@ pub fn a_node_that_has_joined_serves_at_once(runtime: &Runtime) {
 
 pub fn a_node_with_channels_joins_only_by_force(runtime: &Runtime) {
     let mut cluster = Cluster::places(runtime, 2, &[]);
-    (0..2).for_each(|index| cluster.start(index));
+    for index in 0..2 {
+        cluster.start(index);
+    }
     let (kept, lost) = (cluster.node(0).channel("echo"), cluster.node(1).channel("echo"));
     let mut staying = cluster.node(0).join(&kept);
     let mut closed = cluster.node(1).join(&lost);
@@ -183,7 +193,9 @@ pub fn what_must_agree_is_refused_and_nothing_is_harmed(runtime: &Runtime) {
         cluster.set(index, setting);
     }
     cluster.set(2, "WRS_CLUSTER_SECRET=one");
-    (0..3).for_each(|index| cluster.start(index));
+    for index in 0..3 {
+        cluster.start(index);
+    }
     let channel = serves(cluster.node(0));
     let path = format!("/cluster/join/{}", cluster.address(0));
     let start = Instant::now();
@@ -229,7 +241,9 @@ pub fn a_node_meets_the_cluster_behind_its_domain(runtime: &Runtime) {
 /// Configures nodes behind one load balancer, without starting them.
 fn behind_one_domain(runtime: &Runtime, count: usize) -> (Cluster, Balancer) {
     let (mut cluster, balancer) = (Cluster::places(runtime, count, &[]), Balancer::start());
-    (0..count).for_each(|index| cluster.set(index, &format!("WRS_PUBLIC_API_PORT={}", balancer.port())));
+    for index in 0..count {
+        cluster.set(index, &format!("WRS_PUBLIC_API_PORT={}", balancer.port()));
+    }
     (cluster, balancer)
 }
 
@@ -244,7 +258,9 @@ fn cluster_of(cluster: &Cluster, index: usize) -> String {
 /// The nodes may meet in any order, so several partial clusters can form before they merge.
 pub fn nodes_that_start_together_behind_one_domain_become_one(runtime: &Runtime) {
     let (mut cluster, balancer) = behind_one_domain(runtime, 5);
-    (0..5).for_each(|index| cluster.start(index));
+    for index in 0..5 {
+        cluster.start(index);
+    }
     put_all(&cluster, &balancer);
     let start = Instant::now();
     cluster.ready_within(MERGED);
@@ -255,7 +271,9 @@ pub fn nodes_that_start_together_behind_one_domain_become_one(runtime: &Runtime)
 
 pub fn of_two_clusters_behind_one_domain_the_one_without_channels_gives_way(runtime: &Runtime) {
     let (mut cluster, balancer) = behind_one_domain(runtime, 5);
-    (0..5).for_each(|index| cluster.start(index));
+    for index in 0..5 {
+        cluster.start(index);
+    }
     for (index, to) in [(1, 0), (3, 2), (4, 2)] {
         join(&cluster, index, to);
     }
@@ -276,7 +294,9 @@ pub fn of_two_clusters_behind_one_domain_the_one_without_channels_gives_way(runt
 
 pub fn two_clusters_behind_one_domain_that_both_hold_channels_stay_apart(runtime: &Runtime) {
     let (mut cluster, balancer) = behind_one_domain(runtime, 4);
-    (0..4).for_each(|index| cluster.start(index));
+    for index in 0..4 {
+        cluster.start(index);
+    }
     for (index, to) in [(1, 0), (3, 2)] {
         join(&cluster, index, to);
     }
@@ -322,7 +342,9 @@ pub fn both_servers_are_one_cluster(runtime: &Runtime) {
     let other = if runtime.kind == Kind::Smol { Kind::Glommio } else { Kind::Smol };
     cluster.run_as(1, Runtime { kind: other, shards: 2 });
     cluster.seed(2);
-    (0..2).for_each(|index| cluster.start(index));
+    for index in 0..2 {
+        cluster.start(index);
+    }
     cluster.ready();
     let channel = cluster.node(0).channel("pub-sub");
     let mut clients = cluster.spread(&channel, 4, "");

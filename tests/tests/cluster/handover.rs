@@ -16,7 +16,9 @@ const CHANNELS: usize = 44;
 fn three_of_five(runtime: &Runtime) -> Cluster {
     let mut cluster = Cluster::places(runtime, 5, &DEFAULT_TIMES);
     cluster.seed(3);
-    (0..3).for_each(|index| cluster.start(index));
+    for index in 0..3 {
+        cluster.start(index);
+    }
     cluster.ready();
     cluster
 }
@@ -94,14 +96,18 @@ pub fn readers_see_no_gap_through_a_pause_a_rolling_restart_and_a_scale_down(run
             stop(cluster, ports, &[index]);
             start(cluster, ports, index);
         }
-        (3..5).for_each(|index| start(cluster, ports, index));
+        for index in 3..5 {
+            start(cluster, ports, index);
+        }
         stop(cluster, ports, &[3, 4]);
     });
 }
 
 pub fn readers_see_no_gap_when_two_nodes_are_removed_at_once(runtime: &Runtime) {
     let mut cluster = three_of_five(runtime);
-    (3..5).for_each(|index| cluster.start(index));
+    for index in 3..5 {
+        cluster.start(index);
+    }
     cluster.ready();
     without_a_gap(cluster, |cluster, ports| {
         thread::scope(|scope| {
@@ -112,6 +118,8 @@ pub fn readers_see_no_gap_when_two_nodes_are_removed_at_once(runtime: &Runtime) 
                 scope.spawn(move || assert_eq!(wrs_tests::real::attempt(port, "DELETE", &path, "").unwrap().status, 200));
             }
         });
-        (3..5).for_each(|index| cluster.kill(index));
+        for index in 3..5 {
+            cluster.kill(index);
+        }
     });
 }

@@ -95,7 +95,8 @@ fn check(taken: &[Taken]) -> (u64, usize) {
         }
         let next = known + request.1.len() as u64;
         assert!(request.1.iter().copied().eq(known + 1..=next), "{request:?} behind {known}");
-        (known, last) = (next, Some(request));
+        known = next;
+        last = Some(request);
     }
     (known, repeats)
 }
@@ -141,7 +142,8 @@ fn skips_nothing(runtime: &Runtime, run: &Run) {
             (taken.last()?.1.last()? >= &end).then_some(taken)
         });
         let (more, again) = check(&taken);
-        (messages, repeats) = (messages + more, repeats + again);
+        messages += more;
+        repeats += again;
     }
     assert!(repeats > 0, "no failure came behind the messages");
     println!("{messages} messages, {repeats} requests that came again, {} homes killed", run.deaths);

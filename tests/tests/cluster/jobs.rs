@@ -254,7 +254,9 @@ fn run_jobs(runtime: &Runtime, nodes: usize, total: u64, kills: u64) {
             until("workers have advanced", || (run.acks.load(SeqCst) >= step * kill * 8 / 10).then_some(()));
         }
         run.job_limit.store(total, SeqCst);
-        producers.into_iter().for_each(|producer| _ = producer.join().unwrap());
+        for producer in producers {
+            _ = producer.join().unwrap();
+        }
         until("the queue is empty", || {
             let channel = run.get(&run.channel.resource());
             ["ready", "delayed", "leased"].iter().all(|state| channel[state] == 0).then_some(())

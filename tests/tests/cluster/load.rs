@@ -223,7 +223,8 @@ impl Load {
         wrs_tests::real::until("nothing more comes", || {
             let now = self.counts();
             if now != last {
-                (last, since) = (now, Instant::now());
+                last = now;
+                since = Instant::now();
             }
             (since.elapsed() >= QUIET).then_some(())
         });

@@ -45,13 +45,19 @@ pub fn names_and_revocations_are_agreed_and_come_back_from_disk(runtime: &Runtim
             // Other nodes may not have reported their second client yet.
             let count = manage(server, "POST", &format!("{path}/messages"), "hi").json()["data"]["clients"].as_u64();
             assert!(matches!(count, Some(4..=6)), "{path}: {count:?}");
-            clients.iter_mut().for_each(|client| assert_eq!(client.text(), "hi"));
+            for client in &mut clients {
+                assert_eq!(client.text(), "hi");
+            }
         }
     }
     let revocation = manage(cluster.node(1), "POST", "/revocations", r#"{"user":"ada","ban":"1h"}"#).json()["data"].clone();
     let ids: Vec<Value> = (0..10).map(|number| put_everywhere(&cluster, &format!("game:{number}"))).collect();
-    (0..3).for_each(|index| cluster.kill(index));
-    (0..3).for_each(|index| cluster.start(index));
+    for index in 0..3 {
+        cluster.kill(index);
+    }
+    for index in 0..3 {
+        cluster.start(index);
+    }
     cluster.ready();
     for server in cluster.running() {
         for (number, id) in ids.iter().enumerate() {

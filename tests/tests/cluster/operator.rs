@@ -13,7 +13,7 @@ fn call(server: &Server, method: &str, path: &str, body: &str) -> Response {
 
 /// Repeats a request until every node has contributed to the response. On a busy machine a node may be late.
 fn complete(server: &Server, method: &str, path: &str, body: &str) -> Value {
-    until("all nodes respond", || Some(call(server, method, path, body).json()).filter(|it| it["missing"] == json!([])))
+    until("all nodes respond", || Some(call(server, method, path, body).json()).filter(|response| response["missing"] == json!([])))
 }
 
 fn column(list: &Value, field: &str) -> Vec<String> {
@@ -68,7 +68,7 @@ pub fn any_node_reaches_all_clients_and_reports_a_silent_node(runtime: &Runtime)
         let (code, out, _) = exit_of(*runtime, &[&token, "connections", "--url", &url, "--channel", &channel.id]);
         (code == Some(0) && out.lines().count() == 9).then_some(out)
     });
-    assert!(table.starts_with("client ") && ids.iter().all(|it| table.contains(it) == (*it != id)), "{table}");
+    assert!(table.starts_with("client ") && ids.iter().all(|other| table.contains(other) == (*other != id)), "{table}");
 
     cluster.node(other).signal("STOP");
     // The signal takes effect a moment later, so one of the node's shards may still respond to the first request.

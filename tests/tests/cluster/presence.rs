@@ -116,7 +116,9 @@ fn outlives(runtime: &Runtime, count: usize) {
         let signature = sign(&signer, &[&call.body.to_string()]);
         assert_eq!(call.signed, Some((signer.key.clone(), signature)));
         let mut backend = heard.lock().unwrap();
-        call.body["events"].as_array().unwrap().iter().for_each(|event| backend.hear(event));
+        for event in call.body["events"].as_array().unwrap() {
+            backend.hear(event);
+        }
         Some("204 No Content")
     });
     let (apps, url) = (format!("WRS_PUSHER_APP={APP}"), format!("WRS_PUSHER_HOOK={}/app", receiver.url));
@@ -143,7 +145,9 @@ fn outlives(runtime: &Runtime, count: usize) {
     until("the backend knows who has gone", || (backend.lock().unwrap().users == rest).then_some(()));
     println!("{} of {count} users had gone, and all others knew within {known:?}", gone.len());
 
-    gone.into_iter().chain(stay).for_each(Member::leave);
+    for member in gone.into_iter().chain(stay) {
+        member.leave();
+    }
     until("the backend knows that all have gone", || {
         let backend = backend.lock().unwrap();
         (!backend.is_occupied && backend.users.is_empty()).then_some(())

@@ -43,7 +43,9 @@ pub fn states_reach_every_node_and_end_with_their_node(runtime: &Runtime) {
     let mut cluster = Cluster::of(runtime, 3, &settings().each_ref().map(String::as_str));
     assert_eq!(cluster.node(0).send("PUT", &managed("room:1"), &[], ROOM).status, 201);
     let (mut ada, mut bob) = (watch(&cluster, 0, "ada"), watch(&cluster, 1, "bob"));
-    (0..1_000).for_each(|number| bob.send(&json!({"op": "state", "channel": "room:1", "state": number}).to_string()));
+    for number in 0..1_000 {
+        bob.send(&json!({"op": "state", "channel": "room:1", "state": number}).to_string());
+    }
     let mut numbers = Vec::new();
     while numbers.last() != Some(&999) {
         numbers.push(next_state(&mut ada)[1].as_u64().unwrap());
@@ -67,9 +69,15 @@ pub fn the_setting_comes_back_from_the_log_and_from_a_snapshot(runtime: &Runtime
     for snapshots in ["WRS_NODE_SNAPSHOT_LENGTH=", "WRS_NODE_SNAPSHOT_LENGTH=2"] {
         let (_dirs, mut cluster) = Dirs::cluster(runtime, "presence-state", &[snapshots]);
         assert_eq!(cluster.node(0).send("PUT", "/channels/room:1", &[], ROOM).status, 201);
-        (0..30).for_each(|_| drop(cluster.node(0).channel("pub-sub")));
-        (0..3).for_each(|index| cluster.kill(index));
-        (0..3).for_each(|index| cluster.start(index));
+        for _ in 0..30 {
+            drop(cluster.node(0).channel("pub-sub"));
+        }
+        for index in 0..3 {
+            cluster.kill(index);
+        }
+        for index in 0..3 {
+            cluster.start(index);
+        }
         cluster.ready();
         // Other settings would get 409.
         let again = cluster.node(2).send("PUT", "/channels/room:1", &[], ROOM);
@@ -82,7 +90,9 @@ pub fn presence_is_enabled_in_place_once_every_node_supports_that(runtime: &Runt
     let mut cluster = Cluster::places(runtime, 3, &settings.each_ref().map(String::as_str));
     cluster.run_as(2, Runtime { kind: Kind::Released, ..*runtime });
     cluster.seed(3);
-    (0..3).for_each(|index| cluster.start(index));
+    for index in 0..3 {
+        cluster.start(index);
+    }
     cluster.ready();
     assert_eq!(cluster.node(0).send("PUT", &managed("room:1"), &[], r#"{"pattern":"pub-sub"}"#).status, 201);
     let patch = |cluster: &Cluster, settings| cluster.node(0).send("PATCH", &managed("room:1"), &[], settings);
@@ -109,9 +119,13 @@ pub fn no_state_is_set_beside_a_released_node(runtime: &Runtime) {
     let mut cluster = Cluster::places(runtime, 2, &[]);
     cluster.run_as(0, Runtime { kind: Kind::Released, ..*runtime });
     // The first releases know neither the rule `manage` nor JWTs.
-    settings.iter().for_each(|setting| cluster.set(1, setting));
+    for setting in &settings {
+        cluster.set(1, setting);
+    }
     cluster.seed(2);
-    (0..2).for_each(|index| cluster.start(index));
+    for index in 0..2 {
+        cluster.start(index);
+    }
     cluster.ready();
     let node = cluster.node(1);
     assert!(node.send("PUT", &managed("room:1"), &[], ROOM).problem(503).contains("presence state"));

@@ -31,7 +31,7 @@ impl Traffic {
         for number in (0..100_000).take_while(|_| !self.is_over.load(Ordering::Relaxed)) {
             let ports = self.ports.lock().unwrap().clone();
             let text = number.to_string();
-            if attempt(ports[number % ports.len()], "POST", path, &text).is_some_and(|it| it.status == 200) {
+            if attempt(ports[number % ports.len()], "POST", path, &text).is_some_and(|response| response.status == 200) {
                 self.confirmed.lock().unwrap().push(text);
             }
             std::thread::sleep(Duration::from_millis(50));
@@ -84,7 +84,7 @@ impl Site {
     fn holders(&self) -> Vec<usize> {
         let has_replica = |node: &usize| view(self.cluster.node(*node))["storage"]["state"] == "ready";
         until("three nodes have a replica", || {
-            Some(self.cluster.up().into_iter().filter(has_replica).collect::<Vec<_>>()).filter(|it| it.len() == 3)
+            Some(self.cluster.up().into_iter().filter(has_replica).collect::<Vec<_>>()).filter(|nodes| nodes.len() == 3)
         })
     }
 
@@ -135,7 +135,9 @@ impl Site {
 
 pub fn every_node_is_restarted(runtime: &Runtime) {
     let mut site = Site::start(runtime, "procedure-restart", 3);
-    (0..3).for_each(|node| site.follow("Restart a node", node, node));
+    for node in 0..3 {
+        site.follow("Restart a node", node, node);
+    }
     site.verify();
 }
 

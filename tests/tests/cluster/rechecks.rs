@@ -13,7 +13,9 @@ pub fn a_recheck_is_refused_until_a_released_node_is_upgraded(runtime: &Runtime)
     let mut cluster = Cluster::places(runtime, 3, &["WRS_AUTH=true", &token, "WRS_AUTH_RESOURCES=DELETE:/reset"]);
     cluster.run_as(2, Runtime { kind: Kind::Released, ..*runtime });
     cluster.seed(3);
-    (0..3).for_each(|index| cluster.start(index));
+    for index in 0..3 {
+        cluster.start(index);
+    }
     cluster.ready();
     let recheck = |cluster: &Cluster| cluster.node(0).post(&format!("/rechecks?auth={API_TOKEN}"), r#"{"user":"ada"}"#);
     assert!(recheck(&cluster).problem(503).contains("older version"), "{}", view(cluster.node(0)));

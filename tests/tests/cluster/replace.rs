@@ -68,7 +68,9 @@ pub fn a_certificate_is_replaced_node_by_node(runtime: &Runtime) {
     let both = format!("{}{}", old.0, new.0);
     let steps = [old.clone(), (both.clone(), old.1), (both, new.1.clone()), new];
     let files = [Files::new(), Files::new()];
-    files.iter().for_each(|files| files.write(&steps[0]));
+    for files in &files {
+        files.write(&steps[0]);
+    }
     let nodes = files.each_ref().map(|files| files.start(runtime));
     assert_eq!(join(&nodes[1], &nodes[0]).status, 200);
     for step in &steps[1..] {

@@ -47,7 +47,9 @@ pub struct Random(u64);
 impl Random {
     pub fn of(number: u64) -> Random {
         let mut random = Random(number.wrapping_mul(0x9E37_79B9_7F4A_7C15));
-        (0..4).for_each(|_| _ = random.below(2));
+        for _ in 0..4 {
+            _ = random.below(2);
+        }
         random
     }
 
@@ -402,11 +404,15 @@ fn homes_are_killed(runtime: &Runtime, readers: u64, kills: usize) {
         (reading.into_iter().map(|reader| reader.join().unwrap()).collect::<Vec<_>>(), receipts)
     });
     let mut refusals: BTreeMap<u16, u64> = BTreeMap::new();
-    receipts.iter().flat_map(|receipt| &receipt.2).for_each(|status| *refusals.entry(*status).or_default() += 1);
+    for status in receipts.iter().flat_map(|receipt| &receipt.2) {
+        *refusals.entry(*status).or_default() += 1;
+    }
     for way in WAYS {
         let of_way = || seen.iter().filter(|seen| seen.way == way);
         let mut told: BTreeMap<u16, u64> = BTreeMap::new();
-        of_way().flat_map(|seen| &seen.told).for_each(|(status, count)| *told.entry(*status).or_default() += count);
+        for (status, count) in of_way().flat_map(|seen| &seen.told) {
+            *told.entry(*status).or_default() += count;
+        }
         let connections: u64 = of_way().map(|seen| seen.connections).sum();
         println!("{way:?}: {} readers, {connections} times exact, answers {told:?}", of_way().count());
     }

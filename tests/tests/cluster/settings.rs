@@ -22,7 +22,7 @@ fn expect(server: &Server, ids: &[Value], differs: [&[&str]; 3]) {
             rows.iter().all(|row| response["data"]["settings"].as_array().unwrap().contains(row)).then_some(())
         });
     }
-    let gauge = format!("\nwrs_nodes_with_other_settings {}\n", differs.iter().filter(|it| !it.is_empty()).count());
+    let gauge = format!("\nwrs_nodes_with_other_settings {}\n", differs.iter().filter(|differences| !differences.is_empty()).count());
     until("the gauge follows", || server.get(&format!("/metrics?auth={TOKEN}")).text().contains(&gauge).then_some(()));
 }
 
@@ -38,7 +38,9 @@ pub fn nodes_with_other_namespaces_or_jwt_settings_are_reported(runtime: &Runtim
     cluster.set(2, r#"WRS_NAMESPACES={"room":{"history":true,"pattern":"pub-sub"}}"#);
     cluster.set(2, "WRS_JWT_ISSUER=other");
     cluster.seed(3);
-    (0..3).for_each(|index| cluster.start(index));
+    for index in 0..3 {
+        cluster.start(index);
+    }
     for server in cluster.running() {
         until("the node is ready", || (server.get("/readyz").status == 200).then_some(()));
     }

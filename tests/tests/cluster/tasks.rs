@@ -184,7 +184,9 @@ pub fn the_group_filter_waits_for_released_nodes_and_then_keeps_them_out(runtime
     cluster.ready();
     let port = cluster.node(0).port;
     let queue = cluster.node(0).create(r#"{"pattern":"work-queue"}"#);
-    (0..9).for_each(|number| drop(add(cluster.node(0), &queue, number)));
+    for number in 0..9 {
+        drop(add(cluster.node(0), &queue, number));
+    }
     let group = insist(port, "GET", &queue.below("tasks", ""))[0]["group"].as_str().unwrap().to_owned();
     let cancel = |server: &Server| {
         let url = format!("http://127.0.0.1:{}", server.port);
@@ -204,7 +206,7 @@ pub fn the_group_filter_waits_for_released_nodes_and_then_keeps_them_out(runtime
     cluster.run_as(2, *runtime);
     cluster.start(2);
     cluster.ready();
-    assert_eq!(until("the group is cancelled", || Some(cancel(cluster.node(2))).filter(|it| it.0 == Some(0))).1, "2\n");
+    assert_eq!(until("the group is cancelled", || Some(cancel(cluster.node(2))).filter(|outcome| outcome.0 == Some(0))).1, "2\n");
     assert_eq!(insist(port, "GET", &queue.below("tasks", "&state=blocked")).as_array().unwrap().len(), 4);
 
     let scratch = Scratch::new();

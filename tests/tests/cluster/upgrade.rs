@@ -104,9 +104,13 @@ pub fn released_nodes_with_data_directories_are_replaced_one_by_one(runtime: &Ru
 /// Upgrades a cluster of released nodes. `own` is empty, or has the data directory setting of each node.
 fn released_nodes_are_replaced(runtime: &Runtime, own: &[String]) {
     let mut cluster = Cluster::places(&Runtime { kind: Kind::Released, ..*runtime }, 3, &DEFAULT_TIMES);
-    own.iter().enumerate().for_each(|(index, setting)| cluster.set(index, setting));
+    for (index, setting) in own.iter().enumerate() {
+        cluster.set(index, setting);
+    }
     cluster.seed(3);
-    (0..3).for_each(|index| cluster.start(index));
+    for index in 0..3 {
+        cluster.start(index);
+    }
     cluster.ready();
     let has_histories = supports_histories(cluster.node(0));
     let released_version = view(cluster.node(0))["version"].as_u64().unwrap();
@@ -128,7 +132,9 @@ fn released_nodes_are_replaced(runtime: &Runtime, own: &[String]) {
         }
         cluster.run_as(index, *runtime);
         if has_histories {
-            ["WRS_HOOKS=true", "WRS_HOOKS_ALLOW=127.0.0.1"].into_iter().for_each(|setting| cluster.set(index, setting));
+            for setting in ["WRS_HOOKS=true", "WRS_HOOKS_ALLOW=127.0.0.1"] {
+                cluster.set(index, setting);
+            }
         }
     });
     newer_is_created(&cluster);
@@ -204,7 +210,9 @@ fn each_is_replaced(cluster: &mut Cluster, mut renew: impl FnMut(&mut Cluster, u
             let pattern = PATTERNS[number % PATTERNS.len()];
             let channel = cluster.node(number % 3).channel(pattern);
             let mut load = Load::default();
-            stays.iter().for_each(|other| load.receiver(cluster.node(*other).join(&channel)));
+            for other in &stays {
+                load.receiver(cluster.node(*other).join(&channel));
+            }
             for other in &stays {
                 load.sender(&other.to_string(), cluster.node(*other).join_as(&channel, "&echo=false&pull=false"));
             }
@@ -271,7 +279,9 @@ fn settle(server: &Server, pattern: &str, channel: &Channel, load: &mut Load) ->
     }
     for (name, sent) in sent.iter().filter(|(_, sent)| sent.closed.is_none()) {
         if to_all {
-            heard.iter().filter(|heard| heard.code == Some(4404)).for_each(|heard| heard.whole(name, sent.count));
+            for heard in heard.iter().filter(|heard| heard.code == Some(4404)) {
+                heard.whole(name, sent.count);
+            }
         } else if told_receivers == 0 {
             let missing: Vec<u64> = (0..sent.count).filter(|number| !taken.contains(&(name.clone(), *number))).collect();
             assert!(missing.is_empty(), "of {} from {name} miss {missing:?}", sent.count);

@@ -82,8 +82,10 @@ impl DurableTraffic {
     pub fn before_replacing(&mut self, cluster: &Cluster, replaced: usize) {
         self.end_client();
         await_voters(cluster, 3);
-        cluster.running().for_each(|server| drop(self.hold_task(server)));
-        for (server, lease) in cluster.running().flat_map(|server| self.leases.iter().map(move |it| (server, it))) {
+        for server in cluster.running() {
+            drop(self.hold_task(server));
+        }
+        for (server, lease) in cluster.running().flat_map(|server| self.leases.iter().map(move |lease| (server, lease))) {
             insist(server.port, &self.held.below(&format!("leases/{lease}/extend"), ""), "");
         }
         for server in cluster.running() {

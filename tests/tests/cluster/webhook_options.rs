@@ -44,10 +44,14 @@ pub fn retry_after_holds_when_the_primary_changes(runtime: &Runtime) {
     // Replicas take over, and then the restarted node fetches some of the logs.
     let primary = home_of(&cluster, &channels[0]);
     cluster.kill(primary);
-    channels.iter().for_each(|channel| await_waiting(&cluster, channel));
+    for channel in &channels {
+        await_waiting(&cluster, channel);
+    }
     cluster.start(primary);
     cluster.ready();
-    channels.iter().for_each(|channel| await_waiting(&cluster, channel));
+    for channel in &channels {
+        await_waiting(&cluster, channel);
+    }
     assert_eq!(calls.lock().unwrap().len(), channels.len());
 }
 
@@ -58,9 +62,15 @@ pub fn options_come_back_from_the_log_and_from_a_snapshot(runtime: &Runtime) {
         let channel = cluster.node(0).create(CHANNEL);
         let fields = json!({"url": receiver.url, "format": "raw", "headers": {"X-Key": "k"}, "basicAuth": {"username": "a"}});
         assert_eq!(cluster.node(1).post(&channel.below("hooks", ""), &fields.to_string()).status, 201);
-        (0..30).for_each(|_| drop(cluster.node(0).create(CHANNEL)));
-        (0..3).for_each(|index| cluster.kill(index));
-        (0..3).for_each(|index| cluster.start(index));
+        for _ in 0..30 {
+            drop(cluster.node(0).create(CHANNEL));
+        }
+        for index in 0..3 {
+            cluster.kill(index);
+        }
+        for index in 0..3 {
+            cluster.start(index);
+        }
         cluster.ready();
         assert_eq!(cluster.node(2).post(&channel.below("messages", ""), "[1]").status, 200);
         let call = until("the message arrives", || calls.lock().unwrap().first().cloned());

@@ -49,7 +49,9 @@ pub fn a_mirror_follows_all_nodes_through_a_failure(runtime: &Runtime) {
     let all = |namespace, data| names(namespace).map(|name| (name, json!(data))).collect::<BTreeMap<_, _>>();
     let mut sockets = Vec::new();
     for namespace in ["memory", "disk", "live"] {
-        names(namespace).zip(0..).for_each(|(name, number)| publish(cluster.node(number % 3), &name, "old"));
+        for (name, number) in names(namespace).zip(0..) {
+            publish(cluster.node(number % 3), &name, "old");
+        }
         let since = if namespace == "live" { "now" } else { "-1" };
         let (mut socket, response) = subscribe(cluster.node(0), &format!("{namespace}:*"), since);
         assert_eq!(response["event"], "open");
@@ -79,10 +81,14 @@ pub fn wildcards_are_refused_beside_a_released_node(runtime: &Runtime) {
     // The first release does not support the rule `manage`.
     let rules = "WRS_AUTH_RESOURCES=POST:/channels$ GET:/channels$ DELETE:/channels(/[^/]*)?$ *:/reset *:/cluster *:/metrics";
     let mut cluster = Cluster::places(runtime, 3, &[SETTINGS[0], SETTINGS[1], rules]);
-    (0..2).for_each(|index| cluster.set(index, r#"WRS_NAMESPACES={"live":{"pattern":"pub-sub","wildcards":true}}"#));
+    for index in 0..2 {
+        cluster.set(index, r#"WRS_NAMESPACES={"live":{"pattern":"pub-sub","wildcards":true}}"#);
+    }
     cluster.run_as(2, Runtime { kind: Kind::Released, ..*runtime });
     cluster.seed(3);
-    (0..3).for_each(|index| cluster.start(index));
+    for index in 0..3 {
+        cluster.start(index);
+    }
     cluster.ready();
     let (_, refusal) = subscribe(cluster.node(0), "live:*", "now");
     assert!(refusal["status"] == 503 && refusal["message"].as_str().unwrap().contains("older version"), "{refusal}");

@@ -215,13 +215,17 @@ fn push_pull(runtime: &Runtime, change: Change) {
     let mut scene = Scene::new(runtime, "push-pull", change);
     let at_work = scene.at_work();
     for (load, channel) in scene.loads.iter_mut().zip(&scene.channels) {
-        at_work.iter().for_each(|index| load.receiver(join(scene.cluster.node(*index), channel, "")));
+        for index in &at_work {
+            load.receiver(join(scene.cluster.node(*index), channel, ""));
+        }
         for index in &scene.stays {
             load.sender(&index.to_string(), join(scene.cluster.node(*index), channel, "&pull=false"));
         }
     }
     let took = scene.happen(runtime);
-    scene.loads.iter().for_each(Load::halt);
+    for load in &scene.loads {
+        load.halt();
+    }
     let (mut count, mut lost, mut gap) = (0, 0, Duration::ZERO);
     for number in 0..CHANNELS {
         let sent = scene.loads[number].stop();
@@ -246,13 +250,17 @@ fn fan_in_out(runtime: &Runtime, change: Change) {
     let mut scene = Scene::new(runtime, "fan-in-out", change);
     let at_work = scene.at_work();
     for (load, channel) in scene.loads.iter_mut().zip(&scene.channels) {
-        at_work.iter().for_each(|index| load.answerer(join(scene.cluster.node(*index), channel, "")));
+        for index in &at_work {
+            load.answerer(join(scene.cluster.node(*index), channel, ""));
+        }
         for index in &scene.stays {
             load.asker(&index.to_string(), join(scene.cluster.node(*index), channel, "&pull=false"));
         }
     }
     let took = scene.happen(runtime);
-    scene.loads.iter().for_each(Load::halt);
+    for load in &scene.loads {
+        load.halt();
+    }
     let (mut count, mut lost, mut gap) = (0, 0, Duration::ZERO);
     for number in 0..CHANNELS {
         let asked = scene.loads[number].stop_asking();
@@ -265,7 +273,9 @@ fn fan_in_out(runtime: &Runtime, change: Change) {
         for (name, asked) in asked {
             scene.check(&name, asked.count, &had);
             let mut answers = BTreeMap::<u64, u32>::new();
-            asked.answered.iter().for_each(|number| *answers.entry(*number).or_default() += 1);
+            for number in &asked.answered {
+                *answers.entry(*number).or_default() += 1;
+            }
             assert!(answers.values().all(|times| *times == 1), "{name} was answered twice: {answers:?}");
             let answered = answers.keys().map(|number| (name.clone(), *number)).collect();
             count += asked.count;

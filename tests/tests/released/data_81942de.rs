@@ -34,7 +34,11 @@ static DUPLICATE_CALLS: Mutex<Duplicates> = Mutex::new(Duplicates::Forbidden);
 pub static PORTS: LazyLock<Mutex<Receiver>> = LazyLock::new(|| {
     let bind = |port| until(&format!("port {port} is free"), || TcpListener::bind(("127.0.0.1", port)).ok());
     for listener in NODE_PORTS.map(bind) {
-        thread::spawn(move || listener.incoming().for_each(drop));
+        thread::spawn(move || {
+            for connection in listener.incoming() {
+                drop(connection);
+            }
+        });
     }
     Mutex::new(Receiver::start_on(bind(WEBHOOK_PORT), |call| {
         CALLS.lock().unwrap().push(call);

@@ -52,15 +52,23 @@ fn opens(kind: Kind, names: &[&str]) {
         let (_directories, mut cluster) =
             start_copy(Runtime { kind, shards: 2 }, &folder.join("data"), store, &settings);
         let node = |number: usize| Node { server: cluster.node(number % cluster.up().len()), env: &store["env"] };
-        (0..cluster.up().len()).for_each(|number| node(number).wait_for_upgrade());
+        for number in 0..cluster.up().len() {
+            node(number).wait_for_upgrade();
+        }
         let channels = items(&store["channels"]);
-        channels.iter().enumerate().for_each(|(number, wanted)| node(number).check_channel(wanted));
+        for (number, wanted) in channels.iter().enumerate() {
+            node(number).check_channel(wanted);
+        }
         node(0).check_catalogue(store);
 
         // What this version has added to the files must open too.
         let nodes = cluster.up();
-        nodes.iter().for_each(|index| cluster.kill(*index));
-        nodes.iter().for_each(|index| cluster.start(*index));
+        for index in &nodes {
+            cluster.kill(*index);
+        }
+        for index in &nodes {
+            cluster.start(*index);
+        }
         cluster.ready();
         let node = Node { server: cluster.node(0), env: &store["env"] };
         node.check_catalogue(store);
@@ -90,7 +98,9 @@ fn is_restored() {
             let path = Channel { id: text(&wanted["id"]), token }.below("messages", "&since=all&wait=0");
             if let Some(messages) = wanted.get("messages") {
                 assert_ne!(node.describe(wanted)["cursor"], wanted["cursor"]);
-                let data = |messages: &Value| items(messages).iter().map(|it| it["data"].clone()).collect::<Vec<_>>();
+                let data = |messages: &Value| {
+                    items(messages).iter().map(|message| message["data"].clone()).collect::<Vec<_>>()
+                };
                 assert_eq!(data(&server.get(&path).json()["data"]), data(messages), "{path}");
             }
         }
@@ -167,7 +177,9 @@ impl Node<'_> {
             check_tasks(server, &channel, tasks);
         } else if wanted["durable"] == true {
             check_messages(server, &channel, wanted);
-            items(&wanted["hooks"]).iter().for_each(|webhook| check_position(webhook, wanted));
+            for webhook in items(&wanted["hooks"]).iter() {
+                check_position(webhook, wanted);
+            }
         } else if !wanted["history"].is_null() {
             earlier::check_history(server, &channel, wanted);
             if let Some(webhooks) = wanted.get("hooks") {
@@ -239,7 +251,9 @@ pub fn check_position(webhook: &Value, wanted: &Value) {
             json!(headers.find(|(found, _)| found.eq_ignore_ascii_case(name)).map(|(_, value)| value))
         };
         assert!(is_signed(call, &webhook["secret"]), "{call:?}");
-        webhook["fields"].as_object().unwrap().iter().for_each(|(name, value)| assert_eq!(header(name), *value));
+        for (name, value) in webhook["fields"].as_object().unwrap() {
+            assert_eq!(header(name), *value);
+        }
         let is_raw = webhook["format"] == "raw";
         let cursor = if is_raw { header("WRS-Cursor") } else { call.body["data"]["cursor"].clone() };
         match items(&wanted["messages"]).iter().find(|message| message["cursor"] == cursor) {

@@ -99,7 +99,9 @@ fn write(folder: &Path, name: &str, stops: bool) -> Value {
     create("log:open", json!({"pattern": "pub-sub", "durable": true, "history": {"size": 3}}));
     let receiver = Receiver::start(|_| Some("204 No Content"));
     post("log:open/hooks", &json!({"url": receiver.url, "format": "raw", "headers": {"X-Team": "a"}}).to_string());
-    ["evicted", "first"].iter().for_each(|text| _ = post("log:open/messages", text));
+    for text in ["evicted", "first"] {
+        _ = post("log:open/messages", text);
+    }
     post("log:open/messages?user=ada&name=chat", "annotated");
     call(&server, "POST", "/channels/log:open/messages", Some("key"), "last");
 
@@ -107,7 +109,9 @@ fn write(folder: &Path, name: &str, stops: bool) -> Value {
     post("log:closed/close", "the end");
 
     create("jobs:mail", json!({"pattern": "work-queue", "queue": {"lease": LONG, "attempts": 2}}));
-    ["acked", "dead", "leased", "ready"].iter().for_each(|text| _ = post("jobs:mail/messages", text));
+    for text in ["acked", "dead", "leased", "ready"] {
+        _ = post("jobs:mail/messages", text);
+    }
     post(&format!("jobs:mail/messages?delay={LONG}"), "delayed");
     let tasks = post("jobs:mail/leases?limit=3", "");
     post(&format!("jobs:mail/leases/{}/ack", text(&tasks[0]["lease"])), "");

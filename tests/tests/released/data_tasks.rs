@@ -15,7 +15,7 @@ fn contents(server: &Server, name: &str) -> Value {
     let get = |rest: &str| call(server, "GET", &format!("/channels/{name}{rest}"), None, "")["data"].clone();
     let channel = until("the store is open", || Some(get("")).filter(|channel| channel["ready"].is_u64()));
     let pick = |list: Value, fields: &[&str]| -> Vec<Vec<Value>> {
-        list.as_array().unwrap().iter().map(|it| fields.iter().map(|field| it[field].clone()).collect()).collect()
+        list.as_array().unwrap().iter().map(|item| fields.iter().map(|field| item[field].clone()).collect()).collect()
     };
     let tasks = ["ready", "delayed", "leased", "blocked", "dead"].map(|state| {
         pick(get(&format!("/tasks?state={state}")), &["state", "cursor", "attempts", "group", "error", "data"])

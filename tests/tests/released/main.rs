@@ -218,7 +218,9 @@ fn start_copy(runtime: Runtime, data: &Path, store: &Value, settings: &[&str]) -
     if nodes.len() > 1 {
         cluster.seed(nodes.len());
     }
-    (0..nodes.len()).for_each(|index| cluster.start(index));
+    for index in 0..nodes.len() {
+        cluster.start(index);
+    }
     cluster.ready();
     (directories, cluster)
 }
@@ -230,8 +232,12 @@ fn opens(runtime: Runtime, data: &Path, store: &Value, settings: &[&str], check:
     let nodes = cluster.up();
     for is_restart in [false, true] {
         if is_restart {
-            nodes.iter().for_each(|index| cluster.kill(*index));
-            nodes.iter().for_each(|index| cluster.start(*index));
+            for index in &nodes {
+                cluster.kill(*index);
+            }
+            for index in &nodes {
+                cluster.start(*index);
+            }
             cluster.ready();
         }
         let channels = store["channels"].as_array().unwrap();

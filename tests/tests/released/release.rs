@@ -91,8 +91,12 @@ impl Release {
 
             // What this version has added to the files must open too.
             let nodes = cluster.up();
-            nodes.iter().for_each(|index| cluster.kill(*index));
-            nodes.iter().for_each(|index| cluster.start(*index));
+            for index in &nodes {
+                cluster.kill(*index);
+            }
+            for index in &nodes {
+                cluster.start(*index);
+            }
             cluster.ready();
             Node { server: cluster.node(0), env: &store["env"] }.check_catalogue(&store);
         }
@@ -310,7 +314,8 @@ impl Stored<'_> {
         for webhook in items(&wanted["hooks"]) {
             if self.is_restored {
                 let due = [&[json!({"lost": null})], items(&wanted["messages"]), &[json!({"data": "more"})]].concat();
-                let delivered: Value = calls_to(webhook, due.len()).iter().map(|it| it.body["data"].clone()).collect();
+                let delivered: Value =
+                    calls_to(webhook, due.len()).iter().map(|call| call.body["data"].clone()).collect();
                 assert_contains(&delivered, &json!(due));
             } else {
                 check_position(webhook, wanted);
@@ -460,8 +465,10 @@ impl Stored<'_> {
     /// A worker holds the first task of a group. Once that lease ends, the webhook gets the whole group in order.
     fn check_push(&self, push: &Value) {
         let webhook = &push["hook"];
-        let shown: Value =
-            ["id", "url", "format", "concurrency", "timeout"].map(|it| (it, webhook[it].clone())).into_iter().collect();
+        let shown: Value = ["id", "url", "format", "concurrency", "timeout"]
+            .map(|field| (field, webhook[field].clone()))
+            .into_iter()
+            .collect();
         assert_contains(&self.read("hooks"), &json!([shown]));
         if !self.is_restored {
             assert!(calls_to(webhook, 0).is_empty(), "the lease of the first task has ended");
@@ -470,11 +477,9 @@ impl Stored<'_> {
         let calls = calls_to(webhook, items(&push["tasks"]).len());
         let pushed = calls.iter().map(|call| {
             assert!(is_signed(call, &webhook["secret"]), "{call:?}");
-            webhook["fields"]
-                .as_object()
-                .unwrap()
-                .iter()
-                .for_each(|(name, value)| assert_eq!(header(call, name), *value));
+            for (name, value) in webhook["fields"].as_object().unwrap() {
+                assert_eq!(header(call, name), *value);
+            }
             let data = String::from_utf8_lossy(&call.raw_body);
             let raw = json!({"cursor": header(call, "WRS-Cursor"), "group": header(call, "WRS-Group"), "data": data});
             let task = if webhook["format"] == "raw" { raw } else { call.body["data"].clone() };

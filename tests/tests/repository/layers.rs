@@ -65,7 +65,9 @@ fn mentions<'a>(
 fn the_broker_and_its_tests_know_no_protocol() {
     let mut broker = sources("broker");
     // These are the messages to the store, which is below the broker.
-    broker.values_mut().for_each(|text| *text = text.replace("wrs_storage::protocol::", ""));
+    for text in broker.values_mut() {
+        *text = text.replace("wrs_storage::protocol::", "");
+    }
     let upward = ["protocol::", "transport::", "shard::", "crate::api", "http::", "CloseCode", "HTTP/1"];
     assert_eq!(mentions(&broker, &upward), [""; 0]);
 }

@@ -131,7 +131,7 @@ pub fn an_edited_namespace_is_reported_at_startup_and_applied_by_update(runtime:
     project.write("wrs.toml", &format!("{plain}durable = true\n"));
     let server = project.start();
     let line = server.logged("namespace-channels-differ");
-    assert!(["channels=1", "durable", "wrs update --namespace ledger"].iter().all(|it| line.contains(it)), "{line}");
+    assert!(["channels=1", "durable", "wrs update --namespace ledger"].iter().all(|part| line.contains(part)), "{line}");
     let run = |command: &str| project.run(&server, &command.split(' ').collect::<Vec<_>>());
     run("pub ledger:a one two").unwrap();
     run("pub ledger:new kept").unwrap();

@@ -400,7 +400,9 @@ pub fn all_readers_see_one_order(runtime: &Runtime) {
                     publish(server, channel, (0..EACH).map(|number| format!("{sender} {number}")));
                 } else {
                     let mut socket = server.join_as(channel, "&echo=false");
-                    (0..EACH).for_each(|number| socket.send(&format!("{sender} {number}")));
+                    for number in 0..EACH {
+                        socket.send(&format!("{sender} {number}"));
+                    }
                     socket.leave(1000);
                 }
             });
@@ -616,7 +618,11 @@ pub fn a_wait_shorter_than_the_lookup_is_not_an_error(runtime: &Runtime) {
     thread::scope(|scope| {
         for _ in 0..8 {
             let (mut http, path) = (server.http(), channel.below("messages", "&wait=1"));
-            scope.spawn(move || (0..100).for_each(|_| assert_eq!(http.call("GET", &path, "").status, 200)));
+            scope.spawn(move || {
+                for _ in 0..100 {
+                    assert_eq!(http.call("GET", &path, "").status, 200);
+                }
+            });
         }
     });
 }

@@ -59,7 +59,9 @@ pub fn dead_receivers_slow_neither_messages_nor_other_hooks(runtime: &Runtime) {
         }
     });
     hook(&server, &alive, &format!("{}/alive", receiver.url));
-    (0..DEAD).for_each(|_| hook(&server, &dead, &format!("{}/dead", receiver.url)));
+    for _ in 0..DEAD {
+        hook(&server, &dead, &format!("{}/dead", receiver.url));
+    }
     let before = times(&server, &alive, &heard);
     send(&server, &dead);
     until("all dead receivers are called", || (called.load(Ordering::Relaxed) == DEAD).then_some(()));

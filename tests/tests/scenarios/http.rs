@@ -286,8 +286,12 @@ pub fn a_frozen_server_answers_what_arrived_meanwhile(runtime: &Runtime) {
         begun.write(&request[..20]);
     }
     server.signal("STOP");
-    idle.iter_mut().for_each(|http| http.write(request));
-    begun.iter_mut().for_each(|http| http.write(&request[20..]));
+    for http in &mut idle {
+        http.write(request);
+    }
+    for http in &mut begun {
+        http.write(&request[20..]);
+    }
     std::thread::sleep(Duration::from_millis(2_200));
     server.signal("CONT");
     for http in idle.iter_mut().chain(&mut begun) {
@@ -301,7 +305,9 @@ pub fn a_server_frozen_within_its_answers_gives_them(runtime: &Runtime) {
     let server = runtime.start(&["WRS_KEEPALIVE_TIMEOUT=200"]);
     for round in 0..10 {
         let mut asking: Vec<_> = (0..60).map(|_| server.http()).collect();
-        asking.iter_mut().for_each(|http| http.write("GET /healthz HTTP/1.1\r\nHost: a\r\n\r\n"));
+        for http in &mut asking {
+            http.write("GET /healthz HTTP/1.1\r\nHost: a\r\n\r\n");
+        }
         std::thread::sleep(Duration::from_micros(50 * round));
         server.signal("STOP");
         std::thread::sleep(Duration::from_millis(220));

@@ -276,7 +276,9 @@ pub fn unsent_bytes_have_a_limit_and_those_that_owe_most_go(runtime: &Runtime) {
         // The last channel receives the most messages, and the first receives none.
         let rooms = rooms.iter_mut().skip(1).rev();
         for ((_, sender), messages) in rooms.zip(std::iter::once(32).chain(std::iter::repeat(4))) {
-            (0..messages).for_each(|_| sender.send_binary(&message));
+            for _ in 0..messages {
+                sender.send_binary(&message);
+            }
         }
         bystander.send("served all the while");
         assert_eq!(bystander.text(), "served all the while");

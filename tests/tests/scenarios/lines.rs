@@ -129,7 +129,9 @@ pub fn complete_lines_are_published_after_the_client_has_closed(runtime: &Runtim
     for count in [1, 25, 1] {
         let lines: String = (0..count).map(|number| format!("{number}\n")).collect();
         fixture.connect(0).write(lines + "unfinished");
-        (0..count).for_each(|number| assert_eq!(websocket.text(), number.to_string()));
+        for number in 0..count {
+            assert_eq!(websocket.text(), number.to_string());
+        }
     }
     until("the clients are gone", || (fixture.server.metric("wrs_clients") == 1).then_some(()));
 }
@@ -178,8 +180,12 @@ pub fn a_stalled_reader_of_a_history_catches_up(runtime: &Runtime) {
     let fixture = Fixture::start(runtime, channel, &["may=receive"], &["WRS_MAX_MESSAGE_SIZE=64KiB"]);
     let mut reader = fixture.subscribe(0);
     let message = |number: usize| format!("{number}{}", "a".repeat(60_000));
-    (0..200).for_each(|number| assert!(fixture.server.publish(&fixture.channel, &message(number)).status < 300));
-    (0..200).for_each(|number| assert!(reader.line() == message(number) + "\n", "message {number}"));
+    for number in 0..200 {
+        assert!(fixture.server.publish(&fixture.channel, &message(number)).status < 300);
+    }
+    for number in 0..200 {
+        assert!(reader.line() == message(number) + "\n", "message {number}");
+    }
     assert!(fixture.server.metric("wrs_readers_behind_total") > 0, "the reader never fell behind");
 }
 
@@ -249,9 +255,13 @@ pub fn a_drain_closes_connections_and_listeners(runtime: &Runtime) {
     let mut fixture = Fixture::start(runtime, PUB_SUB, &["may=send,receive&echo"], &[]);
     let mut clients = [fixture.subscribe(0), fixture.subscribe(0)];
     clients[0].write("last\nunfinished");
-    clients.iter_mut().for_each(|client| assert_eq!(client.line(), "last\n"));
+    for client in &mut clients {
+        assert_eq!(client.line(), "last\n");
+    }
     fixture.server.signal("TERM");
-    clients.iter_mut().for_each(|client| assert_eq!(client.rest(), b""));
+    for client in &mut clients {
+        assert_eq!(client.rest(), b"");
+    }
     until("the port is closed", || TcpStream::connect(("127.0.0.1", fixture.ports[0])).err());
     drop(clients);
     assert_eq!(fixture.server.wait().code(), Some(0));

@@ -88,9 +88,13 @@ pub fn order_is_kept_per_sender(runtime: &Runtime) {
     thread::scope(|scope| {
         for (number, mut sender) in senders.into_iter().enumerate() {
             scope.spawn(move || {
-                (0..MESSAGES).for_each(|message| sender.send(&format!("{number} {message}")));
+                for message in 0..MESSAGES {
+                    sender.send(&format!("{number} {message}"));
+                }
                 // The sender is also a subscriber, and must read the messages of the other two.
-                (0..MESSAGES * 2).for_each(|_| drop(sender.text()));
+                for _ in 0..MESSAGES * 2 {
+                    drop(sender.text());
+                }
             });
         }
         for mut receiver in receivers {
@@ -189,7 +193,9 @@ pub fn push_pull_is_exact_under_concurrent_senders(runtime: &Runtime) {
             .collect();
         for (number, mut sender) in senders.into_iter().enumerate() {
             scope.spawn(move || {
-                (0..WORKERS * EACH / 6).for_each(|message| sender.send(&format!("{number} {message}")));
+                for message in 0..WORKERS * EACH / 6 {
+                    sender.send(&format!("{number} {message}"));
+                }
                 assert_eq!(sender.leave(1000), 1000);
             });
         }

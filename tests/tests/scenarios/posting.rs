@@ -35,7 +35,9 @@ pub fn a_message_is_answered_with_a_receipt(runtime: &Runtime) {
         assert!(cursor.as_str().unwrap().ends_with(&format!("-{number}")), "{cursor}");
         assert_eq!(count, 2, "who posts is no client");
         assert_eq!((stream.event().id, clients[0].text(), clients[1].text()), (cursor.as_str().unwrap().to_owned(), "hello".into(), "hello".into()));
-        clients.drain(..).for_each(|client| assert_eq!(client.leave(1000), 1000));
+        for client in clients.drain(..) {
+            assert_eq!(client.leave(1000), 1000);
+        }
         drop(stream);
         until("all have gone", || (server.clients(&kept) == 0).then_some(()));
     }
@@ -98,7 +100,9 @@ pub fn posted_messages_keep_their_order(runtime: &Runtime) {
             })
             .collect();
         http.write(requests);
-        (0..MESSAGES).for_each(|number| assert_eq!(client.text(), number.to_string()));
+        for number in 0..MESSAGES {
+            assert_eq!(client.text(), number.to_string());
+        }
         let cursors: Vec<_> = (0..MESSAGES).map(|_| receipt(&http.read()).0).collect();
         if history == "true" {
             let offset = |cursor: &Value| cursor.as_str().unwrap().rsplit('-').next().unwrap().parse::<usize>().unwrap();

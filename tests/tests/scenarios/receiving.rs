@@ -335,8 +335,12 @@ pub fn no_message_is_lost_between_two_requests(runtime: &Runtime) {
                 }
             });
         };
-        (0..MESSAGES).for_each(|number| post(&number.to_string()));
-        (0..3).for_each(|_| post("the end"));
+        for number in 0..MESSAGES {
+            post(&number.to_string());
+        }
+        for _ in 0..3 {
+            post("the end");
+        }
         takers.into_iter().flat_map(|taker| taker.join().unwrap()).collect::<Vec<_>>()
     });
     let mut numbers: Vec<usize> = taken.iter().map(|text| text.parse().unwrap()).collect();

@@ -251,7 +251,9 @@ pub fn a_node_that_nobody_reads_ends_all_the_same(runtime: &Runtime) {
         let mut http = server.http();
         // Produce more log output than a pipe can buffer.
         http.write(upgrade_request("/channels/0000-0000/connect", &[]).repeat(2_000));
-        (0..2_000).for_each(|_| assert_eq!(http.read().status, 404));
+        for _ in 0..2_000 {
+            assert_eq!(http.read().status, 404);
+        }
         server.signal("TERM");
         assert_eq!(server.wait().code(), Some(0));
     }

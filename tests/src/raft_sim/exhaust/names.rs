@@ -34,7 +34,8 @@ fn renamed_payload(payload: &Bytes, names: Names) -> Bytes {
 
 pub(super) fn renamed_message(message: &Message, names: Names) -> Message {
     let mut message = message.clone();
-    (message.from, message.to) = (renamed_node(message.from, names), renamed_node(message.to, names));
+    message.from = renamed_node(message.from, names);
+    message.to = renamed_node(message.to, names);
     if let Body::Append { entries, .. } = &mut message.body {
         let named: Entries = entries
             .iter()
@@ -47,7 +48,11 @@ pub(super) fn renamed_message(message: &Message, names: Names) -> Message {
 
 pub(super) fn renamed_facts(facts: &Facts, names: Names) -> Facts {
     let mut facts = facts.clone();
-    facts.leaders.iter_mut().for_each(|leader| leader.node = names[leader.node]);
-    facts.committed.iter_mut().for_each(|entry| entry.payload = renamed_payload(&entry.payload, names));
+    for leader in &mut facts.leaders {
+        leader.node = names[leader.node];
+    }
+    for entry in &mut facts.committed {
+        entry.payload = renamed_payload(&entry.payload, names);
+    }
     facts
 }

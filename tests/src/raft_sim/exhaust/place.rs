@@ -189,7 +189,9 @@ impl Place {
     pub(super) fn persist(&mut self) -> Result<Vec<Message>, String> {
         let Some(at) = self.pending.iter().position(|record| record.sync) else { return Ok(Vec::new()) };
         let records: Vec<Record> = self.pending.drain(..=at).collect();
-        records.iter().try_for_each(|record| self.keep(record))?;
+        for record in &records {
+            self.keep(record)?;
+        }
         if !self.mortal {
             self.hard.commit = 0;
         }
@@ -267,8 +269,12 @@ impl Hasher for Mix {
 
     fn write(&mut self, bytes: &[u8]) {
         let (words, rest) = bytes.as_chunks::<8>();
-        words.iter().for_each(|word| self.write_u64(u64::from_le_bytes(*word)));
-        rest.iter().for_each(|byte| self.write_u64(u64::from(*byte)));
+        for word in words {
+            self.write_u64(u64::from_le_bytes(*word));
+        }
+        for byte in rest {
+            self.write_u64(u64::from(*byte));
+        }
     }
 
     fn write_u8(&mut self, value: u8) {

@@ -422,7 +422,9 @@ impl Search {
         let mut least: Option<State> = None;
         for (which, names) in NAMES.iter().enumerate() {
             let mut named = [0; NODES];
-            (0..NODES).for_each(|id| named[names[id]] = shapes[id]);
+            for (name, shape) in names.iter().zip(shapes) {
+                named[*name] = shape;
+            }
             if !named.is_sorted() {
                 continue;
             }
@@ -450,7 +452,9 @@ impl Search {
             return *known;
         }
         let mut set = self.sets.get(number).to_vec();
-        set.iter_mut().for_each(|message| *message = self.rename_message(*message, which));
+        for message in &mut set {
+            *message = self.rename_message(*message, which);
+        }
         set.sort_unstable();
         let named = self.sets.number(&set);
         self.renamed_sets.insert((number, which), named);

@@ -36,14 +36,16 @@ impl View {
         let kept = hard.term == machine.term() && hard.vote == machine.vote();
         let mut matched = [0; NODES];
         if role == Role::Leader {
-            machine.progress().iter().for_each(|(node, peer)| matched[place_of(node)] = peer.matched);
+            for (node, peer) in machine.progress().iter() {
+                matched[place_of(node)] = peer.matched;
+            }
         }
         View {
             term: machine.term(),
             floor,
             role,
             commit: commit.max(FOUNDED),
-            vote: machine.vote().filter(|_| kept).map(place_of),
+            vote: if kept { machine.vote().map(place_of) } else { None },
             matched,
         }
     }
@@ -77,7 +79,8 @@ pub(super) fn plain(message: &Message, from: &View, to: &View, terms_max: Term) 
             if let (true, Body::Rejected { hint_index, hint_term, .. }) = (leads, &mut plain.body)
                 && *hint_index <= matched
             {
-                (*hint_index, *hint_term) = (FOUNDED, 0);
+                *hint_index = FOUNDED;
+                *hint_term = 0;
             }
         }
         // The only effect of a stale request is a response that carries a later term.
@@ -97,19 +100,23 @@ pub(super) fn plain(message: &Message, from: &View, to: &View, terms_max: Term) 
             plain.term = FIRST_TERM;
             match &mut plain.body {
                 Body::Vote { last_index, last_term, committed, .. } => {
-                    (*last_index, *last_term) = (FOUNDED, FOUNDED);
-                    (committed.index, committed.term) = (FOUNDED, FOUNDED);
+                    *last_index = FOUNDED;
+                    *last_term = FOUNDED;
+                    committed.index = FOUNDED;
+                    committed.term = FOUNDED;
                 }
                 body => *body = nothing_new(),
             }
         }
         Body::Vote { last_index, last_term, committed, .. } => {
             if committed.index <= to.commit {
-                (committed.index, committed.term) = (FOUNDED, FOUNDED);
+                committed.index = FOUNDED;
+                committed.term = FOUNDED;
             }
             // A node that has voted for another candidate in this term does not compare logs.
             if to.reached(term) && to.vote.is_some_and(|node| node != sender) {
-                (*last_index, *last_term) = (FOUNDED, FOUNDED);
+                *last_index = FOUNDED;
+                *last_term = FOUNDED;
             }
         }
         Body::Append { prev_index, commit, entries, .. } => {

@@ -80,12 +80,16 @@ pub struct Attendance {
 
 impl Attendance {
     pub fn update(&mut self, stage: &Stage) {
-        let (now, mut present, mut seen) = (stage.now(), [0; ROOMS], [0; ROOMS]);
+        let now = stage.now();
+        let mut present = [0; ROOMS];
+        let mut seen = [0; ROOMS];
         self.visits.retain(|_, visit| visit.ends.is_none() || now <= visit.limits(stage).1);
-        (self.required, self.allowed) = Default::default();
+        self.required = Default::default();
+        self.allowed = Default::default();
         for visit in self.visits.values_mut() {
             if stage.is_isolated(visit.relay) {
-                (visit.opened, visit.is_known) = (visit.opened.map(|_| now), false);
+                visit.opened = visit.opened.map(|_| now);
+                visit.is_known = false;
                 // Its relay may return before it is evicted.
                 visit.ends = visit.ends.map(|_| (now + LAG, now + LINGER + LAG));
             }

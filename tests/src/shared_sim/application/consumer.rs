@@ -57,7 +57,8 @@ impl Consumer {
         }
         let (connection, since) = (stage.connect(), self.cursor.clone().unwrap_or("all".into()));
         connection.send(stage.relays(), &json!({"op": "subscribe", "channel": FEED, "since": since}));
-        (self.connection, self.started) = (Some(connection), stage.now());
+        self.connection = Some(connection);
+        self.started = stage.now();
     }
 
     pub fn step(&mut self, stage: &mut Stage, attendance: &Attendance) -> Check {

@@ -271,7 +271,8 @@ impl World {
 
     fn move_slot(&mut self) -> Check {
         let key = self.pick_key();
-        (self.stage.due, self.publishers.is_slot_moving) = (Due::all(OPEN), true);
+        self.stage.due = Due::all(OPEN);
+        self.publishers.is_slot_moving = true;
         self.stage.reset_at = Some(self.stage.now());
         self.stage.fleet.engine.start_moving_slot(&key);
         loop {
@@ -299,7 +300,8 @@ impl World {
     }
 
     fn storm(&mut self) -> Check {
-        (self.stage.due, self.stage.is_storm) = (Due::all(OPEN), true);
+        self.stage.due = Due::all(OPEN);
+        self.stage.is_storm = true;
         self.set_delays(true);
         for _ in 0..12 {
             self.strike()?;
@@ -318,7 +320,9 @@ impl World {
     }
 
     fn set_delays(&mut self, delays: bool) {
-        self.stage.relays().iter_mut().for_each(|relay| relay.faults().delays = delays);
+        for relay in self.stage.relays().iter_mut() {
+            relay.faults().delays = delays;
+        }
     }
 
     /// One of a storm's failures, or the end of one.

@@ -51,7 +51,9 @@ impl Guests {
     /// Withdraws the right of a guest, on an isolated relay if there is one.
     pub fn withdraw(&mut self, stage: &Stage) {
         let granted = self.guests.iter_mut().filter(|guest| matches!(guest.right, Right::Granted));
-        if let Some(guest) = granted.max_by_key(|it| it.connection.as_ref().map(|it| stage.is_isolated(it.relay))) {
+        if let Some(guest) =
+            granted.max_by_key(|guest| guest.connection.as_ref().map(|connection| stage.is_isolated(connection.relay)))
+        {
             self.backend.set(&guest.user, PRIVATE, &[]);
             guest.right = Right::Withdrawing(None);
         }
@@ -79,7 +81,8 @@ impl Guest {
         match request.get_or_insert_with(send).poll(stage)? {
             Some((200, _)) => {
                 self.right = Right::Withdrawn { time: stage.now(), last_message };
-                let is_isolated = self.connection.as_ref().is_some_and(|it| stage.is_isolated(it.relay));
+                let is_isolated =
+                    self.connection.as_ref().is_some_and(|connection| stage.is_isolated(connection.relay));
                 stage.count(if is_isolated { "rechecks past an isolated relay" } else { "rechecks" });
             }
             Some((0 | 503 | 504, _)) => *request = None,

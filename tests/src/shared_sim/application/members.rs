@@ -150,7 +150,7 @@ impl View {
             "presence" => {
                 ensure!(self.users.is_none() || stage.is_storm, "the list is sent again");
                 let users = event["users"].as_array().unwrap().iter();
-                self.next_list = users.fold(self.next_list, |list, it| list | 1 << parse_user(&it["user"]));
+                self.next_list = users.fold(self.next_list, |list, member| list | 1 << parse_user(&member["user"]));
                 if event["more"] == false {
                     self.users = Some(std::mem::take(&mut self.next_list));
                     self.states.clear();

@@ -50,13 +50,19 @@ impl Mirror {
         }
         let connection = self.connection.insert(stage.connect());
         connection.send(stage.relays(), &json!({"op": "subscribe", "channel": "device:*", "since": -1}));
-        self.entries.values_mut().for_each(|entry| entry.cursor = None);
+        for entry in self.entries.values_mut() {
+            entry.cursor = None;
+        }
         self.restart(stage, false);
     }
 
     fn restart(&mut self, stage: &Stage, is_open: bool) {
-        (self.started, self.is_open, self.is_synced) = (stage.now(), is_open, false);
-        self.entries.values_mut().for_each(|entry| entry.is_stale = true);
+        self.started = stage.now();
+        self.is_open = is_open;
+        self.is_synced = false;
+        for entry in self.entries.values_mut() {
+            entry.is_stale = true;
+        }
         self.backlog.forget(|_| true);
     }
 

@@ -61,7 +61,9 @@ fn run_failure(world: &mut World, failure: Failure) -> Check {
     world.guests.replace_withdrawn();
     let calm = world.stage.random.between(2_000, 4_000);
     world.work(calm)?;
-    (world.stage.failed_at, world.stage.is_storm, world.stage.last_isolated) = (world.stage.now(), false, None);
+    world.stage.failed_at = world.stage.now();
+    world.stage.is_storm = false;
+    world.stage.last_isolated = None;
     world.suffer(failure)?;
     world.recover()
 }

@@ -114,7 +114,9 @@ impl Backlog {
         self.forget(|message| stage.may_have_lost(message.sent));
         let due = due.max(self.caught_up_at + LAG);
         match self.waiting.values().find(|(_, confirmed)| stage.is_overdue(*confirmed, due)) {
-            Some((it, at)) => Err(format!("message {} of {}, confirmed at {at} ms, is missing", it.number, it.channel)),
+            Some((message, at)) => {
+                Err(format!("message {} of {}, confirmed at {at} ms, is missing", message.number, message.channel))
+            }
             None => Ok(()),
         }
     }

@@ -58,7 +58,8 @@ fn settings() -> Vec<String> {
 impl World {
     pub fn new(kind: Kind, random: Random) -> Self {
         let mut fleet = Fleet::new(Engine::new(kind));
-        (fleet.has_small_limits, fleet.engine.scan_max) = (true, 2);
+        fleet.has_small_limits = true;
+        fleet.engine.scan_max = 2;
         let (serving, isolated, removed, started, counts) = Default::default();
         let stage = Stage {
             fleet,
@@ -97,7 +98,9 @@ impl World {
 
     /// Starts the relays, and creates the feed and the webhooks.
     pub fn set_up(&mut self) -> Check {
-        (0..RELAYS).for_each(|_| self.start_relay());
+        for _ in 0..RELAYS {
+            self.start_relay();
+        }
         while !self.starting.is_empty() {
             ensure!(self.stage.now() < 2 * LAG, "a relay is not ready");
             self.step()?;
@@ -170,7 +173,9 @@ impl World {
         match stage.random.weighted(&[420, 200, 120, 100, 130, 8, 8, 6, 8]) {
             1 => {
                 let (room, count) = (stage.random.below(ROOMS as u64) as usize, [1, 5][stage.random.weighted(&[9, 1])]);
-                (0..count).for_each(|_| self.publishers.publish(stage, relay, names::room(room)));
+                for _ in 0..count {
+                    self.publishers.publish(stage, relay, names::room(room));
+                }
             }
             2 => self.publishers.publish(stage, relay, &device),
             3 => self.publishers.publish(stage, relay, PRIVATE),
@@ -202,11 +207,15 @@ impl World {
                     self.consumer.expect_or_gap(stage, &message);
                 }
                 let endpoints = self.endpoints.iter_mut();
-                let endpoints =
-                    endpoints.filter(|it| it.channel == FEED && knows_feed || it.channel == message.channel);
-                endpoints.for_each(|endpoint| endpoint.expect(stage, &message));
+                let endpoints = endpoints
+                    .filter(|endpoint| endpoint.channel == FEED && knows_feed || endpoint.channel == message.channel);
+                for endpoint in endpoints {
+                    endpoint.expect(stage, &message);
+                }
             } else if message.channel != PRIVATE {
-                self.mirrors.iter_mut().for_each(|mirror| mirror.expect(stage, &message));
+                for mirror in &mut self.mirrors {
+                    mirror.expect(stage, &message);
+                }
             }
         }
         self.members.step(stage, &mut self.attendance)?;
@@ -240,12 +249,14 @@ impl World {
                         call.request.host,
                         String::from_utf8_lossy(&call.request.bytes[1])
                     );
-                    self.exchanges.push(match self.endpoints.iter_mut().find(|it| it.host == call.request.host) {
-                        Some(endpoint) => endpoint
-                            .receive(stage, relay, call)
-                            .map_err(|why| format!("the webhook of {}: {why}", endpoint.channel))?,
-                        None => self.guests.authorize(stage, relay, call),
-                    });
+                    self.exchanges.push(
+                        match self.endpoints.iter_mut().find(|endpoint| endpoint.host == call.request.host) {
+                            Some(endpoint) => endpoint
+                                .receive(stage, relay, call)
+                                .map_err(|why| format!("the webhook of {}: {why}", endpoint.channel))?,
+                            None => self.guests.authorize(stage, relay, call),
+                        },
+                    );
                 }
             }
             let (now, relays) = (stage.now(), stage.relays());
@@ -264,7 +275,9 @@ impl World {
     /// Repeats a `DELETE` until it has a result.
     fn erase(&mut self) -> Check {
         let Some((device, request)) = &mut self.erasure else { return Ok(()) };
-        self.mirrors.iter_mut().for_each(|mirror| mirror.on_deleted(&self.stage, device));
+        for mirror in &mut self.mirrors {
+            mirror.on_deleted(&self.stage, device);
+        }
         let send = || self.stage.request(&format!("DELETE /channels/{device}?everywhere=true"), "");
         match request.get_or_insert_with(send).poll(&mut self.stage)? {
             Some((200 | 404, _)) => self.erasure = None,

@@ -23,8 +23,16 @@ impl Aliases {
     pub fn apply(&mut self, value: &mut Value) {
         match value {
             Value::String(text) if text.len() > LOG_ID_LENGTH => *text = self.replace_ids(text),
-            Value::Array(items) => items.iter_mut().for_each(|item| self.apply(item)),
-            Value::Object(fields) => fields.values_mut().for_each(|field| self.apply(field)),
+            Value::Array(items) => {
+                for item in items {
+                    self.apply(item);
+                }
+            }
+            Value::Object(fields) => {
+                for field in fields.values_mut() {
+                    self.apply(field);
+                }
+            }
             _ => {}
         }
     }

@@ -87,7 +87,9 @@ fn normalize(value: &mut Value) {
                 // Webhooks are listed by their random ids.
                 items.sort_by_cached_key(|webhook| webhook["url"].to_string());
             }
-            items.iter_mut().for_each(normalize);
+            for item in items {
+                normalize(item);
+            }
         }
         Value::Object(fields) => {
             if fields.contains_key("pattern") {

@@ -276,7 +276,9 @@ impl Pair {
         let mut node_aliases = self.node.aliases.clone();
         let mut relay_aliases = self.relays.aliases.clone();
         for (observations, aliases) in [(&mut expected, &mut node_aliases), (&mut actual, &mut relay_aliases)] {
-            observations.0.values_mut().flatten().for_each(|value| aliases.apply(value));
+            for value in observations.0.values_mut().flatten() {
+                aliases.apply(value);
+            }
         }
         if expected != actual {
             return Err(describe_difference(&expected, &actual));

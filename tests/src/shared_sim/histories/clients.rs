@@ -63,7 +63,8 @@ impl Subscriber {
 
     pub fn move_to(&mut self, relays: &mut [Relay], relay: usize) {
         self.connection.close(relays);
-        (self.connection, self.is_refused) = (Connection::connect(relays, relay), true);
+        self.connection = Connection::connect(relays, relay);
+        self.is_refused = true;
     }
 
     /// Whether it has the message that the engine has last.
@@ -97,7 +98,8 @@ impl Subscriber {
             None => {
                 let data = object["data"].as_str().unwrap();
                 record.add(&self.channel, object["cursor"].as_str().unwrap(), data)?;
-                (self.newest, record.deliveries) = (Some(data.to_owned()), record.deliveries + 1);
+                self.newest = Some(data.to_owned());
+                record.deliveries += 1;
                 Some(Some(1))
             }
         };
@@ -107,7 +109,10 @@ impl Subscriber {
                 return Err("a message was skipped or repeated".to_owned());
             }
             (Some(None), Some(before)) if log == before.0 => return Err("a reset within one log".to_owned()),
-            (Some(None), _) => (self.newest, record.resets) = (None, record.resets + 1),
+            (Some(None), _) => {
+                self.newest = None;
+                record.resets += 1;
+            }
             _ => {}
         }
         if skipped == Some(None) {

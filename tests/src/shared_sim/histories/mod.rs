@@ -83,7 +83,8 @@ impl World {
         let own = [format!("WRS_AUTH_TOKEN={API_TOKEN}"), format!("WRS_JWT_SECRET={SECRET}")];
         let settings = [&own[0], &own[1], NAMESPACES, "WRS_AUTH=true", "WRS_AUTH_RESOURCES=manage"];
         let mut fleet = Fleet::new(Engine::new(kind));
-        (fleet.engine.published, fleet.engine.scan_max) = (Some(Vec::new()), 1);
+        fleet.engine.published = Some(Vec::new());
+        fleet.engine.scan_max = 1;
         fleet.has_small_limits = true;
         for relay in 0..RELAYS {
             fleet.add(&settings, 2, random.branch(relay));
@@ -99,14 +100,18 @@ impl World {
     fn run_round(&mut self) -> Result<(), String> {
         let drops = self.random.chance(100_000);
         let faults = Faults { delays: true, drops: drops.then_some(stored::is_history), ..Faults::default() };
-        self.fleet.relays.iter_mut().for_each(|relay| *relay.faults() = faults);
+        for relay in &mut self.fleet.relays {
+            *relay.faults() = faults;
+        }
         for _ in 0..FAULTS / 10 {
             self.act();
             self.step(10)?;
         }
         self.fleet.engine.finish_moving_slot();
         self.fleet.engine.end_split();
-        self.fleet.relays.iter_mut().for_each(|relay| *relay.faults() = Faults::default());
+        for relay in &mut self.fleet.relays {
+            *relay.faults() = Faults::default();
+        }
         let mut waited = 0;
         while let Err(why) = self.check_recovery() {
             if waited > if drops { RECOVERY_FROM_DROPS } else { RECOVERY } {
@@ -148,7 +153,10 @@ impl World {
                     .entry(user)
                     .or_insert_with(|| (Connection::request(relays, relay, &target, API_TOKEN, &body), bans));
             }
-            8 => (engine.is_full, engine.refuses_writes) = (random.chance(150_000), random.chance(100_000)),
+            8 => {
+                engine.is_full = random.chance(150_000);
+                engine.refuses_writes = random.chance(100_000);
+            }
             9 => _ = engine.command(&["DEL", REVOCATIONS]),
             10 if random.chance(300_000) => engine.resume_replication(primary),
             10 => engine.pause_replication(primary),
@@ -166,8 +174,12 @@ impl World {
         self.fleet.advance(millis);
         self.fleet.settle();
         self.appended.extend(stored::take_appended(&mut self.fleet.engine));
-        self.subscribers.iter_mut().try_for_each(|it| it.step(&mut self.fleet.relays, &mut self.record))?;
-        self.publishers.iter_mut().try_for_each(|it| it.step(&mut self.fleet.relays, &mut self.record))?;
+        for subscriber in &mut self.subscribers {
+            subscriber.step(&mut self.fleet.relays, &mut self.record)?;
+        }
+        for publisher in &mut self.publishers {
+            publisher.step(&mut self.fleet.relays, &mut self.record)?;
+        }
         self.changes.retain(|user, (request, bans)| {
             let status = request.response(&mut self.fleet.relays).map(|response| response.status);
             if status == Some(200) {
@@ -185,8 +197,10 @@ impl World {
         if !self.changes.is_empty() || !self.publishers.iter().all(Publisher::is_idle) {
             return Err("a request has no response".to_owned());
         }
-        if let Some(late) =
-            self.subscribers.iter().find(|it| !it.has(stored::newest(&mut self.fleet.engine, &key_of(&it.channel))))
+        if let Some(late) = self
+            .subscribers
+            .iter()
+            .find(|subscriber| !subscriber.has(stored::newest(&mut self.fleet.engine, &key_of(&subscriber.channel))))
         {
             return Err(format!("a subscriber of {} has stalled", late.channel));
         }

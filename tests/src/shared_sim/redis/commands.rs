@@ -67,7 +67,8 @@ impl Engine {
         let Some(slot) = keys.first().filter(|_| self.kind == Kind::Cluster).map(|key| slot_of(key)) else {
             return here.or(is_topic.then_some(0)).ok_or_else(|| READ_ONLY.to_owned());
         };
-        let (owner, importer) = (self.slots.owner(slot), self.slots.migration().filter(|it| it.slot == slot));
+        let (owner, importer) =
+            (self.slots.owner(slot), self.slots.migration().filter(|migration| migration.slot == slot));
         let is_missing = |key: &&Vec<u8>| here.is_some_and(|at| !self.primaries[at].keys.contains(key, self.millis));
         let missing = if is_topic || importer.is_none() { 0 } else { keys.iter().filter(is_missing).count() };
         let redirect = |code, to: usize| format!("{code} {slot} :{}", self.primaries[to].port);
@@ -86,7 +87,7 @@ impl Engine {
 
     pub(super) fn check_permission(&self, words: &[Vec<u8>]) -> Outcome<()> {
         let names = (1..=words.len().min(2)).map(|count| text(&words[..count].join(&b'|')).to_ascii_lowercase());
-        match (!self.denied.is_empty()).then_some(names).into_iter().flatten().find(|it| self.denied.contains(it)) {
+        match (!self.denied.is_empty()).then_some(names).into_iter().flatten().find(|name| self.denied.contains(name)) {
             Some(name) => Err(format!("NOPERM this user has no permissions to run the '{name}' command")),
             None => Ok(()),
         }

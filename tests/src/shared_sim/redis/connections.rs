@@ -59,18 +59,21 @@ impl Connections {
     }
 
     pub fn subscribers(&self, port: u16, topic: &str) -> usize {
-        self.open.values().filter(|it| it.port == port && it.topics.contains(topic)).count()
+        self.open.values().filter(|connection| connection.port == port && connection.topics.contains(topic)).count()
     }
 
     /// Returns the number of subscribers.
     pub fn publish(&mut self, port: u16, topic: &str, payload: &[u8]) -> usize {
-        let subscribers = self.open.values_mut().filter(|it| it.port == port && it.topics.contains(topic));
-        subscribers.map(|it| it.pushes.push(Pushed::Message(topic.to_owned(), payload.to_vec()))).count()
+        let subscribers =
+            self.open.values_mut().filter(|connection| connection.port == port && connection.topics.contains(topic));
+        subscribers
+            .map(|connection| connection.pushes.push(Pushed::Message(topic.to_owned(), payload.to_vec())))
+            .count()
     }
 
     /// Ends subscriptions without being asked.
     pub fn unsubscribe(&mut self, port: u16, ends: impl Fn(&str) -> bool) {
-        for Connection { topics, pushes, .. } in self.open.values_mut().filter(|it| it.port == port) {
+        for Connection { topics, pushes, .. } in self.open.values_mut().filter(|connection| connection.port == port) {
             pushes.extend(topics.extract_if(.., |topic| ends(topic)).map(Pushed::Unsubscribed));
         }
     }

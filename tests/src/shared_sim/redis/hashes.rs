@@ -19,10 +19,12 @@ fn pairs<'a>(entries: impl Iterator<Item = (&'a (u64, Vec<u8>), &'a Vec<u8>)>) -
 pub fn run(hash: &mut Hash, name: &str, arguments: &[Vec<u8>], scan_max: usize) -> Outcome {
     Ok(match (name, arguments) {
         ("HGET", [field]) => Value::optional(hash.get(&place(field))),
-        ("HMGET", [_, ..]) => Value::Array(arguments.iter().map(|it| Value::optional(hash.get(&place(it)))).collect()),
-        ("HSET", [_, ..]) if arguments.len().is_multiple_of(2) => {
-            Value::count(arguments.chunks(2).filter(|it| hash.insert(place(&it[0]), it[1].clone()).is_none()).count())
+        ("HMGET", [_, ..]) => {
+            Value::Array(arguments.iter().map(|field| Value::optional(hash.get(&place(field)))).collect())
         }
+        ("HSET", [_, ..]) if arguments.len().is_multiple_of(2) => Value::count(
+            arguments.chunks(2).filter(|pair| hash.insert(place(&pair[0]), pair[1].clone()).is_none()).count(),
+        ),
         ("HSETNX", [field, value]) => {
             let length = hash.len();
             hash.entry(place(field)).or_insert_with(|| value.clone());

@@ -111,17 +111,20 @@ impl Keyspace {
                 None => "none",
             })),
             ("PTTL", []) => Value::Integer(expires.map_or(-2, |expires| expires.map_or(-1, |at| at - now))),
-            ("PERSIST", []) => Value::Integer(self.0.get_mut(key).and_then(|it| it.expires.take()).is_some().into()),
+            ("PERSIST", []) => {
+                Value::Integer(self.0.get_mut(key).and_then(|entry| entry.expires.take()).is_some().into())
+            }
             ("PEXPIRE" | "EXPIRE", [time, option @ ..]) if option.len() < 2 => {
                 let at = now + integer(time)? * if name == "EXPIRE" { 1_000 } else { 1 };
-                let applies = expires.is_some_and(|old| match option.first().map(|it| upper(it)).as_deref() {
-                    None => true,
-                    Some("NX") => old.is_none(),
-                    Some("XX") => old.is_some(),
-                    Some("GT") => old.is_some_and(|old| at > old),
-                    Some("LT") => old.is_none_or(|old| at < old),
-                    Some(_) => unknown(name, arguments),
-                });
+                let applies =
+                    expires.is_some_and(|old| match option.first().map(|argument| upper(argument)).as_deref() {
+                        None => true,
+                        Some("NX") => old.is_none(),
+                        Some("XX") => old.is_some(),
+                        Some("GT") => old.is_some_and(|old| at > old),
+                        Some("LT") => old.is_none_or(|old| at < old),
+                        Some(_) => unknown(name, arguments),
+                    });
                 if applies && at <= now {
                     self.0.remove(key);
                 } else if applies {

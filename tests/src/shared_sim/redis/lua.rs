@@ -137,7 +137,9 @@ fn from_lua(value: mlua::Value) -> mlua::Result<Value> {
             (Some(error), _) => Value::Error(error),
             (None, Some(status)) => Value::Status(status),
             // An array ends before its first nil.
-            (None, None) => Value::Array(table.sequence_values().map(|it| from_lua(it?)).collect::<mlua::Result<_>>()?),
+            (None, None) => {
+                Value::Array(table.sequence_values().map(|item| from_lua(item?)).collect::<mlua::Result<_>>()?)
+            }
         },
         _ => Value::Nil,
     })

@@ -200,7 +200,8 @@ impl Engine {
     pub fn flush(&mut self, primary: usize) {
         trace!("! primary {primary} is flushed");
         let primary = &mut self.primaries[primary];
-        (primary.keys, primary.replicated) = (Keyspace::default(), None);
+        primary.keys = Keyspace::default();
+        primary.replicated = None;
         primary.file = Keyspace::default();
     }
 
@@ -231,7 +232,8 @@ impl Engine {
         self.last_replication_id += 1;
         let primary = &mut self.primaries[primary];
         primary.process = primary.process.promoted(primary.replication_id, self.last_replication_id, keeps_connections);
-        (primary.replication_id, primary.scripts) = (self.last_replication_id, BTreeMap::new());
+        primary.replication_id = self.last_replication_id;
+        primary.scripts = BTreeMap::new();
         if let Some(replicated) = primary.replicated.take() {
             primary.keys = replicated;
         }
@@ -263,7 +265,8 @@ impl Engine {
         let entry = self.primaries[from].keys.remove(&key).unwrap();
         self.primaries[to].keys.insert(key, entry);
         // The replicas catch up, because a failover that undoes a move is beyond what Redis Cluster repairs.
-        (self.primaries[from].replicated, self.primaries[to].replicated) = (None, None);
+        self.primaries[from].replicated = None;
+        self.primaries[to].replicated = None;
         true
     }
 

@@ -19,7 +19,7 @@ enum Field {
 fn parse(format: &[u8]) -> Vec<(Field, bool)> {
     let (mut fields, mut is_big, mut letters) = (Vec::new(), false, format.iter().peekable());
     while let Some(letter) = letters.next() {
-        let digits = std::iter::from_fn(|| letters.next_if(|it| it.is_ascii_digit()));
+        let digits = std::iter::from_fn(|| letters.next_if(|letter| letter.is_ascii_digit()));
         let size = digits.map(|digit| usize::from(digit - b'0')).reduce(|size, digit| size * 10 + digit);
         let integer = |size| Field::Integer { size, is_signed: letter.is_ascii_lowercase() };
         let field = match letter {

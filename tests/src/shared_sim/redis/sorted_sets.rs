@@ -47,7 +47,7 @@ fn by_lex<'a>(set: &'a SortedSet, min: &[u8], max: &[u8]) -> Outcome<Members<'a>
         return Ok(Box::new(std::iter::empty()));
     }
     let first = set.values().next();
-    Ok(Box::new(set.range(range).inspect(move |it| assert_eq!(Some(it.1), first, "BYLEX needs equal scores"))))
+    Ok(Box::new(set.range(range).inspect(move |member| assert_eq!(Some(member.1), first, "BYLEX needs equal scores"))))
 }
 
 fn range(set: &SortedSet, arguments: &[Vec<u8>]) -> Outcome {
@@ -83,7 +83,7 @@ fn range(set: &SortedSet, arguments: &[Vec<u8>]) -> Outcome {
 }
 
 fn add(set: &mut SortedSet, arguments: &[Vec<u8>]) -> Outcome {
-    let (options, pairs) = arguments.split_at(arguments.iter().take_while(|it| score(it).is_err()).count());
+    let (options, pairs) = arguments.split_at(arguments.iter().take_while(|argument| score(argument).is_err()).count());
     if pairs.is_empty() || !pairs.len().is_multiple_of(2) {
         return Err("ERR syntax error".to_owned());
     }

@@ -107,7 +107,7 @@ impl Nodes {
         // A debug build on a busy machine must not lose its lease, because histories in memory survive only one failure at a time.
         settings.extend(
             ["HEARTBEAT=300", "MIN_ELECTION_TIMEOUT=8000", "MAX_ELECTION_TIMEOUT=9000"]
-                .map(|it| format!("WRS_NODE_{it}")),
+                .map(|setting| format!("WRS_NODE_{setting}")),
         );
         let mut cluster =
             Cluster::places(runtime, Self::SERVERS, &settings.iter().map(String::as_str).collect::<Vec<_>>());
@@ -119,7 +119,9 @@ impl Nodes {
             cluster.start(node);
         }
         cluster.ready_within(STALL_MAX);
-        cluster.running().for_each(|node| endpoints.add(node.port));
+        for node in cluster.running() {
+            endpoints.add(node.port);
+        }
         Nodes { cluster, endpoints, _dirs: dirs }
     }
 
@@ -176,7 +178,9 @@ impl Relays {
         let mut settings = settings(&namespaces);
         settings.push(format!("WRS_ENGINE={}", redis.url()));
         let mut relays = Relays { kind, settings, servers: Default::default(), endpoints, _redis: redis };
-        (0..Self::SERVERS).for_each(|server| relays.start(server));
+        for server in 0..Self::SERVERS {
+            relays.start(server);
+        }
         relays
     }
 

@@ -125,7 +125,8 @@ impl Application {
             let Some(first) = differences.first() else { break };
             let count = (first.starts_with("user"), differences.len());
             if count < fewest {
-                (fewest, progress_at) = (count, Instant::now());
+                fewest = count;
+                progress_at = Instant::now();
             }
             let shown = &differences[..differences.len().min(5)];
             assert!(progress_at.elapsed() < STALL_MAX, "{what}: {} differences, such as {shown:#?}", count.1);
@@ -150,7 +151,9 @@ fn run<D: Deployment>(size: Size, deploy: impl FnOnce(Endpoints) -> D) {
     let endpoints = Endpoints::default();
     let mut deployment = deploy(endpoints.clone());
     let mut app = Application::start(size, &endpoints, D::HAS_QUEUE);
-    (0..size.rooms()).for_each(|room| app.publish(room, room < size.teams));
+    for room in 0..size.rooms() {
+        app.publish(room, room < size.teams);
+    }
     app.converge("all users have connected");
 
     for server in 0..D::SERVERS {

@@ -80,7 +80,8 @@ impl User {
     }
 
     fn disconnect(&mut self) {
-        (self.socket, self.session) = (None, Session::default());
+        self.socket = None;
+        self.session = Session::default();
     }
 
     fn send_next(&mut self) {
@@ -92,7 +93,7 @@ impl User {
     /// Returns whether the connection can continue.
     fn exchange(&mut self, inflate: &mut Inflate) -> bool {
         let frames = self.socket.as_mut().map(|socket| socket.exchange(inflate)).unwrap_or_default();
-        frames.iter().all(|frame| self.on_frame(frame)) && self.socket.as_ref().is_some_and(|it| !it.has_ended())
+        frames.iter().all(|frame| self.on_frame(frame)) && self.socket.as_ref().is_some_and(|socket| !socket.has_ended())
     }
 
     fn on_frame(&mut self, frame: &Value) -> bool {
@@ -104,7 +105,10 @@ impl User {
                 self.cursor = Some(text("cursor"));
                 self.messages.push(text("data"));
             }
-            Some("open" | "gap") if channel.ends_with('*') => (session.latest, session.is_synced) = Default::default(),
+            Some("open" | "gap") if channel.ends_with('*') => {
+                session.latest.clear();
+                session.is_synced = false;
+            }
             Some("synced") if frame["truncated"] == false => session.is_synced = true,
             Some("open") if frame["resume"] != "gap" => session.is_open |= channel != LOBBY,
             Some(event @ ("presence" | "join" | "leave")) if channel == LOBBY => session.lobby.apply(event, frame),

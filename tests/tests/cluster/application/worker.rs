@@ -30,8 +30,8 @@ impl Worker {
     pub fn poll(&mut self) {
         if self.socket.is_none() && self.connects_at <= Instant::now() {
             let path = format!("/channels/{QUEUE}/connect?prefetch=100&auth={API_TOKEN}");
-            (self.socket, self.connects_at) =
-                (Socket::connect(self.endpoints.next(), &path), Instant::now() + RECONNECT_DELAY);
+            self.socket = Socket::connect(self.endpoints.next(), &path);
+            self.connects_at = Instant::now() + RECONNECT_DELAY;
         }
         let Some(socket) = &mut self.socket else { return };
         // An ack that fails gets an error object, and its task is leased again.
