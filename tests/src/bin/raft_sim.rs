@@ -14,11 +14,11 @@ use wrs_tests::sim::{Scenario, Spec};
 const USAGE: &str = "\
 raft_sim run [FROM [TO [EVENTS [THREADS [MAX]]]]]   run the seeds FROM..TO, until MAX have failed
 raft_sim replay SPEC [trace] [FAULT]          run one spec, as a failure prints it
-raft_sim shrink SPEC                          find a smaller spec that fails alike
-raft_sim exhaust [TERMS [ENTRIES [CRASHES [STATES]]]]  every run of three nodes
-raft_sim exhaust-compare [TERMS [ENTRIES [CRASHES]]]  whether what it leaves out loses anything
-raft_sim exhaust-mutants [TERMS [ENTRIES [CRASHES [STATES]]]]  which faults that finds
-raft_sim mutants [SEEDS [EVENTS [THREADS [NAME..]]]]   how many seeds it takes to catch each fault";
+raft_sim shrink SPEC                          find a smaller spec that fails in the same way
+raft_sim exhaust [TERMS [ENTRIES [CRASHES [STATES]]]]  explore every run of three nodes
+raft_sim exhaust-compare [TERMS [ENTRIES [CRASHES]]]  check that the reductions lose no state
+raft_sim exhaust-mutants [TERMS [ENTRIES [CRASHES [STATES]]]]  list the mutants that it finds
+raft_sim mutants [SEEDS [EVENTS [THREADS [NAME..]]]]   count the seeds needed to catch each mutant";
 
 /// A run of at least this many seeds must hit every required coverage counter.
 const SEEDS_DEEP: u64 = 500;
@@ -56,7 +56,7 @@ fn run(arguments: &[String]) -> ExitCode {
     );
     let shallow = if summary.seeds < SEEDS_DEEP { Vec::new() } else { shallow(&summary.coverage) };
     if !shallow.is_empty() {
-        println!("never came to, or left open: {}", shallow.join(", "));
+        println!("never reached, or undecided: {}", shallow.join(", "));
     }
     if summary.failures.is_empty() && shallow.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
@@ -76,7 +76,7 @@ fn walk(bounds: &Bounds) -> Explored {
         let Explored { states, distinct, steps, machines, messages, depth, rank, waiting, complete, .. } = explored;
         let seconds = start.elapsed().as_secs_f64();
         println!(
-            "{seconds:.0} s: {states} states gone on from, {distinct} without the messages on their way, {steps} steps, \
+            "{seconds:.0} s: {states} states expanded, {distinct} distinct without messages, {steps} steps, \
              {machines} machines, {messages} messages, depth {depth}, rank {rank}, {waiting} waiting, complete: {complete}"
         );
     };
@@ -220,7 +220,7 @@ fn main() -> ExitCode {
                 ExitCode::FAILURE
             }
             None => {
-                println!("{spec} breaks no rule");
+                println!("{spec} violates no invariant");
                 ExitCode::SUCCESS
             }
         },

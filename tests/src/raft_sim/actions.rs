@@ -89,7 +89,7 @@ impl World {
         encode(message, &mut out);
         let bytes = out.freeze();
         if decode(&bytes).as_ref() != Ok(message) {
-            self.fail("a message comes back from its bytes", format!("{message:?}"));
+            self.fail("a message survives encoding and decoding", format!("{message:?}"));
         }
         let damaged = !self.healing && self.random.chance(self.plan.damage_ppm);
         if damaged {
@@ -210,12 +210,17 @@ impl World {
         let node = &mut self.nodes[slot];
         let found = node.snapshots.iter().find(|saved| saved.meta.index == meta.index).cloned();
         let Some(saved) = found else {
-            return self.fail("snapshots exist", format!("node {} installs {} from nowhere", slot + 1, meta.index));
+            return self.fail(
+                "snapshots exist",
+                format!("node {} installs a snapshot at {} that it does not have", slot + 1, meta.index),
+            );
         };
         if saved.meta.index < node.app.applied {
             let applied = node.app.applied;
-            return self
-                .fail("applied never falls", format!("node {} goes from {applied} to {}", slot + 1, meta.index));
+            return self.fail(
+                "the applied index never decreases",
+                format!("node {} goes from {applied} to {}", slot + 1, meta.index),
+            );
         }
         node.app = saved.app.clone();
         node.applying.clear();

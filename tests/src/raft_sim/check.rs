@@ -39,7 +39,7 @@ impl World {
         }
         if first <= node.view.commit && !record.entries.is_empty() {
             let detail = format!("node {} rewrites {first}, committed up to {}", slot + 1, node.view.commit);
-            return self.fail("committed entries stay", detail);
+            return self.fail("committed entries are never overwritten", detail);
         }
         if first <= before {
             self.coverage.hit("truncations");
@@ -94,11 +94,11 @@ impl World {
         let same = written == last && node.written.at(last).map(|mark| mark.term) == Some(log.last_id().term);
         if !same {
             let detail = format!("node {who}: the log ends at {:?}, the records at {written}", log.last_id());
-            return self.fail("records tell the log", detail);
+            return self.fail("the records match the log", detail);
         }
         if !node.config.in_memory && machine.log().stable() > node.durable.last().max(view.first - 1) {
             let detail = format!("node {who}: {} of {}", machine.log().stable(), node.durable.last());
-            return self.fail("durable is durable", detail);
+            return self.fail("stable entries are durable", detail);
         }
         if view.leads && !(before.leads && before.term == view.term) {
             self.check_new_leader(slot, view.term);
@@ -127,7 +127,7 @@ impl World {
         let known = *self.history.leaders.entry(term).or_insert(me);
         if known != me {
             let detail =
-                format!("term {term}: node {} in its life {} and node {} in its life {}", known.0, known.1, me.0, me.1);
+                format!("term {term}: node {} in boot {} and node {} in boot {}", known.0, known.1, me.0, me.1);
             return self.fail("election safety", detail);
         }
         // A candidate sends no message for its own vote, so that vote counts once it is durable.
@@ -136,12 +136,12 @@ impl World {
         let said = |id: NodeId| (id.0 == me.0 && own) || words.is_some_and(|all| all.contains(&(id.0, me.0)));
         let now = node.machine.as_ref().is_some_and(|machine| holds_quorum(machine.conf(), said));
         if !now && !holds_quorum(self.history.conf_at(node.view.conf_from), said) {
-            let detail = format!("node {} leads term {term} with the words of {words:?}", me.0);
+            let detail = format!("node {} leads term {term} with the votes {words:?}", me.0);
             return self.fail("a leader is elected by a quorum", detail);
         }
         let index = self.history.committed_before(term);
         if node.written.at(index).map(|mark| mark.chain) != self.history.committed.at(index).map(|mark| mark.chain) {
-            let detail = format!("node {} leads term {term} without what was committed up to {index}", me.0);
+            let detail = format!("node {} leads term {term} without the committed entries up to {index}", me.0);
             return self.fail("leader completeness", detail);
         }
         if node.stranger {
@@ -196,7 +196,7 @@ impl World {
         if !confs.iter().any(|conf| holds_quorum(conf, durable)) {
             let holders: Vec<u64> = (1..=NODES as u64).filter(|id| durable(NodeId(*id))).collect();
             let detail = format!("node {who} commits {}, durable on {holders:?}, of {}", view.commit, confs[0]);
-            return self.fail("committed is durable on a quorum", detail);
+            return self.fail("committed entries are durable on a quorum", detail);
         }
         if machine.conf().is_joint() {
             self.coverage.hit("commits while joint");
@@ -218,13 +218,13 @@ impl World {
         let Some(machine) = &node.machine else { return };
         let changes = node.written.confs_after(view.applied);
         if changes > 1 && !node.config.skip_conf_validation {
-            let detail = format!("node {} leads with {changes} behind {}", slot + 1, view.applied);
+            let detail = format!("node {} leads with {changes} membership changes after {}", slot + 1, view.applied);
             return self.fail("one membership change at a time", detail);
         }
         let own = machine.progress().get(NodeId(node.id)).map_or(0, |progress| progress.matched);
         if own > node.durable.last().max(view.first - 1) && view.commit + 1 > own {
             let detail = format!("node {} counts itself up to {own}, durable up to {}", slot + 1, node.durable.last());
-            self.fail("a leader counts what is durable", detail);
+            self.fail("a leader counts only its durable entries", detail);
         }
     }
 
@@ -245,7 +245,7 @@ impl World {
         if there.map(|mark| mark.chain) != here.map(|mark| mark.chain) {
             let detail =
                 format!("node {} believes that {from} holds {matched}: it ends at {}", slot + 1, peer.durable.last());
-            self.fail("progress is true", detail);
+            self.fail("a peer has the entries that its progress claims", detail);
         }
     }
 
@@ -263,7 +263,7 @@ impl World {
             let open = bytes(status.last_index) - bytes(status.applied);
             if status.uncommitted_bytes > open {
                 let detail = format!("node {}: {} of {open}", slot + 1, status.uncommitted_bytes);
-                return self.fail("uncommitted bytes recount", detail);
+                return self.fail("the count of uncommitted bytes matches the log", detail);
             }
             for (id, progress) in status.progress.iter() {
                 let inflight = progress.inflights.count();
@@ -279,8 +279,8 @@ impl World {
         let alone = !status.conf.is_joint() && status.conf.voters == [NodeId(node.id)];
         let began = machine.log().term(status.commit) == Some(status.term);
         if node.leads() && alone && began && status.reads_pending > 0 {
-            let detail = format!("node {}: {} reads wait for nobody", slot + 1, status.reads_pending);
-            return self.fail("who is a quorum by itself lets no read wait", detail);
+            let detail = format!("node {} is the only voter, but {} reads are pending", slot + 1, status.reads_pending);
+            return self.fail("a single voter serves reads immediately", detail);
         }
         let reads = status.reads_pending > config.reads_max;
         // Held responses need no check, because they are bounded by the requests that arrive during one sync.
@@ -303,12 +303,12 @@ impl World {
         for index in first..=log.last_index() {
             let (mark, entry) = (node.written.at(index), log.entry(index));
             let (Some(mark), Some(entry)) = (mark, entry) else {
-                return self.fail("records tell the log", format!("node {}: no entry {index}", slot + 1));
+                return self.fail("the records match the log", format!("node {}: no entry {index}", slot + 1));
             };
             let conf = entry.kind == EntryKind::Conf;
             let chain = super::app::chain_after(before.chain, entry.term, conf, &entry.payload);
             if chain != mark.chain || log.term(index) != Some(mark.term) || entry.index != index {
-                return self.fail("records tell the log", format!("node {}: entry {index} differs", slot + 1));
+                return self.fail("the records match the log", format!("node {}: entry {index} differs", slot + 1));
             }
             before = mark;
         }
@@ -331,14 +331,14 @@ impl World {
                 let last = entries.last().map_or(0, |entry| entry.index);
                 if !node.config.apply_before_persisted && last > node.durable.last() {
                     let detail = format!("node {} applies {last}, durable up to {}", slot + 1, node.durable.last());
-                    self.fail("applied is durable", detail);
+                    self.fail("applied entries are durable", detail);
                 }
             }
             Action::Configured { index, conf, .. } => {
                 if self.history.conf_at(*index) != &**conf {
                     let known = self.history.conf_at(*index);
-                    let detail = format!("node {} at {index}: {conf}, by the log {known}", slot + 1);
-                    return self.fail("the configuration is the log's", detail);
+                    let detail = format!("node {} at {index}: {conf}, but the log has {known}", slot + 1);
+                    return self.fail("the configuration matches the log", detail);
                 }
                 self.nodes[slot].view.conf_from = *index;
             }
@@ -355,7 +355,7 @@ impl World {
         }
         let idle = |machine: &&Raft| machine.log().applied() == machine.log().last_index();
         if self.nodes[slot].machine.as_ref().filter(idle).is_some_and(|machine| machine.role() == Role::Leader) {
-            self.fail("an idle leader takes what is proposed", format!("node {} is overloaded", slot + 1));
+            self.fail("an idle leader accepts proposals", format!("node {} is overloaded", slot + 1));
         }
     }
 
@@ -374,7 +374,7 @@ impl World {
                 if kept.term == message.term && !same && machine.role() == Role::Candidate {
                     let detail =
                         format!("node {who} asks for votes with {last_index}, durable up to {}", node.durable.last());
-                    return self.fail("a vote is asked for with what is durable", detail);
+                    return self.fail("a vote request names a durable entry", detail);
                 }
                 self.check_vote(slot, message.term, node.id);
             }
@@ -383,11 +383,11 @@ impl World {
                 // later leader was elected without them, so they were never on a quorum.
                 if kept.term < message.term || (kept.term == message.term && node.holds(*index).is_none()) {
                     let detail = format!(
-                        "node {who} acknowledges {index} of term {}, durable are {} and {kept:?}",
+                        "node {who} acknowledges {index} of term {}, but only {} and {kept:?} are durable",
                         message.term,
                         node.durable.last()
                     );
-                    return self.fail("no acknowledgement above what is durable", detail);
+                    return self.fail("acknowledged entries are durable", detail);
                 }
                 self.check_ack(slot, message, *index);
             }
@@ -400,7 +400,7 @@ impl World {
                 let wrong = prev != Some(*prev_term) || node.written.at(last).map(|mark| mark.term) != newest;
                 if wrong || *commit > machine.log().committed() {
                     let detail = format!("node {who} sends {prev_index}..{last} with commit {commit}");
-                    self.fail("appends are the leader's log", detail);
+                    self.fail("appends match the leader's log", detail);
                 }
             }
             Body::Heartbeat { commit, .. } => {
@@ -410,21 +410,21 @@ impl World {
                 let matched = progress.map_or(u64::MAX, |progress| progress.matched);
                 if node.leads() && message.term == machine.term() && *commit > matched.min(machine.log().committed()) {
                     let detail = format!("node {who} tells {} to commit {commit}, it holds {matched}", message.to);
-                    self.fail("heartbeats commit what is matched", detail);
+                    self.fail("heartbeats commit only matched entries", detail);
                 }
             }
             Body::Committed { index, term } => {
                 self.coverage.hit("told committed");
                 if self.history.committed.at(*index).map(|mark| mark.term) != Some(*term) {
                     let detail = format!("node {who} says that {index} of term {term} is committed");
-                    self.fail("what is told committed is", detail);
+                    self.fail("entries reported as committed are committed", detail);
                 }
             }
             Body::Snapshot { meta } => {
                 let known = self.history.committed.at(meta.index).map(|mark| mark.term);
                 if known != Some(meta.term) || *self.history.conf_at(meta.index) != meta.conf {
                     let detail = format!("node {who} sends {meta:?}");
-                    self.fail("a snapshot is what it says", detail);
+                    self.fail("a snapshot matches the committed log", detail);
                 }
             }
             _ => {}
@@ -437,13 +437,13 @@ impl World {
         let node = &self.nodes[slot];
         if node.durable.last() == 0 {
             let detail = format!("node {} votes for {to} in term {term} and has no log", slot + 1);
-            return self.fail("who knows nothing votes for nobody", detail);
+            return self.fail("a node with an empty log does not vote", detail);
         }
         let kept = node.durable_hard;
         let durable = kept.term > term || (kept.term == term && kept.vote == Some(NodeId(to)));
         if !durable {
-            let detail = format!("node {} votes for {to} in term {term}, durable is {kept:?}", slot + 1);
-            return self.fail("votes are durable before they are told", detail);
+            let detail = format!("node {} votes for {to} in term {term}, but its durable state is {kept:?}", slot + 1);
+            return self.fail("votes are durable before they are sent", detail);
         }
         if !node.stranger {
             self.history.words.entry(term).or_default().push((node.id, to));
@@ -469,12 +469,12 @@ impl World {
         let (there, here) = (leader.written.at(index), node.holds(index));
         if led && there.map(|mark| mark.chain) != here.map(|mark| mark.chain) {
             let detail = format!("node {} acknowledges {index} to {}: the logs differ", slot + 1, message.to);
-            return self.fail("an acknowledged log is the leader's", detail);
+            return self.fail("an acknowledged log matches the leader's", detail);
         }
         let before = node.durable.second_newest_conf(index);
         if before.is_some_and(|conf| node.durable_hard.commit < conf) {
             let detail = format!("node {} acknowledges {index}: {before:?} is not known to be committed", slot + 1);
-            self.fail("an acknowledged change knows the one before", detail);
+            self.fail("a change is acknowledged only once the previous one is known to be committed", detail);
         }
     }
 
@@ -521,7 +521,10 @@ impl World {
     /// Checks State Machine Safety for the application: it has applied exactly the committed entries up to `applied`.
     pub(super) fn check_applied(&mut self, slot: usize, applied: u64, chain: u64) {
         if self.history.committed.at(applied).map(|mark| mark.chain) != Some(chain) {
-            self.fail("state machine safety", format!("node {} applied {applied} and is elsewhere", slot + 1));
+            self.fail(
+                "state machine safety",
+                format!("node {} applied {applied} and differs from the committed log", slot + 1),
+            );
         }
     }
 
@@ -531,8 +534,8 @@ impl World {
         let mark = self.history.committed.at(meta.index).unwrap_or_default();
         let conf = self.history.conf_at(meta.index);
         if mark.term != meta.term || mark.chain != saved.app.chain || meta.conf != *conf {
-            let detail = format!("node {}: {meta:?}, by the log term {} and {conf}", slot + 1, mark.term);
-            self.fail("a snapshot is what it says", detail);
+            let detail = format!("node {}: {meta:?}, but the log has term {} and {conf}", slot + 1, mark.term);
+            self.fail("a snapshot matches the committed log", detail);
         }
     }
 }

@@ -15,8 +15,8 @@ pub const OPERATOR: u64 = 1 << 40;
 /// The client id of proposals that no client waits for.
 pub const NOBODY: u8 = u8::MAX;
 
-/// Disabling this name in a spec turns off the linearizability checks that use log positions. The search in `told` must
-/// then find the same violations by itself.
+/// Disabling this name in a spec turns off the linearizability checks that use log positions. The search in
+/// `linearizability` must then find the same violations by itself.
 const WITNESS: &str = "witness";
 
 /// A client, which has at most one request in flight.
@@ -169,11 +169,12 @@ impl World {
         let Question { client, floor, from, answered } =
             std::mem::replace(question, Question { answered: true, ..*question });
         if answered {
-            return self.fail("a read is answered once", format!("read {token} at node {}", slot + 1));
+            return self.fail("a read has one response", format!("read {token} at node {}", slot + 1));
         }
         self.history.told.read((token % KEYS as u64) as u8, from, &self.nodes[slot].app);
         if !self.history.positions.read(floor, index) && !self.spec.is_off(WITNESS) {
-            let detail = format!("node {} reads at {index}, {floor} was acknowledged before it was asked", slot + 1);
+            let detail =
+                format!("node {} reads at {index}, but {floor} was acknowledged before the read began", slot + 1);
             return self.fail("reads are linearizable", detail);
         }
         // The client sees the application's state, which may be newer than the read index.
@@ -219,7 +220,7 @@ impl World {
         let Some(question) = self.questions.get_mut(token as usize) else { return };
         let Question { client, answered, .. } = std::mem::replace(question, Question { answered: true, ..*question });
         if answered {
-            return self.fail("a read is answered once", format!("read {token} fails after it was answered"));
+            return self.fail("a read has one response", format!("read {token} fails after it had a response"));
         }
         self.coverage.hit("reads failed");
         if self.waits_for(client, token) {
@@ -238,12 +239,12 @@ impl World {
         let told = *attempt;
         attempt.fate = Fate::Committed;
         if told.fate != Fate::Open {
-            return self.fail("a fate is told once", format!("proposal {ticket} was {:?}", told.fate));
+            return self.fail("an outcome is reported once", format!("proposal {ticket} was {:?}", told.fate));
         }
         let where_ = (told.accepted, told.at, u64::from(told.entries));
         if where_ != (first, first, last + 1 - first) || last > self.history.committed.last() {
-            let detail = format!("node {}: proposal {ticket} told at {first}, is at {}", slot + 1, told.at);
-            return self.fail("what is told committed is", detail);
+            let detail = format!("node {}: proposal {ticket} was reported at {first}, but is at {}", slot + 1, told.at);
+            return self.fail("entries reported as committed are committed", detail);
         }
         let client = usize::from(told.client);
         let Some(Waiting::Write { floor, pending, .. }) = self.clients.get(client).and_then(|client| client.waiting)
@@ -256,7 +257,7 @@ impl World {
         let effect = self.history.effects[client].get(told.sequence as usize - 1).copied().unwrap_or(0);
         self.history.told.wrote(pending);
         if !self.history.positions.write(floor, effect) && !self.spec.is_off(WITNESS) {
-            let detail = format!("a write took effect at {effect}, {floor} was acknowledged before it was asked");
+            let detail = format!("a write took effect at {effect}, but {floor} was acknowledged before it began");
             return self.fail("writes are linearizable", detail);
         }
         self.clients[client].waiting = None;
@@ -274,10 +275,10 @@ impl World {
         attempt.fate = fate;
         attempt.forwarded |= forwarded;
         if told.fate != Fate::Open {
-            return self.fail("a fate is told once", format!("proposal {ticket} was {:?}", told.fate));
+            return self.fail("an outcome is reported once", format!("proposal {ticket} was {:?}", told.fate));
         }
         if fate == Fate::Failed && told.at != 0 {
-            let detail = format!("proposal {ticket} is committed at {} and was told to have failed", told.at);
+            let detail = format!("proposal {ticket} is committed at {} and was reported as failed", told.at);
             return self.fail("a failed proposal stays failed", detail);
         }
         let client = usize::from(told.client);

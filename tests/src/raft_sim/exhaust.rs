@@ -25,13 +25,13 @@
 //! - **Symmetric states.** Nodes are interchangeable, so each state is replaced by the smallest of its six
 //!   permutations. A state machine cannot be renamed directly, so its events are replayed under the other id. When
 //!   outlines are kept, the search verifies that each event has the same result under every permutation.
-//! - **Messages and fields that can no longer have an effect** (`words`). The search drops responses that their
+//! - **Messages and fields that can no longer have an effect** (`normalize`). The search drops responses that their
 //!   receiver no longer waits for, acknowledgements and rejections below the known match index, and stale requests that
 //!   could only cause such a response. It normalizes the contents of other stale requests, a commit index that the
 //!   receiver already has, an append that is answered with the commit index, the log position in a vote request once
 //!   the vote is taken, and a rejection's hint at or below the match index. While a node can still crash, only its
 //!   durable state justifies these reductions.
-//! - **Leader state that has no effect here** (`place`). The number of appends in flight stays below every limit.
+//! - **Leader state that has no effect here** (`node`). The number of appends in flight stays below every limit.
 //!   Without check-quorum, a peer's recent activity only decides whether it is sent a snapshot. The index from which
 //!   membership changes are allowed is irrelevant, because there are none.
 //! - **The delay of a write on a node that is not the leader.** Only two things wait for such a write: outgoing
@@ -135,7 +135,7 @@ pub struct Explored {
     pub outlines: BTreeSet<u64>,
 }
 
-/// Explores every state within `bounds`, and periodically reports its progress to `tell`.
+/// Explores every state within `bounds`, and periodically reports its progress to `report`.
 pub fn explore(bounds: &Bounds, tell: &mut dyn FnMut(&Explored)) -> Explored {
     let mut walk = Walk {
         bounds,

@@ -63,7 +63,7 @@ impl Shadow {
         self.marks.len() as u64
     }
 
-    /// Returns the entry at `index`. Index 0 yields the default `Mark`.
+    /// Returns the entry at `index`. Index 0 yields the default summary.
     pub fn at(&self, index: u64) -> Option<Mark> {
         match index.checked_sub(1) {
             None => Some(Mark::default()),
@@ -294,7 +294,8 @@ impl History {
     fn commit_conf(&mut self, at: u64, payload: &bytes::Bytes) -> Result<(), (&'static str, String)> {
         self.conf_changes += 1;
         let change = ConfChange::decode(payload);
-        let change = change.ok_or_else(|| ("conf is readable", format!("the change at {at} is not")))?;
+        let change =
+            change.ok_or_else(|| ("a membership change can be decoded", format!("the change at {at} is malformed")))?;
         let Some((_, before)) = self.confs.last() else { return Ok(()) };
         if let Ok(changed) = before.after(&change, at) {
             if !overlap(before, &changed.conf) {
@@ -310,7 +311,7 @@ impl History {
     fn commit_attempt(&mut self, at: u64, attempt: u64) -> Result<(), (&'static str, String)> {
         let Some(attempt) = self.attempts.get_mut(attempt as usize) else { return Ok(()) };
         if attempt.fate == Fate::Failed {
-            return Err(("a failed proposal stays failed", format!("entry {at} was told to have failed")));
+            return Err(("a failed proposal stays failed", format!("entry {at} was reported as failed")));
         }
         attempt.copies += 1;
         if attempt.at == 0 {
@@ -357,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn two_voters_at_once_need_a_joint_step() {
+    fn replacing_two_voters_needs_a_joint_configuration() {
         assert!(overlap(&conf(&[1, 2, 3], &[]), &conf(&[1, 2, 3, 4], &[])));
         assert!(!overlap(&conf(&[1, 2, 3], &[]), &conf(&[1, 4, 5], &[])));
         assert!(overlap(&conf(&[1, 2, 3], &[]), &conf(&[4, 5, 6], &[1, 2, 3])));
@@ -365,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shadow_cuts_and_chains() {
+    fn a_shadow_log_truncates_and_detects_divergence() {
         let mut history = History::founded(conf(&[1], &[]));
         let entry = |index, term| wrs_raft::Entry { index, term, payload: vec![1].into(), ..Default::default() };
         let record = |entries: Vec<wrs_raft::Entry>| Record { entries: entries.into(), ..Default::default() };

@@ -50,7 +50,7 @@ impl World {
         self.nodes[slot].reborn = self.next_incarnation;
     }
 
-    /// Starts the state machine from `boot`. It must accept that state, and its log must end where the written log
+    /// Starts the state machine from `initial`. It must accept that state, and its log must end where the written log
     /// does.
     pub(super) fn start(&mut self, slot: usize, boot: Boot) {
         let now = self.agenda.now();
@@ -185,7 +185,8 @@ impl World {
         };
         let newest = node.snapshots.iter().filter(usable).max_by_key(|saved| saved.meta.index).cloned();
         if newest.is_none() && boot.snapshot.index > 0 {
-            return self.fail("snapshots exist", format!("node {} has none at {}", slot + 1, boot.snapshot.index));
+            return self
+                .fail("snapshots exist", format!("node {} has no snapshot at {}", slot + 1, boot.snapshot.index));
         }
         node.app = newest.map(|saved| saved.app.clone()).unwrap_or_default();
         boot.applied = node.app.applied;

@@ -58,7 +58,7 @@ impl World {
         self.wake_all(&all);
         self.quiet = true;
         if !self.run_on(|world| world.joint_is_left() && world.settled()) {
-            return self.fail("everybody converges", self.picture(&all));
+            return self.fail("all nodes converge", self.picture(&all));
         }
         self.check_idle();
     }
@@ -137,7 +137,7 @@ impl World {
                 }
             }
             if self.events > limit {
-                self.fail("messages do not breed", self.picture(&[true; NODES]));
+                self.fail("there is no message storm", self.picture(&[true; NODES]));
             }
             if !self.turn() {
                 return done(self);

@@ -12,17 +12,17 @@
 //! | `plan` | The parameters that a seed draws: sizes, timeouts and fault rates |
 //! | `world` | The cluster and its event loop, which turns events into inputs |
 //! | `actions` | Performs the actions that the state machines return |
-//! | `life` | Bootstrap, crashes, restarts and disk loss |
+//! | `restarts` | Bootstrap, crashes, restarts and disk loss |
 //! | `node` | The state of one node: state machine, disk, clock and application |
 //! | `wal` | The write-ahead log on the faulty disk, and its recovery |
 //! | `app` | The replicated application: registers with client sessions |
 //! | `client` | The workload, and the checks of its responses |
 //! | `transfer` | Chunked snapshot transfers |
-//! | `told` | The linearizability check |
+//! | `linearizability` | The linearizability check |
 //! | `nemesis` | Fault injection and membership changes |
 //! | `history` | The record of writes, commits and elections that the checks use |
 //! | `check` | The safety invariants |
-//! | `live` | The liveness phase |
+//! | `liveness` | The liveness phase |
 //! | `memory` | Nodes that keep their state only in memory |
 //! | `exhaust` | An exhaustive search of the states of a three-node cluster |
 

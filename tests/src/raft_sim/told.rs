@@ -104,7 +104,7 @@ impl World {
             println!("{undecided} histories undecided");
         }
         if let Some(detail) = unexplained {
-            self.fail("what clients saw has an order", detail);
+            self.fail("the clients' history is linearizable", detail);
         }
     }
 }
@@ -115,7 +115,7 @@ mod tests {
     use crate::sim::Spec;
 
     /// Runs a simulation, and returns the history of its clients.
-    fn told(seed: u64) -> Told {
+    fn run_clients(seed: u64) -> Told {
         let mut world = World::new(&Spec::new(seed, 20_000), false);
         while world.events < 6_000 && world.turn() {}
         assert_eq!(world.violation, None);
@@ -123,10 +123,10 @@ mod tests {
     }
 
     #[test]
-    fn a_run_whose_answers_are_tampered_with_is_refused() {
+    fn a_history_with_a_stale_read_is_not_linearizable() {
         let mut refused = 0;
         for seed in 0..40 {
-            let told = told(seed);
+            let told = run_clients(seed);
             assert_eq!(told.unexplained(), (None, 0), "seed {seed}");
             for key in 0..KEYS {
                 let Some((at, stale)) = stale_answer(&told.registers[key]) else { continue };

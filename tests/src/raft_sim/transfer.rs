@@ -131,7 +131,7 @@ impl World {
         let known = self.history.snapshots.entry(meta.index).or_insert_with(|| bytes.clone());
         if *known != bytes {
             let detail = format!("node {} sends another state at {}", slot + 1, meta.index);
-            return self.fail("a snapshot is what it says", detail);
+            return self.fail("a snapshot matches the committed log", detail);
         }
         let id = SnapshotId::of(meta.index, meta.term, &bytes);
         let retry = Duration::from_nanos(self.plan.chunk_retry);
@@ -175,7 +175,8 @@ impl World {
         let at = node.clock.true_at(retry.as_nanos()).max(now + MICRO);
         self.agenda.at(at, Event::Retry { node: slot, life, to, turn });
         if let Some(range) = astray {
-            return self.fail("a sender sends what is wanted", format!("node {} sends {range:?} to {to}", slot + 1));
+            return self
+                .fail("a sender sends the requested offset", format!("node {} sends {range:?} to {to}", slot + 1));
         }
         if let Some((part, message)) = part {
             self.send_part(slot, to, Some(message), part);
@@ -194,7 +195,7 @@ impl World {
             let mut out = BytesMut::new();
             encode_part(&part, &mut out);
             if decode_part(&out.freeze()).as_ref() != Ok(&part) {
-                return self.fail("a message comes back from its bytes", format!("{part:?}"));
+                return self.fail("a message survives encoding and decoding", format!("{part:?}"));
             }
         }
         let (now, place) = (self.agenda.now(), to as usize - 1);
@@ -301,8 +302,8 @@ impl World {
             self.crash_within(slot, self.plan.chunk_retry * 2, 12);
         }
         if have == id.bytes && !complete {
-            let detail = format!("node {} wants no more of {} and has not all", slot + 1, id.index);
-            self.fail("who wants no more has all", detail);
+            let detail = format!("node {} requests no more of {}, but its snapshot is incomplete", slot + 1, id.index);
+            self.fail("a finished receiver has the whole snapshot", detail);
         }
         if complete && self.violation.is_none() {
             self.finish_transfer(slot, message, id);
@@ -319,8 +320,12 @@ impl World {
         let (here, at) = (transfers.store.len(file), offset as usize);
         let sent = self.history.snapshots.get(&id.index).and_then(|whole| whole.get(at..at + bytes.len()));
         if here != at || sent != Some(&bytes[..]) {
-            let detail =
-                format!("node {} writes {} bytes of {} at {at}, {here} are here", slot + 1, bytes.len(), id.index);
+            let detail = format!(
+                "node {} writes {} bytes of {} at {at}, with {here} already stored",
+                slot + 1,
+                bytes.len(),
+                id.index
+            );
             return self.fail("a chunk is written as it was sent", detail);
         }
         transfers.store.append(file, bytes.to_vec());
@@ -346,7 +351,7 @@ impl World {
             transfers.new_file(id);
         }
         if sound {
-            self.fail("only what is damaged is refused", format!("node {}: {} at {offset}", slot + 1, id.index));
+            self.fail("only corrupted chunks are refused", format!("node {}: {} at {offset}", slot + 1, id.index));
         }
     }
 

@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_synced_is_recovered_and_nothing_with_a_hole() {
+    fn synced_records_are_recovered_without_gaps() {
         for seed in 0..300 {
             let (mut disk, mut wal) = written(seed);
             disk.crash(if seed % 2 == 0 { Crash::Sectors } else { Crash::Prefix });
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn rot_in_durable_bytes_is_never_taken_for_a_torn_tail() {
+    fn corruption_of_durable_bytes_is_not_mistaken_for_a_torn_tail() {
         for seed in 0..200 {
             let (mut disk, mut wal) = written(seed);
             disk.crash(Crash::LoseAll);

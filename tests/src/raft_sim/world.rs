@@ -24,7 +24,7 @@ pub struct Packet {
     pub snapshot: Option<Rc<Saved>>,
 }
 
-/// A scheduled event. `life` identifies a boot of the node, so that events from before a crash are ignored.
+/// A scheduled event. `boot` identifies a boot of the node, so that events from before a crash are ignored.
 #[derive(Clone, Debug)]
 pub enum Event {
     /// A message arrives.

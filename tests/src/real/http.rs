@@ -22,7 +22,7 @@ impl Response {
     pub fn header(&self, name: &str) -> Option<&str> {
         let mut found = self.headers.iter().filter(|(given, _)| given.eq_ignore_ascii_case(name));
         let value = found.next()?.1.as_str();
-        assert!(found.next().is_none(), "{name} stands there twice: {:?}", self.headers);
+        assert!(found.next().is_none(), "the header {name} occurs twice: {:?}", self.headers);
         Some(value)
     }
 
@@ -128,9 +128,9 @@ impl Http {
         let mut lines = head.trim_end().split("\r\n");
         let line = lines.next().unwrap();
         let status = line.strip_prefix("HTTP/1.1 ").and_then(|rest| rest.get(..3)?.parse().ok());
-        let status = status.unwrap_or_else(|| panic!("{line:?} is no status line"));
+        let status = status.unwrap_or_else(|| panic!("{line:?} is not a status line"));
         let headers = lines.map(|line| {
-            let (name, value) = line.split_once(": ").unwrap_or_else(|| panic!("{line:?} is no field"));
+            let (name, value) = line.split_once(": ").unwrap_or_else(|| panic!("{line:?} is not a header"));
             (name.to_owned(), value.to_owned())
         });
         let response = Response { status, headers: headers.collect(), body: Vec::new() };
@@ -175,7 +175,7 @@ impl Http {
     #[track_caller]
     fn read_body(&mut self, response: &Response) -> Vec<u8> {
         let endless = response.header("X-Accel-Buffering").is_some();
-        assert!(!endless, "a stream has no end that could be waited for: {:?}", response.headers);
+        assert!(!endless, "cannot wait for the end of a stream: {:?}", response.headers);
         if self.in_chunks {
             assert_eq!(response.header("Content-Length"), None);
             return self.read_chunks();

@@ -58,7 +58,7 @@ pub use ws::{Got, Ws};
 /// The timeout for anything that should happen immediately. It is long because tests share their machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Polls `look` until it returns a value. `what` describes the condition in the panic message.
+/// Calls `poll` until it returns a value. `what` describes the condition in the panic message.
 ///
 /// # Panics
 /// If it returns no value within [`PATIENCE`].
@@ -68,7 +68,7 @@ pub fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
         if let Some(found) = look() {
             return found;
         }
-        assert!(start.elapsed() < PATIENCE, "waited in vain until {what}");
+        assert!(start.elapsed() < PATIENCE, "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(5));
     }
 }

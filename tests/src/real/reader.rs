@@ -85,7 +85,7 @@ impl Events {
                         data.push_str(value);
                     }
                 },
-                other => panic!("{other:?} is no field of an event"),
+                other => panic!("{other:?} is not a field of an event"),
             }
         }
     }
@@ -93,7 +93,7 @@ impl Events {
     /// Reads the next event. Panics if the stream ends.
     #[track_caller]
     pub fn event(&mut self) -> Event {
-        self.try_next().expect("the stream goes on")
+        self.try_next().expect("the stream is still open")
     }
 
     /// Reads the next event, which must be a `message`, and returns its data.
@@ -135,6 +135,6 @@ impl Objects {
     /// Reads the next object. Panics if the stream ends.
     #[track_caller]
     pub fn object(&mut self) -> Value {
-        self.try_next().expect("the stream goes on")
+        self.try_next().expect("the stream is still open")
     }
 }

@@ -35,7 +35,7 @@ pub struct Receiver {
 }
 
 impl Receiver {
-    /// Starts an endpoint. `answer` returns the status for each request, such as `204 No Content`, or `None` to keep
+    /// Starts an endpoint. `respond` returns the status for each request, such as `204 No Content`, or `None` to keep
     /// the connection open without responding.
     pub fn start(answer: impl Fn(Call) -> Option<&'static str> + Send + Sync + 'static) -> Receiver {
         Receiver::start_on(TcpListener::bind(("127.0.0.1", 0)).unwrap(), answer)
@@ -87,7 +87,7 @@ impl Receiver {
             }
         };
         let length = body.len();
-        let answer = format!("HTTP/1.1 {status}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}");
-        reader.get_mut().write_all(answer.as_bytes()).ok()
+        let response = format!("HTTP/1.1 {status}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}");
+        reader.get_mut().write_all(response.as_bytes()).ok()
     }
 }

@@ -319,7 +319,7 @@ impl Server {
     /// The current number of clients of a channel.
     #[track_caller]
     pub fn clients(&self, channel: &Channel) -> u64 {
-        self.look(channel).expect("the channel is there")["clients"].as_u64().unwrap()
+        self.look(channel).expect("the channel exists")["clients"].as_u64().unwrap()
     }
 
     /// The value of a series in `GET /metrics`.
@@ -406,7 +406,7 @@ impl Server {
             "KILL" => Signal::KILL,
             "STOP" => Signal::STOP,
             "CONT" => Signal::CONT,
-            _ => panic!("{name} is no signal that scenarios send"),
+            _ => panic!("unsupported signal {name}"),
         };
         kill_process(Pid::from_raw(self.pid() as i32).unwrap(), signal).unwrap();
     }
@@ -453,7 +453,7 @@ impl Drop for Server {
             let dropped = self.out.all().into_iter().find(|line| crate::dropped::is_reported_by(line));
             assert_eq!(dropped, None, "the server has dropped a message");
         } else if !said.is_empty() {
-            eprintln!("the server said: {said}");
+            eprintln!("the server's output: {said}");
         }
     }
 }

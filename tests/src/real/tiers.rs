@@ -52,16 +52,16 @@ macro_rules! scenario_test {
     ([$tier:ident] [long $($default:ident)?] $($test:tt)*) => {
         $crate::scenario_test! { @plain [#[ignore = "long: scripts/test-long"]] $($test)* }
     };
-    (@plain [$($ignore:tt)*] $(#[$mark:meta])* $name:ident $body:block) => {
-        $(#[$mark])*
+    (@plain [$($ignore:tt)*] $(#[$attribute:meta])* $name:ident $body:block) => {
+        $(#[$attribute])*
         #[test]
         $($ignore)*
         fn $name() {
             $crate::real::process::with_deadline(|| $body);
         }
     };
-    (@tagged $tag:ident $reason:literal $(#[$mark:meta])* $name:ident $body:block) => {
-        $(#[$mark])*
+    (@tagged $tag:ident $reason:literal $(#[$attribute:meta])* $name:ident $body:block) => {
+        $(#[$attribute])*
         mod $name {
             #[test]
             #[ignore = $reason]

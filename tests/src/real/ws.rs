@@ -73,7 +73,7 @@ impl Ws {
 
     /// The id that the server has assigned to this client.
     pub fn id(&self) -> String {
-        self.header("WRS-Client-Id").expect("the 101 says who the client is").to_owned()
+        self.header("WRS-Client-Id").expect("the 101 has the client's id").to_owned()
     }
 
     /// Sends a text message.
@@ -114,7 +114,7 @@ impl Ws {
                     assert!(start.elapsed() < PATIENCE, "only pings arrived within {PATIENCE:?}");
                 }
                 Err(Error::Io(error)) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
-                    panic!("nothing came in time")
+                    panic!("nothing arrived in time")
                 }
                 Err(Error::Io(error)) if error.kind() == ErrorKind::Interrupted => {}
                 Err(Error::Io(error)) if is_end(&error) => return Got::Lost,
@@ -143,7 +143,7 @@ impl Ws {
     pub fn text(&mut self) -> String {
         match self.recv() {
             Got::Text(text) => text,
-            other => panic!("{other:?} is no text"),
+            other => panic!("{other:?} is not a text message"),
         }
     }
 
@@ -152,7 +152,7 @@ impl Ws {
     pub fn binary(&mut self) -> Vec<u8> {
         match self.recv() {
             Got::Binary(bytes) => bytes,
-            other => panic!("{other:?} is no binary message"),
+            other => panic!("{other:?} is not a binary message"),
         }
     }
 
@@ -167,7 +167,7 @@ impl Ws {
     pub fn closed(&mut self) -> u16 {
         match self.recv() {
             Got::Closed(code, _) => code,
-            other => panic!("{other:?} is no close frame"),
+            other => panic!("{other:?} is not a close frame"),
         }
     }
 
@@ -180,7 +180,7 @@ impl Ws {
             match self.recv() {
                 Got::Text(_) | Got::Binary(_) => {}
                 Got::Closed(code, _) => return code,
-                Got::Lost => panic!("no answer to the close frame"),
+                Got::Lost => panic!("no response to the close frame"),
             }
         }
     }

@@ -229,7 +229,7 @@ impl<S: Server> Fleet<S> {
                 return;
             }
         }
-        panic!("the link and the engine never come to rest");
+        panic!("the link and the engine never become idle");
     }
 }
 

@@ -19,7 +19,7 @@ pub fn is_history(key: &str) -> bool {
 }
 
 fn items(reply: Reply) -> Vec<Vec<u8>> {
-    let Reply::Array(items) = reply else { panic!("{reply:?} is no array") };
+    let Reply::Array(items) = reply else { panic!("{reply:?} is not an array") };
     items.into_iter().map(|item| if let Reply::Bytes(bytes) = item { bytes.into() } else { Vec::new() }).collect()
 }
 

@@ -94,6 +94,6 @@ mod tests {
         assert_eq!(order, ['a', 'b', 'c']);
         assert_eq!(agenda.now(), 5);
         agenda.at(2, 'd');
-        assert_eq!(agenda.next_at(), Some(5), "the past is now");
+        assert_eq!(agenda.next_at(), Some(5), "an event in the past happens now");
     }
 }

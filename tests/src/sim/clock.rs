@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn local_and_true_are_inverse() {
+    fn local_and_true_time_conversions_are_inverse() {
         for drift in [-500, 0, 500, 20_000] {
             let mut clock = Clock::new(77, drift);
             clock.jump(1_000, 5_000);

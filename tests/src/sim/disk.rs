@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_sync_covered_survives_every_crash() {
+    fn synced_bytes_survive_every_crash() {
         for seed in 0..200 {
             for crash in [Crash::LoseAll, Crash::KeepAll, Crash::Prefix, Crash::Sectors] {
                 let mut disk = disk(seed);
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_sync_makes_nothing_certain() {
+    fn a_failed_sync_guarantees_no_durability() {
         let mut disk = Disk::new(DiskFaults { fail_ppm: 1_000_000, ..DiskFaults::none(1) }, Random::new(4));
         disk.append(1, vec![7; 5_000]);
         disk.sync_directory();

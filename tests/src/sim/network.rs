@@ -1,4 +1,4 @@
-//! A simulated network of directed links between endpoints, which the code calls `places`.
+//! A simulated network of directed links between endpoints.
 //!
 //! The network only decides whether and when a packet arrives. It neither sees the contents nor schedules events:
 //! [`Network::carry`] reports each arrival time to the caller. It can therefore model both datagrams, with loss,
@@ -111,7 +111,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// Creates a network of `places` endpoints.
+    /// Creates a network with the given number of endpoints.
     #[must_use]
     pub fn new(places: usize, faults: LinkFaults, random: Random) -> Network {
         Network { places, faults, links: vec![Link::default(); places * places], random }
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_are_kept() {
+    fn faults_occur_at_the_configured_rates() {
         let faults = LinkFaults { loss_ppm: 300_000, duplicate_ppm: 500_000, ..LinkFaults::none(5) };
         let mut network = Network::new(2, faults, Random::new(1));
         let counts: Vec<usize> = (0..10_000).map(|_| arrivals(&mut network, 0, 0, 1).len()).collect();
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_is_never_overtaken() {
+    fn an_ordered_link_never_reorders() {
         let faults = LinkFaults { delay_mean: 1_000, late_ppm: 100_000, late_max: 50_000, ..LinkFaults::none(5) };
         let mut network = Network::new(2, faults, Random::new(2));
         let mut last = 0;

@@ -105,7 +105,7 @@ pub fn impossible_from<M: Model>(initial: &M, history: &[Seen<M>], steps_max: u6
 #[derive(Clone, Copy, Debug)]
 struct Mark {
     operation: usize,
-    /// The index of the operation's return. It is this mark's own index for a return, and for a call that never
+    /// The index of the operation's return. It is this event's own index for a return, and for a call that never
     /// returned.
     end: usize,
     call: bool,
@@ -261,7 +261,7 @@ impl<'a, M: Model> Search<'a, M> {
     fn unlink(&mut self, call: usize, placed: bool) {
         let Mark { operation, end, .. } = self.marks[call];
         self.placed[operation / 64] ^= 1 << (operation % 64);
-        // Marks must be linked again in the reverse order of their removal.
+        // Events must be linked again in the reverse order of their removal.
         let marks = if placed { [call, end] } else { [end, call] };
         for (turn, at) in marks.into_iter().enumerate() {
             if call == end && turn > 0 {
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_beside_a_write_may_see_either() {
+    fn a_read_concurrent_with_a_write_may_see_either_value() {
         for value in [0, 5] {
             let history = [seen(0, 10, Swap(5), 0), seen(1, 9, Read, value), seen(11, 12, Read, 5)];
             assert!(possible(&history));
@@ -306,7 +306,7 @@ mod tests {
         assert!(!possible(&history));
         assert_eq!(impossible_from(&Register(0), &history, 1_000), Some(12));
         let back = [seen(0, 10, Swap(5), 0), seen(1, 3, Read, 5), seen(4, 6, Read, 0)];
-        assert!(!possible(&back), "a later read went back");
+        assert!(!possible(&back), "a later read returned an older value");
     }
 
     #[test]
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_search_that_takes_too_long_says_so() {
+    fn a_search_that_reaches_its_step_limit_is_undecided() {
         let write = |at| Seen { from: at, to: Some(100), operation: Swap(at + 1), answer: None };
         let history: Vec<_> = (0..9).map(write).chain([seen(101, 102, Read, 77)]).collect();
         assert_eq!(linearizable(&Register(0), &history, 5), Verdict::Undecided);
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn the_search_finds_what_trying_every_order_finds() {
+    fn the_search_agrees_with_brute_force() {
         let mut random = Random::new(7);
         let mut counts = [0, 0];
         for _ in 0..3_000 {

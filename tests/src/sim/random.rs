@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn branches_do_not_disturb_each_other() {
+    fn branches_are_independent() {
         let root = Random::new(7);
         let mut once = root.branch(1);
         let mut other = root.branch(2);
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn weights_are_kept() {
+    fn weighted_choices_follow_their_weights() {
         let mut random = Random::new(3);
         let mut counts = [0u32; 3];
         for _ in 0..9_000 {

@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_needed_remains() {
+    fn shrinking_keeps_only_what_the_failure_needs() {
         let shrunk = shrink(&Toy, &Spec::new(5, 20_000), 1_000).unwrap();
         assert_eq!(shrunk.spec.events, 300);
         assert_eq!(shrunk.spec.off, ["crash"]);
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sound_spec_does_not_shrink() {
+    fn a_passing_spec_does_not_shrink() {
         assert!(shrink(&Toy, &Spec::new(5, 10), 10).is_none());
     }
 }

@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_spec_survives_its_text() {
+    fn a_spec_round_trips_through_text() {
         let spec = Spec { off: vec!["loss".into(), "rot".into()], ..Spec::new(9, 500) }.skipping(&[1, 2, 3, 7]);
         let text = spec.to_string();
         assert_eq!(text, "seed=9,events=500,off=loss+rot,skip=1-3+7");

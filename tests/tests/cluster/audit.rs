@@ -138,13 +138,13 @@ fn kill_leader(cluster: &mut Cluster, acknowledged: &mut BTreeSet<String>) -> Ki
             assert_eq!(heard.code, Some(4404), "a survivor's worker was closed");
             kill.push_pull = kill.push_pull.max(heard.gap);
             for message in heard.all() {
-                assert!(all.insert(message.clone()), "{message:?} was given twice");
+                assert!(all.insert(message.clone()), "{message:?} was delivered twice");
             }
         }
         for (name, sent) in &sent {
             kill.told += usize::from(sent.closed.is_some());
             let whole = (0..sent.count).all(|number| all.contains(&(name.clone(), number)));
-            assert!(whole || sent.closed.is_some(), "messages of {name} were lost in silence");
+            assert!(whole || sent.closed.is_some(), "messages of {name} were lost silently");
         }
     }
     cluster.start(victim);
@@ -197,12 +197,12 @@ pub fn twenty_leaders_are_killed(runtime: &Runtime) {
         acknowledged.len(),
     );
     assert!(late(|kill| kill.created) <= KILLS / 20 && most(|kill| kill.created) <= 2 * limit, "creation resumed too late");
-    assert!(late(|kill| kill.push_pull) <= KILLS / 20 && most(|kill| kill.push_pull) <= 2 * limit, "homes moved too late");
+    assert!(late(|kill| kill.push_pull) <= KILLS / 20 && most(|kill| kill.push_pull) <= 2 * limit, "owners moved too late");
     // This bound tolerates scheduling delays, but not a wait for an election.
     assert!(most(|kill| kill.echo).max(most(|kill| kill.pub_sub)) < ELECTION_MIN, "survivors' messages stopped");
 }
 
-/// The number of racing clients on the surviving nodes. `SEATS` is the client limit, and `RACES` the total number of
+/// The number of racing clients on the surviving nodes. `CLIENT_LIMIT` is the client limit, and `RACES` the total number of
 /// attempts.
 const RACERS: usize = 24;
 const SEATS: u64 = 10;
@@ -214,7 +214,7 @@ const HOLD: Duration = Duration::from_millis(2);
 ///
 /// A client increments the counter after its 101 and decrements it before closing, so the counter never exceeds the
 /// number of admitted clients.
-pub fn ten_thousand_joins_race_for_ten_seats(runtime: &Runtime) {
+pub fn ten_thousand_joins_race_for_a_client_limit_of_ten(runtime: &Runtime) {
     let mut cluster = Cluster::of(runtime, 3, &[]);
     let channel = cluster.node(0).create(&format!(r#"{{"pattern":"pub-sub","clientLimit":{SEATS}}}"#));
     let victim = cluster.follower();
@@ -228,7 +228,7 @@ pub fn ten_thousand_joins_race_for_ten_seats(runtime: &Runtime) {
     };
     let racers: Vec<_> = (0..RACERS).map(|number| race(stays[number % 2])).collect();
     let doomed: Vec<_> = (0..RACERS / 2).map(|_| race(victim)).collect();
-    until("some of the race is run", || (tried.load(Ordering::Relaxed) > RACES / 4).then_some(()));
+    until("the race has started", || (tried.load(Ordering::Relaxed) > RACES / 4).then_some(()));
     cluster.kill(victim);
     let mut told = BTreeMap::new();
     for racer in racers.into_iter().chain(doomed) {
@@ -237,18 +237,18 @@ pub fn ten_thousand_joins_race_for_ten_seats(runtime: &Runtime) {
         }
     }
     cluster.ready();
-    println!("{} joins: {told:?}, {} seated", tried.load(Ordering::Relaxed), seated.load(Ordering::Relaxed));
-    assert!(seated.load(Ordering::Relaxed) > RACES / 100, "the race was none");
+    println!("{} joins: {told:?}, {} admitted", tried.load(Ordering::Relaxed), seated.load(Ordering::Relaxed));
+    assert!(seated.load(Ordering::Relaxed) > RACES / 100, "the clients did not race for the limit");
     // No slot has leaked: the channel still admits exactly as many clients as its limit.
     let mut clients: Vec<Ws> = Vec::new();
-    until("every seat is free", || {
+    until("every client slot is free", || {
         let response = cluster.node(stays[0]).look(&channel)?;
         (response["clients"] == 0).then_some(())
     });
     for seat in 0..SEATS {
         let server = cluster.node(stays[seat as usize % 2]);
         let path = channel.path("");
-        clients.push(until("a seat is had", || Ws::try_connect(server.stream(), server.port, &path).ok()));
+        clients.push(until("a client is admitted", || Ws::try_connect(server.stream(), server.port, &path).ok()));
     }
     assert_eq!(cluster.node(stays[0]).ask(&channel.path(""), &[]).status, 429);
 }
@@ -263,7 +263,7 @@ fn race(port: u16, path: &str, tried: &AtomicU64, seated: &AtomicU64, seats: &At
         match Ws::try_connect(Stream::Plain(stream), port, path) {
             Ok(mut ws) => {
                 let now = seats.fetch_add(1, Ordering::SeqCst) + 1;
-                assert!(now <= SEATS, "{now} clients have one of {SEATS} seats");
+                assert!(now <= SEATS, "{now} clients are admitted with a limit of {SEATS}");
                 tried.fetch_add(1, Ordering::Relaxed);
                 seated.fetch_add(1, Ordering::Relaxed);
                 *told.entry(101).or_insert(0) += 1;
@@ -287,7 +287,7 @@ fn race(port: u16, path: &str, tried: &AtomicU64, seated: &AtomicU64, seats: &At
 
 /// A rolling restart under load loses no channel. The clients of the stopping node are closed with 1001, and all others
 /// stay connected.
-pub fn a_rolling_restart_under_load_tells_every_client(runtime: &Runtime) {
+pub fn a_rolling_restart_under_load_notifies_every_client(runtime: &Runtime) {
     let mut cluster = Cluster::of(runtime, 3, &[]);
     let mut acknowledged = BTreeSet::new();
     for index in 0..3 {
@@ -303,7 +303,7 @@ pub fn a_rolling_restart_under_load_tells_every_client(runtime: &Runtime) {
             for client in clients.iter_mut().skip(index).step_by(3) {
                 match client.recv() {
                     Got::Closed(code, _) => *codes.entry(code).or_default() += 1,
-                    other => panic!("{other:?} is no close frame"),
+                    other => panic!("{other:?} is not a close frame"),
                 }
             }
         }
@@ -319,7 +319,7 @@ pub fn a_rolling_restart_under_load_tells_every_client(runtime: &Runtime) {
             }
         }
         let created = creator.end();
-        println!("node {index} restarted: clients told {codes:?}, {} channels made, otherwise {:?}", created.ids.len(), created.refused);
+        println!("node {index} restarted: close codes {codes:?}, {} channels created, refused {:?}", created.ids.len(), created.refused);
         acknowledged.extend(created.ids);
         acknowledged.extend(channels.into_iter().map(|channel| channel.id));
     }

@@ -45,7 +45,7 @@ impl Drop for Dirs {
     }
 }
 
-pub fn a_change_is_everywhere_once_it_is_answered(runtime: &Runtime) {
+pub fn an_acknowledged_change_is_visible_on_every_node(runtime: &Runtime) {
     let cluster = Cluster::of(runtime, 3, &[]);
     let mut nodes: Vec<Http> = cluster.running().map(Server::http).collect();
     for round in 0..100 {
@@ -84,7 +84,7 @@ pub fn channels_survive_their_leader(runtime: &Runtime) {
     assert!(cluster.running().all(|server| server.look(&later).is_some()));
 }
 
-pub fn channels_come_back_from_disk(runtime: &Runtime) {
+pub fn channels_are_recovered_from_disk(runtime: &Runtime) {
     let (_dirs, mut cluster) = Dirs::cluster(runtime, "all", &[]);
     let ids: Vec<_> = cluster.running().map(|server| view(server)["id"].clone()).collect();
     let channels: Vec<Channel> = (0..30).map(|number| cluster.node(number % 3).channel("pub-sub")).collect();
@@ -101,7 +101,7 @@ pub fn channels_come_back_from_disk(runtime: &Runtime) {
     }
     cluster.ready();
     for (server, id) in cluster.running().zip(&ids) {
-        assert_eq!(view(server)["id"], *id, "who a node is stands on its disk");
+        assert_eq!(view(server)["id"], *id, "a node's identity is stored on its disk");
         assert!(channels.iter().all(|channel| server.look(channel).is_some()));
         assert!(server.look(&gone).is_none());
     }
@@ -111,7 +111,7 @@ pub fn channels_come_back_from_disk(runtime: &Runtime) {
 }
 
 /// Scoped tokens are replicated like channels, so they survive in the log, in snapshots and on disk.
-pub fn tokens_hold_on_every_node_and_come_back_from_disk(runtime: &Runtime) {
+pub fn tokens_are_valid_on_every_node_and_recovered_from_disk(runtime: &Runtime) {
     let (_dirs, mut cluster) = Dirs::cluster(runtime, "tokens", &["WRS_NODE_SNAPSHOT_LENGTH=20"]);
     let channel = cluster.node(0).channel("pub-sub");
     let tokens = format!("{}/tokens?token={}", channel.resource(), channel.token);
@@ -146,7 +146,7 @@ pub fn tokens_hold_on_every_node_and_come_back_from_disk(runtime: &Runtime) {
     assert_eq!(cluster.node(2).ask(&listens.path(""), &[]).status, 401);
 }
 
-pub fn a_node_with_a_disk_comes_back_as_itself(runtime: &Runtime) {
+pub fn a_node_with_a_disk_keeps_its_identity_after_a_restart(runtime: &Runtime) {
     let (_dirs, mut cluster) = Dirs::cluster(runtime, "one", &[]);
     let index = cluster.follower();
     let id = view(cluster.node(index))["id"].clone();
@@ -154,7 +154,7 @@ pub fn a_node_with_a_disk_comes_back_as_itself(runtime: &Runtime) {
     stopped.signal("TERM");
     assert_eq!(stopped.wait().code(), Some(0), "{:#?}", stopped.log());
     let other = cluster.up()[0];
-    until("it is marked away", || {
+    until("the node is marked as away", || {
         let nodes = view(cluster.node(other))["nodes"].as_array().unwrap().clone();
         nodes.iter().any(|node| node["id"] == id && node["live"] == false).then_some(())
     });
@@ -164,10 +164,10 @@ pub fn a_node_with_a_disk_comes_back_as_itself(runtime: &Runtime) {
     let now = view(cluster.node(index));
     assert_eq!(now["id"], id);
     assert_eq!(now["nodes"].as_array().unwrap().len(), 3, "{now}");
-    assert!(cluster.node(index).look(&channel).is_some(), "it caught up");
+    assert!(cluster.node(index).look(&channel).is_some(), "the node has caught up");
 }
 
-pub fn an_operator_recovers_who_is_left_of_a_lost_majority(runtime: &Runtime) {
+pub fn an_operator_recovers_the_survivor_of_a_lost_majority(runtime: &Runtime) {
     let (dirs, mut cluster) = Dirs::cluster(runtime, "recover", &[]);
     let channel = cluster.node(0).channel("pub-sub");
     for lost in [0, 1] {
@@ -176,9 +176,9 @@ pub fn an_operator_recovers_who_is_left_of_a_lost_majority(runtime: &Runtime) {
         std::fs::create_dir_all(&dirs.0[lost]).unwrap();
     }
     let create = r#"{"pattern":"echo"}"#;
-    until("the last node decides nothing", || (cluster.node(2).post("/channels", create).status == 503).then_some(()));
+    until("the last node cannot commit changes", || (cluster.node(2).post("/channels", create).status == 503).then_some(()));
     let left = cluster.node(2);
-    let refused = until("it knows that it is alone", || {
+    let refused = until("the node notices that it is alone", || {
         let refused = left.post("/channels", create).problem(503);
         refused.contains("wrs cluster recover").then_some(refused)
     });
@@ -192,7 +192,7 @@ pub fn an_operator_recovers_who_is_left_of_a_lost_majority(runtime: &Runtime) {
     let told = left.post("/cluster/recover", "");
     assert_eq!(told.status, 200, "{}", told.text());
     cluster.ready();
-    assert!(cluster.node(2).look(&channel).is_some(), "what it had on its disk is there");
+    assert!(cluster.node(2).look(&channel).is_some(), "the data on its disk has survived");
     cluster.start(0);
     cluster.start(1);
     cluster.ready();

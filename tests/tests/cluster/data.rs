@@ -24,7 +24,7 @@ fn rest(client: &mut Ws) -> Vec<String> {
     }
 }
 
-pub fn pub_sub_gives_each_client_each_message_once_and_in_order(runtime: &Runtime) {
+pub fn pub_sub_delivers_each_message_once_and_in_order(runtime: &Runtime) {
     const EACH: usize = 50;
     let cluster = Cluster::of(runtime, 3, &DEFAULT_TIMES);
     let channel = cluster.node(1).channel("pub-sub");
@@ -96,7 +96,7 @@ pub fn a_message_after_the_101_arrives(runtime: &Runtime) {
     }
 }
 
-pub fn echo_gives_a_message_back_to_its_sender_alone(runtime: &Runtime) {
+pub fn echo_returns_a_message_only_to_its_sender(runtime: &Runtime) {
     let cluster = Cluster::of(runtime, 3, &DEFAULT_TIMES);
     let channel = cluster.node(1).channel("echo");
     let mut clients = cluster.spread(&channel, 6, "");
@@ -112,7 +112,7 @@ pub fn echo_gives_a_message_back_to_its_sender_alone(runtime: &Runtime) {
     assert!(clients.iter_mut().all(|client| rest(client).is_empty()));
 }
 
-pub fn push_pull_is_exact_over_nodes(runtime: &Runtime) {
+pub fn push_pull_is_exact_across_nodes(runtime: &Runtime) {
     const EACH: usize = 40;
     let cluster = Cluster::of(runtime, 3, &DEFAULT_TIMES);
     let channel = cluster.node(0).channel("push-pull");
@@ -128,12 +128,12 @@ pub fn push_pull_is_exact_over_nodes(runtime: &Runtime) {
         let got: Vec<_> = (0..EACH).map(|_| worker.text()).collect();
         all.extend(got);
     }
-    assert_eq!(all.len(), EACH * workers.len(), "each message went to one");
+    assert_eq!(all.len(), EACH * workers.len(), "each message went to one worker");
     assert_eq!(cluster.node(2).delete(&channel.resource()).status, 200);
     assert!(workers.iter_mut().chain(&mut senders).all(|client| rest(client).is_empty()));
 }
 
-pub fn fan_in_out_is_exact_over_nodes_and_replies_come_back(runtime: &Runtime) {
+pub fn fan_in_out_is_exact_across_nodes_and_returns_replies(runtime: &Runtime) {
     const EACH: usize = 20;
     let cluster = Cluster::of(runtime, 3, &DEFAULT_TIMES);
     let channel = cluster.node(0).channel("fan-in-out");
@@ -160,13 +160,13 @@ pub fn fan_in_out_is_exact_over_nodes_and_replies_come_back(runtime: &Runtime) {
                 reply["number"].as_u64().unwrap()
             })
             .collect();
-        assert_eq!(replies.len(), share, "each request was answered once");
+        assert_eq!(replies.len(), share, "each request got one reply");
     }
     assert_eq!(cluster.node(2).delete(&channel.resource()).status, 200);
     assert!(workers.iter_mut().chain(&mut askers).all(|client| rest(client).is_empty()));
 }
 
-pub fn req_repl_asks_all_nodes_and_replies_come_back(runtime: &Runtime) {
+pub fn req_repl_reaches_all_nodes_and_returns_replies(runtime: &Runtime) {
     let cluster = Cluster::of(runtime, 3, &DEFAULT_TIMES);
     let channel = cluster.node(0).channel("req-repl");
     let mut clients = cluster.spread(&channel, 6, "");
@@ -186,7 +186,7 @@ pub fn req_repl_asks_all_nodes_and_replies_come_back(runtime: &Runtime) {
     assert!(clients.iter_mut().all(|client| rest(client).is_empty()));
 }
 
-pub fn errors_come_back_over_nodes(runtime: &Runtime) {
+pub fn errors_are_returned_across_nodes(runtime: &Runtime) {
     let cluster = Cluster::of(runtime, 3, &DEFAULT_TIMES);
     for pattern in ["req-repl", "fan-in-out"] {
         // The owner depends on the channel. With several channels, some are owned by a node other than the sender's.
@@ -201,7 +201,7 @@ pub fn errors_come_back_over_nodes(runtime: &Runtime) {
                 asker.send(r#"{"type":"request"}"#);
                 assert_eq!(worker.json()["origin"], origin.as_str());
                 assert_eq!(asker.leave(1000), 1000);
-                until("one has left", || (cluster.node(2).clients(&channel) == 1).then_some(()));
+                until("one client has left", || (cluster.node(2).clients(&channel) == 1).then_some(()));
                 worker.send(&json!({"type": "reply", "origin": origin}).to_string());
                 assert_eq!(worker.json()["code"], "origin-gone");
             }
@@ -213,25 +213,25 @@ pub fn errors_come_back_over_nodes(runtime: &Runtime) {
     }
 }
 
-pub fn clients_and_countdown_are_the_clusters(runtime: &Runtime) {
+pub fn client_count_and_countdown_are_cluster_wide(runtime: &Runtime) {
     let cluster = Cluster::of(runtime, 3, &DEFAULT_TIMES);
     let channel = cluster.node(0).create(r#"{"pattern":"pub-sub","timeout":60000}"#);
     let mut clients = cluster.spread(&channel, 9, "");
     for server in cluster.running() {
-        until("all are counted", || (server.clients(&channel) == 9).then_some(()));
+        until("all clients are counted", || (server.clients(&channel) == 9).then_some(()));
     }
     let countdowns = || -> Vec<i64> {
         cluster.running().map(|server| server.look(&channel).unwrap()["countdown"].as_i64().unwrap()).collect()
     };
-    until("it counts down everywhere", || countdowns().iter().all(|left| *left < 58_500).then_some(()));
+    until("the countdown runs on every node", || countdowns().iter().all(|left| *left < 58_500).then_some(()));
     clients[1].send("still here");
     assert_eq!(clients[2].text(), "still here");
-    until("the message counts everywhere", || countdowns().iter().all(|left| *left > 58_500).then_some(()));
+    until("the message resets the countdown on every node", || countdowns().iter().all(|left| *left > 58_500).then_some(()));
     for client in clients.drain(..5) {
         client.leave(1000);
     }
     for server in cluster.running() {
-        until("those who left are not counted", || (server.clients(&channel) == 4).then_some(()));
+        until("disconnected clients are not counted", || (server.clients(&channel) == 4).then_some(()));
         let list = server.get("/channels").json();
         assert_eq!(list["data"].as_array().unwrap().len(), 1);
     }
@@ -245,7 +245,7 @@ pub fn a_post_prolongs_a_channel_on_all_nodes(runtime: &Runtime) {
     for sender in 0..3 {
         let start = countdown(sender);
         let fallen = until("the countdown runs", || Some(countdown(sender)).filter(|left| *left + 700 < start));
-        until("it begins anew on all nodes", || {
+        until("the countdown is reset on all nodes", || {
             let posted = cluster.node(sender).publish(&channel, "x");
             assert_eq!(posted.status, 200, "{}", posted.text());
             (0..12).all(|look| countdown(look % 3) > fallen).then_some(())
@@ -253,7 +253,7 @@ pub fn a_post_prolongs_a_channel_on_all_nodes(runtime: &Runtime) {
     }
 }
 
-pub fn a_channel_ends_on_all_nodes(runtime: &Runtime) {
+pub fn a_channel_expires_on_all_nodes(runtime: &Runtime) {
     let cluster = Cluster::of(runtime, 3, &DEFAULT_TIMES);
     let deleted = cluster.node(0).channel("push-pull");
     let mut clients = cluster.spread(&deleted, 6, "");
@@ -273,7 +273,7 @@ pub fn a_channel_ends_on_all_nodes(runtime: &Runtime) {
     assert!(lived >= Duration::from_millis(1_450), "{lived:?}");
     println!("a timeout of 1500 ms took {lived:?} on three nodes");
     for server in cluster.running() {
-        until("it has gone everywhere", || server.look(&expiring).is_none().then_some(()));
+        until("the channel is gone on every node", || server.look(&expiring).is_none().then_some(()));
     }
 }
 
@@ -288,10 +288,10 @@ pub fn a_client_limit_that_is_set_later_counts_the_clients_of_all_nodes(runtime:
     until("the owner has counted them", || (status(0) == 429).then_some(()));
     assert_eq!([status(1), status(2)], [429; 2]);
     drop(clients.pop());
-    until("the owner has heard of the departure", || (status(0) == 101).then_some(()));
+    until("the owner has noticed the disconnect", || (status(0) == 101).then_some(()));
 }
 
-pub fn a_client_limit_is_exact_over_nodes(runtime: &Runtime) {
+pub fn a_client_limit_is_exact_across_nodes(runtime: &Runtime) {
     const LIMIT: usize = 20;
     let cluster = Cluster::of(runtime, 3, &DEFAULT_TIMES);
     for round in 0..3 {
@@ -322,9 +322,9 @@ pub fn a_client_limit_is_exact_over_nodes(runtime: &Runtime) {
         });
         assert_eq!(joined.len(), LIMIT, "of {} that raced", 3 * LIMIT);
         let server = cluster.node((round + 1) % 3);
-        until("all are counted", || (server.clients(&channel) == LIMIT as u64).then_some(()));
+        until("all clients are counted", || (server.clients(&channel) == LIMIT as u64).then_some(()));
         drop(joined);
-        until("all have left", || (server.clients(&channel) == 0).then_some(()));
+        until("all clients have left", || (server.clients(&channel) == 0).then_some(()));
         // The count comes from the clients' nodes, and can be ahead of the owner, which admits new clients.
         let join = |node: &Server| until("there is room", || Ws::try_connect(node.stream(), node.port, &channel.path("")).ok());
         let again: Vec<Ws> = (0..LIMIT).map(|number| join(cluster.node(number % 3))).collect();
@@ -357,7 +357,7 @@ pub fn messages_cross_links_that_have_tls_and_a_secret(runtime: &Runtime) {
         for _ in 0..10 {
             let text = worker.text();
             let (number, rest) = text.split_once(':').unwrap();
-            assert!(rest == large, "what crosses is whole");
+            assert!(rest == large, "messages cross the link intact");
             numbers.insert(number.to_owned());
         }
     }

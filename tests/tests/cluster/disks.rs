@@ -14,7 +14,7 @@ const CREATE: &str = r#"{"pattern":"echo"}"#;
 
 /// Checks a temporary disk fault: the node reports the cause, the others continue without it, and it rejoins by itself.
 ///
-/// `harm` injects the fault, `mend` clears it, and `says` is the text that the node must report.
+/// `inject` causes the fault, `heal` clears it, and `expected` is the text that the node must report.
 fn disk_pauses(place: (Dirs, Cluster), leads: bool, harm: impl Fn(&Server, usize), mend: impl Fn(&Server, usize), says: &str) {
     let (_dirs, cluster) = place;
     let index = if leads { cluster.leader() } else { cluster.follower() };
@@ -28,7 +28,7 @@ fn disk_pauses(place: (Dirs, Cluster), leads: bool, harm: impl Fn(&Server, usize
     until("channels are created there", || (ids(node).len() > 10).then_some(()));
     let begin = Instant::now();
     harm(node, index);
-    let refused = until("it takes no change", || {
+    let refused = until("the node refuses changes", || {
         attempt(node.port, "POST", "/channels", CREATE).filter(|answer| answer.status == 503)
     });
     assert!(refused.text.contains(says), "{refused:?}");
@@ -36,9 +36,9 @@ fn disk_pauses(place: (Dirs, Cluster), leads: bool, harm: impl Fn(&Server, usize
         let nodes = view(server)["nodes"].as_array().unwrap().clone();
         nodes.iter().any(|node| node["id"] == id && node["live"] == true)
     };
-    until("the others go on without it", || (!is_live(other)).then_some(()));
+    until("the other nodes continue without it", || (!is_live(other)).then_some(()));
     let out = begin.elapsed();
-    let unready = until("it is not ready", || Some(node.get("/readyz")).filter(|answer| answer.status == 503));
+    let unready = until("the node is not ready", || Some(node.get("/readyz")).filter(|answer| answer.status == 503));
     assert!(unready.text().contains(says), "{}", unready.text());
     assert!(view(node)["disk"].as_str().is_some_and(|disk| disk.contains(says)), "{}", view(node));
     assert_eq!(there.closed(), 1012);
@@ -50,8 +50,8 @@ fn disk_pauses(place: (Dirs, Cluster), leads: bool, harm: impl Fn(&Server, usize
     cluster.ready();
     let created = creator.end();
     println!(
-        "a disk that did nothing: its node was counted out after {out:?}, its clients were closed after {closed:?}; the longest gap \
-         between two changes elsewhere was {:?}, refused: {:?}",
+        "a hanging disk: its node was evicted after {out:?}, its clients were closed after {closed:?}; the longest gap \
+         between two changes on another node was {:?}, refused: {:?}",
         created.gap, created.refused
     );
     assert!(created.gap < Duration::from_secs(5), "{:?}", created.gap);
@@ -69,11 +69,11 @@ fn full_disk(runtime: &Runtime, name: &str, leads: bool) {
     disk_pauses(place, leads, |server, _| server.fill_disk(), |server, _| server.empty_disk(), "is full");
 }
 
-pub fn a_full_disk_costs_the_leader_its_lead_and_nobody_else_anything(runtime: &Runtime) {
+pub fn a_full_disk_deposes_the_leader_and_affects_no_other_node(runtime: &Runtime) {
     full_disk(runtime, "full-leader", true);
 }
 
-pub fn a_full_disk_costs_a_follower_its_place_until_it_has_room(runtime: &Runtime) {
+pub fn a_follower_with_a_full_disk_is_evicted_until_it_has_space(runtime: &Runtime) {
     full_disk(runtime, "full-follower", false);
 }
 
@@ -98,15 +98,15 @@ fn pausing_call(runtime: &Runtime, call: &str, leads: bool, says: &str) {
     });
 }
 
-pub fn a_disk_that_hangs_costs_the_leader_its_lead_and_nobody_else_anything(runtime: &Runtime) {
+pub fn a_hanging_disk_deposes_the_leader_and_affects_no_other_node(runtime: &Runtime) {
     pausing_call(runtime, "hang", true, "is not responding");
 }
 
-pub fn a_disk_that_hangs_costs_a_follower_its_place_until_it_goes_on(runtime: &Runtime) {
+pub fn a_follower_with_a_hanging_disk_is_evicted_until_it_responds(runtime: &Runtime) {
     pausing_call(runtime, "hang", false, "is not responding");
 }
 
-pub fn a_snapshot_that_is_not_put_in_place_is_tried_again(runtime: &Runtime) {
+pub fn a_failed_snapshot_rename_is_retried(runtime: &Runtime) {
     pausing_call(runtime, "rename", false, "rejects writes");
 }
 
@@ -126,7 +126,7 @@ fn disk_fails(place: (Dirs, Cluster), leads: bool, disk: &BrokenDisk, call: &str
     until("channels are created there", || (ids(&failing).len() > 10).then_some(()));
     let start = Instant::now();
     disk.break_at(index, call);
-    let refused = until("it takes no change", || {
+    let refused = until("the node refuses changes", || {
         let answer = attempt(failing.port, "POST", "/channels", CREATE);
         // A change proposed before the failure may have an unknown outcome (504). After the exit there is no response.
         (answer.as_ref().is_none_or(|answer| answer.status != 201)).then_some(answer)
@@ -165,20 +165,20 @@ fn failing_call(runtime: &Runtime, call: &str, leads: bool) {
     with_broken_disks(runtime, &format!("failing-{call}-{leads}"), |place, disk| disk_fails(place, leads, disk, call));
 }
 
-pub fn a_log_that_is_not_made_durable_ends_the_leader_and_the_others_go_on(runtime: &Runtime) {
+pub fn a_failed_log_sync_stops_the_leader_and_the_others_continue(runtime: &Runtime) {
     failing_call(runtime, "fdatasync", true);
 }
 
-pub fn a_log_that_is_not_made_durable_ends_a_follower_and_the_others_go_on(runtime: &Runtime) {
+pub fn a_failed_log_sync_stops_a_follower_and_the_others_continue(runtime: &Runtime) {
     failing_call(runtime, "fdatasync", false);
 }
 
-pub fn a_snapshot_that_is_not_made_durable_ends_its_node_and_the_others_go_on(runtime: &Runtime) {
+pub fn a_failed_snapshot_sync_stops_its_node_and_the_others_continue(runtime: &Runtime) {
     failing_call(runtime, "fsync", false);
 }
 
 /// Relaying needs no disk, so clients are still served. Changes are refused with the reason until there is space again.
-pub fn a_node_alone_relays_while_its_disk_is_full(runtime: &Runtime) {
+pub fn a_single_node_relays_while_its_disk_is_full(runtime: &Runtime) {
     let dirs = Dirs(vec![dir(runtime, "full-alone", 0)]);
     let data = format!("WRS_DATA_DIR={}", dirs.0[0].display());
     let node = runtime.start(&[&data, "sh:trap '' XFSZ", "WRS_NODE_PORT=0"]);
@@ -186,7 +186,7 @@ pub fn a_node_alone_relays_while_its_disk_is_full(runtime: &Runtime) {
     let channel = node.channel("pub-sub");
     let mut clients = [node.join(&channel), node.join(&channel)];
     node.fill_disk();
-    let refused = until("it takes no change", || {
+    let refused = until("the node refuses changes", || {
         attempt(node.port, "POST", "/channels", CREATE).filter(|answer| answer.status == 503)
     });
     assert!(refused.text.contains("This node's disk is full, so nothing was changed."), "{refused:?}");
@@ -198,7 +198,7 @@ pub fn a_node_alone_relays_while_its_disk_is_full(runtime: &Runtime) {
     clients[0] = node.join(&channel);
     assert_eq!((node.get("/readyz").status, node.metric("wrs_disk_paused")), (200, 1));
     node.empty_disk();
-    let created = until("it takes changes again", || {
+    let created = until("the node accepts changes again", || {
         attempt(node.port, "POST", "/channels", CREATE).filter(|answer| answer.status == 201)
     });
     assert!(created.text.contains("token") && view(&node)["disk"].is_null());
@@ -213,14 +213,14 @@ pub fn changes_that_race_with_a_full_disk_are_refused_with_that_reason(runtime: 
     let dirs = Dirs(vec![dir(runtime, "full-race", 0)]);
     let data = format!("WRS_DATA_DIR={}", dirs.0[0].display());
     let node = runtime.start(&[&data, "sh:trap '' XFSZ"]);
-    let await_change = || until("it takes changes", || (node.post("/channels", CREATE).status == 201).then_some(()));
+    let await_change = || until("the node accepts changes", || (node.post("/channels", CREATE).status == 201).then_some(()));
     await_change();
     let refusals: Vec<String> = thread::scope(|scope| {
         let disk = scope.spawn(|| {
             for _ in 0..ROUNDS {
                 node.fill_disk();
                 until("the disk is reported as full", || (node.metric("wrs_disk_paused") == 1).then_some(()));
-                until("it refuses changes", || (node.post("/channels", CREATE).status == 503).then_some(()));
+                until("the node refuses changes", || (node.post("/channels", CREATE).status == 503).then_some(()));
                 node.empty_disk();
                 await_change();
             }

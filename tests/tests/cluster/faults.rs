@@ -71,7 +71,7 @@ fn killed_under_load(runtime: &Runtime, leads: bool) {
     }
     println!(
         "killed the {}: creation resumed after {resumed:?}, largest pub-sub gap {gap:?} in {count} deliveries, largest \
-         gap of acknowledged creations {:?}, {} created, otherwise told {:?}",
+         gap of acknowledged creations {:?}, {} created, refused {:?}",
         if leads { "leader" } else { "follower" },
         created.gap,
         created.ids.len(),
@@ -91,7 +91,7 @@ pub fn a_follower_is_killed_under_load(runtime: &Runtime) {
 
 /// In push-pull, the channel's owner assigns each message. If the owner dies with assignments pending, its successor
 /// must deliver each message once, or the sender must be disconnected.
-pub fn work_is_done_once_or_its_sender_is_told_when_a_home_dies(runtime: &Runtime) {
+pub fn work_is_done_once_or_its_sender_is_notified_when_an_owner_dies(runtime: &Runtime) {
     let mut cluster = Cluster::of(runtime, 3, &[]);
     let victim = cluster.follower();
     let stays: Vec<usize> = (0..3).filter(|index| *index != victim).collect();
@@ -120,7 +120,7 @@ pub fn work_is_done_once_or_its_sender_is_told_when_a_home_dies(runtime: &Runtim
             heard.in_order();
             gap = gap.max(heard.gap);
             for message in heard.all() {
-                assert!(all.insert(message.clone()), "{message:?} was given twice");
+                assert!(all.insert(message.clone()), "{message:?} was delivered twice");
             }
         }
         for (name, sent) in sent {
@@ -128,14 +128,14 @@ pub fn work_is_done_once_or_its_sender_is_told_when_a_home_dies(runtime: &Runtim
             count += sent.count;
             if sent.closed.is_none() {
                 let missing: Vec<u64> = (0..sent.count).filter(|n| !all.contains(&(name.clone(), *n))).collect();
-                assert!(missing.is_empty(), "of {} from {name} miss {missing:?}, and it was not told", sent.count);
+                assert!(missing.is_empty(), "of {} messages from {name}, {missing:?} are missing, and the sender was not notified", sent.count);
             }
         }
     }
-    println!("a home died: {told} of 12 senders closed, {count} messages, largest gap {gap:?}");
+    println!("an owner died: {told} of 12 senders closed, {count} messages, largest gap {gap:?}");
 }
 
-pub fn a_paused_node_closes_its_clients_and_comes_back(runtime: &Runtime) {
+pub fn a_paused_node_closes_its_clients_and_rejoins(runtime: &Runtime) {
     let cluster = Cluster::of(runtime, 3, &[]);
     let paused = cluster.follower();
     let others: Vec<usize> = (0..3).filter(|index| *index != paused).collect();
@@ -143,7 +143,7 @@ pub fn a_paused_node_closes_its_clients_and_comes_back(runtime: &Runtime) {
     let mut there = cluster.node(paused).join(&channel);
     let mut here = cluster.node(others[0]).join(&channel);
     cluster.node(paused).signal("STOP");
-    until("it is dropped", || {
+    until("the node is evicted", || {
         let nodes = view(cluster.node(others[1]))["nodes"].as_array().unwrap().clone();
         (nodes.iter().filter(|node| node["live"] == true).count() == 2).then_some(())
     });
@@ -153,13 +153,13 @@ pub fn a_paused_node_closes_its_clients_and_comes_back(runtime: &Runtime) {
     cluster.node(paused).signal("CONT");
     assert_eq!(there.closed(), 1012);
     cluster.ready();
-    assert!(cluster.node(paused).look(&during).is_some(), "it has caught up");
+    assert!(cluster.node(paused).look(&during).is_some(), "the node has caught up");
     let mut again = cluster.node(paused).join(&channel);
     again.send("back");
     assert_eq!((again.text(), here.text()), ("back".to_owned(), "back".to_owned()));
 }
 
-pub fn a_minority_says_so_and_heals(runtime: &Runtime) {
+pub fn a_minority_reports_that_it_is_unavailable_and_recovers(runtime: &Runtime) {
     let cluster = Cluster::of(runtime, 3, &[]);
     // Isolate the leader, so that it has to detect the loss of its majority by itself.
     let alone = cluster.leader();
@@ -168,7 +168,7 @@ pub fn a_minority_says_so_and_heals(runtime: &Runtime) {
     let mut there = cluster.node(alone).join(&channel);
     let mut here = cluster.node(others[0]).join(&channel);
     cluster.links.isolate(alone);
-    let refused = until("the minority says so", || {
+    let refused = until("the minority reports that it is unavailable", || {
         let answer = attempt(cluster.node(alone).port, "POST", "/channels", r#"{"pattern":"echo"}"#)?;
         (answer.status != 201).then_some(answer)
     });
@@ -183,13 +183,13 @@ pub fn a_minority_says_so_and_heals(runtime: &Runtime) {
     assert!(unsure.header("Retry-After").is_some());
     assert_eq!(cluster.node(alone).ask(&channel.path(""), &[]).status, 503);
     assert_eq!(cluster.node(alone).get("/readyz").status, 503);
-    let during = until("the majority goes on", || {
+    let during = until("the majority continues", || {
         let answer = cluster.node(others[0]).post("/channels", r#"{"pattern":"echo"}"#);
         (answer.status == 201).then(|| answer.json()["data"]["id"].as_str().unwrap().to_owned())
     });
     here.send("in the majority");
     assert_eq!(here.text(), "in the majority");
-    assert_eq!(there.closed(), 1012, "a node that is out closes its clients");
+    assert_eq!(there.closed(), 1012, "an evicted node closes its clients");
     cluster.links.heal();
     cluster.ready();
     assert!(ids(cluster.node(alone)).contains(&during));
@@ -205,7 +205,7 @@ pub fn a_silent_link_is_noticed(runtime: &Runtime) {
     let leader = cluster.leader();
     let others: Vec<usize> = (0..3).filter(|index| *index != leader).collect();
     cluster.links.silence(others[0], others[1]);
-    until("one of the two is dropped", || {
+    until("one of the two nodes is evicted", || {
         let nodes = view(cluster.node(leader))["nodes"].as_array().unwrap().clone();
         (nodes.iter().filter(|node| node["live"] == true).count() == 2).then_some(())
     });
@@ -215,7 +215,7 @@ pub fn a_silent_link_is_noticed(runtime: &Runtime) {
     assert!(cluster.running().all(|server| server.look(&channel).is_some()));
 }
 
-pub fn links_that_flap_lose_and_double_nothing(runtime: &Runtime) {
+pub fn flapping_links_lose_and_duplicate_nothing(runtime: &Runtime) {
     let cluster = Cluster::of(runtime, 3, &[]);
     let shared: Vec<Channel> = (0..3).map(|number| cluster.node(number).channel("pub-sub")).collect();
     let pulled: Vec<Channel> = (0..3).map(|number| cluster.node(number).channel("push-pull")).collect();
@@ -251,7 +251,7 @@ pub fn links_that_flap_lose_and_double_nothing(runtime: &Runtime) {
             told += u32::from(heard.code != Some(4404));
             assert!(matches!(heard.code, Some(1012 | 4404)), "{:?}", heard.code);
             for message in heard.all() {
-                assert!(index < 3 || all.insert(message.clone()) , "{message:?} was given twice");
+                assert!(index < 3 || all.insert(message.clone()) , "{message:?} was delivered twice");
             }
         }
         for (name, sent) in &sent {
@@ -274,7 +274,7 @@ pub fn links_that_flap_lose_and_double_nothing(runtime: &Runtime) {
     println!("{flaps} flaps, {count} messages: {told} of 36 clients closed, largest gap {gap:?}");
 }
 
-pub fn garbage_at_the_cluster_port_harms_nobody(runtime: &Runtime) {
+pub fn garbage_on_the_cluster_port_is_harmless(runtime: &Runtime) {
     let cluster = Cluster::of(runtime, 3, &[]);
     let term = view(cluster.node(0))["term"].clone();
     let channel = cluster.node(0).channel("pub-sub");
@@ -295,7 +295,7 @@ pub fn garbage_at_the_cluster_port_harms_nobody(runtime: &Runtime) {
         assert!(clients.iter_mut().all(|client| client.text() == text));
     }
     cluster.ready();
-    assert_eq!(view(cluster.node(0))["term"], term, "nobody was elected anew");
+    assert_eq!(view(cluster.node(0))["term"], term, "there was no new election");
 }
 
 pub fn a_rolling_restart_loses_no_channel(runtime: &Runtime) {
@@ -327,11 +327,11 @@ pub fn a_rolling_restart_loses_no_channel(runtime: &Runtime) {
     }
 }
 
-pub fn a_newcomer_joins_under_load(runtime: &Runtime) {
+pub fn a_new_node_joins_under_load(runtime: &Runtime) {
     joined_under_load(runtime, "pub-sub");
 }
 
-pub fn work_goes_on_while_a_newcomer_joins(runtime: &Runtime) {
+pub fn work_continues_while_a_new_node_joins(runtime: &Runtime) {
     joined_under_load(runtime, "push-pull");
 }
 
@@ -356,7 +356,7 @@ fn joined_under_load(runtime: &Runtime, pattern: &str) {
     let start = Instant::now();
     cluster.start(fourth);
     cluster.ready();
-    println!("a newcomer was ready within {:?}", start.elapsed());
+    println!("a new node was ready within {:?}", start.elapsed());
     thread::sleep(WHILE);
     let created = creator.end();
     assert_eq!(created.refused.len(), 0, "{:?}", created.refused);
@@ -402,7 +402,7 @@ pub fn a_stopped_node_leaves(runtime: &Runtime) {
     let took = start.elapsed();
     cluster.ready();
     for server in cluster.running() {
-        assert_eq!(view(server)["nodes"].as_array().unwrap().len(), 2, "in memory a stopped node is no member");
+        assert_eq!(view(server)["nodes"].as_array().unwrap().len(), 2, "a stopped in-memory node is no longer a member");
         assert!(server.look(&channel).is_some());
     }
     println!("the leader left within {took:?}, all were ready after {:?}", start.elapsed());
@@ -412,7 +412,7 @@ pub fn a_stopped_node_leaves(runtime: &Runtime) {
 }
 
 /// When all nodes are stopped at once, none waits out its drain timeout for the others.
-pub fn nodes_that_stop_together_end_together(runtime: &Runtime) {
+pub fn nodes_that_are_stopped_together_exit_together(runtime: &Runtime) {
     let mut cluster = Cluster::of(runtime, 3, &["WRS_DRAIN_TIMEOUT=15000"]);
     let channel = cluster.node(0).channel("pub-sub");
     let mut clients = cluster.spread(&channel, 6, "");
@@ -425,22 +425,22 @@ pub fn nodes_that_stop_together_end_together(runtime: &Runtime) {
     for server in &mut stopped {
         assert_eq!(server.wait().code(), Some(0), "{:#?}", server.log());
     }
-    println!("all ended within {:?}", start.elapsed());
+    println!("all nodes exited within {:?}", start.elapsed());
     assert!(start.elapsed() < Duration::from_secs(8), "{:?}", start.elapsed());
 }
 
 /// One of two nodes without data directories dies. The survivor has no majority, and is unavailable until a new node
 /// takes the dead one's address.
-pub fn the_last_of_two_goes_on(runtime: &Runtime) {
+pub fn the_last_of_two_nodes_continues(runtime: &Runtime) {
     let mut cluster = Cluster::of(runtime, 2, &[]);
     let channel = cluster.node(0).channel("pub-sub");
     let dead = cluster.leader();
     let left = 1 - dead;
     cluster.kill(dead);
-    until("it says so", || (cluster.node(left).get("/readyz").status == 503).then_some(()));
+    until("the node reports that it is unavailable", || (cluster.node(left).get("/readyz").status == 503).then_some(()));
     thread::sleep(out_after());
     assert_eq!(cluster.node(left).post("/channels", r#"{"pattern":"echo"}"#).status, 503);
     cluster.start(dead);
     cluster.ready();
-    assert!(cluster.running().all(|server| server.look(&channel).is_some()), "the longest log goes on");
+    assert!(cluster.running().all(|server| server.look(&channel).is_some()), "the node with the longest log continues");
 }

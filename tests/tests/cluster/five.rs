@@ -28,7 +28,7 @@ fn works(cluster: &Cluster, pattern: &str) -> Channel {
     channel
 }
 
-pub fn five_nodes_outlive_two(runtime: &Runtime) {
+pub fn five_nodes_survive_the_loss_of_two(runtime: &Runtime) {
     let mut cluster = Cluster::of(runtime, 5, &[]);
     let channels = [works(&cluster, "pub-sub"), works(&cluster, "push-pull")];
     let mut staying = cluster.spread(&channels[0], 5, "");

@@ -34,7 +34,7 @@ fn serves(server: &Server) -> Channel {
     channel
 }
 
-pub fn seeds_found_one_cluster(runtime: &Runtime) {
+pub fn seeds_bootstrap_one_cluster(runtime: &Runtime) {
     let cluster = Cluster::of(runtime, 3, &[]);
     let views: Vec<_> = cluster.running().map(view).collect();
     let mut roles: Vec<_> = views.iter().map(|view| view["role"].as_str().unwrap()).collect();
@@ -53,7 +53,7 @@ pub fn seeds_found_one_cluster(runtime: &Runtime) {
     }
 }
 
-pub fn a_majority_of_the_seeds_founds_and_the_last_one_joins(runtime: &Runtime) {
+pub fn a_majority_of_the_seeds_bootstraps_and_the_last_one_joins(runtime: &Runtime) {
     let mut cluster = Cluster::places(runtime, 3, &[]);
     cluster.seed(3);
     for index in 0..2 {
@@ -68,7 +68,7 @@ pub fn a_majority_of_the_seeds_founds_and_the_last_one_joins(runtime: &Runtime) 
     assert!(cluster.node(2).look(&channel).is_some(), "a node that is ready has caught up");
 }
 
-pub fn a_minority_of_the_seeds_founds_nothing(runtime: &Runtime) {
+pub fn a_minority_of_the_seeds_does_not_bootstrap(runtime: &Runtime) {
     let mut cluster = Cluster::places(runtime, 3, &[]);
     cluster.seed(3);
     cluster.start(0);
@@ -84,7 +84,7 @@ pub fn a_minority_of_the_seeds_founds_nothing(runtime: &Runtime) {
     serves(cluster.node(0));
 }
 
-pub fn a_node_says_which_seeds_it_waits_for(runtime: &Runtime) {
+pub fn a_node_reports_which_seeds_it_waits_for(runtime: &Runtime) {
     let mut cluster = Cluster::places(runtime, 3, &[]);
     cluster.seed(3);
     cluster.start(0);
@@ -187,7 +187,7 @@ pub fn a_node_with_channels_joins_only_by_force(runtime: &Runtime) {
     assert_eq!(staying.text(), "unharmed");
 }
 
-pub fn what_must_agree_is_refused_and_nothing_is_harmed(runtime: &Runtime) {
+pub fn a_join_with_mismatched_settings_is_refused_without_effect(runtime: &Runtime) {
     let mut cluster = Cluster::places(runtime, 3, &[]);
     for (index, setting) in ["WRS_CLUSTER_SECRET=one", "WRS_CLUSTER_SECRET=two", "WRS_ID_LENGTH=5"].iter().enumerate() {
         cluster.set(index, setting);
@@ -203,7 +203,7 @@ pub fn what_must_agree_is_refused_and_nothing_is_harmed(runtime: &Runtime) {
     assert!(secret.contains("WRS_CLUSTER_SECRET"), "{secret}");
     let length = cluster.node(2).post(&path, "").problem(502);
     assert!(length.contains("WRS_ID_LENGTH"), "{length}");
-    assert!(start.elapsed() < AT_ONCE, "what cannot change is told at once, not after {:?}", start.elapsed());
+    assert!(start.elapsed() < AT_ONCE, "a permanent error is reported immediately, not after {:?}", start.elapsed());
     // Both ends log the reason.
     for (index, why) in [(0, "WRS_CLUSTER_SECRET"), (0, "WRS_ID_LENGTH"), (1, "WRS_CLUSTER_SECRET"), (2, "WRS_ID_LENGTH")] {
         let is_reason = |line: &String| line.contains("link-refused") && line.contains(why);
@@ -217,7 +217,7 @@ pub fn what_must_agree_is_refused_and_nothing_is_harmed(runtime: &Runtime) {
     assert!(cluster.node(0).look(&channel).is_some());
 }
 
-pub fn a_join_of_nobody_says_so(runtime: &Runtime) {
+pub fn joining_an_unreachable_node_reports_an_error(runtime: &Runtime) {
     let mut cluster = Cluster::places(runtime, 2, &[]);
     cluster.start(0);
     let response = cluster.node(0).post(&format!("/cluster/join/{}", cluster.address(1)), "");
@@ -227,7 +227,7 @@ pub fn a_join_of_nobody_says_so(runtime: &Runtime) {
 }
 
 /// A node without seeds looks for a cluster at the service's public address.
-pub fn a_node_meets_the_cluster_behind_its_domain(runtime: &Runtime) {
+pub fn a_node_discovers_the_cluster_behind_its_domain(runtime: &Runtime) {
     let mut cluster = Cluster::places(runtime, 2, &[]);
     cluster.start(0);
     let channel = cluster.node(0).channel("echo");
@@ -269,7 +269,7 @@ pub fn nodes_that_start_together_behind_one_domain_become_one(runtime: &Runtime)
     assert!(cluster.running().all(|server| server.look(&channel).is_some()));
 }
 
-pub fn of_two_clusters_behind_one_domain_the_one_without_channels_gives_way(runtime: &Runtime) {
+pub fn an_empty_cluster_merges_into_another_behind_the_same_domain(runtime: &Runtime) {
     let (mut cluster, balancer) = behind_one_domain(runtime, 5);
     for index in 0..5 {
         cluster.start(index);
@@ -304,7 +304,7 @@ pub fn two_clusters_behind_one_domain_that_both_hold_channels_stay_apart(runtime
     put_all(&cluster, &balancer);
     let start = Instant::now();
     while !cluster.running().any(|server| view(server)["apart"].is_string()) {
-        assert!(start.elapsed() < MERGED, "nobody says so: {}", cluster.logs());
+        assert!(start.elapsed() < MERGED, "no node has logged it: {}", cluster.logs());
         std::thread::sleep(Duration::from_millis(50));
     }
     assert_ne!(cluster_of(&cluster, 0), cluster_of(&cluster, 2));
@@ -313,7 +313,7 @@ pub fn two_clusters_behind_one_domain_that_both_hold_channels_stay_apart(runtime
     }
 }
 
-pub fn a_node_that_is_alone_says_at_once_that_it_cannot_be_removed(runtime: &Runtime) {
+pub fn removing_the_only_node_is_refused_immediately(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let start = Instant::now();
     let id = view(&server)["id"].as_str().unwrap().to_owned();
@@ -329,7 +329,7 @@ pub fn a_member_is_removed(runtime: &Runtime) {
     cluster.kill(gone);
     let server = cluster.running().next().unwrap();
     assert_eq!(server.delete(&format!("/cluster/{id}")).status, 200);
-    until("it is no member", || {
+    until("the node is no longer a member", || {
         let members = view(server)["nodes"].as_array().unwrap().clone();
         members.iter().all(|node| node["id"] != id.as_str()).then_some(())
     });
@@ -337,7 +337,7 @@ pub fn a_member_is_removed(runtime: &Runtime) {
     cluster.ready();
 }
 
-pub fn both_servers_are_one_cluster(runtime: &Runtime) {
+pub fn both_runtimes_form_one_cluster(runtime: &Runtime) {
     let mut cluster = Cluster::places(runtime, 2, &[]);
     let other = if runtime.kind == Kind::Smol { Kind::Glommio } else { Kind::Smol };
     cluster.run_as(1, Runtime { kind: other, shards: 2 });

@@ -40,7 +40,7 @@ fn numbers(call: &Call) -> Vec<u64> {
 
 /// Every message arrives at least once and in order, although nodes die and the receiver fails one request in ten. A
 /// duplicate is always an exact repeat of the previous request.
-pub fn a_hook_skips_nothing_while_homes_die(runtime: &Runtime) {
+pub fn a_webhook_skips_nothing_while_primaries_die(runtime: &Runtime) {
     skips_nothing(runtime, &Run { deaths: 4, messages: 1, pause: Duration::from_millis(5), batch: 50 });
 }
 
@@ -94,7 +94,7 @@ fn check(taken: &[Taken]) -> (u64, usize) {
             continue;
         }
         let next = known + request.1.len() as u64;
-        assert!(request.1.iter().copied().eq(known + 1..=next), "{request:?} behind {known}");
+        assert!(request.1.iter().copied().eq(known + 1..=next), "{request:?} after {known}");
         known = next;
         last = Some(request);
     }
@@ -145,6 +145,6 @@ fn skips_nothing(runtime: &Runtime, run: &Run) {
         messages += more;
         repeats += again;
     }
-    assert!(repeats > 0, "no failure came behind the messages");
-    println!("{messages} messages, {repeats} requests that came again, {} homes killed", run.deaths);
+    assert!(repeats > 0, "no failure happened after the messages began");
+    println!("{messages} messages, {repeats} repeated requests, {} primaries killed", run.deaths);
 }

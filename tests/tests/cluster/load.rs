@@ -66,7 +66,7 @@ impl Heard {
     pub fn whole(&self, name: &str, count: u64) {
         let numbers = self.messages.get(name).cloned().unwrap_or_default();
         let missing: Vec<u64> = (0..count).filter(|number| numbers.binary_search(number).is_err()).collect();
-        assert!(missing.is_empty(), "of {count} from {name} miss {missing:?}");
+        assert!(missing.is_empty(), "of {count} messages from {name}, {missing:?} are missing");
     }
 }
 
@@ -220,7 +220,7 @@ impl Load {
     /// Waits until no message has arrived for a while. Use it when messages may have been lost.
     pub fn quiet(&self) {
         let (mut last, mut since) = (self.counts(), Instant::now());
-        wrs_tests::real::until("nothing more comes", || {
+        wrs_tests::real::until("no more messages arrive", || {
             let now = self.counts();
             if now != last {
                 last = now;
@@ -261,7 +261,7 @@ impl Load {
     /// delivery has stopped.
     fn until_heard(&self, sent: &BTreeMap<String, Sent>, enough: impl Fn(&[u64], u64) -> bool) {
         let all = sent.values().filter(|sent| sent.closed.is_none()).map(|sent| sent.count).sum();
-        wrs_tests::real::until("all is heard", || enough(&self.counts(), all).then_some(()));
+        wrs_tests::real::until("all messages are received", || enough(&self.counts(), all).then_some(()));
         if sent.values().any(|sent| sent.closed.is_some()) {
             self.quiet();
         }

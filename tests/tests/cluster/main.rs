@@ -30,10 +30,10 @@ macro_rules! scenarios {
 
 macro_rules! tests {
     ($server:ident, $tier:ident, $kind:ident, $shards:literal,
-        $($group:ident { $($(#[$mark:meta])* $name:ident $([$tag:ident])?)* })*) => {
+        $($group:ident { $($(#[$attribute:meta])* $name:ident $([$tag:ident])?)* })*) => {
         mod $server {
             $(mod $group {
-                $(wrs_tests::scenario_test! { [$tier] [$($tag)? long] $(#[$mark])* $name {
+                $(wrs_tests::scenario_test! { [$tier] [$($tag)? long] $(#[$attribute])* $name {
                     use wrs_tests::real::{Kind, Runtime};
                     crate::$group::$name(&Runtime { kind: Kind::$kind, shards: $shards });
                 } })*
@@ -44,82 +44,82 @@ macro_rules! tests {
 
 scenarios! {
     forming {
-        seeds_found_one_cluster [quick]
-        a_majority_of_the_seeds_founds_and_the_last_one_joins
-        a_minority_of_the_seeds_founds_nothing
-        a_node_says_which_seeds_it_waits_for
+        seeds_bootstrap_one_cluster [quick]
+        a_majority_of_the_seeds_bootstraps_and_the_last_one_joins
+        a_minority_of_the_seeds_does_not_bootstrap
+        a_node_reports_which_seeds_it_waits_for
         #[cfg(target_os = "linux")] nodes_with_ipv4_and_ipv6_addresses_behind_one_name_count_once [needs_namespaces]
         nodes_join_by_rest [quick]
         a_node_that_has_joined_serves_at_once
         a_node_with_channels_joins_only_by_force
-        what_must_agree_is_refused_and_nothing_is_harmed
-        a_join_of_nobody_says_so
-        a_node_meets_the_cluster_behind_its_domain
+        a_join_with_mismatched_settings_is_refused_without_effect
+        joining_an_unreachable_node_reports_an_error
+        a_node_discovers_the_cluster_behind_its_domain
         nodes_that_start_together_behind_one_domain_become_one
-        of_two_clusters_behind_one_domain_the_one_without_channels_gives_way
+        an_empty_cluster_merges_into_another_behind_the_same_domain
         two_clusters_behind_one_domain_that_both_hold_channels_stay_apart
-        a_node_that_is_alone_says_at_once_that_it_cannot_be_removed
+        removing_the_only_node_is_refused_immediately
         a_member_is_removed
         seven_of_nine_nodes_vote_and_all_serve
-        both_servers_are_one_cluster [needs_io_uring]
+        both_runtimes_form_one_cluster [needs_io_uring]
     }
     catalogue {
-        a_change_is_everywhere_once_it_is_answered [quick]
+        an_acknowledged_change_is_visible_on_every_node [quick]
         channels_survive_their_leader [quick]
-        channels_come_back_from_disk [quick]
-        tokens_hold_on_every_node_and_come_back_from_disk
-        a_node_with_a_disk_comes_back_as_itself
-        an_operator_recovers_who_is_left_of_a_lost_majority
+        channels_are_recovered_from_disk [quick]
+        tokens_are_valid_on_every_node_and_recovered_from_disk
+        a_node_with_a_disk_keeps_its_identity_after_a_restart
+        an_operator_recovers_the_survivor_of_a_lost_majority
     }
     settings {
         nodes_with_other_namespaces_or_jwt_settings_are_reported [quick]
     }
     disks {
-        #[cfg(target_os = "linux")] a_full_disk_costs_the_leader_its_lead_and_nobody_else_anything
-        #[cfg(target_os = "linux")] a_full_disk_costs_a_follower_its_place_until_it_has_room
-        #[cfg(target_os = "linux")] a_disk_that_hangs_costs_the_leader_its_lead_and_nobody_else_anything [needs_cc]
-        #[cfg(target_os = "linux")] a_disk_that_hangs_costs_a_follower_its_place_until_it_goes_on [needs_cc]
-        #[cfg(target_os = "linux")] a_snapshot_that_is_not_put_in_place_is_tried_again [needs_cc]
-        #[cfg(target_os = "linux")] a_log_that_is_not_made_durable_ends_the_leader_and_the_others_go_on [needs_cc]
-        #[cfg(target_os = "linux")] a_log_that_is_not_made_durable_ends_a_follower_and_the_others_go_on [needs_cc]
-        #[cfg(target_os = "linux")] a_snapshot_that_is_not_made_durable_ends_its_node_and_the_others_go_on [needs_cc]
-        #[cfg(target_os = "linux")] a_node_alone_relays_while_its_disk_is_full
+        #[cfg(target_os = "linux")] a_full_disk_deposes_the_leader_and_affects_no_other_node
+        #[cfg(target_os = "linux")] a_follower_with_a_full_disk_is_evicted_until_it_has_space
+        #[cfg(target_os = "linux")] a_hanging_disk_deposes_the_leader_and_affects_no_other_node [needs_cc]
+        #[cfg(target_os = "linux")] a_follower_with_a_hanging_disk_is_evicted_until_it_responds [needs_cc]
+        #[cfg(target_os = "linux")] a_failed_snapshot_rename_is_retried [needs_cc]
+        #[cfg(target_os = "linux")] a_failed_log_sync_stops_the_leader_and_the_others_continue [needs_cc]
+        #[cfg(target_os = "linux")] a_failed_log_sync_stops_a_follower_and_the_others_continue [needs_cc]
+        #[cfg(target_os = "linux")] a_failed_snapshot_sync_stops_its_node_and_the_others_continue [needs_cc]
+        #[cfg(target_os = "linux")] a_single_node_relays_while_its_disk_is_full
         #[cfg(target_os = "linux")] changes_that_race_with_a_full_disk_are_refused_with_that_reason
     }
     data {
-        pub_sub_gives_each_client_each_message_once_and_in_order [quick]
+        pub_sub_delivers_each_message_once_and_in_order [quick]
         a_large_node_reserves_shard_0_for_its_links [quick]
         a_message_after_the_101_arrives
-        echo_gives_a_message_back_to_its_sender_alone
-        push_pull_is_exact_over_nodes [quick]
-        fan_in_out_is_exact_over_nodes_and_replies_come_back
-        req_repl_asks_all_nodes_and_replies_come_back [quick]
-        errors_come_back_over_nodes
-        clients_and_countdown_are_the_clusters
+        echo_returns_a_message_only_to_its_sender
+        push_pull_is_exact_across_nodes [quick]
+        fan_in_out_is_exact_across_nodes_and_returns_replies
+        req_repl_reaches_all_nodes_and_returns_replies [quick]
+        errors_are_returned_across_nodes
+        client_count_and_countdown_are_cluster_wide
         a_post_prolongs_a_channel_on_all_nodes
-        a_channel_ends_on_all_nodes
-        a_client_limit_is_exact_over_nodes
+        a_channel_expires_on_all_nodes
+        a_client_limit_is_exact_across_nodes
         a_client_limit_that_is_set_later_counts_the_clients_of_all_nodes
         messages_cross_links_that_have_tls_and_a_secret [quick]
     }
     faults {
         the_leader_is_killed_under_load
         a_follower_is_killed_under_load
-        work_is_done_once_or_its_sender_is_told_when_a_home_dies
-        a_paused_node_closes_its_clients_and_comes_back
-        a_minority_says_so_and_heals
+        work_is_done_once_or_its_sender_is_notified_when_an_owner_dies
+        a_paused_node_closes_its_clients_and_rejoins
+        a_minority_reports_that_it_is_unavailable_and_recovers
         a_silent_link_is_noticed
-        links_that_flap_lose_and_double_nothing
-        garbage_at_the_cluster_port_harms_nobody
+        flapping_links_lose_and_duplicate_nothing
+        garbage_on_the_cluster_port_is_harmless
         a_rolling_restart_loses_no_channel
-        a_newcomer_joins_under_load
-        work_goes_on_while_a_newcomer_joins
+        a_new_node_joins_under_load
+        work_continues_while_a_new_node_joins
         a_stopped_node_leaves
-        nodes_that_stop_together_end_together
-        the_last_of_two_goes_on
+        nodes_that_are_stopped_together_exit_together
+        the_last_of_two_nodes_continues
     }
     hooks {
-        a_hook_skips_nothing_while_homes_die
+        a_webhook_skips_nothing_while_primaries_die
         a_hundred_thousand_messages_and_ten_deaths [load]
     }
     feeds {
@@ -131,7 +131,7 @@ scenarios! {
     }
     webhook_options {
         retry_after_holds_when_the_primary_changes
-        options_come_back_from_the_log_and_from_a_snapshot
+        options_are_recovered_from_the_log_and_from_a_snapshot
     }
     operator {
         any_node_reaches_all_clients_and_reports_a_silent_node [quick]
@@ -141,16 +141,16 @@ scenarios! {
     }
     presence_state {
         states_reach_every_node_and_end_with_their_node
-        the_setting_comes_back_from_the_log_and_from_a_snapshot
+        the_setting_is_recovered_from_the_log_and_from_a_snapshot
         presence_is_enabled_in_place_once_every_node_supports_that [needs_released_09994aa]
         no_state_is_set_beside_a_released_node [needs_released_before_0_4]
     }
     presence {
-        everybody_and_the_backend_know_who_is_there_when_a_node_dies
+        clients_and_the_backend_agree_on_the_members_after_a_node_dies
         a_thousand_members_and_a_death [load]
     }
     names {
-        names_and_revocations_are_agreed_and_come_back_from_disk
+        names_and_revocations_are_replicated_and_recovered_from_disk
     }
     wildcards {
         a_mirror_follows_all_nodes_through_a_failure [quick]
@@ -195,7 +195,7 @@ scenarios! {
         five_nodes_shrink_to_three_although_both_have_replicas
         a_second_node_must_not_stop_or_be_removed_while_one_is_down
         the_files_of_a_joining_node_are_moved_aside
-        #[cfg(target_os = "linux")] the_operator_is_told_of_a_small_disk_and_of_inaccessible_files
+        #[cfg(target_os = "linux")] a_small_disk_and_inaccessible_files_are_reported
     }
     jobs {
         no_job_is_lost_on_one_node
@@ -208,26 +208,26 @@ scenarios! {
         released_nodes_with_data_directories_are_replaced_one_by_one [needs_released]
     }
     work {
-        push_pull_goes_on_while_a_node_leaves
-        push_pull_goes_on_while_the_leader_leaves
-        push_pull_goes_on_while_a_node_dies
-        push_pull_goes_on_while_a_node_dies_with_its_clients
-        push_pull_goes_on_while_a_node_comes
-        fan_in_out_goes_on_while_a_node_leaves
-        fan_in_out_goes_on_while_the_leader_leaves
-        fan_in_out_goes_on_while_a_node_dies
-        fan_in_out_goes_on_while_a_node_dies_with_its_clients
-        fan_in_out_goes_on_while_a_node_comes
+        push_pull_continues_while_a_node_leaves
+        push_pull_continues_while_the_leader_leaves
+        push_pull_continues_while_a_node_dies
+        push_pull_continues_while_a_node_dies_with_its_clients
+        push_pull_continues_while_a_node_joins
+        fan_in_out_continues_while_a_node_leaves
+        fan_in_out_continues_while_the_leader_leaves
+        fan_in_out_continues_while_a_node_dies
+        fan_in_out_continues_while_a_node_dies_with_its_clients
+        fan_in_out_continues_while_a_node_joins
     }
     replace {
         a_secret_is_replaced_node_by_node
         a_certificate_is_replaced_node_by_node
-        a_certificate_that_is_not_trusted_is_told_at_both_ends
+        an_untrusted_certificate_is_reported_at_both_ends
     }
     resume {
-        readers_miss_nothing_while_homes_are_killed
+        readers_miss_nothing_while_primaries_are_killed
         three_hundred_readers_and_twenty_kills [load]
-        browsers_come_back_one_by_one_when_a_node_is_restarted
+        browsers_reconnect_gradually_when_a_node_is_restarted
         a_thousand_browsers_and_a_rolling_restart [load]
     }
     handover {
@@ -235,7 +235,7 @@ scenarios! {
         readers_see_no_gap_when_two_nodes_are_removed_at_once
     }
     five {
-        five_nodes_outlive_two
+        five_nodes_survive_the_loss_of_two
     }
     application {
         ten_thousand_users_on_nodes_of_one_shard [load]
@@ -244,7 +244,7 @@ scenarios! {
     }
     audit {
         twenty_leaders_are_killed [load]
-        ten_thousand_joins_race_for_ten_seats [load]
-        a_rolling_restart_under_load_tells_every_client
+        ten_thousand_joins_race_for_a_client_limit_of_ten [load]
+        a_rolling_restart_under_load_notifies_every_client
     }
 }

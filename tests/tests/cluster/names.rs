@@ -36,7 +36,7 @@ fn put_everywhere(cluster: &Cluster, name: &str) -> Value {
     id
 }
 
-pub fn names_and_revocations_are_agreed_and_come_back_from_disk(runtime: &Runtime) {
+pub fn names_and_revocations_are_replicated_and_recovered_from_disk(runtime: &Runtime) {
     let (_dirs, mut cluster) = Dirs::cluster(runtime, "names", &SETTINGS);
     for round in 0..10 {
         let path = format!("/channels/room:{round}");

@@ -52,7 +52,7 @@ impl Member {
                 let mut users = told.lock().unwrap();
                 match message["event"].as_str().unwrap() {
                     "pusher_internal:member_added" => assert!(users.insert(user), "{text}: was there"),
-                    "pusher_internal:member_removed" => assert!(users.remove(&user), "{text}: was not there"),
+                    "pusher_internal:member_removed" => assert!(users.remove(&user), "{text}: the user was not a member"),
                     _ => panic!("{text}"),
                 }
             }
@@ -100,7 +100,7 @@ impl Backend {
     }
 }
 
-pub fn everybody_and_the_backend_know_who_is_there_when_a_node_dies(runtime: &Runtime) {
+pub fn clients_and_the_backend_agree_on_the_members_after_a_node_dies(runtime: &Runtime) {
     outlives(runtime, 45);
 }
 
@@ -131,8 +131,8 @@ fn outlives(runtime: &Runtime, count: usize) {
             && members.iter().all(|member| *member.users.lock().unwrap() == *wanted);
         know.then_some(())
     };
-    until("everybody knows everybody", || all_know(&cluster, &members, &everybody));
-    until("the backend knows everybody", || (backend.lock().unwrap().users == everybody).then_some(()));
+    until("every client knows all members", || all_know(&cluster, &members, &everybody));
+    until("the backend knows all members", || (backend.lock().unwrap().users == everybody).then_some(()));
 
     let victim = cluster.leader();
     cluster.kill(victim);
@@ -142,13 +142,13 @@ fn outlives(runtime: &Runtime, count: usize) {
     until("the dead node's users have gone", || all_know(&cluster, &stay, &rest));
     let known = killed.elapsed();
     assert!(known < ELECTION_MAX + MARGIN, "{known:?} until all knew");
-    until("the backend knows who has gone", || (backend.lock().unwrap().users == rest).then_some(()));
+    until("the backend knows which users have left", || (backend.lock().unwrap().users == rest).then_some(()));
     println!("{} of {count} users had gone, and all others knew within {known:?}", gone.len());
 
     for member in gone.into_iter().chain(stay) {
         member.leave();
     }
-    until("the backend knows that all have gone", || {
+    until("the backend knows that all users have left", || {
         let backend = backend.lock().unwrap();
         (!backend.is_occupied && backend.users.is_empty()).then_some(())
     });

@@ -65,7 +65,7 @@ pub fn states_reach_every_node_and_end_with_their_node(runtime: &Runtime) {
     assert_eq!(next_state(&mut ada), json!(["cy", null]));
 }
 
-pub fn the_setting_comes_back_from_the_log_and_from_a_snapshot(runtime: &Runtime) {
+pub fn the_setting_is_recovered_from_the_log_and_from_a_snapshot(runtime: &Runtime) {
     for snapshots in ["WRS_NODE_SNAPSHOT_LENGTH=", "WRS_NODE_SNAPSHOT_LENGTH=2"] {
         let (_dirs, mut cluster) = Dirs::cluster(runtime, "presence-state", &[snapshots]);
         assert_eq!(cluster.node(0).send("PUT", "/channels/room:1", &[], ROOM).status, 201);

@@ -204,7 +204,7 @@ pub fn the_files_of_a_joining_node_are_moved_aside(runtime: &Runtime) {
     until("they are counted", || (server.metric("wrs_storage_unused_stores") == 1).then_some(()));
 }
 
-pub fn the_operator_is_told_of_a_small_disk_and_of_inaccessible_files(runtime: &Runtime) {
+pub fn a_small_disk_and_inaccessible_files_are_reported(runtime: &Runtime) {
     let (dirs, mut cluster) = with_disks(runtime, "procedure-told", 1, &["WRS_MAX_STORAGE=1024GiB"]);
     let server = cluster.node(0);
     publish(server, &server.create(DURABLE), "a");

@@ -83,12 +83,12 @@ pub fn a_certificate_is_replaced_node_by_node(runtime: &Runtime) {
             assert_eq!(joined.status, 200, "{}", joined.text());
             assert_eq!(view(&visitor)["cluster"], view(server)["cluster"]);
             visitor.signal("TERM");
-            until("it has left", || (view(server)["nodes"].as_array()?.len() == 2).then_some(()));
+            until("the node has left", || (view(server)["nodes"].as_array()?.len() == 2).then_some(()));
         }
     }
 }
 
-pub fn a_certificate_that_is_not_trusted_is_told_at_both_ends(runtime: &Runtime) {
+pub fn an_untrusted_certificate_is_reported_at_both_ends(runtime: &Runtime) {
     let (ours, theirs) = (Files::new(), Files::new());
     let (server, stranger) = (ours.start(runtime), theirs.start(runtime));
     let unknown = "the peer's certificate is not in WRS_NODE_SSL_CERT_PATH";

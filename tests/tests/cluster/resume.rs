@@ -151,7 +151,7 @@ impl Seen {
         let (edition, offset) = self.at.split_once('-').unwrap();
         let next = format!("{edition}-{}", offset.parse::<u64>().unwrap() + 1);
         if cursor != next {
-            self.faults.push(format!("{text:?} is at {cursor}, but {next} was to come"));
+            self.faults.push(format!("{text:?} is at {cursor}, but {next} was expected"));
         }
         self.at = cursor.to_owned();
         self.texts.push(text.to_owned());
@@ -161,7 +161,7 @@ impl Seen {
     fn begin(&mut self, cursor: &str, note: &Value) {
         self.connections += 1;
         if note["resume"] != "exact" || note["lost"] != 0 || cursor != self.at {
-            self.faults.push(format!("behind {} it goes on at {cursor} with {note}", self.at));
+            self.faults.push(format!("after {}, the reader resumed at {cursor} with {note}", self.at));
         }
     }
 
@@ -324,7 +324,7 @@ pub fn reader(number: u64, ports: &Ports, channel: &Channel, start: &str) -> See
 pub fn post(ports: &Ports, random: &mut Random, channel: &Channel, text: &str) -> (String, Vec<u16>) {
     let key = format!("Idempotency-Key: {text}\r\n");
     let mut refusals = Vec::new();
-    let cursor = until("a message is taken", || {
+    let cursor = until("a message is accepted", || {
         let answer = open(ports.any(random), "POST", &channel.below("messages", ""), &key, text);
         let status = answer.as_ref().map_or(0, |answer| answer.status);
         let cursor = answer.filter(|_| status == 200).and_then(|mut answer| answer.json());
@@ -332,7 +332,7 @@ pub fn post(ports: &Ports, random: &mut Random, channel: &Channel, text: &str) -
             refusals.push(status);
             thread::sleep(Duration::from_millis(50));
         }
-        Some(cursor?["data"]["cursor"].as_str().expect("the channel keeps it").to_owned())
+        Some(cursor?["data"]["cursor"].as_str().expect("the channel stores the message").to_owned())
     });
     (cursor, refusals)
 }
@@ -414,7 +414,7 @@ fn homes_are_killed(runtime: &Runtime, readers: u64, kills: usize) {
             *told.entry(*status).or_default() += count;
         }
         let connections: u64 = of_way().map(|seen| seen.connections).sum();
-        println!("{way:?}: {} readers, {connections} times exact, answers {told:?}", of_way().count());
+        println!("{way:?}: {} readers, {connections} exact resumes, responses {told:?}", of_way().count());
     }
     println!(
         "{kills} kills in {:?}: {} messages, {} receipts, refused in between {refusals:?}",
@@ -434,11 +434,11 @@ fn homes_are_killed(runtime: &Runtime, readers: u64, kills: usize) {
     let mut texts = seen[0].texts.clone();
     texts.sort_unstable();
     texts.dedup();
-    assert_eq!(texts.len(), seen[0].texts.len(), "a message that was sent again is there twice");
+    assert_eq!(texts.len(), seen[0].texts.len(), "a retried message is stored twice");
     assert_eq!(texts.len(), receipts.len() + 2 * kills + 1, "everything has a receipt");
 }
 
-pub fn readers_miss_nothing_while_homes_are_killed(runtime: &Runtime) {
+pub fn readers_miss_nothing_while_primaries_are_killed(runtime: &Runtime) {
     homes_are_killed(runtime, 32, 3);
 }
 
@@ -494,16 +494,15 @@ fn browser(number: u64, ports: &Ports, channel: &Channel, there: &AtomicU64) -> 
                 }
             }
             Some(body) => {
-                browser.faults.push(format!("it gives up for good: {}", body.status));
+                browser.faults.push(format!("the browser gives up permanently: {}", body.status));
                 return browser;
             }
-            None => browser.faults.push("no answer".to_owned()),
+            None => browser.faults.push("no response".to_owned()),
         }
         left.get_or_insert_with(Instant::now);
         // Like a browser, wait for the last `retry` delay that the server sent. The server randomizes it to spread out
         // reconnects.
-        let told = retry;
-        thread::sleep(Duration::from_millis(told));
+        thread::sleep(Duration::from_millis(retry));
     }
 }
 
@@ -516,7 +515,7 @@ fn nodes_are_restarted(runtime: &Runtime, browsers: u64, restarts: usize) {
     let (seen, sent) = thread::scope(|scope| {
         let (ports, channel, there, stop) = (&ports, &channel, &there, &stop);
         let reading: Vec<_> = (0..browsers).map(|number| scope.spawn(move || browser(number, ports, channel, there))).collect();
-        until("all are there", || (there.load(Ordering::SeqCst) >= browsers).then_some(()));
+        until("all browsers are connected", || (there.load(Ordering::SeqCst) >= browsers).then_some(()));
         let sending = scope.spawn(move || {
             let (mut random, mut count) = (Random::of(7), 0);
             while stop.load(Ordering::SeqCst) == 0 {
@@ -529,13 +528,13 @@ fn nodes_are_restarted(runtime: &Runtime, browsers: u64, restarts: usize) {
         for index in 0..restarts {
             let mut stopped = cluster.take(index);
             stopped.signal("TERM");
-            until("it is not ready", || (stopped.get("/readyz").status != 200).then_some(()));
+            until("the node is not ready", || (stopped.get("/readyz").status != 200).then_some(()));
             ports.set(index, 0);
             assert_eq!(stopped.wait().code(), Some(0));
             cluster.start(index);
             cluster.ready();
             ports.set(index, cluster.node(index).port);
-            until("all are back", || {
+            until("all browsers have reconnected", || {
                 let clients = cluster.node(index).look(channel)?["clients"].as_u64()?;
                 (clients == browsers).then_some(())
             });
@@ -558,12 +557,12 @@ fn nodes_are_restarted(runtime: &Runtime, browsers: u64, restarts: usize) {
         }
     }
     println!("{browsers} clients, {restarts} restarts: {returns} returns, the longest after {longest:?}, by second {seconds:?}; {sent} messages, none missed");
-    assert!(returns >= browsers as usize / 4, "only {returns} have had to come back");
+    assert!(returns >= browsers as usize / 4, "only {returns} browsers had to reconnect");
     let most = seconds.values().copied().max().unwrap_or_default();
-    assert!(most <= returns / 2, "they come back together: {seconds:?}");
+    assert!(most <= returns / 2, "the browsers reconnect all at once: {seconds:?}");
 }
 
-pub fn browsers_come_back_one_by_one_when_a_node_is_restarted(runtime: &Runtime) {
+pub fn browsers_reconnect_gradually_when_a_node_is_restarted(runtime: &Runtime) {
     nodes_are_restarted(runtime, 60, 1);
 }
 

@@ -86,8 +86,8 @@ fn webhook_options_are_refused(cluster: &Cluster, index: usize) {
 /// Checks that a history can be created once all nodes are upgraded.
 #[track_caller]
 fn newer_is_created(cluster: &Cluster) {
-    until("all know that all know the newer", || (create_newer(cluster.node(1)).status == 201).then_some(()));
-    assert!(cluster.running().all(|server| server.get("/healthz").status == 200), "nobody stops for it");
+    until("all nodes know that all support the newer version", || (create_newer(cluster.node(1)).status == 201).then_some(()));
+    assert!(cluster.running().all(|server| server.get("/healthz").status == 200), "no node stops because of it");
 }
 
 pub fn released_nodes_in_memory_are_replaced_one_by_one(runtime: &Runtime) {
@@ -237,7 +237,7 @@ fn each_is_replaced(cluster: &mut Cluster, mut renew: impl FnMut(&mut Cluster, u
         }
     }
     println!(
-        "{messages} messages and {} channels acknowledged while nodes were replaced; {told} of {} clients told to come again",
+        "{messages} messages and {} channels acknowledged while nodes were replaced; {told} of {} clients asked to reconnect",
         acknowledged.len(),
         3 * CHANNELS * 4
     );
@@ -275,7 +275,7 @@ fn settle(server: &Server, pattern: &str, channel: &Channel, load: &mut Load) ->
     for heard in &heard {
         assert!(matches!(heard.code, Some(1012 | 4404)), "{:?}", heard.code);
         heard.in_order();
-        assert!(to_all || heard.all().all(|message| taken.insert(message)), "a message was given twice");
+        assert!(to_all || heard.all().all(|message| taken.insert(message)), "a message was delivered twice");
     }
     for (name, sent) in sent.iter().filter(|(_, sent)| sent.closed.is_none()) {
         if to_all {

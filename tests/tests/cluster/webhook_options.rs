@@ -55,7 +55,7 @@ pub fn retry_after_holds_when_the_primary_changes(runtime: &Runtime) {
     assert_eq!(calls.lock().unwrap().len(), channels.len());
 }
 
-pub fn options_come_back_from_the_log_and_from_a_snapshot(runtime: &Runtime) {
+pub fn options_are_recovered_from_the_log_and_from_a_snapshot(runtime: &Runtime) {
     for snapshots in ["WRS_NODE_SNAPSHOT_LENGTH=", "WRS_NODE_SNAPSHOT_LENGTH=2"] {
         let (receiver, calls) = recorder("204 No Content");
         let (_dirs, mut cluster) = Dirs::cluster(runtime, "webhook-options", &[&SETTINGS[..], &[snapshots]].concat());

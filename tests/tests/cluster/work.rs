@@ -50,43 +50,43 @@ enum Change {
     Comes,
 }
 
-pub fn push_pull_goes_on_while_a_node_leaves(runtime: &Runtime) {
+pub fn push_pull_continues_while_a_node_leaves(runtime: &Runtime) {
     push_pull(runtime, Change::Leaves);
 }
 
-pub fn push_pull_goes_on_while_the_leader_leaves(runtime: &Runtime) {
+pub fn push_pull_continues_while_the_leader_leaves(runtime: &Runtime) {
     push_pull(runtime, Change::LeaderLeaves);
 }
 
-pub fn push_pull_goes_on_while_a_node_dies(runtime: &Runtime) {
+pub fn push_pull_continues_while_a_node_dies(runtime: &Runtime) {
     push_pull(runtime, Change::Dies);
 }
 
-pub fn push_pull_goes_on_while_a_node_dies_with_its_clients(runtime: &Runtime) {
+pub fn push_pull_continues_while_a_node_dies_with_its_clients(runtime: &Runtime) {
     push_pull(runtime, Change::DiesWithClients);
 }
 
-pub fn push_pull_goes_on_while_a_node_comes(runtime: &Runtime) {
+pub fn push_pull_continues_while_a_node_joins(runtime: &Runtime) {
     push_pull(runtime, Change::Comes);
 }
 
-pub fn fan_in_out_goes_on_while_a_node_leaves(runtime: &Runtime) {
+pub fn fan_in_out_continues_while_a_node_leaves(runtime: &Runtime) {
     fan_in_out(runtime, Change::Leaves);
 }
 
-pub fn fan_in_out_goes_on_while_the_leader_leaves(runtime: &Runtime) {
+pub fn fan_in_out_continues_while_the_leader_leaves(runtime: &Runtime) {
     fan_in_out(runtime, Change::LeaderLeaves);
 }
 
-pub fn fan_in_out_goes_on_while_a_node_dies(runtime: &Runtime) {
+pub fn fan_in_out_continues_while_a_node_dies(runtime: &Runtime) {
     fan_in_out(runtime, Change::Dies);
 }
 
-pub fn fan_in_out_goes_on_while_a_node_dies_with_its_clients(runtime: &Runtime) {
+pub fn fan_in_out_continues_while_a_node_dies_with_its_clients(runtime: &Runtime) {
     fan_in_out(runtime, Change::DiesWithClients);
 }
 
-pub fn fan_in_out_goes_on_while_a_node_comes(runtime: &Runtime) {
+pub fn fan_in_out_continues_while_a_node_joins(runtime: &Runtime) {
     fan_in_out(runtime, Change::Comes);
 }
 
@@ -102,7 +102,7 @@ impl Change {
 /// Creates a channel, and retries if the node is briefly without a lease.
 fn channel(server: &Server, pattern: &str) -> Channel {
     let body = json!({ "pattern": pattern }).to_string();
-    let answer = until("there is a channel", || {
+    let answer = until("a channel is created", || {
         attempt(server.port, "POST", "/channels", &body).filter(|answer| answer.status == 201)
     });
     let answer = answer.json();
@@ -112,11 +112,11 @@ fn channel(server: &Server, pattern: &str) -> Channel {
 
 /// Connects a client, and retries if the node is briefly without a lease.
 fn join(server: &Server, channel: &Channel, more: &str) -> Ws {
-    until("there is a seat", || {
+    until("a client is admitted", || {
         let asked = Instant::now();
         let seat = Ws::try_connect(server.stream(), server.port, &channel.path(more));
         // A busy machine explains a 503. Print the status, because any other one deserves investigation.
-        seat.map_err(|status| println!("no seat but {status} after {:?}", asked.elapsed())).ok()
+        seat.map_err(|status| println!("refused with {status} after {:?}", asked.elapsed())).ok()
     })
 }
 
@@ -187,13 +187,13 @@ impl Scene {
         let server = self.cluster.node(self.stays[0]);
         for (at, heard) in self.loads[number].end(server, &self.channels[number]).into_iter().enumerate() {
             if at < self.stays.len() {
-                assert_eq!(heard.code, Some(4404), "a worker of a node that stays was closed");
+                assert_eq!(heard.code, Some(4404), "a worker on a remaining node was closed");
                 gap = gap.max(heard.gap);
             }
-            assert_eq!(heard.told, Vec::<String>::new(), "whoever asked is there still");
+            assert_eq!(heard.told, Vec::<String>::new(), "every requester is still connected");
             heard.in_order();
             for message in heard.all() {
-                assert!(all.insert(message.clone()), "{message:?} was given twice");
+                assert!(all.insert(message.clone()), "{message:?} was delivered twice");
             }
         }
         (all, gap)
@@ -204,9 +204,9 @@ impl Scene {
     fn check(&self, name: &str, count: u64, had: &BTreeSet<(String, u64)>) -> u64 {
         let missing: Vec<u64> = (0..count).filter(|number| !had.contains(&(name.to_owned(), *number))).collect();
         let may_miss = self.change == Change::DiesWithClients;
-        assert!(may_miss || missing.is_empty(), "of {count} from {name} miss {missing:?}");
+        assert!(may_miss || missing.is_empty(), "of {count} messages from {name}, {missing:?} are missing");
         let after = count.saturating_sub(SURE);
-        assert!(missing.iter().all(|number| *number < after), "of {count} from {name} miss {missing:?}");
+        assert!(missing.iter().all(|number| *number < after), "of {count} messages from {name}, {missing:?} are missing");
         missing.len() as u64
     }
 }
@@ -234,7 +234,7 @@ fn push_pull(runtime: &Runtime, change: Change) {
             _ => scene.loads[number].all_taken(&sent),
         }
         for sent in sent.values() {
-            assert_eq!(sent.closed, None, "a sender of a node that stays was closed");
+            assert_eq!(sent.closed, None, "a sender on a remaining node was closed");
         }
         let (had, waited) = scene.had(number);
         gap = gap.max(waited);
@@ -265,8 +265,8 @@ fn fan_in_out(runtime: &Runtime, change: Change) {
     for number in 0..CHANNELS {
         let asked = scene.loads[number].stop_asking();
         for asked in asked.values() {
-            assert_eq!(asked.closed, None::<Got>, "one who asks at a node that stays was closed");
-            assert_eq!(asked.told, Vec::<String>::new(), "somebody was there all the while");
+            assert_eq!(asked.closed, None::<Got>, "a requester on a remaining node was closed");
+            assert_eq!(asked.told, Vec::<String>::new(), "a worker was available throughout");
         }
         let (had, waited) = scene.had(number);
         gap = gap.max(waited);
@@ -276,11 +276,11 @@ fn fan_in_out(runtime: &Runtime, change: Change) {
             for number in &asked.answered {
                 *answers.entry(*number).or_default() += 1;
             }
-            assert!(answers.values().all(|times| *times == 1), "{name} was answered twice: {answers:?}");
+            assert!(answers.values().all(|times| *times == 1), "{name} got duplicate replies: {answers:?}");
             let answered = answers.keys().map(|number| (name.clone(), *number)).collect();
             count += asked.count;
             lost += scene.check(&name, asked.count, &answered);
         }
     }
-    println!("all were ready within {took:?}: {count} requests, {lost} lost with who had them, largest gap {gap:?}");
+    println!("all were ready within {took:?}: {count} requests, {lost} lost with their worker, largest gap {gap:?}");
 }

@@ -177,7 +177,7 @@ impl Node<'_> {
             check_tasks(server, &channel, tasks);
         } else if wanted["durable"] == true {
             check_messages(server, &channel, wanted);
-            for webhook in items(&wanted["hooks"]).iter() {
+            for webhook in items(&wanted["hooks"]) {
                 check_position(webhook, wanted);
             }
         } else if !wanted["history"].is_null() {

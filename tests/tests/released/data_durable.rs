@@ -51,7 +51,7 @@ fn the_recorded_directories_open() {
 
 #[test]
 #[ignore = "long: scripts/test-long"]
-fn what_is_made_durable_today_opens() {
+fn durable_data_of_the_current_build_opens() {
     let scratch = Scratch::new();
     let recorded = std::env::var("WRS_WRITE_RELEASED").ok().map(|name| released().join(name));
     let folder = recorded.unwrap_or_else(|| scratch.path().to_owned());

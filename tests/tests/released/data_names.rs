@@ -28,7 +28,7 @@ fn the_recorded_directories_open() {
 
 #[test]
 #[ignore = "long: scripts/test-long"]
-fn what_is_stored_today_opens() {
+fn names_stored_by_the_current_build_open() {
     let scratch = Scratch::new();
     let recorded = std::env::var("WRS_WRITE_RELEASED").ok().map(|name| released().join(name));
     let folder = recorded.unwrap_or_else(|| scratch.path().to_owned());

@@ -30,7 +30,7 @@ fn the_recorded_directories_open() {
 
 #[test]
 #[ignore = "long: scripts/test-long"]
-fn the_tasks_of_today_open() {
+fn tasks_of_the_current_build_open() {
     let scratch = Scratch::new();
     let recorded = std::env::var("WRS_WRITE_RELEASED").ok().map(|name| released().join(name));
     let folder = recorded.unwrap_or_else(|| scratch.path().to_owned());

@@ -108,7 +108,7 @@ fn every_folder_opens(kind: Kind) {
             stores += folder_opens(kind, &folder, &SETTINGS, holds);
         }
     }
-    assert!(stores >= 8, "the directories are there");
+    assert!(stores >= 8, "the directories exist");
 }
 
 fn released() -> PathBuf {
@@ -127,7 +127,7 @@ fn folder_opens(kind: Kind, folder: &Path, settings: &[&str], check: impl Fn(&Se
 }
 
 #[test]
-fn what_is_written_today_opens() {
+fn channels_of_the_current_build_open() {
     let scratch = Scratch::new();
     let kept = std::env::var("WRS_WRITE_RELEASED").ok().map(|commit| released().join(commit));
     let folder = kept.unwrap_or_else(|| scratch.path().to_owned());
@@ -245,7 +245,7 @@ fn opens(runtime: Runtime, data: &Path, store: &Value, settings: &[&str], check:
             check(cluster.node(number % nodes.len()), wanted);
         }
         let listed = cluster.node(0).get("/channels").json()["data"].as_array().unwrap().len();
-        assert_eq!(listed, channels.len(), "no other channel is there");
+        assert_eq!(listed, channels.len(), "there is no other channel");
     }
 }
 

@@ -135,7 +135,7 @@ impl Release {
 
         let server = start(&[settings_of(&store), vec![format!("WRS_ENGINE={}", redis.url())]].concat());
         let node = Node { server: &server, env: &store["env"] };
-        until("the engine answers", || node.manage("/revocations").is_array().then_some(()));
+        until("the engine responds", || node.manage("/revocations").is_array().then_some(()));
         // This comes before any channel is used, so only the stored names can lead to the messages.
         check_wildcard(&node, &store);
         for wanted in items(&store["shared"]).iter().chain(items(&store["sharedFeeds"])) {

@@ -198,7 +198,7 @@ fn no_module_imports_what_imports_it() {
 }
 
 #[test]
-fn a_planted_circle_is_found() {
+fn an_injected_import_cycle_is_found() {
     let mut sources = Sources::default();
     sources.add("a", "mod low;\nmod high;\nmod middle;\npub use middle::Thing;");
     sources.add("a::low", "use std::fmt;\n\npub struct Low;");

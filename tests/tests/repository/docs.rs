@@ -108,10 +108,10 @@ fn anchor(heading: &str) -> String {
 }
 
 #[test]
-fn links_between_pages_lead_somewhere() {
+fn links_between_pages_resolve() {
     let mut found = Vec::new();
     pages(&root(), &mut found);
-    assert!(found.len() > 10, "the pages are there: {found:?}");
+    assert!(found.len() > 10, "the pages exist: {found:?}");
     let mut dead = Vec::new();
     for page in found {
         let text = std::fs::read_to_string(&page).unwrap();

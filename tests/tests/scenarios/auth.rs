@@ -10,7 +10,7 @@ fn bearer(server: &Server, method: &str, path: &str, body: &str) -> Response {
     server.send(method, path, &[("Authorization", "Bearer s3cret-api")], body)
 }
 
-pub fn the_api_token_may_stand_in_any_of_its_places(runtime: &Runtime) {
+pub fn the_api_token_is_accepted_in_every_location(runtime: &Runtime) {
     let server = runtime.start(&[AUTH, TOKEN]);
     let create = |query: &str, headers: &[(&str, &str)], body: &str| {
         server.send("POST", &format!("/channels{query}"), headers, body).status
@@ -19,7 +19,7 @@ pub fn the_api_token_may_stand_in_any_of_its_places(runtime: &Runtime) {
     assert_eq!(create("", &[("Authorization", "Bearer s3cret-api")], ECHO), 201);
     assert_eq!(create("", &[("Authentification", "Bearer s3cret-api")], ECHO), 201);
     assert_eq!(create("", &[], r#"{"pattern":"echo","auth":"s3cret-api"}"#), 201);
-    assert_eq!(create("?auth=wrong", &[("Authorization", "Bearer s3cret-api")], ECHO), 201, "one right one suffices");
+    assert_eq!(create("?auth=wrong", &[("Authorization", "Bearer s3cret-api")], ECHO), 201, "one valid token is enough");
     for (query, headers, body) in [
         ("", &[][..], ECHO),
         ("?auth=wrong", &[], ECHO),
@@ -62,7 +62,7 @@ pub fn a_wrong_api_token_is_401_before_anything_else(runtime: &Runtime) {
     bearer(&server, "GET", "/channels/0000-0000", "").problem(404);
 }
 
-pub fn no_spelling_gets_round_a_rule(runtime: &Runtime) {
+pub fn no_spelling_bypasses_a_rule(runtime: &Runtime) {
     for rules in ["GET:/channels", "GET:/channel", "*:/channels", "*/channels"] {
         let server = runtime.start(&[AUTH, TOKEN, &format!("WRS_AUTH_RESOURCES={rules}")]);
         for path in [
@@ -88,7 +88,7 @@ pub fn no_spelling_gets_round_a_rule(runtime: &Runtime) {
     }
 }
 
-pub fn rules_guard_what_they_name(runtime: &Runtime) {
+pub fn rules_require_authentication_for_what_they_name(runtime: &Runtime) {
     let server = runtime.start(&[AUTH, TOKEN, "WRS_AUTH_RESSOURCES=DELETE:/channels *:/reset GET:/met"]);
     let channel = server.channel("echo");
     assert_eq!(server.get("/channels").status, 200);
@@ -105,7 +105,7 @@ pub fn rules_guard_what_they_name(runtime: &Runtime) {
     }
 }
 
-pub fn a_request_is_checked_as_all_that_it_does(runtime: &Runtime) {
+pub fn a_request_is_authorized_for_every_operation_it_performs(runtime: &Runtime) {
     let rules = "WRS_AUTH_RESOURCES=POST:/channels DELETE:/channel";
     let server = runtime.start(&[AUTH, TOKEN, rules, "WRS_BROWSER_ONLY=true"]);
     server.get("/channels/create?pattern=echo").problem(401);
@@ -127,14 +127,14 @@ pub fn a_bearer_counts_for_whichever_token_it_equals(runtime: &Runtime) {
     let own = format!("Bearer {token}");
     assert_eq!(server.ask(&format!("{path}?token={token}"), &[api]).status, 101);
     assert_eq!(server.ask(&format!("{path}?auth=s3cret-api"), &[("Authorization", &own)]).status, 101);
-    assert_eq!(server.ask(&path, &[("Authentification", api.1), ("Authorization", &own)]).status, 101, "one in each field");
+    assert_eq!(server.ask(&path, &[("Authentification", api.1), ("Authorization", &own)]).status, 101, "one token in each header");
     let protocols = format!("wrs.auth.s3cret-api, wrs.token.{token}");
     assert_eq!(server.ask(&path, &[("Sec-WebSocket-Protocol", &protocols)]).status, 101);
     assert_eq!(server.ask(&path, &[api]).status, 401, "the API token opens no channel");
     assert_eq!(server.ask(&path, &[("Authorization", &own)]).status, 401, "nor does a channel's token the API");
 }
 
-pub fn health_and_preflights_are_never_guarded(runtime: &Runtime) {
+pub fn health_and_preflights_never_require_authentication(runtime: &Runtime) {
     let server = runtime.start(&[AUTH, TOKEN]);
     assert_eq!(server.get("/healthz").status, 200);
     assert_eq!(server.get("/readyz").status, 200);
@@ -143,7 +143,7 @@ pub fn health_and_preflights_are_never_guarded(runtime: &Runtime) {
     server.send("OPTIONS", "/channels", &[], "").problem(401);
     let refused = server.send("GET", "/channels", &preflight[..1], "");
     refused.problem(401);
-    assert_eq!(refused.header("Access-Control-Allow-Origin"), Some("*"), "a page may read why");
+    assert_eq!(refused.header("Access-Control-Allow-Origin"), Some("*"), "a page can read the reason");
 }
 
 pub fn no_token_is_ever_shown(runtime: &Runtime) {
@@ -162,7 +162,7 @@ pub fn no_token_is_ever_shown(runtime: &Runtime) {
 pub fn serving_beyond_loopback_without_auth_is_a_warning(runtime: &Runtime) {
     let open = runtime.start(&["WRS_BIND=0.0.0.0"]);
     assert!(open.log().iter().any(|line| line.contains("warn") && line.contains("WRS_AUTH")), "{:?}", open.log());
-    assert!(open.get("/").text().contains("WRS_AUTH"), "the landing page says so");
+    assert!(open.get("/").text().contains("WRS_AUTH"), "the landing page shows the warning");
     let closed = runtime.start(&["WRS_BIND=0.0.0.0", AUTH, TOKEN]);
     assert!(!closed.log().iter().any(|line| line.contains("without WRS_AUTH")), "{:?}", closed.log());
     let local = runtime.start(&[]);

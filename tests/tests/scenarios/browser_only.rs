@@ -20,7 +20,7 @@ pub fn get_creates_and_deletes_channels(runtime: &Runtime) {
     }
     let small = server.get("/channels/create?pattern=echo&clientlimit=2").json();
     assert_eq!(small["data"]["clientLimit"], 2, "letter case does not matter");
-    assert_eq!(server.post("/channels", r#"{"pattern":"echo"}"#).status, 201, "POST works beside it");
+    assert_eq!(server.post("/channels", r#"{"pattern":"echo"}"#).status, 201, "POST still works");
 }
 
 pub fn a_wrong_parameter_is_named(runtime: &Runtime) {
@@ -37,7 +37,7 @@ pub fn a_wrong_parameter_is_named(runtime: &Runtime) {
     assert_eq!(server.get("/channels").json()["data"].as_array().unwrap().len(), 0);
 }
 
-pub fn a_foreign_page_changes_nothing(runtime: &Runtime) {
+pub fn a_cross_origin_page_changes_nothing(runtime: &Runtime) {
     let server = runtime.start(&["WRS_BROWSER_ONLY=true", "WRS_CORS_ORIGINS=https://a.example"]);
     let foreign = [("Origin", "https://b.example")];
     server.send("GET", "/channels/create?pattern=echo", &foreign, "").problem(403);

@@ -8,7 +8,7 @@ use tungstenite::Message;
 use wrs_core::unstable::pattern::Pattern;
 use wrs_tests::real::{Channel, Got, Runtime, Server, Ws, until};
 
-pub fn a_close_is_answered_with_its_code(runtime: &Runtime) {
+pub fn a_close_frame_is_echoed_with_its_code(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.channel("echo");
     for code in [1000, 1001, 1011, 3000, 4999] {
@@ -17,8 +17,8 @@ pub fn a_close_is_answered_with_its_code(runtime: &Runtime) {
     let mut client = server.join(&channel);
     client.send("before");
     client.write(b"\x88\x80\0\0\0\0");
-    assert_eq!(client.text(), "before", "what was sent before is dealt with");
-    assert_eq!(client.closed(), 1005, "no code is answered with none");
+    assert_eq!(client.text(), "before", "earlier messages are processed");
+    assert_eq!(client.closed(), 1005, "a close frame without a code is echoed without one");
 }
 
 pub fn a_broken_frame_is_1002(runtime: &Runtime) {
@@ -79,7 +79,7 @@ pub fn a_deleted_channel_closes_with_4404(runtime: &Runtime) {
             assert!(matches!(client.recv(), Got::Closed(4404, reason) if !reason.is_empty()), "{pattern}");
         }
     }
-    until("the figures follow", || (server.metric("wrs_clients") == 0).then_some(()));
+    until("the metrics are updated", || (server.metric("wrs_clients") == 0).then_some(()));
     let all = 5 * Pattern::IN_MEMORY.len() as u64;
     assert_eq!(server.metric("wrs_clients_closed_total{code=\"4404\"}"), all);
 }
@@ -173,7 +173,7 @@ pub fn a_frozen_server_drops_nobody(runtime: &Runtime) {
 
 /// A ping that is queued after a large message reaches the client only when the message has been read. The client stays
 /// connected even if that takes more than two ping intervals.
-pub fn a_large_message_on_a_slow_line_drops_nobody(runtime: &Runtime) {
+pub fn a_large_message_on_a_slow_connection_drops_no_client(runtime: &Runtime) {
     const SIZE: usize = 3 << 20;
     let server = runtime.start(&["WRS_PING_INTERVAL=800", "WRS_MAX_MESSAGE_SIZE=4MiB"]);
     let channel = server.channel("pub-sub");
@@ -207,12 +207,12 @@ pub fn a_large_message_on_a_slow_line_drops_nobody(runtime: &Runtime) {
     assert_eq!(witness.text(), "ok");
 }
 
-pub fn a_lost_connection_frees_its_seat(runtime: &Runtime) {
+pub fn a_lost_connection_frees_its_client_slot(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.create(r#"{"pattern":"push-pull","clientLimit":2}"#);
     let mut stays = server.join(&channel);
     drop(server.join(&channel));
-    until("the seat is free", || (server.clients(&channel) == 1).then_some(()));
+    until("the client slot is free", || (server.clients(&channel) == 1).then_some(()));
     stays.send("alone again");
     assert_eq!(stays.text(), "alone again");
     assert_eq!(server.join(&channel).leave(1000), 1000);
@@ -247,7 +247,7 @@ fn says_all_and_ends(server: &Server, channel: &Channel, messages: usize) -> Ws 
     client
 }
 
-pub fn a_client_that_ends_its_side_is_gone_and_what_it_sent_is_not_lost(runtime: &Runtime) {
+pub fn a_half_closed_client_is_removed_and_its_messages_are_delivered(runtime: &Runtime) {
     // With the rate limit, the client is paused when its FIN arrives.
     for settings in [&[][..], &["WRS_MAX_MESSAGE_RATE=200"]] {
         let server = runtime.start(settings);
@@ -257,21 +257,21 @@ pub fn a_client_that_ends_its_side_is_gone_and_what_it_sent_is_not_lost(runtime:
         for number in 0..300 {
             assert_eq!(witness.text(), format!("{number:06}"));
         }
-        until("its seat is free", || (server.clients(&channel) == 1).then_some(()));
-        assert_eq!(ended.recv(), Got::Lost, "without a close frame: it has sent none");
+        until("the client slot is free", || (server.clients(&channel) == 1).then_some(()));
+        assert_eq!(ended.recv(), Got::Lost, "there is no close frame, because the client sent none");
         let mut next = server.join(&channel);
         next.send("in its seat");
         assert_eq!(witness.text(), "in its seat");
     }
 }
 
-pub fn a_close_is_answered_to_a_client_that_has_ended_its_side(runtime: &Runtime) {
+pub fn a_close_frame_is_echoed_to_a_half_closed_client(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.channel("echo");
     let mut client = server.join(&channel);
     client.write(b"\x81\x82\0\0\0\0hi\x88\x82\0\0\0\0\x0f\xa0");
     client.socket.get_ref().finish();
-    assert_eq!(client.text(), "hi", "what is owed to it is sent");
+    assert_eq!(client.text(), "hi", "the client's queued messages are sent");
     assert_eq!(client.closed(), 4000);
     assert_eq!(server.clients(&channel), 0);
 }

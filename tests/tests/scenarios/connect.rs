@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use wrs_tests::real::{Runtime, upgrade_request};
 
-pub fn a_handshake_is_answered_as_rfc_6455_says(runtime: &Runtime) {
+pub fn the_handshake_response_follows_rfc_6455(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.channel("echo");
     let response = server.ask(&channel.path(""), &[]);
@@ -21,13 +21,13 @@ pub fn a_handshake_is_answered_as_rfc_6455_says(runtime: &Runtime) {
     assert_eq!(server.ask(&channel.path(""), &spelt).status, 101);
 }
 
-pub fn every_client_has_a_name_of_its_own(runtime: &Runtime) {
+pub fn every_client_has_a_unique_id(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.channel("pub-sub");
     let mut names = BTreeSet::new();
     for round in 0..40 {
         let client = server.join(&channel);
-        assert!(names.insert(client.id()), "round {round}: a name was used again");
+        assert!(names.insert(client.id()), "round {round}: an id was reused");
         assert_eq!(client.leave(1000), 1000);
     }
 }
@@ -90,7 +90,7 @@ pub fn a_bad_handshake_is_400(runtime: &Runtime) {
     assert_eq!(server.clients(&channel), 0);
 }
 
-pub fn another_version_is_426_and_told_which(runtime: &Runtime) {
+pub fn another_version_gets_426_with_the_supported_one(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.channel("echo");
     for version in ["8", "12", "14", "x"] {
@@ -105,7 +105,7 @@ pub fn another_version_is_426_and_told_which(runtime: &Runtime) {
     assert_eq!(server.send("HEAD", &channel.path(""), &[], "").status, 426);
 }
 
-pub fn the_token_may_stand_in_any_of_its_places(runtime: &Runtime) {
+pub fn the_token_is_accepted_in_every_location(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.channel("echo");
     let bare = format!("{}/connect", channel.resource());
@@ -115,7 +115,7 @@ pub fn the_token_may_stand_in_any_of_its_places(runtime: &Runtime) {
     let protocol = format!("wrs.token.{token}");
     assert_eq!(status(&format!("?token={token}"), &[]), 101);
     assert_eq!(status("", &[("Authorization", &bearer)]), 101);
-    assert_eq!(status("", &[("Authorization", &format!("bearer {token}"))]), 101, "a scheme has no case");
+    assert_eq!(status("", &[("Authorization", &format!("bearer {token}"))]), 101, "the scheme is case-insensitive");
     assert_eq!(status("", &[("Sec-WebSocket-Protocol", &protocol)]), 101);
     assert_eq!(status("?token=wrong", &[("Sec-WebSocket-Protocol", &format!("chat, {protocol}"))]), 101, "one suffices");
     assert_eq!(status("", &[]), 401);
@@ -153,7 +153,7 @@ pub fn subprotocols_are_negotiated(runtime: &Runtime) {
     assert_eq!(server.ask(&rest, &[]).header("Sec-WebSocket-Protocol"), None);
 }
 
-pub fn origins_are_checked_for_pages_alone(runtime: &Runtime) {
+pub fn origins_are_checked_only_for_browsers(runtime: &Runtime) {
     let server = runtime.start(&["WRS_ALLOWED_ORIGINS=https://a.example http://localhost:3000"]);
     let channel = server.channel("echo");
     let status = |headers: &[(&str, &str)]| server.ask(&channel.path(""), headers).status;
@@ -168,7 +168,7 @@ pub fn origins_are_checked_for_pages_alone(runtime: &Runtime) {
     assert_eq!(open.ask(&channel.path(""), &[("Origin", "null")]).status, 101);
 }
 
-pub fn messages_behind_the_handshake_are_not_lost(runtime: &Runtime) {
+pub fn messages_pipelined_after_the_handshake_are_not_lost(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.channel("echo");
     let mut http = server.http();
@@ -181,7 +181,7 @@ pub fn messages_behind_the_handshake_are_not_lost(runtime: &Runtime) {
     assert_eq!(http.rest(), b"\x81\x05Hello\x88\x00");
 }
 
-pub fn a_refused_client_may_ask_again_on_the_same_connection(runtime: &Runtime) {
+pub fn a_refused_client_may_retry_on_the_same_connection(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.create(r#"{"pattern":"echo","clientLimit":1}"#);
     let first = server.join(&channel);

@@ -28,7 +28,7 @@ pub fn sigterm_closes_clients_with_1001_and_exits_0(runtime: &Runtime) {
     ends_in_order(runtime, "TERM");
     let mut idle = runtime.start(&[]);
     idle.signal("TERM");
-    assert_eq!(idle.wait().code(), Some(0), "a node that nobody ever spoke to");
+    assert_eq!(idle.wait().code(), Some(0), "a node that never had a client");
 }
 
 pub fn sigint_drains_too(runtime: &Runtime) {
@@ -52,11 +52,11 @@ pub fn a_node_that_will_drain_is_not_ready_but_serves(runtime: &Runtime) {
     let mut before = server.join(&channel);
     let start = Instant::now();
     server.signal("TERM");
-    let refused = until("it is not ready", || Some(server.get("/readyz")).filter(|response| response.status != 200));
+    let refused = until("the node is not ready", || Some(server.get("/readyz")).filter(|response| response.status != 200));
     refused.problem(503);
     // HAProxy's health checks use OPTIONS by default.
     server.send("OPTIONS", "/readyz", &[], "").problem(503);
-    assert_eq!(server.get("/healthz").status, 200, "it lives");
+    assert_eq!(server.get("/healthz").status, 200, "the node is alive");
     let mut after = server.join(&channel);
     after.send("still served");
     assert_eq!((before.text(), after.text()), ("still served".to_owned(), "still served".to_owned()));
@@ -67,7 +67,7 @@ pub fn a_node_that_will_drain_is_not_ready_but_serves(runtime: &Runtime) {
     assert_eq!(server.wait().code(), Some(0));
 }
 
-pub fn idle_connections_end_at_once_and_none_is_taken(runtime: &Runtime) {
+pub fn idle_connections_close_immediately_and_none_is_accepted(runtime: &Runtime) {
     // A client that never answers the close frame prolongs the drain, which leaves time for the assertions.
     let mut server = runtime.start(&["WRS_DRAIN_TIMEOUT=20000"]);
     let channel = server.channel("echo");
@@ -91,7 +91,7 @@ pub fn idle_connections_end_at_once_and_none_is_taken(runtime: &Runtime) {
     assert_eq!(server.wait().code(), Some(0));
 }
 
-pub fn a_request_under_way_is_answered(runtime: &Runtime) {
+pub fn a_request_in_progress_completes(runtime: &Runtime) {
     let mut server = runtime.start(&[]);
     let mut http = server.http();
     assert_eq!(http.call("GET", "/healthz", "").status, 200);

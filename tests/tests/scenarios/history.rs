@@ -36,7 +36,7 @@ fn begin(server: &Server, channel: &Channel, way: Way, since: &str, header: &str
     let more = if since.is_empty() { String::new() } else { format!("&since={since}") };
     let headers = [("Last-Event-ID", header)];
     let headers = if header.is_empty() { &[][..] } else { &headers[..] };
-    let text = |value: &Value| value.as_str().unwrap_or_else(|| panic!("{value} is no text")).to_owned();
+    let text = |value: &Value| value.as_str().unwrap_or_else(|| panic!("{value} is not a string")).to_owned();
     match way {
         Way::Poll => {
             let response = server.send("GET", &channel.below("messages", &more), headers, "");
@@ -91,7 +91,7 @@ fn publish(server: &Server, channel: &Channel, texts: impl IntoIterator<Item = S
     let one = |text: String| {
         let response = http.call("POST", &channel.below("messages", ""), &text);
         assert_eq!(response.status, 200, "{}", response.text());
-        response.json()["data"]["cursor"].as_str().expect("the channel keeps it").to_owned()
+        response.json()["data"]["cursor"].as_str().expect("the channel stores the message").to_owned()
     };
     texts.into_iter().map(one).collect()
 }
@@ -106,7 +106,7 @@ fn numbers(range: std::ops::RangeInclusive<u64>) -> Vec<String> {
     range.map(|number| number.to_string()).collect()
 }
 
-pub fn a_channel_keeps_what_its_creator_asked_for(runtime: &Runtime) {
+pub fn a_channel_has_the_requested_history_settings(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let defaults = json!({"size": 100, "ttl": 300_000, "bytes": 1_048_576});
     for (asked, wanted) in [
@@ -138,7 +138,7 @@ pub fn a_channel_keeps_what_its_creator_asked_for(runtime: &Runtime) {
     }
 }
 
-pub fn since_says_where_reading_begins(runtime: &Runtime) {
+pub fn since_selects_where_reading_begins(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.create(r#"{"pattern":"pub-sub","history":true}"#);
     let cursors = publish(&server, &channel, numbers(1..=7));
@@ -171,7 +171,7 @@ pub fn since_says_where_reading_begins(runtime: &Runtime) {
     }
 }
 
-pub fn a_reader_is_told_what_is_missing(runtime: &Runtime) {
+pub fn a_reader_is_notified_of_missing_messages(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.create(r#"{"pattern":"pub-sub","history":{"size":4}}"#);
     let other = server.create(r#"{"pattern":"pub-sub","history":true}"#);
@@ -204,7 +204,7 @@ pub fn a_reader_is_told_what_is_missing(runtime: &Runtime) {
 
 /// An invalid cursor is an error in the URL, but only a gap in `Last-Event-ID`. A browser sends that header automatically when
 /// it reconnects, so the application could not correct it.
-pub fn a_cursor_that_cannot_be_read_is_an_error_in_the_address_alone(runtime: &Runtime) {
+pub fn a_malformed_cursor_is_an_error_only_in_the_url(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.create(r#"{"pattern":"pub-sub","history":true}"#);
     publish(&server, &channel, numbers(1..=3));
@@ -231,7 +231,7 @@ pub fn a_cursor_that_cannot_be_read_is_an_error_in_the_address_alone(runtime: &R
     }
 }
 
-pub fn messages_leave_by_number_size_and_age(runtime: &Runtime) {
+pub fn messages_are_evicted_by_count_size_and_age(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let read = |channel: &Channel| server.get(&channel.below("messages", "")).json();
     let latest = server.create(r#"{"pattern":"pub-sub","history":{"size":1}}"#);
@@ -247,16 +247,16 @@ pub fn messages_leave_by_number_size_and_age(runtime: &Runtime) {
     assert!((1..4).contains(&kept), "{kept} messages of 3,000 bytes are kept in 10,000");
     let before = server.look(&small).unwrap()["cursor"].as_str().unwrap().to_owned();
     let cursor = publish(&server, &small, ["e".repeat(20_000)]).pop().unwrap();
-    assert_eq!(cursor, moved(&before, 1), "it has a number all the same");
+    assert_eq!(cursor, moved(&before, 1), "the message still gets an offset");
     for wanted in ["a", "b", "c", "d"].map(large).into_iter().chain(["e".repeat(20_000)]) {
-        assert!(listener.text() == wanted, "what is not kept is delivered");
+        assert!(listener.text() == wanted, "a message that is not stored is still delivered");
     }
     let after = server.get(&small.below("messages", &format!("&since={before}"))).json();
     assert_eq!((&after["resume"], &after["lost"], &after["data"]), (&json!("gap"), &json!(1), &json!([])));
 
     let short = server.create(r#"{"pattern":"pub-sub","history":{"ttl":300}}"#);
     let cursors = publish(&server, &short, numbers(1..=2));
-    until("both have gone", || (read(&short)["data"] == json!([])).then_some(()));
+    until("both messages have expired", || (read(&short)["data"] == json!([])).then_some(()));
     let newest = server.get(&short.below("messages", &format!("&since={}", cursors[1]))).json();
     assert_eq!((&newest["resume"], &newest["lost"]), (&json!("exact"), &json!(0)), "nothing came after it");
     let older = server.get(&short.below("messages", &format!("&since={}", cursors[0]))).json();
@@ -309,7 +309,7 @@ pub fn a_history_is_read_in_pages_from_both_ends(runtime: &Runtime) {
     let (mut more, mut all) = ("&order=newest&limit=500".to_owned(), Vec::new());
     loop {
         let body = get(&more).json();
-        assert_eq!(body["cursor"], last.as_str(), "whoever reads backwards goes on forwards from the end");
+        assert_eq!(body["cursor"], last.as_str(), "a backward reader resumes forwards from the end");
         let page = texts(&body);
         let oldest = body["data"].as_array().unwrap().last().map(|message| message["cursor"].as_str().unwrap().to_owned());
         all.extend(page);
@@ -328,7 +328,7 @@ pub fn a_long_poll_waits_for_the_next_message(runtime: &Runtime) {
     let first = publish(&server, &channel, numbers(1..=1)).pop().unwrap();
     let mut http = server.http();
     let there = http.call("GET", &channel.below("messages", "&wait=60s"), "").json();
-    assert_eq!((&there["data"][0]["data"], &there["resume"]), (&json!("1"), &json!("new")), "it need not wait");
+    assert_eq!((&there["data"][0]["data"], &there["resume"]), (&json!("1"), &json!("new")), "the poll does not wait");
     let nothing = http.call("GET", &channel.below("messages", &format!("&since={first}&wait=50")), "").json();
     assert_eq!((&nothing["data"], &nothing["cursor"], &nothing["more"]), (&json!([]), &json!(first), &json!(false)));
     assert_eq!((&nothing["resume"], &nothing["lost"]), (&json!("exact"), &json!(0)));
@@ -348,7 +348,7 @@ pub fn a_long_poll_waits_for_the_next_message(runtime: &Runtime) {
 }
 
 /// A waiting poll respects `limit` and `order` when more messages arrive at once than it requested.
-pub fn a_long_poll_keeps_to_its_limit_and_order(runtime: &Runtime) {
+pub fn a_long_poll_respects_its_limit_and_order(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.create(r#"{"pattern":"pub-sub","history":true}"#);
     for (order, wanted, next) in [("oldest", ["1", "2"], 2), ("newest", ["5", "4"], 5)] {
@@ -437,7 +437,7 @@ fn outrun(server: &Server, channel: &Channel) -> u64 {
 }
 
 /// A slow reader stays connected and continues from the history. Evicted messages are reported as a gap, with their count.
-pub fn a_slow_reader_is_told_of_its_gap(runtime: &Runtime) {
+pub fn a_slow_reader_is_notified_of_its_gap(runtime: &Runtime) {
     let server = runtime.start(&["WRS_MAX_MESSAGE_SIZE=512KiB", "WRS_SEND_BUFFER=1MiB"]);
     let channel = server.create(r#"{"pattern":"pub-sub","history":{"size":5}}"#);
     let mut events = server.events(&channel, "", &[]);
@@ -458,7 +458,7 @@ pub fn a_slow_reader_is_told_of_its_gap(runtime: &Runtime) {
             assert_eq!(event.id, moved(&at, missing as i64));
         } else {
             got += 1;
-            assert_eq!(event.id, moved(&at, 1), "no hole that nobody speaks of");
+            assert_eq!(event.id, moved(&at, 1), "every gap is reported");
         }
         at = event.id;
         if event.data == "the end" {
@@ -495,7 +495,7 @@ pub fn a_slow_reader_is_told_of_its_gap(runtime: &Runtime) {
     // A raw WebSocket cannot report a gap, so it is closed instead.
     let code = loop {
         match plain.recv() {
-            Got::Text(text) => assert_ne!(text, "the end", "it was told nothing of a gap"),
+            Got::Text(text) => assert_ne!(text, "the end", "the reader got no gap notice"),
             Got::Closed(code, _) => break code,
             other => panic!("{other:?}"),
         }
@@ -521,7 +521,7 @@ pub fn a_slow_reader_catches_up(runtime: &Runtime) {
     assert_eq!((events.text(), plain.text()), ("live".to_owned(), "live".to_owned()));
 }
 
-pub fn a_node_forgets_the_oldest_when_its_memory_is_full(runtime: &Runtime) {
+pub fn a_node_evicts_the_oldest_messages_when_its_memory_is_full(runtime: &Runtime) {
     let server = runtime.start(&["WRS_HISTORY_MEMORY=1MiB"]);
     let channel = server.create(r#"{"pattern":"pub-sub","history":{"size":10000,"bytes":"100MiB"}}"#);
     let small = server.create(r#"{"pattern":"pub-sub","history":true}"#);
@@ -530,11 +530,11 @@ pub fn a_node_forgets_the_oldest_when_its_memory_is_full(runtime: &Runtime) {
     let body = server.get(&channel.below("messages", &format!("&since={}", "all"))).json();
     let kept = body["data"].as_array().unwrap().len();
     assert!((1..=21).contains(&kept), "{kept} messages of 50,000 bytes in 1 MiB");
-    assert_eq!(server.get(&small.below("messages", "")).json()["data"].as_array().unwrap().len(), 3, "the small one keeps all");
+    assert_eq!(server.get(&small.below("messages", "")).json()["data"].as_array().unwrap().len(), 3, "the small history keeps all its messages");
 }
 
 /// A reader that repeatedly reconnects with its last cursor receives each message exactly once.
-pub fn a_reader_that_is_cut_off_again_and_again_misses_nothing(runtime: &Runtime) {
+pub fn a_repeatedly_disconnected_reader_misses_nothing(runtime: &Runtime) {
     const MESSAGES: usize = 300;
     let server = runtime.start(&[]);
     let channel = server.create(r#"{"pattern":"pub-sub","history":{"size":1000}}"#);
@@ -564,7 +564,7 @@ pub fn a_reader_that_is_cut_off_again_and_again_misses_nothing(runtime: &Runtime
     });
 }
 
-pub fn a_deleted_channel_answers_who_waits(runtime: &Runtime) {
+pub fn deleting_a_channel_completes_its_long_polls(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.create(r#"{"pattern":"pub-sub","history":true}"#);
     let mut poll: Http = server.http();

@@ -66,7 +66,7 @@ pub fn dead_receivers_slow_neither_messages_nor_other_hooks(runtime: &Runtime) {
     send(&server, &dead);
     until("all dead receivers are called", || (called.load(Ordering::Relaxed) == DEAD).then_some(()));
     let meanwhile = times(&server, &alive, &heard);
-    println!("to the receipt and to the receiver: {before:?} before, {meanwhile:?} beside {DEAD} receivers that do not answer");
+    println!("latency of receipt and webhook: {before:?} before, {meanwhile:?} with {DEAD} unresponsive receivers");
     for (before, meanwhile) in before.into_iter().zip(meanwhile) {
         assert!(meanwhile < RATIO_MAX * before + SLACK, "{before:?} became {meanwhile:?}");
     }

@@ -30,7 +30,7 @@ pub fn a_connection_carries_many_requests(runtime: &Runtime) {
     assert_eq!(http.call("GET", "/channels", "").json()["data"].as_array().unwrap().len(), 0);
 }
 
-pub fn requests_are_answered_in_their_order(runtime: &Runtime) {
+pub fn pipelined_requests_get_responses_in_order(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.channel("echo");
     let mut http = server.http();
@@ -70,16 +70,16 @@ pub fn http_1_0_ends_the_connection(runtime: &Runtime) {
         http.write(format!("GET {path} HTTP/1.0\r\n\r\n"));
         let response = http.read();
         assert_eq!(response.status, 200);
-        assert_eq!(response.header("Transfer-Encoding"), None, "HTTP/1.0 knows no chunks");
+        assert_eq!(response.header("Transfer-Encoding"), None, "HTTP/1.0 has no chunked encoding");
         is_over(http);
     }
     let mut http = server.http();
     http.write("GET /healthz HTTP/1.0\r\nConnection: keep-alive\r\n\r\n");
     assert_eq!(http.read().status, 200);
-    assert_eq!(http.call("GET", "/healthz", "").status, 200, "the client asked for more");
+    assert_eq!(http.call("GET", "/healthz", "").status, 200, "the client asked for keep-alive");
 }
 
-pub fn a_chunked_body_is_a_body(runtime: &Runtime) {
+pub fn a_chunked_body_is_accepted(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let mut http = server.http();
     let head = "POST /channels HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n";
@@ -117,7 +117,7 @@ pub fn a_body_waits_for_100_continue(runtime: &Runtime) {
     large.read().problem(413);
 }
 
-pub fn every_answer_says_when_it_was_made(runtime: &Runtime) {
+pub fn every_response_has_a_date_header(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.channel("echo");
     let second = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
@@ -137,7 +137,7 @@ pub fn every_answer_says_when_it_was_made(runtime: &Runtime) {
     }
 }
 
-pub fn shapes_of_smuggling_are_refused(runtime: &Runtime) {
+pub fn request_smuggling_is_refused(runtime: &Runtime) {
     let server = runtime.start(&[]);
     for fields in [
         "Host: a\r\nContent-Length: 4\r\nTransfer-Encoding: chunked",
@@ -169,7 +169,7 @@ pub fn shapes_of_smuggling_are_refused(runtime: &Runtime) {
     is_well(&server);
 }
 
-pub fn rubbish_is_refused_and_harms_nobody(runtime: &Runtime) {
+pub fn garbage_is_refused_and_harmless(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.channel("echo");
     let mut client = server.join(&channel);
@@ -205,7 +205,7 @@ pub fn rubbish_is_refused_and_harms_nobody(runtime: &Runtime) {
     is_well(&server);
 }
 
-pub fn a_head_that_drips_is_cut_off(runtime: &Runtime) {
+pub fn a_slowly_sent_head_times_out(runtime: &Runtime) {
     let server = runtime.start(&["WRS_HANDSHAKE_TIMEOUT=400"]);
     let mut http = server.http();
     let start = Instant::now();
@@ -222,7 +222,7 @@ pub fn a_head_that_drips_is_cut_off(runtime: &Runtime) {
     is_well(&server);
 }
 
-pub fn a_body_that_drips_is_cut_off(runtime: &Runtime) {
+pub fn a_slowly_sent_body_times_out(runtime: &Runtime) {
     let server = runtime.start(&["WRS_HANDSHAKE_TIMEOUT=400"]);
     let mut http = server.http();
     let start = Instant::now();
@@ -238,7 +238,7 @@ pub fn a_body_that_drips_is_cut_off(runtime: &Runtime) {
     is_well(&server);
 }
 
-pub fn a_connection_that_says_nothing_is_ended(runtime: &Runtime) {
+pub fn a_silent_connection_is_closed(runtime: &Runtime) {
     let server = runtime.start(&["WRS_HANDSHAKE_TIMEOUT=200"]);
     let start = Instant::now();
     let mut http = server.http();
@@ -249,7 +249,7 @@ pub fn a_connection_that_says_nothing_is_ended(runtime: &Runtime) {
 
 /// After a reset, the kernel reuses the file descriptor for the next connection. The server must not attribute that
 /// connection's bytes to the old one.
-pub fn resets_take_nothing_from_the_connections_that_follow(runtime: &Runtime) {
+pub fn resets_do_not_affect_later_connections(runtime: &Runtime) {
     let server = runtime.start(&["WRS_HANDSHAKE_TIMEOUT=2000"]);
     for _ in 0..500 {
         let mut resetting: Vec<_> = (0..3).map(|_| server.http()).collect();
@@ -263,7 +263,7 @@ pub fn resets_take_nothing_from_the_connections_that_follow(runtime: &Runtime) {
     }
 }
 
-pub fn an_idle_connection_is_ended(runtime: &Runtime) {
+pub fn an_idle_connection_is_closed(runtime: &Runtime) {
     let server = runtime.start(&["WRS_KEEPALIVE_TIMEOUT=300", "WRS_HANDSHAKE_TIMEOUT=5000"]);
     let mut http = server.http();
     let start = Instant::now();
@@ -275,7 +275,7 @@ pub fn an_idle_connection_is_ended(runtime: &Runtime) {
 
 /// Requests that arrive while the server process is stopped are served, although their deadlines have passed when it resumes.
 #[cfg(unix)]
-pub fn a_frozen_server_answers_what_arrived_meanwhile(runtime: &Runtime) {
+pub fn a_frozen_server_serves_the_requests_that_arrived_meanwhile(runtime: &Runtime) {
     let server = runtime.start(&["WRS_KEEPALIVE_TIMEOUT=2000", "WRS_HANDSHAKE_TIMEOUT=2000"]);
     let request = "GET /healthz HTTP/1.1\r\nHost: a\r\n\r\n";
     let mut idle: Vec<_> = (0..10).map(|_| server.http()).collect();
@@ -301,7 +301,7 @@ pub fn a_frozen_server_answers_what_arrived_meanwhile(runtime: &Runtime) {
 
 /// If the server process is stopped between building a response and writing it, the delay is not blamed on the client.
 #[cfg(unix)]
-pub fn a_server_frozen_within_its_answers_gives_them(runtime: &Runtime) {
+pub fn a_server_frozen_while_responding_completes_its_responses(runtime: &Runtime) {
     let server = runtime.start(&["WRS_KEEPALIVE_TIMEOUT=200"]);
     for round in 0..10 {
         let mut asking: Vec<_> = (0..60).map(|_| server.http()).collect();
@@ -320,7 +320,7 @@ pub fn a_server_frozen_within_its_answers_gives_them(runtime: &Runtime) {
 
 /// After the response, the node reads and discards input for up to 1 s. Closing a socket with unread bytes would send a reset,
 /// and the client could lose the response.
-pub fn an_answer_arrives_though_the_client_goes_on_sending(runtime: &Runtime) {
+pub fn a_response_arrives_while_the_client_keeps_sending(runtime: &Runtime) {
     let server = runtime.start(&[]);
     for _ in 0..5 {
         let mut http = server.http();
@@ -336,7 +336,7 @@ pub fn an_answer_arrives_though_the_client_goes_on_sending(runtime: &Runtime) {
     is_well(&server);
 }
 
-pub fn a_client_that_has_said_all_gets_its_answer(runtime: &Runtime) {
+pub fn a_half_closed_client_gets_its_response(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let mut http = server.http();
     http.send("POST", "/channels", &[], ECHO);
@@ -347,7 +347,7 @@ pub fn a_client_that_has_said_all_gets_its_answer(runtime: &Runtime) {
     is_over(http);
 }
 
-pub fn a_request_cut_anywhere_is_the_same_request(runtime: &Runtime) {
+pub fn a_request_split_anywhere_is_the_same_request(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let mut http = server.http();
     let request = format!("\r\nPOST /channels HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n{ECHO}", ECHO.len());

@@ -2,7 +2,7 @@
 
 use wrs_tests::real::{Certificate, Got, Runtime, Server, exit_of, upgrade_request};
 
-pub fn a_channel_is_created_from_every_form_of_a_body(runtime: &Runtime) {
+pub fn a_channel_is_created_from_every_body_encoding(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let (json, text) = ("application/json", "text/plain;charset=UTF-8");
     let form = "application/x-www-form-urlencoded";
@@ -27,7 +27,7 @@ pub fn a_channel_is_created_from_every_form_of_a_body(runtime: &Runtime) {
     assert!(server.post("/channels", "{pattern:echo}").problem(400).contains("quotes"));
 }
 
-pub fn who_says_no_in_any_spelling_gets_no_work(runtime: &Runtime) {
+pub fn pull_false_in_any_spelling_gets_no_work(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.channel("push-pull");
     let mut worker = server.join(&channel);
@@ -35,7 +35,7 @@ pub fn who_says_no_in_any_spelling_gets_no_work(runtime: &Runtime) {
         ["false", "False", "no", "OFF", "0"].iter().map(|no| server.join_as(&channel, &format!("&pull={no}"))).collect();
     for task in 0..10 {
         others[0].send(&format!("task {task}"));
-        assert_eq!(worker.text(), format!("task {task}"), "all work is the worker's");
+        assert_eq!(worker.text(), format!("task {task}"), "the worker gets all messages");
     }
     let refused = server.ask(&channel.path("&pull=never"), &[]).problem(400);
     assert!(refused.contains("\"pull\" is \"never\""), "{refused}");
@@ -46,7 +46,7 @@ pub fn who_says_no_in_any_spelling_gets_no_work(runtime: &Runtime) {
     assert_eq!(quiet.recv(), Got::Text("to all".into()));
 }
 
-pub fn an_id_has_no_case_and_no_rule_is_got_round_by_it(runtime: &Runtime) {
+pub fn ids_are_case_insensitive_and_case_bypasses_no_rule(runtime: &Runtime) {
     let server = runtime.start(&["WRS_ID_LENGTH=4"]);
     let channel = server.channel("echo");
     for spelt in [channel.id.to_lowercase(), channel.id.replace('-', ""), channel.id.to_lowercase().replace('-', "_")] {
@@ -75,7 +75,7 @@ pub fn a_token_matches_however_its_plus_was_encoded(runtime: &Runtime) {
     assert!(open.ask(&path, &[]).problem(401).contains("token is required"));
 }
 
-pub fn what_an_env_file_keeps_around_a_value_means_nothing(runtime: &Runtime) {
+pub fn padding_around_a_value_from_an_env_file_is_ignored(runtime: &Runtime) {
     let scratch = Certificate::new();
     let data = scratch.directory().join("data");
     let setting = format!("WRS_DATA_DIR=\"{}\"\r", data.display());
@@ -89,7 +89,7 @@ pub fn what_an_env_file_keeps_around_a_value_means_nothing(runtime: &Runtime) {
 }
 
 #[cfg(unix)]
-pub fn bytes_that_are_no_text_are_refused_by_name(runtime: &Runtime) {
+pub fn a_setting_that_is_not_utf_8_is_refused_by_name(runtime: &Runtime) {
     for (before, name) in [
         (r"sh:export WRS_AUTH=$(printf 'true\377')", "WRS_AUTH is not UTF-8"),
         (r"sh:export WRS_DATA_DIR=$(printf '/tmp/d\344ta')", "WRS_DATA_DIR is not UTF-8"),
@@ -102,7 +102,7 @@ pub fn bytes_that_are_no_text_are_refused_by_name(runtime: &Runtime) {
     }
 }
 
-pub fn rules_may_have_commas_and_guard_something_or_the_node_does_not_start(runtime: &Runtime) {
+pub fn rules_may_have_commas_and_must_cover_something(runtime: &Runtime) {
     let token = ["WRS_AUTH=true", "WRS_AUTH_TOKEN=s3cret"];
     let with = |rules: &str| runtime.start(&[&token[..], &[&format!("WRS_AUTH_RESOURCES={rules}")]].concat());
     let server = with("DELETE:/channels,POST:/channels,*:/reset");

@@ -31,11 +31,11 @@ pub fn a_client_limit_is_exact_under_racing_joins(runtime: &Runtime) {
         assert_eq!(outcomes.iter().filter(|(status, _)| *status == 429).count(), RACERS - LIMIT);
         assert_eq!(server.clients(&channel), LIMIT as u64);
         drop(outcomes);
-        until("all have gone", || (server.clients(&channel) == 0).then_some(()));
+        until("all clients have left", || (server.clients(&channel) == 0).then_some(()));
     }
 }
 
-pub fn a_client_limit_of_0_lets_nobody_in(runtime: &Runtime) {
+pub fn a_client_limit_of_0_admits_no_client(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.create(r#"{"pattern":"echo","clientLimit":0}"#);
     let refused = server.ask(&channel.path(""), &[]);
@@ -44,7 +44,7 @@ pub fn a_client_limit_of_0_lets_nobody_in(runtime: &Runtime) {
 }
 
 /// A client stops counting towards `clientLimit` when the server decides to close it, even if its socket stays open.
-pub fn a_seat_is_free_once_a_close_is_answered(runtime: &Runtime) {
+pub fn a_client_slot_is_free_once_the_close_handshake_completes(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.create(r#"{"pattern":"echo","clientLimit":1}"#);
     for _ in 0..30 {
@@ -67,7 +67,7 @@ fn server_code(socket: &mut tungstenite::WebSocket<Stream>) -> u16 {
     u16::from_be_bytes([frame[2], frame[3]])
 }
 
-pub fn a_node_takes_so_many_clients(runtime: &Runtime) {
+pub fn clients_per_node_are_limited(runtime: &Runtime) {
     let server = runtime.start(&["WRS_MAX_CLIENTS=4"]);
     let (one, two) = (server.channel("echo"), server.channel("echo"));
     let mut clients: Vec<_> = (0..4).map(|n| server.join(if n % 2 == 0 { &one } else { &two })).collect();
@@ -81,7 +81,7 @@ pub fn a_node_takes_so_many_clients(runtime: &Runtime) {
     assert_eq!(server.join(&one).leave(1000), 1000);
 }
 
-pub fn an_address_has_so_many_clients(runtime: &Runtime) {
+pub fn clients_per_address_are_limited(runtime: &Runtime) {
     let server = runtime.start(&["WRS_MAX_CLIENTS_PER_ADDRESS=3"]);
     let channel = server.channel("echo");
     let mut clients: Vec<_> = (0..3).map(|_| server.join(&channel)).collect();
@@ -92,7 +92,7 @@ pub fn an_address_has_so_many_clients(runtime: &Runtime) {
     assert_eq!(server.join(&channel).leave(1000), 1000);
 }
 
-pub fn an_address_behind_a_trusted_proxy_is_its_own(runtime: &Runtime) {
+pub fn an_address_behind_a_trusted_proxy_has_its_own_limit(runtime: &Runtime) {
     let server = runtime.start(&["WRS_MAX_CLIENTS_PER_ADDRESS=1", "WRS_TRUSTED_PROXIES=127.0.0.0/8"]);
     let channel = server.channel("echo");
     let _one = server.connect(&channel.path(""), &[("X-Forwarded-For", "192.0.2.7")]);
@@ -101,7 +101,7 @@ pub fn an_address_behind_a_trusted_proxy_is_its_own(runtime: &Runtime) {
     server.ask(&channel.path(""), &[("X-Forwarded-For", "198.51.100.1, 192.0.2.7")]).problem(429);
 }
 
-pub fn an_address_creates_so_many_channels(runtime: &Runtime) {
+pub fn channel_creations_per_address_are_limited(runtime: &Runtime) {
     let server = runtime.start(&["WRS_MAX_CREATE_RATE=5"]);
     let mut http = server.http();
     let mut created = 0;
@@ -111,7 +111,7 @@ pub fn an_address_creates_so_many_channels(runtime: &Runtime) {
             201 => created += 1,
             _ => break response,
         }
-        assert!(created < 100, "nobody was ever refused");
+        assert!(created < 100, "no client was refused");
     };
     refused.problem(429);
     assert!(refused.header("Retry-After").is_some());
@@ -139,7 +139,7 @@ pub fn a_client_that_sends_too_fast_is_paused_and_loses_nothing(runtime: &Runtim
     assert!(took < Duration::from_secs(10), "{took:?}");
 }
 
-pub fn there_are_so_many_channels(runtime: &Runtime) {
+pub fn the_number_of_channels_is_limited(runtime: &Runtime) {
     let server = runtime.start(&["WRS_MAX_CHANNELS=3"]);
     let channels: Vec<_> = (0..3).map(|_| server.channel("echo")).collect();
     let refused = server.post("/channels", r#"{"pattern":"echo"}"#);
@@ -169,7 +169,7 @@ pub fn a_message_that_is_too_long_is_1009(runtime: &Runtime) {
 }
 
 /// The server finishes the frame in flight, discards the rest of the queue, and sends the close frame.
-pub fn a_slow_reader_is_1013_after_the_frame_in_flight(runtime: &Runtime) {
+pub fn a_slow_reader_is_closed_with_1013_after_the_frame_in_flight(runtime: &Runtime) {
     const SIZE: usize = 200_000;
     let server = runtime.start(&["WRS_MAX_MESSAGE_SIZE=200KiB", "WRS_SEND_BUFFER=400KiB"]);
     let channel = server.channel("pub-sub");
@@ -185,12 +185,12 @@ pub fn a_slow_reader_is_1013_after_the_frame_in_flight(runtime: &Runtime) {
         assert!(quick.binary() == message, "others are not held up");
         sent = sent.checked_add(1).expect("a client that reads nothing is cut off");
     }
-    assert_eq!(server.clients(&channel), 2, "it is out when that is decided");
+    assert_eq!(server.clients(&channel), 2, "the client is removed as soon as it exceeds the limit");
     let mut whole = 0;
     let code = loop {
         match slow.recv() {
             Got::Binary(message) => {
-                assert_eq!((message[0], message.len()), (whole, SIZE), "whole frames, none left out before the last");
+                assert_eq!((message[0], message.len()), (whole, SIZE), "frames are complete, and none is skipped before the last");
                 whole += 1;
             }
             Got::Closed(code, _) => break code,
@@ -198,10 +198,10 @@ pub fn a_slow_reader_is_1013_after_the_frame_in_flight(runtime: &Runtime) {
         }
     };
     assert_eq!(code, 1013);
-    assert!(whole < sent, "what was queued behind the frame in flight is discarded");
+    assert!(whole < sent, "messages queued after the frame in flight are discarded");
 }
 
-pub fn a_reader_of_a_byte_at_a_time_harms_nobody(runtime: &Runtime) {
+pub fn a_reader_of_one_byte_at_a_time_affects_no_other_client(runtime: &Runtime) {
     let server = runtime.start(&["WRS_MAX_MESSAGE_SIZE=64KiB", "WRS_SEND_BUFFER=128KiB"]);
     let channel = server.channel("pub-sub");
     let mut dripping = server.join(&channel);
@@ -215,7 +215,7 @@ pub fn a_reader_of_a_byte_at_a_time_harms_nobody(runtime: &Runtime) {
         assert_eq!(other.binary().len(), message.len());
         dripping.socket.get_mut().read_exact(&mut byte).unwrap();
         rounds += 1;
-        assert!(rounds < 1_000, "reading a byte is not reading");
+        assert!(rounds < 1_000, "reading single bytes does not count as progress");
     }
     assert_eq!(server.metric("wrs_clients_closed_total{code=\"1013\"}"), 1);
 }
@@ -229,7 +229,7 @@ fn fill(server: &Server, sender: &mut Ws, quick: &mut Ws, mut each: impl FnMut(&
             number += 1;
             let message = number.to_le_bytes().repeat(256);
             sender.send_binary(&message);
-            assert!(quick.binary() == message, "who reads is not held up");
+            assert!(quick.binary() == message, "a client that reads is not delayed");
         }
         each(server);
     }
@@ -237,7 +237,7 @@ fn fill(server: &Server, sender: &mut Ws, quick: &mut Ws, mut each: impl FnMut(&
 
 /// Many stalled readers use about as much memory as one. Their queued messages are shared, and are freed when they disconnect.
 #[cfg(target_os = "linux")]
-pub fn readers_that_stop_share_what_waits_for_them_and_leave_no_memory_behind(runtime: &Runtime) {
+pub fn stalled_readers_share_their_backlog_and_leak_no_memory(runtime: &Runtime) {
     const READERS: usize = 50;
     let server = runtime.start(&[]);
     let channel = server.channel("pub-sub");
@@ -253,13 +253,13 @@ pub fn readers_that_stop_share_what_waits_for_them_and_leave_no_memory_behind(ru
     assert!(held > 3 << 20 && held < bound, "{held} bytes are held");
     assert!(most < before + bound + (16 << 20), "{before} bytes were resident before, and {most} at most");
     drop(readers);
-    until("nothing waits any more", || (server.metric("wrs_unsent_bytes") == 0).then_some(()));
+    until("no bytes are queued any more", || (server.metric("wrs_unsent_bytes") == 0).then_some(()));
 }
 
 /// The clients have separate backlogs. At `WRS_MAX_UNSENT`, those with the largest are closed and the others stay connected.
 /// The freed memory returns to the operating system.
 #[cfg(target_os = "linux")]
-pub fn unsent_bytes_have_a_limit_and_those_that_owe_most_go(runtime: &Runtime) {
+pub fn unsent_bytes_are_limited_and_the_largest_backlogs_are_disconnected(runtime: &Runtime) {
     const LIMIT: u64 = 96 << 20;
     let server = runtime.start(&["WRS_MAX_UNSENT=96MiB", "WRS_SEND_BUFFER=128MiB"]);
     let message = vec![7; 32 << 10];
@@ -304,7 +304,7 @@ pub fn unsent_bytes_have_a_limit_and_those_that_owe_most_go(runtime: &Runtime) {
 }
 
 /// A response may take much longer than `WRS_KEEPALIVE_TIMEOUT`, as long as the client keeps reading.
-pub fn an_answer_that_moves_is_not_cut_off(runtime: &Runtime) {
+pub fn a_response_that_is_read_steadily_does_not_time_out(runtime: &Runtime) {
     const ANSWERS: usize = 30;
     let server = runtime.start(&["WRS_KEEPALIVE_TIMEOUT=1500", "WRS_SEND_BUFFER=64MiB"]);
     let asset = "/docs/swagger-ui-bundle.js";
@@ -322,7 +322,7 @@ pub fn an_answer_that_moves_is_not_cut_off(runtime: &Runtime) {
 }
 
 /// A client that reads about 20 bytes a second is disconnected, from both streamed lists and fixed responses.
-pub fn an_answer_that_drips_is_cut_off(runtime: &Runtime) {
+pub fn a_response_that_is_read_too_slowly_times_out(runtime: &Runtime) {
     let server = runtime.start(&["WRS_KEEPALIVE_TIMEOUT=700"]);
     for _ in 0..500 {
         server.channel("echo");
@@ -333,7 +333,7 @@ pub fn an_answer_that_drips_is_cut_off(runtime: &Runtime) {
         http.write(format!("GET {path} HTTP/1.1\r\nHost: a\r\n\r\n").repeat(times));
         let mut byte = [0];
         let start = Instant::now();
-        until("it is cut off", || {
+        until("the client is disconnected", || {
             http.stream.read_exact(&mut byte).unwrap();
             thread::sleep(Duration::from_millis(50));
             let now = server.metric("wrs_limits_reached_total{limit=\"WRS_KEEPALIVE_TIMEOUT\"}");
@@ -346,7 +346,7 @@ pub fn an_answer_that_drips_is_cut_off(runtime: &Runtime) {
 /// Health checks must succeed at the limit on open files. Otherwise a supervisor would kill the node, and disconnect all its
 /// clients.
 #[cfg(unix)]
-pub fn without_files_health_is_told_and_others_are_turned_away(runtime: &Runtime) {
+pub fn without_file_descriptors_health_is_served_and_other_requests_are_refused(runtime: &Runtime) {
     // Each shard needs a few file descriptors of its own.
     let limit = 64 + 10 * u64::from(runtime.shards);
     let server = runtime.start(&[&format!("sh:ulimit -n {limit}"), "WRS_MAX_CLIENTS=1000"]);
@@ -360,7 +360,7 @@ pub fn without_files_health_is_told_and_others_are_turned_away(runtime: &Runtime
             joined if joined.status == 101 => others.push(http),
             refused => break refused,
         }
-        assert!(others.len() < limit as usize, "nobody was ever refused");
+        assert!(others.len() < limit as usize, "no client was refused");
     };
     refused.problem(503);
     assert!(refused.header("Retry-After").is_some() && refused.text().contains("ulimit -n"), "{}", refused.text());

@@ -13,7 +13,7 @@ fn joined(server: &Server, channel: &Channel, count: usize) -> Vec<Ws> {
     (0..count).map(|_| server.join(channel)).collect()
 }
 
-pub fn echo_gives_a_message_back_to_its_sender_alone(runtime: &Runtime) {
+pub fn echo_returns_a_message_only_to_its_sender(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.channel("echo");
     let mut clients = joined(&server, &channel, 3);
@@ -30,7 +30,7 @@ pub fn echo_gives_a_message_back_to_its_sender_alone(runtime: &Runtime) {
     assert_eq!(indifferent.text(), "the pattern has no use for these");
 }
 
-pub fn pub_sub_gives_a_message_to_everyone(runtime: &Runtime) {
+pub fn pub_sub_delivers_a_message_to_every_client(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.channel("pub-sub");
     let mut clients = joined(&server, &channel, 6);
@@ -112,7 +112,7 @@ pub fn order_is_kept_per_sender(runtime: &Runtime) {
     });
 }
 
-pub fn push_pull_goes_round(runtime: &Runtime) {
+pub fn push_pull_is_round_robin(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.channel("push-pull");
     let mut sender = server.join_as(&channel, "&pull=false");
@@ -122,7 +122,7 @@ pub fn push_pull_goes_round(runtime: &Runtime) {
     }
     for round in 0..3 {
         for (place, worker) in workers.iter_mut().enumerate() {
-            assert_eq!(worker.text(), (round * 4 + place).to_string(), "in the order in which they came");
+            assert_eq!(worker.text(), (round * 4 + place).to_string(), "workers take turns in the order in which they joined");
         }
     }
 }
@@ -145,7 +145,7 @@ pub fn push_pull_skips_the_sender(runtime: &Runtime) {
     }
 }
 
-pub fn push_pull_alone_gives_the_message_back(runtime: &Runtime) {
+pub fn push_pull_returns_the_message_to_the_only_client(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.channel("push-pull");
     let mut alone = server.join(&channel);
@@ -153,13 +153,13 @@ pub fn push_pull_alone_gives_the_message_back(runtime: &Runtime) {
     assert_eq!(alone.text(), "mine");
     let mut sender = server.join_as(&channel, "&pull=false");
     alone.send("still mine");
-    assert_eq!(alone.text(), "still mine", "alone means alone in the queue");
+    assert_eq!(alone.text(), "still mine", "only clients that pull count as other workers");
     assert_eq!(alone.leave(1000), 1000);
     sender.send("nobody");
-    assert_eq!(sender.text(), "nobody", "an empty queue gives the message back");
+    assert_eq!(sender.text(), "nobody", "without workers, the sender gets the message back");
 }
 
-pub fn pull_false_stands_in_no_queue(runtime: &Runtime) {
+pub fn pull_false_receives_no_work(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.channel("push-pull");
     let mut one = server.join_as(&channel, "&pull=false");
@@ -173,7 +173,7 @@ pub fn pull_false_stands_in_no_queue(runtime: &Runtime) {
     }
     worker.send("to itself");
     assert_eq!(worker.text(), "to itself");
-    assert_eq!(server.clients(&channel), 3, "they count as clients all the same");
+    assert_eq!(server.clients(&channel), 3, "they still count as clients");
 }
 
 /// With n workers and k·n messages, each worker receives exactly k.
@@ -204,7 +204,7 @@ pub fn push_pull_is_exact_under_concurrent_senders(runtime: &Runtime) {
     let mut all: Vec<String> = counts.into_iter().flatten().collect();
     all.sort();
     all.dedup();
-    assert_eq!(all.len(), WORKERS * EACH, "every message was given once, and each worker waited for its own {EACH}");
+    assert_eq!(all.len(), WORKERS * EACH, "every message was delivered once, and each worker waited for its own {EACH}");
 }
 
 pub fn a_worker_that_leaves_gets_nothing_more(runtime: &Runtime) {
@@ -226,7 +226,7 @@ pub fn a_worker_that_leaves_gets_nothing_more(runtime: &Runtime) {
     assert_eq!((workers[0].text(), workers[1].text(), late.text()), ("0".into(), "1".into(), "2".into()));
 }
 
-pub fn req_repl_brings_a_request_to_all_others_and_the_reply_back(runtime: &Runtime) {
+pub fn req_repl_delivers_a_request_to_all_others_and_returns_the_reply(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.channel("req-repl");
     let mut clients = joined(&server, &channel, 4);
@@ -272,7 +272,7 @@ pub fn a_request_keeps_every_byte_but_its_origin(runtime: &Runtime) {
     }
 }
 
-pub fn replies_pass_byte_for_byte(runtime: &Runtime) {
+pub fn replies_are_relayed_byte_for_byte(runtime: &Runtime) {
     let server = runtime.start(&[]);
     for pattern in ["req-repl", "fan-in-out"] {
         let channel = server.channel(pattern);
@@ -288,11 +288,11 @@ pub fn replies_pass_byte_for_byte(runtime: &Runtime) {
             assert_eq!(asker.text(), reply, "{pattern}");
         }
         other.send(&format!(r#"{{"type":"reply","origin":"{}"}}"#, other.id()));
-        assert_eq!(other.json()["type"], "reply", "{pattern}: a client may answer itself");
+        assert_eq!(other.json()["type"], "reply", "{pattern}: a client may reply to itself");
     }
 }
 
-pub fn what_is_no_envelope_is_malformed(runtime: &Runtime) {
+pub fn a_message_without_an_envelope_is_malformed(runtime: &Runtime) {
     let server = runtime.start(&[]);
     for pattern in ["req-repl", "fan-in-out"] {
         let channel = server.channel(pattern);
@@ -331,7 +331,7 @@ pub fn what_is_no_envelope_is_malformed(runtime: &Runtime) {
     }
 }
 
-pub fn a_request_without_a_recipient_says_so(runtime: &Runtime) {
+pub fn a_request_without_a_recipient_gets_an_error(runtime: &Runtime) {
     let server = runtime.start(&[]);
     for pattern in ["req-repl", "fan-in-out"] {
         let channel = server.channel(pattern);
@@ -341,11 +341,11 @@ pub fn a_request_without_a_recipient_says_so(runtime: &Runtime) {
         assert_eq!((&error["type"], &error["code"]), (&json!("error"), &json!("no-recipient")), "{pattern}");
         let mut other = server.join(&channel);
         alone.send(r#"{"type":"request"}"#);
-        assert_eq!(other.json()["origin"], alone.id().as_str(), "{pattern}: now there is one");
+        assert_eq!(other.json()["origin"], alone.id().as_str(), "{pattern}: now there is a recipient");
     }
 }
 
-pub fn a_reply_to_nobody_says_so(runtime: &Runtime) {
+pub fn a_reply_to_an_unknown_client_gets_an_error(runtime: &Runtime) {
     let server = runtime.start(&[]);
     for pattern in ["req-repl", "fan-in-out"] {
         let (channel, elsewhere) = (server.channel(pattern), server.channel(pattern));
@@ -364,7 +364,7 @@ pub fn a_reply_to_nobody_says_so(runtime: &Runtime) {
     }
 }
 
-pub fn fan_in_out_gives_a_request_to_one(runtime: &Runtime) {
+pub fn fan_in_out_delivers_a_request_to_one_client(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.channel("fan-in-out");
     let mut clients = joined(&server, &channel, 4);
@@ -419,7 +419,7 @@ pub fn fan_in_out_with_pull_false(runtime: &Runtime) {
     let mut asker = server.join_as(&channel, "&pull=false");
     let mut other = server.join_as(&channel, "&pull=false");
     asker.send(r#"{"type":"request"}"#);
-    assert_eq!(asker.json()["code"], "no-recipient", "two that only ask are nobody");
+    assert_eq!(asker.json()["code"], "no-recipient", "two clients that only send requests are not recipients");
     let mut worker = server.join(&channel);
     for _ in 0..4 {
         other.send(r#"{"type":"request"}"#);
@@ -429,7 +429,7 @@ pub fn fan_in_out_with_pull_false(runtime: &Runtime) {
         assert_eq!(other.json()["type"], "reply");
     }
     worker.send(r#"{"type":"request"}"#);
-    assert_eq!(worker.json()["code"], "no-recipient", "alone is nobody");
+    assert_eq!(worker.json()["code"], "no-recipient", "the sender is not its own recipient");
 }
 
 pub fn large_messages_arrive_whole(runtime: &Runtime) {
@@ -471,7 +471,7 @@ pub fn a_large_message_in_fragments_keeps_its_place_in_every_pattern(runtime: &R
     }
 }
 
-pub fn channels_do_not_hear_each_other(runtime: &Runtime) {
+pub fn channels_are_isolated(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let (one, two) = (server.channel("pub-sub"), server.channel("pub-sub"));
     let (mut in_one, mut in_two) = (server.join(&one), server.join(&two));

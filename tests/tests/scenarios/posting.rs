@@ -23,7 +23,7 @@ fn ask(server: &Server, channel: &Channel, more: &str, question: &str) -> Respon
     server.send("POST", &channel.below("requests", more), &[], question)
 }
 
-pub fn a_message_is_answered_with_a_receipt(runtime: &Runtime) {
+pub fn a_posted_message_gets_a_receipt(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let (plain, kept) = (server.channel("pub-sub"), server.create(r#"{"pattern":"pub-sub","history":true}"#));
     for number in 1..=3 {
@@ -33,17 +33,17 @@ pub fn a_message_is_answered_with_a_receipt(runtime: &Runtime) {
         assert_eq!(receipt(&server.publish(&plain, "hello")), (Value::Null, 1));
         let (cursor, count) = receipt(&server.publish(&kept, "hello"));
         assert!(cursor.as_str().unwrap().ends_with(&format!("-{number}")), "{cursor}");
-        assert_eq!(count, 2, "who posts is no client");
+        assert_eq!(count, 2, "HTTP publishers do not count as clients");
         assert_eq!((stream.event().id, clients[0].text(), clients[1].text()), (cursor.as_str().unwrap().to_owned(), "hello".into(), "hello".into()));
         for client in clients.drain(..) {
             assert_eq!(client.leave(1000), 1000);
         }
         drop(stream);
-        until("all have gone", || (server.clients(&kept) == 0).then_some(()));
+        until("all clients have left", || (server.clients(&kept) == 0).then_some(()));
     }
 }
 
-pub fn the_type_of_a_body_says_what_its_message_is(runtime: &Runtime) {
+pub fn the_content_type_selects_text_or_binary(runtime: &Runtime) {
     let server = runtime.start(&[]);
     for history in ["false", "true"] {
         let channel = server.create(&format!(r#"{{"pattern":"pub-sub","history":{history}}}"#));
@@ -111,7 +111,7 @@ pub fn posted_messages_keep_their_order(runtime: &Runtime) {
     }
 }
 
-pub fn a_message_for_nobody_is_refused_where_one_should_get_it(runtime: &Runtime) {
+pub fn a_message_that_needs_a_recipient_is_refused_without_one(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let work = server.channel("push-pull");
     let nobody = server.publish(&work, "to nobody");
@@ -131,7 +131,7 @@ pub fn a_message_for_nobody_is_refused_where_one_should_get_it(runtime: &Runtime
     assert_eq!(server.publish(&echo, "back").text(), "back");
 }
 
-pub fn replies_are_posted_and_questions_are_not(runtime: &Runtime) {
+pub fn replies_can_be_posted_but_requests_cannot(runtime: &Runtime) {
     let server = runtime.start(&[]);
     for pattern in ["req-repl", "fan-in-out"] {
         let channel = server.channel(pattern);
@@ -155,7 +155,7 @@ pub fn replies_are_posted_and_questions_are_not(runtime: &Runtime) {
     }
 }
 
-pub fn a_question_is_answered_by_a_worker(runtime: &Runtime) {
+pub fn a_request_gets_a_workers_reply(runtime: &Runtime) {
     let server = runtime.start(&[]);
     for pattern in ["req-repl", "fan-in-out"] {
         let channel = server.channel(pattern);
@@ -186,15 +186,15 @@ pub fn a_question_is_answered_by_a_worker(runtime: &Runtime) {
         refused(&ask(&server, &channel, "&wait=50", "in vain"), 504, "no-reply");
         let late = worker.json()["origin"].clone();
         worker.send(&json!({"type": "reply", "origin": late}).to_string());
-        assert_eq!(worker.json()["code"], "origin-gone", "nobody waits for it any more");
-        assert_eq!(server.clients(&channel), 1, "who asks is no client");
+        assert_eq!(worker.json()["code"], "origin-gone", "the request is no longer pending");
+        assert_eq!(server.clients(&channel), 1, "HTTP requesters do not count as clients");
     }
     for pattern in ["echo", "pub-sub", "push-pull"] {
         ask(&server, &server.channel(pattern), "", "what?").problem(409);
     }
 }
 
-pub fn a_question_may_have_many_answers(runtime: &Runtime) {
+pub fn a_request_may_have_many_replies(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.channel("req-repl");
     let mut workers: Vec<_> = (0..5).map(|_| server.join(&channel)).collect();
@@ -257,7 +257,7 @@ pub fn a_repeated_key_gets_the_first_receipt(runtime: &Runtime) {
     }
 }
 
-pub fn what_is_too_long_is_413(runtime: &Runtime) {
+pub fn an_oversized_body_is_413(runtime: &Runtime) {
     let server = runtime.start(&["WRS_MAX_MESSAGE_SIZE=100000", "WRS_MAX_BODY_SIZE=2000"]);
     let (channel, questions) = (server.create(r#"{"pattern":"pub-sub","history":true}"#), server.channel("req-repl"));
     let mut client = server.join(&channel);
@@ -275,7 +275,7 @@ pub fn what_is_too_long_is_413(runtime: &Runtime) {
     assert_eq!(client.text(), "after");
 }
 
-pub fn the_token_of_a_channel_opens_it_for_requests(runtime: &Runtime) {
+pub fn a_channel_token_authorizes_http_requests(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let (channel, other) = (server.create(r#"{"pattern":"pub-sub","history":true}"#), server.channel("pub-sub"));
     let bearer = format!("Bearer {}", channel.token);
@@ -308,7 +308,7 @@ pub fn a_posted_message_prolongs_a_channel(runtime: &Runtime) {
     let fallen = until("the countdowns run", || Some(countdown(&channels[0])).filter(|left| *left < 599_500));
     for channel in &channels {
         // Retry, because a stall of half a second would let the countdown fall to its earlier value again.
-        until("it begins anew for everybody", || {
+        until("the countdown is reset for all clients", || {
             http.call("POST", &channel.below("messages", ""), "x");
             (0..20).all(|_| countdown(channel) > fallen).then_some(())
         });
@@ -316,7 +316,7 @@ pub fn a_posted_message_prolongs_a_channel(runtime: &Runtime) {
 }
 
 /// An HTTP publisher that exceeds the rate limit is paused, and loses no message.
-pub fn who_posts_too_fast_has_to_wait(runtime: &Runtime) {
+pub fn a_publisher_that_posts_too_fast_is_throttled(runtime: &Runtime) {
     let server = runtime.start(&["WRS_MAX_MESSAGE_RATE=20"]);
     let channel = server.create(r#"{"pattern":"pub-sub","history":true}"#);
     let mut http = server.http();

@@ -39,7 +39,7 @@ fn text_of(event: &Event) -> String {
     }
 }
 
-pub fn every_text_arrives_as_it_was_sent_on_every_way(runtime: &Runtime) {
+pub fn every_text_arrives_unchanged_on_every_transport(runtime: &Runtime) {
     let server = runtime.start(&[]);
     for history in ["false", "true"] {
         let channel = server.create(&format!(r#"{{"pattern":"pub-sub","history":{history}}}"#));
@@ -90,7 +90,7 @@ pub fn every_text_arrives_as_it_was_sent_on_every_way(runtime: &Runtime) {
     }
 }
 
-pub fn the_head_of_a_stream_lets_nothing_hold_it_up(runtime: &Runtime) {
+pub fn the_headers_of_a_stream_disable_buffering(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.create(r#"{"pattern":"pub-sub","history":true}"#);
     let mut retries = BTreeSet::new();
@@ -117,11 +117,11 @@ pub fn the_head_of_a_stream_lets_nothing_hold_it_up(runtime: &Runtime) {
         assert!((2_000..=10_000).contains(&retry), "{retry}");
         retries.insert(retry);
     }
-    assert!(retries.len() > 1, "all browsers of a node would come back at once: {retries:?}");
-    assert_eq!(until("all have gone", || Some(server.clients(&channel)).filter(|clients| *clients == 0)), 0);
+    assert!(retries.len() > 1, "all browsers of a node would reconnect at once: {retries:?}");
+    assert_eq!(until("all clients have left", || Some(server.clients(&channel)).filter(|clients| *clients == 0)), 0);
 }
 
-pub fn accept_says_in_which_form_messages_come(runtime: &Runtime) {
+pub fn accept_selects_the_encoding(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.create(r#"{"pattern":"pub-sub","history":true}"#);
     server.publish(&channel, "kept");
@@ -143,7 +143,7 @@ pub fn accept_says_in_which_form_messages_come(runtime: &Runtime) {
     assert_eq!(events.event().kind, "wrs.open");
 }
 
-pub fn head_options_and_http_1_0_are_answered(runtime: &Runtime) {
+pub fn head_options_and_http_1_0_are_supported(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.create(r#"{"pattern":"pub-sub","history":true}"#);
     server.publish(&channel, "kept");
@@ -172,7 +172,7 @@ pub fn head_options_and_http_1_0_are_answered(runtime: &Runtime) {
         let answer = server.send("OPTIONS", &path, &preflight, "");
         assert_eq!((answer.status, answer.header("Access-Control-Allow-Headers")), (204, Some(asked)));
     }
-    let answer = |path: &str| {
+    let get = |path: &str| {
         let (mut http, mut text) = (server.http(), String::new());
         http.write(format!("GET {path} HTTP/1.0\r\n\r\n"));
         if path.contains("/messages") {
@@ -184,13 +184,13 @@ pub fn head_options_and_http_1_0_are_answered(runtime: &Runtime) {
         text
     };
     for (name, mark) in [("messages", "\"data\":\"kept\""), ("events", "\ndata: kept"), ("stream", "\"event\":\"open\"")] {
-        let text = answer(&channel.below(name, "&since=all"));
+        let text = get(&channel.below(name, "&since=all"));
         assert!(text.starts_with("HTTP/1.1 200 OK\r\n") && text.contains(mark), "{text}");
-        assert!(!text.contains("chunked"), "HTTP/1.0 knows no chunks: {text}");
+        assert!(!text.contains("chunked"), "HTTP/1.0 has no chunked encoding: {text}");
     }
 }
 
-pub fn a_channel_without_a_history_can_be_listened_to(runtime: &Runtime) {
+pub fn a_channel_without_a_history_can_be_streamed(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.channel("pub-sub");
     server.publish(&channel, "too early");
@@ -235,7 +235,7 @@ pub fn a_stream_is_a_client_like_any_other(runtime: &Runtime) {
             sender.send(&format!("{round} {place}"));
         }
         let got = (events.text(), objects.object()["data"].clone(), socket.text());
-        assert_eq!(got, (format!("{round} 0"), json!(format!("{round} 1")), format!("{round} 2")), "each in its turn");
+        assert_eq!(got, (format!("{round} 0"), json!(format!("{round} 1")), format!("{round} 2")), "the polls are served round-robin");
     }
     for pattern in ["req-repl", "fan-in-out"] {
         let channel = server.channel(pattern);
@@ -266,7 +266,7 @@ pub fn a_stream_is_a_client_like_any_other(runtime: &Runtime) {
     }
 }
 
-pub fn a_request_takes_one_message_in_its_turn(runtime: &Runtime) {
+pub fn polls_take_one_message_each_round_robin(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.channel("push-pull");
     let refused = server.get(&channel.below("messages", ""));
@@ -275,11 +275,11 @@ pub fn a_request_takes_one_message_in_its_turn(runtime: &Runtime) {
     let mut http = server.http();
     let nothing = http.call("GET", &channel.below("messages", "&wait=50"), "").json();
     assert_eq!((&nothing["data"], &nothing["cursor"]), (&json!([]), &Value::Null));
-    assert_eq!(server.clients(&channel), 0, "it has left the queue");
+    assert_eq!(server.clients(&channel), 0, "the poll has left the queue");
     let mut sender = server.join_as(&channel, "&pull=false");
     for number in 0..20 {
         http.send("GET", &channel.below("messages", "&wait=60s"), &[], "");
-        until("it stands in the queue", || (server.clients(&channel) == 2).then_some(()));
+        until("the poll is queued", || (server.clients(&channel) == 2).then_some(()));
         sender.send(&number.to_string());
         let body = http.read().json();
         assert_eq!(body["data"].as_array().unwrap().len(), 1, "{body}");
@@ -289,8 +289,8 @@ pub fn a_request_takes_one_message_in_its_turn(runtime: &Runtime) {
     thread::scope(|scope| {
         // The request gets 503 until the worker's poll is waiting, so retry it.
         let ask = || server.send("POST", &questions.below("requests", "&wait=60s"), &[], "{\"a\":1}");
-        let asking = scope.spawn(move || until("a worker is there", || Some(ask()).filter(|answer| answer.status != 503)));
-        let request = until("a question is there", || {
+        let asking = scope.spawn(move || until("a worker is connected", || Some(ask()).filter(|answer| answer.status != 503)));
+        let request = until("a request is pending", || {
             let body = server.get(&questions.below("messages", "&wait=60s")).json();
             body["data"].get(0).map(|message| message["data"].as_str().unwrap().to_owned())
         });
@@ -326,7 +326,7 @@ pub fn no_message_is_lost_between_two_requests(runtime: &Runtime) {
             .collect();
         let mut http = server.http();
         let mut post = |text: &str| {
-            until("somebody is there", || {
+            until("a worker is connected", || {
                 let response = http.call("POST", &channel.below("messages", ""), text);
                 match response.status {
                     200 => Some(()),
@@ -356,11 +356,11 @@ fn sees_a_close(mut events: Events) {
 }
 
 /// `EventSource` never reconnects after a status other than 200, so a temporary refusal is a 200 with a `wrs.close` event.
-pub fn a_browser_is_told_to_come_again_where_others_are_refused(runtime: &Runtime) {
+pub fn a_browser_is_asked_to_retry_where_others_are_refused(runtime: &Runtime) {
     let server = runtime.start(&["WRS_MAX_CLIENTS=2"]);
     let full = server.create(r#"{"pattern":"pub-sub","clientLimit":1}"#);
     let _seated = server.events(&full, "", &[]);
-    until("it has its seat", || (server.clients(&full) == 1).then_some(()));
+    until("the stream is admitted", || (server.clients(&full) == 1).then_some(()));
     sees_a_close(server.events(&full, "", &[]));
     sees_a_close(events_by(&server, &full.below("messages", ""), &[("Accept", "text/event-stream")]));
     let refused = server.get(&full.below("stream", ""));
@@ -377,14 +377,14 @@ pub fn a_browser_is_told_to_come_again_where_others_are_refused(runtime: &Runtim
 }
 
 #[cfg(unix)]
-pub fn streams_end_in_order_when_their_node_does(runtime: &Runtime) {
+pub fn streams_end_cleanly_when_their_node_stops(runtime: &Runtime) {
     let mut server = runtime.start(&[]);
     let (channel, work) = (server.create(r#"{"pattern":"pub-sub","history":true}"#), server.channel("push-pull"));
     let (mut events, mut objects) = listeners(&server, &channel);
     let (mut poll, mut taker) = (server.http(), server.http());
     poll.send("GET", &channel.below("messages", "&since=now&wait=60s"), &[], "");
     taker.send("GET", &work.below("messages", "&wait=60s"), &[], "");
-    until("it stands in the queue", || (server.clients(&work) == 1).then_some(()));
+    until("the poll is queued", || (server.clients(&work) == 1).then_some(()));
     server.publish(&channel, "the last word");
     assert_eq!((events.text(), &objects.object()["data"]), ("the last word".to_owned(), &json!("the last word")));
     assert_eq!(poll.read().json()["data"][0]["data"], "the last word");
@@ -401,7 +401,7 @@ pub fn streams_end_in_order_when_their_node_does(runtime: &Runtime) {
 }
 
 #[cfg(unix)]
-pub fn a_browser_that_comes_while_a_node_drains_is_told_to_come_again(runtime: &Runtime) {
+pub fn a_browser_that_connects_during_a_drain_is_asked_to_retry(runtime: &Runtime) {
     // A client that never answers the close frame prolongs the drain, which leaves time for the assertions.
     let mut server = runtime.start(&["WRS_DRAIN_TIMEOUT=60000"]);
     let channel = server.create(r#"{"pattern":"pub-sub","history":true}"#);

@@ -10,7 +10,7 @@ use wrs_tests::real::{ClosedPort, Runtime, Server};
 const DAY_MS: u64 = 86_400_000;
 const MOST: u64 = 1 << 53;
 
-pub fn a_channel_is_created_as_its_creator_wants_it(runtime: &Runtime) {
+pub fn a_channel_is_created_with_the_requested_settings(runtime: &Runtime) {
     let server = runtime.start(&[]);
     for (body, timeout, limit) in [
         (json!({"pattern": "echo"}), json!(DAY_MS), json!(-1)),
@@ -54,7 +54,7 @@ pub fn a_channel_is_created_as_its_creator_wants_it(runtime: &Runtime) {
     assert_eq!(answer["data"]["port"], 443);
 }
 
-pub fn a_wrong_member_is_refused_and_named(runtime: &Runtime) {
+pub fn an_invalid_field_is_refused_and_named(runtime: &Runtime) {
     let server = runtime.start(&[]);
     for (body, name) in [
         ("", "pattern"),
@@ -182,7 +182,7 @@ pub fn channels_are_listed_in_order_and_in_pages(runtime: &Runtime) {
     }
 }
 
-pub fn a_long_list_goes_at_its_readers_pace(runtime: &Runtime) {
+pub fn a_long_list_is_sent_at_its_readers_pace(runtime: &Runtime) {
     const CHANNELS: usize = 4_000;
     let server = runtime.start(&[]);
     let mut http = server.http();
@@ -252,7 +252,7 @@ pub fn pages_are_html(runtime: &Runtime) {
         assert!(text.starts_with("<!doctype html>") || text.starts_with("<!DOCTYPE html>"), "{path}");
         for source in text.split("src=\"").skip(1).chain(text.split("<link").skip(1)) {
             let source = source.split('"').next().unwrap();
-            assert!(!source.contains("//"), "{path} loads from elsewhere: {source}");
+            assert!(!source.contains("//"), "{path} loads an external resource: {source}");
         }
     }
     for asset in server.get("/docs").text().split(&['"', '\''][..]).filter(|text| text.starts_with("/docs/")) {
@@ -283,10 +283,10 @@ pub fn the_openapi_document_describes_every_resource(runtime: &Runtime) {
     }
 }
 
-pub fn a_node_says_how_it_is(runtime: &Runtime) {
+pub fn a_node_reports_its_health(runtime: &Runtime) {
     let server = runtime.start(&["WRS_AUTH=true", "WRS_AUTH_TOKEN=secret"]);
     for path in ["/healthz", "/readyz"] {
-        assert_eq!(server.get(path).status, 200, "{path} is never guarded");
+        assert_eq!(server.get(path).status, 200, "{path} never requires authentication");
         assert_eq!(server.send("HEAD", path, &[], "").status, 200, "{path}");
     }
     server.get("/metrics").problem(401);
@@ -319,7 +319,7 @@ pub fn metrics_are_prometheus_text(runtime: &Runtime) {
     }
 }
 
-pub fn head_answers_as_get_without_a_body(runtime: &Runtime) {
+pub fn head_responds_like_get_without_a_body(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.channel("echo");
     let mut http = server.http();
@@ -334,7 +334,7 @@ pub fn head_answers_as_get_without_a_body(runtime: &Runtime) {
     }
 }
 
-pub fn options_say_what_a_resource_has(runtime: &Runtime) {
+pub fn options_lists_the_methods_of_a_resource(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.channel("echo");
     for (path, wanted) in [
@@ -373,7 +373,7 @@ pub fn another_method_is_405_with_allow(runtime: &Runtime) {
     }
 }
 
-pub fn what_is_no_resource_is_404(runtime: &Runtime) {
+pub fn an_unknown_path_is_404(runtime: &Runtime) {
     let server = runtime.start(&[]);
     for path in ["/nothing", "/channels/0000-0000/nothing", "/channels/create?pattern=echo", "/Channels", "/readme/x"] {
         for method in ["GET", "POST", "DELETE", "PUT"] {
@@ -396,7 +396,7 @@ pub fn every_page_may_use_the_api_by_default(runtime: &Runtime) {
     assert_eq!(allowed(&[origin], "GET", "/channels", ""), (200, any.clone()));
     assert_eq!(allowed(&[], "GET", "/channels", ""), (200, any.clone()));
     assert_eq!(allowed(&[origin], "POST", "/channels", r#"{"pattern":"echo"}"#), (201, any.clone()));
-    assert_eq!(allowed(&[origin], "GET", "/nothing", ""), (404, any.clone()), "a page may read why");
+    assert_eq!(allowed(&[origin], "GET", "/nothing", ""), (404, any.clone()), "a page can read the reason");
     let preflight = [
         origin,
         ("Access-Control-Request-Method", "POST"),
@@ -409,7 +409,7 @@ pub fn every_page_may_use_the_api_by_default(runtime: &Runtime) {
     assert!(fields.contains("content-type") && fields.contains("authorization"), "{fields}");
 }
 
-pub fn a_list_of_origins_is_kept_to(runtime: &Runtime) {
+pub fn a_list_of_origins_is_enforced(runtime: &Runtime) {
     let server = runtime.start(&["WRS_CORS_ORIGINS=https://a.example https://b.example:8443"]);
     let (listed, foreign) = (("Origin", "https://b.example:8443"), ("Origin", "https://b.example"));
     let body = r#"{"pattern":"echo"}"#;
@@ -423,13 +423,13 @@ pub fn a_list_of_origins_is_kept_to(runtime: &Runtime) {
         server.send(method, path, &[("Origin", "null")], body).problem(403);
     }
     let read = server.send("GET", "/channels", &[foreign], "");
-    assert_eq!((read.status, read.header("Access-Control-Allow-Origin")), (200, None), "read, but by no page");
+    assert_eq!((read.status, read.header("Access-Control-Allow-Origin")), (200, None), "the request is served, but no page can read it");
     let preflight = [foreign, ("Access-Control-Request-Method", "POST")];
     assert_eq!(server.send("OPTIONS", "/channels", &preflight, "").header("Access-Control-Allow-Origin"), None);
     assert_eq!(server.post("/channels", body).status, 201, "no page at all");
 }
 
-pub fn the_operators_resources_answer_no_foreign_page(runtime: &Runtime) {
+pub fn operator_endpoints_are_closed_to_other_origins(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let kept = server.channel("echo");
     let foreign = ("Origin", "https://app.example");
@@ -450,7 +450,7 @@ pub fn the_operators_resources_answer_no_foreign_page(runtime: &Runtime) {
 }
 
 /// Once a change is confirmed, every shard reflects it. The test opens two connections per shard in order to reach them all.
-pub fn a_change_is_seen_everywhere_once_it_is_answered(runtime: &Runtime) {
+pub fn an_acknowledged_change_is_visible_on_every_shard(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let mut conns: Vec<_> = (0..runtime.shards * 2).map(|_| server.http()).collect();
     for round in 0..10 {
@@ -476,7 +476,7 @@ pub fn ids_never_collide_however_short(runtime: &Runtime) {
     for _ in 0..100 {
         let response = http.call("POST", "/channels", r#"{"pattern":"echo"}"#);
         assert_eq!(response.status, 201);
-        assert!(ids.insert(response.json()["data"]["id"].to_string()), "an id of 256 was given twice");
+        assert!(ids.insert(response.json()["data"]["id"].to_string()), "one of the 256 ids was issued twice");
     }
     let full = http.call("POST", "/channels", r#"{"pattern":"echo"}"#);
     full.problem(503);
@@ -486,7 +486,7 @@ pub fn ids_never_collide_however_short(runtime: &Runtime) {
     assert_eq!(http.call("POST", "/channels", r#"{"pattern":"echo"}"#).status, 201, "there is room again");
 }
 
-pub fn limits_of_size_have_their_statuses(runtime: &Runtime) {
+pub fn each_size_limit_has_its_status(runtime: &Runtime) {
     let server = runtime.start(&["WRS_MAX_HEADER_SIZE=2KiB", "WRS_MAX_BODY_SIZE=100"]);
     server.get(&format!("/channels?x={}", "x".repeat(3000))).problem(414);
     server.send("GET", "/channels", &[("X", &"x".repeat(3000))], "").problem(431);

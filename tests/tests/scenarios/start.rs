@@ -7,7 +7,7 @@ use std::net::{TcpListener, TcpStream};
 use wrs_tests::real::LateRing;
 use wrs_tests::real::{Certificate, Runtime, exit_of, exit_unread, upgrade_request};
 
-pub fn the_node_says_where_it_listens(runtime: &Runtime) {
+pub fn the_node_logs_where_it_listens(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let log = server.log();
     assert!(log[0].contains(&format!("listening on http://127.0.0.1:{}", server.port)), "{log:?}");
@@ -99,7 +99,7 @@ pub fn the_cluster_port_in_use_is_exit_1(runtime: &Runtime) {
 /// Restarts the node immediately, like a supervisor. Resources that the kernel still holds for the old process must not block
 /// either port.
 #[cfg(unix)]
-pub fn a_node_that_has_ended_starts_again_at_once_on_its_ports(runtime: &Runtime) {
+pub fn a_stopped_node_restarts_immediately_on_its_ports(runtime: &Runtime) {
     const SETTINGS: [&str; 1] = ["WRS_DRAIN_TIMEOUT=400"];
     let mut server = runtime.start(&SETTINGS);
     for (round, signal) in ["KILL", "TERM", "KILL", "TERM", "KILL"].into_iter().enumerate() {
@@ -216,7 +216,7 @@ pub fn the_log_can_be_json(runtime: &Runtime) {
 }
 
 /// The node keeps serving while its log output is blocked, as by Ctrl-S in a terminal, a stuck log driver or a full pipe.
-pub fn a_log_that_nobody_reads_stops_nothing(runtime: &Runtime) {
+pub fn an_unread_log_does_not_block_the_node(runtime: &Runtime) {
     const AT_ONCE: usize = 500;
     let server = runtime.start(&["WRS_DEBUG=true"]);
     let mut client = server.join(&server.channel("echo"));
@@ -226,7 +226,7 @@ pub fn a_log_that_nobody_reads_stops_nothing(runtime: &Runtime) {
     while server.metric("wrs_log_lines_dropped_total") == 0 {
         http.write(&refused);
         for _ in 0..AT_ONCE {
-            assert_eq!(http.read().status, 404, "each of them is a line");
+            assert_eq!(http.read().status, 404, "each request logs one line");
         }
         client.send("messages go on");
         assert_eq!(client.text(), "messages go on");
@@ -239,7 +239,7 @@ pub fn a_log_that_nobody_reads_stops_nothing(runtime: &Runtime) {
     server.logged("pattern=pub-sub");
 }
 
-pub fn a_node_that_nobody_reads_ends_all_the_same(runtime: &Runtime) {
+pub fn a_node_whose_output_is_unread_still_exits(runtime: &Runtime) {
     let taken = TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let port = taken.local_addr().unwrap().port().to_string();
     assert_eq!(exit_unread(*runtime, &["-p", &port, "-n", "0"]), Some(1));

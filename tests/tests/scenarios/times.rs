@@ -9,7 +9,7 @@ fn with_timeout(server: &Server, timeout: impl std::fmt::Display) -> Channel {
 }
 
 fn countdown(server: &Server, channel: &Channel) -> i64 {
-    server.look(channel).expect("the channel is there")["countdown"].as_i64().unwrap()
+    server.look(channel).expect("the channel exists")["countdown"].as_i64().unwrap()
 }
 
 pub fn a_timeout_of_0_deletes_at_once_after_the_201(runtime: &Runtime) {
@@ -18,10 +18,10 @@ pub fn a_timeout_of_0_deletes_at_once_after_the_201(runtime: &Runtime) {
     assert_eq!(response.status, 201);
     assert_eq!(response.json()["data"]["countdown"], 0);
     let path = response.header("Location").unwrap().to_owned();
-    until("the channel has gone", || (server.get(&path).status == 404).then_some(()));
+    until("the channel has expired", || (server.get(&path).status == 404).then_some(()));
 }
 
-pub fn a_channel_ends_after_its_timeout(runtime: &Runtime) {
+pub fn a_channel_expires_after_its_timeout(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let start = Instant::now();
     let channel = with_timeout(&server, 1_500);
@@ -44,7 +44,7 @@ pub fn a_message_prolongs_a_channel(runtime: &Runtime) {
     let mut last = Instant::now();
     // Keep the channel alive beyond its timeout. Each message resets the countdown.
     for _ in 0..7 {
-        until("some of the countdown is over", || (countdown(&server, &channel) < 1_200).then_some(()));
+        until("part of the countdown has elapsed", || (countdown(&server, &channel) < 1_200).then_some(()));
         last = Instant::now();
         client.send(r#"{"type":"request"}"#);
         other.text();
@@ -53,11 +53,11 @@ pub fn a_message_prolongs_a_channel(runtime: &Runtime) {
     assert!(last.elapsed() >= Duration::from_millis(1_500), "{:?}", last.elapsed());
 }
 
-pub fn a_message_answered_with_an_error_prolongs_too(runtime: &Runtime) {
+pub fn a_message_that_gets_an_error_also_prolongs_a_channel(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = with_timeout(&server, 60_000);
     let mut client = server.join(&channel);
-    until("some of the countdown is over", || (countdown(&server, &channel) < 59_900).then_some(()));
+    until("part of the countdown has elapsed", || (countdown(&server, &channel) < 59_900).then_some(()));
     let before = Instant::now();
     client.send("no envelope");
     assert_eq!(client.json()["code"], "malformed");
@@ -65,7 +65,7 @@ pub fn a_message_answered_with_an_error_prolongs_too(runtime: &Runtime) {
     assert!(left >= 60_000 - i64::try_from(before.elapsed().as_millis()).unwrap() - 1, "{left}");
 }
 
-pub fn a_client_that_says_nothing_prolongs_nothing(runtime: &Runtime) {
+pub fn a_silent_client_does_not_prolong_a_channel(runtime: &Runtime) {
     let server = runtime.start(&["WRS_PING_INTERVAL=700"]);
     let channel = with_timeout(&server, 2_000);
     let start = Instant::now();

@@ -11,7 +11,7 @@ fn encrypted(runtime: &Runtime, certificate: &Certificate, more: &[&str]) -> Ser
     runtime.start(&settings).trusting(certificate)
 }
 
-pub fn rest_and_websockets_work_by_tls(runtime: &Runtime) {
+pub fn rest_and_websockets_work_over_tls(runtime: &Runtime) {
     let certificate = Certificate::new();
     let server = encrypted(runtime, &certificate, &[]);
     assert!(server.log()[0].contains("https://127.0.0.1:"), "{:?}", server.log());
@@ -50,7 +50,7 @@ pub fn certificates_are_read_again_on_sighup(runtime: &Runtime) {
 }
 
 #[cfg(unix)]
-pub fn a_bad_certificate_leaves_the_old_one(runtime: &Runtime) {
+pub fn a_bad_certificate_does_not_replace_the_old_one(runtime: &Runtime) {
     let certificate = Certificate::new();
     let server = encrypted(runtime, &certificate, &[]);
     let path = certificate.directory().join("cert.pem");
@@ -64,7 +64,7 @@ pub fn a_bad_certificate_leaves_the_old_one(runtime: &Runtime) {
     assert_eq!(server.get("/channels").status, 200);
 }
 
-pub fn plain_http_on_the_tls_port_is_told_so(runtime: &Runtime) {
+pub fn plain_http_on_the_tls_port_gets_an_explanation(runtime: &Runtime) {
     let certificate = Certificate::new();
     let server = encrypted(runtime, &certificate, &[]);
     for body in ["", r#"{"pattern":"echo"}"#, &"x".repeat(200_000)] {
@@ -76,7 +76,7 @@ pub fn plain_http_on_the_tls_port_is_told_so(runtime: &Runtime) {
     assert_eq!(server.get("/channels").json()["data"].as_array().unwrap().len(), 0, "nothing is done without TLS");
 }
 
-pub fn rubbish_on_the_tls_port_harms_nobody(runtime: &Runtime) {
+pub fn garbage_on_the_tls_port_is_harmless(runtime: &Runtime) {
     let certificate = Certificate::new();
     let server = encrypted(runtime, &certificate, &[]);
     let channel = server.channel("echo");
@@ -107,7 +107,7 @@ pub fn a_handshake_that_takes_too_long_is_cut_off(runtime: &Runtime) {
     shaken.read().problem(408);
 }
 
-pub fn large_messages_pass_by_tls(runtime: &Runtime) {
+pub fn large_messages_are_relayed_over_tls(runtime: &Runtime) {
     let certificate = Certificate::new();
     let server = encrypted(runtime, &certificate, &[]);
     let channel = server.channel("pub-sub");
@@ -120,7 +120,7 @@ pub fn large_messages_pass_by_tls(runtime: &Runtime) {
 }
 
 #[cfg(unix)]
-pub fn a_drain_by_tls_says_1001(runtime: &Runtime) {
+pub fn a_drain_closes_tls_clients_with_1001(runtime: &Runtime) {
     let certificate = Certificate::new();
     let mut server = encrypted(runtime, &certificate, &[]);
     let channel = server.channel("echo");
@@ -130,7 +130,7 @@ pub fn a_drain_by_tls_says_1001(runtime: &Runtime) {
     assert_eq!(server.wait().code(), Some(0));
 }
 
-pub fn a_client_that_ends_its_side_by_tls_is_gone(runtime: &Runtime) {
+pub fn a_half_closed_tls_client_is_removed(runtime: &Runtime) {
     let certificate = Certificate::new();
     let server = encrypted(runtime, &certificate, &[]);
     let channel = server.channel("pub-sub");
@@ -144,7 +144,7 @@ pub fn a_client_that_ends_its_side_by_tls_is_gone(runtime: &Runtime) {
         }
         client.socket.get_ref().finish();
         assert_eq!(witness.text(), "the last word");
-        until("its seat is free", || (server.clients(&channel) == 1).then_some(()));
+        until("the client slot is free", || (server.clients(&channel) == 1).then_some(()));
         assert_eq!(client.recv(), Got::Lost);
     }
 }

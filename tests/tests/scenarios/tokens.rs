@@ -31,7 +31,7 @@ fn sender(server: &Server, channel: &Channel) -> Channel {
     pass(server, channel, r#"{"may":["send"]}"#).1
 }
 
-pub fn who_only_listens_sends_nothing(runtime: &Runtime) {
+pub fn a_receive_only_token_cannot_publish(runtime: &Runtime) {
     for settings in [&["WRS_SHARDS=1"][..], &["WRS_SHARDS=3"]] {
         let server = runtime.start(settings);
         let channel = server.channel("pub-sub");
@@ -51,7 +51,7 @@ pub fn who_only_listens_sends_nothing(runtime: &Runtime) {
     }
 }
 
-pub fn who_only_sends_gets_nothing(runtime: &Runtime) {
+pub fn a_send_only_token_receives_nothing(runtime: &Runtime) {
     for settings in [&["WRS_SHARDS=1"][..], &["WRS_SHARDS=3"]] {
         let server = runtime.start(settings);
         for body in [r#"{"pattern":"pub-sub","clientLimit":1}"#, r#"{"pattern":"pub-sub","history":true}"#] {
@@ -59,7 +59,7 @@ pub fn who_only_sends_gets_nothing(runtime: &Runtime) {
             let sender = sender(&server, &channel);
             let mut full = server.join(&channel);
             let mut sends = server.join(&sender);
-            assert_eq!(server.clients(&channel), 1, "who only sends is no client");
+            assert_eq!(server.clients(&channel), 1, "a send-only connection does not count as a client");
             full.send("not for all");
             assert_eq!(full.text(), "not for all");
             sends.send("one");
@@ -71,14 +71,14 @@ pub fn who_only_sends_gets_nothing(runtime: &Runtime) {
                 answer.problem(403);
                 assert_eq!(answer.json()["code"], "may-not-receive", "{path}");
             }
-            assert_eq!(sends.leave(1000), 1000, "nothing came before the answer to its close");
+            assert_eq!(sends.leave(1000), 1000, "nothing arrived before the response to its close frame");
             full.send("three");
             assert_eq!(full.text(), "three");
         }
     }
 }
 
-pub fn who_only_sends_hears_replies_to_its_own_requests(runtime: &Runtime) {
+pub fn a_send_only_token_receives_replies_to_its_own_requests(runtime: &Runtime) {
     for settings in [&["WRS_SHARDS=1"][..], &["WRS_SHARDS=3"]] {
         let server = runtime.start(settings);
         for pattern in ["req-repl", "fan-in-out"] {
@@ -102,11 +102,11 @@ pub fn who_only_sends_hears_replies_to_its_own_requests(runtime: &Runtime) {
             sends.send(&n.to_string());
         }
         let got: Vec<Vec<String>> = workers.iter_mut().map(|worker| (0..3).map(|_| worker.text()).collect()).collect();
-        assert_eq!(got, [["0", "2", "4"], ["1", "3", "5"]], "it takes no turns");
+        assert_eq!(got, [["0", "2", "4"], ["1", "3", "5"]], "the client is not assigned any work");
     }
 }
 
-pub fn a_revoked_token_puts_its_holders_out(runtime: &Runtime) {
+pub fn revoking_a_token_disconnects_its_clients(runtime: &Runtime) {
     let server = runtime.start(&["WRS_SHARDS=3"]);
     let channel = server.create(r#"{"pattern":"pub-sub","history":true}"#);
     let (listener, listens) = pass(&server, &channel, r#"{"may":["receive"]}"#);
@@ -132,7 +132,7 @@ pub fn a_revoked_token_puts_its_holders_out(runtime: &Runtime) {
     assert_eq!(server.clients(&channel), 2);
 }
 
-pub fn a_token_ends_by_itself(runtime: &Runtime) {
+pub fn a_token_expires(runtime: &Runtime) {
     let server = runtime.start(&["WRS_SHARDS=2"]);
     let channel = server.channel("pub-sub");
     let (_, brief) = pass(&server, &channel, r#"{"may":["receive","send"],"ttl":"1500ms"}"#);
@@ -147,7 +147,7 @@ pub fn a_token_ends_by_itself(runtime: &Runtime) {
     assert_eq!(own(&server, &channel, "GET", "", "").json()["data"], serde_json::json!([]));
 }
 
-pub fn only_an_owner_gives_tokens_away(runtime: &Runtime) {
+pub fn only_an_owner_issues_tokens(runtime: &Runtime) {
     let server = runtime.start(&["WRS_AUTH=true", "WRS_AUTH_TOKEN=s3cret-api", "WRS_AUTH_RESOURCES=manage"]);
     let api = [("Authorization", "Bearer s3cret-api")];
     let created = server.send("POST", "/channels", &api, r#"{"pattern":"pub-sub"}"#).json();
@@ -172,7 +172,7 @@ pub fn only_an_owner_gives_tokens_away(runtime: &Runtime) {
     server.send("GET", &tokens, &api, "").problem(404);
 }
 
-pub fn a_deleted_channel_closes_who_only_sends_too(runtime: &Runtime) {
+pub fn deleting_a_channel_also_closes_send_only_clients(runtime: &Runtime) {
     let server = runtime.start(&["WRS_SHARDS=3"]);
     let channel = server.channel("pub-sub");
     let mut sends: Vec<_> = (0..3).map(|_| server.join(&sender(&server, &channel))).collect();

@@ -60,7 +60,7 @@ impl Facts {
         Ok(())
     }
 
-    /// Returns the facts extended by the state of `place`, which is one of `places`, and whether it has committed a new
+    /// Returns the facts extended by the state of `node`, which is one of `nodes`, and whether it has committed a new
     /// entry.
     ///
     /// Checks State Machine Safety, Election Safety and Leader Completeness, and that a new commit is durable on a
@@ -70,11 +70,11 @@ impl Facts {
         let mut commits = false;
         for index in FOUNDED..=machine.log().committed() {
             let Some((term, payload)) = place.entry(index) else {
-                return Err(format!("node {who} commits {index} without it"));
+                return Err(format!("node {who} commits {index} without having that entry"));
             };
             match facts.committed.get(index as usize - 1) {
                 Some(known) if known.term != term || known.payload != payload => {
-                    return Err(format!("node {who} commits another {index}"));
+                    return Err(format!("node {who} commits a different entry at {index}"));
                 }
                 Some(_) => {}
                 None => {

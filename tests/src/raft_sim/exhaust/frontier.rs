@@ -44,7 +44,7 @@ impl Sets {
     pub(super) fn number(&mut self, set: &[u32]) -> u32 {
         let number = *self.numbers.entry(digest_of(&set)).or_insert(self.sets.len() as u32);
         match self.sets.get(number as usize) {
-            Some(known) => assert!(**known == *set, "two sets with one digest"),
+            Some(known) => assert!(**known == *set, "two sets have the same hash"),
             None => self.sets.push(set.into()),
         }
         number
@@ -64,7 +64,7 @@ impl Sets {
     }
 }
 
-/// The message sets with which a `Mark` has been visited. None covers another, and there is usually only one.
+/// The message sets with which a `StateKey` has been visited. None covers another, and there is usually only one.
 enum Seen {
     One(u32),
     More(Box<[u32]>),

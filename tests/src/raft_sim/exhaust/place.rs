@@ -50,8 +50,7 @@ impl Place {
     pub(super) fn new(id: usize, hard: HardState, durable: Vec<Entry>) -> Place {
         let boot = Boot { hard, snapshot: snapshot(), entries: durable.clone(), applied: FOUNDED, ..Boot::default() };
         let machine = Raft::new(config(id), boot, Time::ZERO).unwrap();
-        let (life, mortal) = (0, true);
-        Place { id, machine, pending: Vec::new(), hard, durable, life, mortal }
+        Place { id, machine, pending: Vec::new(), hard, durable, life: 0, mortal: true }
     }
 
     /// A hash of the node's state that ignores ids, its disk and its knowledge of peers.
@@ -68,7 +67,7 @@ impl Place {
         digest_of(&(self.outline(), disk, self.machine.log().stable(), self.mortal))
     }
 
-    /// A hash of everything that determines the node's future behaviour. With `merged`, it omits leader state that has
+    /// A hash of everything that determines the node's future behaviour. With `reduced`, it omits leader state that has
     /// no effect.
     pub(super) fn digest(&mut self, merged: bool) -> u64 {
         // Time stands still, so the randomized election timeout has no effect.
@@ -88,7 +87,7 @@ impl Place {
             let known = self.hard;
             let changed = hard.term == known.term && known.vote.is_some() && hard.vote != known.vote;
             if hard.term < known.term || changed {
-                return Err(format!("node {} goes back behind its word: {known:?}, {hard:?}", self.id + 1));
+                return Err(format!("node {} lowers its term or changes its vote: {known:?}, {hard:?}", self.id + 1));
             }
             self.hard = hard;
         }
@@ -199,7 +198,7 @@ impl Place {
         self.give(Input::Persisted { record })
     }
 
-    /// Returns the possible nodes after a crash: one for each prefix of the pending records, up to a length of `most`.
+    /// Returns the possible nodes after a crash: one for each prefix of the pending records, up to a length of `max`.
     pub(super) fn crashed(&self, most: usize) -> Result<Vec<Place>, String> {
         let mut disk = self.clone();
         let mut back: Vec<Place> = Vec::new();

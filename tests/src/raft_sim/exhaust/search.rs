@@ -157,7 +157,7 @@ impl Search {
     fn number_message(&mut self, message: Message) -> u32 {
         let number = *self.message_numbers.entry(digest_of(&message)).or_insert(self.messages.len() as u32);
         match self.messages.get(number as usize) {
-            Some(known) => assert_eq!(*known, message, "two messages with one digest"),
+            Some(known) => assert_eq!(*known, message, "two messages have the same hash"),
             None => self.messages.push(message),
         }
         number
@@ -166,7 +166,7 @@ impl Search {
     fn number_facts(&mut self, facts: Facts) -> u32 {
         let number = *self.facts_numbers.entry(digest_of(&facts)).or_insert(self.facts.len() as u32);
         match self.facts.get(number as usize) {
-            Some(known) => assert_eq!(*known, facts, "different facts with one digest"),
+            Some(known) => assert_eq!(*known, facts, "different facts have the same hash"),
             None => self.facts.push(facts),
         }
         number
@@ -408,7 +408,7 @@ impl Search {
             state.network = self.sets.number(&network);
         }
         self.scratch = network;
-        if more { self.named(state).map_err(|rule| (rule, "an answer".into())) } else { Ok(state) }
+        if more { self.named(state).map_err(|rule| (rule, "a response".into())) } else { Ok(state) }
     }
 
     // Symmetry reduction.
@@ -441,7 +441,7 @@ impl Search {
                 least = Some(renamed);
             }
         }
-        least.ok_or_else(|| "no names".into())
+        least.ok_or_else(|| "no permutation sorts the nodes".into())
     }
 
     fn rename_set(&mut self, number: u32, which: usize) -> u32 {
@@ -461,7 +461,7 @@ impl Search {
         named
     }
 
-    /// Returns the node state under permutation `which`, by replaying its renamed events. The result must have the same
+    /// Returns the node state under `permutation`, by replaying its renamed events. The result must have the same
     /// shape.
     fn rename_place(&mut self, number: u32, which: usize) -> Result<u32, String> {
         if which == 0 {
@@ -477,11 +477,11 @@ impl Search {
                 let before = self.rename_place(before, which)?;
                 let event = self.rename_event(event, which);
                 let outcome = self.outcome(before, event).map_err(|rule| rule.to_string())?;
-                outcome.get(branch).ok_or("nodes are not alike")?.place
+                outcome.get(branch).ok_or("nodes are not symmetric")?.place
             }
         };
         if self.kept[named as usize].shape != self.kept[number as usize].shape {
-            return Err("nodes are not alike".into());
+            return Err("nodes are not symmetric".into());
         }
         self.kept[number as usize].renamed[which] = Some(named);
         Ok(named)
@@ -505,7 +505,7 @@ impl Search {
                     same &= self.rename_place(branch.place, which)? == other.place && sent == others;
                 }
                 if !same {
-                    return Err(format!("nodes are not alike: {}", self.describe(self.place(named).id, event)));
+                    return Err(format!("nodes are not symmetric: {}", self.describe(self.place(named).id, event)));
                 }
             }
         }

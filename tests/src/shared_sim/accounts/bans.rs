@@ -109,7 +109,7 @@ fn ban_during(world: &mut World, millis: u64, fail: impl Fn(&mut World), heal: f
     });
     for client in banned.streams.iter().chain(&banned.reads) {
         let text = world.text(*client);
-        ensure(!text.contains(&scene.secret), || format!("a banned user has got {text}"))?;
+        ensure(!text.contains(&scene.secret), || format!("a banned user received {text}"))?;
     }
     recovered
 }
@@ -199,5 +199,5 @@ pub fn of_a_crowd(world: &mut World) -> Check {
     world.fleet.relays[USERS].resume();
     world.wait(1_000);
     let leaks = crowd.iter().filter(|client| world.text(**client).contains("secret")).count();
-    ensure(leaks == 0, || format!("{leaks} connections of a banned user have got a later message"))
+    ensure(leaks == 0, || format!("{leaks} connections of a banned user received a later message"))
 }

@@ -30,7 +30,7 @@ fn publish(world: &mut World, token: &str, text: &str) -> Check<bool> {
     }
     world.wait(0);
     let is_stored = !stored::take_appended(&mut world.fleet.engine).is_empty();
-    // A client that has closed its connection cannot be told.
+    // A client that has closed its connection cannot be notified.
     if !is_stored && way < 4 {
         world.has_received(client, "has used its share")?;
     }
@@ -102,7 +102,7 @@ fn connection_id(world: &mut World, relay: usize, token: &str) -> Check<String> 
     let client = world.connect(relay, "/connect", token)?;
     let text = world.text(client);
     let id = text.split_once(r#""client":""#).and_then(|(_, rest)| rest.split('"').next());
-    id.map(str::to_owned).ok_or_else(|| format!("no id is in {text}"))
+    id.map(str::to_owned).ok_or_else(|| format!("there is no id in {text}"))
 }
 
 pub fn ask_relays(world: &mut World) -> Check {
@@ -122,7 +122,7 @@ pub fn ask_relays(world: &mut World) -> Check {
         }
         let statuses: Vec<u16> = requests.iter().map(|request| world.await_status(*request)).collect::<Check<_>>()?;
         let refused = statuses.iter().filter(|status| **status == 429).count();
-        ensure(refused == requests.len() - WAITING_REQUESTS, || format!("a user's requests have got {statuses:?}"))?;
+        ensure(refused == requests.len() - WAITING_REQUESTS, || format!("a user's requests got {statuses:?}"))?;
     }
     let disconnect = world.request(USERS, &format!("DELETE /connections/{remote}"), API_TOKEN, "");
     world.expect(disconnect, 200)

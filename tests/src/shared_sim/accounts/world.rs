@@ -195,7 +195,7 @@ impl World {
 
     pub fn expect(&mut self, client: Client, status: u16) -> Check {
         let is_expected = self.await_status(client)? == status;
-        ensure(is_expected, || format!("in place of {status}, a client has got {}", self.text(client)))
+        ensure(is_expected, || format!("expected {status}, but a client got {}", self.text(client)))
     }
 
     pub fn has_received(&self, client: Client, part: &str) -> Check {

@@ -216,7 +216,7 @@ impl World {
         self.set_replication(false);
         self.work(EVICTION)?;
         if primary == self.stage.fleet.engine.primary_of(&key_of(FEED)) {
-            ensure!(self.consumer.resynced_at >= self.stage.reset_at, "the feed has got no resync");
+            ensure!(self.consumer.resynced_at >= self.stage.reset_at, "the feed received no resync");
         }
         Ok(())
     }

@@ -14,7 +14,7 @@ const MEMBERS: usize = USERS + 3;
 /// A list with members of a relay without a lease waits for the next renewal of the leases.
 const RENEWAL: u64 = 1_000;
 
-/// What a subscriber has been told.
+/// What a subscriber has received.
 #[derive(Default)]
 struct View {
     /// `None` until the first list is complete.

@@ -1,9 +1,9 @@
 //! Simulates an application on three relays through the failures that the manual lists.
 //!
 //! Users enter rooms and set states, a backend reads a feed and receives webhooks, dashboards mirror a wildcard, and rights are
-//! withdrawn. Pages and batches hold two or three items. In every step, each client compares what it was told with the truth:
+//! withdrawn. Pages and batches hold two or three items. In every step, each client compares what it received with the truth:
 //! - Nothing is late. A change takes `LAG`, or as long as the current failure allows (`failures`).
-//! - Nobody leaves who has not been absent, and no state, value or message follows a newer one.
+//! - A user leaves only after being absent, and no state, value or message follows a newer one.
 //! - Each confirmed message reaches the feed and the webhooks, unless the engine has lost it.
 //! - They get nothing again that they had before the failure, and a repeat has the same cursor and id.
 //! - No message that is published after a recheck reaches the user whom it has refused.

@@ -21,7 +21,7 @@ pub fn room(room: usize) -> &'static str {
 }
 
 pub fn parse_room(name: &serde_json::Value) -> usize {
-    ROOM_NAMES.iter().position(|room| name == room).unwrap_or_else(|| panic!("{name} is no room"))
+    ROOM_NAMES.iter().position(|room| name == room).unwrap_or_else(|| panic!("{name} is not a room"))
 }
 
 pub fn device(number: u64) -> String {

@@ -20,7 +20,7 @@ pub struct Message {
 
 pub fn parse_number(data: &Value) -> u64 {
     let number = data.as_str().and_then(|data| data.trim_matches(['<', '>']).parse().ok());
-    number.unwrap_or_else(|| panic!("{data} is no message"))
+    number.unwrap_or_else(|| panic!("{data} is not a message"))
 }
 
 #[derive(Default)]

@@ -17,7 +17,7 @@ fn receive(connection: &mut Connection, relays: &mut [Relay]) -> Result<Vec<Valu
 pub struct Record {
     /// The message at each cursor of each channel.
     messages: BTreeMap<(String, String), String>,
-    /// The messages of which a publisher was told that they were stored, or that they were not.
+    /// The messages whose publisher got a definite result: stored or not stored.
     pub results: BTreeMap<String, bool>,
     pub deliveries: usize,
     pub resets: usize,
@@ -187,7 +187,7 @@ impl Publisher {
     pub fn step(&mut self, relays: &mut [Relay], record: &mut Record) -> Result<(), String> {
         for object in receive(&mut self.connection, relays)?.iter().filter(|object| object["event"] != "hello") {
             let pending = object["id"].as_str().and_then(|id| self.pending.remove_entry(id));
-            let (data, channel) = pending.ok_or_else(|| format!("a publisher has got {object}"))?;
+            let (data, channel) = pending.ok_or_else(|| format!("a publisher received {object}"))?;
             match (object["cursor"].as_str(), object["status"].as_u64()) {
                 (Some(cursor), _) => {
                     record.add(&channel, cursor, &data)?;
@@ -195,7 +195,7 @@ impl Publisher {
                 }
                 (None, Some(503)) => _ = record.results.insert(data, false),
                 (None, Some(504)) => record.unconfirmed += 1,
-                _ => return Err(format!("a publisher has got {object}")),
+                _ => return Err(format!("a publisher received {object}")),
             }
         }
         Ok(())

@@ -237,7 +237,7 @@ impl World {
         }
         let appended: BTreeSet<_> = self.appended.iter().collect();
         match self.record.results.iter().find(|(data, is_stored)| appended.contains(data) != **is_stored) {
-            Some((data, is_stored)) => Err(format!("the publisher of {data} was told that it is stored: {is_stored}")),
+            Some((data, is_stored)) => Err(format!("the receipt of {data} is wrong, it claims stored: {is_stored}")),
             None => Ok(()),
         }
     }
