@@ -136,7 +136,7 @@ scenarios! {
     operator {
         any_node_reaches_all_clients_and_reports_a_silent_node [quick]
     }
-    attendance {
+    native_presence {
         users_stay_through_a_reload_on_another_node_and_leave_with_their_node
     }
     presence_state {
