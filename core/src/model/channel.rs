@@ -41,6 +41,9 @@ const NO_TOKEN: [u8; 32] = [0; 32];
 pub(crate) const SEND_BUFFER_MIN: usize = 4 << 10;
 /// The default `sendBuffer` of a channel that skips messages.
 const SKIP_BUFFER_DEFAULT: usize = 64 << 10;
+/// The longest that a relay keeps the entry of an unused shared channel. The engine keeps a history for at least 600 seconds after
+/// a renewal, and a subscription renews it every 200, so the entry goes first.
+const SHARED_IDLE_MS_MAX: u64 = 300_000;
 
 /// What happens to a subscriber that exceeds the channel's send buffer.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -288,6 +291,15 @@ impl Channel {
     /// Whether it is a feed whose sources are shared. All relays have it.
     pub(crate) fn is_shared_feed(&self) -> bool {
         self.shared && self.feed.is_some()
+    }
+
+    /// How long the catalogue keeps the channel without a use. The entry of a shared channel must not outlive its history, or this
+    /// relay would answer for a channel that the others report as absent.
+    pub(crate) fn idle_timeout_ms(&self) -> Option<u64> {
+        if self.shared && self.feed.is_none() {
+            return Some(self.timeout_ms.map_or(SHARED_IDLE_MS_MAX, |timeout| timeout.min(SHARED_IDLE_MS_MAX)));
+        }
+        self.timeout_ms
     }
 
     /// Whether a shard is the primary of its history. Otherwise every shard writes to the store itself.

@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::layers::{is_test, sources};
 
 /// Functions that read the field for a property which other channels have too, each with that property.
-const GENERAL_PROPERTIES: [(&str, &str); 5] = [
+const GENERAL_PROPERTIES: [(&str, &str); 6] = [
+    ("idle_timeout_ms", "every channel can have one"),
     ("has_primary", "false for durable channels too"),
     ("has_indirect_writers", "true for all feeds too"),
     ("name_for_wildcards", "absent for feeds and other patterns too"),

@@ -9,6 +9,7 @@ use crate::base::id::ChannelId;
 use crate::base::time::{Time, earlier};
 use crate::broker::bus::{Bus, Timer};
 use crate::broker::store;
+use crate::model::channel::Channel;
 
 /// The pause before an idle channel is checked again that the cluster has failed to delete.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -104,7 +105,7 @@ pub(in crate::broker) fn start(bus: &mut Bus, channel: ChannelId) {
 
 /// Returns whether a channel that was last used at `active` had timed out at `at`. Otherwise its timer is armed again.
 pub(in crate::broker) fn check(bus: &mut Bus, channel: ChannelId, at: Time, active: Time) -> bool {
-    let Some(timeout) = bus.catalogue.get(channel).and_then(|entry| entry.channel.timeout_ms) else { return false };
+    let Some(timeout) = bus.catalogue.channel(channel).and_then(Channel::idle_timeout_ms) else { return false };
     let timeout = if bus.catalogue.name_of(channel).is_some() { timeout.max(NAMED_TIMEOUT_MS_MIN) } else { timeout };
     let active = if store::is_kept_by_webhooks(bus.catalogue, channel) { bus.now } else { active };
     let deadline = active + Duration::from_millis(timeout);

@@ -24,7 +24,7 @@ impl PublisherReports {
         let mut timer = self.timers.remove(&channel).flatten();
         let has_publishers = bus.router.table.get(channel).is_some_and(|local| local.guests.is_some());
         let is_due = has_publishers && bus.catalogue.name_of(channel).is_some();
-        let timeout = bus.catalogue.get(channel).and_then(|entry| entry.channel.timeout_ms).filter(|_| is_due);
+        let timeout = bus.catalogue.get(channel).and_then(|entry| entry.channel.idle_timeout_ms()).filter(|_| is_due);
         let at = timeout.map(|timeout| bus.now + Duration::from_millis(timeout / 2).max(INTERVAL_MIN));
         bus.set_timer(&mut timer, Timer::PublisherReport(channel), at);
         if timer.is_some() {

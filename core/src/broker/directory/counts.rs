@@ -129,7 +129,9 @@ pub(in crate::broker) fn on_use(bus: &mut Bus, channel: ChannelId, at: Time) {
     let Some(local) = bus.router.table.at(slot) else { return };
     let previous = local.active;
     local.active = previous.max(at);
-    if let Some(timeout) = entry.channel.timeout_ms.filter(|_| !is_alone(bus)) {
+    if let Some(timeout) = entry.channel.idle_timeout_ms()
+        && !is_alone(bus)
+    {
         let left = (previous + Duration::from_millis(timeout)).since(bus.now);
         report(bus, channel, false, REPORT_DELAY.min(left / EXPIRY_DIVISOR));
     }

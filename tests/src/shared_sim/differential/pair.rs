@@ -255,10 +255,6 @@ impl Pair {
             if is_abandoned && self.call(Side::Relays, 0, format!("GET /channels/{name}"))?["status"] == 404 {
                 self.note(format!("{name} has expired in the engine, and is deleted on the node"));
                 self.call(Side::Node, 0, format!("DELETE /channels/{name}"))?;
-                // A relay keeps its entry until the `timeout`, and some routes trust that.
-                for relay in 0..RELAYS {
-                    self.call(Side::Relays, relay, format!("DELETE /channels/{name}"))?;
-                }
                 self.channels.remove(name);
                 self.count(permitted::listed(LIFETIME)?);
             }

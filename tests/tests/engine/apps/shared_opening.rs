@@ -157,6 +157,22 @@ fn get_reports_the_engine_and_does_not_keep_a_channel() {
 }
 
 #[test]
+fn an_entry_does_not_outlive_its_history() {
+    let mut relays = start(Kind::Single, &json!({"timeout": "1d"}), &["WRS_HOOKS=true"]);
+    publish(&mut relays, 0, "room:1");
+    let list_webhooks = |relays: &mut Relays| {
+        [0, 1].map(|relay| relays.request(relay, "GET", "/channels/room:1/hooks", API_TOKEN, "", "").status)
+    };
+    assert_eq!(list_webhooks(&mut relays), [200, 200]);
+    relays.wait(6 * MINUTE);
+    // The entries are gone, and the engine still has the channel.
+    assert_eq!(relays.manage(0, "GET", "/channels", "")["data"], json!([]));
+    assert_eq!(relays.manage(0, "GET", "/channels/room:1", "")["name"], "room:1");
+    relays.wait(6 * MINUTE);
+    assert_eq!(list_webhooks(&mut relays), [404, 404]);
+}
+
+#[test]
 fn put_without_settings_opens_a_channel() {
     let mut relays = start(Kind::Single, &json!({}), &[]);
     let put = |relays: &mut Relays, relay, text| outcome(relays, relay, "PUT", "/channels/room:1", API_TOKEN, text);
