@@ -80,6 +80,12 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         }
     }
 
+    /// The entry that is where the last lookup with this hint has found its key. It can be any entry, so the caller must check it.
+    #[inline]
+    pub(crate) fn entry_at(&self, hint: &Hint) -> Option<&(K, V)> {
+        self.root.as_deref()?.follow(hint.get().into())
+    }
+
     #[inline]
     pub(crate) fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
     where

@@ -20,7 +20,7 @@ use super::names::Names;
 use super::revocations::{Revocation, Revocations};
 use super::storage::{StorageCommand, StorageState};
 use crate::auth::tokens::{Pass, PassId, Passes};
-use crate::base::hint::Hints;
+use crate::base::hint::{Hint, Hints};
 use crate::base::id::ChannelId;
 use crate::base::shared_map::SharedMap;
 use crate::base::time::Time;
@@ -197,6 +197,8 @@ pub(crate) struct Catalogue {
     channels: SharedMap<ChannelId, Entry>,
     /// For `channels`. A publish looks its channel up a dozen times.
     hints: Hints,
+    /// For `channels` too, but by name. With many channels each lookup misses the CPU's cache, and this spares the one in `names`.
+    name_hints: Hints,
     hooks: Hooks,
     passes: Passes,
     names: Names,
@@ -361,7 +363,21 @@ impl Catalogue {
 
     /// Returns the channel with this name, which may be [unconfirmed](Catalogue::is_confirmed).
     pub(crate) fn find(&self, name: &str) -> Option<ChannelId> {
-        self.names.find(name)
+        let hint = self.name_hints.of(self.channels.len(), name.as_bytes());
+        if let Some((id, entry)) = self.channels.entry_at(hint)
+            && entry.channel.name.as_ref().is_some_and(|own| own.as_str() == name)
+        {
+            return Some(*id);
+        }
+        let id = self.names.find(name)?;
+        self.channels.get_with_hint(&id, hint)?;
+        // The caller usually looks the id up next.
+        self.id_hint(id).set(hint.get());
+        Some(id)
+    }
+
+    fn id_hint(&self, id: ChannelId) -> &Hint {
+        self.hints.of(self.channels.len(), &id.bits().to_le_bytes())
     }
 
     /// Returns false while some live node may not have applied a named channel's creation. Clients must wait until then, because a
@@ -469,7 +485,7 @@ impl Catalogue {
 
     /// Looks up a channel.
     pub(crate) fn get(&self, id: ChannelId) -> Option<&Entry> {
-        self.channels.get_with_hint(&id, self.hints.of(self.channels.len(), &id.bits().to_le_bytes()))
+        self.channels.get_with_hint(&id, self.id_hint(id))
     }
 
     /// Returns the scoped tokens of all channels.

@@ -5,14 +5,12 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use super::name::{ChannelName, SEPARATOR};
-use crate::base::hint::Hints;
 use crate::base::id::ChannelId;
 use crate::base::shared_map::SharedMap;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Names {
     ids: SharedMap<ChannelName, ChannelId>,
-    hints: Hints,
     /// The number of channels in each namespace.
     counts: SharedMap<Arc<str>, u64>,
     /// The same for each creator.
@@ -21,7 +19,7 @@ pub(super) struct Names {
 
 impl Names {
     pub(super) fn find(&self, name: &str) -> Option<ChannelId> {
-        self.ids.get_with_hint(name, self.hints.of(self.ids.len(), name.as_bytes())).copied()
+        self.ids.get(name).copied()
     }
 
     pub(super) fn count(&self, namespace: &str) -> u64 {
