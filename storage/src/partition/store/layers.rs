@@ -129,6 +129,10 @@ impl<'a> Layers<'a> {
         let (mut first, mut bound): (Option<&Head<'_>>, _) = (None, self.limit);
         let mut first_key = self.limit;
         for head in self.heads.iter_mut().filter(|_| position < self.limit) {
+            // `first_key` is after the position, so such a head need not move either. Most heads of a merge take this path.
+            if head.state == State::AtSpan && *head.key >= *first_key {
+                continue;
+            }
             if head.catch_up(position, self.limit, Direction::Forward)? && *head.key < *first_key {
                 bound = std::mem::replace(&mut first_key, &head.key);
                 first = Some(head);
