@@ -902,5 +902,10 @@ pub fn run(seed: u64) -> Result<[u64; 4], String> {
     if let Some(broken) = &world.state.model.broken {
         return Err(format!("seed {seed} at {:.6} s: {broken}", world.state.now() as f64 / 1e9));
     }
-    Ok(world.state.kept.map(|kept| [kept.given, kept.given_with_meta, kept.gaps, kept.unknown]).unwrap_or_default())
+    Ok(world
+        .state
+        .kept
+        .take()
+        .map(|kept| [kept.given, kept.given_with_meta, kept.gaps, kept.unknown])
+        .unwrap_or_default())
 }

@@ -356,5 +356,5 @@ pub fn run(seed: u64) -> Result<u64, String> {
     if let Some(broken) = &world.state.model.broken {
         return Err(format!("seed {seed} at {:.6} s: {broken}", world.state.now() as f64 / 1e9));
     }
-    Ok(world.state.present.map(|present| present.told).unwrap_or_default())
+    Ok(world.state.present.take().map(|present| present.told).unwrap_or_default())
 }

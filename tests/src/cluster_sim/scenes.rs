@@ -50,7 +50,7 @@ pub fn the_last_leaves_after_a_newcomer(seed: u64) -> Result<bool, String> {
             probes::alone_at(&mut world, at, 1, shard);
         }
     }
-    world.state.model.broken.map_or(Ok(true), Err)
+    world.state.model.broken.take().map_or(Ok(true), Err)
 }
 
 impl World {

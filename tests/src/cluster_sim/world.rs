@@ -45,6 +45,15 @@ pub struct World {
     pub state: State,
 }
 
+/// A trace ends with the run's digest. Equal digests on two commits show that a refactoring has not changed the run.
+impl Drop for World {
+    fn drop(&mut self) {
+        if self.state.trace {
+            eprintln!("digest {:016x}", self.state.digest.value());
+        }
+    }
+}
+
 impl World {
     /// Creates the world for a seed. No node is running yet.
     pub fn new(seed: u64, aim: Aim) -> World {
