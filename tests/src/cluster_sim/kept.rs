@@ -473,6 +473,11 @@ impl Kept {
     }
 }
 
+/// Whether a client's failure is the status or close code of an absent channel. A bare 404 could also be an offset or a message.
+fn is_channel_gone(failure: &str) -> bool {
+    ["got 404", "HTTP/1.1 404", r#""status":404"#, r#""code":4404"#].iter().any(|text| failure.contains(text))
+}
+
 impl State {
     /// Whether a connection belongs to a client of a history run.
     pub(super) fn is_kepts(&self, number: usize) -> bool {
@@ -485,7 +490,7 @@ impl State {
         match kept.read(number, bytes) {
             Ok(false) => {}
             Ok(true) => self.kept_ends(number),
-            Err(why) if self.model.loss && why.contains("404") => kept.is_over = true,
+            Err(why) if self.model.loss && is_channel_gone(&why) => kept.is_over = true,
             Err(why) => self.model.break_off(format!("client {number}: {why}")),
         }
     }
