@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use super::occupancy::{MembershipChanges, Occupancy};
+use super::occupancy::MembershipChanges;
 use super::{NamedChannels, Task, notes};
 use crate::base::id::{ChannelId, NodeSession};
 use crate::broker::bus::Bus;

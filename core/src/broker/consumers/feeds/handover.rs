@@ -49,7 +49,7 @@ impl Handover {
     }
 
     pub(super) fn retire(self, retired: &mut Retired) {
-        if let Some(rows) = self.rows {
+        for rows in self.rows {
             rows.retire(retired);
         }
         retired.add(self.changes);
