@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::Value;
-use wrs_tests::in_memory::{Conn, Node};
-use wrs_tests::wire::Piece;
+use wrs_tests::kit::client::Piece;
+use wrs_tests::kit::node::{Conn, Node};
 
 const TASKS: u64 = 6;
 const PREFETCH: usize = 2;

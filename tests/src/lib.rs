@@ -1,12 +1,11 @@
-//! The test support library: deterministic simulators, an in-memory node, and a harness for real servers.
+//! The test support library: deterministic simulators, a kit of in-memory nodes and clients, and a harness for real servers.
 // This is test code, in which a panic is the right way to report a failure.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, clippy::print_stdout)]
 
 pub mod backend;
 pub mod cluster_sim;
 pub mod dropped;
-pub mod in_memory;
-pub mod jwt;
+pub mod kit;
 mod memory_disk;
 pub mod patterns;
 pub mod raft_sim;
@@ -14,4 +13,3 @@ pub mod real;
 #[expect(missing_docs, reason = "only the tests of this package use it")]
 pub mod shared_sim;
 pub mod sim;
-pub mod wire;

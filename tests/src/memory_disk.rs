@@ -1,4 +1,4 @@
-//! A disk in memory that never fails, for the partition of an [`in_memory::Node`](crate::in_memory::Node) or a simulated node.
+//! A disk in memory that never fails, for the partition of the kit's [`Node`](crate::kit::node::Node) or a simulated node.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};

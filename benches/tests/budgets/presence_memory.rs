@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use serde_json::json;
 use wrs_benches::counting::Tally;
-use wrs_tests::in_memory::{Node, START};
-use wrs_tests::jwt::sign;
+use wrs_tests::kit::jwt::sign;
+use wrs_tests::kit::node::{Node, START};
 
 const SECRET: &str = "a secret of at least thirty-two bytes";
 const USERS: usize = 200;

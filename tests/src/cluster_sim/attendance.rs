@@ -18,9 +18,9 @@ use super::present;
 use super::program::WINDOW_PROMPT;
 use super::state::State;
 use super::world::World;
-use crate::jwt;
+use crate::kit::client::{Piece, Stream, frame};
+use crate::kit::jwt;
 use crate::sim::{MILLI, Random, SECOND};
-use crate::wire::{Piece, Stream, frame};
 use states::{ClientStates, WINDOW_SLOW};
 
 const CHANNELS: [&str; 2] = ["room:a", "room:b"];

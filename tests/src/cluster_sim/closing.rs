@@ -11,8 +11,8 @@ use wrs_core::unstable::codec::deflate::Inflate;
 
 use super::plan::{Aim, Forming, Nemesis, Plan, pick};
 use super::world::World;
+use crate::kit::client::{Piece, Stream, upgrade};
 use crate::sim::{MILLI, Partition, Random, SECOND};
-use crate::wire::{Piece, Stream, upgrade};
 
 const ROUNDS: usize = 3;
 const READERS: usize = 6;

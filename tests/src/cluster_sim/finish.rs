@@ -9,8 +9,8 @@ use super::program;
 use super::state::{Event, Life};
 use super::store::Mood;
 use super::world::World;
+use crate::kit::client::Response;
 use crate::sim::{MILLI, SECOND};
-use crate::wire::Response;
 
 /// A node's view of its cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use wrs_core::unstable::codec::deflate::Inflate;
 
+use crate::kit::client::{Piece, Stream};
 use crate::sim::Digest;
-use crate::wire::{Piece, Stream};
 
 /// How a client reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

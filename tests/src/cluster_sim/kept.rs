@@ -20,8 +20,8 @@ use super::plan::{Aim, Forming, Nemesis, Plan, pick};
 use super::program::WINDOW_PROMPT;
 use super::state::State;
 use super::world::World;
+use crate::kit::client::{Piece, Stream, frame};
 use crate::sim::{MILLI, Random, SECOND};
-use crate::wire::{Piece, Stream, frame};
 
 /// The maximum number of client actions in one phase.
 const ACTS: u64 = 60;
@@ -565,7 +565,7 @@ impl World {
             // HTTP/1.0 avoids chunked encoding, so the lines need no decoding.
             Way::Lines => format!("GET /channels/{id}/stream?since={since}&token={token} HTTP/1.0\r\nHost: a\r\n\r\n"),
             Way::Multiplexed => {
-                crate::wire::upgrade(&format!("/connect?channels={id}&since={since}&token={token}"), "")
+                crate::kit::client::upgrade(&format!("/connect?channels={id}&since={since}&token={token}"), "")
             }
             Way::MultiplexedEvents => {
                 format!("GET /events?channels=none,{id}&since=,{since}&token={token} HTTP/1.0\r\nHost: a\r\n\r\n")
@@ -615,11 +615,13 @@ impl World {
             let (id, token) = (&kept.id, &kept.token);
             if self.state.random.coin() {
                 let strict = kept.keys_parameter();
-                let request =
-                    crate::wire::upgrade(&format!("/connect?channels={id}&echo=false&token={token}{strict}"), "");
+                let request = crate::kit::client::upgrade(
+                    &format!("/connect?channels={id}&echo=false&token={token}{strict}"),
+                    "",
+                );
                 return self.kept_connects(Who::Publisher, request);
             }
-            let request = crate::wire::handshake(id, "&echo=false", false, 0, token);
+            let request = crate::kit::client::handshake(id, "&echo=false", false, 0, token);
             return self.kept_connects(Who::Sender, request);
         };
         if kept.conns[&number].who == Who::Publisher && self.state.random.coin() {

@@ -12,8 +12,8 @@ use wrs_core::unstable::pattern::Pattern;
 use super::alone::clients::Program;
 use super::alone::strict::Exact;
 use super::flow::{Flow, Reading};
+use crate::kit::client::{Response, Stream};
 use crate::patterns::{Due, Place, Verb, due};
-use crate::wire::{Response, Stream};
 
 /// The patterns that the model knows. Work queues need storage, and `durable` checks them.
 pub(super) const PATTERNS: [Pattern; 5] =

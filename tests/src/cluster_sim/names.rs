@@ -11,8 +11,8 @@ use wrs_core::config::{Auth, Config, HostFacts, Options, Rules, Secret};
 use super::model::Want;
 use super::plan::{Aim, Forming, Nemesis, Plan, pick};
 use super::world::World;
+use crate::kit::client::Response;
 use crate::sim::{MILLI, Partition, Random, SECOND};
-use crate::wire::Response;
 
 const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 const UPGRADE: &str = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\

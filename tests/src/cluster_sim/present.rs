@@ -17,8 +17,8 @@ use super::plan::{Aim, Forming, Nemesis, Plan, pick};
 use super::program::WINDOW_PROMPT;
 use super::state::State;
 use super::world::World;
+use crate::kit::client::{Piece, Stream, frame};
 use crate::sim::{MILLI, Random, SECOND};
-use crate::wire::{Piece, Stream, frame};
 
 /// The name of the presence channel.
 const ROOM: &str = "presence-room";

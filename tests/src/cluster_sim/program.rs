@@ -9,9 +9,9 @@ use super::model::{Asked, Mark, Message, Want, Why};
 use super::net::{Chunk, End, Wire};
 use super::state::{Event, Fact, State};
 use super::world::World;
+use crate::kit::client::{frame, handshake};
 use crate::patterns::{Verb, promise};
 use crate::sim::MICRO;
-use crate::wire::{frame, handshake};
 
 /// A client stops sending messages while more than this many of its bytes are in flight or unread.
 const INBOUND_MAX: usize = 20_000;

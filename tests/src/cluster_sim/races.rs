@@ -12,8 +12,8 @@ use super::model::Want;
 use super::plan::{Aim, Forming, Nemesis, Plan};
 use super::probes;
 use super::world::World;
+use crate::kit::client::Response;
 use crate::sim::{MILLI, Partition, Random, SECOND};
-use crate::wire::Response;
 
 /// How long a step of a run may take.
 const PATIENCE: u64 = 20 * SECOND;

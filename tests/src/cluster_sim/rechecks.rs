@@ -11,9 +11,9 @@ use super::backend::Backend;
 use super::plan::{Aim, Forming, Nemesis, Plan, UNIX_START, pick};
 use super::world::World;
 use crate::backend::{AUTHORIZE_SECRET, BOTH};
-use crate::jwt;
+use crate::kit::client::{Piece, Stream, frame, upgrade};
+use crate::kit::jwt;
 use crate::sim::{MILLI, Partition, Random, SECOND};
-use crate::wire::{Piece, Stream, frame, upgrade};
 
 const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 const JWT_SECRET: &str = "a secret of at least thirty-two bytes";

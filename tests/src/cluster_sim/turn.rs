@@ -17,7 +17,7 @@ use super::model::{At, Why};
 use super::net::Chunk;
 use super::state::{Fact, Hands, State, shown};
 use super::world::World;
-use crate::wire::Piece;
+use crate::kit::client::Piece;
 
 /// How many timeouts a shard may ask for within a millisecond without any other input.
 const TIMEOUTS_AT_ONCE_MAX: u32 = 500;

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::{API_TOKEN, Server};
 use crate::backend::{AUTHORIZE_SECRET, BOTH, Memberships};
-use crate::jwt;
+use crate::kit::jwt;
 
 const JWT_SECRET: &str = "a secret of at least thirty-two bytes";
 

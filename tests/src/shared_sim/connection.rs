@@ -5,8 +5,8 @@ use wrs_core::unstable::codec::deflate::Inflate;
 
 use super::relay::Relay;
 use super::trace::trace;
-use crate::in_memory::Conn;
-use crate::wire::{Piece, Response, Stream, frame, upgrade};
+use crate::kit::client::{Piece, Response, Stream, frame, upgrade};
+use crate::kit::node::Conn;
 
 pub const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 pub const SECRET: &str = "a secret of at least thirty-two bytes";

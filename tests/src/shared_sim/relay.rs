@@ -10,7 +10,7 @@ use wrs_core::time::Time;
 use super::server::Server;
 use super::trace::{self, trace};
 use super::uplink::{Faults, Uplink};
-use crate::in_memory::{Conn, EngineHost, Identity, Node, START};
+use crate::kit::node::{Conn, EngineHost, Identity, Node, START};
 use crate::sim::random::Random;
 
 /// How long a host waits for the link's writes after the shards have stopped, in milliseconds.

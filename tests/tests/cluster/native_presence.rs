@@ -3,11 +3,12 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::{Value, json};
-use wrs_tests::jwt;
+use wrs_tests::kit::jwt;
 use wrs_tests::real::{API_TOKEN, Cluster, Runtime, Ws, attempt, until};
 
 const SECRET: &str = "a secret of at least thirty-two bytes";
-const NAMESPACES: &str = r#"{"room":{"pattern":"pub-sub","presence":true,"allow":[{"channels":"room:*","may":["receive"]}]}}"#;
+const NAMESPACES: &str =
+    r#"{"room":{"pattern":"pub-sub","presence":true,"allow":[{"channels":"room:*","may":["receive"]}]}}"#;
 /// A user leaves after 3 s, counted from the start of the server's iteration.
 const LINGER_MIN: Duration = Duration::from_secs(2);
 

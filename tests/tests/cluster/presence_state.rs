@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use serde_json::{Value, json};
-use wrs_tests::jwt;
+use wrs_tests::kit::jwt;
 use wrs_tests::real::{API_TOKEN, Cluster, Got, Kind, Runtime, Ws, until, view};
 
 use crate::catalogue::Dirs;

@@ -19,8 +19,8 @@ use wrs_core::shard::Shard;
 use wrs_core::time::Time;
 use wrs_core::unstable::codec::deflate::Inflate;
 use wrs_core::unstable::pattern::Pattern;
+use wrs_tests::kit::client::{Piece, Stream, frame, handshake};
 use wrs_tests::patterns::{Due, ERRORS, MALFORMED, NO_RECIPIENT, ORIGIN_GONE, Otherwise, Place, Verb, due, promise};
-use wrs_tests::wire::{Piece, Stream, frame, handshake};
 
 /// The number of clients in a run.
 const CLIENTS: usize = 6;

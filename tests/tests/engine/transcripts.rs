@@ -44,7 +44,7 @@ use wrs_core::input::Input;
 use wrs_core::shard::Shard;
 use wrs_core::time::Time;
 use wrs_core::unstable::codec::deflate::Inflate;
-use wrs_tests::wire::{Piece, Stream, frame, handshake};
+use wrs_tests::kit::client::{Piece, Stream, frame, handshake};
 
 /// The address of every client.
 const FROM: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));

@@ -9,7 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
-use wrs_tests::jwt;
+use wrs_tests::kit::jwt;
 use wrs_tests::real::{API_TOKEN, Channel, Kind, Runtime, Scratch, Server, until};
 
 use crate::backup::start_restored;

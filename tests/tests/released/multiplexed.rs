@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use wrs_tests::kit::client::frame;
 use wrs_tests::real::{Channel, Ws, until};
-use wrs_tests::wire;
 
 use crate::data_81942de::items;
 use crate::data_c2d0500::{Node, check_retry, now};
@@ -23,7 +23,7 @@ fn connect(node: &Node, user: &str, name: &Value) -> (Ws, Channel) {
 fn send_together(client: &mut Ws, operations: impl IntoIterator<Item = Value>) {
     let mut bytes = Vec::new();
     for operation in operations {
-        wire::frame(&mut bytes, TEXT_FRAME, operation.to_string().as_bytes(), [0; 4]);
+        frame(&mut bytes, TEXT_FRAME, operation.to_string().as_bytes(), [0; 4]);
     }
     client.write(&bytes);
 }

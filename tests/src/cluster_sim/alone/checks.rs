@@ -10,8 +10,8 @@ use super::super::flow::nanos;
 use super::super::model::{Model, Want};
 use super::super::state::State;
 use super::super::world::World;
+use crate::kit::client::Piece;
 use crate::sim::{MILLI, SECOND};
-use crate::wire::Piece;
 
 /// How long after its deadline a node may still be waiting for a client, in nanoseconds.
 const SLACK: u64 = 3 * SECOND;

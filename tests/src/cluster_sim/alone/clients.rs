@@ -12,8 +12,8 @@ use super::super::program::creation;
 use super::super::state::State;
 use super::super::world::World;
 use super::faults::{FAULTS, Fault, faulty, rude};
+use crate::kit::client::{Piece, frame, handshake};
 use crate::patterns::Verb;
-use crate::wire::{Piece, frame, handshake};
 
 /// The maximum number of requests that an API client pipelines.
 const ASKED_MAX: usize = 6;

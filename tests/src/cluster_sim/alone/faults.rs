@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
+use crate::kit::client::frame;
 use crate::sim::Random;
-use crate::wire::frame;
 
 /// A way in which a client misbehaves on a WebSocket.
 #[derive(Clone, Copy, Debug)]

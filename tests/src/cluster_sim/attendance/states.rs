@@ -13,8 +13,8 @@ use super::{Attendance, CHANNELS, Client, List};
 use crate::cluster_sim::flow::Reading;
 use crate::cluster_sim::program::WINDOW_PROMPT;
 use crate::cluster_sim::world::World;
+use crate::kit::client::frame;
 use crate::sim::MILLI;
-use crate::wire::frame;
 
 /// The receive window of a slow reader, in bytes.
 pub(super) const WINDOW_SLOW: usize = 2_000;

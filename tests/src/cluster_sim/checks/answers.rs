@@ -1,7 +1,7 @@
 //! Checks each HTTP response against the model, and updates the model from it.
 
 use crate::cluster_sim::model::{Asked, At, Channel, Model, Want, Why};
-use crate::wire::Response;
+use crate::kit::client::Response;
 
 impl Model {
     /// Checks a response that a node has queued. Invariant: it belongs to the oldest pending request, which the node has read

@@ -4,8 +4,8 @@ use serde_json::Value;
 
 use crate::cluster_sim::flow::Reading;
 use crate::cluster_sim::world::World;
+use crate::kit::client::{Piece, frame, upgrade};
 use crate::sim::{MILLI, SECOND};
-use crate::wire::{Piece, frame, upgrade};
 
 /// How long a client waits for a response. After that, the outcome counts as unknown.
 const RESPONSE_TIMEOUT: u64 = 15 * SECOND;

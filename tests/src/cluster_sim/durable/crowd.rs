@@ -14,7 +14,7 @@ use super::driver::Driver;
 use super::faults::{self, Fault};
 use crate::cluster_sim::plan::{UNIX_START, pick};
 use crate::cluster_sim::world::World;
-use crate::jwt;
+use crate::kit::jwt;
 use crate::sim::{Random, SECOND};
 
 const AUTH: &str = "auth=0123456789abcdef0123456789abcdef";

@@ -8,8 +8,8 @@ use crate::cluster_sim::model::Want;
 use crate::cluster_sim::plan::pick;
 use crate::cluster_sim::state::Fact;
 use crate::cluster_sim::world::World;
+use crate::kit::client::Response;
 use crate::sim::{MILLI, SECOND};
-use crate::wire::Response;
 
 /// How long the cluster may take for anything that the operator waits for.
 const PATIENCE: u64 = 60 * SECOND;

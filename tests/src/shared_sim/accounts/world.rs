@@ -3,15 +3,15 @@
 use serde_json::{Value, json};
 
 use super::Report;
-use crate::in_memory::{Conn, START};
-use crate::jwt;
+use crate::kit::client::{frame, upgrade};
+use crate::kit::jwt;
+use crate::kit::node::{Conn, START};
 use crate::shared_sim::connection::{API_TOKEN, SECRET};
 use crate::shared_sim::redis::{Engine, Kind};
 use crate::shared_sim::relay::Fleet;
 use crate::shared_sim::stored::REVOCATIONS;
 use crate::shared_sim::uplink::Faults;
 use crate::sim::random::Random;
-use crate::wire::{frame, upgrade};
 
 /// The backend uses the first relay, which never fails. The users are on the second.
 pub const BACKEND: usize = 0;

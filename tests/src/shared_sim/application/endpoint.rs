@@ -7,7 +7,7 @@ use wrs_core::host::UrlAnswer;
 
 use super::publishers::{Backlog, Message, Order, parse_number};
 use super::stage::{Check, STEP, Stage, ensure};
-use crate::in_memory::Call;
+use crate::kit::node::Call;
 use crate::shared_sim::connection::parse_cursor;
 
 /// An outgoing request, and the response that is on its way.

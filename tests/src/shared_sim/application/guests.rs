@@ -7,7 +7,7 @@ use super::names::PRIVATE;
 use super::publishers::parse_number;
 use super::stage::{Check, Request, STEP, Stage, ensure};
 use crate::backend::{BOTH, Memberships};
-use crate::in_memory::Call;
+use crate::kit::node::Call;
 use crate::shared_sim::connection::Connection;
 
 const GUESTS: usize = 6;

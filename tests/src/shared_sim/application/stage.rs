@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use crate::in_memory::START;
-use crate::jwt;
+use crate::kit::jwt;
+use crate::kit::node::START;
 use crate::shared_sim::connection::{API_TOKEN, Connection, SECRET};
 use crate::shared_sim::redis::Engine;
 use crate::shared_sim::relay::{Fleet, Relay};

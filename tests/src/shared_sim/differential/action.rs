@@ -4,10 +4,10 @@ use std::fmt;
 
 use serde_json::{Value, json};
 
-use crate::in_memory::START;
-use crate::jwt;
+use crate::kit::client::upgrade;
+use crate::kit::jwt;
+use crate::kit::node::START;
 use crate::shared_sim::connection::{API_TOKEN, SECRET};
-use crate::wire::upgrade;
 
 pub const RELAYS: usize = 3;
 /// The one user whose `info` changes with each token. They have one connection at a time, because two that end together may or may

@@ -6,8 +6,8 @@
 use serde_json::{Map, Value, json};
 use wrs_core::unstable::codec::deflate::Inflate;
 
-use crate::in_memory::{Conn, Node};
-use crate::wire::{Piece, Stream};
+use crate::kit::client::{Piece, Stream};
+use crate::kit::node::{Conn, Node};
 
 enum State {
     /// The bytes of a response that is not complete.

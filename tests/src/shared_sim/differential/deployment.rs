@@ -12,11 +12,11 @@ use super::client::{Client, parse_head, parse_text};
 use super::observations::{Observations, Receiver};
 use super::settings::{self, BACKEND};
 use crate::backend::Memberships;
-use crate::in_memory::{Identity, Node};
+use crate::kit::client::frame;
+use crate::kit::node::{Identity, Node};
 use crate::shared_sim::redis::{Engine, Kind};
 use crate::shared_sim::relay::Fleet;
 use crate::sim::random::Random;
-use crate::wire::frame;
 
 /// An endpoint whose host starts with this responds with 410, which deletes its webhook.
 pub const GONE: &str = "gone";

@@ -7,7 +7,7 @@ use std::fmt;
 
 use serde_json::Value;
 
-use crate::in_memory::START;
+use crate::kit::node::START;
 
 /// Steps start at multiples of this many milliseconds. It divides no timeout, so a timer that fires slightly later on one side
 /// still fires between the same two steps.

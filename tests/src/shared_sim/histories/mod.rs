@@ -19,8 +19,8 @@ use super::redis::{Engine, Kind};
 use super::relay::Fleet;
 use super::stored::{self, REVOCATIONS, key_of};
 use super::uplink::Faults;
-use crate::in_memory::START;
-use crate::jwt;
+use crate::kit::jwt;
+use crate::kit::node::START;
 use crate::sim::random::Random;
 use clients::{Publisher, Record, Subscriber};
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::Value;
 use wrs_core::unstable::codec::deflate::Inflate;
-use wrs_tests::wire::{Piece, Stream, frame, upgrade};
+use wrs_tests::kit::client::{Piece, Stream, frame, upgrade};
 
 /// How long a client waits before it reconnects.
 pub const RECONNECT_DELAY: Duration = Duration::from_millis(300);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::{Value, json};
 use wrs_core::unstable::codec::deflate::Inflate;
-use wrs_tests::jwt;
+use wrs_tests::kit::jwt;
 
 use super::deployment::{Endpoints, JWT_SECRET};
 use super::socket::{self, RECONNECT_DELAY, Socket};
@@ -125,7 +125,8 @@ impl User {
     }
 
     fn difference(&self, number: usize, truth: &Truth) -> Option<String> {
-        let (room, Session { is_open, members, lobby, latest, is_synced }) = (truth.size().room_of(number), &self.session);
+        let (room, Session { is_open, members, lobby, latest, is_synced }) =
+            (truth.size().room_of(number), &self.session);
         if !is_open {
             return Some("is not subscribed".to_owned());
         }

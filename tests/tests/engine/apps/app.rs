@@ -7,8 +7,8 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::hmac;
 use serde_json::{Value, json};
-use wrs_tests::in_memory::{Conn, Node};
-use wrs_tests::wire::{Piece, Response};
+use wrs_tests::kit::client::{Piece, Response};
+use wrs_tests::kit::node::{Conn, Node};
 
 pub const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 pub const SECRET: &str = "a secret of at least thirty-two bytes";

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use wrs_core::access;
 use wrs_core::access::Reload;
 use wrs_core::config::{Config, HostFacts, Options};
-use wrs_tests::in_memory::Conn;
+use wrs_tests::kit::node::Conn;
 
 use super::app::{API_TOKEN, App, SECRET, body, sign};
 

@@ -7,8 +7,8 @@ use wrs_core::access::Reload;
 use wrs_core::config::{Config, HostFacts, Options};
 use wrs_core::host::UrlAnswer;
 use wrs_tests::backend::{AUTHORIZE_SECRET, BOTH, Memberships};
-use wrs_tests::in_memory::{Call, Conn};
-use wrs_tests::wire::Response;
+use wrs_tests::kit::client::Response;
+use wrs_tests::kit::node::{Call, Conn};
 
 use super::app::{API_TOKEN, App, SECRET, Socket, body};
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use wrs_core::unstable::backup::Reader;
-use wrs_tests::in_memory::{Conn, Node};
+use wrs_tests::kit::node::{Conn, Node};
 
 use super::app::{API_TOKEN, App, body};
 

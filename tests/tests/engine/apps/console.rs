@@ -4,7 +4,7 @@ use md5::{Digest, Md5};
 use serde_json::{Value, json};
 use wrs_core::config::PusherApp;
 use wrs_core::unstable::pusher::sign;
-use wrs_tests::in_memory::Conn;
+use wrs_tests::kit::node::Conn;
 
 use super::app::{API_TOKEN, App, Socket, body, request_text};
 
@@ -258,7 +258,7 @@ fn a_watcher_that_leaves_or_stalls_is_released() {
 #[test]
 fn pushers_routes_need_the_api_token_and_explain_bad_requests() {
     let mut app = start(&[]);
-    let mut open = App { node: wrs_tests::in_memory::Node::start(&[&format!("WRS_PUSHER_APP={PUSHER_APP}")]) };
+    let mut open = App { node: wrs_tests::kit::node::Node::start(&[&format!("WRS_PUSHER_APP={PUSHER_APP}")]) };
     let jwt = app.jwt("ada", &json!({}));
     for path in ["", "/3/channels", "/3/channels/presence-a/presence", "/3/channels/a/stream", "/9/channels"] {
         let target = format!("/pusher/apps{path}");

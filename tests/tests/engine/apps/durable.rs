@@ -7,7 +7,7 @@ use wrs_core::host::address_storage_output;
 use wrs_core::unstable::id::ClientId;
 use wrs_core::unstable::peer_message::Mail;
 use wrs_storage::protocol::Output;
-use wrs_tests::in_memory::Conn;
+use wrs_tests::kit::node::Conn;
 
 use super::app::{API_TOKEN, App, body};
 use super::webhook_options::status;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use wrs_tests::wire::Response;
+use wrs_tests::kit::client::Response;
 
 use super::app::{API_TOKEN, App, Socket, body};
 
@@ -20,7 +20,7 @@ fn start(settings: &[&str]) -> (App, Socket) {
 }
 
 /// Opens a session that stays open, because its own messages do not end its response.
-fn open_session(app: &mut App) -> wrs_tests::in_memory::Conn {
+fn open_session(app: &mut App) -> wrs_tests::kit::node::Conn {
     app.send("POST", &format!("{SESSION}/xhr_streaming?echo=false"), API_TOKEN, "", "")
 }
 

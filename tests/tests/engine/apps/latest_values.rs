@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::json;
-use wrs_tests::in_memory::Node;
+use wrs_tests::kit::node::Node;
 
 use super::app::{API_TOKEN, App};
 use super::connect::post;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use wrs_tests::in_memory::Conn;
+use wrs_tests::kit::node::Conn;
 
 use super::app::{API_TOKEN, App, body};
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use wrs_tests::in_memory::{Conn, Node};
-use wrs_tests::wire::Response;
+use wrs_tests::kit::client::Response;
+use wrs_tests::kit::node::{Conn, Node};
 
 use super::app::{API_TOKEN, App, Socket, body};
 

@@ -1,7 +1,7 @@
 //! `GET /namespaces`.
 
 use serde_json::{Value, json};
-use wrs_tests::in_memory::Node;
+use wrs_tests::kit::node::Node;
 
 use super::app::{API_TOKEN, App, body};
 

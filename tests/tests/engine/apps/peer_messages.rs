@@ -5,7 +5,7 @@ use std::time::Duration;
 use wrs_core::id::ShardId;
 use wrs_core::unstable::id::{ChannelId, ClientId};
 use wrs_core::unstable::peer_message::Mail;
-use wrs_tests::in_memory::Node;
+use wrs_tests::kit::node::Node;
 
 const METRICS: &[u8] = b"GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n";
 /// The tag of a wildcard's announcement, without the fields that must follow.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use wrs_tests::wire::frame;
+use wrs_tests::kit::client::frame;
 
 use super::app::{API_TOKEN, App, Socket};
 use super::stores::{Store, on_stores};

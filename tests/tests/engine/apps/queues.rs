@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use wrs_tests::in_memory::Conn;
+use wrs_tests::kit::node::Conn;
 
 use super::app::{API_TOKEN, App, Socket, body};
 
@@ -436,7 +436,7 @@ fn with_confirm_each_command_gets_its_result_in_order() {
     ];
     let mut bytes = Vec::new();
     for command in commands {
-        wrs_tests::wire::frame(&mut bytes, 0x81, command.to_string().as_bytes(), [0; 4]);
+        wrs_tests::kit::client::frame(&mut bytes, 0x81, command.to_string().as_bytes(), [0; 4]);
     }
     jobs.app.node.write(worker.conn, &bytes);
     let results = jobs.app.frames(&mut worker);
@@ -472,7 +472,7 @@ fn a_worker_with_too_many_unconfirmed_commands_is_paused() {
     let mut worker = jobs.socket("confirm=true");
     let command = json!({"extend": jobs.app.frames(&mut worker)[0]["lease"]}).to_string();
     let mut bytes = Vec::new();
-    (0..2100).for_each(|_| wrs_tests::wire::frame(&mut bytes, 0x81, command.as_bytes(), [0; 4]));
+    (0..2100).for_each(|_| wrs_tests::kit::client::frame(&mut bytes, 0x81, command.as_bytes(), [0; 4]));
     jobs.app.node.holds_storage = true;
     jobs.app.node.write(worker.conn, &bytes);
     assert!(jobs.app.node.is_paused(worker.conn));
@@ -515,9 +515,9 @@ fn when_a_worker_disconnects_its_commands_are_applied_and_its_other_leases_fail(
         jobs.add(&["done", "prefetched"]);
         let mut worker = jobs.socket("prefetch=2");
         let (ack, mut bytes) = (json!({"ack": jobs.app.frames(&mut worker)[0]["lease"]}), Vec::new());
-        wrs_tests::wire::frame(&mut bytes, 0x81, ack.to_string().as_bytes(), [0; 4]);
+        wrs_tests::kit::client::frame(&mut bytes, 0x81, ack.to_string().as_bytes(), [0; 4]);
         if sends_close_frame {
-            wrs_tests::wire::frame(&mut bytes, 0x88, &1001u16.to_be_bytes(), [0; 4]);
+            wrs_tests::kit::client::frame(&mut bytes, 0x88, &1001u16.to_be_bytes(), [0; 4]);
         }
         jobs.app.node.holds_storage = true;
         jobs.app.node.write(worker.conn, &bytes);

@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use redis::{Parser, PushKind, Value};
 use wrs_core::shared::{Call, Reply};
-use wrs_tests::in_memory::{Node, START};
+use wrs_tests::kit::node::{Node, START};
 use wrs_tests::real::{PATIENCE, Scratch, SimulatedClock, process, until};
 use wrs_tests::shared_sim::relay::start_with_engine;
 use wrs_tests::shared_sim::server::{ConnectionId, Pushed, Server};

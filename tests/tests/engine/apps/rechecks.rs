@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use wrs_core::access::Reload;
 use wrs_core::config::Config;
 use wrs_tests::backend::BOTH;
-use wrs_tests::in_memory::{Conn, Node};
+use wrs_tests::kit::node::{Conn, Node};
 
 use super::app::{API_TOKEN, App, body};
 use super::authorize::{Rig, SECOND, channels_of, namespaces};

@@ -9,13 +9,13 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use wrs_core::host::UrlAnswer;
 use wrs_core::shared::Reply;
-use wrs_tests::in_memory::{Call, Conn, Node, START};
+use wrs_tests::kit::client::{Piece, Response, frame};
+use wrs_tests::kit::node::{Call, Conn, Node, START};
 use wrs_tests::shared_sim::redis::Engine;
 pub use wrs_tests::shared_sim::redis::Kind;
 use wrs_tests::shared_sim::relay::{Fleet, Relay};
 use wrs_tests::shared_sim::uplink::Faults;
 use wrs_tests::sim::random::Random;
-use wrs_tests::wire::{Piece, Response, frame};
 
 use super::app::{API_TOKEN, STEP, UPGRADE, body, request_text, settings_with, sign};
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use wrs_core::host::UrlAnswer;
-use wrs_tests::in_memory::Call;
+use wrs_tests::kit::node::Call;
 
 use super::app::{API_TOKEN, body};
 use super::relays::{Kind, Relays, on_each_engine};

@@ -8,7 +8,7 @@ use ring::rand::SystemRandom;
 use ring::signature::{self, EcdsaKeyPair, EcdsaSigningAlgorithm, KeyPair};
 use serde_json::json;
 use wrs_core::access::Reload;
-use wrs_tests::in_memory::Conn;
+use wrs_tests::kit::node::Conn;
 
 use super::app::{API_TOKEN, App};
 

@@ -6,7 +6,7 @@
 use std::cell::Cell;
 
 use serde_json::Value;
-use wrs_tests::in_memory::Node;
+use wrs_tests::kit::node::Node;
 use wrs_tests::shared_sim::redis::{Engine, Kind};
 use wrs_tests::shared_sim::relay::start_with_engine;
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use wrs_tests::in_memory::START;
-use wrs_tests::wire::frame;
+use wrs_tests::kit::client::frame;
+use wrs_tests::kit::node::START;
 
 use super::app::{API_TOKEN, App, Socket, body};
 use super::relays::{Kind, Relays};

@@ -341,7 +341,7 @@ const ROUTES: [(&str, &str, &str); 5] = [
 
 #[test]
 fn the_routes_need_the_rights_of_dead_letters_and_nacks() {
-    let without_auth = App { node: wrs_tests::in_memory::Node::start(&["WRS_DATA_DIR=data"]) };
+    let without_auth = App { node: wrs_tests::kit::node::Node::start(&["WRS_DATA_DIR=data"]) };
     for mut jobs in [Jobs::new(json!({})), Jobs::on(without_auth, json!({}))] {
         let (worker, producer, own) = (jobs.scoped("receive"), jobs.scoped("send"), jobs.token.clone());
         for (method, rest, older) in ROUTES {

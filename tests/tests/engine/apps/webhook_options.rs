@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use wrs_core::host::UrlAnswer;
 use wrs_core::unstable::webhook::signature;
-use wrs_tests::in_memory::Call;
+use wrs_tests::kit::node::Call;
 
 use super::app::{API_TOKEN, App, body};
 use super::stores::{Store, choose_storage, on_stores};

@@ -1,7 +1,7 @@
 //! How the clients of a [`World`] speak the gateways' protocols.
 
 use serde_json::{Value, json};
-use wrs_tests::in_memory::Conn;
+use wrs_tests::kit::node::Conn;
 
 use super::gateway::Gateway::{self, *};
 use super::gateway::{GRPC_STATUS, Via};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use wrs_tests::in_memory::START;
+use wrs_tests::kit::node::START;
 
 use super::transport::Transport::{self, *};
 use super::world::{API_TOKEN, World};

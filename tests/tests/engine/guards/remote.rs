@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use wrs_tests::backend::{AUTHORIZE_SECRET, BOTH, Memberships};
-use wrs_tests::in_memory::{Conn, Node, START};
-use wrs_tests::jwt;
-use wrs_tests::wire::upgrade;
+use wrs_tests::kit::client::upgrade;
+use wrs_tests::kit::jwt;
+use wrs_tests::kit::node::{Conn, Node, START};
 
 use super::Guard::{self, *};
 use super::remote_links::{Bridge, Remote, Shared};

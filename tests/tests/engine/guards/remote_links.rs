@@ -5,7 +5,7 @@ use std::time::Duration;
 use wrs_core::bridge::{Headers, Link, Queue};
 use wrs_core::config::{Config, HostFacts, Options};
 use wrs_core::time::Time;
-use wrs_tests::in_memory::Node;
+use wrs_tests::kit::node::Node;
 use wrs_tests::shared_sim::redis::{Engine, Kind};
 use wrs_tests::shared_sim::relay::Fleet;
 use wrs_tests::shared_sim::stored;

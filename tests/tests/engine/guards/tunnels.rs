@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use wrs_tests::in_memory::{Conn, Node};
-use wrs_tests::wire::{Piece, upgrade};
+use wrs_tests::kit::client::{Piece, upgrade};
+use wrs_tests::kit::node::{Conn, Node};
 
 use super::world::API_TOKEN;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use wrs_tests::backend::AUTHORIZE_SECRET;
-use wrs_tests::in_memory::START;
+use wrs_tests::kit::node::START;
 
 use super::gateway::{Gateway, Via};
 use super::transport::Transport;
@@ -45,7 +45,7 @@ fn start(via: Via, resources: Option<&str>) -> World {
 fn user(world: &World, claims: &Value) -> Identity {
     let mut all = json!({"sub": "ada", "iat": START, "exp": START + 3_600});
     all.as_object_mut().unwrap().extend(claims.as_object().unwrap().clone());
-    Identity { token: wrs_tests::jwt::sign(JWT_SECRET, &all), api_token: "", ..world.identity() }
+    Identity { token: wrs_tests::kit::jwt::sign(JWT_SECRET, &all), api_token: "", ..world.identity() }
 }
 
 fn subscribe(world: &mut World, identity: &Identity, pattern: &'static str) -> Client {

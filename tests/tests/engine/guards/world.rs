@@ -8,12 +8,12 @@ use serde_json::{Value, json};
 use wrs_core::config::PusherApp;
 use wrs_core::unstable::pusher::sign;
 use wrs_tests::backend::{AUTHORIZE_SECRET, Memberships};
-use wrs_tests::wire::{Piece, Response};
+use wrs_tests::kit::client::{Piece, Response};
 
 use super::gateway::{Gateway, Via};
 use super::gateway_clients::grpc_codes;
 use super::transport::Transport::{self, *};
-use wrs_tests::in_memory::{Conn, Node, START};
+use wrs_tests::kit::node::{Conn, Node, START};
 
 pub const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 const APP: &str = "3:key:secret";
@@ -123,7 +123,7 @@ impl World {
     /// Sets a user's rights at the backend, and returns an identity with only that user's JWT.
     pub fn user(&mut self, user: &str, rights: &'static [&'static str]) -> Identity {
         self.backend.set(user, self.wildcard.unwrap_or(self.channel.trim_start_matches("/channels/")), rights);
-        let token = wrs_tests::jwt::sign(JWT_SECRET, &json!({"sub": user, "iat": START, "exp": START + 3_600}));
+        let token = wrs_tests::kit::jwt::sign(JWT_SECRET, &json!({"sub": user, "iat": START, "exp": START + 3_600}));
         Identity { token, api_token: "", ..self.identity() }
     }
 

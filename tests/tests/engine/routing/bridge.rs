@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::json;
 use wrs_core::access::{Reload, prepare};
 use wrs_core::config::{Config, HostFacts, Options};
-use wrs_tests::wire::{frame, upgrade};
+use wrs_tests::kit::client::{frame, upgrade};
 
 use super::bridged::{Client, MAX_PAYLOAD, SHARDS, World, namespaces, token};
 

@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 use wrs_core::bridge::{Headers, Link, Queue};
 use wrs_core::config::{Config, HostFacts, Options};
 use wrs_core::time::Time;
-use wrs_tests::jwt;
-use wrs_tests::wire::Response;
+use wrs_tests::kit::client::Response;
+use wrs_tests::kit::jwt;
 
-use super::cluster::{At, CLOCK, Cluster, Conn};
+use wrs_tests::kit::cluster::{At, CLOCK, Cluster, Conn};
 
 const SECRET: &str = "a secret of at least thirty-two bytes";
 const STEP: Duration = Duration::from_millis(20);

@@ -6,7 +6,7 @@ use wrs_core::unstable::id::ChannelId;
 use wrs_core::unstable::owner::home_of;
 use wrs_core::unstable::pusher::sign;
 
-use super::cluster::{At, CLOCK, Cluster, Conn, pusher_app};
+use wrs_tests::kit::cluster::{At, CLOCK, Cluster, Conn, pusher_app};
 
 pub struct Channel {
     pub id: String,

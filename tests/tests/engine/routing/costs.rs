@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::clients::{Channel, multiplexed, pusher_client, pusher_subscribe, pusher_trigger};
-use super::cluster::Cluster;
+use wrs_tests::kit::cluster::Cluster;
 
 /// The channels that are measured. Their directories are on different shards.
 const CHANNELS: usize = 4;

@@ -6,7 +6,6 @@
 mod bridge;
 mod bridged;
 mod clients;
-mod cluster;
 mod costs;
 mod order;
 mod receipts;

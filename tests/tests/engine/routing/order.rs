@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use wrs_core::config::Config;
 
 use super::clients::{Channel, multiplexed, pusher_client, pusher_subscribe, pusher_trigger};
-use super::cluster::Cluster;
+use wrs_tests::kit::cluster::Cluster;
 
 fn pub_sub() -> Value {
     json!({"pattern": "pub-sub"})

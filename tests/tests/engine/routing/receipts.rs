@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::clients::Channel;
-use super::cluster::Cluster;
+use wrs_tests::kit::cluster::Cluster;
 
 /// How old the count of another node may be.
 const COUNT_AGE_MAX: Duration = Duration::from_millis(250);

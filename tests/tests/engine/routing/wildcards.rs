@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use wrs_core::config::{HostFacts, Options};
 
-use super::cluster::{At, Cluster, Conn};
+use wrs_tests::kit::cluster::{At, Cluster, Conn};
 
 const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 const MOMENT: Duration = Duration::from_micros(10);

@@ -7,7 +7,7 @@ use super::consumer::Occupancy;
 use crate::cluster_sim::durable::connection::{Connection, SocketEvent};
 use crate::cluster_sim::durable::context::Context;
 use crate::cluster_sim::plan::UNIX_START;
-use crate::jwt;
+use crate::kit::jwt;
 
 pub(super) const SECRET: &str = "a secret of at least thirty-two bytes";
 const ROOMS: u64 = 4;

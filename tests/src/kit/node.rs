@@ -27,8 +27,8 @@ use wrs_storage::partition::Partition;
 use wrs_storage::protocol;
 
 use crate::dropped;
+use crate::kit::client::{Piece, Response, Stream, frame};
 use crate::memory_disk::MemoryDisk;
-use crate::wire::{Piece, Response, Stream, frame};
 
 /// The wall-clock time at which a node starts by default, in seconds since 1970.
 pub const START: u64 = 1_700_000_000;

@@ -24,7 +24,8 @@ use wrs_core::unstable::members::Member;
 use wrs_core::unstable::metrics::Counter;
 use wrs_core::unstable::peer_message::Order;
 use wrs_core::unstable::settings::PROTOCOL;
-use wrs_tests::wire::{Piece, Response, Stream, frame, upgrade};
+
+use super::client::{Piece, Response, Stream, frame, upgrade};
 
 /// The wall-clock time in seconds since 1970.
 pub const CLOCK: u64 = 1_700_000_000;
@@ -44,6 +45,7 @@ enum Event {
     Flushed(ConnId),
 }
 
+/// The nodes, their links, and the clients' ends of their connections.
 pub struct Cluster {
     nodes: Vec<Vec<Shard>>,
     now: Time,
@@ -64,6 +66,7 @@ pub struct Cluster {
     lease_renewals: u64,
 }
 
+/// The Pusher app of every cluster.
 pub fn pusher_app() -> PusherApp {
     PusherApp::parse("3:k:s").unwrap()
 }
@@ -77,10 +80,12 @@ fn address(node: usize) -> NodeAddress {
 }
 
 impl Cluster {
+    /// Starts `nodes` nodes with `shards` shards each, and waits until all are ready.
     pub fn start(nodes: usize, shards: usize) -> Self {
         Self::with(nodes, shards, Config::default())
     }
 
+    /// Like [`Cluster::start`], with a configuration.
     pub fn with(nodes: usize, shards: usize, config: Config) -> Self {
         Self::with_options(nodes, shards, config, &Options::default(), 1)
     }
@@ -137,6 +142,7 @@ impl Cluster {
         panic!("the cluster does not become ready");
     }
 
+    /// All shards of all nodes.
     pub fn shards(&self) -> Vec<At> {
         (0..self.nodes.len()).flat_map(|node| (0..self.nodes[node].len()).map(move |shard| (node, shard))).collect()
     }
@@ -157,26 +163,31 @@ impl Cluster {
         self.now = end;
     }
 
+    /// Pauses a shard. Its events are queued until [`Cluster::resume`].
     pub fn stop(&mut self, at: At) {
         self.stopped.entry(at).or_default();
         self.deadlines.retain(|(_, of)| *of != at);
     }
 
+    /// Lets a paused shard run again.
     pub fn resume(&mut self, at: At) {
         self.events.extend(self.stopped.remove(&at).into_iter().flatten().map(|event| (at, event)));
         self.handle(at, Input::Timeout);
         self.settle();
     }
 
+    /// Removes and returns what the shards of a node have sent to the bridge.
     pub fn take_bridge_commands(&mut self, node: usize) -> Vec<Command> {
         self.bridge_commands.remove(&node).unwrap_or_default()
     }
 
+    /// Passes a message from the bridge to a shard.
     pub fn send_from_bridge(&mut self, at: At, message: PeerMessage) {
         self.events.push_back((at, Event::Peer(ShardId(at.1 as u16), message)));
         self.settle();
     }
 
+    /// Passes new keys or namespaces to every shard.
     pub fn reload(&mut self, reload: &Reload) {
         for at in self.shards() {
             self.call(at, |shard, now, actions| shard.reload(now, reload.clone(), actions));
@@ -184,22 +195,26 @@ impl Cluster {
         self.settle();
     }
 
+    /// Opens a connection to a shard.
     pub fn open(&mut self, at: At) -> Conn {
         let conn = self.next_conn();
         self.handle(at, Input::Opened { conn, from: IpAddr::from([192, 0, 2, 1]) });
         Conn(at, conn)
     }
 
+    /// Disconnects a client.
     pub fn close(&mut self, Conn(at, conn): Conn) {
         self.handle(at, Input::Closed { conn });
         self.settle();
     }
 
+    /// Sends bytes to the node.
     pub fn write(&mut self, Conn(at, conn): Conn, bytes: &[u8]) {
         self.events.push_back((at, Event::Received(conn, Bytes::copy_from_slice(bytes))));
         self.settle();
     }
 
+    /// Sends a WebSocket text message.
     pub fn write_text(&mut self, conn: Conn, text: &str) {
         let mut bytes = Vec::new();
         frame(&mut bytes, 0x81, text.as_bytes(), [1, 2, 3, 4]);
@@ -213,7 +228,7 @@ impl Cluster {
         conn
     }
 
-    /// The response must come without any time passing.
+    /// Sends a request and returns its response, which must arrive without any time passing.
     pub fn request(&mut self, at: At, line: &str, body: &str) -> Response {
         let conn = self.send(at, line, body);
         let response = self.response(conn).unwrap_or_else(|| panic!("{line} on {at:?} has no response"));
@@ -221,6 +236,7 @@ impl Cluster {
         response
     }
 
+    /// Opens a WebSocket. The handshake must succeed.
     pub fn websocket(&mut self, at: At, target: &str) -> Conn {
         let conn = self.open(at);
         self.write(conn, upgrade(target, "").as_bytes());
@@ -228,6 +244,7 @@ impl Cluster {
         conn
     }
 
+    /// Takes the next response on a connection, if it is complete.
     pub fn response(&mut self, conn: Conn) -> Option<Response> {
         match self.next_piece(conn)? {
             Piece::Answer(response) => Some(response),
@@ -244,6 +261,7 @@ impl Cluster {
         std::iter::from_fn(|| self.next_piece(conn)).map(parse).collect()
     }
 
+    /// Whether the node has asked its host to stop reading the connection.
     pub fn is_paused(&self, conn: Conn) -> bool {
         self.paused.contains(&conn.1)
     }
@@ -324,7 +342,7 @@ impl Cluster {
                     self.events.push_back((at, Event::Linked(near.1, (ip(node), NODE_PORT).into(), Some(dial))));
                 }
                 Effect::Bridge(command) => self.bridge_commands.entry(at.0).or_default().push(command),
-                Effect::Log(event) => assert!(!wrs_tests::dropped::is_event(&event), "{at:?} logs {}", event.text(4)),
+                Effect::Log(event) => assert!(!crate::dropped::is_event(&event), "{at:?} logs {}", event.text(4)),
                 Effect::Pause { conn } => _ = self.paused.insert(conn),
                 Effect::Resume { conn } => _ = self.paused.remove(&conn),
                 _ => {}
