@@ -7,14 +7,13 @@ use std::time::Duration;
 
 use wrs_core::access;
 use wrs_core::access::Reload;
-use wrs_core::action::{Actions, Effect};
 use wrs_core::boot::Boot;
 use wrs_core::config::{Config, HostFacts, Options};
-use wrs_core::host::Machine;
-use wrs_core::id::{ConnId, ShardId};
+use wrs_core::id::ConnId;
 use wrs_core::input::Input;
-use wrs_core::shard::Shard;
 use wrs_core::time::Time;
+
+use crate::node::Node;
 
 const NOW: Duration = Duration::from_secs(1_700_000_000);
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -27,35 +26,36 @@ const HEADERS: [&str; 3] = ["eyJhbGciOiJSUzI1NiJ9", "eyJhbGciOiJFUzI1NiJ9", "eyJ
 pub fn run(data: &[u8]) {
     let [kind, input @ ..] = data else { return };
     let (boot, options) = setup();
-    let mut node = Node { shard: Shard::new(ShardId(0), boot.clone()).with_options(options), connections: 0 };
-    node.handle(Input::Clock { since_epoch: NOW });
+    let mut server = Server { node: Node::with_boot(boot, options), connections: 0 };
+    server.node.now = Time::ZERO;
+    server.node.tell(0, Input::Clock { since_epoch: NOW });
     // After a requested load, no token waits for another one.
-    node.reload(Reload::keys(Ok(br#"{"keys":[]}"#), true));
+    server.reload(&Reload::keys(Ok(br#"{"keys":[]}"#), true));
     match kind {
         // A token gets 503 if no load has looked for its key.
-        b't' => assert!(matches!(node.status("room:1", &input[..input.len().min(TOKEN_BYTES_MAX)]), 401 | 503)),
+        b't' => assert!(matches!(server.status("room:1", &input[..input.len().min(TOKEN_BYTES_MAX)]), 401 | 503)),
         b'c' => {
             let claims = String::from_utf8_lossy(input);
             let Ok(token) = access::sign(options, "ada", NOW, HOUR, &claims) else { return };
-            let status = node.status("room:1", token.as_bytes());
+            let status = server.status("room:1", token.as_bytes());
             let may_be_listed = claims.contains("room:") || claims.contains('\\');
             assert!(matches!(status, 401 | 403) || (status == 404 && may_be_listed), "{status}");
         }
         b'k' => {
-            node.reload(Reload::keys(Ok(input), true));
+            server.reload(&Reload::keys(Ok(input), true));
             for (header, length) in HEADERS.into_iter().zip([342, 86, 86]) {
                 let token = format!("{header}.e30.B{}", "A".repeat(length - 1));
-                assert!(matches!(node.status("room:1", token.as_bytes()), 401 | 503));
+                assert!(matches!(server.status("room:1", token.as_bytes()), 401 | 503));
             }
         }
         _ => {
             let reload = Reload::namespaces(Ok(input), &boot.config);
             let is_valid = reload.is_ok();
-            node.reload(reload);
+            server.reload(&reload);
             let claims = r#"{"org":["a",1],"realm":{"roles":["staff"]}}"#;
             let token = access::sign(options, "ada", NOW, HOUR, claims).unwrap();
             for name in ["room:1", "room:a:b", "user:ada"] {
-                let statuses = (node.status(name, b""), node.status(name, token.as_bytes()));
+                let statuses = (server.status(name, b""), server.status(name, token.as_bytes()));
                 // A user may do whatever an anonymous client may.
                 assert!(statuses == (401, 403) || (is_valid && matches!(statuses, (401 | 404, 404))), "{statuses:?}");
             }
@@ -73,27 +73,17 @@ fn setup() -> &'static (Boot, Options) {
     })
 }
 
-struct Node {
-    shard: Shard,
+/// A node of one shard.
+struct Server {
+    node: Node,
     connections: u32,
 }
 
-impl Node {
-    /// Returns what the node sends.
-    fn handle(&mut self, input: Input<'_>) -> Vec<u8> {
-        let mut actions = Actions::new();
-        self.shard.handle(Time::ZERO, input, &mut actions);
-        let sent = actions.drain_effects().filter_map(|effect| match effect {
-            Effect::Send { bytes, .. } => Some(bytes),
-            _ => None,
-        });
-        sent.flatten().collect()
-    }
-
-    fn reload(&mut self, reload: Reload) {
+impl Server {
+    fn reload(&mut self, reload: &Reload) {
         let line = reload.event().text(4).to_string();
         assert!(!line.contains(['\n', '\r']), "{line}");
-        self.shard.reload(Time::ZERO, reload, &mut Actions::new());
+        self.node.reload(reload);
     }
 
     /// Requests a channel that does not exist, so 404 means that the client is authorized for it.
@@ -108,8 +98,9 @@ impl Node {
         request.push_str(" HTTP/1.1\r\nHost: a\r\n\r\n");
         self.connections += 1;
         let conn = ConnId { index: self.connections, generation: 0 };
-        self.handle(Input::Opened { conn, from: [192, 0, 2, 1].into() });
-        let response = self.handle(Input::Received { conn, bytes: &mut request.into_bytes() });
+        self.node.open(0, conn);
+        self.node.tell(0, Input::Received { conn, bytes: &mut request.into_bytes() });
+        let response = &self.node.sent[&(0, conn)];
         std::str::from_utf8(&response[9..12]).unwrap().parse().unwrap()
     }
 }

@@ -1,18 +1,17 @@
 //! The bridge: a URL of `WRS_BRIDGE` is logged without its credentials, and whatever headers a message from the broker has, it is
 //! either delivered once or dropped with a log line.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
-use wrs_core::action::{Actions, Effect};
 use wrs_core::boot::Boot;
 use wrs_core::bridge::{Headers, Link, Queue};
 use wrs_core::config::{Config, HostFacts, Options};
-use wrs_core::id::{ConnId, ShardId};
+use wrs_core::id::ConnId;
 use wrs_core::input::Input;
-use wrs_core::shard::Shard;
 use wrs_core::time::Time;
 use wrs_core::unstable::metrics::Counter;
+
+use crate::node::Node;
 
 const NAMESPACES: &str =
     r#"{"a":{"pattern":"pub-sub","bridge":"in","allow":[{"channels":"a:b","may":"receive","anonymous":true}]}}"#;
@@ -22,20 +21,18 @@ const REQUESTS: [&str; 2] = [
 ];
 
 /// A node of one shard, and its link.
-struct Node {
-    shard: Shard,
+struct Bridged {
+    node: Node,
     link: Link,
     subject: Arc<str>,
 }
 
-impl Node {
+impl Bridged {
     fn handle(&mut self, input: Input<'_>) {
-        let (mut actions, mut queue) = (Actions::new(), Queue::default());
-        self.shard.handle(Time::ZERO, input, &mut actions);
-        for effect in actions.drain_effects() {
-            if let Effect::Bridge(command) = effect {
-                queue.push(command);
-            }
+        self.node.tell(0, input);
+        let mut queue = Queue::default();
+        for command in self.node.bridge_commands.drain(..) {
+            queue.push(command);
         }
         self.link.apply(queue.take_commands());
         for subject in self.link.take_changes().into_iter().flat_map(|changes| changes.subscribe) {
@@ -60,18 +57,19 @@ pub fn run(data: &[u8]) {
     let link = Link::new(settings, &boot.config);
     assert!(!link.server().unwrap().url().contains(['@', '?']));
 
-    let mut node = Node { shard: Shard::new(ShardId(0), boot).with_options(&options), link, subject: "".into() };
-    node.link.on_connected(Time::ZERO, None);
+    let mut bridged = Bridged { node: Node::with_boot(&boot, &options), link, subject: "".into() };
+    bridged.node.now = Time::ZERO;
+    bridged.link.on_connected(Time::ZERO, None);
     for (index, request) in (0..).zip(REQUESTS) {
         let conn = ConnId { index, generation: 0 };
-        node.handle(Input::Opened { conn, from: IpAddr::from([192, 0, 2, 1]) });
-        node.handle(Input::Received { conn, bytes: &mut request.as_bytes().to_vec() });
+        bridged.node.open(0, conn);
+        bridged.handle(Input::Received { conn, bytes: &mut request.as_bytes().to_vec() });
     }
     let headers = Headers::read(headers.lines().filter_map(|line| line.split_once(": ")));
     let is_from_a_cluster = headers.iter().any(|(name, _)| name == "WRS-Cluster");
-    node.link.on_message(&node.subject, headers, payload);
-    node.handle(Input::Timeout);
-    let dropped = node.link.take_log(Time::ZERO).iter().filter(|event| event.name() == "bridge-dropped").count();
-    let outcomes = node.shard.metrics().counter(Counter::MessagesOut) + dropped as u64;
+    bridged.link.on_message(&bridged.subject, headers, payload);
+    bridged.handle(Input::Timeout);
+    let dropped = bridged.link.take_log(Time::ZERO).iter().filter(|event| event.name() == "bridge-dropped").count();
+    let outcomes = bridged.node.counter(Counter::MessagesOut) + dropped as u64;
     assert!(outcomes == 1 || outcomes == 0 && is_from_a_cluster, "{outcomes} outcomes");
 }

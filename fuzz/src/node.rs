@@ -1,19 +1,23 @@
 //! An in-memory node for the targets that need whole shards. It has no sockets, and time advances only when a target says so.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use wrs_core::access::Reload;
 use wrs_core::action::{Actions, Effect};
 use wrs_core::boot::Boot;
+use wrs_core::bridge::Command;
 use wrs_core::config::{Config, Options};
-use wrs_core::host::{Accepted, Machine, PeerMessage};
-use wrs_core::id::{ConnId, ShardId};
+use wrs_core::host::{Accepted, Machine};
+use wrs_core::id::ConnId;
 use wrs_core::input::Input;
-use wrs_core::shard::Shard;
 use wrs_core::time::Time;
+use wrs_core::unstable::metrics::Counter;
+use wrs_tests::kit::client;
+use wrs_tests::kit::shards::Shards;
 
 /// The most inputs that one run may cause. Reaching it indicates an infinite loop.
 const INPUTS_MAX: u32 = 100_000;
@@ -22,8 +26,7 @@ pub const MESSAGE_BYTES_MAX: usize = 300;
 
 /// The shards of a node, the messages between them, and their simulated connections.
 pub struct Node {
-    shards: Vec<Shard>,
-    parcels: VecDeque<(usize, ShardId, PeerMessage)>,
+    shards: Shards,
     /// The simulated time.
     pub now: Time,
     /// All bytes sent to each connection, keyed by shard and connection.
@@ -35,6 +38,8 @@ pub struct Node {
     dirty: BTreeSet<(usize, ConnId)>,
     /// Connections whose client has stopped reading, with the number of bytes that it has read.
     stuck: BTreeMap<(usize, ConnId), usize>,
+    /// What the shards have sent to the bridge.
+    pub bridge_commands: Vec<Command>,
     /// The number of shards that have stopped.
     pub stopped: usize,
     inputs: u32,
@@ -75,10 +80,13 @@ impl Node {
 
     /// Creates a node with the given options, such as listeners.
     pub fn with_options(shards: u16, options: &Options) -> Node {
-        let boot = boot(shards);
+        Node::with_boot(&boot(shards), options)
+    }
+
+    /// Creates a node with its own configuration, instead of the small limits that most targets use.
+    pub fn with_boot(boot: &Boot, options: &Options) -> Node {
         Node {
-            shards: (0..shards).map(|here| Shard::new(ShardId(here), boot.clone()).with_options(options)).collect(),
-            parcels: VecDeque::new(),
+            shards: Shards::new(boot, |shard| shard.with_options(options)),
             now: Time::from_millis(1),
             sent: BTreeMap::new(),
             open: BTreeSet::new(),
@@ -86,6 +94,7 @@ impl Node {
             waiting: BTreeMap::new(),
             dirty: BTreeSet::new(),
             stuck: BTreeMap::new(),
+            bridge_commands: Vec::new(),
             stopped: 0,
             inputs: 0,
         }
@@ -95,8 +104,7 @@ impl Node {
     pub fn tell(&mut self, here: usize, input: Input<'_>) {
         self.inputs += 1;
         assert!(self.inputs < INPUTS_MAX, "the node does not come to rest");
-        let mut actions = Actions::new();
-        self.shards[here].handle(self.now, input, &mut actions);
+        let mut actions = self.shards.handle(here, self.now, input);
         for effect in actions.drain_effects() {
             self.perform(here, effect);
         }
@@ -111,8 +119,9 @@ impl Node {
             Effect::Resume { conn } => drop(self.paused.remove(&(here, conn))),
             Effect::Forward { peer, message } => {
                 assert!(usize::from(peer.0) != here, "a shard forwards to itself");
-                self.parcels.push_back((usize::from(peer.0), ShardId(here as u16), message));
+                self.shards.forward(here, peer, message);
             }
+            Effect::Bridge(command) => self.bridge_commands.push(command),
             Effect::Stop => self.stopped += 1,
             _ => {}
         }
@@ -190,8 +199,8 @@ impl Node {
     /// Runs the node until it is idle, without advancing time. Client input arrives in reads of `step` bytes.
     pub fn rest(&mut self, step: usize) {
         loop {
-            if let Some((here, peer, message)) = self.parcels.pop_front() {
-                self.tell(here, Input::Peer { peer, message });
+            if let Some((here, input)) = self.shards.next_message() {
+                self.tell(here, input);
                 continue;
             }
             if let Some(at) = self.waiting.keys().find(|at| !self.paused.contains(at)).copied() {
@@ -209,8 +218,7 @@ impl Node {
                 self.tell(at.0, Input::Flushed { conn: at.1, unsent });
                 continue;
             }
-            let now = self.now;
-            match self.shards.iter().position(|shard| shard.deadline().is_some_and(|at| at <= now)) {
+            match self.shards.first_due(self.now) {
                 Some(here) => self.tell(here, Input::Timeout),
                 None => return,
             }
@@ -222,13 +230,29 @@ impl Node {
         let until = self.now + time;
         loop {
             self.rest(step);
-            match self.shards.iter().filter_map(Shard::deadline).min() {
+            match self.shards.next_deadline() {
                 Some(at) if at <= until => self.now = self.now.max(at),
                 _ => break,
             }
         }
         self.now = until;
         self.rest(step);
+    }
+
+    /// Passes new keys or namespaces to every shard.
+    pub fn reload(&mut self, reload: &Reload) {
+        for here in 0..self.shards() {
+            let mut actions = Actions::new();
+            self.shards[here].reload(self.now, reload.clone(), &mut actions);
+            for effect in actions.drain_effects() {
+                self.perform(here, effect);
+            }
+        }
+    }
+
+    /// The sum of a counter over all shards.
+    pub fn counter(&self, counter: Counter) -> u64 {
+        self.shards.iter().map(|shard| shard.metrics().counter(counter)).sum()
     }
 
     /// The number of shards.
@@ -271,19 +295,12 @@ pub fn handshake(id: &str, token: &str, fields: &str) -> Vec<u8> {
 
 /// A WebSocket handshake with further header lines.
 pub fn upgrade(target: &str, fields: &str) -> Vec<u8> {
-    format!(
-        "GET {target} HTTP/1.1\r\nHost: a\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
-         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n{fields}\r\n"
-    )
-    .into_bytes()
+    client::upgrade(target, fields).into_bytes()
 }
 
-/// A client's text frame of at most 64 KiB.
+/// A client's text frame.
 pub fn text_frame(text: &[u8]) -> Vec<u8> {
-    let length = if text.len() < 126 {
-        vec![0x80 | text.len() as u8]
-    } else {
-        [&[0xFE], &(text.len() as u16).to_be_bytes()[..]].concat()
-    };
-    [&[0x81][..], &length, &[0; 4], text].concat()
+    let mut bytes = Vec::new();
+    client::frame(&mut bytes, 0x81, text, [0; 4]);
+    bytes
 }

@@ -5,13 +5,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::Value;
-use wrs_tests::kit::client::Piece;
+use wrs_tests::kit::client::{Piece, UPGRADE};
 use wrs_tests::kit::node::{Conn, Node};
 
 const TASKS: u64 = 6;
 const PREFETCH: usize = 2;
-const UPGRADE: &str = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
-                       Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
 
 struct World {
     node: Node,

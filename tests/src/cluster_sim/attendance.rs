@@ -18,7 +18,7 @@ use super::present;
 use super::program::WINDOW_PROMPT;
 use super::state::State;
 use super::world::World;
-use crate::kit::client::{Piece, Stream, frame};
+use crate::kit::client::{Piece, Stream, frame, upgrade};
 use crate::kit::jwt;
 use crate::sim::{MILLI, Random, SECOND};
 use states::{ClientStates, WINDOW_SLOW};
@@ -63,11 +63,7 @@ impl Login {
             true => format!("/connect?channels={channels}&"),
             false => format!("/channels/{channels}/connect?"),
         };
-        format!(
-            "GET {path}{} HTTP/1.1\r\nHost: a\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
-             Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n",
-            token.unwrap_or_default()
-        )
+        upgrade(&format!("{path}{}", token.unwrap_or_default()), "")
     }
 }
 

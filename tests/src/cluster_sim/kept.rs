@@ -20,7 +20,7 @@ use super::plan::{Aim, Forming, Nemesis, Plan, pick};
 use super::program::WINDOW_PROMPT;
 use super::state::State;
 use super::world::World;
-use crate::kit::client::{Piece, Stream, frame};
+use crate::kit::client::{Piece, Stream, frame, upgrade};
 use crate::sim::{MILLI, Random, SECOND};
 
 /// The maximum number of client actions in one phase.
@@ -557,16 +557,13 @@ impl World {
             kept.readers[reader].at.as_ref().map_or("all".to_owned(), |(edition, at)| format!("{edition}-{at}"));
         let (id, token) = (&kept.id, &kept.token);
         let request = match way {
-            Way::Numbered => format!(
-                "GET /channels/{id}/connect?since={since} HTTP/1.1\r\nHost: a\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
-                 Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
-                 Sec-WebSocket-Protocol: wrs.cursor, wrs.token.{token}\r\n\r\n"
+            Way::Numbered => upgrade(
+                &format!("/channels/{id}/connect?since={since}"),
+                &format!("Sec-WebSocket-Protocol: wrs.cursor, wrs.token.{token}\r\n"),
             ),
             // HTTP/1.0 avoids chunked encoding, so the lines need no decoding.
             Way::Lines => format!("GET /channels/{id}/stream?since={since}&token={token} HTTP/1.0\r\nHost: a\r\n\r\n"),
-            Way::Multiplexed => {
-                crate::kit::client::upgrade(&format!("/connect?channels={id}&since={since}&token={token}"), "")
-            }
+            Way::Multiplexed => upgrade(&format!("/connect?channels={id}&since={since}&token={token}"), ""),
             Way::MultiplexedEvents => {
                 format!("GET /events?channels=none,{id}&since=,{since}&token={token} HTTP/1.0\r\nHost: a\r\n\r\n")
             }
@@ -615,10 +612,7 @@ impl World {
             let (id, token) = (&kept.id, &kept.token);
             if self.state.random.coin() {
                 let strict = kept.keys_parameter();
-                let request = crate::kit::client::upgrade(
-                    &format!("/connect?channels={id}&echo=false&token={token}{strict}"),
-                    "",
-                );
+                let request = upgrade(&format!("/connect?channels={id}&echo=false&token={token}{strict}"), "");
                 return self.kept_connects(Who::Publisher, request);
             }
             let request = crate::kit::client::handshake(id, "&echo=false", false, 0, token);

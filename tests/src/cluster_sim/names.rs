@@ -11,12 +11,10 @@ use wrs_core::config::{Auth, Config, HostFacts, Options, Rules, Secret};
 use super::model::Want;
 use super::plan::{Aim, Forming, Nemesis, Plan, pick};
 use super::world::World;
-use crate::kit::client::Response;
+use crate::kit::client::{Response, UPGRADE};
 use crate::sim::{MILLI, Partition, Random, SECOND};
 
 const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
-const UPGRADE: &str = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
-                       Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
 const ROUNDS: usize = 3;
 const NAMES: u64 = 6;
 const USERS: u64 = 4;

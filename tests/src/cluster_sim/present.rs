@@ -17,7 +17,7 @@ use super::plan::{Aim, Forming, Nemesis, Plan, pick};
 use super::program::WINDOW_PROMPT;
 use super::state::State;
 use super::world::World;
-use crate::kit::client::{Piece, Stream, frame};
+use crate::kit::client::{Piece, Stream, frame, upgrade};
 use crate::sim::{MILLI, Random, SECOND};
 
 /// The name of the presence channel.
@@ -203,8 +203,7 @@ impl World {
         let Some(present) = &mut self.state.present else { return };
         present.all.insert(number);
         present.conns.insert(number, Conn { user, node, public_channels, ..Conn::default() });
-        let request = "GET /app/k?protocol=7 HTTP/1.1\r\nHost: a\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
-                       Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
+        let request = upgrade("/app/k?protocol=7", "");
         self.state.program_sends(number, request.into());
     }
 

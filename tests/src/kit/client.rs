@@ -4,6 +4,10 @@
 
 use wrs_core::unstable::codec::deflate::Inflate;
 
+/// The header lines that make a `GET` request a WebSocket handshake.
+pub const UPGRADE: &str = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
+                           Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
+
 /// Appends one masked frame.
 pub fn frame(out: &mut Vec<u8>, first: u8, payload: &[u8], mask: [u8; 4]) {
     out.push(first);
@@ -40,10 +44,7 @@ pub fn handshake(channel: &str, query: &str, deflate: bool, token_as: u64, token
 
 /// Builds a WebSocket handshake with additional header lines.
 pub fn upgrade(path: &str, fields: &str) -> String {
-    format!(
-        "GET {path} HTTP/1.1\r\nHost: a\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
-         Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n{fields}\r\n"
-    )
+    format!("GET {path} HTTP/1.1\r\nHost: a\r\n{UPGRADE}{fields}\r\n")
 }
 
 /// A complete HTTP response.

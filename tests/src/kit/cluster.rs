@@ -26,9 +26,9 @@ use wrs_core::unstable::peer_message::Order;
 use wrs_core::unstable::settings::PROTOCOL;
 
 use super::client::{Piece, Response, Stream, frame, upgrade};
+use super::node::START;
+use super::shards::Shards;
 
-/// The wall-clock time in seconds since 1970.
-pub const CLOCK: u64 = 1_700_000_000;
 const NODE_PORT: u16 = 4000;
 
 /// A node, and a shard of it.
@@ -47,7 +47,7 @@ enum Event {
 
 /// The nodes, their links, and the clients' ends of their connections.
 pub struct Cluster {
-    nodes: Vec<Vec<Shard>>,
+    nodes: Vec<Shards>,
     now: Time,
     events: VecDeque<(At, Event)>,
     /// Shards that do not run, and the events that wait for them.
@@ -95,7 +95,7 @@ impl Cluster {
         let config = Config {
             shards: shards as u16,
             node_port: NODE_PORT,
-            seeds: (0..nodes).filter(|_| nodes > 1).map(address).collect(),
+            seeds: if nodes > 1 { (0..nodes).map(address).collect() } else { Vec::new() },
             cluster_secret: Some(Secret::new("a secret of this test cluster")),
             pusher: vec![pusher_app()],
             ..config
@@ -114,7 +114,7 @@ impl Cluster {
                 founders: (nodes > 1).then_some(founders),
                 ..common.clone()
             };
-            (0..shards).map(|shard| Shard::new(ShardId(shard as u16), boot.clone()).with_options(options)).collect()
+            Shards::new(&boot, |shard| shard.with_options(options))
         };
         let mut cluster = Cluster {
             nodes: (0..nodes).map(start_node).collect(),
@@ -131,7 +131,7 @@ impl Cluster {
             lease_renewals: 0,
         };
         for at in cluster.shards() {
-            cluster.handle(at, Input::Clock { since_epoch: Duration::from_secs(CLOCK) });
+            cluster.handle(at, Input::Clock { since_epoch: Duration::from_secs(START) });
         }
         for _ in 0..300 {
             cluster.advance(Duration::from_millis(100));
@@ -149,7 +149,11 @@ impl Cluster {
 
     /// The messages between shards and between nodes so far, apart from those of Raft and leases.
     pub fn peer_messages(&self) -> u64 {
-        let sent = self.nodes.iter().flatten().map(|shard| shard.metrics().counter(Counter::PeerMessages));
+        let sent = self
+            .nodes
+            .iter()
+            .flat_map(|shards| shards.iter())
+            .map(|shard| shard.metrics().counter(Counter::PeerMessages));
         sent.sum::<u64>() - self.lease_renewals
     }
 

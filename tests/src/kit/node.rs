@@ -26,8 +26,9 @@ use wrs_core::unstable::invariants::must_be_read;
 use wrs_storage::partition::Partition;
 use wrs_storage::protocol;
 
+use super::client::{Piece, Response, Stream, frame};
+use super::shards::Shards;
 use crate::dropped;
-use crate::kit::client::{Piece, Response, Stream, frame};
 use crate::memory_disk::MemoryDisk;
 
 /// The wall-clock time at which a node starts by default, in seconds since 1970.
@@ -99,11 +100,10 @@ pub struct Call {
 
 /// The node, and the clients' ends of its connections.
 pub struct Node {
-    shards: Vec<Shard>,
+    shards: Shards,
     sockets: Vec<Socket>,
     /// The indexes of the sockets that the node has paused.
     paused: BTreeSet<usize>,
-    mail: VecDeque<(usize, ShardId, PeerMessage)>,
     /// Whether messages between the shards are held back.
     pub holds_mail: bool,
     /// The same for the messages to one shard.
@@ -172,17 +172,11 @@ impl Node {
         change(&mut parsed.config);
         let boot = Boot::new(Arc::new(Config { shards: identity.shards, ..parsed.config }), identity.key, 8080, None);
         let memory = ClientMemory::new(options.client_memory(&boot.config));
-        let shards = (0..identity.shards)
-            .map(|shard| {
-                Shard::new(ShardId(shard), boot.clone()).with_client_memory(memory.clone()).with_options(&options)
-            })
-            .collect();
-        let (sockets, mail, log, calls) = Default::default();
+        let shards = Shards::new(&boot, |shard| shard.with_client_memory(memory.clone()).with_options(&options));
         let mut node = Node {
             shards,
-            sockets,
+            sockets: Vec::new(),
             paused: BTreeSet::new(),
-            mail,
             holds_mail: false,
             holds_mail_to: None,
             truncates_writes: false,
@@ -198,14 +192,14 @@ impl Node {
             started: identity.started,
             lines: Vec::new(),
             key_requests: 0,
-            calls,
+            calls: VecDeque::new(),
             dials: VecDeque::new(),
             bridge_commands: Vec::new(),
             engine_requests: Vec::new(),
             engine: None,
             sent: None,
             stopped: 0,
-            log,
+            log: Vec::new(),
         };
         node.advance(Duration::ZERO);
         node
@@ -217,6 +211,15 @@ impl Node {
         let since_epoch = Duration::from_secs(START) + self.started + self.now.since(Time::ZERO);
         (0..self.shards.len()).for_each(|shard| self.handle(shard, Input::Clock { since_epoch }));
         self.settle();
+    }
+
+    /// Like [`Node::advance`], but runs each of the shards' timers at its own deadline.
+    pub fn run_for(&mut self, duration: Duration) {
+        let end = self.now + duration;
+        while let Some(deadline) = self.shards.next_deadline().filter(|deadline| *deadline <= end) {
+            self.advance(deadline.max(self.now).since(self.now));
+        }
+        self.advance(end.since(self.now));
     }
 
     /// The wall-clock time in seconds since 1970.
@@ -252,6 +255,13 @@ impl Node {
         let id = conn.id();
         let input = if is_last { Input::OpenedLast { conn: id, from } } else { Input::Opened { conn: id, from } };
         self.handle(conn.shard(), input);
+        conn
+    }
+
+    /// Opens a connection on the given shard.
+    pub fn open_on(&mut self, shard: usize, from: IpAddr) -> Conn {
+        let conn = self.add_on(shard, Socket::default());
+        self.handle(shard, Input::Opened { conn: conn.id(), from });
         conn
     }
 
@@ -376,7 +386,7 @@ impl Node {
 
     /// Passes a message from the bridge's or the engine's link to a shard.
     pub fn send_to_shard(&mut self, shard: ShardId, message: PeerMessage) {
-        self.mail.push_back((shard.0.into(), shard, message));
+        self.shards.forward(shard.0.into(), shard, message);
         self.settle();
     }
 
@@ -429,8 +439,7 @@ impl Node {
     }
 
     fn handle(&mut self, shard: usize, input: Input<'_>) {
-        let mut actions = Actions::new();
-        self.shards[shard].handle(self.now, input, &mut actions);
+        let actions = self.shards.handle(shard, self.now, input);
         self.perform(shard, actions);
     }
 
@@ -477,9 +486,7 @@ impl Node {
                 Action::Close { conn } => self.sockets[conn.index as usize].is_closed = true,
                 Action::Pause { conn } => _ = self.paused.insert(conn.index as usize),
                 Action::Resume { conn } => _ = self.paused.remove(&(conn.index as usize)),
-                Action::Forward { peer, message } => {
-                    self.mail.push_back((peer.0.into(), ShardId(shard as u16), message));
-                }
+                Action::Forward { peer, message } => self.shards.forward(shard, peer, message),
                 Action::CallUrl { call, request } => self.calls.push_back(Call { shard, id: call, request: *request }),
                 Action::HangUp { call } => self.calls.retain(|other| (other.shard, other.id) != (shard, call)),
                 Action::Stop => self.stopped += 1,
@@ -501,9 +508,8 @@ impl Node {
     /// Runs until nothing is left to do at the present time. A client closes its side as soon as the node has.
     fn settle(&mut self) {
         loop {
-            let now = self.now;
-            if let Some((shard, peer, message)) = self.next_mail() {
-                self.handle(shard, Input::Peer { peer, message });
+            if let Some((shard, input)) = self.next_message() {
+                self.handle(shard, input);
             } else if let Some(index) = self.sockets.iter().position(|socket| socket.needs_flush && !socket.is_closed) {
                 let (conn, socket) = (self.conn(index), &mut self.sockets[index]);
                 socket.needs_flush = false;
@@ -516,7 +522,7 @@ impl Node {
                 let mut pong = Vec::new();
                 frame(&mut pong, 0x8A, &payload, [0; 4]);
                 self.write(conn, &pong);
-            } else if let Some(shard) = self.shards.iter().position(|s| s.deadline().is_some_and(|at| at <= now)) {
+            } else if let Some(shard) = self.shards.first_due(self.now) {
                 self.handle(shard, Input::Timeout);
             } else if !self.step_storage() && !self.step_engine() {
                 return;
@@ -524,12 +530,12 @@ impl Node {
         }
     }
 
-    fn next_mail(&mut self) -> Option<(usize, ShardId, PeerMessage)> {
+    fn next_message(&mut self) -> Option<(usize, Input<'static>)> {
         if self.holds_mail {
             return None;
         }
-        let index = self.mail.iter().position(|(shard, ..)| Some(*shard) != self.holds_mail_to)?;
-        self.mail.remove(index)
+        let stalled = self.holds_mail_to;
+        self.shards.next_message_for(|shard| Some(shard) != stalled)
     }
 
     fn hang_up(&mut self, conn: Conn) {
@@ -546,7 +552,9 @@ impl Node {
         let Some(engine) = &mut self.engine else { return false };
         let messages = engine.run(self.now, std::mem::take(&mut self.engine_requests));
         let is_busy = !messages.is_empty();
-        self.mail.extend(messages.into_iter().map(|(shard, message)| (shard.0.into(), shard, message)));
+        for (shard, message) in messages {
+            self.shards.forward(shard.0.into(), shard, message);
+        }
         is_busy
     }
 
@@ -557,7 +565,7 @@ impl Node {
         if is_due && !self.holds_storage {
             self.partition.step(now, self.storage_inputs.drain(..), &mut |output| {
                 let (shard, message) = address_storage_output(&output);
-                self.mail.push_back((shard.0.into(), shard, message));
+                self.shards.forward(shard.0.into(), shard, message);
             });
         }
         is_due && !self.holds_storage

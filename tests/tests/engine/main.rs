@@ -8,3 +8,4 @@ mod guards;
 mod patterns;
 mod routing;
 mod transcripts;
+mod webhooks;

@@ -6,24 +6,19 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::time::Duration;
 
 use proptest::prelude::*;
-use wrs_core::action::{Actions, Effect};
-use wrs_core::boot::Boot;
-use wrs_core::config::Config;
-use wrs_core::host::PeerMessage;
-use wrs_core::id::{ConnId, ShardId};
-use wrs_core::input::Input;
-use wrs_core::shard::Shard;
-use wrs_core::time::Time;
 use wrs_core::unstable::codec::deflate::Inflate;
 use wrs_core::unstable::pattern::Pattern;
 use wrs_tests::kit::client::{Piece, Stream, frame, handshake};
+use wrs_tests::kit::node::{Conn, Identity, Node};
 use wrs_tests::patterns::{Due, ERRORS, MALFORMED, NO_RECIPIENT, ORIGIN_GONE, Otherwise, Place, Verb, due, promise};
 
 /// The number of clients in a run.
 const CLIENTS: usize = 6;
+/// The address of every client.
+const FROM: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
 /// What a client does.
 #[derive(Clone, Debug)]
@@ -89,57 +84,18 @@ impl Model {
     }
 }
 
-struct Node {
-    shards: Vec<Shard>,
-    parcels: VecDeque<(usize, ShardId, PeerMessage)>,
-    streams: BTreeMap<(usize, u32), Stream>,
+/// A client's connection.
+struct Client {
+    conn: Conn,
+    stream: Stream,
 }
 
-impl Node {
-    fn new(shards: u16) -> Node {
-        static BOOTS: std::sync::OnceLock<Vec<Boot>> = std::sync::OnceLock::new();
-        let made = |shards| {
-            let config = Config { shards, ping_interval: None, ..Config::default() };
-            Boot::new(Arc::new(config), [5; 32], 8080, None)
-        };
-        let boot = &BOOTS.get_or_init(|| (1..=3).map(made).collect())[usize::from(shards) - 1];
-        Node {
-            shards: (0..shards).map(|here| Shard::new(ShardId(here), boot.clone())).collect(),
-            parcels: VecDeque::new(),
-            streams: BTreeMap::new(),
-        }
-    }
-
-    fn tell(&mut self, here: usize, input: Input<'_>) {
-        let mut next = Some((here, input));
-        while let Some((here, input)) = next {
-            let mut actions = Actions::new();
-            self.shards[here].handle(Time::from_millis(5), input, &mut actions);
-            for effect in actions.drain_effects() {
-                match effect {
-                    Effect::Send { conn, bytes } => {
-                        self.streams.entry((here, conn.index)).or_default().feed(&bytes);
-                    }
-                    Effect::Forward { peer, message } => {
-                        self.parcels.push_back((usize::from(peer.0), ShardId(here as u16), message));
-                    }
-                    _ => {}
-                }
-            }
-            next = self.parcels.pop_front().map(|(here, peer, message)| (here, Input::Peer { peer, message }));
-        }
-    }
-
-    fn open(&mut self, here: usize, index: u32, mut request: Vec<u8>) {
-        let conn = ConnId { index, generation: 0 };
-        self.tell(here, Input::Opened { conn, from: IpAddr::from([127, 0, 0, 1]) });
-        self.tell(here, Input::Received { conn, bytes: &mut request });
-    }
-
-    fn read(&mut self, here: usize, index: u32) -> Vec<Piece> {
+impl Client {
+    /// Takes the responses and frames that have arrived since the last call.
+    fn read(&mut self, node: &mut Node) -> Vec<Piece> {
+        self.stream.feed(&node.take_received(self.conn));
         let mut inflate = Inflate::new();
-        let stream = self.streams.entry((here, index)).or_default();
-        std::iter::from_fn(|| stream.next(&mut inflate).unwrap()).collect()
+        std::iter::from_fn(|| self.stream.next(&mut inflate).unwrap()).collect()
     }
 }
 
@@ -150,34 +106,40 @@ struct Scene {
     pattern: Pattern,
     /// The channel's id and token.
     channel: (String, String),
-    /// Each client's current connection. Its index increases every time that the client joins.
-    conns: [ConnId; CLIENTS],
+    shards: usize,
+    /// The connected clients.
+    clients: BTreeMap<usize, Client>,
     ids: BTreeMap<usize, String>,
 }
 
 impl Scene {
     fn new(pattern: Pattern, shards: u16) -> Scene {
-        let mut node = Node::new(shards);
+        let identity = Identity { shards, key: [5; 32], started: Duration::ZERO };
+        let mut node = Node::start_as(&[], identity, |config| config.ping_interval = None);
         let body = format!("{{\"pattern\":\"{}\"}}", pattern.as_str());
         let request = format!("POST /channels HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-        node.open(0, 999, request.into_bytes());
-        let Some(Piece::Answer(created)) = node.read(0, 999).pop() else { panic!("no 201") };
+        let conn = node.open_on(0, FROM);
+        node.write(conn, request.as_bytes());
+        let created = node.response(conn).expect("no 201");
         let channel = (created.text("id").unwrap(), created.text("token").unwrap());
-        let conns = std::array::from_fn(|who| ConnId { index: who as u32, generation: 0 });
-        Scene { node, model: Model::default(), pattern, channel, conns, ids: BTreeMap::new() }
-    }
-
-    /// The shard that a client is on.
-    fn shard(&self, who: usize) -> usize {
-        who % self.node.shards.len()
+        Scene {
+            node,
+            model: Model::default(),
+            pattern,
+            channel,
+            shards: shards.into(),
+            clients: BTreeMap::new(),
+            ids: BTreeMap::new(),
+        }
     }
 
     fn join(&mut self, who: usize, echo: bool, pull: bool) {
-        self.conns[who].index += CLIENTS as u32;
-        let (here, index) = (self.shard(who), self.conns[who].index);
+        let conn = self.node.open_on(who % self.shards, FROM);
         let query = format!("&echo={echo}&pull={pull}");
-        self.node.open(here, index, handshake(&self.channel.0, &query, false, 1, &self.channel.1).into_bytes());
-        let Some(Piece::Answer(answer)) = self.node.read(here, index).pop() else { panic!("no 101") };
+        self.node.write(conn, handshake(&self.channel.0, &query, false, 1, &self.channel.1).as_bytes());
+        let mut client = Client { conn, stream: Stream::default() };
+        let Some(Piece::Answer(answer)) = client.read(&mut self.node).pop() else { panic!("no 101") };
+        self.clients.insert(who, client);
         self.ids.insert(who, answer.field("wrs-client-id").unwrap().to_owned());
         self.model.echo.insert(who, echo);
         if pull {
@@ -188,15 +150,15 @@ impl Scene {
     fn leave(&mut self, who: usize, politely: bool) -> Result<(), TestCaseError> {
         self.model.echo.remove(&who);
         self.model.queue.retain(|queued| *queued != who);
-        let (here, conn) = (self.shard(who), self.conns[who]);
+        let mut client = self.clients.remove(&who).unwrap();
         if politely {
             let mut close = Vec::new();
             frame(&mut close, 0x88, &1000u16.to_be_bytes(), [0; 4]);
-            self.node.tell(here, Input::Received { conn, bytes: &mut close });
-            let closed = self.node.read(here, conn.index);
+            self.node.write(client.conn, &close);
+            let closed = client.read(&mut self.node);
             prop_assert_eq!(closed, vec![Piece::Frame(0x88, 1000u16.to_be_bytes().to_vec())]);
         }
-        self.node.tell(here, Input::Closed { conn });
+        self.node.disconnect(client.conn);
         Ok(())
     }
 
@@ -220,13 +182,14 @@ impl Scene {
 
     fn say(&mut self, who: usize, what: Verb, binary: bool, number: usize) -> Result<(), TestCaseError> {
         let (sent, received) = self.write(who, what, number);
-        let (mut bytes, first) = (Vec::new(), if binary { 0x82 } else { 0x81 });
+        let first = if binary { 0x82 } else { 0x81 };
+        let mut bytes = Vec::new();
         frame(&mut bytes, first, sent.as_bytes(), [7, 8, 9, 10]);
-        self.node.tell(self.shard(who), Input::Received { conn: self.conns[who], bytes: &mut bytes });
+        self.node.write(self.clients[&who].conn, &bytes);
         let expected: BTreeSet<_> = self.model.say(self.pattern, who, what).into_iter().collect();
         let mut got = BTreeSet::new();
         for client in self.model.echo.keys().copied() {
-            for piece in self.node.read(client % self.node.shards.len(), self.conns[client].index) {
+            for piece in self.clients.get_mut(&client).unwrap().read(&mut self.node) {
                 let Piece::Frame(kind, payload) = piece else { panic!("an answer to no request") };
                 let payload = String::from_utf8(payload).unwrap();
                 let is = |code: &&str| payload.starts_with(&format!("{{\"type\":\"error\",\"code\":\"{code}\""));

@@ -6,7 +6,7 @@
 //!
 //! | Command | Effect |
 //! |---|---|
-//! | `node KEY=VALUE…` | starts a new node; see `Desk::new` for the keys |
+//! | `node KEY=VALUE…` | starts a new node; see `Runner::new` for the keys |
 //! | `open A [SHARD]` | opens a connection named A |
 //! | `last A` | opens a connection named A that uses one of the last file descriptors |
 //! | `full` | accepting fails for lack of file descriptors, and resumes 50 ms later |
@@ -28,23 +28,22 @@
 // Tests report failures by panicking.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use wrs_core::action::{Action, Actions};
+use wrs_core::action::Action;
 use wrs_core::boot::Boot;
 use wrs_core::config::Config;
-use wrs_core::host::PeerMessage;
-use wrs_core::id::{ConnId, ShardId};
+use wrs_core::id::ConnId;
 use wrs_core::input::Input;
-use wrs_core::shard::Shard;
 use wrs_core::time::Time;
 use wrs_core::unstable::codec::deflate::Inflate;
 use wrs_tests::kit::client::{Piece, Stream, frame, handshake};
+use wrs_tests::kit::shards::Shards;
 
 /// The address of every client.
 const FROM: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
@@ -60,8 +59,7 @@ struct Conn {
 
 /// Runs the commands of a transcript on a node, and collects their output.
 struct Desk {
-    shards: Vec<Shard>,
-    parcels: VecDeque<(usize, ShardId, PeerMessage)>,
+    shards: Shards,
     held: bool,
     now: Time,
     conns: BTreeMap<String, Conn>,
@@ -102,8 +100,7 @@ impl Desk {
         }
         let boot = Boot::new(Arc::new(config), [9; 32], 8080, None);
         Desk {
-            shards: (0..boot.config.shards).map(|here| Shard::new(ShardId(here), boot.clone())).collect(),
-            parcels: VecDeque::new(),
+            shards: Shards::new(&boot, |shard| shard),
             held: false,
             now: Time::from_millis(1),
             conns: BTreeMap::new(),
@@ -118,8 +115,7 @@ impl Desk {
 
     #[expect(deprecated, reason = "transcripts record what a released host sees")]
     fn tell(&mut self, here: usize, input: Input<'_>) {
-        let mut actions = Actions::new();
-        self.shards[here].handle(self.now, input, &mut actions);
+        let mut actions = self.shards.handle(here, self.now, input);
         for action in actions.drain() {
             self.perform(here, action);
         }
@@ -156,7 +152,7 @@ impl Desk {
                     let name = text.split([' ', '(', ')']).nth(1).unwrap_or_default();
                     writeln!(self.out, "shard {here} to {}: {name}", peer.0).unwrap();
                 }
-                self.parcels.push_back((usize::from(peer.0), ShardId(here as u16), message));
+                self.shards.forward(here, peer, message);
                 return;
             }
             Action::Dial { address, .. } => format!("dial {address}"),
@@ -238,9 +234,9 @@ impl Desk {
     fn rest(&mut self) {
         loop {
             if !self.held
-                && let Some((here, peer, message)) = self.parcels.pop_front()
+                && let Some((here, input)) = self.shards.next_message()
             {
-                self.tell(here, Input::Peer { peer, message });
+                self.tell(here, input);
                 continue;
             }
             if let Some(name) = self.conns.iter().find(|(_, conn)| conn.dirty).map(|(name, _)| name.clone()) {
@@ -252,8 +248,7 @@ impl Desk {
                 }
                 continue;
             }
-            let now = self.now;
-            match self.shards.iter().position(|shard| shard.deadline().is_some_and(|at| at <= now)) {
+            match self.shards.first_due(self.now) {
                 Some(here) => self.tell(here, Input::Timeout),
                 None => return,
             }
@@ -264,7 +259,7 @@ impl Desk {
         let until = self.now + Duration::from_millis(millis);
         loop {
             self.rest();
-            match self.shards.iter().filter_map(Shard::deadline).min().filter(|at| *at <= until) {
+            match self.shards.next_deadline().filter(|at| *at <= until) {
                 Some(at) => self.now = self.now.max(at),
                 None => break,
             }

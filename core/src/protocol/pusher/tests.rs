@@ -1,4 +1,6 @@
-//! A node of two shards with an application of Pusher's: what its clients and its backend cannot see from outside.
+//! Tests of the Pusher adapter on a node of two shards.
+//!
+//! They cannot use the kit of `wrs-tests`, because they inspect private state, such as the entries that a client leaves behind.
 
 mod guards;
 mod load;

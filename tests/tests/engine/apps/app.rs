@@ -1,19 +1,16 @@
 //! A node that is set up for an application, and its clients.
 
-use super::stores::{self, choose_storage};
 use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ring::hmac;
 use serde_json::{Value, json};
-use wrs_tests::kit::client::{Piece, Response};
+use wrs_tests::kit::client::{Piece, Response, UPGRADE};
+use wrs_tests::kit::jwt;
 use wrs_tests::kit::node::{Conn, Node};
+
+use super::stores::{self, choose_storage};
 
 pub const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 pub const SECRET: &str = "a secret of at least thirty-two bytes";
-pub const UPGRADE: &str = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
-                       Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
 pub const STEP: Duration = Duration::from_millis(100);
 
 pub struct App {
@@ -28,10 +25,7 @@ pub struct Socket {
 
 /// Signs claims with [`SECRET`].
 pub fn sign(claims: &Value) -> String {
-    let parts = [json!({"alg": "HS256", "typ": "JWT"}), claims.clone()];
-    let signed = parts.map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
-    let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, SECRET.as_bytes()), signed.as_bytes());
-    format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))
+    jwt::sign(SECRET, claims)
 }
 
 pub fn body(response: &Response) -> Value {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use wrs_core::host::UrlAnswer;
 use wrs_core::shared::Reply;
-use wrs_tests::kit::client::{Piece, Response, frame};
+use wrs_tests::kit::client::{Piece, Response, UPGRADE, frame};
 use wrs_tests::kit::node::{Call, Conn, Node, START};
 use wrs_tests::shared_sim::redis::Engine;
 pub use wrs_tests::shared_sim::redis::Kind;
@@ -17,7 +17,7 @@ use wrs_tests::shared_sim::relay::{Fleet, Relay};
 use wrs_tests::shared_sim::uplink::Faults;
 use wrs_tests::sim::random::Random;
 
-use super::app::{API_TOKEN, STEP, UPGRADE, body, request_text, settings_with, sign};
+use super::app::{API_TOKEN, STEP, body, request_text, settings_with, sign};
 
 pub struct Relays {
     fleet: Fleet<Engine>,

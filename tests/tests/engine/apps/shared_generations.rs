@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::BufMut;
 use serde_json::{Value, json};
 use wrs_core::shared::Reply;
+use wrs_tests::kit::client::UPGRADE;
 
 use super::app::{API_TOKEN, body};
 use super::relays::{Kind, Relays, on_each_engine};
@@ -125,7 +126,7 @@ fn every_transport_reports_the_translated_cursor() {
         let paths = paths.into_iter().chain(["/stream?channels=room:1&", "/events?channels=room:1&"].map(String::from));
         let mut sockets: Vec<_> =
             paths.map(|path| relays.send(1, "GET", &format!("{path}since={cursor}"), API_TOKEN, "", "")).collect();
-        let upgrade = format!("{}Sec-WebSocket-Protocol: wrs.cursor\r\n", super::app::UPGRADE);
+        let upgrade = format!("{UPGRADE}Sec-WebSocket-Protocol: wrs.cursor\r\n");
         sockets.push(relays.send(1, "GET", &format!("{ROOM}/connect?since={cursor}"), API_TOKEN, &upgrade, ""));
         let mut multiplexed = relays.socket(1, "/connect", API_TOKEN);
         relays.call(&mut multiplexed, &json!({"op": "subscribe", "channel": "room:1", "since": cursor}));

@@ -5,8 +5,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use wrs_core::access::Reload;
 use wrs_core::config::Config;
+use wrs_tests::kit::client::UPGRADE;
 
-use super::app::{API_TOKEN, UPGRADE, body};
+use super::app::{API_TOKEN, body};
 use super::relays::{Kind, Relays, on_each_engine};
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use serde_json::{Value, json};
+use wrs_tests::kit::client::UPGRADE;
 use wrs_tests::kit::node::Conn;
 
 use super::app::{API_TOKEN, App, Socket};
@@ -76,9 +77,8 @@ fn skip_delivers_the_exact_gap_and_the_newest_message_on_single_channel_transpor
     let raw = stalled(&mut app, "/channels/news:top/connect").conn;
     let events = stalled_stream(&mut app, "/channels/news:top/events");
     let lines = stalled_stream(&mut app, "/channels/news:top/stream");
-    let upgrade = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
-                   Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Protocol: wrs.cursor\r\n";
-    let numbered = app.send("GET", "/channels/news:top/connect", API_TOKEN, upgrade, "");
+    let upgrade = format!("{UPGRADE}Sec-WebSocket-Protocol: wrs.cursor\r\n");
+    let numbered = app.send("GET", "/channels/news:top/connect", API_TOKEN, &upgrade, "");
     app.node.stall(numbered);
     publish(&mut app, 0..20);
     assert_eq!(received(&app, fast.conn), (0..20).collect::<Vec<_>>());

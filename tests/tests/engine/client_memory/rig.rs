@@ -1,6 +1,6 @@
-//! A node of two shards without sockets. It checks the memory limit after every input.
+//! A node of two shards whose event loop the test runs one iteration at a time. It checks the memory limit after every input.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,12 +10,13 @@ use wrs_core::action::{Actions, Effect};
 use wrs_core::boot::Boot;
 use wrs_core::client_memory::ClientMemory;
 use wrs_core::config::Config;
-use wrs_core::host::{Machine, PeerMessage};
+use wrs_core::host::Machine;
 use wrs_core::id::{ConnId, ShardId};
 use wrs_core::input::Input;
-use wrs_core::shard::Shard;
 use wrs_core::time::Time;
 use wrs_core::unstable::peer_message::Order;
+use wrs_tests::kit::client;
+use wrs_tests::kit::shards::Shards;
 
 pub const KIB: usize = 1 << 10;
 pub const MIB: usize = 1 << 20;
@@ -23,8 +24,6 @@ pub const MIB: usize = 1 << 20;
 pub const LIMIT: usize = 16 * MIB;
 /// The size of one read.
 pub const READ: usize = 64 * KIB;
-const UPGRADE: &str = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
-                       Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
 
 /// The client's end of a connection.
 #[derive(Default)]
@@ -51,10 +50,9 @@ impl Channel {
 }
 
 pub struct Node {
-    shards: Vec<Shard>,
+    shards: Shards,
     pub memory: ClientMemory,
     pub conns: Vec<Conn>,
-    parcels: VecDeque<(usize, ShardId, PeerMessage)>,
     /// Whether messages between the shards are held back.
     pub is_stalled: bool,
     /// The most that was charged after any input.
@@ -68,17 +66,14 @@ pub fn request(method: &str, path: &str, body: &[u8]) -> Bytes {
 }
 
 pub fn upgrade(path: &str, headers: &str) -> Bytes {
-    format!("GET {path} HTTP/1.1\r\nHost: a\r\n{UPGRADE}{headers}\r\n").into()
+    client::upgrade(path, headers).into()
 }
 
 /// A client's frame with this first byte and a mask of zeros.
 pub fn frame(first: u8, payload: &[u8]) -> Bytes {
-    let length = match payload.len() {
-        length @ ..126 => vec![0x80 | length as u8],
-        length @ ..65_536 => [&[0xFE][..], &(length as u16).to_be_bytes()].concat(),
-        length => [&[0xFF][..], &(length as u64).to_be_bytes()].concat(),
-    };
-    [&[first][..], &length, &[0; 4], payload].concat().into()
+    let mut bytes = Vec::new();
+    client::frame(&mut bytes, first, payload, [0; 4]);
+    bytes.into()
 }
 
 fn id(conn: usize) -> ConnId {
@@ -93,16 +88,14 @@ impl Node {
     pub fn with(change: impl FnOnce(&mut Config)) -> Self {
         let mut config = Config { shards: 2, clients_max: 100_000, ..Config::default() };
         change(&mut config);
-        let (boot, memory) = (Boot::new(Arc::new(config), [7; 32], 8080, None), ClientMemory::new(LIMIT));
-        let shard = |here| Shard::new(ShardId(here), boot.clone()).with_client_memory(memory.clone());
-        let shards = (0..boot.config.shards).map(shard).collect();
-        let (conns, parcels) = Default::default();
-        Node { shards, memory, conns, parcels, is_stalled: false, peak: 0, now: Time::from_millis(1) }
+        let boot = Boot::new(Arc::new(config), [7; 32], 8080, None);
+        let memory = ClientMemory::new(LIMIT);
+        let shards = Shards::new(&boot, |shard| shard.with_client_memory(memory.clone()));
+        Node { shards, memory, conns: Vec::new(), is_stalled: false, peak: 0, now: Time::from_millis(1) }
     }
 
     fn tell(&mut self, shard: usize, input: Input<'_>) {
-        let mut actions = Actions::new();
-        self.shards[shard].handle(self.now, input, &mut actions);
+        let actions = self.shards.handle(shard, self.now, input);
         self.perform(shard, actions);
     }
 
@@ -115,7 +108,7 @@ impl Node {
                 Effect::Pause { conn } => self.conns[conn.index as usize].is_paused = true,
                 Effect::Resume { conn } => self.conns[conn.index as usize].is_paused = false,
                 Effect::Finish { conn } | Effect::Close { conn } => self.conns[conn.index as usize].is_ended = true,
-                Effect::Forward { peer, message } => self.parcels.push_back((shard, peer, message)),
+                Effect::Forward { peer, message } => self.shards.forward(shard, peer, message),
                 _ => {}
             }
         }
@@ -123,9 +116,9 @@ impl Node {
 
     fn deliver_parcels(&mut self) {
         while !self.is_stalled
-            && let Some((from, to, message)) = self.parcels.pop_front()
+            && let Some((shard, input)) = self.shards.next_message()
         {
-            self.tell(to.0.into(), Input::Peer { peer: ShardId(from as u16), message });
+            self.tell(shard, input);
         }
     }
 

@@ -1,11 +1,12 @@
 //! How the clients of a [`World`] speak the gateways' protocols.
 
 use serde_json::{Value, json};
+use wrs_tests::kit::client::UPGRADE;
 use wrs_tests::kit::node::Conn;
 
 use super::gateway::Gateway::{self, *};
 use super::gateway::{GRPC_STATUS, Via};
-use super::world::{Client, Identity, UPGRADE, World, request};
+use super::world::{Client, Identity, World, request};
 
 /// A protobuf field of text.
 fn field(number: u8, text: &str) -> Vec<u8> {

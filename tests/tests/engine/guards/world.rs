@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use wrs_core::config::PusherApp;
 use wrs_core::unstable::pusher::sign;
 use wrs_tests::backend::{AUTHORIZE_SECRET, Memberships};
-use wrs_tests::kit::client::{Piece, Response};
+use wrs_tests::kit::client::{Piece, Response, UPGRADE};
 
 use super::gateway::{Gateway, Via};
 use super::gateway_clients::grpc_codes;
@@ -19,8 +19,6 @@ pub const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 const APP: &str = "3:key:secret";
 pub const JWT_SECRET: &str = "a secret of at least thirty-two bytes";
 const ROOM: &str = "private-room";
-pub const UPGRADE: &str = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
-                       Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
 /// The permissions of each listener.
 const LISTENERS: [&str; 3] = ["send,receive", "send", "receive"];
 const SOURCES: &str = r#"WRS_NAMESPACES={"source": {"pattern": "pub-sub", "history": true}}"#;

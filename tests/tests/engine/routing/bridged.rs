@@ -9,9 +9,9 @@ use wrs_core::bridge::{Headers, Link, Queue};
 use wrs_core::config::{Config, HostFacts, Options};
 use wrs_core::time::Time;
 use wrs_tests::kit::client::Response;
+use wrs_tests::kit::cluster::{At, Cluster, Conn};
 use wrs_tests::kit::jwt;
-
-use wrs_tests::kit::cluster::{At, CLOCK, Cluster, Conn};
+use wrs_tests::kit::node::START;
 
 const SECRET: &str = "a secret of at least thirty-two bytes";
 const STEP: Duration = Duration::from_millis(20);
@@ -67,7 +67,7 @@ pub fn token() -> String {
     let all = ["room:*", "log:*", "feed:*", "audit:*", "local:*"];
     jwt::sign(
         SECRET,
-        &json!({"sub": "ada", "iat": CLOCK - 60, "exp": CLOCK + 600, "wrs": {"receive": all, "send": all}}),
+        &json!({"sub": "ada", "iat": START - 60, "exp": START + 600, "wrs": {"receive": all, "send": all}}),
     )
 }
 

@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 use wrs_core::unstable::id::ChannelId;
 use wrs_core::unstable::owner::home_of;
 use wrs_core::unstable::pusher::sign;
-
-use wrs_tests::kit::cluster::{At, CLOCK, Cluster, Conn, pusher_app};
+use wrs_tests::kit::cluster::{At, Cluster, Conn, pusher_app};
+use wrs_tests::kit::node::START;
 
 pub struct Channel {
     pub id: String,
@@ -75,7 +75,7 @@ pub fn pusher_subscribe(cluster: &mut Cluster, conn: Conn, name: &str) {
 pub fn pusher_trigger(cluster: &mut Cluster, at: At, name: &str, data: &str) {
     let body = json!({"name": "e", "channel": name, "data": data}).to_string();
     let md5: String = Md5::digest(&body).iter().map(|byte| format!("{byte:02x}")).collect();
-    let query = format!("auth_key=k&auth_timestamp={CLOCK}&auth_version=1.0&body_md5={md5}");
+    let query = format!("auth_key=k&auth_timestamp={START}&auth_version=1.0&body_md5={md5}");
     let signature = sign(&pusher_app(), &["POST\n/apps/3/events\n", &query]);
     let response = cluster.request(at, &format!("POST /apps/3/events?{query}&auth_signature={signature}"), &body);
     assert_eq!(response.status, 200);

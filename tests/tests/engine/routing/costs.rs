@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use super::clients::{Channel, multiplexed, pusher_client, pusher_subscribe, pusher_trigger};
 use wrs_tests::kit::cluster::Cluster;
+
+use super::clients::{Channel, multiplexed, pusher_client, pusher_subscribe, pusher_trigger};
 
 /// The channels that are measured. Their directories are on different shards.
 const CHANNELS: usize = 4;

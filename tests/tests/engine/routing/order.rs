@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 use wrs_core::config::Config;
+use wrs_tests::kit::cluster::Cluster;
 
 use super::clients::{Channel, multiplexed, pusher_client, pusher_subscribe, pusher_trigger};
-use wrs_tests::kit::cluster::Cluster;
 
 fn pub_sub() -> Value {
     json!({"pattern": "pub-sub"})

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use serde_json::json;
+use wrs_tests::kit::cluster::Cluster;
 
 use super::clients::Channel;
-use wrs_tests::kit::cluster::Cluster;
 
 /// How old the count of another node may be.
 const COUNT_AGE_MAX: Duration = Duration::from_millis(250);

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use wrs_core::config::{HostFacts, Options};
-
 use wrs_tests::kit::cluster::{At, Cluster, Conn};
 
 const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
