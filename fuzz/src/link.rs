@@ -125,7 +125,9 @@ fn message(bytes: &[u8]) {
     if let Some(message) = Mail::decode(bytes.clone(), Time::MAX, VERSION) {
         let mut again = BytesMut::new();
         let payload = message.encode(Time::MAX, VERSION, &mut again).expect("what came from a node can go to one");
-        payload.pieces().for_each(|piece| again.extend_from_slice(piece));
+        for piece in payload.pieces() {
+            again.extend_from_slice(piece);
+        }
         assert_eq!(again, bytes);
     }
 }

@@ -70,7 +70,9 @@ pub fn run(data: &[u8]) {
         check(node.sent.get(&(here, CONN)).map_or(&[], Vec::as_slice));
         requests.push((here, CONN));
     }
-    requests.into_iter().for_each(|(here, conn)| node.end(here, conn, true));
+    for (here, conn) in requests {
+        node.end(here, conn, true);
+    }
     node.rest(step);
     let conn = ConnId { index: 999, generation: 0 };
     node.open(0, conn);
@@ -90,8 +92,8 @@ fn check(received: &[u8]) {
             (126, [high, low, after @ ..]) => (usize::from(u16::from_be_bytes([*high, *low])), after),
             _ => (usize::from(*length), after),
         };
-        let payload;
-        (payload, rest) = after.split_at(length);
+        let (payload, remainder) = after.split_at(length);
+        rest = remainder;
         if *first != 0x81 {
             assert!(matches!(first, 0x88 | 0x89), "a frame starts with {first:#x}");
             continue;

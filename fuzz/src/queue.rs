@@ -79,7 +79,9 @@ pub fn run(data: &[u8]) {
     let created = world.request("POST", "", r#"{"pattern":"work-queue","queue":{"lease":"2s","attempts":2}}"#);
     world.path = format!("/channels/{}", created["data"]["id"].as_str().unwrap());
     world.token = created["token"].as_str().unwrap().to_owned();
-    (0..TASKS).for_each(|task| drop(world.request("POST", "/messages", &task.to_string())));
+    for task in 0..TASKS {
+        world.request("POST", "/messages", &task.to_string());
+    }
     // Each worker's connection, and the number of messages that it has sent on it.
     let mut workers = [false, true].map(|confirm| (world.connect(confirm), 0));
     let mut may_delete = 0;
@@ -94,7 +96,8 @@ pub fn run(data: &[u8]) {
             [b'+', ..] => world.node.resume_reading(*conn),
             [b'!', ..] => {
                 world.node.disconnect(*conn);
-                (*conn, *sent) = (world.connect(worker & 1 == 1), 0);
+                *conn = world.connect(worker & 1 == 1);
+                *sent = 0;
             }
             [b'~', ..] => world.node.advance(Duration::from_secs(1)),
             // Other paths could add tasks or delete the queue.
@@ -115,7 +118,9 @@ pub fn run(data: &[u8]) {
     }
     let leases = world.all_leases();
     assert_eq!(leases.iter().collect::<BTreeSet<_>>().len(), leases.len(), "{leases:?}");
-    world.conns.clone().into_iter().for_each(|conn| world.node.disconnect(conn));
+    for conn in world.conns.clone() {
+        world.node.disconnect(conn);
+    }
     let channel = world.request("GET", "", "")["data"].take();
     let left: u64 = ["ready", "delayed", "leased", "dead"].iter().map(|state| channel[state].as_u64().unwrap()).sum();
     assert!((TASKS.saturating_sub(may_delete)..=TASKS).contains(&left) && channel["clients"] == 0, "{channel}");

@@ -9,6 +9,8 @@ pub fn run(data: &[u8]) {
         run.node.open(0, CLIENT);
         let request = run.fill(&upgrade("/socketcluster/?token=%0", ""));
         assert!(run.send(CLIENT, &request).starts_with(b"HTTP/1.1 101"));
-        input.split(|byte| *byte == b'\n').take(64).for_each(|line| _ = run.send(CLIENT, &text_frame(line)));
+        for line in input.split(|byte| *byte == b'\n').take(64) {
+            run.send(CLIENT, &text_frame(line));
+        }
     });
 }

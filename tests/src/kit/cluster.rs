@@ -320,7 +320,9 @@ impl Cluster {
     fn call(&mut self, at: At, call: impl FnOnce(&mut Shard, Time, &mut Actions)) {
         let mut actions = Actions::new();
         let shard = &mut self.nodes[at.0][at.1];
-        shard.deadline().into_iter().for_each(|due| _ = self.deadlines.remove(&(due, at)));
+        if let Some(due) = shard.deadline() {
+            self.deadlines.remove(&(due, at));
+        }
         call(shard, self.now, &mut actions);
         self.deadlines.extend(shard.deadline().map(|due| (due, at)));
         for effect in actions.drain_effects() {

@@ -209,7 +209,9 @@ impl Node {
     pub fn advance(&mut self, by: Duration) {
         self.now = self.now + by;
         let since_epoch = Duration::from_secs(START) + self.started + self.now.since(Time::ZERO);
-        (0..self.shards.len()).for_each(|shard| self.handle(shard, Input::Clock { since_epoch }));
+        for shard in 0..self.shards.len() {
+            self.handle(shard, Input::Clock { since_epoch });
+        }
         self.settle();
     }
 
@@ -245,7 +247,9 @@ impl Node {
 
     /// Starts the shutdown.
     pub fn drain(&mut self) {
-        (0..self.shards.len()).for_each(|shard| self.handle(shard, Input::Drain));
+        for shard in 0..self.shards.len() {
+            self.handle(shard, Input::Drain);
+        }
         self.settle();
     }
 
@@ -368,19 +372,24 @@ impl Node {
 
     /// The client reads again.
     pub fn resume_reading(&mut self, conn: Conn) {
-        (self.sockets[conn.0].unread, self.sockets[conn.0].needs_flush) = (None, true);
+        self.sockets[conn.0].unread = None;
+        self.sockets[conn.0].needs_flush = true;
         self.settle();
     }
 
     /// Tells the shards how much the stalled clients have not read, as a host does after its writes.
     pub fn report_backlogs(&mut self) {
         let mut unsent = vec![0; self.shards.len()];
-        for (index, socket) in self.sockets.iter().enumerate().filter(|(_, it)| !it.is_closed && !it.is_truncated) {
+        for (index, socket) in
+            self.sockets.iter().enumerate().filter(|(_, socket)| !socket.is_closed && !socket.is_truncated)
+        {
             unsent[self.conn(index).shard()] += socket.unread.unwrap_or(0);
         }
-        let (most, node) = (unsent.iter().copied().max().unwrap_or(0), unsent.iter().sum());
-        (0..self.shards.len())
-            .for_each(|index| self.handle(index, Input::Backlog { shard: unsent[index], most, node }));
+        let most = unsent.iter().copied().max().unwrap_or(0);
+        let node = unsent.iter().sum();
+        for (index, shard) in unsent.into_iter().enumerate() {
+            self.handle(index, Input::Backlog { shard, most, node });
+        }
         self.settle();
     }
 
@@ -420,7 +429,9 @@ impl Node {
 
     /// Frees what the clients have received, so that a test can measure the node's own memory.
     pub fn forget_received(&mut self) {
-        self.sockets.iter_mut().for_each(|socket| socket.received = Vec::new());
+        for socket in &mut self.sockets {
+            socket.received = Vec::new();
+        }
     }
 
     /// The complete responses and WebSocket frames that the node has sent on a connection.
@@ -446,11 +457,12 @@ impl Node {
     #[expect(deprecated, reason = "this is how released hosts get their actions")]
     fn perform(&mut self, shard: usize, mut actions: Actions) {
         let known_lines = self.lines.len();
-        let logged = actions
-            .drain_log()
-            .inspect(|it| self.key_requests += usize::from(it.name() == "jwt-keys-requested"))
-            .filter(|event| event.level() > Level::Debug);
-        self.lines.extend(logged.map(|event| event.text(4).to_string()));
+        for event in actions.drain_log() {
+            self.key_requests += usize::from(event.name() == "jwt-keys-requested");
+            if event.level() > Level::Debug {
+                self.lines.push(event.text(4).to_string());
+            }
+        }
         self.storage_inputs.extend(
             actions.drain_storage().map(|input| protocol::decode(&input).unwrap()).collect::<Vec<protocol::Input>>(),
         );
@@ -472,7 +484,9 @@ impl Node {
                     socket.received.extend_from_slice(&bytes);
                     socket.unread = socket.unread.map(|unread| unread + bytes.len());
                     socket.needs_flush = true;
-                    self.sent.iter_mut().for_each(|sent| sent.push(bytes.clone()));
+                    if let Some(sent) = &mut self.sent {
+                        sent.push(bytes.clone());
+                    }
                     let is_ping = matches!(bytes[..], [0x89, length, ..] if bytes.len() == 2 + usize::from(length));
                     if is_ping && self.answers_pings && socket.unread.is_none() {
                         self.pings.push((self.conn(conn.index as usize), bytes.slice(2..)));
@@ -480,7 +494,8 @@ impl Node {
                 }
                 Action::Finish { conn } => {
                     let socket = &mut self.sockets[conn.index as usize];
-                    (socket.is_finished, socket.needs_flush) = (true, true);
+                    socket.is_finished = true;
+                    socket.needs_flush = true;
                 }
                 Action::Truncate { conn } => self.sockets[conn.index as usize].is_truncated = true,
                 Action::Close { conn } => self.sockets[conn.index as usize].is_closed = true,
@@ -540,7 +555,8 @@ impl Node {
 
     fn hang_up(&mut self, conn: Conn) {
         if let Some(parent) = self.sockets[conn.0].parent {
-            (self.sockets[conn.0].is_closed, self.sockets[parent.0].needs_flush) = (true, true);
+            self.sockets[conn.0].is_closed = true;
+            self.sockets[parent.0].needs_flush = true;
             self.handle(conn.shard(), Input::Closed { conn: conn.id() });
         } else if !self.sockets.iter().any(|socket| socket.parent == Some(conn) && !socket.is_closed) {
             self.handle(conn.shard(), Input::Ended { conn: conn.id() });

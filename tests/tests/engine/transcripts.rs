@@ -364,11 +364,17 @@ impl Desk {
             "freeze" => self.now = self.now + Duration::from_millis(words[0].parse().unwrap()),
             "clock" => {
                 let since_epoch = Duration::from_secs(words[0].parse().unwrap());
-                (0..self.shards.len()).for_each(|here| self.tell(here, Input::Clock { since_epoch }));
+                for here in 0..self.shards.len() {
+                    self.tell(here, Input::Clock { since_epoch });
+                }
             }
             "hold" => self.held = true,
             "go" => self.held = false,
-            "drain" => (0..self.shards.len()).for_each(|here| self.tell(here, Input::Drain)),
+            "drain" => {
+                for here in 0..self.shards.len() {
+                    self.tell(here, Input::Drain);
+                }
+            }
             _ => panic!("no command {verb}"),
         }
         self.rest();

@@ -161,7 +161,9 @@ fn messages_that_have_gone_are_told_as_a_gap_and_the_rest_as_a_list() {
     rig.hook(&id, &token, &json!({"url": "http://a.example", "batch": {"size": 10}}));
     rig.post(&id, &token, "0");
     rig.receive(503);
-    (1..=5).for_each(|n| rig.post(&id, &token, &n.to_string()));
+    for n in 1..=5 {
+        rig.post(&id, &token, &n.to_string());
+    }
     rig.wait(1_300);
     let (_, gap) = rig.receive(200);
     assert_eq!((&gap["type"], &gap["data"]["lost"]), (&"gap".into(), &3.into()));
@@ -174,7 +176,9 @@ fn messages_that_have_gone_are_told_as_a_gap_and_the_rest_as_a_list() {
 fn a_hook_is_replayed_changed_and_deleted() {
     let mut rig = Rig::new(true);
     let (id, token) = rig.channel(&json!(true));
-    ["one", "two"].iter().for_each(|message| rig.post(&id, &token, message));
+    for message in ["one", "two"] {
+        rig.post(&id, &token, message);
+    }
     let hook = rig.hook(&id, &token, &json!({"url": "http://a.example", "since": "all"}));
     let path = format!("/channels/{id}/hooks/{}", hook["id"].as_str().unwrap());
     let first = field(&rig.receive(200).0, "webhook-id").to_owned();

@@ -54,7 +54,9 @@ impl App {
     /// Starts a node with an API token, a JWT secret, these namespaces, and further settings of the form `NAME=value`.
     pub fn start(namespaces: &Value, settings: &[&str]) -> App {
         let mut namespaces = namespaces.clone();
-        namespaces.as_object_mut().unwrap().values_mut().for_each(choose_storage);
+        for namespace in namespaces.as_object_mut().unwrap().values_mut() {
+            choose_storage(namespace);
+        }
 
         let all = settings_with(&namespaces, settings);
         let all: Vec<&str> = all.iter().map(String::as_str).collect();
@@ -135,6 +137,8 @@ impl App {
 
     /// Lets time pass. Clients answer no pings, so turn those off with `WRS_PING_INTERVAL` for long waits.
     pub fn wait(&mut self, time: Duration) {
-        (0..time.as_millis() / STEP.as_millis()).for_each(|_| self.node.advance(STEP));
+        for _ in 0..time.as_millis() / STEP.as_millis() {
+            self.node.advance(STEP);
+        }
     }
 }

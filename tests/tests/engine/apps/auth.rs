@@ -369,7 +369,8 @@ fn a_refresh_extends_a_connection_and_checks_its_rights_again() {
         let text = app.node.text(conn);
         format!("/connections/{}/token", &text.split("WRS-Client-Id: ").nth(1).unwrap()[..32])
     });
-    let refresh = |app: &mut App, token: &str| targets.clone().map(|it| app.request("PUT", &it, token, "", "").status);
+    let refresh =
+        |app: &mut App, token: &str| targets.clone().map(|target| app.request("PUT", &target, token, "", "").status);
 
     let (other, receiving) = (token(&app, "bob", 60, room, room), token(&app, "ada", 60, room, &[]));
     assert_eq!(refresh(&mut app, &other), [404; 2]);
@@ -458,10 +459,14 @@ fn an_unknown_key_waits_for_one_load_in_ten_seconds() {
     assert_eq!(read(&mut app, &first), "ok");
     load(&mut app, &[keys[1].jwk()], true);
     assert_eq!(waiting[0].map(|conn| summary(&app, conn)), ["ok", "ok"]);
-    waiting[1].into_iter().for_each(|conn| assert_has(&summary(&app, conn), &["401 token-invalid", "\"kid\""]));
+    for conn in waiting[1] {
+        assert_has(&summary(&app, conn), &["401 token-invalid", "\"kid\""]);
+    }
 
     app.wait(9 * SECOND);
-    send(&mut app, &first).into_iter().for_each(|conn| assert_has(&summary(&app, conn), &["401", "\"kid\""]));
+    for conn in send(&mut app, &first) {
+        assert_has(&summary(&app, conn), &["401", "\"kid\""]);
+    }
     assert_eq!(app.node.key_requests, 2);
 
     app.wait(SECOND);
@@ -469,7 +474,9 @@ fn an_unknown_key_waits_for_one_load_in_ten_seconds() {
     app.wait(Duration::from_millis(4_900));
     assert!(unanswered.iter().all(|conn| app.node.text(*conn).is_empty()) && app.node.key_requests == 4);
     app.wait(Duration::from_millis(200));
-    unanswered.into_iter().for_each(|conn| assert_has(&summary(&app, conn), &["401", "\"kid\""]));
+    for conn in unanswered {
+        assert_has(&summary(&app, conn), &["401", "\"kid\""]);
+    }
 }
 
 #[test]
@@ -487,7 +494,9 @@ fn a_load_for_one_token_does_not_make_another_one_invalid() {
     app.wait(SECOND);
     let during_load = send(&mut app, &token);
     load(&mut app, &[old.jwk()], true);
-    first.into_iter().for_each(|conns| _ = expect(&app, conns, "401 token-invalid"));
+    for conns in first {
+        expect(&app, conns, "401 token-invalid");
+    }
     expect(&app, during_load, "503 keys-unavailable");
     let after_load = send(&mut app, &token);
     expect(&app, after_load, "503 keys-unavailable");
@@ -551,8 +560,12 @@ fn only_signing_keys_count_and_a_token_without_kid_needs_exactly_one() {
 
 /// The error or the warnings at start-up. The file `empty.json` exists.
 fn prepare(settings: &[&str]) -> Result<Vec<String>, String> {
-    let pairs = settings.iter().map(|it| it.split_once('=').unwrap()).map(|(name, value)| (name.into(), value.into()));
-    let (parsed, mut options) = Options::parse_os([], pairs, &HostFacts::default()).map_err(|it| it.to_string())?;
+    let pairs = settings
+        .iter()
+        .map(|setting| setting.split_once('=').unwrap())
+        .map(|(name, value)| (name.into(), value.into()));
+    let (parsed, mut options) =
+        Options::parse_os([], pairs, &HostFacts::default()).map_err(|error| error.to_string())?;
     let read =
         |path: &Path, _| (path == "empty.json").then(|| br#"{"keys":[]}"#.to_vec()).ok_or("no such file".to_owned());
     access::prepare(&mut options, &parsed.config, read)

@@ -40,12 +40,13 @@ pub fn channels_of(call: &Call) -> Value {
 /// The event, channel and code of each frame, apart from presence. A message has only its channel.
 pub fn summary(frames: Vec<Value>) -> Vec<String> {
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    let words =
-        |it: &Value| ["event", "channel", "code"].iter().filter_map(|name| it.get(name)).map(text).collect::<Vec<_>>();
+    let words = |frame: &Value| {
+        ["event", "channel", "code"].iter().filter_map(|name| frame.get(name)).map(text).collect::<Vec<_>>()
+    };
     frames
         .iter()
         .map(|frame| words(frame).join(" "))
-        .filter(|line| !["presence", "join", "leave"].iter().any(|it| line.starts_with(it)))
+        .filter(|line| !["presence", "join", "leave"].iter().any(|event| line.starts_with(event)))
         .collect()
 }
 
@@ -55,7 +56,9 @@ impl Rig {
         let secret = format!("WRS_AUTHORIZE_SECRET={AUTHORIZE_SECRET}");
         let app = App::start(&namespaces(), &[&[&secret, "WRS_PING_INTERVAL=1h"], settings].concat());
         let mut backend = Memberships::default();
-        channels.iter().for_each(|channel| backend.set("ada", channel, BOTH));
+        for channel in channels {
+            backend.set("ada", channel, BOTH);
+        }
         Rig { app, backend }
     }
 
@@ -201,7 +204,9 @@ fn questions_share_requests_of_up_to_100_channels_per_url() {
     assert_eq!(conns.map(|conn| rig.response(conn).status), [200; 4]);
 
     let rooms: Vec<String> = (100..220).map(|number| format!("room:{number}")).collect();
-    rooms.iter().for_each(|room| rig.backend.set("ada", room, BOTH));
+    for room in &rooms {
+        rig.backend.set("ada", room, BOTH);
+    }
     let messages = json!({"messages": [{"channels": rooms, "data": "a"}, {"channels": ["other:1", "other:2", "open:1"], "data": "b"}]});
     let batch = rig.app.send("POST", "/messages", &ada, "", &messages.to_string());
     let sizes: Vec<usize> = rig.answer().iter().map(|channels| channels.as_array().unwrap().len()).collect();
@@ -397,8 +402,12 @@ fn ten_thousand_clients_of_a_backend_that_hangs_stay_within_the_memory_and_delay
 fn the_oldest_answers_are_evicted_at_the_memory_limit() {
     let mut rig = Rig::start(&[], &["WRS_MAX_MESSAGE_SIZE=64KiB", "WRS_CLIENT_MEMORY=1MiB"]);
     let tokens: Vec<String> = (0..300).map(|user| rig.jwt(&format!("user{user}"))).collect();
-    (0..300).for_each(|user| rig.backend.set(&format!("user{user}"), "room:1", BOTH));
-    tokens.iter().for_each(|token| assert_eq!(rig.publish(token, "room:1"), (200, 1)));
+    for user in 0..300 {
+        rig.backend.set(&format!("user{user}"), "room:1", BOTH);
+    }
+    for token in &tokens {
+        assert_eq!(rig.publish(token, "room:1"), (200, 1));
+    }
     assert!(rig.app.node.memory.used() <= (1 << 20) / 16);
     assert_eq!([&tokens[299], &tokens[0]].map(|token| rig.publish(token, "room:1")), [(200, 0), (200, 1)]);
 }
@@ -468,7 +477,7 @@ fn invalid_settings_are_refused_at_start_up() {
         let all = [&auth[..], &[("WRS_JWT_SECRET", SECRET), ("WRS_NAMESPACES", &namespaces)], secrets].concat();
         let variables = all.iter().map(|(name, value)| (name.into(), value.into()));
         let (parsed, mut options) =
-            Options::parse_os([], variables, &HostFacts::default()).map_err(|it| it.to_string())?;
+            Options::parse_os([], variables, &HostFacts::default()).map_err(|error| error.to_string())?;
         wrs_core::access::prepare(&mut options, &parsed.config, |_, _| Err(String::new()))
     };
     let secret = [("WRS_AUTHORIZE_SECRET", AUTHORIZE_SECRET)];

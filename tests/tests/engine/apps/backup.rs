@@ -43,7 +43,9 @@ fn stalled(app: &mut App) -> Conn {
     app.node.stalls_new_clients = true;
     let conn = app.send("GET", "/backup", API_TOKEN, "", "");
     app.node.stalls_new_clients = false;
-    (0..4).for_each(|_| app.wait(SECOND));
+    for _ in 0..4 {
+        app.wait(SECOND);
+    }
     conn
 }
 
@@ -86,7 +88,9 @@ fn a_slow_client_holds_up_only_other_backups() {
     }
     app.manage("POST", "/channels/log:later/messages", &"y".repeat(100_000));
     assert_eq!(app.request("DELETE", "/channels/log:a", API_TOKEN, "", "").status, 200);
-    (0..4).for_each(|_| app.wait(SECOND));
+    for _ in 0..4 {
+        app.wait(SECOND);
+    }
     app.node.resume_reading(conn);
     app.wait(SECOND);
     let (description, row_bytes) = verify(&app.node.response(conn).unwrap().body);
@@ -101,7 +105,9 @@ fn a_backup_that_breaks_off_says_why_and_makes_room_for_the_next() {
     app.node.disconnect(conn);
     assert!(app.node.lines.iter().any(|line| line.contains("backup-failed")));
     let conn = stalled(&mut app);
-    (0..60).for_each(|_| app.wait(SECOND));
+    for _ in 0..60 {
+        app.wait(SECOND);
+    }
     assert!(app.node.text(conn).contains("read too little for a minute") && app.node.response(conn).is_none());
     assert!(back_up(&mut app).1 > 4_000_000);
     let conn = stalled(&mut app);
@@ -115,7 +121,9 @@ fn a_backup_is_refused_while_the_disk_hangs() {
     app.manage("POST", "/channels/log:a/messages", "first");
     app.node.holds_storage = true;
     let conn = app.send("GET", "/backup", API_TOKEN, "", "");
-    (0..21).for_each(|_| app.wait(SECOND));
+    for _ in 0..21 {
+        app.wait(SECOND);
+    }
     assert_eq!(body(&app.node.response(conn).unwrap())["code"], "storage-unavailable");
     app.node.holds_storage = false;
     assert!(back_up(&mut app).1 > 0);

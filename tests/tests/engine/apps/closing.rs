@@ -143,7 +143,9 @@ fn a_slow_reader_gets_every_message_before_the_end() {
     let mut socket = app.socket(&format!("{A}/connect"), API_TOKEN);
     app.node.stall(socket.conn);
     let messages: Vec<String> = (0..60).map(|number| format!("{number:010000}")).collect();
-    messages.iter().for_each(|message| drop(write(&mut app, A, "messages", message)));
+    for message in &messages {
+        write(&mut app, A, "messages", message);
+    }
     write(&mut app, A, "close", "");
     assert_eq!(app.close_code(&socket), None);
     app.node.resume_reading(socket.conn);
@@ -289,7 +291,9 @@ fn a_listener_ends_its_connections_after_the_last_line() {
 #[test]
 fn a_multiplexed_websocket_loses_only_the_closed_channel() {
     let mut app = start(&[]);
-    [A, B].into_iter().for_each(|channel| drop(write(&mut app, channel, "messages", "one")));
+    for channel in [A, B] {
+        write(&mut app, channel, "messages", "one");
+    }
     let mut socket = app.socket("/connect?channels=answer:a,answer:b", API_TOKEN);
     app.wait(Duration::from_millis(100));
     app.frames(&mut socket);
@@ -305,7 +309,9 @@ fn a_multiplexed_websocket_loses_only_the_closed_channel() {
 #[test]
 fn a_multiplexed_event_stream_ends_with_its_last_channel() {
     let mut app = start(&[]);
-    [A, B].into_iter().for_each(|channel| drop(write(&mut app, channel, "messages", "one")));
+    for channel in [A, B] {
+        write(&mut app, channel, "messages", "one");
+    }
     let target = "/events?channels=answer:a,answer:b";
     let live = get(&mut app, target);
     let a = write(&mut app, A, "close", "two");

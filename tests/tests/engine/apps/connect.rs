@@ -159,7 +159,9 @@ fn mass_subscriptions_and_disconnects_are_spread_over_iterations() {
     assert_eq!(app.frames(&mut late)[0]["event"], "open");
     let clients = |app: &mut App| app.manage("GET", "/channels/live:7", "")["clients"].as_u64().unwrap();
     assert_eq!(clients(&mut app), 20);
-    sockets.iter().for_each(|socket| app.node.disconnect(socket.conn));
+    for socket in &sockets {
+        app.node.disconnect(socket.conn);
+    }
     assert!(clients(&mut app) > 0);
     app.wait(Duration::from_secs(1));
     assert_eq!(clients(&mut app), 0);
@@ -252,7 +254,9 @@ fn a_refresh_extends_the_connection_and_checks_its_subscriptions_again() {
     );
     app.wait(Duration::from_secs(20));
     assert_eq!((app.close_code(&ada), app.close_code(&idle)), (None, Some(4401)));
-    ["live:1", "live:2"].into_iter().for_each(|channel| _ = post(&mut app, channel, channel));
+    for channel in ["live:1", "live:2"] {
+        post(&mut app, channel, channel);
+    }
     assert_eq!(data(&app.frames(&mut ada)), ["live:1"]);
     app.node.advance(Duration::from_secs(110));
     assert_eq!(app.frames(&mut ada), [json!({"event": "expiring", "expires": now + 200})], "60 s before");
@@ -410,7 +414,9 @@ fn replay_takes_turns_and_does_not_count_as_slow() {
     let rooms = ["room:a", "room:b", "room:c", "room:d"];
     let payload = |n: usize| format!("{n:04}{}", "x".repeat(8_000));
     for room in rooms {
-        (0..120).for_each(|n| _ = post(&mut app, room, &payload(n)));
+        for n in 0..120 {
+            post(&mut app, room, &payload(n));
+        }
     }
     let mut ada = joined(&mut app, "ada", "live:1", json!({}));
     app.node.stall(ada.conn);
@@ -440,14 +446,20 @@ fn a_slow_reader_catches_up_from_histories_or_is_closed() {
     let [mut ada, mut bob] = ["ada", "bob"].map(|user| joined(&mut app, user, "room:1", json!({})));
     subscribe(&mut app, &mut ada, "room:short", json!({}));
     subscribe(&mut app, &mut bob, "live:1", json!({}));
-    [&ada, &bob].into_iter().for_each(|socket| app.node.stall(socket.conn));
-    (0..10).for_each(|_| _ = post(&mut app, "room:1", &"x".repeat(30_000)));
-    (0..5).for_each(|n| _ = post(&mut app, "room:short", &n.to_string()));
+    for socket in [&ada, &bob] {
+        app.node.stall(socket.conn);
+    }
+    for _ in 0..10 {
+        post(&mut app, "room:1", &"x".repeat(30_000));
+    }
+    for n in 0..5 {
+        post(&mut app, "room:short", &n.to_string());
+    }
     assert_eq!((app.close_code(&ada), app.close_code(&bob)), (None, Some(1013)));
     assert_eq!(app.frames(&mut ada).len(), 4);
     app.node.resume_reading(ada.conn);
     let (long, short): (Vec<Value>, Vec<Value>) =
-        app.frames(&mut ada).into_iter().partition(|it| it["channel"] == "room:1");
+        app.frames(&mut ada).into_iter().partition(|frame| frame["channel"] == "room:1");
     assert_eq!(
         (long.len(), &short[0]["event"], &short[0]["lost"], data(&short)),
         (6, &json!("gap"), &json!(3), vec!["3", "4"])
@@ -459,7 +471,9 @@ fn a_client_that_reads_no_responses_is_not_read() {
     let mut app = start(&["WRS_MAX_MESSAGE_SIZE=1KiB", "WRS_SEND_BUFFER=4KiB"]);
     let mut ada = login(&mut app, "ada");
     app.node.stall(ada.conn);
-    (0..300).for_each(|id| app.node.write_text(ada.conn, &json!({"op": "ping", "id": id}).to_string()));
+    for id in 0..300 {
+        app.node.write_text(ada.conn, &json!({"op": "ping", "id": id}).to_string());
+    }
     let answered = app.frames(&mut ada).len();
     assert!(app.node.is_paused(ada.conn) && answered < 200, "{answered}");
     app.node.resume_reading(ada.conn);

@@ -105,12 +105,16 @@ fn the_slowest_come_first_and_skipped_messages_are_counted() {
     let mut app = start(&[]);
     app.manage("PUT", "/channels/room:skip", r#"{"slow":"skip","sendBuffer":"4KiB"}"#);
     let clients = ["room:1", "room:1", "room:skip"].map(|room| join(&mut app, "ada", room));
-    clients[1..].iter().for_each(|(socket, _)| app.node.stall(socket.conn));
+    for (socket, _) in &clients[1..] {
+        app.node.stall(socket.conn);
+    }
     app.manage("POST", "/channels/room:1/messages", &"x".repeat(20_000));
-    (0..5).for_each(|_| drop(app.manage("POST", "/channels/room:skip/messages", &"x".repeat(5_000))));
+    for _ in 0..5 {
+        app.manage("POST", "/channels/room:skip/messages", &"x".repeat(5_000));
+    }
     let rows = app.manage("GET", "/connections?sort=unsent&limit=2", "");
     let found: Vec<_> =
-        rows.as_array().unwrap().iter().map(|it| json!([it["client"], it["unsent"], it["skipped"]])).collect();
+        rows.as_array().unwrap().iter().map(|row| json!([row["client"], row["unsent"], row["skipped"]])).collect();
     assert_eq!(found, [json!([clients[1].1, 20_004, 0]), json!([clients[2].1, 5_004, 3])]);
 }
 
@@ -118,7 +122,9 @@ fn the_slowest_come_first_and_skipped_messages_are_counted() {
 fn a_scan_of_many_connections_takes_several_iterations() {
     let mut app = start(&[]);
     let first = join(&mut app, "ada", "room:1").1;
-    (0..9_000).for_each(|_| _ = app.node.open([192, 0, 2, 9].into(), false));
+    for _ in 0..9_000 {
+        app.node.open([192, 0, 2, 9].into(), false);
+    }
     let last = join(&mut app, "ada", "room:1").1;
     let conn = app.send("GET", "/connections", API_TOKEN, "", "");
     app.node.advance(Duration::from_nanos(1));
@@ -146,7 +152,8 @@ fn pages_that_are_cut_by_size_omit_nobody() {
     while let Some(last) = after {
         let page = body(&app.request("GET", &format!("/connections?after={last}"), API_TOKEN, "", ""));
         rows.extend(page["data"].as_array().unwrap().clone());
-        (pages, after) = (pages + 1, page["next"].as_str().map(str::to_owned));
+        pages += 1;
+        after = page["next"].as_str().map(str::to_owned);
     }
     assert_eq!((rows.len(), pages), (24, 3));
     assert!(rows.is_sorted_by(|one, next| one["client"].as_str() < next["client"].as_str()));

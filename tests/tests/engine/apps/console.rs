@@ -103,7 +103,9 @@ fn a_search_pages_through_more_channels_than_one_step_examines() {
     let creator = app.node.open([192, 0, 2, 1].into(), false);
     let settings = r#"{"pattern":"echo"}"#;
     let head = format!("POST /channels?auth={API_TOKEN} HTTP/1.1\r\nHost: a\r\nContent-Length: {}", settings.len());
-    (0..1_100).for_each(|_| app.node.write(creator, format!("{head}\r\n\r\n{settings}").as_bytes()));
+    for _ in 0..1_100 {
+        app.node.write(creator, format!("{head}\r\n\r\n{settings}").as_bytes());
+    }
     let all = column(&app.manage("GET", "/channels", ""), "id");
     assert_eq!(all.len(), 1_100);
 
@@ -247,7 +249,9 @@ fn a_watcher_that_leaves_or_stalls_is_released() {
     assert_eq!(app.request("GET", &format!("{CHANNELS}/news/stream"), API_TOKEN, "", "").status, 503);
     app.node.disconnect(leaving);
     app.node.stall(stalling);
-    (0..10).for_each(|_| trigger(&mut app, "news", &"x".repeat(10_000)));
+    for _ in 0..10 {
+        trigger(&mut app, "news", &"x".repeat(10_000));
+    }
     assert!(app.node.has_ended(stalling));
 
     let watchers = [watch(&mut app, "news"), watch(&mut app, "news")];

@@ -53,7 +53,9 @@ fn nothing_is_delivered_or_confirmed_while_the_disk_hangs() {
     // Connections alternate between the shards, so this one is on the shard that knows that the leader is stalled.
     let refused = post(&mut app, "", "never");
     let read = app.send("GET", &format!("{LOG}/messages?since=all&wait=30s"), API_TOKEN, "", "");
-    (0..22).for_each(|_| app.wait(SECOND / 2));
+    for _ in 0..22 {
+        app.wait(SECOND / 2);
+    }
     assert_eq!([refused, read].map(|conn| result(&app, conn).unwrap()), ["503 storage-unavailable"; 2]);
     assert!(app.texts(&mut subscriber).is_empty());
 
@@ -157,7 +159,9 @@ fn a_webhook_is_called_only_after_its_position_is_stored() {
     let first = app.node.calls.pop_front().unwrap();
     app.node.holds_storage = true;
     app.node.respond(&first, status(204));
-    (0..30).for_each(|_| app.wait(SECOND));
+    for _ in 0..30 {
+        app.wait(SECOND);
+    }
     assert!(app.node.calls.is_empty());
     app.node.holds_storage = false;
     app.wait(SECOND);
@@ -178,7 +182,9 @@ fn a_hanging_disk_shows_in_the_metrics_and_the_log() {
     app.wait(10 * SECOND);
     assert_eq!(state(&mut app), (json!("ready"), [false; 2]));
     app.node.holds_storage = true;
-    (0..12).for_each(|_| app.wait(SECOND / 2));
+    for _ in 0..12 {
+        app.wait(SECOND / 2);
+    }
     assert_eq!(state(&mut app), (json!("stalled"), [true; 2]));
     assert_eq!(app.node.lines.iter().filter(|line| line.contains("has waited for its disk")).count(), 1);
     app.node.holds_storage = false;

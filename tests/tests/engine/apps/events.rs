@@ -56,7 +56,8 @@ fn the_id_of_every_message_resumes_all_channels() {
     let target = "/events?channels=room:1,user:ada,room:2";
     let readers = [(); 3].map(|()| open(&mut app, target, ""));
     let opened = events(&app, readers[0]).remove(0);
-    let starts: Vec<&Value> = opened.data["channels"].as_array().unwrap().iter().map(|it| &it["cursor"]).collect();
+    let starts: Vec<&Value> =
+        opened.data["channels"].as_array().unwrap().iter().map(|channel| &channel["cursor"]).collect();
     let (one, two) = (starts[0].as_str().unwrap(), starts[2].as_str().unwrap());
     assert_eq!((&*opened.name, &opened.data["user"]), ("wrs.open", &json!("ada")));
     assert_eq!(opened.id, Some(format!("{one},,{two}")));
@@ -73,8 +74,10 @@ fn the_id_of_every_message_resumes_all_channels() {
         [format!("{},,{two}", cursor(&a)), format!("{},,{two}", cursor(&a)), format!("{},,{}", cursor(&a), cursor(&c))];
     for reader in readers {
         let messages = events(&app, reader).split_off(1);
-        let seen: Vec<_> =
-            messages.iter().map(|it| (&*it.name, it.id.as_ref().unwrap(), it.data["data"].as_str().unwrap())).collect();
+        let seen: Vec<_> = messages
+            .iter()
+            .map(|event| (&*event.name, event.id.as_ref().unwrap(), event.data["data"].as_str().unwrap()))
+            .collect();
         assert_eq!(seen, [0, 1, 2].map(|n| ("", &ids[n], &*texts[n])));
     }
 
@@ -100,7 +103,7 @@ fn since_is_a_list_or_one_relative_value() {
     {
         let conn = open(&mut app, &format!("/events?channels=room:1,room:2&since={since}"), "");
         let mut texts: Vec<String> =
-            events(&app, conn)[1..].iter().map(|it| it.data["data"].as_str().unwrap().into()).collect();
+            events(&app, conn)[1..].iter().map(|event| event.data["data"].as_str().unwrap().into()).collect();
         texts.sort();
         assert_eq!(texts.concat(), expected, "{since}");
     }

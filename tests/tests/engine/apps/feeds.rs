@@ -14,7 +14,8 @@ const MOMENT: Duration = Duration::from_millis(600);
 const SECOND: Duration = Duration::from_secs(1);
 
 fn start(mut room: Value, settings: &[&str]) -> App {
-    (room["pattern"], room["allow"]) = ("pub-sub".into(), json!([{"channels": "room:*", "may": ["receive", "send"]}]));
+    room["pattern"] = "pub-sub".into();
+    room["allow"] = json!([{"channels": "room:*", "may": ["receive", "send"]}]);
     let user = json!({"pattern": "pub-sub", "allow": [{"channels": "user:{sub}", "may": ["receive"]}]});
     let own = ["WRS_PING_INTERVAL=1h", "WRS_HOOKS=true", "WRS_DATA_DIR=data"];
     App::start(&json!({"room": room, "user": user}), &[settings, &own].concat())
@@ -153,7 +154,9 @@ fn messages_wait_for_a_full_queue_and_keep_their_source_from_expiring() {
         publish(&mut app, &format!("room:large{number}"), &"x".repeat(150 << 10));
         app.wait(MOMENT);
     }
-    (0..5).for_each(|number| _ = publish(&mut app, "room:a", &format!("m{number}")));
+    for number in 0..5 {
+        publish(&mut app, "room:a", &format!("m{number}"));
+    }
     publish(&mut app, "room:b", &"x".repeat(201 << 10));
     publish(&mut app, "room:deleted", "never copied");
     app.manage("DELETE", "/channels/room:deleted", "");
@@ -163,7 +166,7 @@ fn messages_wait_for_a_full_queue_and_keep_their_source_from_expiring() {
 
     let tasks = work(&mut app);
     let of =
-        |source: &str| tasks.iter().filter(|it| it["source"]["channel"] == source).map(summary).collect::<Vec<_>>();
+        |source: &str| tasks.iter().filter(|task| task["source"]["channel"] == source).map(summary).collect::<Vec<_>>();
     assert_eq!(of("room:a"), [r#"room:a gap {"lost":2}"#, "room:a m2", "room:a m3", "room:a m4"]);
     assert_eq!(of("room:b"), [r#"room:b gap {"lost":1}"#]);
     assert!(tasks.iter().all(|task| task["group"] == task["source"]["channel"]), "{tasks:?}");
@@ -251,7 +254,9 @@ fn a_deleted_feed_leaves_nothing_behind() {
     let mut app = start(json!({"history": true, "timeout": "2s"}), &[]);
     let settings = json!({"pattern": "work-queue", "queue": {"size": 1}, "feed": {"channels": "room:*"}});
     app.manage("PUT", FEED, &settings.to_string());
-    (0..3).for_each(|_| _ = publish(&mut app, "room:a", "old"));
+    for _ in 0..3 {
+        publish(&mut app, "room:a", "old");
+    }
     app.wait(MOMENT);
     app.manage("DELETE", FEED, "");
     create(&mut app, &json!({"channels": "room:*"}));
@@ -306,7 +311,7 @@ fn lowering_the_bytes_of_a_feed_replaces_waiting_records_with_notices() {
     app.socket("/channels/room:b/connect", &app.jwt("ada", &json!({"wrs": {"info": "z".repeat(500)}})));
     app.wait(MOMENT);
     app.manage("PATCH", FEED, r#"{"queue":{"bytes":100}}"#);
-    let (resyncs, copies): (Vec<_>, Vec<_>) = work(&mut app).iter().map(summary).partition(|it| it == "resync");
+    let (resyncs, copies): (Vec<_>, Vec<_>) = work(&mut app).iter().map(summary).partition(|line| line == "resync");
     assert_eq!(copies, [r#"room:a gap {"lost":1}"#, "room:a small", r#"room:a gap {"lost":1}"#]);
     assert_eq!((resyncs.len(), metric(&mut app, "wrs_feed_lost_total")), (2, 2));
 }
@@ -334,10 +339,11 @@ fn a_message_that_is_confirmed_as_its_source_expires_is_copied_and_not_counted_a
             app.node.holds_mail_to = Some(shard);
             app.node.advance(Duration::ZERO);
         }
-        let posts =
-            ["a", "b"].map(|it| (it, app.send("POST", &format!("/channels/{source}/messages"), API_TOKEN, "", it)));
+        let posts = ["a", "b"]
+            .map(|text| (text, app.send("POST", &format!("/channels/{source}/messages"), API_TOKEN, "", text)));
         app.wait(MOMENT);
-        let is_early = posts.iter().any(|(_, post)| app.node.response(*post).is_some_and(|it| it.status == 200));
+        let is_early =
+            posts.iter().any(|(_, post)| app.node.response(*post).is_some_and(|response| response.status == 200));
         app.node.holds_mail_to = None;
         app.wait(MOMENT);
         let stored = posts.iter().filter(|(_, post)| app.node.response(*post).unwrap().status == 200);
@@ -493,9 +499,13 @@ fn subscriptions_to_more_new_channels_than_a_busy_node_creates_in_ten_seconds_al
         }
         app.node.disconnect(conn);
     };
-    (0..2).for_each(|_| app.node.advance(4 * SECOND));
+    for _ in 0..2 {
+        app.node.advance(4 * SECOND);
+    }
     assert!(app.node.text(urgent).starts_with("HTTP/1.1 200"), "{}", app.node.text(urgent));
-    (0..8).for_each(|_| app.node.advance(4 * SECOND));
+    for _ in 0..8 {
+        app.node.advance(4 * SECOND);
+    }
     app.wait(2 * SECOND);
     let frames: Vec<_> = sockets.iter_mut().flat_map(|socket| app.frames(socket)).collect();
     assert_eq!(frames.iter().filter(|frame| frame["event"] == "open").count(), ROOMS);
@@ -563,7 +573,9 @@ fn while_the_feed_is_full_changes_are_merged_and_beyond_their_limit_replaced_by_
         names
     };
     visit(&mut app, &mut (0..700));
-    (0..5).for_each(|_| visit(&mut app, &mut (700..701)));
+    for _ in 0..5 {
+        visit(&mut app, &mut (700..701));
+    }
     let names = drain(&mut app);
     assert_eq!(names.iter().filter(|name| name.contains("u700")).collect::<Vec<_>>(), ["room:a leave u700"]);
     assert_eq!(names.iter().filter(|name| *name == "resync").count(), 1);
@@ -615,7 +627,9 @@ fn a_feed_is_checked_when_it_is_created() {
     assert_eq!(summaries(&mut app), ["room:a once"]);
     assert_eq!(app.manage("GET", "/channels/all:feeds/messages?since=all", ""), json!([]));
 
-    (2..16).for_each(|number| assert_eq!(put(&mut app, &format!("feed:{number}"), with(rooms.clone())), "201"));
+    for number in 2..16 {
+        assert_eq!(put(&mut app, &format!("feed:{number}"), with(rooms.clone())), "201");
+    }
     assert_eq!(put(&mut app, "feed:16", with(rooms.clone())), "503 too-many-feeds");
     app.manage("DELETE", "/reset", "");
     assert_eq!(put(&mut app, "feed:16", with(rooms)), "201");
@@ -632,7 +646,8 @@ fn a_feed_needs_the_api_token_under_any_rule_and_its_occupancy_the_right_to_rece
     assert_eq!(outcome(&mut open, "GET", &occupancy, "", ""), "401 token-missing");
     for (rule, with_right) in [("manage", "200"), ("DELETE:/reset", "200"), ("GET:/channels/feed:app/.*", "401")] {
         let mut app = start(json!({}), &[&format!("WRS_AUTH_RESOURCES={rule}")]);
-        let [reader, other] = ["feed:app", "room:*"].map(|it| app.jwt("ada", &json!({"wrs": {"receive": [it]}})));
+        let [reader, other] =
+            ["feed:app", "room:*"].map(|pattern| app.jwt("ada", &json!({"wrs": {"receive": [pattern]}})));
         for token in ["", &reader] {
             assert_eq!(outcome(&mut app, "PUT", FEED, token, &settings), "401", "{rule}");
         }

@@ -91,7 +91,9 @@ fn numbers(app: &App, conn: Conn) -> Vec<usize> {
 
 fn read_to_the_end(app: &mut App, conn: Conn) {
     app.node.resume_reading(conn);
-    (0..5).for_each(|_| app.node.advance(ITERATION));
+    for _ in 0..5 {
+        app.node.advance(ITERATION);
+    }
 }
 
 #[test]
@@ -139,7 +141,9 @@ fn users_that_join_together_learn_of_each_other_exactly_once() {
             app.socket("/connect?channels=room:1", &token)
         })
         .collect();
-    (0..100).for_each(|_| app.node.advance(ITERATION));
+    for _ in 0..100 {
+        app.node.advance(ITERATION);
+    }
     for socket in sockets.iter_mut().step_by(7) {
         let frames = app.frames(socket);
         let listed = frames.iter().filter_map(|frame| frame["users"].as_array()).flatten();
@@ -256,7 +260,9 @@ fn sockjs_sessions_get_small_pages_before_they_use_up_the_client_memory() {
 fn channels_that_time_out_together_are_deleted_in_steps() {
     const CHANNELS: usize = 1_500;
     let mut app = start(&[]);
-    (0..CHANNELS).for_each(|number| _ = app.manage("PUT", &format!("/channels/user:{number}"), ""));
+    for number in 0..CHANNELS {
+        app.manage("PUT", &format!("/channels/user:{number}"), "");
+    }
     let deleted = |app: &App| app.node.log.iter().filter(|event| **event == "channel-deleted").count();
     app.node.advance(Duration::from_secs(10));
     let mut before = deleted(&app);

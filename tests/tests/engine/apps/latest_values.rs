@@ -23,7 +23,9 @@ fn start() -> App {
 }
 
 fn publish_to_all(app: &mut App, text: &str) {
-    (0..DEVICES).for_each(|device| _ = post(app, &format!("device:{device}"), text));
+    for device in 0..DEVICES {
+        post(app, &format!("device:{device}"), text);
+    }
 }
 
 #[test]

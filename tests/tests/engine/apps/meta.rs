@@ -65,8 +65,12 @@ fn streams_show_user_and_name_and_websockets_only_the_payload() {
             {"data": "1", "user": "ada", "name": "chat"}, {"data": "2", "user": "ada", "name": "chat"},
             {"data": "3", "user": "b\"ö"}, {"data": "4"}, {"data": "5", "user": "eve"}, {"data": "6", "name": "order:paid"},
         ]);
-        streams.into_iter().for_each(|conn| assert_eq!(lines(&app, conn), expected, "{channel}"));
-        sockets.iter_mut().for_each(|socket| assert_eq!(app.texts(socket), ["1", "2", "3", "4", "5", "6"]));
+        for conn in streams {
+            assert_eq!(lines(&app, conn), expected, "{channel}");
+        }
+        for socket in &mut sockets {
+            assert_eq!(app.texts(socket), ["1", "2", "3", "4", "5", "6"]);
+        }
     }
 }
 
@@ -100,7 +104,9 @@ fn user_and_name_count_towards_the_size_of_a_history() {
     let mut app = start(&["WRS_MAX_MESSAGE_SIZE=1024"]);
     app.manage("PUT", "/channels/log:a", r#"{"history":{"bytes":2048}}"#);
     let headers = format!("WRS-User: {}\r\nWRS-Name: {}\r\n", "u".repeat(255), "n".repeat(64));
-    (0..10).for_each(|_| drop(post(&mut app, "log:a", API_TOKEN, &headers, "x")));
+    for _ in 0..10 {
+        post(&mut app, "log:a", API_TOKEN, &headers, "x");
+    }
     let page = app.manage("GET", "/channels/log:a/messages", "");
     assert_eq!(page.as_array().unwrap().len(), 2048 / (255 + 64 + 1));
 }
@@ -142,8 +148,12 @@ fn jobs_keep_their_sender_for_every_kind_of_worker() {
     let poll = app.send("GET", "/channels/push-pull:a/messages?wait=5s", &ada, "", "");
     post(&mut app, "push-pull:a", &ada, "WRS-Name: job\r\nContent-Type: application/x-ndjson\r\n", &"x\n".repeat(9));
     let job = json!({"data": "x", "user": "ada", "name": "job"});
-    streams.into_iter().for_each(|conn| assert_eq!(lines(&app, conn), json!([job, job])));
-    sockets.iter_mut().for_each(|socket| assert_eq!(app.texts(socket), ["x", "x"]));
+    for conn in streams {
+        assert_eq!(lines(&app, conn), json!([job, job]));
+    }
+    for socket in &mut sockets {
+        assert_eq!(app.texts(socket), ["x", "x"]);
+    }
     assert_eq!(summary(body(&app.node.response(poll).unwrap())["data"].as_array().unwrap()), json!([job]));
 }
 

@@ -46,7 +46,12 @@ fn exists(app: &mut App, name: &str) -> bool {
 
 fn connect(app: &mut App, name: &str, token: &str) -> Socket {
     let socket = app.socket(&format!("/channels/{name}/connect"), token);
-    assert_eq!(app.node.response(socket.conn).map(|it| it.status), Some(101), "{}", app.node.text(socket.conn));
+    assert_eq!(
+        app.node.response(socket.conn).map(|response| response.status),
+        Some(101),
+        "{}",
+        app.node.text(socket.conn)
+    );
     socket
 }
 
@@ -79,7 +84,10 @@ fn put_creates_once_and_then_compares_the_settings() {
     assert_eq!(problem(&other), (409, json!("settings-differ")));
     assert!(body(&other)["detail"].as_str().unwrap().contains("timeout, presence, slow"));
     assert_eq!(put(&mut app, "Game:a|b", PUB_SUB).status, 201, "names are case-sensitive");
-    assert_eq!(app.manage("GET", "/channels", "").as_array().unwrap().iter().filter(|it| **it == data).count(), 1);
+    assert_eq!(
+        app.manage("GET", "/channels", "").as_array().unwrap().iter().filter(|channel| **channel == data).count(),
+        1
+    );
 }
 
 #[test]
@@ -169,7 +177,7 @@ fn a_name_works_on_every_route_that_takes_an_id() {
     let created = body(&put(&mut app, "game:1", r#"{"pattern":"pub-sub","history":true}"#));
     let (token, id) = (created["token"].as_str().unwrap(), created["data"]["id"].as_str().unwrap());
     let mut sockets = [connect(&mut app, "game:1", token), connect(&mut app, id, token)];
-    let streams = ["events", "stream"].map(|it| app.send("GET", &format!("/channel/game:1/{it}"), token, "", ""));
+    let streams = ["events", "stream"].map(|route| app.send("GET", &format!("/channel/game:1/{route}"), token, "", ""));
     // Longer than the limit for other bodies.
     let text = "x".repeat(100_000);
     assert_eq!(body(&app.request("POST", "/channels/game:1/messages", token, "", &text))["data"]["clients"], 4);
@@ -349,7 +357,7 @@ fn a_request_waits_for_its_channel_for_a_limited_time() {
     app.node.holds_mail = true;
     let conns = [0, 1].map(|_| app.send("GET", "/channels/room:1/messages", API_TOKEN, "", ""));
     app.wait(11 * SECOND);
-    assert_eq!(conns.map(|conn| app.node.response(conn).map(|it| it.status)), [Some(503); 2]);
+    assert_eq!(conns.map(|conn| app.node.response(conn).map(|response| response.status)), [Some(503); 2]);
     release(&mut app, &[]);
     assert_eq!(status(&mut app, "GET", "/channels/room:1/messages", API_TOKEN), 200);
 }
@@ -376,7 +384,9 @@ fn the_countdown_stops_while_a_client_is_connected() {
     for (index, may) in ["receive", "send"].repeat(4).into_iter().enumerate() {
         let name = format!("short:{index}");
         let token = app.jwt("ada", &json!({"wrs": {may: [name]}}));
-        (0..index / 2).for_each(|_| _ = exists(&mut app, &name));
+        for _ in 0..index / 2 {
+            exists(&mut app, &name);
+        }
         let socket = connect(&mut app, &name, &token);
         app.wait(11 * SECOND);
         let countdown = app.manage("GET", &format!("/channels/{name}"), "")["countdown"].as_u64().unwrap();

@@ -79,7 +79,7 @@ fn every_difference_is_reported_and_can_be_applied() {
         assert!(found["settings"].as_array().unwrap().contains(&json!(setting)), "{after}: {found}");
         let [warning] = &warnings[..] else { panic!("{after}: {warnings:?}") };
         assert!(
-            ["channels=1", setting, "wrs update --namespace room"].iter().all(|it| warning.contains(it)),
+            ["channels=1", setting, "wrs update --namespace room"].iter().all(|part| warning.contains(part)),
             "{warning}"
         );
         assert_eq!(warning.contains("--recreate"), needs_recreation, "{warning}");

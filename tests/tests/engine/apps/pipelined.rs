@@ -16,9 +16,9 @@ fn start(settings: &[&str]) -> (App, Socket) {
     };
     let namespaces = json!({"log": durable(json!({})), "small": durable(json!({"maxMessageSize": 3}))});
     let mut app = App::start(&namespaces, &[&["WRS_DATA_DIR=data", "WRS_PING_INTERVAL=1h"], settings].concat());
-    ["log:a", "log:b", "small:a"]
-        .iter()
-        .for_each(|name| _ = app.manage("POST", &format!("/channels/{name}/messages"), "0"));
+    for name in ["log:a", "log:b", "small:a"] {
+        app.manage("POST", &format!("/channels/{name}/messages"), "0");
+    }
     let mut socket = app.socket("/connect", API_TOKEN);
     app.frames(&mut socket);
     (app, socket)
@@ -37,7 +37,9 @@ fn plain(data: &[&str]) -> Vec<Value> {
 
 fn encode(operations: &[Value]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    operations.iter().for_each(|it| frame(&mut bytes, 0x81, it.to_string().as_bytes(), [1, 2, 3, 4]));
+    for operation in operations {
+        frame(&mut bytes, 0x81, operation.to_string().as_bytes(), [1, 2, 3, 4]);
+    }
     bytes
 }
 
@@ -72,7 +74,7 @@ fn each_publish_gets_the_cursor_of_its_own_message() {
         publish("j", &json!({})),
     ]);
     let receipts = send(&mut app, &mut socket, &operations);
-    let cursor = |id: &str| receipts.iter().find(|it| it["id"] == id).unwrap()["cursor"].as_str().unwrap();
+    let cursor = |id: &str| receipts.iter().find(|receipt| receipt["id"] == id).unwrap()["cursor"].as_str().unwrap();
     let messages = stored(&mut app, "log:a");
     assert_eq!(field(&messages, "data"), ["a", "b", "c", "e", "f", "g", "AP8=", "j"]);
     assert_eq!(field(&messages, "name"), ["-", "-", "-", "-", "typing", "-", "-", "-"]);

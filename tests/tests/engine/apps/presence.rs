@@ -182,7 +182,9 @@ fn a_reload_on_either_shard_causes_no_event() {
     let mut tabs = [join(&mut app, "ada", &new), join(&mut app, "bob", &new)];
     let (mut watcher, _) = watch(&mut app, "");
     for _ in 0..3 {
-        tabs.iter().for_each(|tab| app.node.disconnect(tab.conn));
+        for tab in &tabs {
+            app.node.disconnect(tab.conn);
+        }
         app.wait(2 * SECOND);
         // The request moves the next connection to the other shard.
         listed(&mut app);
@@ -236,7 +238,9 @@ fn unsubscribing_ends_the_membership_and_the_events() {
 fn a_long_list_comes_in_parts_of_500() {
     let mut app = start(&["WRS_MAX_CLIENTS=2000"]);
     let users: Vec<String> = (0..1_100).map(|number| format!("u{number:04}")).collect();
-    users.iter().for_each(|user| _ = join(&mut app, user, &json!({})));
+    for user in &users {
+        join(&mut app, user, &json!({}));
+    }
     app.wait(SECOND);
     let (_, parts) = watch(&mut app, "");
     let sizes: Vec<_> =

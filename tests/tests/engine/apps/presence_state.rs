@@ -105,7 +105,7 @@ fn a_state_reaches_everybody_and_ends_with_its_connection() {
     for _each_shard in 0..2 {
         let late = subscribe(&mut app, "", "room:1").first;
         assert!(
-            late[0]["event"] == "presence" && late.len() == 3 && both.iter().all(|it| late.contains(it)),
+            late[0]["event"] == "presence" && late.len() == 3 && both.iter().all(|event| late.contains(event)),
             "{late:?}"
         );
     }
@@ -175,7 +175,9 @@ fn a_slow_subscriber_stays_and_then_gets_the_list_and_the_current_states() {
     app.node.stall(slow.socket.conn);
     let state = |round: usize| json!([round, "x".repeat(1_000)]);
     for round in 0..30 {
-        members.iter().for_each(|member| set(&mut app, member, &state(round)));
+        for member in &members {
+            set(&mut app, member, &state(round));
+        }
         app.wait(INTERVAL);
     }
     // The states that wait for it leave the send buffer to messages.
@@ -200,7 +202,9 @@ fn a_thousand_members_that_all_update_cause_bounded_work_per_step() {
     let mut app = start(&[]);
     let sockets: Vec<Socket> =
         (1..MEMBERS).map(|number| app.socket("/connect?channels=room:1", &jwt(&app, &format!("u{number}")))).collect();
-    (0..200).for_each(|_| app.node.advance(ITERATION));
+    for _ in 0..200 {
+        app.node.advance(ITERATION);
+    }
     app.node.forget_received();
     let mut last = join(&mut app, "last");
     let mut refused = app.socket("/connect?channels=room:1", &jwt(&app, "late"));
@@ -213,7 +217,9 @@ fn a_thousand_members_that_all_update_cause_bounded_work_per_step() {
     for step in 0..2_000 {
         if matches!(step, 0 | 200 | 400) {
             let text = operation("room:1", &json!(step)).to_string();
-            sockets.iter().for_each(|socket| app.node.write_text(socket.conn, &text));
+            for socket in &sockets {
+                app.node.write_text(socket.conn, &text);
+            }
         }
         let sent = app.node.sent.replace(Vec::new()).unwrap();
         steps.push((sent.len(), sent.iter().map(|bytes| bytes.len()).sum::<usize>()));

@@ -29,9 +29,10 @@ fn read(app: &mut App, token: &str) -> String {
 
 fn parse(settings: &[&str]) -> Result<(Config, Options), String> {
     let guarded = ["WRS_AUTH=1", "WRS_AUTH_TOKEN=t", "WRS_AUTH_RESOURCES=manage"];
-    let pairs = guarded.iter().chain(settings).map(|it| it.split_once('=').unwrap());
+    let pairs = guarded.iter().chain(settings).map(|setting| setting.split_once('=').unwrap());
     let variables = pairs.map(|(name, value)| (name.into(), value.into()));
-    let (parsed, options) = Options::parse_os([], variables, &HostFacts::default()).map_err(|it| it.to_string())?;
+    let (parsed, options) =
+        Options::parse_os([], variables, &HostFacts::default()).map_err(|error| error.to_string())?;
     Ok((parsed.config, options))
 }
 

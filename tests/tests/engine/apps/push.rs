@@ -19,7 +19,8 @@ fn task(call: &Call) -> Value {
 
 impl Jobs {
     fn try_hook(&mut self, mut fields: Value) -> (u16, Value) {
-        (fields["url"], fields["verify"]) = ("https://receiver.example/tasks".into(), false.into());
+        fields["url"] = "https://receiver.example/tasks".into();
+        fields["verify"] = false.into();
         self.call_as(&self.token.clone(), "POST", &format!("/hooks?auth={API_TOKEN}"), &fields.to_string())
     }
 
@@ -62,7 +63,9 @@ fn a_webhook_gets_as_many_tasks_as_its_concurrency_and_a_success_acks() {
         [2, 1, 2, 60_000]
     );
     jobs.app.wait(50 * SECOND);
-    calls.iter().for_each(|call| jobs.app.node.respond(call, status(204)));
+    for call in &calls {
+        jobs.app.node.respond(call, status(204));
+    }
     assert_eq!(task(&jobs.respond(status(200)))["data"], "c");
     assert_eq!(jobs.counts(), [0; 4]);
     jobs.ok("DELETE", &hook, "");
@@ -146,7 +149,9 @@ fn a_webhook_is_disabled_after_a_day_of_pauses_until_it_is_changed() {
     jobs.add(&["task"]);
     for _ in 0..3 {
         jobs.respond(Ok(UrlAnswer { status: 429, retry_after: Some("43200".into()), body: Vec::new() }));
-        (0..4_321).for_each(|_| jobs.app.node.advance(10 * SECOND));
+        for _ in 0..4_321 {
+            jobs.app.node.advance(10 * SECOND);
+        }
     }
     assert_eq!((&jobs.ok("GET", &hook, "")["data"]["state"], jobs.calls().len()), (&json!("disabled"), 0));
     jobs.ok("PUT", &hook, "{}");
@@ -159,7 +164,9 @@ fn slow_endpoints_leave_room_for_other_queues() {
     let mut jobs = Jobs::new(json!({}));
     for expected in [256, 256, 256, 2] {
         jobs.add_lines("", 600);
-        (0..2).for_each(|_| drop(jobs.hook(json!({"concurrency": 200}))));
+        for _ in 0..2 {
+            jobs.hook(json!({"concurrency": 200}));
+        }
         assert_eq!(jobs.calls().len(), expected);
         jobs = Jobs::on(jobs.app, json!({}));
     }

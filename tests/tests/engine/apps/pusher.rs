@@ -78,7 +78,11 @@ fn accept(app: &mut App) -> Vec<String> {
         let sent: Value = serde_json::from_slice(&call.request.bytes[1]).unwrap();
         for event in sent["events"].as_array().unwrap() {
             names.push(
-                [&event["name"], &event["user_id"]].iter().filter_map(|it| it.as_str()).collect::<Vec<_>>().join(" "),
+                [&event["name"], &event["user_id"]]
+                    .iter()
+                    .filter_map(|field| field.as_str())
+                    .collect::<Vec<_>>()
+                    .join(" "),
             );
         }
         app.node.respond(&call, status(200));
@@ -96,7 +100,9 @@ fn an_app_can_have_its_own_webhook_url() {
         ("two:https://two.example/a,b", vec!["key-two two.example"]),
     ] {
         let mut app = start(&[&format!("WRS_PUSHER_HOOK={setting}")]);
-        (0..3).for_each(|index| drop(Client::connect(&mut app, index).subscribe(&mut app, "news", None)));
+        for index in 0..3 {
+            Client::connect(&mut app, index).subscribe(&mut app, "news", None);
+        }
         let calls = app.node.calls.iter().inspect(|call| assert!(call.id.is_configured()));
         let sent = calls.map(|call| format!("{} {}", header(call, "X-Pusher-Key").unwrap(), call.request.host));
         assert_eq!(sent.collect::<Vec<_>>(), wanted);
@@ -122,10 +128,14 @@ fn a_mistake_in_the_webhook_urls_stops_the_start() {
 fn a_failing_backend_is_logged_and_delays_no_other_app() {
     let mut app = start(&[HOOK]);
     let mut failing = Client::connect(&mut app, 1);
-    (0..20).for_each(|number| drop(failing.subscribe(&mut app, &format!("c{number}"), None)));
+    for number in 0..20 {
+        failing.subscribe(&mut app, &format!("c{number}"), None);
+    }
     let refused = std::mem::take(&mut app.node.calls);
     assert_eq!(refused.len(), 2, "one request from each shard");
-    refused.iter().for_each(|call| app.node.respond(call, status(401)));
+    for call in &refused {
+        app.node.respond(call, status(401));
+    }
     let line = r#"pusher-webhook-failed app="two" reason="the endpoint responded with 401""#;
     assert!(app.node.lines.iter().any(|logged| logged.ends_with(line)), "{:?}", app.node.lines);
 
@@ -164,7 +174,9 @@ fn a_reload_causes_no_webhook_and_a_departure_is_reported_after_three_seconds() 
 fn drain_twenty_channels() -> App {
     let mut app = start(&[HOOK]);
     let mut client = Client::connect(&mut app, 0);
-    (0..20).for_each(|number| drop(client.subscribe(&mut app, &format!("c{number}"), None)));
+    for number in 0..20 {
+        client.subscribe(&mut app, &format!("c{number}"), None);
+    }
     assert_eq!(accept(&mut app).len(), 20);
     app.node.drain();
     client.leave(&mut app);

@@ -60,7 +60,9 @@ impl Jobs {
     }
 
     pub fn add(&mut self, tasks: &[&str]) {
-        tasks.iter().for_each(|task| drop(self.ok("POST", "/messages", task)));
+        for task in tasks {
+            self.ok("POST", "/messages", task);
+        }
     }
 
     pub fn lease(&mut self, query: &str) -> Vec<Value> {
@@ -296,7 +298,10 @@ fn an_option_that_does_not_apply_gets_a_warning() {
         (format!("/messages?delay={}", in_a_year.max(1_700_000_001)), "a", "looks like a Unix timestamp"),
     ] {
         let response = jobs.ok("POST", &target, text);
-        assert!(response["warnings"][0].as_str().is_some_and(|it| it.contains(advice)), "{target} {text}: {response}");
+        assert!(
+            response["warnings"][0].as_str().is_some_and(|warning| warning.contains(advice)),
+            "{target} {text}: {response}"
+        );
     }
 }
 
@@ -472,7 +477,9 @@ fn a_worker_with_too_many_unconfirmed_commands_is_paused() {
     let mut worker = jobs.socket("confirm=true");
     let command = json!({"extend": jobs.app.frames(&mut worker)[0]["lease"]}).to_string();
     let mut bytes = Vec::new();
-    (0..2100).for_each(|_| wrs_tests::kit::client::frame(&mut bytes, 0x81, command.as_bytes(), [0; 4]));
+    for _ in 0..2100 {
+        wrs_tests::kit::client::frame(&mut bytes, 0x81, command.as_bytes(), [0; 4]);
+    }
     jobs.app.node.holds_storage = true;
     jobs.app.node.write(worker.conn, &bytes);
     assert!(jobs.app.node.is_paused(worker.conn));
@@ -683,6 +690,8 @@ fn a_worker_cannot_guess_the_lease_of_another_task() {
         }
     }
     assert_eq!(jobs.counts(), [0, 0, 2, 1]);
-    tasks.iter().for_each(|task| jobs.settle(task, "ack"));
+    for task in &tasks {
+        jobs.settle(task, "ack");
+    }
     assert_eq!(jobs.counts(), [0; 4]);
 }

@@ -69,7 +69,9 @@ impl Connection {
         let mut pipeline = redis::pipe();
         for call in calls {
             let mut command = redis::Cmd::new();
-            call.arguments().iter().for_each(|argument| _ = command.arg(&argument[..]));
+            for argument in call.arguments() {
+                command.arg(&argument[..]);
+            }
             pipeline.add_command(command);
         }
         self.stream.write_all(&pipeline.get_packed_pipeline()).unwrap();
@@ -247,7 +249,9 @@ impl Server for Client {
     }
 
     fn run(&mut self, id: ConnectionId, calls: &[Call]) -> Vec<Reply> {
-        self.sessions.values_mut().for_each(|session| session.is_behind = true);
+        for session in self.sessions.values_mut() {
+            session.is_behind = true;
+        }
         let connection = &mut self.session(id).calls;
         connection.write(calls);
         calls.iter().map(|_| to_reply(connection.read())).collect()

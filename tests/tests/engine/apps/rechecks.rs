@@ -32,9 +32,17 @@ fn a_recheck_ends_only_what_it_names_and_the_backend_refuses() {
     ] {
         let mut rig = Rig::start(&[], &[]);
         let (users, rooms) = (["ada", "bob"], ["room:1", "room:2", "room:3"]);
-        users.iter().for_each(|user| rooms.iter().for_each(|room| rig.backend.set(user, room, BOTH)));
+        for user in &users {
+            for room in &rooms {
+                rig.backend.set(user, room, BOTH);
+            }
+        }
         let mut sockets = users.map(|user| rig.subscribed(&rig.jwt(user), &[&rooms[..], &["open:1"]].concat()));
-        users.iter().for_each(|user| rooms[..2].iter().for_each(|room| rig.backend.set(user, room, &[])));
+        for user in &users {
+            for room in &rooms[..2] {
+                rig.backend.set(user, room, &[]);
+            }
+        }
         assert_eq!(rig.recheck(&scope), counts, "{scope}");
         for (socket, ended) in sockets.iter_mut().zip(ended) {
             let mut events = rig.events(socket);
@@ -78,7 +86,7 @@ fn a_recheck_includes_what_a_removed_rule_has_admitted() {
     assert_eq!(rig.recheck(&json!({"user": "ada"})), [7, 6]);
     let mut events = rig.events(&mut many);
     events.sort();
-    assert_eq!(events, ["fresh:*", "fresh:1", "open:1"].map(|it| format!("unsubscribed {it} 4403")));
+    assert_eq!(events, ["fresh:*", "fresh:1", "open:1"].map(|channel| format!("unsubscribed {channel} 4403")));
     assert_eq!((rig.app.close_code(&single), rig.response(poll).status), (Some(4403), 403));
     assert!(rig.app.node.text(stream).contains("4403"));
     assert_eq!(rig.events(&mut of_bob), [""; 0]);
@@ -132,10 +140,15 @@ fn a_recheck_forgets_refusals_and_clients_that_have_left() {
     let mut rig = Rig::start(&["room:2"], &[]);
     let ada = rig.jwt("ada");
     let sockets = [rig.subscribed(&ada, &["room:2"]), rig.app.socket("/channels/room:2/connect", &ada)];
-    sockets.iter().for_each(|socket| rig.app.node.disconnect(socket.conn));
+    for socket in &sockets {
+        rig.app.node.disconnect(socket.conn);
+    }
     assert_eq!([(); 2].map(|()| rig.publish(&ada, "room:1")), [(403, 1), (403, 0)]);
     rig.backend.set("ada", "room:1", BOTH);
-    assert_eq!([json!({"channel": "room:1"}), json!({"channel": "room:2"})].map(|it| rig.recheck(&it)), [[0, 0]; 2]);
+    assert_eq!(
+        [json!({"channel": "room:1"}), json!({"channel": "room:2"})].map(|scope| rig.recheck(&scope)),
+        [[0, 0]; 2]
+    );
     assert_eq!([(); 2].map(|()| rig.publish(&ada, "room:1")), [(200, 1), (200, 0)]);
 }
 
@@ -229,7 +242,9 @@ fn a_recheck_always_needs_the_api_token() {
     let custom = App { node: Node::start(&["WRS_AUTH=true", &token, "WRS_AUTH_RESOURCES=*:/channels/room:1"]) };
     let tokens = [String::new(), "wrong".to_owned(), rig.jwt("ada"), own];
     for mut app in [rig.app, custom] {
-        tokens.iter().for_each(|token| assert_eq!(app.request("POST", "/rechecks", token, "", scope).status, 401));
+        for token in &tokens {
+            assert_eq!(app.request("POST", "/rechecks", token, "", scope).status, 401);
+        }
         assert_eq!(app.manage("POST", "/rechecks", scope), json!({"checked": 0, "ended": 0}));
     }
     let refused = App { node: Node::start(&[]) }.request("POST", "/rechecks", "", "", scope);

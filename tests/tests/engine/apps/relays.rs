@@ -291,16 +291,22 @@ impl Relays {
     }
 
     pub fn cut_off_engine(&mut self) {
-        (0..self.fleet.relays.len()).for_each(|relay| self.cut_off(relay));
+        for relay in 0..self.fleet.relays.len() {
+            self.cut_off(relay);
+        }
     }
 
     pub fn reconnect_engine(&mut self) {
-        (0..self.fleet.relays.len()).for_each(|relay| self.reconnect(relay));
+        for relay in 0..self.fleet.relays.len() {
+            self.reconnect(relay);
+        }
     }
 
     /// The next failover of each primary loses all writes from now on.
     pub fn pause_replication(&mut self) {
-        (0..self.engine().primaries()).for_each(|primary| self.engine().pause_replication(primary));
+        for primary in 0..self.engine().primaries() {
+            self.engine().pause_replication(primary);
+        }
     }
 
     /// Replaces the primary of a key with its replica, and breaks its connections.
@@ -312,7 +318,9 @@ impl Relays {
 
     /// `FLUSHALL` on all primaries.
     pub fn flush(&mut self) {
-        (0..self.engine().primaries()).for_each(|primary| self.engine().flush(primary));
+        for primary in 0..self.engine().primaries() {
+            self.engine().flush(primary);
+        }
     }
 
     /// Sets whether the engine is out of memory.

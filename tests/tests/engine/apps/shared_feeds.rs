@@ -64,15 +64,18 @@ fn records(relays: &mut Relays, relay: usize) -> Vec<Value> {
 }
 
 fn summaries(relays: &mut Relays, relay: usize) -> Vec<String> {
-    let summary =
-        |it: &Value| format!("{} {}", it["source"]["channel"].as_str().unwrap(), it["data"].as_str().unwrap());
+    let summary = |record: &Value| {
+        format!("{} {}", record["source"]["channel"].as_str().unwrap(), record["data"].as_str().unwrap())
+    };
     records(relays, relay).iter().map(summary).collect()
 }
 
 /// The first copy of each message, in the order of its source.
 fn by_source(summaries: &[String]) -> BTreeMap<&str, Vec<&str>> {
     let (mut sources, mut seen) = (BTreeMap::<_, Vec<_>>::new(), BTreeSet::new());
-    for (source, text) in summaries.iter().filter(|it| seen.insert(*it)).filter_map(|it| it.split_once(' ')) {
+    for (source, text) in
+        summaries.iter().filter(|summary| seen.insert(*summary)).filter_map(|summary| summary.split_once(' '))
+    {
         sources.entry(source).or_default().push(text);
     }
     sources
@@ -205,7 +208,7 @@ fn a_feed_is_checked_when_it_is_created() {
     relays.wait(2 * SECOND);
     for number in 0..16 {
         let copies = relays.manage(0, "GET", &format!("/channels/feed:{number}/messages?since=all"), "");
-        assert_eq!(copies.as_array().unwrap().iter().map(|it| &it["data"]).collect::<Vec<_>>(), ["to all"]);
+        assert_eq!(copies.as_array().unwrap().iter().map(|record| &record["data"]).collect::<Vec<_>>(), ["to all"]);
     }
     relays.cut_off_engine();
     assert_eq!(outcome(&mut relays, 0, "DELETE", "/channels/feed:0", ""), "503 storage-unavailable");
@@ -254,7 +257,7 @@ fn of_two_concurrent_creations_one_wins() {
     relays.wait(2 * SECOND + MOMENT);
     relays.hold_packets(1, true);
     let requests = [(1, "short:*"), (0, "room:*")];
-    let requests = requests.map(|(relay, it)| relays.send(relay, "PUT", FEED, API_TOKEN, "", &settings(&[it])));
+    let requests = requests.map(|(relay, source)| relays.send(relay, "PUT", FEED, API_TOKEN, "", &settings(&[source])));
     relays.hold_packets(1, false);
     relays.wait(2 * SECOND);
     assert_eq!(requests.map(|request| relays.response(&request).unwrap().status), [409, 201]);
@@ -656,9 +659,9 @@ fn every_confirmed_message_is_copied_on_a_network_with_delays() {
         }
         relays.wait(30 * SECOND);
         let copies = summaries(&mut relays, running[0]);
-        assert!(confirmed.len() > 100 && confirmed.iter().all(|it| copies.contains(it)), "seed {seed}");
-        let copies: Vec<_> = copies.into_iter().filter(|it| confirmed.contains(it)).collect();
-        assert!(by_source(&copies).values().all(|texts| texts.is_sorted_by_key(|it| it.parse::<u32>().unwrap())));
+        assert!(confirmed.len() > 100 && confirmed.iter().all(|summary| copies.contains(summary)), "seed {seed}");
+        let copies: Vec<_> = copies.into_iter().filter(|summary| confirmed.contains(summary)).collect();
+        assert!(by_source(&copies).values().all(|texts| texts.is_sorted_by_key(|text| text.parse::<u32>().unwrap())));
     }
 }
 
@@ -697,9 +700,9 @@ fn a_publish_and_its_copy_stay_within_their_cost_in_the_engine() {
     cost(Some("other:1"));
     cost(Some("room:1"));
     let idle = cost(None);
-    let [plain, copied] = ["other:1", "room:1"].map(|it| cost(Some(it)));
-    let [plain, copied] =
-        [plain, copied].map(|it| [0, 1].map(|at| ((it[at] - idle[at]) as f64 / f64::from(COUNT)).round() as u32));
+    let [plain, copied] = ["other:1", "room:1"].map(|channel| cost(Some(channel)));
+    let [plain, copied] = [plain, copied]
+        .map(|counts| [0, 1].map(|at| ((counts[at] - idle[at]) as f64 / f64::from(COUNT)).round() as u32));
     eprintln!("scripts and commands of a publish: {plain:?}; with its copy: {copied:?}");
     assert!(plain[0] == 1 && plain[1] <= 10, "{plain:?}");
     // The batch of records is one more publish.

@@ -157,7 +157,9 @@ fn the_engine_sends_a_history_of_several_pages_once_for_many_readers() {
     let namespaces = json!({"room": {"pattern": "pub-sub", "shared": true, "history": history}});
     let mut relays = Relays::start_with_shards(Kind::Single, &[1, 2, 3], &namespaces, &[]);
     let message = |number: usize| format!("{number:06000}");
-    (0..100).for_each(|number| _ = relays.manage(0, "POST", MESSAGES, &message(number)));
+    for number in 0..100 {
+        relays.manage(0, "POST", MESSAGES, &message(number));
+    }
     let before = relays.engine().script_reply_bytes;
     let read = |relays: &mut Relays| {
         let mut socket = subscribe(relays, "all");

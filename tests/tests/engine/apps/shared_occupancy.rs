@@ -139,7 +139,9 @@ fn records_show_the_first_and_the_last_subscriber_on_any_relay() {
             assert_eq!(list(relays, &[0, 1, 2], limit), rows);
         }
 
-        [&ada, &bob, &personal].into_iter().for_each(|socket| relays.disconnect(socket));
+        for socket in [&ada, &bob, &personal] {
+            relays.disconnect(socket);
+        }
         relays.wait(2 * SECOND);
         let _personal = join(relays, 0, "bob", "user:bob");
         assert_eq!(backend.read_after(relays, 2 * SECOND), ["room:1 leave ada"]);
@@ -154,7 +156,7 @@ fn records_show_the_first_and_the_last_subscriber_on_any_relay() {
             let text = relays.request(relay, "GET", "/metrics", API_TOKEN, "", "").body;
             let mut lines = str::from_utf8(&text).unwrap().lines();
             lines
-                .find_map(|it| it.strip_prefix("wrs_feed_records_total{feed=\"feed:app\"} ")?.parse::<u64>().ok())
+                .find_map(|line| line.strip_prefix("wrs_feed_records_total{feed=\"feed:app\"} ")?.parse::<u64>().ok())
                 .unwrap()
         });
         assert_eq!(records.iter().sum::<u64>(), 8);
@@ -179,7 +181,9 @@ fn the_info_of_the_newest_token_is_shown() {
         assert_eq!(list(relays, &[0], 100)[2..], [json!({"channel": "room:1", "user": "bob", "info": long})]);
         relays.disconnect(&new);
         assert_eq!(backend.read_after(relays, 4 * SECOND), ["room:1 join bob Old"]);
-        old.iter().for_each(|socket| relays.disconnect(socket));
+        for socket in &old {
+            relays.disconnect(socket);
+        }
         assert_eq!(backend.read_after(relays, 4 * SECOND), ["room:1 leave bob"]);
     }
 }
@@ -408,7 +412,9 @@ fn run_with_faults(seed: u64) {
     let relays = &mut Relays::start_with_small_limits(kind, &[1, 2, 1], &namespaces(), &[]);
     let backend = &mut Backend::start(relays, &["occupancy", "presence"]);
     let (mut running, mut members) = (vec![0, 1, 2], Vec::<(String, Socket)>::new());
-    running.iter().for_each(|relay| relays.faults(*relay).delays = true);
+    for relay in &running {
+        relays.faults(*relay).delays = true;
+    }
     for _ in 0..300 {
         let relay = running[random.below(running.len() as u64) as usize];
         match random.below(100) {
@@ -429,7 +435,9 @@ fn run_with_faults(seed: u64) {
         }
         relays.wait(SECOND / 10);
     }
-    running.iter().for_each(|relay| relays.faults(*relay).delays = false);
+    for relay in &running {
+        relays.faults(*relay).delays = false;
+    }
     relays.wait(30 * SECOND);
     members.retain_mut(|(_, socket)| relays.frames(socket).iter().any(|frame| frame["event"] == "open"));
     let expected: BTreeSet<_> = members.iter().flat_map(|(row, _)| [row.clone(), row[..6].to_owned()]).collect();
@@ -455,7 +463,9 @@ fn run_with_faults(seed: u64) {
 
 #[test]
 fn a_backend_converges_and_gets_no_record_twice() {
-    replay::seeds(1..2, 0..40).for_each(run_with_faults);
+    for seed in replay::seeds(1..2, 0..40) {
+        run_with_faults(seed);
+    }
 }
 
 /// The test that must fail with one of `OF_ROW_SETS`.

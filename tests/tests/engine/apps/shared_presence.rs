@@ -83,7 +83,8 @@ impl Client {
                     let users = frame["users"].as_array().unwrap().iter();
                     self.partial.extend(users.map(|entry| entry["user"].as_str().unwrap().to_owned()));
                     if frame["more"] == false {
-                        (self.users, self.has_list) = (std::mem::take(&mut self.partial), true);
+                        self.users = std::mem::take(&mut self.partial);
+                        self.has_list = true;
                         self.states.clear();
                     }
                     continue;
@@ -200,7 +201,9 @@ fn a_list_includes_the_earlier_changes_on_its_relay() {
     let relays = &mut start(Kind::Single, 1);
     let members = ["ada", "bob", "cy"].map(|user| Client::join(relays, 0, user));
     relays.hold_packets(0, true);
-    members.iter().for_each(|member| relays.disconnect(&member.socket));
+    for member in &members {
+        relays.disconnect(&member.socket);
+    }
     let request = relays.send(0, "GET", "/channels/room:1/presence", API_TOKEN, "", "");
     relays.hold_packets(0, false);
     assert_eq!(body(&relays.response(&request).unwrap())["data"], json!([]));
@@ -514,7 +517,8 @@ fn a_relay_without_a_lease_shows_nothing_that_needs_authorize() {
 
 /// Counts the scripts and their commands, while no time passes.
 pub fn cost(relays: &mut Relays, run: impl FnOnce(&mut Relays)) -> [usize; 2] {
-    (relays.engine().script_calls, relays.engine().script_commands) = (0, 0);
+    relays.engine().script_calls = 0;
+    relays.engine().script_commands = 0;
     run(relays);
     [relays.engine().script_calls, relays.engine().script_commands]
 }
@@ -527,9 +531,9 @@ fn a_change_costs_one_script_and_an_idle_set_one_per_relay_in_200_seconds() {
     let members: Vec<_> = (0..20).map(|number| Client::join(relays, 1, &format!("u{number}"))).collect();
     assert_eq!(cost(relays, |relays| relays.disconnect(&members[0].socket)), [1, 5]);
     let together = |relays: &mut Relays| {
-        members[1..]
-            .iter()
-            .for_each(|it| relays.node(1).write_text(it.socket.conn, r#"{"op":"state","channel":"room:1","state":1}"#));
+        for member in &members[1..] {
+            relays.node(1).write_text(member.socket.conn, r#"{"op":"state","channel":"room:1","state":1}"#);
+        }
         relays.settle();
     };
     assert_eq!(cost(relays, together), [1, 5 + 19]);
@@ -620,7 +624,9 @@ fn run_with_faults(seed: u64) {
             }
         }
     };
-    (0..3).for_each(|relay| relays.faults(relay).delays = true);
+    for relay in 0..3 {
+        relays.faults(relay).delays = true;
+    }
     for step in 0..1_000_u64 {
         steady[step as usize % 4].set_state(relays, step);
         match random.below(200) {
@@ -635,12 +641,18 @@ fn run_with_faults(seed: u64) {
             _ => {}
         }
         relays.wait(Duration::from_millis(25));
-        visitors.iter_mut().for_each(|(name, client)| check(relays, name, client));
+        for (name, client) in &mut visitors {
+            check(relays, name, client);
+        }
     }
-    (0..3).for_each(|relay| relays.faults(relay).delays = false);
+    for relay in 0..3 {
+        relays.faults(relay).delays = false;
+    }
     relays.wait(20 * SECOND);
     let mut expected: Vec<_> = (0..8).map(|number| format!("s{number}")).collect();
-    visitors.iter_mut().for_each(|(name, client)| check(relays, name, client));
+    for (name, client) in &mut visitors {
+        check(relays, name, client);
+    }
     expected.extend(visitors.iter().filter(|(_, client)| client.has_list).map(|(name, _)| name.clone()));
     expected.sort();
     assert_eq!(listed(relays), expected, "seed {seed}");
@@ -654,7 +666,9 @@ fn run_with_faults(seed: u64) {
 
 #[test]
 fn lists_converge_and_no_older_state_follows_a_newer_one() {
-    replay::seeds(1..2, 0..40).for_each(run_with_faults);
+    for seed in replay::seeds(1..2, 0..40) {
+        run_with_faults(seed);
+    }
 }
 
 #[test]
@@ -665,7 +679,11 @@ fn these_tests_notice_each_mutant() {
     for (mutant, _) in OF_ROW_SETS {
         let test: fn() = match mutant {
             AppliesPageBeforeFence => a_list_waits_for_the_notifications_that_are_older,
-            PageOverridesNotifications => || (0..8).for_each(run_with_faults),
+            PageOverridesNotifications => || {
+                for seed in 0..8 {
+                    run_with_faults(seed);
+                }
+            },
             EndsNodeByOlderLeases => the_users_of_a_relay_that_has_just_started_are_not_taken_for_dead,
             KeepsRowsOfEndedNodes => the_users_of_a_killed_relay_leave_within_15_seconds_unless_they_reconnect,
             ListsRowsOfEndedNodes => rows_that_a_dead_relay_has_left_in_an_unwatched_channel_are_never_shown,

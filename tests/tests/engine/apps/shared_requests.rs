@@ -225,7 +225,7 @@ fn miss_a_recheck(kind: Kind, fault: impl FnOnce(&mut Rig)) {
     rig.relays.wait(SECOND / 2);
     let mut events = |rig: &Rig| {
         [&mut ada, &mut bob]
-            .map(|it| rig.events(it).into_iter().filter(|it| !it.starts_with("gap")).collect::<Vec<_>>())
+            .map(|socket| rig.events(socket).into_iter().filter(|event| !event.starts_with("gap")).collect::<Vec<_>>())
     };
     assert_eq!(events(&rig), [["open:1"], ["open:1"]]);
     rig.wait(SECOND);

@@ -39,7 +39,9 @@ fn post_to_all(relays: &mut Relays, names: &[String], text: &str) {
 
 /// The new frames, after enough iterations for a small snapshot.
 fn frames(relays: &mut Relays, socket: &mut Socket) -> Vec<Value> {
-    (0..30).for_each(|_| relays.wait(Duration::from_millis(1)));
+    for _ in 0..30 {
+        relays.wait(Duration::from_millis(1));
+    }
     relays.frames(socket).into_iter().filter(|frame| frame["event"] != "hello").collect()
 }
 
@@ -153,7 +155,9 @@ fn only_a_redis_cluster_moves_the_histories_of_a_namespace_with_wildcards() {
         assert_eq!(lines(&mut relays, &mut reader), ["open device:1"]);
         let reload = |relays: &mut Relays, namespaces: &Value| {
             let reload = Reload::namespaces(Ok(namespaces.to_string().as_bytes()), &Config::default());
-            (0..2).for_each(|relay| relays.node(relay).reload(&reload));
+            for relay in 0..2 {
+                relays.node(relay).reload(&reload);
+            }
             relays.wait(SECOND);
         };
         reload(&mut relays, &namespaces());
@@ -233,7 +237,8 @@ fn expired_names_are_removed_by_snapshots_and_by_new_channels() {
         let mut relays = start(kind);
         let sizes =
             |relays: &mut Relays| ["names", "expiries"].map(|set| count(relays, &format!("wrs:{{few:*}}:{set}")));
-        let names: Vec<_> = ["a:1", "a:2", "b:1", "b:2", "b:3", "b:4", "b:5"].map(|it| format!("few:{it}")).into();
+        let names: Vec<_> =
+            ["a:1", "a:2", "b:1", "b:2", "b:3", "b:4", "b:5"].map(|suffix| format!("few:{suffix}")).into();
         post_to_all(&mut relays, &names, "v");
         assert_eq!(snapshot(&mut relays, "few:*:1").1, ["few:a:1 v", "few:b:1 v", "synced few:*:1 true"]);
         relays.wait(4 * SECOND);
@@ -260,7 +265,7 @@ fn a_lost_connection_a_failover_and_a_moved_slot_are_gaps() {
         post(&mut relays, 0, "device:1", "missed");
         let mut waiting = relays.socket(1, "/connect?channels=device:*", API_TOKEN);
         relays.wait(2 * SECOND);
-        assert_eq!([&mut socket, &mut waiting].map(|it| lines(&mut relays, it).len()), [0, 0]);
+        assert_eq!([&mut socket, &mut waiting].map(|socket| lines(&mut relays, socket).len()), [0, 0]);
         relays.reconnect(1);
         assert_eq!(lines_until_synced(&mut relays, &mut socket), after_gap("missed"));
 
@@ -341,7 +346,7 @@ fn a_relay_without_a_lease_delivers_nothing_that_needs_authorize() {
     relays.wait(9 * SECOND);
     post(&mut relays, 0, "device:1", "secret");
     post(&mut relays, 0, "few:1", "public");
-    assert_eq!([&mut socket, &mut other].map(|it| lines(&mut relays, it).join(",")), ["", "few:1 public"]);
+    assert_eq!([&mut socket, &mut other].map(|socket| lines(&mut relays, socket).join(",")), ["", "few:1 public"]);
     relays.engine().denied.clear();
     assert_eq!(
         lines_until_synced(&mut relays, &mut socket),

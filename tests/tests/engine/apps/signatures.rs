@@ -23,7 +23,8 @@ fn start(name: &str, algorithm: &'static EcdsaSigningAlgorithm, users: usize) ->
     let pkcs8 = EcdsaKeyPair::generate_pkcs8(algorithm, &random).unwrap();
     let key = EcdsaKeyPair::from_pkcs8(algorithm, pkcs8.as_ref(), &random).unwrap();
     let point = &key.public_key().as_ref()[1..];
-    let [x, y] = <[&[u8]; 2]>::from(point.split_at(point.len() / 2)).map(|it| URL_SAFE_NO_PAD.encode(it));
+    let [x, y] =
+        <[&[u8]; 2]>::from(point.split_at(point.len() / 2)).map(|coordinate| URL_SAFE_NO_PAD.encode(coordinate));
     let set = json!({"keys": [{"kty": "EC", "crv": name.replace("ES", "P-"), "x": x, "y": y}]});
     app.node.reload(&Reload::keys(Ok(set.to_string().as_bytes()), false));
     let sign = |user: usize| {

@@ -25,7 +25,9 @@ fn message(number: usize) -> String {
 }
 
 fn publish(app: &mut App, numbers: Range<usize>) {
-    numbers.for_each(|number| _ = app.manage("POST", "/channels/news:top/messages", &message(number)));
+    for number in numbers {
+        app.manage("POST", "/channels/news:top/messages", &message(number));
+    }
 }
 
 /// The numbers of the messages that a connection has received, in any encoding.

@@ -105,7 +105,9 @@ fn tasks_and_dead_letters_are_selected_by_group() {
         jobs.add_lines(query, 3);
     }
     for _ in 0..2 {
-        jobs.lease("limit=2").iter().for_each(|task| jobs.settle(task, "nack?dead=true"));
+        for task in &jobs.lease("limit=2") {
+            jobs.settle(task, "nack?dead=true");
+        }
     }
     let page = jobs.ok("GET", "/tasks?state=delayed&group=b", "");
     assert_eq!((texts(page["data"].as_array().unwrap(), "group"), &page["group"]), (vec!["b"], &json!("b")));
@@ -122,7 +124,8 @@ fn tasks_and_dead_letters_are_selected_by_group() {
     blocked.sort_by_key(|task| task["group"].to_string());
     assert_eq!((texts(&blocked, "group"), jobs.counts()), (vec!["b", "b", "c", "c"], [2, 2_101, 0, 2]));
     assert_eq!(
-        ["c", "d"].map(|it| jobs.ok("POST", &format!("/dead/all/discard?group={it}"), "")["data"]["count"].take()),
+        ["c", "d"]
+            .map(|group| jobs.ok("POST", &format!("/dead/all/discard?group={group}"), "")["data"]["count"].take()),
         [0, 2]
     );
 }
@@ -196,7 +199,9 @@ fn a_cancel_that_its_node_cannot_finish_is_logged() {
 #[test]
 fn a_task_that_is_added_after_a_retry_of_all_follows_the_dead_letters_of_its_group() {
     let mut jobs = Jobs::new(json!({"attempts": 1}));
-    (0..3).for_each(|_| jobs.add_lines("", 2_000));
+    for _ in 0..3 {
+        jobs.add_lines("", 2_000);
+    }
     jobs.add_with("group=g", "retried");
     while !jobs.lease("limit=1000&for=1s").is_empty() {}
     jobs.app.wait(3 * SECOND);
@@ -216,14 +221,10 @@ fn a_release_uses_no_attempt_and_a_nack_leaves_its_error() {
     let mut worker = jobs.socket("confirm=true");
     jobs.app.wait(3 * SECOND);
     let mut task = jobs.app.frames(&mut worker).remove(0);
-    for (command, attempt) in [(json!({"release": ""}), 1), (json!({"nack": "", "error": "a \"b\""}), 2)] {
-        let (mut command, lease) = (command, task["lease"].clone());
-        command
-            .as_object_mut()
-            .unwrap()
-            .values_mut()
-            .filter(|value| *value == "")
-            .for_each(|value| *value = lease.clone());
+    for (mut command, attempt) in [(json!({"release": ""}), 1), (json!({"nack": "", "error": "a \"b\""}), 2)] {
+        for value in command.as_object_mut().unwrap().values_mut().filter(|value| *value == "") {
+            *value = task["lease"].clone();
+        }
         task = jobs.app.call(&mut worker, &command).pop().unwrap();
         assert_eq!(task["attempt"], attempt);
     }
@@ -237,7 +238,7 @@ fn an_error_that_does_not_fit_is_dropped() {
     let mut jobs = Jobs::new(json!({"bytes": 14}));
     jobs.kill("fits");
     jobs.kill("too long");
-    assert_eq!(jobs.dead().iter().map(|it| it["error"].as_str()).collect::<Vec<_>>(), [Some("fits"), None]);
+    assert_eq!(jobs.dead().iter().map(|letter| letter["error"].as_str()).collect::<Vec<_>>(), [Some("fits"), None]);
 }
 
 #[test]
@@ -282,7 +283,7 @@ fn every_producer_sets_groups_which_other_channels_ignore() {
     let message = |group: Value| json!({"channels": ["jobs:1", "room:1"], "data": "x", "group": group});
     let batch = json!({"messages": [message(json!(42)), message(json!("a b"))]});
     let results = app.manage("POST", "/messages", &batch.to_string());
-    let shown = |it: &Value| format!("{} {} {}", it["status"], it["group"], it["code"]);
+    let shown = |result: &Value| format!("{} {} {}", result["status"], result["group"], result["code"]);
     let shown: Vec<_> = results.as_array().unwrap().iter().map(shown).collect();
     assert_eq!(shown, [r#"200 "42" null"#, "200 null null", r#"400 null "malformed""#, "200 null null"]);
     let mut socket = app.socket("/connect", &app.jwt("ada", &json!({"wrs": {"send": ["jobs:*"]}})));

@@ -132,7 +132,9 @@ fn a_slow_reader() {
     let token = ada(&app);
     let socket = connected(&mut app, ROOM, &token);
     app.node.stall(socket.conn);
-    (0..3).for_each(|_| drop(app.manage("POST", "/channels/room:42/messages", &"x".repeat(30_000))));
+    for _ in 0..3 {
+        app.manage("POST", "/channels/room:42/messages", &"x".repeat(30_000));
+    }
     assert_explained(&mut app, "forced-close reason=\"slow-reader\" code=1013", "room:42");
 }
 
@@ -283,7 +285,9 @@ fn the_address_is_the_one_that_a_trusted_proxy_reports() {
     let mut app = start(&["WRS_TRUSTED_PROXIES=192.0.2.1", "WRS_MAX_CLIENTS_PER_ADDRESS=1"]);
     let (token, header) = (ada(&app), "X-Forwarded-For: 203.0.113.7\r\n");
     app.send("GET", "/channels/room:42/events", "", header, "");
-    (0..2).for_each(|_| _ = app.send("GET", "/channels/room:42/events", &token, header, ""));
+    for _ in 0..2 {
+        app.send("GET", "/channels/room:42/events", &token, header, "");
+    }
     app.wait(Duration::from_millis(200));
     assert_eq!(app.manage("GET", "/refusals?address=203.0.113.7", "").as_array().unwrap().len(), 2);
     assert_eq!(app.manage("GET", "/connections", "")[0]["address"], "203.0.113.7");
@@ -299,9 +303,9 @@ fn a_flood_is_counted_in_full_and_hides_no_other_reason() {
         app.node.write(conn, request.as_bytes());
     }
     let conn = app.node.open([198, 51, 100, 1].into(), false);
-    (0..1_200).for_each(|number| {
+    for number in 0..1_200 {
         app.node.write(conn, format!("GET /channels/room:x{number}/events HTTP/1.1\r\nHost: a\r\n\r\n").as_bytes())
-    });
+    }
     app.wait(Duration::from_secs(10));
     let lines = app.node.lines.iter().filter(|line| line.contains("token-missing"));
     let (summaries, own): (Vec<_>, Vec<_>) = lines.partition(|line| line.starts_with("info refusals-suppressed "));

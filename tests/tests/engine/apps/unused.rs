@@ -25,7 +25,7 @@ fn read(app: &mut App, name: &str) -> u16 {
 fn names(app: &mut App) -> Vec<String> {
     let channels = app.manage("GET", "/channels", "");
     let mut names: Vec<_> =
-        channels.as_array().unwrap().iter().filter_map(|it| it["name"].as_str().map(str::to_owned)).collect();
+        channels.as_array().unwrap().iter().filter_map(|channel| channel["name"].as_str().map(str::to_owned)).collect();
     names.sort();
     names
 }

@@ -18,7 +18,9 @@ fn start(mut room: Value, settings: &[&str]) -> App {
 }
 
 fn publish(app: &mut App, channel: &str, numbers: std::ops::Range<u32>) {
-    numbers.for_each(|number| _ = app.manage("POST", &format!("{channel}/messages"), &format!("m{number}")));
+    for number in numbers {
+        app.manage("POST", &format!("{channel}/messages"), &format!("m{number}"));
+    }
 }
 
 fn stored(app: &mut App) -> Vec<String> {
@@ -138,7 +140,9 @@ fn a_skipped_subscriber_catches_up_after_skipping_is_turned_off() {
     let mut app = start(json!({"pattern": "pub-sub", "slow": "skip", "sendBuffer": 4096}), &[]);
     let mut subscriber = app.socket(&format!("{ROOM}/connect"), API_TOKEN);
     app.node.stall(subscriber.conn);
-    (0..10).for_each(|_| _ = app.manage("POST", &format!("{ROOM}/messages"), &"x".repeat(1_000)));
+    for _ in 0..10 {
+        app.manage("POST", &format!("{ROOM}/messages"), &"x".repeat(1_000));
+    }
     app.manage("PATCH", ROOM, r#"{"slow":"close"}"#);
     app.node.resume_reading(subscriber.conn);
     publish(&mut app, ROOM, 0..1);
@@ -207,7 +211,8 @@ fn the_largest_durable_channels_are_listed_first() {
         publish(&mut app, &format!("/channels/room:{name}"), 0..count);
     }
     let list = app.manage("GET", "/channels?largest=true&limit=2", "");
-    let rows: Vec<_> = list.as_array().unwrap().iter().map(|it| json!([it["name"], it["stored"]["bytes"]])).collect();
+    let rows: Vec<_> =
+        list.as_array().unwrap().iter().map(|channel| json!([channel["name"], channel["stored"]["bytes"]])).collect();
     assert_eq!(rows, [json!(["room:d", 10]), json!(["room:b", 6])]);
     assert_eq!(app.request("GET", "/channels?largest=true&search=a", API_TOKEN, "", "").status, 400);
 }

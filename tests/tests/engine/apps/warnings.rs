@@ -142,7 +142,9 @@ fn a_reader_of_the_whole_history_learns_how_many_messages_were_evicted() {
     let large = "x".repeat(9_000);
     let first = post(&mut app, "room:1", &large)["cursor"].take();
     assert_eq!(read(&mut app, "since=all").get("evicted"), None);
-    (0..9).for_each(|_| _ = post(&mut app, "room:1", &large));
+    for _ in 0..9 {
+        post(&mut app, "room:1", &large);
+    }
     for (query, evicted) in [
         ("since=all", json!(7)),
         ("since=-3", Value::Null),
@@ -178,7 +180,9 @@ fn a_reader_of_the_whole_history_learns_how_many_messages_were_evicted() {
 #[test]
 fn the_next_link_keeps_the_page_size() {
     let mut app = start();
-    (0..5).for_each(|_| _ = post(&mut app, "room:1", "a"));
+    for _ in 0..5 {
+        post(&mut app, "room:1", "a");
+    }
     for (first, wanted) in [("limit=2", &[2, 2, 1, 0][..]), ("order=newest&limit=2", &[2, 2, 1])] {
         let mut next = Some(format!("messages?{first}"));
         for count in wanted {

@@ -24,7 +24,7 @@ struct Rig {
 pub fn header(call: &Call, name: &str) -> Option<String> {
     let head = std::str::from_utf8(&call.request.bytes[0]).unwrap();
     let mut values =
-        head.lines().filter_map(|line| line.split_once(": ")).filter(|(it, _)| it.eq_ignore_ascii_case(name));
+        head.lines().filter_map(|line| line.split_once(": ")).filter(|(key, _)| key.eq_ignore_ascii_case(name));
     let value = values.next().map(|(_, value)| value.to_owned());
     assert!(values.next().is_none() && head.find("\r\n\r\n") == Some(head.len() - 4), "{head}");
     value
@@ -62,7 +62,8 @@ impl Rig {
 
     /// Creates a webhook without a challenge. Returns its path and the response.
     fn create(&mut self, mut fields: Value) -> (String, Value) {
-        (fields["url"], fields["verify"]) = (URL.into(), false.into());
+        fields["url"] = URL.into();
+        fields["verify"] = false.into();
         let (status, created) = self.request("POST", &format!("/hooks?auth={API_TOKEN}"), &fields);
         assert_eq!((status, created.get("warnings")), (201, None), "{created}");
         (format!("/hooks/{}", created["id"].as_str().unwrap()), created)
@@ -221,7 +222,9 @@ fn the_raw_format_sends_each_message_as_a_signed_body() {
 fn the_raw_format_logs_a_gap_instead_of_sending_it() {
     let mut rig = Rig::new(1);
     rig.create(json!({"format": "raw"}));
-    ["1", "2", "3", "4"].into_iter().for_each(|text| rig.publish("text/plain", text));
+    for text in ["1", "2", "3", "4"] {
+        rig.publish("text/plain", text);
+    }
     assert_eq!([rig.respond(200), rig.respond(200)].map(|call| call.request.bytes[1].clone()), ["1", "4"]);
     assert!(matches!(rig.logged("webhook-gap")[..], [line] if line.ends_with("lost=2")), "{:?}", rig.app.node.lines);
 }
@@ -293,7 +296,9 @@ fn failures_recovery_and_deletion_are_logged_without_the_path() {
 #[test]
 fn many_failing_webhooks_do_not_flood_the_log() {
     let mut rig = Rig::new(10);
-    (0..120).for_each(|_| drop(rig.create(json!({}))));
+    for _ in 0..120 {
+        rig.create(json!({}));
+    }
     rig.publish_lines(1);
     for call in std::mem::take(&mut rig.app.node.calls) {
         rig.app.node.respond(&call, status(500));

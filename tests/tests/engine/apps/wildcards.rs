@@ -35,7 +35,9 @@ fn start(settings: &[&str]) -> App {
 
 /// Runs so many iterations of the event loops.
 fn run(app: &mut App, iterations: usize) {
-    (0..iterations).for_each(|_| app.node.advance(MOMENT));
+    for _ in 0..iterations {
+        app.node.advance(MOMENT);
+    }
 }
 
 fn post(app: &mut App, name: &str, text: &str) -> Value {
@@ -46,8 +48,8 @@ fn post(app: &mut App, name: &str, text: &str) -> Value {
 fn lines(app: &mut App, socket: &mut Socket) -> Vec<String> {
     run(app, 40);
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    let words = |it: &Value| -> Vec<_> {
-        ["event", "channel", "code", "data", "truncated"].iter().filter_map(|name| it.get(name)).map(text).collect()
+    let words = |frame: &Value| -> Vec<_> {
+        ["event", "channel", "code", "data", "truncated"].iter().filter_map(|name| frame.get(name)).map(text).collect()
     };
     app.frames(socket).iter().map(|frame| words(frame).join(" ")).filter(|line| line != "hello").collect()
 }
@@ -151,7 +153,9 @@ fn a_burst_a_reset_and_an_expiry_reach_many_subscribers_in_bounded_steps() {
             assert!(buffers < CHANNELS, "{buffers} buffers");
             let received: BTreeSet<_> = lines(&mut app, &mut last).into_iter().collect();
             assert!(received.len() == CHANNELS && received.iter().all(|line| line.starts_with(expected)));
-            sockets.iter().for_each(|socket| _ = app.node.take_received(socket.conn));
+            for socket in &sockets {
+                app.node.take_received(socket.conn);
+            }
         }
     }
 }
@@ -223,7 +227,9 @@ fn a_closed_stream_keeps_its_last_message() {
 #[test]
 fn a_snapshot_is_truncated_and_leaves_out_what_has_expired() {
     let mut app = start(&[]);
-    ["few:a:1", "few:a:2:x", "few:a:3:x", "few:b:1"].into_iter().for_each(|name| _ = post(&mut app, name, "v"));
+    for name in ["few:a:1", "few:a:2:x", "few:a:3:x", "few:b:1"] {
+        post(&mut app, name, "v");
+    }
     assert_eq!(snapshot(&mut app, "few:*:1", API_TOKEN).1, ["few:a:1 v", "synced few:*:1 true"]);
     let (mut socket, values) = snapshot(&mut app, "few:a:*:x", API_TOKEN);
     assert_eq!(values, ["few:a:2:x v", "few:a:3:x v", "synced few:a:*:x false"]);
@@ -246,7 +252,7 @@ fn echo_applies_to_the_connections_own_messages() {
         socket
     });
     for (name, publisher) in
-        ["device:a:1", "live:exists", "live:absent"].into_iter().flat_map(|it| [0, 1, 2].map(|at| (it, at)))
+        ["device:a:1", "live:exists", "live:absent"].into_iter().flat_map(|name| [0, 1, 2].map(|at| (name, at)))
     {
         app.node
             .write_text(sockets[publisher].conn, &json!({"op": "publish", "channel": name, "data": "x"}).to_string());
@@ -295,7 +301,7 @@ fn the_first_durable_channel_causes_a_gap() {
         "{events:?}"
     );
     post(&mut app, "device:a:1", "second");
-    assert_eq!([&mut socket, &mut other].map(|it| lines(&mut app, it).join(",")), ["device:a:1 second", ""]);
+    assert_eq!([&mut socket, &mut other].map(|socket| lines(&mut app, socket).join(",")), ["device:a:1 second", ""]);
 }
 
 #[test]
@@ -307,8 +313,11 @@ fn messages_to_absent_channels_arrive_once_per_subscription_and_create_nothing()
         assert_eq!(post(&mut app, name, "x"), json!({"cursor": null, "clients": 0}));
         app.manage("POST", "/messages", &json!({"messages": [{"channels": [name], "data": "y"}]}).to_string());
         let frames = app.frames(&mut socket);
-        let matches: BTreeSet<_> = frames.iter().map(|it| format!("{} {}", it["match"], it["data"])).collect();
-        assert!(matches.len() == 4 && frames.len() == 4 && frames.iter().all(|it| it["channel"] == name), "{frames:?}");
+        let matches: BTreeSet<_> = frames.iter().map(|frame| format!("{} {}", frame["match"], frame["data"])).collect();
+        assert!(
+            matches.len() == 4 && frames.len() == 4 && frames.iter().all(|frame| frame["channel"] == name),
+            "{frames:?}"
+        );
     }
     assert_eq!(app.manage("GET", "/channels", ""), json!([]));
     // Other patterns and channels without a history cause nothing.
@@ -341,7 +350,9 @@ fn refusals_name_their_cause() {
     }
     assert_eq!(body(&app.request("GET", "/channels/live:*/events", API_TOKEN, "", ""))["code"], "bad-name");
     let subscribe = |number| json!({"op": "subscribe", "channel": format!("live:{number}:*")});
-    (1..16).for_each(|number| app.node.write_text(socket.conn, &subscribe(number).to_string()));
+    for number in 1..16 {
+        app.node.write_text(socket.conn, &subscribe(number).to_string());
+    }
     assert_eq!(lines(&mut app, &mut socket).iter().filter(|line| line.starts_with("open")).count(), 15);
     assert_eq!(call(&mut app, &mut socket, &subscribe(16)), ["error live:16:* too-many-subscriptions"]);
 
@@ -417,7 +428,9 @@ fn an_event_stream_resumes_with_a_snapshot() {
 fn a_snapshot_hides_a_channel_that_a_rule_protects_by_name_or_id() {
     let setup = |rule: &str| {
         let mut app = start(&[&format!("WRS_AUTH_RESOURCES=manage {rule}")]);
-        ["device:a:1", "device:a:2"].into_iter().for_each(|name| _ = post(&mut app, name, "v"));
+        for name in ["device:a:1", "device:a:2"] {
+            post(&mut app, name, "v");
+        }
         app
     };
     // A node's ids are the same each time, because its key is.
@@ -442,7 +455,9 @@ fn a_refresh_checks_the_right_again() {
     assert_eq!(lines(&mut app, &mut socket).len(), 2);
     let refresh = json!({"op": "token", "token": app.jwt("ada", &json!({"org": "b"}))});
     assert_eq!(call(&mut app, &mut socket, &refresh), ["unsubscribed device:a:* 4403"]);
-    ["device:a:1", "device:b:1"].into_iter().for_each(|name| _ = post(&mut app, name, "v"));
+    for name in ["device:a:1", "device:b:1"] {
+        post(&mut app, name, "v");
+    }
     assert_eq!(lines(&mut app, &mut socket), ["device:b:1 v"]);
 }
 
@@ -474,7 +489,9 @@ fn the_backend_grants_a_pattern_until_a_recheck_or_a_refresh() {
 fn a_slow_subscriber_is_closed_or_gets_a_gap() {
     let mut app = start(&[]);
     let [closed, mut skipped] = ["live:*", "skip:*"].map(|pattern| subscribed(&mut app, pattern));
-    [&closed, &skipped].into_iter().for_each(|socket| app.node.stall(socket.conn));
+    for socket in [&closed, &skipped] {
+        app.node.stall(socket.conn);
+    }
     for name in ["live:1", "skip:1"].repeat(20) {
         post(&mut app, name, &"x".repeat(1_000));
     }
@@ -488,10 +505,14 @@ fn a_slow_subscriber_is_closed_or_gets_a_gap() {
 #[test]
 fn a_slow_mirror_gets_a_gap_and_another_snapshot() {
     let mut app = start(&["WRS_MAX_MESSAGE_SIZE=2KiB", "WRS_SEND_BUFFER=8KiB"]);
-    ["device:a:1", "device:a:2"].into_iter().for_each(|name| _ = post(&mut app, name, "old"));
+    for name in ["device:a:1", "device:a:2"] {
+        post(&mut app, name, "old");
+    }
     let (mut socket, _) = snapshot(&mut app, "device:*", API_TOKEN);
     app.node.stall(socket.conn);
-    (0..30).for_each(|_| _ = post(&mut app, "device:a:1", &"x".repeat(1_000)));
+    for _ in 0..30 {
+        post(&mut app, "device:a:1", &"x".repeat(1_000));
+    }
     post(&mut app, "device:a:1", "new");
     app.manage("DELETE", "/channels/device:a:2?everywhere=true", "");
     assert_eq!(lines(&mut app, &mut socket).len(), 8);

@@ -134,7 +134,9 @@ fn a_sender_is_refused_after_waiting_for_30_seconds() {
     assert!(waiting > 20 && node.count(&conns, LIMIT_NAME) == 0);
     node.run(5_000);
     assert!(node.count(&conns, LIMIT_NAME) > 20 && conns.iter().all(|conn| !node.conns[*conn].is_paused));
-    conns.iter().for_each(|conn| node.disconnect(*conn));
+    for conn in &conns {
+        node.disconnect(*conn);
+    }
     assert_eq!(node.memory.used(), 0);
 }
 
@@ -146,12 +148,16 @@ fn incomplete_heads_pipelined_bytes_and_host_buffers_are_charged() {
     let pipelined = [&request("GET", &channel.path("/messages", "&wait=60s"), b"")[..], &[b'\n'; 60 * KIB]].concat();
     for (bytes, in_host) in [(head, 0), (pipelined.into(), 0), (Bytes::new(), 16 * KIB)] {
         let conns = open_all(&mut node, 1_000, &bytes);
-        conns.iter().for_each(|conn| node.buffer_in_host(*conn, in_host));
+        for conn in &conns {
+            node.buffer_in_host(*conn, in_host);
+        }
         node.iterate(1);
         let ended = conns.iter().filter(|conn| node.conns[**conn].is_ended).count();
         assert!((100..900).contains(&ended) && node.memory.used() > LIMIT / 2, "{ended}");
         assert!(node.ask(request("GET", "/healthz", b"")).starts_with(OK));
-        conns.iter().for_each(|conn| node.disconnect(*conn));
+        for conn in &conns {
+            node.disconnect(*conn);
+        }
         assert_eq!(node.memory.used(), 0);
     }
 }

@@ -44,7 +44,9 @@ fn long_polls_share_one_response_body() {
     let (head, body) = text.split_once("\r\n\r\n").unwrap();
     assert!(head.contains(&format!("Content-Length: {}", body.len())), "{head}");
     assert_eq!(serde_json::from_str::<serde_json::Value>(body).unwrap()["data"][0]["data"], "x".repeat(MIB));
-    node.conns.iter_mut().for_each(|conn| conn.sent.clear());
+    for conn in &mut node.conns {
+        conn.sent.clear();
+    }
     node.run(1_100);
     assert_eq!(node.memory.used(), 0);
 }
@@ -75,7 +77,9 @@ fn stalled_readers_share_pages_and_are_served_in_steps() {
     for resource in ["/events", "/stream", "/messages", "/connect"] {
         let mut node = Node::with(|config| config.shards = 1);
         let (channel, other) = (node.create(HISTORY), node.create(HISTORY));
-        (0..100).for_each(|_| publish(&mut node, &channel, 10 * KIB));
+        for _ in 0..100 {
+            publish(&mut node, &channel, 10 * KIB);
+        }
         publish(&mut node, &other, 5);
         let bytes = match resource {
             "/connect" => upgrade(&channel.path(resource, "&since=all"), ""),
@@ -97,7 +101,9 @@ fn a_shared_page_has_the_same_bytes_as_the_live_messages() {
     let live = node.open(get(&channel, "/events", "&since=all"));
     node.iterate(1);
     let greeting = node.conns[live].sent.len();
-    (0..100).for_each(|_| publish(&mut node, &channel, 10 * KIB));
+    for _ in 0..100 {
+        publish(&mut node, &channel, 10 * KIB);
+    }
     for _ in 0..4 {
         let late = node.open(get(&channel, "/events", "&since=all"));
         for _ in 0..10 {
@@ -112,7 +118,9 @@ fn a_shared_page_has_the_same_bytes_as_the_live_messages() {
 fn pages_wait_at_the_primary_while_the_reader_shard_is_behind() {
     let mut node = Node::new();
     let channel = node.create(HISTORY);
-    (0..30).for_each(|_| publish(&mut node, &channel, 10 * KIB));
+    for _ in 0..30 {
+        publish(&mut node, &channel, 10 * KIB);
+    }
     let conns: Vec<usize> = (0..400).map(|_| node.open(get(&channel, "/messages", ""))).collect();
     node.iterate(1);
     node.is_stalled = true;

@@ -154,7 +154,9 @@ impl Node {
     pub fn iterate(&mut self, millis: u64) {
         self.now = self.now + Duration::from_millis(millis);
         self.deliver_parcels();
-        (0..self.conns.len()).for_each(|conn| self.read(conn));
+        for conn in 0..self.conns.len() {
+            self.read(conn);
+        }
         for shard in 0..self.shards.len() {
             if self.shards[shard].deadline().is_some_and(|at| at <= self.now) {
                 self.tell(shard, Input::Timeout);
@@ -165,7 +167,9 @@ impl Node {
 
     /// Iterates every 10 ms for this long.
     pub fn run(&mut self, millis: u64) {
-        (0..millis / 10).for_each(|_| self.iterate(10));
+        for _ in 0..millis / 10 {
+            self.iterate(10);
+        }
     }
 
     /// Tells the node that a client has taken everything that was sent.
@@ -192,7 +196,9 @@ impl Node {
     }
 
     pub fn drain(&mut self) {
-        (0..self.shards.len()).for_each(|shard| self.tell(shard, Input::Drain));
+        for shard in 0..self.shards.len() {
+            self.tell(shard, Input::Drain);
+        }
     }
 
     /// Sends a request on a new connection and returns the response.

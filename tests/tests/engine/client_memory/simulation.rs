@@ -84,7 +84,9 @@ fn run(seeds: Range<u64>) -> (usize, usize) {
         let channel = node.create(r#"{"pattern":"echo"}"#);
         let mut senders: Vec<Sender> = (0..CLIENTS).map(|_| Sender::new(&mut node, &mut random, &channel)).collect();
         for _ in 0..2_500 {
-            senders.iter_mut().for_each(|sender| sender.step(&mut node, &mut random));
+            for sender in &mut senders {
+                sender.step(&mut node, &mut random);
+            }
             node.iterate(random.below(50));
             let buffered: usize = senders.iter().map(|sender| sender.buffered(&node)).sum();
             assert!((buffered..=LIMIT).contains(&node.memory.used()), "seed {seed}: {buffered} bytes are buffered");

@@ -169,7 +169,9 @@ fn leave_waiting(world: &mut World, client: Client) -> Option<String> {
     world.owner_replies = false;
     let text = world.fresh();
     if world.via.gateway == Some(Gateway::GrpcPublish) {
-        (0..62).for_each(|_| world.publish(client, "x"));
+        for _ in 0..62 {
+            world.publish(client, "x");
+        }
     } else if world.transport == Transport::Post {
         let batch =
             world.native(client, "POST", "messages?", "Content-Type: application/x-ndjson\r\n", &"x\n".repeat(62));
@@ -259,7 +261,9 @@ fn message_rate(via: Via, sign: Sign) {
     let mut world = World::new(via, &["WRS_MAX_MESSAGE_RATE=5"]);
     let client = world.connect(&world.identity());
     world.wait(SECOND);
-    (0..20).for_each(|_| world.publish(client, "<flood>"));
+    for _ in 0..20 {
+        world.publish(client, "<flood>");
+    }
     for expected in [5, 10, 15, 20] {
         assert_eq!(world.told(OWNER).matches("<flood>").count(), expected);
         world.wait(SECOND);
@@ -303,7 +307,9 @@ fn node_unsent(via: Via, sign: Sign) {
     let [slowest, slow, fast] = [(); 3].map(|()| admitted(&mut world, &identity));
     for (stalled, count) in [(slowest, 5), (slow, 7)] {
         world.stall(stalled);
-        (0..count).for_each(|_| world.publish(OWNER, &"a".repeat(900)));
+        for _ in 0..count {
+            world.publish(OWNER, &"a".repeat(900));
+        }
     }
     assert!(world.delivers(OWNER, slowest));
     world.node.report_backlogs();
@@ -324,7 +330,9 @@ fn client_memory(via: Via, sign: Sign) {
     world.node.truncates_writes = false;
     assert_sign(&world, clients[0], Sign::Silent);
     assert_sign(&world, clients[19], sign);
-    clients.into_iter().for_each(|client| world.disconnect(client));
+    for client in clients {
+        world.disconnect(client);
+    }
     world.wait(SECOND);
     assert!(world.node.memory.used() <= before, "memory has leaked");
     admitted(&mut world, &identity);
@@ -341,7 +349,9 @@ fn channel_deletion(via: Via, sign: Sign) {
     }
     world.manage("DELETE", &world.channel.clone(), "");
     await_batch(&mut world);
-    clients.iter().for_each(|client| assert_sign(&world, *client, sign));
+    for client in &clients {
+        assert_sign(&world, *client, sign);
+    }
 }
 
 /// The node stops within `WRS_DRAIN_TIMEOUT` without cutting off a connection.

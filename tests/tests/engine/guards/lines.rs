@@ -24,7 +24,9 @@ fn unfinished_lines_count_towards_client_memory() {
     };
     let client = world.connect(&world.identity());
     let before = used(&mut world);
-    (0..10).for_each(|_| world.node.write(world.conn(client), &[b'a'; 50_000]));
+    for _ in 0..10 {
+        world.node.write(world.conn(client), &[b'a'; 50_000]);
+    }
     assert!(used(&mut world) >= before + 500_000);
     world.publish(client, "<end>");
     assert!(world.told(OWNER).contains("a<end>"));
@@ -36,7 +38,9 @@ fn clients_that_never_finish_their_lines_are_disconnected_when_memory_runs_out()
     let mut world = World::new(Lines, &["WRS_MAX_MESSAGE_SIZE=256KiB", "WRS_CLIENT_MEMORY=4MiB"]);
     let stalled: Vec<_> = (0..32).map(|_| world.connect(&world.identity())).collect();
     for client in &stalled {
-        (0..4).for_each(|_| world.node.write(world.conn(*client), &[b'a'; 64 << 10]));
+        for _ in 0..4 {
+            world.node.write(world.conn(*client), &[b'a'; 64 << 10]);
+        }
     }
     world.wait(Duration::from_secs(45));
     let connected = stalled.iter().filter(|client| !world.node.has_ended(world.conn(**client))).count();

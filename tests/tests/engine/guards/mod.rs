@@ -323,7 +323,7 @@ fn check_columns(columns: &[impl Into<Via> + Copy + std::fmt::Debug]) {
     for &guard in Guard::ALL {
         for &column in columns {
             let via: Via = column.into();
-            match via.gateway.and_then(|it| gateway::cell(guard, it)).unwrap_or(cell(guard, via.transport)) {
+            match via.gateway.and_then(|kind| gateway::cell(guard, kind)).unwrap_or(cell(guard, via.transport)) {
                 NotApplicable(why) => println!("{guard:?} on {column:?}: not applicable: {why}"),
                 Enforced(sign) => {
                     println!("{guard:?} on {column:?}: {sign:?}");

@@ -80,7 +80,7 @@ impl<R: Remote> Linked<R> {
         let conn = self.send(&request(method, &format!("{path}?auth={API_TOKEN}"), "", body));
         // A revocation takes effect at the next whole second.
         self.wait(Duration::from_secs(1));
-        assert!(self.node().response(conn).is_some_and(|it| it.status < 300), "{}", self.node().text(conn));
+        assert!(self.node().response(conn).is_some_and(|response| response.status < 300), "{}", self.node().text(conn));
     }
 
     fn connect(&mut self, query: &str, fields: &str) -> Conn {
@@ -136,7 +136,9 @@ fn limits_stalled_subscriber<R: Remote>(settings: &[&str]) {
     let mut linked = Linked::<R>::start(settings);
     let [slow, fast] = [(); 2].map(|()| linked.connect(&member(), ""));
     linked.node().stall(slow);
-    (0..20).for_each(|_| linked.import(&"a".repeat(900)));
+    for _ in 0..20 {
+        linked.import(&"a".repeat(900));
+    }
     linked.node().report_backlogs();
     assert!(!linked.imports(slow) && linked.imports(fast));
     if R::HAS_HISTORY && close_code(linked.node(), slow).is_none() {
@@ -169,7 +171,9 @@ fn limits_unconfirmed_messages() {
     linked.remote.set_stalled(false);
     linked.wait(Duration::from_secs(1));
     assert!((1..conns.len()).contains(&linked.remote.published().len()), "{}", linked.remote.published().len());
-    conns.into_iter().chain([created, posted]).for_each(|conn| linked.node().disconnect(conn));
+    for conn in conns.into_iter().chain([created, posted]) {
+        linked.node().disconnect(conn);
+    }
     linked.wait(Duration::from_secs(1));
     assert!(linked.node().memory.used() <= before, "memory has leaked");
 }
@@ -197,24 +201,30 @@ fn check<R: Remote>(guard: Guard) -> Option<&'static str> {
             let conns = [user(&["send"], 600), member].map(|query| linked.connect(&query, ""));
             assert_eq!(conns.map(|conn| linked.imports(conn)), [false, true]);
         }
-        Revocation => drop(cuts_off::<R>(&member, 4401, |it| it.manage("POST", "/revocations", r#"{"user":"ada"}"#))),
-        Expiry => drop(cuts_off::<R>(&user(&["receive", "send"], 2), 4401, |it| it.wait(Duration::from_secs(70)))),
+        Revocation => {
+            drop(cuts_off::<R>(&member, 4401, |linked| linked.manage("POST", "/revocations", r#"{"user":"ada"}"#)))
+        }
+        Expiry => {
+            drop(cuts_off::<R>(&user(&["receive", "send"], 2), 4401, |linked| linked.wait(Duration::from_secs(70))))
+        }
         BackendRights => refuses_publish::<R>(&[], (&unlisted("eve"), ""), 403, (&unlisted("ada"), "")),
-        Recheck => drop(cuts_off::<R>(&unlisted("ada"), 4403, |it| {
-            it.backend.set("ada", "room:1", &[]);
-            it.manage("POST", "/rechecks", r#"{"user":"ada"}"#);
+        Recheck => drop(cuts_off::<R>(&unlisted("ada"), 4403, |linked| {
+            linked.backend.set("ada", "room:1", &[]);
+            linked.manage("POST", "/rechecks", r#"{"user":"ada"}"#);
         })),
         ChannelDeletion => {
-            let mut linked = cuts_off::<R>(&member, 4404, |it| it.manage("DELETE", "/channels/room:1", ""));
+            let mut linked = cuts_off::<R>(&member, 4404, |linked| linked.manage("DELETE", "/channels/room:1", ""));
             linked.wait(Duration::from_secs(1));
             assert!(!linked.remote.is_subscribed());
         }
-        Drain => drop(cuts_off::<R>(&member, 1001, |it| it.node().drain())),
+        Drain => drop(cuts_off::<R>(&member, 1001, |linked| linked.node().drain())),
         MessageRate => {
             let mut linked = Linked::<R>::start(&["WRS_MAX_MESSAGE_RATE=5"]);
             let conn = linked.connect(&member, "");
             linked.wait(Duration::from_secs(1));
-            (0..20).for_each(|_| linked.node().write_text(conn, "flood"));
+            for _ in 0..20 {
+                linked.node().write_text(conn, "flood");
+            }
             for expected in [5, 10, 15, 20] {
                 linked.remote.run_link();
                 assert_eq!(linked.remote.published().len(), expected);
@@ -224,7 +234,9 @@ fn check<R: Remote>(guard: Guard) -> Option<&'static str> {
         MessageSize => {
             let mut linked = Linked::<R>::start(&["WRS_MAX_MESSAGE_SIZE=1024"]);
             let (conn, texts) = (linked.connect(&member, ""), ["b".repeat(1025), "a".repeat(1024)]);
-            texts.iter().for_each(|text| linked.import(text));
+            for text in &texts {
+                linked.import(text);
+            }
             assert_eq!(texts.each_ref().map(|text| linked.node().text(conn).contains(text)), [false, true]);
             assert_eq!(texts.each_ref().map(|text| linked.post(&member, "", text)), [413, 200]);
             assert_eq!(linked.remote.published(), &texts[1..]);

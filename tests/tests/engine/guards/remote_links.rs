@@ -45,7 +45,8 @@ impl Remote for Bridge {
 
     fn start(settings: &[&str]) -> Self {
         let settings = [&["WRS_BRIDGE=nats://a"], settings].concat();
-        let variables = settings.iter().map(|it| it.split_once('=').unwrap()).map(|(a, b)| (a.into(), b.into()));
+        let variables =
+            settings.iter().map(|setting| setting.split_once('=').unwrap()).map(|(a, b)| (a.into(), b.into()));
         let (parsed, options) = Options::parse_os([], variables, &HostFacts::default()).unwrap();
         let mut link = Link::new(options.bridge().unwrap(), &Config { shards: 2, ..parsed.config });
         link.on_connected(Time::ZERO, None);
@@ -63,15 +64,20 @@ impl Remote for Bridge {
     }
 
     fn run_link(&mut self) {
-        self.node.bridge_commands.drain(..).for_each(|command| self.queue.push(command));
+        for command in self.node.bridge_commands.drain(..) {
+            self.queue.push(command);
+        }
         self.link.apply(self.queue.take_commands());
         while let Some(changes) = self.link.take_changes() {
             self.is_subscribed = !changes.subscribe.is_empty();
-            changes.subscribe.iter().for_each(|subject| self.link.on_subscribed(subject));
+            for subject in &changes.subscribe {
+                self.link.on_subscribed(subject);
+            }
         }
         while let Some(outgoing) = self.queue.take_outgoing() {
             for publication in self.link.publications(outgoing) {
-                self.published.extend(publication.messages().map(|(_, it)| String::from_utf8(it.into()).unwrap()));
+                self.published
+                    .extend(publication.messages().map(|(_, payload)| String::from_utf8(payload.into()).unwrap()));
             }
             self.link.on_published(0);
         }

@@ -87,10 +87,14 @@ fn the_message_rate_delays_a_client() {
     let mut node = start(&["WRS_MAX_MESSAGE_RATE=5"]);
     let (client, target) = open(&mut node);
     node.advance(Duration::from_secs(1));
-    (0..20).for_each(|_| node.write_text(client, "x"));
+    for _ in 0..20 {
+        node.write_text(client, "x");
+    }
     for expected in [5, 10, 15, 20] {
         assert_eq!(node.text(target).len(), expected);
-        (0..10).for_each(|_| node.advance(Duration::from_millis(100)));
+        for _ in 0..10 {
+            node.advance(Duration::from_millis(100));
+        }
     }
 }
 
@@ -121,7 +125,9 @@ fn a_stalled_side_counts_towards_the_unsent_bytes_of_the_node() {
         node.write(to_client.1, &[b'a'; 1000]);
         node.write_text(to_target.0, &"a".repeat(1000));
     }
-    (0..2).for_each(|_| node.report_backlogs());
+    for _ in 0..2 {
+        node.report_backlogs();
+    }
     assert_eq!([to_client.1, to_target.0, idle.0].map(|conn| node.has_ended(conn)), [true, true, false]);
 }
 
@@ -142,7 +148,9 @@ fn the_drain_closes_both_sides() {
     let mut node = start(&[]);
     let (client, target) = open(&mut node);
     node.drain();
-    (0..110).for_each(|_| node.advance(Duration::from_millis(100)));
+    for _ in 0..110 {
+        node.advance(Duration::from_millis(100));
+    }
     assert_eq!((close_code(&node, client), node.has_ended(target)), (Some(1001), true));
     assert!(node.log.contains(&"drained") && !node.log.contains(&"drain-timed-out"), "{:?}", node.log);
 }

@@ -410,7 +410,9 @@ impl World {
     pub fn disconnect(&mut self, client: Client) {
         let state = &mut self.clients[client.0];
         state.is_stalled = true;
-        [state.conn].iter().chain(&state.senders).for_each(|conn| self.node.disconnect(*conn));
+        for conn in [state.conn].iter().chain(&state.senders) {
+            self.node.disconnect(*conn);
+        }
     }
 
     /// The client polls again.

@@ -28,7 +28,7 @@ fn raw_websocket(world: &mut World, channel: &str) -> Client {
 fn every_subscriber_of_two_clusters_gets_every_message_once() {
     let mut world = World::start(&[3, 2], &[]);
     let places: Vec<_> =
-        (0..2).flat_map(|it| world.clusters[it].shards().into_iter().map(move |at| (it, at))).collect();
+        (0..2).flat_map(|cluster| world.clusters[cluster].shards().into_iter().map(move |at| (cluster, at))).collect();
     for (channel, subject) in [("room:a.b", "wrs.room.a%2Eb"), ("log:1", "wrs.log.1")] {
         let clients: Vec<Client> = places.iter().map(|place| world.subscribe(*place, channel)).collect();
         assert_eq!(world.subscribers(subject).iter().map(|(cluster, _)| *cluster).collect::<Vec<_>>(), [0, 1]);
@@ -80,7 +80,7 @@ fn messages_for_an_absent_channel_go_out_with_their_metadata() {
     world.connect(FIRST).send(&mut world, &publish);
     let frames = subscriber.frames(&mut world);
     let seen: Vec<_> =
-        frames.iter().map(|it| ["type", "data", "user", "name"].map(|at| it[at].as_str().unwrap())).collect();
+        frames.iter().map(|frame| ["type", "data", "user", "name"].map(|at| frame[at].as_str().unwrap())).collect();
     assert_eq!(seen, [["text", "a", "ada", "chat"], ["text", "b", "ada", "chat"], ["binary", "Yw==", "ada", "chat"]]);
     assert_eq!(world.metric(FIRST, "wrs_channels"), 0);
     assert_eq!(
@@ -140,13 +140,18 @@ fn the_first_open_waits_for_the_subscription_but_at_most_two_seconds() {
 fn a_lost_link_gives_a_gap_and_local_traffic_goes_on() {
     let mut world = World::start(&[2], &[]);
     let places = world.clusters[0].shards();
-    let clients: Vec<_> =
-        places.iter().zip(["room:1", "log:1"].repeat(2)).map(|(at, it)| world.subscribe((0, *at), it)).collect();
+    let clients: Vec<_> = places
+        .iter()
+        .zip(["room:1", "log:1"].repeat(2))
+        .map(|(at, channel)| world.subscribe((0, *at), channel))
+        .collect();
     let raw = raw_websocket(&mut world, "room:1");
     world.is_up = false;
     assert_eq!((world.post(FIRST, "room:1", "1"), world.post(FIRST, "log:1", "1")), (200, 200));
     assert_eq!((world.metric(FIRST, "wrs_bridge_connected"), world.published.len()), (0, 0));
-    clients.iter().for_each(|client| assert_eq!(client.take(&mut world), ["1"]));
+    for client in &clients {
+        assert_eq!(client.take(&mut world), ["1"]);
+    }
     world.is_up = true;
     for client in &clients {
         let frames = client.frames(&mut world);
@@ -164,18 +169,22 @@ fn a_moved_owner_gives_a_gap_and_no_duplicate() {
         let clients = [0, 1, 2].map(|node| world.subscribe((0, (node, 1)), channel));
         let [(_, owner)] = world.subscribers(subject)[..] else { panic!("there is not exactly one subscriber") };
         let survivors = [1, 2].map(|distance| clients[(owner + distance) % 3]);
-        (0..SHARDS).for_each(|shard| world.clusters[0].stop((owner, shard)));
+        for shard in 0..SHARDS {
+            world.clusters[0].stop((owner, shard));
+        }
         world.publish(subject, b"lost");
         world.wait(|world| (world.subscribers(subject).len() == 2).then_some(()));
         world.publish(subject, b"to both owners");
         assert_eq!(survivors.map(|client| client.take(&mut world)), [["gap", "to both owners"]; 2]);
         // The old owner handles its backlog, learns of its eviction, and joins again.
-        (0..SHARDS).for_each(|shard| world.clusters[0].resume((owner, shard)));
+        for shard in 0..SHARDS {
+            world.clusters[0].resume((owner, shard));
+        }
         world.run(Duration::from_secs(3));
         assert_eq!(world.subscribers(subject).len(), 1);
         world.publish(subject, b"last");
         for client in survivors {
-            assert_eq!(client.take(&mut world).into_iter().filter(|it| it != "gap").collect::<Vec<_>>(), ["last"]);
+            assert_eq!(client.take(&mut world).into_iter().filter(|text| text != "gap").collect::<Vec<_>>(), ["last"]);
         }
     }
 }
@@ -184,7 +193,9 @@ fn a_moved_owner_gives_a_gap_and_no_duplicate() {
 fn the_queue_drops_and_counts_beyond_its_limit() {
     let mut world = World::start(&[1], &[]);
     world.is_up = false;
-    (0..50).for_each(|_| assert_eq!(world.post(FIRST, "audit:1", &"x".repeat(199_000)), 200));
+    for _ in 0..50 {
+        assert_eq!(world.post(FIRST, "audit:1", &"x".repeat(199_000)), 200);
+    }
     let fitting = (8 << 20) / 199_300;
     assert_eq!(world.metric(FIRST, "wrs_bridge_dropped_total"), 50 - fitting);
     world.is_up = true;
@@ -205,7 +216,9 @@ fn a_message_that_the_broker_would_not_take_is_refused_before_anybody_gets_it() 
         client.send(&mut world, &json!({"op": "publish", "channel": channel, "data": oversized, "id": 1}));
         assert_eq!(client.take(&mut world), ["too-large"; 2]);
         let (raw, mut bytes) = (raw_websocket(&mut world, channel), Vec::new());
-        ["1", &oversized, "2"].iter().for_each(|text| frame(&mut bytes, 0x81, text.as_bytes(), [1, 2, 3, 4]));
+        for text in ["1", &oversized, "2"] {
+            frame(&mut bytes, 0x81, text.as_bytes(), [1, 2, 3, 4]);
+        }
         world.clusters[0].write(raw.conn, &bytes);
         assert_eq!(raw.frames(&mut world).iter().filter(|frame| frame["code"] == "too-large").count(), 1);
         assert_eq!(
@@ -227,7 +240,9 @@ fn a_stalled_shard_limits_what_comes_in() {
         let client = world.subscribe((0, (0, stalled)), "room:1");
         let before = world.metric(FIRST, "wrs_bridge_received_total");
         world.clusters[0].stop((0, stalled));
-        (0..14).for_each(|_| world.publish("wrs.room.1", &[b'x'; 1_000_000]));
+        for _ in 0..14 {
+            world.publish("wrs.room.1", &[b'x'; 1_000_000]);
+        }
         world.clusters[0].resume((0, stalled));
         let received = world.metric(FIRST, "wrs_bridge_received_total") - before;
         assert!((5..=10).contains(&received), "{received}");
@@ -249,7 +264,8 @@ fn a_channel_is_subscribed_while_it_exists_and_its_namespace_says_so() {
         world.subscribers("wrs.feed.1").is_empty().then_some(())
     });
     let mut swapped = namespaces();
-    (swapped["local"]["bridge"], swapped["room"]["bridge"]) = ("both".into(), json!(null));
+    swapped["local"]["bridge"] = "both".into();
+    swapped["room"]["bridge"] = json!(null);
     world.clusters[0].reload(&Reload::namespaces(Ok(swapped.to_string().as_bytes()), &Config::default()));
     assert_eq!(local.take(&mut world), ["gap"]);
     assert_eq!((world.subscribers("wrs.local.1").len(), world.subscribers("wrs.room.1").len()), (1, 0));

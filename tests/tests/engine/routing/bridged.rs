@@ -102,7 +102,9 @@ impl World {
         for _ in 0..time.as_millis().div_ceil(STEP.as_millis()) {
             self.settle();
             self.now = self.now + STEP;
-            self.clusters.iter_mut().for_each(|cluster| cluster.advance(STEP));
+            for cluster in &mut self.clusters {
+                cluster.advance(STEP);
+            }
         }
         self.settle();
     }
@@ -141,7 +143,9 @@ impl World {
     fn run_host(&mut self, index: usize) -> bool {
         let Host { cluster, node, link, queue, subjects } = &mut self.hosts[index];
         let cluster = &mut self.clusters[*cluster];
-        cluster.take_bridge_commands(*node).into_iter().for_each(|command| queue.push(command));
+        for command in cluster.take_bridge_commands(*node) {
+            queue.push(command);
+        }
         link.apply(queue.take_commands());
         if self.is_up && subjects.is_none() {
             link.on_connected(self.now, Some(MAX_PAYLOAD));
@@ -150,7 +154,9 @@ impl World {
             link.on_disconnected(self.now, "closed");
         }
         while let (Some(changes), Some(subjects)) = (link.take_changes(), &mut *subjects) {
-            changes.unsubscribe.iter().for_each(|subject| assert!(subjects.remove(subject)));
+            for subject in &changes.unsubscribe {
+                assert!(subjects.remove(subject));
+            }
             for subject in changes.subscribe {
                 link.on_subscribed(&subject);
                 assert!(subjects.insert(subject));
@@ -170,8 +176,12 @@ impl World {
         self.log.extend(link.take_log(self.now).iter().map(|event| event.text(4).to_string()));
         let messages = link.take_messages(self.now);
         let is_busy = !messages.is_empty() || !published.is_empty();
-        messages.into_iter().for_each(|(shard, message)| cluster.send_from_bridge((*node, shard.0.into()), message));
-        published.iter().for_each(|message| self.deliver(message));
+        for (shard, message) in messages {
+            cluster.send_from_bridge((*node, shard.0.into()), message);
+        }
+        for message in &published {
+            self.deliver(message);
+        }
         self.published.append(&mut published);
         is_busy
     }
@@ -221,7 +231,7 @@ impl World {
     pub fn subscribe(&mut self, place: Place, channel: &str) -> Client {
         let client = self.connect(place);
         client.send(self, &json!({"op": "subscribe", "channel": channel}));
-        assert_eq!(self.wait(|world| Some(client.take(world)).filter(|it| !it.is_empty())), ["open"]);
+        assert_eq!(self.wait(|world| Some(client.take(world)).filter(|frames| !frames.is_empty())), ["open"]);
         client
     }
 }
@@ -245,7 +255,8 @@ impl Client {
 
     /// The `code`, `event` or `data` of each new frame.
     pub fn take(self, world: &mut World) -> Vec<String> {
-        let text = |frame: &Value| ["code", "event", "data"].iter().find_map(|it| frame[it].as_str()).unwrap().into();
+        let text =
+            |frame: &Value| ["code", "event", "data"].iter().find_map(|field| frame[field].as_str()).unwrap().into();
         self.frames(world).iter().map(text).collect()
     }
 }

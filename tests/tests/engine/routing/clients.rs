@@ -32,7 +32,7 @@ impl Channel {
             let bits = u128::from_str_radix(&channel.id.replace('-', ""), 16).unwrap();
             usize::from(home_of(ChannelId::from_bits(bits, ChannelId::GROUP_DIGITS_MAX), shards).0)
         };
-        std::iter::repeat_with(|| Self::create(cluster, settings)).find(|it| directory(it) == wanted).unwrap()
+        std::iter::repeat_with(|| Self::create(cluster, settings)).find(|channel| directory(channel) == wanted).unwrap()
     }
 
     /// The target of a request to one of the channel's resources.

@@ -40,7 +40,9 @@ fn a_multiplexed_publisher_keeps_its_order_when_it_subscribes() {
     assert_eq!(cluster.messages(publisher)[0]["event"], "open");
     cluster.write_text(publisher, &publish("2").to_string());
     cluster.resume((0, 2));
-    subscribers.into_iter().for_each(|conn| assert_eq!(cluster.messages(conn), [1, 2]));
+    for conn in subscribers {
+        assert_eq!(cluster.messages(conn), [1, 2]);
+    }
 }
 
 #[test]
@@ -51,7 +53,9 @@ fn triggers_on_different_shards_keep_their_order() {
         pusher_subscribe(cluster, subscriber, "news");
         cluster.stop((0, slow));
         let backends = [3, 2, 1, 0].into_iter().filter(|shard| *shard != slow);
-        backends.clone().for_each(|shard| pusher_trigger(cluster, (0, shard), "news", &shard.to_string()));
+        for shard in backends.clone() {
+            pusher_trigger(cluster, (0, shard), "news", &shard.to_string());
+        }
         cluster.resume((0, slow));
         let received: Vec<Value> = cluster.messages(subscriber).iter().map(|event| event["data"].clone()).collect();
         assert_eq!(received, backends.map(|shard| shard.to_string()).collect::<Vec<_>>());
@@ -82,6 +86,8 @@ fn directories_that_relay_to_each_other_pause_and_resume_their_publishers() {
     cluster.resume((0, 0));
     for ((publisher, _, subscribers), sent) in routes.into_iter().zip(sent) {
         assert!(!cluster.is_paused(publisher));
-        subscribers.into_iter().for_each(|conn| assert_eq!(cluster.messages(conn).len(), sent));
+        for conn in subscribers {
+            assert_eq!(cluster.messages(conn).len(), sent);
+        }
     }
 }

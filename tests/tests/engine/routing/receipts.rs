@@ -15,7 +15,9 @@ fn a_post_does_not_wait_for_a_dead_node() {
     let cluster = &mut Cluster::start(3, 4);
     let channel = Channel::pub_sub(cluster);
     let [alive, _dead] = [(1, 2), (2, 3)].map(|at| channel.connect(cluster, at));
-    (0..4).for_each(|shard| cluster.stop((2, shard)));
+    for shard in 0..4 {
+        cluster.stop((2, shard));
+    }
     for shard in 0..4 {
         assert_eq!(channel.post(cluster, (0, shard), "1"), 2);
         assert_eq!(cluster.messages(alive), [1]);
@@ -30,7 +32,9 @@ fn the_count_is_exact_on_one_node() {
         let cluster = &mut Cluster::start(1, 4);
         let channel = Channel::create(cluster, &settings);
         let check = |cluster: &mut Cluster, clients: usize| {
-            (0..4).for_each(|shard| assert_eq!(channel.post(cluster, (0, shard), "1"), clients as i64));
+            for shard in 0..4 {
+                assert_eq!(channel.post(cluster, (0, shard), "1"), clients as i64);
+            }
         };
         let mut conns = Vec::new();
         for shard in [1, 1, 0, 2, 1, 3, 3, 0, 2] {
@@ -69,11 +73,15 @@ fn the_count_of_other_nodes_is_never_zero_and_soon_exact() {
 fn a_node_that_returns_learns_the_counts() {
     let cluster = &mut Cluster::start(3, 2);
     let channel = Channel::with_directory(cluster, &json!({"pattern": "pub-sub"}), 1);
-    (0..2).for_each(|shard| cluster.stop((2, shard)));
+    for shard in 0..2 {
+        cluster.stop((2, shard));
+    }
     cluster.advance(Duration::from_secs(10));
     let _conns = [(0, 0), (0, 1), (0, 1)].map(|at| channel.connect(cluster, at));
     cluster.advance(Duration::from_secs(1));
-    (0..2).for_each(|shard| cluster.resume((2, shard)));
+    for shard in 0..2 {
+        cluster.resume((2, shard));
+    }
     cluster.advance(Duration::from_secs(10));
     assert_eq!(channel.post(cluster, (2, 0), "1"), 3);
 }

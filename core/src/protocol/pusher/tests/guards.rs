@@ -59,7 +59,9 @@ fn terminate_closes_exactly_the_connections_of_the_user_on_every_shard() {
             (0..2).flat_map(|n| std::iter::repeat(n).zip(cases.iter().enumerate()))
         {
             let conn = node.connect(shard);
-            messages(&node.last_socket_id(shard)).iter().for_each(|message| node.say(shard, conn, message));
+            for message in &messages(&node.last_socket_id(shard)) {
+                node.say(shard, conn, message);
+            }
             clients.push((shard, conn, case, *expected));
         }
         assert_eq!(node.status(backend, &signed("POST", TERMINATE, "{}")), 200);
@@ -168,10 +170,14 @@ fn a_fallback_session_that_keeps_sending_too_fast_is_closed() {
 #[test]
 fn a_drain_ends_fallback_polls_and_sessions() {
     let mut node = Node::new();
-    (0..2).for_each(|_| _ = node.open(0, &request("xhr", "")));
+    for _ in 0..2 {
+        node.open(0, &request("xhr", ""));
+    }
     let poll = node.open(1, &request("xhr", ""));
     assert_eq!(node.answer(1, poll), "");
-    [1, 0].into_iter().for_each(|shard| node.tell(shard, Input::Drain));
+    for shard in [1, 0] {
+        node.tell(shard, Input::Drain);
+    }
     assert!(node.answer(1, poll).contains("\r\n\r\nc[1001,"));
     assert_eq!((node.leftovers(), node.clients()), (0, 0));
 }

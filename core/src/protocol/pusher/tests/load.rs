@@ -34,7 +34,9 @@ impl Node {
     /// Connects a client that subscribes to `count` channels of its own.
     fn subscribe_to_many(&mut self, shard: usize, count: usize) -> ConnId {
         let conn = self.connect(shard);
-        (0..count).for_each(|n| self.say(shard, conn, &subscribe(&format!("c{}-{n}", conn.index))));
+        for n in 0..count {
+            self.say(shard, conn, &subscribe(&format!("c{}-{n}", conn.index)));
+        }
         self.pass(Duration::from_millis(10));
         conn
     }
@@ -76,9 +78,13 @@ impl Node {
 #[test]
 fn abandoned_fallback_sessions_share_their_events() {
     let mut node = Node::new();
-    (0..40).for_each(|n| _ = node.open_session(n % 2, &format!("s{n}"), "xhr", "news"));
+    for n in 0..40 {
+        node.open_session(n % 2, &format!("s{n}"), "xhr", "news");
+    }
     let before = node.memory.used();
-    ["a", "b", "c"].into_iter().for_each(|letter| node.trigger("news", &letter.repeat(100_000)));
+    for letter in ["a", "b", "c"] {
+        node.trigger("news", &letter.repeat(100_000));
+    }
     let held = node.memory.used() - before;
     assert!((600_000..620_000).contains(&held), "one copy per shard is expected, not {held} bytes");
     let poll = node.open(1, &session_request("s0", "xhr", ""));
@@ -111,7 +117,9 @@ fn a_fallback_session_is_closed_when_the_node_has_no_memory_for_its_events() {
     for n in 0..10 {
         node.open_session(0, &format!("s{n}"), "xhr", &format!("c{n}"));
     }
-    (0..10).for_each(|n| node.trigger(&format!("c{n}"), &data));
+    for n in 0..10 {
+        node.trigger(&format!("c{n}"), &data);
+    }
     assert!(node.memory.used() <= 4 << 20);
     let poll = node.open(0, &session_request("s9", "xhr", ""));
     let response = node.answer(0, poll);
@@ -216,7 +224,8 @@ fn the_members_of_a_dead_node_are_removed_in_bounded_steps() {
     }
     node.shards[0].with_broker(node.now, out, |broker, cx| broker.remove_members_of(cx, dead));
     assert!(out.is_empty());
-    (node.actions_max, node.buffers) = (0, Vec::new());
+    node.actions_max = 0;
+    node.buffers = Vec::new();
     node.pass(SECOND);
     assert!(node.buffers.len() <= 20 * 10 && node.actions_max <= 20 * 8, "{} sends", node.buffers.len());
     for (conn, members) in &mut clients {
@@ -228,7 +237,9 @@ fn the_members_of_a_dead_node_are_removed_in_bounded_steps() {
 #[test]
 fn the_list_of_channels_is_complete_when_it_takes_several_steps() {
     let mut node = Node::new();
-    (0..2).for_each(|shard| _ = node.subscribe_to_many(shard, 512));
+    for shard in 0..2 {
+        node.subscribe_to_many(shard, 512);
+    }
     node.join(0, "anna");
     for (path, count) in [("/apps/3/channels", 1_025), ("/apps/3/channels/presence-room", 0)] {
         let conn = node.open(1, &signed("GET", path, ""));
@@ -256,7 +267,9 @@ fn every_dropped_webhook_event_is_counted_and_logged() {
     let conn = node.connect(0);
     node.say(0, conn, &subscription(&node.last_socket_id(0), "private-a", ""));
     let event = json!({"event": "client-a", "channel": "private-a", "data": "x".repeat(60_000)});
-    (0..200).for_each(|_| node.say(0, conn, &event));
+    for _ in 0..200 {
+        node.say(0, conn, &event);
+    }
     let overflowed = node.dropped_webhook_events();
     assert!((55..65).contains(&overflowed), "client events get 8 MiB here, and {overflowed} were dropped");
     assert_eq!(node.log.len(), 1, "the log is throttled");
