@@ -12,7 +12,7 @@ pub fn run(data: &[u8]) {
     let Some((&how, stream)) = data.split_first() else { return };
     let (compression, step) = (how & 1 != 0, usize::from(how >> 1) + 1);
     let whole = read(stream, stream.len().max(1), compression);
-    assert_eq!(read(stream, step, compression), whole, "a cut changed what was read");
+    assert_eq!(read(stream, step, compression), whole, "the result depends on the read size");
     assert!(frame::boundary_after(stream, step) <= stream.len());
 }
 
@@ -26,7 +26,7 @@ fn read(stream: &[u8], step: usize, compression: bool) -> (Vec<String>, Option<F
         loop {
             match reader.next(&mut input, &LIMITS, inflate.as_mut()) {
                 Ok(Some(item)) => {
-                    assert!(ended.is_none(), "something after a fault");
+                    assert!(ended.is_none(), "output follows an error");
                     check(&item);
                     items.push(format!("{item:?}"));
                 }
@@ -37,7 +37,7 @@ fn read(stream: &[u8], step: usize, compression: bool) -> (Vec<String>, Option<F
                 }
             }
         }
-        assert!(input.is_empty(), "input was left");
+        assert!(input.is_empty(), "input was not consumed");
     }
     (items, ended)
 }
@@ -61,13 +61,13 @@ mod tests {
         \xc2\x87\0\0\0\0\xf2\x48\xcd\xc9\xc9\x07\x00\x88\x85\0\0\0\0\x03\xe8bye";
 
     #[test]
-    fn the_seed_is_read_to_its_close() {
+    fn the_seed_is_parsed_up_to_its_close_frame() {
         let (items, fault) = read(SEED, 3, true);
         assert_eq!((items.len(), fault), (4, None), "{items:?}");
     }
 
     #[test]
-    fn the_seed_with_any_one_byte_changed_holds() {
+    fn the_seed_passes_with_any_one_byte_changed() {
         for how in [0, 1, 2, 3, 15, 255] {
             for at in 0..SEED.len() {
                 for byte in 0..=255 {

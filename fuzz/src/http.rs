@@ -9,7 +9,7 @@ const LIMITS: Limits = Limits { header_bytes_max: 400, body_bytes_max: 100 };
 pub fn run(data: &[u8]) {
     let Some((&how, stream)) = data.split_first() else { return };
     let whole = read(stream, stream.len().max(1));
-    assert_eq!(read(stream, usize::from(how) + 1), whole, "a cut changed what was read");
+    assert_eq!(read(stream, usize::from(how) + 1), whole, "the result depends on the read size");
 }
 
 /// Parses `stream` in reads of `step` bytes. Returns the `Debug` output of each head and body, and the fault if there is one.

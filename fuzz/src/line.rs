@@ -34,17 +34,17 @@ pub fn run(data: &[u8]) {
                 }
             }
         }
-        assert_eq!(line.unsent(), expected.len() - written.len(), "what is unsent");
+        assert_eq!(line.unsent(), expected.len() - written.len(), "the count of unsent bytes is wrong");
     }
     line.finish();
     while line.unsent() > 0 {
         let piece = line.piece(&mut scratch).to_vec();
-        assert!(!piece.is_empty(), "something is unsent and never comes");
+        assert!(!piece.is_empty(), "unsent bytes are never written");
         written.extend_from_slice(&piece);
         line.wrote(piece.len());
     }
     assert!(line.is_finished());
-    assert!(written == expected, "the other end reads something else");
+    assert!(written == expected, "the peer receives different bytes");
 }
 
 /// Encodes a binary frame whose payload repeats the next serial number `bytes` times.

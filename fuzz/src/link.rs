@@ -69,7 +69,7 @@ fn length(stream: &[u8]) -> Option<(usize, &[u8])> {
 fn stranger(stream: &[u8], step: usize, dialed: bool) {
     let mut sent = Vec::new();
     for step in [stream.len().max(1), step] {
-        let (mut gate, mut out) = (gate(1), Actions::new());
+        let (mut gate, mut out) = (new_links(1), Actions::new());
         let dial = dialed.then(|| gate.meet(somewhere()));
         let mut said = connect(&mut gate, dial, &mut out);
         for part in stream.chunks(step) {
@@ -78,44 +78,50 @@ fn stranger(stream: &[u8], step: usize, dialed: bool) {
             said.extend(said_in(&mut out));
         }
         let unheard = |heard: &Heard| matches!(heard, Heard::Unmet { .. });
-        assert!(std::iter::from_fn(|| gate.next_heard()).all(|heard| unheard(&heard)), "a stranger was heard");
+        assert!(
+            std::iter::from_fn(|| gate.next_heard()).all(|heard| unheard(&heard)),
+            "an unauthenticated peer caused an event"
+        );
         // On a connection that it has dialed, the node also sends one proof of its identity.
-        assert!(said.len() <= HELLO_BYTES_MAX + if dialed { 40 } else { 0 }, "a stranger was told much");
+        assert!(
+            said.len() <= HELLO_BYTES_MAX + if dialed { 40 } else { 0 },
+            "an unauthenticated peer received more than the handshake"
+        );
         assert_eq!(gate.views().filter(|view| view.up.is_some()).count(), 0);
         gate.timeout(NOW + Duration::from_secs(10), &mut out);
         gate.timeout(NOW + Duration::from_secs(20), &mut out);
         assert!(!gate.has(CONN) && gate.deadline().is_none());
         sent.push(said);
     }
-    assert_eq!(sent.first(), sent.last(), "a cut changed what was answered");
+    assert_eq!(sent.first(), sent.last(), "the output depends on the read size");
 }
 
 /// Feeds `stream` from an authenticated node.
 fn node(stream: &[u8], step: usize) {
     let whole = listen(stream, stream.len().max(1));
-    assert_eq!(listen(stream, step), whole, "a cut changed what was heard");
+    assert_eq!(listen(stream, step), whole, "the events depend on the read size");
 }
 
 /// Returns the events that `stream` causes on an established link, and whether the link is still up.
 fn listen(stream: &[u8], step: usize) -> (Vec<String>, bool) {
-    let (mut gate, mut other, mut out) = (gate(1), gate(2), Actions::new());
+    let (mut gate, mut other, mut out) = (new_links(1), new_links(2), Actions::new());
     let interest = Mail::Interest { channel: ChannelId::from_bits(7, 4) };
     assert!(gate.mail(NOW, NodeSession(102), &interest));
     link(&mut gate, &mut other);
-    let mut heard = Vec::new();
+    let mut events = Vec::new();
     for part in stream.chunks(step) {
         gate.received(NOW, CONN, part, &mut out);
         gate.flush(NOW, &mut out);
         for effect in out.drain_effects() {
             if let Effect::Send { bytes, .. } = effect {
                 let _ = gate.flushed(CONN, 0);
-                assert!(bytes.len() < 4096, "few words are answered with many");
+                assert!(bytes.len() < 4096, "a small input caused a large response");
             }
         }
-        heard.extend(std::iter::from_fn(|| gate.next_heard()).map(|heard| format!("{heard:?}")));
+        events.extend(std::iter::from_fn(|| gate.next_heard()).map(|heard| format!("{heard:?}")));
     }
     assert!(gate.unacknowledged(NodeSession(102)) < 100);
-    (heard, gate.is_up(NodeSession(102)))
+    (events, gate.is_up(NodeSession(102)))
 }
 
 /// Checks that the encoding is canonical: whatever decodes is encoded to the same bytes again.
@@ -124,7 +130,7 @@ fn message(bytes: &[u8]) {
     // Use the latest possible time. An age that reaches back before time zero would saturate, and so not round-trip.
     if let Some(message) = Mail::decode(bytes.clone(), Time::MAX, VERSION) {
         let mut again = BytesMut::new();
-        let payload = message.encode(Time::MAX, VERSION, &mut again).expect("what came from a node can go to one");
+        let payload = message.encode(Time::MAX, VERSION, &mut again).expect("a decoded message can be encoded");
         for piece in payload.pieces() {
             again.extend_from_slice(piece);
         }
@@ -132,7 +138,7 @@ fn message(bytes: &[u8]) {
     }
 }
 
-fn gate(n: u64) -> PeerLinks {
+fn new_links(n: u64) -> PeerLinks {
     let config = Config { cluster_secret: Some(Secret::new("secret")), ..Config::default() };
     let introduction = Introduction {
         node: NodeId(n),
@@ -201,13 +207,13 @@ mod tests {
     }
 
     #[test]
-    fn the_seed_is_heard() {
+    fn the_seed_produces_link_events() {
         let (heard, up) = listen(&sealed(&seed()), 1);
         assert!(up && heard.len() == 2 && heard[0].contains("Interest") && heard[1].contains("word"), "{heard:?}");
     }
 
     #[test]
-    fn the_seed_with_any_one_byte_changed_holds() {
+    fn the_seed_passes_with_any_one_byte_changed() {
         for at in 0..seed().len() {
             for byte in (0..=255).step_by(3) {
                 let mut data = vec![2 | 8];
@@ -220,7 +226,7 @@ mod tests {
 
     #[test]
     fn a_hello_and_a_wrong_proof_are_refused() {
-        let mut hello = connect(&mut gate(2), None, &mut Actions::new());
+        let mut hello = connect(&mut new_links(2), None, &mut Actions::new());
         hello.extend(frame(2, &[0; 32]));
         for how in [0, 1, 4, 5] {
             run(&[&[how], &hello[..]].concat());

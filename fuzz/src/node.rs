@@ -1,4 +1,4 @@
-//! An in-memory node for the targets that need whole shards. It has no sockets, and time advances only when a target says so.
+//! An in-memory node for the targets that need whole shards. It has no sockets, and time advances only when a target requests it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -103,7 +103,7 @@ impl Node {
     /// Passes one input to a shard. Its messages to other shards stay queued until `rest`.
     pub fn tell(&mut self, here: usize, input: Input<'_>) {
         self.inputs += 1;
-        assert!(self.inputs < INPUTS_MAX, "the node does not come to rest");
+        assert!(self.inputs < INPUTS_MAX, "the node does not become idle");
         let mut actions = self.shards.handle(here, self.now, input);
         for effect in actions.drain_effects() {
             self.perform(here, effect);

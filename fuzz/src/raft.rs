@@ -135,7 +135,7 @@ fn message(byte: &impl Fn(usize) -> u64) -> Message {
 mod tests {
     /// Runs inputs from SplitMix64 with a fixed seed, so the test is reproducible.
     #[test]
-    fn any_bytes_do_no_harm() {
+    fn arbitrary_bytes_cause_no_panic() {
         let mut state = 1u64;
         let mut next = move || {
             state = state.wrapping_add(0x9E37_79B9_7F4A_7C15);

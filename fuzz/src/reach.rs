@@ -26,7 +26,11 @@ pub fn run(data: &[u8]) {
         assert!(bytes <= body.len(), "nothing is added");
     }
     if let Ok(ask) = AskWorker::read(head.target.query(), &body) {
-        assert!(matches!(envelope::parse(&ask.question), Ok(Envelope::Request(_))), "{:?} is no request", ask.question);
+        assert!(
+            matches!(envelope::parse(&ask.question), Ok(Envelope::Request(_))),
+            "{:?} is not a request",
+            ask.question
+        );
         assert!(ask.replies >= 1 && ask.wait <= WAIT_MAX);
     }
 }

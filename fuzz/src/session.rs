@@ -20,7 +20,7 @@ pub fn run(data: &[u8]) {
         // The metrics count the input received so far, which depends on the read size.
         return;
     }
-    assert!(whole == cut, "a cut changed the answer:\n{}\n{}", whole.escape_ascii(), cut.escape_ascii());
+    assert!(whole == cut, "the response depends on the read size:\n{}\n{}", whole.escape_ascii(), cut.escape_ascii());
 }
 
 fn answer(how: u8, stream: &[u8], step: usize) -> Vec<u8> {
@@ -37,7 +37,7 @@ fn answer(how: u8, stream: &[u8], step: usize) -> Vec<u8> {
     node.receive(0, CONN, stream);
     node.rest(step);
     let answer = node.sent.get(&(0, CONN)).cloned().unwrap_or_default();
-    // The client never answers pings, so even a WebSocket is closed within two ping intervals.
+    // The client never responds to pings, so even a WebSocket is closed within two ping intervals.
     node.wait(Duration::from_secs(200), step);
     assert!(node.open.is_empty(), "the connection never ends");
     answer

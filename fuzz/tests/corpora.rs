@@ -1,6 +1,6 @@
 //! Replays the seed corpora: what a fuzzer starts from, and what one has ever found.
 
-// A test reports what it finds by a panic.
+// Tests report failures by panicking.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 use std::path::Path;
@@ -47,14 +47,14 @@ fn replay(name: &str, target: Target) {
 }
 
 #[test]
-fn every_seed_of_every_target_holds() {
+fn every_seed_of_every_target_passes() {
     for (name, target) in TARGETS {
         replay(name, target);
     }
 }
 
 #[test]
-fn every_target_has_its_entry_for_a_fuzzer() {
+fn every_target_has_a_fuzzer_entry_point() {
     for (name, _) in TARGETS {
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz_targets").join(format!("{name}.rs"));
         assert!(std::fs::read_to_string(file).unwrap().contains(&format!("wrs_fuzz::{name}::run")));

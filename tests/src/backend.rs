@@ -1,4 +1,4 @@
-//! An application's backend that answers requests for rights from a table.
+//! An application's backend that responds to requests for rights from a table.
 
 use std::collections::BTreeMap;
 

@@ -132,7 +132,7 @@ impl Stream {
             126 | 127 => return Ok(None),
             n => (u64::from(*n), 2),
         };
-        let end = at + usize::try_from(length).map_err(|_| "a frame of more than memory".to_owned())?;
+        let end = at + usize::try_from(length).map_err(|_| "a frame is too large for memory".to_owned())?;
         let Some(payload) = self.bytes.get(at..end) else { return Ok(None) };
         let payload = match first & 0x40 {
             0 => payload.to_vec(),
@@ -143,7 +143,7 @@ impl Stream {
 
     fn next_answer(&self) -> Result<Option<(Piece, usize)>, String> {
         let Some(end) = self.bytes.windows(4).position(|four| four == b"\r\n\r\n") else { return Ok(None) };
-        let head = String::from_utf8(self.bytes[..end].to_vec()).map_err(|_| "a head that is no text")?;
+        let head = String::from_utf8(self.bytes[..end].to_vec()).map_err(|_| "the head is not UTF-8")?;
         let status = head.strip_prefix("HTTP/1.1 ").and_then(|rest| rest.get(..3)?.parse().ok());
         let status: u16 = status.ok_or_else(|| format!("no status line: {head}"))?;
         let mut response = Response { status, head, body: Vec::new() };
@@ -154,10 +154,10 @@ impl Stream {
                 let Some(line) = rest.windows(2).position(|two| two == b"\r\n") else { return Ok(None) };
                 let size =
                     std::str::from_utf8(&rest[..line]).ok().and_then(|size| usize::from_str_radix(size, 16).ok());
-                let size = size.ok_or("no size of a chunk")?;
+                let size = size.ok_or("invalid chunk size")?;
                 let Some(chunk) = rest.get(line + 2..line + 2 + size + 2) else { return Ok(None) };
                 if !chunk.ends_with(b"\r\n") {
-                    return Err("a chunk without its end".to_owned());
+                    return Err("a chunk does not end with CRLF".to_owned());
                 }
                 response.body.extend_from_slice(&chunk[..size]);
                 at += line + 2 + size + 2;

@@ -252,7 +252,7 @@ impl Cluster {
     pub fn response(&mut self, conn: Conn) -> Option<Response> {
         match self.next_piece(conn)? {
             Piece::Answer(response) => Some(response),
-            frame => panic!("{frame:?} is no response"),
+            frame => panic!("{frame:?} is not a response"),
         }
     }
 
@@ -260,7 +260,7 @@ impl Cluster {
     pub fn messages(&mut self, conn: Conn) -> Vec<Value> {
         let parse = |piece| match piece {
             Piece::Frame(_, payload) => serde_json::from_slice(&payload).unwrap(),
-            response => panic!("{response:?} is no message"),
+            response => panic!("{response:?} is not a message"),
         };
         std::iter::from_fn(|| self.next_piece(conn)).map(parse).collect()
     }

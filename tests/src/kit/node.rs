@@ -377,7 +377,7 @@ impl Node {
         self.settle();
     }
 
-    /// Tells the shards how much the stalled clients have not read, as a host does after its writes.
+    /// Reports to the shards how much the stalled clients have not read, as a host does after its writes.
     pub fn report_backlogs(&mut self) {
         let mut unsent = vec![0; self.shards.len()];
         for (index, socket) in

@@ -190,14 +190,14 @@ impl Scene {
         let mut got = BTreeSet::new();
         for client in self.model.echo.keys().copied() {
             for piece in self.clients.get_mut(&client).unwrap().read(&mut self.node) {
-                let Piece::Frame(kind, payload) = piece else { panic!("an answer to no request") };
+                let Piece::Frame(kind, payload) = piece else { panic!("a response without a request") };
                 let payload = String::from_utf8(payload).unwrap();
                 let is = |code: &&str| payload.starts_with(&format!("{{\"type\":\"error\",\"code\":\"{code}\""));
                 let code = ERRORS.into_iter().find(is);
                 if code.is_none() {
                     prop_assert_eq!((kind, &payload), (first, &received));
                 }
-                prop_assert!(got.insert((client, code.map_or(Ok(()), Err))), "{} got it twice", client);
+                prop_assert!(got.insert((client, code.map_or(Ok(()), Err))), "{} received the message twice", client);
             }
         }
         prop_assert_eq!(got, expected, "{:?}: {:?} of {}, message {}", self.pattern, what, who, number);
@@ -223,7 +223,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
-    fn every_pattern_keeps_its_promise(shards in 1u16..=3, steps in proptest::collection::vec(step(), 1..60)) {
+    fn every_pattern_delivers_as_the_model_predicts(shards in 1u16..=3, steps in proptest::collection::vec(step(), 1..60)) {
         for pattern in Pattern::IN_MEMORY {
             run(pattern, shards, &steps)?;
         }

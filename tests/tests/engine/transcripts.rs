@@ -443,7 +443,7 @@ fn rerun(text: &str) -> String {
         }
         desk.out.clear();
         desk.command(line);
-        assert!(desk.texts.len() < 100, "a transcript is short");
+        assert!(desk.texts.len() < 100, "the transcript has too many placeholders");
         if lines.peek() == Some(&"----") {
             lines.next();
             while lines.peek().is_some_and(|line| !line.is_empty()) {
@@ -460,11 +460,11 @@ fn rerun(text: &str) -> String {
 }
 
 #[test]
-fn every_transcript_comes_out_as_it_is_written() {
+fn every_transcript_matches_its_recorded_output() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("transcripts");
     let mut files: Vec<_> = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.sort();
-    assert!(files.len() >= 8, "the transcripts are there");
+    assert!(files.len() >= 8, "transcripts are missing");
     for file in files {
         let text = std::fs::read_to_string(&file).unwrap();
         let now = rerun(&text);

@@ -47,7 +47,7 @@ impl Rig {
         self.response(conn)
     }
 
-    /// A channel with a history: its id and its token.
+    /// Creates a channel with this `history` setting, and returns its id and token.
     fn channel(&mut self, history: &Value) -> (String, String) {
         let (status, channel) =
             self.ask("POST /channels", "", &json!({"pattern": "pub-sub", "history": history}).to_string());
@@ -55,7 +55,7 @@ impl Rig {
         (channel["data"]["id"].as_str().unwrap().to_owned(), channel["token"].as_str().unwrap().to_owned())
     }
 
-    /// The one request that is under way, which gets this answer; its head and its body.
+    /// Responds with `status` to the only request in flight, and returns its head and body.
     fn receive(&mut self, status: u16) -> (String, Value) {
         assert_eq!(self.node.calls.len(), 1, "{:?}", self.node.calls);
         let call = self.node.calls.pop_front().unwrap();
@@ -65,7 +65,7 @@ impl Rig {
         (head, serde_json::from_str(&body).unwrap_or_default())
     }
 
-    /// Answers the question whether a URL wants to be called.
+    /// Responds to the challenge that verifies a new URL.
     fn confirm(&mut self) {
         let call = self.node.calls.pop_back().unwrap();
         let head = String::from_utf8(call.request.bytes[0].to_vec()).unwrap();
@@ -92,7 +92,7 @@ fn field<'h>(head: &'h str, name: &str) -> &'h str {
 }
 
 #[test]
-fn a_hook_gets_what_is_sent_after_it_was_made_signed_and_in_order() {
+fn a_webhook_receives_later_messages_signed_and_in_order() {
     let mut rig = Rig::new(true);
     let (id, token) = rig.channel(&json!(true));
     rig.post(&id, &token, "before");
@@ -118,7 +118,7 @@ fn a_hook_gets_what_is_sent_after_it_was_made_signed_and_in_order() {
 }
 
 #[test]
-fn what_fails_comes_again_under_its_name_and_the_hook_says_so() {
+fn a_failed_delivery_is_reported_and_retried_with_the_same_id() {
     let mut rig = Rig::new(true);
     let (id, token) = rig.channel(&json!(true));
     let hook = rig.hook(&id, &token, &json!({"url": "http://a.example"}));
@@ -132,10 +132,10 @@ fn what_fails_comes_again_under_its_name_and_the_hook_says_so() {
     let next = shown["nextAttempt"].as_u64().unwrap();
     assert!((1_700_000_000_800..=1_700_000_001_300).contains(&next), "{next}");
     rig.wait(1_300);
-    // The receiver does not answer at all.
+    // The endpoint does not respond at all.
     assert_eq!(rig.node.calls.len(), 1);
     rig.wait(CALL_TIMEOUT.as_millis() as u64 + 2_000);
-    assert!(rig.node.calls.is_empty(), "it was given up");
+    assert!(rig.node.calls.is_empty(), "the request has timed out");
     rig.wait(3_000);
     let (again, message) = rig.receive(200);
     assert_eq!((field(&again, "webhook-id"), &message["data"]["data"]), (&first[..], &"one".into()));
@@ -143,7 +143,7 @@ fn what_fails_comes_again_under_its_name_and_the_hook_says_so() {
 }
 
 #[test]
-fn a_receiver_that_answers_410_is_left_alone() {
+fn a_410_response_deletes_the_webhook() {
     let mut rig = Rig::new(true);
     let (id, token) = rig.channel(&json!(true));
     rig.hook(&id, &token, &json!({"url": "http://a.example"}));
@@ -155,7 +155,7 @@ fn a_receiver_that_answers_410_is_left_alone() {
 }
 
 #[test]
-fn messages_that_have_gone_are_told_as_a_gap_and_the_rest_as_a_list() {
+fn evicted_messages_are_reported_as_a_gap_and_the_rest_are_batched() {
     let mut rig = Rig::new(true);
     let (id, token) = rig.channel(&json!({"size": 3}));
     rig.hook(&id, &token, &json!({"url": "http://a.example", "batch": {"size": 10}}));
@@ -173,7 +173,7 @@ fn messages_that_have_gone_are_told_as_a_gap_and_the_rest_as_a_list() {
 }
 
 #[test]
-fn a_hook_is_replayed_changed_and_deleted() {
+fn a_webhook_is_replayed_changed_and_deleted() {
     let mut rig = Rig::new(true);
     let (id, token) = rig.channel(&json!(true));
     for message in ["one", "two"] {
@@ -183,14 +183,14 @@ fn a_hook_is_replayed_changed_and_deleted() {
     let path = format!("/channels/{id}/hooks/{}", hook["id"].as_str().unwrap());
     let first = field(&rig.receive(200).0, "webhook-id").to_owned();
     assert_eq!(rig.receive(200).1["data"]["data"], "two");
-    assert_eq!(rig.ask(&format!("POST {path}/replay"), &token, "").0, 400, "from where?");
+    assert_eq!(rig.ask(&format!("POST {path}/replay"), &token, "").0, 400, "a replay needs a start position");
     let (status, replayed) = rig.ask(&format!("POST {path}/replay?since=all"), &token, "");
     assert_eq!((status, &replayed["data"]["lag"]), (200, &2.into()));
     let (again, message) = rig.receive(200);
     assert_eq!(message["data"]["data"], "one");
-    assert_ne!(field(&again, "webhook-id"), first, "it is to be taken again, not dropped as a repeat");
+    assert_ne!(field(&again, "webhook-id"), first, "a replay needs a new id, or the endpoint drops it as a duplicate");
 
-    // A new secret signs beside the old one, and the URL is not asked again as it is the same.
+    // Both the new and the old secret sign. The URL is unchanged, so it gets no new challenge.
     let (status, changed) = rig.ask(&format!("PUT {path}"), &token, r#"{"rotate":true,"batch":{"size":5}}"#);
     assert_eq!((status, &changed["data"]["batch"]["size"]), (200, &5.into()));
     assert_ne!(changed["secret"], hook["secret"]);
@@ -208,7 +208,7 @@ fn a_hook_is_replayed_changed_and_deleted() {
 }
 
 #[test]
-fn a_url_that_does_not_confirm_is_not_called() {
+fn a_url_that_fails_the_challenge_gets_no_webhook() {
     let mut rig = Rig::new(true);
     let (id, token) = rig.channel(&json!(true));
     let line = format!("POST /channels/{id}/hooks");
@@ -224,7 +224,7 @@ fn a_url_that_does_not_confirm_is_not_called() {
     let conn = rig.begin(&line, &token, r#"{"url":"http://a.example"}"#);
     rig.wait(40_000);
     assert_eq!(rig.response(conn).0, 422);
-    // Who hangs up wants no hook.
+    // A client that disconnects cancels the creation.
     let conn = rig.begin(&line, &token, r#"{"url":"http://a.example"}"#);
     rig.node.disconnect(conn);
     assert!(rig.node.calls.is_empty());
@@ -232,7 +232,7 @@ fn a_url_that_does_not_confirm_is_not_called() {
 }
 
 #[test]
-fn who_may_not_is_told_why() {
+fn a_refused_request_gets_the_status_for_its_cause() {
     let mut rig = Rig::new(true);
     let (id, token) = rig.channel(&json!(true));
     let line = format!("POST /channels/{id}/hooks");
@@ -249,12 +249,12 @@ fn who_may_not_is_told_why() {
 }
 
 #[test]
-fn dead_receivers_take_no_room_from_those_that_answer() {
+fn failing_endpoints_leave_request_slots_for_healthy_ones() {
     let mut rig = Rig::new(true);
     let channels = CALLS_MAX / 2 / HOOKS_PER_CHANNEL_MAX + 1;
     let dead: Vec<_> = (0..channels).map(|_| rig.channel(&json!(true))).collect();
     for (id, token) in &dead {
-        // A shard answers a limited number of requests in one iteration.
+        // A shard serves a limited number of requests in one iteration.
         rig.node.advance(Duration::from_nanos(1));
         for _ in 0..HOOKS_PER_CHANNEL_MAX {
             rig.hook(id, token, &json!({"url": "http://dead.example"}));
@@ -267,10 +267,10 @@ fn dead_receivers_take_no_room_from_those_that_answer() {
         }
     }
     rig.wait(4_000);
-    assert_eq!(rig.node.calls.len(), CALLS_MAX / 2, "those that fail have a half of the room");
+    assert_eq!(rig.node.calls.len(), CALLS_MAX / 2, "failing webhooks get half of the slots");
     let (id, token) = rig.channel(&json!(true));
     rig.hook(&id, &token, &json!({"url": "http://alive.example"}));
     let before = rig.node.calls.len();
     rig.post(&id, &token, "x");
-    assert!(rig.node.calls.len() > before, "one that has not failed has the other half");
+    assert!(rig.node.calls.len() > before, "a healthy webhook can use the other half");
 }

@@ -35,7 +35,7 @@ struct Node {
     buffers: Vec<Bytes>,
     /// The most actions that one input has caused.
     actions_max: usize,
-    /// Webhook requests that have not been answered, and their shards.
+    /// Webhook requests that have no response yet, and their shards.
     calls: VecDeque<(usize, crate::webhook::CallId)>,
     log: Vec<String>,
 }
@@ -63,7 +63,7 @@ impl Node {
         node
     }
 
-    /// Tells a shard something, and each what others say about it then.
+    /// Passes an input to a shard, and delivers all peer messages that result from it.
     fn tell(&mut self, shard: usize, input: Input<'_>) {
         let mut under_way = VecDeque::new();
         let handle = |node: &mut Node, shard: usize, input: Input<'_>, under_way: &mut VecDeque<_>| {
@@ -115,7 +115,7 @@ impl Node {
         String::from_utf8_lossy(&self.sent.remove(&(shard, conn)).unwrap_or_default()).into_owned()
     }
 
-    /// What a client was told since it was asked last.
+    /// The events that a client has received since the last call.
     fn told(&mut self, shard: usize, conn: ConnId) -> Vec<Value> {
         let mut bytes = self.sent.remove(&(shard, conn)).unwrap_or_default();
         if let Some(head) = bytes.windows(4).position(|part| part == b"\r\n\r\n") {
@@ -153,7 +153,7 @@ impl Node {
         socket_id(self.shards[shard].layers().0.pusher.clients.values().next_back().unwrap().id)
     }
 
-    /// Channels that shards know of beside those of the catalogue, and what the adapters know.
+    /// Counts the ephemeral channels on all shards, and the entries of their Pusher adapters.
     fn leftovers(&self) -> usize {
         let count = |shard: &Shard| {
             let (Adapters { pusher, .. }, broker) = shard.layers();
@@ -182,7 +182,7 @@ fn subscription(socket: &str, channel: &str, user: &str) -> Value {
     json!({"event": "pusher:subscribe", "data": {"channel": channel, "auth": auth, "channel_data": data}})
 }
 
-/// A backend's request with a good signature.
+/// A backend's request with a valid signature.
 fn signed(method: &str, path: &str, body: &str) -> String {
     use md5::Digest;
     let md5: String = md5::Md5::digest(body).iter().map(|byte| format!("{byte:02x}")).collect();
@@ -195,7 +195,7 @@ fn signed(method: &str, path: &str, body: &str) -> String {
 }
 
 #[test]
-fn nothing_is_left_of_a_channel_when_the_last_has_gone() {
+fn a_channel_leaves_no_state_after_its_last_subscriber() {
     let mut node = Node::new();
     assert_eq!(node.leftovers(), 0);
     let (a, b) = (node.connect(0), node.connect(1));
@@ -216,7 +216,7 @@ fn nothing_is_left_of_a_channel_when_the_last_has_gone() {
 }
 
 #[test]
-fn who_changes_its_mind_while_it_waits_ends_where_it_wants_to_be() {
+fn the_last_of_several_subscribes_and_unsubscribes_applies() {
     let mut node = Node::new();
     let conn = node.connect(1);
     let subscribe = json!({"event": "pusher:subscribe", "data": {"channel": "a"}});
@@ -231,11 +231,15 @@ fn who_changes_its_mind_while_it_waits_ends_where_it_wants_to_be() {
     node.say(1, conn, &subscribe);
     node.say(1, conn, &subscribe);
     let told = node.told(1, conn);
-    assert_eq!((told.len(), &told[1]["event"]), (2, &json!("pusher:error")), "the second is one too many: {told:?}");
+    assert_eq!(
+        (told.len(), &told[1]["event"]),
+        (2, &json!("pusher:error")),
+        "the second subscribe is a duplicate: {told:?}"
+    );
 }
 
 #[test]
-fn a_backend_needs_its_signature_and_a_client_its_app() {
+fn invalid_backend_and_client_requests_are_refused() {
     let mut node = Node::new();
     for (request, status) in [
         (signed("GET", "/apps/3/channels", ""), 200),
@@ -253,7 +257,7 @@ fn a_backend_needs_its_signature_and_a_client_its_app() {
     }
 }
 
-/// A request of the client without a socket.
+/// A request in the fallback session `abc`.
 fn request(what: &str, body: &str) -> String {
     session_request("abc", what, body)
 }
@@ -264,7 +268,7 @@ fn session_request(session: &str, what: &str, body: &str) -> String {
 }
 
 #[test]
-fn a_session_that_is_closed_between_two_requests_tells_the_next_one_why() {
+fn a_session_that_is_closed_between_requests_reports_the_reason_to_the_next_request() {
     for comes_back in [true, false] {
         let mut node = Node::new();
         node.open(0, &request("xhr", ""));
@@ -274,7 +278,7 @@ fn a_session_that_is_closed_between_two_requests_tells_the_next_one_why() {
             node.open(1, &request("xhr_send", &json!([said.to_string()]).to_string()));
         }
         let backend = node.open(0, &signed("GET", "/apps/3/channels", ""));
-        assert!(node.answer(0, backend).ends_with(r#"{"channels":{}}"#), "it is on no channel any more");
+        assert!(node.answer(0, backend).ends_with(r#"{"channels":{}}"#), "the closed session has no subscriptions");
         if comes_back {
             let polls = [1, 0].map(|shard| (shard, node.open(shard, &request("xhr", ""))));
             let [before, last] = polls.map(|(shard, conn)| node.answer(shard, conn));
@@ -287,7 +291,7 @@ fn a_session_that_is_closed_between_two_requests_tells_the_next_one_why() {
 }
 
 #[test]
-fn a_session_without_a_socket_is_found_from_every_shard_and_ends_with_its_requests() {
+fn a_fallback_session_is_reachable_from_every_shard_and_ends_with_its_requests() {
     let mut node = Node::new();
     let first = node.open(0, &request("xhr", ""));
     assert!(node.answer(0, first).ends_with("\r\n\r\no\n"));
@@ -298,7 +302,7 @@ fn a_session_without_a_socket_is_found_from_every_shard_and_ends_with_its_reques
     let answer = node.answer(1, second);
     assert!(answer.contains("connection_established") && answer.contains("subscription_succeeded"), "{answer}");
     let third = node.open(1, &request("xhr", ""));
-    assert_eq!(node.answer(1, third), "", "there is nothing to tell");
+    assert_eq!(node.answer(1, third), "", "the poll waits for an event");
     node.tell(1, Input::Closed { conn: third });
     node.pass(std::time::Duration::from_secs(2));
     assert_eq!(node.leftovers(), 0);

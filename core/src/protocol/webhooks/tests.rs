@@ -21,7 +21,7 @@ struct Node {
     shard: Shard,
     now: Time,
     sent: BTreeMap<ConnId, Vec<u8>>,
-    /// Requests of hooks that are under way.
+    /// The webhook requests in flight.
     calls: Vec<(CallId, UrlRequest)>,
     last: u32,
 }
@@ -59,7 +59,7 @@ impl Node {
         self.now = until;
     }
 
-    /// Sends a request, whose answer may come later.
+    /// Sends a request without waiting for its response.
     fn begin(&mut self, line: &str, token: &str, body: &str) -> ConnId {
         self.last += 1;
         let conn = ConnId { index: self.last, generation: 0 };
@@ -73,7 +73,7 @@ impl Node {
 
     fn answer(&mut self, conn: ConnId) -> (u16, Value) {
         let answer = String::from_utf8(self.sent.remove(&conn).unwrap_or_default()).unwrap();
-        let (head, body) = answer.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no answer: {answer}"));
+        let (head, body) = answer.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no response: {answer}"));
         (head[9..12].parse().unwrap(), serde_json::from_str(body).unwrap_or_default())
     }
 
@@ -82,7 +82,7 @@ impl Node {
         self.answer(conn)
     }
 
-    /// A channel with a history: its id and its token.
+    /// Creates a channel with this `history` setting, and returns its id and token.
     fn channel(&mut self, history: &Value) -> (String, String) {
         let (status, channel) =
             self.ask("POST /channels", "", &json!({"pattern": "pub-sub", "history": history}).to_string());
@@ -90,7 +90,7 @@ impl Node {
         (channel["data"]["id"].as_str().unwrap().to_owned(), channel["token"].as_str().unwrap().to_owned())
     }
 
-    /// Answers the question whether a URL wants to be called.
+    /// Responds to the challenge that verifies a new URL.
     fn confirm(&mut self) {
         let (call, request) = self.calls.pop().unwrap();
         let head = String::from_utf8(request.bytes[0].to_vec()).unwrap();
@@ -126,9 +126,9 @@ fn a_late_acknowledgement_of_the_replica_neither_ends_a_request_nor_prolongs_it(
             node.shard.handle(node.now, Input::Peer { peer: to.1, message }, &mut Actions::new());
         }
         node.wait(2 * RECHECK_AFTER.as_millis() as u64);
-        assert_eq!(node.calls.len(), 1, "it is under way");
+        assert_eq!(node.calls.len(), 1, "the request is in flight");
     }
-    // Four seconds have passed, and the next try is a second away.
+    // Four seconds have passed, and the next attempt is a second away.
     node.wait(CALL_TIMEOUT.as_millis() as u64 - 2_700);
-    assert!(node.calls.is_empty(), "it was given up");
+    assert!(node.calls.is_empty(), "the request has timed out");
 }

@@ -135,7 +135,7 @@ impl App {
         text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok()).expect(series)
     }
 
-    /// Lets time pass. Clients answer no pings, so turn those off with `WRS_PING_INTERVAL` for long waits.
+    /// Lets time pass. Clients do not respond to pings, so turn those off with `WRS_PING_INTERVAL` for long waits.
     pub fn wait(&mut self, time: Duration) {
         for _ in 0..time.as_millis() / STEP.as_millis() {
             self.node.advance(STEP);

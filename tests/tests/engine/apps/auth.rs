@@ -333,7 +333,7 @@ fn every_transport_ends_at_exp_plus_leeway() {
 }
 
 #[test]
-fn every_transport_has_ended_when_a_revocation_is_answered() {
+fn every_transport_has_ended_when_a_revocation_is_confirmed() {
     check_all_transports_end(|app| drop(app.manage("POST", "/revocations", r#"{"user":"ada"}"#)), "token-revoked");
 }
 

@@ -1,4 +1,4 @@
-//! Rights from the backend: when a node asks, what it sends, how long it keeps an answer, and its limits.
+//! Rights from the backend: when a node asks, what it sends, how long it caches a response, and its limits.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use super::app::{API_TOKEN, App, SECRET, Socket, body};
 pub const URL: &str = "http://backend:8000/authorize?key=1";
 pub const SECOND: Duration = Duration::from_secs(1);
 
-/// A node whose namespaces ask a backend, which answers when the test says so.
+/// A node whose namespaces ask a backend, which responds when the test lets it.
 pub struct Rig {
     pub app: App,
     pub backend: Memberships,
@@ -66,7 +66,7 @@ impl Rig {
         self.app.jwt(user, &json!({}))
     }
 
-    /// Answers until no request is left, and returns the channels of each.
+    /// Responds until no request is left, and returns the channels of each.
     pub fn answer(&mut self) -> Vec<Value> {
         let mut asked = Vec::new();
         self.app.node.advance(Duration::from_millis(10));
@@ -106,7 +106,7 @@ impl Rig {
         summary(self.app.frames(socket))
     }
 
-    /// Sends an operation and lets the backend answer. Returns the events, and the number of requests.
+    /// Sends an operation and lets the backend respond. Returns the events, and the number of requests.
     pub fn call(&mut self, socket: &mut Socket, operation: &Value) -> (Vec<String>, usize) {
         self.app.node.write_text(socket.conn, &operation.to_string());
         let requests = self.answer().len();
@@ -160,7 +160,7 @@ fn a_refused_user_creates_no_channel_and_an_id_is_asked_for_by_its_name() {
 }
 
 #[test]
-fn answers_last_for_the_cache_time_and_refusals_for_five_seconds() {
+fn grants_last_for_the_cache_time_and_refusals_for_five_seconds() {
     let mut rig = Rig::start(&["room:1", "fresh:1"], &[]);
     let ada = rig.jwt("ada");
     // Connections alternate between the shards.
@@ -171,11 +171,11 @@ fn answers_last_for_the_cache_time_and_refusals_for_five_seconds() {
     assert_eq!(twice(&mut rig, "fresh:1"), [(200, 1), (200, 1)]);
     rig.app.wait(5 * SECOND);
     assert_eq!((twice(&mut rig, "room:1"), twice(&mut rig, "room:2")), ([(200, 0); 2], [(403, 1), (403, 0)]));
-    assert_eq!(rig.publish(&rig.jwt("ada"), "room:1"), (200, 1), "another token has its own answers");
+    assert_eq!(rig.publish(&rig.jwt("ada"), "room:1"), (200, 1), "another token has its own cache entries");
     rig.app.wait(55 * SECOND);
     assert_eq!(twice(&mut rig, "room:1"), [(200, 1), (200, 0)]);
     rig.app.wait(65 * SECOND);
-    assert_eq!(rig.app.node.memory.used(), 0, "expired answers are freed");
+    assert_eq!(rig.app.node.memory.used(), 0, "expired cache entries are freed");
 }
 
 #[test]
@@ -196,7 +196,7 @@ fn a_reload_empties_the_cache_and_restarts_the_requests() {
 }
 
 #[test]
-fn questions_share_requests_of_up_to_100_channels_per_url() {
+fn lookups_share_requests_of_up_to_100_channels_per_url() {
     let mut rig = Rig::start(&["room:1", "other:1"], &["WRS_MAX_SUBSCRIPTIONS=200"]);
     let ada = rig.jwt("ada");
     let conns = [(); 4].map(|()| rig.post(&ada, "room:1"));
@@ -235,7 +235,7 @@ fn operations_keep_their_order_while_other_channels_continue() {
     let frames = rig.app.frames(&mut socket);
     assert_eq!([&frames[0]["event"], &frames[1]["data"], &frames[2]["data"]], ["open", "a", "b"]);
 
-    // The subscription holds its answer, although nothing is cached.
+    // The subscription holds its grant, although nothing is cached.
     rig.backend.set("ada", "fresh:1", &[]);
     rig.app.wait(120 * SECOND);
     assert_eq!(rig.call(&mut socket, &publish("fresh:1", "d")), (vec!["fresh:1".to_owned()], 0));
@@ -399,7 +399,7 @@ fn ten_thousand_clients_of_a_backend_that_hangs_stay_within_the_memory_and_delay
 }
 
 #[test]
-fn the_oldest_answers_are_evicted_at_the_memory_limit() {
+fn the_oldest_cache_entries_are_evicted_at_the_memory_limit() {
     let mut rig = Rig::start(&[], &["WRS_MAX_MESSAGE_SIZE=64KiB", "WRS_CLIENT_MEMORY=1MiB"]);
     let tokens: Vec<String> = (0..300).map(|user| rig.jwt(&format!("user{user}"))).collect();
     for user in 0..300 {

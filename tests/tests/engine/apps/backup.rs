@@ -99,7 +99,7 @@ fn a_slow_client_holds_up_only_other_backups() {
 }
 
 #[test]
-fn a_backup_that_breaks_off_says_why_and_makes_room_for_the_next() {
+fn an_aborted_backup_reports_its_cause_and_makes_room_for_the_next() {
     let mut app = filled();
     let conn = stalled(&mut app);
     app.node.disconnect(conn);

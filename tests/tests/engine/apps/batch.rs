@@ -208,7 +208,7 @@ fn each_pair_counts_towards_the_rate_limit_and_a_delayed_batch_needs_a_valid_tok
 }
 
 #[test]
-fn a_timeout_tells_unconfirmed_pairs_from_unsent_ones() {
+fn a_timeout_distinguishes_unconfirmed_pairs_from_unsent_ones() {
     let mut app = start(&[]);
     app.manage("PUT", "/channels/log:a", "{}");
     app.node.holds_mail = true;

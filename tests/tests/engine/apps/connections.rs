@@ -37,7 +37,7 @@ fn sorted<const N: usize>(ids: [&String; N]) -> Vec<String> {
 }
 
 #[test]
-fn the_api_token_is_required_whatever_the_rules_say() {
+fn the_api_token_is_required_regardless_of_the_rules() {
     let one = format!("/connections/{NOBODY}");
     let routes = [
         ("GET", "/connections"),

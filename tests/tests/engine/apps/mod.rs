@@ -1,6 +1,6 @@
 //! Named channels, users and multiplexed connections, on a node that runs in memory.
 
-// A test reports what it finds by a panic.
+// Tests report failures by panicking.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 mod app;

@@ -153,7 +153,7 @@ fn a_recheck_forgets_refusals_and_clients_that_have_left() {
 }
 
 #[test]
-fn a_positive_answer_that_is_delayed_past_a_recheck_grants_nothing() {
+fn a_positive_response_that_is_delayed_past_a_recheck_grants_nothing() {
     let mut rig = Rig::start(&["room:1", "room:2"], &[]);
     let ada = rig.jwt("ada");
     let mut many = rig.app.socket("/connect?channels=room:1,room:2", &ada);
@@ -172,7 +172,7 @@ fn a_positive_answer_that_is_delayed_past_a_recheck_grants_nothing() {
 }
 
 #[test]
-fn a_batch_that_waits_for_another_backend_loses_the_answer_that_it_has() {
+fn a_batch_that_waits_for_another_backend_loses_its_earlier_grant() {
     let mut rig = Rig::start(&["room:1", "other:1"], &[]);
     let messages = json!({"messages": [{"channels": ["room:1", "other:1"], "data": "a"}]});
     let batch = rig.app.send("POST", "/messages", &rig.jwt("ada"), "", &messages.to_string());

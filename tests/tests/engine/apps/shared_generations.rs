@@ -218,7 +218,7 @@ fn a_feed_gets_the_surviving_messages_under_their_cursors_and_a_gap_between_the_
 }
 
 #[test]
-fn a_backup_gives_nobody_a_gap() {
+fn a_backup_causes_no_gap() {
     let mut relays = start(Kind::Single);
     add_webhook(&mut relays);
     // The second round is in a generation that a failover has started.
@@ -288,7 +288,7 @@ fn these_tests_notice_each_mutant() {
         let scenario: fn() = match fault {
             RenamesOldMessages => a_webhook_gets_the_surviving_messages_under_their_ids_and_then_one_gap,
             ForgetsLostGeneration => a_webhook_continues_after_the_engine_has_lost_its_generation,
-            IgnoresSameProcess => a_backup_gives_nobody_a_gap,
+            IgnoresSameProcess => a_backup_causes_no_gap,
             _ => a_cursor_is_translated_to_the_smaller_of_its_offset_and_the_end_of_its_generation,
         };
         switch_on(Some(*fault));

@@ -227,7 +227,7 @@ fn a_list_waits_for_the_notifications_that_are_older() {
 }
 
 #[test]
-fn the_users_of_a_relay_that_has_just_started_are_not_taken_for_dead() {
+fn the_users_of_a_relay_that_has_just_started_are_not_removed() {
     let relays = &mut start(Kind::Single, 1);
     let mut ada = Client::join(relays, 0, "ada");
     let relay = relays.add_relay();
@@ -684,7 +684,7 @@ fn these_tests_notice_each_mutant() {
                     run_with_faults(seed);
                 }
             },
-            EndsNodeByOlderLeases => the_users_of_a_relay_that_has_just_started_are_not_taken_for_dead,
+            EndsNodeByOlderLeases => the_users_of_a_relay_that_has_just_started_are_not_removed,
             KeepsRowsOfEndedNodes => the_users_of_a_killed_relay_leave_within_15_seconds_unless_they_reconnect,
             ListsRowsOfEndedNodes => rows_that_a_dead_relay_has_left_in_an_unwatched_channel_are_never_shown,
             RowsHaveOneGeneration => a_late_removal_spares_the_rows_that_a_returning_relay_has_written_again,

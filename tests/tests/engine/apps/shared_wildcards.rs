@@ -81,7 +81,7 @@ fn snapshot(relays: &mut Relays, pattern: &str) -> (Socket, Vec<String>) {
 }
 
 fn count(relays: &mut Relays, key: &str) -> i64 {
-    let Reply::Integer(count) = relays.command(&["ZCARD", key]) else { panic!("{key} is no sorted set") };
+    let Reply::Integer(count) = relays.command(&["ZCARD", key]) else { panic!("{key} is not a sorted set") };
     count
 }
 

@@ -245,7 +245,7 @@ fn a_publisher_outlives_its_token() {
 }
 
 #[test]
-fn only_a_client_that_asks_is_told_and_wrong_values_are_refused() {
+fn strict_keys_are_opt_in_and_wrong_values_are_refused() {
     let mut app = App::start(&json!({"live": {"pattern": "pub-sub"}}), &[]);
     let mut post = |target: &str, text: &str| body(&app.request("POST", target, API_TOKEN, "", text));
     assert_eq!(post("/channels/live:a/messages?keys=strict", "x")["data"]["keys"], "strict");

@@ -35,7 +35,7 @@ fn subscribe_multiplexed(node: &mut Node, channel: &Channel) -> usize {
 fn finish_revocation(node: &mut Node, revocation: usize, conns: &[usize], step: usize, end: &str) {
     finish_in_steps(node, conns, step, |node, conn| {
         let has_ended = node.text(conn).contains(end);
-        assert!(has_ended || node.conns[revocation].sent.is_empty(), "it is confirmed early");
+        assert!(has_ended || node.conns[revocation].sent.is_empty(), "the revocation is confirmed early");
         has_ended
     });
     node.iterate(1);
@@ -82,7 +82,7 @@ fn a_deleted_channel_ends_multiplexed_subscriptions_in_steps() {
     let subscriber = node.join(0, &next, "");
     assert!(!node.text(last).contains("unsubscribed"));
     operate(&mut node, last, &json!({"op": "publish", "channel": channel.id, "data": "too late"}));
-    assert!(node.conns[subscriber].sent.is_empty(), "it cannot reach the next channel");
+    assert!(node.conns[subscriber].sent.is_empty(), "a late message must not reach the next channel");
     finish_in_steps(&mut node, &conns, SUBSCRIPTION_STEP, |node, conn| node.text(conn).contains("unsubscribed"));
     assert!(conns.iter().all(|conn| !node.conns[*conn].is_ended));
 }

@@ -1,6 +1,6 @@
 //! Memory and work for many clients at once, as counts: bytes charged, distinct bytes sent, and clients served per iteration.
 
-// A test reports what it finds by a panic.
+// Tests report failures by panicking.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 mod endings;

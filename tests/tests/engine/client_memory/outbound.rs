@@ -63,7 +63,7 @@ fn requests_that_take_one_message_share_it() {
 }
 
 #[test]
-fn long_polls_are_answered_in_steps() {
+fn long_polls_get_their_responses_in_steps() {
     let mut node = Node::new();
     let channel = node.create(HISTORY);
     let conns: Vec<usize> = (0..10_000).map(|_| node.open_on(0, get(&channel, "/messages", "&wait=60s"))).collect();
@@ -140,12 +140,15 @@ fn a_deleted_channel_closes_its_clients_in_steps() {
     let subscriber = node.join(0, &next, "");
     assert!(!node.conns[last].is_ended);
     node.write(last, frame(0x81, b"too late"));
-    assert!(node.conns[last].is_ended && node.conns[subscriber].sent.is_empty(), "it cannot reach the next channel");
+    assert!(
+        node.conns[last].is_ended && node.conns[subscriber].sent.is_empty(),
+        "a late message must not reach the next channel"
+    );
     finish_in_steps(&mut node, &conns, STEP, |node, conn| node.text(conn).contains("channel deleted"));
 }
 
 #[test]
-fn a_drain_closes_clients_and_answers_polls_in_steps() {
+fn a_drain_closes_clients_and_completes_polls_in_steps() {
     let mut node = Node::with(|config| config.shards = 1);
     let (channel, history) = (node.create(r#"{"pattern":"pub-sub"}"#), node.create(HISTORY));
     let mut conns: Vec<usize> = (0..5_000).map(|_| node.join(0, &channel, "")).collect();

@@ -172,7 +172,7 @@ impl Node {
         }
     }
 
-    /// Tells the node that a client has taken everything that was sent.
+    /// Notifies the node that a client has read everything that was sent.
     pub fn flush(&mut self, conn: usize) {
         self.tell(self.conns[conn].shard, Input::Flushed { conn: id(conn), unsent: 0 });
         self.deliver_parcels();
@@ -183,14 +183,14 @@ impl Node {
         self.deliver_parcels();
     }
 
-    /// Tells the node that its host holds input of a connection.
+    /// Notifies the node that its host holds input of a connection.
     pub fn buffer_in_host(&mut self, conn: usize, bytes: usize) {
         let (shard, mut actions) = (self.conns[conn].shard, Actions::new());
         self.shards[shard].buffered(self.now, id(conn), bytes, &mut actions);
         self.perform(shard, actions);
     }
 
-    /// Tells a shard that the cluster has evicted the node.
+    /// Notifies a shard that the cluster has evicted the node.
     pub fn evict(&mut self, shard: usize) {
         self.tell(shard, Input::Peer { peer: ShardId(0), message: Order::Out(1).into() });
     }

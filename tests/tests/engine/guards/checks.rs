@@ -409,7 +409,7 @@ fn arrival_during_drain(via: Via, sign: Sign) {
         world.node.release(world.conn(client));
     }
     world.wait(SECOND);
-    assert!(!world.codes(client).is_empty(), "the request was not answered");
+    assert!(!world.codes(client).is_empty(), "the request got no response");
     assert_sign(&world, client, sign);
     assert_drains(&mut world);
 }

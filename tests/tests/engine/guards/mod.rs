@@ -4,7 +4,7 @@
 //! says what a rejected client sees, or why the guard does not apply. A new route fails a test in [`transport`] until it is
 //! classified. Each check in [`checks`] also shows that a client who satisfies the guard gets through.
 
-// A test reports what it finds by a panic.
+// Tests report failures by panicking.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 /// Defines an enum with a constant `ALL` that cannot miss a variant.

@@ -165,7 +165,7 @@ fn every_route_is_a_transport_of_the_table_or_carries_no_messages() {
 fn every_route_of_the_openapi_document_exists() {
     let mut world = World::new(Post, &["WRS_HOOKS=true", "WRS_BROWSER_ONLY=true"]);
     let document: serde_json::Value = serde_json::from_slice(&world.manage("GET", "/openapi.json", "").body).unwrap();
-    // The health checks answer `OPTIONS` like `GET`.
+    // The health checks treat `OPTIONS` like `GET`.
     let paths = document["paths"].as_object().unwrap().iter();
     for (path, item) in paths.filter(|(path, _)| !["/healthz", "/readyz"].contains(&path.as_str())) {
         let example = |segment| match segment {

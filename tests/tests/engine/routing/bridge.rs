@@ -45,7 +45,7 @@ fn every_subscriber_of_two_clusters_gets_every_message_once() {
         assert_eq!(payloads(&world), sent);
         world.publish(subject, b"from a backend");
         world.run(Duration::from_millis(200));
-        assert_eq!(payloads(&world), sent, "nothing that came in goes out");
+        assert_eq!(payloads(&world), sent, "imported messages are not exported again");
         sent.push("from a backend".into());
         for client in clients {
             assert_eq!(client.take(&mut world).into_iter().filter(|text| text != "ok").collect::<Vec<_>>(), sent);
@@ -70,7 +70,7 @@ fn namespaces_choose_the_directions() {
 }
 
 #[test]
-fn messages_for_an_absent_channel_go_out_with_their_metadata() {
+fn messages_for_an_absent_channel_are_exported_with_their_metadata() {
     let mut world = World::start(&[1, 1], &[]);
     let subscriber = world.subscribe(SECOND, "room:1");
     assert_eq!(world.request(FIRST, "POST /channels/room:1/messages", "WRS-Name: chat\r\n", "a").status, 200);
@@ -137,7 +137,7 @@ fn the_first_open_waits_for_the_subscription_but_at_most_two_seconds() {
 }
 
 #[test]
-fn a_lost_link_gives_a_gap_and_local_traffic_goes_on() {
+fn a_lost_link_causes_a_gap_and_local_traffic_continues() {
     let mut world = World::start(&[2], &[]);
     let places = world.clusters[0].shards();
     let clients: Vec<_> = places
@@ -159,11 +159,11 @@ fn a_lost_link_gives_a_gap_and_local_traffic_goes_on() {
     }
     assert_eq!((world.metric(FIRST, "wrs_bridge_connected"), payloads(&world)), (1, vec!["1".to_owned(); 2]));
     world.publish("wrs.room.1", b"2");
-    assert_eq!(raw.frames(&mut world), [1, 2], "a raw WebSocket cannot be told, and stays connected");
+    assert_eq!(raw.frames(&mut world), [1, 2], "a raw WebSocket cannot be notified, and stays connected");
 }
 
 #[test]
-fn a_moved_owner_gives_a_gap_and_no_duplicate() {
+fn a_moved_owner_causes_a_gap_and_no_duplicate() {
     for (channel, subject) in [("room:1", "wrs.room.1"), ("log:1", "wrs.log.1")] {
         let mut world = World::start(&[3], &[]);
         let clients = [0, 1, 2].map(|node| world.subscribe((0, (node, 1)), channel));
@@ -233,7 +233,7 @@ fn a_message_that_the_broker_would_not_take_is_refused_before_anybody_gets_it() 
 }
 
 #[test]
-fn a_stalled_shard_limits_what_comes_in() {
+fn a_stalled_shard_limits_incoming_messages() {
     let mut world = World::start(&[1], &[]);
     // One of the two is the owner. While the other stands still, the owner's window to it fills.
     for stalled in 0..SHARDS {
@@ -253,7 +253,7 @@ fn a_stalled_shard_limits_what_comes_in() {
 }
 
 #[test]
-fn a_channel_is_subscribed_while_it_exists_and_its_namespace_says_so() {
+fn a_channel_is_subscribed_while_it_exists_and_its_namespace_is_bridged() {
     let mut world = World::start(&[1], &[]);
     let (feed, local) = (world.subscribe(FIRST, "feed:1"), world.subscribe(FIRST, "local:1"));
     world.subscribe(FIRST, "room:1");

@@ -55,12 +55,12 @@ fn measure(nodes: usize, shards: usize) -> Costs {
 /// The costs if subscriber, backend, directory and shard 0 are all different shards.
 fn with_many_shards(nodes: u64) -> Costs {
     let (others, in_cluster) = (nodes - 1, u64::from(nodes > 1));
-    // Shard 0 and the directory acknowledge. So does each other node, after it has told its directory.
+    // Shard 0 and the directory acknowledge. So does each other node, after it has notified its directory.
     let subscribe = 4 + 4 * others;
     let unsubscribe = 2 + 2 * others;
     // The directory passes the message on, through shard 0 of both nodes if there are two.
     let delivery = 2 + 2 * in_cluster;
-    // One report tells all nodes of the channels that were used in the meantime.
+    // One report notifies all nodes of the channels that were used in the meantime.
     let report = in_cluster + others;
     Costs {
         subscribe,

@@ -1,6 +1,6 @@
 //! How subscriptions and messages travel between shards and nodes: what that costs, what it waits for, and in which order.
 
-// A test reports what it finds by a panic.
+// Tests report failures by panicking.
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing)]
 
 mod bridge;

@@ -47,7 +47,7 @@ impl Node {
         conn
     }
 
-    /// Applies what a client was told to its member list. Every notification must fit the list.
+    /// Applies the events that a client has received to its member list. Every notification must fit the list.
     fn update_members(&mut self, shard: usize, conn: ConnId, members: &mut BTreeSet<String>) {
         for event in self.told(shard, conn) {
             let data: Value = serde_json::from_str(event["data"].as_str().unwrap()).unwrap();
