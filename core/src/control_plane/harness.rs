@@ -643,7 +643,8 @@ impl Sim {
             self.check_lease_of(*life);
         }
         if let Command::Node(NodeChange::Closed(life)) = &command {
-            let has_session = |peer: &SimNode| peer.cluster.life() == *life; assert!(!self.nodes.values().any(has_session), "a session was closed before its node noticed");
+            let has_session = |peer: &SimNode| peer.cluster.life() == *life;
+            assert!(!self.nodes.values().any(has_session), "a session was closed before its node noticed");
         }
         if let Command::Create { id, .. } = &command {
             assert!(!self.rejected.contains(id), "a rejected change was applied");

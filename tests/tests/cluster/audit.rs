@@ -103,7 +103,8 @@ fn kill_leader(cluster: &mut Cluster, acknowledged: &mut BTreeSet<String>) -> Ki
     let killed = Instant::now();
     cluster.kill(victim);
     let ports: Vec<u16> = stays.iter().map(|index| cluster.node(*index).port).collect();
-    let waits: Vec<JoinHandle<Duration>> = ports.into_iter().map(|port| thread::spawn(move || creates(port, killed))).collect();
+    let waits: Vec<JoinHandle<Duration>> =
+        ports.into_iter().map(|port| thread::spawn(move || creates(port, killed))).collect();
     let created = waits.into_iter().map(|wait| wait.join().unwrap()).max().unwrap();
     // Keep the senders running until the cluster is ready. One that left earlier could not learn the outcome of its
     // last messages.
@@ -196,8 +197,14 @@ pub fn twenty_leaders_are_killed(runtime: &Runtime) {
         late(|kill| kill.push_pull),
         acknowledged.len(),
     );
-    assert!(late(|kill| kill.created) <= KILLS / 20 && most(|kill| kill.created) <= 2 * limit, "creation resumed too late");
-    assert!(late(|kill| kill.push_pull) <= KILLS / 20 && most(|kill| kill.push_pull) <= 2 * limit, "owners moved too late");
+    assert!(
+        late(|kill| kill.created) <= KILLS / 20 && most(|kill| kill.created) <= 2 * limit,
+        "creation resumed too late"
+    );
+    assert!(
+        late(|kill| kill.push_pull) <= KILLS / 20 && most(|kill| kill.push_pull) <= 2 * limit,
+        "owners moved too late"
+    );
     // This bound tolerates scheduling delays, but not a wait for an election.
     assert!(most(|kill| kill.echo).max(most(|kill| kill.pub_sub)) < ELECTION_MIN, "survivors' messages stopped");
 }
@@ -319,7 +326,11 @@ pub fn a_rolling_restart_under_load_notifies_every_client(runtime: &Runtime) {
             }
         }
         let created = creator.end();
-        println!("node {index} restarted: close codes {codes:?}, {} channels created, refused {:?}", created.ids.len(), created.refused);
+        println!(
+            "node {index} restarted: close codes {codes:?}, {} channels created, refused {:?}",
+            created.ids.len(),
+            created.refused
+        );
         acknowledged.extend(created.ids);
         acknowledged.extend(channels.into_iter().map(|channel| channel.id));
     }

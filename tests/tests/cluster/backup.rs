@@ -50,7 +50,8 @@ fn start_on(runtime: &Runtime, directory: &Path) -> Server {
 }
 
 fn names(directory: &Path) -> Vec<String> {
-    let mut names: Vec<_> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+    let mut names: Vec<_> =
+        fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
     names.sort();
     names
 }
@@ -63,12 +64,15 @@ fn while_publishing(server: &Server, channel: &Channel, work: impl FnOnce()) -> 
         scope.spawn(|| {
             while !is_done.load(Ordering::SeqCst) && std::time::Instant::now() < deadline {
                 let message = format!("{}:{:2000}", confirmed.lock().unwrap().len(), "");
-                let response = wrs_tests::real::attempt(port, "POST", &channel.below("messages", ""), &message).unwrap();
+                let response =
+                    wrs_tests::real::attempt(port, "POST", &channel.below("messages", ""), &message).unwrap();
                 assert_eq!(response.status, 200, "{response:?}");
                 confirmed.lock().unwrap().push(message);
             }
         });
-        let before = until("messages are confirmed", || Some(confirmed.lock().unwrap().clone()).filter(|messages| messages.len() >= 20));
+        let before = until("messages are confirmed", || {
+            Some(confirmed.lock().unwrap().clone()).filter(|messages| messages.len() >= 20)
+        });
         work();
         is_done.store(true, Ordering::SeqCst);
         before
@@ -123,7 +127,10 @@ pub fn a_backup_under_load_restores_everything(runtime: &Runtime) {
         assert_ne!(view(&restored)["cluster"], view(server)["cluster"]);
         assert_eq!(view(&restored)["nodes"].as_array().unwrap().len(), 1);
 
-        assert_eq!(restored.post(&queue.below(&format!("leases/{old_lease}/ack"), ""), "").json()["code"], "lease-lost");
+        assert_eq!(
+            restored.post(&queue.below(&format!("leases/{old_lease}/ack"), ""), "").json()["code"],
+            "lease-lost"
+        );
         let mut tasks = Vec::new();
         while tasks.len() < 2 {
             tasks.extend(lease(&restored, &queue).iter().map(|task| task["data"].as_str().unwrap().to_owned()));
@@ -131,7 +138,10 @@ pub fn a_backup_under_load_restores_everything(runtime: &Runtime) {
         tasks.sort();
         assert_eq!(tasks, ["leased", "ready"]);
         let scoped = Channel { token: token.as_str().unwrap().to_owned(), ..plain.clone() };
-        assert_eq!([restored.publish(&scoped, "a").status, restored.get(&scoped.below("messages", "")).status], [200, 403]);
+        assert_eq!(
+            [restored.publish(&scoped, "a").status, restored.get(&scoped.below("messages", "")).status],
+            [200, 403]
+        );
         assert_eq!(restored.get(&revocations).json()["data"], server.get(&revocations).json()["data"]);
 
         assert_eq!(restored.get(&hook).json()["data"]["state"] == "disabled", !flags.is_empty());
@@ -174,7 +184,8 @@ pub fn bad_sources_and_targets_are_refused_and_nothing_is_left(runtime: &Runtime
 
 pub fn a_backup_through_a_symbolic_link_replaces_its_target(runtime: &Runtime) {
     let (scratch, server) = (Scratch::new(), runtime.start(&SETTINGS));
-    let [link, next, real, circle] = ["link", "volume/next", "volume/real", "circle"].map(|name| scratch.path().join(name));
+    let [link, next, real, circle] =
+        ["link", "volume/next", "volume/real", "circle"].map(|name| scratch.path().join(name));
     fs::create_dir(scratch.path().join("volume")).unwrap();
     for (target, link) in [(text(&next), &link), ("real", &next), ("circle", &circle)] {
         std::os::unix::fs::symlink(target, link).unwrap();
@@ -202,7 +213,8 @@ pub fn a_restore_keeps_the_cursors_of_tasks_and_feeds(runtime: &Runtime) {
     // The feed is full, so the last two messages wait.
     call(server, "PUT", "room:1", DURABLE);
     call(server, "PUT", "feed:all", r#"{"pattern":"work-queue","queue":{"size":1},"feed":{"channels":["room:*"]}}"#);
-    let mut cursors = Vec::from(["a", "b", "c"].map(|text| call(server, "POST", "room:1/messages", text)["cursor"].take()));
+    let mut cursors =
+        Vec::from(["a", "b", "c"].map(|text| call(server, "POST", "room:1/messages", text)["cursor"].take()));
     let queue = server.create(r#"{"pattern":"work-queue"}"#);
     let task = format!("tasks/{}", publish(server, &queue, "reminder"));
     back_up(runtime, server, &file).unwrap();
@@ -210,7 +222,12 @@ pub fn a_restore_keeps_the_cursors_of_tasks_and_feeds(runtime: &Runtime) {
 
     restore(runtime, &file, &target, &[]).unwrap();
     let restored = start_on(runtime, &target);
-    assert_eq!(until("the task is read", || restored.get(&queue.below(&task, "")).json()["data"]["data"].as_str().map(str::to_owned)), "reminder");
+    assert_eq!(
+        until("the task is read", || restored.get(&queue.below(&task, "")).json()["data"]["data"]
+            .as_str()
+            .map(str::to_owned)),
+        "reminder"
+    );
     cursors.push(call(&restored, "POST", "room:1/messages", "d")["cursor"].take());
     let mut copied = Vec::new();
     while copied.last() != cursors.last() {
@@ -243,7 +260,14 @@ pub fn a_restore_deletes_the_data_of_unlisted_channels(runtime: &Runtime) {
     publish(&server, &kept, "kept");
     publish(&server, &deleted, "deleted");
     stop(server);
-    assert!(std::process::Command::new("cp").arg("-r").args([source.join("partition-0"), store.clone()]).status().unwrap().success());
+    assert!(
+        std::process::Command::new("cp")
+            .arg("-r")
+            .args([source.join("partition-0"), store.clone()])
+            .status()
+            .unwrap()
+            .success()
+    );
     let server = start_on(runtime, &source);
     let bytes = |server: &Server| view(server)["storage"]["bytes"].as_u64().filter(|bytes| *bytes > 0);
     let before = until("the storage is open", || bytes(&server));
@@ -268,7 +292,13 @@ pub fn any_replica_is_backed_up_and_the_restored_cluster_grows(runtime: &Runtime
     publish(cluster.node(0), &channel, "start");
     let (replicas, others): (Vec<usize>, _) = until("three nodes vote", || {
         let storage = view(cluster.node(0))["storage"].take();
-        let votes = |id: &Value| storage["replicas"].as_array().unwrap().iter().any(|replica| replica["node"] == *id && replica["voter"] == true);
+        let votes = |id: &Value| {
+            storage["replicas"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .any(|replica| replica["node"] == *id && replica["voter"] == true)
+        };
         let found: (Vec<usize>, Vec<usize>) = (0..4).partition(|index| votes(&view(cluster.node(*index))["id"]));
         (found.0.len() == 3).then_some(found)
     });
@@ -327,7 +357,8 @@ pub fn a_node_among_released_ones_is_backed_up(runtime: &Runtime) {
     cluster.run_as(upgraded, *runtime);
     cluster.start(upgraded);
     cluster.ready();
-    let (released, file, target) = (cluster.node((upgraded + 1) % 3), scratch.path().join("b"), scratch.path().join("r"));
+    let (released, file, target) =
+        (cluster.node((upgraded + 1) % 3), scratch.path().join("b"), scratch.path().join("r"));
     let get = |node: &Server, path: &str| node.get(&format!("{path}auth={API_TOKEN}")).status;
     // Releases before `09994aa` have no backups.
     if view(released)["version"].as_u64().unwrap() >= 7 {

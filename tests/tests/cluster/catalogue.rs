@@ -124,9 +124,8 @@ pub fn tokens_are_valid_on_every_node_and_recovered_from_disk(runtime: &Runtime)
     let (listener, listens) = create(cluster.node(2), "receive");
     // Make enough changes to trigger a snapshot.
     let brief: Vec<String> = (0..40).map(|round| create(cluster.node(round % 3), "receive").0).collect();
-    let revoke = |server: &Server, id: &str| {
-        server.delete(&tokens.replace("/tokens?", &format!("/tokens/{id}?"))).status
-    };
+    let revoke =
+        |server: &Server, id: &str| server.delete(&tokens.replace("/tokens?", &format!("/tokens/{id}?"))).status;
     assert!(brief.iter().enumerate().all(|(round, id)| revoke(cluster.node(round % 3), id) == 200));
     for index in 0..3 {
         cluster.kill(index);
@@ -176,7 +175,9 @@ pub fn an_operator_recovers_the_survivor_of_a_lost_majority(runtime: &Runtime) {
         std::fs::create_dir_all(&dirs.0[lost]).unwrap();
     }
     let create = r#"{"pattern":"echo"}"#;
-    until("the last node cannot commit changes", || (cluster.node(2).post("/channels", create).status == 503).then_some(()));
+    until("the last node cannot commit changes", || {
+        (cluster.node(2).post("/channels", create).status == 503).then_some(())
+    });
     let left = cluster.node(2);
     let refused = until("the node notices that it is alone", || {
         let refused = left.post("/channels", create).problem(503);
@@ -184,7 +185,10 @@ pub fn an_operator_recovers_the_survivor_of_a_lost_majority(runtime: &Runtime) {
     });
     assert!(refused.contains("Nothing was changed") && refused.contains("1 of 3 voters"), "{refused}");
     let shown = view(left);
-    assert!(shown["reason"].as_str().unwrap().contains("POST /cluster/recover") && shown["leader"].is_null(), "{shown}");
+    assert!(
+        shown["reason"].as_str().unwrap().contains("POST /cluster/recover") && shown["leader"].is_null(),
+        "{shown}"
+    );
     assert!(shown["nodes"].as_array().unwrap().iter().all(|node| node["live"] == false), "{shown}");
     let figures = ["wrs_ready", "wrs_has_leader", "wrs_is_leader", "wrs_live_members", "wrs_members"];
     assert_eq!(figures.map(|name| left.metric(name)), [0, 0, 0, 0, 3]);

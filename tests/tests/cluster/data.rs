@@ -70,7 +70,9 @@ pub fn a_large_node_reserves_shard_0_for_its_links(runtime: &Runtime) {
     let mut clients = Vec::new();
     for (index, expected) in [(0, 1..8), (1, 0..7)] {
         let joined: Vec<Ws> = (0..CLIENTS).map(|_| cluster.node(index).join(&channel)).collect();
-        let shards = joined.iter().map(|client| u16::from_str_radix(&client.response.headers()["WRS-Client-Id"].to_str().unwrap()[16..20], 16).unwrap());
+        let shards = joined.iter().map(|client| {
+            u16::from_str_radix(&client.response.headers()["WRS-Client-Id"].to_str().unwrap()[16..20], 16).unwrap()
+        });
         assert_eq!(shards.collect::<BTreeSet<_>>(), expected.collect(), "node {index}");
         clients.extend(joined);
     }
@@ -226,7 +228,9 @@ pub fn client_count_and_countdown_are_cluster_wide(runtime: &Runtime) {
     until("the countdown runs on every node", || countdowns().iter().all(|left| *left < 58_500).then_some(()));
     clients[1].send("still here");
     assert_eq!(clients[2].text(), "still here");
-    until("the message resets the countdown on every node", || countdowns().iter().all(|left| *left > 58_500).then_some(()));
+    until("the message resets the countdown on every node", || {
+        countdowns().iter().all(|left| *left > 58_500).then_some(())
+    });
     for client in clients.drain(..5) {
         client.leave(1000);
     }
@@ -326,7 +330,9 @@ pub fn a_client_limit_is_exact_across_nodes(runtime: &Runtime) {
         drop(joined);
         until("all clients have left", || (server.clients(&channel) == 0).then_some(()));
         // The count comes from the clients' nodes, and can be ahead of the owner, which admits new clients.
-        let join = |node: &Server| until("there is room", || Ws::try_connect(node.stream(), node.port, &channel.path("")).ok());
+        let join = |node: &Server| {
+            until("there is room", || Ws::try_connect(node.stream(), node.port, &channel.path("")).ok())
+        };
         let again: Vec<Ws> = (0..LIMIT).map(|number| join(cluster.node(number % 3))).collect();
         assert_eq!(server.ask(&channel.path(""), &[]).status, 429);
         drop(again);

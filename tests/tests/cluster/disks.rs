@@ -15,7 +15,13 @@ const CREATE: &str = r#"{"pattern":"echo"}"#;
 /// Checks a temporary disk fault: the node reports the cause, the others continue without it, and it rejoins by itself.
 ///
 /// `inject` causes the fault, `heal` clears it, and `expected` is the text that the node must report.
-fn disk_pauses(place: (Dirs, Cluster), leads: bool, harm: impl Fn(&Server, usize), mend: impl Fn(&Server, usize), says: &str) {
+fn disk_pauses(
+    place: (Dirs, Cluster),
+    leads: bool,
+    harm: impl Fn(&Server, usize),
+    mend: impl Fn(&Server, usize),
+    says: &str,
+) {
     let (_dirs, cluster) = place;
     let index = if leads { cluster.leader() } else { cluster.follower() };
     let others: Vec<usize> = cluster.up().into_iter().filter(|other| *other != index).collect();
@@ -145,7 +151,9 @@ fn disk_fails(place: (Dirs, Cluster), leads: bool, disk: &BrokenDisk, call: &str
     // Requests in flight were refused (503) or had an unknown outcome (504). Later ones got no response (0).
     assert!(created_there.refused.keys().all(|status| matches!(status, 0 | 503 | 504)), "{:?}", created_there.refused);
     let told = created_there.refused;
-    println!("a disk that failed ended its node within {took:?}, the others were ready after {ready:?}; there: {told:?}");
+    println!(
+        "a disk that failed ended its node within {took:?}, the others were ready after {ready:?}; there: {told:?}"
+    );
     created.ids.extend(created_there.ids);
     here[0].send("still here");
     assert!(here.iter_mut().all(|client| client.text() == "still here"));
@@ -213,7 +221,8 @@ pub fn changes_that_race_with_a_full_disk_are_refused_with_that_reason(runtime: 
     let dirs = Dirs(vec![dir(runtime, "full-race", 0)]);
     let data = format!("WRS_DATA_DIR={}", dirs.0[0].display());
     let node = runtime.start(&[&data, "sh:trap '' XFSZ"]);
-    let await_change = || until("the node accepts changes", || (node.post("/channels", CREATE).status == 201).then_some(()));
+    let await_change =
+        || until("the node accepts changes", || (node.post("/channels", CREATE).status == 201).then_some(()));
     await_change();
     let refusals: Vec<String> = thread::scope(|scope| {
         let disk = scope.spawn(|| {

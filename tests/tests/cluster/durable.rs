@@ -51,7 +51,9 @@ pub fn texts(server: &Server, channel: &Channel) -> Vec<String> {
     let (mut texts, mut since) = (Vec::new(), "all".to_owned());
     loop {
         let page = page(server, channel, &since);
-        texts.extend(page["data"].as_array().unwrap().iter().map(|message| message["data"].as_str().unwrap().to_owned()));
+        texts.extend(
+            page["data"].as_array().unwrap().iter().map(|message| message["data"].as_str().unwrap().to_owned()),
+        );
         if page["more"] != true {
             return texts;
         }
@@ -219,7 +221,9 @@ pub fn an_operator_recovers_from_the_last_replica(runtime: &Runtime) {
     }
     let refusal = cluster.node(1).post("/cluster/storage/recover", "").problem(409);
     assert!(refusal.starts_with("The storage was not recovered"), "{refusal}");
-    until("the recovery succeeds", || (cluster.node(0).post("/cluster/storage/recover", "").status == 200).then_some(()));
+    until("the recovery succeeds", || {
+        (cluster.node(0).post("/cluster/storage/recover", "").status == 200).then_some(())
+    });
     await_voters(&cluster, 3);
     assert_eq!(page(cluster.node(1), &channel, &cursor)["resume"], "gap");
     publish(cluster.node(2), &channel, "new");

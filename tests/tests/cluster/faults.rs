@@ -128,7 +128,11 @@ pub fn work_is_done_once_or_its_sender_is_notified_when_an_owner_dies(runtime: &
             count += sent.count;
             if sent.closed.is_none() {
                 let missing: Vec<u64> = (0..sent.count).filter(|n| !all.contains(&(name.clone(), *n))).collect();
-                assert!(missing.is_empty(), "of {} messages from {name}, {missing:?} are missing, and the sender was not notified", sent.count);
+                assert!(
+                    missing.is_empty(),
+                    "of {} messages from {name}, {missing:?} are missing, and the sender was not notified",
+                    sent.count
+                );
             }
         }
     }
@@ -242,7 +246,11 @@ pub fn flapping_links_lose_and_duplicate_nothing(runtime: &Runtime) {
     let (mut told, mut count, mut gap) = (0, 0, Duration::ZERO);
     for (index, (load, channel)) in loads.iter_mut().zip(shared.iter().chain(&pulled)).enumerate() {
         let sent = load.stop();
-        if index < 3 { load.all_heard(&sent) } else { load.all_taken(&sent) }
+        if index < 3 {
+            load.all_heard(&sent)
+        } else {
+            load.all_taken(&sent)
+        }
         let heard = load.end(cluster.node(0), channel);
         let mut all = BTreeSet::new();
         for heard in &heard {
@@ -251,7 +259,7 @@ pub fn flapping_links_lose_and_duplicate_nothing(runtime: &Runtime) {
             told += u32::from(heard.code != Some(4404));
             assert!(matches!(heard.code, Some(1012 | 4404)), "{:?}", heard.code);
             for message in heard.all() {
-                assert!(index < 3 || all.insert(message.clone()) , "{message:?} was delivered twice");
+                assert!(index < 3 || all.insert(message.clone()), "{message:?} was delivered twice");
             }
         }
         for (name, sent) in &sent {
@@ -279,7 +287,8 @@ pub fn garbage_on_the_cluster_port_is_harmless(runtime: &Runtime) {
     let term = view(cluster.node(0))["term"].clone();
     let channel = cluster.node(0).channel("pub-sub");
     let mut clients = cluster.spread(&channel, 6, "");
-    let garbage: [&[u8]; 6] = [b"", b"\0", b"GET / HTTP/1.1\r\n\r\n", &[0xff; 4096], &[0; 65_536], &[0x16, 3, 1, 2, 0, 1]];
+    let garbage: [&[u8]; 6] =
+        [b"", b"\0", b"GET / HTTP/1.1\r\n\r\n", &[0xff; 4096], &[0; 65_536], &[0x16, 3, 1, 2, 0, 1]];
     let mut held = Vec::new();
     for server in cluster.running() {
         for bytes in garbage {
@@ -362,7 +371,11 @@ fn joined_under_load(runtime: &Runtime, pattern: &str) {
     assert_eq!(created.refused.len(), 0, "{:?}", created.refused);
     for (load, channel) in loads.iter_mut().zip(&channels) {
         let sent = load.stop();
-        if to_all { load.all_heard(&sent) } else { load.all_taken(&sent) }
+        if to_all {
+            load.all_heard(&sent)
+        } else {
+            load.all_taken(&sent)
+        }
         let heard = load.end(cluster.node(fourth), channel);
         let mut all = BTreeSet::new();
         for heard in &heard {
@@ -402,7 +415,11 @@ pub fn a_stopped_node_leaves(runtime: &Runtime) {
     let took = start.elapsed();
     cluster.ready();
     for server in cluster.running() {
-        assert_eq!(view(server)["nodes"].as_array().unwrap().len(), 2, "a stopped in-memory node is no longer a member");
+        assert_eq!(
+            view(server)["nodes"].as_array().unwrap().len(),
+            2,
+            "a stopped in-memory node is no longer a member"
+        );
         assert!(server.look(&channel).is_some());
     }
     println!("the leader left within {took:?}, all were ready after {:?}", start.elapsed());
@@ -437,7 +454,9 @@ pub fn the_last_of_two_nodes_continues(runtime: &Runtime) {
     let dead = cluster.leader();
     let left = 1 - dead;
     cluster.kill(dead);
-    until("the node reports that it is unavailable", || (cluster.node(left).get("/readyz").status == 503).then_some(()));
+    until("the node reports that it is unavailable", || {
+        (cluster.node(left).get("/readyz").status == 503).then_some(())
+    });
     thread::sleep(out_after());
     assert_eq!(cluster.node(left).post("/channels", r#"{"pattern":"echo"}"#).status, 503);
     cluster.start(dead);

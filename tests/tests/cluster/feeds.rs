@@ -53,7 +53,9 @@ impl Consumer {
         for record in page["data"].as_array().unwrap() {
             let source = record["source"]["channel"].as_str().unwrap_or_default().to_owned();
             match record["name"].as_str() {
-                Some("wrs.feed.resync") => self.occupied = channels(&call(cluster, "GET", &format!("{FEED}/occupancy"), ""), "channel"),
+                Some("wrs.feed.resync") => {
+                    self.occupied = channels(&call(cluster, "GET", &format!("{FEED}/occupancy"), ""), "channel")
+                }
                 Some("wrs.feed.occupied") => _ = self.occupied.insert(source),
                 Some("wrs.feed.vacated") => _ = self.occupied.remove(&source),
                 _ => {}
@@ -102,7 +104,10 @@ fn messages_survive_kills(runtime: &Runtime, nodes: usize) {
             let port = ports.lock().unwrap()[number % nodes];
             let answer = attempt(port, "POST", &with_token(&format!("/channels/{source}/messages")), &text);
             if let Some(receipt) = answer.filter(|answer| answer.status == 200).map(|answer| answer.json()) {
-                confirmed.lock().unwrap().insert((source, receipt["data"]["cursor"].as_str().unwrap().to_owned()), text);
+                confirmed
+                    .lock()
+                    .unwrap()
+                    .insert((source, receipt["data"]["cursor"].as_str().unwrap().to_owned()), text);
                 count.fetch_add(1, Ordering::Relaxed);
             }
             thread::sleep(std::time::Duration::from_millis(10));
@@ -130,8 +135,10 @@ fn messages_survive_kills(runtime: &Runtime, nodes: usize) {
     until("the feed has every confirmed message", || {
         let (mut copies, mut ends) = (BTreeMap::new(), BTreeMap::new());
         for record in &consumer.catch_up(&cluster).records {
-            let [source, cursor] = ["channel", "cursor"].map(|field| record["source"][field].as_str().unwrap().to_owned());
-            let (offset, end) = (cursor.split_once('-').unwrap().1.parse::<u64>().unwrap(), ends.entry(source.clone()).or_insert(0));
+            let [source, cursor] =
+                ["channel", "cursor"].map(|field| record["source"][field].as_str().unwrap().to_owned());
+            let (offset, end) =
+                (cursor.split_once('-').unwrap().1.parse::<u64>().unwrap(), ends.entry(source.clone()).or_insert(0));
             assert!(offset <= *end + 1, "the first copy of {record} follows offset {end}");
             *end = offset.max(*end);
             copies.insert((source, cursor), record["data"].as_str().unwrap());
@@ -161,7 +168,9 @@ fn occupancy_converges(runtime: &Runtime, nodes: usize) {
         consumer.await_connections(&cluster, nodes);
         cluster.kill(node);
         until("the source is vacated", || {
-            let is_vacated = |record: &Value| record["name"] == "wrs.feed.vacated" && record["source"]["channel"] == format!("user:first{node}");
+            let is_vacated = |record: &Value| {
+                record["name"] == "wrs.feed.vacated" && record["source"]["channel"] == format!("user:first{node}")
+            };
             consumer.catch_up(&cluster).records.iter().any(is_vacated).then_some(())
         });
         restart(&mut cluster, &[node]);
@@ -193,7 +202,9 @@ fn a_webhook_outlives_its_sources(runtime: &Runtime, nodes: usize) {
         call(&cluster, "POST", "/channels/brief:a/messages", text);
         let is_copied = |record: &Value| record["data"] == text && record["source"]["channel"] == "brief:a";
         until("the webhook has the message", || received.lock().unwrap().iter().any(is_copied).then_some(()));
-        until("the source expires", || (cluster.node(0).get(&with_token("/channels/brief:a")).status == 404).then_some(()));
+        until("the source expires", || {
+            (cluster.node(0).get(&with_token("/channels/brief:a")).status == 404).then_some(())
+        });
     }
 }
 
@@ -225,7 +236,8 @@ pub fn no_feed_is_created_beside_a_released_node(runtime: &Runtime) {
         cluster.start(index);
     }
     cluster.ready();
-    let settings = json!({"pattern": "pub-sub", "history": true, "feed": {"channels": "user:*", "events": "occupancy"}});
+    let settings =
+        json!({"pattern": "pub-sub", "history": true, "feed": {"channels": "user:*", "events": "occupancy"}});
     let refused = cluster.node(1).send("PUT", &with_token(FEED), &[], &settings.to_string());
     assert!(refused.status == 503 && refused.text().contains("feeds"), "{}", refused.text());
     // A release that has named channels but no feeds ignores the `feed` field, as its response shows.

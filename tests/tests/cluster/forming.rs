@@ -205,7 +205,9 @@ pub fn a_join_with_mismatched_settings_is_refused_without_effect(runtime: &Runti
     assert!(length.contains("WRS_ID_LENGTH"), "{length}");
     assert!(start.elapsed() < AT_ONCE, "a permanent error is reported immediately, not after {:?}", start.elapsed());
     // Both ends log the reason.
-    for (index, why) in [(0, "WRS_CLUSTER_SECRET"), (0, "WRS_ID_LENGTH"), (1, "WRS_CLUSTER_SECRET"), (2, "WRS_ID_LENGTH")] {
+    for (index, why) in
+        [(0, "WRS_CLUSTER_SECRET"), (0, "WRS_ID_LENGTH"), (1, "WRS_CLUSTER_SECRET"), (2, "WRS_ID_LENGTH")]
+    {
         let is_reason = |line: &String| line.contains("link-refused") && line.contains(why);
         until(&format!("node {index} logs {why}"), || cluster.node(index).log().into_iter().find(is_reason));
     }

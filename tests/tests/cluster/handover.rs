@@ -115,7 +115,9 @@ pub fn readers_see_no_gap_when_two_nodes_are_removed_at_once(runtime: &Runtime) 
                 ports.set(index, 0);
                 let path = format!("/cluster/{}", view(cluster.node(index))["id"].as_str().unwrap());
                 let port = cluster.node(0).port;
-                scope.spawn(move || assert_eq!(wrs_tests::real::attempt(port, "DELETE", &path, "").unwrap().status, 200));
+                scope.spawn(move || {
+                    assert_eq!(wrs_tests::real::attempt(port, "DELETE", &path, "").unwrap().status, 200)
+                });
             }
         });
         for index in 3..5 {

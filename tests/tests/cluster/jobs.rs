@@ -141,7 +141,8 @@ impl Run {
         while !self.is_over.load(SeqCst) {
             let asked = Instant::now();
             let tasks = self.post(&mut conn, &self.channel.below("leases", "&limit=4&wait=200ms"), "", "")?;
-            let tasks: Vec<_> = tasks["data"].as_array().unwrap().iter().map(|task| self.on_leased(task, asked)).collect();
+            let tasks: Vec<_> =
+                tasks["data"].as_array().unwrap().iter().map(|task| self.on_leased(task, asked)).collect();
             for (number, lease) in tasks {
                 done += 1;
                 if done > JOBS_PER_WORKER {
@@ -149,7 +150,8 @@ impl Run {
                     return None;
                 }
                 let command = self.work_on(number);
-                let response = self.post(&mut conn, &self.channel.below(&format!("leases/{lease}/{command}"), ""), "", "")?;
+                let response =
+                    self.post(&mut conn, &self.channel.below(&format!("leases/{lease}/{command}"), ""), "", "")?;
                 if command == "ack" {
                     assert!(response["code"].is_null(), "{response}");
                     self.on_acked(number);
@@ -241,7 +243,8 @@ fn run_jobs(runtime: &Runtime, nodes: usize, total: u64, kills: u64) {
             // Producers and workers are both busy at each kill.
             run.job_limit.store(step * kill + step / 2, SeqCst);
             until("producers have advanced", || (run.next_job.load(SeqCst) >= step * kill).then_some(()));
-            let victims: Vec<_> = (0..nodes).filter(|index| kill % 2 == 0 || *index == kill as usize / 2 % nodes).collect();
+            let victims: Vec<_> =
+                (0..nodes).filter(|index| kill % 2 == 0 || *index == kill as usize / 2 % nodes).collect();
             for index in &victims {
                 run.ports[*index].store(0, SeqCst);
                 cluster.kill(*index);

@@ -21,7 +21,8 @@ fn manage(server: &Server, method: &str, path: &str, body: &str) -> Response {
 /// Runs `call` for each node at the same time, twice.
 fn race<T: Send>(cluster: &Cluster, call: impl Fn(&Server) -> T + Sync) -> Vec<T> {
     thread::scope(|scope| {
-        let threads: Vec<_> = cluster.running().chain(cluster.running()).map(|server| scope.spawn(|| call(server))).collect();
+        let threads: Vec<_> =
+            cluster.running().chain(cluster.running()).map(|server| scope.spawn(|| call(server))).collect();
         threads.into_iter().map(|thread| thread.join().unwrap()).collect()
     })
 }
@@ -50,7 +51,8 @@ pub fn names_and_revocations_are_replicated_and_recovered_from_disk(runtime: &Ru
             }
         }
     }
-    let revocation = manage(cluster.node(1), "POST", "/revocations", r#"{"user":"ada","ban":"1h"}"#).json()["data"].clone();
+    let revocation =
+        manage(cluster.node(1), "POST", "/revocations", r#"{"user":"ada","ban":"1h"}"#).json()["data"].clone();
     let ids: Vec<Value> = (0..10).map(|number| put_everywhere(&cluster, &format!("game:{number}"))).collect();
     for index in 0..3 {
         cluster.kill(index);

@@ -13,7 +13,9 @@ fn call(server: &Server, method: &str, path: &str, body: &str) -> Response {
 
 /// Repeats a request until every node has contributed to the response. On a busy machine a node may be late.
 fn complete(server: &Server, method: &str, path: &str, body: &str) -> Value {
-    until("all nodes respond", || Some(call(server, method, path, body).json()).filter(|response| response["missing"] == json!([])))
+    until("all nodes respond", || {
+        Some(call(server, method, path, body).json()).filter(|response| response["missing"] == json!([]))
+    })
 }
 
 fn column(list: &Value, field: &str) -> Vec<String> {

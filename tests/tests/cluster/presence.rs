@@ -52,7 +52,9 @@ impl Member {
                 let mut users = told.lock().unwrap();
                 match message["event"].as_str().unwrap() {
                     "pusher_internal:member_added" => assert!(users.insert(user), "{text}: was there"),
-                    "pusher_internal:member_removed" => assert!(users.remove(&user), "{text}: the user was not a member"),
+                    "pusher_internal:member_removed" => {
+                        assert!(users.remove(&user), "{text}: the user was not a member")
+                    }
                     _ => panic!("{text}"),
                 }
             }

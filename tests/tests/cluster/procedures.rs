@@ -31,7 +31,8 @@ impl Traffic {
         for number in (0..100_000).take_while(|_| !self.is_over.load(Ordering::Relaxed)) {
             let ports = self.ports.lock().unwrap().clone();
             let text = number.to_string();
-            if attempt(ports[number % ports.len()], "POST", path, &text).is_some_and(|response| response.status == 200) {
+            if attempt(ports[number % ports.len()], "POST", path, &text).is_some_and(|response| response.status == 200)
+            {
                 self.confirmed.lock().unwrap().push(text);
             }
             std::thread::sleep(Duration::from_millis(50));
@@ -112,7 +113,9 @@ impl Site {
                     self.cluster.start(target);
                     self.update_ports();
                 }
-                "# Mount the new, empty disk at WRS_DATA_DIR." => std::fs::remove_dir_all(&self.dirs.0[target]).unwrap(),
+                "# Mount the new, empty disk at WRS_DATA_DIR." => {
+                    std::fs::remove_dir_all(&self.dirs.0[target]).unwrap()
+                }
                 _ => {
                     let output = self.shell(asked, &id, line);
                     assert!(output.status.success(), "{line}: {output:?}\n{}", self.cluster.logs());

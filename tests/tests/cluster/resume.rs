@@ -293,7 +293,8 @@ impl Seen {
             self.take(message["cursor"].as_str().unwrap(), message["data"].as_str().unwrap());
         }
         if answer["cursor"] != self.at.as_str() {
-            self.faults.push(format!("the next page begins at {}, but {} is the last message", answer["cursor"], self.at));
+            self.faults
+                .push(format!("the next page begins at {}, but {} is the last message", answer["cursor"], self.at));
         }
     }
 }
@@ -348,7 +349,10 @@ pub fn home_of(cluster: &Cluster, channel: &Channel) -> usize {
         let life = ClientId::parse(&cluster.node(index).join(&probe).id()).unwrap().life;
         let node = NodeId(index as u64);
         let address = NodeAddress::parse("127.0.0.1:1").unwrap();
-        members.apply(&NodeChange::Join { node, member: Member { incarnation: 1, address, shards: 1, version: 1, life: None } });
+        members.apply(&NodeChange::Join {
+            node,
+            member: Member { incarnation: 1, address, shards: 1, version: 1, life: None },
+        });
         members.apply(&NodeChange::Live { node, life });
     }
     let id = ChannelId::parse(&channel.id, channel.id.len() / 2).unwrap();
@@ -366,7 +370,8 @@ fn homes_are_killed(runtime: &Runtime, readers: u64, kills: usize) {
     let began = Instant::now();
     let (seen, receipts) = thread::scope(|scope| {
         let (ports, channel, start, stop) = (&ports, &channel, &start[..], &stop);
-        let reading: Vec<_> = (0..readers).map(|number| scope.spawn(move || reader(number, ports, channel, start))).collect();
+        let reading: Vec<_> =
+            (0..readers).map(|number| scope.spawn(move || reader(number, ports, channel, start))).collect();
         let sending: Vec<_> = (0..2)
             .map(|sender| {
                 scope.spawn(move || {
@@ -456,7 +461,8 @@ struct Browser {
 }
 
 fn browser(number: u64, ports: &Ports, channel: &Channel, there: &AtomicU64) -> Browser {
-    let (mut browser, mut random, mut retry, mut last_id) = (Browser::default(), Random::of(number), 3_000, String::new());
+    let (mut browser, mut random, mut retry, mut last_id) =
+        (Browser::default(), Random::of(number), 3_000, String::new());
     let mut left: Option<Instant> = None;
     loop {
         let field = if last_id.is_empty() { String::new() } else { format!("Last-Event-ID: {last_id}\r\n") };
@@ -514,7 +520,8 @@ fn nodes_are_restarted(runtime: &Runtime, browsers: u64, restarts: usize) {
     let (ports, there, stop) = (Ports::of(&cluster), AtomicU64::new(0), AtomicU64::new(0));
     let (seen, sent) = thread::scope(|scope| {
         let (ports, channel, there, stop) = (&ports, &channel, &there, &stop);
-        let reading: Vec<_> = (0..browsers).map(|number| scope.spawn(move || browser(number, ports, channel, there))).collect();
+        let reading: Vec<_> =
+            (0..browsers).map(|number| scope.spawn(move || browser(number, ports, channel, there))).collect();
         until("all browsers are connected", || (there.load(Ordering::SeqCst) >= browsers).then_some(()));
         let sending = scope.spawn(move || {
             let (mut random, mut count) = (Random::of(7), 0);
@@ -556,7 +563,9 @@ fn nodes_are_restarted(runtime: &Runtime, browsers: u64, restarts: usize) {
             returns += 1;
         }
     }
-    println!("{browsers} clients, {restarts} restarts: {returns} returns, the longest after {longest:?}, by second {seconds:?}; {sent} messages, none missed");
+    println!(
+        "{browsers} clients, {restarts} restarts: {returns} returns, the longest after {longest:?}, by second {seconds:?}; {sent} messages, none missed"
+    );
     assert!(returns >= browsers as usize / 4, "only {returns} browsers had to reconnect");
     let most = seconds.values().copied().max().unwrap_or_default();
     assert!(most <= returns / 2, "the browsers reconnect all at once: {seconds:?}");

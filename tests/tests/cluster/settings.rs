@@ -22,7 +22,10 @@ fn expect(server: &Server, ids: &[Value], differs: [&[&str]; 3]) {
             rows.iter().all(|row| response["data"]["settings"].as_array().unwrap().contains(row)).then_some(())
         });
     }
-    let gauge = format!("\nwrs_nodes_with_other_settings {}\n", differs.iter().filter(|differences| !differences.is_empty()).count());
+    let gauge = format!(
+        "\nwrs_nodes_with_other_settings {}\n",
+        differs.iter().filter(|differences| !differences.is_empty()).count()
+    );
     until("the gauge follows", || server.get(&format!("/metrics?auth={TOKEN}")).text().contains(&gauge).then_some(()));
 }
 

@@ -31,7 +31,9 @@ fn insist(port: u16, method: &str, path: &str) -> Value {
 fn add(server: &Server, queue: &Channel, number: usize) -> String {
     let (path, text) = (queue.below("messages", &format!("&group=g{}", number % 3)), number.to_string());
     until("the task is added", || {
-        server.send("POST", &path, &[("Idempotency-Key", &text)], &text).json()["data"]["cursor"].as_str().map(str::to_owned)
+        server.send("POST", &path, &[("Idempotency-Key", &text)], &text).json()["data"]["cursor"]
+            .as_str()
+            .map(str::to_owned)
     })
 }
 
@@ -89,11 +91,15 @@ pub fn pushed_tasks_and_reports_survive_the_loss_of_every_node_in_turn(runtime: 
         recorded.entry(task["group"].as_str().unwrap().to_owned()).or_default().push(number);
         Some(if number % 10 == 7 { "422 Unprocessable Content\r\nWRS-Dead: true" } else { "204 No Content" })
     });
-    let (_dirs, mut cluster) = with_disks(runtime, "tasks-push", 3, &[&SETTINGS[..], &["WRS_NODE_SNAPSHOT_LENGTH=2"]].concat());
+    let (_dirs, mut cluster) =
+        with_disks(runtime, "tasks-push", 3, &[&SETTINGS[..], &["WRS_NODE_SNAPSHOT_LENGTH=2"]].concat());
     let reports = cluster.node(0).create(DURABLE);
     let queue = cluster.node(0).create(r#"{"pattern":"work-queue"}"#);
-    let (path, settings) = (format!("{}?auth={API_TOKEN}", queue.resource()), json!({"queue": {"deadLetters": reports.id}}));
-    until("the settings are changed", || (cluster.node(0).send("PATCH", &path, &[], &settings.to_string()).status == 200).then_some(()));
+    let (path, settings) =
+        (format!("{}?auth={API_TOKEN}", queue.resource()), json!({"queue": {"deadLetters": reports.id}}));
+    until("the settings are changed", || {
+        (cluster.node(0).send("PATCH", &path, &[], &settings.to_string()).status == 200).then_some(())
+    });
     let hook = json!({"url": receiver.url, "concurrency": 3, "timeout": "2s"});
     assert_eq!(cluster.node(1).post(&queue.below("hooks", ""), &hook.to_string()).status, 201);
     for lost in 0..3 {
@@ -111,7 +117,9 @@ pub fn pushed_tasks_and_reports_survive_the_loss_of_every_node_in_turn(runtime: 
     let received = received.lock().unwrap();
     assert!(received.values().all(|numbers| numbers.is_sorted()), "{received:?}");
     assert_eq!(received.values().flatten().collect::<BTreeSet<_>>().len(), 60);
-    until("every dead letter is reported", || (BTreeSet::from_iter(texts(cluster.node(0), &reports)).len() == 6).then_some(()));
+    until("every dead letter is reported", || {
+        (BTreeSet::from_iter(texts(cluster.node(0), &reports)).len() == 6).then_some(())
+    });
     for server in cluster.running() {
         let hook = insist(server.port, "GET", &queue.below("hooks", ""))[0].take();
         assert_eq!(["concurrency", "inFlight", "lag"].map(|field| hook[field].as_u64()), [3, 0, 0].map(Some));
@@ -166,7 +174,8 @@ pub fn a_released_node_keeps_the_new_features_off(runtime: &Runtime) {
     cluster.ready();
     // The tasks from before the upgrade can be read and cancelled too.
     for (method, path, body) in &requests {
-        let status = until(path, || Some(cluster.node(0).send(method, path, &[], body).status).filter(|status| *status != 503));
+        let status =
+            until(path, || Some(cluster.node(0).send(method, path, &[], body).status).filter(|status| *status != 503));
         assert!(status < 300, "{path}: {status}");
     }
 }
@@ -190,7 +199,22 @@ pub fn the_group_filter_waits_for_released_nodes_and_then_keeps_them_out(runtime
     let group = insist(port, "GET", &queue.below("tasks", ""))[0]["group"].as_str().unwrap().to_owned();
     let cancel = |server: &Server| {
         let url = format!("http://127.0.0.1:{}", server.port);
-        exit_of(*runtime, &["tasks", "cancel", &queue.id, &queue.token, "all", "--state", "blocked", "--group", &group, "--url", &url])
+        exit_of(
+            *runtime,
+            &[
+                "tasks",
+                "cancel",
+                &queue.id,
+                &queue.token,
+                "all",
+                "--state",
+                "blocked",
+                "--group",
+                &group,
+                "--url",
+                &url,
+            ],
+        )
     };
     for server in cluster.running() {
         let (code, _, error) = cancel(server);
@@ -206,7 +230,10 @@ pub fn the_group_filter_waits_for_released_nodes_and_then_keeps_them_out(runtime
     cluster.run_as(2, *runtime);
     cluster.start(2);
     cluster.ready();
-    assert_eq!(until("the group is cancelled", || Some(cancel(cluster.node(2))).filter(|outcome| outcome.0 == Some(0))).1, "2\n");
+    assert_eq!(
+        until("the group is cancelled", || Some(cancel(cluster.node(2))).filter(|outcome| outcome.0 == Some(0))).1,
+        "2\n"
+    );
     assert_eq!(insist(port, "GET", &queue.below("tasks", "&state=blocked")).as_array().unwrap().len(), 4);
 
     let scratch = Scratch::new();

@@ -8,7 +8,9 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::Duration;
 
-use wrs_tests::real::{Channel, Cluster, Got, Kind, Receiver, Response, Runtime, Scratch, Server, attempt, until, view};
+use wrs_tests::real::{
+    Channel, Cluster, Got, Kind, Receiver, Response, Runtime, Scratch, Server, attempt, until, view,
+};
 
 use crate::load::{Creator, DEFAULT_TIMES, Load, ids};
 use crate::upgrade_durable::{CLOSABLE_UPDATES_SINCE, DurableTraffic};
@@ -60,7 +62,8 @@ fn names_are_refused(cluster: &Cluster, index: usize) {
 fn durable_channels_are_refused(cluster: &Cluster, index: usize) {
     if index == 1 {
         let older = view(cluster.node(2))["id"].as_str().unwrap().to_owned();
-        for fields in [r#""work-queue""#, r#""pub-sub","durable":true"#, r#""pub-sub","history":true,"closable":true"#] {
+        for fields in [r#""work-queue""#, r#""pub-sub","durable":true"#, r#""pub-sub","history":true,"closable":true"#]
+        {
             let why = cluster.node(0).post("/channels", &format!(r#"{{"pattern":{fields}}}"#)).problem(503);
             assert!(why.contains(&older), "{fields}: {why}");
         }
@@ -86,7 +89,9 @@ fn webhook_options_are_refused(cluster: &Cluster, index: usize) {
 /// Checks that a history can be created once all nodes are upgraded.
 #[track_caller]
 fn newer_is_created(cluster: &Cluster) {
-    until("all nodes know that all support the newer version", || (create_newer(cluster.node(1)).status == 201).then_some(()));
+    until("all nodes know that all support the newer version", || {
+        (create_newer(cluster.node(1)).status == 201).then_some(())
+    });
     assert!(cluster.running().all(|server| server.get("/healthz").status == 200), "no node stops because of it");
 }
 
@@ -117,7 +122,11 @@ fn released_nodes_are_replaced(runtime: &Runtime, own: &[String]) {
     let has_storage = released_version >= DURABLE_SINCE;
     let mut traffic = (has_storage && !own.is_empty()).then(|| DurableTraffic::new(&cluster));
     each_is_replaced(&mut cluster, |cluster, index| {
-        if has_histories { history_crosses_versions(cluster) } else { newer_is_refused(cluster, index) }
+        if has_histories {
+            history_crosses_versions(cluster)
+        } else {
+            newer_is_refused(cluster, index)
+        }
         if !has_storage {
             names_are_refused(cluster, index);
             if !own.is_empty() {
@@ -179,7 +188,8 @@ fn history_crosses_versions(cluster: &Cluster) {
 /// An upgrade can be rolled back as long as the cluster uses no feature that the released version lacks.
 #[track_caller]
 fn released_node_joins(cluster: &mut Cluster, runtime: &Runtime, settings: &[&str]) {
-    let late = cluster.add_place(&Runtime { kind: Kind::Released, ..*runtime }, &[&DEFAULT_TIMES[..], settings].concat());
+    let late =
+        cluster.add_place(&Runtime { kind: Kind::Released, ..*runtime }, &[&DEFAULT_TIMES[..], settings].concat());
     cluster.start(late);
     let response = cluster.node(late).post(&format!("/cluster/join/{}", cluster.address(0)), "");
     assert_eq!(response.status, 200, "{}", response.text());
@@ -262,7 +272,11 @@ struct Came {
 fn settle(server: &Server, pattern: &str, channel: &Channel, load: &mut Load) -> Came {
     let to_all = pattern == "pub-sub";
     let sent = load.stop();
-    if to_all { load.all_heard(&sent) } else { load.all_taken(&sent) }
+    if to_all {
+        load.all_heard(&sent)
+    } else {
+        load.all_taken(&sent)
+    }
     until("the channel is deleted", || {
         let answer = attempt(server.port, "DELETE", &channel.resource(), "")?;
         matches!(answer.status, 200 | 404).then_some(())
@@ -283,7 +297,8 @@ fn settle(server: &Server, pattern: &str, channel: &Channel, load: &mut Load) ->
                 heard.whole(name, sent.count);
             }
         } else if told_receivers == 0 {
-            let missing: Vec<u64> = (0..sent.count).filter(|number| !taken.contains(&(name.clone(), *number))).collect();
+            let missing: Vec<u64> =
+                (0..sent.count).filter(|number| !taken.contains(&(name.clone(), *number))).collect();
             assert!(missing.is_empty(), "of {} from {name} miss {missing:?}", sent.count);
         }
     }

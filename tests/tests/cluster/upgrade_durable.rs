@@ -85,7 +85,8 @@ impl DurableTraffic {
         for server in cluster.running() {
             drop(self.hold_task(server));
         }
-        for (server, lease) in cluster.running().flat_map(|server| self.leases.iter().map(move |lease| (server, lease))) {
+        for (server, lease) in cluster.running().flat_map(|server| self.leases.iter().map(move |lease| (server, lease)))
+        {
             insist(server.port, &self.held.below(&format!("leases/{lease}/extend"), ""), "");
         }
         for server in cluster.running() {

@@ -35,7 +35,10 @@ pub fn retry_after_holds_when_the_primary_changes(runtime: &Runtime) {
     let mut cluster = Cluster::of(runtime, 3, &SETTINGS);
     let channels: Vec<_> = (0..8).map(|_| cluster.node(0).create(CHANNEL)).collect();
     for channel in &channels {
-        assert_eq!(cluster.node(0).post(&channel.below("hooks", ""), &json!({"url": receiver.url}).to_string()).status, 201);
+        assert_eq!(
+            cluster.node(0).post(&channel.below("hooks", ""), &json!({"url": receiver.url}).to_string()).status,
+            201
+        );
         assert_eq!(cluster.node(0).post(&channel.below("messages", ""), "x").status, 200);
         await_waiting(&cluster, channel);
         // Its receipt shows that the replica has everything that the primary sent before.
@@ -60,7 +63,8 @@ pub fn options_are_recovered_from_the_log_and_from_a_snapshot(runtime: &Runtime)
         let (receiver, calls) = recorder("204 No Content");
         let (_dirs, mut cluster) = Dirs::cluster(runtime, "webhook-options", &[&SETTINGS[..], &[snapshots]].concat());
         let channel = cluster.node(0).create(CHANNEL);
-        let fields = json!({"url": receiver.url, "format": "raw", "headers": {"X-Key": "k"}, "basicAuth": {"username": "a"}});
+        let fields =
+            json!({"url": receiver.url, "format": "raw", "headers": {"X-Key": "k"}, "basicAuth": {"username": "a"}});
         assert_eq!(cluster.node(1).post(&channel.below("hooks", ""), &fields.to_string()).status, 201);
         for _ in 0..30 {
             drop(cluster.node(0).create(CHANNEL));

@@ -79,7 +79,8 @@ pub fn a_mirror_follows_all_nodes_through_a_failure(runtime: &Runtime) {
 
 pub fn wildcards_are_refused_beside_a_released_node(runtime: &Runtime) {
     // The first release does not support the rule `manage`.
-    let rules = "WRS_AUTH_RESOURCES=POST:/channels$ GET:/channels$ DELETE:/channels(/[^/]*)?$ *:/reset *:/cluster *:/metrics";
+    let rules =
+        "WRS_AUTH_RESOURCES=POST:/channels$ GET:/channels$ DELETE:/channels(/[^/]*)?$ *:/reset *:/cluster *:/metrics";
     let mut cluster = Cluster::places(runtime, 3, &[SETTINGS[0], SETTINGS[1], rules]);
     for index in 0..2 {
         cluster.set(index, r#"WRS_NAMESPACES={"live":{"pattern":"pub-sub","wildcards":true}}"#);

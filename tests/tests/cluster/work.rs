@@ -140,8 +140,7 @@ impl Scene {
             Change::Comes => None,
         };
         let stays = (0..3).filter(|index| Some(*index) != goes).collect();
-        let channels: Vec<Channel> =
-            (0..CHANNELS).map(|number| channel(cluster.node(number % 3), pattern)).collect();
+        let channels: Vec<Channel> = (0..CHANNELS).map(|number| channel(cluster.node(number % 3), pattern)).collect();
         let loads = channels.iter().map(|_| Load::with_pace(PACE)).collect();
         Scene { cluster, change, goes, stays, channels, loads }
     }
@@ -206,7 +205,10 @@ impl Scene {
         let may_miss = self.change == Change::DiesWithClients;
         assert!(may_miss || missing.is_empty(), "of {count} messages from {name}, {missing:?} are missing");
         let after = count.saturating_sub(SURE);
-        assert!(missing.iter().all(|number| *number < after), "of {count} messages from {name}, {missing:?} are missing");
+        assert!(
+            missing.iter().all(|number| *number < after),
+            "of {count} messages from {name}, {missing:?} are missing"
+        );
         missing.len() as u64
     }
 }

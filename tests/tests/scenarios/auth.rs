@@ -19,7 +19,11 @@ pub fn the_api_token_is_accepted_in_every_location(runtime: &Runtime) {
     assert_eq!(create("", &[("Authorization", "Bearer s3cret-api")], ECHO), 201);
     assert_eq!(create("", &[("Authentification", "Bearer s3cret-api")], ECHO), 201);
     assert_eq!(create("", &[], r#"{"pattern":"echo","auth":"s3cret-api"}"#), 201);
-    assert_eq!(create("?auth=wrong", &[("Authorization", "Bearer s3cret-api")], ECHO), 201, "one valid token is enough");
+    assert_eq!(
+        create("?auth=wrong", &[("Authorization", "Bearer s3cret-api")], ECHO),
+        201,
+        "one valid token is enough"
+    );
     for (query, headers, body) in [
         ("", &[][..], ECHO),
         ("?auth=wrong", &[], ECHO),
@@ -127,7 +131,11 @@ pub fn a_bearer_counts_for_whichever_token_it_equals(runtime: &Runtime) {
     let own = format!("Bearer {token}");
     assert_eq!(server.ask(&format!("{path}?token={token}"), &[api]).status, 101);
     assert_eq!(server.ask(&format!("{path}?auth=s3cret-api"), &[("Authorization", &own)]).status, 101);
-    assert_eq!(server.ask(&path, &[("Authentification", api.1), ("Authorization", &own)]).status, 101, "one token in each header");
+    assert_eq!(
+        server.ask(&path, &[("Authentification", api.1), ("Authorization", &own)]).status,
+        101,
+        "one token in each header"
+    );
     let protocols = format!("wrs.auth.s3cret-api, wrs.token.{token}");
     assert_eq!(server.ask(&path, &[("Sec-WebSocket-Protocol", &protocols)]).status, 101);
     assert_eq!(server.ask(&path, &[api]).status, 401, "the API token opens no channel");

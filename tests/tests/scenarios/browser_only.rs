@@ -9,7 +9,10 @@ pub fn get_creates_and_deletes_channels(runtime: &Runtime) {
         assert_eq!(response.status, 201);
         let answer = response.json();
         let data = &answer["data"];
-        assert_eq!((&data["pattern"], &data["clientLimit"], &data["timeout"]), (&"pub-sub".into(), &3.into(), &5000.into()));
+        assert_eq!(
+            (&data["pattern"], &data["clientLimit"], &data["timeout"]),
+            (&"pub-sub".into(), &3.into(), &5000.into())
+        );
         let (id, token) = (data["id"].as_str().unwrap(), answer["token"].as_str().unwrap());
         assert_eq!(response.header("Location"), Some(format!("/channels/{id}").as_str()));
         let mut client = server.connect(&format!("/channels/{id}/connect?token={token}"), &[]);

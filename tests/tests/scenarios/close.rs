@@ -26,20 +26,20 @@ pub fn a_broken_frame_is_1002(runtime: &Runtime) {
     let channel = server.channel("pub-sub");
     let mut witness = server.join_as(&channel, "&echo=false");
     for bytes in [
-        &b"\x81\x05Hello"[..],             // unmasked
-        b"\xc1\x80\0\0\0\0",               // a reserved bit
-        b"\x83\x80\0\0\0\0",               // an unknown data opcode
-        b"\x8b\x80\0\0\0\0",               // an unknown control opcode
-        b"\x09\x80\0\0\0\0",               // a fragmented ping
-        b"\x89\xfe\x00\x7e\0\0\0\0",       // a ping of 126 bytes
-        b"\x80\x80\0\0\0\0",               // a continuation without a first fragment
-        b"\x01\x80\0\0\0\0\x81\x80\0\0\0\0", // a new message before the previous one ends
-        b"\x81\xfe\x00\x05\0\0\0\0Hello",  // a length that is not minimally encoded
+        &b"\x81\x05Hello"[..],                 // unmasked
+        b"\xc1\x80\0\0\0\0",                   // a reserved bit
+        b"\x83\x80\0\0\0\0",                   // an unknown data opcode
+        b"\x8b\x80\0\0\0\0",                   // an unknown control opcode
+        b"\x09\x80\0\0\0\0",                   // a fragmented ping
+        b"\x89\xfe\x00\x7e\0\0\0\0",           // a ping of 126 bytes
+        b"\x80\x80\0\0\0\0",                   // a continuation without a first fragment
+        b"\x01\x80\0\0\0\0\x81\x80\0\0\0\0",   // a new message before the previous one ends
+        b"\x81\xfe\x00\x05\0\0\0\0Hello",      // a length that is not minimally encoded
         b"\x82\xff\x80\0\0\0\0\0\0\0\0\0\0\0", // a length with the highest bit set
-        b"\x88\x81\0\0\0\0x",              // a close frame with a one-byte payload
-        b"\x88\x82\0\0\0\0\x03\xed",       // 1005, which must never be sent
+        b"\x88\x81\0\0\0\0x",                  // a close frame with a one-byte payload
+        b"\x88\x82\0\0\0\0\x03\xed",           // 1005, which must never be sent
         b"\x88\x82\0\0\0\0\x00\x00",
-        b"\x88\x82\0\0\0\0\x13\x88",       // 5000, which is out of range
+        b"\x88\x82\0\0\0\0\x13\x88", // 5000, which is out of range
     ] {
         let mut client = server.join(&channel);
         client.write(bytes);
@@ -59,9 +59,9 @@ pub fn text_that_is_not_utf_8_is_1007(runtime: &Runtime) {
         b"\x81\x82\0\0\0\0\xc0\xaf",
         b"\x81\x83\0\0\0\0\xed\xa0\x80",
         b"\x81\x81\0\0\0\0\xe2",
-        b"\x01\x81\0\0\0\0\xff",             // fails before the final fragment
+        b"\x01\x81\0\0\0\0\xff", // fails before the final fragment
         b"\x01\x81\0\0\0\0\xe2\x80\x81\0\0\0\0\x28",
-        b"\x88\x83\0\0\0\0\x03\xe8\xff",     // a close reason that is not UTF-8
+        b"\x88\x83\0\0\0\0\x03\xe8\xff", // a close reason that is not UTF-8
     ] {
         let mut client = server.join(&channel);
         client.write(bytes);

@@ -131,12 +131,18 @@ pub fn an_edited_namespace_is_reported_at_startup_and_applied_by_update(runtime:
     project.write("wrs.toml", &format!("{plain}durable = true\n"));
     let server = project.start();
     let line = server.logged("namespace-channels-differ");
-    assert!(["channels=1", "durable", "wrs update --namespace ledger"].iter().all(|part| line.contains(part)), "{line}");
+    assert!(
+        ["channels=1", "durable", "wrs update --namespace ledger"].iter().all(|part| line.contains(part)),
+        "{line}"
+    );
     let run = |command: &str| project.run(&server, &command.split(' ').collect::<Vec<_>>());
     run("pub ledger:a one two").unwrap();
     run("pub ledger:new kept").unwrap();
     let refusal = run("update --namespace ledger").unwrap_err();
-    assert!(refusal.contains("With --recreate, 1 would be replaced, and lose their stored messages and tasks (2)"), "{refusal}");
+    assert!(
+        refusal.contains("With --recreate, 1 would be replaced, and lose their stored messages and tasks (2)"),
+        "{refusal}"
+    );
     let summary = run("update --namespace ledger --recreate").unwrap();
     assert!(summary.contains("ledger: 1, recreated: 1, which lost their stored messages and tasks (2)"), "{summary}");
     assert!(run("update ledger:a --recreate").unwrap_err().contains("requires --namespace"));
@@ -169,7 +175,9 @@ pub fn with_the_generated_file_the_backend_notifies_many_users_and_streams_to_on
 }
 
 pub fn init_keeps_the_data_directory_out_of_git(runtime: &Runtime) {
-    for (before, after) in [(None, "/data/\n"), (Some("target"), "target\n/data/\n"), (Some("/data/\r\n"), "/data/\r\n")] {
+    for (before, after) in
+        [(None, "/data/\n"), (Some("target"), "target\n/data/\n"), (Some("/data/\r\n"), "/data/\r\n")]
+    {
         let directory = Scratch::new();
         let ignored = directory.path().join(".gitignore");
         if let Some(content) = before {
@@ -265,7 +273,9 @@ pub fn sighup_reloads_namespaces_and_reports_other_changes(runtime: &Runtime) {
     let project = Project::new(runtime);
     let (server, first, token) = (project.start(), project.read("wrs.toml"), project.read("secrets/api-token"));
     let with_namespace = |name: &str| {
-        format!("{first}\n[namespaces.{name}]\npattern = 'pub-sub'\nallow = [{{ channels = '{name}:a', may = 'send', anonymous = true }}]\n")
+        format!(
+            "{first}\n[namespaces.{name}]\npattern = 'pub-sub'\nallow = [{{ channels = '{name}:a', may = 'send', anonymous = true }}]\n"
+        )
     };
     let is_open = |name: &str| server.post(&format!("/channels/{name}:a/messages"), "x").status < 300;
     assert!(!is_open("news"));

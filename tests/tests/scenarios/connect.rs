@@ -117,7 +117,11 @@ pub fn the_token_is_accepted_in_every_location(runtime: &Runtime) {
     assert_eq!(status("", &[("Authorization", &bearer)]), 101);
     assert_eq!(status("", &[("Authorization", &format!("bearer {token}"))]), 101, "the scheme is case-insensitive");
     assert_eq!(status("", &[("Sec-WebSocket-Protocol", &protocol)]), 101);
-    assert_eq!(status("?token=wrong", &[("Sec-WebSocket-Protocol", &format!("chat, {protocol}"))]), 101, "one suffices");
+    assert_eq!(
+        status("?token=wrong", &[("Sec-WebSocket-Protocol", &format!("chat, {protocol}"))]),
+        101,
+        "one suffices"
+    );
     assert_eq!(status("", &[]), 401);
     assert_eq!(status("?token=", &[]), 401);
     assert_eq!(status("?token=wrong", &[]), 401);

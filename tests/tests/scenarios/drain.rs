@@ -52,7 +52,8 @@ pub fn a_node_that_will_drain_is_not_ready_but_serves(runtime: &Runtime) {
     let mut before = server.join(&channel);
     let start = Instant::now();
     server.signal("TERM");
-    let refused = until("the node is not ready", || Some(server.get("/readyz")).filter(|response| response.status != 200));
+    let refused =
+        until("the node is not ready", || Some(server.get("/readyz")).filter(|response| response.status != 200));
     refused.problem(503);
     // HAProxy's health checks use OPTIONS by default.
     server.send("OPTIONS", "/readyz", &[], "").problem(503);
@@ -113,7 +114,8 @@ pub fn a_client_that_never_reads_cannot_hold_up_the_exit(runtime: &Runtime) {
     let mut sender = server.join_as(&channel, "&echo=false");
     let _deaf = server.join(&channel);
     let mut dripping = Stream::plain(server.port);
-    std::io::Write::write_all(&mut dripping, b"POST /channels HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n").unwrap();
+    std::io::Write::write_all(&mut dripping, b"POST /channels HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n")
+        .unwrap();
     // Fill the kernel's socket buffers, but keep the client's backlog within `WRS_SEND_BUFFER`.
     for _ in 0..4 {
         sender.send_binary(&vec![0; 1 << 20]);

@@ -46,7 +46,12 @@ fn begin(server: &Server, channel: &Channel, way: Way, since: &str, header: &str
             assert_eq!(response.header("WRS-Cursor"), body["cursor"].as_str());
             let texts: Vec<_> = body["data"].as_array().unwrap().iter().map(|message| text(&message["data"])).collect();
             assert_eq!(texts.len(), count, "{body}");
-            Begun { cursor: text(&body["cursor"]), resume: text(&body["resume"]), lost: Some(body["lost"].clone()), texts }
+            Begun {
+                cursor: text(&body["cursor"]),
+                resume: text(&body["resume"]),
+                lost: Some(body["lost"].clone()),
+                texts,
+            }
         }
         Way::Events => {
             let mut events = server.events(channel, &more, headers);
@@ -63,7 +68,12 @@ fn begin(server: &Server, channel: &Channel, way: Way, since: &str, header: &str
             let open = objects.object();
             assert_eq!(open["event"], "open");
             let texts = (0..count).map(|_| text(&objects.object()["data"])).collect();
-            Begun { cursor: text(&open["cursor"]), resume: text(&open["resume"]), lost: Some(open["lost"].clone()), texts }
+            Begun {
+                cursor: text(&open["cursor"]),
+                resume: text(&open["resume"]),
+                lost: Some(open["lost"].clone()),
+                texts,
+            }
         }
         Way::Socket => {
             let mut socket = server.connect(&channel.path(&more), headers);
@@ -79,7 +89,12 @@ fn begin(server: &Server, channel: &Channel, way: Way, since: &str, header: &str
             assert_eq!(socket.header("WRS-Cursor"), open["cursor"].as_str());
             let numbered = (0..count).map(|_| socket.text());
             let texts = numbered.map(|message| message.split_once('\n').expect("a cursor").1.to_owned()).collect();
-            Begun { cursor: text(&open["cursor"]), resume: text(&open["resume"]), lost: Some(open["lost"].clone()), texts }
+            Begun {
+                cursor: text(&open["cursor"]),
+                resume: text(&open["resume"]),
+                lost: Some(open["lost"].clone()),
+                texts,
+            }
         }
     }
 }
@@ -267,7 +282,8 @@ pub fn a_history_is_read_in_pages_from_both_ends(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.create(r#"{"pattern":"pub-sub","history":{"size":2000}}"#);
     let lines: String = (1..=1_200).map(|number| format!("{number}\n")).collect();
-    let posted = server.send("POST", &channel.below("messages", ""), &[("Content-Type", "application/x-ndjson")], &lines);
+    let posted =
+        server.send("POST", &channel.below("messages", ""), &[("Content-Type", "application/x-ndjson")], &lines);
     let last = posted.json()["data"]["cursor"].as_str().unwrap().to_owned();
     let texts = |body: &Value| -> Vec<String> {
         body["data"].as_array().unwrap().iter().map(|message| message["data"].as_str().unwrap().to_owned()).collect()
@@ -311,7 +327,8 @@ pub fn a_history_is_read_in_pages_from_both_ends(runtime: &Runtime) {
         let body = get(&more).json();
         assert_eq!(body["cursor"], last.as_str(), "a backward reader resumes forwards from the end");
         let page = texts(&body);
-        let oldest = body["data"].as_array().unwrap().last().map(|message| message["cursor"].as_str().unwrap().to_owned());
+        let oldest =
+            body["data"].as_array().unwrap().last().map(|message| message["cursor"].as_str().unwrap().to_owned());
         all.extend(page);
         if body["more"] == json!(false) {
             break;
@@ -354,7 +371,12 @@ pub fn a_long_poll_respects_its_limit_and_order(runtime: &Runtime) {
     for (order, wanted, next) in [("oldest", ["1", "2"], 2), ("newest", ["5", "4"], 5)] {
         let since = server.look(&channel).unwrap()["cursor"].as_str().unwrap().to_owned();
         let mut http = server.http();
-        http.send("GET", &channel.below("messages", &format!("&since={since}&limit=2&wait=60s&order={order}")), &[], "");
+        http.send(
+            "GET",
+            &channel.below("messages", &format!("&since={since}&limit=2&wait=60s&order={order}")),
+            &[],
+            "",
+        );
         // Give the poll time to start waiting. If it is late, it reads the history and returns the same response.
         thread::sleep(Duration::from_millis(100));
         let headers = [("Content-Type", "application/x-ndjson")];
@@ -530,7 +552,11 @@ pub fn a_node_evicts_the_oldest_messages_when_its_memory_is_full(runtime: &Runti
     let body = server.get(&channel.below("messages", &format!("&since={}", "all"))).json();
     let kept = body["data"].as_array().unwrap().len();
     assert!((1..=21).contains(&kept), "{kept} messages of 50,000 bytes in 1 MiB");
-    assert_eq!(server.get(&small.below("messages", "")).json()["data"].as_array().unwrap().len(), 3, "the small history keeps all its messages");
+    assert_eq!(
+        server.get(&small.below("messages", "")).json()["data"].as_array().unwrap().len(),
+        3,
+        "the small history keeps all its messages"
+    );
 }
 
 /// A reader that repeatedly reconnects with its last cursor receives each message exactly once.
@@ -588,7 +614,10 @@ pub fn since_takes_a_time_and_rejects_a_unix_timestamp(runtime: &Runtime) {
     let now = std::time::UNIX_EPOCH.elapsed().unwrap();
     let minute = Duration::from_secs(60);
     for way in WAYS {
-        assert_eq!(begin(&server, &channel, way, &wrs_core::unstable::time::rfc_3339(now - minute), "", 2).texts, numbers(1..=2));
+        assert_eq!(
+            begin(&server, &channel, way, &wrs_core::unstable::time::rfc_3339(now - minute), "", 2).texts,
+            numbers(1..=2)
+        );
     }
     let get = |path: &str, since: String| server.get(&channel.below(path, &format!("&since={since}")));
     assert_eq!(get("messages", wrs_core::unstable::time::rfc_3339(now + minute)).json()["data"], json!([]));

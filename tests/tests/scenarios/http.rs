@@ -194,7 +194,9 @@ pub fn garbage_is_refused_and_harmless(runtime: &Runtime) {
     }
     let mut noise = 1u32;
     for _ in 0..30 {
-        let bytes: Vec<u8> = (0..500).map(|_| (noise = noise.wrapping_mul(1_664_525).wrapping_add(1_013_904_223), (noise >> 24) as u8).1).collect();
+        let bytes: Vec<u8> = (0..500)
+            .map(|_| (noise = noise.wrapping_mul(1_664_525).wrapping_add(1_013_904_223), (noise >> 24) as u8).1)
+            .collect();
         let mut http = server.http();
         let _ = http.stream.write_all(&bytes);
         http.stream.finish();

@@ -31,8 +31,10 @@ pub fn pull_false_in_any_spelling_gets_no_work(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.channel("push-pull");
     let mut worker = server.join(&channel);
-    let mut others: Vec<_> =
-        ["false", "False", "no", "OFF", "0"].iter().map(|no| server.join_as(&channel, &format!("&pull={no}"))).collect();
+    let mut others: Vec<_> = ["false", "False", "no", "OFF", "0"]
+        .iter()
+        .map(|no| server.join_as(&channel, &format!("&pull={no}")))
+        .collect();
     for task in 0..10 {
         others[0].send(&format!("task {task}"));
         assert_eq!(worker.text(), format!("task {task}"), "the worker gets all messages");
@@ -67,7 +69,10 @@ pub fn a_token_matches_however_its_plus_was_encoded(runtime: &Runtime) {
         assert_eq!(server.get(&format!("/channels?auth={spelt}")).status, 200, "{spelt}");
     }
     assert_eq!(server.get("/channels?auth=a-b/c-").problem(401), "The API token is invalid.");
-    assert_eq!(server.get("/channels").problem(401), "This endpoint requires the API token. Pass it as \"Authorization: Bearer TOKEN\" or as ?auth=TOKEN.");
+    assert_eq!(
+        server.get("/channels").problem(401),
+        "This endpoint requires the API token. Pass it as \"Authorization: Bearer TOKEN\" or as ?auth=TOKEN."
+    );
     let open = runtime.start(&[]);
     let channel = open.channel("echo");
     let path = format!("{}/connect", channel.resource());
@@ -79,7 +84,8 @@ pub fn padding_around_a_value_from_an_env_file_is_ignored(runtime: &Runtime) {
     let scratch = Certificate::new();
     let data = scratch.directory().join("data");
     let setting = format!("WRS_DATA_DIR=\"{}\"\r", data.display());
-    let server = runtime.start(&[&setting, "WRS_AUTH='true'\r", "WRS_AUTH_TOKEN=\"s3cret\"\n", "WRS_MAX_BODY_SIZE=1 KB"]);
+    let server =
+        runtime.start(&[&setting, "WRS_AUTH='true'\r", "WRS_AUTH_TOKEN=\"s3cret\"\n", "WRS_MAX_BODY_SIZE=1 KB"]);
     assert!(data.is_dir());
     assert_eq!(server.get("/metrics?auth=s3cret").status, 200);
     server.get("/metrics").problem(401);
@@ -149,7 +155,10 @@ pub fn the_nodes_own_pages_work_when_origins_are_listed(runtime: &Runtime) {
     assert_eq!((create(&own).status, create("https://b.example").status), (201, 403));
     let channel = server.channel("echo");
     let join = |origin: &str| server.ask(&channel.path(""), &[("Host", &host), ("Origin", origin)]).status;
-    assert_eq!([&own, "https://a.example", "file://", "null", "http://127.0.0.1:1"].map(join), [101, 101, 101, 403, 403]);
+    assert_eq!(
+        [&own, "https://a.example", "file://", "null", "http://127.0.0.1:1"].map(join),
+        [101, 101, 101, 403, 403]
+    );
 }
 
 pub fn a_refusal_names_the_limit_or_the_cause(runtime: &Runtime) {

@@ -190,7 +190,11 @@ pub fn a_slow_reader_is_closed_with_1013_after_the_frame_in_flight(runtime: &Run
     let code = loop {
         match slow.recv() {
             Got::Binary(message) => {
-                assert_eq!((message[0], message.len()), (whole, SIZE), "frames are complete, and none is skipped before the last");
+                assert_eq!(
+                    (message[0], message.len()),
+                    (whole, SIZE),
+                    "frames are complete, and none is skipped before the last"
+                );
                 whole += 1;
             }
             Got::Closed(code, _) => break code,
@@ -378,7 +382,8 @@ pub fn without_file_descriptors_health_is_served_and_other_requests_are_refused(
     let spent = cpu_ticks(server.pid()) - before;
     assert!(spent <= 15, "it spins: {spent} ticks of 10 ms in 300 ms");
     let is_warning = |line: &&String| line.contains("limit-reached") || line.contains("accept-");
-    let told = until("the limit is logged", || Some(server.log().iter().filter(is_warning).count()).filter(|told| *told > 0));
+    let told =
+        until("the limit is logged", || Some(server.log().iter().filter(is_warning).count()).filter(|told| *told > 0));
     assert!((1..=1 + start.elapsed().as_secs() / 10).contains(&(told as u64)), "{:?}", server.log());
     drop((others, silent));
     until("there is room again", || (ask().status == 101).then_some(()));

@@ -34,10 +34,12 @@ impl Fixture {
         let directory = format!("WRS_DATA_DIR={}", data.path().display());
         let channel = ready(runtime.start(&[&directory])).create(channel);
         let urls: Vec<_> = queries.iter().map(|query| format!("lines://127.0.0.1:0/{}?{query}", channel.id)).collect();
-        let server = prepare(runtime.start(&[&[&*directory, &format!("WRS_LISTEN={}", urls.join(" "))], settings].concat()));
+        let server =
+            prepare(runtime.start(&[&[&*directory, &format!("WRS_LISTEN={}", urls.join(" "))], settings].concat()));
         let port = |line: &String| line.split("lines://127.0.0.1:").nth(1)?.split('/').next()?.parse().ok();
         let ports = until("the listeners are logged", || {
-            Some(server.log().iter().filter_map(port).collect::<Vec<u16>>()).filter(|ports| ports.len() == queries.len())
+            Some(server.log().iter().filter_map(port).collect::<Vec<u16>>())
+                .filter(|ports| ports.len() == queries.len())
         });
         Fixture { server: ready(server), channel, ports, _data: data }
     }
@@ -137,7 +139,8 @@ pub fn complete_lines_are_published_after_the_client_has_closed(runtime: &Runtim
 }
 
 pub fn jobs_go_round_robin_to_clients_that_pull(runtime: &Runtime) {
-    let fixture = Fixture::start(runtime, r#"{"pattern":"push-pull"}"#, &["may=receive", "may=send,receive&pull=false"], &[]);
+    let fixture =
+        Fixture::start(runtime, r#"{"pattern":"push-pull"}"#, &["may=receive", "may=send,receive&pull=false"], &[]);
     let mut producer = fixture.subscribe(1);
     let mut workers = [fixture.subscribe(0), fixture.subscribe(0), fixture.subscribe(0)];
     let _idle = fixture.subscribe(1);

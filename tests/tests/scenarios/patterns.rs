@@ -122,7 +122,11 @@ pub fn push_pull_is_round_robin(runtime: &Runtime) {
     }
     for round in 0..3 {
         for (place, worker) in workers.iter_mut().enumerate() {
-            assert_eq!(worker.text(), (round * 4 + place).to_string(), "workers take turns in the order in which they joined");
+            assert_eq!(
+                worker.text(),
+                (round * 4 + place).to_string(),
+                "workers take turns in the order in which they joined"
+            );
         }
     }
 }
@@ -187,9 +191,7 @@ pub fn push_pull_is_exact_under_concurrent_senders(runtime: &Runtime) {
     let counts = thread::scope(|scope| {
         let counting: Vec<_> = workers
             .into_iter()
-            .map(|mut worker| {
-                scope.spawn(move || (0..EACH).map(|_| worker.text()).collect::<Vec<_>>())
-            })
+            .map(|mut worker| scope.spawn(move || (0..EACH).map(|_| worker.text()).collect::<Vec<_>>()))
             .collect();
         for (number, mut sender) in senders.into_iter().enumerate() {
             scope.spawn(move || {
@@ -204,7 +206,11 @@ pub fn push_pull_is_exact_under_concurrent_senders(runtime: &Runtime) {
     let mut all: Vec<String> = counts.into_iter().flatten().collect();
     all.sort();
     all.dedup();
-    assert_eq!(all.len(), WORKERS * EACH, "every message was delivered once, and each worker waited for its own {EACH}");
+    assert_eq!(
+        all.len(),
+        WORKERS * EACH,
+        "every message was delivered once, and each worker waited for its own {EACH}"
+    );
 }
 
 pub fn a_worker_that_leaves_gets_nothing_more(runtime: &Runtime) {
@@ -262,7 +268,10 @@ pub fn a_request_keeps_every_byte_but_its_origin(runtime: &Runtime) {
         (r#"{"\u006frigin":"x","type":"request"}"#, r#""type":"request"}"#),
         (r#"{"t\u0079pe":"r\u0065quest","n":1.50e+1}"#, r#""t\u0079pe":"r\u0065quest","n":1.50e+1}"#),
         (r#"{"type":"request","in":{"origin":5,"type":7}}"#, r#""type":"request","in":{"origin":5,"type":7}}"#),
-        ("{\n\t\"type\":\"request\",\r\n\t\"é\":\"\u{1f980}\"\n}", "\n\t\"type\":\"request\",\r\n\t\"é\":\"\u{1f980}\"\n}"),
+        (
+            "{\n\t\"type\":\"request\",\r\n\t\"é\":\"\u{1f980}\"\n}",
+            "\n\t\"type\":\"request\",\r\n\t\"é\":\"\u{1f980}\"\n}",
+        ),
         (r#"{"type":"request","a":1,"a":2}"#, r#""type":"request","a":1,"a":2}"#),
     ] {
         asker.send(sent);

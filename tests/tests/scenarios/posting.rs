@@ -34,7 +34,10 @@ pub fn a_posted_message_gets_a_receipt(runtime: &Runtime) {
         let (cursor, count) = receipt(&server.publish(&kept, "hello"));
         assert!(cursor.as_str().unwrap().ends_with(&format!("-{number}")), "{cursor}");
         assert_eq!(count, 2, "HTTP publishers do not count as clients");
-        assert_eq!((stream.event().id, clients[0].text(), clients[1].text()), (cursor.as_str().unwrap().to_owned(), "hello".into(), "hello".into()));
+        assert_eq!(
+            (stream.event().id, clients[0].text(), clients[1].text()),
+            (cursor.as_str().unwrap().to_owned(), "hello".into(), "hello".into())
+        );
         for client in clients.drain(..) {
             assert_eq!(client.leave(1000), 1000);
         }
@@ -52,7 +55,8 @@ pub fn the_content_type_selects_text_or_binary(runtime: &Runtime) {
         let post = |content_type: &str, body: &[u8]| {
             let mut http = server.http();
             let length = body.len();
-            let typed = if content_type.is_empty() { String::new() } else { format!("Content-Type: {content_type}\r\n") };
+            let typed =
+                if content_type.is_empty() { String::new() } else { format!("Content-Type: {content_type}\r\n") };
             let head = format!("POST {path} HTTP/1.1\r\nHost: localhost\r\n{typed}Content-Length: {length}\r\n\r\n");
             http.write([head.as_bytes(), body].concat());
             http.read()
@@ -105,7 +109,8 @@ pub fn posted_messages_keep_their_order(runtime: &Runtime) {
         }
         let cursors: Vec<_> = (0..MESSAGES).map(|_| receipt(&http.read()).0).collect();
         if history == "true" {
-            let offset = |cursor: &Value| cursor.as_str().unwrap().rsplit('-').next().unwrap().parse::<usize>().unwrap();
+            let offset =
+                |cursor: &Value| cursor.as_str().unwrap().rsplit('-').next().unwrap().parse::<usize>().unwrap();
             assert_eq!(cursors.iter().map(offset).collect::<Vec<_>>(), (1..=MESSAGES).collect::<Vec<_>>());
         }
     }
@@ -126,8 +131,12 @@ pub fn a_message_that_needs_a_recipient_is_refused_without_one(runtime: &Runtime
     assert_eq!(worker.text(), "to the worker");
 
     let echo = server.channel("echo");
-    let back = server.send("POST", &echo.below("messages", ""), &[("Content-Type", "application/octet-stream")], "x\0y");
-    assert_eq!((back.status, back.header("Content-Type"), &back.body[..]), (200, Some("application/octet-stream"), &b"x\0y"[..]));
+    let back =
+        server.send("POST", &echo.below("messages", ""), &[("Content-Type", "application/octet-stream")], "x\0y");
+    assert_eq!(
+        (back.status, back.header("Content-Type"), &back.body[..]),
+        (200, Some("application/octet-stream"), &b"x\0y"[..])
+    );
     assert_eq!(server.publish(&echo, "back").text(), "back");
 }
 
@@ -264,7 +273,9 @@ pub fn an_oversized_body_is_413(runtime: &Runtime) {
     let most = "x".repeat(100_000);
     receipt(&server.publish(&channel, &most));
     assert!(client.text() == most);
-    for response in [server.publish(&channel, &(most.clone() + "x")), ask(&server, &questions, "", &(most.clone() + "x"))] {
+    for response in
+        [server.publish(&channel, &(most.clone() + "x")), ask(&server, &questions, "", &(most.clone() + "x"))]
+    {
         assert!(response.problem(413).contains("WRS_MAX_MESSAGE_SIZE"));
     }
     // A large body with an invalid token is refused, either for the token or for its size.

@@ -43,7 +43,8 @@ pub fn every_text_arrives_unchanged_on_every_transport(runtime: &Runtime) {
     let server = runtime.start(&[]);
     for history in ["false", "true"] {
         let channel = server.create(&format!(r#"{{"pattern":"pub-sub","history":{history}}}"#));
-        let (mut events, mut as_json) = (server.events(&channel, "", &[]), server.events(&channel, "&format=json", &[]));
+        let (mut events, mut as_json) =
+            (server.events(&channel, "", &[]), server.events(&channel, "&format=json", &[]));
         let mut objects = server.objects(&channel, "", &[]);
         let mut numbered = server.connect(&channel.path(""), &[("Sec-WebSocket-Protocol", "wrs.cursor")]);
         let mut plain = server.join(&channel);
@@ -83,7 +84,8 @@ pub fn every_text_arrives_unchanged_on_every_transport(runtime: &Runtime) {
         assert!(numbered.binary().ends_with(&[b"\n", &bytes[..]].concat()));
         if history == "true" {
             let kept = server.get(&channel.below("messages", "")).json();
-            let texts: Vec<_> = kept["data"].as_array().unwrap().iter().map(|message| message["data"].clone()).collect();
+            let texts: Vec<_> =
+                kept["data"].as_array().unwrap().iter().map(|message| message["data"].clone()).collect();
             assert_eq!(texts[..TEXTS.len()], TEXTS);
             assert_eq!(texts[TEXTS.len()], event.data.as_str());
         }
@@ -183,7 +185,9 @@ pub fn head_options_and_http_1_0_are_supported(runtime: &Runtime) {
         }
         text
     };
-    for (name, mark) in [("messages", "\"data\":\"kept\""), ("events", "\ndata: kept"), ("stream", "\"event\":\"open\"")] {
+    for (name, mark) in
+        [("messages", "\"data\":\"kept\""), ("events", "\ndata: kept"), ("stream", "\"event\":\"open\"")]
+    {
         let text = get(&channel.below(name, "&since=all"));
         assert!(text.starts_with("HTTP/1.1 200 OK\r\n") && text.contains(mark), "{text}");
         assert!(!text.contains("chunked"), "HTTP/1.0 has no chunked encoding: {text}");
@@ -235,7 +239,11 @@ pub fn a_stream_is_a_client_like_any_other(runtime: &Runtime) {
             sender.send(&format!("{round} {place}"));
         }
         let got = (events.text(), objects.object()["data"].clone(), socket.text());
-        assert_eq!(got, (format!("{round} 0"), json!(format!("{round} 1")), format!("{round} 2")), "the polls are served round-robin");
+        assert_eq!(
+            got,
+            (format!("{round} 0"), json!(format!("{round} 1")), format!("{round} 2")),
+            "the polls are served round-robin"
+        );
     }
     for pattern in ["req-repl", "fan-in-out"] {
         let channel = server.channel(pattern);
@@ -289,7 +297,8 @@ pub fn polls_take_one_message_each_round_robin(runtime: &Runtime) {
     thread::scope(|scope| {
         // The request gets 503 until the worker's poll is waiting, so retry it.
         let ask = || server.send("POST", &questions.below("requests", "&wait=60s"), &[], "{\"a\":1}");
-        let asking = scope.spawn(move || until("a worker is connected", || Some(ask()).filter(|answer| answer.status != 503)));
+        let asking =
+            scope.spawn(move || until("a worker is connected", || Some(ask()).filter(|answer| answer.status != 503)));
         let request = until("a request is pending", || {
             let body = server.get(&questions.below("messages", "&wait=60s")).json();
             body["data"].get(0).map(|message| message["data"].as_str().unwrap().to_owned())

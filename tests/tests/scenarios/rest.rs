@@ -87,7 +87,9 @@ pub fn a_body_of_another_type_is_refused(runtime: &Runtime) {
         let kept = if given.is_empty() { &[][..] } else { &headers[..] };
         server.send("POST", "/channels", kept, r#"{"pattern":"echo"}"#)
     };
-    for good in ["", "application/json", "Application/JSON; charset=utf-8", "text/plain", "application/x-www-form-urlencoded"] {
+    for good in
+        ["", "application/json", "Application/JSON; charset=utf-8", "text/plain", "application/x-www-form-urlencoded"]
+    {
         assert_eq!(send(good).status, 201, "{good}");
     }
     for bad in ["text/html", "application/xml", "multipart/form-data; boundary=x"] {
@@ -273,9 +275,16 @@ pub fn the_openapi_document_describes_every_resource(runtime: &Runtime) {
     let document = response.json();
     assert!(document["openapi"].as_str().unwrap().starts_with("3.1."));
     let paths = document["paths"].as_object().unwrap();
-    for wanted in
-        ["/channels", "/channels/{id}", "/channels/{id}/connect", "/reset", "/cluster", "/healthz", "/readyz", "/metrics"]
-    {
+    for wanted in [
+        "/channels",
+        "/channels/{id}",
+        "/channels/{id}/connect",
+        "/reset",
+        "/cluster",
+        "/healthz",
+        "/readyz",
+        "/metrics",
+    ] {
         assert!(paths.contains_key(wanted), "{wanted}");
     }
     for path in paths.keys().filter(|path| !path.contains('{') && *path != "/channels/create") {
@@ -323,7 +332,8 @@ pub fn head_responds_like_get_without_a_body(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.channel("echo");
     let mut http = server.http();
-    for path in ["/channels", &channel.resource(), "/", "/readme", "/openapi.json", "/cluster", "/metrics", "/nothing"] {
+    for path in ["/channels", &channel.resource(), "/", "/readme", "/openapi.json", "/cluster", "/metrics", "/nothing"]
+    {
         let got = http.call("GET", path, "");
         let head = http.call("HEAD", path, "");
         assert_eq!(head.status, got.status, "{path}");
@@ -423,7 +433,11 @@ pub fn a_list_of_origins_is_enforced(runtime: &Runtime) {
         server.send(method, path, &[("Origin", "null")], body).problem(403);
     }
     let read = server.send("GET", "/channels", &[foreign], "");
-    assert_eq!((read.status, read.header("Access-Control-Allow-Origin")), (200, None), "the request is served, but no page can read it");
+    assert_eq!(
+        (read.status, read.header("Access-Control-Allow-Origin")),
+        (200, None),
+        "the request is served, but no page can read it"
+    );
     let preflight = [foreign, ("Access-Control-Request-Method", "POST")];
     assert_eq!(server.send("OPTIONS", "/channels", &preflight, "").header("Access-Control-Allow-Origin"), None);
     assert_eq!(server.post("/channels", body).status, 201, "no page at all");

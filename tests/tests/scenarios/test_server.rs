@@ -39,7 +39,8 @@ struct TestServer {
 
 impl TestServer {
     fn start(command: &mut Command) -> Self {
-        let mut child = process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped())).unwrap();
+        let mut child =
+            process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped())).unwrap();
         let line = process::lines(child.stdout.take().unwrap()).next();
         let line = line.unwrap_or_else(|| panic!("{:?}", process::finish(&mut child)));
         TestServer { child, printed: serde_json::from_str(&line).unwrap() }
@@ -75,8 +76,9 @@ pub fn it_takes_only_namespaces_and_restarts_from_its_directory(runtime: &Runtim
     let temporary = Scratch::new();
     let config = project.path().join("wrs.toml");
     fs::write(&config, PRODUCTION).unwrap();
-    let mut first =
-        TestServer::start(command(runtime, &temporary, &["--config", config.to_str().unwrap()]).env("WRS_LOG_SIZE", "2"));
+    let mut first = TestServer::start(
+        command(runtime, &temporary, &["--config", config.to_str().unwrap()]).env("WRS_LOG_SIZE", "2"),
+    );
     for channel in ["chat:1", "news:1", "log:1"] {
         for text in ["a", "b", "c"] {
             assert!(first.request("POST", &format!("/channels/{channel}/messages"), text).status < 300, "{channel}");
@@ -149,7 +151,8 @@ pub fn only_its_reset_lifts_revocations(runtime: &Runtime) {
     let server =
         runtime.start(&["WRS_AUTH=true", &format!("WRS_AUTH_TOKEN={API_TOKEN}"), "WRS_AUTH_RESOURCES=manage", &secret]);
     until("the server is ready", || (server.get("/readyz").status == 200).then_some(()));
-    let request = |method: &str, path: &str, body: &str| server.send(method, &format!("{path}?auth={API_TOKEN}"), &[], body);
+    let request =
+        |method: &str, path: &str, body: &str| server.send(method, &format!("{path}?auth={API_TOKEN}"), &[], body);
     assert_eq!(revocations_after_reset(&request), 2);
     test_server.close();
 }
