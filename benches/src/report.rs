@@ -55,13 +55,13 @@ pub fn markdown(sheets: &[Sheet], peers: &[String]) -> String {
 fn line(text: &mut String, (sheet, beside): (&Sheet, Option<&Sheet>), row: &Row, peers: &[String]) {
     let runs: Vec<&Outcome> = row.rounds.iter().flatten().collect();
     let failed = row.rounds.len() - runs.len();
-    let figures: Vec<f64> = runs.iter().map(|run| run.figure).collect();
+    let figures: Vec<f64> = runs.iter().map(|run| run.score).collect();
     let spread = summary(&figures, short).unwrap_or_else(|| "failed".into());
     let _ = write!(text, "| {} | {} | {} | {spread} |", sheet.cell, sheet.unit, row.server);
     for peer in peers {
         let other = sheet.rows.iter().find(|other| other.server == *peer);
         let other = other.filter(|other| other.server != row.server);
-        let ratio = other.and_then(|other| summary(&ratios(row, other, |run| run.figure), two_decimals));
+        let ratio = other.and_then(|other| summary(&ratios(row, other, |run| run.score), two_decimals));
         let _ = write!(text, " {} |", ratio.unwrap_or_default());
     }
     let middle = |value: fn(&Outcome) -> f64| {
@@ -79,7 +79,7 @@ fn line(text: &mut String, (sheet, beside): (&Sheet, Option<&Sheet>), row: &Row,
     if let Some((base, other)) =
         beside.and_then(|base| Some((base, base.rows.iter().find(|other| other.server == row.server)?)))
     {
-        let [each, byte] = [|run: &Outcome| run.figure, |run: &Outcome| run.figure * run.bytes];
+        let [each, byte] = [|run: &Outcome| run.score, |run: &Outcome| run.score * run.bytes];
         if let Some(each) = summary(&ratios(row, other, each), |ratio| format!("{ratio:.3}")) {
             let byte = median(&ratios(row, other, byte)).filter(|byte| byte.is_finite());
             let byte = byte.map(|byte| format!(", by bytes {byte:.2}")).unwrap_or_default();
@@ -145,7 +145,7 @@ mod tests {
 
     fn row(server: &str, peer: bool, figures: &[f64], lost: u64) -> Row {
         let outcome = |figure: &f64| Outcome {
-            figure: *figure,
+            score: *figure,
             bytes: 2.0,
             per_second: 0.0,
             server_share: 0.0,
@@ -159,7 +159,7 @@ mod tests {
     #[test]
     fn a_ratio_is_the_median_of_the_rounds_ratios() {
         let (one, other) = (row("one", false, &[2.0, 30.0, 4.0], 0), row("other", true, &[1.0, 10.0, 4.0], 0));
-        assert_eq!(ratios(&one, &other, |run| run.figure), [2.0, 3.0, 1.0]);
+        assert_eq!(ratios(&one, &other, |run| run.score), [2.0, 3.0, 1.0]);
         let rows = vec![one, other];
         let text = markdown(&[Sheet { cell: "c".into(), base: None, unit: "u", rows }], &["other".into()]);
         assert!(text.contains("| c | u | one | 4 (3–17) | 2.00 (1.50–2.50) |"), "{text}");

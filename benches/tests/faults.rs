@@ -62,15 +62,15 @@ fn client(mut socket: TcpStream, fault: Fault, audience: &Mutex<Vec<TcpStream>>)
     while socket.read_exact(&mut frame).is_ok() {
         let key = [frame[2], frame[3], frame[4], frame[5]];
         let payload = frame[6..].iter().zip(key.iter().cycle()).map(|(byte, key)| byte ^ key);
-        let answer: Vec<u8> = [0x81, SIZE as u8].into_iter().chain(payload).collect();
+        let echoed: Vec<u8> = [0x81, SIZE as u8].into_iter().chain(payload).collect();
         count += 1;
         let wrong = match fault {
-            _ if count % EVERY != 0 => vec![std::mem::take(&mut late), answer.clone()],
-            Fault::None => vec![answer.clone()],
+            _ if count % EVERY != 0 => vec![std::mem::take(&mut late), echoed.clone()],
+            Fault::None => vec![echoed.clone()],
             Fault::Drop => Vec::new(),
-            Fault::Double => vec![answer.clone(), answer.clone()],
+            Fault::Double => vec![echoed.clone(), echoed.clone()],
             Fault::Swap => {
-                late = answer.clone();
+                late = echoed.clone();
                 Vec::new()
             }
         };
@@ -78,7 +78,7 @@ fn client(mut socket: TcpStream, fault: Fault, audience: &Mutex<Vec<TcpStream>>)
         let wrong = if fault == Fault::Swap { wrong.into_iter().rev().collect() } else { wrong };
         let receivers = if echo { own.lock() } else { audience.lock() };
         for (index, mut receiver) in receivers.unwrap().iter().enumerate() {
-            let frames = if index == 0 { wrong.concat() } else { answer.clone() };
+            let frames = if index == 0 { wrong.concat() } else { echoed.clone() };
             // A client disconnects only when its run has ended.
             let _ = receiver.write_all(&frames);
         }
@@ -107,7 +107,7 @@ fn run_all(fault: Fault) -> Vec<(Work, Outcome)> {
 fn a_correct_server_loses_nothing_and_gets_a_result() {
     for (work, outcome) in run_all(Fault::None) {
         assert_eq!(outcome.lost, 0, "{work:?}");
-        assert!(outcome.figure > 0.0 && outcome.times.total() > 0, "{work:?}");
+        assert!(outcome.score > 0.0 && outcome.times.total() > 0, "{work:?}");
     }
 }
 

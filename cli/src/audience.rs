@@ -5,22 +5,22 @@ use smol::Timer;
 use wrs_core::unstable::pattern::{Pattern, To};
 
 use crate::channel::Channel;
-use crate::limits::{AUDIENCE_LOOK_INTERVAL, AUDIENCE_TIMEOUT};
+use crate::limits::{AUDIENCE_POLL_INTERVAL, AUDIENCE_TIMEOUT};
 use crate::node::Node;
 
 /// Waits until the channel has a client other than this command's `own` connections. Returns false on timeout.
 ///
 /// Messages reach only connected clients, and in a script `wrs sub … &` takes a moment to connect. There is no wait for a channel
 /// that stores its messages or echoes them.
-pub async fn gathers(node: &Node, channel: &Channel, own: u64) -> bool {
+pub async fn wait_for_receiver(node: &Node, channel: &Channel, own: u64) -> bool {
     let came = async {
         loop {
             // If the channel cannot be inspected, assume that it has a receiver.
             let Some(shown) = node.shown(channel).await else { return true };
-            if is_heard(&shown, own) {
+            if has_receiver(&shown, own) {
                 return true;
             }
-            Timer::after(AUDIENCE_LOOK_INTERVAL).await;
+            Timer::after(AUDIENCE_POLL_INTERVAL).await;
         }
     };
     let nobody = async {
@@ -31,7 +31,7 @@ pub async fn gathers(node: &Node, channel: &Channel, own: u64) -> bool {
 }
 
 /// Whether a message on this channel would be received, now or later. `own` is the number of the sender's connections.
-fn is_heard(shown: &Value, own: u64) -> bool {
+fn has_receiver(shown: &Value, own: u64) -> bool {
     let pattern = shown.pointer("/data/pattern").and_then(Value::as_str).and_then(Pattern::parse);
     let comes_back = pattern.is_some_and(|pattern| pattern.rules().messages.to() == To::Sender);
     let is_kept =
@@ -47,10 +47,11 @@ mod tests {
 
     #[test]
     fn a_sender_counts_as_a_receiver_only_in_echo() {
-        let heard = |pattern, clients| is_heard(&json!({"data": {"pattern": pattern, "clients": clients}}), 1);
-        assert!(!heard("pub-sub", 1) && !heard("push-pull", 1));
-        assert!(heard("pub-sub", 2) && heard("echo", 1));
-        assert!(!is_heard(&json!({"data": {"pattern": "pub-sub", "clients": 0}}), 0));
-        assert!(is_heard(&json!({"data": {"pattern": "pub-sub", "clients": 0, "history": {"size": 1}}}), 0));
+        let is_received =
+            |pattern, clients| has_receiver(&json!({"data": {"pattern": pattern, "clients": clients}}), 1);
+        assert!(!is_received("pub-sub", 1) && !is_received("push-pull", 1));
+        assert!(is_received("pub-sub", 2) && is_received("echo", 1));
+        assert!(!has_receiver(&json!({"data": {"pattern": "pub-sub", "clients": 0}}), 0));
+        assert!(has_receiver(&json!({"data": {"pattern": "pub-sub", "clients": 0, "history": {"size": 1}}}), 0));
     }
 }

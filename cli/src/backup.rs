@@ -13,9 +13,9 @@ use crate::arguments::Arguments;
 use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
 use crate::http::{Call, Opened};
-use crate::limits::{POST_AGAIN_INTERVAL, POST_AGAIN_TIMEOUT, SILENCE_MAX};
+use crate::limits::{POST_RETRY_INTERVAL, POST_RETRY_TIMEOUT, SILENCE_MAX};
 use crate::node::{Node, within};
-use crate::note::{note, printable};
+use crate::stderr::{note, printable};
 use crate::stdio::Output;
 
 /// The file name that stands for standard input or output.
@@ -75,7 +75,7 @@ async fn request(node: &Node) -> Result<Opened, Failure> {
         }
         let refusal = response.whole().await.map_err(|why| node.unreachable(&why))?;
         match refusal.status {
-            503 if start.elapsed() < POST_AGAIN_TIMEOUT => _ = smol::Timer::after(POST_AGAIN_INTERVAL).await,
+            503 if start.elapsed() < POST_RETRY_TIMEOUT => _ = smol::Timer::after(POST_RETRY_INTERVAL).await,
             404 => return Err(Failure::refused(format!("{node} does not offer backups; it may run an older version"))),
             _ => return Err(refusal.refusal()),
         }

@@ -9,18 +9,18 @@ use wrs_core::unstable::pattern::Pattern;
 use wrs_core::unstable::text;
 
 use crate::arguments::Arguments;
+use crate::channel_argument::{ChannelArgument, is_unfinished};
 use crate::failure::Failure;
 use crate::file;
-use crate::limits::{LOOKUP_TIMEOUT, NAMED_BYTES_MAX};
-use crate::named::{Named, is_unfinished};
+use crate::limits::{CHANNEL_JSON_BYTES_MAX, LOOKUP_TIMEOUT};
 use crate::node::{Node, is_field_value, within};
-use crate::note::remark;
+use crate::stderr::remark;
 use crate::stdio::Input;
 
 /// The argument that stands for the first line of standard input.
 const FROM_INPUT: &str = "-";
 /// The idle timeout of a temporary channel, which removes it if the command fails to delete it.
-const FORGOTTEN_AFTER_MS: u32 = 600_000;
+const TEMPORARY_TIMEOUT_MS: u32 = 600_000;
 const NOT_A_CHANNEL: &str = "CHANNEL must be a channel id such as D679-05F5, or a name such as room:42";
 const NOT_FOR_WILDCARDS: &str = "CHANNEL is a wildcard, which only the command sub accepts";
 
@@ -80,11 +80,11 @@ impl Channel {
         config: &Config,
     ) -> Result<(Node, Channel), Failure> {
         let given = Given::take(follows, arguments, input).await?;
-        let Named { id, token, options, .. } = &given.named;
+        let ChannelArgument { id, token, options, .. } = &given.parsed;
         let channel = Channel::new(id, token.as_deref()).map_err(|failure| {
             given.blame(failure, "the first line of standard input must be a channel id and its token")
         })?;
-        let node = Node::holding(&given.named, arguments, config)?;
+        let node = Node::holding(&given.parsed, arguments, config)?;
         if follows == Follows::Messages && given.is_token_guessed && !channel.token.is_empty() && !channel.is_wildcard()
         {
             node.confirm_token(&channel, config).await?;
@@ -99,13 +99,13 @@ impl Channel {
         config: &Config,
     ) -> Result<(Node, String), Failure> {
         let given = Given::take(Follows::Nothing, arguments, input).await?;
-        let id = text::value(&given.named.id);
+        let id = text::value(&given.parsed.id);
         if is_wildcard(id) {
             return Err(Failure::usage(NOT_FOR_WILDCARDS));
         }
         check_id(id)
             .map_err(|failure| given.blame(failure, "the first line of standard input is not a valid channel"))?;
-        Ok((Node::holding(&given.named, arguments, config)?, id.to_owned()))
+        Ok((Node::holding(&given.parsed, arguments, config)?, id.to_owned()))
     }
 
     /// Whether this is a wildcard that matches many channels.
@@ -133,17 +133,17 @@ impl Channel {
     }
 
     /// Extracts the channel from the response to a request that created it.
-    pub fn created(answer: &Value) -> Result<Channel, Failure> {
-        let id = answer.pointer("/data/name").or_else(|| answer.pointer("/data/id"));
+    pub fn created(response: &Value) -> Result<Channel, Failure> {
+        let id = response.pointer("/data/name").or_else(|| response.pointer("/data/id"));
         let id = id.and_then(Value::as_str).unwrap_or_default();
-        let channel = Channel::new(id, answer.get("token").and_then(Value::as_str));
+        let channel = Channel::new(id, response.get("token").and_then(Value::as_str));
         channel.map_err(|_| Failure::refused("the response contains no channel: is this a wrs node?"))
     }
 }
 
 /// A channel argument that has not been validated yet.
 struct Given {
-    named: Named,
+    parsed: ChannelArgument,
     from_input: bool,
     /// Whether only its form suggests that the argument after a name is the token.
     is_token_guessed: bool,
@@ -156,32 +156,32 @@ impl Given {
         if first == FROM_INPUT {
             return Given::read_from(input).await;
         }
-        let mut named = match file::path_in(&first) {
+        let mut parsed = match file::path_in(&first) {
             Some(path) => in_file(path)?,
-            None => Named::read(&first).map_err(|why| Failure::usage(format!("invalid CHANNEL: {why}")))?,
+            None => ChannelArgument::read(&first).map_err(|why| Failure::usage(format!("invalid CHANNEL: {why}")))?,
         };
         let may_be_token = match follows {
             Follows::Nothing => true,
             Follows::Operand => arguments.remaining() > 1,
             Follows::Messages => !arguments.is_at_dashes(),
         };
-        let is_token_guessed = named.token.is_none()
-            && is_name_or_wildcard(&named.id)
+        let is_token_guessed = parsed.token.is_none()
+            && is_name_or_wildcard(&parsed.id)
             && may_be_token
             && arguments.peek().is_some_and(looks_like_token);
-        if is_token_guessed || named.token.is_none() && !is_name_or_wildcard(&named.id) {
-            named.token = match arguments.next() {
+        if is_token_guessed || parsed.token.is_none() && !is_name_or_wildcard(&parsed.id) {
+            parsed.token = match arguments.next() {
                 Some(token) => Some(token_in(token)?),
                 None => None,
             };
         }
-        Ok(Given { named, from_input: false, is_token_guessed })
+        Ok(Given { parsed, from_input: false, is_token_guessed })
     }
 
     /// Reads the channel from the first non-blank line of standard input, or from the JSON value that starts on that line.
     async fn read_from(input: &mut Input) -> Result<Given, Failure> {
         let mut text = String::new();
-        while text.trim().is_empty() || is_unfinished(&text) && text.len() <= NAMED_BYTES_MAX {
+        while text.trim().is_empty() || is_unfinished(&text) && text.len() <= CHANNEL_JSON_BYTES_MAX {
             match input.line().await? {
                 Some(line) => text.extend([String::from_utf8(line).unwrap_or_default().as_str(), "\n"]),
                 None if text.trim().is_empty() => {
@@ -191,7 +191,11 @@ impl Given {
             }
         }
         let refused = |why| Failure::refused(format!("the first line of standard input is not a valid channel: {why}"));
-        Ok(Given { named: Named::first_in(&text).map_err(refused)?, from_input: true, is_token_guessed: false })
+        Ok(Given {
+            parsed: ChannelArgument::first_in(&text).map_err(refused)?,
+            from_input: true,
+            is_token_guessed: false,
+        })
     }
 
     /// Returns `failure`, or the message `of_input` if the channel came from standard input.
@@ -200,17 +204,17 @@ impl Given {
     }
 }
 
-fn in_file(path: &str) -> Result<Named, Failure> {
-    let named = file::read(path).and_then(|text| Named::first_in(&text));
-    named.map_err(|why| Failure::usage(format!("cannot read CHANNEL from {path}: {why}")))
+fn in_file(path: &str) -> Result<ChannelArgument, Failure> {
+    let parsed = file::read(path).and_then(|text| ChannelArgument::first_in(&text));
+    parsed.map_err(|why| Failure::usage(format!("cannot read CHANNEL from {path}: {why}")))
 }
 
 /// Resolves a token argument, which may be `@FILE`. If the file contains only a token, the parser returns that as the id.
 fn token_in(argument: String) -> Result<String, Failure> {
     let Some(path) = file::path_in(&argument) else { return Ok(argument) };
-    let named = file::read(path).and_then(|text| Named::first_in(&text));
-    let named = named.map_err(|why| Failure::usage(format!("cannot read TOKEN from {path}: {why}")))?;
-    Ok(named.token.unwrap_or(named.id))
+    let parsed = file::read(path).and_then(|text| ChannelArgument::first_in(&text));
+    let parsed = parsed.map_err(|why| Failure::usage(format!("cannot read TOKEN from {path}: {why}")))?;
+    Ok(parsed.token.unwrap_or(parsed.id))
 }
 
 /// Whether a text has the characters of a channel name. The node checks the rest.
@@ -245,7 +249,7 @@ fn check_id(id: &str) -> Result<(), Failure> {
 }
 
 /// Whether a text has the form of a JWT, or of a channel token with `digits` digits. A decimal number has neither.
-fn has_issued_form(token: &str, digits: usize) -> bool {
+fn has_token_format(token: &str, digits: usize) -> bool {
     let is_hex = token.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'A'..=b'F'));
     token.starts_with("eyJ") && token.split('.').count() == 3
         || is_hex && token.len() == digits && token.contains(char::is_alphabetic)
@@ -271,7 +275,7 @@ impl Node {
                 field("detail")
             ))),
             // The node is unavailable, or WRS_AUTH_RESOURCES requires the API token for this request.
-            _ if has_issued_form(&channel.token, config.token_length) => {
+            _ if has_token_format(&channel.token, config.token_length) => {
                 remark(&format!("warning: the argument after {} was read as its token. {ADVICE}", channel.id));
                 Ok(())
             }
@@ -313,15 +317,15 @@ impl Node {
     where
         F: Future<Output = Result<T, Failure>>,
     {
-        let wanted = json!({"pattern": pattern, "timeout": FORGOTTEN_AFTER_MS}).to_string();
+        let wanted = json!({"pattern": pattern, "timeout": TEMPORARY_TIMEOUT_MS}).to_string();
         let channel = Channel::created(&self.ask("POST", "/channels", Some(&wanted)).await?.success()?)?;
         let path = format!("/channels/{}", channel.id);
         let id = channel.id.clone();
         let result = work(channel).await;
-        let deleted = self.ask("DELETE", &path, None).await.and_then(|answer| answer.success());
+        let deleted = self.ask("DELETE", &path, None).await.and_then(|response| response.success());
         if deleted.is_err() {
             remark(&format!(
-                "could not delete channel {id}; it expires {FORGOTTEN_AFTER_MS} ms after its last message"
+                "could not delete channel {id}; it expires {TEMPORARY_TIMEOUT_MS} ms after its last message"
             ));
         }
         result
@@ -353,8 +357,8 @@ mod tests {
 
     #[test]
     fn the_response_to_a_creation_names_a_channel() {
-        let answer = json!({"message": "", "token": "abc", "data": {"id": "D679-05F5"}});
-        assert_eq!(Channel::created(&answer), Channel::new("D679-05F5", Some("abc")));
+        let response = json!({"message": "", "token": "abc", "data": {"id": "D679-05F5"}});
+        assert_eq!(Channel::created(&response), Channel::new("D679-05F5", Some("abc")));
         assert!(matches!(Channel::created(&json!([])), Err(Failure::Refused(_))));
     }
 }

@@ -4,8 +4,8 @@ use wrs_core::config::Subcommand;
 
 use crate::grammar::{Command, Grammar};
 use crate::{
-    bench, completions, connect, connections, create, dead, delete, echo, hook, jwt, list, manual, operate, publish,
-    recall, reply, request, subscribe, token, work,
+    bench, completions, connect, connections, create, dead, delete, echo, history, hook, jwt, list, manual, operate,
+    publish, reply, request, subscribe, token, work,
 };
 
 /// Returns the grammar of a command.
@@ -18,7 +18,7 @@ pub fn grammar(command: Subcommand) -> Grammar {
         Subcommand::Token => token::GRAMMAR,
         Subcommand::Connect => connect::GRAMMAR,
         Subcommand::Sub => subscribe::GRAMMAR,
-        Subcommand::History => recall::GRAMMAR,
+        Subcommand::History => history::GRAMMAR,
         Subcommand::Hook => hook::GRAMMAR,
         Subcommand::Pub => publish::GRAMMAR,
         Subcommand::Req => request::GRAMMAR,

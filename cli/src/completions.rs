@@ -51,66 +51,70 @@ impl Value {
 }
 
 /// A flag to complete, with all of its spellings.
-struct Offer {
+struct FlagCompletion {
     names: Vec<String>,
     value: Value,
     meaning: String,
 }
 
 /// The completions after one command. An empty `command` stands for the top level.
-struct Scene {
+struct CommandCompletions {
     command: &'static str,
     /// The positional words, each with its description.
     words: Vec<(String, String)>,
-    flags: Vec<Offer>,
+    flags: Vec<FlagCompletion>,
 }
 
 /// Prints the completion script for a shell. The shell may be given as a path, as in `$SHELL`.
 pub async fn run(mut arguments: Arguments, commands: &[Command]) -> Result<(), Failure> {
     let given = arguments.next().unwrap_or_default();
     let shell = given.rsplit('/').next().unwrap_or_default();
-    let shells = [("bash", bash as fn(&str, &[Scene]) -> String), ("zsh", zsh), ("fish", fish)];
+    let shells = [("bash", bash as fn(&str, &[CommandCompletions]) -> String), ("zsh", zsh), ("fish", fish)];
     let known = shells.into_iter().find(|(name, _)| is_same_name(name, shell));
     let (_, write) = known.ok_or_else(|| Failure::usage("completions are only available for bash, zsh and fish"))?;
-    Output::new().last(write(program(), &scenes(commands)).trim_end().as_bytes()).await
+    Output::new().last(write(program(), &all_completions(commands)).trim_end().as_bytes()).await
 }
 
 fn split(choices: &str) -> Vec<String> {
     words::fill(choices, "").split('|').filter(|word| !word.is_empty()).map(str::to_owned).collect()
 }
 
-fn scenes(commands: &[Command]) -> Vec<Scene> {
+fn all_completions(commands: &[Command]) -> Vec<CommandCompletions> {
     let named = |(name, meaning): (&str, &str)| (name.to_owned(), meaning.to_owned());
     let spellings = || commands.iter().flat_map(|command| command.names().map(move |name| (name, command)));
     let names: Vec<(String, String)> = spellings().map(|(name, command)| named((name, command.meaning))).collect();
     let others =
         [("serve", "start a server node"), ("help", "print the help for a command"), ("version", "print the version")];
-    let mut scenes = vec![
-        Scene { command: "", words: names.iter().cloned().chain(others.map(named)).collect(), flags: of_node() },
-        Scene { command: "serve", words: Vec::new(), flags: of_node() },
-        Scene { command: "help", words: names, flags: Vec::new() },
+    let mut all_completions = vec![
+        CommandCompletions {
+            command: "",
+            words: names.iter().cloned().chain(others.map(named)).collect(),
+            flags: of_node(),
+        },
+        CommandCompletions { command: "serve", words: Vec::new(), flags: of_node() },
+        CommandCompletions { command: "help", words: names, flags: Vec::new() },
     ];
-    scenes.extend(spellings().map(|(name, Command { grammar, .. })| {
-        let flags = grammar.flags().map(|flag| Offer {
+    all_completions.extend(spellings().map(|(name, Command { grammar, .. })| {
+        let flags = grammar.flags().map(|flag| FlagCompletion {
             names: [flag.short, flag.name].into_iter().filter(|name| !name.is_empty()).map(str::to_owned).collect(),
             value: Value::of(flag.value, flag.choices),
             meaning: words::fill(flag.meaning, ""),
         });
         let words = split(grammar.choices).into_iter().map(|word| (word, String::new())).collect();
-        Scene { command: name, words, flags: flags.collect() }
+        CommandCompletions { command: name, words, flags: flags.collect() }
     }));
-    scenes
+    all_completions
 }
 
 /// The flags of a node: its settings, `--help` and `--version`.
-fn of_node() -> Vec<Offer> {
-    let setting = settings().map(|setting| Offer {
+fn of_node() -> Vec<FlagCompletion> {
+    let setting = settings().map(|setting| FlagCompletion {
         names: setting.flags,
         // A placeholder such as `a|b` lists all valid values.
         value: Value::of(setting.placeholder, if setting.placeholder.contains('|') { setting.placeholder } else { "" }),
         meaning: first_sentence(setting.meaning).to_owned(),
     });
-    let text = |short: &str, long: &str, meaning: &str| Offer {
+    let text = |short: &str, long: &str, meaning: &str| FlagCompletion {
         names: vec![short.to_owned(), long.to_owned()],
         value: Value::None,
         meaning: meaning.to_owned(),
@@ -129,14 +133,15 @@ fn function(program: &str) -> String {
 }
 
 /// A `case` pattern that matches any command: `create|list|…`.
-fn any_command(scenes: &[Scene]) -> String {
-    let names: Vec<&str> = scenes.iter().map(|scene| scene.command).filter(|name| !name.is_empty()).collect();
+fn any_command(all_completions: &[CommandCompletions]) -> String {
+    let names: Vec<&str> =
+        all_completions.iter().map(|completions| completions.command).filter(|name| !name.is_empty()).collect();
     names.join("|")
 }
 
 /// A `case` pattern that matches this command with this flag before the cursor.
-fn places(scene: &Scene, flag: &Offer) -> String {
-    flag.names.iter().map(|name| format!("\"{} {name}\"", scene.command)).collect::<Vec<_>>().join("|")
+fn case_pattern(completions: &CommandCompletions, flag: &FlagCompletion) -> String {
+    flag.names.iter().map(|name| format!("\"{} {name}\"", completions.command)).collect::<Vec<_>>().join("|")
 }
 
 /// Quotes text for a POSIX shell.
@@ -144,26 +149,31 @@ fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', "'\\''"))
 }
 
-fn bash(program: &str, scenes: &[Scene]) -> String {
+fn bash(program: &str, all_completions: &[CommandCompletions]) -> String {
     let function = function(program);
     let mut values = String::new();
     let mut offers = String::new();
     // Writing to a String cannot fail.
-    for scene in scenes {
-        for flag in &scene.flags {
+    for completions in all_completions {
+        for flag in &completions.flags {
             let _ = match &flag.value {
                 Value::None => continue,
                 Value::One(choices) => {
-                    writeln!(values, "        {}) words={} ;;", places(scene, flag), quoted(&choices.join(" ")))
+                    writeln!(
+                        values,
+                        "        {}) words={} ;;",
+                        case_pattern(completions, flag),
+                        quoted(&choices.join(" "))
+                    )
                 }
                 // Without candidates, bash falls back to completing file names.
-                Value::Any | Value::File => writeln!(values, "        {}) return ;;", places(scene, flag)),
+                Value::Any | Value::File => writeln!(values, "        {}) return ;;", case_pattern(completions, flag)),
             };
         }
-        let words = scene.words.iter().map(|(word, _)| word);
+        let words = completions.words.iter().map(|(word, _)| word);
         let words: Vec<&str> =
-            words.chain(scene.flags.iter().flat_map(|flag| &flag.names)).map(String::as_str).collect();
-        let _ = writeln!(offers, "            \"{}\") words={} ;;", scene.command, quoted(&words.join(" ")));
+            words.chain(completions.flags.iter().flat_map(|flag| &flag.names)).map(String::as_str).collect();
+        let _ = writeln!(offers, "            \"{}\") words={} ;;", completions.command, quoted(&words.join(" ")));
     }
     format!(
         "# Completions of {program} for bash.\n\
@@ -179,7 +189,7 @@ fn bash(program: &str, scenes: &[Scene]) -> String {
          esac\n    \
          COMPREPLY=($(compgen -W \"$words\" -- \"$word\"))\n}}\n\
          complete -o default -F {function} {program}\n",
-        commands = any_command(scenes),
+        commands = any_command(all_completions),
     )
 }
 
@@ -189,29 +199,30 @@ fn item(word: &str, meaning: &str) -> String {
     format!("\n                {}", quoted(&format!("{word}{colon}{meaning}")))
 }
 
-fn zsh(program: &str, scenes: &[Scene]) -> String {
+fn zsh(program: &str, all_completions: &[CommandCompletions]) -> String {
     let function = function(program);
     let mut values = String::new();
     let mut offers = String::new();
-    for scene in scenes {
-        for flag in &scene.flags {
-            let places = places(scene, flag);
+    for completions in all_completions {
+        for flag in &completions.flags {
+            let pattern = case_pattern(completions, flag);
             let _ = match &flag.value {
                 Value::None => continue,
                 Value::One(choices) => {
-                    writeln!(values, "        {places}) compadd -- {}; return ;;", choices.join(" "))
+                    writeln!(values, "        {pattern}) compadd -- {}; return ;;", choices.join(" "))
                 }
-                Value::File => writeln!(values, "        {places}) _files; return ;;"),
-                Value::Any => writeln!(values, "        {places}) return ;;"),
+                Value::File => writeln!(values, "        {pattern}) _files; return ;;"),
+                Value::Any => writeln!(values, "        {pattern}) return ;;"),
             };
         }
-        let words: String = scene.words.iter().map(|(word, meaning)| item(word, meaning)).collect();
-        let of_flag = |flag: &Offer| flag.names.iter().map(|name| item(name, &flag.meaning)).collect::<String>();
-        let flags: String = scene.flags.iter().map(of_flag).collect();
+        let words: String = completions.words.iter().map(|(word, meaning)| item(word, meaning)).collect();
+        let of_flag =
+            |flag: &FlagCompletion| flag.names.iter().map(|name| item(name, &flag.meaning)).collect::<String>();
+        let flags: String = completions.flags.iter().map(of_flag).collect();
         let _ = writeln!(
             offers,
             "        \"{}\")\n            found=({words})\n            flags=({flags}) ;;",
-            scene.command
+            completions.command
         );
     }
     format!(
@@ -230,22 +241,22 @@ fn zsh(program: &str, scenes: &[Scene]) -> String {
          if (( $#found )); then _describe word found; else _files; fi\n}}\n\
          # The file is either a function of the completion system's or sourced behind compinit.\n\
          if [[ \"${{funcstack[1]}}\" == \"{function}\" ]]; then {function} \"$@\"; else compdef {function} {program}; fi\n",
-        commands = any_command(scenes),
+        commands = any_command(all_completions),
     )
 }
 
-fn fish(program: &str, scenes: &[Scene]) -> String {
+fn fish(program: &str, all_completions: &[CommandCompletions]) -> String {
     let quoted = |text: &str| format!("'{}'", text.replace('\\', "\\\\").replace('\'', "\\'"));
     let mut out = format!("# Completions of {program} for fish.\ncomplete -c {program} -f\n");
-    for scene in scenes {
-        let when = match scene.command {
+    for completions in all_completions {
+        let when = match completions.command {
             "" => "__fish_use_subcommand".to_owned(),
             name => quoted(&format!("__fish_seen_subcommand_from {name}")),
         };
-        for (word, meaning) in &scene.words {
+        for (word, meaning) in &completions.words {
             let _ = writeln!(out, "complete -c {program} -n {when} -a {word} -d {}", quoted(meaning));
         }
-        for flag in &scene.flags {
+        for flag in &completions.flags {
             let _ = write!(out, "complete -c {program} -n {when}");
             for name in &flag.names {
                 let _ = match name.strip_prefix("--") {
@@ -272,9 +283,9 @@ mod tests {
 
     #[test]
     fn every_command_and_flag_is_offered_to_every_shell() {
-        let scenes = scenes(&table());
+        let all_completions = all_completions(&table());
         for write in [bash, zsh, fish] {
-            let script = write("wrs-glommio", &scenes);
+            let script = write("wrs-glommio", &all_completions);
             for Command { name, grammar, .. } in table() {
                 assert!(script.contains(name), "{name}: {script}");
                 for flag in grammar.flags() {
@@ -287,13 +298,13 @@ mod tests {
 
     #[test]
     fn an_alias_completes_like_its_command() {
-        let scenes = scenes(&table());
+        let all_completions = all_completions(&table());
         let flags = |command| {
-            let scene = scenes.iter().find(|scene| scene.command == command).unwrap();
-            scene.flags.iter().map(|flag| &flag.names).collect::<Vec<_>>()
+            let completions = all_completions.iter().find(|completions| completions.command == command).unwrap();
+            completions.flags.iter().map(|flag| &flag.names).collect::<Vec<_>>()
         };
         for (alias, name) in [("publish", "pub"), ("subscribe", "sub")] {
-            assert!(scenes[0].words.iter().any(|(word, _)| word == alias), "{alias}");
+            assert!(all_completions[0].words.iter().any(|(word, _)| word == alias), "{alias}");
             assert_eq!(flags(alias), flags(name));
         }
         assert!(flags("").iter().any(|names| names.iter().any(|name| name == "--port")));

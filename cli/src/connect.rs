@@ -10,13 +10,13 @@ use crate::arguments::Arguments;
 use crate::channel::Channel;
 use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
-use crate::incoming::{self, Form, Quiet, print};
+use crate::incoming::{self, OutputFormat, Quiet, print};
 use crate::interrupt::Interrupt;
 use crate::limits::{CONNECT_TIMEOUT, QUIET_AFTER_INPUT};
 use crate::node::within;
-use crate::note::remark;
 use crate::outgoing::{Shape, Source};
-use crate::socket::{End, Part, goodbye, receive};
+use crate::socket::{End, Part, normal_close, receive};
+use crate::stderr::remark;
 use crate::stdio::{Input, Output};
 
 /// The grammar of `connect`.
@@ -40,7 +40,7 @@ pub const GRAMMAR: Grammar = Grammar {
 
 /// When to close the connection after standard input has ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Patience {
+enum ClosePolicy {
     /// Once no message has arrived for this long.
     Quiet(Duration),
     /// Never.
@@ -49,14 +49,14 @@ enum Patience {
 
 /// Publishes lines and prints messages until the connection ends.
 pub async fn run(mut arguments: Arguments, config: &Config, interrupt: &Interrupt) -> Result<(), Failure> {
-    let form = Form::of(&arguments)?;
+    let format = OutputFormat::of(&arguments)?;
     let count = arguments.number("--count", 1..=u64::MAX)?;
     let wait = arguments.millis("--wait", 0..=86_400_000)?;
-    let patience = match (arguments.has("--no-close"), wait) {
+    let close_policy = match (arguments.has("--no-close"), wait) {
         (true, Some(_)) => return Err(Failure::usage("--wait cannot be combined with --no-close")),
-        (false, Some(wait)) => Patience::Quiet(wait),
-        (false, None) if count.is_none() => Patience::Quiet(QUIET_AFTER_INPUT),
-        (_, None) => Patience::Endless,
+        (false, Some(wait)) => ClosePolicy::Quiet(wait),
+        (false, None) if count.is_none() => ClosePolicy::Quiet(QUIET_AFTER_INPUT),
+        (_, None) => ClosePolicy::Endless,
     };
     let mut input = Input::new();
     let (node, mut channel) = interrupt.unless(Channel::take(&mut arguments, &mut input, config)).await?;
@@ -74,19 +74,19 @@ pub async fn run(mut arguments: Arguments, config: &Config, interrupt: &Interrup
     let quiet = Quiet::new();
     let ended = {
         // Printing continues during the closing handshake, so that messages in flight are not dropped.
-        let printing = print(&mut receiver, &mut output, form, count, &quiet);
+        let printing = print(&mut receiver, &mut output, format, count, &quiet);
         let sending = async {
             Source::new(arguments, input, Shape::default()).send(&mut sender).await?;
-            match patience {
-                Patience::Quiet(time) => quiet.lasts(time).await,
-                Patience::Endless => smol::future::pending().await,
+            match close_policy {
+                ClosePolicy::Quiet(time) => quiet.lasts(time).await,
+                ClosePolicy::Endless => smol::future::pending().await,
             }
-            SinkExt::send(&mut sender, goodbye()).await.map_err(End::from)?;
+            SinkExt::send(&mut sender, normal_close()).await.map_err(End::from)?;
             quiet.lasts(CONNECT_TIMEOUT).await;
             Err(Failure::refused(format!("closing took longer than {} s", CONNECT_TIMEOUT.as_secs())))
         };
         let interrupted = async {
-            interrupt.heard().await;
+            interrupt.raised().await;
             Ok(None)
         };
         smol::future::or(printing, smol::future::or(sending, interrupted)).await
@@ -97,7 +97,7 @@ pub async fn run(mut arguments: Arguments, config: &Config, interrupt: &Interrup
         None => {
             let closing = async {
                 // This fails if the close frame was already sent. The loop below reports how the connection ended.
-                let _ = SinkExt::send(&mut sender, goodbye()).await;
+                let _ = SinkExt::send(&mut sender, normal_close()).await;
                 loop {
                     if let Err(end) = receive(&mut receiver).await {
                         return Ok(end);

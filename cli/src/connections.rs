@@ -9,10 +9,10 @@ use serde_json::Value;
 use crate::arguments::Arguments;
 use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
-use crate::http::word;
-use crate::list::in_words;
+use crate::http::field_text;
+use crate::list::format_duration;
 use crate::node::Node;
-use crate::note::printable;
+use crate::stderr::printable;
 use crate::stdio::Output;
 
 /// The grammar of `connections`.
@@ -39,11 +39,11 @@ fn line([client, transport, address, user, age, unsent, skipped, channels]: &[St
 
 fn cells(row: &Value, now: u64) -> [String; 8] {
     let [client, transport, address, user, unsent, skipped] =
-        ["client", "transport", "address", "user", "unsent", "skipped"].map(|field| word(row, field));
+        ["client", "transport", "address", "user", "unsent", "skipped"].map(|field| field_text(row, field));
     let connected = row.get("connected").and_then(Value::as_u64).unwrap_or(now);
     let age = match now.saturating_sub(connected) {
         0 => "0s".to_owned(),
-        seconds => in_words(seconds.saturating_mul(1_000)),
+        seconds => format_duration(seconds.saturating_mul(1_000)),
     };
     [client, transport, address, user, age, unsent, skipped, texts(row, "channels").join(" ")]
 }

@@ -92,9 +92,14 @@ fn feed(arguments: &Arguments) -> Result<Option<Value>, Failure> {
 }
 
 /// Fails if the node has ignored a setting, and deletes the channel if this command has created it.
-async fn check_settings(arguments: &Arguments, node: &Node, answer: &Value, channel: &Channel) -> Result<(), Failure> {
+async fn check_settings(
+    arguments: &Arguments,
+    node: &Node,
+    response: &Value,
+    channel: &Channel,
+) -> Result<(), Failure> {
     let is_set = |field| {
-        answer.get("data").and_then(|data| data.get(field)).is_some_and(|value| *value == true || value.is_object())
+        response.get("data").and_then(|data| data.get(field)).is_some_and(|value| *value == true || value.is_object())
     };
     // A feed with shared sources is stored in the engine, and the response warns of that.
     let is_applied = |field| is_set(field) || field == "durable" && is_set("shared");
@@ -156,11 +161,11 @@ pub async fn run(mut arguments: Arguments, node: Node) -> Result<(), Failure> {
             None => ("POST", "/channels".to_owned()),
         },
     };
-    let answer = node.ask(method, &path, Some(&Value::Object(wanted).to_string())).await?.success()?;
-    let channel = Channel::created(&answer)?;
-    check_settings(&arguments, &node, &answer, &channel).await?;
+    let response = node.ask(method, &path, Some(&Value::Object(wanted).to_string())).await?.success()?;
+    let channel = Channel::created(&response)?;
+    check_settings(&arguments, &node, &response, &channel).await?;
     let line = match arguments.has("--json") {
-        true => answer.to_string(),
+        true => response.to_string(),
         false if channel.token.is_empty() => channel.id,
         false => format!("{} {}", channel.id, channel.token),
     };

@@ -11,7 +11,7 @@ use crate::channel::Channel;
 use crate::failure::Failure;
 use crate::file;
 use crate::node::Node;
-use crate::note::remark;
+use crate::stderr::remark;
 use crate::stdio::Input;
 
 /// A channel and its node, each with its token.

@@ -8,7 +8,7 @@ use crate::arguments::Arguments;
 use crate::channel::Channel;
 use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
-use crate::http::word;
+use crate::http::field_text;
 use crate::stdio::{Input, Output};
 use crate::tasks::{RESPONSE_TIMEOUT, STEPS_TIMEOUT, check_group_support, group_filter, list, request};
 
@@ -52,5 +52,5 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     let path = format!("dead/{cursor}/{action}?{group}");
     let response = request(&node, &channel, "POST", path.trim_end_matches(['?', '&']), timeout).await?;
     let data = response.get("data").unwrap_or(&Value::Null);
-    Output::new().last(if as_json { data.to_string() } else { word(data, "count") }.as_bytes()).await
+    Output::new().last(if as_json { data.to_string() } else { field_text(data, "count") }.as_bytes()).await
 }

@@ -6,7 +6,7 @@ use crate::arguments::Arguments;
 use crate::channel::Channel;
 use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
-use crate::http::word;
+use crate::http::field_text;
 use crate::stdio::{Input, Output};
 
 /// The grammar of `delete`.
@@ -23,6 +23,6 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     let (node, id) = Channel::take_id(&mut arguments, &mut Input::new(), config).await?;
     let query = if arguments.has("--everywhere") { "?everywhere=true" } else { "" };
     arguments.done()?;
-    let answer = node.ask("DELETE", &format!("/channels/{id}{query}"), None).await?.success()?;
-    Output::new().last(word(&answer, "message").as_bytes()).await
+    let response = node.ask("DELETE", &format!("/channels/{id}{query}"), None).await?.success()?;
+    Output::new().last(field_text(&response, "message").as_bytes()).await
 }

@@ -78,7 +78,7 @@ async fn measure(node: &Node, channel: Channel, plan: &Plan, interrupt: &Interru
     let mut socket = interrupt.unless(node.join(&channel, Part::Whole)).await?;
     let mut tally = Tally { sent: 0, round_trips: latency::histogram()? };
     let interrupted = async {
-        interrupt.heard().await;
+        interrupt.raised().await;
         Ok(())
     };
     let ended = smol::future::or(trips(&mut socket, &mut output, plan, &mut tally), interrupted).await;

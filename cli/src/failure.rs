@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use crate::note::remark;
+use crate::stderr::remark;
 
 /// The conventional exit code after Ctrl-C: 128 plus SIGINT.
 pub const INTERRUPTED: u8 = 130;

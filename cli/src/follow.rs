@@ -14,16 +14,16 @@ use smol::Timer;
 use crate::channel::Channel;
 use crate::failure::Failure;
 use crate::http::{Call, Opened};
-use crate::incoming::{Incoming, Told};
-use crate::limits::{AGAIN_WAIT_MAX, ANSWER_TIMEOUT, FIRST_AGAIN_WAIT_MAX, SILENCE_MAX};
+use crate::incoming::{DeliveredMessage, Incoming};
+use crate::limits::{RECONNECT_BACKOFF_INITIAL, RECONNECT_BACKOFF_MAX, REQUEST_TIMEOUT, SILENCE_MAX};
 use crate::node::{Node, within};
-use crate::note::remark;
 use crate::socket::{End, Received};
+use crate::stderr::remark;
 
 /// Close codes that are worth a reconnect: the node is stopping, has failed or has left its cluster, or the reader was too slow.
-const GOES_ON_AFTER: [u16; 5] = [1001, 1008, 1011, 1012, 1013];
+const RETRYABLE_CLOSE_CODES: [u16; 5] = [1001, 1008, 1011, 1012, 1013];
 /// HTTP statuses that indicate a temporary failure.
-const GOES_ON_AFTER_STATUS: [u16; 5] = [429, 500, 502, 503, 504];
+const RETRYABLE_STATUSES: [u16; 5] = [429, 500, 502, 503, 504];
 
 const WILDCARD_GAP: &str = "gap: messages may be missing";
 
@@ -69,7 +69,7 @@ impl Line<'_> {
 }
 
 /// Reports a gap on standard error. `None` means that the number of lost messages is unknown.
-pub fn tell_gap(lost: Option<u64>) {
+pub fn report_gap(lost: Option<u64>) {
     match lost {
         Some(0) => {}
         Some(1) => remark("gap: 1 message is no longer in the history"),
@@ -79,7 +79,7 @@ pub fn tell_gap(lost: Option<u64>) {
 }
 
 /// Reports that the oldest messages were evicted, to a reader that asked for the whole history.
-pub fn tell_evicted(evicted: u64) {
+pub fn report_evicted(evicted: u64) {
     remark(&format!("older messages that were already evicted: {evicted}"));
 }
 
@@ -116,7 +116,7 @@ pub struct Follower<'a> {
     channel: &'a Channel,
     /// The position to resume from: initially the user's, and then the last cursor received. `None` disables reconnects.
     since: Option<String>,
-    answer: Opened,
+    response: Opened,
 }
 
 impl<'a> Follower<'a> {
@@ -125,8 +125,8 @@ impl<'a> Follower<'a> {
     /// # Errors
     /// Fails if the node is unreachable or refuses the request.
     pub async fn begin(node: &'a Node, channel: &'a Channel, since: Option<String>) -> Result<Follower<'a>, Failure> {
-        let answer = open(node, channel, since.as_deref()).await.map_err(Refusal::into_failure)?;
-        Ok(Follower { node, channel, since, answer })
+        let response = open(node, channel, since.as_deref()).await.map_err(Refusal::into_failure)?;
+        Ok(Follower { node, channel, since, response })
     }
 
     /// The position from which a later command can resume, if there is one.
@@ -136,7 +136,7 @@ impl<'a> Follower<'a> {
 
     /// Reads the next line. The node sends heartbeats, so a long silence means that the connection is broken.
     async fn line(&mut self) -> Result<Vec<u8>, End> {
-        let line = async { Ok(self.answer.line().await) };
+        let line = async { Ok(self.response.line().await) };
         match within(SILENCE_MAX, "waiting for a heartbeat", line).await {
             Ok(Ok(Some(line))) => Ok(line),
             Ok(Ok(None)) => Err(End::Broken("no close code was received".to_owned())),
@@ -146,7 +146,7 @@ impl<'a> Follower<'a> {
     }
 
     /// Reads the next message from the current connection, and handles the control events before it.
-    async fn message(&mut self) -> Result<Told, End> {
+    async fn message(&mut self) -> Result<DeliveredMessage, End> {
         loop {
             let line = self.line().await?;
             let broken = || End::Broken("received an invalid message".to_owned());
@@ -158,10 +158,10 @@ impl<'a> Follower<'a> {
                     continue;
                 }
                 let (message, channel) = (line.message().ok_or_else(broken)?, line.channel.map(Cow::into_owned));
-                return Ok(Told { message, whole: Some(text), channel });
+                return Ok(DeliveredMessage { message, whole: Some(text), channel });
             }
             if let Some(translated) = &line.translated {
-                tell_gap(line.lost);
+                report_gap(line.lost);
                 self.skip_to(translated).await?;
                 continue;
             }
@@ -169,12 +169,16 @@ impl<'a> Follower<'a> {
                 cursor.as_ref().clone_into(since);
             }
             if let Some(evicted) = line.evicted {
-                tell_evicted(evicted);
+                report_evicted(evicted);
             }
             match line.event.as_deref() {
                 None => {
                     let message = line.message().ok_or_else(broken)?;
-                    return Ok(Told { message, whole: self.since.is_some().then_some(text), channel: None });
+                    return Ok(DeliveredMessage {
+                        message,
+                        whole: self.since.is_some().then_some(text),
+                        channel: None,
+                    });
                 }
                 Some("open") if self.since.is_some() => {
                     if line.cursor.is_none() {
@@ -185,10 +189,10 @@ impl<'a> Follower<'a> {
                         self.since = Some(String::new());
                     }
                     if line.resume.as_deref() == Some("gap") {
-                        tell_gap(line.lost);
+                        report_gap(line.lost);
                     }
                 }
-                Some("gap") => tell_gap(line.lost),
+                Some("gap") => report_gap(line.lost),
                 Some("close") => return Err(End::Closed(line.code.unwrap_or(1005), String::new())),
                 Some(_) => {}
             }
@@ -201,21 +205,21 @@ impl<'a> Follower<'a> {
             cursor.clone_into(since);
         }
         let opened = open(self.node, self.channel, Some(cursor)).await;
-        self.answer = opened.map_err(|_| End::Broken("cannot continue after the gap".to_owned()))?;
+        self.response = opened.map_err(|_| End::Broken("cannot continue after the gap".to_owned()))?;
         Ok(())
     }
 
     /// Reconnects with exponential backoff, until that succeeds or the node refuses permanently.
     async fn again(&mut self) -> Result<(), End> {
-        let mut longest = FIRST_AGAIN_WAIT_MAX;
+        let mut longest = RECONNECT_BACKOFF_INITIAL;
         loop {
-            Timer::after(some_of(longest)).await;
+            Timer::after(jittered(longest)).await;
             match open(self.node, self.channel, self.since.as_deref()).await {
-                Ok(answer) => {
-                    self.answer = answer;
+                Ok(response) => {
+                    self.response = response;
                     return Ok(());
                 }
-                Err(Refusal::Later(_)) => longest = AGAIN_WAIT_MAX.min(longest * 2),
+                Err(Refusal::Later(_)) => longest = RECONNECT_BACKOFF_MAX.min(longest * 2),
                 Err(Refusal::Final(failure)) => {
                     return Err(End::Refused(match failure {
                         Failure::Refused(why) => why,
@@ -228,18 +232,18 @@ impl<'a> Follower<'a> {
 }
 
 impl Incoming for Follower<'_> {
-    async fn next(&mut self) -> Result<Told, End> {
+    async fn next(&mut self) -> Result<DeliveredMessage, End> {
         loop {
             let end = match self.message().await {
-                Ok(told) => return Ok(told),
+                Ok(delivered) => return Ok(delivered),
                 Err(end) => end,
             };
-            let goes_on = match end {
-                End::Closed(code, _) => GOES_ON_AFTER.contains(&code),
+            let is_retryable = match end {
+                End::Closed(code, _) => RETRYABLE_CLOSE_CODES.contains(&code),
                 End::Broken(_) => true,
                 End::Refused(_) => false,
             };
-            if self.since.is_none() || !goes_on {
+            if self.since.is_none() || !is_retryable {
                 return Err(end);
             }
             remark(&format!("{end}; reconnecting"));
@@ -259,21 +263,21 @@ async fn open(node: &Node, channel: &Channel, since: Option<&str>) -> Result<Ope
         false => format!("/channels/{}/stream?{query}", channel.id),
     };
     let call = Call { method: "GET", path: &path, channel: Some(channel), body: None, key: None };
-    let head = within(ANSWER_TIMEOUT, &format!("the request to {node}"), node.begin(call)).await;
+    let head = within(REQUEST_TIMEOUT, &format!("the request to {node}"), node.begin(call)).await;
     let opened = head.map_err(Refusal::Later)?;
     if opened.status == 200 {
         return Ok(opened);
     }
     let whole = async { opened.whole().await.map_err(Failure::refused) };
-    let answer = within(ANSWER_TIMEOUT, "reading the error response", whole).await.map_err(Refusal::Later)?;
-    match GOES_ON_AFTER_STATUS.contains(&answer.status) {
-        true => Err(Refusal::Later(answer.refusal())),
-        false => Err(Refusal::Final(answer.refusal())),
+    let response = within(REQUEST_TIMEOUT, "reading the error response", whole).await.map_err(Refusal::Later)?;
+    match RETRYABLE_STATUSES.contains(&response.status) {
+        true => Err(Refusal::Later(response.refusal())),
+        false => Err(Refusal::Final(response.refusal())),
     }
 }
 
 /// Returns a random fraction of `time`. The jitter keeps the readers of a failed node from reconnecting all at once.
-fn some_of(time: Duration) -> Duration {
+fn jittered(time: Duration) -> Duration {
     let mut random = [u8::MAX];
     // If no random bytes are available, the full time is used.
     let _ = getrandom::fill(&mut random);

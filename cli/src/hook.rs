@@ -8,7 +8,7 @@ use crate::channel::{Channel, Follows};
 use crate::failure::Failure;
 use crate::file;
 use crate::grammar::{Grammar, flag};
-use crate::http::{Answer, Call, word};
+use crate::http::{Call, Response, field_text};
 use crate::limits::HOOK_TIMEOUT;
 use crate::node::{Node, within};
 use crate::stdio::{Input, Output};
@@ -41,22 +41,22 @@ const DELAY_MS_MAX: u64 = 60_000;
 
 /// Adds, lists, removes or replays webhooks.
 pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
-    let deed = arguments.next().unwrap_or_default().to_ascii_lowercase();
+    let action = arguments.next().unwrap_or_default().to_ascii_lowercase();
     let since = since(&arguments)?;
     let size = arguments.number("--batch", 1..=BATCH_MAX)?;
     let delay = arguments.millis_field("--batch-delay", 0..=DELAY_MS_MAX)?;
     let options = options(&arguments)?;
-    if deed != "add" && !options.is_empty() {
+    if action != "add" && !options.is_empty() {
         return Err(Failure::usage(
             "--concurrency, --timeout, --raw, --header, --basic-auth and --no-verify apply only to hook add",
         ));
     }
-    let follows = if deed == "list" { Follows::Nothing } else { Follows::Operand };
+    let follows = if action == "list" { Follows::Nothing } else { Follows::Operand };
     let (node, channel) = Channel::take_before(follows, &mut arguments, &mut Input::new(), config).await?;
     let what = arguments.next();
     arguments.done()?;
     let hooks = format!("/channels/{}/hooks", channel.id);
-    let (method, path, body) = match (deed.as_str(), what) {
+    let (method, path, body) = match (action.as_str(), what) {
         ("add", Some(url)) => {
             let mut wanted = Map::from_iter([("url".to_owned(), Value::from(url))]);
             wanted.extend(since.map(|since| ("since".to_owned(), Value::from(since))));
@@ -79,12 +79,12 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
             return Err(Failure::usage(right));
         }
     };
-    let answer = ask(&node, &channel, method, &path, body.as_deref()).await?.success()?;
-    let text = match deed.as_str() {
-        _ if arguments.has("--json") => answer.to_string(),
-        "add" => format!("{} {}", word(&answer, "id"), word(&answer, "secret")),
-        "list" => describe(answer.get("data").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()),
-        _ => word(&answer, "message"),
+    let response = ask(&node, &channel, method, &path, body.as_deref()).await?.success()?;
+    let text = match action.as_str() {
+        _ if arguments.has("--json") => response.to_string(),
+        "add" => format!("{} {}", field_text(&response, "id"), field_text(&response, "secret")),
+        "list" => describe(response.get("data").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()),
+        _ => field_text(&response, "message"),
     };
     Output::new().last(text.as_bytes()).await
 }
@@ -121,7 +121,13 @@ fn options(arguments: &Arguments) -> Result<Map<String, Value>, Failure> {
     Ok(options)
 }
 
-async fn ask(node: &Node, channel: &Channel, method: &str, path: &str, body: Option<&str>) -> Result<Answer, Failure> {
+async fn ask(
+    node: &Node,
+    channel: &Channel,
+    method: &str,
+    path: &str,
+    body: Option<&str>,
+) -> Result<Response, Failure> {
     let body = body.map(|body| ("application/json", body.as_bytes()));
     let call = Call { method, path, channel: Some(channel), body, key: None };
     within(HOOK_TIMEOUT, &format!("the request to {node}"), node.call(call)).await
@@ -140,7 +146,7 @@ fn id(text: &str) -> Result<&str, Failure> {
 /// Formats webhooks as a table.
 fn describe(hooks: &[Value]) -> String {
     let titles = ["hook", "state", "lag", "last", "url"].map(str::to_owned);
-    let row = |hook: &Value| ["id", "state", "lag", "lastStatus", "url"].map(|member| word(hook, member));
+    let row = |hook: &Value| ["id", "state", "lag", "lastStatus", "url"].map(|member| field_text(hook, member));
     let rows = std::iter::once(titles).chain(hooks.iter().map(row));
     let lines = rows.map(|[id, state, lag, last, url]| format!("{id:<16}  {state:<8}  {lag:>7}  {last:>4}  {url}"));
     lines.collect::<Vec<_>>().join("\n")

@@ -12,9 +12,9 @@ use smol::io::{AsyncReadExt, AsyncWriteExt};
 use crate::channel::Channel;
 use crate::failure::Failure;
 use crate::framing::{Body, take_head};
-use crate::limits::{ANSWER_TIMEOUT, BODY_BYTES_MAX, POST_AGAIN_INTERVAL, TOLD_BYTES_MAX, UNAVAILABLE_TIMEOUT};
+use crate::limits::{BODY_BYTES_MAX, POST_RETRY_INTERVAL, REQUEST_TIMEOUT, STREAM_LINE_BYTES_MAX, UNAVAILABLE_TIMEOUT};
 use crate::node::{Node, within};
-use crate::note::{printable, remark};
+use crate::stderr::{printable, remark};
 use crate::stream::Stream;
 
 /// The size of the read buffer.
@@ -22,14 +22,14 @@ const READ_BYTES: usize = 16 << 10;
 
 /// A complete HTTP response.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Answer {
+pub struct Response {
     /// The status code.
     pub status: u16,
     /// The body without its framing.
     pub body: Vec<u8>,
 }
 
-impl Answer {
+impl Response {
     /// Parses the body of a 2xx response as JSON, and prints its `warnings` on standard error.
     ///
     /// # Errors
@@ -62,7 +62,7 @@ impl Answer {
     pub async fn wait_for_retry(&self, start: Instant) -> bool {
         let retries = self.is_temporary() && start.elapsed() < UNAVAILABLE_TIMEOUT;
         if retries {
-            Timer::after(POST_AGAIN_INTERVAL).await;
+            Timer::after(POST_RETRY_INTERVAL).await;
         }
         retries
     }
@@ -70,16 +70,16 @@ impl Answer {
     /// Converts an error response into a failure, with the node's reason if there is one (RFC 9457).
     pub fn refusal(&self) -> Failure {
         let problem: Value = serde_json::from_slice(&self.body).unwrap_or_default();
-        let said = ["detail", "message", "title"].iter().find_map(|member| problem.get(*member)?.as_str());
-        Failure::refused(match said {
-            Some(said) => format!("the node returned {}: {said}", self.status),
+        let detail = ["detail", "message", "title"].iter().find_map(|member| problem.get(*member)?.as_str());
+        Failure::refused(match detail {
+            Some(detail) => format!("the node returned {}: {detail}", self.status),
             None => format!("the node returned {}", self.status),
         })
     }
 }
 
 /// Formats a JSON field for a terminal. A missing or null field is shown as `-`.
-pub fn word(object: &Value, member: &str) -> String {
+pub fn field_text(object: &Value, member: &str) -> String {
     match object.get(member) {
         None | Some(Value::Null) => "-".to_owned(),
         Some(Value::String(text)) => printable(text).into_owned(),
@@ -125,31 +125,31 @@ impl Node {
     pub async fn shown(&self, channel: &Channel) -> Option<Value> {
         let path = format!("/channels/{}", channel.id);
         let call = Call { method: "GET", path: &path, channel: Some(channel), body: None, key: None };
-        within(ANSWER_TIMEOUT, &format!("the request to {self}"), self.call(call)).await.ok()?.success().ok()
+        within(REQUEST_TIMEOUT, &format!("the request to {self}"), self.call(call)).await.ok()?.success().ok()
     }
 
     /// Sends `GET /channels/{id}` with the channel's token alone.
-    pub async fn check_token(&self, channel: &Channel) -> Result<Answer, Failure> {
+    pub async fn check_token(&self, channel: &Channel) -> Result<Response, Failure> {
         let path = format!("/channels/{}", channel.id);
         self.read(Call { method: "GET", path: &path, channel: Some(channel), body: None, key: None }, None).await
     }
 
-    /// Sends a request with an optional JSON body, and waits up to [`ANSWER_TIMEOUT`] for the response.
-    pub async fn ask(&self, method: &str, path: &str, body: Option<&str>) -> Result<Answer, Failure> {
-        within(ANSWER_TIMEOUT, &format!("the request to {self}"), self.exchange(method, path, body)).await
+    /// Sends a request with an optional JSON body, and waits up to [`REQUEST_TIMEOUT`] for the response.
+    pub async fn ask(&self, method: &str, path: &str, body: Option<&str>) -> Result<Response, Failure> {
+        within(REQUEST_TIMEOUT, &format!("the request to {self}"), self.exchange(method, path, body)).await
     }
 
     /// Like `ask`, but the caller must apply a timeout.
-    pub async fn exchange(&self, method: &str, path: &str, body: Option<&str>) -> Result<Answer, Failure> {
+    pub async fn exchange(&self, method: &str, path: &str, body: Option<&str>) -> Result<Response, Failure> {
         let body = body.map(|body| ("application/json", body.as_bytes()));
         self.call(Call { method, path, channel: None, body, key: None }).await
     }
 
-    /// Sends a request that changes nothing, and retries it while the node is unavailable. Each attempt has [`ANSWER_TIMEOUT`].
-    pub async fn read(&self, call: Call<'_>, auth: Option<&str>) -> Result<Answer, Failure> {
+    /// Sends a request that changes nothing, and retries it while the node is unavailable. Each attempt has [`REQUEST_TIMEOUT`].
+    pub async fn read(&self, call: Call<'_>, auth: Option<&str>) -> Result<Response, Failure> {
         let start = Instant::now();
         loop {
-            let response = within(ANSWER_TIMEOUT, &format!("the request to {self}"), self.call_as(call, auth)).await?;
+            let response = within(REQUEST_TIMEOUT, &format!("the request to {self}"), self.call_as(call, auth)).await?;
             if !response.wait_for_retry(start).await {
                 return Ok(response);
             }
@@ -157,13 +157,13 @@ impl Node {
     }
 
     /// Sends a request and reads the whole response. The caller must apply a timeout.
-    pub async fn call(&self, call: Call<'_>) -> Result<Answer, Failure> {
+    pub async fn call(&self, call: Call<'_>) -> Result<Response, Failure> {
         self.call_as(call, self.auth()).await
     }
 
-    async fn call_as(&self, call: Call<'_>, auth: Option<&str>) -> Result<Answer, Failure> {
+    async fn call_as(&self, call: Call<'_>, auth: Option<&str>) -> Result<Response, Failure> {
         let opened = self.begin_as(call, auth).await?;
-        opened.whole().await.map_err(|why| self.does_not_speak(&why))
+        opened.whole().await.map_err(|why| self.invalid_http(&why))
     }
 
     /// Sends a request and returns once the response head has arrived. The caller must apply a timeout.
@@ -185,13 +185,13 @@ impl Node {
             if !opened.read().await.map_err(unreachable)? {
                 return Err(self.unreachable(&"the connection closed before a response arrived"));
             }
-            if let Some((status, body)) = take_head(&mut opened.received).map_err(|why| self.does_not_speak(why))? {
+            if let Some((status, body)) = take_head(&mut opened.received).map_err(|why| self.invalid_http(why))? {
                 return Ok(Opened { status, body, ..opened });
             }
         }
     }
 
-    fn does_not_speak(&self, why: &str) -> Failure {
+    fn invalid_http(&self, why: &str) -> Failure {
         Failure::refused(format!("invalid HTTP response from {self}: {why}"))
     }
 
@@ -250,13 +250,13 @@ impl Opened {
     ///
     /// # Errors
     /// Fails if the connection breaks, or the body is malformed or too large.
-    pub async fn whole(mut self) -> Result<Answer, String> {
+    pub async fn whole(mut self) -> Result<Response, String> {
         while self.more().await? {
             if self.content.len() > BODY_BYTES_MAX {
                 return Err("the response body is too large".to_owned());
             }
         }
-        Ok(Answer { status: self.status, body: self.content })
+        Ok(Response { status: self.status, body: self.content })
     }
 
     /// The next bytes of the body, or `None` after its end.
@@ -285,7 +285,7 @@ impl Opened {
             }
             // This is relative to the start of the line, because `more` discards everything before it.
             looked_at = self.content.len() - self.taken;
-            if looked_at > TOLD_BYTES_MAX {
+            if looked_at > STREAM_LINE_BYTES_MAX {
                 return Err("a line of the response is too long".to_owned());
             }
             if !self.more().await? {
@@ -302,7 +302,7 @@ mod tests {
 
     #[test]
     fn only_an_unavailable_node_refuses_temporarily() {
-        let later = |status, body: &str| Answer { status, body: body.into() }.is_temporary();
+        let later = |status, body: &str| Response { status, body: body.into() }.is_temporary();
         assert!(later(503, r#"{"detail":"This node hears no leader of its cluster now."}"#));
         assert!(!later(503, r#"{"detail":"Nobody is there.","code":"no-recipient"}"#));
         assert!(!later(503, "<html>") && !later(504, r#"{"detail":"x"}"#) && !later(200, r#"{"detail":"x"}"#));
@@ -310,10 +310,10 @@ mod tests {
 
     #[test]
     fn a_refusal_includes_the_nodes_message() {
-        let refusal = |body: &str| Answer { status: 404, body: body.into() }.success();
+        let refusal = |body: &str| Response { status: 404, body: body.into() }.success();
         let detail = r#"{"title":"Not Found","detail":"There is no such channel.","message":"x"}"#;
         assert_eq!(refusal(detail), Err(Failure::refused("the node returned 404: There is no such channel.")));
         assert_eq!(refusal("<html>"), Err(Failure::refused("the node returned 404")));
-        assert!(Answer { status: 200, body: b"<html>".to_vec() }.success().is_err());
+        assert!(Response { status: 200, body: b"<html>".to_vec() }.success().is_err());
     }
 }

@@ -14,9 +14,9 @@ use wrs_core::unstable::text::is_same_name;
 use crate::arguments::Arguments;
 use crate::failure::Failure;
 use crate::grammar::{Flag, flag};
-use crate::limits::PRINTING_LOOK_INTERVAL;
-use crate::note::printable;
+use crate::limits::PRINTING_POLL_INTERVAL;
 use crate::socket::{End, Received, receive};
+use crate::stderr::printable;
 use crate::stdio::Output;
 
 /// `--count`: how many messages are printed.
@@ -29,7 +29,7 @@ pub const JSON: Flag = flag("--json", "", "print {\"type\":\"text\"|\"binary\",\
 
 /// The output format for messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Form {
+pub enum OutputFormat {
     /// Text unchanged, and binary messages in hexadecimal.
     Hex,
     /// Text unchanged, and binary messages in Base64.
@@ -40,41 +40,43 @@ pub enum Form {
     Json,
 }
 
-impl Form {
+impl OutputFormat {
     /// Returns the format that [`BINARY`] and [`JSON`] select.
     ///
     /// # Errors
     /// [`Failure::Usage`] for an unknown format.
-    pub fn of(arguments: &Arguments) -> Result<Form, Failure> {
+    pub fn of(arguments: &Arguments) -> Result<OutputFormat, Failure> {
         if arguments.has("--json") {
-            return Ok(Form::Json);
+            return Ok(OutputFormat::Json);
         }
         let given = arguments.text("--binary").unwrap_or("hex");
-        let forms = [("hex", Form::Hex), ("base64", Form::Base64), ("raw", Form::Raw)];
-        let form = forms.into_iter().find(|(name, _)| is_same_name(name, given));
-        form.map(|(_, form)| form).ok_or_else(|| Failure::usage("--binary must be hex, base64 or raw"))
+        let formats = [("hex", OutputFormat::Hex), ("base64", OutputFormat::Base64), ("raw", OutputFormat::Raw)];
+        let format = formats.into_iter().find(|(name, _)| is_same_name(name, given));
+        format.map(|(_, format)| format).ok_or_else(|| Failure::usage("--binary must be hex, base64 or raw"))
     }
 
     /// Writes a message to the buffer. Call [`Output::flush`] afterwards.
-    pub async fn put(self, output: &mut Output, told: &Told) -> Result<(), Failure> {
-        if let (Some(whole), Form::Json) = (&told.whole, self) {
+    pub async fn put(self, output: &mut Output, delivered: &DeliveredMessage) -> Result<(), Failure> {
+        if let (Some(whole), OutputFormat::Json) = (&delivered.whole, self) {
             return output.foreign_line(whole).await;
         }
-        if let Some(channel) = told.channel.as_deref().filter(|_| self != Form::Raw) {
+        if let Some(channel) = delivered.channel.as_deref().filter(|_| self != OutputFormat::Raw) {
             output.put(format!("{} ", printable(channel)).as_bytes()).await?;
         }
-        match (&told.message, self) {
-            (Received::Text(text), Form::Json) => {
+        match (&delivered.message, self) {
+            (Received::Text(text), OutputFormat::Json) => {
                 output.line(json!({"type": "text", "data": text.as_str()}).to_string().as_bytes()).await
             }
-            (Received::Binary(bytes), Form::Json) => {
+            (Received::Binary(bytes), OutputFormat::Json) => {
                 let data = BASE64_STANDARD.encode(bytes);
                 output.line(json!({"type": "binary", "data": data}).to_string().as_bytes()).await
             }
             (Received::Text(text), _) => output.foreign_line(text).await,
-            (Received::Binary(bytes), Form::Hex) => output.line(hex(bytes).as_bytes()).await,
-            (Received::Binary(bytes), Form::Base64) => output.line(BASE64_STANDARD.encode(bytes).as_bytes()).await,
-            (Received::Binary(bytes), Form::Raw) => output.put(bytes).await,
+            (Received::Binary(bytes), OutputFormat::Hex) => output.line(hex(bytes).as_bytes()).await,
+            (Received::Binary(bytes), OutputFormat::Base64) => {
+                output.line(BASE64_STANDARD.encode(bytes).as_bytes()).await
+            }
+            (Received::Binary(bytes), OutputFormat::Raw) => output.put(bytes).await,
         }
     }
 }
@@ -85,12 +87,12 @@ pub trait Incoming {
     ///
     /// # Errors
     /// The connection has ended.
-    async fn next(&mut self) -> Result<Told, End>;
+    async fn next(&mut self) -> Result<DeliveredMessage, End>;
 }
 
 /// A delivered message and its metadata.
 #[derive(Debug)]
-pub struct Told {
+pub struct DeliveredMessage {
     /// The message.
     pub message: Received,
     /// The node's JSON object for the message, with its cursor and time. If present, `--json` prints it unchanged.
@@ -100,8 +102,8 @@ pub struct Told {
 }
 
 impl<S: Stream<Item = Result<Message, Error>> + Unpin> Incoming for S {
-    async fn next(&mut self) -> Result<Told, End> {
-        Ok(Told { message: receive(self).await?, whole: None, channel: None })
+    async fn next(&mut self) -> Result<DeliveredMessage, End> {
+        Ok(DeliveredMessage { message: receive(self).await?, whole: None, channel: None })
     }
 }
 
@@ -123,7 +125,7 @@ impl Quiet {
             let wait = match self.since.get().map(|since| since.max(start).elapsed()) {
                 Some(quiet) if quiet >= time => return,
                 Some(quiet) => time - quiet,
-                None => PRINTING_LOOK_INTERVAL,
+                None => PRINTING_POLL_INTERVAL,
             };
             Timer::after(wait).await;
         }
@@ -139,7 +141,7 @@ impl Quiet {
 pub async fn print(
     incoming: &mut impl Incoming,
     output: &mut Output,
-    form: Form,
+    format: OutputFormat,
     count: Option<u64>,
     quiet: &Quiet,
 ) -> Result<Option<End>, Failure> {
@@ -151,9 +153,9 @@ pub async fn print(
             smol::future::pending().await
         };
         match smol::future::or(next, idle).await? {
-            Ok(told) => {
+            Ok(delivered) => {
                 quiet.since.set(None);
-                form.put(output, &told).await?;
+                format.put(output, &delivered).await?;
                 quiet.since.set(Some(Instant::now()));
             }
             Err(end) => return Ok(Some(end)),

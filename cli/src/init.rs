@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use crate::arguments::Arguments;
 use crate::failure::Failure;
 use crate::grammar::Grammar;
-use crate::note::note;
 use crate::program::command_line;
+use crate::stderr::note;
 use crate::stdio::Output;
 
 pub(crate) const TEMPLATE: &str = include_str!("init.toml");

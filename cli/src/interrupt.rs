@@ -22,13 +22,13 @@ pub struct Interrupt {
 
 impl Interrupt {
     /// Installs the signal handlers.
-    pub fn attend() -> Self {
-        let [first] = Interrupt::attend_each();
+    pub fn install() -> Self {
+        let [first] = Interrupt::install_each();
         first
     }
 
     /// One interrupt for each of the next signals. The signal after those ends the process.
-    pub fn attend_each<const N: usize>() -> [Self; N] {
+    pub fn install_each<const N: usize>() -> [Self; N] {
         #[cfg(unix)]
         let wanted = [Signal::Int, Signal::Term];
         #[cfg(not(unix))]
@@ -38,7 +38,7 @@ impl Interrupt {
             return channels.map(|(sender, closes)| Interrupt { closes, _deaf: Some(sender) });
         };
         let senders = channels.each_ref().map(|(sender, _)| sender.clone());
-        let attend = async move {
+        let install = async move {
             signals.next().await;
             for sender in senders {
                 drop(sender);
@@ -47,32 +47,32 @@ impl Interrupt {
             }
             std::process::exit(i32::from(INTERRUPTED));
         };
-        smol::spawn(attend).detach();
+        smol::spawn(install).detach();
         channels.map(|(_, closes)| Interrupt { closes, _deaf: None })
     }
 
     /// Also raises this interrupt when the terminal closes, unless SIGHUP is ignored, as under `nohup`.
     #[cfg(unix)]
-    pub fn attend_hangup(&self) {
+    pub fn add_hangup(&self) {
         use std::os::unix::process::ExitStatusExt;
 
         // Safe Rust cannot read the disposition of a signal, but a child inherits it.
         let probe = std::process::Command::new("/bin/sh").args(["-c", "kill -HUP $$"]).status();
         if !probe.is_ok_and(|status| status.signal().is_none()) {
-            self.attend_also(Signal::Hup);
+            self.add_signal(Signal::Hup);
         }
     }
 
     /// Also raises this interrupt at `signal`. That signal never ends the process.
     #[cfg(unix)]
-    pub fn attend_also(&self, signal: Signal) {
+    pub fn add_signal(&self, signal: Signal) {
         let (Ok(mut signals), interrupt) = (Signals::new([signal]), self.clone()) else { return };
-        let attend = async move {
+        let install = async move {
             while signals.next().await.is_some() {
                 interrupt.raise();
             }
         };
-        smol::spawn(attend).detach();
+        smol::spawn(install).detach();
     }
 
     /// Raises the interrupt without a signal.
@@ -81,12 +81,12 @@ impl Interrupt {
     }
 
     /// Whether the interrupt has been raised.
-    pub fn is_heard(&self) -> bool {
+    pub fn is_raised(&self) -> bool {
         self.closes.is_closed()
     }
 
     /// Waits for the interrupt. Returns immediately if it has already been raised.
-    pub async fn heard(&self) {
+    pub async fn raised(&self) {
         // Nothing is ever sent, so this returns only when the channel closes.
         let _ = self.closes.recv().await;
     }
@@ -97,7 +97,7 @@ impl Interrupt {
     /// The error of `work`, or [`Failure::Interrupted`].
     pub async fn unless<T>(&self, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
         let unfinished = async {
-            self.heard().await;
+            self.raised().await;
             Err(Failure::Interrupted)
         };
         smol::future::or(work, unfinished).await

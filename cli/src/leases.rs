@@ -12,10 +12,10 @@ use smol::lock::Mutex;
 
 use crate::credentials::Credentials;
 use crate::failure::Failure;
-use crate::http::{Answer, Call};
+use crate::http::{Call, Response};
 use crate::interrupt::Interrupt;
 use crate::node::within;
-use crate::note::remark;
+use crate::stderr::remark;
 
 /// How long one request waits for a task. This is short because a worker that stops must wait for the response: a request that is
 /// cancelled may already have leased a task, which would lose an attempt.
@@ -118,7 +118,7 @@ impl<'a> Queue<'a> {
     }
 
     /// Sends a request once. Returns `None` if it should be repeated.
-    async fn try_post(&self, path: &str, body: &str, timeout: Duration) -> Option<Answer> {
+    async fn try_post(&self, path: &str, body: &str, timeout: Duration) -> Option<Response> {
         let target = self.credentials.current();
         let (node, channel) = &*target;
         let path = format!("/channels/{}/leases{path}", channel.id);
@@ -144,7 +144,7 @@ impl<'a> Queue<'a> {
     }
 
     /// Repeats a request until the node accepts it or refuses it permanently.
-    async fn post(&self, path: &str, body: &str) -> Answer {
+    async fn post(&self, path: &str, body: &str) -> Response {
         let mut backoff = Backoff::default();
         loop {
             if let Some(response) = self.try_post(path, body, RESPONSE_TIMEOUT).await {
@@ -175,12 +175,12 @@ impl<'a> Queue<'a> {
         loop {
             let _turn = Some(self.poller.lock().await).filter(|_| self.is_empty.get());
             let period = stop.unless(async { Ok(self.period().await) }).await?;
-            if stop.is_heard() {
+            if stop.is_raised() {
                 return Err(Failure::Interrupted);
             }
             let path = format!("?wait={}ms&for={}ms", WAIT.as_millis(), period.as_millis());
             let Some(response) = self.try_post(&path, "", WAIT + RESPONSE_TIMEOUT).await else {
-                smol::future::or(backoff.pause(), stop.heard()).await;
+                smol::future::or(backoff.pause(), stop.raised()).await;
                 continue;
             };
             backoff = Backoff::default();

@@ -36,8 +36,10 @@
 mod arguments;
 mod audience;
 mod backup;
+mod base_url;
 mod bench;
 mod channel;
+mod channel_argument;
 mod close;
 mod commands;
 mod completions;
@@ -54,6 +56,7 @@ mod follow;
 mod framing;
 mod grammar;
 mod help;
+mod history;
 mod hook;
 mod http;
 mod incoming;
@@ -64,17 +67,13 @@ mod leases;
 mod limits;
 mod list;
 mod manual;
-mod named;
 mod node;
-mod note;
 mod operate;
 mod outgoing;
-mod place;
 mod post;
 mod process_group;
 mod program;
 mod publish;
-mod recall;
 mod recheck;
 mod reply;
 mod request;
@@ -82,6 +81,7 @@ mod restore;
 mod rpc;
 mod settings;
 mod socket;
+mod stderr;
 mod stdio;
 mod stream;
 mod subscribe;
@@ -157,7 +157,7 @@ async fn dispatch(
         Subcommand::Work => return work::run(arguments, config).await,
         _ => {}
     }
-    let interrupt = Interrupt::attend();
+    let interrupt = Interrupt::install();
     match command {
         // These commands select their node themselves, because a channel's URL can name it.
         Subcommand::Connect => connect::run(arguments, config, &interrupt).await,
@@ -168,7 +168,7 @@ async fn dispatch(
         Subcommand::Update => interrupt.unless(update::run(arguments, config)).await,
         Subcommand::Delete => interrupt.unless(delete::run(arguments, config)).await,
         Subcommand::Hook => interrupt.unless(hook::run(arguments, config)).await,
-        Subcommand::History => interrupt.unless(recall::run(arguments, config)).await,
+        Subcommand::History => interrupt.unless(history::run(arguments, config)).await,
         Subcommand::Pub => interrupt.unless(publish::run(arguments, config)).await,
         Subcommand::Req => interrupt.unless(request::run(arguments, config)).await,
         Subcommand::Bench => {

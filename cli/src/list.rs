@@ -6,7 +6,7 @@ use wrs_core::unstable::pattern::Pattern;
 use crate::arguments::Arguments;
 use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
-use crate::http::word;
+use crate::http::field_text;
 use crate::limits::CHANNELS_PER_PAGE;
 use crate::node::Node;
 use crate::stdio::Output;
@@ -29,8 +29,8 @@ pub async fn run(arguments: Arguments, node: Node) -> Result<(), Failure> {
     let mut after = String::new();
     loop {
         let path = format!("/channels?limit={CHANNELS_PER_PAGE}{after}");
-        let answer = node.ask("GET", &path, None).await?.success()?;
-        let Some(channels) = answer.get("data").and_then(Value::as_array) else {
+        let response = node.ask("GET", &path, None).await?.success()?;
+        let Some(channels) = response.get("data").and_then(Value::as_array) else {
             return Err(Failure::refused("the response contains no channel list: is this a wrs node?"));
         };
         let lines: Vec<String> = if arguments.has("--json") {
@@ -45,7 +45,7 @@ pub async fn run(arguments: Arguments, node: Node) -> Result<(), Failure> {
         }
         output.flush().await?;
         match channels.last() {
-            Some(last) if channels.len() >= CHANNELS_PER_PAGE => after = format!("&after={}", word(last, "id")),
+            Some(last) if channels.len() >= CHANNELS_PER_PAGE => after = format!("&after={}", field_text(last, "id")),
             _ => return Ok(()),
         }
     }
@@ -72,19 +72,19 @@ impl Columns {
 
 /// The name of a channel, or its id if it has none.
 fn label(channel: &Value) -> String {
-    word(channel, if channel.get("name").is_some() { "name" } else { "id" })
+    field_text(channel, if channel.get("name").is_some() { "name" } else { "id" })
 }
 
 fn cells(channel: &Value) -> [String; 5] {
-    let [id, pattern, clients] = [label(channel), word(channel, "pattern"), word(channel, "clients")];
+    let [id, pattern, clients] = [label(channel), field_text(channel, "pattern"), field_text(channel, "clients")];
     let has_limit = channel.get("clientLimit") != Some(&Value::from(-1));
-    let limit = if has_limit { word(channel, "clientLimit") } else { "-".to_owned() };
-    let left = channel.get("countdown").and_then(Value::as_u64).map_or_else(|| "no end".to_owned(), in_words);
+    let limit = if has_limit { field_text(channel, "clientLimit") } else { "-".to_owned() };
+    let left = channel.get("countdown").and_then(Value::as_u64).map_or_else(|| "no end".to_owned(), format_duration);
     [id, pattern, clients, limit, left]
 }
 
 /// Formats milliseconds in their two largest units, such as `23h 59m`.
-pub(crate) fn in_words(ms: u64) -> String {
+pub(crate) fn format_duration(ms: u64) -> String {
     let seconds = ms / 1000;
     let units = [(86_400, "d"), (3_600, "h"), (60, "m"), (1, "s")];
     let first = units.iter().position(|(size, _)| seconds >= *size);
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn a_duration_is_formatted_in_its_two_largest_units() {
-        for (ms, words) in [
+        for (ms, expected) in [
             (86_400_000, "1d 0h"),
             (86_399_988, "23h 59m"),
             (600_000, "10m 0s"),
@@ -114,7 +114,7 @@ mod tests {
             (250, "250ms"),
             (0, "0ms"),
         ] {
-            assert_eq!(in_words(ms), words);
+            assert_eq!(format_duration(ms), expected);
         }
     }
 

@@ -13,18 +13,18 @@ use wrs_core::config::Config;
 use wrs_core::unstable::text;
 
 use crate::arguments::Arguments;
+use crate::base_url::BaseUrl;
+use crate::channel_argument::ChannelArgument;
 use crate::failure::Failure;
 use crate::file;
 use crate::limits::CONNECT_TIMEOUT;
-use crate::named::Named;
-use crate::note::remark;
-use crate::place::Place;
+use crate::stderr::remark;
 use crate::stream::Stream;
 use crate::trust::Trust;
 
 /// Everything that is needed to connect to a node.
 pub struct Node {
-    place: Place,
+    base_url: BaseUrl,
     tls: Option<TlsConnector>,
     /// The API token, which is a valid HTTP header value.
     auth: Option<String>,
@@ -32,7 +32,7 @@ pub struct Node {
 
 impl fmt::Display for Node {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.place)
+        write!(f, "{}", self.base_url)
     }
 }
 
@@ -48,20 +48,21 @@ impl Node {
     /// # Errors
     /// [`Failure::Usage`] for an invalid URL, token or certificate file.
     pub fn of(arguments: &Arguments, config: &Config) -> Result<Node, Failure> {
-        Node::holding(&Named::default(), arguments, config)
+        Node::holding(&ChannelArgument::default(), arguments, config)
     }
 
     /// Returns the node of a channel. `--url` takes precedence over the channel's URL, and the default is as for [`Node::of`].
     ///
     /// # Errors
     /// [`Failure::Usage`] as for [`Node::of`].
-    pub fn holding(channel: &Named, arguments: &Arguments, config: &Config) -> Result<Node, Failure> {
-        let own = Place::of(config);
+    pub fn holding(channel: &ChannelArgument, arguments: &Arguments, config: &Config) -> Result<Node, Failure> {
+        let own = BaseUrl::of(config);
         let bad = |why| Failure::usage(format!("--url must be http://HOST[:PORT] or https://HOST[:PORT], but {why}"));
-        let asked = arguments.text("--url").map(Place::parse).transpose().map_err(bad)?;
+        let asked = arguments.text("--url").map(BaseUrl::parse).transpose().map_err(bad)?;
         // A channel's URL may come from anyone, so the configured API token must not be sent to a different host that it names.
-        let is_foreign = asked.is_none() && channel.place.as_ref().is_some_and(|place| !place.is_same_node(&own));
-        let given = asked.or_else(|| channel.place.clone());
+        let is_foreign =
+            asked.is_none() && channel.base_url.as_ref().is_some_and(|base_url| !base_url.is_same_node(&own));
+        let given = asked.or_else(|| channel.base_url.clone());
         let trust = match arguments.text("--ca") {
             _ if arguments.has("--insecure") => Trust::Anyone,
             Some(path) => Trust::File(path),
@@ -69,8 +70,8 @@ impl Node {
             None if given.is_none() => Trust::Anyone,
             None => Trust::Machine,
         };
-        let place = given.unwrap_or(own);
-        let tls = if place.tls { Some(trust.connector()?) } else { None };
+        let base_url = given.unwrap_or(own);
+        let tls = if base_url.tls { Some(trust.connector()?) } else { None };
         let of_config = || config.api_token.as_ref().map(|token| String::from_utf8_lossy(token.expose()).into_owned());
         let is_user = arguments.prefers_user() && channel.token.as_deref().is_some_and(is_jwt);
         let auth = match arguments.text("--auth") {
@@ -80,17 +81,17 @@ impl Node {
         if auth.as_deref().is_some_and(|token| !is_field_value(token)) {
             return Err(Failure::usage("the API token contains invalid characters; check --auth or WRS_AUTH_TOKEN"));
         }
-        Ok(Node { place, tls, auth })
+        Ok(Node { base_url, tls, auth })
     }
 
     /// The host and port, formatted for a URL or a `Host` header.
     pub fn authority(&self) -> String {
-        self.place.authority()
+        self.base_url.authority()
     }
 
     /// The path prefix of the node's API.
     pub fn base(&self) -> &str {
-        &self.place.base
+        &self.base_url.base
     }
 
     /// The API token.
@@ -106,7 +107,7 @@ impl Node {
 
     async fn open(&self) -> io::Result<Stream> {
         let mut result = Err(io::Error::other("the host name resolves to no address"));
-        for address in smol::net::resolve((self.place.host.as_str(), self.place.port)).await? {
+        for address in smol::net::resolve((self.base_url.host.as_str(), self.base_url.port)).await? {
             result = Async::<TcpStream>::connect(address).await;
             if result.is_ok() {
                 break;
@@ -115,7 +116,7 @@ impl Node {
         let tcp = result?;
         tcp.get_ref().set_nodelay(true)?;
         let Some(tls) = &self.tls else { return Ok(Stream::Plain(tcp)) };
-        let name = ServerName::try_from(self.place.host.clone()).map_err(io::Error::other)?;
+        let name = ServerName::try_from(self.base_url.host.clone()).map_err(io::Error::other)?;
         let stream = tls.connect(name, tcp).await.map_err(|error| {
             let reason = error.get_ref().and_then(|reason| reason.downcast_ref::<rustls::Error>());
             match reason {

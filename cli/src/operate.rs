@@ -8,10 +8,10 @@ use serde_json::Value;
 use crate::arguments::Arguments;
 use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
-use crate::http::{Answer, word};
+use crate::http::{Response, field_text};
 use crate::limits::CLUSTER_CHANGE_TIMEOUT;
 use crate::node::{Node, within};
-use crate::note::{printable, remark};
+use crate::stderr::{printable, remark};
 use crate::stdio::Output;
 
 /// How often a removal in progress is checked.
@@ -58,10 +58,10 @@ pub const RESET: Grammar = Grammar {
 /// Asks whether a node is ready.
 pub async fn health(arguments: &Arguments, node: Node) -> Result<(), Failure> {
     let (path, good) = if arguments.has("--live") { ("/healthz", "is alive") } else { ("/readyz", "is ready") };
-    let answer = node.ask("GET", path, None).await?;
-    match answer.status {
+    let response = node.ask("GET", path, None).await?;
+    match response.status {
         200 => Output::new().last(format!("{node} {good}").as_bytes()).await,
-        _ => Err(answer.refusal()),
+        _ => Err(response.refusal()),
     }
 }
 
@@ -98,21 +98,21 @@ pub async fn cluster(arguments: &mut Arguments, node: Node) -> Result<(), Failur
     let text = match action {
         _ if arguments.has("--json") => body.to_string(),
         None => describe(body.get("data").unwrap_or(&Value::Null)),
-        Some(_) => word(&body, "message"),
+        Some(_) => field_text(&body, "message"),
     };
     Output::new().last(text.as_bytes()).await
 }
 
-async fn change(node: &Node, method: &str, path: &str) -> Result<Answer, Failure> {
+async fn change(node: &Node, method: &str, path: &str) -> Result<Response, Failure> {
     within(CLUSTER_CHANGE_TIMEOUT, "the cluster change", node.exchange(method, path, None)).await
 }
 
 /// Repeats the request for as long as the node's replica is being copied.
-async fn remove(node: &Node, id: &str) -> Result<Answer, Failure> {
+async fn remove(node: &Node, id: &str) -> Result<Response, Failure> {
     loop {
         let response = change(node, "DELETE", &format!("/cluster/{id}")).await?;
         let problem: Value = serde_json::from_slice(&response.body).unwrap_or_default();
-        if response.status != 409 || word(&problem, "code") != "replica-moving" {
+        if response.status != 409 || field_text(&problem, "code") != "replica-moving" {
             return Ok(response);
         }
     }
@@ -127,7 +127,7 @@ async fn show_progress<T>(node: &Node) -> T {
         let Some(storage) = body.pointer("/data/storage") else { continue };
         let replicas = elements(storage, "replicas").map(describe_replica).collect::<Vec<_>>().join("; ");
         if replicas != shown {
-            remark(&format!("waiting for the replicas of {} bytes: {replicas}", word(storage, "bytes")));
+            remark(&format!("waiting for the replicas of {} bytes: {replicas}", field_text(storage, "bytes")));
             shown = replicas;
         }
     }
@@ -138,8 +138,8 @@ pub async fn reset(arguments: &Arguments, node: Node) -> Result<(), Failure> {
     if !arguments.has("--yes") {
         return Err(Failure::usage("reset deletes all channels in the cluster; add --yes to confirm"));
     }
-    let answer = node.ask("DELETE", "/reset", None).await?.success()?;
-    Output::new().last(word(&answer, "message").as_bytes()).await
+    let response = node.ask("DELETE", "/reset", None).await?.success()?;
+    Output::new().last(field_text(&response, "message").as_bytes()).await
 }
 
 /// Validates an address or a node id, so that it is safe to use in a path.
@@ -155,7 +155,7 @@ fn path_segment(text: &str) -> Result<&str, Failure> {
 fn describe(cluster: &Value) -> String {
     let mut rows = vec![["node", "role", "live", "applied", "link", "address"].map(str::to_owned)];
     rows.extend(elements(cluster, "nodes").map(|node| {
-        let [id, role, applied, address] = ["id", "role", "applied", "address"].map(|member| word(node, member));
+        let [id, role, applied, address] = ["id", "role", "applied", "address"].map(|member| field_text(node, member));
         let live = if node.get("live") == Some(&Value::Bool(true)) { "yes" } else { "no" };
         let link = link_to(cluster, &id);
         [id, role, live.to_owned(), applied, link, address]
@@ -171,12 +171,12 @@ fn describe(cluster: &Value) -> String {
     }
     let members = cluster.as_object().into_iter().flatten();
     for (member, _) in members.filter(|(name, _)| !["nodes", "links", "settings", "storage"].contains(&name.as_str())) {
-        let _ = write!(out, "\n{:<9} {}", printable(member), word(cluster, member));
+        let _ = write!(out, "\n{:<9} {}", printable(member), field_text(cluster, member));
     }
     for settings in elements(cluster, "settings") {
         let differs: Vec<_> = elements(settings, "differs").filter_map(Value::as_str).map(printable).collect();
         let note = if differs.is_empty() { String::new() } else { format!(", differs in {}", differs.join(" and ")) };
-        let _ = write!(out, "\nrelease   {} {}{note}", word(settings, "node"), word(settings, "release"));
+        let _ = write!(out, "\nrelease   {} {}{note}", field_text(settings, "node"), field_text(settings, "release"));
     }
     if let Some(storage) = cluster.get("storage") {
         describe_storage(&mut out, storage);
@@ -187,7 +187,7 @@ fn describe(cluster: &Value) -> String {
 
 /// Adds a line for the storage of the durable channels, and one for each replica.
 fn describe_storage(out: &mut String, storage: &Value) {
-    let [state, leader, bytes] = ["state", "leader", "bytes"].map(|field| word(storage, field));
+    let [state, leader, bytes] = ["state", "leader", "bytes"].map(|field| field_text(storage, field));
     let _ = write!(out, "\nstorage   {state}, leader {leader}, {bytes} bytes");
     for replica in elements(storage, "replicas") {
         let _ = write!(out, "\nreplica   {}", describe_replica(replica));
@@ -200,15 +200,17 @@ fn describe_replica(replica: &Value) -> String {
         [_, Some(true)] => "voter",
         _ => "learner",
     };
-    format!("{} {role}, lag {}", word(replica, "node"), word(replica, "lag"))
+    format!("{} {role}, lag {}", field_text(replica, "node"), field_text(replica, "lag"))
 }
 
 /// Describes the queried node's link to another node: its round-trip time, or else its state.
 fn link_to(cluster: &Value, id: &str) -> String {
-    if word(cluster, "id") == id {
+    if field_text(cluster, "id") == id {
         return "itself".to_owned();
     }
-    let Some(link) = elements(cluster, "links").find(|link| word(link, "node") == id) else { return "-".to_owned() };
+    let Some(link) = elements(cluster, "links").find(|link| field_text(link, "node") == id) else {
+        return "-".to_owned();
+    };
     match (link.get("up").and_then(Value::as_bool), link.get("roundTripUs").and_then(Value::as_u64)) {
         (Some(true), Some(microseconds)) => format!("{microseconds} us"),
         (Some(true), None) => "up".to_owned(),

@@ -11,8 +11,8 @@ use smol::channel::{Receiver, bounded};
 
 use crate::channel::Channel;
 use crate::failure::Failure;
-use crate::http::{Answer, Call};
-use crate::limits::{ANSWER_TIMEOUT, BATCH_BYTES_MAX, MESSAGES_WAITING_MAX, POST_AGAIN_INTERVAL, POST_AGAIN_TIMEOUT};
+use crate::http::{Call, Response};
+use crate::limits::{BATCH_BYTES_MAX, MESSAGES_WAITING_MAX, POST_RETRY_INTERVAL, POST_RETRY_TIMEOUT, REQUEST_TIMEOUT};
 use crate::node::{Node, within};
 use crate::outgoing::Source;
 use crate::stdio::Output;
@@ -47,7 +47,7 @@ impl TaskOptions {
     }
 
     /// An older node ignores the group, and does not repeat it in its receipt.
-    fn check(&self, receipt: &Answer) -> Result<(), Failure> {
+    fn check(&self, receipt: &Response) -> Result<(), Failure> {
         let has_group =
             || serde_json::from_slice::<Value>(&receipt.body).is_ok_and(|body| body.pointer("/data/group").is_some());
         match self.group.is_none() || has_group() {
@@ -98,11 +98,11 @@ async fn send_all(
                 Err(_) => break,
             }
         }
-        let answer = poster.post_together(&gathered).await?;
-        poster.task.check(&answer)?;
+        let response = poster.post_together(&gathered).await?;
+        poster.task.check(&response)?;
         if receipts {
-            let answer: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-            output.line(answer.get("data").unwrap_or(&Value::Null).to_string().as_bytes()).await?;
+            let response: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+            output.line(response.get("data").unwrap_or(&Value::Null).to_string().as_bytes()).await?;
             output.flush().await?;
         }
         if next.is_none() {
@@ -114,10 +114,10 @@ async fn send_all(
 
 /// Closes a channel's stream after an optional last message. Returns the receipt.
 pub async fn close(node: &Node, channel: &Channel, message: &str) -> Result<Value, Failure> {
-    let answer = sent(
+    let response = sent(
         Poster::new(node, channel, TaskOptions::default()).await.post_to("close", (TEXT, message.as_bytes())).await?,
     )?;
-    Ok(serde_json::from_slice::<Value>(&answer.body).unwrap_or_default().get("data").cloned().unwrap_or_default())
+    Ok(serde_json::from_slice::<Value>(&response.body).unwrap_or_default().get("data").cloned().unwrap_or_default())
 }
 
 /// Publishes to one channel over HTTP, with retries.
@@ -141,16 +141,16 @@ impl<'a> Poster<'a> {
     }
 
     /// Publishes messages in one request, or one by one if the node rejects the batch as too large. Returns the last response.
-    async fn post_together(&mut self, messages: &[Message]) -> Result<Answer, Failure> {
+    async fn post_together(&mut self, messages: &[Message]) -> Result<Response, Failure> {
         if messages.len() > 1 {
             let mut lines = Vec::new();
             for message in messages {
                 lines.extend_from_slice(message_body(message).1);
                 lines.push(b'\n');
             }
-            let answer = self.post((LINES, &lines)).await?;
-            if answer.status != 413 {
-                return sent(answer);
+            let response = self.post((LINES, &lines)).await?;
+            if response.status != 413 {
+                return sent(response);
             }
         }
         let mut last = Err(Failure::refused("there is nothing to publish"));
@@ -160,13 +160,13 @@ impl<'a> Poster<'a> {
         last
     }
 
-    async fn post(&mut self, body: (&str, &[u8])) -> Result<Answer, Failure> {
+    async fn post(&mut self, body: (&str, &[u8])) -> Result<Response, Failure> {
         self.post_to("messages", body).await
     }
 
     /// Sends a request, and retries while the node is unavailable. After an unknown outcome, it retries only if the request has
     /// an idempotency key.
-    async fn post_to(&mut self, resource: &str, body: (&str, &[u8])) -> Result<Answer, Failure> {
+    async fn post_to(&mut self, resource: &str, body: (&str, &[u8])) -> Result<Response, Failure> {
         let Poster { node, channel, .. } = *self;
         self.posted += 1;
         // All earlier requests have ended, so the floor is this one's sequence.
@@ -182,20 +182,20 @@ impl<'a> Poster<'a> {
             let path = format!("/channels/{}/{resource}{separator}{query}", channel.id);
             let call =
                 Call { method: "POST", path: &path, channel: Some(channel), body: Some(body), key: key.as_deref() };
-            let answer = within(ANSWER_TIMEOUT, &format!("the request to {node}"), node.call(call)).await;
-            let may_be_stored = answer.as_ref().map_or(true, |answer| answer.status == 504);
+            let response = within(REQUEST_TIMEOUT, &format!("the request to {node}"), node.call(call)).await;
+            let may_be_stored = response.as_ref().map_or(true, |response| response.status == 504);
             is_uncertain |= may_be_stored;
-            let goes_again = may_be_stored && key.is_some() || answer.as_ref().is_ok_and(Answer::is_temporary);
-            if !goes_again || start.elapsed() >= POST_AGAIN_TIMEOUT {
-                return answer;
+            let should_retry = may_be_stored && key.is_some() || response.as_ref().is_ok_and(Response::is_temporary);
+            if !should_retry || start.elapsed() >= POST_RETRY_TIMEOUT {
+                return response;
             }
-            Timer::after(POST_AGAIN_INTERVAL).await;
+            Timer::after(POST_RETRY_INTERVAL).await;
         }
     }
 }
 
-fn sent(answer: Answer) -> Result<Answer, Failure> {
-    if answer.status == 200 { Ok(answer) } else { Err(answer.refusal()) }
+fn sent(response: Response) -> Result<Response, Failure> {
+    if response.status == 200 { Ok(response) } else { Err(response.refusal()) }
 }
 
 /// Whether a message can be sent unchanged as one line of a batch.
@@ -218,20 +218,20 @@ fn message_body(message: &Message) -> (&'static str, &[u8]) {
 pub async fn ask(
     node: &Node,
     channel: &Channel,
-    question: &str,
+    request: &str,
     replies: u64,
     timeout: Duration,
 ) -> Result<Vec<String>, Failure> {
     let path = format!("/channels/{}/requests?wait={}&replies={replies}", channel.id, timeout.as_millis());
-    let body = Some((TEXT, question.as_bytes()));
+    let body = Some((TEXT, request.as_bytes()));
     let call = Call { method: "POST", path: &path, channel: Some(channel), body, key: None };
-    let answer = within(timeout + ANSWER_TIMEOUT, &format!("the request to {node}"), node.call(call)).await?;
-    match answer.status {
+    let response = within(timeout + REQUEST_TIMEOUT, &format!("the request to {node}"), node.call(call)).await?;
+    match response.status {
         200 => {}
-        504 if answer.is_of_node() => return Ok(Vec::new()),
-        _ => return Err(answer.refusal()),
+        504 if response.is_of_node() => return Ok(Vec::new()),
+        _ => return Err(response.refusal()),
     }
-    let text = String::from_utf8(answer.body).map_err(|_| Failure::refused("a reply is not UTF-8"))?;
+    let text = String::from_utf8(response.body).map_err(|_| Failure::refused("a reply is not UTF-8"))?;
     Ok(if replies == 1 { vec![text] } else { text.lines().map(str::to_owned).collect() })
 }
 

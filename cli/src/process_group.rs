@@ -23,7 +23,7 @@ pub async fn terminate(child: &mut Child, hurry: &Interrupt) {
             return;
         }
         let start = Instant::now();
-        while start.elapsed() < EXIT_TIMEOUT && (signal == Signal::KILL || !hurry.is_heard()) {
+        while start.elapsed() < EXIT_TIMEOUT && (signal == Signal::KILL || !hurry.is_raised()) {
             // This reaps the leader.
             let _ = child.try_status();
             if test_kill_process_group(group).is_err() {

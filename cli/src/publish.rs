@@ -15,11 +15,11 @@ use crate::failure::Failure;
 use crate::grammar::{Flag, Grammar, flag};
 use crate::limits::CONNECT_TIMEOUT;
 use crate::node::within;
-use crate::note::remark;
 use crate::outgoing::{Shape, Source};
 use crate::post;
 use crate::rpc::Envelope;
-use crate::socket::{End, Part, Received, close, goodbye, receive};
+use crate::socket::{End, Part, Received, close, normal_close, receive};
+use crate::stderr::remark;
 use crate::stdio::Input;
 use crate::stream::Stream;
 
@@ -83,19 +83,19 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     };
     // HTTP publishers and send-only connections do not count as clients.
     let own = u64::from(joined.as_ref().is_some_and(|(_, is_counted)| *is_counted));
-    if !audience::gathers(&node, &channel, own).await {
+    if !audience::wait_for_receiver(&node, &channel, own).await {
         remark(&format!("no other client is connected to channel {}; messages are not stored for later", channel.id));
     }
     let source = Source::new(arguments, input, Shape { binary, whole });
     let Some((socket, _)) = joined else { return post::send(&node, &channel, source, receipts, task).await };
     let (sender, mut receiver) = socket.split();
-    let mut complaint = None;
+    let mut error_text = None;
     // Keep reading other clients' messages, or the node would close the connection as too slow.
     let end = {
         let mut reading = pin!(async {
             loop {
                 match receive(&mut receiver).await {
-                    Ok(message) => complaint = complaint.take().or_else(|| complaint_in(&message)),
+                    Ok(message) => error_text = error_text.take().or_else(|| error_text_in(&message)),
                     Err(end) => return end,
                 }
             }
@@ -107,11 +107,11 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     if !end.is_normal() {
         return Err(end.into());
     }
-    let Some(complaint) = complaint else { return Ok(()) };
+    let Some(error_text) = error_text else { return Ok(()) };
     // An error message comes from the relay only in patterns with requests. Elsewhere it is just another client's message. If the
     // pattern is unknown, report the error rather than risk hiding it.
     match node.pattern_of(&channel).await.is_none_or(Pattern::has_requests) {
-        true => Err(Failure::refused(complaint)),
+        true => Err(Failure::refused(error_text)),
         false => Ok(()),
     }
 }
@@ -119,12 +119,12 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
 /// Sends all messages, followed by a close frame.
 async fn send(source: Source, mut sender: WebSocketSender<Stream>) -> Result<(), Failure> {
     source.send(&mut sender).await?;
-    SinkExt::send(&mut sender, goodbye()).await.map_err(|error| End::from(error).into())
+    SinkExt::send(&mut sender, normal_close()).await.map_err(|error| End::from(error).into())
 }
 
-fn complaint_in(message: &Received) -> Option<String> {
+fn error_text_in(message: &Received) -> Option<String> {
     match message {
-        Received::Text(text) => Envelope::read(text.as_bytes())?.complaint(),
+        Received::Text(text) => Envelope::read(text.as_bytes())?.error_text(),
         Received::Binary(_) => None,
     }
 }

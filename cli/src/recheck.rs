@@ -5,8 +5,8 @@ use serde_json::{Map, Value};
 use crate::arguments::Arguments;
 use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
-use crate::http::word;
-use crate::limits::ANSWER_TIMEOUT;
+use crate::http::field_text;
+use crate::limits::REQUEST_TIMEOUT;
 use crate::node::{Node, within};
 use crate::stdio::Output;
 
@@ -41,12 +41,12 @@ pub(crate) async fn run(arguments: Arguments, node: Node) -> Result<(), Failure>
     let body = Value::Object(scope).to_string();
     // The node itself gives up after the usual timeout, and its response says that the recheck continues.
     let request = node.exchange("POST", "/rechecks", Some(&body));
-    let response = within(2 * ANSWER_TIMEOUT, &format!("the request to {node}"), request).await?.success()?;
+    let response = within(2 * REQUEST_TIMEOUT, &format!("the request to {node}"), request).await?.success()?;
     let counts = response.get("data").filter(|data| data.get("checked").is_some());
     let counts = counts.ok_or_else(|| Failure::refused("the response contains no counts: is this a wrs node?"))?;
     let text = match arguments.has("--json") {
         true => counts.to_string(),
-        false => format!("checked {}, ended {}", word(counts, "checked"), word(counts, "ended")),
+        false => format!("checked {}, ended {}", field_text(counts, "checked"), field_text(counts, "ended")),
     };
     Output::new().last(text.as_bytes()).await
 }

@@ -13,9 +13,9 @@ use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
 use crate::interrupt::Interrupt;
 use crate::limits::REQUESTS_WAITING_MAX;
-use crate::note::remark;
 use crate::rpc::{Envelope, json_or_text, no_requests};
 use crate::socket::{End, Part, Received, Socket, close, receive};
+use crate::stderr::remark;
 use crate::stdio::{Input, Output};
 
 /// The grammar of `reply`.
@@ -36,14 +36,14 @@ pub const GRAMMAR: Grammar = Grammar {
 };
 
 /// Where the data of replies comes from.
-enum Answers {
+enum ReplySource {
     Same,
     Fixed(Box<RawValue>),
     Pipe(Box<(Output, Input)>),
 }
 
 /// A responder's connection and its queue of unprocessed messages.
-struct Desk {
+struct Responder {
     socket: Socket,
     waiting: VecDeque<Received>,
 }
@@ -54,34 +54,34 @@ pub async fn run(mut arguments: Arguments, config: &Config, interrupt: &Interrup
     let mut input = Input::new();
     let (node, channel) = Channel::take(&mut arguments, &mut input, config).await?;
     arguments.done()?;
-    let mut answers = match (arguments.data("--data"), arguments.has("--pipe")) {
+    let mut source = match (arguments.data("--data"), arguments.has("--pipe")) {
         (Some(_), true) => return Err(Failure::usage("--data cannot be combined with --pipe")),
-        (Some(data), false) => Answers::Fixed(json_or_text(data)),
-        (None, true) => Answers::Pipe(Box::new((Output::new(), input))),
-        (None, false) => Answers::Same,
+        (Some(data), false) => ReplySource::Fixed(json_or_text(data)),
+        (None, true) => ReplySource::Pipe(Box::new((Output::new(), input))),
+        (None, false) => ReplySource::Same,
     };
     let socket = interrupt.unless(node.join(&channel, Part::Whole)).await?;
     // This is only a warning, because clients may implement their own request protocol on any pattern.
     if let Some(pattern) = node.pattern_of(&channel).await.filter(|pattern| !pattern.has_requests()) {
         remark(&no_requests(&channel.id, pattern));
     }
-    let mut desk = Desk { socket, waiting: VecDeque::new() };
+    let mut responder = Responder { socket, waiting: VecDeque::new() };
     if std::io::stderr().is_terminal() {
         remark(&format!("replying to requests on {}. Press Ctrl-C to exit.", channel.id));
     }
     let interrupted = async {
-        interrupt.heard().await;
+        interrupt.raised().await;
         Ok(())
     };
-    smol::future::or(desk.serve(&mut answers, count), interrupted).await?;
-    close(desk.socket).await
+    smol::future::or(responder.serve(&mut source, count), interrupted).await?;
+    close(responder.socket).await
 }
 
-impl Desk {
+impl Responder {
     /// Replies to up to `count` requests. With `--pipe`, also returns when standard input ends.
-    async fn serve(&mut self, answers: &mut Answers, count: Option<u64>) -> Result<(), Failure> {
-        let mut answered = 0;
-        while count.is_none_or(|count| answered < count) {
+    async fn serve(&mut self, source: &mut ReplySource, count: Option<u64>) -> Result<(), Failure> {
+        let mut replied = 0;
+        while count.is_none_or(|count| replied < count) {
             let message = match self.waiting.pop_front() {
                 Some(message) => message,
                 None => receive(&mut self.socket).await?,
@@ -91,23 +91,23 @@ impl Desk {
                 Received::Binary(bytes) => bytes,
             };
             let Some(envelope) = Envelope::read(bytes) else { continue };
-            if let Some(complaint) = envelope.complaint() {
+            if let Some(error_text) = envelope.error_text() {
                 // The requester has probably disconnected. Report that, and continue with the next request.
-                remark(&complaint);
+                remark(&error_text);
             }
             if envelope.kind != "request" {
                 continue;
             }
-            let reply = match answers {
-                Answers::Same => envelope.reply(envelope.data),
-                Answers::Fixed(data) => envelope.reply(Some(data)),
-                Answers::Pipe(pipe) => match self.through(pipe, &envelope).await? {
+            let reply = match source {
+                ReplySource::Same => envelope.reply(envelope.data),
+                ReplySource::Fixed(data) => envelope.reply(Some(data)),
+                ReplySource::Pipe(pipe) => match self.through(pipe, &envelope).await? {
                     Some(data) => envelope.reply(Some(&data)),
                     None => return Ok(()),
                 },
             };
             self.socket.send(Message::text(reply)).await.map_err(|error| Failure::from(End::from(error)))?;
-            answered += 1;
+            replied += 1;
         }
         Ok(())
     }
@@ -119,7 +119,7 @@ impl Desk {
         request: &Envelope<'_>,
     ) -> Result<Option<Box<RawValue>>, Failure> {
         let (output, input) = pipe;
-        let answer = async {
+        let reply_line = async {
             // Serialize the data again, so that it takes exactly one line.
             let data: serde_json::Value =
                 request.data.and_then(|data| serde_json::from_str(data.get()).ok()).unwrap_or_default();
@@ -133,7 +133,7 @@ impl Desk {
             }
             smol::future::pending().await
         };
-        let Some(line) = smol::future::or(answer, keeping).await? else { return Ok(None) };
+        let Some(line) = smol::future::or(reply_line, keeping).await? else { return Ok(None) };
         let text = String::from_utf8(line).map_err(|_| Failure::refused("a reply on standard input is not UTF-8"))?;
         Ok(Some(json_or_text(&text)))
     }

@@ -10,13 +10,13 @@ use crate::arguments::Arguments;
 use crate::channel::{Channel, Follows};
 use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
-use crate::limits::QUESTION_TIMEOUT_MAX;
+use crate::limits::REPLY_TIMEOUT_MAX;
 use crate::node::Node;
-use crate::note::remark;
 use crate::post;
 use crate::publish::HTTP;
 use crate::rpc::{Envelope, Request, no_requests};
 use crate::socket::{End, Part, Received, Socket, close, meanwhile, receive};
+use crate::stderr::remark;
 use crate::stdio::{Input, Output};
 
 /// The grammar of `req`.
@@ -58,45 +58,45 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
         // This is only a warning, because clients may implement their own request protocol on any pattern.
         remark(&no_requests(&channel.id, pattern));
     }
-    let mut way = match arguments.has("--http") {
-        true => Way::Requests(&node, &channel),
+    let mut transport = match arguments.has("--http") {
+        true => Transport::Requests(&node, &channel),
         false => match node.join(&channel, Part::Sender).await {
-            Ok(socket) => Way::Socket(Box::new(socket)),
-            Err(Failure::Barred(_)) => Way::Requests(&node, &channel),
+            Ok(socket) => Transport::Socket(Box::new(socket)),
+            Err(Failure::Barred(_)) => Transport::Requests(&node, &channel),
             Err(failure) => return Err(failure),
         },
     };
     let mut output = Output::new();
     if let Some(data) = given {
-        way.exchange(&mut output, &Request::new(&data, 1), &wanted).await?;
+        transport.exchange(&mut output, &Request::new(&data, 1), &wanted).await?;
     } else {
         let mut id = 0;
-        while let Some(line) = way.meanwhile(input.line()).await? {
+        while let Some(line) = transport.meanwhile(input.line()).await? {
             id += 1;
             let data = String::from_utf8(line).map_err(|_| Failure::refused(format!("line {id} is not UTF-8")))?;
-            way.exchange(&mut output, &Request::new(&data, id), &wanted).await?;
+            transport.exchange(&mut output, &Request::new(&data, id), &wanted).await?;
         }
     }
-    match way {
-        Way::Socket(socket) => close(*socket).await,
-        Way::Requests(..) => Ok(()),
+    match transport {
+        Transport::Socket(socket) => close(*socket).await,
+        Transport::Requests(..) => Ok(()),
     }
 }
 
 /// The transport for requests.
-enum Way<'a> {
+enum Transport<'a> {
     Socket(Box<Socket>),
     /// One HTTP request for each.
     Requests(&'a Node, &'a Channel),
 }
 
-impl Way<'_> {
+impl Transport<'_> {
     async fn exchange(&mut self, output: &mut Output, request: &Request, wanted: &Wanted) -> Result<(), Failure> {
         match self {
-            Way::Socket(socket) => exchange(socket, output, request, wanted).await,
-            Way::Requests(node, channel) => {
+            Transport::Socket(socket) => exchange(socket, output, request, wanted).await,
+            Transport::Requests(node, channel) => {
                 let Wanted { replies, timeout, .. } = *wanted;
-                let timeout = timeout.min(QUESTION_TIMEOUT_MAX);
+                let timeout = timeout.min(REPLY_TIMEOUT_MAX);
                 let got = post::ask(node, channel, &request.text, replies, timeout).await?;
                 for reply in &got {
                     show(output, reply, wanted).await?;
@@ -109,8 +109,8 @@ impl Way<'_> {
     /// Runs `work` while answering pings.
     async fn meanwhile<T>(&mut self, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
         match self {
-            Way::Socket(socket) => meanwhile(&mut **socket, work).await,
-            Way::Requests(..) => work.await,
+            Transport::Socket(socket) => meanwhile(&mut **socket, work).await,
+            Transport::Requests(..) => work.await,
         }
     }
 }
@@ -136,9 +136,9 @@ async fn exchange(socket: &mut Socket, output: &mut Output, request: &Request, w
         let reply = async {
             loop {
                 match receive(socket).await? {
-                    Received::Text(text) if concerns(request, text.as_bytes())? => return Ok(text),
+                    Received::Text(text) if is_reply_to(request, text.as_bytes())? => return Ok(text),
                     // A reply may arrive as a binary message, but must still be UTF-8.
-                    Received::Binary(bytes) if concerns(request, &bytes)? => {
+                    Received::Binary(bytes) if is_reply_to(request, &bytes)? => {
                         return bytes.try_into().map_err(|_| Failure::refused("a reply is not UTF-8"));
                     }
                     Received::Text(_) | Received::Binary(_) => {}
@@ -159,10 +159,10 @@ async fn exchange(socket: &mut Socket, output: &mut Output, request: &Request, w
 ///
 /// # Errors
 /// Fails if the message is an error from the relay.
-fn concerns(request: &Request, message: &[u8]) -> Result<bool, Failure> {
+fn is_reply_to(request: &Request, message: &[u8]) -> Result<bool, Failure> {
     let Some(envelope) = Envelope::read(message) else { return Ok(false) };
-    if let Some(complaint) = envelope.complaint() {
-        return Err(Failure::refused(complaint));
+    if let Some(error_text) = envelope.error_text() {
+        return Err(Failure::refused(error_text));
     }
-    Ok(envelope.kind == "reply" && request.is_answered_by(&envelope))
+    Ok(envelope.kind == "reply" && request.matches_reply(&envelope))
 }

@@ -47,7 +47,7 @@ impl<'a> Envelope<'a> {
     }
 
     /// Describes the error, if this is an error message.
-    pub fn complaint(&self) -> Option<String> {
+    pub fn error_text(&self) -> Option<String> {
         let code = self.code.as_ref().filter(|_| self.kind == "error")?;
         Some(format!("the node returned the error {code}: {}", self.message.as_deref().unwrap_or_default()))
     }
@@ -74,7 +74,7 @@ impl Request {
     }
 
     /// Whether a reply belongs to this request. The ids are compared only if both have one.
-    pub fn is_answered_by(&self, reply: &Envelope<'_>) -> bool {
+    pub fn matches_reply(&self, reply: &Envelope<'_>) -> bool {
         match (self.id, reply.id) {
             (Some(ours), Some(theirs)) => theirs.get() == ours.to_string(),
             _ => true,
@@ -132,17 +132,17 @@ mod tests {
     #[test]
     fn a_late_reply_is_not_taken_for_the_next_one() {
         let request = Request::new("1", 2);
-        let answered = |reply: &str| request.is_answered_by(&Envelope::read(reply.as_bytes()).unwrap());
-        assert!(answered(r#"{"type":"reply","id":2}"#) && answered(r#"{"type":"reply"}"#));
-        assert!(!answered(r#"{"type":"reply","id":1}"#) && !answered(r#"{"type":"reply","id":"2"}"#));
+        let is_match = |reply: &str| request.matches_reply(&Envelope::read(reply.as_bytes()).unwrap());
+        assert!(is_match(r#"{"type":"reply","id":2}"#) && is_match(r#"{"type":"reply"}"#));
+        assert!(!is_match(r#"{"type":"reply","id":1}"#) && !is_match(r#"{"type":"reply","id":"2"}"#));
     }
 
     #[test]
     fn only_error_messages_describe_an_error() {
-        let complaint = |message: &str| Envelope::read(message.as_bytes()).and_then(|envelope| envelope.complaint());
+        let error_text = |message: &str| Envelope::read(message.as_bytes()).and_then(|envelope| envelope.error_text());
         let error = r#"{"type":"error","code":"no-recipient","message":"nobody is there"}"#;
-        assert_eq!(complaint(error).as_deref(), Some("the node returned the error no-recipient: nobody is there"));
-        assert_eq!(complaint(r#"{"type":"reply","code":"x"}"#), None);
-        assert_eq!(complaint("[]"), None);
+        assert_eq!(error_text(error).as_deref(), Some("the node returned the error no-recipient: nobody is there"));
+        assert_eq!(error_text(r#"{"type":"reply","code":"x"}"#), None);
+        assert_eq!(error_text("[]"), None);
     }
 }

@@ -13,7 +13,7 @@ use smol::stream::{Stream as MessageStream, StreamExt};
 
 use crate::channel::Channel;
 use crate::failure::Failure;
-use crate::http::Answer;
+use crate::http::Response;
 use crate::limits::{CONNECT_TIMEOUT, MESSAGE_BYTES_MAX};
 use crate::node::{Node, within};
 use crate::stream::Stream;
@@ -130,10 +130,10 @@ impl Node {
     pub async fn enter(&self, channel: &Channel, part: Part) -> Result<(Socket, bool), Failure> {
         let start = Instant::now();
         loop {
-            let shaken = self.shake_hands(self.dial().await?, channel, part);
-            let shaken =
-                within(CONNECT_TIMEOUT, &format!("the handshake with {self}"), async { Ok(shaken.await) }).await;
-            match shaken.map_err(Failure::barred)?? {
+            let handshake = self.handshake(self.dial().await?, channel, part);
+            let handshake =
+                within(CONNECT_TIMEOUT, &format!("the handshake with {self}"), async { Ok(handshake.await) }).await;
+            match handshake.map_err(Failure::barred)?? {
                 Ok(entered) => return Ok(entered),
                 Err(response) if response.wait_for_retry(start).await => {}
                 Err(response) => return Err(refusal(&response)),
@@ -142,18 +142,18 @@ impl Node {
     }
 
     /// The inner error is the response with which the handshake was refused.
-    async fn shake_hands(
+    async fn handshake(
         &self,
         stream: Stream,
         channel: &Channel,
         part: Part,
-    ) -> Result<Result<(Socket, bool), Answer>, Failure> {
+    ) -> Result<Result<(Socket, bool), Response>, Failure> {
         let query = match part {
             Part::Whole => channel.options.join("&"),
             Part::Sender => "echo=false&pull=false".to_owned(),
         };
-        let mark = if query.is_empty() { "" } else { "?" };
-        let url = format!("ws://{}{}/channels/{}/connect{mark}{query}", self.authority(), self.base(), channel.id);
+        let separator = if query.is_empty() { "" } else { "?" };
+        let url = format!("ws://{}{}/channels/{}/connect{separator}{query}", self.authority(), self.base(), channel.id);
         let mut request = url.into_client_request().map_err(|error| self.unreachable(&error))?;
         let bearer = |token: &str| -> Result<HeaderValue, Failure> {
             let mut value = HeaderValue::try_from(format!("Bearer {token}"))
@@ -178,10 +178,10 @@ impl Node {
                 Some(b"receive") if matches!(part, Part::Sender) => {
                     Err(Failure::refused("this token is receive-only and cannot publish"))
                 }
-                may => Ok(Ok((socket, may != Some(b"send")))),
+                permissions => Ok(Ok((socket, permissions != Some(b"send")))),
             },
             Err(Error::Http(response)) => {
-                Ok(Err(Answer { status: response.status().as_u16(), body: response.into_body().unwrap_or_default() }))
+                Ok(Err(Response { status: response.status().as_u16(), body: response.into_body().unwrap_or_default() }))
             }
             Err(error) => Err(self.unreachable(&error).barred()),
         }
@@ -190,20 +190,20 @@ impl Node {
 
 /// Interprets a failed handshake as a refusal by the node, or as a proxy that blocks WebSockets. The node's reason is available
 /// only if the body arrived together with the head.
-fn refusal(answer: &Answer) -> Failure {
-    let status = answer.status;
+fn refusal(response: &Response) -> Failure {
+    let status = response.status;
     if status == 426 {
         // The node received a plain request, so a proxy has removed the upgrade headers.
-        return answer.refusal().barred();
+        return response.refusal().barred();
     }
-    if answer.is_of_node() {
-        return answer.refusal();
+    if response.is_of_node() {
+        return response.refusal();
     }
     let meaning = match status {
         401 => "missing or invalid token",
         404 => "no such channel",
         429 => "the client limit of the channel or of this IP address is reached",
-        _ => return answer.refusal().barred(),
+        _ => return response.refusal().barred(),
     };
     Failure::refused(format!("the node returned {status}: {meaning}"))
 }
@@ -254,7 +254,7 @@ pub async fn meanwhile<T>(
 }
 
 /// A close frame with code 1000.
-pub fn goodbye() -> Message {
+pub fn normal_close() -> Message {
     Message::Close(Some(CloseFrame { code: CloseCode::Normal, reason: Utf8Bytes::default() }))
 }
 
@@ -264,7 +264,7 @@ pub fn goodbye() -> Message {
 /// Fails if the connection ends abnormally, or the node does not respond within [`CONNECT_TIMEOUT`].
 pub async fn close(mut socket: Socket) -> Result<(), Failure> {
     let closing = async {
-        socket.send(goodbye()).await.map_err(End::from)?;
+        socket.send(normal_close()).await.map_err(End::from)?;
         loop {
             match receive(&mut socket).await {
                 Ok(_) => {}
@@ -294,20 +294,23 @@ mod tests {
 
     #[test]
     fn a_refused_handshake_is_reported_with_the_nodes_message_or_a_default() {
-        let told = |body: &[u8]| refusal(&Answer { status: 401, body: body.to_vec() });
+        let failure_for = |body: &[u8]| refusal(&Response { status: 401, body: body.to_vec() });
         let problem = br#"{"detail":"The token is wrong."}"#;
-        assert_eq!(told(problem), Failure::refused("the node returned 401: The token is wrong."));
-        assert_eq!(told(b"{\"deta"), Failure::refused("the node returned 401: missing or invalid token"));
+        assert_eq!(failure_for(problem), Failure::refused("the node returned 401: The token is wrong."));
+        assert_eq!(failure_for(b"{\"deta"), Failure::refused("the node returned 401: missing or invalid token"));
     }
 
     #[test]
     fn a_proxy_that_blocks_websockets_is_distinguished_from_a_node_that_refuses() {
-        let told = |status, body: &[u8]| refusal(&Answer { status, body: body.to_vec() });
+        let failure_for = |status, body: &[u8]| refusal(&Response { status, body: body.to_vec() });
         for (status, body) in
             [(403, &b"<html>"[..]), (502, b""), (400, br#"{"error":"no"}"#), (426, br#"{"detail":"x"}"#)]
         {
-            assert!(matches!(told(status, body), Failure::Barred(_)), "{status}");
+            assert!(matches!(failure_for(status, body), Failure::Barred(_)), "{status}");
         }
-        assert_eq!(told(503, br#"{"detail":"It drains."}"#), Failure::refused("the node returned 503: It drains."));
+        assert_eq!(
+            failure_for(503, br#"{"detail":"It drains."}"#),
+            Failure::refused("the node returned 503: It drains.")
+        );
     }
 }

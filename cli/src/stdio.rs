@@ -10,7 +10,7 @@ use smol::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::failure::Failure;
 use crate::limits::{MESSAGE_BYTES_MAX, OUTPUT_BYTES_MAX};
-use crate::note::printable;
+use crate::stderr::printable;
 use crate::utf16::{self, Utf16};
 
 /// Some Windows programs write this at the start of UTF-8 text.

@@ -11,10 +11,10 @@ use crate::channel::{Channel, Follows};
 use crate::failure::Failure;
 use crate::follow::Follower;
 use crate::grammar::{Flag, Grammar, flag};
-use crate::incoming::{self, Form, Incoming, Quiet, print};
+use crate::incoming::{self, Incoming, OutputFormat, Quiet, print};
 use crate::interrupt::Interrupt;
-use crate::note::remark;
 use crate::socket::{End, Part, close};
+use crate::stderr::remark;
 use crate::stdio::{Input, Output};
 
 /// `--since`: the position in a history at which to start reading.
@@ -43,7 +43,7 @@ pub fn since(arguments: &Arguments) -> Result<Option<String>, Failure> {
     Since::parse_at(given, now).map_err(|allowed| Failure::usage(format!("--since must be {allowed}")))?;
     // A WebSocket handshake has no warnings, so the client gives this one itself.
     if let Some(number @ 1..1_000) = text::whole(given) {
-        crate::note::remark(&format!(
+        crate::stderr::remark(&format!(
             "warning: --since has no unit and was read as {number} milliseconds. Write {number}s for seconds, or -{number} for \
              the last {number} messages."
         ));
@@ -55,7 +55,7 @@ pub fn since(arguments: &Arguments) -> Result<Option<String>, Failure> {
 
 /// Prints messages.
 pub async fn run(mut arguments: Arguments, config: &Config, interrupt: &Interrupt) -> Result<(), Failure> {
-    let form = Form::of(&arguments)?;
+    let format = OutputFormat::of(&arguments)?;
     let count = arguments.number("--count", 1..=u64::MAX)?;
     let since = since(&arguments)?;
     let (node, channel) =
@@ -85,36 +85,36 @@ pub async fn run(mut arguments: Arguments, config: &Config, interrupt: &Interrup
     let Some(mut socket) = joined else {
         let mut follower = interrupt.unless(Follower::begin(&node, &channel, since)).await?;
         greet();
-        let end = print_until_interrupted(&mut follower, form, count, interrupt).await?;
+        let end = print_until_interrupted(&mut follower, format, count, interrupt).await?;
         if let (Some(cursor), true) = (follower.cursor(), std::io::stderr().is_terminal()) {
             remark(&format!("to resume from here, use --since {cursor}"));
         }
-        return end.map_or(Ok(()), judge);
+        return end.map_or(Ok(()), check_end);
     };
     greet();
-    match print_until_interrupted(&mut socket, form, count, interrupt).await? {
+    match print_until_interrupted(&mut socket, format, count, interrupt).await? {
         None => close(socket).await,
-        Some(end) => judge(end),
+        Some(end) => check_end(end),
     }
 }
 
 /// Prints messages until `count` is reached, a signal arrives or the connection ends. In the last case, returns how it ended.
 async fn print_until_interrupted(
     incoming: &mut impl Incoming,
-    form: Form,
+    format: OutputFormat,
     count: Option<u64>,
     interrupt: &Interrupt,
 ) -> Result<Option<End>, Failure> {
     let mut output = Output::new();
     let interrupted = async {
-        interrupt.heard().await;
+        interrupt.raised().await;
         Ok(None)
     };
-    let printed = smol::future::or(print(incoming, &mut output, form, count, &Quiet::new()), interrupted).await;
+    let printed = smol::future::or(print(incoming, &mut output, format, count, &Quiet::new()), interrupted).await;
     output.flush().await?;
     printed
 }
 
-fn judge(end: End) -> Result<(), Failure> {
+fn check_end(end: End) -> Result<(), Failure> {
     if end.is_complete() { Ok(()) } else { Err(end.into()) }
 }

@@ -10,7 +10,7 @@ use crate::arguments::Arguments;
 use crate::channel::Channel;
 use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
-use crate::http::{Call, word};
+use crate::http::{Call, field_text};
 use crate::node::{Node, within};
 use crate::post::group_parameter;
 use crate::stdio::{Input, Output};
@@ -73,7 +73,7 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     let response = request(&node, &channel, method, &rest, timeout).await?;
     let data = response.get("data").unwrap_or(&Value::Null);
     Output::new()
-        .last(if as_json || action == "show" { data.to_string() } else { word(data, "count") }.as_bytes())
+        .last(if as_json || action == "show" { data.to_string() } else { field_text(data, "count") }.as_bytes())
         .await
 }
 
@@ -138,7 +138,7 @@ pub async fn list(
         .await?;
         for task in page.get("data").and_then(Value::as_array).into_iter().flatten() {
             let line =
-                columns.map(|fields| fields.iter().map(|field| word(task, field)).collect::<Vec<_>>().join("\t"));
+                columns.map(|fields| fields.iter().map(|field| field_text(task, field)).collect::<Vec<_>>().join("\t"));
             output.foreign_line(&line.unwrap_or_else(|| task.to_string())).await?;
             limit = limit.saturating_sub(1);
         }

@@ -7,8 +7,8 @@ use crate::arguments::Arguments;
 use crate::channel::Channel;
 use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
-use crate::http::{Call, word};
-use crate::limits::ANSWER_TIMEOUT;
+use crate::http::{Call, field_text};
+use crate::limits::REQUEST_TIMEOUT;
 use crate::node::within;
 use crate::stdio::{Input, Output};
 
@@ -33,15 +33,15 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     let (node, channel) = Channel::take(&mut arguments, &mut Input::new(), config).await?;
     arguments.done()?;
     let tokens = format!("/channels/{}/tokens", channel.id);
-    let (may, ttl, revoked) = (arguments.text("--may"), arguments.text("--ttl"), arguments.text("--revoke"));
-    let (method, path, body) = match (may, revoked) {
+    let (permissions, ttl, revoked) = (arguments.text("--may"), arguments.text("--ttl"), arguments.text("--revoke"));
+    let (method, path, body) = match (permissions, revoked) {
         (Some(_), Some(_)) => {
             return Err(Failure::usage("--may cannot be combined with --revoke"));
         }
         (None, _) if ttl.is_some() => {
             return Err(Failure::usage("--ttl applies to a new token and requires --may"));
         }
-        (Some(may), None) => ("POST", tokens, Some(json!({"may": may, "ttl": ttl}).to_string())),
+        (Some(permissions), None) => ("POST", tokens, Some(json!({"may": permissions, "ttl": ttl}).to_string())),
         (None, Some(id)) if id.bytes().all(|digit| digit.is_ascii_hexdigit()) => {
             ("DELETE", format!("{tokens}/{id}"), None)
         }
@@ -52,27 +52,27 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     };
     let body = body.as_deref().map(|body| ("application/json", body.as_bytes()));
     let call = Call { method, path: &path, channel: Some(&channel), body, key: None };
-    let answer = within(ANSWER_TIMEOUT, &format!("the request to {node}"), node.call(call)).await?.success()?;
+    let response = within(REQUEST_TIMEOUT, &format!("the request to {node}"), node.call(call)).await?.success()?;
     let mut output = Output::new();
-    match answer.get("data") {
-        _ if arguments.has("--json") => output.line(answer.to_string().as_bytes()).await?,
+    match response.get("data") {
+        _ if arguments.has("--json") => output.line(response.to_string().as_bytes()).await?,
         Some(Value::Array(listed)) => {
             for token in listed {
                 output.line(line(token).as_bytes()).await?;
             }
         }
-        Some(_) => output.line(format!("{} {}", channel.id, word(&answer, "token")).as_bytes()).await?,
-        None => output.line(word(&answer, "message").as_bytes()).await?,
+        Some(_) => output.line(format!("{} {}", channel.id, field_text(&response, "token")).as_bytes()).await?,
+        None => output.line(field_text(&response, "message").as_bytes()).await?,
     }
     output.flush().await
 }
 
 /// Formats a token for a list: its id, permissions and remaining lifetime.
 fn line(token: &Value) -> String {
-    let may: Vec<&str> = token["may"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+    let permissions: Vec<&str> = token["may"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     let left = match token["countdown"].as_u64() {
         Some(millis) => format!("{} s left", millis.div_ceil(1_000)),
         None => "as long as the channel".to_owned(),
     };
-    format!("{}  {:<12}  {left}", word(token, "id"), may.join(","))
+    format!("{}  {:<12}  {left}", field_text(token, "id"), permissions.join(","))
 }

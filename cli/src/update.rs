@@ -10,10 +10,10 @@ use crate::channel::Channel;
 use crate::create::changeable_settings;
 use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
-use crate::http::{Answer, Call, word};
-use crate::limits::{ANSWER_TIMEOUT, CHANNELS_PER_PAGE};
+use crate::http::{Call, Response, field_text};
+use crate::limits::{CHANNELS_PER_PAGE, REQUEST_TIMEOUT};
 use crate::node::{Node, within};
-use crate::note::note;
+use crate::stderr::note;
 use crate::stdio::{Input, Output};
 
 /// The grammar of `update`.
@@ -76,10 +76,10 @@ struct Tally {
 
 impl Tally {
     /// Counts the response to the update of a listed channel.
-    fn add(&mut self, channel: &Value, response: &Answer) -> Result<(), Failure> {
+    fn add(&mut self, channel: &Value, response: &Response) -> Result<(), Failure> {
         match (response.status, response.success()) {
-            (_, Ok(body)) => match body.get("data").map(|new| word(new, "id")) {
-                Some(id) if id != word(channel, "id") => {
+            (_, Ok(body)) => match body.get("data").map(|new| field_text(new, "id")) {
+                Some(id) if id != field_text(channel, "id") => {
                     self.recreated.add(channel);
                     self.new_ids.insert(id);
                 }
@@ -89,9 +89,9 @@ impl Tally {
             (404, _) => {}
             (400 | 409, Err(Failure::Refused(failure))) => {
                 self.failed += 1;
-                self.first_failure.get_or_insert(format!("{}: {failure}", word(channel, "name")));
+                self.first_failure.get_or_insert(format!("{}: {failure}", field_text(channel, "name")));
                 let problem: Value = serde_json::from_slice(&response.body).unwrap_or_default();
-                if word(&problem, "code") == "settings-differ" && channel.get("feed").is_none() {
+                if field_text(&problem, "code") == "settings-differ" && channel.get("feed").is_none() {
                     self.recreatable.add(channel);
                 }
             }
@@ -115,14 +115,14 @@ async fn update_channels(node: &Node, namespace: &str, body: &str, tally: &mut T
     loop {
         let page = node.ask("GET", &format!("/channels?limit={CHANNELS_PER_PAGE}{after}"), None).await?.success()?;
         let channels = page.get("data").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
-        for channel in channels.iter().filter(|channel| word(channel, "name").starts_with(&prefix)) {
-            let id = word(channel, "id");
+        for channel in channels.iter().filter(|channel| field_text(channel, "name").starts_with(&prefix)) {
+            let id = field_text(channel, "id");
             if !tally.new_ids.remove(&id) {
                 tally.add(channel, &node.ask("PATCH", &format!("/channels/{id}"), Some(body)).await?)?;
             }
         }
         match channels.last() {
-            Some(last) if channels.len() >= CHANNELS_PER_PAGE => after = format!("&after={}", word(last, "id")),
+            Some(last) if channels.len() >= CHANNELS_PER_PAGE => after = format!("&after={}", field_text(last, "id")),
             _ => return Ok(()),
         }
     }
@@ -168,8 +168,8 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     let (path, body) = (format!("/channels/{}", channel.id), Value::Object(wanted).to_string());
     let body = Some(("application/json", body.as_bytes()));
     let call = Call { method: "PATCH", path: &path, channel: Some(&channel), body, key: None };
-    let answer = within(ANSWER_TIMEOUT, &format!("the request to {node}"), node.call(call)).await?.success()?;
-    let line = match answer.get("data").filter(|_| arguments.has("--json")) {
+    let response = within(REQUEST_TIMEOUT, &format!("the request to {node}"), node.call(call)).await?.success()?;
+    let line = match response.get("data").filter(|_| arguments.has("--json")) {
         Some(channel) => channel.to_string(),
         None => "Success: the channel was updated.".to_owned(),
     };

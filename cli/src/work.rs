@@ -17,8 +17,8 @@ use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
 use crate::interrupt::Interrupt;
 use crate::leases::{Loss, Outcome, Queue, Task};
-use crate::note::remark;
 use crate::process_group::terminate;
+use crate::stderr::remark;
 
 /// The grammar of `work`.
 pub const GRAMMAR: Grammar = Grammar {
@@ -73,13 +73,13 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     let period = arguments.millis("--lease", 1_000..=12 * 3_600_000)?;
     let mut command = arguments.take_literal().into_iter();
     let program = command.next().ok_or_else(|| Failure::usage("COMMAND is missing: put it after --"))?;
-    let [stop, abort, kill] = Interrupt::attend_each();
+    let [stop, abort, kill] = Interrupt::install_each();
     // Commands have their own process groups, so they would outlive a worker that the terminal's other signals end.
     #[cfg(unix)]
     {
-        stop.attend_hangup();
+        stop.add_hangup();
         for interrupt in [&stop, &abort] {
-            interrupt.attend_also(async_signal::Signal::Quit);
+            interrupt.add_signal(async_signal::Signal::Quit);
         }
     }
     let credentials = stop.unless(Credentials::take(&mut arguments, config)).await?;
@@ -98,7 +98,7 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     let executor = LocalExecutor::new();
     let slots: Vec<_> = (0..concurrency).map(|_| executor.spawn(worker.run_slot())).collect();
     let _announcement = executor.spawn(async {
-        worker.stop.heard().await;
+        worker.stop.raised().await;
         if worker.failure.borrow().is_none() {
             remark("stopping after the current tasks; a second signal terminates them");
         }
@@ -111,7 +111,7 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
 
 /// Completes `timeout` after `signal` has been raised.
 async fn after(signal: &Interrupt, timeout: Duration) {
-    signal.heard().await;
+    signal.raised().await;
     Timer::after(timeout).await;
 }
 
@@ -132,7 +132,7 @@ async fn copy_stderr(stderr: &mut Option<ChildStderr>, tail: &mut Vec<u8>) {
 impl Worker<'_> {
     /// Processes one task after another.
     async fn run_slot(&self) {
-        while let Some(remaining) = self.remaining.get().checked_sub(1).filter(|_| !self.stop.is_heard()) {
+        while let Some(remaining) = self.remaining.get().checked_sub(1).filter(|_| !self.stop.is_raised()) {
             self.remaining.set(remaining);
             let result = match self.abort.unless(self.queue.lease(&self.stop)).await {
                 Ok(task) => self.process(&task).await,

@@ -91,5 +91,8 @@ pub mod wire {
     pub use crate::codec::*;
     #[doc(hidden)]
     #[deprecated = "this is internal"]
+    pub use crate::compat::codecs::{compact, events, handshake, http};
+    #[doc(hidden)]
+    #[deprecated = "this is internal"]
     pub use crate::compat::peer_bytes as peer;
 }

@@ -23,7 +23,9 @@ pub use crate::telemetry::metrics::Usage;
 pub use crate::transport::http2::{Http2Event, Http2Limits};
 pub use crate::transport::raw::Accepted;
 use crate::users::Reload;
-pub use crate::webhook::{CALL_TIMEOUT, CallId, UrlAnswer, UrlRequest};
+/// The released name of [`UrlResponse`].
+pub use crate::webhook::UrlResponse as UrlAnswer;
+pub use crate::webhook::{CALL_TIMEOUT, CallId, UrlRequest, UrlResponse};
 
 /// The I/O that a host performs for one shard. No method may block. Calls about a socket that is gone are ignored.
 pub trait Host {

@@ -9,7 +9,7 @@ use crate::base::id::{ConnId, DialId, ShardId};
 pub(crate) use crate::compat::carrier::PeerMessage;
 use crate::peer_message::Ticket;
 use crate::telemetry::metrics::Usage;
-use crate::webhook::{CallId, UrlAnswer};
+use crate::webhook::{CallId, UrlResponse};
 
 /// Something that has happened.
 #[derive(Debug)]
@@ -131,7 +131,7 @@ pub enum Input<'a> {
         /// The request.
         call: CallId,
         /// The response, or why there is none.
-        answer: Result<UrlAnswer, String>,
+        answer: Result<UrlResponse, String>,
     },
     /// Everything that was stored up to this record is durable.
     Persisted {

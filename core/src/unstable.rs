@@ -111,7 +111,7 @@ pub mod id {
 
 pub mod peer_message {
     pub use crate::compat::order::Order;
-    pub use crate::peer_message::Mail;
+    pub use crate::peer_message::LinkMessage;
 }
 
 pub mod settings {

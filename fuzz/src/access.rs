@@ -28,7 +28,7 @@ pub fn run(data: &[u8]) {
     let (boot, options) = setup();
     let mut server = Server { node: Node::with_boot(boot, options), connections: 0 };
     server.node.now = Time::ZERO;
-    server.node.tell(0, Input::Clock { since_epoch: NOW });
+    server.node.handle(0, Input::Clock { since_epoch: NOW });
     // After a requested load, no token waits for another one.
     server.reload(&Reload::keys(Ok(br#"{"keys":[]}"#), true));
     match kind {
@@ -99,7 +99,7 @@ impl Server {
         self.connections += 1;
         let conn = ConnId { index: self.connections, generation: 0 };
         self.node.open(0, conn);
-        self.node.tell(0, Input::Received { conn, bytes: &mut request.into_bytes() });
+        self.node.handle(0, Input::Received { conn, bytes: &mut request.into_bytes() });
         let response = &self.node.sent[&(0, conn)];
         std::str::from_utf8(&response[9..12]).unwrap().parse().unwrap()
     }

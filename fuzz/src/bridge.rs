@@ -29,7 +29,7 @@ struct Bridged {
 
 impl Bridged {
     fn handle(&mut self, input: Input<'_>) {
-        self.node.tell(0, input);
+        self.node.handle(0, input);
         let mut queue = Queue::default();
         for command in self.node.bridge_commands.drain(..) {
             queue.push(command);

@@ -12,8 +12,8 @@ use wrs_core::id::{ConnId, DialId};
 use wrs_core::time::Time;
 use wrs_core::unstable::codec::compact::put_number;
 use wrs_core::unstable::id::{ChannelId, NodeId, NodeSession};
-use wrs_core::unstable::link::{Heard, Introduction, PeerLinks, VERSION};
-use wrs_core::unstable::peer_message::Mail;
+use wrs_core::unstable::link::{Introduction, LinkEvent, PeerLinks, VERSION};
+use wrs_core::unstable::peer_message::LinkMessage;
 use wrs_core::unstable::random::Random;
 
 /// The first bytes of every link.
@@ -28,8 +28,8 @@ pub fn run(data: &[u8]) {
     let Some((&how, stream)) = data.split_first() else { return };
     let step = usize::from(how >> 2) + 1;
     match how & 3 {
-        0 => stranger(&introduced(stream), step, false),
-        1 => stranger(&introduced(stream), step, true),
+        0 => unauthenticated_peer(&introduced(stream), step, false),
+        1 => unauthenticated_peer(&introduced(stream), step, true),
         2 => node(&sealed(stream), step),
         _ => message(stream),
     }
@@ -66,32 +66,32 @@ fn length(stream: &[u8]) -> Option<(usize, &[u8])> {
 }
 
 /// Feeds `stream` from an unauthenticated peer, on an accepted connection or on one that the node has dialed.
-fn stranger(stream: &[u8], step: usize, dialed: bool) {
+fn unauthenticated_peer(stream: &[u8], step: usize, dialed: bool) {
     let mut sent = Vec::new();
     for step in [stream.len().max(1), step] {
-        let (mut gate, mut out) = (new_links(1), Actions::new());
-        let dial = dialed.then(|| gate.meet(somewhere()));
-        let mut said = connect(&mut gate, dial, &mut out);
+        let (mut links, mut out) = (new_links(1), Actions::new());
+        let dial = dialed.then(|| links.meet(somewhere()));
+        let mut output = connect(&mut links, dial, &mut out);
         for part in stream.chunks(step) {
-            gate.received(NOW, CONN, part, &mut out);
-            gate.flush(NOW, &mut out);
-            said.extend(said_in(&mut out));
+            links.received(NOW, CONN, part, &mut out);
+            links.flush(NOW, &mut out);
+            output.extend(take_output(&mut out));
         }
-        let unheard = |heard: &Heard| matches!(heard, Heard::Unmet { .. });
+        let is_unmet = |event: &LinkEvent| matches!(event, LinkEvent::Unmet { .. });
         assert!(
-            std::iter::from_fn(|| gate.next_heard()).all(|heard| unheard(&heard)),
+            std::iter::from_fn(|| links.next_heard()).all(|event| is_unmet(&event)),
             "an unauthenticated peer caused an event"
         );
         // On a connection that it has dialed, the node also sends one proof of its identity.
         assert!(
-            said.len() <= HELLO_BYTES_MAX + if dialed { 40 } else { 0 },
+            output.len() <= HELLO_BYTES_MAX + if dialed { 40 } else { 0 },
             "an unauthenticated peer received more than the handshake"
         );
-        assert_eq!(gate.views().filter(|view| view.up.is_some()).count(), 0);
-        gate.timeout(NOW + Duration::from_secs(10), &mut out);
-        gate.timeout(NOW + Duration::from_secs(20), &mut out);
-        assert!(!gate.has(CONN) && gate.deadline().is_none());
-        sent.push(said);
+        assert_eq!(links.views().filter(|view| view.up.is_some()).count(), 0);
+        links.timeout(NOW + Duration::from_secs(10), &mut out);
+        links.timeout(NOW + Duration::from_secs(20), &mut out);
+        assert!(!links.has(CONN) && links.deadline().is_none());
+        sent.push(output);
     }
     assert_eq!(sent.first(), sent.last(), "the output depends on the read size");
 }
@@ -104,31 +104,31 @@ fn node(stream: &[u8], step: usize) {
 
 /// Returns the events that `stream` causes on an established link, and whether the link is still up.
 fn listen(stream: &[u8], step: usize) -> (Vec<String>, bool) {
-    let (mut gate, mut other, mut out) = (new_links(1), new_links(2), Actions::new());
-    let interest = Mail::Interest { channel: ChannelId::from_bits(7, 4) };
-    assert!(gate.mail(NOW, NodeSession(102), &interest));
-    link(&mut gate, &mut other);
+    let (mut links, mut other, mut out) = (new_links(1), new_links(2), Actions::new());
+    let interest = LinkMessage::Interest { channel: ChannelId::from_bits(7, 4) };
+    assert!(links.mail(NOW, NodeSession(102), &interest));
+    link(&mut links, &mut other);
     let mut events = Vec::new();
     for part in stream.chunks(step) {
-        gate.received(NOW, CONN, part, &mut out);
-        gate.flush(NOW, &mut out);
+        links.received(NOW, CONN, part, &mut out);
+        links.flush(NOW, &mut out);
         for effect in out.drain_effects() {
             if let Effect::Send { bytes, .. } = effect {
-                let _ = gate.flushed(CONN, 0);
+                let _ = links.flushed(CONN, 0);
                 assert!(bytes.len() < 4096, "a small input caused a large response");
             }
         }
-        events.extend(std::iter::from_fn(|| gate.next_heard()).map(|heard| format!("{heard:?}")));
+        events.extend(std::iter::from_fn(|| links.next_heard()).map(|event| format!("{event:?}")));
     }
-    assert!(gate.unacknowledged(NodeSession(102)) < 100);
-    (events, gate.is_up(NodeSession(102)))
+    assert!(links.unacknowledged(NodeSession(102)) < 100);
+    (events, links.is_up(NodeSession(102)))
 }
 
 /// Checks that the encoding is canonical: whatever decodes is encoded to the same bytes again.
 fn message(bytes: &[u8]) {
     let bytes = Bytes::copy_from_slice(bytes);
     // Use the latest possible time. An age that reaches back before time zero would saturate, and so not round-trip.
-    if let Some(message) = Mail::decode(bytes.clone(), Time::MAX, VERSION) {
+    if let Some(message) = LinkMessage::decode(bytes.clone(), Time::MAX, VERSION) {
         let mut again = BytesMut::new();
         let payload = message.encode(Time::MAX, VERSION, &mut again).expect("a decoded message can be encoded");
         for piece in payload.pieces() {
@@ -155,34 +155,34 @@ fn new_links(n: u64) -> PeerLinks {
 }
 
 /// Opens the connection, and returns the first bytes that the node sends on it.
-fn connect(gate: &mut PeerLinks, dial: Option<DialId>, out: &mut Actions) -> Vec<u8> {
-    gate.linked(NOW, CONN, SocketAddr::from(([192, 0, 2, 1], 1)), dial, out);
-    gate.flush(NOW, out);
-    said_in(out)
+fn connect(links: &mut PeerLinks, dial: Option<DialId>, out: &mut Actions) -> Vec<u8> {
+    links.linked(NOW, CONN, SocketAddr::from(([192, 0, 2, 1], 1)), dial, out);
+    links.flush(NOW, out);
+    take_output(out)
 }
 
 /// Drains the effects, and returns the bytes that they send.
-fn said_in(out: &mut Actions) -> Vec<u8> {
+fn take_output(out: &mut Actions) -> Vec<u8> {
     let bytes = |effect| if let Effect::Send { bytes, .. } = effect { Some(bytes) } else { None };
     out.drain_effects().filter_map(bytes).flatten().collect()
 }
 
 /// Runs the handshake between two nodes until their link is up. `other` dials.
-fn link(gate: &mut PeerLinks, other: &mut PeerLinks) {
+fn link(links: &mut PeerLinks, other: &mut PeerLinks) {
     let mut out = Actions::new();
     let dial = other.meet(somewhere());
-    let mut to_other = connect(gate, None, &mut out);
-    let mut to_gate = connect(other, Some(dial), &mut out);
-    while !(to_gate.is_empty() && to_other.is_empty()) {
-        gate.received(NOW, CONN, &std::mem::take(&mut to_gate), &mut out);
-        gate.flush(NOW, &mut out);
-        to_other.extend(said_in(&mut out));
+    let mut to_other = connect(links, None, &mut out);
+    let mut to_first = connect(other, Some(dial), &mut out);
+    while !(to_first.is_empty() && to_other.is_empty()) {
+        links.received(NOW, CONN, &std::mem::take(&mut to_first), &mut out);
+        links.flush(NOW, &mut out);
+        to_other.extend(take_output(&mut out));
         other.received(NOW, CONN, &std::mem::take(&mut to_other), &mut out);
         other.flush(NOW, &mut out);
-        to_gate.extend(said_in(&mut out));
+        to_first.extend(take_output(&mut out));
     }
-    while gate.next_heard().is_some() {}
-    assert!(gate.is_up(NodeSession(102)) && other.is_up(NodeSession(101)));
+    while links.next_heard().is_some() {}
+    assert!(links.is_up(NodeSession(102)) && other.is_up(NodeSession(101)));
 }
 
 fn somewhere() -> NodeAddress {
@@ -202,14 +202,14 @@ mod tests {
     /// A reliable message, a best-effort message, a ping, and an acknowledgement of the message that `listen` has queued.
     fn seed() -> Vec<u8> {
         let mut letter = BytesMut::new();
-        Mail::Interest { channel: ChannelId::from_bits(7, 4) }.encode(NOW, VERSION, &mut letter).unwrap();
+        LinkMessage::Interest { channel: ChannelId::from_bits(7, 4) }.encode(NOW, VERSION, &mut letter).unwrap();
         [frame(17, &letter), frame(19, b"word"), frame(20, &[5]), frame(18, &[1])].concat()
     }
 
     #[test]
     fn the_seed_produces_link_events() {
-        let (heard, up) = listen(&sealed(&seed()), 1);
-        assert!(up && heard.len() == 2 && heard[0].contains("Interest") && heard[1].contains("word"), "{heard:?}");
+        let (event, up) = listen(&sealed(&seed()), 1);
+        assert!(up && event.len() == 2 && event[0].contains("Interest") && event[1].contains("word"), "{event:?}");
     }
 
     #[test]

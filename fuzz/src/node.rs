@@ -101,7 +101,7 @@ impl Node {
     }
 
     /// Passes one input to a shard. Its messages to other shards stay queued until `rest`.
-    pub fn tell(&mut self, here: usize, input: Input<'_>) {
+    pub fn handle(&mut self, here: usize, input: Input<'_>) {
         self.inputs += 1;
         assert!(self.inputs < INPUTS_MAX, "the node does not become idle");
         let mut actions = self.shards.handle(here, self.now, input);
@@ -145,7 +145,7 @@ impl Node {
     /// Accepts a connection on the HTTP port.
     pub fn open(&mut self, here: usize, conn: ConnId) {
         self.open.insert((here, conn));
-        self.tell(here, Input::Opened { conn, from: IpAddr::from([127, 0, 0, 1]) });
+        self.handle(here, Input::Opened { conn, from: IpAddr::from([127, 0, 0, 1]) });
     }
 
     /// Accepts a connection on a port of `WRS_LISTEN`.
@@ -172,9 +172,9 @@ impl Node {
         }
         if gone {
             self.forget((here, conn));
-            self.tell(here, Input::Closed { conn });
+            self.handle(here, Input::Closed { conn });
         } else {
-            self.tell(here, Input::Ended { conn });
+            self.handle(here, Input::Ended { conn });
         }
     }
 
@@ -200,7 +200,7 @@ impl Node {
     pub fn rest(&mut self, step: usize) {
         loop {
             if let Some((here, input)) = self.shards.next_message() {
-                self.tell(here, input);
+                self.handle(here, input);
                 continue;
             }
             if let Some(at) = self.waiting.keys().find(|at| !self.paused.contains(at)).copied() {
@@ -209,17 +209,17 @@ impl Node {
                 if !behind.is_empty() {
                     self.waiting.insert(at, behind);
                 }
-                self.tell(at.0, Input::Received { conn: at.1, bytes: &mut bytes });
+                self.handle(at.0, Input::Received { conn: at.1, bytes: &mut bytes });
                 continue;
             }
             if let Some(at) = self.dirty.pop_first() {
                 let sent = self.sent.get(&at).map_or(0, Vec::len);
                 let unsent = self.stuck.get(&at).map_or(0, |taken| sent.saturating_sub(*taken));
-                self.tell(at.0, Input::Flushed { conn: at.1, unsent });
+                self.handle(at.0, Input::Flushed { conn: at.1, unsent });
                 continue;
             }
             match self.shards.first_due(self.now) {
-                Some(here) => self.tell(here, Input::Timeout),
+                Some(here) => self.handle(here, Input::Timeout),
                 None => return,
             }
         }
@@ -263,7 +263,7 @@ impl Node {
     /// Drains the node, and checks that it stops within the drain timeout and leaves no connection open.
     pub fn stop(&mut self, step: usize) {
         for here in 0..self.shards() {
-            self.tell(here, Input::Drain);
+            self.handle(here, Input::Drain);
         }
         self.wait(Duration::from_secs(11), step);
         assert_eq!(self.stopped, self.shards(), "shards that have stopped");
@@ -277,11 +277,11 @@ impl Node {
         let head = "POST /channels HTTP/1.1\r\nHost: a\r\nConnection: close\r\n";
         self.receive(0, conn, format!("{head}Content-Length: {}\r\n\r\n{body}", body.len()).as_bytes());
         self.rest(4_096);
-        let answer = self.sent.remove(&(0, conn)).unwrap_or_default();
+        let response = self.sent.remove(&(0, conn)).unwrap_or_default();
         self.end(0, conn, true);
-        let answer = String::from_utf8(answer).expect("JSON is text");
+        let response = String::from_utf8(response).expect("JSON is text");
         let part = |name: &str| {
-            let (_, rest) = answer.split_once(&format!("\"{name}\":\""))?;
+            let (_, rest) = response.split_once(&format!("\"{name}\":\""))?;
             rest.split('"').next().map(str::to_owned)
         };
         Some((part("id")?, part("token")?))

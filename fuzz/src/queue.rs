@@ -47,7 +47,7 @@ impl World {
     fn leases(&self, conn: Conn) -> Vec<String> {
         let tasks = self.node.pieces(conn).into_iter().flat_map(|piece| match piece {
             Piece::Frame(0x81, payload) => vec![serde_json::from_slice::<Value>(&payload).unwrap()],
-            Piece::Answer(response) => {
+            Piece::Response(response) => {
                 let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
                 body["data"].as_array().cloned().unwrap_or_default()
             }

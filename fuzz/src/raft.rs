@@ -94,11 +94,11 @@ fn machine(data: &[u8]) {
 /// Makes the node the leader of term 2, which random input rarely achieves.
 fn lead(raft: &mut Raft) {
     let mut out = Vec::new();
-    let word = |term, body| {
+    let from_peer = |term, body| {
         let (cluster, incarnation, session) = (ClusterId(0), Incarnation(0), 0);
         Input::Receive(Message { cluster, from: NodeId(2), incarnation, to: NodeId(1), term, session, body })
     };
-    let yes = [word(2, Body::PreVoteReply { granted: true }), word(2, Body::VoteReply { granted: true })];
+    let yes = [from_peer(2, Body::PreVoteReply { granted: true }), from_peer(2, Body::VoteReply { granted: true })];
     for input in core::iter::once(Input::Campaign).chain(yes) {
         raft.handle(Time::ZERO, input, &mut out);
         for action in core::mem::take(&mut out) {

@@ -14,8 +14,8 @@ const CONN: ConnId = ConnId { index: 0, generation: 0 };
 /// channel's pattern and compression. The second byte selects the read size. The rest is what the client sends.
 pub fn run(data: &[u8]) {
     let [how, step, stream @ ..] = data else { return };
-    let whole = answer(*how, stream, usize::MAX);
-    let cut = answer(*how, stream, usize::from(*step) + 1);
+    let whole = response(*how, stream, usize::MAX);
+    let cut = response(*how, stream, usize::from(*step) + 1);
     if whole.windows(14).any(|part| part == b"wrs_build_info") {
         // The metrics count the input received so far, which depends on the read size.
         return;
@@ -23,7 +23,7 @@ pub fn run(data: &[u8]) {
     assert!(whole == cut, "the response depends on the read size:\n{}\n{}", whole.escape_ascii(), cut.escape_ascii());
 }
 
-fn answer(how: u8, stream: &[u8], step: usize) -> Vec<u8> {
+fn response(how: u8, stream: &[u8], step: usize) -> Vec<u8> {
     let mut node = Node::new(1);
     let channel = Pattern::IN_MEMORY
         .get(usize::from(how & 7))
@@ -36,11 +36,11 @@ fn answer(how: u8, stream: &[u8], step: usize) -> Vec<u8> {
     }
     node.receive(0, CONN, stream);
     node.rest(step);
-    let answer = node.sent.get(&(0, CONN)).cloned().unwrap_or_default();
+    let response = node.sent.get(&(0, CONN)).cloned().unwrap_or_default();
     // The client never responds to pings, so even a WebSocket is closed within two ping intervals.
     node.wait(Duration::from_secs(200), step);
     assert!(node.open.is_empty(), "the connection never ends");
-    answer
+    response
 }
 
 #[cfg(test)]
@@ -49,10 +49,10 @@ mod tests {
 
     #[test]
     fn a_stream_reaches_the_pattern_that_its_first_byte_names() {
-        let joined = answer(1, b"\x81\x85\0\0\0\0hello", 3);
+        let joined = response(1, b"\x81\x85\0\0\0\0hello", 3);
         assert!(joined.starts_with(b"HTTP/1.1 101 "), "{}", joined.escape_ascii());
         assert!(joined.ends_with(b"\r\n\r\n\x81\x05hello"), "{}", joined.escape_ascii());
-        let asked = answer(7, b"GET /healthz HTTP/1.1\r\nHost: a\r\n\r\n", 3);
+        let asked = response(7, b"GET /healthz HTTP/1.1\r\nHost: a\r\n\r\n", 3);
         assert!(asked.starts_with(b"HTTP/1.1 200 "), "{}", asked.escape_ascii());
     }
 }

@@ -609,9 +609,9 @@ pub fn links_are_accepted_after_the_client_port_closes(serve: Serve) {
     socket.write_all(b"a word").unwrap();
     assert_eq!(one.read_bytes(conn, 6), b"a word");
     one.send(conn, "an answer");
-    let mut answer = [0; 9];
-    socket.read_exact(&mut answer).unwrap();
-    assert_eq!(&answer, b"an answer");
+    let mut response = [0; 9];
+    socket.read_exact(&mut response).unwrap();
+    assert_eq!(&response, b"an answer");
     drop(socket);
     one.expect_exactly(Observed::Ended { conn });
 }

@@ -17,10 +17,13 @@ fn in_shell(script: &str) -> Output {
 #[test]
 fn too_little_locked_memory_exits_with_2_and_suggests_the_smol_server() {
     let output = in_shell("ulimit -l 64 && WRS_API_PORT=0 exec \"$0\"");
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(2), "{said}");
-    assert_eq!(said.lines().count(), 1, "{said}");
-    assert!(said.contains("64 KiB") && said.contains("ulimit -l") && said.contains("cargo run --release"), "{said}");
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(2), "{stderr}");
+    assert_eq!(stderr.lines().count(), 1, "{stderr}");
+    assert!(
+        stderr.contains("64 KiB") && stderr.contains("ulimit -l") && stderr.contains("cargo run --release"),
+        "{stderr}"
+    );
     assert!(output.stdout.is_empty());
 }
 
@@ -29,9 +32,9 @@ fn too_little_locked_memory_exits_with_2_and_suggests_the_smol_server() {
 fn a_soft_limit_on_locked_memory_is_raised() {
     // The address cannot be bound. Reaching that error shows that the check of locked memory has passed.
     let output = in_shell("ulimit -S -l 64 && WRS_BIND=192.0.2.1 WRS_API_PORT=8080 exec \"$0\"");
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(!said.contains("KiB"), "{said}");
-    assert_eq!(output.status.code(), Some(1), "{said}");
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert!(!stderr.contains("KiB"), "{stderr}");
+    assert_eq!(output.status.code(), Some(1), "{stderr}");
 }
 
 #[test]

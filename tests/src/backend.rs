@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use wrs_core::host::{UrlAnswer, UrlRequest};
+use wrs_core::host::{UrlRequest, UrlResponse};
 
 /// A valid `WRS_AUTHORIZE_SECRET`.
 pub const AUTHORIZE_SECRET: &str = "whsec_MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=";
@@ -30,7 +30,7 @@ impl Memberships {
     }
 
     /// The response to a request of a shard.
-    pub fn respond(&self, request: &UrlRequest) -> UrlAnswer {
-        UrlAnswer { status: 200, retry_after: None, body: self.decide(&request.bytes[1]).into() }
+    pub fn respond(&self, request: &UrlRequest) -> UrlResponse {
+        UrlResponse { status: 200, retry_after: None, body: self.decide(&request.bytes[1]).into() }
     }
 }

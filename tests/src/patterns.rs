@@ -17,7 +17,7 @@ pub const ORIGIN_GONE: &str = "origin-gone";
 
 /// A client's relation to a message on its channel.
 #[derive(Clone, Copy, Debug)]
-pub struct Place {
+pub struct Candidate {
     /// Whether the client sent the message.
     pub own: bool,
     /// Whether the client wants to receive its own messages.
@@ -28,62 +28,62 @@ pub struct Place {
 
 /// What happens to a message that has no eligible recipient.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Otherwise {
+pub enum Fallback {
     /// It is dropped without an error.
     Nothing,
     /// It is delivered to its sender.
-    Back,
+    ReturnToSender,
     /// Its sender receives an error.
-    Told,
+    Error,
 }
 
 /// A pattern's guarantee for all messages except replies.
 #[derive(Clone, Copy, Debug)]
-pub struct Promise {
-    may: fn(Place) -> bool,
+pub struct Guarantee {
+    is_eligible: fn(Candidate) -> bool,
     /// Whether one eligible client receives the message, chosen round-robin. Otherwise all of them do.
     pub one: bool,
     /// What happens if no client is eligible.
-    pub otherwise: Otherwise,
+    pub fallback: Fallback,
     /// Whether messages are requests, which can be replied to.
     pub requests: bool,
 }
 
-impl Promise {
+impl Guarantee {
     /// Whether the client is an eligible recipient.
-    pub fn is_for(&self, place: Place) -> bool {
-        (self.may)(place)
+    pub fn is_for(&self, candidate: Candidate) -> bool {
+        (self.is_eligible)(candidate)
     }
 
     /// Whether the client may receive the message, either as an eligible recipient or because it is returned to its
     /// sender.
-    pub fn may_reach(&self, place: Place) -> bool {
-        self.is_for(place) || (place.own && self.otherwise == Otherwise::Back)
+    pub fn may_reach(&self, candidate: Candidate) -> bool {
+        self.is_for(candidate) || (candidate.own && self.fallback == Fallback::ReturnToSender)
     }
 
-    const fn or(self, otherwise: Otherwise) -> Promise {
-        Promise { otherwise, ..self }
+    const fn or(self, fallback: Fallback) -> Guarantee {
+        Guarantee { fallback, ..self }
     }
 
-    const fn of_requests(self) -> Promise {
-        Promise { requests: true, ..self }.or(Otherwise::Told)
+    const fn of_requests(self) -> Guarantee {
+        Guarantee { requests: true, ..self }.or(Fallback::Error)
     }
 }
 
-const fn all(may: fn(Place) -> bool) -> Promise {
-    Promise { may, one: false, otherwise: Otherwise::Nothing, requests: false }
+const fn all(is_eligible: fn(Candidate) -> bool) -> Guarantee {
+    Guarantee { is_eligible, one: false, fallback: Fallback::Nothing, requests: false }
 }
 
-const fn one(may: fn(Place) -> bool) -> Promise {
-    Promise { one: true, ..all(may) }
+const fn one(is_eligible: fn(Candidate) -> bool) -> Guarantee {
+    Guarantee { one: true, ..all(is_eligible) }
 }
 
 /// Returns the guarantee of `pattern`.
-pub fn promise(pattern: Pattern) -> Promise {
+pub fn guarantee(pattern: Pattern) -> Guarantee {
     match pattern {
         Pattern::Echo => all(|client| client.own),
         Pattern::PubSub => all(|client| !client.own || client.echo),
-        Pattern::PushPull => one(|client| !client.own && client.pull).or(Otherwise::Back),
+        Pattern::PushPull => one(|client| !client.own && client.pull).or(Fallback::ReturnToSender),
         Pattern::ReqRepl => all(|client| !client.own).of_requests(),
         Pattern::FanInOut => one(|client| !client.own && client.pull).of_requests(),
         other => unreachable!("{other:?} is not among the patterns in memory"),
@@ -92,7 +92,7 @@ pub fn promise(pattern: Pattern) -> Promise {
 
 /// The kind of message that a client sends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Verb {
+pub enum MessageKind {
     /// An ordinary message.
     Plain,
     /// A request.
@@ -105,9 +105,9 @@ pub enum Verb {
 
 /// The expected outcome of a message.
 #[derive(Clone, Copy, Debug)]
-pub enum Due {
+pub enum Expected {
     /// It is delivered as the pattern guarantees.
-    Promised(Promise),
+    Guaranteed(Guarantee),
     /// It is delivered to this client, or its sender receives `origin-gone`.
     Reply(Option<usize>),
     /// It is not delivered, and its sender receives `malformed`.
@@ -115,11 +115,13 @@ pub enum Due {
 }
 
 /// Returns the expected outcome of a message on a channel with `pattern`.
-pub fn due(pattern: Pattern, verb: Verb) -> Due {
-    let promise = promise(pattern);
-    match verb {
-        Verb::Reply(to) if promise.requests => Due::Reply(to),
-        Verb::Plain | Verb::Malformed if promise.requests => Due::Malformed,
-        Verb::Plain | Verb::Request | Verb::Reply(_) | Verb::Malformed => Due::Promised(promise),
+pub fn expected_outcome(pattern: Pattern, kind: MessageKind) -> Expected {
+    let guarantee = guarantee(pattern);
+    match kind {
+        MessageKind::Reply(to) if guarantee.requests => Expected::Reply(to),
+        MessageKind::Plain | MessageKind::Malformed if guarantee.requests => Expected::Malformed,
+        MessageKind::Plain | MessageKind::Request | MessageKind::Reply(_) | MessageKind::Malformed => {
+            Expected::Guaranteed(guarantee)
+        }
     }
 }

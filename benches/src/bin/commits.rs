@@ -47,7 +47,7 @@ mod linux {
     struct Reading {
         at: Instant,
         cpu: Duration,
-        answered: u64,
+        completed: u64,
         synced: u64,
     }
 
@@ -95,11 +95,11 @@ mod linux {
         found.ok_or_else(|| io::Error::other(format!("no {series} in the metrics")))
     }
 
-    fn read(cluster: &Cluster, answered: u64) -> io::Result<Reading> {
+    fn read(cluster: &Cluster, completed: u64) -> io::Result<Reading> {
         // Take the busiest disk. It is the leader's, which writes every change.
         let synced = cluster.nodes.iter().map(|node| metric(node.address, "wrs_log_writes_total"));
         let synced = synced.collect::<io::Result<Vec<u64>>>()?.into_iter().max().unwrap_or(0);
-        Ok(Reading { at: Instant::now(), cpu: cluster.cpu()?.iter().sum(), answered, synced })
+        Ok(Reading { at: Instant::now(), cpu: cluster.cpu()?.iter().sum(), completed, synced })
     }
 
     fn measure(plan: &Plan, round: usize) -> io::Result<bool> {
@@ -111,17 +111,17 @@ mod linux {
         let addresses = cluster.addresses();
         let begin = Instant::now();
         let (mut first, mut last) = (None, None);
-        let (lost, times) = plan.load.create_on(&addresses, &mut |_, answered| {
+        let (lost, times) = plan.load.create_on(&addresses, &mut |_, completed| {
             if first.is_none() && begin.elapsed() >= plan.warm_up {
-                first = Some(read(&cluster, answered)?);
+                first = Some(read(&cluster, completed)?);
             }
             if last.is_none() && begin.elapsed() >= plan.warm_up + plan.length {
-                last = Some(read(&cluster, answered)?);
+                last = Some(read(&cluster, completed)?);
             }
             Ok(last.is_none())
         })?;
         let (Some(first), Some(last)) = (first, last) else { return Err(io::Error::other("the load ended early")) };
-        let commits = (last.answered - first.answered) as f64;
+        let commits = (last.completed - first.completed) as f64;
         let (clock, cpu) = (last.at.duration_since(first.at).as_secs_f64(), (last.cpu - first.cpu).as_secs_f64());
         let writes = match last.synced - first.synced {
             0 => "none".to_owned(),

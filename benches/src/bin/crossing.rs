@@ -146,7 +146,7 @@ mod linux {
                     row.push(crossed.map_err(|error| error.to_string())?);
                 }
             }
-            sound &= tell(load.pattern.as_str(), &cells, &table, share);
+            sound &= print_rows(load.pattern.as_str(), &cells, &table, share);
         }
         Ok(sound)
     }
@@ -176,7 +176,7 @@ mod linux {
             let cluster = table.first().map_or(&[][..], |(_, row)| row);
             for (carrier, row) in &table {
                 let lost: u64 = row.iter().map(|crossed| crossed.lost).sum();
-                let middle = |figure: fn(&Crossed) -> f64| median(row.iter().map(figure));
+                let middle = |metric: fn(&Crossed) -> f64| median(row.iter().map(metric));
                 println!(
                     "| {count} | {} | {} | {:.0} | {} | {:.0} | {} | {:.0} % | {:.0} % | {lost} |",
                     load.window,
@@ -215,11 +215,11 @@ mod linux {
             }
             for (load, row) in loads.iter().zip(&rows) {
                 let lost: u64 = row.iter().map(|hopped| hopped.lost).sum();
-                let figures = |share: f64| {
+                let columns = |share: f64| {
                     let micros = |time: Duration| time.as_secs_f64() * 1e6;
                     let each = row.iter().map(|hopped| hopped.percentiles(share));
                     let each: Vec<_> = each.map(|(near, far)| (micros(near), micros(far))).collect();
-                    let middle = |figure: fn(&(f64, f64)) -> f64| median(each.iter().map(figure));
+                    let middle = |metric: fn(&(f64, f64)) -> f64| median(each.iter().map(metric));
                     let added = each.iter().map(|(near, far)| far - near);
                     format!(
                         "{:.0} | {:.0} | {:.0} ({:.0}–{:.0})",
@@ -231,7 +231,7 @@ mod linux {
                     )
                 };
                 let name = format!("{}{}", load.pattern.as_str(), if load.history { ", kept" } else { "" });
-                println!("| {name} | {count} | {} | {} | {lost} |", figures(0.5), figures(0.99));
+                println!("| {name} | {count} | {} | {} | {lost} |", columns(0.5), columns(0.99));
                 sound &= lost == 0;
             }
         }
@@ -280,13 +280,13 @@ mod linux {
 
     /// Prints a row for each cell, with its medians and its ratios to the first cell. Returns whether no message was
     /// lost.
-    fn tell(pattern: &str, cells: &[Cell], table: &[Vec<Crossed>], share: Option<f64>) -> bool {
+    fn print_rows(pattern: &str, cells: &[Cell], table: &[Vec<Crossed>], share: Option<f64>) -> bool {
         let one = table.first().map_or(&[][..], Vec::as_slice);
         let mut sound = true;
         for (cell, row) in cells.iter().zip(table) {
             let lost: u64 = row.iter().map(|crossed| crossed.lost).sum();
-            let middle = |figure: fn(&Crossed) -> f64| median(row.iter().map(figure));
-            let percent = |figure: fn(&Crossed) -> f64, whole: f64| format!("{:.0}", middle(figure) / whole * 100.0);
+            let middle = |metric: fn(&Crossed) -> f64| median(row.iter().map(metric));
+            let percent = |metric: fn(&Crossed) -> f64, whole: f64| format!("{:.0}", middle(metric) / whole * 100.0);
             let used = match share {
                 Some(share) => format!("{}–{}", percent(|run| run.least, share), percent(|run| run.most, share)),
                 None => percent(|run| run.nodes, 1.0),
@@ -306,8 +306,8 @@ mod linux {
     }
 
     /// Formats the median of the per-round ratios, with their minimum and maximum.
-    fn ratios(row: &[Crossed], one: &[Crossed], figure: fn(&Crossed) -> f64) -> String {
-        let ratios: Vec<f64> = row.iter().zip(one).map(|(run, one)| figure(run) / figure(one)).collect();
+    fn ratios(row: &[Crossed], one: &[Crossed], metric: fn(&Crossed) -> f64) -> String {
+        let ratios: Vec<f64> = row.iter().zip(one).map(|(run, one)| metric(run) / metric(one)).collect();
         let least = ratios.iter().copied().fold(f64::INFINITY, f64::min);
         let most = ratios.iter().copied().fold(0.0, f64::max);
         format!("{:.2} ({least:.2}–{most:.2})", median(ratios.iter().copied()))

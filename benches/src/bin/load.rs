@@ -138,7 +138,7 @@ all take     --seconds 2 --warm-up 0.3 --pid PID (figures per CPU-second of that
 
     fn print(work: &Work, per_cpu: bool, outcome: &Outcome) {
         let unit = if per_cpu { work.unit().to_owned() } else { work.unit().replace("CPU-s", "s") };
-        println!("{} {unit}", short(outcome.figure));
+        println!("{} {unit}", short(outcome.score));
         if outcome.per_second > 0.0 {
             let share = outcome.server_share * 100.0;
             println!("{} per second of the clock, server at {share:.0} % of a core", short(outcome.per_second));

@@ -207,7 +207,7 @@ mod linux {
             let (Some(entrant), Some(row)) = (able.get(index), sheet.rows.get_mut(index)) else { continue };
             let outcome = run_once(work, entrant, plan);
             let shown = match &outcome {
-                Ok(outcome) => short(outcome.figure),
+                Ok(outcome) => short(outcome.score),
                 Err(error) => format!("FAILED: {error}"),
             };
             eprintln!("round {} {} {}: {shown}", round + 1, sheet.cell, entrant.name);

@@ -100,9 +100,9 @@ impl Echo {
         let mut progress = Instant::now();
         loop {
             let now = Instant::now();
-            let goes_on = span.goes_on(now, received)?;
+            let is_running = span.is_running(now, received)?;
             let late = now.saturating_duration_since(progress) > DRAIN_TIMEOUT;
-            if late || (!goes_on && received == sent) {
+            if late || (!is_running && received == sent) {
                 break;
             }
             poll.wait(Duration::from_millis(100), &mut ready)?;
@@ -111,7 +111,7 @@ impl Echo {
                 let fresh = client.receive(&mut buffer, &mut times)?;
                 client.counted += if span.counts() { fresh } else { 0 };
                 received += fresh;
-                let wanted = if goes_on { fresh } else { 0 };
+                let wanted = if is_running { fresh } else { 0 };
                 sent += wanted;
                 client.send(wanted, &template, &poll)?;
                 progress = Instant::now();

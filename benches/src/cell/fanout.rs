@@ -52,18 +52,18 @@ impl Fanout {
         let mut moved: Vec<usize> = (0..self.channels).collect();
         let (mut buffer, mut ready) = (vec![0; READ_SIZE], Vec::new());
         span.restart();
-        let (mut progress, mut goes_on) = (Instant::now(), true);
+        let (mut progress, mut is_running) = (Instant::now(), true);
         loop {
             let now = Instant::now();
             let silence = now.saturating_duration_since(progress);
             if ledger.can_sample(silence) {
-                goes_on = span.goes_on(now, ledger.delivered)?;
+                is_running = span.is_running(now, ledger.delivered)?;
             }
-            if ledger.is_over(goes_on, silence) {
+            if ledger.is_over(is_running, silence) {
                 break;
             }
             moved.dedup();
-            for channel in moved.drain(..).filter(|_| goes_on) {
+            for channel in moved.drain(..).filter(|_| is_running) {
                 if let Some((publisher, _)) = conns.get_mut(channel * clients)
                     && ledger.fill(channel, |number| template.encode(number, &mut publisher.outbox))
                 {

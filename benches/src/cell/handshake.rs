@@ -57,9 +57,9 @@ impl Handshake {
         let mut progress = Instant::now();
         loop {
             let now = Instant::now();
-            let goes_on = span.goes_on(now, count)?;
+            let is_running = span.is_running(now, count)?;
             let late = now.saturating_duration_since(progress) > DRAIN_TIMEOUT;
-            if late || (!goes_on && open_now == 0) {
+            if late || (!is_running && open_now == 0) {
                 break;
             }
             poll.wait(Duration::from_millis(100), &mut ready)?;
@@ -74,7 +74,7 @@ impl Handshake {
                 count += 1;
                 open_now -= 1;
                 *slot = None;
-                if goes_on {
+                if is_running {
                     *slot = Some(self.open(&room, key, &poll)?);
                     open_now += 1;
                 }

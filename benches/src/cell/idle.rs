@@ -45,7 +45,7 @@ impl Idle {
         let each = |after: u64, before: u64| after.saturating_sub(before) as f64 / conns.len().max(1) as f64;
         let note = format!("resident {:.0} bytes each", each(after.resident, before.resident));
         Ok(Outcome {
-            figure: each(after.anonymous, before.anonymous),
+            score: each(after.anonymous, before.anonymous),
             bytes: 0.0,
             per_second: 0.0,
             server_share: 0.0,

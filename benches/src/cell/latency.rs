@@ -86,13 +86,13 @@ impl Latency {
         let mut progress = start;
         loop {
             let now = Instant::now();
-            let goes_on = span.goes_on(now, tally.delivered)?;
+            let is_running = span.is_running(now, tally.delivered)?;
             let late = now.saturating_duration_since(progress) > DRAIN_TIMEOUT;
-            if late || (!goes_on && tally.delivered >= tally.sent * conns.len() as u64) {
+            if late || (!is_running && tally.delivered >= tally.sent * conns.len() as u64) {
                 break;
             }
             let pause = match conns.first_mut() {
-                Some((publisher, _)) if goes_on => tally.publish(publisher, &template, &poll)?,
+                Some((publisher, _)) if is_running => tally.publish(publisher, &template, &poll)?,
                 _ => Duration::from_millis(100),
             };
             poll.wait(pause, &mut ready)?;

@@ -68,8 +68,8 @@ impl Ledger {
     }
 
     /// Whether the run has ended: the load has stopped and everything is delivered, or deliveries have timed out.
-    pub(super) fn is_over(&self, goes_on: bool, silence: Duration) -> bool {
-        silence > DRAIN_TIMEOUT || (!goes_on && self.windows.iter().all(|window| window.done == window.sent))
+    pub(super) fn is_over(&self, is_running: bool, silence: Duration) -> bool {
+        silence > DRAIN_TIMEOUT || (!is_running && self.windows.iter().all(|window| window.done == window.sent))
     }
 
     /// The number of missing, duplicated or reordered deliveries.

@@ -111,7 +111,7 @@ impl Work {
 /// The results of one run of a cell.
 pub struct Outcome {
     /// The main result: operations per CPU-second of the server, or bytes per connection.
-    pub figure: f64,
+    pub score: f64,
     /// Bytes on the wire per operation, or 0 if they were not counted.
     pub bytes: f64,
     /// Operations per second of wall-clock time, or 0 for a memory cell.

@@ -51,12 +51,12 @@ impl PushPull {
         let mut progress = Instant::now();
         loop {
             let now = Instant::now();
-            let goes_on = span.goes_on(now, received)?;
+            let is_running = span.is_running(now, received)?;
             let late = now.saturating_duration_since(progress) > DRAIN_TIMEOUT;
-            if late || (!goes_on && received == sent) {
+            if late || (!is_running && received == sent) {
                 break;
             }
-            while goes_on && sent < received + self.window.max(1) as u64 {
+            while is_running && sent < received + self.window.max(1) as u64 {
                 template.encode(sent, &mut sender.outbox);
                 sent += 1;
             }

@@ -84,14 +84,14 @@ impl Readers {
         let mut ledger = Ledger::new(1, self.readers, self.window);
         let (mut ready, mut bytes) = (Vec::new(), 0);
         span.restart();
-        let (mut progress, mut goes_on) = (Instant::now(), true);
+        let (mut progress, mut is_running) = (Instant::now(), true);
         loop {
             let now = Instant::now();
             let silence = now.saturating_duration_since(progress);
             if ledger.can_sample(silence) {
-                goes_on = span.goes_on(now, ledger.delivered)?;
+                is_running = span.is_running(now, ledger.delivered)?;
             }
-            if ledger.is_over(goes_on, silence) {
+            if ledger.is_over(is_running, silence) {
                 break;
             }
             let mut encode = |number| {
@@ -99,7 +99,7 @@ impl Readers {
                 let text = if self.by == By::Pusher { pusher::event(&text) } else { text };
                 frame::text(text.as_bytes(), &mut sender.outbox);
             };
-            if goes_on && ledger.fill(0, &mut encode) {
+            if is_running && ledger.fill(0, &mut encode) {
                 sender.flush(&poll)?;
             }
             poll.wait(Duration::from_millis(100), &mut ready)?;
@@ -216,7 +216,7 @@ impl Reader {
             }
             Reader::Polls { socket, inbox } => {
                 let came = take(socket, inbox, buffer)?;
-                while let Some((body, end)) = answer(inbox)? {
+                while let Some((body, end)) = find_response(inbox)? {
                     messages.scan(inbox.get(body..end).unwrap_or_default(), each);
                     let head = String::from_utf8_lossy(inbox.get(..body).unwrap_or_default()).into_owned();
                     socket.write_all(next_poll(paths, &head).as_bytes())?;
@@ -242,17 +242,17 @@ fn take(socket: &mut TcpStream, inbox: &mut Vec<u8>, buffer: &mut [u8]) -> io::R
 
 /// Reads the head of a streaming response, and returns the bytes that followed it.
 fn begun(socket: &mut TcpStream) -> io::Result<Vec<u8>> {
-    let (mut answer, mut piece) = (Vec::new(), [0; 1024]);
-    while head_end(&answer).is_none() {
+    let (mut response, mut piece) = (Vec::new(), [0; 1024]);
+    while head_end(&response).is_none() {
         let taken = socket.read(&mut piece)?;
         if taken == 0 {
             return Err(io::Error::other("no answer to a request for events"));
         }
-        answer.extend_from_slice(piece.get(..taken).unwrap_or_default());
+        response.extend_from_slice(piece.get(..taken).unwrap_or_default());
     }
-    let end = head_end(&answer).unwrap_or_default();
-    check(answer.get(..end).unwrap_or_default())?;
-    Ok(answer.split_off(end))
+    let end = head_end(&response).unwrap_or_default();
+    check(response.get(..end).unwrap_or_default())?;
+    Ok(response.split_off(end))
 }
 
 fn check(head: &[u8]) -> io::Result<()> {
@@ -263,7 +263,7 @@ fn check(head: &[u8]) -> io::Result<()> {
 }
 
 /// Returns the start and end of the first response's body, if it is complete.
-fn answer(inbox: &[u8]) -> io::Result<Option<(usize, usize)>> {
+fn find_response(inbox: &[u8]) -> io::Result<Option<(usize, usize)>> {
     let Some(body) = head_end(inbox) else { return Ok(None) };
     let head = inbox.get(..body).unwrap_or_default();
     check(head)?;
@@ -367,13 +367,13 @@ mod tests {
 
     #[test]
     fn a_poll_resumes_where_the_response_ended() {
-        let answer_of = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nWRS-Cursor: a-7\r\n\r\n{}HTTP";
-        let (body, end) = answer(answer_of).unwrap().unwrap();
-        assert_eq!(&answer_of[body..end], b"{}");
+        let input = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nWRS-Cursor: a-7\r\n\r\n{}HTTP";
+        let (body, end) = find_response(input).unwrap().unwrap();
+        assert_eq!(&input[body..end], b"{}");
         let room = || Room::plain("127.0.0.1:80".parse().unwrap(), String::new());
         let paths = Paths { sender: room(), reader: room(), since: "/m?since=".into(), nchan: false };
-        let head = String::from_utf8_lossy(&answer_of[..body]);
+        let head = String::from_utf8_lossy(&input[..body]);
         assert!(next_poll(&paths, &head).starts_with("GET /m?since=a-7 HTTP/1.1\r\n"));
-        assert!(answer(b"HTTP/1.1 410 Gone\r\n\r\n").is_err());
+        assert!(find_response(b"HTTP/1.1 410 Gone\r\n\r\n").is_err());
     }
 }

@@ -94,7 +94,7 @@ impl Rest {
             Call::Get => Script::get(address, &ids),
         };
         span.restart();
-        let mut wanted = |_, answered| span.goes_on(Instant::now(), answered);
+        let mut wanted = |_, completed| span.is_running(Instant::now(), completed);
         let (lost, times) = self.exchange(&[address], script, &mut wanted, &mut |_| ())?;
         span.outcome(lost, times, vec![format!("at least {present} channels before")])
     }
@@ -132,30 +132,30 @@ impl Rest {
         };
         let mut clients: Vec<Client> = (0..self.clients.max(1)).map(open).collect::<io::Result<_>>()?;
         let (mut buffer, mut ready, mut times) = (vec![0; READ_SIZE], Vec::new(), Histogram::default());
-        let (mut asked, mut answered, mut failed) = (0_u64, 0_u64, 0_u64);
+        let (mut asked, mut completed, mut failed) = (0_u64, 0_u64, 0_u64);
         for client in &mut clients {
             asked += client.ask(self.depth, &mut script)?;
         }
         let mut progress = Instant::now();
-        while answered < asked && progress.elapsed() < DRAIN_TIMEOUT {
-            let goes_on = wanted(asked, answered)?;
+        while completed < asked && progress.elapsed() < DRAIN_TIMEOUT {
+            let is_running = wanted(asked, completed)?;
             poll.wait(Duration::from_millis(100), &mut ready)?;
             for &key in &ready {
                 let Some(client) = clients.get_mut(key) else { continue };
                 let now = Instant::now();
-                let before = answered;
+                let before = completed;
                 client.receive(&mut buffer, |since, accepted, location| {
                     times.add(now.saturating_duration_since(since));
-                    answered += 1;
+                    completed += 1;
                     failed += u64::from(!accepted);
                     created(location);
                 })?;
-                let more = if goes_on { answered - before } else { 0 };
+                let more = if is_running { completed - before } else { 0 };
                 asked += client.ask(more as usize, &mut script)?;
                 progress = now;
             }
         }
-        Ok((asked - answered + failed, times))
+        Ok((asked - completed + failed, times))
     }
 }
 

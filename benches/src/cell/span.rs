@@ -41,7 +41,7 @@ impl Span {
     ///
     /// # Errors
     /// Fails if the server has exited.
-    pub fn goes_on(&mut self, now: Instant, count: u64) -> io::Result<bool> {
+    pub fn is_running(&mut self, now: Instant, count: u64) -> io::Result<bool> {
         let elapsed = now.saturating_duration_since(self.start);
         if self.from.is_none() && elapsed >= self.warm_up {
             self.from = Some(self.read(count)?);
@@ -75,7 +75,7 @@ impl Span {
         let cpu = to.cpu.saturating_sub(from.cpu).as_secs_f64();
         let measured = self.process.is_some() && cpu > 0.0;
         Ok(Outcome {
-            figure: if measured { count / cpu } else { count / wall },
+            score: if measured { count / cpu } else { count / wall },
             bytes: 0.0,
             per_second: count / wall,
             server_share: cpu / wall,

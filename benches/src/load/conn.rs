@@ -137,20 +137,23 @@ pub fn request(room: &Room) -> String {
 pub fn upgrade(stream: &mut (impl Read + Write), room: &Room) -> io::Result<Vec<u8>> {
     stream.write_all(request(room).as_bytes())?;
     stream.flush()?;
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     let mut piece = [0; 1024];
     loop {
         let taken = stream.read(&mut piece)?;
-        answer.extend_from_slice(piece.get(..taken).unwrap_or_default());
-        if let Some(end) = head_end(&answer) {
-            check(answer.get(..end).unwrap_or_default())?;
-            if room.wire == Wire::Deflate && !String::from_utf8_lossy(&answer).contains("permessage-deflate") {
+        response.extend_from_slice(piece.get(..taken).unwrap_or_default());
+        if let Some(end) = head_end(&response) {
+            check(response.get(..end).unwrap_or_default())?;
+            if room.wire == Wire::Deflate && !String::from_utf8_lossy(&response).contains("permessage-deflate") {
                 return Err(io::Error::other("the server declines compression"));
             }
-            return Ok(answer.split_off(end));
+            return Ok(response.split_off(end));
         }
-        if taken == 0 || answer.len() > HEAD_MAX {
-            return Err(io::Error::other(format!("no answer to the handshake: {}", String::from_utf8_lossy(&answer))));
+        if taken == 0 || response.len() > HEAD_MAX {
+            return Err(io::Error::other(format!(
+                "no answer to the handshake: {}",
+                String::from_utf8_lossy(&response)
+            )));
         }
     }
 }

@@ -114,12 +114,12 @@ impl Service {
 }
 
 /// Extracts the id and token from the response to a channel's creation.
-pub fn channel(answer: &str) -> io::Result<(String, String)> {
-    let answer: serde_json::Value = serde_json::from_str(answer)?;
+pub fn channel(response: &str) -> io::Result<(String, String)> {
+    let response: serde_json::Value = serde_json::from_str(response)?;
     let text = |value: Option<&serde_json::Value>| value.and_then(|value| value.as_str()).map(str::to_owned);
-    let id = text(answer.get("data").and_then(|data| data.get("id")));
-    let token = text(answer.get("token"));
-    id.zip(token).ok_or_else(|| io::Error::other(format!("no id and token in {answer}")))
+    let id = text(response.get("data").and_then(|data| data.get("id")));
+    let token = text(response.get("token"));
+    id.zip(token).ok_or_else(|| io::Error::other(format!("no id and token in {response}")))
 }
 
 /// Sends one request with `Connection: close`, and returns the body of the response.
@@ -137,12 +137,12 @@ pub fn call(
     let head = format!("{method} {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n");
     write!(stream, "{head}Content-Type: application/json\r\nContent-Length: {size}\r\n\r\n{body}")?;
     stream.flush()?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
     match head.split(' ').nth(1) {
         Some("200" | "201") => Ok(body.to_owned()),
-        _ => Err(io::Error::other(format!("{method} {path}: {answer}"))),
+        _ => Err(io::Error::other(format!("{method} {path}: {response}"))),
     }
 }
 
@@ -161,8 +161,8 @@ mod tests {
 
     #[test]
     fn id_and_token_are_found_in_the_response() {
-        let answer = r#"{"message":"…","token":"T","data":{"id":"A-B","pattern":"echo"}}"#;
-        assert_eq!(channel(answer).unwrap(), ("A-B".into(), "T".into()));
+        let response = r#"{"message":"…","token":"T","data":{"id":"A-B","pattern":"echo"}}"#;
+        assert_eq!(channel(response).unwrap(), ("A-B".into(), "T".into()));
         assert!(channel("{}").is_err());
     }
 }

@@ -43,7 +43,7 @@ fn publish(mut node: Node, conn: Conn, request: Vec<u8>) -> Result<Turn, Failure
 fn post(has_history: bool) -> Result<Turn, Failure> {
     let mut node = Node::new(1, false);
     let conn = node.open(0);
-    let channel = if has_history { node.create_kept(PAGE_MESSAGES)? } else { node.create(conn, "pub-sub")? };
+    let channel = if has_history { node.create_with_history(PAGE_MESSAGES)? } else { node.create(conn, "pub-sub")? };
     (0..SUBSCRIBERS).try_for_each(|_| node.join(0, &channel, "", "").map(drop))?;
     publish(node, conn, backend::post(&channel.id, &channel.token, &message()))
 }
@@ -59,7 +59,7 @@ fn trigger() -> Result<Turn, Failure> {
 fn read(is_published: bool) -> Result<Turn, Failure> {
     let mut node = Node::new(1, false);
     let conn = node.open(0);
-    let Channel { id, token } = node.create_kept(PAGE_MESSAGES)?;
+    let Channel { id, token } = node.create_with_history(PAGE_MESSAGES)?;
     let post = backend::post(&id, &token, &message());
     let read = backend::read(&id, &token, "-100");
     for _ in 0..PAGE_MESSAGES {

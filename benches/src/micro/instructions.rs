@@ -31,14 +31,14 @@ fn in_run(program: &Path, case: &Case, turns: u64) -> Result<u64, Failure> {
     command.args(["--tool=cachegrind", "--cache-sim=no", "--cachegrind-out-file=/dev/null"]);
     command.arg(program).args(["--only", case.name, "--turns", &turns.to_string()]);
     let output = command.output().map_err(|error| format!("valgrind: {error}"))?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    let count = said.lines().find_map(|line| {
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let count = stderr.lines().find_map(|line| {
         let (name, value) = line.rsplit_once(':')?;
         let value: String = value.chars().filter(char::is_ascii_digit).collect();
         name.trim_end().ends_with("refs").then_some(value)?.parse().ok()
     });
     match count {
         Some(count) if output.status.success() => Ok(count),
-        _ => Err(format!("{}: {said}", case.name)),
+        _ => Err(format!("{}: {stderr}", case.name)),
     }
 }

@@ -66,8 +66,8 @@ fn connection() -> Result<i64, Failure> {
     let mut node = Node::new(1, false);
     each(|| {
         let conn = node.open(0);
-        let answer = node.ask(conn, b"GET /healthz HTTP/1.1\r\nHost: a\r\n\r\n");
-        if answer.starts_with("HTTP/1.1 200 ") { Ok(()) } else { Err(answer) }
+        let response = node.ask(conn, b"GET /healthz HTTP/1.1\r\nHost: a\r\n\r\n");
+        if response.starts_with("HTTP/1.1 200 ") { Ok(()) } else { Err(response) }
     })
 }
 
@@ -81,7 +81,7 @@ fn channel() -> Result<i64, Failure> {
 /// Measures a message in a history, when `batch` messages arrive in each read.
 fn message(batch: usize) -> Result<i64, Failure> {
     let mut node = Node::new(1, false);
-    let room = node.create_kept(CLIENTS + batch)?;
+    let room = node.create_with_history(CLIENTS + batch)?;
     let sender = node.join(0, &room, "&echo=false", "")?.conn;
     let read = masked(Kind::Text, &[b'f'; 64]).repeat(batch);
     node.turn(sender, &read);

@@ -12,7 +12,7 @@ use wrs_core::action::{Actions, Over, Store};
 use wrs_core::boot::Boot;
 use wrs_core::config::Config;
 use wrs_core::config::{NodeAddress, Options};
-use wrs_core::host::{CallId, Host, PeerMessage, UrlAnswer, UrlRequest, perform};
+use wrs_core::host::{CallId, Host, PeerMessage, UrlRequest, UrlResponse, perform};
 use wrs_core::id::{ConnId, DialId, ShardId};
 use wrs_core::input::Input;
 use wrs_core::shard::Shard;
@@ -63,17 +63,17 @@ pub struct Client {
 struct Side {
     shard: Shard,
     actions: Actions,
-    hands: Hands,
+    host: BenchHost,
 }
 
 /// The host of one shard: its connections and its pending output.
 #[derive(Default)]
-struct Hands {
+struct BenchHost {
     lines: Vec<Option<(ConnId, Line)>>,
     /// The connections with unsent output, without duplicates.
     dirty: Vec<ConnId>,
     marked: Vec<bool>,
-    mail: VecDeque<(ShardId, PeerMessage)>,
+    outbox: VecDeque<(ShardId, PeerMessage)>,
     sends: u64,
     /// The outgoing requests without a response.
     calls: Vec<CallId>,
@@ -81,13 +81,13 @@ struct Hands {
     engine_requests: Vec<Request>,
 }
 
-impl Hands {
+impl BenchHost {
     fn line(&mut self, id: ConnId) -> Option<&mut Line> {
         let (conn, line) = self.lines.get_mut(id.index as usize)?.as_mut()?;
         (*conn == id).then_some(line)
     }
 
-    fn mark(&mut self, id: ConnId) {
+    fn mark_dirty(&mut self, id: ConnId) {
         if let Some(marked) = self.marked.get_mut(id.index as usize)
             && !std::mem::replace(marked, true)
         {
@@ -96,12 +96,12 @@ impl Hands {
     }
 }
 
-impl Host for Hands {
+impl Host for BenchHost {
     fn send(&mut self, conn: ConnId, bytes: Bytes) {
         self.sends += 1;
         if let Some(line) = self.line(conn) {
             line.push(bytes);
-            self.mark(conn);
+            self.mark_dirty(conn);
         }
     }
 
@@ -128,7 +128,7 @@ impl Host for Hands {
     fn read(&mut self, _: ConnId, _: bool) {}
 
     fn forward(&mut self, peer: ShardId, message: PeerMessage) {
-        self.mail.push_back((peer, message));
+        self.outbox.push_back((peer, message));
     }
 
     fn dial(&mut self, _: DialId, _: NodeAddress, _: Over) {}
@@ -192,13 +192,13 @@ impl Node {
         let side = |here| Side {
             shard: options.into_iter().fold(Shard::new(ShardId(here), boot.clone()), Shard::with_options),
             actions: Actions::new(),
-            hands: Hands::default(),
+            host: BenchHost::default(),
         };
         let sides = (0..shards).map(side).collect();
         let mut node = Node { sides, now: Time::ZERO, read, scratch: Vec::new(), written: 0, seen: None };
         // Set the clock as a real server does, so that the cost of the `Date` header is counted.
         for here in 0..usize::from(shards) {
-            node.tell(here, Input::Clock { since_epoch: SOME_DAY });
+            node.handle(here, Input::Clock { since_epoch: SOME_DAY });
         }
         node
     }
@@ -210,40 +210,40 @@ impl Node {
 
     /// The number of sends to all connections so far.
     pub fn sends(&self) -> u64 {
-        self.sides.iter().map(|side| side.hands.sends).sum()
+        self.sides.iter().map(|side| side.host.sends).sum()
     }
 
-    fn tell(&mut self, shard: usize, input: Input<'_>) {
-        if let Some(Side { shard, actions, hands }) = self.sides.get_mut(shard) {
+    fn handle(&mut self, shard: usize, input: Input<'_>) {
+        if let Some(Side { shard, actions, host }) = self.sides.get_mut(shard) {
             shard.handle(self.now, input, actions);
-            perform(actions, hands);
+            perform(actions, host);
         }
     }
 
     /// A new connection at the first free index of a shard.
     pub fn open(&mut self, shard: usize) -> Conn {
-        let Some(hands) = self.sides.get_mut(shard).map(|side| &mut side.hands) else {
+        let Some(host) = self.sides.get_mut(shard).map(|side| &mut side.host) else {
             return Conn { shard, id: ConnId { index: 0, generation: 0 } };
         };
-        let index = hands.lines.iter().position(Option::is_none).unwrap_or(hands.lines.len());
-        let id = ConnId { index: index as u32, generation: hands.sends as u32 };
+        let index = host.lines.iter().position(Option::is_none).unwrap_or(host.lines.len());
+        let id = ConnId { index: index as u32, generation: host.sends as u32 };
         let line = Some((id, Line::plain()));
-        match hands.lines.get_mut(index) {
+        match host.lines.get_mut(index) {
             Some(slot) => *slot = line,
             None => {
-                hands.lines.push(line);
-                hands.marked.push(false);
+                host.lines.push(line);
+                host.marked.push(false);
             }
         }
-        self.tell(shard, Input::Opened { conn: id, from: FROM });
+        self.handle(shard, Input::Opened { conn: id, from: FROM });
         Conn { shard, id }
     }
 
     /// Responds to all outgoing requests of shard 0 with this body.
     pub fn respond_to_calls(&mut self, body: &str) {
-        while let Some(call) = self.sides.first_mut().and_then(|side| side.hands.calls.pop()) {
-            let answer = Ok(UrlAnswer { status: 200, retry_after: None, body: body.into() });
-            self.tell(0, Input::UrlAnswered { call, answer });
+        while let Some(call) = self.sides.first_mut().and_then(|side| side.host.calls.pop()) {
+            let response = Ok(UrlResponse { status: 200, retry_after: None, body: body.into() });
+            self.handle(0, Input::UrlAnswered { call, answer: response });
             self.finish_turn();
         }
     }
@@ -255,7 +255,7 @@ impl Node {
     /// Moves the clock forward, and runs the timers of shard 0 that are due.
     pub(super) fn advance(&mut self, by: std::time::Duration) {
         self.now = self.now + by;
-        self.tell(0, Input::Timeout);
+        self.handle(0, Input::Timeout);
         self.finish_turn();
     }
 
@@ -268,13 +268,13 @@ impl Node {
 
     /// What shard 0 has sent to the storage thread and to the engine's link.
     pub(super) fn store_requests(&mut self) -> Option<(&mut Vec<wrs_storage::protocol::Input>, &mut Vec<Request>)> {
-        self.sides.first_mut().map(|side| (&mut side.hands.storage_inputs, &mut side.hands.engine_requests))
+        self.sides.first_mut().map(|side| (&mut side.host.storage_inputs, &mut side.host.engine_requests))
     }
 
     /// Passes the messages of a store to their shards.
     pub(super) fn deliver(&mut self, messages: Vec<(ShardId, PeerMessage)>) {
         for (peer, message) in messages {
-            self.tell(usize::from(peer.0), Input::Peer { peer, message });
+            self.handle(usize::from(peer.0), Input::Peer { peer, message });
         }
         self.finish_turn();
     }
@@ -291,9 +291,9 @@ impl Node {
     /// Simulates a disconnect by the client.
     pub fn lose(&mut self, conn: Conn) {
         if let Some(side) = self.sides.get_mut(conn.shard) {
-            side.hands.close(conn.id);
+            side.host.close(conn.id);
         }
-        self.tell(conn.shard, Input::Closed { conn: conn.id });
+        self.handle(conn.shard, Input::Closed { conn: conn.id });
         self.finish_turn();
     }
 
@@ -305,7 +305,7 @@ impl Node {
         for part in bytes.chunks(read.len().max(1)) {
             if let Some(room) = read.get_mut(..part.len()) {
                 room.copy_from_slice(part);
-                self.tell(conn.shard, Input::Received { conn: conn.id, bytes: room });
+                self.handle(conn.shard, Input::Received { conn: conn.id, bytes: room });
             }
         }
         self.read = read;
@@ -329,8 +329,8 @@ impl Node {
     /// Delivers one shard's messages to its siblings. Returns whether there were any.
     fn hand_over(&mut self, here: usize) -> bool {
         let mut any = false;
-        while let Some((to, message)) = self.sides.get_mut(here).and_then(|side| side.hands.mail.pop_front()) {
-            self.tell(usize::from(to.0), Input::Peer { peer: ShardId(here as u16), message });
+        while let Some((to, message)) = self.sides.get_mut(here).and_then(|side| side.host.outbox.pop_front()) {
+            self.handle(usize::from(to.0), Input::Peer { peer: ShardId(here as u16), message });
             any = true;
         }
         any
@@ -338,15 +338,15 @@ impl Node {
 
     /// Writes the pending output of one shard's connections. Returns whether there was any.
     fn flush(&mut self, here: usize) -> bool {
-        let Some(hands) = self.sides.get_mut(here).map(|side| &mut side.hands) else { return false };
-        let mut dirty = std::mem::take(&mut hands.dirty);
+        let Some(host) = self.sides.get_mut(here).map(|side| &mut side.host) else { return false };
+        let mut dirty = std::mem::take(&mut host.dirty);
         let any = !dirty.is_empty();
         for id in dirty.drain(..) {
-            let Some(hands) = self.sides.get_mut(here).map(|side| &mut side.hands) else { continue };
-            if let Some(marked) = hands.marked.get_mut(id.index as usize) {
+            let Some(host) = self.sides.get_mut(here).map(|side| &mut side.host) else { continue };
+            if let Some(marked) = host.marked.get_mut(id.index as usize) {
                 *marked = false;
             }
-            let Some(line) = hands.line(id) else { continue };
+            let Some(line) = host.line(id) else { continue };
             while line.unsent() > 0 {
                 let piece = line.piece(&mut self.scratch);
                 let count = piece.len();
@@ -356,12 +356,12 @@ impl Node {
                 self.written += count as u64;
                 line.wrote(count);
             }
-            self.tell(here, Input::Flushed { conn: id, unsent: 0 });
+            self.handle(here, Input::Flushed { conn: id, unsent: 0 });
         }
         if let Some(side) = self.sides.get_mut(here)
-            && side.hands.dirty.is_empty()
+            && side.host.dirty.is_empty()
         {
-            side.hands.dirty = dirty;
+            side.host.dirty = dirty;
         }
         any
     }
@@ -384,7 +384,7 @@ impl Node {
     }
 
     /// Creates a channel that keeps its newest `size` messages, over a connection of its own.
-    pub fn create_kept(&mut self, size: usize) -> Result<Channel, Failure> {
+    pub fn create_with_history(&mut self, size: usize) -> Result<Channel, Failure> {
         let conn = self.open(0);
         let history = format!("{{\"size\":{size},\"bytes\":\"64MiB\",\"ttl\":\"1h\"}}");
         let channel = self.create_by(conn, &post(&format!("{{\"pattern\":\"pub-sub\",\"history\":{history}}}")));
@@ -393,14 +393,14 @@ impl Node {
     }
 
     fn create_by(&mut self, conn: Conn, request: &[u8]) -> Result<Channel, Failure> {
-        let answer = self.ask(conn, request);
+        let response = self.ask(conn, request);
         let member = |name: &str| {
-            let (_, rest) = answer.split_once(&format!("\"{name}\":\""))?;
+            let (_, rest) = response.split_once(&format!("\"{name}\":\""))?;
             Some(rest.split_once('"')?.0.to_owned())
         };
         match (member("id"), member("token")) {
             (Some(id), Some(token)) => Ok(Channel { id, token }),
-            _ => Err(format!("no channel was created: {answer}")),
+            _ => Err(format!("no channel was created: {response}")),
         }
     }
 
@@ -408,14 +408,14 @@ impl Node {
     /// headers.
     pub fn join(&mut self, shard: usize, channel: &Channel, query: &str, fields: &str) -> Result<Client, Failure> {
         let conn = self.open(shard);
-        let answer = self.ask(conn, &connect_request(channel, query, fields));
-        let id = answer.split("\r\n").find_map(|line| {
+        let response = self.ask(conn, &connect_request(channel, query, fields));
+        let id = response.split("\r\n").find_map(|line| {
             let (name, value) = line.split_once(": ")?;
             name.eq_ignore_ascii_case("wrs-client-id").then(|| value.to_owned())
         });
         match id {
-            Some(id) if answer.starts_with("HTTP/1.1 101 ") => Ok(Client { conn, id }),
-            _ => Err(format!("did not join: {answer}")),
+            Some(id) if response.starts_with("HTTP/1.1 101 ") => Ok(Client { conn, id }),
+            _ => Err(format!("did not join: {response}")),
         }
     }
 
@@ -423,15 +423,15 @@ impl Node {
     pub fn multiplex(&mut self, shard: usize, channels: &[Channel]) -> Result<Conn, Failure> {
         let tokens: Vec<String> = channels.iter().map(|channel| format!("token={}", channel.token)).collect();
         let conn = self.open(shard);
-        let answer = self.ask(conn, &upgrade_request(&format!("/connect?{}", tokens.join("&")), ""));
-        if answer.starts_with("HTTP/1.1 101 ") { Ok(conn) } else { Err(format!("did not connect: {answer}")) }
+        let response = self.ask(conn, &upgrade_request(&format!("/connect?{}", tokens.join("&")), ""));
+        if response.starts_with("HTTP/1.1 101 ") { Ok(conn) } else { Err(format!("did not connect: {response}")) }
     }
 
     /// Adds a subscription to a multiplexed connection.
     pub fn subscribe(&mut self, conn: Conn, channel: &Channel) -> Result<(), Failure> {
         let operation = format!(r#"{{"op":"subscribe","channel":"{}"}}"#, channel.id);
-        let answer = self.ask(conn, &masked(Kind::Text, operation.as_bytes()));
-        if answer.contains(r#""event":"open""#) { Ok(()) } else { Err(format!("did not subscribe: {answer}")) }
+        let response = self.ask(conn, &masked(Kind::Text, operation.as_bytes()));
+        if response.contains(r#""event":"open""#) { Ok(()) } else { Err(format!("did not subscribe: {response}")) }
     }
 
     /// Subscribes a new Pusher client on a shard to a public channel.
@@ -446,8 +446,8 @@ impl Node {
     pub fn listen(&mut self, shard: usize, channel: &Channel) -> Result<Conn, Failure> {
         let (conn, Channel { id, token }) = (self.open(shard), channel);
         let request = format!("GET /channels/{id}/events?token={token} HTTP/1.1\r\nHost: 127.0.0.1:8080\r\n\r\n");
-        let answer = self.ask(conn, request.as_bytes());
-        if answer.starts_with("HTTP/1.1 200 ") { Ok(conn) } else { Err(format!("no events: {answer}")) }
+        let response = self.ask(conn, request.as_bytes());
+        if response.starts_with("HTTP/1.1 200 ") { Ok(conn) } else { Err(format!("no events: {response}")) }
     }
 
     /// Creates a channel with this pattern, and connects one client to `shard` for each of `queries`.

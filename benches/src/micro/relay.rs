@@ -94,7 +94,7 @@ fn publish(subscribers: usize, batch: usize) -> Result<Turn, Failure> {
 /// As `publish`, on a channel with a history.
 fn keep(subscribers: usize, batch: usize) -> Result<Turn, Failure> {
     let mut node = Node::new(1, false);
-    let channel = node.create_kept(100)?;
+    let channel = node.create_with_history(100)?;
     (0..subscribers).try_for_each(|_| node.join(0, &channel, "", "").map(drop))?;
     let publisher = node.join(0, &channel, "&echo=false", "")?;
     Ok(deliver(node, publisher.conn, &text(), batch, FRAME))
@@ -104,7 +104,7 @@ fn keep(subscribers: usize, batch: usize) -> Result<Turn, Failure> {
 /// bytes.
 fn keep_for_events(subscribers: usize, batch: usize) -> Result<Turn, Failure> {
     let mut node = Node::new(1, false);
-    let channel = node.create_kept(100)?;
+    let channel = node.create_with_history(100)?;
     (0..subscribers).try_for_each(|_| node.listen(0, &channel).map(drop))?;
     let publisher = node.join(0, &channel, "&echo=false", "")?.conn;
     let read = text().repeat(batch);

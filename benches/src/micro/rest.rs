@@ -39,9 +39,9 @@ fn node_with(channels: u64) -> Result<(Node, Channel, Conn), Failure> {
 fn get(channels: u64) -> Result<Turn, Failure> {
     let (mut node, channel, conn) = node_with(channels)?;
     let request = format!("GET /channels/{} HTTP/1.1\r\nHost: 127.0.0.1:8080\r\nAccept: */*\r\n\r\n", channel.id);
-    let answer = node.ask(conn, request.as_bytes());
-    if !(answer.starts_with("HTTP/1.1 200 ") && answer.contains(&channel.id)) {
-        return Err(answer);
+    let response = node.ask(conn, request.as_bytes());
+    if !(response.starts_with("HTTP/1.1 200 ") && response.contains(&channel.id)) {
+        return Err(response);
     }
     Ok(Box::new(move || {
         let before = node.sends();
@@ -53,9 +53,9 @@ fn get(channels: u64) -> Result<Turn, Failure> {
 fn post(channels: u64) -> Result<Turn, Failure> {
     let (mut node, _, conn) = node_with(channels)?;
     let request = create_request("push-pull");
-    let answer = node.ask(conn, &request);
-    if !answer.starts_with("HTTP/1.1 201 ") {
-        return Err(answer);
+    let response = node.ask(conn, &request);
+    if !response.starts_with("HTTP/1.1 201 ") {
+        return Err(response);
     }
     Ok(Box::new(move || {
         let before = node.sends();

@@ -27,17 +27,17 @@ pub fn open_line() -> Result<Line, Failure> {
     let mut client = ClientConnection::new(config, name).map_err(|error| error.to_string())?;
     let (mut scratch, mut plain) = (Vec::new(), Vec::new());
     for _ in 0..ROUND_TRIPS {
-        let mut said = Vec::new();
+        let mut client_bytes = Vec::new();
         while client.wants_write() {
-            client.write_tls(&mut said).map_err(|error| error.to_string())?;
+            client.write_tls(&mut client_bytes).map_err(|error| error.to_string())?;
         }
-        if line.received(&said, &mut plain) != Incoming::Open {
+        if line.received(&client_bytes, &mut plain) != Incoming::Open {
             return Err("the line took the client's hello for a fault".into());
         }
         let piece = line.piece(&mut scratch);
-        let (mut answer, count) = (piece, piece.len());
-        while !answer.is_empty() {
-            client.read_tls(&mut answer).map_err(|error| error.to_string())?;
+        let (mut response, count) = (piece, piece.len());
+        while !response.is_empty() {
+            client.read_tls(&mut response).map_err(|error| error.to_string())?;
             client.process_new_packets().map_err(|error| error.to_string())?;
         }
         line.wrote(count);

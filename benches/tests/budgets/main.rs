@@ -85,7 +85,7 @@ fn histories_stay_within_their_memory_limit() {
     // Take the baseline now, to exclude the node's web pages.
     let start = Tally::so_far();
     for (size, per_read) in [(1, 1), (64, 1), (64, 100), (1_000, 3), (20_000, 1)] {
-        let channels: Vec<_> = (0..8).map(|_| node.create_kept(1_000_000).unwrap()).collect();
+        let channels: Vec<_> = (0..8).map(|_| node.create_with_history(1_000_000).unwrap()).collect();
         let senders = channels.iter().map(|channel| node.join(0, channel, "&echo=false", "").unwrap().conn);
         let senders: Vec<_> = senders.collect();
         let read = masked(Kind::Text, &vec![b'x'; size]).repeat(per_read);
@@ -106,7 +106,7 @@ fn histories_stay_within_their_memory_limit() {
 /// Every slot in a queue between shards has the size of the largest variant, so large and rare variants must be boxed.
 #[test]
 fn messages_between_shards_stay_small() {
-    let (mail, message) =
-        (size_of::<wrs_core::unstable::peer_message::Mail>(), size_of::<wrs_core::host::PeerMessage>());
-    assert!(mail <= 144 && message <= 160, "{mail} and {message} bytes");
+    let (link_message, message) =
+        (size_of::<wrs_core::unstable::peer_message::LinkMessage>(), size_of::<wrs_core::host::PeerMessage>());
+    assert!(link_message <= 144 && message <= 160, "{link_message} and {message} bytes");
 }

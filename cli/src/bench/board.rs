@@ -30,8 +30,8 @@ impl Stamp {
         let nanos = u64::try_from(self.at.as_nanos()).unwrap_or(u64::MAX);
         let fields =
             self.publisher.to_be_bytes().into_iter().chain(self.number.to_be_bytes()).chain(nanos.to_be_bytes());
-        for (place, byte) in message.iter_mut().zip(fields) {
-            *place = byte;
+        for (slot, byte) in message.iter_mut().zip(fields) {
+            *slot = byte;
         }
     }
 

@@ -26,13 +26,13 @@ use crate::grammar::{Grammar, flag};
 use crate::interrupt::Interrupt;
 use crate::limits::{CONNECT_TIMEOUT, MESSAGE_BYTES_MAX};
 use crate::node::{Node, within};
-use crate::note::note;
-use crate::socket::{Part, Socket, goodbye};
+use crate::socket::{Part, Socket, normal_close};
+use crate::stderr::note;
 use crate::stdio::Output;
 use crate::stream::Stream;
 
 use board::{Board, STAMP_BYTES};
-use report::{Figures, Report};
+use report::{Counts, Report};
 
 /// The grammar of `bench`.
 pub const GRAMMAR: Grammar = Grammar {
@@ -60,7 +60,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// After the run, missing messages count as lost once nothing has arrived for this long.
 const QUIET: Duration = Duration::from_secs(2);
 /// How often to check whether all messages have arrived after the run.
-const DRAIN_LOOK_INTERVAL: Duration = Duration::from_millis(5);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const PUBLISHERS_MAX: u32 = 256;
 const SUBSCRIBERS_MAX: u32 = 20_000;
 
@@ -137,13 +137,13 @@ async fn measure(node: &Node, channel: Channel, plan: &Plan, interrupt: &Interru
     note(&format!("{} publishers and {} subscribers are connected", plan.publishers, plan.subscribers));
     let threads = Threads::start()?;
     let board = Arc::new(Board::new(plan.publishers, plan.receivers(), threads.count)?);
-    let mut crew = Crew::start(&threads.executor, &board, plan, publishers, subscribers);
+    let mut connection_tasks = ConnectionTasks::start(&threads.executor, &board, plan, publishers, subscribers);
     let fault = watch(&board, plan, interrupt).await;
-    let figures = Figures::take(&board);
+    let counts = Counts::take(&board);
     board.stop();
-    let left = crew.drain(&board).await;
-    let closed = crew.close().await;
-    let report = Report { plan, figures, sent: board.sent(), delivered: board.delivered(), board: &board };
+    let left = connection_tasks.drain(&board).await;
+    let closed = connection_tasks.close().await;
+    let report = Report { plan, counts, sent: board.sent(), delivered: board.delivered(), board: &board };
     report.print(Output::new()).await?;
     fault.map_or(Ok(()), Err)?;
     left?;
@@ -171,7 +171,7 @@ async fn connect(node: &Node, channel: &Channel, plan: &Plan) -> Result<(Vec<Soc
 /// Shows progress until the run is complete, Ctrl-C is pressed or a connection fails. Returns the failure in the last case.
 async fn watch(board: &Board, plan: &Plan, interrupt: &Interrupt) -> Option<Failure> {
     let end = board.epoch + Duration::from_secs(plan.seconds);
-    let mut before = Figures::take(board);
+    let mut before = Counts::take(board);
     loop {
         let look = (Instant::now() + PROGRESS_INTERVAL).min(end);
         let tick = async {
@@ -179,14 +179,14 @@ async fn watch(board: &Board, plan: &Plan, interrupt: &Interrupt) -> Option<Fail
             None
         };
         let interrupted = async {
-            interrupt.heard().await;
+            interrupt.raised().await;
             Some(None)
         };
         let ended = smol::future::or(interrupted, async { Some(Some(board.fault().await)) });
         if let Some(ended) = smol::future::or(tick, ended).await {
             return ended;
         }
-        let now = Figures::take(board);
+        let now = Counts::take(board);
         note(&now.progress(&before, board));
         if look == end {
             return None;
@@ -224,35 +224,36 @@ impl Threads {
 }
 
 /// The tasks of all connections.
-struct Crew {
+struct ConnectionTasks {
     publishing: Vec<Task<WebSocketSender<Stream>>>,
     receiving: Vec<Task<()>>,
     senders: Vec<WebSocketSender<Stream>>,
 }
 
-impl Crew {
+impl ConnectionTasks {
     fn start(
         executor: &Executor<'static>,
         board: &Arc<Board>,
         plan: &Plan,
         publishers: Vec<Socket>,
         subscribers: Vec<Socket>,
-    ) -> Crew {
-        let mut crew = Crew { publishing: Vec::new(), receiving: Vec::new(), senders: Vec::new() };
+    ) -> ConnectionTasks {
+        let mut connection_tasks =
+            ConnectionTasks { publishing: Vec::new(), receiving: Vec::new(), senders: Vec::new() };
         let mut publishing = Vec::new();
         for (index, socket) in publishers.into_iter().chain(subscribers).enumerate() {
             let (sender, receiver) = socket.split();
-            crew.receiving.push(executor.spawn(load::listen(board.clone(), index, receiver)));
+            connection_tasks.receiving.push(executor.spawn(load::listen(board.clone(), index, receiver)));
             // Publishers come first. A subscriber's sending half is used only for its close frame.
             match index < plan.publishers as usize {
                 true => publishing.push((index, sender)),
-                false => crew.senders.push(sender),
+                false => connection_tasks.senders.push(sender),
             }
         }
         for (index, sender) in publishing {
-            crew.publishing.push(executor.spawn(load::publish(board.clone(), index, sender, plan.clone())));
+            connection_tasks.publishing.push(executor.spawn(load::publish(board.clone(), index, sender, plan.clone())));
         }
-        crew
+        connection_tasks
     }
 
     /// Waits for the publishers to stop, and then until all messages have arrived or deliveries have ceased.
@@ -269,7 +270,7 @@ impl Crew {
         let mut seen = board.delivered();
         let mut since = Instant::now();
         while seen < board.expected() && since.elapsed() < QUIET {
-            Timer::after(DRAIN_LOOK_INTERVAL).await;
+            Timer::after(DRAIN_POLL_INTERVAL).await;
             let now = board.delivered();
             if now != seen {
                 seen = now;
@@ -284,7 +285,7 @@ impl Crew {
         let closing = async {
             for mut sender in self.senders {
                 // If the connection has already ended, its receiving task has dealt with that.
-                let _ = SinkExt::send(&mut sender, goodbye()).await;
+                let _ = SinkExt::send(&mut sender, normal_close()).await;
             }
             for task in self.receiving {
                 task.await;

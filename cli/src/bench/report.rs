@@ -16,20 +16,20 @@ const QUANTILES: [(&str, f64); 3] = [("p50", 0.5), ("p99", 0.99), ("p99.9", 0.99
 
 /// A snapshot of the counters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Figures {
+pub struct Counts {
     at: Duration,
     sent: u64,
     delivered: u64,
 }
 
-impl Figures {
+impl Counts {
     /// Takes a snapshot.
-    pub fn take(board: &Board) -> Figures {
-        Figures { at: board.epoch.elapsed(), sent: board.sent(), delivered: board.delivered() }
+    pub fn take(board: &Board) -> Counts {
+        Counts { at: board.epoch.elapsed(), sent: board.sent(), delivered: board.delivered() }
     }
 
     /// Formats a progress line with the rates since the snapshot `before`.
-    pub fn progress(&self, before: &Figures, board: &Board) -> String {
+    pub fn progress(&self, before: &Counts, board: &Board) -> String {
         let span = self.at.saturating_sub(before.at);
         let (sent, delivered) =
             (per_second(self.sent - before.sent, span), per_second(self.delivered - before.delivered, span));
@@ -48,7 +48,7 @@ pub struct Report<'r> {
     /// The benchmark's parameters.
     pub plan: &'r Plan,
     /// The counters at the time when publishing stopped. Rates are computed from these.
-    pub figures: Figures,
+    pub counts: Counts,
     /// The total number of messages sent.
     pub sent: u64,
     /// The total number of deliveries, including those after publishing stopped.
@@ -70,7 +70,7 @@ impl Report<'_> {
     }
 
     fn json(&self) -> Result<String, Failure> {
-        let (plan, figures) = (self.plan, self.figures);
+        let (plan, counts) = (self.plan, self.counts);
         let times = self.times()?;
         let result = json!({
             "pattern": plan.pattern.as_str(),
@@ -79,11 +79,11 @@ impl Report<'_> {
             "size": plan.size,
             "window": plan.window,
             "rate": plan.rate,
-            "seconds": figures.at.as_secs_f64(),
+            "seconds": counts.at.as_secs_f64(),
             "sent": self.sent,
-            "sentPerSecond": per_second(figures.sent, figures.at),
+            "sentPerSecond": per_second(counts.sent, counts.at),
             "delivered": self.delivered,
-            "deliveredPerSecond": per_second(figures.delivered, figures.at),
+            "deliveredPerSecond": per_second(counts.delivered, counts.at),
             "lost": self.lost(),
             "outOfOrder": self.board.misplaced(),
             "latencyMs": latency::json(&times, &QUANTILES),
@@ -92,8 +92,8 @@ impl Report<'_> {
     }
 
     fn table(&self) -> Result<String, Failure> {
-        let (plan, figures) = (self.plan, self.figures);
-        let delivered = per_second(figures.delivered, figures.at);
+        let (plan, counts) = (self.plan, self.counts);
+        let delivered = per_second(counts.delivered, counts.at);
         let megabytes = delivered * plan.size as f64 / 1e6;
         let lost = 100.0 * self.lost() as f64 / self.board.expected().max(1) as f64;
         let who = match reach(plan.pattern) {
@@ -110,9 +110,9 @@ impl Report<'_> {
             plan.pattern.as_str(),
             plan.size,
             plan.window,
-            figures.at.as_secs_f64(),
+            counts.at.as_secs_f64(),
             self.sent,
-            per_second(figures.sent, figures.at),
+            per_second(counts.sent, counts.at),
             self.delivered,
             self.lost(),
             self.board.misplaced(),

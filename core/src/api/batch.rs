@@ -8,12 +8,12 @@ use http::StatusCode;
 use serde_json::value::RawValue;
 use smallvec::SmallVec;
 
-use super::answer::{put_json_text, put_message};
 use super::json_message::{JsonMessage, MessageFields, malformed, str_field, string_field};
 use super::message_key::{KeyName, KeyParameters, MessageKey, digest, header_digest};
 use super::meta::{check_user, requested_meta};
 use super::problem::Problem;
 use super::queue::DELAY;
+use super::response::{put_json_text, put_message};
 use super::warnings::{Hint, Schema, Warnings};
 use crate::base::cursor::Cursor;
 use crate::base::duration_scale::Scale;

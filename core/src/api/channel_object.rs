@@ -4,9 +4,9 @@ use bytes::{BufMut, BytesMut};
 use http::StatusCode;
 use wrs_storage::protocol::{QueueCounts, QueueStats, Size};
 
-use super::answer::{CHANNEL_BYTES, put_json_text, put_message};
 use super::problem::Problem;
-use super::{Answer, Rendering};
+use super::response::{CHANNEL_BYTES, put_json_text, put_message};
+use super::{Rendering, Response};
 use crate::base::cursor::Cursor;
 use crate::base::error_code::ErrorCode;
 use crate::base::id::ChannelId;
@@ -213,20 +213,20 @@ impl ChannelObject<'_> {
     }
 
     /// 201 with the token if the channel was just created, and otherwise 200.
-    pub(crate) fn response(&self, token: Option<&str>, rendering: Rendering) -> Answer {
+    pub(crate) fn response(&self, token: Option<&str>, rendering: Rendering) -> Response {
         match token {
             Some(_) => self.created(token, rendering),
-            None => Answer::json(StatusCode::OK, self.body("Success: the channel.", None, rendering)),
+            None => Response::json(StatusCode::OK, self.body("Success: the channel.", None, rendering)),
         }
     }
 
     /// 200 with the permissions of the request's tokens in `may`.
-    pub(crate) fn with_permissions(&self, may: &[&str], rendering: Rendering) -> Answer {
+    pub(crate) fn with_permissions(&self, permissions: &[&str], rendering: Rendering) -> Response {
         let mut body = self.body("Success: the channel.", None, rendering);
         // The field goes before the closing brace.
         body.truncate(body.len().saturating_sub(1));
-        body.put_slice(format!(",\"may\":{}}}", serde_json::json!(may)).as_bytes());
-        Answer::json(StatusCode::OK, body)
+        body.put_slice(format!(",\"may\":{}}}", serde_json::json!(permissions)).as_bytes());
+        Response::json(StatusCode::OK, body)
     }
 
     fn body(&self, message: &str, token: Option<&str>, rendering: Rendering) -> BytesMut {
@@ -243,10 +243,10 @@ impl ChannelObject<'_> {
     }
 
     /// 201. A shared channel has no token.
-    pub(crate) fn created(&self, token: Option<&str>, rendering: Rendering) -> Answer {
+    pub(crate) fn created(&self, token: Option<&str>, rendering: Rendering) -> Response {
         let body = self.body("Success: the channel was created.", token, rendering);
         let location = channel_path(self.id, self.channel.name.as_ref(), rendering.id_length);
-        let mut response = Answer::json(StatusCode::CREATED, body);
+        let mut response = Response::json(StatusCode::CREATED, body);
         response.fields.push(("Location", location.into()));
         response
     }

@@ -3,7 +3,7 @@
 use http::StatusCode;
 
 use super::problem::Problem;
-use super::{Answer, Excerpt};
+use super::{Excerpt, Response};
 use crate::base::error_code::ErrorCode;
 
 /// Separates the idempotency keys of closes from those of publishes.
@@ -28,13 +28,13 @@ impl Problem {
     }
 }
 
-impl Answer {
+impl Response {
     /// 204 for an event stream that resumes from the end's cursor. An `EventSource` does not reconnect after it.
     pub(crate) fn end_already_read() -> Self {
-        Answer { status: StatusCode::NO_CONTENT, content_type: None, ..Answer::uncached("", Default::default()) }
+        Response { status: StatusCode::NO_CONTENT, content_type: None, ..Response::uncached("", Default::default()) }
     }
 
-    /// Adds `"closed":true` to a response of [`Answer::messages`] that reaches the end.
+    /// Adds `"closed":true` to a response of [`Response::messages`] that reaches the end.
     #[must_use]
     pub(crate) fn closed(mut self, excerpt: &Excerpt) -> Self {
         let fields = self.body.strip_suffix(b"}").unwrap_or(&self.body);

@@ -9,7 +9,7 @@ use http::{HeaderValue, Method, StatusCode};
 use super::problem::Problem;
 use super::reason::Reason;
 use super::routes::{Guard, Routes, TABLE, Verb, is_health_check};
-use super::{Allow, Answer, Cors, Field};
+use super::{Allow, Cors, Field, Response};
 use crate::auth::admission::is_foreign;
 use crate::codec::http::{FieldName, Fields, Head, ascii};
 use crate::settings::Origins;
@@ -88,7 +88,7 @@ pub fn effective_method(head: &Head<impl Fields>) -> &Method {
 }
 
 /// The 204 response to `OPTIONS`. It has `Allow`, and the CORS permissions if the request is a preflight.
-pub fn options(allow: Allow, head: &Head<impl Fields>, cors: &Cors) -> Answer {
+pub fn options(allow: Allow, head: &Head<impl Fields>, cors: &Cors) -> Response {
     let allow = allow.to_string();
     let mut fields: Vec<Field> = Vec::new();
     if is_preflight(head) && cors.lets_in() {
@@ -97,7 +97,7 @@ pub fn options(allow: Allow, head: &Head<impl Fields>, cors: &Cors) -> Answer {
         fields.push(("Access-Control-Max-Age", MAX_AGE_SECS.into()));
     }
     fields.push(("Allow", allow.into()));
-    Answer { status: StatusCode::NO_CONTENT, content_type: None, fields, body: bytes::Bytes::new() }
+    Response { status: StatusCode::NO_CONTENT, content_type: None, fields, body: bytes::Bytes::new() }
 }
 
 /// The allowed request headers. These are the requested ones, if they form a valid list that is not too long.
@@ -187,26 +187,26 @@ mod tests {
     #[test]
     fn a_preflight_response_lists_the_permissions() {
         let ask = "Origin: https://app.example\r\nAccess-Control-Request-Method: POST\r\n";
-        let answer = |extra: &str, cors: &Cors| {
+        let respond = |extra: &str, cors: &Cors| {
             let head = head("OPTIONS /channels", &format!("{ask}{extra}"));
             assert!(is_preflight(&head));
             options(Allow::default().with("GET").with("POST"), &head, cors)
         };
-        let field = |answer: &Answer, name: &str| {
-            answer.fields.iter().find(|(field, _)| *field == name).map(|(_, value)| value.clone().into_owned())
+        let field = |respond: &Response, name: &str| {
+            respond.fields.iter().find(|(field, _)| *field == name).map(|(_, value)| value.clone().into_owned())
         };
-        let plain = answer("", &Cors::Any);
+        let plain = respond("", &Cors::Any);
         assert_eq!((plain.status.as_u16(), plain.body.len()), (204, 0));
         assert_eq!(field(&plain, "Allow").as_deref(), Some("GET, HEAD, POST, OPTIONS"));
         assert_eq!(field(&plain, "Access-Control-Allow-Methods"), field(&plain, "Allow"));
         assert_eq!(field(&plain, "Access-Control-Allow-Headers").as_deref(), Some(REQUEST_FIELDS));
-        let asked = answer("Access-Control-Request-Headers: x-a, content-type\r\n", &Cors::Any);
+        let asked = respond("Access-Control-Request-Headers: x-a, content-type\r\n", &Cors::Any);
         assert_eq!(field(&asked, "Access-Control-Allow-Headers").as_deref(), Some("x-a, content-type"));
         let long = format!("Access-Control-Request-Headers: {}\r\n", "a".repeat(REQUEST_FIELDS_BYTES_MAX + 1));
-        assert_eq!(field(&answer(&long, &Cors::Any), "Access-Control-Allow-Headers").as_deref(), Some(REQUEST_FIELDS));
-        let odd = answer("Access-Control-Request-Headers: a;b\r\n", &Cors::Any);
+        assert_eq!(field(&respond(&long, &Cors::Any), "Access-Control-Allow-Headers").as_deref(), Some(REQUEST_FIELDS));
+        let odd = respond("Access-Control-Request-Headers: a;b\r\n", &Cors::Any);
         assert_eq!(field(&odd, "Access-Control-Allow-Headers").as_deref(), Some(REQUEST_FIELDS));
-        let foreign = answer("", &Cors::Other);
+        let foreign = respond("", &Cors::Other);
         assert_eq!(foreign.fields.len(), 1, "Allow alone: {foreign:?}");
         assert!(!is_preflight(&head("OPTIONS /channels", "Origin: https://app.example\r\n")));
     }
@@ -231,7 +231,7 @@ mod tests {
     fn a_response_has_its_cors_headers() {
         let written = |cors: &Cors| {
             let mut out = bytes::BytesMut::new();
-            Answer::message("x").encode(crate::codec::http::Terms::UNREADABLE, cors, &mut out);
+            Response::message("x").encode(crate::codec::http::ResponseFraming::UNREADABLE, cors, &mut out);
             String::from_utf8(out.to_vec()).unwrap()
         };
         assert!(!written(&Cors::Silent).contains("Access-Control"));

@@ -5,7 +5,7 @@ use http::StatusCode;
 use super::RETRY_AFTER;
 use super::problem::Problem;
 use super::reason::Reason;
-use crate::auth::answer::BackendError;
+use crate::auth::backend_response::BackendError;
 use crate::auth::grant::Denied;
 use crate::auth::identity::TokenError;
 use crate::base::error_code::ErrorCode;

@@ -5,7 +5,7 @@ use http::StatusCode;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{Answer, default_code};
+use super::{Response, default_code};
 use crate::codec::frame::CloseCode;
 
 #[derive(Debug)]
@@ -16,7 +16,7 @@ pub(crate) struct ErrorBody {
 }
 
 impl ErrorBody {
-    pub(crate) fn of(response: &Answer) -> Self {
+    pub(crate) fn of(response: &Response) -> Self {
         ErrorBody::parse(response.status, &response.body)
     }
 

@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use super::problem::Problem;
-use super::{Answer, RETRY_AFTER};
+use super::{RETRY_AFTER, Response};
 use crate::base::error_code::ErrorCode;
 use crate::base::name::ChannelName;
 use crate::codec::http::Query;
@@ -109,7 +109,7 @@ struct Page<'a> {
     next: Option<String>,
 }
 
-pub(crate) fn occupancy(page: &OccupancyPage) -> Answer {
+pub(crate) fn occupancy(page: &OccupancyPage) -> Response {
     let data = page.rows.iter().map(|(Row { source, user }, occupant)| {
         let info = occupant.info.as_deref().and_then(|info| serde_json::from_str(info).ok());
         ShownRow { channel: source.as_str(), user: user.as_deref(), info: user.as_ref().map(|_| info) }
@@ -117,5 +117,5 @@ pub(crate) fn occupancy(page: &OccupancyPage) -> Answer {
     let next = page.rows.last().filter(|_| page.more).map(|(Row { source, user }, _)| {
         URL_SAFE_NO_PAD.encode(format!("{source}{SEPARATOR}{}", user.as_deref().unwrap_or_default()))
     });
-    Answer::document(&Page { message: "Success: the occupied channels.", data: data.collect(), next })
+    Response::document(&Page { message: "Success: the occupied channels.", data: data.collect(), next })
 }

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use super::json_message::malformed;
 use super::post::WAIT_MAX;
 use super::problem::Problem;
-use super::{Answer, ErrorBody};
+use super::{ErrorBody, Response};
 use crate::base::error_code::ErrorCode;
 use crate::codec::frame::{CloseCode, Fault};
 use crate::codec::grpc::messages::{Data, HealthRequest, HealthResponse, Message, Receipt, Subscription};
@@ -240,7 +240,7 @@ impl Call {
     }
 
     /// Translates a complete REST response. Returns the trailers separately if they are not part of it.
-    pub(crate) fn respond(self, response: &Answer) -> (Answer, Option<HeaderMap>) {
+    pub(crate) fn respond(self, response: &Response) -> (Response, Option<HeaderMap>) {
         let mut body = BytesMut::new();
         let status = self.put_result(&mut body, response);
         let accepted = (ACCEPT_ENCODING.0, ACCEPT_ENCODING.1.into());
@@ -252,10 +252,10 @@ impl Call {
             Variant::Native => trailers = Some(status.trailers()),
             Variant::Web | Variant::WebText => self.variant.put_trailers(&mut body, &status),
         }
-        (Answer { fields, ..Answer::body(self.variant.content_type(), body.freeze()) }, trailers)
+        (Response { fields, ..Response::body(self.variant.content_type(), body.freeze()) }, trailers)
     }
 
-    fn put_result(self, out: &mut BytesMut, response: &Answer) -> Status {
+    fn put_result(self, out: &mut BytesMut, response: &Response) -> Status {
         #[derive(Default, Deserialize)]
         #[serde(default)]
         struct Body {

@@ -6,11 +6,11 @@ use bytes::{BufMut, BytesMut};
 use http::StatusCode;
 use serde::Serialize;
 
-use super::Answer;
-use super::answer::{put_json_text, put_message};
+use super::Response;
 use super::create::check_content_type;
 use super::hook_options::WantedOptions;
 use super::problem::Problem;
+use super::response::{put_json_text, put_message};
 use crate::base::cursor::{Cursor, Since};
 use crate::base::error_code::ErrorCode;
 use crate::base::text::{self, shorten};
@@ -189,9 +189,9 @@ impl HookView {
     }
 }
 
-impl Answer {
+impl Response {
     /// The response for a created or changed webhook. A secret is shown only once, when it is new.
-    pub fn hook(status: StatusCode, text: &str, id: HookId, secret: Option<&str>, shown: &HookView) -> Answer {
+    pub fn hook(status: StatusCode, text: &str, id: HookId, secret: Option<&str>, shown: &HookView) -> Response {
         let mut body = BytesMut::with_capacity(512);
         put_message(&mut body, text);
         body.put_slice(b",\"id\":");
@@ -207,7 +207,7 @@ impl Answer {
         debug_assert!(written.is_ok());
         let mut body = body.into_inner();
         body.put_u8(b'}');
-        Answer::json(status, body)
+        Response::json(status, body)
     }
 }
 
@@ -282,10 +282,10 @@ mod tests {
         let progress = Progress { at, lag: Some(2), status: Some(500), reason: "why".to_owned(), next: Some(7) };
         let shown = HookView::new(HookId(3), &hook, &progress);
         assert_eq!((shown.state, shown.lag, shown.last_error.as_deref()), ("failing", Some(2), Some("why")));
-        let answer = Answer::hook(StatusCode::CREATED, "x", HookId(3), Some("whsec_x"), &shown);
-        let answer: Value = serde_json::from_slice(&answer.body).unwrap();
-        assert_eq!((&answer["id"], &answer["secret"]), (&"0000000000000003".into(), &"whsec_x".into()));
-        assert!(answer["data"]["nextAttempt"] == 7 && !answer.to_string().contains(&key.shown()));
+        let response = Response::hook(StatusCode::CREATED, "x", HookId(3), Some("whsec_x"), &shown);
+        let response: Value = serde_json::from_slice(&response.body).unwrap();
+        assert_eq!((&response["id"], &response["secret"]), (&"0000000000000003".into(), &"whsec_x".into()));
+        assert!(response["data"]["nextAttempt"] == 7 && !response.to_string().contains(&key.shown()));
         let hook = Hook { is_disabled: true, ..hook };
         assert_eq!(HookView::new(HookId(3), &hook, &progress).state, "disabled");
     }

@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::Answer;
+use super::Response;
 use super::problem::Problem;
 use crate::codec::events::escape_line_separators;
 use crate::codec::http::Query;
@@ -36,10 +36,10 @@ pub(crate) fn wrap(callback: &str, json: &Bytes) -> [Bytes; 3] {
     [format!("/**/{callback}(").into(), escaped.unwrap_or_else(|| json.clone()), Bytes::from_static(b");")]
 }
 
-impl Answer {
+impl Response {
     /// Adds the headers of a script that is loaded with GET.
-    pub(crate) fn as_script(&self) -> Answer {
+    pub(crate) fn as_script(&self) -> Response {
         let fields = vec![("Cache-Control", "no-store".into()), ("X-Content-Type-Options", "nosniff".into())];
-        Answer { fields, ..self.clone() }
+        Response { fields, ..self.clone() }
     }
 }

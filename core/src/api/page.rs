@@ -2,20 +2,20 @@
 
 use http::StatusCode;
 
-use super::Answer;
+use super::Response;
 use crate::codec::http::FieldBlock;
 use crate::web::{Asset, Pages};
 
-impl Answer {
-    /// Like [`Answer::asset`] for one of `pages`, with the gzip variant if the request accepts it.
-    pub(crate) fn page(pages: &Pages, asset: &Asset, headers: &FieldBlock) -> Answer {
+impl Response {
+    /// Like [`Response::asset`] for one of `pages`, with the gzip variant if the request accepts it.
+    pub(crate) fn page(pages: &Pages, asset: &Asset, headers: &FieldBlock) -> Response {
         let gzip = pages.gzip_variant(asset, headers);
-        let mut answer = Answer::asset(gzip.unwrap_or(asset), headers);
-        answer.fields.push(("Vary", "Accept-Encoding".into()));
-        if gzip.is_some() && answer.status == StatusCode::OK {
-            answer.fields.push(("Content-Encoding", "gzip".into()));
+        let mut response = Response::asset(gzip.unwrap_or(asset), headers);
+        response.fields.push(("Vary", "Accept-Encoding".into()));
+        if gzip.is_some() && response.status == StatusCode::OK {
+            response.fields.push(("Content-Encoding", "gzip".into()));
         }
-        answer
+        response
     }
 }
 
@@ -41,13 +41,13 @@ mod tests {
         })
     }
 
-    fn get(pages: &Pages, page: Page, headers: &str) -> Answer {
+    fn get(pages: &Pages, page: Page, headers: &str) -> Response {
         let headers = FieldBlock::parse(format!("{headers}\r\n").as_bytes()).unwrap();
-        Answer::page(pages, pages.get(page), &headers)
+        Response::page(pages, pages.get(page), &headers)
     }
 
-    fn header<'a>(answer: &'a Answer, name: &str) -> Option<&'a str> {
-        answer.fields.iter().find(|(known, _)| *known == name).map(|(_, value)| value.as_ref())
+    fn header<'a>(response: &'a Response, name: &str) -> Option<&'a str> {
+        response.fields.iter().find(|(known, _)| *known == name).map(|(_, value)| value.as_ref())
     }
 
     #[test]
@@ -59,8 +59,8 @@ mod tests {
             let mut decoded = Vec::new();
             GzDecoder::new(&gzip.body[..]).read_to_end(&mut decoded).unwrap();
             assert!(decoded == plain.body && plain.body == pages.get(page).body, "{page:?}");
-            assert_eq!([&plain, &gzip].map(|answer| header(answer, "Content-Encoding")), [None, Some("gzip")]);
-            assert_eq!([&plain, &gzip].map(|answer| header(answer, "Vary")), [Some("Accept-Encoding"); 2]);
+            assert_eq!([&plain, &gzip].map(|response| header(response, "Content-Encoding")), [None, Some("gzip")]);
+            assert_eq!([&plain, &gzip].map(|response| header(response, "Vary")), [Some("Accept-Encoding"); 2]);
             assert_ne!(header(&plain, "ETag"), header(&gzip, "ETag"));
             assert_eq!(header(&plain, "Content-Security-Policy"), header(&gzip, "Content-Security-Policy"));
             assert_eq!(plain.content_type, gzip.content_type);
@@ -76,10 +76,10 @@ mod tests {
         for cached in variants {
             let etag = header(&get(&pages, Page::Module, cached), "ETag").unwrap().to_owned();
             for requested in variants {
-                let answer = get(&pages, Page::Module, &format!("{requested}If-None-Match: {etag}\r\n"));
-                assert_eq!(answer.status == StatusCode::NOT_MODIFIED, cached == requested);
-                assert_eq!(header(&answer, "Vary"), Some("Accept-Encoding"));
-                assert!(cached != requested || header(&answer, "Content-Encoding").is_none());
+                let response = get(&pages, Page::Module, &format!("{requested}If-None-Match: {etag}\r\n"));
+                assert_eq!(response.status == StatusCode::NOT_MODIFIED, cached == requested);
+                assert_eq!(header(&response, "Vary"), Some("Accept-Encoding"));
+                assert!(cached != requested || header(&response, "Content-Encoding").is_none());
             }
         }
     }
@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn a_page_over_the_size_limit_is_served_uncompressed() {
         let pages = pages(Some("word ".repeat(200_000)));
-        let answer = get(&pages, Page::Readme, "Accept-Encoding: gzip\r\n");
-        assert!(answer.body == pages.get(Page::Readme).body && header(&answer, "Content-Encoding").is_none());
+        let response = get(&pages, Page::Readme, "Accept-Encoding: gzip\r\n");
+        assert!(response.body == pages.get(Page::Readme).body && header(&response, "Content-Encoding").is_none());
     }
 }

@@ -6,7 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use http::StatusCode;
 use serde_json::value::RawValue;
 
-use super::Answer;
+use super::Response;
 use super::create::media_type;
 use super::message_key::{KeyName, MessageKey, NumberedKey, header_digest};
 use super::parameters::{span, whole};
@@ -214,26 +214,26 @@ fn put_receipt(body: &mut BytesMut, cursor: Option<Cursor>, clients: u64, has_st
     body.put_slice(if has_strict_keys { br#","keys":"strict"}}"# } else { b"}}" });
 }
 
-/// Builds each [`Answer::receipt`] in the same buffer, to avoid an allocation per publish.
+/// Builds each [`Response::receipt`] in the same buffer, to avoid an allocation per publish.
 #[derive(Debug)]
 pub(crate) struct Receipts {
-    last: Answer,
+    last: Response,
     buffer: BytesMut,
 }
 
 impl Default for Receipts {
     fn default() -> Self {
-        Receipts { last: Answer::json(StatusCode::OK, BytesMut::new()), buffer: BytesMut::new() }
+        Receipts { last: Response::json(StatusCode::OK, BytesMut::new()), buffer: BytesMut::new() }
     }
 }
 
 impl Receipts {
-    pub(crate) fn next(&mut self, cursor: Option<Cursor>, clients: u64, has_strict_keys: bool) -> &Answer {
+    pub(crate) fn next(&mut self, cursor: Option<Cursor>, clients: u64, has_strict_keys: bool) -> &Response {
         self.next_with(|body| put_receipt(body, cursor, clients, has_strict_keys))
     }
 
     /// Returns a 200 with the JSON that `put_body` writes. It must be small, because the buffer never shrinks.
-    pub(crate) fn next_with(&mut self, put_body: impl FnOnce(&mut BytesMut)) -> &Answer {
+    pub(crate) fn next_with(&mut self, put_body: impl FnOnce(&mut BytesMut)) -> &Response {
         // The buffer reclaims its memory once nothing else refers to it.
         self.last.body = Bytes::new();
         put_body(&mut self.buffer);
@@ -242,49 +242,54 @@ impl Receipts {
     }
 }
 
-impl Answer {
+impl Response {
     /// The response of an echo channel, which is the message itself.
-    pub fn echoed(posted: &Posted) -> Answer {
+    pub fn echoed(posted: &Posted) -> Response {
         let (content_type, body) = posted.as_sent();
-        Answer::uncached(content_type, body)
+        Response::uncached(content_type, body)
     }
 
     /// 200 with a receipt: the last message's cursor if there is a history, and the number of clients.
-    pub fn receipt(cursor: Option<Cursor>, clients: u64) -> Answer {
-        Answer::receipt_with_keys(cursor, clients, false)
+    pub fn receipt(cursor: Option<Cursor>, clients: u64) -> Response {
+        Response::receipt_with_keys(cursor, clients, false)
     }
 
-    /// Like [`Answer::receipt`], and says whether the server has applied `keys=strict`.
-    pub(crate) fn receipt_with_keys(cursor: Option<Cursor>, clients: u64, has_strict_keys: bool) -> Answer {
+    /// Like [`Response::receipt`], and says whether the server has applied `keys=strict`.
+    pub(crate) fn receipt_with_keys(cursor: Option<Cursor>, clients: u64, has_strict_keys: bool) -> Response {
         let mut body = BytesMut::new();
         put_receipt(&mut body, cursor, clients, has_strict_keys);
-        Answer::json(StatusCode::OK, body)
+        Response::json(StatusCode::OK, body)
     }
 
     /// The receipt for tasks in a group. It repeats the group, because an older server would have ignored it.
-    pub(crate) fn grouped_receipt(cursor: Option<Cursor>, clients: u64, group: &str, has_strict_keys: bool) -> Answer {
+    pub(crate) fn grouped_receipt(
+        cursor: Option<Cursor>,
+        clients: u64,
+        group: &str,
+        has_strict_keys: bool,
+    ) -> Response {
         let cursor = cursor.map(|cursor| cursor.to_string());
         let mut data = serde_json::json!({"cursor": cursor, "clients": clients, "group": group});
         if has_strict_keys && let Some(fields) = data.as_object_mut() {
             fields.insert("keys".to_owned(), "strict".into());
         }
-        Answer::data("Success: the message was sent.", &data)
+        Response::data("Success: the message was sent.", &data)
     }
 
     /// A worker's reply, byte for byte.
-    pub fn reply(reply: &Bytes) -> Answer {
-        Answer::uncached("application/json; charset=utf-8", reply.clone())
+    pub fn reply(reply: &Bytes) -> Response {
+        Response::uncached("application/json; charset=utf-8", reply.clone())
     }
 
     /// Several replies, one per line.
-    pub fn replies(replies: &[Bytes]) -> Answer {
+    pub fn replies(replies: &[Bytes]) -> Response {
         let mut body = BytesMut::with_capacity(replies.iter().map(|reply| reply.len() + 1).sum());
         for reply in replies {
             put_compact(&mut body, reply);
             body.extend_from_slice(b"\n");
         }
         escape_line_separators(&mut body, 0);
-        Answer::uncached("application/x-ndjson; charset=utf-8", body.freeze())
+        Response::uncached("application/x-ndjson; charset=utf-8", body.freeze())
     }
 }
 
@@ -370,7 +375,7 @@ mod tests {
     #[test]
     fn each_reply_is_on_one_line() {
         let replies = [Bytes::from_static(b"{ \"a\" : \"x \\\" y\",\n\t\"b\": 1.50 }"), Bytes::from_static(b"[ ]")];
-        assert_eq!(Answer::replies(&replies).body, "{\"a\":\"x \\\" y\",\"b\":1.50}\n[]\n");
-        assert_eq!(Answer::replies(&[Bytes::from("[\"a\u{2028}b\"]")]).body, "[\"a\\u2028b\"]\n");
+        assert_eq!(Response::replies(&replies).body, "{\"a\":\"x \\\" y\",\"b\":1.50}\n[]\n");
+        assert_eq!(Response::replies(&[Bytes::from("[\"a\u{2028}b\"]")]).body, "[\"a\\u2028b\"]\n");
     }
 }

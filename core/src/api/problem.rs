@@ -5,9 +5,9 @@ use std::borrow::Cow;
 use bytes::BytesMut;
 use http::StatusCode;
 
-use super::answer::put_json_text;
 use super::reason::Reason;
-use super::{Allow, Answer, Field};
+use super::response::put_json_text;
+use super::{Allow, Field, Response};
 use crate::base::error_code::ErrorCode;
 use crate::client_memory::Exhausted;
 use crate::codec::http::{HttpFault, Limits};
@@ -246,13 +246,13 @@ impl Problem {
     }
 
     /// Encodes the response.
-    pub(crate) fn answer(self) -> Answer {
+    pub(crate) fn answer(self) -> Response {
         let code = self.code.map(ErrorCode::as_str);
-        self.answer_with_code(code)
+        self.into_response_with_code(code)
     }
 
     /// For the released `Problem`, which a host can give any code.
-    pub(crate) fn answer_with_code(self, code: Option<&str>) -> Answer {
+    pub(crate) fn into_response_with_code(self, code: Option<&str>) -> Response {
         let mut body = BytesMut::with_capacity(160 + 2 * self.detail.len());
         body.extend_from_slice(b"{\"type\":\"about:blank\",\"title\":");
         put_json_text(&mut body, self.status.canonical_reason().unwrap_or("Error"));
@@ -268,7 +268,7 @@ impl Problem {
         }
         body.extend_from_slice(b"}");
         let content_type = Some("application/problem+json");
-        Answer { status: self.status, content_type, fields: self.fields, body: body.freeze() }
+        Response { status: self.status, content_type, fields: self.fields, body: body.freeze() }
     }
 }
 
@@ -320,10 +320,10 @@ mod tests {
 
     #[test]
     fn a_problem_has_the_fields_of_rfc_9457() {
-        let answer = Problem::bad_request("a \"quoted\"\n<b>\u{1}").with("Retry-After", "1").answer();
-        assert_eq!((answer.status.as_u16(), answer.content_type), (400, Some("application/problem+json")));
-        assert_eq!(answer.fields, [("Retry-After", Cow::from("1"))]);
-        let body: serde_json::Value = serde_json::from_slice(&answer.body).unwrap();
+        let response = Problem::bad_request("a \"quoted\"\n<b>\u{1}").with("Retry-After", "1").answer();
+        assert_eq!((response.status.as_u16(), response.content_type), (400, Some("application/problem+json")));
+        assert_eq!(response.fields, [("Retry-After", Cow::from("1"))]);
+        let body: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
         let detail = "a \"quoted\"\n<b>\u{1}";
         let wanted = serde_json::json!({
             "type": "about:blank", "title": "Bad Request", "status": 400, "detail": detail, "message": detail,
@@ -354,9 +354,9 @@ mod tests {
             (Problem::no_reply(), 504, "no-reply"),
             (Problem::needs_history("x"), 409, "needs-history"),
         ] {
-            let answer = problem.answer();
-            let body: serde_json::Value = serde_json::from_slice(&answer.body).unwrap();
-            assert_eq!((answer.status.as_u16(), &body["code"]), (status, &code.into()));
+            let response = problem.answer();
+            let body: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
+            assert_eq!((response.status.as_u16(), &body["code"]), (status, &code.into()));
         }
     }
 

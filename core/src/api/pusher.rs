@@ -11,12 +11,12 @@ pub enum PusherCall {
     /// `POST /pusher/app/{key}/{server}/{session}/xhr_send`: sends events without a WebSocket.
     Send(String, String),
     /// A signed request from the backend of the app with this id.
-    Backend(String, Deed),
+    Backend(String, PusherOperation),
 }
 
 /// An operation of Pusher's HTTP API.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Deed {
+pub enum PusherOperation {
     /// `POST /apps/{id}/events`.
     Trigger,
     /// `POST /apps/{id}/batch_events`.

@@ -5,10 +5,10 @@ use std::time::Duration;
 use bytes::{BufMut, BytesMut};
 use http::StatusCode;
 
-use super::Answer;
-use super::answer::{put_json_text, put_message};
+use super::Response;
 use super::parameters::{choice, invalid, read, span, switch, whole};
 use super::problem::Problem;
+use super::response::{put_json_text, put_message};
 use crate::base::cursor::{Cursor, Resume, Since};
 use crate::base::text;
 use crate::base::time::rfc_3339;
@@ -147,22 +147,22 @@ pub struct Excerpt {
     pub newest: bool,
 }
 
-impl Answer {
+impl Response {
     /// 200 with the messages of each batch and its time. If there are more than [`Excerpt::limit`], the last ones are left
     /// out.
-    pub fn messages<'m>(excerpt: &Excerpt, runs: impl Iterator<Item = (u64, &'m [u8])>) -> Answer {
+    pub fn messages<'m>(excerpt: &Excerpt, runs: impl Iterator<Item = (u64, &'m [u8])>) -> Response {
         let Excerpt { before, next, resume, limit, more, newest } = *excerpt;
-        let mut told: Vec<_> = object::stored_messages(before, runs).collect();
+        let mut messages: Vec<_> = object::stored_messages(before, runs).collect();
         if newest {
-            told.reverse();
+            messages.reverse();
         }
-        told.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
-        let payloads: usize = told.iter().map(|message| message.body.payload.len()).sum();
+        messages.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
+        let payloads: usize = messages.iter().map(|message| message.body.payload.len()).sum();
         // An extra 25% leaves room for the escapes in most JSON messages.
-        let mut body = BytesMut::with_capacity(256 + told.len() * OBJECT_BYTES + payloads + payloads / 4);
+        let mut body = BytesMut::with_capacity(256 + messages.len() * OBJECT_BYTES + payloads + payloads / 4);
         put_message(&mut body, "Success: the messages.");
         body.put_slice(b",\"data\":[");
-        for (index, message) in told.iter().enumerate() {
+        for (index, message) in messages.iter().enumerate() {
             if index > 0 {
                 body.put_u8(b',');
             }
@@ -179,35 +179,35 @@ impl Answer {
             None => body.put_slice(b"null"),
         }
         body.put_slice(if more { b",\"more\":true}" } else { b",\"more\":false}" });
-        let mut answer = Answer::json(StatusCode::OK, body);
+        let mut response = Response::json(StatusCode::OK, body);
         // The link is relative, so that it also works below a proxy's path prefix.
-        let next_page = match told.last().and_then(|oldest| oldest.body.cursor) {
+        let next_page = match messages.last().and_then(|oldest| oldest.body.cursor) {
             _ if !newest => Some(format!("since={cursor}")),
             oldest => oldest.filter(|_| more).map(|oldest| format!("order=newest&before={oldest}")),
         };
-        answer.fields.extend(next_page.map(|query| ("Link", format!("<messages?{query}>; rel=\"next\"").into())));
-        answer.fields.push(("WRS-Cursor", cursor.into()));
-        answer.fields.push(("WRS-Resume", resume.as_str().into()));
-        answer
+        response.fields.extend(next_page.map(|query| ("Link", format!("<messages?{query}>; rel=\"next\"").into())));
+        response.fields.push(("WRS-Cursor", cursor.into()));
+        response.fields.push(("WRS-Resume", resume.as_str().into()));
+        response
     }
 
-    /// Adds the field `evicted` to [`Answer::messages`], unless it is zero.
-    pub(crate) fn with_evicted(mut self, evicted: u64) -> Answer {
+    /// Adds the field `evicted` to [`Response::messages`], unless it is zero.
+    pub(crate) fn with_evicted(mut self, evicted: u64) -> Response {
         if let Some(fields) = self.body.strip_suffix(b"}").filter(|_| evicted > 0) {
             self.body = [fields, format!(",\"evicted\":{evicted}}}").as_bytes()].concat().into();
         }
         self
     }
 
-    /// Adds the field `translated` to [`Answer::messages`].
-    pub(crate) fn with_translated(mut self, cursor: Option<Cursor>) -> Answer {
+    /// Adds the field `translated` to [`Response::messages`].
+    pub(crate) fn with_translated(mut self, cursor: Option<Cursor>) -> Response {
         if let Some((fields, cursor)) = self.body.strip_suffix(b"}").zip(cursor) {
             self.body = [fields, format!(",\"translated\":\"{cursor}\"}}").as_bytes()].concat().into();
         }
         self
     }
 
-    /// Adds the far end of the requested range to the `next` link of [`Answer::messages`]: `before` when reading forwards, and `since`
+    /// Adds the far end of the requested range to the `next` link of [`Response::messages`]: `before` when reading forwards, and `since`
     /// when reading backwards. This is a separate step because requests for different ranges can share a page.
     pub(crate) fn limit_next_link(&mut self, excerpt: &Excerpt, since: Since, before: Option<Cursor>, now: Duration) {
         let bound = match since {
@@ -226,8 +226,8 @@ impl Answer {
         }
     }
 
-    /// Adds the requested page size to the `next` link of [`Answer::messages`], unless it is the default.
-    pub(crate) fn keep_page_size(mut self, limit: u64) -> Answer {
+    /// Adds the requested page size to the `next` link of [`Response::messages`], unless it is the default.
+    pub(crate) fn keep_page_size(mut self, limit: u64) -> Response {
         if limit != LIMIT_DEFAULT {
             self.extend_next_link(&format!("limit={limit}"));
         }
@@ -241,9 +241,9 @@ impl Answer {
     }
 }
 
-impl Answer {
+impl Response {
     /// 200 with messages of a channel without a history. It has no cursor to resume from.
-    pub fn passing(time: u64, frames: &[u8]) -> Answer {
+    pub fn passing(time: u64, frames: &[u8]) -> Response {
         let mut body = BytesMut::with_capacity(128 + frames.len());
         put_message(&mut body, "Success: the messages.");
         body.put_slice(b",\"data\":[");
@@ -254,7 +254,7 @@ impl Answer {
             message.put_object(&mut body);
         }
         body.put_slice(b"],\"cursor\":null,\"resume\":\"new\",\"lost\":0,\"more\":false}");
-        Answer::json(StatusCode::OK, body)
+        Response::json(StatusCode::OK, body)
     }
 }
 
@@ -307,7 +307,7 @@ mod tests {
         let excerpt = Excerpt { before, next, resume: Resume::Gap(Some(2)), limit: 100, more: false, newest: false };
         let runs = || [(5, &run[..]), (6, &text[..])].into_iter();
         let body = |excerpt: Excerpt| -> serde_json::Value {
-            serde_json::from_slice(&Answer::messages(&excerpt, runs()).body).unwrap()
+            serde_json::from_slice(&Response::messages(&excerpt, runs()).body).unwrap()
         };
         let shown = body(excerpt);
         let data = serde_json::json!([
@@ -324,12 +324,12 @@ mod tests {
             let less = body(Excerpt { limit: 1, more: true, newest, ..excerpt });
             assert_eq!((&less["data"], &less["more"]), (&serde_json::json!([first]), &true.into()));
         }
-        let answer = Answer::messages(&excerpt, runs());
-        assert!(answer.fields.contains(&("Link", "<messages?since=q8Zt1LmC-7>; rel=\"next\"".into())));
+        let response = Response::messages(&excerpt, runs());
+        assert!(response.fields.contains(&("Link", "<messages?since=q8Zt1LmC-7>; rel=\"next\"".into())));
         let link = |excerpt: Excerpt, since, before| {
-            let mut answer = Answer::messages(&excerpt, runs());
-            answer.limit_next_link(&excerpt, since, before, Duration::from_secs(60));
-            let (_, link) = answer.fields.into_iter().find(|(name, _)| *name == "Link")?;
+            let mut response = Response::messages(&excerpt, runs());
+            response.limit_next_link(&excerpt, since, before, Duration::from_secs(60));
+            let (_, link) = response.fields.into_iter().find(|(name, _)| *name == "Link")?;
             Some(link.strip_prefix("<messages?")?.strip_suffix(">; rel=\"next\"")?.to_owned())
         };
         let backwards = Excerpt { limit: 2, more: true, newest: true, ..excerpt };

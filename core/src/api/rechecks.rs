@@ -2,7 +2,7 @@
 
 use super::problem::Problem;
 use super::revocations::user;
-use crate::auth::answer::Scope;
+use crate::auth::backend_response::Scope;
 use crate::codec::members;
 use crate::model::name::ChannelName;
 

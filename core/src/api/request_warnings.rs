@@ -11,7 +11,7 @@ use super::revocations::{self, RevocationCall};
 use super::route::{ChannelCall, Multiplexed, Route};
 use super::stream_timing::{HEARTBEAT_RANGE, RETRY_RANGE};
 use super::warnings::{Hint, Schema, Warnings};
-use super::{HookCall, create, hooks, passes, post, read};
+use super::{HookCall, create, hooks, post, read, scoped_tokens};
 use crate::base::duration_scale::Scale;
 use crate::codec::http::Query;
 use crate::model::feed::FEED_FIELDS;
@@ -66,7 +66,7 @@ const TOKEN: Schema = Schema {
         ("expires expiresIn expiresAt expiry expiration exp lifetime timeout maxAge duration", Hint::Use("ttl")),
         ("scope scopes permissions rights can", Hint::Use("may")),
     ],
-    ..Schema::of(&passes::MEMBERS)
+    ..Schema::of(&scoped_tokens::MEMBERS)
 };
 
 const WEBHOOK: Schema = Schema {

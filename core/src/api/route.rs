@@ -5,7 +5,7 @@ use super::operator::OperatorCall;
 use super::queue::QueueCall;
 use super::revocations::RevocationCall;
 use super::{Allow, HookCall, PusherCall};
-use crate::auth::tokens::PassId;
+use crate::auth::tokens::ScopedTokenId;
 use crate::base::id::ChannelId;
 use crate::base::name::{ChannelName, ChannelRef};
 use crate::settings::NodeAddress;
@@ -80,7 +80,7 @@ pub(crate) enum ChannelCall {
     Hooks(HookCall),
     CreateToken,
     ListTokens,
-    RevokeToken(PassId),
+    RevokeToken(ScopedTokenId),
 }
 
 /// The transport of a connection for many channels.

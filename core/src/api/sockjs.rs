@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::message_key::digest;
 use super::problem::Problem;
-use super::{Answer, Cors, jsonp};
+use super::{Cors, Response, jsonp};
 use crate::base::id::ChannelId;
 use crate::codec::http::{FieldName, Fields, Query, RequestHead};
 use crate::codec::message::document_bytes_max;
@@ -155,8 +155,8 @@ pub(crate) fn with_credentials(cors: &Cors, head: &RequestHead) -> Cors {
 /// which respond at once. The client does not use the XHR receivers on such a page.
 pub(crate) fn allow_null_origin(
     cors: &Cors,
-    routed: Result<Option<Answer>, Problem>,
-) -> Result<Option<Answer>, Problem> {
+    routed: Result<Option<Response>, Problem>,
+) -> Result<Option<Response>, Problem> {
     const NAME: &str = "Access-Control-Allow-Credentials";
     if !matches!(cors, Cors::Origin(origin) if origin == "null") {
         return routed;
@@ -168,11 +168,11 @@ pub(crate) fn allow_null_origin(
     Ok(response)
 }
 
-pub(crate) fn text(text: &'static str) -> Answer {
-    Answer::uncached("text/plain; charset=UTF-8", Bytes::from_static(text.as_bytes()))
+pub(crate) fn text(text: &'static str) -> Response {
+    Response::uncached("text/plain; charset=UTF-8", Bytes::from_static(text.as_bytes()))
 }
 
-pub(crate) fn info(entropy: u32) -> Answer {
+pub(crate) fn info(entropy: u32) -> Response {
     let info = json!({"websocket": true, "origins": ["*:*"], "cookie_needed": false, "entropy": entropy});
-    Answer::json(StatusCode::OK, BytesMut::from(info.to_string().as_str()))
+    Response::json(StatusCode::OK, BytesMut::from(info.to_string().as_str()))
 }

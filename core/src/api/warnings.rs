@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::answer::put_json_text;
+use super::response::put_json_text;
 use crate::base::duration_scale::Scale;
 use crate::base::spelling::nearest;
 use crate::base::text::{self, is_same_name, shorten};

@@ -4,9 +4,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::admission::{Credentials, TokenHash};
-use super::answer::BackendError;
+use super::backend_response::BackendError;
 use super::identity::{Identity, TokenError};
-use super::tokens::{May, Pass, PassId, Passes};
+use super::tokens::{Permissions, ScopedToken, ScopedTokenId, ScopedTokens};
 use crate::auth::account::Account;
 use crate::base::id::ChannelId;
 
@@ -70,7 +70,7 @@ pub(crate) enum Denied {
 pub(crate) struct ChannelTokens<'a> {
     pub(crate) channel: ChannelId,
     pub(crate) own: &'a TokenHash,
-    pub(crate) scoped: &'a Passes,
+    pub(crate) scoped: &'a ScopedTokens,
     /// The current time in milliseconds since 1970.
     pub(crate) millis: u64,
 }
@@ -79,19 +79,19 @@ pub(crate) struct ChannelTokens<'a> {
 #[derive(Clone, Debug)]
 pub(crate) struct Grant {
     channel: ChannelId,
-    permissions: May,
-    token: Option<PassId>,
+    permissions: Permissions,
+    token: Option<ScopedTokenId>,
     identity: Option<Arc<Identity>>,
     is_by_rights: bool,
     has_api_token: bool,
     /// The backend's part of the permissions, if it was asked.
-    answer: Option<May>,
+    backend_rights: Option<Permissions>,
     is_for_publishing: bool,
 }
 
 impl Grant {
     /// Permissions that the operator has configured, and that need no token.
-    pub(crate) fn configured(channel: ChannelId, permissions: May) -> Self {
+    pub(crate) fn configured(channel: ChannelId, permissions: Permissions) -> Self {
         Grant {
             channel,
             permissions,
@@ -99,37 +99,37 @@ impl Grant {
             identity: None,
             is_by_rights: false,
             has_api_token: false,
-            answer: None,
+            backend_rights: None,
             is_for_publishing: false,
         }
     }
 
     /// Permissions that come from the claims of a JWT or the rules of a namespace.
-    pub(crate) fn by_rights(channel: ChannelId, permissions: May) -> Self {
+    pub(crate) fn by_rights(channel: ChannelId, permissions: Permissions) -> Self {
         Grant { is_by_rights: true, ..Grant::configured(channel, permissions) }
     }
 
     /// Records the backend's answer to a client that wants to do this.
-    pub(crate) fn with_answer(self, answer: Option<May>, intent: Intent) -> Self {
-        Grant { answer, is_for_publishing: intent == Intent::Publish, ..self }
+    pub(crate) fn with_backend_rights(self, backend_rights: Option<Permissions>, intent: Intent) -> Self {
+        Grant { backend_rights, is_for_publishing: intent == Intent::Publish, ..self }
     }
 
     /// The backend's answer, if it was asked, and the right without which the client cannot continue.
     #[inline]
-    pub(crate) fn answer(&self) -> Option<(May, May)> {
-        Some((self.answer?, self.needs()))
+    pub(crate) fn backend_rights(&self) -> Option<(Permissions, Permissions)> {
+        Some((self.backend_rights?, self.needs()))
     }
 
     /// The right without which the client cannot continue.
     #[inline]
-    pub(crate) fn needs(&self) -> May {
+    pub(crate) fn needs(&self) -> Permissions {
         let receive = self.permissions.receive && !self.is_for_publishing;
-        May { receive, send: !receive }
+        Permissions { receive, send: !receive }
     }
 
     /// All permissions, and no limits per user.
     pub(crate) fn by_api_token(channel: ChannelId) -> Self {
-        Grant { has_api_token: true, ..Grant::configured(channel, May::ALL) }
+        Grant { has_api_token: true, ..Grant::configured(channel, Permissions::ALL) }
     }
 
     /// `None` if no limits per user apply.
@@ -143,13 +143,13 @@ impl Grant {
 
     /// The same grant without the permission to receive, or `None` if it does not allow publishing.
     pub(crate) fn publish_only(self) -> Option<Self> {
-        self.permissions.send.then_some(Grant { permissions: May { receive: false, send: true }, ..self })
+        self.permissions.send.then_some(Grant { permissions: Permissions { receive: false, send: true }, ..self })
     }
 
     /// Checks credentials. Of several valid scoped tokens, one that covers `intent` is preferred.
     pub(crate) fn authorize(tokens: ChannelTokens, credentials: &Credentials, intent: Intent) -> Result<Self, Denied> {
         if credentials.open_channel(tokens.own) {
-            return Ok(Grant::configured(tokens.channel, May::ALL));
+            return Ok(Grant::configured(tokens.channel, Permissions::ALL));
         }
         Grant::authorize_hashes(tokens, &credentials.channel_hashes().collect::<Vec<_>>(), intent)
     }
@@ -160,11 +160,11 @@ impl Grant {
         // Every pair is compared, so that the time does not reveal which one matches.
         let is_given = |token: &TokenHash| given.iter().fold(false, |is_given, hash| is_given | (hash == token));
         if is_given(own) {
-            return Ok(Grant::configured(channel, May::ALL));
+            return Ok(Grant::configured(channel, Permissions::ALL));
         }
-        let wanted = May { receive: intent != Intent::Publish, send: intent != Intent::Subscribe };
+        let wanted = Permissions { receive: intent != Intent::Publish, send: intent != Intent::Subscribe };
         let mut has_expired = false;
-        let mut found: Option<&Pass> = None;
+        let mut found: Option<&ScopedToken> = None;
         for token in scoped.of(channel).filter(|token| is_given(&token.token)) {
             if token.is_over(millis) {
                 has_expired = true;
@@ -187,7 +187,7 @@ impl Grant {
         self.channel
     }
 
-    pub(crate) fn permissions(&self) -> May {
+    pub(crate) fn permissions(&self) -> Permissions {
         self.permissions
     }
 
@@ -202,7 +202,7 @@ impl Grant {
     }
 
     /// The scoped token behind the grant, which may expire or be revoked.
-    pub(crate) fn token(&self) -> Option<PassId> {
+    pub(crate) fn token(&self) -> Option<ScopedTokenId> {
         self.token
     }
 }

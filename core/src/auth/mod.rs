@@ -3,7 +3,7 @@
 pub(crate) mod account;
 pub(crate) mod account_counts;
 pub mod admission;
-pub(crate) mod answer;
+pub(crate) mod backend_response;
 pub(crate) mod channel_pattern;
 pub(crate) mod grant;
 pub(crate) mod identity;

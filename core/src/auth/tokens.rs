@@ -1,6 +1,6 @@
 //! Scoped tokens, which can be limited to receiving or sending.
 //!
-//! A channel's own token grants full access and can issue scoped tokens ([`Pass`]). Each has its own permissions, can
+//! A channel's own token grants full access and can issue scoped tokens ([`ScopedToken`]). Each has its own permissions, can
 //! expire, and can be revoked individually. This module reads no clock, so callers pass the time.
 
 use std::fmt;
@@ -11,30 +11,30 @@ use crate::base::id::ChannelId;
 use crate::base::shared_map::SharedMap;
 
 /// The maximum number of scoped tokens per channel.
-pub const PASSES_MAX: usize = 1_000;
+pub const SCOPED_TOKENS_MAX: usize = 1_000;
 
 /// The permissions of a token.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct May {
+pub struct Permissions {
     /// Permission to receive messages.
     pub receive: bool,
     /// Permission to publish messages.
     pub send: bool,
 }
 
-impl May {
+impl Permissions {
     /// The permissions of a channel's own token.
-    pub const ALL: May = May { receive: true, send: true };
+    pub const ALL: Permissions = Permissions { receive: true, send: true };
 
     /// Returns whether these permissions include all of `other`.
-    pub fn includes(self, other: May) -> bool {
+    pub fn includes(self, other: Permissions) -> bool {
         self.receive >= other.receive && self.send >= other.send
     }
 
     /// Returns the names of the permissions.
     pub fn words(self) -> Vec<&'static str> {
         let words = [("receive", self.receive), ("send", self.send)];
-        words.into_iter().filter(|(_, may)| *may).map(|(word, _)| word).collect()
+        words.into_iter().filter(|(_, is_granted)| *is_granted).map(|(word, _)| word).collect()
     }
 }
 
@@ -49,30 +49,30 @@ pub enum Only {
     Commands,
 }
 
-impl May {
+impl Permissions {
     /// Returns the restriction, or `None` for full access.
     pub fn only(self) -> Option<Only> {
         match self {
-            May { receive: true, send: true } => None,
-            May { receive: true, .. } => Some(Only::Receives),
-            May { .. } => Some(Only::Sends),
+            Permissions { receive: true, send: true } => None,
+            Permissions { receive: true, .. } => Some(Only::Receives),
+            Permissions { .. } => Some(Only::Sends),
         }
     }
 }
 
 /// The public id of a scoped token, shown as 16 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct PassId(pub u64);
+pub struct ScopedTokenId(pub u64);
 
-impl PassId {
+impl ScopedTokenId {
     /// Parses the [`Display`](fmt::Display) format, ignoring case.
-    pub fn parse(text: &str) -> Option<PassId> {
+    pub fn parse(text: &str) -> Option<ScopedTokenId> {
         let fits = text.len() == 16 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
-        fits.then(|| u64::from_str_radix(text, 16).ok().map(PassId)).flatten()
+        fits.then(|| u64::from_str_radix(text, 16).ok().map(ScopedTokenId)).flatten()
     }
 }
 
-impl fmt::Display for PassId {
+impl fmt::Display for ScopedTokenId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016X}", self.0)
     }
@@ -80,49 +80,49 @@ impl fmt::Display for PassId {
 
 /// A scoped token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Pass {
+pub struct ScopedToken {
     /// The token's public id.
-    pub id: PassId,
+    pub id: ScopedTokenId,
     /// The SHA-256 hash of the token.
     pub token: TokenHash,
     /// Its permissions, of which there is at least one.
-    pub may: May,
+    pub may: Permissions,
     /// The Unix time in milliseconds at which it expires, or `None` if it lasts as long as the channel. Wall clock time
     /// ensures that neither a restart nor a newly joined node extends it.
     pub until: Option<u64>,
 }
 
-impl Pass {
+impl ScopedToken {
     /// Returns whether the token has expired at the given Unix time in milliseconds.
     pub fn is_over(&self, millis: u64) -> bool {
         self.until.is_some_and(|until| until <= millis)
     }
 }
 
-/// The channel has reached [`PASSES_MAX`].
+/// The channel has reached [`SCOPED_TOKENS_MAX`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Full;
 
 /// The scoped tokens of all channels. A channel without any uses no memory.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Passes {
-    tokens: SharedMap<(ChannelId, PassId), Pass>,
+pub struct ScopedTokens {
+    tokens: SharedMap<(ChannelId, ScopedTokenId), ScopedToken>,
 }
 
-impl Passes {
+impl ScopedTokens {
     /// Iterates over a channel's tokens in id order.
-    pub fn of(&self, channel: ChannelId) -> impl Iterator<Item = &Pass> {
-        let tokens = self.tokens.iter_from(Bound::Included(&(channel, PassId(0))));
+    pub fn of(&self, channel: ChannelId) -> impl Iterator<Item = &ScopedToken> {
+        let tokens = self.tokens.iter_from(Bound::Included(&(channel, ScopedTokenId(0))));
         tokens.map_while(move |((other, _), token)| (*other == channel).then_some(token))
     }
 
     /// Looks up a token.
-    pub fn get(&self, channel: ChannelId, id: PassId) -> Option<&Pass> {
+    pub fn get(&self, channel: ChannelId, id: ScopedTokenId) -> Option<&ScopedToken> {
         self.tokens.get(&(channel, id))
     }
 
     /// Iterates over all tokens, ordered by channel and id.
-    pub fn iter(&self) -> impl Iterator<Item = (ChannelId, &Pass)> {
+    pub fn iter(&self) -> impl Iterator<Item = (ChannelId, &ScopedToken)> {
         self.tokens.iter().map(|((channel, _), token)| (*channel, token))
     }
 
@@ -132,8 +132,8 @@ impl Passes {
     }
 
     /// Adds a token, after removing the channel's tokens that have expired at `millis`.
-    pub fn add(&mut self, channel: ChannelId, token: Pass, millis: u64) -> Result<(), Full> {
-        if self.remove_if(channel, |token| token.is_over(millis)) >= PASSES_MAX {
+    pub fn add(&mut self, channel: ChannelId, token: ScopedToken, millis: u64) -> Result<(), Full> {
+        if self.remove_if(channel, |token| token.is_over(millis)) >= SCOPED_TOKENS_MAX {
             return Err(Full);
         }
         self.tokens.insert((channel, token.id), token);
@@ -141,7 +141,7 @@ impl Passes {
     }
 
     /// Removes a token. Returns whether it existed.
-    pub fn remove(&mut self, channel: ChannelId, id: PassId) -> bool {
+    pub fn remove(&mut self, channel: ChannelId, id: ScopedTokenId) -> bool {
         self.tokens.remove(&(channel, id)).is_some()
     }
 
@@ -154,7 +154,7 @@ impl Passes {
     }
 
     /// Returns the number of tokens that the channel has left.
-    fn remove_if(&mut self, channel: ChannelId, is_removed: impl Fn(&Pass) -> bool) -> usize {
+    fn remove_if(&mut self, channel: ChannelId, is_removed: impl Fn(&ScopedToken) -> bool) -> usize {
         let mut removed = Vec::new();
         let mut left = 0;
         for token in self.of(channel) {
@@ -171,40 +171,45 @@ impl Passes {
 mod tests {
     use super::*;
 
-    fn token(id: u64, until: Option<u64>) -> Pass {
-        Pass { id: PassId(id), token: TokenHash::of("x"), may: May::ALL, until }
+    fn token(id: u64, until: Option<u64>) -> ScopedToken {
+        ScopedToken { id: ScopedTokenId(id), token: TokenHash::of("x"), may: Permissions::ALL, until }
     }
 
     #[test]
     fn expired_tokens_do_not_count_towards_the_limit() {
         let (channel, other) = (ChannelId::from_bits(1, 4), ChannelId::from_bits(2, 4));
-        let mut tokens = Passes::default();
-        for id in 0..PASSES_MAX as u64 {
+        let mut tokens = ScopedTokens::default();
+        for id in 0..SCOPED_TOKENS_MAX as u64 {
             assert_eq!(tokens.add(channel, token(id, Some(100 + id)), 0), Ok(()));
         }
         assert_eq!(tokens.add(channel, token(7_777, None), 99), Err(Full));
         assert_eq!(tokens.add(other, token(7_777, None), 99), Ok(()));
         assert_eq!(tokens.add(channel, token(7_777, None), 101), Ok(()), "two tokens have expired");
-        assert_eq!((tokens.of(channel).count(), tokens.count()), (PASSES_MAX - 1, PASSES_MAX));
-        assert!(tokens.remove(channel, PassId(7_777)) && !tokens.remove(channel, PassId(7_777)));
+        assert_eq!((tokens.of(channel).count(), tokens.count()), (SCOPED_TOKENS_MAX - 1, SCOPED_TOKENS_MAX));
+        assert!(tokens.remove(channel, ScopedTokenId(7_777)) && !tokens.remove(channel, ScopedTokenId(7_777)));
         tokens.forget(channel);
         assert_eq!((tokens.count(), tokens.iter().count()), (1, 1));
     }
 
     #[test]
     fn id_has_a_fixed_length() {
-        assert_eq!(PassId::parse("00000000000000ff"), Some(PassId(255)));
-        assert_eq!(PassId::parse(&PassId(u64::MAX - 1).to_string()), Some(PassId(u64::MAX - 1)));
+        assert_eq!(ScopedTokenId::parse("00000000000000ff"), Some(ScopedTokenId(255)));
+        assert_eq!(ScopedTokenId::parse(&ScopedTokenId(u64::MAX - 1).to_string()), Some(ScopedTokenId(u64::MAX - 1)));
         for text in ["ff", "", "+0000000000000ff", "00000000000000fg"] {
-            assert_eq!(PassId::parse(text), None, "{text}");
+            assert_eq!(ScopedTokenId::parse(text), None, "{text}");
         }
     }
 
     #[test]
     fn permissions_are_ordered_by_inclusion() {
-        let (receive_only, send) = (May { receive: true, send: false }, May { receive: false, send: true });
-        assert!(May::ALL.includes(receive_only) && May::ALL.includes(send) && receive_only.includes(receive_only));
-        assert!(!receive_only.includes(send) && !send.includes(May::ALL));
-        assert_eq!((May::ALL.words(), send.words()), (vec!["receive", "send"], vec!["send"]));
+        let (receive_only, send) =
+            (Permissions { receive: true, send: false }, Permissions { receive: false, send: true });
+        assert!(
+            Permissions::ALL.includes(receive_only)
+                && Permissions::ALL.includes(send)
+                && receive_only.includes(receive_only)
+        );
+        assert!(!receive_only.includes(send) && !send.includes(Permissions::ALL));
+        assert_eq!((Permissions::ALL.words(), send.words()), (vec!["receive", "send"], vec!["send"]));
     }
 }

@@ -33,7 +33,7 @@ use crate::model::catalogue::Catalogue;
 use crate::model::members::Members;
 use crate::model::operator::DiskTrouble;
 use crate::model::revocations::EngineRevocations;
-use crate::peer_message::{Mail, PeerId};
+use crate::peer_message::{LinkMessage, PeerId};
 use crate::settings::{Config, JwtSettings};
 use crate::telemetry::metrics::Metrics;
 use crate::users::authenticator::{Authenticator, Current};
@@ -73,17 +73,17 @@ use consumers::wildcards::Wildcards;
 use directory::countdown::PublisherReports;
 use directory::departures::Departures;
 use directory::recounts::Recounts;
-use ephemeral::NamedChannels;
+use ephemeral::EphemeralChannels;
 use presence::Presence;
 use router::Router;
-use router::table::Local;
+use router::table::ChannelEntry;
 use store::{AppliedDefinitions, EntryUpdates, HistoryStore};
 
 /// The optional capabilities that the adapters of a node need.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Capabilities {
-    pub(crate) named_channels: bool,
-    /// Whether `NamedEvent::Occupancy` is reported.
+    pub(crate) ephemeral_channels: bool,
+    /// Whether `EphemeralEvent::Occupancy` is reported.
     pub(crate) occupancy: bool,
 }
 
@@ -132,7 +132,7 @@ pub(crate) struct Broker {
     feeds: Feeds,
     wildcards: Box<Wildcards>,
     imports: Imports,
-    named: NamedChannels,
+    ephemeral: EphemeralChannels,
     presence: Presence,
     statistics: Statistics,
     control: ControlRequests,
@@ -157,7 +157,7 @@ pub(crate) struct Broker {
     summaries: Summaries,
     namespace_check: NamespaceCheck,
     /// Peer messages for owners that may not decide yet.
-    postponed: VecDeque<(PeerId, Mail)>,
+    postponed: VecDeque<(PeerId, LinkMessage)>,
 }
 
 impl Broker {
@@ -166,7 +166,11 @@ impl Broker {
         let is_alone = router.authority.opened() > 0;
         Broker {
             subscriptions: Subscriptions::new(router.membership.shard(), config),
-            shared: Shared { router, catalogue: Catalogue::new(), common: Common::new(capabilities.named_channels) },
+            shared: Shared {
+                router,
+                catalogue: Catalogue::new(),
+                common: Common::new(capabilities.ephemeral_channels),
+            },
             authenticator: Box::new(Authenticator::new(config, &JwtSettings::default())),
             namespaces: Arc::default(),
             rights: Box::default(),
@@ -182,7 +186,7 @@ impl Broker {
             feeds: Feeds::default(),
             wildcards: Box::default(),
             imports: Default::default(),
-            named: NamedChannels::new(capabilities.occupancy),
+            ephemeral: EphemeralChannels::new(capabilities.occupancy),
             presence: Presence::default(),
             statistics: Statistics::default(),
             control: ControlRequests::new(config),
@@ -254,12 +258,12 @@ impl Broker {
         self.shared.router.membership.members()
     }
 
-    pub(crate) fn named(&self) -> &NamedChannels {
-        &self.named
+    pub(crate) fn ephemeral(&self) -> &EphemeralChannels {
+        &self.ephemeral
     }
 
     /// A channel's entry in this shard's subscription table.
-    pub(crate) fn local(&self, channel: ChannelId) -> Option<&Local> {
+    pub(crate) fn entry(&self, channel: ChannelId) -> Option<&ChannelEntry> {
         self.shared.router.table.get(channel)
     }
 
@@ -285,13 +289,13 @@ impl Broker {
     }
 
     pub(crate) fn addr(&self) -> ShardAddr {
-        (self.shared.router.membership.life(), self.shared.router.membership.shard())
+        (self.shared.router.membership.node_session(), self.shared.router.membership.shard())
     }
 
     /// The id of a client of this shard. No client has the key 0.
     pub(crate) fn client(&self, key: Key) -> ClientId {
-        let (life, shard) = self.addr();
-        ClientId { life, shard, serial: key.0 }
+        let (node_session, shard) = self.addr();
+        ClientId { life: node_session, shard, serial: key.0 }
     }
 
     pub(crate) fn disk_trouble(&self) -> Option<DiskTrouble> {

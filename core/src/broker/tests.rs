@@ -16,7 +16,7 @@ use super::*;
 use crate::auth::admission::TokenHash;
 use crate::auth::grant::Grant;
 use crate::auth::identity::Identity;
-use crate::auth::tokens::{May, Only};
+use crate::auth::tokens::{Only, Permissions};
 use crate::base::cursor::Since;
 use crate::base::id::{ConnId, NodeId, NodeSession, ShardId};
 use crate::base::random::Random;
@@ -25,7 +25,7 @@ use crate::broker::clients::publishes::Publisher;
 use crate::broker::consumers::readers::Backlog;
 use crate::broker::router::Sender;
 use crate::client_memory::ClientMemory;
-use crate::codec::encoding::Form;
+use crate::codec::encoding::Encoding;
 use crate::codec::frame::text_frame;
 use crate::codec::message::Kind;
 use crate::codec::payload::Payload;
@@ -54,12 +54,12 @@ pub(super) struct Rig {
 
 /// For the adapters' tests.
 impl Broker {
-    pub(crate) fn locals(&self) -> impl Iterator<Item = &Local> {
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &ChannelEntry> {
         self.shared.router.table.locals()
     }
 
     pub(crate) fn remove_members_of(&mut self, cx: &mut Cx, node: NodeSession) {
-        self.named.on_membership_changed(&mut self.shared.bus(cx), &[node]);
+        self.ephemeral.on_membership_changed(&mut self.shared.bus(cx), &[node]);
     }
 }
 
@@ -143,7 +143,7 @@ impl Rig {
             ..Properties::new(pattern)
         });
         self.apply(Command::create(id, channel));
-        Grant::configured(id, May::ALL)
+        Grant::configured(id, Permissions::ALL)
     }
 
     fn subscribe(&mut self, grant: Grant, sink: Sink) -> Result<(Sender, Option<Replay>), Rejection> {
@@ -197,7 +197,7 @@ fn messages(notifications: &[Notification]) -> Vec<&[u8]> {
 fn a_message_reaches_direct_sinks_and_adapters_and_its_receipt_counts_both() {
     let mut rig = Rig::new(1);
     let grant = rig.create(Pattern::PubSub, None, None);
-    rig.subscribe(grant.clone(), Sink::Direct { conn: conn(1), form: Form::Frames }).unwrap();
+    rig.subscribe(grant.clone(), Sink::Direct { conn: conn(1), encoding: Encoding::Frames }).unwrap();
     rig.subscribe(grant.clone(), Sink::Adapter(Some(conn(2)))).unwrap();
     let notifications = rig.publish(grant.clone(), "hi");
     assert_eq!(messages(&notifications), [b"hi"]);
@@ -226,7 +226,7 @@ fn a_subscriber_without_echo_catches_up_past_pages_of_its_own_messages() {
     let grant = rig.create(Pattern::PubSub, None, Some(Retention { size: 10, bytes: 1 << 20, ttl_ms: 1_000 }));
     let request =
         Subscribe { grant: grant.clone(), from: FROM, echo: false, pull: true, since: Since::All, once: false };
-    let (sender, _) = rig.subscribe_with(request, Sink::Direct { conn: conn(1), form: Form::Frames }).unwrap();
+    let (sender, _) = rig.subscribe_with(request, Sink::Direct { conn: conn(1), encoding: Encoding::Frames }).unwrap();
     rig.call(|broker, cx| broker.subscriber_flushed(cx, &sender, usize::MAX));
     for _ in 0..4 {
         rig.call(|broker, cx| {
@@ -279,8 +279,11 @@ fn a_removed_channel_reports_its_subscribers_and_its_publishers() {
     let mut rig = Rig::new(1);
     let grant = rig.create(Pattern::PubSub, None, None);
     rig.subscribe(grant.clone(), Sink::Adapter(Some(conn(1)))).unwrap();
-    rig.subscribe(Grant::configured(grant.channel(), May { receive: false, send: true }), Sink::Adapter(Some(conn(2))))
-        .unwrap();
+    rig.subscribe(
+        Grant::configured(grant.channel(), Permissions { receive: false, send: true }),
+        Sink::Adapter(Some(conn(2))),
+    )
+    .unwrap();
     rig.apply(Command::Delete { id: grant.channel(), why: Removal::Deleted });
     assert!(matches!(rig.next_event(), Some(BrokerEvent::ChannelRemoved { conns, .. }) if conns == [conn(2), conn(1)]));
 }
@@ -294,7 +297,9 @@ fn an_expired_message_that_waits_for_its_replica_does_not_spin_the_shard() {
     // The replica confirms the empty log, and never the message.
     let (to, epoch, end) =
         (rig.broker.addr(), rig.broker.members().epoch(), rig.broker.store.log(channel).unwrap().end());
-    rig.call(|broker, cx| broker.on_mail(cx, PeerId::Node(NodeSession(2)), Mail::Copied { to, channel, epoch, end }));
+    rig.call(|broker, cx| {
+        broker.on_link_message(cx, PeerId::Node(NodeSession(2)), LinkMessage::Copied { to, channel, epoch, end })
+    });
     rig.now = rig.now + Duration::from_secs(2);
     for _ in 0..10 {
         rig.call(|broker, cx| broker.run_timer(cx, cx.now));

@@ -45,13 +45,13 @@ pub fn put_channel(out: &mut BytesMut, channel: ChannelId) {
 }
 
 /// Appends a node session as eight bytes. It is random, so a varint would be longer.
-pub fn put_life(out: &mut BytesMut, life: NodeSession) {
-    out.put_u64_le(life.0);
+pub fn put_node_session(out: &mut BytesMut, node_session: NodeSession) {
+    out.put_u64_le(node_session.0);
 }
 
 /// Appends a client id.
 pub fn put_client(out: &mut BytesMut, client: ClientId) {
-    put_life(out, client.life);
+    put_node_session(out, client.life);
     put_number(out, client.shard.0.into());
     put_number(out, client.serial);
 }
@@ -185,8 +185,8 @@ impl Reader {
 
     /// Reads a client id.
     pub fn client(&mut self) -> Option<ClientId> {
-        let (life, shard, serial) = (self.life()?, self.shard()?, self.number()?);
-        (serial < SERIAL_END).then_some(ClientId { life, shard, serial })
+        let (node_session, shard, serial) = (self.life()?, self.shard()?, self.number()?);
+        (serial < SERIAL_END).then_some(ClientId { life: node_session, shard, serial })
     }
 
     /// Returns `value` if all input has been consumed.

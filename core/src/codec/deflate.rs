@@ -38,7 +38,7 @@ impl Window {
         if bits >= Self::MIN.0 && bits <= Self::MAX.0 { Some(Window(bits)) } else { None }
     }
 
-    /// An invalid window size, which `Encoding` uses to represent encodings that it has no variant for.
+    /// An invalid window size, which `PresenceEncoding` uses to represent encodings that it has no variant for.
     pub(super) const fn reserved(code: u8) -> Self {
         assert!(code < Self::MIN.0 || code > Self::MAX.0);
         Window(code)

@@ -21,7 +21,7 @@ use crate::codec::object::{self, Label};
 
 /// A subscriber's encoding.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Form {
+pub enum Encoding {
     /// WebSocket server frames (RFC 6455), the native format of a batch.
     Frames,
     /// Server frames compressed with this window (RFC 7692).
@@ -32,24 +32,24 @@ pub enum Form {
     Events {
         /// Whether every event is a JSON object as in a poll response, regardless of its content.
         json: bool,
-        /// See [`Form::is_in_chunks`].
+        /// See [`Encoding::is_in_chunks`].
         in_chunks: bool,
     },
     /// Newline-delimited JSON objects.
     Lines {
-        /// See [`Form::is_in_chunks`].
+        /// See [`Encoding::is_in_chunks`].
         in_chunks: bool,
     },
     /// Newline-delimited JSON-quoted text, as SockJS clients expect.
     Quoted {
-        /// See [`Form::is_in_chunks`].
+        /// See [`Encoding::is_in_chunks`].
         in_chunks: bool,
     },
     /// Unchanged frames that are handed to a pending request as its response, instead of being written to a socket.
     Held,
 }
 
-/// The encodings that [`Form`] has no variant for. It is released, so it carries them as `Deflated` with a reserved window.
+/// The encodings that [`Encoding`] has no variant for. It is released, so it carries them as `Deflated` with a reserved window.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Extended {
     Tagged,
@@ -61,23 +61,23 @@ enum Extended {
 /// The first code of [`Extended::Grpc`], above those of real windows.
 const GRPC_CODES: u8 = 16;
 
-impl Form {
+impl Encoding {
     /// WebSocket text frames, each with a JSON object that names its channel.
-    pub(crate) const TAGGED: Form = Form::Deflated(Window::reserved(0));
+    pub(crate) const TAGGED: Encoding = Encoding::Deflated(Window::reserved(0));
 
     /// Server-Sent Events whose type is the name of the message.
-    pub(crate) const fn named_events(in_chunks: bool) -> Form {
-        Form::Deflated(Window::reserved(1 + in_chunks as u8))
+    pub(crate) const fn named_events(in_chunks: bool) -> Encoding {
+        Encoding::Deflated(Window::reserved(1 + in_chunks as u8))
     }
 
     /// Server-Sent Events with normalized line ends, optionally with the name of the message as their type.
-    pub(crate) const fn text_events(is_named: bool, in_chunks: bool) -> Form {
-        Form::Deflated(Window::reserved(3 + 2 * is_named as u8 + in_chunks as u8))
+    pub(crate) const fn text_events(is_named: bool, in_chunks: bool) -> Encoding {
+        Encoding::Deflated(Window::reserved(3 + 2 * is_named as u8 + in_chunks as u8))
     }
 
     /// The control messages of a gRPC stream. Its adapter encodes the messages.
-    pub(crate) const fn grpc(variant: Variant, in_chunks: bool) -> Form {
-        Form::Deflated(Window::reserved(GRPC_CODES + 2 * variant as u8 + in_chunks as u8))
+    pub(crate) const fn grpc(variant: Variant, in_chunks: bool) -> Encoding {
+        Encoding::Deflated(Window::reserved(GRPC_CODES + 2 * variant as u8 + in_chunks as u8))
     }
 
     pub(crate) fn grpc_variant(self) -> Option<Variant> {
@@ -86,7 +86,7 @@ impl Form {
 
     #[inline]
     fn extended(self) -> Option<Extended> {
-        let Form::Deflated(window) = self else { return None };
+        let Encoding::Deflated(window) = self else { return None };
         match window.bits() {
             0 => Some(Extended::Tagged),
             code @ (1 | 2) => Some(Extended::NamedEvents { in_chunks: code == 2 }),
@@ -101,13 +101,13 @@ impl Form {
 
     /// Returns the variant that has the same framing and control messages. Match on this instead of on the form itself.
     #[inline]
-    pub(crate) fn base(self) -> Form {
+    pub(crate) fn base(self) -> Encoding {
         match self.extended() {
             None => self,
-            Some(Extended::Tagged) => Form::Frames,
-            Some(Extended::Grpc { in_chunks, .. }) => Form::Lines { in_chunks },
+            Some(Extended::Tagged) => Encoding::Frames,
+            Some(Extended::Grpc { in_chunks, .. }) => Encoding::Lines { in_chunks },
             Some(Extended::NamedEvents { in_chunks } | Extended::TextEvents { in_chunks, .. }) => {
-                Form::Events { json: false, in_chunks }
+                Encoding::Events { json: false, in_chunks }
             }
         }
     }
@@ -115,7 +115,7 @@ impl Form {
     /// Returns whether messages name their channel, so that the encoder needs its label.
     #[inline]
     pub(crate) fn is_tagged(self) -> bool {
-        self == Form::TAGGED
+        self == Encoding::TAGGED
     }
 
     /// Encodes a control message. Returns `None` if this encoding cannot distinguish one from data.
@@ -123,16 +123,16 @@ impl Form {
         self.note_with(note, retry, NoteFields::default())
     }
 
-    /// Like [`Form::note`], with further fields.
+    /// Like [`Encoding::note`], with further fields.
     pub(crate) fn note_with(self, note: Note, retry: Option<u64>, fields: NoteFields) -> Option<Bytes> {
-        if matches!(self.base(), Form::Frames | Form::Deflated(_) | Form::Held) {
+        if matches!(self.base(), Encoding::Frames | Encoding::Deflated(_) | Encoding::Held) {
             return None;
         }
         let mut encoded = BytesMut::with_capacity(96);
         match self.base() {
-            Form::Events { .. } => note.put_event_with(&mut encoded, retry, fields),
-            Form::Lines { .. } => note.put_line_with(&mut encoded, fields),
-            Form::Quoted { .. } => note.put_quoted(&mut encoded),
+            Encoding::Events { .. } => note.put_event_with(&mut encoded, retry, fields),
+            Encoding::Lines { .. } => note.put_line_with(&mut encoded, fields),
+            Encoding::Quoted { .. } => note.put_quoted(&mut encoded),
             _ => note.put_frame_with(&mut encoded, fields),
         }
         if let Some(variant) = self.grpc_variant() {
@@ -144,7 +144,7 @@ impl Form {
 
     /// Returns whether messages are streamed in an HTTP response body.
     pub fn is_stream(self) -> bool {
-        matches!(self.base(), Form::Events { .. } | Form::Lines { .. } | Form::Quoted { .. })
+        matches!(self.base(), Encoding::Events { .. } | Encoding::Lines { .. } | Encoding::Quoted { .. })
     }
 
     /// Returns whether chunked transfer coding (RFC 9112 §7.1) is used. Many HTTP libraries buffer an unchunked body,
@@ -152,7 +152,9 @@ impl Form {
     pub fn is_in_chunks(self) -> bool {
         matches!(
             self.base(),
-            Form::Events { in_chunks: true, .. } | Form::Lines { in_chunks: true } | Form::Quoted { in_chunks: true }
+            Encoding::Events { in_chunks: true, .. }
+                | Encoding::Lines { in_chunks: true }
+                | Encoding::Quoted { in_chunks: true }
         )
     }
 
@@ -216,22 +218,28 @@ impl Encoder {
 
     /// Re-encodes a batch in place for one subscriber.
     #[inline]
-    pub fn write(&mut self, batch: &mut Bytes, form: Form, place: Place) {
-        self.write_for(None, batch, form, place);
+    pub fn write(&mut self, batch: &mut Bytes, encoding: Encoding, place: Place) {
+        self.write_for(None, batch, encoding, place);
     }
 
     /// Like [`Encoder::write`]. The tagged encoding needs the channel.
     #[inline]
-    pub(crate) fn write_for(&mut self, channel: Option<&ChannelId>, batch: &mut Bytes, form: Form, place: Place) {
-        if form != Form::Frames || frame::is_annotated(batch) {
-            *batch = self.encode(channel, batch, form, place, 1);
+    pub(crate) fn write_for(
+        &mut self,
+        channel: Option<&ChannelId>,
+        batch: &mut Bytes,
+        encoding: Encoding,
+        place: Place,
+    ) {
+        if encoding != Encoding::Frames || frame::is_annotated(batch) {
+            *batch = self.encode(channel, batch, encoding, place, 1);
         }
     }
 
     /// Like [`Encoder::write_for`], for a batch without a cursor that was held since `millis`.
-    pub(crate) fn write_delayed(&mut self, channel: &ChannelId, batch: &mut Bytes, form: Form, millis: u64) {
+    pub(crate) fn write_delayed(&mut self, channel: &ChannelId, batch: &mut Bytes, encoding: Encoding, millis: u64) {
         let clock = std::mem::replace(&mut self.clock, (self.now, Duration::from_millis(millis)));
-        self.write_for(Some(channel), batch, form, Place::Passing);
+        self.write_for(Some(channel), batch, encoding, Place::Passing);
         self.clock = clock;
     }
 
@@ -250,10 +258,10 @@ impl Encoder {
     }
 
     /// Encodes the report that messages are missing. Returns `None` if the encoding has none.
-    pub(crate) fn gap(&self, channel: ChannelId, form: Form, gap: Gap) -> Option<Bytes> {
-        if !form.is_tagged() {
+    pub(crate) fn gap(&self, channel: ChannelId, encoding: Encoding, gap: Gap) -> Option<Bytes> {
+        if !encoding.is_tagged() {
             let fields = NoteFields { evicted: 0, translated: gap.translated };
-            return form.note_with(Note::Gap(gap.cursor, gap.lost), None, fields);
+            return encoding.note_with(Note::Gap(gap.cursor, gap.lost), None, fields);
         }
         let mut object = BytesMut::new();
         self.labels.get(&channel)?.put_gap(&mut object, gap);
@@ -265,14 +273,14 @@ impl Encoder {
         &mut self,
         channel: Option<&ChannelId>,
         batch: &Bytes,
-        form: Form,
+        encoding: Encoding,
         place: Place,
         recipients: usize,
     ) -> Bytes {
-        if form == Form::Frames {
+        if encoding == Encoding::Frames {
             return meta::strip(batch);
         }
-        if let (Form::Deflated(window), None) = (form, form.extended()) {
+        if let (Encoding::Deflated(window), None) = (encoding, encoding.extended()) {
             let (mut out, effort) = (BytesMut::with_capacity(batch.len()), Effort::of(recipients, batch.len()));
             for (opcode, payload) in frame::own(batch) {
                 self.deflate.encode_with(effort, &mut out, opcode, window, payload);
@@ -284,23 +292,23 @@ impl Encoder {
             Place::Kept { before, time } => (Some(before), time),
         };
         let messages = object::messages(batch, before, time);
-        if form.is_tagged() {
+        if encoding.is_tagged() {
             let label = channel.and_then(|channel| self.labels.get(channel));
             return encode_tagged(label, batch, messages);
         }
-        form.piece(batch.len(), |out| {
+        encoding.piece(batch.len(), |out| {
             for message in messages {
-                match form {
-                    Form::Numbered => message.body.put_frame(out),
-                    Form::Events { json, .. } => message.put_event(out, json),
-                    Form::Lines { .. } => message.put_line(out, None),
-                    Form::Quoted { .. } => put_quoted(out, message.body.payload),
-                    Form::Deflated(_) => match form.extended() {
+                match encoding {
+                    Encoding::Numbered => message.body.put_frame(out),
+                    Encoding::Events { json, .. } => message.put_event(out, json),
+                    Encoding::Lines { .. } => message.put_line(out, None),
+                    Encoding::Quoted { .. } => put_quoted(out, message.body.payload),
+                    Encoding::Deflated(_) => match encoding.extended() {
                         Some(Extended::TextEvents { is_named, .. }) => message.put_text_event(out, is_named),
                         // The only extended encoding that is left.
                         _ => message.put_named_event(out),
                     },
-                    Form::Frames | Form::Held => {}
+                    Encoding::Frames | Encoding::Held => {}
                 }
             }
         })
@@ -356,28 +364,28 @@ pub struct Copies<'a> {
     place: Place,
     recipients: usize,
     /// Most channels have subscribers in one encoding only.
-    first: Option<(Form, Bytes)>,
+    first: Option<(Encoding, Bytes)>,
     /// Dropping even an empty map would cost each batch about 50 instructions.
-    others: Option<BTreeMap<Form, Bytes>>,
+    others: Option<BTreeMap<Encoding, Bytes>>,
 }
 
 impl Copies<'_> {
     /// Returns the batch in an encoding. Subscribers with the same encoding share the bytes.
     #[inline]
-    pub fn get(&mut self, form: Form) -> Bytes {
+    pub fn get(&mut self, encoding: Encoding) -> Bytes {
         match &self.first {
-            Some((first, encoded)) if *first == form => encoded.clone(),
-            _ if form == Form::Frames && !frame::is_annotated(self.batch) => self.batch.clone(),
-            _ => self.get_other(form),
+            Some((first, encoded)) if *first == encoding => encoded.clone(),
+            _ if encoding == Encoding::Frames && !frame::is_annotated(self.batch) => self.batch.clone(),
+            _ => self.get_other(encoding),
         }
     }
 
     #[inline(never)]
-    fn get_other(&mut self, form: Form) -> Bytes {
-        let mut encode = || self.encoder.encode(self.channel, self.batch, form, self.place, self.recipients);
+    fn get_other(&mut self, encoding: Encoding) -> Bytes {
+        let mut encode = || self.encoder.encode(self.channel, self.batch, encoding, self.place, self.recipients);
         match self.first {
-            None => self.first.insert((form, encode())).1.clone(),
-            Some(_) => self.others.get_or_insert_default().entry(form).or_insert_with(encode).clone(),
+            None => self.first.insert((encoding, encode())).1.clone(),
+            Some(_) => self.others.get_or_insert_default().entry(encoding).or_insert_with(encode).clone(),
         }
     }
 }
@@ -395,8 +403,8 @@ mod tests {
         let batch = batch.freeze();
         let mut encoder = Encoder::new();
         let mut copies = encoder.copies(&batch, Place::Passing);
-        let (small, large) = (Form::Deflated(Window::MIN), Form::Deflated(Window::MAX));
-        assert_eq!(copies.get(Form::Frames).as_ptr(), batch.as_ptr());
+        let (small, large) = (Encoding::Deflated(Window::MIN), Encoding::Deflated(Window::MAX));
+        assert_eq!(copies.get(Encoding::Frames).as_ptr(), batch.as_ptr());
         assert_eq!(copies.get(small).as_ptr(), copies.get(small).as_ptr());
         assert_ne!(copies.get(small).as_ptr(), copies.get(large).as_ptr());
         let shared = copies.get(large);
@@ -415,7 +423,11 @@ mod tests {
         let batch = batch.freeze();
         let encoded = |in_chunks| {
             let mut events = batch.clone();
-            Encoder::new().write(&mut events, Form::Events { json: false, in_chunks }, Place::Kept { before, time: 1 });
+            Encoder::new().write(
+                &mut events,
+                Encoding::Events { json: false, in_chunks },
+                Place::Kept { before, time: 1 },
+            );
             String::from_utf8(events.to_vec()).unwrap()
         };
         let events = "id: q8Zt1LmC-10\ndata: a\n\nid: q8Zt1LmC-11\ndata: b\n\n";

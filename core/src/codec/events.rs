@@ -16,7 +16,7 @@ use crate::base::cursor::{Cursor, LOG_ID_CHARS, Resume};
 
 /// A message to deliver, with its cursor and time.
 #[derive(Clone, Copy, Debug)]
-pub struct Told<'m> {
+pub struct DeliveredMessage<'m> {
     /// The cursor from which to resume after this message, or `None` if the channel has no history.
     pub cursor: Option<Cursor>,
     /// When the message was published, in milliseconds since the Unix epoch.
@@ -153,7 +153,7 @@ impl Note {
     }
 }
 
-impl Told<'_> {
+impl DeliveredMessage<'_> {
     /// Appends the message as a Server-Sent Event. `as_json` forces the JSON object of a poll response, whatever the payload is.
     pub fn put_event(&self, out: &mut BytesMut, as_json: bool) {
         self.put_event_with(out, as_json, |out| self.put_line(out));
@@ -164,10 +164,10 @@ impl Told<'_> {
         self.opcode != OpCode::Binary && self.payload.contains(&b'\r')
     }
 
-    /// Like [`Told::put_event`]. `put_line` writes the object of a `wrs.json` event.
+    /// Like [`DeliveredMessage::put_event`]. `put_line` writes the object of a `wrs.json` event.
     #[inline]
     pub(super) fn put_event_with(&self, out: &mut BytesMut, as_json: bool, put_line: impl FnOnce(&mut BytesMut)) {
-        let Told { payload, .. } = *self;
+        let DeliveredMessage { payload, .. } = *self;
         let is_binary = self.opcode == OpCode::Binary;
         let as_json = as_json || self.needs_json();
         out.reserve(payload.len() + payload.len() / 8 + 64);
@@ -348,17 +348,17 @@ mod tests {
     #[test]
     fn json_lines_contain_no_unicode_line_separator() {
         let payload = "a\u{2028}€\u{85}\u{2029}©\u{b}".as_bytes();
-        let told = Told { cursor: None, time: 0, opcode: OpCode::Text, payload };
+        let delivered = DeliveredMessage { cursor: None, time: 0, opcode: OpCode::Text, payload };
         let (mut line, mut event) = (BytesMut::from("\u{2028}"), BytesMut::new());
-        told.put_line(&mut line);
-        told.put_event(&mut event, true);
+        delivered.put_line(&mut line);
+        delivered.put_event(&mut event, true);
         let json = r#"{"cursor":null,"time":0,"type":"text","data":"a\u2028€\u0085\u2029©\u000b"}"#;
         assert_eq!(line, format!("\u{2028}{json}\n"), "earlier output is unchanged");
         assert_eq!(event, format!("event: wrs.json\ndata: {json}\n\n"));
     }
 
-    fn told(opcode: OpCode, payload: &[u8]) -> Told<'_> {
-        Told { cursor: cursor(7), time: 5, opcode, payload }
+    fn delivered(opcode: OpCode, payload: &[u8]) -> DeliveredMessage<'_> {
+        DeliveredMessage { cursor: cursor(7), time: 5, opcode, payload }
     }
 
     fn text(write: impl FnOnce(&mut BytesMut)) -> String {
@@ -381,9 +381,9 @@ mod tests {
                  {\"cursor\":\"00000000-7\",\"time\":5,\"type\":\"text\",\"data\":\"a\\rb\"}\n\n",
             ),
         ] {
-            assert_eq!(text(|out| told(opcode, payload).put_event(out, false)), wanted);
+            assert_eq!(text(|out| delivered(opcode, payload).put_event(out, false)), wanted);
         }
-        let passing = Told { cursor: None, ..told(OpCode::Text, b"x") };
+        let passing = DeliveredMessage { cursor: None, ..delivered(OpCode::Text, b"x") };
         assert_eq!(text(|out| passing.put_event(out, false)), "data: x\n\n");
         assert_eq!(
             text(|out| passing.put_line(out)),
@@ -449,7 +449,7 @@ mod tests {
         ) {
             let mut out = BytesMut::new();
             for text in &texts {
-                told(OpCode::Text, text.as_bytes()).put_event(&mut out, as_json);
+                delivered(OpCode::Text, text.as_bytes()).put_event(&mut out, as_json);
             }
             let events = read(&out);
             prop_assert_eq!(events.len(), texts.len());
@@ -466,7 +466,7 @@ mod tests {
         #[test]
         fn a_numbered_frame_holds_cursor_and_payload(payload in prop::collection::vec(any::<u8>(), 0..200)) {
             let mut out = BytesMut::new();
-            told(OpCode::Binary, &payload).put_frame(&mut out);
+            delivered(OpCode::Binary, &payload).put_frame(&mut out);
             let frames: Vec<_> = frame::own(&out).collect();
             prop_assert_eq!(frames, [(OpCode::Binary, &[b"00000000-7\n", &payload[..]].concat()[..])]);
         }

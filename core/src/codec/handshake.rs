@@ -74,12 +74,12 @@ pub struct Upgrade<'h> {
     /// The offered subprotocols in the client's order, including those that carry credentials. Each is a valid HTTP token.
     pub subprotocols: Vec<&'h str>,
     /// The parameters of the first acceptable compression offer, if compression is enabled.
-    pub deflate: Option<DeflateTerms>,
+    pub deflate: Option<DeflateParameters>,
 }
 
 /// The negotiated compression parameters (RFC 7692 section 7.1). Context takeover is always disabled in both directions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct DeflateTerms {
+pub struct DeflateParameters {
     /// The window that this server's messages are compressed with.
     pub window: Window,
     /// Whether the client requested that window, in which case the response must confirm it (section 7.1.2.1).
@@ -166,7 +166,7 @@ pub fn encode_response(
     out: &mut BytesMut,
     accept: &[u8; 28],
     protocol: Option<&str>,
-    deflate: Option<DeflateTerms>,
+    deflate: Option<DeflateParameters>,
     client_id: impl Display,
 ) {
     out.reserve(RESPONSE_BYTES);
@@ -177,11 +177,11 @@ pub fn encode_response(
         out.put_slice(b"\r\nSec-WebSocket-Protocol: ");
         out.put_slice(protocol.as_bytes());
     }
-    if let Some(terms) = deflate {
+    if let Some(negotiated) = deflate {
         out.put_slice(b"\r\nSec-WebSocket-Extensions: permessage-deflate; server_no_context_takeover; ");
         out.put_slice(b"client_no_context_takeover");
-        if terms.window_asked {
-            put_display(out, format_args!("; server_max_window_bits={}", terms.window.bits()));
+        if negotiated.window_asked {
+            put_display(out, format_args!("; server_max_window_bits={}", negotiated.window.bits()));
         }
     }
     put_display(out, format_args!("\r\nWRS-Client-Id: {client_id}\r\n\r\n"));
@@ -223,7 +223,7 @@ fn is_token(text: &str) -> bool {
 const BAD_EXTENSIONS: &str = "Sec-WebSocket-Extensions is malformed";
 
 /// Returns the parameters of the first acceptable permessage-deflate offer (RFC 7692 section 5).
-fn negotiate(headers: &impl Fields) -> Result<Option<DeflateTerms>, &'static str> {
+fn negotiate(headers: &impl Fields) -> Result<Option<DeflateParameters>, &'static str> {
     let mut agreed = None;
     for value in headers.all(FieldName::SecWebSocketExtensions) {
         let mut text = Scanner { rest: ascii(value).ok_or(BAD_EXTENSIONS)? };
@@ -233,8 +233,8 @@ fn negotiate(headers: &impl Fields) -> Result<Option<DeflateTerms>, &'static str
                 break;
             }
             // The rest of the header is still read, since a malformed header fails the handshake (RFC 6455 section 9.1).
-            let terms = offer(&mut text).ok_or(BAD_EXTENSIONS)?;
-            agreed = agreed.or(terms);
+            let negotiated = offer(&mut text).ok_or(BAD_EXTENSIONS)?;
+            agreed = agreed.or(negotiated);
             if !text.eat(',') && !text.is_at_end() {
                 return Err(BAD_EXTENSIONS);
             }
@@ -244,10 +244,10 @@ fn negotiate(headers: &impl Fields) -> Result<Option<DeflateTerms>, &'static str
 }
 
 /// Reads one offer. The outer `None` means malformed, the inner `None` means declined.
-fn offer(text: &mut Scanner<'_>) -> Option<Option<DeflateTerms>> {
+fn offer(text: &mut Scanner<'_>) -> Option<Option<DeflateParameters>> {
     let mut acceptable = text.token()? == "permessage-deflate";
     let mut seen = [false; 4];
-    let mut terms = DeflateTerms { window: Window::MAX, window_asked: false };
+    let mut negotiated = DeflateParameters { window: Window::MAX, window_asked: false };
     while text.eat(';') {
         let name = text.token()?;
         let value = if text.eat('=') { Some(text.value()?) } else { None };
@@ -260,7 +260,7 @@ fn offer(text: &mut Scanner<'_>) -> Option<Option<DeflateTerms>> {
             "client_max_window_bits" => (2, value.is_none_or(|value| window_bits(value).is_some())),
             "server_max_window_bits" => {
                 let window = value.and_then(window_bits).and_then(Window::new);
-                terms = DeflateTerms { window: window.unwrap_or(Window::MAX), window_asked: true };
+                negotiated = DeflateParameters { window: window.unwrap_or(Window::MAX), window_asked: true };
                 (3, window.is_some())
             }
             _ => {
@@ -273,7 +273,7 @@ fn offer(text: &mut Scanner<'_>) -> Option<Option<DeflateTerms>> {
         acceptable &= valid && !*seen;
         *seen = true;
     }
-    Some(acceptable.then_some(terms))
+    Some(acceptable.then_some(negotiated))
 }
 
 /// Parses a decimal from 8 to 15 without leading zeros (RFC 7692 section 7.1.2.1).
@@ -293,9 +293,9 @@ impl<'a> Scanner<'a> {
         self.rest.is_empty()
     }
 
-    /// Consumes `mark` if it is the next character after optional whitespace.
-    fn eat(&mut self, mark: char) -> bool {
-        let rest = trim(self.rest).strip_prefix(mark);
+    /// Consumes `delimiter` if it is the next character after optional whitespace.
+    fn eat(&mut self, delimiter: char) -> bool {
+        let rest = trim(self.rest).strip_prefix(delimiter);
         self.rest = rest.unwrap_or(self.rest);
         rest.is_some()
     }
@@ -361,9 +361,11 @@ mod tests {
         matches!(outcome, Outcome::Bad(_))
     }
 
-    fn terms(offers: &[&str]) -> Result<Option<(u8, bool)>, &'static str> {
+    fn negotiated(offers: &[&str]) -> Result<Option<(u8, bool)>, &'static str> {
         with("Sec-WebSocket-Extensions", offers, |outcome| match outcome {
-            Outcome::Upgrade(upgrade) => Ok(upgrade.deflate.map(|terms| (terms.window.bits(), terms.window_asked))),
+            Outcome::Upgrade(upgrade) => {
+                Ok(upgrade.deflate.map(|negotiated| (negotiated.window.bits(), negotiated.window_asked)))
+            }
             Outcome::Bad(reason) => Err(reason),
             Outcome::NotUpgrade | Outcome::OldHttp | Outcome::BadVersion => panic!("the handshake is otherwise fine"),
         })
@@ -443,28 +445,31 @@ mod tests {
 
     #[test]
     fn compression_is_negotiated_with_the_requested_window() {
-        assert_eq!(terms(&[]), Ok(None));
-        assert_eq!(terms(&["permessage-deflate"]), Ok(Some((15, false))));
-        assert_eq!(terms(&["permessage-deflate; client_max_window_bits"]), Ok(Some((15, false))));
-        assert_eq!(terms(&["permessage-deflate; server_max_window_bits=15"]), Ok(Some((15, true))));
-        assert_eq!(terms(&["permessage-deflate;server_max_window_bits=\"9\""]), Ok(Some((9, true))));
-        assert_eq!(terms(&["permessage-deflate ; server_max_window_bits = \"1\\0\" "]), Ok(Some((10, true))));
+        assert_eq!(negotiated(&[]), Ok(None));
+        assert_eq!(negotiated(&["permessage-deflate"]), Ok(Some((15, false))));
+        assert_eq!(negotiated(&["permessage-deflate; client_max_window_bits"]), Ok(Some((15, false))));
+        assert_eq!(negotiated(&["permessage-deflate; server_max_window_bits=15"]), Ok(Some((15, true))));
+        assert_eq!(negotiated(&["permessage-deflate;server_max_window_bits=\"9\""]), Ok(Some((9, true))));
+        assert_eq!(negotiated(&["permessage-deflate ; server_max_window_bits = \"1\\0\" "]), Ok(Some((10, true))));
         let all = "permessage-deflate; server_no_context_takeover; client_no_context_takeover; \
                    client_max_window_bits=8; server_max_window_bits=12";
-        assert_eq!(terms(&[all]), Ok(Some((12, true))));
+        assert_eq!(negotiated(&[all]), Ok(Some((12, true))));
     }
 
     #[test]
     fn the_first_acceptable_offer_wins() {
         assert_eq!(
-            terms(&["foo;x=\"a\", permessage-deflate;server_max_window_bits=8, permessage-deflate"]),
+            negotiated(&["foo;x=\"a\", permessage-deflate;server_max_window_bits=8, permessage-deflate"]),
             Ok(Some((15, false)))
         );
         assert_eq!(
-            terms(&["permessage-deflate;new", "permessage-deflate;server_max_window_bits=11"]),
+            negotiated(&["permessage-deflate;new", "permessage-deflate;server_max_window_bits=11"]),
             Ok(Some((11, true)))
         );
-        assert_eq!(terms(&["permessage-deflate;server_max_window_bits=9,permessage-deflate"]), Ok(Some((9, true))));
+        assert_eq!(
+            negotiated(&["permessage-deflate;server_max_window_bits=9,permessage-deflate"]),
+            Ok(Some((9, true)))
+        );
     }
 
     #[test]
@@ -483,7 +488,7 @@ mod tests {
             "client_max_window_bits=7",
             "client_max_window_bits; client_max_window_bits",
         ] {
-            assert_eq!(terms(&[&format!("permessage-deflate; {parameters}")]), Ok(None), "{parameters}");
+            assert_eq!(negotiated(&[&format!("permessage-deflate; {parameters}")]), Ok(None), "{parameters}");
         }
     }
 
@@ -492,7 +497,7 @@ mod tests {
         for value in
             ["permessage-deflate;", "a b", ";", "a;b=", "a;b=\"c", "a;b=\"\"", "a;b=\"c d\"", "a,=", "a;b=\"\\"]
         {
-            assert_eq!(terms(&[value]), Err(BAD_EXTENSIONS), "{value}");
+            assert_eq!(negotiated(&[value]), Err(BAD_EXTENSIONS), "{value}");
         }
     }
 
@@ -510,8 +515,8 @@ mod tests {
     #[test]
     fn the_response_lists_everything_that_was_negotiated() {
         let mut out = BytesMut::new();
-        let terms = DeflateTerms { window: Window::MIN, window_asked: true };
-        encode_response(&mut out, &accept_key(KEY.1.as_bytes()), Some("chat"), Some(terms), "c-1");
+        let negotiated = DeflateParameters { window: Window::MIN, window_asked: true };
+        encode_response(&mut out, &accept_key(KEY.1.as_bytes()), Some("chat"), Some(negotiated), "c-1");
         let expected = "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
             Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\nSec-WebSocket-Protocol: chat\r\n\
             Sec-WebSocket-Extensions: permessage-deflate; server_no_context_takeover; client_no_context_takeover; \

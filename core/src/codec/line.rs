@@ -323,7 +323,7 @@ mod tests {
     }
 
     /// Creates queues that have each written part of a first message and then stalled.
-    fn held_up(count: usize, first: &Bytes, backlog: &mut Backlog) -> Vec<Line> {
+    fn stalled(count: usize, first: &Bytes, backlog: &mut Backlog) -> Vec<Line> {
         let line = |number: usize| {
             let mut line = Line::plain();
             line.push_shared(first.clone(), backlog);
@@ -340,7 +340,7 @@ mod tests {
             let held = Held::default();
             let mut backlog = Backlog::new(held.clone());
             let message = frame(&vec![7; size]);
-            let mut lines = held_up(LINES, &message, &mut backlog);
+            let mut lines = stalled(LINES, &message, &mut backlog);
             let mut unsent: usize = 0;
             while unsent < 512 << 10 {
                 // Each run is a slice of a larger buffer, as the router's runs are.
@@ -370,7 +370,7 @@ mod tests {
             let held = Held::default();
             let mut backlog = Backlog::new(held.clone());
             let pages: Vec<Bytes> = (0..50).map(|page| frame(&vec![page; size])).collect();
-            let lines: Vec<_> = pages.iter().cycle().take(500).map(|page| held_up(1, page, &mut backlog)).collect();
+            let lines: Vec<_> = pages.iter().cycle().take(500).map(|page| stalled(1, page, &mut backlog)).collect();
             assert!(held.bytes() < 51 * size, "{} bytes for 50 pages of {size}", held.bytes());
             drop(lines);
             assert_eq!(held.bytes(), 0);

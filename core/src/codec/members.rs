@@ -117,7 +117,7 @@ impl<'de, S: DeserializeSeed<'de>> Visitor<'de> for OnlyField<S> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<S::Value, A::Error> {
         // The deserializer refuses an object with fields that are left unread.
-        match object.next_key_seed(Place(&[self.0]))?.flatten() {
+        match object.next_key_seed(FieldIndex(&[self.0]))?.flatten() {
             Some(_) => object.next_value_seed(self.1),
             None => Err(A::Error::missing_field(self.0)),
         }
@@ -224,7 +224,7 @@ impl<'de, const N: usize> Visitor<'de> for Members<'_, N> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Self::Value, A::Error> {
         let (mut values, mut has_unknown) = ([const { None }; N], false);
-        while let Some(index) = object.next_key_seed(Place(self.0))? {
+        while let Some(index) = object.next_key_seed(FieldIndex(self.0))? {
             let place = index.and_then(|index| Some((self.0.get(index)?, values.get_mut(index)?)));
             let Some((name, value)) = place else {
                 object.next_value::<IgnoredAny>()?;
@@ -248,9 +248,9 @@ fn text_of(json: &str) -> Option<String> {
 }
 
 /// Reads a field's name, and returns its index among the wanted names.
-struct Place<'n>(&'n [&'static str]);
+struct FieldIndex<'n>(&'n [&'static str]);
 
-impl<'de> DeserializeSeed<'de> for Place<'_> {
+impl<'de> DeserializeSeed<'de> for FieldIndex<'_> {
     type Value = Option<usize>;
 
     fn deserialize<D: Deserializer<'de>>(self, name: D) -> Result<Self::Value, D::Error> {
@@ -258,7 +258,7 @@ impl<'de> DeserializeSeed<'de> for Place<'_> {
     }
 }
 
-impl Visitor<'_> for Place<'_> {
+impl Visitor<'_> for FieldIndex<'_> {
     type Value = Option<usize>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -325,8 +325,8 @@ mod tests {
             (deep.as_bytes(), "not a JSON object"),
             (format!("{{\"b\":{deep}").as_bytes(), "malformed"),
         ] {
-            let told = ab(body, false).unwrap_err();
-            assert!(told.contains(why) && told.ends_with('.'), "{told}");
+            let error = ab(body, false).unwrap_err();
+            assert!(error.contains(why) && error.ends_with('.'), "{error}");
         }
     }
 

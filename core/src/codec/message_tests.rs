@@ -241,27 +241,27 @@ impl Write for Wire {
 }
 
 #[derive(Clone, Debug)]
-enum Said {
+enum SentMessage {
     Text(Vec<String>),
     Binary(Vec<Vec<u8>>),
     Ping(Vec<u8>),
     Pong(Vec<u8>),
 }
 
-fn said() -> impl Strategy<Value = Said> {
+fn sent() -> impl Strategy<Value = SentMessage> {
     let bytes = |most| prop::collection::vec(any::<u8>(), 0..most);
     prop_oneof![
-        prop::collection::vec(".{0,40}", 1..4).prop_map(Said::Text),
-        prop::collection::vec(bytes(400), 1..4).prop_map(Said::Binary),
-        bytes(70_000).prop_map(|payload| Said::Binary(vec![payload])),
-        bytes(125).prop_map(Said::Ping),
-        bytes(125).prop_map(Said::Pong),
+        prop::collection::vec(".{0,40}", 1..4).prop_map(SentMessage::Text),
+        prop::collection::vec(bytes(400), 1..4).prop_map(SentMessage::Binary),
+        bytes(70_000).prop_map(|payload| SentMessage::Binary(vec![payload])),
+        bytes(125).prop_map(SentMessage::Ping),
+        bytes(125).prop_map(SentMessage::Pong),
     ]
 }
 
 /// Encodes the events with tungstenite's client, and returns the bytes and the expected items. A message with several parts is
 /// sent as fragments with pings between them.
-fn by_tungstenite(all: &[Said]) -> (Vec<u8>, Vec<Item<'static>>) {
+fn by_tungstenite(all: &[SentMessage]) -> (Vec<u8>, Vec<Item<'static>>) {
     let mut client = WebSocket::from_raw_socket(Wire::default(), Role::Client, None);
     let mut items = Vec::new();
     type Client = WebSocket<Wire>;
@@ -281,16 +281,16 @@ fn by_tungstenite(all: &[Said]) -> (Vec<u8>, Vec<Item<'static>>) {
     };
     for one in all {
         match one.clone() {
-            Said::Text(parts) => {
+            SentMessage::Text(parts) => {
                 let parts = parts.into_iter().map(String::into_bytes).collect();
                 fragments(&mut client, parts, Kind::Text, &mut items);
             }
-            Said::Binary(parts) => fragments(&mut client, parts, Kind::Binary, &mut items),
-            Said::Ping(payload) => {
+            SentMessage::Binary(parts) => fragments(&mut client, parts, Kind::Binary, &mut items),
+            SentMessage::Ping(payload) => {
                 client.send(Theirs::Ping(payload.clone().into())).unwrap();
                 items.push(Item::Ping(Cow::Owned(payload)));
             }
-            Said::Pong(payload) => {
+            SentMessage::Pong(payload) => {
                 client.send(Theirs::Pong(payload.clone().into())).unwrap();
                 items.push(Item::Pong(Cow::Owned(payload)));
             }
@@ -307,7 +307,7 @@ proptest! {
 
     #[test]
     fn messages_from_tungstenite_are_decoded_at_any_split(
-        all in prop::collection::vec(said(), 0..6),
+        all in prop::collection::vec(sent(), 0..6),
         cuts in prop::collection::vec(prop_oneof![1usize..20, 1usize..2000, 1usize..100_000], 0..60),
     ) {
         let (stream, items) = by_tungstenite(&all);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, BytesMut};
 
-use super::events::{Told, escape_line_separators};
+use super::events::{DeliveredMessage, escape_line_separators};
 use super::frame::{self, OpCode};
 use super::meta::MetaRef;
 use super::source::Source;
@@ -39,7 +39,7 @@ impl Label {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Message<'m> {
     /// Its cursor, time, type and payload.
-    pub(crate) body: Told<'m>,
+    pub(crate) body: DeliveredMessage<'m>,
     pub(crate) meta: MetaRef<'m>,
     /// The encoded [`Source`] of a feed's record, and otherwise empty.
     pub(crate) source: &'m [u8],
@@ -54,7 +54,7 @@ pub(crate) fn messages(frames: &[u8], before: Option<Cursor>, time: u64) -> impl
             cursor.offset += 1;
         }
         Message {
-            body: Told { cursor, time, opcode, payload },
+            body: DeliveredMessage { cursor, time, opcode, payload },
             meta: MetaRef::decode(annotation),
             source: annotation[2],
         }
@@ -151,7 +151,7 @@ impl<'m> Message<'m> {
     pub(crate) fn put_text_event(&self, out: &mut BytesMut, is_named: bool) {
         let normalized = self.body.needs_json().then(|| normalize_line_ends(self.body.payload));
         let payload = normalized.as_deref().unwrap_or(self.body.payload);
-        let message = Message { body: Told { payload, ..self.body }, ..*self };
+        let message = Message { body: DeliveredMessage { payload, ..self.body }, ..*self };
         if is_named { message.put_named_event(out) } else { message.put_event(out, false) }
     }
 }

@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::de::{self, Deserialize, Deserializer, SeqAccess, Visitor};
 
-use super::encoding::Form;
+use super::encoding::Encoding;
 use super::frame::{self, OpCode};
 use super::json::put_string;
 
@@ -41,11 +41,11 @@ pub(crate) enum Receiver {
 
 impl Receiver {
     /// The encoding of the response, if that is a stream.
-    pub(crate) fn form(&self, in_chunks: bool) -> Option<Form> {
+    pub(crate) fn form(&self, in_chunks: bool) -> Option<Encoding> {
         match self {
             Receiver::Xhr | Receiver::Jsonp(_) => None,
-            Receiver::XhrStreaming => Some(Form::Quoted { in_chunks }),
-            Receiver::EventSource => Some(Form::Events { json: false, in_chunks }),
+            Receiver::XhrStreaming => Some(Encoding::Quoted { in_chunks }),
+            Receiver::EventSource => Some(Encoding::Events { json: false, in_chunks }),
         }
     }
 

@@ -1,47 +1,47 @@
 //! Converts between the engine's [`Message`] and the released [`PeerMessage`], in which hosts move it between shards.
 //!
 //! The released enums cannot get variants. A message that has none travels by pointer in a *carrier*: an otherwise empty
-//! `Mail::Turns`, whose payload [`Taken`] has private fields. No other file builds or recognizes a carrier. Released variants,
+//! `LinkMessage::Turns`, whose payload [`Taken`] has private fields. No other file builds or recognizes a carrier. Released variants,
 //! which include all fan-out, pass through without an allocation.
 
 use std::sync::Arc;
 
 use super::order::Order;
 use crate::base::id::{FIRST_SHARD, NodeSession};
-use crate::peer_message::{self, Carried, Mail, Message, Taken, Turns};
+use crate::peer_message::{self, Carried, LinkMessage, Message, Taken, Turns};
 
 /// A message from one shard to another. It is opaque to the host that carries it.
 #[derive(Debug)]
 pub enum PeerMessage {
     /// A peer message, which can cross nodes.
-    Mail(Mail),
+    Mail(LinkMessage),
     /// A command within one node.
     Order(Order),
 }
 
-impl From<Mail> for PeerMessage {
-    fn from(mail: Mail) -> Self {
-        PeerMessage::Mail(mail)
+impl From<LinkMessage> for PeerMessage {
+    fn from(link_message: LinkMessage) -> Self {
+        PeerMessage::Mail(link_message)
     }
 }
 
 impl From<Order> for PeerMessage {
-    fn from(order: Order) -> Self {
-        PeerMessage::Order(order)
+    fn from(command: Order) -> Self {
+        PeerMessage::Order(command)
     }
 }
 
-impl From<peer_message::Order> for PeerMessage {
+impl From<peer_message::NodeCommand> for PeerMessage {
     #[inline]
-    fn from(order: peer_message::Order) -> Self {
-        Order::of(order).map_or_else(|order| carrier(Message::Order(order)), PeerMessage::Order)
+    fn from(command: peer_message::NodeCommand) -> Self {
+        Order::of(command).map_or_else(|command| carrier(Message::Command(command)), PeerMessage::Order)
     }
 }
 
 fn carrier(message: Message) -> PeerMessage {
     let mut carrier = Taken::default();
     carrier.carried = Some(Carried(Arc::new(message)));
-    PeerMessage::Mail(Mail::Turns {
+    PeerMessage::Mail(LinkMessage::Turns {
         to: (NodeSession(0), FIRST_SHARD),
         number: 0,
         epoch: 0,
@@ -53,8 +53,8 @@ impl From<Message> for PeerMessage {
     #[inline]
     fn from(message: Message) -> Self {
         match message {
-            Message::Mail(mail) => PeerMessage::Mail(mail),
-            Message::Order(order) => order.into(),
+            Message::Link(link_message) => PeerMessage::Mail(link_message),
+            Message::Command(command) => command.into(),
             message => carrier(message),
         }
     }
@@ -64,12 +64,14 @@ impl From<PeerMessage> for Message {
     #[inline(always)]
     fn from(message: PeerMessage) -> Self {
         match message {
-            PeerMessage::Mail(Mail::Turns { turns: Turns::Taken(Taken { carried: Some(carried), .. }), .. }) => {
+            PeerMessage::Mail(LinkMessage::Turns {
+                turns: Turns::Taken(Taken { carried: Some(carried), .. }), ..
+            }) => {
                 // It is shared only if the host has cloned the carrier.
                 Arc::unwrap_or_clone(carried.0)
             }
-            PeerMessage::Mail(mail) => Message::Mail(mail),
-            PeerMessage::Order(order) => Message::Order(order.into_engine()),
+            PeerMessage::Mail(link_message) => Message::Link(link_message),
+            PeerMessage::Order(command) => Message::Command(command.into_engine()),
         }
     }
 }
@@ -78,7 +80,9 @@ impl PeerMessage {
     /// Returns the message inside, if this is a carrier.
     pub(crate) fn carried(&self) -> Option<&Message> {
         match self {
-            PeerMessage::Mail(Mail::Turns { turns: Turns::Taken(taken), .. }) => Some(&taken.carried.as_ref()?.0),
+            PeerMessage::Mail(LinkMessage::Turns { turns: Turns::Taken(taken), .. }) => {
+                Some(&taken.carried.as_ref()?.0)
+            }
             _ => None,
         }
     }
@@ -88,16 +92,16 @@ impl PeerMessage {
     pub fn is_of_a_life(&self) -> bool {
         match (self.carried(), self) {
             (Some(message), _) => message.ends_with_session(),
-            (None, PeerMessage::Mail(mail)) => mail.is_of_a_life(),
-            (None, PeerMessage::Order(order)) => order.is_of_a_life(),
+            (None, PeerMessage::Mail(link_message)) => link_message.is_of_a_life(),
+            (None, PeerMessage::Order(command)) => command.is_of_a_life(),
         }
     }
 
-    /// Returns the message's cost in a flow control window. See [`Mail::data`].
+    /// Returns the message's cost in a flow control window. See [`LinkMessage::data`].
     pub fn data(&self) -> Option<usize> {
         match (self.carried(), self) {
             (Some(message), _) => message.weight(),
-            (None, PeerMessage::Mail(mail)) => mail.data(),
+            (None, PeerMessage::Mail(link_message)) => link_message.data(),
             (None, PeerMessage::Order(_)) => None,
         }
     }
@@ -113,25 +117,29 @@ mod tests {
 
     #[test]
     fn a_carrier_survives_cloning_and_is_never_written_to_a_link() {
-        let PeerMessage::Mail(carrier) = peer_message::Order::Confirmed(7).into() else { panic!("not a carrier") };
+        let PeerMessage::Mail(carrier) = peer_message::NodeCommand::Confirmed(7).into() else {
+            panic!("not a carrier")
+        };
         assert!(carrier.encode(Time::ZERO, VERSION, &mut BytesMut::new()).is_none());
         assert_eq!(carrier.clone(), carrier);
         for copy in [carrier.clone(), carrier] {
             assert!(matches!(
                 Message::from(PeerMessage::Mail(copy)),
-                Message::Order(peer_message::Order::Confirmed(7))
+                Message::Command(peer_message::NodeCommand::Confirmed(7))
             ));
         }
     }
 
     #[test]
     fn real_assignments_are_not_mistaken_for_a_carrier() {
-        let turns = Mail::Turns {
+        let turns = LinkMessage::Turns {
             to: (NodeSession(0), FIRST_SHARD),
             number: 0,
             epoch: 0,
             turns: Turns::Taken(Taken::default()),
         };
-        assert!(matches!(Message::from(PeerMessage::Mail(turns.clone())), Message::Mail(mail) if mail == turns));
+        assert!(
+            matches!(Message::from(PeerMessage::Mail(turns.clone())), Message::Link(link_message) if link_message == turns)
+        );
     }
 }

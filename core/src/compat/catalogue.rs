@@ -7,11 +7,11 @@ use super::carrier::PeerMessage;
 use super::order::Order;
 use super::webhook::{HookChange, Hooks};
 use crate::auth::admission::TokenHash;
-use crate::auth::tokens::{Pass, PassId, Passes};
+use crate::auth::tokens::{ScopedToken, ScopedTokenId, ScopedTokens};
 use crate::base::id::{ChannelId, ClientId};
 use crate::base::time::Time;
 use crate::broker::router::owner;
-use crate::broker::router::owner::{Full, Home};
+use crate::broker::router::owner::{Full, OwnerState};
 use crate::broker::router::table::{FirstHop, SlotIndex, SubscriptionTable};
 pub use crate::model::catalogue::{Outcome, Removal};
 pub use crate::model::channel::Retention;
@@ -59,8 +59,8 @@ pub enum Command {
     Delete { id: ChannelId, why: Removal },
     Reset,
     Hook { channel: ChannelId, id: HookId, change: HookChange },
-    Admit { channel: ChannelId, pass: Pass, at: u64 },
-    Revoke { channel: ChannelId, pass: PassId },
+    Admit { channel: ChannelId, pass: ScopedToken, at: u64 },
+    Revoke { channel: ChannelId, pass: ScopedTokenId },
     Node(NodeChange),
 }
 
@@ -73,8 +73,8 @@ impl Command {
             Engine::Delete { id, why } => Command::Delete { id, why },
             Engine::Reset => Command::Reset,
             Engine::Hook { channel, id, ref change } => Command::Hook { channel, id, change: HookChange::of(change)? },
-            Engine::Admit { channel, pass, at } => Command::Admit { channel, pass, at },
-            Engine::Revoke { channel, pass } => Command::Revoke { channel, pass },
+            Engine::Admit { channel, scoped_token: token, at } => Command::Admit { channel, pass: token, at },
+            Engine::Revoke { channel, scoped_token: token } => Command::Revoke { channel, pass: token },
             Engine::Node(ref change) => Command::Node(change.clone()),
             _ => return None,
         })
@@ -87,8 +87,8 @@ impl Command {
             Command::Delete { id, why } => Engine::Delete { id, why },
             Command::Reset => Engine::Reset,
             Command::Hook { channel, id, ref change } => Engine::Hook { channel, id, change: change.to_engine() },
-            Command::Admit { channel, pass, at } => Engine::Admit { channel, pass, at },
-            Command::Revoke { channel, pass } => Engine::Revoke { channel, pass },
+            Command::Admit { channel, pass: token, at } => Engine::Admit { channel, scoped_token: token, at },
+            Command::Revoke { channel, pass: token } => Engine::Revoke { channel, scoped_token: token },
             Command::Node(ref change) => Engine::Node(change.clone()),
         }
     }
@@ -98,7 +98,7 @@ impl Command {
 /// represent them. The differences to a snapshot have the number 0.
 pub fn applied_commands(message: &PeerMessage) -> Vec<(u64, Command)> {
     match (message, message.carried()) {
-        (_, Some(Message::Order(peer_message::Order::Catalogue(_, update)))) => {
+        (_, Some(Message::Command(peer_message::NodeCommand::Catalogue(_, update)))) => {
             update.changes.iter().filter_map(|applied| Some((applied.number, Command::of(&applied.command)?))).collect()
         }
         (PeerMessage::Order(Order::Apply(number, command)), _) => vec![(*number, command.clone())],
@@ -162,7 +162,7 @@ impl Catalogue {
         self.entries.range((from, Bound::Unbounded)).map(|(id, entry)| (*id, entry))
     }
 
-    pub fn passes(&self) -> &Passes {
+    pub fn passes(&self) -> &ScopedTokens {
         self.engine.passes()
     }
 
@@ -184,7 +184,7 @@ pub fn is_asked_for_seats(channel: &Channel, pull: bool) -> bool {
     owner::needs_approval(&channel.to_engine(), pull)
 }
 
-impl Home {
+impl OwnerState {
     /// Admits a client and, if it pulls, returns its position in the queue. Fails at the client limit.
     pub fn seat(&mut self, channel: &Channel, client: ClientId, pull: bool) -> Result<Option<u64>, Full> {
         self.admit(&channel.to_engine(), client, pull)

@@ -4,7 +4,7 @@ use bytes::BytesMut;
 
 use crate::api::create::unnamed_settings;
 use crate::api::problem::Problem;
-use crate::api::{Answer, ChannelObject, Rendering};
+use crate::api::{ChannelObject, Rendering, Response};
 use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
 use crate::codec::http::Query;
@@ -96,14 +96,14 @@ pub fn put_list_channel(out: &mut BytesMut, first: bool, channel: &ChannelView, 
     channel.with_object(|object| object.put_list_item(out, first, rendering));
 }
 
-impl Answer {
+impl Response {
     /// 200 for `GET /channels/{id}`.
-    pub fn channel(channel: &ChannelView, rendering: Rendering) -> Answer {
+    pub fn channel(channel: &ChannelView, rendering: Rendering) -> Response {
         channel.with_object(|object| object.response(None, rendering))
     }
 
     /// 201 for a new channel.
-    pub fn created(channel: &ChannelView, token: &str, rendering: Rendering) -> Answer {
+    pub fn created(channel: &ChannelView, token: &str, rendering: Rendering) -> Response {
         channel.with_object(|object| object.response(Some(token), rendering))
     }
 }
@@ -136,29 +136,29 @@ mod tests {
 
     #[test]
     fn a_channel_has_its_fields_in_the_documented_order() {
-        let answer = Answer::channel(&view(), RENDERING);
-        let body = String::from_utf8(answer.body.to_vec()).unwrap();
+        let response = Response::channel(&view(), RENDERING);
+        let body = String::from_utf8(response.body.to_vec()).unwrap();
         assert!(body.ends_with(&format!("\"data\":{}}}", shown())), "{body}");
-        assert_eq!(answer.content_type, Some("application/json; charset=utf-8"));
+        assert_eq!(response.content_type, Some("application/json; charset=utf-8"));
     }
 
     #[test]
     fn a_channel_with_a_history_shows_it() {
         let view = ChannelView { history: Some((Retention::default(), Cursor::parse("q8Zt1LmC-184"))), ..view() };
-        let body: Value = serde_json::from_slice(&Answer::channel(&view, RENDERING).body).unwrap();
+        let body: Value = serde_json::from_slice(&Response::channel(&view, RENDERING).body).unwrap();
         assert_eq!(body["data"]["history"], json!({"size": 100, "ttl": 300_000, "bytes": 1_048_576}));
         assert_eq!(body["data"]["cursor"], "q8Zt1LmC-184");
     }
 
     #[test]
     fn a_created_channel_has_a_token_and_a_location() {
-        let answer = Answer::created(&view(), "85ee\"97e8", RENDERING);
-        let body: Value = serde_json::from_slice(&answer.body).unwrap();
+        let response = Response::created(&view(), "85ee\"97e8", RENDERING);
+        let body: Value = serde_json::from_slice(&response.body).unwrap();
         assert_eq!(body["token"], "85ee\"97e8");
         assert_eq!(body["data"], serde_json::from_str::<Value>(shown()).unwrap());
         assert!(body["message"].as_str().unwrap().starts_with("Success"));
-        assert_eq!(answer.status, StatusCode::CREATED);
-        assert!(answer.fields.contains(&("Location", "/channels/D679-05F5".into())));
+        assert_eq!(response.status, StatusCode::CREATED);
+        assert!(response.fields.contains(&("Location", "/channels/D679-05F5".into())));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::catalogue::{Catalogue, Channel, Command, Outcome};
 use super::event::Event;
 use super::webhook::Hook;
-use crate::auth::tokens::Pass;
+use crate::auth::tokens::ScopedToken;
 use crate::base::id::{ChannelId, DialId, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::control_plane::{self, Cluster, Directive};
@@ -50,13 +50,13 @@ pub struct State {
     pub number: u64,
     pub channels: Vec<(ChannelId, Channel)>,
     pub hooks: Vec<(ChannelId, HookId, Hook)>,
-    pub passes: Vec<(ChannelId, Pass)>,
+    pub passes: Vec<(ChannelId, ScopedToken)>,
     pub left: bool,
 }
 
 impl State {
     fn of(state: control_plane::State) -> Option<Self> {
-        let control_plane::State { number, channels, hooks, passes, revocations, storage, left } = state;
+        let control_plane::State { number, channels, hooks, scoped_tokens: passes, revocations, storage, left } = state;
         let channels =
             channels.iter().map(|(id, channel)| Some((*id, Channel::of(channel)?))).collect::<Option<_>>()?;
         let hooks =
@@ -95,17 +95,17 @@ impl Cluster {
                     }
                 },
                 Directive::Settle { shard, ticket, outcome } => Deed::Settle { shard, ticket, outcome },
-                Directive::Post { life, bytes } => Deed::Post { life, bytes },
+                Directive::Post { session: node_session, bytes } => Deed::Post { life: node_session, bytes },
                 Directive::Expect(peers) => Deed::Expect(peers),
-                Directive::HangUp(life) => Deed::HangUp(life),
+                Directive::HangUp(node_session) => Deed::HangUp(node_session),
                 Directive::Meet { dial, address } => Deed::Meet { dial, address },
                 Directive::Resolve(host) => Deed::Resolve(host),
                 Directive::Probe => Deed::Probe,
                 Directive::Lease(until) => Deed::Lease(until),
                 Directive::Out => Deed::Out,
-                Directive::NodeSession(life) => Deed::Life(life),
+                Directive::NodeSession(node_session) => Deed::Life(node_session),
                 Directive::Introduce(introduction) => Deed::Introduce(introduction),
-                Directive::Answer { ticket, answer } => Deed::Answer { ticket, answer },
+                Directive::Response { ticket, result: response } => Deed::Answer { ticket, answer: response },
                 Directive::Slice => Deed::Slice,
                 Directive::Store(store) => Deed::Store(store),
                 Directive::Disk(trouble) => Deed::Disk(trouble),

@@ -317,13 +317,13 @@ mod tests {
     #[test]
     fn a_limit_that_is_hit_constantly_is_logged_every_ten_seconds() {
         let mut log = LimitLog::new();
-        let mut said = Vec::new();
+        let mut lines = Vec::new();
         for ms in (0..25_000).step_by(10) {
             if let Some(Event::LimitReached { times, .. }) = log.hit(Time::from_millis(ms), Limit::Clients) {
-                said.push((ms, times));
+                lines.push((ms, times));
             }
         }
-        assert_eq!(said, [(0, 1), (10_000, 1_000), (20_000, 1_000)]);
+        assert_eq!(lines, [(0, 1), (10_000, 1_000), (20_000, 1_000)]);
         let other = log.hit(Time::from_millis(20_001), Limit::Channels);
         assert_eq!(other, Some(Event::LimitReached { limit: Limit::Channels, times: 1 }));
     }

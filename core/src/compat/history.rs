@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::base::id::ClientId;
 use crate::base::time::Time;
-use crate::broker::history::{Copy, Origin, Run};
+use crate::broker::history::{HistoryLog, Origin, Run};
 
 /// The deduplication state for one publishing shard.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -15,7 +15,7 @@ pub struct Seen {
     pub offsets: BTreeMap<u64, u64>,
 }
 
-impl Copy {
+impl HistoryLog {
     /// Appends a new batch and assigns its offsets. Returns `None` if it is empty.
     pub fn append(&mut self, origin: &Origin, from: ClientId, frames: &[u8], born: Time, time: u64) -> Option<Run> {
         self.append_batch(origin, from, frames, born, time).cloned()

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::catalogue::Command;
 use crate::base::id::NodeSession;
 use crate::control_plane::codec;
-pub use crate::control_plane::codec::{PASSES_SINCE, Unspoken, VERSION, VERSION_MIN};
+pub use crate::control_plane::codec::{SCOPED_TOKENS_SINCE, UnsupportedChange, VERSION, VERSION_MIN};
 
 /// A decoded log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub struct Logged {
 ///
 /// # Errors
 /// The change requires a newer version.
-pub fn encode(logged: &Logged, version: u8) -> Result<Bytes, Unspoken> {
+pub fn encode(logged: &Logged, version: u8) -> Result<Bytes, UnsupportedChange> {
     codec::encode(&codec::Logged { from: logged.from, command: logged.command.to_engine() }, version)
 }
 

@@ -5,40 +5,37 @@
 //!
 //! # Renamed items
 //!
-//! These released names are re-exports of engine items that have been renamed. `front_page.rs` re-exports `Life` and `GATE`, and
-//! `compat/paths.rs` the others.
+//! A renamed type, constant or function keeps its released name as a re-export, `New as Old`. `paths.rs` and `codecs.rs` have them,
+//! apart from `Life` and `GATE` in `front_page.rs`, and `UrlAnswer` in `host.rs`.
 //!
-//! | Released | Engine | Released | Engine |
-//! |---|---|---|---|
-//! | `Life` | `NodeSession` | `GATE` | `FIRST_SHARD` |
-//! | `Gate` | `PeerLinks` | `Roster` | `SubscriptionTable` |
-//! | `Scribe` | `Encoder` | `Homes` | `Owners` |
-//! | `Asks` | `Assignments` | `Way` | `FirstHop` |
-//! | `WayBill` | `Addressing` | `Edition` | `LogId` |
-//! | `Crowd` | `PresenceSet` | `Links` | `Windows` |
-//! | `Member` | `Receiver` | `Pattern` | `Routing` |
+//! # Released names that remain
 //!
-//! # Other released names
+//! A field, method or variant cannot have two names, so the engine still uses these:
 //!
 //! | Name | Meaning | Name | Meaning |
 //! |---|---|---|---|
-//! | `Local` | a channel's entry in the subscription table | `Home` | owner |
-//! | `Receiver`, `Seat` | subscriber, subscription | `Keeper`, heir | primary, replica |
-//! | guest | publish-only client | `Copy` | log |
-//! | `Run` | batch | kept, released | stored, committed |
-//! | `Form` | encoding | `Mark` | consumer offset |
-//! | `Ask`, `Turns`, stamp | assignment request, assignments, queue position | `Apart` | catching up |
-//! | `Place` | shard address | abroad, elsewhere | other nodes, sibling shards |
-//! | `Mail`, `Order` | peer message, command within a node | `Whisper`, `Word` | broadcast, unicast |
+//! | `life`, `lives` | node session | `home`, `homes` | owner or primary; in a request, where to reply |
+//! | `Seat`, `seats` | subscription request | `Seated`, `seated` | admitted |
+//! | `keepers`, `heir` | primaries, replica | `Copy`, `copies`, `edition` | log, logs, log id |
+//! | `abroad`, `elsewhere` | on other nodes, on sibling shards | `guests` | publish-only clients |
+//! | `Mail`, `Order` | link message, node command | `Whisper`, `Word` | ephemeral broadcast, unicast |
+//! | `Mark`, `mark` | consumer offset | `parcel`, `handed` | assigned batch, assigned messages |
+//! | `Ask`, `Turns`, `stamp` | assignment request, assignments, queue position | `wish` | assignment rule |
+//! | `Run` | batch | `Kept`, `released` | stored, committed |
+//! | `Place`, `place` | shard address | `way` | first hop |
 //! | `Survey`, `Tally` | statistics query, count | `Ticket` | request id |
-//! | `Pass`, `May` | scoped token, permissions | `Rooms` | Pusher's channels |
-//! | `Answer`, `Terms` | response, response options | visitor | overflow connection |
-//! | `Deed` | command of the control plane | | |
+//! | `form` | encoding | `apart` | catching up |
+//! | `pass`, `may` | scoped token, permissions | `Rooms` | Pusher's channels |
+//! | `answer` | response | `told`, `tell`, `heard` | notified, notify, received |
+//! | `hands` | host | visitor | overflow connection |
+//!
+//! In `redis/`, a *mark* is something else: the entry that says that a source has messages for a feed. The stored keys have that name.
 
 pub(crate) mod action;
 pub(crate) mod carrier;
 pub(crate) mod catalogue;
 pub(crate) mod channel_view;
+pub(crate) mod codecs;
 pub(crate) mod commands;
 pub(crate) mod config;
 pub(crate) mod config_file;

@@ -32,19 +32,19 @@ macro_rules! orders {
         impl Order {
             /// Returns the command itself if it has no released variant.
             #[inline]
-            pub(super) fn of(order: peer_message::Order) -> Result<Self, peer_message::Order> {
+            pub(super) fn of(order: peer_message::NodeCommand) -> Result<Self, peer_message::NodeCommand> {
                 Ok(match order {
-                    peer_message::Order::Propose(ticket, command, from) => match Command::of(&command) {
+                    peer_message::NodeCommand::Propose(ticket, command, from) => match Command::of(&command) {
                         Some(command) => Order::Propose(ticket, command, from),
-                        None => return Err(peer_message::Order::Propose(ticket, command, from)),
+                        None => return Err(peer_message::NodeCommand::Propose(ticket, command, from)),
                     },
-                    peer_message::Order::Apply(number, change) => Order::Apply(number, Command::Node(change)),
-                    peer_message::Order::RemoteInterest(channel, is_interested) => {
+                    peer_message::NodeCommand::Apply(number, change) => Order::Apply(number, Command::Node(change)),
+                    peer_message::NodeCommand::RemoteInterest(channel, is_interested) => {
                         Order::Abroad(channel, is_interested)
                     }
-                    peer_message::Order::RemoteInterestAcknowledged(channel) => Order::AbroadNoted(channel),
-                    peer_message::Order::RemoteHeld(step, node, epoch) => Order::HeldAbroad(step, node, epoch),
-                    $(peer_message::Order::$name $(($($value),*))? $({ $($field),* })? => {
+                    peer_message::NodeCommand::RemoteInterestAcknowledged(channel) => Order::AbroadNoted(channel),
+                    peer_message::NodeCommand::RemoteHeld(step, node, epoch) => Order::HeldAbroad(step, node, epoch),
+                    $(peer_message::NodeCommand::$name $(($($value),*))? $({ $($field),* })? => {
                         Order::$name $(($($value),*))? $({ $($field),* })?
                     })*
                     other => return Err(other),
@@ -52,22 +52,22 @@ macro_rules! orders {
             }
 
             #[inline]
-            pub(super) fn into_engine(self) -> peer_message::Order {
+            pub(super) fn into_engine(self) -> peer_message::NodeCommand {
                 match self {
                     Order::Propose(ticket, command, from) => {
-                        peer_message::Order::Propose(ticket, Box::new(command.to_engine()), from)
+                        peer_message::NodeCommand::Propose(ticket, Box::new(command.to_engine()), from)
                     }
-                    Order::Apply(number, Command::Node(change)) => peer_message::Order::Apply(number, change),
+                    Order::Apply(number, Command::Node(change)) => peer_message::NodeCommand::Apply(number, change),
                     Order::Abroad(channel, is_interested) => {
-                        peer_message::Order::RemoteInterest(channel, is_interested)
+                        peer_message::NodeCommand::RemoteInterest(channel, is_interested)
                     }
-                    Order::AbroadNoted(channel) => peer_message::Order::RemoteInterestAcknowledged(channel),
-                    Order::HeldAbroad(step, node, epoch) => peer_message::Order::RemoteHeld(step, node, epoch),
+                    Order::AbroadNoted(channel) => peer_message::NodeCommand::RemoteInterestAcknowledged(channel),
+                    Order::HeldAbroad(step, node, epoch) => peer_message::NodeCommand::RemoteHeld(step, node, epoch),
                     $(Order::$name $(($($value),*))? $({ $($field),* })? => {
-                        peer_message::Order::$name $(($($value),*))? $({ $($field),* })?
+                        peer_message::NodeCommand::$name $(($($value),*))? $({ $($field),* })?
                     })*
                     // No shard sends these. They have no effect, because no client has the serial number 0.
-                    Order::Apply(..) | Order::Errand(_) => peer_message::Order::Caught(0, Bytes::new()),
+                    Order::Apply(..) | Order::Errand(_) => peer_message::NodeCommand::Caught(0, Bytes::new()),
                 }
             }
         }
@@ -81,7 +81,7 @@ orders! {
     Uncount(address: IpAddr),
     Lease(until: Time),
     Out(evictions: u64),
-    Life(life: NodeSession),
+    Life(node_session: NodeSession),
     Disk(trouble: Option<DiskTrouble>),
     Members(number: u64, members: Box<Members>),
     Serves,

@@ -9,10 +9,10 @@ use http::StatusCode;
 use super::channel_view::CreateChannel;
 use super::refusal::Refusal;
 use crate::api::{
-    Allow, Answer, AskWorker, CreatePass, Field, Posted, ReadHistory, StreamWishes, WantedHook, create, parameters,
-    problem, since_at,
+    Allow, AskWorker, CreateScopedToken, Field, Posted, ReadHistory, Response, StreamWishes, WantedHook, create,
+    parameters, problem, since_at,
 };
-use crate::auth::tokens::PassId;
+use crate::auth::tokens::ScopedTokenId;
 use crate::base::cursor::Since;
 use crate::base::error_code::ErrorCode;
 use crate::codec::http::{Fields, HttpFault, Limits, Query};
@@ -94,7 +94,7 @@ impl Problem {
     }
 
     /// 404 for a scoped token that does not exist.
-    pub fn no_pass(id: PassId) -> Self {
+    pub fn no_pass(id: ScopedTokenId) -> Self {
         problem::Problem::no_token(id).into()
     }
 
@@ -149,9 +149,9 @@ impl Problem {
     }
 
     /// Encodes the response.
-    pub fn answer(self) -> Answer {
+    pub fn answer(self) -> Response {
         let Problem { status, detail, fields, code } = self;
-        problem::Problem { fields, ..problem::Problem::new(status, detail) }.answer_with_code(code)
+        problem::Problem { fields, ..problem::Problem::new(status, detail) }.into_response_with_code(code)
     }
 }
 
@@ -192,7 +192,7 @@ impl CreateChannel {
     }
 }
 
-impl CreatePass {
+impl CreateScopedToken {
     /// Reads the body of `POST /channels/{id}/tokens`.
     pub fn read(headers: &impl Fields, body: &[u8]) -> Result<Self, Problem> {
         Ok(Self::parse(headers, body)?)

@@ -2,29 +2,29 @@
 
 use bytes::Bytes;
 
+use crate::peer_message::ephemeral::{EphemeralBroadcast, EphemeralUnicast};
 use crate::peer_message::field::Tagged;
-use crate::peer_message::named::{Whisper, Word};
 
-impl Whisper {
+impl EphemeralBroadcast {
     /// Encodes the message.
     pub fn encode(&self) -> Bytes {
         self.to_bytes()
     }
 
     /// Decodes a message. Returns `None` if it is invalid or from a later version.
-    pub fn decode(bytes: Bytes) -> Option<Whisper> {
+    pub fn decode(bytes: Bytes) -> Option<EphemeralBroadcast> {
         Self::from_bytes(&bytes)
     }
 }
 
-impl Word {
+impl EphemeralUnicast {
     /// Encodes the message.
     pub fn encode(&self) -> Bytes {
         self.to_bytes()
     }
 
     /// Decodes a message. Returns `None` if it is invalid or from a later version.
-    pub fn decode(bytes: Bytes) -> Option<Word> {
+    pub fn decode(bytes: Bytes) -> Option<EphemeralUnicast> {
         Self::from_bytes(&bytes)
     }
 }

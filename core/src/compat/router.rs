@@ -25,7 +25,7 @@ use crate::codec::message::Kind;
 use crate::codec::meta::MetaRef;
 use crate::effect::{Actions, Effect};
 use crate::model::members::Members;
-use crate::peer_message::{self, Handed, Mail, PeerId, Turns, Wish};
+use crate::peer_message::{self, AssignedMessage, AssignmentRule, LinkMessage, PeerId, Turns};
 use crate::telemetry::metrics::{Counter, Metrics};
 
 /// The data plane of one shard.
@@ -43,7 +43,7 @@ pub struct Router {
     pub asks: Assignments,
     pub outgoing: Outgoing,
     pub inbox: VecDeque<PeerMessage>,
-    pub outbox: VecDeque<(NodeSession, Mail)>,
+    pub outbox: VecDeque<(NodeSession, LinkMessage)>,
     pub metrics: Metrics,
     pub scribe: Encoder,
     pub refused: Vec<(ClientId, Refusal)>,
@@ -73,13 +73,22 @@ macro_rules! forward {
 
 #[allow(missing_docs, clippy::missing_errors_doc)]
 impl Router {
-    pub fn new(here: ShardId, life: NodeSession, config: &Config) -> Self {
+    pub fn new(here: ShardId, node_session: NodeSession, config: &Config) -> Self {
         let config = config.to_engine();
-        let new = || router::Router::new(Membership::new(here, config.shards, life, Members::new()), &config);
-        let router::Router { table: roster, homes, windows, asks, outgoing, outbox, metrics, encoder: scribe, .. } =
-            new();
+        let new = || router::Router::new(Membership::new(here, config.shards, node_session, Members::new()), &config);
+        let router::Router {
+            table: roster,
+            owners: homes,
+            windows,
+            asks,
+            outgoing,
+            outbox,
+            metrics,
+            encoder: scribe,
+            ..
+        } = new();
         Router {
-            life,
+            life: node_session,
             members: Members::new(),
             opened: 0,
             sealed: 0,
@@ -117,7 +126,7 @@ impl Router {
         let engine = &mut *self.engine;
         self.members = engine.membership.replace_members(take(&mut self.members));
         swap(&mut self.roster, &mut engine.table);
-        swap(&mut self.homes, &mut engine.homes);
+        swap(&mut self.homes, &mut engine.owners);
         swap(&mut self.windows, &mut engine.windows);
         swap(&mut self.asks, &mut engine.asks);
         swap(&mut self.outgoing, &mut engine.outgoing);
@@ -141,7 +150,7 @@ impl Router {
         &mut self,
         slot: SlotIndex,
         from: NodeSession,
-        message: impl Fn() -> Mail,
+        message: impl Fn() -> LinkMessage,
         out: &mut Actions,
     ) -> Option<PeerId> {
         self.lend(|engine| engine.relay_to_peers(slot, from, message, out))
@@ -153,19 +162,19 @@ impl Router {
 
     forward! {
         fn flush(out: &mut Actions);
-        fn send_out(slot: SlotIndex, message: impl Fn() -> Mail, source: Option<ConnId>, out: &mut Actions);
+        fn send_out(slot: SlotIndex, message: impl Fn() -> LinkMessage, source: Option<ConnId>, out: &mut Actions);
         fn fan_out(slot: SlotIndex, frames: &Bytes, messages: usize, from: ClientId, back: bool, out: &mut Actions);
         fn land(channel: ChannelId, frames: &Bytes, from: ClientId, back: bool, out: &mut Actions) -> Option<PeerId>;
         fn miss(address: Addressing, out: &mut Actions);
-        fn forward(peer: PeerId, message: Mail, source: Option<ConnId>, out: &mut Actions);
+        fn forward(peer: PeerId, message: LinkMessage, source: Option<ConnId>, out: &mut Actions);
         fn forget(conn: ConnId);
         fn ask_again(out: &mut Actions);
-        fn ask(wish: (ChannelId, Wish), from: ClientId, count: usize, request: (u64, u64), out: &mut Actions);
+        fn ask(wish: (ChannelId, AssignmentRule), from: ClientId, count: usize, request: (u64, u64), out: &mut Actions);
         fn taken(number: u64, epoch: u64, turns: &Turns, out: &mut Actions);
         fn admit(slot: SlotIndex, serial: u64);
         fn dismiss(channel: ChannelId, serial: u64);
         fn deliver(
-            source: (ChannelId, ClientId), epoch: Option<u64>, share: ((NodeSession, ShardId), Vec<Handed>), frames: &Bytes,
+            source: (ChannelId, ClientId), epoch: Option<u64>, share: ((NodeSession, ShardId), Vec<AssignedMessage>), frames: &Bytes,
             out: &mut Actions
         );
     }
@@ -211,16 +220,16 @@ impl Router {
         out: &mut Actions,
     ) {
         for serial in self.lend(|engine| engine.deliver_committed(slot, position, from, frames, out)) {
-            self.inbox.push_back(peer_message::Order::Caught(serial, frames.clone()).into());
+            self.inbox.push_back(peer_message::NodeCommand::Caught(serial, frames.clone()).into());
         }
     }
 
-    pub fn order(&mut self, shard: ShardId, order: Order, out: &mut Actions) {
+    pub fn order(&mut self, shard: ShardId, command: Order, out: &mut Actions) {
         if shard == self.engine.membership.shard() {
-            return self.inbox.push_back(order.into());
+            return self.inbox.push_back(command.into());
         }
         self.metrics.increase(Counter::PeerMessages, 1);
-        out.emit(Effect::Forward { peer: shard, message: order.into() });
+        out.emit(Effect::Forward { peer: shard, message: command.into() });
     }
 
     #[deprecated = "use `refused`"]
@@ -240,8 +249,8 @@ impl Router {
         self.authority().may_decide(now, self.members.epoch())
     }
 
-    pub fn toward(&self, life: NodeSession, shard: ShardId) -> Option<PeerId> {
-        self.membership().toward(life, shard)
+    pub fn toward(&self, node_session: NodeSession, shard: ShardId) -> Option<PeerId> {
+        self.membership().toward(node_session, shard)
     }
 
     pub fn home(&self, channel: ChannelId) -> Option<PeerId> {
@@ -252,7 +261,7 @@ impl Router {
         self.membership().is_owner(channel)
     }
 
-    pub fn next_hop(&self, message: &Mail) -> Option<PeerId> {
+    pub fn next_hop(&self, message: &LinkMessage) -> Option<PeerId> {
         self.membership().next_hop(message)
     }
 
@@ -266,24 +275,27 @@ mod tests {
     use super::*;
     use crate::auth::admission::TokenHash;
     use crate::broker::router::table::Receiver;
-    use crate::codec::encoding::Form;
+    use crate::codec::encoding::Encoding;
     use crate::compat::catalogue::Channel;
     use crate::model::pattern::Routing;
 
     /// A router with one client on a channel, both placed through the public fields.
-    fn with_client(pattern: Routing, form: Form) -> (Router, Sender) {
-        let (shard, life, channel) = (ShardId(0), NodeSession(1), ChannelId::from_bits(1, 4));
-        let mut router = Router::new(shard, life, &Config::default());
+    fn with_client(pattern: Routing, encoding: Encoding) -> (Router, Sender) {
+        let (shard, node_session, channel) = (ShardId(0), NodeSession(1), ChannelId::from_bits(1, 4));
+        let mut router = Router::new(shard, node_session, &Config::default());
         let settings =
             Channel { pattern, client_limit: None, timeout_ms: None, token: TokenHash::of("t"), history: None };
         let (slot, conn) = (router.roster.place(channel, &settings, Time::ZERO), ConnId { index: 4, generation: 0 });
-        router.roster.seat(slot, 9, Receiver { conn, echo: true, form, seated: false, stamp: None });
-        (router, Sender { client: ClientId { life, shard, serial: 9 }, conn, channel, slot, form })
+        router.roster.seat(slot, 9, Receiver { conn, echo: true, form: encoding, seated: false, stamp: None });
+        (
+            router,
+            Sender { client: ClientId { life: node_session, shard, serial: 9 }, conn, channel, slot, form: encoding },
+        )
     }
 
     #[test]
     fn a_batch_stays_open_between_calls_and_reaches_the_subscribers_in_the_public_table() {
-        let ((mut router, sender), mut out) = (with_client(Routing::PubSub, Form::Frames), Actions::new());
+        let ((mut router, sender), mut out) = (with_client(Routing::PubSub, Encoding::Frames), Actions::new());
         for text in [b"a", b"b"] {
             router.take_in(Time::ZERO, &sender, Kind::Text, text, &mut out).unwrap();
         }
@@ -298,7 +310,7 @@ mod tests {
 
     #[test]
     fn refusals_and_messages_to_the_own_shard_appear_in_the_public_fields() {
-        let ((mut router, sender), mut out) = (with_client(Routing::ReqRepl, Form::Held), Actions::new());
+        let ((mut router, sender), mut out) = (with_client(Routing::ReqRepl, Encoding::Held), Actions::new());
         let refusal = router.take_in(Time::ZERO, &sender, Kind::Text, br#"{"type":"request"}"#, &mut out);
         assert_eq!(refusal, Err(Refusal::NoRecipient));
         router.miss(Addressing { slot: None, from: sender.client, to: sender.client, tell: true }, &mut out);

@@ -9,7 +9,7 @@ use super::problem::Problem;
 use crate::api::route::{self, ChannelCall};
 use crate::api::routes::{Guard, PathName, Routes, Row, TABLE};
 use crate::api::{Allow, Cors, HookCall, PusherCall, cors_for};
-use crate::auth::tokens::PassId;
+use crate::auth::tokens::ScopedTokenId;
 use crate::base::id::ChannelId;
 use crate::base::name::ChannelRef;
 use crate::codec::http::{Fields, Head, Target};
@@ -183,7 +183,7 @@ pub enum Call {
     /// `GET /channels/{id}/tokens`.
     ListTokens(ChannelId),
     /// `DELETE /channels/{id}/tokens/{token}`.
-    RevokeToken(ChannelId, PassId),
+    RevokeToken(ChannelId, ScopedTokenId),
     /// `GET /channels/create`, only with `WRS_BROWSER_ONLY`.
     BrowserCreate,
     /// `GET /channels/{id}/delete`, only with `WRS_BROWSER_ONLY`.
@@ -348,7 +348,7 @@ mod tests {
             ("POST", "/channels/D679-05F5/requests", Call::Ask(id())),
             ("POST", "/channels/D679-05F5/tokens", Call::CreateToken(id())),
             ("GET", "/channel/D679-05F5/tokens", Call::ListTokens(id())),
-            ("DELETE", "/channels/D679-05F5/tokens/00000000000000ff", Call::RevokeToken(id(), PassId(255))),
+            ("DELETE", "/channels/D679-05F5/tokens/00000000000000ff", Call::RevokeToken(id(), ScopedTokenId(255))),
             ("DELETE", "/reset", Call::Reset),
             ("GET", "/cluster", Call::Cluster),
             ("POST", "/cluster/join/a.example:4000", join("a.example:4000", false)),
@@ -499,32 +499,32 @@ mod tests {
 
     #[test]
     fn a_request_is_checked_for_every_operation_that_it_performs() {
-        let deeds = |resources, name: &str, path: &str| {
+        let operations = |resources, name: &str, path: &str| {
             let method = method(name);
-            let deeds = guarded_as(&method, path, resources);
-            deeds.iter().map(|(method, path)| format!("{method}:{path}")).collect::<Vec<_>>().join(" ")
+            let operations = guarded_as(&method, path, resources);
+            operations.iter().map(|(method, path)| format!("{method}:{path}")).collect::<Vec<_>>().join(" ")
         };
-        assert_eq!(deeds(PLAIN, "GET", "/metrics"), "GET:/metrics");
-        assert_eq!(deeds(PLAIN, "HEAD", "/"), "HEAD:/ GET:/");
-        assert_eq!(deeds(PLAIN, "POST", "/channels"), "POST:/channels POST:/channel");
-        assert_eq!(deeds(PLAIN, "GET", "/channelss"), "GET:/channelss");
+        assert_eq!(operations(PLAIN, "GET", "/metrics"), "GET:/metrics");
+        assert_eq!(operations(PLAIN, "HEAD", "/"), "HEAD:/ GET:/");
+        assert_eq!(operations(PLAIN, "POST", "/channels"), "POST:/channels POST:/channel");
+        assert_eq!(operations(PLAIN, "GET", "/channelss"), "GET:/channelss");
         assert_eq!(
-            deeds(PLAIN, "GET", "/channels/create"),
+            operations(PLAIN, "GET", "/channels/create"),
             "GET:/channels/create GET:/channel/create",
             "it does not create anything"
         );
         assert_eq!(
-            deeds(BROWSER, "GET", "/channels/create"),
+            operations(BROWSER, "GET", "/channels/create"),
             "GET:/channels/create POST:/channels GET:/channel/create POST:/channel"
         );
         assert_eq!(
-            deeds(BROWSER, "HEAD", "/channels/A-B/delete"),
+            operations(BROWSER, "HEAD", "/channels/A-B/delete"),
             "HEAD:/channels/A-B/delete GET:/channels/A-B/delete DELETE:/channels/A-B \
              HEAD:/channel/A-B/delete GET:/channel/A-B/delete DELETE:/channel/A-B"
         );
-        assert_eq!(deeds(PLAIN, "GET", "/healthz"), "");
-        assert_eq!(deeds(PLAIN, "DELETE", "/readyz"), "");
-        assert_eq!(deeds(PLAIN, "OPTIONS", "*"), "OPTIONS:*");
+        assert_eq!(operations(PLAIN, "GET", "/healthz"), "");
+        assert_eq!(operations(PLAIN, "DELETE", "/readyz"), "");
+        assert_eq!(operations(PLAIN, "OPTIONS", "*"), "OPTIONS:*");
     }
 
     proptest! {
@@ -536,8 +536,8 @@ mod tests {
             let method = method(name);
             let target = Target::parse(&method, path.as_bytes()).unwrap();
             let Ok(call) = BROWSER.call(&method, &target) else { return Ok(()) };
-            let deeds = guarded_as(&method, target.path(), BROWSER);
-            let has = |wanted: &str, path: &str| deeds.iter().any(|(method, given)| *method == wanted && given == path);
+            let operations = guarded_as(&method, target.path(), BROWSER);
+            let has = |wanted: &str, path: &str| operations.iter().any(|(method, given)| *method == wanted && given == path);
             match call {
                 Call::CreateChannel | Call::BrowserCreate => {
                     prop_assert!(has("POST", "/channels") && has("POST", "/channel"));

@@ -6,7 +6,7 @@ use crate::api::{HookView, Progress};
 use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
-use crate::webhook::{self, Ahead, Batch, Delivery, HookId, Key, Mark, RequestOptions, Step, Url};
+use crate::webhook::{self, Ahead, Batch, ConsumerOffset, Delivery, HookId, Key, RequestOptions, Step, Url};
 
 /// A webhook, as the cluster has committed it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -114,16 +114,16 @@ pub fn show_hook(id: HookId, hook: &Hook, progress: &Progress) -> HookView {
 }
 
 #[allow(missing_docs)]
-impl Mark {
+impl ConsumerOffset {
     pub fn start(hook: &Hook) -> Self {
-        Mark::initial(&hook.to_engine())
+        ConsumerOffset::initial(&hook.to_engine())
     }
 }
 
 #[allow(missing_docs)]
 impl Delivery {
-    pub fn new(hook: &Hook, mark: Option<Mark>) -> Self {
-        Delivery::resume(&hook.to_engine(), mark)
+    pub fn new(hook: &Hook, offset: Option<ConsumerOffset>) -> Self {
+        Delivery::resume(&hook.to_engine(), offset)
     }
 
     pub fn reach(&self, hook: &Hook) -> u64 {

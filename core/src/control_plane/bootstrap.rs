@@ -168,8 +168,8 @@ impl Cluster {
     pub(super) fn seeds_in_cluster(&self) -> Vec<NodeAddress> {
         let mut seeds = self.seed_nodes();
         seeds.retain(|(_, who)| {
-            let told = self.links.get(who.life).and_then(|linked| linked.introduction.cluster);
-            told.is_some() || who.cluster.is_some()
+            let announced = self.links.get(who.life).and_then(|linked| linked.introduction.cluster);
+            announced.is_some() || who.cluster.is_some()
         });
         seeds.into_iter().map(|(address, _)| address).collect()
     }
@@ -263,28 +263,28 @@ impl Cluster {
             return;
         }
         self.bootstrap.promise = None;
-        let lives: Vec<NodeSession> = self.links.iter().map(|(life, _)| life).collect();
-        for life in lives {
-            self.post(life, &ControlMessage::Release);
+        let sessions: Vec<NodeSession> = self.links.iter().map(|(session, _)| session).collect();
+        for session in sessions {
+            self.post(session, &ControlMessage::Release);
         }
     }
 
-    pub(super) fn handle_promise_request(&mut self, node: NodeId, life: NodeSession) {
+    pub(super) fn handle_promise_request(&mut self, node: NodeId, session: NodeSession) {
         if self.group.is_some() || self.joining.is_some() {
-            return self.greet(life);
+            return self.greet(session);
         }
         if self.bootstrap.promise_round.is_some() && node < self.me.node {
             self.release_promises();
         }
         let holder = self.bootstrap.promise.as_ref().map(|(holder, _)| *holder);
         match holder.filter(|holder| *holder != node) {
-            Some(holder) => self.post(life, &ControlMessage::Promised(holder)),
+            Some(holder) => self.post(session, &ControlMessage::Promised(holder)),
             None => {
                 // Keep the address that this node keeps dialing, so that it notices when another node takes it over.
                 let seed = self.seed_nodes().into_iter().find(|(_, who)| who.node == node).map(|(address, _)| address);
-                let address = seed.or_else(|| self.links.get(life).map(Link::address));
+                let address = seed.or_else(|| self.links.get(session).map(Link::address));
                 self.bootstrap.promise = Some((node, address));
-                self.post(life, &ControlMessage::Promise);
+                self.post(session, &ControlMessage::Promise);
             }
         }
     }
@@ -306,31 +306,31 @@ impl Cluster {
 
     /// Describes this node's cluster to a linked node outside it. A node that is in no cluster requests or releases the
     /// peer's promise instead.
-    pub(super) fn greet(&mut self, life: NodeSession) {
+    pub(super) fn greet(&mut self, session: NodeSession) {
         if self.me.cluster.is_none() {
             // This repeats a release that may have been lost with an earlier link.
             let message =
                 if self.bootstrap.promise_round.is_some() { ControlMessage::Ask } else { ControlMessage::Release };
-            return self.post(life, &message);
+            return self.post(session, &message);
         }
-        let is_foreign = self.links.get(life).is_some_and(|linked| linked.introduction.cluster != self.me.cluster);
+        let is_foreign = self.links.get(session).is_some_and(|linked| linked.introduction.cluster != self.me.cluster);
         if is_foreign {
             let nodes = u32::try_from(self.members.iter().count()).unwrap_or(u32::MAX);
             let cluster = self.me.cluster.unwrap_or(0);
-            self.post(life, &ControlMessage::Greeting(Greeting { cluster, nodes, channels: self.data_count() }));
+            self.post(session, &ControlMessage::Greeting(Greeting { cluster, nodes, channels: self.data_count() }));
         }
     }
 
     fn greet_all(&mut self) {
-        let lives: Vec<NodeSession> = self.links.iter().map(|(life, _)| life).collect();
-        for life in lives {
-            self.greet(life);
+        let sessions: Vec<NodeSession> = self.links.iter().map(|(session, _)| session).collect();
+        for session in sessions {
+            self.greet(session);
         }
     }
 
     /// Handles the greeting from a node of another cluster. This node may not be in a cluster yet.
-    pub(super) fn handle_greeting(&mut self, life: NodeSession, greeting: &Greeting) {
-        let Some(address) = self.links.get(life).map(|linked| linked.address()) else { return };
+    pub(super) fn handle_greeting(&mut self, session: NodeSession, greeting: &Greeting) {
+        let Some(address) = self.links.get(session).map(|linked| linked.address()) else { return };
         if self.joining.is_some() || self.leaving.is_some() || Some(greeting.cluster) == self.me.cluster {
             return;
         }
@@ -338,7 +338,7 @@ impl Cluster {
             self.release_promises();
             return self.start_join(address, None, false);
         };
-        self.notify_if_recovered(life, greeting.cluster);
+        self.notify_if_recovered(session, greeting.cluster);
         let small = self.data_count() == 0 && self.members.iter().all(|(node, _)| node == self.me.node);
         let theirs_small = greeting.channels == 0 && greeting.nodes <= 1;
         if small && (!theirs_small || own > greeting.cluster) {

@@ -213,9 +213,9 @@ fn two_clusters_with_channels_stay_separate_and_log_it() {
     sim.run_for(millis(40_000));
     assert!(sim.nodes.values().all(|peer| peer.cluster.members().iter().count() == 1));
     assert!(sim.nodes.values().all(|peer| peer.cluster.apart().is_some()));
-    let told =
+    let split_reports =
         |peer: &super::harness::SimNode| peer.reports.iter().filter(|event| event.name() == "clusters-apart").count();
-    assert!(sim.nodes.values().all(|peer| told(peer) == 1));
+    assert!(sim.nodes.values().all(|peer| split_reports(peer) == 1));
     // Once the other cluster is gone, the split is no longer reported.
     sim.kill(b);
     sim.load_balancer = vec![a];

@@ -10,7 +10,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::storage_codec;
 use crate::auth::admission::TokenHash;
-use crate::auth::tokens::{May, Pass, PassId};
+use crate::auth::tokens::{Permissions, ScopedToken, ScopedTokenId};
 use crate::base::id::{ChannelId, NodeSession};
 use crate::model::catalogue::{Command, CreationLimits, Removal};
 pub(crate) use crate::model::channel::{APPS_SINCE, STORAGE_SINCE, UPDATES_SINCE};
@@ -49,13 +49,13 @@ const CREATE_WHOLE: u8 = 24;
 const HOOK_WITH_OPTIONS: u8 = 0x60;
 
 /// The version that introduced scoped tokens.
-pub const PASSES_SINCE: u8 = 2;
+pub const SCOPED_TOKENS_SINCE: u8 = 2;
 /// The version that introduced the key for the leases of work queues.
 pub(crate) const LEASE_KEY_SINCE: u8 = 7;
 
 /// The error for a change that some member cannot read. It can be proposed once all members support the newer version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Unspoken {
+pub struct UnsupportedChange {
     /// The version that introduced the change.
     pub since: u8,
 }
@@ -86,7 +86,7 @@ impl Logged {
             Command::Hook { change, .. } if change.sets_push_options() => TASKS_SINCE,
             Command::Hook { change, .. } if change.sets_options() => STORAGE_SINCE,
             Command::Hook { .. } => hooks::SINCE,
-            Command::Admit { .. } | Command::Revoke { .. } => PASSES_SINCE,
+            Command::Admit { .. } | Command::Revoke { .. } => SCOPED_TOKENS_SINCE,
             Command::RevokeUser { .. } | Command::LiftRevocation { .. } => APPS_SINCE,
             Command::Storage(StorageCommand::LeaseKeyOffered) => LEASE_KEY_SINCE,
             Command::Storage(StorageCommand::Version8Used) => GROUP_FILTERS_SINCE,
@@ -100,16 +100,16 @@ impl Logged {
 ///
 /// # Errors
 /// The change requires a newer version.
-pub(crate) fn encode(logged: &Logged, version: u8) -> Result<Bytes, Unspoken> {
+pub(crate) fn encode(logged: &Logged, version: u8) -> Result<Bytes, UnsupportedChange> {
     let since = logged.since();
     if since > version {
-        return Err(Unspoken { since });
+        return Err(UnsupportedChange { since });
     }
     // The log keeps this buffer, so it is only as large as the creation of a basic channel.
     let mut out = BytesMut::with_capacity(96);
-    let (life, seq) = logged.from.map_or((0, 0), |(life, seq)| (life.0, seq));
+    let (session, seq) = logged.from.map_or((0, 0), |(session, seq)| (session.0, seq));
     out.put_u8(since);
-    out.put_u64_le(life);
+    out.put_u64_le(session);
     out.put_u64_le(seq);
     put_command(&mut out, &logged.command);
     Ok(out.freeze())
@@ -118,11 +118,11 @@ pub(crate) fn encode(logged: &Logged, version: u8) -> Result<Bytes, Unspoken> {
 /// Decodes a log entry. Returns `None` if the bytes are invalid or of an unknown kind.
 pub(crate) fn decode(bytes: &Bytes) -> Option<Logged> {
     let mut reader = Reader::new(bytes.clone());
-    let (version, life, seq) = (reader.u8()?, reader.u64()?, reader.u64()?);
-    let from = match (life, seq) {
+    let (version, session, seq) = (reader.u8()?, reader.u64()?, reader.u64()?);
+    let from = match (session, seq) {
         (0, 0) => None,
         (0, _) | (_, 0) => return None,
-        (life, seq) => Some((NodeSession(life), seq)),
+        (session, seq) => Some((NodeSession(session), seq)),
     };
     let logged = Logged { from, command: read_command(&mut reader, version)? };
     if version != logged.since() {
@@ -181,15 +181,15 @@ fn put_command(out: &mut BytesMut, command: &Command) {
                 hook_options::put_options(out, &hook.options);
             }
         }
-        Command::Admit { channel, pass, at } => {
+        Command::Admit { channel, scoped_token, at } => {
             out.put_u8(ADMIT);
-            put_pass(out, *channel, pass);
+            put_scoped_token(out, *channel, scoped_token);
             out.put_u64_le(*at);
         }
-        Command::Revoke { channel, pass } => {
+        Command::Revoke { channel, scoped_token } => {
             out.put_u8(REVOKE);
             out.put_u128_le(channel.bits());
-            out.put_u64_le(pass.0);
+            out.put_u64_le(scoped_token.0);
         }
         Command::RevokeUser { user, revocation, at } => {
             out.put_u8(REVOKE_USER);
@@ -210,19 +210,19 @@ fn put_command(out: &mut BytesMut, command: &Command) {
             out.put_u8(LEAVE);
             out.put_u64_le(node.0);
         }
-        Command::Node(NodeChange::Live { node, life }) => {
+        Command::Node(NodeChange::Live { node, life: session }) => {
             out.put_u8(LIVE);
             out.put_u64_le(node.0);
-            out.put_u64_le(life.0);
+            out.put_u64_le(session.0);
         }
-        Command::Node(NodeChange::Gone { life, closed }) => {
+        Command::Node(NodeChange::Gone { life: session, closed }) => {
             out.put_u8(GONE);
-            out.put_u64_le(life.0);
+            out.put_u64_le(session.0);
             out.put_u8(u8::from(*closed));
         }
-        Command::Node(NodeChange::Closed(life)) => {
+        Command::Node(NodeChange::Closed(session)) => {
             out.put_u8(CLOSED);
-            out.put_u64_le(life.0);
+            out.put_u64_le(session.0);
         }
     }
 }
@@ -267,10 +267,10 @@ fn read_command(reader: &mut Reader, version: u8) -> Option<Command> {
             Command::Hook { channel, id, change }
         }
         ADMIT => {
-            let (channel, pass) = read_pass(reader)?;
-            Command::Admit { channel, pass, at: reader.u64()? }
+            let (channel, scoped_token) = read_scoped_token(reader)?;
+            Command::Admit { channel, scoped_token, at: reader.u64()? }
         }
-        REVOKE => Command::Revoke { channel: read_id(reader)?, pass: PassId(reader.u64()?) },
+        REVOKE => Command::Revoke { channel: read_id(reader)?, scoped_token: ScopedTokenId(reader.u64()?) },
         REVOKE_USER => {
             let (user, revocation) = read_revocation(reader)?;
             Command::RevokeUser { user, revocation, at: reader.u64()? }
@@ -316,21 +316,21 @@ fn read_user(reader: &mut Reader) -> Option<Arc<str>> {
 }
 
 /// Writes a scoped token.
-pub(super) fn put_pass(out: &mut BytesMut, channel: ChannelId, pass: &Pass) {
+pub(super) fn put_scoped_token(out: &mut BytesMut, channel: ChannelId, scoped_token: &ScopedToken) {
     out.put_u128_le(channel.bits());
-    out.put_u64_le(pass.id.0);
-    out.put_slice(pass.token.as_bytes());
-    out.put_u8(u8::from(pass.may.receive) | u8::from(pass.may.send) << 1);
-    put_option(out, pass.until);
+    out.put_u64_le(scoped_token.id.0);
+    out.put_slice(scoped_token.token.as_bytes());
+    out.put_u8(u8::from(scoped_token.may.receive) | u8::from(scoped_token.may.send) << 1);
+    put_option(out, scoped_token.until);
 }
 
-/// Reads what [`put_pass`] wrote.
-pub(super) fn read_pass(reader: &mut Reader) -> Option<(ChannelId, Pass)> {
-    let (channel, id) = (read_id(reader)?, PassId(reader.u64()?));
+/// Reads what [`put_scoped_token`] wrote.
+pub(super) fn read_scoped_token(reader: &mut Reader) -> Option<(ChannelId, ScopedToken)> {
+    let (channel, id) = (read_id(reader)?, ScopedTokenId(reader.u64()?));
     let token = TokenHash::from_bytes(reader.array()?);
     let rights = reader.u8().filter(|rights| (1..=3).contains(rights))?;
-    let may = May { receive: rights & 1 != 0, send: rights & 2 != 0 };
-    Some((channel, Pass { id, token, may, until: reader.option()? }))
+    let permissions = Permissions { receive: rights & 1 != 0, send: rights & 2 != 0 };
+    Some((channel, ScopedToken { id, token, may: permissions, until: reader.option()? }))
 }
 
 #[cfg(test)]
@@ -354,12 +354,12 @@ pub(super) mod tests {
 
     pub(in crate::control_plane) fn member() -> impl Strategy<Value = Member> {
         (any::<u64>(), address(), 1..=1024u16, any::<u8>(), proptest::option::of(1..u64::MAX)).prop_map(
-            |(incarnation, address, shards, version, life)| Member {
+            |(incarnation, address, shards, version, session)| Member {
                 incarnation,
                 address,
                 shards,
                 version,
-                life: life.map(NodeSession),
+                life: session.map(NodeSession),
             },
         )
     }
@@ -396,12 +396,12 @@ pub(super) mod tests {
         )
     }
 
-    pub(in crate::control_plane) fn pass() -> impl Strategy<Value = Pass> {
+    pub(in crate::control_plane) fn scoped_token() -> impl Strategy<Value = ScopedToken> {
         (any::<u64>(), any::<[u8; 32]>(), 1..=3u8, proptest::option::of(any::<u64>())).prop_map(
-            |(id, token, rights, until)| Pass {
-                id: PassId(id),
+            |(id, token, rights, until)| ScopedToken {
+                id: ScopedTokenId(id),
                 token: TokenHash::from_bytes(token),
-                may: May { receive: rights != 2, send: rights != 1 },
+                may: Permissions { receive: rights != 2, send: rights != 1 },
                 until,
             },
         )
@@ -410,7 +410,7 @@ pub(super) mod tests {
     pub(in crate::control_plane) fn command() -> impl Strategy<Value = Command> {
         let id = || any::<u128>().prop_map(|bits| ChannelId::from_bits(bits, 16));
         let node = || (1..u64::MAX).prop_map(NodeId);
-        let life = || (1..u64::MAX).prop_map(NodeSession);
+        let session = || (1..u64::MAX).prop_map(NodeSession);
         prop_oneof![
             (id(), channel()).prop_map(|(id, channel)| Command::create(id, channel)),
             (id(), any::<bool>()).prop_map(|(id, late)| Command::Delete {
@@ -420,13 +420,18 @@ pub(super) mod tests {
             Just(Command::Reset),
             (id(), any::<u64>(), crate::record::hooks::tests::change())
                 .prop_map(|(channel, hook, change)| Command::Hook { channel, id: HookId(hook), change }),
-            (id(), pass(), any::<u64>()).prop_map(|(channel, pass, at)| Command::Admit { channel, pass, at }),
-            (id(), any::<u64>()).prop_map(|(channel, id)| Command::Revoke { channel, pass: PassId(id) }),
+            (id(), scoped_token(), any::<u64>()).prop_map(|(channel, scoped_token, at)| Command::Admit {
+                channel,
+                scoped_token,
+                at
+            }),
+            (id(), any::<u64>()).prop_map(|(channel, id)| Command::Revoke { channel, scoped_token: ScopedTokenId(id) }),
             (node(), member()).prop_map(|(node, member)| Command::Node(NodeChange::Join { node, member })),
             node().prop_map(|node| Command::Node(NodeChange::Leave(node))),
-            (node(), life()).prop_map(|(node, life)| Command::Node(NodeChange::Live { node, life })),
-            (life(), any::<bool>()).prop_map(|(life, closed)| Command::Node(NodeChange::Gone { life, closed })),
-            life().prop_map(|life| Command::Node(NodeChange::Closed(life))),
+            (node(), session()).prop_map(|(node, session)| Command::Node(NodeChange::Live { node, life: session })),
+            (session(), any::<bool>())
+                .prop_map(|(session, closed)| Command::Node(NodeChange::Gone { life: session, closed })),
+            session().prop_map(|session| Command::Node(NodeChange::Closed(session))),
         ]
     }
 
@@ -437,7 +442,7 @@ pub(super) mod tests {
             from in proptest::option::of((1..u64::MAX, 1..u64::MAX)),
             cut in any::<prop::sample::Index>(),
         ) {
-            let logged = Logged { from: from.map(|(life, seq)| (NodeSession(life), seq)), command };
+            let logged = Logged { from: from.map(|(session, seq)| (NodeSession(session), seq)), command };
             let bytes = encode(&logged, VERSION).unwrap();
             prop_assert_eq!(decode(&bytes), Some(logged));
             prop_assert_eq!(decode(&bytes.slice(..cut.index(bytes.len()))), None);
@@ -526,11 +531,11 @@ pub(super) mod tests {
     #[test]
     fn a_change_that_some_member_cannot_read_is_not_proposed() {
         let logged = Logged { from: None, command: Command::Reset };
-        assert_eq!(encode(&logged, 0), Err(Unspoken { since: 1 }));
+        assert_eq!(encode(&logged, 0), Err(UnsupportedChange { since: 1 }));
         let command = Command::create(ChannelId::from_bits(1, 16), newest());
         let logged = Logged { from: None, command };
         let since = newest().since();
-        assert_eq!(encode(&logged, since - 1), Err(Unspoken { since }));
+        assert_eq!(encode(&logged, since - 1), Err(UnsupportedChange { since }));
         assert_eq!(encode(&logged, VERSION).map(|bytes| bytes[0]), Ok(since));
     }
 }

@@ -20,22 +20,22 @@ const EXTENSIONS_MAX: u8 = 3;
 #[derive(Debug)]
 pub(super) struct Contact {
     elected: Time,
-    nodes: BTreeMap<NodeId, Heard>,
+    nodes: BTreeMap<NodeId, LastContact>,
     /// Whether a majority has been silent for two heartbeats.
     is_lost: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Heard {
+struct LastContact {
     at: Time,
     /// The node is not evicted before this time.
     extended_until: Time,
     extensions: u8,
 }
 
-impl Heard {
+impl LastContact {
     fn new(at: Time) -> Self {
-        Heard { at, extended_until: Time::ZERO, extensions: 0 }
+        LastContact { at, extended_until: Time::ZERO, extensions: 0 }
     }
 }
 
@@ -46,7 +46,8 @@ impl Contact {
 
     /// Whether the node may be evicted for being silent.
     pub(super) fn may_evict(&self, now: Time, node: Option<NodeId>) -> bool {
-        let is_extended = node.and_then(|node| self.nodes.get(&node)).is_some_and(|heard| now < heard.extended_until);
+        let is_extended =
+            node.and_then(|node| self.nodes.get(&node)).is_some_and(|last_contact| now < last_contact.extended_until);
         !(self.is_lost || is_extended) || mutant!(EvictsAfterOwnStall)
     }
 
@@ -54,12 +55,12 @@ impl Contact {
     fn regain(&mut self, until: Time, members: impl Iterator<Item = NodeId>) {
         self.is_lost = false;
         let extend = |node| {
-            let mut heard = self.nodes.get(&node).copied().unwrap_or(Heard::new(self.elected));
-            if heard.extensions < EXTENSIONS_MAX {
-                heard.extended_until = until;
-                heard.extensions += 1;
+            let mut last_contact = self.nodes.get(&node).copied().unwrap_or(LastContact::new(self.elected));
+            if last_contact.extensions < EXTENSIONS_MAX {
+                last_contact.extended_until = until;
+                last_contact.extensions += 1;
             }
-            (node, heard)
+            (node, last_contact)
         };
         self.nodes = members.map(extend).collect();
     }
@@ -74,9 +75,9 @@ impl Cluster {
             return;
         }
         let Some(leadership) = &mut self.leadership else { return };
-        let heard = leadership.contact.nodes.entry(node).or_insert(Heard::new(self.now));
-        heard.at = self.now;
-        heard.extensions = 0;
+        let last_contact = leadership.contact.nodes.entry(node).or_insert(LastContact::new(self.now));
+        last_contact.at = self.now;
+        last_contact.extensions = 0;
         if leadership.contact.is_lost {
             self.check_contact();
         }
@@ -87,7 +88,7 @@ impl Cluster {
         let (Some(group), Some(leadership)) = (&self.group, &mut self.leadership) else { return };
         let (contact, conf) = (&mut leadership.contact, group.raft.conf());
         let is_recent = |node: wrs_raft::NodeId| {
-            let at = contact.nodes.get(&NodeId(node.0)).map_or(contact.elected, |heard| heard.at);
+            let at = contact.nodes.get(&NodeId(node.0)).map_or(contact.elected, |last_contact| last_contact.at);
             Some(node.0 == self.me.node.0 || self.now.since(at) <= self.timeouts.heartbeat * 2)
         };
         if quorum::joint_vote(&conf.voters, &conf.outgoing, is_recent) != VoteResult::Won {

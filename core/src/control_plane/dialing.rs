@@ -14,13 +14,13 @@ impl Cluster {
     pub(super) fn update_expected_links(&mut self) {
         let mut wanted: Vec<(NodeSession, NodeAddress)> = Vec::new();
         for (node, member) in self.members.iter().filter(|(node, _)| *node != self.me.node) {
-            if let Some(life) = member.life {
-                wanted.push((life, member.address.clone()));
+            if let Some(session) = member.life {
+                wanted.push((session, member.address.clone()));
             }
-            if let Some((life, linked)) =
-                self.links.session_of(node).and_then(|life| Some((life, self.links.get(life)?)))
+            if let Some((session, linked)) =
+                self.links.session_of(node).and_then(|session| Some((session, self.links.get(session)?)))
             {
-                wanted.push((life, linked.address()));
+                wanted.push((session, linked.address()));
             } else if let Some(Ok(who)) = self.discovery.found(&member.address).map(|found| &found.who)
                 && who.node == node
             {
@@ -29,8 +29,8 @@ impl Cluster {
         }
         wanted.extend(self.seeds_to_link());
         wanted.extend(self.joining_through());
-        wanted.sort_by_key(|(life, _)| *life);
-        wanted.dedup_by_key(|(life, _)| *life);
+        wanted.sort_by_key(|(session, _)| *session);
+        wanted.dedup_by_key(|(session, _)| *session);
         if wanted != self.expected {
             self.expected.clone_from(&wanted);
             self.output.push_back(Directive::Expect(wanted));
@@ -40,16 +40,16 @@ impl Cluster {
     /// Closes the links to nodes that have been neither members nor expected for a while. Such links only serve to
     /// identify a node, and either side can dial again.
     pub(super) fn close_idle_links(&mut self) {
-        let is_unneeded = |life: &NodeSession, linked: &links::Link| {
-            let expected = self.expected.binary_search_by_key(life, |(wanted, _)| *wanted).is_ok();
+        let is_unneeded = |session: &NodeSession, linked: &links::Link| {
+            let expected = self.expected.binary_search_by_key(session, |(wanted, _)| *wanted).is_ok();
             !expected && self.members.get(linked.introduction.node).is_none()
         };
         let settled = self.group.is_some() && self.joining.is_none();
         let idle: Vec<NodeSession> = self
             .links
             .iter()
-            .filter(|(life, linked)| settled && is_unneeded(life, linked))
-            .map(|(life, _)| life)
+            .filter(|(session, linked)| settled && is_unneeded(session, linked))
+            .map(|(session, _)| session)
             .collect();
         self.idle_links.update(self.now, idle);
         let over: Vec<NodeSession> = self.idle_links.before(self.now - IDLE_LINK_TIMEOUT).collect();

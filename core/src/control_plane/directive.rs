@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::auth::tokens::Pass;
+use crate::auth::tokens::ScopedToken;
 use crate::base::id::{ChannelId, DialId, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::effect::Store;
@@ -53,7 +53,7 @@ pub(crate) enum Directive {
     /// Send a message to the control plane of another node. Drop it if there is no link to that session.
     Post {
         /// The receiving session.
-        life: NodeSession,
+        session: NodeSession,
         /// The message, for the receiver's [`Cluster::heard`](super::Cluster::heard).
         bytes: Bytes,
     },
@@ -85,11 +85,11 @@ pub(crate) enum Directive {
     Introduce(Introduction),
     /// The result of [`Cluster::join`](super::Cluster::join), [`Cluster::remove`](super::Cluster::remove) or
     /// [`Cluster::recover`](super::Cluster::recover).
-    Answer {
+    Response {
         /// The request id.
         ticket: Ticket,
         /// The result.
-        answer: Result<Done, Refused>,
+        result: Result<Done, Refused>,
     },
     /// Call [`Cluster::write_slice`](super::Cluster::write_slice) with the catalogue, after applying every earlier `Apply`.
     Slice,
@@ -130,7 +130,7 @@ pub(crate) struct State {
     /// The channels' webhooks.
     pub(crate) hooks: Vec<(ChannelId, HookId, Hook)>,
     /// The channels' scoped tokens.
-    pub(crate) passes: Vec<(ChannelId, Pass)>,
+    pub(crate) scoped_tokens: Vec<(ChannelId, ScopedToken)>,
     /// By user.
     pub(crate) revocations: BTreeMap<Arc<str>, Revocation>,
     pub(crate) storage: StorageState,

@@ -493,16 +493,16 @@ mod tests {
         let mut random = Random::from_key([1; 32]);
         let log = (FileName::Segment(1), Bytes::from_static(b"x"));
         let why = |files: Vec<(FileName, Bytes)>, random: &mut Random| read(files, random).unwrap_err().to_string();
-        let told = why(vec![log.clone()], &mut random);
-        assert!(told.starts_with("WRS_DATA_DIR: there is a log, but its identity file `node`"), "{told}");
-        let told = why(vec![(FileName::Identity, Bytes::from_static(b"x"))], &mut random);
-        assert!(told.starts_with("WRS_DATA_DIR: the file `node` is damaged; restore a complete backup"), "{told}");
+        let error = why(vec![log.clone()], &mut random);
+        assert!(error.starts_with("WRS_DATA_DIR: there is a log, but its identity file `node`"), "{error}");
+        let error = why(vec![(FileName::Identity, Bytes::from_static(b"x"))], &mut random);
+        assert!(error.starts_with("WRS_DATA_DIR: the file `node` is damaged; restore a complete backup"), "{error}");
         let identity = Identity { node: NodeId(7), incarnation: 8, cluster: 9, first: 0 }.encode();
-        let told = why(vec![(FileName::Identity, identity.clone()), log], &mut random);
-        assert!(told.starts_with("WRS_DATA_DIR: cannot read the log: a segment has no header; restore"), "{told}");
-        let told = why(vec![(FileName::Identity, identity)], &mut random);
-        assert!(told.starts_with("WRS_DATA_DIR: cannot read the log: there are no segments; restore"), "{told}");
-        assert!(told.contains("or start with an empty directory") && told.lines().count() == 1, "{told}");
+        let error = why(vec![(FileName::Identity, identity.clone()), log], &mut random);
+        assert!(error.starts_with("WRS_DATA_DIR: cannot read the log: a segment has no header; restore"), "{error}");
+        let error = why(vec![(FileName::Identity, identity)], &mut random);
+        assert!(error.starts_with("WRS_DATA_DIR: cannot read the log: there are no segments; restore"), "{error}");
+        assert!(error.contains("or start with an empty directory") && error.lines().count() == 1, "{error}");
         let newer = log_error(RecoverError::Version { version: 9 }).to_string();
         assert!(newer.ends_with("run the version of wrs that wrote it"), "{newer}");
     }

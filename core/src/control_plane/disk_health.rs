@@ -177,7 +177,7 @@ impl Cluster {
         let (Some(group), Some(leadership)) = (&self.group, &self.leadership) else { return false };
         let works = |node: NodeId| match self.links.session_of(node) {
             _ if node == self.me.node => self.disk_health.failure.is_none(),
-            Some(life) => leadership.has_healthy_disk(life),
+            Some(session) => leadership.has_healthy_disk(session),
             None => false,
         };
         let vote = |node: wrs_raft::NodeId| Some(works(NodeId(node.0)) && counts(NodeId(node.0)));

@@ -170,13 +170,13 @@ impl Cluster {
 
     /// Sends a best-effort message to a node. Returns false if there is no link to it.
     pub(super) fn post_to(&mut self, node: NodeId, message: &ControlMessage) -> bool {
-        let Some(life) = self.links.session_of(node) else { return false };
-        self.post(life, message);
+        let Some(session) = self.links.session_of(node) else { return false };
+        self.post(session, message);
         true
     }
 
-    pub(super) fn post(&mut self, life: NodeSession, message: &ControlMessage) {
-        self.output.push_back(Directive::Post { life, bytes: super::wire::encode(message) });
+    pub(super) fn post(&mut self, session: NodeSession, message: &ControlMessage) {
+        self.output.push_back(Directive::Post { session, bytes: super::wire::encode(message) });
     }
 
     /// Handles a Raft message from another node.
@@ -211,8 +211,8 @@ impl Cluster {
 
     /// Applies one entry of the log.
     pub(super) fn apply_entry(&mut self, index: u64, payload: &Bytes) {
-        if let Some(life) = handover::decode(payload) {
-            return self.apply_stopping(index, life);
+        if let Some(session) = handover::decode(payload) {
+            return self.apply_stopping(index, session);
         }
         let number = self.base + index;
         let logged = codec::decode(payload);
@@ -221,12 +221,14 @@ impl Cluster {
         }
         let Some(logged) = logged else { return };
         let mut own = None;
-        if let Some((life, seq)) = logged.from {
+        if let Some((session, seq)) = logged.from {
             // Ignore it if its proposer is no longer live, or if it was applied before.
-            if self.members.node_of(life).is_none() || !(self.proposals.is_new(life, seq) || mutant!(AppliesRepeats)) {
+            if self.members.node_of(session).is_none()
+                || !(self.proposals.is_new(session, seq) || mutant!(AppliesRepeats))
+            {
                 return;
             }
-            if life == self.me.life {
+            if session == self.me.life {
                 own = self.proposals.applied(self.now, seq, index);
             }
         }
@@ -296,8 +298,8 @@ impl Cluster {
         let Some(leader) = self.leader.filter(|_| self.proposals.has_unsent() && self.can_send()) else { return };
         let batch = self.proposals.batch();
         if leader == self.me.node {
-            let life = self.me.life;
-            if let Err((changes, why)) = self.append(life, batch) {
+            let session = self.me.life;
+            if let Err((changes, why)) = self.append(session, batch) {
                 self.proposals.refused(&changes, why);
             }
         } else {

@@ -45,12 +45,12 @@ impl Handover {
 }
 
 /// Encodes the log entry. Like all entries that the leader proposes itself, it has no origin in its header.
-fn encode(life: NodeSession) -> Bytes {
+fn encode(session: NodeSession) -> Bytes {
     let mut out = BytesMut::with_capacity(26);
     out.put_u8(SINCE);
     out.put_bytes(0, 16);
     out.put_u8(ENTRY_KIND);
-    out.put_u64_le(life.0);
+    out.put_u64_le(session.0);
     out.freeze()
 }
 
@@ -59,8 +59,8 @@ pub(super) fn decode(entry: &Bytes) -> Option<NodeSession> {
     entry.first().filter(|version| **version == SINCE)?;
     let mut reader = Reader::new(entry.slice(1..));
     let header = (reader.u128()?, reader.u8()?);
-    let life = reader.life().filter(|_| header == (0, ENTRY_KIND))?;
-    reader.end(life)
+    let session = reader.life().filter(|_| header == (0, ENTRY_KIND))?;
+    reader.end(session)
 }
 
 impl Cluster {
@@ -90,33 +90,33 @@ impl Cluster {
     }
 
     /// Whether the other nodes still depend on the copies that this session holds.
-    fn needs_handover(&self, life: NodeSession) -> bool {
+    fn needs_handover(&self, session: NodeSession) -> bool {
         let stopping = self.members.stopping();
-        let has_successor = self.members.lives().any(|other| other != life && !stopping.contains(&other));
-        if !self.may_have_histories() || self.members.node_of(life).is_none() || !has_successor {
+        let has_successor = self.members.lives().any(|other| other != session && !stopping.contains(&other));
+        if !self.may_have_histories() || self.members.node_of(session).is_none() || !has_successor {
             return false;
         }
         let is_replicated = self.handover.replicated == Some(self.members.epoch()) || mutant!(LeavesDuringHandover);
-        self.can_be_marked(life) || !is_replicated && self.config.protocol >= SINCE
+        self.can_be_marked(session) || !is_replicated && self.config.protocol >= SINCE
     }
 
-    fn can_be_marked(&self, life: NodeSession) -> bool {
-        let is_owner = self.members.node_of(life).is_some() && !self.members.stopping().contains(&life);
+    fn can_be_marked(&self, session: NodeSession) -> bool {
+        let is_owner = self.members.node_of(session).is_some() && !self.members.stopping().contains(&session);
         is_owner && self.version() >= SINCE && !mutant!(SkipsHandover)
     }
 
     /// Asks the leader to mark this node as stopping, until it has.
     pub(super) fn tick_handover(&mut self) {
-        let life = self.me.life;
+        let session = self.me.life;
         if !self.handover.is_wanted || self.leaving.is_some() || !self.may_have_histories() {
             return;
         }
         match self.leader {
-            Some(leader) if leader == self.me.node => self.retry_marking(life),
-            Some(leader) if self.can_be_marked(life) && self.now >= self.handover.next_request => {
+            Some(leader) if leader == self.me.node => self.retry_marking(session),
+            Some(leader) if self.can_be_marked(session) && self.now >= self.handover.next_request => {
                 if let Some(leader) = self.links.session_of(leader) {
                     self.handover.next_request = self.now + RETRY_AFTER;
-                    self.output.push_back(Directive::Post { life: leader, bytes: Bytes::from_static(REQUEST) });
+                    self.output.push_back(Directive::Post { session: leader, bytes: Bytes::from_static(REQUEST) });
                 }
             }
             _ => {}
@@ -124,36 +124,36 @@ impl Cluster {
     }
 
     /// As leader: hands over the histories of a node that an operator removes. Returns true when that is done.
-    pub(super) fn hand_over_histories_of(&mut self, life: NodeSession) -> bool {
-        let is_needed = self.needs_handover(life);
+    pub(super) fn hand_over_histories_of(&mut self, session: NodeSession) -> bool {
+        let is_needed = self.needs_handover(session);
         if is_needed {
-            self.retry_marking(life);
+            self.retry_marking(session);
         }
         !is_needed
     }
 
-    fn retry_marking(&mut self, life: NodeSession) {
-        if self.can_be_marked(life) && self.now >= self.handover.next_request {
+    fn retry_marking(&mut self, session: NodeSession) {
+        if self.can_be_marked(session) && self.now >= self.handover.next_request {
             self.handover.next_request = self.now + RETRY_AFTER;
-            self.mark_as_stopping(life);
+            self.mark_as_stopping(session);
         }
     }
 
     /// As leader: logs that a node is stopping. If Raft refuses the entry, the request is repeated.
-    pub(super) fn mark_as_stopping(&mut self, life: NodeSession) {
+    pub(super) fn mark_as_stopping(&mut self, session: NodeSession) {
         if self.is_ready_leader()
-            && self.can_be_marked(life)
+            && self.can_be_marked(session)
             && self.newest_to_append(SINCE).0 >= SINCE
-            && self.step(Input::Propose { ticket: wrs_raft::Ticket(0), payload: encode(life) })
+            && self.step(Input::Propose { ticket: wrs_raft::Ticket(0), payload: encode(session) })
         {
             self.note_appended(SINCE);
         }
     }
 
     /// Applies the log entry at `index`. It may be a duplicate, or its session may have ended since.
-    pub(super) fn apply_stopping(&mut self, index: u64, life: NodeSession) {
-        if self.require_version(SINCE) && self.members.node_of(life).is_some() {
-            let change = NodeChange::Closed(life);
+    pub(super) fn apply_stopping(&mut self, index: u64, session: NodeSession) {
+        if self.require_version(SINCE) && self.members.node_of(session).is_some() {
+            let change = NodeChange::Closed(session);
             self.dispatched = index;
             self.apply_node_change(&change);
             self.output.push_back(Directive::Apply {
@@ -173,8 +173,8 @@ mod tests {
     #[test]
     fn the_stored_entry_keeps_its_bytes() {
         let stored = Bytes::from([&[4][..], &[0; 16], &[18, 8, 7, 6, 5, 4, 3, 2, 1]].concat());
-        let life = NodeSession(0x0102_0304_0506_0708);
-        assert_eq!((encode(life), decode(&stored)), (stored.clone(), Some(life)));
+        let session = NodeSession(0x0102_0304_0506_0708);
+        assert_eq!((encode(session), decode(&stored)), (stored.clone(), Some(session)));
         assert!((0..stored.len()).all(|length| decode(&stored.slice(..length)).is_none()));
     }
 

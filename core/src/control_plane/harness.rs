@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use clock::{local, true_time};
+use clock::{local_time, true_time};
 use disk::Disk;
 pub(super) use disk::DiskMode;
 
@@ -66,7 +66,7 @@ pub(super) struct SimNode {
 enum SimEvent {
     Post { from: usize, to: usize, link: u64, bytes: Bytes },
     Up { link: u64 },
-    Down { node: usize, life: NodeSession },
+    Down { node: usize, session: NodeSession },
     Introduced { node: usize, introduction: Introduction },
     Met { node: usize, dial: DialId, address: NodeAddress },
     Resolved { node: usize, host: String },
@@ -77,7 +77,7 @@ enum SimEvent {
 #[derive(Clone)]
 struct Link {
     ends: [usize; 2],
-    lives: [NodeSession; 2],
+    sessions: [NodeSession; 2],
     up: bool,
 }
 
@@ -285,14 +285,14 @@ impl Sim {
         self.relink();
     }
 
-    pub(super) fn local(&self, n: usize) -> Time {
+    pub(super) fn local_time(&self, n: usize) -> Time {
         let peer = &self.nodes[&n];
-        local(self.now, peer.drift_ppm, peer.offset)
+        local_time(self.now, peer.drift_ppm, peer.offset)
     }
 
     /// Whether a node holds a lease, by its own clock.
     pub(super) fn has_lease(&self, n: usize) -> bool {
-        self.nodes.get(&n).is_some_and(|peer| self.local(n) < peer.lease)
+        self.nodes.get(&n).is_some_and(|peer| self.local_time(n) < peer.lease)
     }
 
     pub(super) fn leader(&self) -> Option<usize> {
@@ -346,7 +346,7 @@ impl Sim {
     }
 
     fn propose(&mut self, n: usize, count: usize, channel: &Channel) -> u64 {
-        let now = self.local(n);
+        let now = self.local_time(n);
         let peer = self.nodes.get_mut(&n).unwrap();
         for _ in 0..count {
             self.last_ticket += 1;
@@ -361,7 +361,7 @@ impl Sim {
 
     /// Deletes every channel.
     pub(super) fn reset(&mut self, n: usize) {
-        let now = self.local(n);
+        let now = self.local_time(n);
         self.last_ticket += 1;
         let ticket = Ticket(self.last_ticket);
         self.nodes.get_mut(&n).unwrap().cluster.propose(now, ShardId(0), ticket, Command::Reset);
@@ -373,7 +373,7 @@ impl Sim {
     }
 
     pub(super) fn with<T>(&mut self, n: usize, act: impl FnOnce(&mut Cluster, Time) -> T) -> T {
-        let now = self.local(n);
+        let now = self.local_time(n);
         let out = act(&mut self.nodes.get_mut(&n).unwrap().cluster, now);
         self.perform(n);
         out
@@ -403,7 +403,7 @@ impl Sim {
     }
 
     fn wake(&mut self, n: usize) {
-        let (now, here) = (self.now, self.local(n));
+        let (now, here) = (self.now, self.local_time(n));
         let peer = self.nodes.get_mut(&n).unwrap();
         let done = peer.applying.iter().filter(|(at, _)| *at <= now).map(|(_, number)| *number).max();
         peer.applying.retain(|(at, _)| *at > now);
@@ -426,8 +426,8 @@ impl Sim {
                     return self.send(millis(20), SimEvent::Post { from, to, link, bytes });
                 }
                 let Some(found) = self.links.get(&link).filter(|link| link.up).cloned() else { return };
-                let life = if found.ends[0] == from { found.lives[0] } else { found.lives[1] };
-                self.with(to, |cluster, now| cluster.heard(now, life, &bytes));
+                let session = if found.ends[0] == from { found.sessions[0] } else { found.sessions[1] };
+                self.with(to, |cluster, now| cluster.heard(now, session, &bytes));
             }
             SimEvent::Up { link } => {
                 let Some(found) = self.links.get_mut(&link) else { return };
@@ -438,20 +438,20 @@ impl Sim {
                         let peer = &self.nodes[&found.ends[there]];
                         (peer.from, peer.introduction.clone())
                     };
-                    let life = found.lives[there];
-                    self.with(found.ends[here], |cluster, now| cluster.link_up(now, life, &introduction, from));
+                    let session = found.sessions[there];
+                    self.with(found.ends[here], |cluster, now| cluster.link_up(now, session, &introduction, from));
                 }
             }
-            SimEvent::Down { node, life } => {
+            SimEvent::Down { node, session } => {
                 if self.nodes.contains_key(&node) {
-                    self.with(node, |cluster, now| cluster.link_down(now, life));
+                    self.with(node, |cluster, now| cluster.link_down(now, session));
                 }
             }
             SimEvent::Introduced { node, introduction } => {
-                let life = introduction.life;
-                let linked = |link: &Link| link.up && link.ends.contains(&node) && link.lives.contains(&life);
+                let session = introduction.life;
+                let linked = |link: &Link| link.up && link.ends.contains(&node) && link.sessions.contains(&session);
                 if self.links.values().any(linked) {
-                    self.with(node, |cluster, now| cluster.link_told(now, life, &introduction));
+                    self.with(node, |cluster, now| cluster.link_told(now, session, &introduction));
                 }
             }
             SimEvent::Met { node, dial, address } => self.meet(node, dial, &address),
@@ -474,9 +474,10 @@ impl Sim {
         let mut gone = Vec::new();
         for (id, link) in &self.links {
             let [a, b] = link.ends;
-            let same =
-                |n: usize, life: NodeSession| self.nodes.get(&n).is_some_and(|peer| peer.introduction.life == life);
-            if !(self.can_reach(a, b) && same(a, link.lives[0]) && same(b, link.lives[1]) && self.expects(a, b)) {
+            let same = |n: usize, session: NodeSession| {
+                self.nodes.get(&n).is_some_and(|peer| peer.introduction.life == session)
+            };
+            if !(self.can_reach(a, b) && same(a, link.sessions[0]) && same(b, link.sessions[1]) && self.expects(a, b)) {
                 gone.push(*id);
             }
         }
@@ -485,7 +486,7 @@ impl Sim {
             if link.up {
                 for (here, there) in [(0, 1), (1, 0)] {
                     let delay = Duration::from_micros(200 + self.random.below(2_000));
-                    self.send(delay, SimEvent::Down { node: link.ends[here], life: link.lives[there] });
+                    self.send(delay, SimEvent::Down { node: link.ends[here], session: link.sessions[there] });
                 }
             }
         }
@@ -495,8 +496,8 @@ impl Sim {
                 let linked = self.links.values().any(|link| link.ends == [*a, *b]);
                 if !linked && self.can_reach(*a, *b) && self.expects(*a, *b) {
                     self.serial += 1;
-                    let lives = [self.nodes[a].introduction.life, self.nodes[b].introduction.life];
-                    self.links.insert(self.serial, Link { ends: [*a, *b], lives, up: false });
+                    let sessions = [self.nodes[a].introduction.life, self.nodes[b].introduction.life];
+                    self.links.insert(self.serial, Link { ends: [*a, *b], sessions, up: false });
                     let (link, delay) = (self.serial, millis(3 + self.random.below(10)));
                     self.send(delay, SimEvent::Up { link });
                 }
@@ -512,8 +513,8 @@ impl Sim {
     /// Whether either node wants a link to the other.
     fn expects(&self, a: usize, b: usize) -> bool {
         let wants = |a: usize, b: usize| {
-            let (life, expected) = (self.nodes[&b].introduction.life, &self.nodes[&a].expected);
-            expected.iter().any(|(wanted, address)| *wanted == life && self.node_at(address) == Some(b))
+            let (session, expected) = (self.nodes[&b].introduction.life, &self.nodes[&a].expected);
+            expected.iter().any(|(wanted, address)| *wanted == session && self.node_at(address) == Some(b))
         };
         wants(a, b) || wants(b, a) || self.met.contains(&(a.min(b), a.max(b)))
     }
@@ -528,8 +529,8 @@ impl Sim {
             .iter()
             .find(|directive| matches!(directive, super::Directive::Undecodable(_)));
         assert!(dropped.is_none(), "node {n} reports {dropped:?}");
-        while let Some(deed) = self.nodes.get_mut(&n).unwrap().cluster.next_deed() {
-            relink |= self.execute(n, deed);
+        while let Some(directive) = self.nodes.get_mut(&n).unwrap().cluster.next_deed() {
+            relink |= self.execute(n, directive);
         }
         let now = self.now;
         let paused = self.is_paused(n);
@@ -541,14 +542,14 @@ impl Sim {
         }
     }
 
-    fn execute(&mut self, n: usize, deed: Deed) -> bool {
-        if self.trace && !matches!(deed, Deed::Post { .. } | Deed::Lease(_)) {
-            println!("{:?} node {n}: {deed:?}", self.now);
+    fn execute(&mut self, n: usize, directive: Deed) -> bool {
+        if self.trace && !matches!(directive, Deed::Post { .. } | Deed::Lease(_)) {
+            println!("{:?} node {n}: {directive:?}", self.now);
         }
-        match deed {
+        match directive {
             Deed::Apply { number, command, own } => self.apply(n, number, command, own),
             Deed::Settle { ticket, outcome, .. } => self.settle(n, ticket.0, outcome),
-            Deed::Post { life, bytes } => self.post(n, life, bytes),
+            Deed::Post { life: session, bytes } => self.post(n, session, bytes),
             Deed::Lease(until) => self.nodes.get_mut(&n).unwrap().lease = until,
             Deed::Expect(list) => {
                 self.nodes.get_mut(&n).unwrap().expected = list;
@@ -564,14 +565,14 @@ impl Sim {
             }
             Deed::Life(_) | Deed::Disk(_) => {}
             Deed::Out => {
-                let now = self.local(n);
+                let now = self.local_time(n);
                 let peer = self.nodes.get_mut(&n).unwrap();
                 peer.ended_sessions += 1;
                 peer.closed_sessions += 1;
                 peer.cluster.fallen(now, peer.closed_sessions);
             }
-            Deed::Answer { ticket, answer } => {
-                let twice = self.nodes.get_mut(&n).unwrap().responses.insert(ticket.0, answer);
+            Deed::Answer { ticket, answer: result } => {
+                let twice = self.nodes.get_mut(&n).unwrap().responses.insert(ticket.0, result);
                 assert!(twice.is_none(), "duplicate response");
             }
             Deed::Fail(why) => {
@@ -581,9 +582,9 @@ impl Sim {
             }
             Deed::Report(event) => self.nodes.get_mut(&n).unwrap().reports.push(event),
             Deed::Left => self.nodes.get_mut(&n).unwrap().left = true,
-            Deed::HangUp(life) => {
+            Deed::HangUp(session) => {
                 let nodes = &self.nodes;
-                let of = |other: &usize| nodes.get(other).is_some_and(|peer| peer.introduction.life == life);
+                let of = |other: &usize| nodes.get(other).is_some_and(|peer| peer.introduction.life == session);
                 self.met.retain(|(a, b)| !((*a == n && of(b)) || (*b == n && of(a))));
                 return true;
             }
@@ -610,7 +611,7 @@ impl Sim {
 
     /// Sends a node's updated introduction to the nodes that it is linked with.
     fn send_introduction(&mut self, n: usize, introduction: &Introduction) {
-        let up = |link: &&Link| link.up && link.ends.contains(&n) && link.lives.contains(&introduction.life);
+        let up = |link: &&Link| link.up && link.ends.contains(&n) && link.sessions.contains(&introduction.life);
         let others: Vec<usize> =
             self.links.values().filter(up).flat_map(|link| link.ends).filter(|other| *other != n).collect();
         for node in others {
@@ -618,10 +619,10 @@ impl Sim {
         }
     }
 
-    fn post(&mut self, n: usize, life: NodeSession, bytes: Bytes) {
-        let found = self.links.iter().find_map(|(id, link)| match (link.up, link.ends, link.lives) {
-            (true, [a, b], [_, to]) if a == n && to == life => Some((*id, b)),
-            (true, [a, b], [to, _]) if b == n && to == life => Some((*id, a)),
+    fn post(&mut self, n: usize, session: NodeSession, bytes: Bytes) {
+        let found = self.links.iter().find_map(|(id, link)| match (link.up, link.ends, link.sessions) {
+            (true, [a, b], [_, to]) if a == n && to == session => Some((*id, b)),
+            (true, [a, b], [to, _]) if b == n && to == session => Some((*id, a)),
             _ => None,
         });
         let Some((link, to)) = found else { return };
@@ -638,12 +639,12 @@ impl Sim {
         let index = number - self.nodes[&n].cluster.base;
         let known = self.log.entry((cluster, index)).or_insert_with(|| command.clone());
         assert_eq!(*known, command, "different changes at one log index");
-        if let Command::Node(NodeChange::Gone { life, .. }) = &command {
-            self.ended.insert(*life);
-            self.check_lease_of(*life);
+        if let Command::Node(NodeChange::Gone { life: session, .. }) = &command {
+            self.ended.insert(*session);
+            self.check_lease_of(*session);
         }
-        if let Command::Node(NodeChange::Closed(life)) = &command {
-            let has_session = |peer: &SimNode| peer.cluster.life() == *life;
+        if let Command::Node(NodeChange::Closed(session)) = &command {
+            let has_session = |peer: &SimNode| peer.cluster.life() == *session;
             assert!(!self.nodes.values().any(has_session), "a session was closed before its node noticed");
         }
         if let Command::Create { id, .. } = &command {
@@ -654,7 +655,7 @@ impl Sim {
             assert_eq!(self.proposed.get(&ticket.0), id, "the ticket belongs to another change");
         }
         let (now, delay) = (self.now, Duration::from_micros(self.random.below(3_000)));
-        let here = self.local(n);
+        let here = self.local_time(n);
         let slow = self.random.below(3) == 0;
         let peer = self.nodes.get_mut(&n).unwrap();
         assert!(number > peer.number, "change numbers must increase");
@@ -781,15 +782,15 @@ impl Sim {
     }
 
     fn restore(&mut self, n: usize, state: State) {
-        let here = self.local(n);
+        let here = self.local_time(n);
         let peer = self.nodes.get_mut(&n).unwrap();
         peer.catalogue = Catalogue::new();
         for (id, channel) in state.channels {
             assert!(!self.rejected.contains(&id), "a rejected change was applied");
             peer.catalogue.apply(here, &Command::Create { id, channel }, |_, _| ());
         }
-        for (channel, pass) in state.passes {
-            peer.catalogue.apply(here, &Command::Admit { channel, pass, at: 0 }, |_, _| ());
+        for (channel, scoped_token) in state.passes {
+            peer.catalogue.apply(here, &Command::Admit { channel, pass: scoped_token, at: 0 }, |_, _| ());
         }
         peer.applying.clear();
         peer.number = state.number;

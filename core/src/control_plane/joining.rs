@@ -64,7 +64,7 @@ pub(super) struct Removing {
 }
 
 impl Cluster {
-    /// Handles an operator's request to join the cluster of the node at `address`. The result is a [`Directive::Answer`].
+    /// Handles an operator's request to join the cluster of the node at `address`. The result is a [`Directive::Response`].
     pub fn join(&mut self, now: Time, ticket: Ticket, address: NodeAddress, force: bool) {
         self.advance(now);
         let others = self.members.iter().any(|(node, _)| node != self.me.node);
@@ -88,8 +88,8 @@ impl Cluster {
         }
     }
 
-    pub(super) fn respond(&mut self, ticket: Ticket, answer: Result<Done, Refused>) {
-        self.output.push_back(Directive::Answer { ticket, answer });
+    pub(super) fn respond(&mut self, ticket: Ticket, result: Result<Done, Refused>) {
+        self.output.push_back(Directive::Response { ticket, result });
     }
 
     pub(super) fn start_join(&mut self, address: NodeAddress, ticket: Option<Ticket>, force: bool) {
@@ -246,16 +246,16 @@ impl Cluster {
         }
     }
 
-    fn finish_join(&mut self, answer: Result<Done, Refused>) {
+    fn finish_join(&mut self, result: Result<Done, Refused>) {
         let Some(joining) = self.joining.take() else { return };
-        if answer.is_err() {
+        if result.is_err() {
             self.next_join_attempt = self.now + JOIN_BACKOFF;
         }
         if joining.ticket.is_none() {
-            self.bootstrap.seeds.refused = answer.as_ref().err().map(|why| (joining.address, why.clone()));
+            self.bootstrap.seeds.refused = result.as_ref().err().map(|why| (joining.address, why.clone()));
         }
         if let Some(ticket) = joining.ticket {
-            self.respond(ticket, answer);
+            self.respond(ticket, result);
         }
         self.tick_soon();
     }
@@ -343,7 +343,7 @@ impl Cluster {
 
     // Removing others.
 
-    /// Handles an operator's request to remove `node`. The result is a [`Directive::Answer`].
+    /// Handles an operator's request to remove `node`. The result is a [`Directive::Response`].
     pub fn remove(&mut self, now: Time, ticket: Ticket, node: NodeId) {
         self.advance(now);
         if self.is_removed(node) {
@@ -450,11 +450,11 @@ impl Cluster {
     /// Whether any remaining node must be notified that this one is leaving. Other leaving nodes count only with a data
     /// directory, because the leader must first log that they are offline.
     pub(super) fn has_remaining_peer(&self) -> bool {
-        let lost = |life: NodeSession| self.unlinked.before(self.now - GONE_AFTER).any(|other| other == life);
+        let lost = |session: NodeSession| self.unlinked.before(self.now - GONE_AFTER).any(|other| other == session);
         self.members.iter().filter(|(node, _)| *node != self.me.node).any(|(node, member)| {
             let leaves = !self.has_data_dir() && self.leavers.contains_key(&node);
             let linked = self.links.session_of(node).is_some();
-            !leaves && (linked || member.life.is_some_and(|life| !lost(life)))
+            !leaves && (linked || member.life.is_some_and(|session| !lost(session)))
         })
     }
 

@@ -14,46 +14,50 @@ const UNREACHABLE_AFTER: Duration = Duration::from_secs(2);
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Cluster {
-    pub(super) fn handle_message(&mut self, life: NodeSession, message: ControlMessage) {
-        let Some(node) = self.links.node_of(life) else { return };
+    pub(super) fn handle_message(&mut self, session: NodeSession, message: ControlMessage) {
+        let Some(node) = self.links.node_of(session) else { return };
         match message {
             ControlMessage::Raft(bytes) => self.handle_raft(node, &bytes),
-            ControlMessage::Alive { round, applied, linked } => self.handle_alive(node, life, round, applied, linked),
-            ControlMessage::Lease { round, length } => self.lease.extend(life, round, length.min(self.timeouts.lease)),
+            ControlMessage::Alive { round, applied, linked } => {
+                self.handle_alive(node, session, round, applied, linked)
+            }
+            ControlMessage::Lease { round, length } => {
+                self.lease.extend(session, round, length.min(self.timeouts.lease))
+            }
             ControlMessage::Everywhere(number) => self.proposals.confirm(number),
             ControlMessage::Propose(changes) => {
-                if let Err((changes, why)) = self.append(life, changes) {
-                    self.post(life, &ControlMessage::Refused { changes, why });
+                if let Err((changes, why)) = self.append(session, changes) {
+                    self.post(session, &ControlMessage::Refused { changes, why });
                 }
             }
             ControlMessage::Refused { changes, why } => self.proposals.refused(&changes, why),
             ControlMessage::Complaint(about) => {
                 if let Some(leadership) = &mut self.leadership {
-                    match about == life {
-                        true => leadership.report_disk_failure(life),
-                        false => leadership.report_unreachable(self.now, life, about),
+                    match about == session {
+                        true => leadership.report_disk_failure(session),
+                        false => leadership.report_unreachable(self.now, session, about),
                     }
                 }
             }
             ControlMessage::Part { message, part } => self.handle_snapshot_part(node, &message, &part),
-            ControlMessage::Greeting(greeting) => self.handle_greeting(life, &greeting),
-            ControlMessage::Join { asker, request } => self.handle_join(life, asker, request),
+            ControlMessage::Greeting(greeting) => self.handle_greeting(session, &greeting),
+            ControlMessage::Join { asker, request } => self.handle_join(session, asker, request),
             ControlMessage::Joined { asker, node, cluster, members } => {
                 self.handle_joined(asker, node, cluster, members);
             }
             ControlMessage::JoinRefused { asker, why } => self.handle_join_refused(asker, why),
-            ControlMessage::Leaving { returns } => self.handle_leaving(node, life, returns),
+            ControlMessage::Leaving { returns } => self.handle_leaving(node, session, returns),
             ControlMessage::Remove(node) => self.handle_remove(node),
             ControlMessage::Farewell { member } => self.handle_farewell(member),
-            ControlMessage::Ask => self.handle_promise_request(node, life),
+            ControlMessage::Ask => self.handle_promise_request(node, session),
             ControlMessage::Promise => self.handle_promise(node),
             // Nothing to do: this node repeats its request after the holder has released the promise.
             ControlMessage::Promised(_) => {}
             ControlMessage::Release => self.handle_release(node),
             ControlMessage::Survey { cluster, term, index } => {
-                self.handle_log_report(life, node, (cluster, term, index))
+                self.handle_log_report(session, node, (cluster, term, index))
             }
-            ControlMessage::Reborn { cluster, into } => self.handle_recovered(life, cluster, into),
+            ControlMessage::Reborn { cluster, into } => self.handle_recovered(session, cluster, into),
         }
     }
 
@@ -68,14 +72,14 @@ impl Cluster {
         if self.is_closing_clients() || self.now < self.next_heartbeat && !has_changed {
             return;
         }
-        let Some(life) = self.links.session_of(leader) else { return };
-        let round = self.lease.request(self.now, life);
+        let Some(session) = self.links.session_of(leader) else { return };
+        let round = self.lease.request(self.now, session);
         let may_serve = self.are_shards_known() && self.leaving.is_none() && !self.handover.is_wanted();
         let linked = may_serve && self.is_linked_with_all();
         if self.disk_health.failure().is_some() {
-            self.post(life, &ControlMessage::Complaint(self.me.life));
+            self.post(session, &ControlMessage::Complaint(self.me.life));
         }
-        self.post(life, &ControlMessage::Alive { round, applied, linked });
+        self.post(session, &ControlMessage::Alive { round, applied, linked });
         self.applied_reported = applied;
         let half = self.timeouts.heartbeat / 2;
         let nanos = u64::try_from(half.as_nanos()).unwrap_or(u64::MAX);
@@ -95,7 +99,7 @@ impl Cluster {
         self.members
             .iter()
             .filter(|(node, member)| *node != self.me.node && member.life.is_some())
-            .all(|(_, member)| member.life.is_some_and(|life| self.links.get(life).is_some()))
+            .all(|(_, member)| member.life.is_some_and(|session| self.links.get(session).is_some()))
     }
 
     /// Reports to the leader the live nodes that this node cannot reach.
@@ -123,7 +127,7 @@ impl Cluster {
         self.leadership.as_ref().is_some_and(|leadership| applied >= leadership.start)
     }
 
-    fn handle_alive(&mut self, node: NodeId, life: NodeSession, round: u64, applied: u64, linked: bool) {
+    fn handle_alive(&mut self, node: NodeId, session: NodeSession, round: u64, applied: u64, linked: bool) {
         if !self.is_ready_leader() {
             return;
         }
@@ -131,40 +135,40 @@ impl Cluster {
         let own = own.map(|until| crate::base::time::Time::from_nanos(until.as_nanos()));
         let commit = self.group.as_ref().map_or(0, |group| group.raft.log().committed());
         // A node with a failing disk gets no lease if the nodes with healthy disks form a majority.
-        let disk_fails = self.leadership.as_mut().is_some_and(|leadership| leadership.take_disk_report(life));
+        let disk_fails = self.leadership.as_mut().is_some_and(|leadership| leadership.take_disk_report(session));
         let deny_lease = disk_fails && self.has_healthy_majority(|_| true);
         let Some(leadership) = &mut self.leadership else { return };
-        if self.members.node_of(life) == Some(node) {
-            let is_unchanged = leadership.applied(life) == Some(applied);
+        if self.members.node_of(session) == Some(node) {
+            let is_unchanged = leadership.applied(session) == Some(applied);
             let everywhere = leadership.confirmed();
             if deny_lease {
-                leadership.record_applied(life, applied, &self.timeouts);
-            } else if let Some(length) = leadership.renew(self.now, life, applied, own, &self.timeouts) {
-                self.post(life, &ControlMessage::Lease { round, length });
+                leadership.record_applied(session, applied, &self.timeouts);
+            } else if let Some(length) = leadership.renew(self.now, session, applied, own, &self.timeouts) {
+                self.post(session, &ControlMessage::Lease { round, length });
             }
             if is_unchanged && everywhere > 0 {
                 // The applied index has not advanced, so the last confirmation may have been lost. Repeat it.
-                self.post(life, &ControlMessage::Everywhere(everywhere));
+                self.post(session, &ControlMessage::Everywhere(everywhere));
             }
             return;
         }
-        if self.members.lingering().any(|ended| ended == life) && !mutant!(TakesOldLifeForNew) {
+        if self.members.lingering().any(|ended| ended == session) && !mutant!(TakesOldLifeForNew) {
             // The node does not know yet that its session has ended, so it still has its clients.
             return;
         }
         self.end_lingering_of(node);
-        self.cancel_departure(node, life);
+        self.cancel_departure(node, session);
         let Some(member) = self.members.get(node).filter(|_| !self.is_departing(node)) else { return };
         let Some(leadership) = &mut self.leadership else { return };
         let ends = member.life.filter(|old| leadership.end_now(*old, &self.timeouts));
         let begins =
-            !deny_lease && member.life.is_none() && linked && leadership.request_live(node, life, applied, commit);
+            !deny_lease && member.life.is_none() && linked && leadership.request_live(node, session, applied, commit);
         if let Some(old) = ends {
             // The node uses a new session, so it has closed the clients of the old one.
             self.propose_node(NodeChange::Gone { life: old, closed: true });
         }
         if begins {
-            self.propose_node(NodeChange::Live { node, life });
+            self.propose_node(NodeChange::Live { node, life: session });
         }
     }
 
@@ -178,17 +182,17 @@ impl Cluster {
         let Some(leadership) = &mut self.leadership else { return };
         let Some(everywhere) = leadership.advance_confirmed(own, self.me.life, self.members.lives()) else { return };
         self.proposals.confirm(everywhere);
-        let lives: Vec<NodeSession> = self.members.lives().filter(|life| *life != self.me.life).collect();
-        for life in lives {
-            if self.links.get(life).is_some() {
-                self.post(life, &ControlMessage::Everywhere(everywhere));
+        let sessions: Vec<NodeSession> = self.members.lives().filter(|session| *session != self.me.life).collect();
+        for session in sessions {
+            if self.links.get(session).is_some() {
+                self.post(session, &ControlMessage::Everywhere(everywhere));
             }
         }
     }
 
     /// Proposes the leader itself as a member and as live, unless it already is.
     fn propose_self(&mut self) {
-        let (node, life) = (self.me.node, self.me.life);
+        let (node, session) = (self.me.node, self.me.life);
         if self.is_closing_clients() {
             return;
         }
@@ -202,7 +206,7 @@ impl Cluster {
             None => (false, None),
         };
         let Some(leadership) = &mut self.leadership else { return };
-        if self.leaving.is_some() || !leadership.claim_own_session(life) {
+        if self.leaving.is_some() || !leadership.claim_own_session(session) {
             return;
         }
         if !joined {
@@ -212,7 +216,7 @@ impl Cluster {
         if let Some(old) = old {
             self.propose_node(NodeChange::Gone { life: old, closed: true });
         }
-        self.propose_node(NodeChange::Live { node, life });
+        self.propose_node(NodeChange::Live { node, life: session });
     }
 
     /// Whether an entry of the member table is up to date for this node.
@@ -252,21 +256,21 @@ impl Cluster {
         self.check_contact();
         let (now, timeouts, own) = (self.now, self.timeouts, self.me.life);
         let Some(leadership) = &mut self.leadership else { return };
-        if let Some(life) = leadership.pick_partitioned(
+        if let Some(session) = leadership.pick_partitioned(
             now,
             own,
-            |life| self.links.get(life).is_some(),
-            |life| self.members.node_of(life),
+            |session| self.links.get(session).is_some(),
+            |session| self.members.node_of(session),
         ) {
-            leadership.stop_renewing(life, &timeouts);
+            leadership.stop_renewing(session, &timeouts);
         }
-        let is_evictable = |life: &NodeSession| {
-            leadership.is_revoked(*life) || leadership.contact.may_evict(now, self.members.node_of(*life))
+        let is_evictable = |session: &NodeSession| {
+            leadership.is_revoked(*session) || leadership.contact.may_evict(now, self.members.node_of(*session))
         };
-        let lives = self.members.lives().filter(|life| *life != own).filter(is_evictable);
-        let lives: Vec<_> = lives.map(|life| (life, self.links.get(life).is_some())).collect();
-        for life in leadership.take_expired(now, lives.into_iter(), &timeouts) {
-            self.propose_node(NodeChange::Gone { life, closed: false });
+        let sessions = self.members.lives().filter(|session| *session != own).filter(is_evictable);
+        let sessions: Vec<_> = sessions.map(|session| (session, self.links.get(session).is_some())).collect();
+        for session in leadership.take_expired(now, sessions.into_iter(), &timeouts) {
+            self.propose_node(NodeChange::Gone { life: session, closed: false });
         }
         self.next_tick = self.next_tick.min(now + TICK_INTERVAL);
         self.tick_membership();

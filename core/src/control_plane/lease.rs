@@ -167,7 +167,7 @@ pub(super) struct Leadership {
     was_transferred: bool,
     /// Whether this leader has held a lease of its own.
     pub(super) had_lease: bool,
-    lives: BTreeMap<NodeSession, LeaseRecord>,
+    sessions: BTreeMap<NodeSession, LeaseRecord>,
     /// Nodes that want to become live, each with its session and the index that it must apply first.
     applicants: BTreeMap<NodeId, (NodeSession, u64)>,
     /// Sessions that have been proposed as live.
@@ -198,7 +198,7 @@ impl Leadership {
             start,
             was_transferred,
             had_lease: false,
-            lives: BTreeMap::new(),
+            sessions: BTreeMap::new(),
             applicants: BTreeMap::new(),
             proposed: BTreeSet::new(),
             unreachable: BTreeMap::new(),
@@ -212,9 +212,9 @@ impl Leadership {
         }
     }
 
-    fn record(&mut self, life: NodeSession, timeouts: &Timeouts) -> &mut LeaseRecord {
+    fn record(&mut self, session: NodeSession, timeouts: &Timeouts) -> &mut LeaseRecord {
         let until = if self.was_transferred { self.since + Timeouts::margin(timeouts.lease) } else { self.since };
-        self.lives.entry(life).or_insert(LeaseRecord { until, applied: 0, is_revoked: false, is_ending: false })
+        self.sessions.entry(session).or_insert(LeaseRecord { until, applied: 0, is_revoked: false, is_ending: false })
     }
 
     /// Handles a lease request from a live node. Returns the length of the lease, measured from the request, or `None`
@@ -223,13 +223,13 @@ impl Leadership {
     pub(super) fn renew(
         &mut self,
         now: Time,
-        life: NodeSession,
+        session: NodeSession,
         applied: u64,
         own: Option<Time>,
         timeouts: &Timeouts,
     ) -> Option<Duration> {
         let length = timeouts.lease.min(own.unwrap_or(now).since(now));
-        let record = self.record_applied(life, applied, timeouts);
+        let record = self.record_applied(session, applied, timeouts);
         if record.is_revoked {
             return None;
         }
@@ -239,50 +239,55 @@ impl Leadership {
     }
 
     /// Records the applied index of a live node.
-    pub(super) fn record_applied(&mut self, life: NodeSession, applied: u64, timeouts: &Timeouts) -> &mut LeaseRecord {
-        let record = self.record(life, timeouts);
+    pub(super) fn record_applied(
+        &mut self,
+        session: NodeSession,
+        applied: u64,
+        timeouts: &Timeouts,
+    ) -> &mut LeaseRecord {
+        let record = self.record(session, timeouts);
         record.applied = record.applied.max(applied);
         record
     }
 
     /// Records that a node's disk is failing. The report applies to the node's next `Alive`.
-    pub(super) fn report_disk_failure(&mut self, life: NodeSession) {
-        self.failing_disks.insert(life, true);
+    pub(super) fn report_disk_failure(&mut self, session: NodeSession) {
+        self.failing_disks.insert(session, true);
     }
 
     /// Handles an `Alive`. Returns whether the node reported a failing disk just before it.
-    pub(super) fn take_disk_report(&mut self, life: NodeSession) -> bool {
-        let was_reported = self.failing_disks.get_mut(&life).is_some_and(std::mem::take);
+    pub(super) fn take_disk_report(&mut self, session: NodeSession) -> bool {
+        let was_reported = self.failing_disks.get_mut(&session).is_some_and(std::mem::take);
         if !was_reported {
-            self.failing_disks.remove(&life);
+            self.failing_disks.remove(&session);
         }
         was_reported
     }
 
     /// Whether a node's disk is healthy, according to its reports.
-    pub(super) fn has_healthy_disk(&self, life: NodeSession) -> bool {
-        !self.failing_disks.contains_key(&life)
+    pub(super) fn has_healthy_disk(&self, session: NodeSession) -> bool {
+        !self.failing_disks.contains_key(&session)
     }
 
     /// Returns the applied index that a live node last reported.
-    pub(super) fn applied(&self, life: NodeSession) -> Option<u64> {
-        self.lives.get(&life).map(|record| record.applied)
+    pub(super) fn applied(&self, session: NodeSession) -> Option<u64> {
+        self.sessions.get(&session).map(|record| record.applied)
     }
 
     /// Handles a node's request to become live under a new session. Returns whether to propose that now. The node must
     /// first apply everything that was committed at its first request, so that it notices if this session has already
     /// been ended.
-    pub(super) fn request_live(&mut self, node: NodeId, life: NodeSession, applied: u64, commit: u64) -> bool {
-        let ask = self.applicants.entry(node).or_insert((life, commit));
-        if ask.0 != life {
-            *ask = (life, commit);
+    pub(super) fn request_live(&mut self, node: NodeId, session: NodeSession, applied: u64, commit: u64) -> bool {
+        let ask = self.applicants.entry(node).or_insert((session, commit));
+        if ask.0 != session {
+            *ask = (session, commit);
         }
-        applied >= ask.1 && self.proposed.insert(life)
+        applied >= ask.1 && self.proposed.insert(session)
     }
 
     /// Returns whether to propose the leader's own session as live. Returns true once per session.
-    pub(super) fn claim_own_session(&mut self, life: NodeSession) -> bool {
-        self.proposed.insert(life)
+    pub(super) fn claim_own_session(&mut self, session: NodeSession) -> bool {
+        self.proposed.insert(session)
     }
 
     /// Starts tracking a session that has become live.
@@ -290,67 +295,67 @@ impl Leadership {
         &mut self,
         now: Time,
         node: NodeId,
-        life: NodeSession,
+        session: NodeSession,
         applied: u64,
         timeouts: &Timeouts,
     ) {
         self.applicants.remove(&node);
-        self.proposed.remove(&life);
+        self.proposed.remove(&session);
         // The session has no lease yet, so allow it time to request one.
         let until = now + Timeouts::margin(timeouts.lease);
-        self.lives.insert(life, LeaseRecord { until, applied, is_revoked: false, is_ending: false });
+        self.sessions.insert(session, LeaseRecord { until, applied, is_revoked: false, is_ending: false });
     }
 
     /// Stops tracking a session that has ended.
-    pub(super) fn remove_session(&mut self, node: Option<NodeId>, life: NodeSession) {
-        self.lives.remove(&life);
-        self.failing_disks.remove(&life);
-        self.unreachable.retain(|(from, about), _| *from != life && *about != life);
+    pub(super) fn remove_session(&mut self, node: Option<NodeId>, session: NodeSession) {
+        self.sessions.remove(&session);
+        self.failing_disks.remove(&session);
+        self.unreachable.retain(|(from, about), _| *from != session && *about != session);
         if let Some(node) = node {
             self.applicants.remove(&node);
         }
     }
 
     /// Stops renewing the session's lease.
-    pub(super) fn stop_renewing(&mut self, life: NodeSession, timeouts: &Timeouts) {
-        self.record(life, timeouts).is_revoked = true;
+    pub(super) fn stop_renewing(&mut self, session: NodeSession, timeouts: &Timeouts) {
+        self.record(session, timeouts).is_revoked = true;
     }
 
     /// Whether the session's lease is no longer renewed.
-    pub(super) fn is_revoked(&self, life: NodeSession) -> bool {
-        self.lives.get(&life).is_some_and(|record| record.is_revoked)
+    pub(super) fn is_revoked(&self, session: NodeSession) -> bool {
+        self.sessions.get(&session).is_some_and(|record| record.is_revoked)
     }
 
     /// Ends a session without waiting for its lease to expire. Returns true if its end has not been proposed yet.
-    pub(super) fn end_now(&mut self, life: NodeSession, timeouts: &Timeouts) -> bool {
-        let record = self.record(life, timeouts);
+    pub(super) fn end_now(&mut self, session: NodeSession, timeouts: &Timeouts) -> bool {
+        let record = self.record(session, timeouts);
         record.is_revoked = true;
         !std::mem::replace(&mut record.is_ending, true)
     }
 
     /// Returns the sessions whose leases have expired and whose end must be proposed now. Each is returned once.
-    /// `lives` pairs each session with whether it has a link.
+    /// `sessions` pairs each session with whether it has a link.
     pub(super) fn take_expired(
         &mut self,
         now: Time,
-        lives: impl Iterator<Item = (NodeSession, bool)>,
+        sessions: impl Iterator<Item = (NodeSession, bool)>,
         timeouts: &Timeouts,
     ) -> Vec<NodeSession> {
         let since = self.since;
         let was_transferred = self.was_transferred;
         let mut overdue = Vec::new();
-        for (life, linked) in lives {
-            let unheard = !self.lives.contains_key(&life);
+        for (session, linked) in sessions {
+            let unheard = !self.sessions.contains_key(&session);
             // A lease from an earlier leader has expired, but the node's first request may just be late.
             let wait = if unheard && linked { Timeouts::margin(timeouts.lease) } else { GRACE };
             if unheard && (now < since + wait || (was_transferred && now < since + Timeouts::margin(timeouts.lease))) {
                 continue;
             }
-            let record = self.record(life, timeouts);
+            let record = self.record(session, timeouts);
             if now >= record.until && !record.is_ending {
                 record.is_ending = true;
                 record.is_revoked = true;
-                overdue.push(life);
+                overdue.push(session);
             }
         }
         overdue
@@ -358,7 +363,7 @@ impl Leadership {
 
     /// Records that `from` cannot reach `about`.
     pub(super) fn report_unreachable(&mut self, now: Time, from: NodeSession, about: NodeSession) {
-        if self.lives.contains_key(&from) {
+        if self.sessions.contains_key(&from) {
             self.unreachable.insert((from, about), now);
         }
     }
@@ -373,9 +378,9 @@ impl Leadership {
         linked: impl Fn(NodeSession) -> bool,
         rank: impl Fn(NodeSession) -> Option<NodeId>,
     ) -> Option<NodeSession> {
-        let lives = &self.lives;
-        let stays = |life: NodeSession| {
-            life == own || (linked(life) && lives.get(&life).is_some_and(|record| !record.is_revoked))
+        let sessions = &self.sessions;
+        let stays = |session: NodeSession| {
+            session == own || (linked(session) && sessions.get(&session).is_some_and(|record| !record.is_revoked))
         };
         self.unreachable.retain(|(from, about), at| now.since(*at) < REPORT_TTL && stays(*from) && stays(*about));
         let mut against: BTreeMap<NodeSession, BTreeSet<NodeSession>> = BTreeMap::new();
@@ -385,9 +390,9 @@ impl Leadership {
         }
         let worst = against
             .iter()
-            .filter(|(life, _)| **life != own)
-            .max_by_key(|(life, others)| (others.len(), rank(**life)))
-            .map(|(life, _)| *life)?;
+            .filter(|(session, _)| **session != own)
+            .max_by_key(|(session, others)| (others.len(), rank(**session)))
+            .map(|(session, _)| *session)?;
         self.unreachable.clear();
         Some(worst)
     }
@@ -397,17 +402,17 @@ impl Leadership {
         self.confirmed
     }
 
-    /// Returns the index that all of `lives` have applied, if it has advanced. `own` is this node's applied index.
+    /// Returns the index that all of `sessions` have applied, if it has advanced. `own` is this node's applied index.
     pub(super) fn advance_confirmed(
         &mut self,
         own: u64,
-        own_life: NodeSession,
-        lives: impl Iterator<Item = NodeSession>,
+        own_session: NodeSession,
+        sessions: impl Iterator<Item = NodeSession>,
     ) -> Option<u64> {
-        let of = |life: NodeSession| {
-            if life == own_life { own } else { self.lives.get(&life).map_or(0, |record| record.applied) }
+        let of = |session: NodeSession| {
+            if session == own_session { own } else { self.sessions.get(&session).map_or(0, |record| record.applied) }
         };
-        let confirmed = lives.map(of).min().unwrap_or(own).min(own);
+        let confirmed = sessions.map(of).min().unwrap_or(own).min(own);
         (confirmed > self.confirmed && confirmed >= self.last_eviction).then(|| {
             self.confirmed = confirmed;
             confirmed
@@ -441,12 +446,12 @@ mod tests {
         let config = Config::default();
         let (timeouts, now) = (Timeouts::of(&config), Time::ZERO + Duration::from_secs(9));
         let [own, survivor, dead] = [NodeSession(1), NodeSession(3), NodeSession(2)];
-        let rank = |life: NodeSession| Some(NodeId(life.0));
+        let rank = |session: NodeSession| Some(NodeId(session.0));
         let mut leadership = Leadership::new(now, 2, 1, false);
         let until = Some(now + timeouts.lease);
         leadership.renew(now, survivor, 0, until, &timeouts);
         leadership.report_unreachable(now, survivor, dead);
-        assert_eq!(leadership.pick_partitioned(now, own, |life| life != dead, rank), None);
+        assert_eq!(leadership.pick_partitioned(now, own, |session| session != dead, rank), None);
         // A report about a node that is already being evicted is ignored too.
         leadership.renew(now, dead, 0, until, &timeouts);
         leadership.stop_renewing(dead, &timeouts);

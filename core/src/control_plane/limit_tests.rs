@@ -146,7 +146,7 @@ fn every_part_of_a_message_that_does_not_decode_is_reported() {
     let mut sim = Sim::of(1, 3);
     sim.converge_within(millis(20_000));
     let leader = sim.leader().unwrap();
-    let now = sim.local(leader);
+    let now = sim.local_time(leader);
     let from = sim.nodes[&((leader + 1) % 3)].cluster.life();
     let garbage = Bytes::from_static(b"\x01\x02\x03");
     let lease = Bytes::from_static(b"\x01\x04\x00");

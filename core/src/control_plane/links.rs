@@ -32,16 +32,17 @@ pub(super) struct Links {
 }
 
 impl Links {
-    pub(super) fn up(&mut self, life: NodeSession, introduction: Introduction, from: SocketAddr) {
-        self.nodes.insert(introduction.node, life);
-        self.up.insert(life, Link { introduction, from });
+    pub(super) fn up(&mut self, session: NodeSession, introduction: Introduction, from: SocketAddr) {
+        self.nodes.insert(introduction.node, session);
+        self.up.insert(session, Link { introduction, from });
     }
 
-    pub(super) fn down(&mut self, life: NodeSession) -> Option<NodeId> {
-        let node = self.up.remove(&life)?.introduction.node;
-        if self.nodes.get(&node) == Some(&life) {
+    pub(super) fn down(&mut self, session: NodeSession) -> Option<NodeId> {
+        let node = self.up.remove(&session)?.introduction.node;
+        if self.nodes.get(&node) == Some(&session) {
             self.nodes.remove(&node);
-            let other = self.up.iter().find(|(_, linked)| linked.introduction.node == node).map(|(life, _)| *life);
+            let other =
+                self.up.iter().find(|(_, linked)| linked.introduction.node == node).map(|(session, _)| *session);
             if let Some(other) = other {
                 self.nodes.insert(node, other);
             }
@@ -49,16 +50,16 @@ impl Links {
         Some(node)
     }
 
-    pub(super) fn get(&self, life: NodeSession) -> Option<&Link> {
-        self.up.get(&life)
+    pub(super) fn get(&self, session: NodeSession) -> Option<&Link> {
+        self.up.get(&session)
     }
 
-    pub(super) fn get_mut(&mut self, life: NodeSession) -> Option<&mut Link> {
-        self.up.get_mut(&life)
+    pub(super) fn get_mut(&mut self, session: NodeSession) -> Option<&mut Link> {
+        self.up.get_mut(&session)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (NodeSession, &Link)> {
-        self.up.iter().map(|(life, linked)| (*life, linked))
+        self.up.iter().map(|(session, linked)| (*session, linked))
     }
 
     /// Returns the session of the newest link to a node.
@@ -69,13 +70,13 @@ impl Links {
     /// Whether a node is linked and reports that it is in `cluster`. A node that switched clusters while its join was
     /// being accepted may be in both member tables, but it belongs to only one.
     pub(super) fn is_in(&self, node: NodeId, cluster: Option<u64>) -> bool {
-        let linked = self.session_of(node).and_then(|life| self.get(life));
+        let linked = self.session_of(node).and_then(|session| self.get(session));
         linked.is_some_and(|linked| linked.introduction.cluster == cluster)
     }
 
     /// Returns the node of a linked session.
-    pub(super) fn node_of(&self, life: NodeSession) -> Option<NodeId> {
-        self.up.get(&life).map(|linked| linked.introduction.node)
+    pub(super) fn node_of(&self, session: NodeSession) -> Option<NodeId> {
+        self.up.get(&session).map(|linked| linked.introduction.node)
     }
 }
 

@@ -172,9 +172,9 @@ impl Cluster {
             .filter(|(node, member)| *node != newcomer && *node != self.me.node && member.address == *address)
             .map(|(node, member)| (node, member.life))
             .collect();
-        for (node, life) in old {
-            if let Some(life) = life {
-                self.propose_node(NodeChange::Gone { life, closed: true });
+        for (node, session) in old {
+            if let Some(session) = session {
+                self.propose_node(NodeChange::Gone { life: session, closed: true });
             }
             self.propose_node(NodeChange::Leave(node));
         }
@@ -232,16 +232,16 @@ impl Cluster {
 
     /// Records that a node is shutting down and has closed its clients. It notifies every member, so that leadership is
     /// never transferred from one leaving node to another.
-    pub(super) fn handle_leaving(&mut self, node: NodeId, life: NodeSession, returns: bool) {
+    pub(super) fn handle_leaving(&mut self, node: NodeId, session: NodeSession, returns: bool) {
         if self.members.get(node).is_some() || self.leadership.is_some() {
-            self.leavers.insert(node, (life, returns));
+            self.leavers.insert(node, (session, returns));
             self.tick_soon();
         }
     }
 
     /// Stops treating a node as leaving if it has returned under a new session.
-    pub(super) fn cancel_departure(&mut self, node: NodeId, life: NodeSession) {
-        if self.leavers.get(&node).is_some_and(|(left, _)| *left != life) {
+    pub(super) fn cancel_departure(&mut self, node: NodeId, session: NodeSession) {
+        if self.leavers.get(&node).is_some_and(|(left, _)| *left != session) {
             self.leavers.remove(&node);
             if let Some(leadership) = &mut self.leadership {
                 leadership.membership.proposed.remove(&node);
@@ -285,8 +285,8 @@ impl Cluster {
                 continue;
             }
             match self.members.get(node).map(|member| member.life) {
-                Some(Some(life)) if !closed && !self.hand_over_histories_of(life) => {}
-                Some(Some(life)) => self.end_departing_session(life, closed),
+                Some(Some(session)) if !closed && !self.hand_over_histories_of(session) => {}
+                Some(Some(session)) => self.end_departing_session(session, closed),
                 Some(None) if returns => self.send_farewell(node, true),
                 Some(None) => {
                     let is_new =
@@ -313,14 +313,14 @@ impl Cluster {
         })
     }
 
-    fn end_departing_session(&mut self, life: NodeSession, closed: bool) {
+    fn end_departing_session(&mut self, session: NodeSession, closed: bool) {
         let timeouts = self.timeouts;
         let Some(leadership) = &mut self.leadership else { return };
         if !closed {
             // The node may still be serving. Stop renewing its lease, so that its session ends when the lease expires.
-            leadership.stop_renewing(life, &timeouts);
-        } else if leadership.end_now(life, &timeouts) {
-            self.propose_node(NodeChange::Gone { life, closed: true });
+            leadership.stop_renewing(session, &timeouts);
+        } else if leadership.end_now(session, &timeouts) {
+            self.propose_node(NodeChange::Gone { life: session, closed: true });
         }
     }
 
@@ -343,7 +343,7 @@ impl Cluster {
         let (Some(group), Some(leadership)) = (&self.group, &self.leadership) else { return };
         let own = raft_id(self.me.node);
         let is_healthy =
-            |node: NodeId| self.links.session_of(node).is_some_and(|life| leadership.has_healthy_disk(life));
+            |node: NodeId| self.links.session_of(node).is_some_and(|session| leadership.has_healthy_disk(session));
         let out = |node: NodeId| self.is_departing(node) || self.links.session_of(node).is_none();
         let best = group
             .raft
@@ -428,9 +428,9 @@ impl Cluster {
         let membership = &mut leadership.membership;
         membership.lingering.update(now, self.members.lingering());
         let over: Vec<NodeSession> = membership.lingering.before(now - wait).collect();
-        let over: Vec<NodeSession> = over.into_iter().filter(|life| membership.closed.insert(*life)).collect();
-        for life in over {
-            self.propose_node(NodeChange::Closed(life));
+        let over: Vec<NodeSession> = over.into_iter().filter(|session| membership.closed.insert(*session)).collect();
+        for session in over {
+            self.propose_node(NodeChange::Closed(session));
         }
     }
 
@@ -438,13 +438,13 @@ impl Cluster {
     pub(super) fn end_lingering_of(&mut self, node: NodeId) {
         let Some(leadership) = &mut self.leadership else { return };
         let (ended, membership) = (&self.ended, &mut leadership.membership);
-        let lives: Vec<NodeSession> = self
+        let sessions: Vec<NodeSession> = self
             .members
             .lingering()
-            .filter(|life| ended.get(life) == Some(&node) && membership.closed.insert(*life))
+            .filter(|session| ended.get(session) == Some(&node) && membership.closed.insert(*session))
             .collect();
-        for life in lives {
-            self.propose_node(NodeChange::Closed(life));
+        for session in sessions {
+            self.propose_node(NodeChange::Closed(session));
         }
     }
 }

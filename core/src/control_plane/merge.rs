@@ -132,10 +132,10 @@ impl Cluster {
     }
 
     /// Tells a node that it is no longer a member, if its cluster dissolved while it was unreachable.
-    pub(super) fn notify_if_dissolved(&mut self, life: NodeSession) {
-        let theirs = self.links.get(life).and_then(|linked| linked.introduction.cluster);
+    pub(super) fn notify_if_dissolved(&mut self, session: NodeSession) {
+        let theirs = self.links.get(session).and_then(|linked| linked.introduction.cluster);
         if theirs.is_some_and(|theirs| self.dissolved.contains(&theirs)) {
-            self.post(life, &ControlMessage::Farewell { member: false });
+            self.post(session, &ControlMessage::Farewell { member: false });
         }
     }
 }

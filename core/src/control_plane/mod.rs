@@ -112,7 +112,7 @@ use status::NotReadyLog;
 use transfer::Transfers;
 
 pub(crate) use codec::{APPS_SINCE, LEASE_KEY_SINCE, STORAGE_SINCE};
-pub use codec::{PASSES_SINCE, Unspoken, VERSION, VERSION_MIN};
+pub use codec::{SCOPED_TOKENS_SINCE, UnsupportedChange, VERSION, VERSION_MIN};
 pub(crate) use directive::Directive;
 pub(crate) use directive::State;
 pub use directive::{NotReady, Part, StartError};
@@ -254,10 +254,10 @@ impl Cluster {
     /// The data directory cannot be used, or the settings contradict each other.
     pub(crate) fn with_config(config: &Arc<Config>, start: Start, now: Time) -> Result<Self, StartError> {
         let Start { mut random, address, port, stored, founders } = start;
-        let (node, life) = first_names(&mut random);
+        let (node, session) = first_names(&mut random);
         let me = Introduction {
             node: founders.as_ref().map_or(node, |founders| founders.own),
-            life,
+            life: session,
             incarnation: draw_incarnation(config, &mut random),
             cluster: None,
             id_length: u8::try_from(config.id_length).unwrap_or(u8::MAX),
@@ -349,7 +349,7 @@ impl Cluster {
         let logged = Logged { from: Some((self.me.life, seq)), command };
         match codec::encode(&logged, self.version()) {
             Ok(bytes) => self.proposals.add(now, seq, asker, bytes),
-            Err(Unspoken { .. }) => self.proposals.respond(asker, Outcome::TooNew),
+            Err(UnsupportedChange { .. }) => self.proposals.respond(asker, Outcome::TooNew),
         }
     }
 
@@ -357,8 +357,8 @@ impl Cluster {
     fn next_proposal_seq(&mut self, now: Time, asker: (ShardId, Ticket)) -> Option<u64> {
         self.advance(now);
         let stays = !self.has_requested_join() && self.leaving.is_none() && self.disk_health.failure().is_none();
-        let may = self.leader.is_some() && self.lease.holds(now) && self.failed.is_none() && stays;
-        let seq = may.then(|| self.proposals.next_seq()).flatten();
+        let can_propose = self.leader.is_some() && self.lease.holds(now) && self.failed.is_none() && stays;
+        let seq = can_propose.then(|| self.proposals.next_seq()).flatten();
         if seq.is_none() {
             self.proposals.refuse(asker);
         }
@@ -391,33 +391,33 @@ impl Cluster {
     }
 
     /// Handles a new link to another session, whichever side initiated it.
-    pub fn link_up(&mut self, now: Time, life: NodeSession, introduction: &Introduction, from: SocketAddr) {
+    pub fn link_up(&mut self, now: Time, session: NodeSession, introduction: &Introduction, from: SocketAddr) {
         self.advance(now);
-        self.links.up(life, introduction.clone(), from);
-        self.cancel_departure(introduction.node, life);
+        self.links.up(session, introduction.clone(), from);
+        self.cancel_departure(introduction.node, session);
         if self.leader == Some(introduction.node) {
             self.on_leader_link();
         }
-        self.greet(life);
-        self.notify_if_dissolved(life);
+        self.greet(session);
+        self.notify_if_dissolved(session);
         self.tick_soon();
     }
 
     /// Handles an updated introduction from a linked node.
-    pub fn link_told(&mut self, now: Time, life: NodeSession, introduction: &Introduction) {
+    pub fn link_told(&mut self, now: Time, session: NodeSession, introduction: &Introduction) {
         self.advance(now);
-        if let Some(linked) = self.links.get_mut(life) {
+        if let Some(linked) = self.links.get_mut(session) {
             linked.introduction = introduction.clone();
-            self.greet(life);
-            self.notify_if_dissolved(life);
+            self.greet(session);
+            self.notify_if_dissolved(session);
         }
         self.tick_soon();
     }
 
     /// Handles the loss of the link to a session. The link may reconnect later.
-    pub fn link_down(&mut self, now: Time, life: NodeSession) {
+    pub fn link_down(&mut self, now: Time, session: NodeSession) {
         self.advance(now);
-        if let Some(node) = self.links.down(life) {
+        if let Some(node) = self.links.down(session) {
             self.step(wrs_raft::Input::Unreachable { peer: wrs_raft::NodeId(node.0) });
         }
         self.tick_soon();
@@ -431,10 +431,10 @@ impl Cluster {
         self.tick_soon();
     }
 
-    /// Records that a different node now responds at the address of `life`, which this node was trying to link with.
-    pub fn succeeded(&mut self, now: Time, life: NodeSession, introduction: &Introduction) {
+    /// Records that a different node now responds at the address of `session`, which this node was trying to link with.
+    pub fn succeeded(&mut self, now: Time, session: NodeSession, introduction: &Introduction) {
         self.advance(now);
-        let at = self.members.iter().find(|(_, member)| member.life == Some(life));
+        let at = self.members.iter().find(|(_, member)| member.life == Some(session));
         if let Some(address) = at.map(|(_, member)| member.address.clone()) {
             self.discovery.note(now, address, introduction.clone());
             self.tick_soon();
@@ -452,16 +452,16 @@ impl Cluster {
     }
 
     /// Handles a message from the control plane of a linked node.
-    pub fn heard(&mut self, now: Time, life: NodeSession, bytes: &Bytes) {
+    pub fn heard(&mut self, now: Time, session: NodeSession, bytes: &Bytes) {
         self.advance(now);
-        let Some(node) = self.links.node_of(life).filter(|_| self.failed.is_none()) else { return };
+        let Some(node) = self.links.node_of(session).filter(|_| self.failed.is_none()) else { return };
         self.note_contact(node);
         if let Some(message) = wire::decode(bytes) {
-            self.handle_message(life, message);
+            self.handle_message(session, message);
         } else if bytes == handover::REQUEST {
-            self.mark_as_stopping(life);
+            self.mark_as_stopping(session);
         } else {
-            let message = Undecodable::new(life, "control", bytes, wire::is_known(bytes));
+            let message = Undecodable::new(session, "control", bytes, wire::is_known(bytes));
             self.output.push_back(Directive::Undecodable(message));
         }
     }
@@ -594,7 +594,7 @@ impl Cluster {
     fn tick(&mut self) {
         let others = self.members.iter().filter(|(node, _)| *node != self.me.node);
         let missing: Vec<NodeSession> =
-            others.filter_map(|(_, member)| member.life).filter(|life| self.links.get(*life).is_none()).collect();
+            others.filter_map(|(_, member)| member.life).filter(|session| self.links.get(*session).is_none()).collect();
         self.unlinked.update(self.now, missing);
         self.proposals.resend_unsent();
         if std::mem::take(&mut self.needs_resend) {
@@ -628,9 +628,9 @@ impl Cluster {
 
     /// Applies a committed membership change.
     fn apply_node_change(&mut self, change: &NodeChange) {
-        let lives: Vec<NodeSession> = self.members.lives().collect();
+        let sessions: Vec<NodeSession> = self.members.lives().collect();
         let owner = match change {
-            NodeChange::Gone { life, .. } => self.members.node_of(*life),
+            NodeChange::Gone { life: session, .. } => self.members.node_of(*session),
             _ => None,
         };
         self.note_departure(change);
@@ -639,21 +639,22 @@ impl Cluster {
         }
         self.members.apply(change);
         let lingering: Vec<NodeSession> = self.members.lingering().collect();
-        self.ended.retain(|life, _| lingering.contains(life));
+        self.ended.retain(|session, _| lingering.contains(session));
         let (now, timeouts, applied) = (self.now, self.timeouts, self.local_applied());
-        let ended: Vec<NodeSession> = lives.into_iter().filter(|life| self.members.node_of(*life).is_none()).collect();
-        for life in ended {
-            self.proposals.forget(life);
+        let ended: Vec<NodeSession> =
+            sessions.into_iter().filter(|session| self.members.node_of(*session).is_none()).collect();
+        for session in ended {
+            self.proposals.forget(session);
             if let (NodeChange::Gone { closed: false, .. }, Some(node)) = (change, owner) {
-                self.ended.insert(life, node);
+                self.ended.insert(session, node);
             }
             if let Some(leadership) = &mut self.leadership {
-                leadership.remove_session(self.links.node_of(life), life);
-                if self.members.is_lingering(life) {
+                leadership.remove_session(self.links.node_of(session), session);
+                if self.members.is_lingering(session) {
                     leadership.last_eviction = self.dispatched;
                 }
             }
-            if life == self.me.life {
+            if session == self.me.life {
                 self.proposals.session_ended();
                 self.start_session();
             }
@@ -661,8 +662,8 @@ impl Cluster {
         if self.leadership.is_none() {
             self.leavers.retain(|node, _| self.members.get(*node).is_some());
         }
-        if let (NodeChange::Live { node, life }, Some(leadership)) = (change, &mut self.leadership) {
-            leadership.add_session(now, *node, *life, applied, &timeouts);
+        if let (NodeChange::Live { node, life: session }, Some(leadership)) = (change, &mut self.leadership) {
+            leadership.add_session(now, *node, *session, applied, &timeouts);
         }
         self.tick_soon();
     }
@@ -702,9 +703,9 @@ impl Cluster {
     }
 
     /// Records that a `Directive::Post` to this session was dropped because the link is full.
-    pub fn unposted(&mut self, life: NodeSession) {
+    pub fn unposted(&mut self, session: NodeSession) {
         // Only proposals need an explicit resend. All other messages are repeated anyway.
-        self.needs_resend |= self.leader.is_some_and(|leader| self.links.node_of(life) == Some(leader));
+        self.needs_resend |= self.leader.is_some_and(|leader| self.links.node_of(session) == Some(leader));
     }
 
     /// Publishes this node's updated introduction.

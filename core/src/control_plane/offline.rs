@@ -59,7 +59,7 @@ pub(crate) fn read_snapshot(bytes: &Bytes) -> Option<Catalogue> {
 }
 
 fn catalogue_of(state: State) -> Catalogue {
-    let State { channels, hooks, passes, revocations, storage, number: _, left: _ } = state;
+    let State { channels, hooks, scoped_tokens, revocations, storage, number: _, left: _ } = state;
     let mut catalogue = Catalogue::new();
     let mut apply = |command| _ = catalogue.apply(Time::ZERO, 0, &command);
     for (id, channel) in channels {
@@ -68,8 +68,8 @@ fn catalogue_of(state: State) -> Catalogue {
     for (channel, id, hook) in hooks {
         apply(Command::Hook { channel, id, change: HookChange::Create(Box::new(hook)) });
     }
-    for (channel, pass) in passes {
-        apply(Command::Admit { channel, pass, at: 0 });
+    for (channel, scoped_token) in scoped_tokens {
+        apply(Command::Admit { channel, scoped_token, at: 0 });
     }
     for (user, revocation) in revocations {
         apply(Command::RevokeUser { user, revocation, at: 0 });

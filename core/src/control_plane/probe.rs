@@ -95,11 +95,11 @@ mod tests {
 
     #[test]
     fn a_response_is_parsed_at_any_split() {
-        let answer = b"HTTP/1.1 200 OK\r\nFolded: a\r\n b\r\nContent-Length: 4\r\n\r\n{\"\"}";
-        for cut in 0..answer.len() {
+        let response = b"HTTP/1.1 200 OK\r\nFolded: a\r\n b\r\nContent-Length: 4\r\n\r\n{\"\"}";
+        for cut in 0..response.len() {
             let mut probe = probe();
-            assert_eq!(probe.received(&answer[..cut]), None);
-            assert_eq!(probe.received(&answer[cut..]), Some(Some(Bytes::from_static(b"{\"\"}"))));
+            assert_eq!(probe.received(&response[..cut]), None);
+            assert_eq!(probe.received(&response[cut..]), Some(Some(Bytes::from_static(b"{\"\"}"))));
         }
     }
 

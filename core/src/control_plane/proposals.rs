@@ -134,9 +134,9 @@ impl Proposals {
         }
     }
 
-    /// Records the sequence number of a log entry from `life`. Returns false if the entry is a duplicate.
-    pub(super) fn is_new(&mut self, life: NodeSession, seq: u64) -> bool {
-        let last = self.seen.entry(life).or_insert(0);
+    /// Records the sequence number of a log entry from `session`. Returns false if the entry is a duplicate.
+    pub(super) fn is_new(&mut self, session: NodeSession, seq: u64) -> bool {
+        let last = self.seen.entry(session).or_insert(0);
         let new = seq > *last;
         *last = seq.max(*last);
         new
@@ -177,8 +177,8 @@ impl Proposals {
     }
 
     /// Forgets the sequence number of a session that has ended.
-    pub(super) fn forget(&mut self, life: NodeSession) {
-        self.seen.remove(&life);
+    pub(super) fn forget(&mut self, session: NodeSession) {
+        self.seen.remove(&session);
     }
 
     /// Handles the end of this node's session through the log. Pending changes will never be applied, so they are

@@ -147,9 +147,9 @@ impl Cluster {
         }
     }
 
-    pub(super) fn handle_log_report(&mut self, life: NodeSession, node: NodeId, log: (u64, u64, u64)) {
+    pub(super) fn handle_log_report(&mut self, session: NodeSession, node: NodeId, log: (u64, u64, u64)) {
         let (cluster, term, index) = log;
-        self.notify_if_recovered(life, cluster);
+        self.notify_if_recovered(session, cluster);
         if Some(cluster) == self.me.cluster && self.members.get(node).is_some() {
             self.recovery.logs.insert(node, (term, index, self.now));
         }
@@ -205,27 +205,27 @@ impl Cluster {
             .push_back(super::Directive::Log(Event::ClusterRecovered { cluster: Plain(format!("{cluster:016x}")) }));
         self.introduce();
         self.step(wrs_raft::Input::Campaign);
-        let lives: Vec<NodeSession> = self.links.iter().map(|(life, _)| life).collect();
-        for life in lives {
-            self.notify_if_recovered(life, old);
+        let sessions: Vec<NodeSession> = self.links.iter().map(|(session, _)| session).collect();
+        for session in sessions {
+            self.notify_if_recovered(session, old);
         }
         self.tick_soon();
     }
 
     /// Invites a node to join if it is still in the cluster from which this one was recovered.
-    pub(super) fn notify_if_recovered(&mut self, life: NodeSession, theirs: u64) {
+    pub(super) fn notify_if_recovered(&mut self, session: NodeSession, theirs: u64) {
         if let (Some(old), Some(into)) = (self.recovery.recovered_from, self.me.cluster)
             && theirs == old
         {
-            self.post(life, &ControlMessage::Reborn { cluster: old, into });
+            self.post(session, &ControlMessage::Reborn { cluster: old, into });
         }
     }
 
-    pub(super) fn handle_recovered(&mut self, life: NodeSession, cluster: u64, into: u64) {
+    pub(super) fn handle_recovered(&mut self, session: NodeSession, cluster: u64, into: u64) {
         // A learner never forgets its last leader, so also check that its lease is recent.
         let is_led = self.leader.is_some() && self.now < self.lease.published() + self.timeouts.lease * 2;
         let orphaned = !is_led && self.me.cluster == Some(cluster) && into != cluster;
-        let Some(address) = self.links.get(life).map(|linked| linked.address()) else { return };
+        let Some(address) = self.links.get(session).map(|linked| linked.address()) else { return };
         if orphaned && self.joining.is_none() && self.leaving.is_none() && self.now >= self.next_join_attempt {
             self.start_join(address, None, true);
         }

@@ -19,12 +19,12 @@ fn ipv4(n: usize) -> IpAddr {
 
 /// Nodes behind one DNS name, each with an IPv4 and an IPv6 address. `responds` is whether they respond at the IPv6
 /// address.
-fn with_two_addresses(seed: u64, count: usize, answer: bool) -> Sim {
+fn with_two_addresses(seed: u64, count: usize, responds: bool) -> Sim {
     let mut sim = Sim::new(seed);
     sim.config.seeds = vec![NodeAddress { host: NAME.to_owned(), port: None }];
     sim.config.cluster_size = Some(count as u16);
     sim.names.insert(NAME.to_owned(), (0..count).flat_map(|n| [ipv6(n), ipv4(n)]).collect());
-    for n in (0..count).filter(|_| answer) {
+    for n in (0..count).filter(|_| responds) {
         sim.aliases.insert(NodeAddress { host: ipv6(n).to_string(), port: Some(4000) }, n);
     }
     sim
@@ -129,7 +129,7 @@ fn a_node_logs_its_missing_seeds_soon_and_then_periodically() {
 
 #[test]
 fn a_node_explains_why_its_seeds_do_not_respond() {
-    let told = |prepare: &dyn Fn(&mut Sim)| {
+    let explain = |prepare: &dyn Fn(&mut Sim)| {
         let mut sim = Sim::new(5);
         sim.config.seeds = (0..3).map(Sim::address).collect();
         prepare(&mut sim);
@@ -139,20 +139,20 @@ fn a_node_explains_why_its_seeds_do_not_respond() {
         assert!(log_lines(&sim, n, "not-ready")[0].contains(&why.replace('"', "\\\"")), "{why}");
         why
     };
-    let unknown = told(&|sim| {
+    let unknown = explain(&|sim| {
         sim.config.seeds = vec![NodeAddress { host: NAME.to_owned(), port: None }];
         sim.config.cluster_size = Some(3);
     });
     assert!(unknown.contains("0 of 3 seeds") && unknown.contains("nodes.example: no such name"), "{unknown}");
-    let stranger = told(&|sim| sim.config.seeds = vec![Sim::address(7), Sim::address(8)]);
+    let stranger = explain(&|sim| sim.config.seeds = vec![Sim::address(7), Sim::address(8)]);
     assert!(stranger.contains("this node is not among the seeds that responded"), "{stranger}");
-    let secret = told(&|sim| sim.refusal = Some(LinkFault::Secret));
+    let secret = explain(&|sim| sim.refusal = Some(LinkFault::Secret));
     assert!(secret.contains("10.0.0.2:4000: the other node rejected the connection and reported: the peer has a different WRS_CLUSTER_SECRET"));
-    let open = told(&|sim| sim.config.cluster_secret = None::<Secret>);
+    let open = explain(&|sim| sim.config.cluster_secret = None::<Secret>);
     assert!(open.contains("without WRS_CLUSTER_SECRET"), "{open}");
-    let ipv6 = told(&|sim| sim.config.seeds = vec![NodeAddress { host: ipv6(0).to_string(), port: Some(4000) }]);
+    let ipv6 = explain(&|sim| sim.config.seeds = vec![NodeAddress { host: ipv6(0).to_string(), port: Some(4000) }]);
     assert!(ipv6.contains("with WRS_BIND=127.0.0.1, nodes do not listen on IPv6 addresses"), "{ipv6}");
-    let many = told(&|sim| sim.config.seeds = (0..30).map(Sim::address).collect());
+    let many = explain(&|sim| sim.config.seeds = (0..30).map(Sim::address).collect());
     assert!(many.contains("1 of 30 seeds and needs 16") && many.ends_with("; and 24 more"), "{many}");
 }
 

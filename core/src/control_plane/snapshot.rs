@@ -34,11 +34,11 @@ use wrs_raft::{Input, SnapshotMeta};
 
 use super::HANDOVER_SINCE;
 use super::codec::{
-    APPS_SINCE, PASSES_SINCE, STORAGE_SINCE, UPDATES_SINCE, VERSION, put_pass, put_revocation, read_pass,
-    read_revocation,
+    APPS_SINCE, SCOPED_TOKENS_SINCE, STORAGE_SINCE, UPDATES_SINCE, VERSION, put_revocation, put_scoped_token,
+    read_revocation, read_scoped_token,
 };
 use super::{Cluster, Directive, State, storage_codec};
-use crate::auth::tokens::Pass;
+use crate::auth::tokens::ScopedToken;
 use crate::base::id::{ChannelId, NodeSession};
 use crate::model::catalogue::{Catalogue, Command};
 use crate::model::channel::{Channel, PRESENCE_STATE_SINCE, SHARED_SINCE};
@@ -57,7 +57,7 @@ const TRAILER: u8 = 0;
 const CHANNEL: u8 = 1;
 const DELETED_CHANNEL: u8 = 2;
 const NEWER_CHANNEL: u8 = 3;
-const PASS: u8 = 4;
+const SCOPED_TOKEN: u8 = 4;
 const HOOK: u8 = 5;
 const ATTRIBUTES: u8 = 6;
 const REVOCATION: u8 = 7;
@@ -105,8 +105,8 @@ impl Builder {
         put_trailer(&mut self.out, members, seen);
         if log_version >= HANDOVER_SINCE {
             put_count(&mut self.out, members.stopping().len());
-            for life in members.stopping() {
-                self.out.put_u64_le(life.0);
+            for session in members.stopping() {
+                self.out.put_u64_le(session.0);
             }
         }
     }
@@ -237,9 +237,9 @@ fn put_hooks(out: &mut BytesMut, channel: ChannelId, catalogue: &Catalogue) -> u
 /// Writes the scoped tokens of the preceding channel. Returns their number.
 fn put_tokens(out: &mut BytesMut, id: ChannelId, catalogue: &Catalogue) -> usize {
     let mut count = 0;
-    for pass in catalogue.passes().of(id) {
-        out.put_u8(PASS);
-        put_pass(out, id, pass);
+    for scoped_token in catalogue.passes().of(id) {
+        out.put_u8(SCOPED_TOKEN);
+        put_scoped_token(out, id, scoped_token);
         count += 1;
     }
     count
@@ -254,12 +254,12 @@ fn put_trailer(out: &mut BytesMut, members: &Members, seen: &BTreeMap<NodeSessio
         put_member(out, member);
     }
     put_count(out, members.lingering().count());
-    for life in members.lingering() {
-        out.put_u64_le(life.0);
+    for session in members.lingering() {
+        out.put_u64_le(session.0);
     }
     put_count(out, seen.len());
-    for (life, seq) in seen {
-        out.put_u64_le(life.0);
+    for (session, seq) in seen {
+        out.put_u64_le(session.0);
         out.put_u64_le(*seq);
     }
 }
@@ -283,7 +283,7 @@ pub(super) fn read(bytes: &Bytes) -> Option<Decoded> {
     let mut hooks_by_channel: BTreeMap<ChannelId, BTreeMap<HookId, Hook>> = BTreeMap::new();
     let mut last = None;
     let mut state = State::default();
-    let mut passes: BTreeMap<ChannelId, Vec<Pass>> = BTreeMap::new();
+    let mut scoped_tokens: BTreeMap<ChannelId, Vec<ScopedToken>> = BTreeMap::new();
     loop {
         match reader.u8()? {
             kind @ (CHANNEL | NEWER_CHANNEL) => {
@@ -295,13 +295,13 @@ pub(super) fn read(bytes: &Bytes) -> Option<Decoded> {
                 channels.insert(id, channel);
                 hooks_by_channel.remove(&id);
                 last = Some(id);
-                passes.remove(&id);
+                scoped_tokens.remove(&id);
             }
             DELETED_CHANNEL => {
                 let id = ChannelId::from_bits(reader.u128()?, ChannelId::GROUP_DIGITS_MAX);
                 channels.remove(&id);
                 hooks_by_channel.remove(&id);
-                passes.remove(&id);
+                scoped_tokens.remove(&id);
                 last = None;
             }
             HOOK if log_version >= hooks::SINCE => {
@@ -312,12 +312,12 @@ pub(super) fn read(bytes: &Bytes) -> Option<Decoded> {
                 let hook = hooks_by_channel.get_mut(&last?)?.get_mut(&HookId(reader.u64()?))?;
                 hook.options = hook_options::read_options(&mut reader)?;
             }
-            PASS => {
-                let (id, pass) = read_pass(&mut reader)?;
-                if log_version < PASSES_SINCE || !channels.contains_key(&id) {
+            SCOPED_TOKEN => {
+                let (id, scoped_token) = read_scoped_token(&mut reader)?;
+                if log_version < SCOPED_TOKENS_SINCE || !channels.contains_key(&id) {
                     return None;
                 }
-                passes.entry(id).or_default().push(pass);
+                scoped_tokens.entry(id).or_default().push(scoped_token);
             }
             ATTRIBUTES if log_version >= APPS_SINCE => read_attributes(&mut reader, channels.get_mut(&last?)?)?,
             REVOCATION if log_version >= APPS_SINCE => state.revocations.extend([read_revocation(&mut reader)?]),
@@ -345,7 +345,10 @@ pub(super) fn read(bytes: &Bytes) -> Option<Decoded> {
         hooks.into_iter().map(move |(id, hook)| (channel, id, hook))
     };
     state.hooks = hooks_by_channel.into_iter().flat_map(of).collect();
-    state.passes = passes.into_iter().flat_map(|(id, passes)| passes.into_iter().map(move |pass| (id, pass))).collect();
+    state.scoped_tokens = scoped_tokens
+        .into_iter()
+        .flat_map(|(id, scoped_tokens)| scoped_tokens.into_iter().map(move |scoped_token| (id, scoped_token)))
+        .collect();
     reader.end(Decoded { log_version, state, members, seen: seen.into_iter().collect() })
 }
 
@@ -486,7 +489,7 @@ impl Cluster {
 pub(super) mod tests {
     use proptest::prelude::*;
 
-    use super::super::codec::tests::{channel, echo, member, pass};
+    use super::super::codec::tests::{channel, echo, member, scoped_token};
     use super::*;
     use crate::base::id::NodeId;
     use crate::base::time::Time;
@@ -508,10 +511,10 @@ pub(super) mod tests {
         let address = crate::settings::NodeAddress::parse("127.0.0.1:4000").unwrap();
         let member =
             crate::model::members::Member { incarnation: 1, address, shards: 1, version: HANDOVER_SINCE, life: None };
-        let (node, life) = (crate::base::id::NodeId(1), NodeSession(7));
+        let (node, session) = (crate::base::id::NodeId(1), NodeSession(7));
         members.apply(&crate::model::members::NodeChange::Join { node, member });
-        members.apply(&crate::model::members::NodeChange::Live { node, life });
-        members.apply(&crate::model::members::NodeChange::Closed(life));
+        members.apply(&crate::model::members::NodeChange::Live { node, life: session });
+        members.apply(&crate::model::members::NodeChange::Closed(session));
         let written = |version| Builder::new().finish(version, &members, &BTreeMap::new());
         let (older, newer) = (written(HANDOVER_SINCE - 1), written(HANDOVER_SINCE));
         assert_eq!(newer[1..], [&older[1..], &[1, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0]].concat());
@@ -542,7 +545,7 @@ pub(super) mod tests {
                 proptest::collection::vec((0..4000u128, proptest::option::of(channel())), 0..40), 1..8),
             hooks_by_channel in proptest::collection::vec((0..8usize, 0..40u64, change()), 0..40),
             reset in proptest::option::of(0..8usize),
-            passes in proptest::collection::vec((0..4000u128, pass(), any::<bool>()), 0..60),
+            scoped_tokens in proptest::collection::vec((0..4000u128, scoped_token(), any::<bool>()), 0..60),
             nodes in proptest::collection::btree_map(1..50u64, member(), 0..5),
         ) {
             let id = |n| ChannelId::from_bits(n, 16);
@@ -551,7 +554,7 @@ pub(super) mod tests {
                 catalogue.apply(Time::ZERO, 0, &Command::create(id(n), channel));
             }
             let mut builder = Builder::new();
-            let mut passes = passes.into_iter();
+            let mut scoped_tokens = scoped_tokens.into_iter();
             for (turn, changes) in rounds.into_iter().enumerate() {
                 builder.slice(&catalogue);
                 let mut commands: Vec<Command> = changes.into_iter().map(|(n, channel)| match channel {
@@ -564,11 +567,11 @@ pub(super) mod tests {
                     let channel = ids[*at as usize * 37 % ids.len()];
                     commands.push(Command::Hook { channel, id: HookId(at % 4), change: change.clone() });
                 }
-                for (n, pass, is_revoked) in passes.by_ref().take(if ids.is_empty() { 0 } else { 10 }) {
+                for (n, scoped_token, is_revoked) in scoped_tokens.by_ref().take(if ids.is_empty() { 0 } else { 10 }) {
                     let channel = ids[n as usize % ids.len()];
-                    commands.push(Command::Admit { channel, pass, at: 0 });
+                    commands.push(Command::Admit { channel, scoped_token, at: 0 });
                     if is_revoked {
-                        commands.push(Command::Revoke { channel, pass: pass.id });
+                        commands.push(Command::Revoke { channel, scoped_token: scoped_token.id });
                     }
                 }
                 if reset == Some(turn) {
@@ -590,8 +593,8 @@ pub(super) mod tests {
             let expected: Vec<_> =
                 catalogue.hooks().all().map(|(channel, id, hook)| (channel, id, hook.clone())).collect();
             prop_assert_eq!(decoded.state.hooks, expected);
-            let expected: Vec<_> = catalogue.passes().iter().map(|(id, pass)| (id, *pass)).collect();
-            prop_assert_eq!(decoded.state.passes, expected);
+            let expected: Vec<_> = catalogue.passes().iter().map(|(id, scoped_token)| (id, *scoped_token)).collect();
+            prop_assert_eq!(decoded.state.scoped_tokens, expected);
             prop_assert_eq!(decoded.members, members);
             prop_assert_eq!(decoded.seen, seen);
         }

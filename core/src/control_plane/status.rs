@@ -42,8 +42,8 @@ impl Cluster {
         if node == self.me.node {
             return Some(self.local_applied());
         }
-        let life = self.members.get(node)?.life?;
-        self.leadership.as_ref()?.applied(life)
+        let session = self.members.get(node)?.life?;
+        self.leadership.as_ref()?.applied(session)
     }
 
     /// Returns why the node is not ready for traffic, or `None` if it is ready.

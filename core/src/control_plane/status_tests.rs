@@ -31,9 +31,9 @@ fn a_lost_leader_is_logged_but_a_transfer_is_not() {
             }
             sim.run_for(millis(6_000));
             for n in others {
-                let told = leaders(&sim, n, from[n]);
-                assert_eq!(told.contains(&false), killed, "seed {seed}: {told:?}");
-                assert_eq!(told.last(), Some(&true), "the new leader is logged too");
+                let logged = leaders(&sim, n, from[n]);
+                assert_eq!(logged.contains(&false), killed, "seed {seed}: {logged:?}");
+                assert_eq!(logged.last(), Some(&true), "the new leader is logged too");
             }
         }
     }
@@ -59,8 +59,8 @@ fn a_node_without_a_majority_reports_it_and_suggests_recovery() {
         let why = cluster.explain(cluster.not_ready().unwrap());
         assert!(why.contains("reaches 1 of 3 voters") && why.contains("wrs cluster recover"), "{why}");
         assert_eq!(leaders(&sim, stays, 0), [true, false]);
-        let told = Event::NotReady { why };
-        assert!(sim.nodes[&stays].reports.contains(&told), "{:?}", sim.nodes[&stays].reports);
+        let logged = Event::NotReady { why };
+        assert!(sim.nodes[&stays].reports.contains(&logged), "{:?}", sim.nodes[&stays].reports);
         sim.with(stays, |cluster, now| cluster.recover(now, Ticket(1)));
         sim.run_for(millis(1_000));
         assert!(sim.nodes[&stays].cluster.is_led());

@@ -389,7 +389,7 @@ fn an_isolated_leaving_node_ends_its_session_once() {
     sim.isolate(n);
     sim.run_for(millis(500));
     sim.with(n, |cluster, now| cluster.drain(now));
-    let (ended_sessions, begin) = (sim.nodes[&n].ended_sessions, sim.local(n));
+    let (ended_sessions, begin) = (sim.nodes[&n].ended_sessions, sim.local_time(n));
     let mut now = begin;
     for _ in 0..1_000 {
         now = now.max(sim.nodes[&n].cluster.deadline().unwrap());
@@ -407,8 +407,8 @@ fn an_evicted_node_that_becomes_leader_closes_its_old_session() {
         sim.converge_within(millis(4_000));
         let leader = sim.leader().unwrap();
         let out = (leader + 1) % 3;
-        let life = sim.nodes[&out].cluster.life();
-        let lingers = |sim: &Sim| sim.nodes[&out].cluster.members().lingering().any(|ended| ended == life);
+        let session = sim.nodes[&out].cluster.life();
+        let lingers = |sim: &Sim| sim.nodes[&out].cluster.members().lingering().any(|ended| ended == session);
         sim.isolate(out);
         sim.run_for(millis(2_500));
         sim.heal();
@@ -432,7 +432,7 @@ fn an_isolated_node_ends_its_session_in_time_and_starts_another() {
     let mut sim = Sim::of(7, 3);
     sim.converge_within(millis(4_000));
     let n = (sim.leader().unwrap() + 1) % 3;
-    let life = sim.nodes[&n].cluster.life();
+    let session = sim.nodes[&n].cluster.life();
     sim.isolate(n);
     sim.run_for(millis(1_600));
     assert!(!sim.has_lease(n));
@@ -442,7 +442,7 @@ fn an_isolated_node_ends_its_session_in_time_and_starts_another() {
     assert_eq!(sim.nodes[&n].ended_sessions, 0, "the session may still be renewed");
     sim.run_for(millis(2_200));
     assert_eq!(sim.nodes[&n].ended_sessions, 1);
-    assert_ne!(sim.nodes[&n].cluster.life(), life);
+    assert_ne!(sim.nodes[&n].cluster.life(), session);
     sim.heal();
     sim.converge_within(millis(4_000));
 }

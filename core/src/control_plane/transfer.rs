@@ -313,16 +313,16 @@ mod tests {
         }
 
         fn deliver(&mut self, nth: usize, message: &ControlMessage) -> Vec<Sent> {
-            let life = self.sim.nodes[&self.other(nth)].cluster.life();
+            let session = self.sim.nodes[&self.other(nth)].cluster.life();
             let now = self.cluster().now;
-            self.cluster().heard(now, life, &super::super::wire::encode(message));
+            self.cluster().heard(now, session, &super::super::wire::encode(message));
             self.sent_parts()
         }
 
         fn sent_parts(&mut self) -> Vec<Sent> {
             let mut sent_parts = Vec::new();
-            while let Some(deed) = self.cluster().next_deed() {
-                match deed {
+            while let Some(directive) = self.cluster().next_deed() {
+                match directive {
                     Deed::Post { bytes, .. } => {
                         if let Some(ControlMessage::Part { part, .. }) = super::super::wire::decode(&bytes) {
                             sent_parts.push(match wrs_raft::wire::decode_part(&part).unwrap() {
@@ -413,10 +413,10 @@ mod tests {
         let mut offset = 0;
         for _ in 0..new.id.bytes.div_ceil(CHUNK_BYTES) {
             offset = fixture.chunk(&new, offset).unwrap();
-            let answer = fixture.chunk(&old, CHUNK_BYTES);
+            let acknowledged = fixture.chunk(&old, CHUNK_BYTES);
             assert!(
-                answer.is_none() || offset == new.id.bytes,
-                "{answer:?} with {offset} bytes of the newer snapshot received"
+                acknowledged.is_none() || offset == new.id.bytes,
+                "{acknowledged:?} with {offset} bytes of the newer snapshot received"
             );
         }
         assert_eq!((offset, fixture.restored), (new.id.bytes, 1));
@@ -516,7 +516,7 @@ mod tests {
 
     #[test]
     fn a_transfer_is_aborted_only_without_acknowledgements() {
-        for answered in [false, true] {
+        for is_acknowledged in [false, true] {
             let mut fixture = Fixture::new(true);
             let term = fixture.term();
             let (id, mut sent) = fixture.send(1, term, 5);
@@ -525,13 +525,13 @@ mod tests {
                 cluster.now = cluster.now + RETRY_AFTER;
                 cluster.tick_transfers();
                 sent.extend(fixture.sent_parts());
-                if answered {
+                if is_acknowledged {
                     // The receiver requests the chunk again, as if it had been corrupted.
                     assert_eq!(fixture.deliver_part(1, Bytes::new(), &Part::Want { id, offset: 0 }), []);
                 }
             }
-            assert_eq!(fixture.is_sending(), answered);
-            let most = if answered { 1 + 3 * UNACKED_CHUNKS_MAX } else { 1 + UNACKED_CHUNKS_MAX };
+            assert_eq!(fixture.is_sending(), is_acknowledged);
+            let most = if is_acknowledged { 1 + 3 * UNACKED_CHUNKS_MAX } else { 1 + UNACKED_CHUNKS_MAX };
             assert_eq!(sent.len(), most as usize);
         }
     }

@@ -46,7 +46,10 @@ fn newer_changes_are_rejected_until_all_members_are_upgraded() {
         sim.run_for(millis(1_500));
         for n in 0..3 {
             run_workload(&mut sim, millis(300));
-            assert!(create_newer_everywhere(&mut sim).iter().all(|told| *told == Some(Outcome::TooNew)), "seed {seed}");
+            assert!(
+                create_newer_everywhere(&mut sim).iter().all(|outcome| *outcome == Some(Outcome::TooNew)),
+                "seed {seed}"
+            );
             upgrade(&mut sim, n, kept);
         }
         assert_eq!(create_newer_everywhere(&mut sim), [Some(Outcome::Created); 3], "seed {seed}, kept {kept}");

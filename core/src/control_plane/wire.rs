@@ -246,7 +246,7 @@ pub fn encode(message: &ControlMessage) -> Bytes {
                 Refusal::TooNew => 2,
             });
         }
-        ControlMessage::Complaint(life) => put_numbers(&mut out, COMPLAINT, &[life.0]),
+        ControlMessage::Complaint(session) => put_numbers(&mut out, COMPLAINT, &[session.0]),
         ControlMessage::Greeting(greeting) => put_greeting(&mut out, greeting),
         ControlMessage::Join { asker, request } => put_join(&mut out, *asker, request),
         ControlMessage::Joined { asker, node, cluster, members } => {
@@ -425,7 +425,7 @@ mod tests {
         vec(any::<u8>(), 0..60).prop_map(Bytes::from)
     }
 
-    fn life() -> impl Strategy<Value = NodeSession> {
+    fn session() -> impl Strategy<Value = NodeSession> {
         (1..u64::MAX).prop_map(NodeSession)
     }
 
@@ -472,16 +472,17 @@ mod tests {
                 prop::sample::select(vec![Refusal::NotLeader, Refusal::Overloaded, Refusal::TooNew,])
             )
                 .prop_map(|(changes, why)| ControlMessage::Refused { changes, why }),
-            life().prop_map(ControlMessage::Complaint),
+            session().prop_map(ControlMessage::Complaint),
             any::<bool>().prop_map(|returns| ControlMessage::Leaving { returns }),
             node().prop_map(ControlMessage::Remove),
             any::<bool>().prop_map(|member| ControlMessage::Farewell { member }),
         ];
         let joining = prop_oneof![
-            (life(), request()).prop_map(|(asker, request)| ControlMessage::Join { asker, request: Box::new(request) }),
-            (life(), node(), any::<u64>(), vec((node(), member()), 0..4))
+            (session(), request())
+                .prop_map(|(asker, request)| ControlMessage::Join { asker, request: Box::new(request) }),
+            (session(), node(), any::<u64>(), vec((node(), member()), 0..4))
                 .prop_map(|(asker, node, cluster, members)| ControlMessage::Joined { asker, node, cluster, members }),
-            (life(), refusal()).prop_map(|(asker, why)| ControlMessage::JoinRefused { asker, why }),
+            (session(), refusal()).prop_map(|(asker, why)| ControlMessage::JoinRefused { asker, why }),
         ];
         let forming = prop_oneof![
             any::<(u64, u32, u64)>().prop_map(|(cluster, nodes, channels)| {

@@ -35,7 +35,7 @@ pub(super) const READY: u8 = 4;
 pub(super) const REFUSE: u8 = 5;
 /// The sequence number of the first reliable message on this connection.
 pub(super) const START: u8 = 16;
-/// One reliable message: a [`Mail`](crate::peer_message::Mail).
+/// One reliable message: a [`LinkMessage`](crate::peer_message::LinkMessage).
 pub(super) const RELIABLE: u8 = 17;
 /// Acknowledges all reliable messages up to this sequence number.
 pub(super) const ACK: u8 = 18;
@@ -49,7 +49,7 @@ pub(super) const PONG: u8 = 21;
 pub(super) const INTRODUCTION: u8 = 22;
 /// The next bytes of a sequence of [`RELIABLE`] frames. Other frames may be interleaved between its parts.
 pub(super) const PART: u8 = 23;
-/// A [`Mail`](crate::peer_message::Mail) without a sequence number. It overtakes reliable messages, and is lost if the
+/// A [`LinkMessage`](crate::peer_message::LinkMessage) without a sequence number. It overtakes reliable messages, and is lost if the
 /// connection breaks.
 pub(super) const URGENT: u8 = 24;
 /// The version that introduced [`PART`], [`URGENT`] and the window.

@@ -15,7 +15,7 @@ use super::fault::{LinkEnd, LinkFault};
 use super::frame::{self, OFFER, READY, REFUSE};
 use super::hello::{Handshake, Introduction, Role};
 use super::state::{Conn, Link, Phase};
-use super::{CloseMode, FRAME_BYTES_CAP, Heard, NODES_MAX, PeerLinks, Timer};
+use super::{CloseMode, FRAME_BYTES_CAP, LinkEvent, NODES_MAX, PeerLinks, Timer};
 use crate::base::id::{ConnId, DialId, NodeSession};
 use crate::base::time::Time;
 use crate::codec::compact::Reader;
@@ -37,8 +37,8 @@ impl PeerLinks {
         if dialed.is_none() {
             self.evict_unauthenticated(now, out);
         }
-        if let Some((_, Attempt { purpose: Purpose::Link(life), .. })) = dialed {
-            self.set_busy(life, true);
+        if let Some((_, Attempt { purpose: Purpose::Link(session), .. })) = dialed {
+            self.set_busy(session, true);
         }
         let role = if dialed.is_some() { Role::Dialer } else { Role::Acceptor };
         let (mut nonce, mut hello) = ([0; 32], BytesMut::new());
@@ -94,20 +94,20 @@ impl PeerLinks {
             }
             return Ok(());
         };
-        let (life, ours) = (theirs.introduction.life, handshake.ours().life);
+        let (session, ours) = (theirs.introduction.life, handshake.ours().life);
         let mut reader = Reader::new(body);
         let numbers = reader.number().zip(reader.number());
         match kind {
-            OFFER if life < ours => {
+            OFFER if session < ours => {
                 let (delivered, current_serial) = reader.end(numbers).flatten().ok_or(LinkFault::Malformed)?;
-                self.on_offer(now, conn, life, delivered, current_serial, out)
+                self.on_offer(now, conn, session, delivered, current_serial, out)
             }
-            READY if life > ours => {
+            READY if session > ours => {
                 let (delivered, serial) = reader.end(numbers).flatten().ok_or(LinkFault::Malformed)?;
-                if self.link(life).is_some_and(|link| link.serial >= serial) {
+                if self.link(session).is_some_and(|link| link.serial >= serial) {
                     return Err(LinkFault::Superfluous);
                 }
-                self.bring_up(now, conn, life, serial, delivered, out)
+                self.bring_up(now, conn, session, serial, delivered, out)
             }
             _ => Err(LinkFault::OutOfTurn),
         }
@@ -118,15 +118,15 @@ impl PeerLinks {
         let Some(entry) = self.conns.get(&conn) else { return };
         let Phase::Handshaking(handshake) = &entry.phase else { return };
         let Some(theirs) = handshake.authenticated_peer() else { return };
-        let life = theirs.introduction.life;
-        if life == self.introduction.life {
+        let session = theirs.introduction.life;
+        if session == self.introduction.life {
             // This node has dialed itself. The dialing end knows the dial's purpose, so it closes the connection.
             if entry.dial.is_some() {
                 self.close_conn(now, conn, LinkEnd::Fault(LinkFault::Oneself), CloseMode::Immediate, out);
             }
-        } else if life > self.introduction.life {
-            let delivered = self.delivered(life);
-            let current_serial = self.link(life).map_or(0, |link| link.serial);
+        } else if session > self.introduction.life {
+            let delivered = self.delivered(session);
+            let current_serial = self.link(session).map_or(0, |link| link.serial);
             let mut buffer = BytesMut::new();
             frame::put_numbers(&mut buffer, OFFER, &[delivered, current_serial]);
             self.send(conn, buffer.freeze(), out);
@@ -139,21 +139,21 @@ impl PeerLinks {
         &mut self,
         now: Time,
         conn: ConnId,
-        life: NodeSession,
+        session: NodeSession,
         delivered: u64,
         current_serial: u64,
         out: &mut Actions,
     ) -> Result<(), LinkFault> {
-        if let Some(link) = self.link(life)
+        if let Some(link) = self.link(session)
             && (current_serial == link.serial || now.since(link.since) < SIMULTANEOUS_DIAL_WINDOW)
         {
             return Err(LinkFault::Superfluous);
         }
         self.last_serial += 1;
         let mut buffer = BytesMut::new();
-        frame::put_numbers(&mut buffer, READY, &[self.delivered(life), self.last_serial]);
+        frame::put_numbers(&mut buffer, READY, &[self.delivered(session), self.last_serial]);
         let serial = self.last_serial;
-        self.bring_up(now, conn, life, serial, delivered, out)?;
+        self.bring_up(now, conn, session, serial, delivered, out)?;
         // `READY` precedes all other frames on the link, because those are only queued by the next flush.
         self.send(conn, buffer.freeze(), out);
         Ok(())
@@ -164,15 +164,15 @@ impl PeerLinks {
         &mut self,
         now: Time,
         conn: ConnId,
-        life: NodeSession,
+        session: NodeSession,
         serial: u64,
         delivered: u64,
         out: &mut Actions,
     ) -> Result<(), LinkFault> {
-        if self.peers.len() >= NODES_MAX && !self.peers.contains_key(&life) {
+        if self.peers.len() >= NODES_MAX && !self.peers.contains_key(&session) {
             return Err(LinkFault::Full);
         }
-        if let Some(old) = self.link(life).map(|link| link.conn) {
+        if let Some(old) = self.link(session).map(|link| link.conn) {
             self.close_conn(now, old, LinkEnd::Replaced, CloseMode::Immediate, out);
         }
         let Some(entry) = self.conns.get_mut(&conn) else { return Ok(()) };
@@ -181,12 +181,12 @@ impl PeerLinks {
         let limit = usize::try_from(theirs.frame_bytes_max).unwrap_or(usize::MAX).min(FRAME_BYTES_CAP);
         let mut link =
             Link::new(now, conn, entry.from, serial, theirs, limit.max(self.frame_bytes_max)).with_window(&self.config);
-        link.muted = self.ended.contains(life);
+        link.muted = self.ended.contains(session);
         link.introduction_due = *handshake.ours() != self.introduction;
         let introduction = theirs.introduction.clone();
         let from = entry.from;
         let version = link.version;
-        let peer = self.peers.entry(life).or_default();
+        let peer = self.peers.entry(session).or_default();
         peer.link = Some(link);
         peer.version = Some(version);
         if let Err(fault) = peer.resume(delivered) {
@@ -195,13 +195,13 @@ impl PeerLinks {
         }
         peer.introduction = Some(introduction.clone());
         if let Some(expected) = &mut peer.expected {
-            self.timers.set(&mut expected.timer, Timer::Dial(life), None);
+            self.timers.set(&mut expected.timer, Timer::Dial(session), None);
         }
-        entry.phase = Phase::Up(life);
+        entry.phase = Phase::Up(session);
         let dial = entry.dial.take();
-        self.mark_dirty(life);
-        self.report(Event::LinkUp { node: introduction.node, life, address: from, version }, out);
-        self.events.push_back(Heard::Up { life, introduction: introduction.clone(), from });
+        self.mark_dirty(session);
+        self.report(Event::LinkUp { node: introduction.node, life: session, address: from, version }, out);
+        self.events.push_back(LinkEvent::Up { life: session, introduction: introduction.clone(), from });
         self.complete_dial(now, dial, introduction, from);
         Ok(())
     }
@@ -214,13 +214,15 @@ impl PeerLinks {
         introduction: Introduction,
         from: SocketAddr,
     ) {
-        let life = introduction.life;
+        let session = introduction.life;
         match dial.map(|(dial, attempt)| (dial, attempt.purpose)) {
-            Some((dial, Purpose::Discover)) => self.events.push_back(Heard::Met { dial, life, introduction, from }),
+            Some((dial, Purpose::Discover)) => {
+                self.events.push_back(LinkEvent::Met { dial, life: session, introduction, from })
+            }
             Some((_, Purpose::Link(expected))) => {
                 self.end_attempt(now, expected);
-                if expected != life && self.link(life).is_some() {
-                    self.events.push_back(Heard::Succeeded { life: expected, introduction, from });
+                if expected != session && self.link(session).is_some() {
+                    self.events.push_back(LinkEvent::Succeeded { life: expected, introduction, from });
                 }
             }
             None => {}
@@ -239,36 +241,39 @@ impl PeerLinks {
             return self.complete_dial(now, entry.dial.clone(), theirs.introduction.clone(), entry.from);
         }
         match entry.dial.as_ref().map(|(dial, attempt)| (*dial, attempt.purpose)) {
-            Some((dial, Purpose::Discover)) => self.events.push_back(Heard::Unmet { dial, why }),
-            Some((_, Purpose::Link(life))) => self.end_attempt(now, life),
+            Some((dial, Purpose::Discover)) => self.events.push_back(LinkEvent::Unmet { dial, why }),
+            Some((_, Purpose::Link(session))) => self.end_attempt(now, session),
             None => {}
         }
     }
 
     /// Ends a dial attempt for a node session. Schedules another if there is still no link.
-    pub(super) fn end_attempt(&mut self, now: Time, life: NodeSession) {
-        self.set_busy(life, false);
-        self.redial(now, life);
+    pub(super) fn end_attempt(&mut self, now: Time, session: NodeSession) {
+        self.set_busy(session, false);
+        self.redial(now, session);
     }
 
     /// Schedules a redial with backoff, if the node session is expected and has neither a link nor an attempt in
     /// progress.
-    pub(super) fn redial(&mut self, now: Time, life: NodeSession) {
-        let Some(peer) = self.peers.get_mut(&life).filter(|peer| peer.link.is_none()) else { return };
+    pub(super) fn redial(&mut self, now: Time, session: NodeSession) {
+        let Some(peer) = self.peers.get_mut(&session).filter(|peer| peer.link.is_none()) else { return };
         if let Some(expected) = peer.expected.as_mut().filter(|expected| !expected.busy) {
             let at = expected.next_at(now, &mut self.random);
-            self.timers.set(&mut expected.timer, Timer::Dial(life), Some(at));
+            self.timers.set(&mut expected.timer, Timer::Dial(session), Some(at));
         }
     }
 
     /// Returns the sequence number of the last reliable message delivered from a node session.
-    fn delivered(&self, life: NodeSession) -> u64 {
-        self.peers.get(&life).and_then(|peer| peer.reliable.as_ref()).map_or(0, |reliable| reliable.inbox.delivered())
+    fn delivered(&self, session: NodeSession) -> u64 {
+        self.peers
+            .get(&session)
+            .and_then(|peer| peer.reliable.as_ref())
+            .map_or(0, |reliable| reliable.inbox.delivered())
     }
 
     /// Records whether a dial attempt for a node session is in progress.
-    fn set_busy(&mut self, life: NodeSession, busy: bool) {
-        if let Some(expected) = self.peers.get_mut(&life).and_then(|peer| peer.expected.as_mut()) {
+    fn set_busy(&mut self, session: NodeSession, busy: bool) {
+        if let Some(expected) = self.peers.get_mut(&session).and_then(|peer| peer.expected.as_mut()) {
             expected.busy = busy;
         }
     }

@@ -19,7 +19,7 @@ use ring::hmac;
 use super::fault::LinkFault;
 use super::frame::{self, HELLO, PREFACE, PROOF};
 use crate::base::id::{NodeId, NodeSession};
-use crate::codec::compact::{Reader, put_life, put_number, put_optional};
+use crate::codec::compact::{Reader, put_node_session, put_number, put_optional};
 use crate::settings::NodeAddress;
 pub use crate::settings::{PROTOCOL as VERSION, PROTOCOL_MIN as VERSION_MIN};
 
@@ -64,7 +64,7 @@ impl Introduction {
     /// Appends the encoded introduction to `out`.
     pub(super) fn put(&self, out: &mut BytesMut) {
         out.put_u64_le(self.node.0);
-        put_life(out, self.life);
+        put_node_session(out, self.life);
         out.put_u64_le(self.incarnation);
         put_optional(out, self.cluster);
         out.put_u8(self.id_length);
@@ -78,7 +78,7 @@ impl Introduction {
 
     /// Decodes what [`Introduction::put`] wrote. Trailing fields of later versions are left unread.
     pub(super) fn read(reader: &mut Reader) -> Option<Introduction> {
-        let (node, life, incarnation) = (NodeId(reader.fixed()?), reader.life()?, reader.fixed()?);
+        let (node, session, incarnation) = (NodeId(reader.fixed()?), reader.life()?, reader.fixed()?);
         let (cluster, id_length) = (reader.optional()?, reader.byte()?);
         let shards = u16::try_from(reader.number()?).ok().filter(|shards| (1..=1024).contains(shards))?;
         let length = reader.size()?;
@@ -89,8 +89,8 @@ impl Introduction {
         let port = u16::try_from(reader.number()?).ok()?;
         let channels = reader.flag()?;
         let introduction =
-            Introduction { node, life, incarnation, cluster, id_length, shards, address, port, channels };
-        (node.0 != 0 && life.0 != 0).then_some(introduction)
+            Introduction { node, life: session, incarnation, cluster, id_length, shards, address, port, channels };
+        (node.0 != 0 && session.0 != 0).then_some(introduction)
     }
 }
 
@@ -287,9 +287,9 @@ mod tests {
         let names = (1u64.., 1u64.., any::<u64>(), any::<Option<u64>>());
         let address = prop::option::of(prop::sample::select(vec!["a.b:1", "10.0.0.1", "[::1]:65535", "[2001:db8::1]"]));
         (names, 0u8..17, 1u16..=1024, address, any::<u16>(), any::<bool>()).prop_map(
-            |((node, life, incarnation, cluster), id_length, shards, address, port, channels)| Introduction {
+            |((node, session, incarnation, cluster), id_length, shards, address, port, channels)| Introduction {
                 node: NodeId(node),
-                life: NodeSession(life),
+                life: NodeSession(session),
                 incarnation,
                 cluster,
                 id_length,

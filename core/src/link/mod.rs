@@ -44,7 +44,7 @@ use crate::base::time::Time;
 use crate::base::timers::Timers;
 use crate::codec::compact::Reader;
 use crate::effect::{Actions, Effect, Over};
-use crate::peer_message::Mail;
+use crate::peer_message::LinkMessage;
 use crate::settings::{Config, NodeAddress, Secret};
 use crate::telemetry::event::Event;
 use crate::telemetry::undecodable::Undecodable;
@@ -73,7 +73,7 @@ const FRAME_BYTES_CAP: usize = (1 << 30) + FRAME_OVERHEAD;
 
 /// An event that [`PeerLinks`] reports to its node.
 #[derive(Debug)]
-pub enum Heard {
+pub enum LinkEvent {
     /// The link to a node session is up. Best-effort messages that were sent before this event are lost.
     Up {
         /// The peer's node session.
@@ -98,7 +98,7 @@ pub enum Heard {
     /// A best-effort message.
     Post(NodeSession, Bytes),
     /// A reliable message. Each is delivered once, in order.
-    Mail(NodeSession, Mail),
+    Mail(NodeSession, LinkMessage),
     /// [`PeerLinks::meet`] has found a node. The link to it is up, or comes up soon if both nodes dialed simultaneously. If
     /// `life` is this node's own session, the node has dialed itself and there is no link.
     Met {
@@ -158,9 +158,9 @@ struct EndedSessions {
 }
 
 impl EndedSessions {
-    fn add(&mut self, life: NodeSession) {
-        if self.sessions.insert(life) {
-            self.order.push_back(life);
+    fn add(&mut self, session: NodeSession) {
+        if self.sessions.insert(session) {
+            self.order.push_back(session);
         }
         if self.order.len() > ENDED_SESSIONS_MAX
             && let Some(oldest) = self.order.pop_front()
@@ -169,8 +169,8 @@ impl EndedSessions {
         }
     }
 
-    fn contains(&self, life: NodeSession) -> bool {
-        self.sessions.contains(&life)
+    fn contains(&self, session: NodeSession) -> bool {
+        self.sessions.contains(&session)
     }
 }
 
@@ -196,7 +196,7 @@ pub struct PeerLinks {
     last_serial: u64,
     ended: EndedSessions,
     timers: Timers<Timer>,
-    events: VecDeque<Heard>,
+    events: VecDeque<LinkEvent>,
     /// Node sessions whose links need a flush.
     dirty: Vec<NodeSession>,
     rejections: RejectionLog,
@@ -265,11 +265,11 @@ impl PeerLinks {
             return;
         }
         let linked: Vec<NodeSession> = self.linked_sessions().collect();
-        for life in linked {
-            if let Some(link) = self.peers.get_mut(&life).and_then(|peer| peer.link.as_mut()) {
+        for session in linked {
+            if let Some(link) = self.peers.get_mut(&session).and_then(|peer| peer.link.as_mut()) {
                 link.introduction_due = true;
             }
-            self.mark_dirty(life);
+            self.mark_dirty(session);
         }
     }
 
@@ -281,7 +281,7 @@ impl PeerLinks {
         let expected: Vec<(NodeSession, NodeAddress)> = self
             .peers
             .iter()
-            .filter_map(|(life, peer)| Some((*life, peer.expected.as_ref()?.address.clone())))
+            .filter_map(|(session, peer)| Some((*session, peer.expected.as_ref()?.address.clone())))
             .collect();
         for peer in self.peers.values_mut() {
             peer.reliable = None;
@@ -295,29 +295,29 @@ impl PeerLinks {
     pub fn expect(&mut self, now: Time, expected: Vec<(NodeSession, NodeAddress)>) {
         let mut expected: BTreeMap<NodeSession, NodeAddress> = expected.into_iter().take(NODES_MAX).collect();
         expected.remove(&self.introduction.life);
-        for (life, peer) in &mut self.peers {
+        for (session, peer) in &mut self.peers {
             let Some(known) = &mut peer.expected else { continue };
-            match expected.remove(life) {
+            match expected.remove(session) {
                 Some(address) => known.address = address,
                 None => {
-                    self.timers.set(&mut known.timer, Timer::Dial(*life), None);
+                    self.timers.set(&mut known.timer, Timer::Dial(*session), None);
                     peer.expected = None;
                 }
             }
         }
-        for (life, address) in expected {
-            let peer = self.peers.entry(life).or_default();
-            let mut new = ExpectedPeer::new(address, life < self.introduction.life);
+        for (session, address) in expected {
+            let peer = self.peers.entry(session).or_default();
+            let mut new = ExpectedPeer::new(address, session < self.introduction.life);
             if peer.link.is_none() {
                 let at = new.first_at(now);
-                self.timers.set(&mut new.timer, Timer::Dial(life), Some(at));
+                self.timers.set(&mut new.timer, Timer::Dial(session), Some(at));
             }
             peer.expected = Some(new);
         }
         self.peers.retain(|_, peer| !peer.is_idle());
     }
 
-    /// Dials an address once to discover which node is there. The result is [`Heard::Met`] or [`Heard::Unmet`]. A
+    /// Dials an address once to discover which node is there. The result is [`LinkEvent::Met`] or [`LinkEvent::Unmet`]. A
     /// resulting link stays open until either node closes it.
     pub fn meet(&mut self, address: NodeAddress) -> DialId {
         self.dial(Purpose::Discover, address)
@@ -355,8 +355,8 @@ impl PeerLinks {
     /// Handles a failed dial. Returns false if this instance did not start it.
     pub fn dial_failed(&mut self, now: Time, dial: DialId, why: String) -> bool {
         match self.dials.remove(&dial).map(|attempt| attempt.purpose) {
-            Some(Purpose::Discover) => self.events.push_back(Heard::Unmet { dial, why: LinkEnd::Unreachable(why) }),
-            Some(Purpose::Link(life)) => self.end_attempt(now, life),
+            Some(Purpose::Discover) => self.events.push_back(LinkEvent::Unmet { dial, why: LinkEnd::Unreachable(why) }),
+            Some(Purpose::Link(session)) => self.end_attempt(now, session),
             None => return false,
         }
         true
@@ -374,8 +374,8 @@ impl PeerLinks {
         };
         entry.frames.push(bytes);
         self.bytes_in += bytes.len() as u64;
-        if let Phase::Up(life) = entry.phase
-            && let Some(link) = self.peers.get_mut(&life).and_then(|peer| peer.link.as_mut())
+        if let Phase::Up(session) = entry.phase
+            && let Some(link) = self.peers.get_mut(&session).and_then(|peer| peer.link.as_mut())
         {
             link.received_at = now;
             link.traffic.bytes_in += bytes.len() as u64;
@@ -406,8 +406,8 @@ impl PeerLinks {
                 let Some((kind, body)) = entry.frames.next(hello::FRAME_BYTES_MAX)? else { return Ok(false) };
                 self.on_handshake_frame(now, conn, kind, body, out)?;
             }
-            Phase::Up(life) => {
-                let Some(peer) = self.peers.get_mut(&life) else { return Ok(false) };
+            Phase::Up(session) => {
+                let Some(peer) = self.peers.get_mut(&session) else { return Ok(false) };
                 let limit = peer.link.as_ref().map_or(0, |link| link.frame_bytes_max);
                 let Some((kind, body)) = entry.frames.next(limit)? else { return Ok(false) };
                 if kind == REFUSE {
@@ -416,9 +416,9 @@ impl PeerLinks {
                     return Ok(false);
                 }
                 let length = body.len();
-                if let Err(fault) = self.on_frame(now, life, kind, body) {
+                if let Err(fault) = self.on_frame(now, session, kind, body) {
                     if fault == LinkFault::Malformed {
-                        self.undecodable = Some(Undecodable::frame(life, kind, length));
+                        self.undecodable = Some(Undecodable::frame(session, kind, length));
                     }
                     return Err(fault);
                 }
@@ -429,8 +429,8 @@ impl PeerLinks {
     }
 
     /// Handles a frame on an established link.
-    fn on_frame(&mut self, now: Time, life: NodeSession, kind: u8, body: Bytes) -> Result<(), LinkFault> {
-        let Some(peer) = self.peers.get_mut(&life) else { return Ok(()) };
+    fn on_frame(&mut self, now: Time, session: NodeSession, kind: u8, body: Bytes) -> Result<(), LinkFault> {
+        let Some(peer) = self.peers.get_mut(&session) else { return Ok(()) };
         let Some(link) = &mut peer.link else { return Ok(()) };
         match kind {
             RELIABLE | PART | URGENT | START | ACK if link.muted => return Ok(()),
@@ -439,19 +439,19 @@ impl PeerLinks {
                 let version = link.version;
                 let reliable = peer.reliable.as_mut().ok_or(LinkFault::OutOfTurn)?;
                 if let Some(message) = reliable.inbox.take(now, body, version)? {
-                    self.events.push_back(Heard::Mail(life, message));
+                    self.events.push_back(LinkEvent::Mail(session, message));
                 }
             }
-            PART => return self.on_part(now, life, &body),
+            PART => return self.on_part(now, session, &body),
             URGENT => {
                 link.traffic.messages_in += 1;
-                let message = Mail::decode(body, now, link.version).ok_or(LinkFault::Malformed)?;
-                self.events.push_back(Heard::Mail(life, message));
+                let message = LinkMessage::decode(body, now, link.version).ok_or(LinkFault::Malformed)?;
+                self.events.push_back(LinkEvent::Mail(session, message));
                 return Ok(());
             }
             BEST_EFFORT => {
                 link.traffic.messages_in += 1;
-                self.events.push_back(Heard::Post(life, body));
+                self.events.push_back(LinkEvent::Post(session, body));
                 return Ok(());
             }
             START => peer.start(number(body)?)?,
@@ -467,20 +467,20 @@ impl PeerLinks {
                     return Ok(());
                 }
             }
-            INTRODUCTION => return self.on_introduction(life, body),
+            INTRODUCTION => return self.on_introduction(session, body),
             _ => return Err(LinkFault::OutOfTurn),
         }
         // The frame needs a response, or has opened the window for more reliable messages.
-        self.mark_dirty(life);
+        self.mark_dirty(session);
         Ok(())
     }
 
     /// Buffers a `PART` frame, and handles each message that it completes.
-    fn on_part(&mut self, now: Time, life: NodeSession, mut bytes: &[u8]) -> Result<(), LinkFault> {
-        while let Some(link) = self.peers.get_mut(&life).and_then(|peer| peer.link.as_mut()) {
+    fn on_part(&mut self, now: Time, session: NodeSession, mut bytes: &[u8]) -> Result<(), LinkFault> {
+        while let Some(link) = self.peers.get_mut(&session).and_then(|peer| peer.link.as_mut()) {
             link.parts.push(std::mem::take(&mut bytes));
             match link.parts.next(link.frame_bytes_max)? {
-                Some((RELIABLE, body)) => self.on_frame(now, life, RELIABLE, body)?,
+                Some((RELIABLE, body)) => self.on_frame(now, session, RELIABLE, body)?,
                 Some(_) => return Err(LinkFault::OutOfTurn),
                 None => {
                     link.parts.shrink();
@@ -492,14 +492,16 @@ impl PeerLinks {
     }
 
     /// Handles updated node information from a peer. Its node id, session and id length must not change.
-    fn on_introduction(&mut self, life: NodeSession, body: Bytes) -> Result<(), LinkFault> {
+    fn on_introduction(&mut self, session: NodeSession, body: Bytes) -> Result<(), LinkFault> {
         let new = Introduction::read(&mut Reader::new(body)).ok_or(LinkFault::Malformed)?;
-        let Some(known) = self.peers.get_mut(&life).and_then(|peer| peer.introduction.as_mut()) else { return Ok(()) };
+        let Some(known) = self.peers.get_mut(&session).and_then(|peer| peer.introduction.as_mut()) else {
+            return Ok(());
+        };
         if (new.node, new.life, new.id_length) != (known.node, known.life, known.id_length) {
             return Err(LinkFault::Malformed);
         }
         *known = new.clone();
-        self.events.push_back(Heard::Told { life, introduction: new });
+        self.events.push_back(LinkEvent::Told { life: session, introduction: new });
         Ok(())
     }
 
@@ -509,12 +511,12 @@ impl PeerLinks {
     pub fn flushed(&mut self, conn: ConnId, unsent: usize) -> bool {
         let Some(entry) = self.conns.get_mut(&conn) else { return false };
         let was_full = std::mem::replace(&mut entry.unsent, unsent) >= state::SOCKET_BYTES_MAX;
-        let Phase::Up(life) = entry.phase else { return false };
-        let Some(peer) = self.peers.get(&life) else { return false };
+        let Phase::Up(session) = entry.phase else { return false };
+        let Some(peer) = self.peers.get(&session) else { return false };
         let waits = was_full || peer.reliable.as_ref().is_some_and(|reliable| reliable.outbox.is_waiting());
         let resumes = waits && unsent < state::SOCKET_BYTES_MAX;
         if resumes {
-            self.mark_dirty(life);
+            self.mark_dirty(session);
         }
         resumes
     }
@@ -539,7 +541,7 @@ impl PeerLinks {
         while let Some(timer) = self.timers.pop_due(now) {
             match timer {
                 Timer::Conn(conn) => self.on_conn_timer(now, conn, out),
-                Timer::Dial(life) => self.on_dial_timer(life),
+                Timer::Dial(session) => self.on_dial_timer(session),
             }
         }
     }
@@ -554,8 +556,8 @@ impl PeerLinks {
                 self.close_conn(now, conn, LinkEnd::Fault(LinkFault::Slow), CloseMode::Reject(LinkFault::Slow), out);
             }
             Phase::Closing => self.close_conn(now, conn, LinkEnd::Ended, CloseMode::Immediate, out),
-            Phase::Up(life) => {
-                let Some(peer) = self.peers.get_mut(&life) else { return };
+            Phase::Up(session) => {
+                let Some(peer) = self.peers.get_mut(&session) else { return };
                 let Some(link) = &mut peer.link else { return };
                 if stalled {
                     link.received_at = now;
@@ -564,18 +566,18 @@ impl PeerLinks {
                     return self.close_conn(now, conn, LinkEnd::Silent, CloseMode::Immediate, out);
                 }
                 peer.on_timer(now, self.config.heartbeat);
-                self.mark_dirty(life);
+                self.mark_dirty(session);
             }
         }
     }
 
-    fn on_dial_timer(&mut self, life: NodeSession) {
-        let Some(peer) = self.peers.get_mut(&life) else { return };
+    fn on_dial_timer(&mut self, session: NodeSession) {
+        let Some(peer) = self.peers.get_mut(&session) else { return };
         let Some(expected) = &mut peer.expected else { return };
         expected.timer = None;
         if peer.link.is_none() && !std::mem::replace(&mut expected.busy, true) {
             let address = expected.address.clone();
-            self.dial(Purpose::Link(life), address);
+            self.dial(Purpose::Link(session), address);
         }
     }
 
@@ -586,12 +588,14 @@ impl PeerLinks {
 
     /// Sends a best-effort message. Returns false if it was dropped because the link is down or congested, or the
     /// message is too long.
-    pub fn post(&mut self, life: NodeSession, bytes: &Bytes) -> bool {
-        let Some(peer) = self.peers.get_mut(&life).filter(|_| bytes.len() < self.frame_bytes_max) else { return false };
+    pub fn post(&mut self, session: NodeSession, bytes: &Bytes) -> bool {
+        let Some(peer) = self.peers.get_mut(&session).filter(|_| bytes.len() < self.frame_bytes_max) else {
+            return false;
+        };
         let conn = peer.link.as_ref().and_then(|link| self.conns.get(&link.conn));
         let posted = peer.post(conn.map_or(0, |conn| conn.unsent), bytes);
         if posted {
-            self.mark_dirty(life);
+            self.mark_dirty(session);
         }
         posted
     }
@@ -599,57 +603,57 @@ impl PeerLinks {
     /// Queues a reliable message, which is delivered once and in order while both node sessions last. Returns false and
     /// queues nothing if the session has ended, the message is too long, the link's protocol version cannot encode it,
     /// or [`NODES_MAX`] is reached.
-    pub fn mail(&mut self, now: Time, life: NodeSession, mail: &Mail) -> bool {
-        if self.ended.contains(life) || (self.peers.len() >= NODES_MAX && !self.peers.contains_key(&life)) {
+    pub fn mail(&mut self, now: Time, session: NodeSession, message: &LinkMessage) -> bool {
+        if self.ended.contains(session) || (self.peers.len() >= NODES_MAX && !self.peers.contains_key(&session)) {
             return false;
         }
-        let written = self.peers.entry(life).or_default().write(now, mail, self.frame_bytes_max);
-        self.mark_dirty(life);
+        let written = self.peers.entry(session).or_default().write(now, message, self.frame_bytes_max);
+        self.mark_dirty(session);
         written
     }
 
     /// Sends a small message ahead of the queued reliable messages. It is lost if the connection breaks. If the link
     /// cannot carry urgent messages at the moment, it is queued as a reliable message instead.
-    pub(crate) fn mail_urgently(&mut self, now: Time, life: NodeSession, mail: &Mail) {
-        let unsent = self.link(life).and_then(|link| self.conns.get(&link.conn)).map_or(0, |conn| conn.unsent);
-        if self.peers.get_mut(&life).is_some_and(|peer| peer.put_urgent(now, unsent, mail)) {
-            self.mark_dirty(life);
+    pub(crate) fn send_urgently(&mut self, now: Time, session: NodeSession, message: &LinkMessage) {
+        let unsent = self.link(session).and_then(|link| self.conns.get(&link.conn)).map_or(0, |conn| conn.unsent);
+        if self.peers.get_mut(&session).is_some_and(|peer| peer.put_urgent(now, unsent, message)) {
+            self.mark_dirty(session);
         } else {
-            self.mail(now, life, mail);
+            self.mail(now, session, message);
         }
     }
 
     /// Returns the bytes of reliable messages that a node session has not acknowledged yet.
-    pub fn unacknowledged(&self, life: NodeSession) -> usize {
+    pub fn unacknowledged(&self, session: NodeSession) -> usize {
         self.peers
-            .get(&life)
+            .get(&session)
             .and_then(|peer| peer.reliable.as_ref())
             .map_or(0, |reliable| reliable.outbox.unacknowledged())
     }
 
     /// Returns whether the link to a node session is up.
-    pub fn is_up(&self, life: NodeSession) -> bool {
-        self.link(life).is_some()
+    pub fn is_up(&self, session: NodeSession) -> bool {
+        self.link(session).is_some()
     }
 
     /// Marks a node session as ended, once the cluster has agreed on that. Drops its reliable messages in both
     /// directions and closes its link. If the peer does not know yet and redials, it gets a link that carries no
     /// reliable messages.
-    pub fn forget(&mut self, now: Time, life: NodeSession, out: &mut Actions) {
-        self.ended.add(life);
-        if let Some(conn) = self.link(life).map(|link| link.conn) {
+    pub fn forget(&mut self, now: Time, session: NodeSession, out: &mut Actions) {
+        self.ended.add(session);
+        if let Some(conn) = self.link(session).map(|link| link.conn) {
             self.close_conn(now, conn, LinkEnd::Over, CloseMode::Immediate, out);
         }
-        if let Some(peer) = self.peers.get_mut(&life) {
+        if let Some(peer) = self.peers.get_mut(&session) {
             peer.reliable = None;
         }
         self.peers.retain(|_, peer| !peer.is_idle());
     }
 
     /// Closes the link to a node session after sending its best-effort messages. An expected session is redialed.
-    pub fn hang_up(&mut self, now: Time, life: NodeSession, out: &mut Actions) {
-        self.flush_link(now, life, out);
-        if let Some(conn) = self.link(life).map(|link| link.conn) {
+    pub fn hang_up(&mut self, now: Time, session: NodeSession, out: &mut Actions) {
+        self.flush_link(now, session, out);
+        if let Some(conn) = self.link(session).map(|link| link.conn) {
             self.close_conn(now, conn, LinkEnd::HungUp, CloseMode::Graceful, out);
         }
     }
@@ -657,8 +661,8 @@ impl PeerLinks {
     /// Sends everything that was queued since the last flush. Call it at the end of each event loop iteration.
     pub fn flush(&mut self, now: Time, out: &mut Actions) {
         let mut dirty = std::mem::take(&mut self.dirty);
-        for life in dirty.drain(..) {
-            self.flush_link(now, life, out);
+        for session in dirty.drain(..) {
+            self.flush_link(now, session, out);
         }
         // Links that became dirty during this flush wait for the next one. The list's allocation is reused.
         dirty.append(&mut self.dirty);
@@ -668,8 +672,8 @@ impl PeerLinks {
         }
     }
 
-    fn flush_link(&mut self, now: Time, life: NodeSession, out: &mut Actions) {
-        let Some(peer) = self.peers.get_mut(&life) else { return };
+    fn flush_link(&mut self, now: Time, session: NodeSession, out: &mut Actions) {
+        let Some(peer) = self.peers.get_mut(&session) else { return };
         let Some(conn) = peer.link.as_ref().map(|link| link.conn) else { return };
         let Some(entry) = self.conns.get_mut(&conn) else { return };
         self.bytes_out += peer.flush(now, entry, &self.introduction, out);
@@ -678,25 +682,25 @@ impl PeerLinks {
     }
 
     /// Returns the next event. Drain all events after each input.
-    pub fn next_heard(&mut self) -> Option<Heard> {
+    pub fn next_heard(&mut self) -> Option<LinkEvent> {
         self.events.pop_front()
     }
 
     /// Returns the link to a node session, if it is up.
-    fn link(&self, life: NodeSession) -> Option<&Link> {
-        self.peers.get(&life)?.link.as_ref()
+    fn link(&self, session: NodeSession) -> Option<&Link> {
+        self.peers.get(&session)?.link.as_ref()
     }
 
     fn linked_sessions(&self) -> impl Iterator<Item = NodeSession> + '_ {
-        self.peers.iter().filter(|(_, peer)| peer.link.is_some()).map(|(life, _)| *life)
+        self.peers.iter().filter(|(_, peer)| peer.link.is_some()).map(|(session, _)| *session)
     }
 
     /// Schedules the link to a node session for the next flush.
-    fn mark_dirty(&mut self, life: NodeSession) {
-        if let Some(link) = self.peers.get_mut(&life).and_then(|peer| peer.link.as_mut())
+    fn mark_dirty(&mut self, session: NodeSession) {
+        if let Some(link) = self.peers.get_mut(&session).and_then(|peer| peer.link.as_mut())
             && !std::mem::replace(&mut link.dirty, true)
         {
-            self.dirty.push(life);
+            self.dirty.push(session);
         }
     }
 
@@ -737,7 +741,7 @@ impl PeerLinks {
                 self.log_rejection(now, &entry, &why, out);
                 self.on_handshake_closed(now, &entry, why);
             }
-            Phase::Up(life) => self.on_link_down(now, life, &why, out),
+            Phase::Up(session) => self.on_link_down(now, session, &why, out),
             Phase::Closing => {}
         }
     }
@@ -773,9 +777,9 @@ impl PeerLinks {
     }
 
     /// Cleans up after an established link has closed, and schedules a redial.
-    fn on_link_down(&mut self, now: Time, life: NodeSession, why: &LinkEnd, out: &mut Actions) {
+    fn on_link_down(&mut self, now: Time, session: NodeSession, why: &LinkEnd, out: &mut Actions) {
         self.faults += u64::from(why.is_fault());
-        let Some(peer) = self.peers.get_mut(&life) else { return };
+        let Some(peer) = self.peers.get_mut(&session) else { return };
         let Some(link) = peer.link.take() else { return };
         if let Some(expected) = peer.expected.as_mut().filter(|_| now.since(link.since) >= dials::REDIAL.max) {
             expected.reset_backoff();
@@ -783,11 +787,11 @@ impl PeerLinks {
         let node = peer.introduction.as_ref().map_or(NodeId(0), |introduction| introduction.node);
         let idle = peer.is_idle();
         if idle {
-            self.peers.remove(&life);
+            self.peers.remove(&session);
         }
-        self.report(Event::LinkDown { node, life, why: why.to_string() }, out);
-        self.events.push_back(Heard::Down { life });
-        self.redial(now, life);
+        self.report(Event::LinkDown { node, life: session, why: why.to_string() }, out);
+        self.events.push_back(LinkEvent::Down { life: session });
+        self.redial(now, session);
     }
 }
 

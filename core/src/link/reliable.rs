@@ -15,7 +15,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::fault::LinkFault;
 use super::frame::{self, LARGE, PART, RELIABLE};
 use crate::base::time::Time;
-use crate::peer_message::{Mail, Payload};
+use crate::peer_message::{LinkMessage, Payload};
 
 /// The size at which a segment of small messages is closed. Acknowledged messages are freed one segment at a time.
 const SEGMENT_BYTES: usize = 32 << 10;
@@ -62,9 +62,9 @@ pub(super) struct Outbox {
 
 impl Outbox {
     /// Queues a message. Returns false if `version` cannot encode it, or if it does not fit a frame of `limit` bytes.
-    pub(super) fn put(&mut self, now: Time, mail: &Mail, version: u8, limit: usize) -> bool {
+    pub(super) fn put(&mut self, now: Time, message: &LinkMessage, version: u8, limit: usize) -> bool {
         self.scratch.clear();
-        let Some(payload) = mail.encode(now, version, &mut self.scratch) else { return false };
+        let Some(payload) = message.encode(now, version, &mut self.scratch) else { return false };
         let body = self.scratch.len() + payload.bytes();
         if body >= limit {
             return false;
@@ -138,10 +138,10 @@ impl Outbox {
         if self.sent < self.segments.len() || self.open_count == 0 {
             return None;
         }
-        let mail = self.open.len();
+        let message = self.open.len();
         self.open.put_slice(suffix);
         let whole = self.open.split().freeze();
-        self.push_segment(whole.slice(..mail), Bytes::new());
+        self.push_segment(whole.slice(..message), Bytes::new());
         self.sent = self.segments.len();
         Some(whole)
     }
@@ -230,11 +230,11 @@ impl Inbox {
     ///
     /// # Errors
     /// The bytes are not a valid message, or the peer has not sent `START`.
-    pub(super) fn take(&mut self, now: Time, body: Bytes, version: u8) -> Result<Option<Mail>, LinkFault> {
+    pub(super) fn take(&mut self, now: Time, body: Bytes, version: u8) -> Result<Option<LinkMessage>, LinkFault> {
         let number = self.next.ok_or(LinkFault::OutOfTurn)?;
         self.unacked_bytes = self.unacked_bytes.saturating_add(body.len());
         let message = if number > self.delivered || mutant!(TakesMailTwice) {
-            let message = Mail::decode(body, now, version).ok_or(LinkFault::Malformed)?;
+            let message = LinkMessage::decode(body, now, version).ok_or(LinkFault::Malformed)?;
             self.delivered = number;
             Some(message)
         } else {
@@ -268,8 +268,8 @@ mod tests {
     use crate::base::id::{ChannelId, ClientId, NodeSession, ShardId};
     use crate::link::frame::{Decoder, PREFACE};
 
-    fn message(number: u64, bytes: usize) -> Mail {
-        Mail::Publish {
+    fn message(number: u64, bytes: usize) -> LinkMessage {
+        LinkMessage::Publish {
             channel: ChannelId::from_bits(1, 4),
             frames: Bytes::from(vec![0; bytes]),
             from: ClientId { life: NodeSession(1), shard: ShardId(1), serial: number },
@@ -298,7 +298,7 @@ mod tests {
         let mut got = Vec::new();
         while let Some((kind, body)) = frames.next(1 << 20).unwrap() {
             assert_eq!(kind, RELIABLE);
-            if let Some(Mail::Publish { from, .. }) = inbox.take(Time::ZERO, body, 1).unwrap() {
+            if let Some(LinkMessage::Publish { from, .. }) = inbox.take(Time::ZERO, body, 1).unwrap() {
                 got.push(from.serial);
             }
         }

@@ -14,7 +14,7 @@ use super::window::Window;
 use crate::base::id::{ConnId, DialId};
 use crate::base::time::Time;
 use crate::effect::{Actions, Effect};
-use crate::peer_message::Mail;
+use crate::peer_message::LinkMessage;
 use crate::settings::Config;
 
 /// No more reliable messages are queued on a connection with this many unsent bytes, so that best-effort messages do
@@ -234,7 +234,7 @@ impl Peer {
     /// A peer that has never been linked is assumed to support the newest version. That is safe because a message has
     /// the same encoding in every version that supports it, and newer messages only concern kinds of channels that
     /// exist once all nodes support them.
-    pub(super) fn write(&mut self, now: Time, message: &Mail, limit: usize) -> bool {
+    pub(super) fn write(&mut self, now: Time, message: &LinkMessage, limit: usize) -> bool {
         let version = self.version.unwrap_or(VERSION);
         if self.reliable.is_none() {
             self.init_reliable(Reliable::default());
@@ -253,10 +253,10 @@ impl Peer {
 
     /// Queues a message that overtakes the outbox. Returns false if the link is down, full or muted, or its version is
     /// too old.
-    pub(super) fn put_urgent(&mut self, now: Time, unsent: usize, mail: &Mail) -> bool {
+    pub(super) fn put_urgent(&mut self, now: Time, unsent: usize, message: &LinkMessage) -> bool {
         let link = self.link.as_ref().filter(|link| link.version >= PRIORITY_SINCE && !link.muted);
         let mut body = BytesMut::new();
-        let Some(payload) = link.and_then(|link| mail.encode(now, link.version, &mut body)) else { return false };
+        let Some(payload) = link.and_then(|link| message.encode(now, link.version, &mut body)) else { return false };
         for piece in payload.pieces() {
             body.extend_from_slice(piece);
         }

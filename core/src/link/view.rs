@@ -46,8 +46,8 @@ impl PeerLinks {
     /// Returns the status of each node session that is linked, is expected or has reliable message state, ordered by
     /// session id.
     pub fn views(&self) -> impl Iterator<Item = LinkView> + '_ {
-        self.peers.iter().map(|(life, peer)| LinkView {
-            life: *life,
+        self.peers.iter().map(|(session, peer)| LinkView {
+            life: *session,
             node: peer.introduction.as_ref().map(|introduction| introduction.node),
             up: peer.link.as_ref().map(|link| UpView {
                 address: link.from,

@@ -71,8 +71,8 @@ impl Window {
     /// Handles any pong. The peer may respond only to the last of several pings.
     pub(super) fn on_pong(&mut self, now: Time, stamp: u64) {
         self.round_trip_min = self.round_trip_min.min(now.since(Time::from_nanos(stamp)));
-        let answered = std::iter::from_fn(|| self.probes.pop_front_if(|probe| probe.stamp <= stamp));
-        let Some(probe) = answered.last() else { return };
+        let acknowledged = std::iter::from_fn(|| self.probes.pop_front_if(|probe| probe.stamp <= stamp));
+        let Some(probe) = acknowledged.last() else { return };
         self.confirmed = probe.sent;
         let round_trip = now.since(Time::from_nanos(probe.stamp));
         let target = self.round_trip_min.saturating_add(self.delay_max);

@@ -19,7 +19,7 @@ use super::name::ChannelName;
 use super::names::Names;
 use super::revocations::{Revocation, Revocations};
 use super::storage::{StorageCommand, StorageState};
-use crate::auth::tokens::{Pass, PassId, Passes};
+use crate::auth::tokens::{ScopedToken, ScopedTokenId, ScopedTokens};
 use crate::base::hint::{Hint, Hints};
 use crate::base::id::ChannelId;
 use crate::base::shared_map::SharedMap;
@@ -61,13 +61,13 @@ pub(crate) enum Command {
     /// Adds a scoped token. `at` is the Unix time of the proposal in milliseconds. Tokens that had expired by then are removed.
     Admit {
         channel: ChannelId,
-        pass: Pass,
+        scoped_token: ScopedToken,
         at: u64,
     },
     /// Revokes a scoped token.
     Revoke {
         channel: ChannelId,
-        pass: PassId,
+        scoped_token: ScopedTokenId,
     },
     /// Revokes a user's JWTs. `at` is the Unix time of the proposal in seconds.
     RevokeUser {
@@ -200,7 +200,7 @@ pub(crate) struct Catalogue {
     /// For `channels` too, but by name. With many channels each lookup misses the CPU's cache, and this spares the one in `names`.
     name_hints: Hints,
     hooks: Hooks,
-    passes: Passes,
+    scoped_tokens: ScopedTokens,
     names: Names,
     revocations: Revocations,
     storage: StorageState,
@@ -238,10 +238,12 @@ impl Catalogue {
             Command::Hook { channel, id, change } => {
                 self.hooks.apply(*channel, *id, change).map_or_else(outcome_of, |()| Outcome::Hooked)
             }
-            Command::Admit { channel, pass, at } => {
-                self.passes.add(*channel, *pass, *at).map_or(Outcome::Full, |()| Outcome::Noted)
+            Command::Admit { channel, scoped_token, at } => {
+                self.scoped_tokens.add(*channel, *scoped_token, *at).map_or(Outcome::Full, |()| Outcome::Noted)
             }
-            Command::Revoke { channel, pass } => noted_or(self.passes.remove(*channel, *pass), Outcome::Absent),
+            Command::Revoke { channel, scoped_token } => {
+                noted_or(self.scoped_tokens.remove(*channel, *scoped_token), Outcome::Absent)
+            }
             Command::RevokeUser { user, revocation, at } => {
                 noted_or(self.revocations.add(user, *revocation, *at), Outcome::Full)
             }
@@ -313,7 +315,7 @@ impl Catalogue {
     fn delete(&mut self, id: ChannelId) -> (Outcome, Removed) {
         let Some(Entry { channel, .. }) = self.channels.remove(&id) else { return (Outcome::Absent, Removed::Nothing) };
         self.hooks.forget(id);
-        self.passes.forget(id);
+        self.scoped_tokens.forget(id);
         if channel.shared {
             self.shared.remove(&id);
         }
@@ -356,7 +358,7 @@ impl Catalogue {
         DeletedChannels {
             channels: std::mem::take(&mut self.channels),
             hooks: std::mem::take(&mut self.hooks),
-            passes: std::mem::take(&mut self.passes),
+            scoped_tokens: std::mem::take(&mut self.scoped_tokens),
             names: std::mem::take(&mut self.names),
         }
     }
@@ -489,8 +491,8 @@ impl Catalogue {
     }
 
     /// Returns the scoped tokens of all channels.
-    pub(crate) fn passes(&self) -> &Passes {
-        &self.passes
+    pub(crate) fn passes(&self) -> &ScopedTokens {
+        &self.scoped_tokens
     }
 
     /// Iterates in id order over the channels after `after`, or over all of them for `None`.
@@ -516,7 +518,7 @@ impl Catalogue {
 pub(crate) struct DeletedChannels {
     channels: SharedMap<ChannelId, Entry>,
     hooks: Hooks,
-    passes: Passes,
+    scoped_tokens: ScopedTokens,
     names: Names,
 }
 
@@ -533,7 +535,7 @@ impl DeletedChannels {
     pub(crate) fn take(&mut self, id: ChannelId) -> Option<RemovedChannel> {
         let removed = RemovedChannel::of(&self.channels.remove(&id)?.channel);
         self.hooks.forget(id);
-        self.passes.forget(id);
+        self.scoped_tokens.forget(id);
         if removed.name.is_some() {
             self.names.discard_one();
         }

@@ -101,7 +101,10 @@ impl Members {
 
     /// Adds the stopping nodes of a snapshot. Returns `None` if one of them is not live.
     pub(crate) fn with_stopping(self, stopping: BTreeSet<NodeSession>) -> Option<Self> {
-        stopping.iter().all(|life| self.sessions.contains_key(life)).then_some(Members { stopping, ..self })
+        stopping
+            .iter()
+            .all(|node_session| self.sessions.contains_key(node_session))
+            .then_some(Members { stopping, ..self })
     }
 
     /// Applies a change. Returns `true` if it starts a new epoch.
@@ -109,46 +112,46 @@ impl Members {
         let before = self.epoch;
         match change {
             NodeChange::Join { node, member } => {
-                let life = self.nodes.get(node).and_then(|known| known.life);
-                self.nodes.insert(*node, Member { life, ..member.clone() });
+                let node_session = self.nodes.get(node).and_then(|known| known.life);
+                self.nodes.insert(*node, Member { life: node_session, ..member.clone() });
             }
             NodeChange::Leave(node) => {
-                if let Some(life) = self.nodes.remove(node).and_then(|member| member.life) {
-                    self.end(life);
+                if let Some(node_session) = self.nodes.remove(node).and_then(|member| member.life) {
+                    self.end(node_session);
                 }
             }
-            NodeChange::Live { node, life } => {
+            NodeChange::Live { node, life: node_session } => {
                 if let Some(member) = self.nodes.get_mut(node)
-                    && member.life != Some(*life)
+                    && member.life != Some(*node_session)
                 {
-                    if let Some(old) = member.life.replace(*life) {
+                    if let Some(old) = member.life.replace(*node_session) {
                         self.sessions.remove(&old);
                         self.stopping.remove(&old);
                     }
-                    self.sessions.insert(*life, *node);
+                    self.sessions.insert(*node_session, *node);
                     self.epoch += 1;
                 }
             }
-            NodeChange::Gone { life, closed } => {
-                if let Some(member) = self.sessions.get(life).and_then(|node| self.nodes.get_mut(node)) {
+            NodeChange::Gone { life: node_session, closed } => {
+                if let Some(member) = self.sessions.get(node_session).and_then(|node| self.nodes.get_mut(node)) {
                     member.life = None;
                     if !closed {
-                        self.lingering.insert(*life);
+                        self.lingering.insert(*node_session);
                     }
                 }
-                self.end(*life);
+                self.end(*node_session);
             }
-            NodeChange::Closed(life) if self.sessions.contains_key(life) => {
-                self.epoch += u64::from(self.stopping.insert(*life));
+            NodeChange::Closed(node_session) if self.sessions.contains_key(node_session) => {
+                self.epoch += u64::from(self.stopping.insert(*node_session));
             }
-            NodeChange::Closed(life) => drop(self.lingering.remove(life)),
+            NodeChange::Closed(node_session) => drop(self.lingering.remove(node_session)),
         }
         self.epoch != before
     }
 
-    fn end(&mut self, life: NodeSession) {
-        self.stopping.remove(&life);
-        if self.sessions.remove(&life).is_some() {
+    fn end(&mut self, node_session: NodeSession) {
+        self.stopping.remove(&node_session);
+        if self.sessions.remove(&node_session).is_some() {
             self.epoch += 1;
         }
     }
@@ -206,19 +209,19 @@ impl Members {
     /// Iterates over the live nodes that can own channels.
     pub(crate) fn owners(&self) -> impl Iterator<Item = NodeSession> + '_ {
         let takes_all = self.stopping.is_empty() || self.stopping.len() == self.sessions.len();
-        self.lives().filter(move |life| takes_all || !self.stopping.contains(life))
+        self.lives().filter(move |node_session| takes_all || !self.stopping.contains(node_session))
     }
 
     /// Returns the node of a session, if the session is live.
-    pub fn node_of(&self, life: NodeSession) -> Option<NodeId> {
-        self.sessions.get(&life).copied()
+    pub fn node_of(&self, node_session: NodeSession) -> Option<NodeId> {
+        self.sessions.get(&node_session).copied()
     }
 
     /// Returns the sessions of a channel's primary and of its replica, which takes over if the primary fails.
     pub fn pair(&self, channel: ChannelId) -> Option<(NodeSession, Option<NodeSession>)> {
         let primary = self.home(channel)?;
-        let others = self.owners().filter(|life| *life != primary);
-        Some((primary, others.max_by_key(|life| rank(channel, *life))))
+        let others = self.owners().filter(|node_session| *node_session != primary);
+        Some((primary, others.max_by_key(|node_session| rank(channel, *node_session))))
     }
 
     /// Returns the session that owns a channel, or `None` while no node is live. Rendezvous hashing (Thaler and
@@ -227,15 +230,15 @@ impl Members {
         if self.sessions.len() <= 1 {
             return self.sessions.keys().next().copied();
         }
-        self.owners().max_by_key(|life| rank(channel, *life))
+        self.owners().max_by_key(|node_session| rank(channel, *node_session))
     }
 }
 
 /// Returns a session's rendezvous score for a channel. The highest score wins.
 #[inline]
-fn rank(channel: ChannelId, life: NodeSession) -> u64 {
+fn rank(channel: ChannelId, node_session: NodeSession) -> u64 {
     let bits = channel.bits();
-    mix((bits as u64) ^ ((bits >> 64) as u64).rotate_left(32) ^ life.0)
+    mix((bits as u64) ^ ((bits >> 64) as u64).rotate_left(32) ^ node_session.0)
 }
 
 /// SplitMix64's finalizer.
@@ -308,9 +311,9 @@ mod tests {
         let mut members = members(5);
         let ids: Vec<ChannelId> = (0..5_000u128).map(|n| ChannelId::from_bits(n << 4, 8)).collect();
         let before: Vec<_> = ids.iter().map(|id| members.home(*id).unwrap()).collect();
-        for life in members.lives() {
-            let count = before.iter().filter(|primary| **primary == life).count();
-            assert!((850..1_150).contains(&count), "{life}: {count}");
+        for node_session in members.lives() {
+            let count = before.iter().filter(|primary| **primary == node_session).count();
+            assert!((850..1_150).contains(&count), "{node_session}: {count}");
         }
         let replicas: Vec<_> = ids.iter().map(|id| members.pair(*id).unwrap().1.unwrap()).collect();
         members.apply(&NodeChange::Gone { life: NodeSession(103), closed: true });

@@ -152,8 +152,8 @@ impl PresenceSet {
     }
 
     /// Removes the clients of an ended node session. Returns the users that are no longer present.
-    pub fn forget(&mut self, life: NodeSession) -> Vec<Arc<Member>> {
-        let gone: Vec<ClientId> = self.clients.keys().filter(|client| client.life == life).copied().collect();
+    pub fn forget(&mut self, node_session: NodeSession) -> Vec<Arc<Member>> {
+        let gone: Vec<ClientId> = self.clients.keys().filter(|client| client.life == node_session).copied().collect();
         gone.into_iter().filter_map(|client| self.leave(client)).collect()
     }
 
@@ -227,8 +227,8 @@ mod tests {
     use super::*;
     use crate::base::id::ShardId;
 
-    fn client(life: u64, serial: u64) -> ClientId {
-        ClientId { life: NodeSession(life), shard: ShardId(0), serial }
+    fn client(node_session: u64, serial: u64) -> ClientId {
+        ClientId { life: NodeSession(node_session), shard: ShardId(0), serial }
     }
 
     fn member(user: &str) -> Arc<Member> {
@@ -251,8 +251,8 @@ mod tests {
     #[test]
     fn node_failure_removes_only_users_without_other_clients() {
         let mut presence = PresenceSet::default();
-        for (life, serial, user) in [(1, 1, "a"), (2, 1, "a"), (2, 2, "b"), (2, 3, "b"), (1, 2, "c")] {
-            presence.enter(client(life, serial), member(user));
+        for (node_session, serial, user) in [(1, 1, "a"), (2, 1, "a"), (2, 2, "b"), (2, 3, "b"), (1, 2, "c")] {
+            presence.enter(client(node_session, serial), member(user));
         }
         assert_eq!(presence.forget(NodeSession(2)), [member("b")]);
         assert_eq!(presence.users().map(|member| &*member.user).collect::<Vec<_>>(), ["a", "c"]);

@@ -123,10 +123,10 @@ mod tests {
         #[test]
         fn rows_round_trip_and_sort_by_key(
             keys in [r"\PC{1,3}", r"\PC{1,3}"],
-            (life, shard, serial, generation) in any::<(u64, u16, u64, u32)>(),
+            (node_session, shard, serial, generation) in any::<(u64, u16, u64, u32)>(),
             value: Option<Vec<u8>>,
         ) {
-            let client = ClientId { life: NodeSession(life), shard: ShardId(shard), serial };
+            let client = ClientId { life: NodeSession(node_session), shard: ShardId(shard), serial };
             let [row, other] = keys.each_ref().map(|key| StoredRow::new(key.as_bytes(), client, generation, value.as_deref()));
             prop_assert_eq!(&StoredRow::decode(row.bytes().clone()), &Some(row.clone()));
             prop_assert_eq!((row.key(), row.value()), (keys[0].as_bytes(), value.map(Bytes::from)));

@@ -1,4 +1,4 @@
-//! Encodes and decodes the fields of [`Mail`](super::Mail).
+//! Encodes and decodes the fields of [`LinkMessage`](super::LinkMessage).
 //!
 //! Every value has exactly one encoding. A list's length is checked against its limit and against the remaining input
 //! before memory is allocated.
@@ -7,11 +7,14 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{Count, Handed, Ledger, MAIL_LIST_MAX, Parcel, Seat, Step, Taken, Tally, Ticket, Turns, Wish};
+use super::{
+    AssignedBatch, AssignedMessage, AssignmentRule, Count, LINK_LIST_MAX, Ledger, Step, SubscriptionRequest, Taken,
+    Tally, Ticket, Turns,
+};
 use crate::auth::admission::Verdict;
 use crate::base::id::{ChannelId, ClientId, NodeSession, ShardId};
 use crate::base::time::Time;
-use crate::codec::compact::{Reader, put_channel, put_client, put_life, put_number, put_optional};
+use crate::codec::compact::{Reader, put_channel, put_client, put_node_session, put_number, put_optional};
 use crate::codec::frame;
 
 /// The minimum encoded size of a client id: node session, shard and serial number.
@@ -55,7 +58,7 @@ plain! {
     u64: |out, number| put_number(out, *number), Reader::number;
     usize: |out, number| put_number(out, *number as u64), Reader::size;
     Option<u64>: |out, number| put_optional(out, *number), Reader::optional;
-    NodeSession: |out, life| put_life(out, *life), Reader::life;
+    NodeSession: |out, node_session| put_node_session(out, *node_session), Reader::life;
     ClientId: |out, client| put_client(out, *client), Reader::client;
     ChannelId: |out, channel| put_channel(out, *channel), Reader::channel;
     Ticket: |out, ticket| put_number(out, ticket.0), |reader| reader.number().map(Ticket);
@@ -85,12 +88,12 @@ macro_rules! byte_enums {
 
 byte_enums! {
     Step { Decide = 0, Send = 1, }
-    Wish { Pull = 0, Request = 1, }
+    AssignmentRule { Pull = 0, Request = 1, }
     Verdict { Seated = 0, NodeFull = 1, ChannelFull = 2, AddressFull = 3, Absent = 4, Undecided = 5, }
 }
 
-fn put_address(out: &mut BytesMut, (life, shard): &(NodeSession, ShardId)) {
-    put_life(out, *life);
+fn put_address(out: &mut BytesMut, (node_session, shard): &(NodeSession, ShardId)) {
+    put_node_session(out, *node_session);
     put_number(out, shard.0.into());
 }
 
@@ -111,7 +114,7 @@ impl Part for Time {
 
 impl Part for Count {
     fn fits(&self) -> bool {
-        (1..=MAIL_LIST_MAX).contains(&self.0)
+        (1..=LINK_LIST_MAX).contains(&self.0)
     }
 
     fn put(&self, _: Time, out: &mut BytesMut) {
@@ -129,7 +132,7 @@ pub(super) fn list<T>(
     bytes_min: usize,
     mut one: impl FnMut(&mut Reader) -> Option<T>,
 ) -> Option<Vec<T>> {
-    let count = reader.count(bytes_min, MAIL_LIST_MAX)?;
+    let count = reader.count(bytes_min, LINK_LIST_MAX)?;
     let mut list = Vec::with_capacity(count);
     for _ in 0..count {
         list.push(one(reader)?);
@@ -139,7 +142,7 @@ pub(super) fn list<T>(
 
 impl Part for Vec<ChannelId> {
     fn fits(&self) -> bool {
-        self.len() <= MAIL_LIST_MAX
+        self.len() <= LINK_LIST_MAX
     }
 
     fn put(&self, _: Time, out: &mut BytesMut) {
@@ -156,7 +159,7 @@ impl Part for Vec<ChannelId> {
 
 impl Part for Vec<Tally> {
     fn fits(&self) -> bool {
-        self.len() <= MAIL_LIST_MAX
+        self.len() <= LINK_LIST_MAX
     }
 
     fn put(&self, now: Time, out: &mut BytesMut) {
@@ -174,12 +177,12 @@ impl Part for Vec<Tally> {
 
 impl Part for Ledger {
     fn fits(&self) -> bool {
-        self.seats.len().max(self.interests.len()) <= MAIL_LIST_MAX
+        self.seats.len().max(self.interests.len()) <= LINK_LIST_MAX
     }
 
     fn put(&self, now: Time, out: &mut BytesMut) {
         put_number(out, self.seats.len() as u64);
-        for Seat { client, channel, stamp } in &self.seats {
+        for SubscriptionRequest { client, channel, stamp } in &self.seats {
             put_client(out, *client);
             put_channel(out, *channel);
             put_optional(out, *stamp);
@@ -188,11 +191,15 @@ impl Part for Ledger {
     }
 
     fn read(reader: &mut Reader, now: Time) -> Option<Self> {
-        let seat = |reader: &mut Reader| {
-            Some(Seat { client: reader.client()?, channel: reader.channel()?, stamp: reader.optional()? })
+        let subscription = |reader: &mut Reader| {
+            Some(SubscriptionRequest {
+                client: reader.client()?,
+                channel: reader.channel()?,
+                stamp: reader.optional()?,
+            })
         };
-        let seats = list(reader, CLIENT_BYTES_MIN + 2, seat)?;
-        Some(Ledger { seats, interests: Part::read(reader, now)?, copies: Vec::new() })
+        let subscriptions = list(reader, CLIENT_BYTES_MIN + 2, subscription)?;
+        Some(Ledger { seats: subscriptions, interests: Part::read(reader, now)?, copies: Vec::new() })
     }
 }
 
@@ -211,7 +218,7 @@ fn read_delta(reader: &mut Reader, before: &mut u64) -> Option<u64> {
 impl Part for Turns {
     fn fits(&self) -> bool {
         let Turns::Taken(taken) = self else { return true };
-        taken.turns().len().max(taken.shards().len()) <= MAIL_LIST_MAX && taken.carried.is_none()
+        taken.turns().len().max(taken.shards().len()) <= LINK_LIST_MAX && taken.carried.is_none()
     }
 
     fn put(&self, _: Time, out: &mut BytesMut) {
@@ -254,16 +261,16 @@ impl Part for Turns {
     }
 }
 
-impl Part for Parcel {
+impl Part for AssignedBatch {
     fn fits(&self) -> bool {
-        (1..=MAIL_LIST_MAX).contains(&self.handed.len())
+        (1..=LINK_LIST_MAX).contains(&self.handed.len())
     }
 
     fn put(&self, _: Time, out: &mut BytesMut) {
         put_optional(out, self.epoch);
         put_number(out, self.handed.len() as u64);
         let mut before = 0;
-        for Handed { serial, stamp, .. } in &self.handed {
+        for AssignedMessage { serial, stamp, .. } in &self.handed {
             put_number(out, *serial);
             if self.epoch.is_some() {
                 put_delta(out, &mut before, *stamp);
@@ -274,21 +281,21 @@ impl Part for Parcel {
     fn read(reader: &mut Reader, _: Time) -> Option<Self> {
         let epoch = reader.optional()?;
         let mut before = 0;
-        let mut handed = list(reader, 1, |reader| {
+        let mut recipients = list(reader, 1, |reader| {
             let serial = reader.number()?;
             let stamp = if epoch.is_some() { read_delta(reader, &mut before)? } else { 0 };
-            Some(Handed { serial, stamp, start: 0, end: 0 })
+            Some(AssignedMessage { serial, stamp, start: 0, end: 0 })
         })?;
         let frames = reader.rest();
         let mut ranges = frame::ranges(&frames);
-        for part in &mut handed {
+        for part in &mut recipients {
             let range = ranges.next()?;
             part.start = range.start;
             part.end = range.end;
         }
         // There must be exactly one frame per recipient.
-        let is_whole = handed.last().is_some_and(|last| last.end == frames.len());
+        let is_whole = recipients.last().is_some_and(|last| last.end == frames.len());
         drop(ranges);
-        is_whole.then_some(Parcel { epoch, handed, frames })
+        is_whole.then_some(AssignedBatch { epoch, handed: recipients, frames })
     }
 }

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
+use super::ephemeral::EphemeralBroadcast;
 use super::field::{QUEUE_OVERHEAD, Tagged, struct_fields};
-use super::named::Whisper;
 use crate::base::id::{ChannelId, ClientId, ShardId};
 use crate::base::time::Time;
 
@@ -48,7 +48,7 @@ pub(crate) enum Relayed {
     Frames(Bytes),
     /// Frames that the sender has already delivered to its own subscribers.
     FramesForOthers(Bytes),
-    Broadcast(Whisper),
+    Broadcast(EphemeralBroadcast),
 }
 
 /// A message that a shard without a route publishes through the directory.

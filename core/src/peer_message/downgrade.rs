@@ -5,21 +5,21 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::{Mail, PageRun, Parcel};
+use super::{AssignedBatch, LinkMessage, PageRun};
 use crate::codec::{frame, meta};
 
-impl Mail {
+impl LinkMessage {
     /// Returns whether any client message in it has metadata.
     #[inline]
     pub(crate) fn has_meta(&self) -> bool {
         match self {
-            Mail::Publish { frames, .. } => frame::is_annotated(frames),
-            Mail::Deliver { parcel, .. } => frame::is_annotated(&parcel.frames),
-            Mail::Put { put, .. } => frame::is_annotated(&put.frames),
-            Mail::Live { live, .. } => frame::is_annotated(&live.frames),
-            Mail::Copy { run, .. } => frame::is_annotated(&run.put.frames),
-            Mail::Page { page, .. } => meta::any_in(&page.frames),
-            Mail::Piece { piece, .. } => meta::any_in(&piece.frames),
+            LinkMessage::Publish { frames, .. } => frame::is_annotated(frames),
+            LinkMessage::Deliver { parcel: assigned, .. } => frame::is_annotated(&assigned.frames),
+            LinkMessage::Put { put, .. } => frame::is_annotated(&put.frames),
+            LinkMessage::Live { live, .. } => frame::is_annotated(&live.frames),
+            LinkMessage::Copy { run, .. } => frame::is_annotated(&run.put.frames),
+            LinkMessage::Page { page, .. } => meta::any_in(&page.frames),
+            LinkMessage::Piece { piece, .. } => meta::any_in(&piece.frames),
             _ => false,
         }
     }
@@ -28,21 +28,21 @@ impl Mail {
     #[cold]
     pub(crate) fn strip_meta(&mut self) {
         match self {
-            Mail::Publish { frames, .. } => *frames = meta::strip(frames),
-            Mail::Deliver { parcel, .. } => strip_parcel(parcel),
-            Mail::Put { put, .. } => put.frames = meta::strip(&put.frames),
-            Mail::Live { live, .. } => live.frames = meta::strip(&live.frames),
-            Mail::Copy { run, .. } => run.put.frames = meta::strip(&run.put.frames),
-            Mail::Page { page, .. } => strip_batches(&mut page.runs, &mut page.frames),
-            Mail::Piece { piece, .. } => strip_batches(&mut piece.runs, &mut piece.frames),
+            LinkMessage::Publish { frames, .. } => *frames = meta::strip(frames),
+            LinkMessage::Deliver { parcel: assigned, .. } => strip_assigned_batch(assigned),
+            LinkMessage::Put { put, .. } => put.frames = meta::strip(&put.frames),
+            LinkMessage::Live { live, .. } => live.frames = meta::strip(&live.frames),
+            LinkMessage::Copy { run, .. } => run.put.frames = meta::strip(&run.put.frames),
+            LinkMessage::Page { page, .. } => strip_batches(&mut page.runs, &mut page.frames),
+            LinkMessage::Piece { piece, .. } => strip_batches(&mut piece.runs, &mut piece.frames),
             _ => {}
         }
     }
 }
 
-fn strip_parcel(Parcel { handed, frames, .. }: &mut Parcel) {
+fn strip_assigned_batch(AssignedBatch { handed: recipients, frames, .. }: &mut AssignedBatch) {
     let mut plain = BytesMut::new();
-    for part in handed {
+    for part in recipients {
         let start = plain.len();
         plain.extend_from_slice(frame::without_annotation(&part.frame(frames)));
         part.start = start;

@@ -135,14 +135,14 @@ pub(crate) struct SharedPage {
 #[derive(Clone, Debug)]
 pub(crate) enum BacklogMessage {
     /// With its serial.
-    Page(u64, Vec<MarkedMessages>),
+    Page(u64, Vec<BacklogMessages>),
     /// How many messages wait, as far as the link knows.
     Lag(u64),
 }
 
 /// The first messages of a source that wait for a feed.
 #[derive(Clone, Debug)]
-pub(crate) struct MarkedMessages {
+pub(crate) struct BacklogMessages {
     pub(crate) source: ChannelName,
     /// How many earlier ones are no longer stored, or `None` if their history is gone or has started a generation.
     pub(crate) lost: Option<u64>,

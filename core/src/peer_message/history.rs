@@ -22,7 +22,7 @@ pub(crate) enum HistoryNotice {
 
 /// A log, as the shard that has it reports it to the channel's new primary.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct CopyAt {
+pub struct LogReport {
     /// The channel.
     pub channel: ChannelId,
     /// The shard with the log.
@@ -48,7 +48,7 @@ pub struct Put {
 
 /// A batch with its offsets, on its way from the primary to the replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct CopyRun {
+pub struct ReplicatedBatch {
     /// The primary, which waits for the acknowledgement.
     pub home: (NodeSession, ShardId),
     /// The cursor before the first message.

@@ -3,7 +3,9 @@
 use bytes::{BufMut, BytesMut};
 
 use super::codec::{Part, list};
-use super::{CopyAt, CopyRun, Key, Live, MAIL_LIST_MAX, Page, PageRun, Piece, Put, Question, SeenAt, Wanted};
+use super::{
+    Key, LINK_LIST_MAX, Live, LogReport, Page, PageRun, Piece, Put, Question, ReplicatedBatch, SeenAt, Wanted,
+};
 use crate::base::cursor::{Cursor, LogId, Resume, Since};
 use crate::base::id::ShardId;
 use crate::base::time::Time;
@@ -34,9 +36,9 @@ macro_rules! in_order {
 
 in_order! {
     Cursor { edition, offset }
-    CopyAt { channel, place, end }
+    LogReport { channel, place, end }
     Put { from, number, heard, key, frames }
-    CopyRun { home, before, first, time, born, put }
+    ReplicatedBatch { home, before, first, time, born, put }
     Live { to, shards, before, time, from, frames }
     Question { from, ticket, wanted }
     Wanted { since, before, limit, newest, follow }
@@ -52,7 +54,7 @@ macro_rules! lists {
     ($($kind:ty: $bytes_min:expr;)*) => {
         $(impl Part for Vec<$kind> {
             fn fits(&self) -> bool {
-                self.len() <= MAIL_LIST_MAX && self.iter().all(Part::fits)
+                self.len() <= LINK_LIST_MAX && self.iter().all(Part::fits)
             }
 
             fn put(&self, now: Time, out: &mut BytesMut) {
@@ -72,7 +74,7 @@ macro_rules! lists {
 lists! {
     ShardId: 1;
     (u64, u64): 2;
-    CopyAt: 1 + ADDRESS_BYTES_MIN + 2;
+    LogReport: 1 + ADDRESS_BYTES_MIN + 2;
     PageRun: CLIENT_BYTES_MIN + 3;
     SeenAt: ADDRESS_BYTES_MIN + 2;
     Key: 3;
@@ -156,7 +158,7 @@ impl Part for LogId {
 
     fn read(reader: &mut Reader, _: Time) -> Option<Self> {
         let bits = reader.number()?;
-        Some(LogId::of_bits(bits)).filter(|edition| edition.bits() == bits)
+        Some(LogId::of_bits(bits)).filter(|log_id| log_id.bits() == bits)
     }
 }
 

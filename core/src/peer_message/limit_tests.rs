@@ -10,9 +10,9 @@ use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
 
 use super::directory::Usage;
+use super::ephemeral::{EphemeralUnicast, RoomView, Rooms};
 use super::feeds::{FeedMessage, Report};
 use super::field::{RECEIVED_LIST_MAX, Tagged};
-use super::named::{RoomView, Rooms, Word};
 use super::presence::{MembersResponse, PresenceUnicast};
 use super::wildcards::{Value, WildcardMessage};
 use super::*;
@@ -26,7 +26,7 @@ use crate::model::occupancy::{Occupant, Row};
 use crate::model::presence::{Attendee, Member};
 use crate::model::presence_state::{MemberId, State};
 use crate::settings::PROTOCOL;
-use crate::webhook::{HookId, Mark};
+use crate::webhook::{ConsumerOffset, HookId};
 
 const NOW: Time = Time::from_millis(1_000);
 /// The most entries that 0.4.0 reads in a unicast, and the most that it writes.
@@ -66,8 +66,8 @@ impl Values {
     }
 
     fn client(self) -> ClientId {
-        let (life, shard) = self.address();
-        ClientId { life, shard, serial: self.number >> 16 }
+        let (node_session, shard) = self.address();
+        ClientId { life: node_session, shard, serial: self.number >> 16 }
     }
 
     fn cursor(self) -> Cursor {
@@ -114,9 +114,9 @@ fn unicasts(v: Values, n: usize) -> Vec<Unicast> {
     vec![
         Unicast::Usage(vec![Usage { channel, clients: v.optional(id), active: id }; n]),
         Unicast::Subscribers(channel, id, vec![v.client(); n]),
-        Word::Who(id, channel, v.is_set, vec![(v.client(), v.member()); n]).into(),
-        Word::AskRooms(id, v.text(), Rooms::Named(vec![v.text(); n])).into(),
-        Word::AreRooms(id, v.is_set, vec![RoomView { name: v.text(), clients: id, users: id }; n]).into(),
+        EphemeralUnicast::Who(id, channel, v.is_set, vec![(v.client(), v.member()); n]).into(),
+        EphemeralUnicast::AskRooms(id, v.text(), Rooms::Named(vec![v.text(); n])).into(),
+        EphemeralUnicast::AreRooms(id, v.is_set, vec![RoomView { name: v.text(), clients: id, users: id }; n]).into(),
         PresenceUnicast::Response(members(n)).into(),
         PresenceUnicast::ResponseWithStates(members(n), Vec::new()).into(),
         PresenceUnicast::ResponseWithStates(members(0), vec![(id, state); n]).into(),
@@ -133,68 +133,74 @@ fn unicasts(v: Values, n: usize) -> Vec<Unicast> {
 }
 
 /// The same for `LinkMessage`. `Ask` and `Deliver` need at least one entry.
-fn mail(v: Values, n: usize) -> Vec<Mail> {
+fn link_message(v: Values, n: usize) -> Vec<LinkMessage> {
     let (to, from, channel, epoch, ticket, end) =
         (v.address(), v.client(), v.channel(), v.number, Ticket(v.number), v.cursor());
     let turns = |shards, turns| {
         let taken = Taken::read(vec![to; shards], vec![(0, v.number, v.number); turns], v.optional(v.number));
-        Mail::Turns { to, number: v.number, epoch, turns: Turns::Taken(taken.unwrap()) }
+        LinkMessage::Turns { to, number: v.number, epoch, turns: Turns::Taken(taken.unwrap()) }
     };
-    let reported = |seats, interests| {
-        let seats = vec![Seat { client: from, channel, stamp: v.optional(v.number) }; seats];
-        let ledger = Box::new(Ledger { seats, interests: vec![channel; interests], copies: Vec::new() });
-        Mail::Reported { epoch, ledger, more: v.is_set }
+    let reported = |subscriptions, interests| {
+        let subscriptions =
+            vec![SubscriptionRequest { client: from, channel, stamp: v.optional(v.number) }; subscriptions];
+        let ledger = Box::new(Ledger { seats: subscriptions, interests: vec![channel; interests], copies: Vec::new() });
+        LinkMessage::Reported { epoch, ledger, more: v.is_set }
     };
     let runs = |n| vec![PageRun { from, time: v.number, born: v.time(), bytes: 0 }; n];
     let piece = |senders, offsets, keys, batches| {
         let seen = vec![SeenAt { place: to, newest: v.number, offsets: vec![(v.number, v.number); offsets] }; senders];
         let (keys, runs) = (vec![Key { key: channel.bits(), offset: v.number, since: v.time() }; keys], runs(batches));
-        let (edition, last, after, frames) = (end.edition, v.number, v.number, Bytes::new());
-        let piece = Piece { edition, last, after, is_first: true, is_last: false, seen, keys, runs, frames };
-        Mail::Piece { to, from: to, channel, epoch, piece: Box::new(piece) }
+        let (log_id, last, after, frames) = (end.edition, v.number, v.number, Bytes::new());
+        let piece = Piece { edition: log_id, last, after, is_first: true, is_last: false, seen, keys, runs, frames };
+        LinkMessage::Piece { to, from: to, channel, epoch, piece: Box::new(piece) }
     };
     let (resume, frames) = (Resume::Exact, Bytes::new());
     let page =
         Page { ticket, resume, before: end, end, more: false, follows: true, runs: runs(n), frames: frames.clone() };
     let live = Live { to: to.0, shards: vec![to.1; n], before: end, time: v.number, from, frames };
-    let (hook, mark) = (HookId(v.number), Mark { turn: v.number, at: end, next: None, failing_since: v.number });
+    let (hook, consumer_offset) =
+        (HookId(v.number), ConsumerOffset { turn: v.number, at: end, next: None, failing_since: v.number });
     let (status, next_ms) = (v.optional(v.number), v.optional(v.number));
     let state = HookState { hook, at: end, lag: v.number, status, reason: v.text(), next_ms };
     let mut one_frame = BytesMut::new();
     frame::encode(&mut one_frame, OpCode::Text, v.text().as_bytes());
     let (length, stamp) = (one_frame.len(), if v.is_set { v.number } else { 0 });
-    let handed = (0..n.max(1)).map(|at| Handed { serial: v.number, stamp, start: at * length, end: (at + 1) * length });
-    let parcel =
-        Parcel { epoch: v.optional(epoch), handed: handed.collect(), frames: one_frame.repeat(n.max(1)).into() };
+    let recipients =
+        (0..n.max(1)).map(|at| AssignedMessage { serial: v.number, stamp, start: at * length, end: (at + 1) * length });
+    let assigned = AssignedBatch {
+        epoch: v.optional(epoch),
+        handed: recipients.collect(),
+        frames: one_frame.repeat(n.max(1)).into(),
+    };
     vec![
-        Mail::Survey { ticket, channels: vec![channel; n] },
-        Mail::Surveyed { ticket, tallies: vec![Tally { clients: v.number, active: v.time() }; n] },
-        Mail::Ask { channel, from, wish: Wish::Pull, count: Count(n.max(1)), number: v.number, epoch },
+        LinkMessage::Survey { ticket, channels: vec![channel; n] },
+        LinkMessage::Surveyed { ticket, tallies: vec![Tally { clients: v.number, active: v.time() }; n] },
+        LinkMessage::Ask { channel, from, wish: AssignmentRule::Pull, count: Count(n.max(1)), number: v.number, epoch },
         turns(n, 0),
         turns(1, n),
-        Mail::Deliver { channel, from, to, parcel },
+        LinkMessage::Deliver { channel, from, to, parcel: assigned },
         reported(n, 0),
         reported(0, n),
-        Mail::Page { to, channel, epoch, page: Box::new(page) },
-        Mail::Live { channel, epoch, live: Box::new(live) },
-        Mail::Copies { epoch, copies: vec![CopyAt { channel, place: to, end }; n] },
+        LinkMessage::Page { to, channel, epoch, page: Box::new(page) },
+        LinkMessage::Live { channel, epoch, live: Box::new(live) },
+        LinkMessage::Copies { epoch, copies: vec![LogReport { channel, place: to, end }; n] },
         piece(n, 0, 0, 0),
         piece(1, n, 0, 0),
         piece(0, 0, n, 0),
         piece(0, 0, 0, n),
-        Mail::Marks { to, channel, epoch, marks: vec![MarkAt { hook, mark }; n] },
-        Mail::HookStates { to, ticket, states: vec![state; n] },
+        LinkMessage::Marks { to, channel, epoch, marks: vec![WebhookOffset { hook, mark: consumer_offset }; n] },
+        LinkMessage::HookStates { to, ticket, states: vec![state; n] },
     ]
 }
 
 /// Returns what arrives, or `None` if the message cannot be encoded.
-fn over_link(mail: &Mail) -> Option<Mail> {
+fn over_link(link_message: &LinkMessage) -> Option<LinkMessage> {
     let mut out = BytesMut::new();
-    for piece in mail.encode(NOW, PROTOCOL, &mut out)?.pieces() {
+    for piece in link_message.encode(NOW, PROTOCOL, &mut out)?.pieces() {
         out.extend_from_slice(piece);
     }
-    let arrived = Mail::decode(out.freeze(), NOW, PROTOCOL);
-    assert!(arrived.is_some(), "the decoder refuses a message of kind {:?} that was encoded", mail.kind());
+    let arrived = LinkMessage::decode(out.freeze(), NOW, PROTOCOL);
+    assert!(arrived.is_some(), "the decoder refuses a message of kind {:?} that was encoded", link_message.kind());
     arrived
 }
 
@@ -203,19 +209,19 @@ fn check_lists(values: Values, length: usize) {
     for (index, message) in unicasts(values, length).into_iter().enumerate() {
         let (which, bytes) = (format!("unicast {index} with {length} entries of {values:?}"), message.to_bytes());
         assert_eq!(message.encoded_len(), bytes.len(), "{which}");
-        let arrived = message.to_mail(address, address).map(|mail| over_link(&mail).unwrap());
+        let arrived = message.to_link_message(address, address).map(|message| over_link(&message).unwrap());
         let expected =
-            (length <= READ_BY_0_4_0).then(|| Mail::Word { to: address, from: address, note: bytes.clone() });
+            (length <= READ_BY_0_4_0).then(|| LinkMessage::Word { to: address, from: address, note: bytes.clone() });
         assert!(arrived == expected, "{which}");
         let decoded = Unicast::from_bytes(&bytes);
         assert_eq!(decoded.is_some(), length <= WRITTEN_BY_0_4_0, "{which}");
         assert!(decoded.as_ref().is_none_or(|decoded| decoded.to_bytes() == bytes), "{which}");
         assert!(length > LIST_MAX || format!("{decoded:?}") == format!("{:?}", Some(message)), "{which}");
     }
-    for (index, mail) in mail(values, length).into_iter().enumerate() {
-        let arrived = over_link(&mail);
+    for (index, message) in link_message(values, length).into_iter().enumerate() {
+        let arrived = over_link(&message);
         assert!(
-            arrived == (length <= MAIL_LIST_MAX).then_some(mail),
+            arrived == (length <= LINK_LIST_MAX).then_some(message),
             "mail {index} with {length} entries of {values:?}"
         );
     }
@@ -223,7 +229,7 @@ fn check_lists(values: Values, length: usize) {
 
 #[test]
 fn lists_of_the_smallest_and_largest_entries_are_encoded_only_if_they_are_read() {
-    let limits = BTreeSet::from([1, LIST_MAX, RECEIVED_LIST_MAX, MAIL_LIST_MAX]);
+    let limits = BTreeSet::from([1, LIST_MAX, RECEIVED_LIST_MAX, LINK_LIST_MAX]);
     for length in limits.into_iter().flat_map(|limit| [limit - 1, limit, limit + 1]) {
         check_lists(Values::SMALLEST, length);
         check_lists(Values::LARGEST, length);
@@ -248,8 +254,8 @@ fn a_reason_is_encoded_only_if_it_is_read() {
     for text_bytes in [REASON_BYTES_MAX - 1, REASON_BYTES_MAX, REASON_BYTES_MAX + 1] {
         let (v, reason) = (Values::SMALLEST, "x".repeat(text_bytes));
         let states = vec![HookState { hook: HookId(1), at: v.cursor(), lag: 0, status: None, reason, next_ms: None }];
-        let mail = Mail::HookStates { to: v.address(), ticket: Ticket(1), states };
-        assert_eq!(over_link(&mail), (text_bytes <= REASON_BYTES_MAX).then_some(mail));
+        let link_message = LinkMessage::HookStates { to: v.address(), ticket: Ticket(1), states };
+        assert_eq!(over_link(&link_message), (text_bytes <= REASON_BYTES_MAX).then_some(link_message));
     }
 }
 

@@ -9,10 +9,10 @@ use bytes::{Bytes, BytesMut};
 use wrs_storage::protocol::{self as stored, Input, Leadership, Output, Refusal, Response, ShardAddr, Status};
 
 use super::directory::Usage;
+use super::ephemeral::{EphemeralBroadcast, EphemeralUnicast, RoomView, Rooms};
 use super::feeds::{FeedMessage, Report, Watch};
 use super::field::Tagged;
-use super::named::{RoomView, Rooms, Whisper, Word};
-use super::operator::{ConnectionOrder, Failure, Operation, OperatorMessage, Part, RowFilter};
+use super::operator::{ConnectionCommand, Failure, Operation, OperatorMessage, Part, RowFilter};
 use super::presence::{MembersRequest, MembersResponse, Position, PresenceBroadcast, PresenceUnicast};
 use super::storage::{StorageMessage, StorageNotice};
 use super::wildcards::{Matched, Origin, Value, WildcardMessage};
@@ -29,7 +29,7 @@ use crate::model::feed::FeedKey;
 use crate::model::occupancy::{Occupant, Row};
 use crate::model::presence::{Attendee, Member};
 use crate::model::presence_state::{MemberId, State};
-use crate::webhook::{self, Contents, HookId, Mark};
+use crate::webhook::{self, ConsumerOffset, Contents, HookId};
 
 const NOW: Time = Time::from_millis(1_000);
 const EARLIER: Time = Time::from_millis(999);
@@ -74,24 +74,24 @@ fn check(samples: impl IntoIterator<Item = (impl AsRef<str>, Bytes)>, reencode: 
     assert!(unrecorded.is_empty(), "link_bytes.txt does not have these lines:{unrecorded}");
 }
 
-fn encode(mail: &Mail, version: u8) -> Option<Bytes> {
+fn encode(link_message: &LinkMessage, version: u8) -> Option<Bytes> {
     let mut out = BytesMut::new();
-    for piece in mail.encode(NOW, version, &mut out)?.pieces() {
+    for piece in link_message.encode(NOW, version, &mut out)?.pieces() {
         out.extend_from_slice(piece);
     }
     Some(out.freeze())
 }
 
-fn mail() -> Vec<(&'static str, Mail)> {
-    let (client, channel, to, from, home, epoch, ticket) = (CLIENT, channel(), TO, FROM, FROM, 200, Ticket(3));
+fn link_message() -> Vec<(&'static str, LinkMessage)> {
+    let (client, channel, to, from, reply_to, epoch, ticket) = (CLIENT, channel(), TO, FROM, FROM, 200, Ticket(3));
     let (plain, annotated) = (frames(MetaRef::default()), frames(MetaRef { user: Some("ada"), name: Some("chat") }));
-    let (edition, hook, note) = (LogId::of_bits(77), HookId(0x0102), Bytes::from_static(b"\xfe\x01"));
-    let (before, end) = (Cursor { edition, offset: 4 }, Cursor { edition, offset: 500 });
-    let handed = vec![Handed { serial: 5, stamp: 70, start: 0, end: plain.len() }];
-    let parcel = Parcel { epoch: Some(epoch), handed, frames: plain.clone() };
+    let (log_id, hook, note) = (LogId::of_bits(77), HookId(0x0102), Bytes::from_static(b"\xfe\x01"));
+    let (before, end) = (Cursor { edition: log_id, offset: 4 }, Cursor { edition: log_id, offset: 500 });
+    let recipients = vec![AssignedMessage { serial: 5, stamp: 70, start: 0, end: plain.len() }];
+    let assigned = AssignedBatch { epoch: Some(epoch), handed: recipients, frames: plain.clone() };
     let turns = Turns::Taken(Taken::read(vec![to], vec![(0, 5, 70), (0, 6, 300)], Some(4)).unwrap());
-    let seats = vec![Seat { client, channel, stamp: Some(3) }];
-    let ledger = Box::new(Ledger { seats, interests: vec![channel], copies: Vec::new() });
+    let subscriptions = vec![SubscriptionRequest { client, channel, stamp: Some(3) }];
+    let ledger = Box::new(Ledger { seats: subscriptions, interests: vec![channel], copies: Vec::new() });
     let put = Put { from: client, number: 12, heard: 11, key: Some(1 << 70), frames: plain.clone() };
     let wanted = Wanted { since: Since::Cursor(before), before: Some(end), limit: 10, newest: false, follow: true };
     let runs = vec![PageRun { from: client, time: 600, born: EARLIER, bytes: plain.len() }];
@@ -100,7 +100,7 @@ fn mail() -> Vec<(&'static str, Mail)> {
         Page { ticket, resume, before, end, more: true, follows: false, runs: runs.clone(), frames: plain.clone() };
     let live = Live { to: to.0, shards: vec![to.1, from.1], before, time: 600, from: client, frames: plain.clone() };
     let piece = Piece {
-        edition,
+        edition: log_id,
         last: 500,
         after: 4,
         is_first: true,
@@ -110,103 +110,121 @@ fn mail() -> Vec<(&'static str, Mail)> {
         runs,
         frames: plain.clone(),
     };
-    let run = Box::new(CopyRun { home, before, first: 1, time: 600, born: EARLIER, put: put.clone() });
-    let next = Some(webhook::Parcel { end, what: Contents::Gap(Some(2)) });
-    let mark = MarkAt { hook, mark: Mark { turn: 6, at: before, next, failing_since: 700 } };
+    let run =
+        Box::new(ReplicatedBatch { home: reply_to, before, first: 1, time: 600, born: EARLIER, put: put.clone() });
+    let next = Some(webhook::DeliveryRange { end, what: Contents::Gap(Some(2)) });
+    let consumer_offset =
+        WebhookOffset { hook, mark: ConsumerOffset { turn: 6, at: before, next, failing_since: 700 } };
     let state = HookState { hook, at: before, lag: 8, status: Some(503), reason: "busy".to_owned(), next_ms: Some(9) };
     vec![
-        ("Seat", Mail::Seat { client, channel, pull: true, epoch }),
-        ("Seated", Mail::Seated { client, verdict: Verdict::Undecided, epoch, stamp: Some(1) }),
-        ("Leave", Mail::Leave { client, channel }),
-        ("Interest", Mail::Interest { channel }),
-        ("InterestNoted", Mail::InterestNoted { channel }),
-        ("Disinterest", Mail::Disinterest { channel, active: EARLIER }),
-        ("Survey", Mail::Survey { ticket, channels: vec![channel] }),
-        ("Surveyed", Mail::Surveyed { ticket, tallies: vec![Tally { clients: 2, active: EARLIER }] }),
-        ("Publish", Mail::Publish { channel, from: client, back: true, frames: plain }),
-        ("Publish with metadata", Mail::Publish { channel, from: client, back: true, frames: annotated }),
-        ("Ask", Mail::Ask { channel, from: client, wish: Wish::Request, count: Count(2), number: 12, epoch }),
-        ("Turns", Mail::Turns { to, number: 12, epoch, turns }),
-        ("Deliver", Mail::Deliver { channel, from: client, to, parcel }),
-        ("OriginGone", Mail::OriginGone { client }),
-        ("Reported", Mail::Reported { epoch, ledger, more: true }),
-        ("Credit", Mail::Credit { bytes: 70_000 }),
-        ("Held", Mail::Held { step: Step::Send, life: to.0, epoch }),
-        ("Put", Mail::Put { channel, epoch, put: Box::new(put) }),
-        ("Kept", Mail::Kept { to, channel, number: 12, end }),
-        ("Read", Mail::Read { channel, epoch, question: Box::new(Question { from, ticket, wanted }) }),
-        ("Page", Mail::Page { to, channel, epoch, page: Box::new(page) }),
-        ("Live", Mail::Live { channel, epoch, live: Box::new(live) }),
-        ("Unfollow", Mail::Unfollow { channel, from, epoch, ticket }),
-        ("Copies", Mail::Copies { epoch, copies: vec![CopyAt { channel, place: from, end }] }),
-        ("Fetch", Mail::Fetch { to, home, channel, epoch }),
-        ("Piece", Mail::Piece { to, from, channel, epoch, piece: Box::new(piece) }),
-        ("Copy", Mail::Copy { to, channel, epoch, run }),
-        ("Copied", Mail::Copied { to, channel, epoch, end }),
-        ("Drop", Mail::Drop { to, home, channel, epoch }),
-        ("Dropped", Mail::Dropped { to, from, channel, epoch }),
-        ("Trip", Mail::Trip { to, home, ticket }),
-        ("Marks", Mail::Marks { to, channel, epoch, marks: vec![mark] }),
-        ("Mark", Mail::Mark { to, home, channel, epoch, mark }),
-        ("Marked", Mail::Marked { to, channel, epoch, hook }),
-        ("AskHooks", Mail::AskHooks { channel, epoch, from, ticket }),
-        ("HookStates", Mail::HookStates { to, ticket, states: vec![state] }),
-        ("Whisper", Mail::Whisper { channel, from: client, note: note.clone() }),
-        ("Word", Mail::Word { to, from, note }),
+        ("Seat", LinkMessage::Seat { client, channel, pull: true, epoch }),
+        ("Seated", LinkMessage::Seated { client, verdict: Verdict::Undecided, epoch, stamp: Some(1) }),
+        ("Leave", LinkMessage::Leave { client, channel }),
+        ("Interest", LinkMessage::Interest { channel }),
+        ("InterestNoted", LinkMessage::InterestNoted { channel }),
+        ("Disinterest", LinkMessage::Disinterest { channel, active: EARLIER }),
+        ("Survey", LinkMessage::Survey { ticket, channels: vec![channel] }),
+        ("Surveyed", LinkMessage::Surveyed { ticket, tallies: vec![Tally { clients: 2, active: EARLIER }] }),
+        ("Publish", LinkMessage::Publish { channel, from: client, back: true, frames: plain }),
+        ("Publish with metadata", LinkMessage::Publish { channel, from: client, back: true, frames: annotated }),
+        (
+            "Ask",
+            LinkMessage::Ask {
+                channel,
+                from: client,
+                wish: AssignmentRule::Request,
+                count: Count(2),
+                number: 12,
+                epoch,
+            },
+        ),
+        ("Turns", LinkMessage::Turns { to, number: 12, epoch, turns }),
+        ("Deliver", LinkMessage::Deliver { channel, from: client, to, parcel: assigned }),
+        ("OriginGone", LinkMessage::OriginGone { client }),
+        ("Reported", LinkMessage::Reported { epoch, ledger, more: true }),
+        ("Credit", LinkMessage::Credit { bytes: 70_000 }),
+        ("Held", LinkMessage::Held { step: Step::Send, life: to.0, epoch }),
+        ("Put", LinkMessage::Put { channel, epoch, put: Box::new(put) }),
+        ("Kept", LinkMessage::Kept { to, channel, number: 12, end }),
+        ("Read", LinkMessage::Read { channel, epoch, question: Box::new(Question { from, ticket, wanted }) }),
+        ("Page", LinkMessage::Page { to, channel, epoch, page: Box::new(page) }),
+        ("Live", LinkMessage::Live { channel, epoch, live: Box::new(live) }),
+        ("Unfollow", LinkMessage::Unfollow { channel, from, epoch, ticket }),
+        ("Copies", LinkMessage::Copies { epoch, copies: vec![LogReport { channel, place: from, end }] }),
+        ("Fetch", LinkMessage::Fetch { to, home: reply_to, channel, epoch }),
+        ("Piece", LinkMessage::Piece { to, from, channel, epoch, piece: Box::new(piece) }),
+        ("Copy", LinkMessage::Copy { to, channel, epoch, run }),
+        ("Copied", LinkMessage::Copied { to, channel, epoch, end }),
+        ("Drop", LinkMessage::Drop { to, home: reply_to, channel, epoch }),
+        ("Dropped", LinkMessage::Dropped { to, from, channel, epoch }),
+        ("Trip", LinkMessage::Trip { to, home: reply_to, ticket }),
+        ("Marks", LinkMessage::Marks { to, channel, epoch, marks: vec![consumer_offset] }),
+        ("Mark", LinkMessage::Mark { to, home: reply_to, channel, epoch, mark: consumer_offset }),
+        ("Marked", LinkMessage::Marked { to, channel, epoch, hook }),
+        ("AskHooks", LinkMessage::AskHooks { channel, epoch, from, ticket }),
+        ("HookStates", LinkMessage::HookStates { to, ticket, states: vec![state] }),
+        ("Whisper", LinkMessage::Whisper { channel, from: client, note: note.clone() }),
+        ("Word", LinkMessage::Word { to, from, note }),
     ]
 }
 
 #[test]
 fn messages_keep_their_bytes_in_every_link_version() {
     let mut samples = Vec::new();
-    for (name, mail) in mail() {
-        let since = (0..=VERSION).find(|version| encode(&mail, *version).is_some()).unwrap();
-        let bytes = encode(&mail, since).unwrap();
+    for (name, message) in link_message() {
+        let since = (0..=VERSION).find(|version| encode(&message, *version).is_some()).unwrap();
+        let bytes = encode(&message, since).unwrap();
         for version in 0..=VERSION {
-            assert_eq!(encode(&mail, version), (version >= since).then(|| bytes.clone()), "{name} in {version}");
-            assert_eq!(Mail::decode(bytes.clone(), NOW, version), (version >= since).then(|| mail.clone()));
+            assert_eq!(encode(&message, version), (version >= since).then(|| bytes.clone()), "{name} in {version}");
+            assert_eq!(LinkMessage::decode(bytes.clone(), NOW, version), (version >= since).then(|| message.clone()));
         }
         samples.push((format!("{name}, since version {since}"), bytes));
-        if mail.has_meta() {
-            let mut downgraded = mail;
+        if message.has_meta() {
+            let mut downgraded = message;
             downgraded.strip_meta();
             samples.push((format!("{name}, before version 5"), encode(&downgraded, since).unwrap()));
         }
     }
-    check(samples, |bytes| encode(&Mail::decode(bytes, NOW, VERSION)?, VERSION));
+    check(samples, |bytes| encode(&LinkMessage::decode(bytes, NOW, VERSION)?, VERSION));
 }
 
-fn named_unicasts() -> Vec<(&'static str, Word)> {
+fn ephemeral_unicasts() -> Vec<(&'static str, EphemeralUnicast)> {
     let (channel, payload) = (channel(), Bytes::from_static(b"hi"));
     let (app, name, user) = (|| "app".to_owned(), || "room".to_owned(), || "ada".to_owned());
     vec![
-        ("unicast AskWho", Word::AskWho(300, channel)),
-        ("unicast Who", Word::Who(300, channel, true, vec![(CLIENT, member(None)), (CLIENT, member(Some("{}")))])),
-        ("unicast AskRooms by prefix", Word::AskRooms(300, app(), Rooms::From(name()))),
-        ("unicast AskRooms by name", Word::AskRooms(300, app(), Rooms::Named(vec![name(), user()]))),
-        ("unicast AreRooms", Word::AreRooms(300, true, vec![RoomView { name: name(), clients: 2, users: 1 }])),
-        ("unicast Keep", Word::Keep(channel, 600, payload.clone())),
-        ("unicast AskKept", Word::AskKept(300, channel)),
-        ("unicast Kept", Word::Kept(300, channel, 600, payload.clone())),
-        ("unicast Give", Word::Give(300, true, payload)),
-        ("unicast Occupies", Word::Occupies(channel, true, app(), name())),
-        ("unicast Vacates", Word::Vacates(channel)),
-        ("unicast Came", Word::Came(channel, true, CLIENT, user())),
-        ("unicast Went", Word::Went(channel, CLIENT)),
-        ("unicast WentWithHome", Word::WentWithHome(channel, user())),
+        ("unicast AskWho", EphemeralUnicast::AskWho(300, channel)),
+        (
+            "unicast Who",
+            EphemeralUnicast::Who(300, channel, true, vec![(CLIENT, member(None)), (CLIENT, member(Some("{}")))]),
+        ),
+        ("unicast AskRooms by prefix", EphemeralUnicast::AskRooms(300, app(), Rooms::From(name()))),
+        ("unicast AskRooms by name", EphemeralUnicast::AskRooms(300, app(), Rooms::Named(vec![name(), user()]))),
+        (
+            "unicast AreRooms",
+            EphemeralUnicast::AreRooms(300, true, vec![RoomView { name: name(), clients: 2, users: 1 }]),
+        ),
+        ("unicast Keep", EphemeralUnicast::Keep(channel, 600, payload.clone())),
+        ("unicast AskKept", EphemeralUnicast::AskKept(300, channel)),
+        ("unicast Kept", EphemeralUnicast::Kept(300, channel, 600, payload.clone())),
+        ("unicast Give", EphemeralUnicast::Give(300, true, payload)),
+        ("unicast Occupies", EphemeralUnicast::Occupies(channel, true, app(), name())),
+        ("unicast Vacates", EphemeralUnicast::Vacates(channel)),
+        ("unicast Came", EphemeralUnicast::Came(channel, true, CLIENT, user())),
+        ("unicast Went", EphemeralUnicast::Went(channel, CLIENT)),
+        ("unicast WentWithHome", EphemeralUnicast::WentWithHome(channel, user())),
     ]
 }
 
-fn named_broadcasts() -> Vec<(&'static str, Whisper)> {
+fn ephemeral_broadcasts() -> Vec<(&'static str, EphemeralBroadcast)> {
     let payload = Bytes::from_static(b"hi");
     vec![
-        ("broadcast Joined", Whisper::Joined(member(Some("{}")))),
-        ("broadcast Left", Whisper::Left),
-        ("broadcast Event", Whisper::Event(CLIENT, payload.clone())),
-        ("broadcast Terminate", Whisper::Terminate),
-        ("broadcast Said", Whisper::Said(payload)),
-        ("broadcast Takes", Whisper::Takes(CLIENT, true)),
-        ("broadcast TakesNoMore", Whisper::TakesNoMore(CLIENT, false)),
+        ("broadcast Joined", EphemeralBroadcast::Joined(member(Some("{}")))),
+        ("broadcast Left", EphemeralBroadcast::Left),
+        ("broadcast Event", EphemeralBroadcast::Event(CLIENT, payload.clone())),
+        ("broadcast Terminate", EphemeralBroadcast::Terminate),
+        ("broadcast Said", EphemeralBroadcast::Said(payload)),
+        ("broadcast Takes", EphemeralBroadcast::Takes(CLIENT, true)),
+        ("broadcast TakesNoMore", EphemeralBroadcast::TakesNoMore(CLIENT, false)),
     ]
 }
 
@@ -227,12 +245,15 @@ fn storage_unicasts() -> Vec<(&'static str, StorageMessage)> {
 
 fn operator_unicasts() -> Vec<(&'static str, Unicast)> {
     let filter = RowFilter { user: Some("ada".to_owned()), channel: None, address: Some([192, 0, 2, 1].into()) };
-    let (client, order) = (1 << 70, ConnectionOrder::Id { after: Some(1 << 70) });
+    let (client, command) = (1 << 70, ConnectionCommand::Id { after: Some(1 << 70) });
     let part = Part { rows: vec![((0, 1), serde_json::value::to_raw_value("row").unwrap())], cutoff: Some((0, 2)) };
     let failure = Failure { status: 401, code: Some("token-expired".to_owned()), detail: "Expired.".to_owned() };
     let request = |operation| OperatorMessage::Request(3, operation);
     let samples = [
-        ("unicast Operator Connections", request(Operation::Connections { filter: filter.clone(), order, limit: 10 })),
+        (
+            "unicast Operator Connections",
+            request(Operation::Connections { filter: filter.clone(), order: command, limit: 10 }),
+        ),
         (
             "unicast Operator Refusals",
             request(Operation::Refusals { filter, reason: Some("origin".into()), limit: 10 }),
@@ -292,7 +313,7 @@ fn unicasts_keep_their_bytes() {
         ("unicast RetryAfter", Unicast::RetryAfter(wait)),
         ("unicast Records", Unicast::Records(channel, 200, Box::new(records()))),
     ];
-    samples.extend(named_unicasts().into_iter().map(|(name, message)| (name, message.into())));
+    samples.extend(ephemeral_unicasts().into_iter().map(|(name, message)| (name, message.into())));
     samples.extend(storage_unicasts().into_iter().map(|(name, message)| (name, message.into())));
     samples.extend(operator_unicasts());
     check_tagged(samples);
@@ -354,7 +375,7 @@ fn broadcasts_keep_their_bytes() {
         ("broadcast PresenceState", PresenceBroadcast::State(state()).into()),
         ("broadcast BridgeGap", Broadcast::BridgeGap),
     ];
-    samples.extend(named_broadcasts().into_iter().map(|(name, message)| (name, message.into())));
+    samples.extend(ephemeral_broadcasts().into_iter().map(|(name, message)| (name, message.into())));
     check_tagged(samples);
 }
 

@@ -50,30 +50,30 @@ macro_rules! table {
             }
         )*
     ) => {
-        impl Mail {
+        impl LinkMessage {
             /// Returns the message's tag and the link version that introduced it.
             pub(super) fn kind(&self) -> (u8, u8) {
                 match self {
-                    $(Mail::$message { .. } => ($number, $since),)*
+                    $(LinkMessage::$message { .. } => ($number, $since),)*
                 }
             }
 
             /// Returns whether all lists are within their limits.
             pub(super) fn fits(&self) -> bool {
                 match self {
-                    $(Mail::$message { $($part,)* } => true $(&& Part::fits($part))*,)*
+                    $(LinkMessage::$message { $($part,)* } => true $(&& Part::fits($part))*,)*
                 }
             }
 
             pub(super) fn write_fields(&self, now: Time, out: &mut BytesMut) {
                 match self {
-                    $(Mail::$message { $($part,)* } => { $(Part::put($part, now, out);)* })*
+                    $(LinkMessage::$message { $($part,)* } => { $(Part::put($part, now, out);)* })*
                 }
             }
 
-            pub(super) fn read_fields(tag: u8, reader: &mut Reader, now: Time) -> Option<Mail> {
+            pub(super) fn read_fields(tag: u8, reader: &mut Reader, now: Time) -> Option<LinkMessage> {
                 Some(match tag {
-                    $($number => Mail::$message { $($part: Part::read(reader, now)?,)* },)*
+                    $($number => LinkMessage::$message { $($part: Part::read(reader, now)?,)* },)*
                     _ => return None,
                 })
             }

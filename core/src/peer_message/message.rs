@@ -6,7 +6,7 @@ use super::engine::EngineMessage;
 use super::field::Tagged;
 use super::storage::StorageMessage;
 use super::table::{Broadcast, Unicast};
-use super::{Mail, Order};
+use super::{LinkMessage, NodeCommand};
 use crate::base::id::{ChannelId, ClientId, NodeSession, ShardId};
 
 /// A message from one shard to another.
@@ -15,7 +15,7 @@ use crate::base::id::{ChannelId, ClientId, NodeSession, ShardId};
 #[derive(Clone, Debug)]
 pub(crate) enum Message {
     /// The released messages that can cross nodes.
-    Mail(Mail),
+    Link(LinkMessage),
     /// To one shard of any node.
     Unicast {
         to: (NodeSession, ShardId),
@@ -29,7 +29,7 @@ pub(crate) enum Message {
         body: Broadcast,
     },
 
-    Order(Order),
+    Command(NodeCommand),
     Directory(DirectoryMessage),
     Bridge(BridgeMessage),
     Engine(Box<EngineMessage>),
@@ -40,7 +40,7 @@ impl Message {
     /// Returns the message's cost in the flow control window of its next hop.
     pub(crate) fn weight(&self) -> Option<usize> {
         match self {
-            Message::Mail(mail) => mail.data(),
+            Message::Link(link_message) => link_message.data(),
             Message::Unicast { body, .. } => Some(body.weight()),
             Message::Broadcast { body, .. } => Some(body.weight()),
             _ => None,
@@ -51,8 +51,8 @@ impl Message {
     /// need a response, are not.
     pub(crate) fn ends_with_session(&self) -> bool {
         match self {
-            Message::Mail(mail) => mail.is_of_a_life(),
-            Message::Order(order) => order.ends_with_session(),
+            Message::Link(link_message) => link_message.is_of_a_life(),
+            Message::Command(command) => command.ends_with_session(),
             Message::Directory(message) => message.ends_with_session(),
             Message::Unicast { .. } | Message::Broadcast { .. } => true,
             _ => false,
@@ -60,27 +60,27 @@ impl Message {
     }
 
     /// Converts the message for a link. Returns `None` if it cannot leave its node, or has a list that is too long.
-    pub(crate) fn into_mail(self) -> Option<Mail> {
+    pub(crate) fn into_link_message(self) -> Option<LinkMessage> {
         match self {
-            Message::Mail(mail) => Some(mail),
-            Message::Unicast { to, from, body } => body.to_mail(to, from),
-            Message::Broadcast { channel, from, body } => Some(body.to_mail(channel, from)),
+            Message::Link(link_message) => Some(link_message),
+            Message::Unicast { to, from, body } => body.to_link_message(to, from),
+            Message::Broadcast { channel, from, body } => Some(body.to_link_message(channel, from)),
             _ => None,
         }
     }
 }
 
-impl From<Mail> for Message {
+impl From<LinkMessage> for Message {
     #[inline]
-    fn from(mail: Mail) -> Self {
-        Message::Mail(mail)
+    fn from(link_message: LinkMessage) -> Self {
+        Message::Link(link_message)
     }
 }
 
-impl From<Order> for Message {
+impl From<NodeCommand> for Message {
     #[inline]
-    fn from(order: Order) -> Self {
-        Message::Order(order)
+    fn from(command: NodeCommand) -> Self {
+        Message::Command(command)
     }
 }
 

@@ -1,14 +1,14 @@
 //! Messages between shards, on one node or across nodes.
 //!
 //! The engine sends and receives one type, `Message`. Within a node it is a value, which a host moves in an opaque
-//! `PeerMessage`. It is encoded only for a link, with the tags in `table`. [`Mail`], which can cross nodes, and `NodeCommand`, which
+//! `PeerMessage`. It is encoded only for a link, with the tags in `table`. [`LinkMessage`], which can cross nodes, and `NodeCommand`, which
 //! cannot, are two of its variants.
 //!
 //! A shard that plays both roles sends the same messages to itself, so behaviour does not depend on the number of
 //! shards or nodes. Messages between nodes pass through shard 0 of each node, which has the links.
 //!
 //! Messages from one shard to another arrive in order. Those with client data count against a flow control window
-//! ([`Mail::data`]). The others are bounded by the number of connections that await their responses.
+//! ([`LinkMessage::data`]). The others are bounded by the number of connections that await their responses.
 //!
 //! Senders split every list at [`LIST_MAX`], which any message can carry. A message that its receiver would refuse is not encoded,
 //! and is logged as `message-unsendable`.
@@ -19,20 +19,20 @@ mod codec;
 pub(crate) mod directory;
 mod downgrade;
 pub(crate) mod engine;
+pub(crate) mod ephemeral;
 pub(crate) mod feeds;
 pub(crate) mod field;
 mod history;
 mod history_codec;
 #[cfg(test)]
 mod limit_tests;
+mod link_message;
 #[cfg(test)]
 mod link_tests;
 mod macros;
-mod mail;
 mod message;
-pub(crate) mod named;
+mod node_command;
 pub(crate) mod operator;
-mod order;
 mod parts;
 pub(crate) mod positions;
 pub(crate) mod presence;
@@ -57,11 +57,14 @@ pub(crate) use message::Message;
 pub(crate) use table::{Broadcast, Unicast};
 pub(crate) use webhooks::WebhookWait;
 
-pub use history::{CopyAt, CopyRun, Key, Live, Page, PageRun, Piece, Put, Question, SeenAt, Wanted};
-pub use mail::{Address, Mail, Payload};
-pub(crate) use order::{Order, RateUse};
-pub use parts::{Count, Handed, Ledger, MAIL_LIST_MAX, Parcel, Seat, Step, Taken, Tally, Turns, Wish};
-pub use webhooks::{HookState, MarkAt, REASON_BYTES_MAX};
+pub use history::{Key, Live, LogReport, Page, PageRun, Piece, Put, Question, ReplicatedBatch, SeenAt, Wanted};
+pub use link_message::{Address, LinkMessage, Payload};
+pub(crate) use node_command::{NodeCommand, RateUse};
+pub use parts::{
+    AssignedBatch, AssignedMessage, AssignmentRule, Count, LINK_LIST_MAX, Ledger, Step, SubscriptionRequest, Taken,
+    Tally, Turns,
+};
+pub use webhooks::{HookState, REASON_BYTES_MAX, WebhookOffset};
 
 /// The source or destination of a message: a sibling shard, or shard 0 of another node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

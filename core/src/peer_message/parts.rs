@@ -2,18 +2,18 @@
 
 use bytes::Bytes;
 
-use super::{Carried, CopyAt};
+use super::{Carried, LogReport};
 use crate::base::id::{ChannelId, ClientId, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::model::pattern::queue::Turn;
 
-/// The maximum number of entries in one list of a [`Mail`](super::Mail), such as the channels of a statistics query or the
+/// The maximum number of entries in one list of a [`LinkMessage`](super::LinkMessage), such as the channels of a statistics query or the
 /// messages of a batch. Longer lists are split over several messages.
-pub const MAIL_LIST_MAX: usize = 16_384;
+pub const LINK_LIST_MAX: usize = 16_384;
 
 /// One message of a batch, and its recipient on the destination shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Handed {
+pub struct AssignedMessage {
     /// The recipient's serial number.
     pub serial: u64,
     /// The recipient's new queue position, or 0 if the message needed no assignment.
@@ -24,7 +24,7 @@ pub struct Handed {
     pub end: usize,
 }
 
-impl Handed {
+impl AssignedMessage {
     /// Returns its frame, which is empty if the range lies outside the batch.
     pub fn frame(&self, run: &Bytes) -> Bytes {
         run.get(self.start..self.end).map_or_else(Bytes::new, |frame| run.slice_ref(frame))
@@ -33,19 +33,19 @@ impl Handed {
 
 /// The messages of a batch whose recipients are on one shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Parcel {
+pub struct AssignedBatch {
     /// The epoch of their assignments. `None` for replies, which need no assignment, and whose publisher is notified if
     /// the recipient has disconnected.
     pub epoch: Option<u64>,
     /// At least one message. Those for the same client are in delivery order.
-    pub handed: Vec<Handed>,
+    pub handed: Vec<AssignedMessage>,
     /// Complete server frames. They may include messages for other shards.
     pub frames: Bytes,
 }
 
 /// A subscription, as its shard reports it to the channel's new owner.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Seat {
+pub struct SubscriptionRequest {
     /// The subscriber.
     pub client: ClientId,
     /// The channel.
@@ -58,11 +58,11 @@ pub struct Seat {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ledger {
     /// Its subscriptions, for the channels' new owners.
-    pub seats: Vec<Seat>,
+    pub seats: Vec<SubscriptionRequest>,
     /// The channels on which it has subscribers, for nodes that have just become live.
     pub interests: Vec<ChannelId>,
     /// Its logs, for the new primaries. Between nodes they are sent separately, in `LinkMessage::Copies`.
-    pub copies: Vec<CopyAt>,
+    pub copies: Vec<LogReport>,
 }
 
 impl Ledger {
@@ -91,13 +91,13 @@ pub struct Tally {
     pub active: Time,
 }
 
-/// The number of messages in a batch, from 1 to [`MAIL_LIST_MAX`].
+/// The number of messages in a batch, from 1 to [`LINK_LIST_MAX`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Count(pub usize);
 
 /// The rule by which the messages of a batch are assigned.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Wish {
+pub enum AssignmentRule {
     /// Push-pull: to the head of the queue, or back to the publisher if nobody else is in it.
     Pull,
     /// A fan-in-out request: to the head of the queue, and never to the publisher.
@@ -142,9 +142,9 @@ impl Taken {
 
     /// Appends an assignment.
     pub fn push(&mut self, turn: Turn) {
-        let Turn { client: ClientId { life, shard, serial }, stamp, passed } = turn;
-        let at = self.shards.iter().position(|other| *other == (life, shard)).unwrap_or_else(|| {
-            self.shards.push((life, shard));
+        let Turn { client: ClientId { life: node_session, shard, serial }, stamp, passed } = turn;
+        let at = self.shards.iter().position(|other| *other == (node_session, shard)).unwrap_or_else(|| {
+            self.shards.push((node_session, shard));
             self.shards.len() - 1
         });
         self.turns.push((at, serial, stamp));
@@ -193,8 +193,8 @@ impl Taken {
     /// Iterates over the recipients and their new queue positions.
     pub fn iter(&self) -> impl Iterator<Item = (ClientId, u64)> + '_ {
         self.turns.iter().filter_map(|(at, serial, stamp)| {
-            let (life, shard) = *self.shards.get(*at)?;
-            Some((ClientId { life, shard, serial: *serial }, *stamp))
+            let (node_session, shard) = *self.shards.get(*at)?;
+            Some((ClientId { life: node_session, shard, serial: *serial }, *stamp))
         })
     }
 }

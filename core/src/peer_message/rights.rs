@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::auth::answer::{Answer, Scope};
+use crate::auth::backend_response::{BackendResponse, Scope};
 use crate::auth::identity::Identity;
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
@@ -38,13 +38,13 @@ impl std::ops::AddAssign for RecheckCounts {
 /// A message within a node.
 #[derive(Clone, Debug)]
 pub(crate) enum RightsMessage {
-    /// To shard 0. Each query gets exactly one `Answer`.
+    /// To shard 0. Each query gets exactly one `Response`.
     Ask(Vec<Query>),
     /// The answer may be reused before `until`.
-    Answer {
+    Response {
         question: u64,
         channel: ChannelName,
-        answer: Answer,
+        response: BackendResponse,
         until: Time,
     },
     /// From shard 0: the answers that it has sent before this message are void.

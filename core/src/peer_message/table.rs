@@ -8,14 +8,14 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::Mail;
+use super::LinkMessage;
 use super::codec::Part;
 use super::directory::Usage;
+use super::ephemeral::{CacheMiss, EphemeralBroadcast, EphemeralUnicast};
 use super::feeds::FeedMessage;
 use super::field::{Field, Sink, Tagged, read_after_tag};
 use super::history::HistoryNotice;
 use super::macros::{table, tagged};
-use super::named::{CacheMiss, Whisper, Word};
 use super::operator::OperatorMessage;
 use super::presence::{PresenceBroadcast, PresenceUnicast};
 use super::records::RecordsPart;
@@ -99,7 +99,7 @@ table! {
         /// To shard 0 of the other nodes, which passes it on to its siblings.
         [0xE0] Summary(summary: NodeSummary)
     } groups {
-        Named(Word) {
+        Named(EphemeralUnicast) {
             [0x01] AskWho(id, channel)
             [0x02] Who(id, channel, more, members)
             [0x03] AskRooms(id, app, channels)
@@ -153,7 +153,7 @@ table! {
         /// From a bridged channel's owner: messages may be missing.
         [0xB0, 7] BridgeGap
     } groups {
-        Named(Whisper) {
+        Named(EphemeralBroadcast) {
             [0x01] Joined(member)
             [0x02] Left
             [0x03] Event(except, frames)
@@ -172,15 +172,19 @@ table! {
 
 impl Unicast {
     /// Encodes the message for a link. Returns `None` if a list exceeds [`LIST_MAX`](super::LIST_MAX).
-    pub(crate) fn to_mail(&self, to: (NodeSession, ShardId), from: (NodeSession, ShardId)) -> Option<Mail> {
-        Some(Mail::Word { to, from, note: self.try_to_bytes()? })
+    pub(crate) fn to_link_message(
+        &self,
+        to: (NodeSession, ShardId),
+        from: (NodeSession, ShardId),
+    ) -> Option<LinkMessage> {
+        Some(LinkMessage::Word { to, from, note: self.try_to_bytes()? })
     }
 }
 
 impl Broadcast {
     /// Encodes the message for a link. That cannot fail, because no broadcast has a list.
-    pub(crate) fn to_mail(&self, channel: ChannelId, from: ClientId) -> Mail {
+    pub(crate) fn to_link_message(&self, channel: ChannelId, from: ClientId) -> LinkMessage {
         debug_assert_eq!(self.size().longest_list, None);
-        Mail::Whisper { channel, from, note: self.to_bytes() }
+        LinkMessage::Whisper { channel, from, note: self.to_bytes() }
     }
 }

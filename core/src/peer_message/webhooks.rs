@@ -2,25 +2,25 @@
 
 use bytes::{BufMut, BytesMut};
 
-use super::MAIL_LIST_MAX;
+use super::LINK_LIST_MAX;
 use super::codec::{Part, list};
 use super::field::struct_fields;
 use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
 use crate::codec::compact::{Reader, put_number, put_optional};
-use crate::webhook::{Contents, HookId, Mark, Parcel};
+use crate::webhook::{ConsumerOffset, Contents, DeliveryRange, HookId};
 
 /// The maximum length of a failure's reason, in bytes. Longer ones are truncated.
 pub const REASON_BYTES_MAX: usize = 200;
 
 /// The consumer offset of one webhook.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct MarkAt {
+pub struct WebhookOffset {
     /// The webhook.
     pub hook: HookId,
     /// Its consumer offset.
-    pub mark: Mark,
+    pub mark: ConsumerOffset,
 }
 
 /// The status of a webhook, as the channel's primary reports it.
@@ -67,7 +67,7 @@ impl Part for HookId {
     }
 }
 
-impl Part for Parcel {
+impl Part for DeliveryRange {
     fn put(&self, now: Time, out: &mut BytesMut) {
         self.end.put(now, out);
         match self.what {
@@ -82,13 +82,13 @@ impl Part for Parcel {
     fn read(reader: &mut Reader, now: Time) -> Option<Self> {
         let end = Part::read(reader, now)?;
         let what = if reader.flag()? { Contents::Gap(reader.optional()?) } else { Contents::Messages };
-        Some(Parcel { end, what })
+        Some(DeliveryRange { end, what })
     }
 }
 
-impl Part for MarkAt {
+impl Part for WebhookOffset {
     fn put(&self, now: Time, out: &mut BytesMut) {
-        let Mark { turn, at, next, failing_since } = self.mark;
+        let ConsumerOffset { turn, at, next, failing_since } = self.mark;
         self.hook.put(now, out);
         put_number(out, turn);
         at.put(now, out);
@@ -103,7 +103,7 @@ impl Part for MarkAt {
         let hook = Part::read(reader, now)?;
         let (turn, at, failing_since) = (reader.number()?, Part::read(reader, now)?, reader.number()?);
         let next = if reader.flag()? { Some(Part::read(reader, now)?) } else { None };
-        Some(MarkAt { hook, mark: Mark { turn, at, next, failing_since } })
+        Some(WebhookOffset { hook, mark: ConsumerOffset { turn, at, next, failing_since } })
     }
 }
 
@@ -134,9 +134,9 @@ impl Part for HookState {
 /// The minimum encoded size of a list entry: a webhook id, a cursor and three numbers.
 const ENTRY_BYTES_MIN: usize = 13;
 
-impl Part for Vec<MarkAt> {
+impl Part for Vec<WebhookOffset> {
     fn fits(&self) -> bool {
-        self.len() <= MAIL_LIST_MAX
+        self.len() <= LINK_LIST_MAX
     }
 
     fn put(&self, now: Time, out: &mut BytesMut) {
@@ -153,7 +153,7 @@ impl Part for Vec<MarkAt> {
 
 impl Part for Vec<HookState> {
     fn fits(&self) -> bool {
-        self.len() <= MAIL_LIST_MAX && self.iter().all(Part::fits)
+        self.len() <= LINK_LIST_MAX && self.iter().all(Part::fits)
     }
 
     fn put(&self, now: Time, out: &mut BytesMut) {
@@ -175,18 +175,18 @@ mod tests {
     use super::*;
     use crate::base::cursor::LogId;
     use crate::base::id::{NodeSession, ShardId};
-    use crate::peer_message::{Mail, Ticket};
+    use crate::peer_message::{LinkMessage, Ticket};
 
     fn cursor() -> impl Strategy<Value = Cursor> {
         any::<(u64, u64)>().prop_map(|(bits, offset)| Cursor { edition: LogId::of_bits(bits), offset })
     }
 
-    fn mark() -> impl Strategy<Value = MarkAt> {
+    fn consumer_offset() -> impl Strategy<Value = WebhookOffset> {
         let what = prop_oneof![Just(Contents::Messages), any::<Option<u64>>().prop_map(Contents::Gap)];
-        let next = proptest::option::of((cursor(), what).prop_map(|(end, what)| Parcel { end, what }));
-        (any::<[u64; 3]>(), cursor(), next).prop_map(|([hook, turn, failing_since], at, next)| MarkAt {
+        let next = proptest::option::of((cursor(), what).prop_map(|(end, what)| DeliveryRange { end, what }));
+        (any::<[u64; 3]>(), cursor(), next).prop_map(|([hook, turn, failing_since], at, next)| WebhookOffset {
             hook: HookId(hook),
-            mark: Mark { turn, at, next, failing_since },
+            mark: ConsumerOffset { turn, at, next, failing_since },
         })
     }
 
@@ -202,13 +202,24 @@ mod tests {
         })
     }
 
-    fn mail() -> impl Strategy<Value = Mail> {
+    fn link_message() -> impl Strategy<Value = LinkMessage> {
         let (to, channel) = ((NodeSession(7), ShardId(1)), ChannelId::from_bits(5, 4));
         prop_oneof![
-            prop::collection::vec(mark(), 0..4).prop_map(move |marks| Mail::Marks { to, channel, epoch: 9, marks }),
-            mark().prop_map(move |mark| Mail::Mark { to, home: to, channel, epoch: 9, mark }),
-            any::<u64>().prop_map(move |hook| Mail::Marked { to, channel, epoch: 9, hook: HookId(hook) }),
-            prop::collection::vec(state(), 0..4).prop_map(move |states| Mail::HookStates {
+            prop::collection::vec(consumer_offset(), 0..4).prop_map(move |consumer_offsets| LinkMessage::Marks {
+                to,
+                channel,
+                epoch: 9,
+                marks: consumer_offsets
+            }),
+            consumer_offset().prop_map(move |consumer_offset| LinkMessage::Mark {
+                to,
+                home: to,
+                channel,
+                epoch: 9,
+                mark: consumer_offset
+            }),
+            any::<u64>().prop_map(move |hook| LinkMessage::Marked { to, channel, epoch: 9, hook: HookId(hook) }),
+            prop::collection::vec(state(), 0..4).prop_map(move |states| LinkMessage::HookStates {
                 to,
                 ticket: Ticket(3),
                 states
@@ -218,13 +229,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn messages_round_trip(mail in mail(), cut in any::<prop::sample::Index>()) {
+        fn messages_round_trip(message in link_message(), cut in any::<prop::sample::Index>()) {
             let mut out = BytesMut::new();
-            prop_assert!(mail.encode(Time::ZERO, 1, &mut out).is_none(), "older nodes do not know it");
-            mail.encode(Time::ZERO, 2, &mut out).unwrap();
+            prop_assert!(message.encode(Time::ZERO, 1, &mut out).is_none(), "older nodes do not know it");
+            message.encode(Time::ZERO, 2, &mut out).unwrap();
             let bytes = out.freeze();
-            prop_assert_eq!(Mail::decode(bytes.clone(), Time::ZERO, 2), Some(mail));
-            prop_assert_eq!(Mail::decode(bytes.slice(..cut.index(bytes.len())), Time::ZERO, 2), None);
+            prop_assert_eq!(LinkMessage::decode(bytes.clone(), Time::ZERO, 2), Some(message));
+            prop_assert_eq!(LinkMessage::decode(bytes.slice(..cut.index(bytes.len())), Time::ZERO, 2), None);
         }
     }
 }

@@ -61,7 +61,7 @@ pub(crate) enum WildcardMessage {
 
 /// A message within one node.
 #[derive(Clone, Debug)]
-pub(crate) enum WildcardOrder {
+pub(crate) enum WildcardCommand {
     /// From shard 0: a new version of the table in this epoch.
     Table(u64, WildcardTable),
     /// The response.

@@ -3,7 +3,7 @@
 use super::clients::ClientDetails;
 use crate::auth::grant::Intent;
 use crate::auth::identity::Identity;
-use crate::auth::tokens::{May, Only};
+use crate::auth::tokens::{Only, Permissions};
 use std::sync::Arc;
 
 use super::io::{AdapterTimer, Io};
@@ -112,8 +112,8 @@ pub(crate) trait Adapter {
     /// The rules of the namespaces have changed. Passes what a client uses by its JWT to `Broker::review_right`. The default is for a
     /// client of a single channel.
     fn review_rights(&mut self, io: &mut Io, client: ClientInfo) {
-        let Sender { conn, channel, form, .. } = client.sender;
-        let may_send = !form.is_stream() && io.transport.restriction(conn) != Some(Only::Receives);
+        let Sender { conn, channel, form: encoding, .. } = client.sender;
+        let may_send = !encoding.is_stream() && io.transport.restriction(conn) != Some(Only::Receives);
         io.broker.review_grant(conn, channel, may_send);
     }
 
@@ -130,13 +130,13 @@ pub(crate) trait Adapter {
         let conn = client.sender.conn;
         let Some(channel) = self.rights_in_use(io, client).pop() else { return true };
         let receive = io.transport.restriction(conn) != Some(Only::Sends);
-        let needs = May { receive, send: !receive };
-        let Some(may) = io.broker.refresh_rights(conn, identity, channel, needs) else { return false };
-        io.set_may_send(conn, may.send);
-        if may.receive {
+        let needs = Permissions { receive, send: !receive };
+        let Some(permissions) = io.broker.refresh_rights(conn, identity, channel, needs) else { return false };
+        io.set_can_send(conn, permissions.send);
+        if permissions.receive {
             io.broker.refresh_presence(&mut io.cx, &client.sender, identity);
         }
-        may.includes(needs)
+        permissions.includes(needs)
     }
 
     /// A client's JWT has expired or was revoked. Returns true if the client continues without it instead of being closed.

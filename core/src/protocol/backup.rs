@@ -102,7 +102,7 @@ fn describe(error: BackupError) -> &'static str {
 fn begin(io: &mut Io, stream: StreamId, out: &mut BytesMut) -> BodyStream {
     io.broker.metrics_mut().answered(200);
     let date = io.transport.date();
-    let head = ResponseHead::begin(out, Dated { terms: stream.terms(), date: &date }, StatusCode::OK)
+    let head = ResponseHead::begin(out, Dated { terms: stream.framing(), date: &date }, StatusCode::OK)
         .header("Content-Type", "application/octet-stream")
         .header("Cache-Control", "no-store, no-transform")
         // Keeps nginx from spooling the secrets to its disk.

@@ -25,8 +25,8 @@ use super::tasks::Task;
 use crate::api::batch::{BatchEntry, BatchPair, BatchRequest, Receipt, put_results, read_batch};
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
-use crate::api::{Answer, RETRY_AFTER, Receipts, check_reply, is_guarded};
-use crate::auth::answer::Answers;
+use crate::api::{RETRY_AFTER, Receipts, Response, check_reply, is_guarded};
+use crate::auth::backend_response::BackendResponses;
 use crate::auth::grant::{Denied, Intent};
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::serial_map::SerialMap;
@@ -111,7 +111,7 @@ struct Batch {
     open: usize,
     /// Whether the rate limit delays it.
     is_delayed: bool,
-    answers: Option<Arc<Answers>>,
+    backend_responses: Option<Arc<BackendResponses>>,
     _charge: Charge,
 }
 
@@ -245,7 +245,7 @@ impl Batches {
             absent: BTreeMap::new(),
             open: pairs,
             is_delayed: delay.is_some(),
-            answers: None,
+            backend_responses: None,
             _charge: charge,
         });
         self.batches.insert(tag.key, batch);
@@ -268,7 +268,7 @@ impl Batches {
             }
             return;
         };
-        let needs_answer = |index| {
+        let needs_backend = |index| {
             let (channel, entry) = batch.pair(index)?;
             let own = entry.token.as_ref().map(|token| principal.clone().with_channel_token(token));
             let target = target(io, channel).ok()?;
@@ -279,7 +279,7 @@ impl Batches {
                 _ => None,
             }
         };
-        let channels: Vec<ChannelName> = batch.unstarted.clone().filter_map(needs_answer).collect();
+        let channels: Vec<ChannelName> = batch.unstarted.clone().filter_map(needs_backend).collect();
         let tag = new_tag(io);
         self.requests.insert(tag.key, (key, Purpose::Rights));
         io.broker.ask_backend(&mut io.cx, tag, identity, channels);
@@ -294,13 +294,15 @@ impl Batches {
         }
         let (channel, entry) = batch.pair(index)?;
         let mut work = entry.payload.len();
-        io.broker.use_answers(batch.answers.clone());
+        io.broker.use_responses(batch.backend_responses.clone());
         let started = batch.start(io, channel, entry);
-        io.broker.use_answers(None);
+        io.broker.use_responses(None);
         match started {
             Ok(Started::Sent(publisher, group)) => {
-                work +=
-                    DELIVERY_WORK * io.broker.local(publisher.grant.channel()).map_or(0, |local| local.receivers.len());
+                work += DELIVERY_WORK
+                    * io.broker
+                        .entry(publisher.grant.channel())
+                        .map_or(0, |channel_entry| channel_entry.receivers.len());
                 self.requests.insert(publisher.tag.key, (key, Purpose::Receipt(index, group)));
                 *batch.states.get_mut(index)? = State::Sent(publisher);
             }
@@ -397,7 +399,7 @@ impl Batches {
         } else {
             let mut body = BytesMut::new();
             put_results(&mut body, results, has_strict_keys);
-            io.conns().respond(stream, &Answer::json(StatusCode::OK, body));
+            io.conns().respond(stream, &Response::json(StatusCode::OK, body));
         }
     }
 }
@@ -413,9 +415,9 @@ impl Adapter for Batches {
             (Purpose::Creation(name), Notification::Opened(result)) => {
                 return self.on_created(io, key, name, result.map(|_| ()).map_err(Problem::from));
             }
-            (Purpose::Rights, Notification::Answered(answers)) => {
+            (Purpose::Rights, Notification::BackendResponded(backend_responses)) => {
                 if let Some(batch) = self.batches.get_mut(&key) {
-                    batch.answers = Some(answers);
+                    batch.backend_responses = Some(backend_responses);
                 }
                 return spawn(io, key);
             }

@@ -10,7 +10,7 @@ use crate::base::id::ChannelId;
 use crate::broker::access::rights::Holder;
 use crate::broker::bus::interface::{AdapterId, Key};
 use crate::broker::router::Sender;
-use crate::codec::encoding::Form;
+use crate::codec::encoding::Encoding;
 use crate::codec::frame::CloseCode;
 use crate::model::name::{ChannelName, ChannelRef};
 use crate::transport::ClientInfo;
@@ -72,7 +72,7 @@ impl Io<'_> {
         let transport = match client.sender.form.base() {
             _ if is_emulated(conn) => "sockjs",
             _ if client.sender.form.grpc_variant().is_some() => "grpc",
-            Form::Lines { .. } if state.is_stream => "ndjson",
+            Encoding::Lines { .. } if state.is_stream => "ndjson",
             _ if state.is_stream => "sse",
             _ => "websocket",
         };

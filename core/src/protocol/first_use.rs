@@ -7,7 +7,7 @@ use super::request::{HttpRequest, authenticate, authorize, require_api_token, sh
 use crate::api::message_key::KeyParameters;
 use crate::api::problem::Problem;
 use crate::api::route::ChannelCall;
-use crate::api::{Answer, HookCall, Posted, RETRY_AFTER};
+use crate::api::{HookCall, Posted, RETRY_AFTER, Response};
 use crate::auth::admission::Credentials;
 use crate::auth::grant::{Denied, Intent};
 use crate::base::error_code::ErrorCode;
@@ -85,7 +85,7 @@ pub(super) fn serve(
     call: ChannelCall,
     name: ChannelName,
     (adapter, await_receipt): (AdapterId, impl FnOnce(&mut Io, Publisher)),
-) -> Result<Option<Answer>, Problem> {
+) -> Result<Option<Response>, Problem> {
     let (intent, creates) = match call {
         ChannelCall::Connect => (Some(Intent::Connect), true),
         ChannelCall::Read | ChannelCall::Events | ChannelCall::Stream => (Some(Intent::Subscribe), true),
@@ -136,7 +136,11 @@ pub(super) fn serve(
                 let pending =
                     io.broker.publish_absent(&mut io.cx, client, &name, meta.borrowed(), posted.messages())?;
                 let Some(publisher) = pending else {
-                    return Ok(Some(Answer::receipt_with_keys(None, 0, applies_strict_keys(io, parameters.is_strict))));
+                    return Ok(Some(Response::receipt_with_keys(
+                        None,
+                        0,
+                        applies_strict_keys(io, parameters.is_strict),
+                    )));
                 };
                 await_receipt(io, publisher);
                 return Ok(None);

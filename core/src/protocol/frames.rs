@@ -7,9 +7,9 @@ use crate::transport::ClientInfo;
 use crate::transport::websocket::{Incoming, Interrupt};
 
 /// Responds to a ping, after the messages that came before it.
-pub(super) fn answer_ping(io: &mut Io, conn: ConnId, payload: &[u8]) {
+pub(super) fn send_pong(io: &mut Io, conn: ConnId, payload: &[u8]) {
     io.broker.flush(&mut io.cx);
-    io.conns().answer_ping(conn, payload);
+    io.conns().send_pong(conn, payload);
 }
 
 /// Ends a read of `length` bytes, and returns the number that were used. `release` is called if the client is closed.

@@ -8,9 +8,9 @@ use super::page_cache::{PageCache, PageKey, SHARED_MIN, SWEEP_INTERVAL};
 use super::pending::PendingRequests;
 use super::refusal_state::Refusals;
 use super::tasks::{Task, Tasks};
-use crate::api::Answer;
+use crate::api::Response;
 use crate::api::problem::Problem;
-use crate::auth::tokens::{May, Only};
+use crate::auth::tokens::{Only, Permissions};
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
 use crate::base::timers::Timers;
@@ -20,7 +20,7 @@ use crate::broker::history::page::StoredBatch;
 use crate::broker::router::Sender;
 use crate::broker::router::table::Receiver;
 use crate::client_memory::{ClientMemory, Exhausted};
-use crate::codec::encoding::{Form, Place};
+use crate::codec::encoding::{Encoding, Place};
 use crate::codec::frame;
 use crate::codec::frame::CloseCode;
 use crate::codec::meta;
@@ -182,9 +182,9 @@ impl Io<'_> {
     }
 
     /// Changes whether the client of a single channel may publish. One that has only been publishing is not subscribed by this.
-    pub(super) fn set_may_send(&mut self, conn: ConnId, send: bool) {
+    pub(super) fn set_can_send(&mut self, conn: ConnId, send: bool) {
         let receive = self.transport.restriction(conn) != Some(Only::Sends);
-        self.transport.restrict(conn, May { receive, send }.only());
+        self.transport.restrict(conn, Permissions { receive, send }.only());
     }
 
     /// Whether a client that has just been started must be closed again.
@@ -194,11 +194,11 @@ impl Io<'_> {
 
     /// Sends a page of the history to a subscriber with a direct sink. Returns the number of bytes.
     pub(super) fn replay(&mut self, replay: &Replay) -> usize {
-        let Replay { channel, subscriber: Receiver { conn, form, .. }, ref page, is_live, .. } = *replay;
+        let Replay { channel, subscriber: Receiver { conn, form: encoding, .. }, ref page, is_live, .. } = *replay;
         self.transport.set_steady(conn, is_live);
         let encode = |broker: &mut Broker, mut batch: StoredBatch| {
             let place = Place::Kept { before: batch.before, time: batch.time };
-            broker.encoder().write_for(Some(&channel), &mut batch.frames, form, place);
+            broker.encoder().write_for(Some(&channel), &mut batch.frames, encoding, place);
             batch.frames
         };
         if page.frames.len() < SHARED_MIN || replay.skips_any() {
@@ -211,14 +211,18 @@ impl Io<'_> {
             }
             return sent;
         }
-        let (encoded, _) =
-            self.cached_page(channel, page.frames.len(), PageKey::Stream(page.before, form), |broker| match form {
-                Form::Frames if !meta::any_in(&page.frames) => Answer::body("", page.frames.clone()),
-                _ => Answer::body(
+        let (encoded, _) = self.cached_page(
+            channel,
+            page.frames.len(),
+            PageKey::Stream(page.before, encoding),
+            |broker| match encoding {
+                Encoding::Frames if !meta::any_in(&page.frames) => Response::body("", page.frames.clone()),
+                _ => Response::body(
                     "",
                     replay.batches().map(|batch| encode(broker, batch)).collect::<Vec<_>>().concat().into(),
                 ),
-            });
+            },
+        );
         self.broker.metrics_mut().messages_out(frame::count(&page.frames) as u64, page.frames.len());
         let sent = encoded.body.len();
         self.cx.out.emit(Effect::Send { conn, bytes: encoded.body });
@@ -231,8 +235,8 @@ impl Io<'_> {
         channel: ChannelId,
         length: usize,
         key: PageKey,
-        encode: impl FnOnce(&mut Broker) -> Answer,
-    ) -> (Answer, usize) {
+        encode: impl FnOnce(&mut Broker) -> Response,
+    ) -> (Response, usize) {
         let page = self.services.page_cache.get_or_insert(channel, length, key, || encode(self.broker));
         self.schedule_page_cache();
         page
@@ -255,7 +259,7 @@ impl Io<'_> {
     }
 
     /// Responds to a request, and records an error as a refusal.
-    pub(super) fn respond(&mut self, stream: StreamId, response: Result<Answer, Problem>) {
+    pub(super) fn respond(&mut self, stream: StreamId, response: Result<Response, Problem>) {
         if let Err(problem) = &response {
             self.record_refusal(stream.conn(), None, problem);
         }
@@ -263,7 +267,7 @@ impl Io<'_> {
     }
 
     /// For an error that is already recorded, or that is not a refusal.
-    pub(super) fn respond_unrecorded(&mut self, stream: StreamId, response: Result<Answer, Problem>) {
+    pub(super) fn respond_unrecorded(&mut self, stream: StreamId, response: Result<Response, Problem>) {
         self.conns().respond(stream, &response.unwrap_or_else(|problem| problem.answer()));
     }
 
@@ -281,7 +285,7 @@ impl Io<'_> {
     }
 
     /// Responds to a pending request.
-    pub(super) fn complete(&mut self, conn: ConnId, response: Result<Answer, Problem>) {
+    pub(super) fn complete(&mut self, conn: ConnId, response: Result<Response, Problem>) {
         if let Some(stream) = self.remove_request(conn) {
             self.respond(stream, response);
         }

@@ -159,7 +159,7 @@ impl Adapters {
 
     /// What the configured adapters need from the broker.
     pub(crate) fn capabilities(config: &Config) -> Capabilities {
-        Capabilities { named_channels: !config.pusher.is_empty(), occupancy: config.pusher_hook.is_some() }
+        Capabilities { ephemeral_channels: !config.pusher.is_empty(), occupancy: config.pusher_hook.is_some() }
     }
 
     pub(crate) fn enable_host_metrics(&mut self) {
@@ -352,7 +352,9 @@ impl Adapters {
                     Notification::Opened(Err(error)) => self.parked.fail(tag.key, error.into()),
                     Notification::Located(has_subscribers) => self.parked.set_located(tag.key, has_subscribers),
                     Notification::VerifyToken => self.parked.give_turn(tag.key),
-                    Notification::Answered(answers) => self.parked.set_answers(tag.key, answers),
+                    Notification::BackendResponded(backend_responses) => {
+                        self.parked.set_backend_responses(tag.key, backend_responses)
+                    }
                     _ => {}
                 }
                 io.spawn(Task::Adapter(tag));
@@ -416,7 +418,7 @@ impl Adapters {
             BrokerEvent::Operator(from, message) => {
                 self.with_operations(|operations, clients| operations.on_message(io, clients, from, *message))
             }
-            BrokerEvent::Named(event) => {
+            BrokerEvent::Ephemeral(event) => {
                 let event = self.sockjs.on_named(io, event)?;
                 self.pusher.on_named(io, event);
             }
@@ -578,12 +580,12 @@ impl Adapters {
     #[cold]
     fn on_rights_changed(&mut self, io: &mut Io, conn: ConnId, change: RightsChange) {
         let (problem, code, reason): (Problem, _, _) = match change {
-            RightsChange::Kept(may) => {
-                if let Some(client) = io.transport.client(conn).filter(|_| !may.send) {
+            RightsChange::Kept(permissions) => {
+                if let Some(client) = io.transport.client(conn).filter(|_| !permissions.send) {
                     io.broker.clear_presence_state(&mut io.cx, &client.sender);
                 }
                 if !io.broker.hold(conn, None).is_some_and(Hold::is_for_state) {
-                    io.set_may_send(conn, may.send);
+                    io.set_can_send(conn, permissions.send);
                 }
                 return;
             }

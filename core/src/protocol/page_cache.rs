@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::api::{Answer, Excerpt};
+use crate::api::{Excerpt, Response};
 use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
 use crate::client_memory::{Charge, ClientMemory};
-use crate::codec::encoding::Form;
+use crate::codec::encoding::Encoding;
 use crate::model::presence::{PresenceChange, PresencePart};
 use crate::settings::Protocol;
 
@@ -27,12 +27,12 @@ pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum PageKey {
     /// The messages after a cursor, for a stream or a WebSocket.
-    Stream(Cursor, Form),
+    Stream(Cursor, Encoding),
     /// The same for a multiplexed connection whose adapter encodes its messages. An event stream has the index of the channel
     /// and its `id` before the page, because it repeats the cursors of all its channels with each message.
-    Multiplexed { before: Cursor, form: Form, label: String, id: Option<(usize, Bytes)> },
+    Multiplexed { before: Cursor, encoding: Encoding, label: String, id: Option<(usize, Bytes)> },
     /// A part of a presence list. Equal users are mostly the same allocation, so comparing them is fast.
-    Presence(Form, PresencePart),
+    Presence(Encoding, PresencePart),
     /// A page for the clients of a listener.
     Listener(Protocol, Cursor),
     /// A JSON response with messages of a history, and its field `evicted`.
@@ -49,7 +49,7 @@ type Slot = (ChannelId, u64, usize);
 #[derive(Debug)]
 struct Entry {
     key: PageKey,
-    encoded: Answer,
+    encoded: Response,
 }
 
 impl Entry {
@@ -95,8 +95,8 @@ impl PageCache {
         channel: ChannelId,
         length: usize,
         key: PageKey,
-        encode: impl FnOnce() -> Answer,
-    ) -> (Answer, usize) {
+        encode: impl FnOnce() -> Response,
+    ) -> (Response, usize) {
         let offset = match &key {
             PageKey::Stream(before, _)
             | PageKey::Multiplexed { before, .. }

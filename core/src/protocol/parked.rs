@@ -11,7 +11,7 @@ use super::io::Io;
 use super::request::{HttpRequest, authenticate};
 use crate::api::RETRY_AFTER;
 use crate::api::problem::Problem;
-use crate::auth::answer::Answers;
+use crate::auth::backend_response::BackendResponses;
 use crate::auth::grant::Denied;
 use crate::base::id::ConnId;
 use crate::broker::bus::interface::{AdapterId, Key, Tag};
@@ -34,7 +34,7 @@ pub(super) struct ParkedRequest {
     /// Why it must fail instead of being routed.
     pub(super) failure: Option<Problem>,
     /// The backend's answers that it has waited for.
-    pub(super) answers: Option<Arc<Answers>>,
+    pub(super) backend_responses: Option<Arc<BackendResponses>>,
     waits: u32,
     /// Whether it has waited for the verification of its JWT, which must not be deferred again.
     has_turn: bool,
@@ -77,7 +77,7 @@ impl ParkedRequests {
                 stream,
                 request,
                 failure: None,
-                answers: io.broker.answers_in_use(),
+                backend_responses: io.broker.responses_in_use(),
                 waits: waits + 1,
                 has_turn: false,
                 located: None,
@@ -103,9 +103,9 @@ impl ParkedRequests {
         Ok(())
     }
 
-    pub(super) fn set_answers(&mut self, key: Key, answers: Arc<Answers>) {
+    pub(super) fn set_backend_responses(&mut self, key: Key, backend_responses: Arc<BackendResponses>) {
         if let Some(parked) = self.requests.get_mut(&key) {
-            parked.answers = Some(answers);
+            parked.backend_responses = Some(backend_responses);
         }
     }
 

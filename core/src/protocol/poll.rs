@@ -15,7 +15,7 @@ use super::page_cache::PageKey;
 use super::request::{HttpRequest, channel, owner_unreachable, wall_clock};
 use super::tasks::Task;
 use crate::api::problem::Problem;
-use crate::api::{Answer, Excerpt, RETRY_AFTER, ReadHistory};
+use crate::api::{Excerpt, RETRY_AFTER, ReadHistory, Response};
 use crate::auth::grant::Grant;
 use crate::base::cursor::{Cursor, Resume, Since};
 use crate::base::id::{ChannelId, ConnId};
@@ -66,8 +66,8 @@ pub(super) struct Polls {
     handshakes: Handshakes<Duration>,
 }
 
-fn no_messages() -> Answer {
-    Answer::passing(0, &Bytes::new())
+fn no_messages() -> Response {
+    Response::passing(0, &Bytes::new())
 }
 
 impl Polls {
@@ -75,7 +75,12 @@ impl Polls {
         Polls { polls: BTreeMap::new(), handshakes: Handshakes::new(ID) }
     }
 
-    pub(super) fn poll(&mut self, io: &mut Io, request: &HttpRequest, grant: Grant) -> Result<Option<Answer>, Problem> {
+    pub(super) fn poll(
+        &mut self,
+        io: &mut Io,
+        request: &HttpRequest,
+        grant: Grant,
+    ) -> Result<Option<Response>, Problem> {
         let settings = channel(io.broker, grant.channel())?;
         let (has_history, has_queue) = (settings.history.is_some(), settings.pattern.gives_single_messages());
         let read = (has_history || has_queue)
@@ -195,7 +200,7 @@ impl Polls {
                 let batches = batches.iter().map(|(time, frames)| (*time, &frames[..]));
                 return respond_with_messages(io, conn, channel, excerpt, batches, range);
             }
-            (Source::History { since, limit, .. }, Some((resume, at))) => Ok(Answer::messages(
+            (Source::History { since, limit, .. }, Some((resume, at))) => Ok(Response::messages(
                 &Excerpt { before: at, next: at, resume, limit: 0, more: false, newest: false },
                 std::iter::empty(),
             )
@@ -235,7 +240,7 @@ fn respond_with_messages<'m>(
 ) -> usize {
     let length = batches.clone().map(|(_, frames)| frames.len()).sum();
     let encode = |_: &mut Broker| {
-        let response = Answer::messages(&excerpt, batches).with_evicted(evicted);
+        let response = Response::messages(&excerpt, batches).with_evicted(evicted);
         if has_end { response.closed(&excerpt) } else { response }
     };
     let key = if has_end { PageKey::ClosedJson(excerpt, evicted) } else { PageKey::Json(excerpt, evicted) };
@@ -265,7 +270,7 @@ impl Adapter for Polls {
                     let time = io.broker.millis();
                     let key = PageKey::Live(time, frames.clone());
                     let (response, _) =
-                        io.cached_page(poll.channel, frames.len(), key, |_| Answer::passing(time, &frames));
+                        io.cached_page(poll.channel, frames.len(), key, |_| Response::passing(time, &frames));
                     io.complete(poll.conn, Ok(response));
                 }
             }

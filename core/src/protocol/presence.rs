@@ -13,7 +13,7 @@ use super::parked::ParkedRequests;
 use super::request::{HttpRequest, authenticate, shutting_down};
 use crate::api::operator::row_limit;
 use crate::api::problem::Problem;
-use crate::api::{Answer, RETRY_AFTER, feed};
+use crate::api::{RETRY_AFTER, Response, feed};
 use crate::auth::grant::Intent;
 use crate::base::id::ConnId;
 use crate::broker::bus::interface::{AdapterId, Key, Notification, Tag};
@@ -88,7 +88,7 @@ impl PresenceApi {
         Ok(())
     }
 
-    fn finish(&mut self, io: &mut Io, key: Key, response: Result<Answer, Problem>) {
+    fn finish(&mut self, io: &mut Io, key: Key, response: Result<Response, Problem>) {
         io.broker.end_list(&mut io.cx, key);
         if let Some(conn) = self.pending.remove(&key) {
             io.complete(conn, response);
@@ -112,7 +112,7 @@ struct Page<'a> {
     next: Option<&'a str>,
 }
 
-fn response(page: &PresencePage) -> Answer {
+fn response(page: &PresencePage) -> Response {
     let data = page.users.iter().map(|ListedUser { member, connections, states }| {
         let info = member.info.as_deref().and_then(|info| serde_json::from_str(info).ok());
         let states = states.as_ref().map(|states| {
@@ -124,7 +124,7 @@ fn response(page: &PresencePage) -> Answer {
         User { user: &member.user, info, connections: *connections, states }
     });
     let next = if page.more { page.users.last().map(|last| last.member.user.as_str()) } else { None };
-    Answer::document(&Page { message: "Success: the channel's users.", data: data.collect(), next })
+    Response::document(&Page { message: "Success: the channel's users.", data: data.collect(), next })
 }
 
 impl Adapter for PresenceApi {

@@ -14,7 +14,7 @@ use crate::api::message_key::{KeyParameters, MessageKey};
 use crate::api::problem::Problem;
 use crate::api::queue::DELAY;
 use crate::api::reason::Reason;
-use crate::api::{Answer, AskWorker, Posted, RETRY_AFTER, Receipts, Warnings};
+use crate::api::{AskWorker, Posted, RETRY_AFTER, Receipts, Response, Warnings};
 use crate::auth::grant::Intent;
 use crate::base::cursor::Cursor;
 use crate::base::error_code::ErrorCode;
@@ -46,11 +46,11 @@ struct Replies {
 }
 
 impl Replies {
-    fn response(&self) -> Result<Answer, Problem> {
+    fn response(&self) -> Result<Response, Problem> {
         match (&self.received[..], self.wanted) {
             ([], _) => Err(Problem::no_reply()),
-            ([reply], 1) => Ok(Answer::reply(reply)),
-            (replies, _) => Ok(Answer::replies(replies)),
+            ([reply], 1) => Ok(Response::reply(reply)),
+            (replies, _) => Ok(Response::replies(replies)),
         }
     }
 }
@@ -110,7 +110,7 @@ impl Publishers {
         request: &HttpRequest,
         id: ChannelId,
         closes: bool,
-    ) -> Result<Option<Answer>, Problem> {
+    ) -> Result<Option<Response>, Problem> {
         let grant = authorize(io.broker, request.head, id, Intent::Publish)?;
         let meta = request.message_meta(io, grant.identity())?;
         if io.broker.catalogue().feeds().is_feed(id) {
@@ -126,7 +126,7 @@ impl Publishers {
         match FirstHop::for_channel(channel(io.broker, id)?) {
             FirstHop::Plain(To::Sender) => {
                 io.broker.record_use(&mut io.cx, &grant);
-                return Ok(Some(Answer::echoed(&posted)));
+                return Ok(Some(Response::echoed(&posted)));
             }
             FirstHop::Envelopes(_) => posted.require_replies()?,
             FirstHop::Plain(_) | FirstHop::Kept => {}
@@ -201,7 +201,7 @@ impl Publishers {
         Some(pending)
     }
 
-    fn complete(&mut self, io: &mut Io, key: Key, response: impl FnOnce(&Pending) -> Result<Answer, Problem>) {
+    fn complete(&mut self, io: &mut Io, key: Key, response: impl FnOnce(&Pending) -> Result<Response, Problem>) {
         if let Some(pending) = self.remove(io, key) {
             let response = response(&pending).map_err(|problem| {
                 let is_unconfirmed = pending.is_durable(io) && problem.status == StatusCode::GATEWAY_TIMEOUT;
@@ -216,7 +216,7 @@ impl Publishers {
         let Some(stream) = io.remove_request(pending.publisher.conn) else { return };
         match pending.task.as_deref() {
             Some(TaskOptions { group: Some(group), .. }) => {
-                io.conns().respond(stream, &Answer::grouped_receipt(cursor, clients, group, pending.has_strict_keys))
+                io.conns().respond(stream, &Response::grouped_receipt(cursor, clients, group, pending.has_strict_keys))
             }
             _ => io.conns().respond(stream, self.receipts.next(cursor, clients, pending.has_strict_keys)),
         }

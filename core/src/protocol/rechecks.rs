@@ -12,7 +12,7 @@ use super::request::HttpRequest;
 use crate::api::create::check_content_type;
 use crate::api::problem::Problem;
 use crate::api::rechecks::read_scope;
-use crate::api::{Answer, RETRY_AFTER};
+use crate::api::{RETRY_AFTER, Response};
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::bus::interface::{AdapterId, Key, Notification, Tag};
 use crate::broker::bus::outcomes::RecheckError;
@@ -63,7 +63,7 @@ impl Adapter for Rechecks {
         let Some(conn) = self.pending.remove(&key) else { return };
         add_warnings(io, conn, report.warnings);
         let response = match report.result {
-            Ok(counts) => Ok(Answer::data("Success: the rights were checked again.", &counts)),
+            Ok(counts) => Ok(Response::data("Success: the rights were checked again.", &counts)),
             Err(RecheckError::TooMany) => {
                 Err(Problem::unavailable("Too many rechecks are running. Retry later.", RETRY_AFTER))
             }

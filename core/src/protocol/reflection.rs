@@ -12,7 +12,7 @@ use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
 use crate::broker::bus::interface::{AdapterId, Key, Notification, Sink};
 use crate::client_memory::Charge;
-use crate::codec::encoding::Form;
+use crate::codec::encoding::Encoding;
 use crate::codec::frame::{CloseCode, Fault};
 use crate::codec::grpc::reflection::Request;
 use crate::codec::grpc::{self, Variant};
@@ -20,7 +20,7 @@ use crate::transport::{ClientInfo, ClientOptions};
 
 pub(super) const ID: AdapterId = AdapterId(12);
 
-const FORM: Form = Form::grpc(Variant::Native, false);
+const ENCODING: Encoding = Encoding::grpc(Variant::Native, false);
 /// The memory of a call, whose number no client limit bounds.
 const CALL_BYTES: usize = 2 << 10;
 const REQUEST_BYTES_MAX: usize = 1 << 10;
@@ -47,8 +47,8 @@ impl Reflection {
         request.check_new_client(&io.cx)?;
         let charge = io.cx.env.memory.try_charge(CALL_BYTES).map_err(|_| io.memory_exhausted())?;
         let (conn, key) = (request.conn(), io.broker.next_key(&mut io.cx));
-        let sender = Sink::Direct { conn, form: FORM }.detached(io.broker.client(key), ChannelId::NONE);
-        streaming::send_head(io, request.stream, FORM, sender.client, None);
+        let sender = Sink::Direct { conn, encoding: ENCODING }.detached(io.broker.client(key), ChannelId::NONE);
+        streaming::send_head(io, request.stream, ENCODING, sender.client, None);
         io.conns().start_raw(ClientInfo { adapter: ID, sender, from: request.from }, ClientOptions::default());
         let mut call = Call { conn, requests: 0, timer: None, _charge: charge };
         io.set_timer(&mut call.timer, ID, AdapterTimer::Client(key), Some(io.cx.now + io.cx.config.keepalive_timeout));
@@ -101,7 +101,7 @@ impl Adapter for Reflection {
 
     fn close(&mut self, io: &mut Io, client: ClientInfo, code: CloseCode, reason: &str) {
         self.on_disconnected(io, client);
-        streaming::end_call(io, client.sender.conn, FORM, code, reason);
+        streaming::end_call(io, client.sender.conn, ENCODING, code, reason);
     }
 
     fn on_disconnected(&mut self, io: &mut Io, client: ClientInfo) {

@@ -108,12 +108,12 @@ impl<'r> HttpRequest<'r> {
     }
 
     pub(super) fn is_head(&self) -> bool {
-        self.stream.terms().head_only
+        self.stream.framing().head_only
     }
 
     /// Whether a streaming response can be chunked.
     pub(super) fn allows_chunks(&self) -> bool {
-        !self.stream.terms().http_1_0
+        !self.stream.framing().http_1_0
     }
 
     /// Parses the WebSocket handshake.

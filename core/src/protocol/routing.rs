@@ -30,7 +30,7 @@ use crate::api::queue::QueueCall;
 use crate::api::reason::Reason;
 use crate::api::route::{ChannelCall, Route};
 use crate::api::routes::{Checks, Needs};
-use crate::api::{Answer, Cors, RETRY_AFTER, StreamTiming, StreamWishes, Warnings};
+use crate::api::{Cors, RETRY_AFTER, Response, StreamTiming, StreamWishes, Warnings};
 use crate::auth::admission::client_address;
 use crate::auth::grant::Intent;
 use crate::base::id::{ChannelId, ConnId};
@@ -39,7 +39,7 @@ use crate::broker::Broker;
 use crate::broker::bus::interface::{Key, Tag};
 use crate::client_memory::Trust;
 use crate::codec::http;
-use crate::codec::http::{BodyKind, FieldName, Fields, HttpFault, RequestHead, Terms};
+use crate::codec::http::{BodyKind, FieldName, Fields, HttpFault, RequestHead, ResponseFraming};
 use crate::model::operator::Operation;
 use crate::model::pattern::To;
 use crate::settings::Config;
@@ -192,7 +192,7 @@ impl Adapters {
                 io.services.refusals.set_caller(conn, Caller::default());
                 io.transport.set_cors(conn, Cors::Silent);
                 io.respond(
-                    StreamId::new(conn, Terms::UNREADABLE),
+                    StreamId::new(conn, ResponseFraming::UNREADABLE),
                     Err(Problem::of_fault(fault, io.transport.http_limits())),
                 );
             }
@@ -210,8 +210,8 @@ impl Adapters {
             || decoded.as_ref().is_some_and(|decoded| decoded.must_close)
             || io.cx.is_draining()
             || io.transport.is_overflow(conn);
-        let terms = Terms::of(&request.head);
-        let stream = StreamId::new(conn, if is_last { terms.closing() } else { terms });
+        let framing = ResponseFraming::of(&request.head);
+        let stream = StreamId::new(conn, if is_last { framing.closing() } else { framing });
         let decoded = decoded.map(|decoded| decoded.body);
         if io.broker.defers_verifications(io.cx.now) && self.await_turn(io, stream, request, &decoded).is_some() {
             return;
@@ -250,7 +250,7 @@ impl Adapters {
         request: &Request<RequestHead>,
         decoded: Option<Result<Bytes, Problem>>,
         problem: Problem,
-    ) -> Result<Option<Answer>, Problem> {
+    ) -> Result<Option<Response>, Problem> {
         let tag = match (&decoded, &request.body) {
             (Some(Ok(body)), _) | (None, Ok(body)) => self.parked.park(io, stream, &request.head, body),
             _ => Err(problem),
@@ -274,7 +274,7 @@ impl Adapters {
     pub(super) fn route_parked(&mut self, io: &mut Io, key: Key) {
         let Some(parked) = self.parked.resume(key) else { return };
         let (stream, request) = (parked.stream, &parked.request);
-        io.broker.use_answers(parked.answers.clone());
+        io.broker.use_responses(parked.backend_responses.clone());
         let result = match parked.failure {
             Some(problem) => Err(problem),
             None => match self.check_and_route(io, stream, request, None) {
@@ -283,13 +283,13 @@ impl Adapters {
                 result => result,
             },
         };
-        io.broker.use_answers(None);
+        io.broker.use_responses(None);
         self.parked.end_resume();
         Self::finish_request(io, stream, &request.head, result);
     }
 
     #[inline]
-    fn finish_request(io: &mut Io, stream: StreamId, head: &RequestHead, result: Result<Option<Answer>, Problem>) {
+    fn finish_request(io: &mut Io, stream: StreamId, head: &RequestHead, result: Result<Option<Response>, Problem>) {
         let conn = stream.conn();
         match result.inspect_err(|problem| io.record_request(conn, head, problem)) {
             Ok(None) => {}
@@ -320,7 +320,7 @@ impl Adapters {
         stream: StreamId,
         request: &Request<RequestHead>,
         decoded: Option<Result<Bytes, Problem>>,
-    ) -> Result<Option<Answer>, Problem> {
+    ) -> Result<Option<Response>, Problem> {
         if self.has_gateway_routes
             && let Some(result) = self.route_gateway(io, stream, request, &decoded)
         {
@@ -384,7 +384,7 @@ impl Adapters {
         io: &mut Io,
         request: &HttpRequest,
         problem: Problem,
-    ) -> Result<Option<Answer>, Problem> {
+    ) -> Result<Option<Response>, Problem> {
         let (head, catalogue) = (request.head, io.broker.catalogue());
         let channel = match self.routes.resolve(catalogue, api::effective_method(head), &head.target)?.0 {
             Route::Channel(channel, _) => channel,
@@ -401,7 +401,12 @@ impl Adapters {
     }
 
     #[cold]
-    fn refuse_without_lease(&mut self, io: &mut Io, stream: StreamId, needs: Needs) -> Result<Option<Answer>, Problem> {
+    fn refuse_without_lease(
+        &mut self,
+        io: &mut Io,
+        stream: StreamId,
+        needs: Needs,
+    ) -> Result<Option<Response>, Problem> {
         if needs != Needs::LeaseForChange {
             return Err(not_serving(io.broker));
         }
@@ -410,7 +415,7 @@ impl Adapters {
     }
 
     /// Passes a request that has passed the common checks to its adapter.
-    fn route(&mut self, io: &mut Io, request: &HttpRequest, route: Route) -> Result<Option<Answer>, Problem> {
+    fn route(&mut self, io: &mut Io, request: &HttpRequest, route: Route) -> Result<Option<Response>, Problem> {
         let (stream, headers, management) = (request.stream, &request.head.headers, &mut self.management);
         match route {
             Route::Channel(channel, call) => {
@@ -472,12 +477,12 @@ impl Adapters {
             Route::Backup => self.backups.start(io, request)?,
             Route::CanStop => management.can_stop(io, stream, request.query())?,
 
-            Route::Page(page) => return Ok(Some(Answer::page(&self.pages, self.pages.get(page), headers))),
+            Route::Page(page) => return Ok(Some(Response::page(&self.pages, self.pages.get(page), headers))),
             Route::DocsAsset(name) => {
                 let asset = self.pages.docs_asset(name).ok_or(Problem::not_found("File not found."))?;
-                return Ok(Some(Answer::page(&self.pages, asset, headers)));
+                return Ok(Some(Response::page(&self.pages, asset, headers)));
             }
-            Route::Health => return Ok(Some(Answer::message("Success: the node is alive."))),
+            Route::Health => return Ok(Some(Response::message("Success: the node is alive."))),
             Route::Options(allow) => {
                 return Ok(Some(api::options(allow, request.head, io.transport.cors(stream.conn()))));
             }
@@ -492,7 +497,7 @@ impl Adapters {
         request: &HttpRequest,
         id: ChannelId,
         call: ChannelCall,
-    ) -> Result<Option<Answer>, Problem> {
+    ) -> Result<Option<Response>, Problem> {
         let (stream, management) = (request.stream, &mut self.management);
         match call {
             ChannelCall::Connect => self.connect(io, request, id)?,
@@ -547,7 +552,7 @@ impl Adapters {
         request: &HttpRequest,
         id: ChannelId,
         format: Option<Format>,
-    ) -> Result<Option<Answer>, Problem> {
+    ) -> Result<Option<Response>, Problem> {
         let grant = authorize(io.broker, request.head, id, Intent::Subscribe)?;
         refuse_queue(io.broker, id)?;
         if channel(io.broker, id)?.pattern.rules().messages.to() == To::Sender {

@@ -8,12 +8,12 @@ use super::io::{AdapterTimer, Io};
 use super::request::{HttpRequest, SHUTTING_DOWN};
 use super::streaming::{self, EventSource};
 use crate::api::problem::Problem;
-use crate::api::{Answer, EventFormat, StreamWishes};
+use crate::api::{EventFormat, Response, StreamWishes};
 use crate::auth::grant::Grant;
 use crate::base::cursor::Cursor;
 use crate::base::id::ConnId;
 use crate::broker::bus::interface::{AdapterId, Admitted, Key, Notification, Sink};
-use crate::codec::encoding::Form;
+use crate::codec::encoding::Encoding;
 use crate::codec::frame::CloseCode;
 use crate::transport::{ClientInfo, ClientOptions};
 
@@ -27,7 +27,7 @@ pub(super) enum Format {
 
 #[derive(Debug)]
 struct Options {
-    form: Form,
+    encoding: Encoding,
     heartbeat_events: bool,
 }
 
@@ -47,28 +47,28 @@ impl Streams {
         request: &HttpRequest,
         grant: Grant,
         format: Format,
-    ) -> Result<Option<Answer>, Problem> {
+    ) -> Result<Option<Response>, Problem> {
         let (StreamWishes { json, beats }, in_chunks) =
             (StreamWishes::parse(request.query())?, request.allows_chunks());
-        let (form, content_type) = match format {
+        let (encoding, content_type) = match format {
             Format::Events => {
-                let form = match EventFormat::read(request.query())? {
-                    EventFormat::Plain | EventFormat::Json => Form::Events { json, in_chunks },
-                    EventFormat::Named => Form::named_events(in_chunks),
-                    EventFormat::Text => Form::text_events(false, in_chunks),
-                    EventFormat::NamedText => Form::text_events(true, in_chunks),
+                let encoding = match EventFormat::read(request.query())? {
+                    EventFormat::Plain | EventFormat::Json => Encoding::Events { json, in_chunks },
+                    EventFormat::Named => Encoding::named_events(in_chunks),
+                    EventFormat::Text => Encoding::text_events(false, in_chunks),
+                    EventFormat::NamedText => Encoding::text_events(true, in_chunks),
                 };
-                (form, "text/event-stream")
+                (encoding, "text/event-stream")
             }
-            Format::Ndjson => (Form::Lines { in_chunks }, "application/x-ndjson"),
+            Format::Ndjson => (Encoding::Lines { in_chunks }, "application/x-ndjson"),
         };
         streaming::read_timing(io, request)?;
         if request.is_head() {
-            return Ok(Some(Answer::body(content_type, Bytes::new())));
+            return Ok(Some(Response::body(content_type, Bytes::new())));
         }
         let subscription = request.subscription(io, grant, true)?;
         let subscribing = io.broker.subscribe(&mut io.cx, ID, subscription).ok_or_else(Problem::no_channel)?;
-        let options = Options { form, heartbeat_events: beats };
+        let options = Options { encoding, heartbeat_events: beats };
         let event_source = (format == Format::Events).then(|| EventSource::of(request.head));
         let handshake = Handshake { stream: request.stream, event_source, options };
         if let Some((handshake, admitted)) = self.handshakes.begin(io, subscribing, handshake) {
@@ -80,13 +80,13 @@ impl Streams {
     fn accept(&mut self, io: &mut Io, handshake: Handshake<Options>, admitted: Admitted) {
         if handshake.event_source.is_some() && admitted.resumes_at_end() {
             io.broker.abandon(&mut io.cx, admitted);
-            return io.respond(handshake.stream, Ok(Answer::end_already_read()));
+            return io.respond(handshake.stream, Ok(Response::end_already_read()));
         }
-        let (conn, from, Options { form, heartbeat_events }) =
+        let (conn, from, Options { encoding, heartbeat_events }) =
             (handshake.stream.conn(), admitted.request().from, handshake.options);
-        streaming::send_head(io, handshake.stream, form, admitted.client(), admitted.start());
-        streaming::send_open(io, conn, form, Some(&admitted));
-        let (sender, replay) = io.broker.activate(&mut io.cx, ID, admitted, Sink::Direct { conn, form });
+        streaming::send_head(io, handshake.stream, encoding, admitted.client(), admitted.start());
+        streaming::send_open(io, conn, encoding, Some(&admitted));
+        let (sender, replay) = io.broker.activate(&mut io.cx, ID, admitted, Sink::Direct { conn, encoding });
         let client = ClientInfo { adapter: ID, sender, from };
         io.conns().start_client(
             conn,
@@ -121,7 +121,7 @@ impl Adapter for Streams {
 
     fn on_stream_end(&mut self, io: &mut Io, conn: ConnId, _subscriber: Key, end: Cursor) {
         let Some(client) = io.transport.client(conn) else { return };
-        if matches!(client.sender.form.base(), Form::Events { .. }) {
+        if matches!(client.sender.form.base(), Encoding::Events { .. }) {
             streaming::send_id(io, conn, client.sender.form, end);
         }
         self.close(io, client, CloseCode::STREAM_CLOSED, STREAM_CLOSED);

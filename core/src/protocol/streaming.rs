@@ -15,7 +15,7 @@ use crate::base::cursor::{Cursor, Resume, Since};
 use crate::base::id::{ClientId, ConnId};
 use crate::broker::bus::interface::Admitted;
 use crate::broker::bus::interface::Key;
-use crate::codec::encoding::Form;
+use crate::codec::encoding::Encoding;
 use crate::codec::events::{Note, NoteFields};
 use crate::codec::frame::CloseCode;
 use crate::codec::grpc::{ACCEPT_ENCODING, Status, Variant};
@@ -39,40 +39,46 @@ pub(super) fn retry_millis(io: &mut Io, conn: ConnId) -> u64 {
 }
 
 /// Sends a control message, if the encoding has them.
-fn send_note(io: &mut Io, conn: ConnId, form: Form, note: Note) {
-    if let Some(bytes) = form.note(note, Some(retry_millis(io, conn))) {
+fn send_note(io: &mut Io, conn: ConnId, encoding: Encoding, note: Note) {
+    if let Some(bytes) = encoding.note(note, Some(retry_millis(io, conn))) {
         io.conns().send(conn, bytes);
     }
 }
 
 /// Tells a subscriber where its messages start. One that the broker has not `admitted` gets only new ones.
-pub(super) fn send_open(io: &mut Io, conn: ConnId, form: Form, admitted: Option<&Admitted>) {
+pub(super) fn send_open(io: &mut Io, conn: ConnId, encoding: Encoding, admitted: Option<&Admitted>) {
     let (cursor, resume) = admitted.and_then(Admitted::start).unzip();
     let evicted = admitted.zip(cursor).map_or(0, |(admitted, cursor)| admitted.request().since.evicted_before(cursor));
     let fields = NoteFields { evicted, translated: admitted.and_then(Admitted::translated) };
     let note = Note::Open(cursor, resume.unwrap_or(Resume::New));
-    if let Some(bytes) = form.note_with(note, Some(retry_millis(io, conn)), fields) {
+    if let Some(bytes) = encoding.note_with(note, Some(retry_millis(io, conn)), fields) {
         io.conns().send(conn, bytes);
     }
 }
 
 /// Sends the head of a response whose body ends with the connection.
-pub(super) fn send_head(io: &mut Io, stream: StreamId, form: Form, client: ClientId, start: Option<(Cursor, Resume)>) {
-    let content_type = match (form.grpc_variant(), form.base()) {
+pub(super) fn send_head(
+    io: &mut Io,
+    stream: StreamId,
+    encoding: Encoding,
+    client: ClientId,
+    start: Option<(Cursor, Resume)>,
+) {
+    let content_type = match (encoding.grpc_variant(), encoding.base()) {
         (Some(variant), _) => variant.content_type(),
-        (_, Form::Lines { .. }) => "application/x-ndjson; charset=utf-8",
-        (_, Form::Quoted { .. }) => "application/javascript; charset=utf-8",
+        (_, Encoding::Lines { .. }) => "application/x-ndjson; charset=utf-8",
+        (_, Encoding::Quoted { .. }) => "application/javascript; charset=utf-8",
         _ => "text/event-stream; charset=utf-8",
     };
     let (mut bytes, date) = (BytesMut::new(), io.transport.date());
-    let mut head = ResponseHead::begin(&mut bytes, Dated { terms: stream.terms(), date: &date }, StatusCode::OK)
+    let mut head = ResponseHead::begin(&mut bytes, Dated { terms: stream.framing(), date: &date }, StatusCode::OK)
         .header("Content-Type", content_type)
         .header("Cache-Control", "no-store, no-transform")
         // Turns off nginx's buffering.
         .header("X-Accel-Buffering", "no")
         .header("WRS-Client-Id", &client.to_string())
         .header("WRS-Resume", start.map_or(Resume::New, |(_, resume)| resume).as_str());
-    if form.grpc_variant().is_some() {
+    if encoding.grpc_variant().is_some() {
         head = head.header(ACCEPT_ENCODING.0, ACCEPT_ENCODING.1);
     }
     if let Some((cursor, _)) = start {
@@ -81,39 +87,39 @@ pub(super) fn send_head(io: &mut Io, stream: StreamId, form: Form, client: Clien
     for warning in io.transport.response_options().take_warnings(stream.conn()).headers() {
         head = head.header(WARNING_HEADER, &warning);
     }
-    io.transport.cors(stream.conn()).put(head).endless(form.is_in_chunks());
+    io.transport.cors(stream.conn()).put(head).endless(encoding.is_in_chunks());
     io.conns().send_part(stream.conn(), bytes.freeze());
 }
 
 /// Sends the id of the event that [`end`] sends next.
-pub(super) fn send_id(io: &mut Io, conn: ConnId, form: Form, id: impl std::fmt::Display) {
+pub(super) fn send_id(io: &mut Io, conn: ConnId, encoding: Encoding, id: impl std::fmt::Display) {
     let id = format!("id: {id}\n");
-    io.conns().send(conn, form.piece(id.len(), |out| out.extend_from_slice(id.as_bytes())));
+    io.conns().send(conn, encoding.piece(id.len(), |out| out.extend_from_slice(id.as_bytes())));
 }
 
 /// Sends the close code and ends the response.
-pub(super) fn end(io: &mut Io, conn: ConnId, form: Form, code: CloseCode) {
+pub(super) fn end(io: &mut Io, conn: ConnId, encoding: Encoding, code: CloseCode) {
     if code == CloseCode::TOO_SLOW {
         // The code would come after everything that the client does not read.
         return io.conns().abort_stream(conn);
     }
-    send_note(io, conn, form, Note::Close(code.0));
-    end_body(io, conn, form);
+    send_note(io, conn, encoding, Note::Close(code.0));
+    end_body(io, conn, encoding);
 }
 
 /// Like [`end`], for a gRPC call, which ends with its status.
-pub(super) fn end_call(io: &mut Io, conn: ConnId, form: Form, code: CloseCode, reason: &str) {
+pub(super) fn end_call(io: &mut Io, conn: ConnId, encoding: Encoding, code: CloseCode, reason: &str) {
     let status = Status::of_close(code, reason);
-    match form.grpc_variant() {
+    match encoding.grpc_variant() {
         _ if code == CloseCode::TOO_SLOW && io.conns().has_backlog(conn) => return io.conns().abort_stream(conn),
         Some(Variant::Native) | None => io.cx.out.set_trailers(conn, status.trailers()),
-        Some(variant) => io.conns().send(conn, form.piece(0, |out| variant.put_trailers(out, &status))),
+        Some(variant) => io.conns().send(conn, encoding.piece(0, |out| variant.put_trailers(out, &status))),
     }
-    end_body(io, conn, form);
+    end_body(io, conn, encoding);
 }
 
-pub(super) fn end_body(io: &mut Io, conn: ConnId, form: Form) {
-    if form.is_in_chunks() {
+pub(super) fn end_body(io: &mut Io, conn: ConnId, encoding: Encoding) {
+    if encoding.is_in_chunks() {
         io.conns().send(conn, Bytes::from_static(LAST_CHUNK));
     }
     io.conns().finish(conn);
@@ -148,12 +154,12 @@ fn cursor_list(head: &RequestHead) -> Option<Box<str>> {
 
 /// Makes an `EventSource` reconnect later. After any status but 200 it would give up for good.
 pub(super) fn retry_later(io: &mut Io, stream: StreamId, client: EventSource) {
-    let form = Form::Events { json: false, in_chunks: !stream.terms().http_1_0 };
+    let encoding = Encoding::Events { json: false, in_chunks: !stream.framing().http_1_0 };
     io.broker.metrics_mut().answered(200);
-    send_head(io, stream, form, io.broker.client(Key(0)), None);
+    send_head(io, stream, encoding, io.broker.client(Key(0)), None);
     // Some libraries resume from the id of the last event, even if it is empty.
     if let Some(id) = client.id {
-        send_id(io, stream.conn(), form, id);
+        send_id(io, stream.conn(), encoding, id);
     }
-    end(io, stream.conn(), form, CloseCode::GOING_AWAY);
+    end(io, stream.conn(), encoding, CloseCode::GOING_AWAY);
 }

@@ -20,7 +20,7 @@ use super::request::{
 };
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
-use crate::api::{Answer, HookCall, HookView, Progress, RETRY_AFTER, WantedHook, Warnings, channel_path};
+use crate::api::{HookCall, HookView, Progress, RETRY_AFTER, Response, WantedHook, Warnings, channel_path};
 use crate::auth::grant::{Grant, Intent};
 use crate::base::cursor::{Cursor, Since};
 use crate::base::error_code::ErrorCode;
@@ -33,7 +33,7 @@ use crate::model::catalogue::Outcome;
 use crate::peer_message::HookState;
 use crate::webhook;
 use crate::webhook::{
-    CALL_TIMEOUT, CallId, HOOKS_PER_CHANNEL_MAX, Hook, HookChange, HookId, OLD_KEY_MS, UrlAnswer, UrlRequest,
+    CALL_TIMEOUT, CallId, HOOKS_PER_CHANNEL_MAX, Hook, HookChange, HookId, OLD_KEY_MS, UrlRequest, UrlResponse,
 };
 
 pub(super) const ID: AdapterId = AdapterId(5);
@@ -264,7 +264,7 @@ impl Pending {
     }
 
     /// Takes the next step. Returns the response once there is one.
-    fn advance(&mut self, io: &mut Io, notification: Notification) -> Option<Result<Answer, Problem>> {
+    fn advance(&mut self, io: &mut Io, notification: Notification) -> Option<Result<Response, Problem>> {
         match (notification, &self.stage) {
             (Notification::UrlResponse(response), Stage::Challenge(_, text)) => match check_challenge(response, text) {
                 Ok(()) => self.find_start(io),
@@ -281,11 +281,11 @@ impl Pending {
         None
     }
 
-    fn on_defined(&mut self, io: &mut Io, report: Report<Defined, DefineError>) -> Option<Result<Answer, Problem>> {
+    fn on_defined(&mut self, io: &mut Io, report: Report<Defined, DefineError>) -> Option<Result<Response, Problem>> {
         add_warnings(io, self.conn, report.warnings);
         match report.result {
             Ok(_) if matches!(self.call, HookCall::Delete(_)) => {
-                Some(Ok(Answer::message("Success: the webhook was deleted.")))
+                Some(Ok(Response::message("Success: the webhook was deleted.")))
             }
             Ok(_) => {
                 self.query_state(io);
@@ -319,7 +319,7 @@ impl Pending {
         }
     }
 
-    fn response(&self, io: &Io, states: &[HookState]) -> Result<Answer, Problem> {
+    fn response(&self, io: &Io, states: &[HookState]) -> Result<Response, Problem> {
         let (channel, id, millis) = (self.grant.channel(), self.id, io.broker.millis());
         let show = |id: HookId, hook: &Hook| {
             let state = states.iter().find(|state| state.hook == id);
@@ -334,16 +334,16 @@ impl Pending {
         };
         let all = io.broker.catalogue().hooks();
         if self.call == HookCall::List {
-            return Ok(Answer::data(
+            return Ok(Response::data(
                 "Success: the webhooks.",
                 &all.of(channel).map(|(id, hook)| show(id, hook)).collect::<Vec<_>>(),
             ));
         }
         let view = show(id, all.get(channel, id).or(self.hook.as_deref()).ok_or_else(not_found)?);
         let secret = self.hook.as_ref().filter(|_| self.is_secret_new).map(|hook| hook.key.shown());
-        let changed = |status, text| Answer::hook(status, text, id, secret.as_deref(), &view);
+        let changed = |status, text| Response::hook(status, text, id, secret.as_deref(), &view);
         Ok(match self.call {
-            HookCall::Get(_) => Answer::data("Success: the webhook.", &view),
+            HookCall::Get(_) => Response::data("Success: the webhook.", &view),
             HookCall::Create => {
                 let mut response = changed(StatusCode::CREATED, "Success: the webhook was created.");
                 let path = channel_path(channel, io.broker.catalogue().name_of(channel), io.cx.config.id_length);
@@ -356,11 +356,11 @@ impl Pending {
     }
 }
 
-fn check_challenge(response: Result<UrlAnswer, String>, text: &str) -> Result<(), String> {
+fn check_challenge(response: Result<UrlResponse, String>, text: &str) -> Result<(), String> {
     match response? {
-        UrlAnswer { status: 200..300, body, .. } if body.trim_ascii() == text.as_bytes() => Ok(()),
-        UrlAnswer { status: 200..300, .. } => Err("the response body is not the challenge".to_owned()),
-        UrlAnswer { status, .. } => Err(format!("the endpoint responded with {status}")),
+        UrlResponse { status: 200..300, body, .. } if body.trim_ascii() == text.as_bytes() => Ok(()),
+        UrlResponse { status: 200..300, .. } => Err("the response body is not the challenge".to_owned()),
+        UrlResponse { status, .. } => Err(format!("the endpoint responded with {status}")),
     }
 }
 

@@ -11,14 +11,14 @@ use super::request::{HttpRequest, SHUTTING_DOWN, channel};
 use super::{frames, streaming};
 use crate::api::problem::Problem;
 use crate::auth::grant::Grant;
-use crate::auth::tokens::May;
+use crate::auth::tokens::Permissions;
 use crate::base::id::ConnId;
 use crate::broker::bus::interface::{AdapterId, Admitted, Key, Notification, Sink};
 use crate::broker::router::NewMessage;
-use crate::codec::encoding::Form;
+use crate::codec::encoding::Encoding;
 use crate::codec::frame::{CloseCode, text_frame};
 use crate::codec::handshake;
-use crate::codec::handshake::DeflateTerms;
+use crate::codec::handshake::DeflateParameters;
 use crate::codec::meta::MetaRef;
 use crate::transport::websocket::{Incoming, Interrupt};
 use crate::transport::{ClientInfo, ClientOptions};
@@ -37,7 +37,7 @@ const OPEN_FOR_PUBLISHER: &[u8] = br#"!open {"cursor":null,"resume":"new","lost"
 struct Negotiated {
     accept: [u8; 28],
     protocol: Option<String>,
-    deflate: Option<DeflateTerms>,
+    deflate: Option<DeflateParameters>,
 }
 
 #[derive(Debug)]
@@ -73,14 +73,14 @@ impl WebSockets {
         let from = admitted.request().from;
         let permissions = admitted.request().grant.permissions();
         let start = admitted.start();
-        let form = match protocol.as_deref() {
-            Some(CURSOR_PROTOCOL) => Form::Numbered,
-            _ => deflate.map_or(Form::Frames, |terms| Form::Deflated(terms.window)),
+        let encoding = match protocol.as_deref() {
+            Some(CURSOR_PROTOCOL) => Encoding::Numbered,
+            _ => deflate.map_or(Encoding::Frames, |framing| Encoding::Deflated(framing.window)),
         };
         let mut head = BytesMut::new();
         handshake::encode_response(&mut head, &accept, protocol.as_deref(), deflate, admitted.client());
         io.transport.date().add_to_head(&mut head);
-        if permissions != May::ALL {
+        if permissions != Permissions::ALL {
             add_headers(&mut head, &format!("WRS-May: {}", permissions.words().join(", ")));
         }
         if let Some((cursor, resume)) = start {
@@ -89,12 +89,12 @@ impl WebSockets {
         io.conns().send(conn, head.freeze());
         let has_history =
             || channel(io.broker, admitted.request().grant.channel()).is_ok_and(|channel| channel.history.is_some());
-        if form == Form::Numbered && !permissions.receive && has_history() {
+        if encoding == Encoding::Numbered && !permissions.receive && has_history() {
             io.conns().send(conn, text_frame(OPEN_FOR_PUBLISHER));
-        } else if form != Form::Frames {
-            streaming::send_open(io, conn, form, Some(&admitted));
+        } else if encoding != Encoding::Frames {
+            streaming::send_open(io, conn, encoding, Some(&admitted));
         }
-        let (sender, replay) = io.broker.activate(&mut io.cx, ID, admitted, Sink::Direct { conn, form });
+        let (sender, replay) = io.broker.activate(&mut io.cx, ID, admitted, Sink::Direct { conn, encoding });
         let client = ClientInfo { adapter: ID, sender, from };
         io.conns().start_client(
             conn,
@@ -130,7 +130,7 @@ fn publish_as_user(io: &mut Io, conn: ConnId, user: Arc<str>, bytes: &mut [u8]) 
         });
         match result {
             Ok(_) => {}
-            Err(Interrupt::Ping(payload)) => frames::answer_ping(io, conn, &payload),
+            Err(Interrupt::Ping(payload)) => frames::send_pong(io, conn, &payload),
             Err(interrupt) => break interrupt,
         }
     };
@@ -176,7 +176,7 @@ impl Adapter for WebSockets {
                 }
             };
             let Interrupt::Ping(payload) = interrupt else { break interrupt };
-            frames::answer_ping(io, conn, &payload);
+            frames::send_pong(io, conn, &payload);
         };
         frames::end_read(io, conn, &incoming, interrupt, |io, client, code| io.release_client(client, Some(code)))
     }

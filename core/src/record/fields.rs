@@ -110,7 +110,7 @@ impl Reader {
             version: self.u8()?,
             life: match self.option()? {
                 Some(0) => return None,
-                life => life.map(NodeSession),
+                node_session => node_session.map(NodeSession),
             },
         })
     }
@@ -150,5 +150,5 @@ pub(crate) fn put_member(out: &mut BytesMut, member: &Member) {
     put_address(out, &member.address);
     out.put_u16_le(member.shards);
     out.put_u8(member.version);
-    put_option(out, member.life.map(|life| life.0));
+    put_option(out, member.life.map(|node_session| node_session.0));
 }

@@ -84,13 +84,13 @@ pub(crate) fn read_hook(reader: &mut Reader) -> Option<Hook> {
         None => None,
     };
     let bits = reader.u64()?;
-    let edition = Some(LogId::of_bits(bits)).filter(|edition| edition.bits() == bits)?;
+    let log_id = Some(LogId::of_bits(bits)).filter(|log_id| log_id.bits() == bits)?;
     Some(Hook {
         url,
         key,
         old_key,
         batch,
-        start: Cursor { edition, offset: reader.u64()? },
+        start: Cursor { edition: log_id, offset: reader.u64()? },
         version: reader.u64()?,
         turn: reader.u64()?,
         is_disabled: reader.flag()?,

@@ -141,7 +141,7 @@ impl DefinitionSync {
         }
     }
 
-    fn tell_shard(&mut self, cx: &mut Context) {
+    fn notify_shard(&mut self, cx: &mut Context) {
         let (entries, changed) = (cx.definitions.entries().clone(), std::mem::take(&mut self.changed));
         cx.outbox.send(FIRST_SHARD, EngineMessage::Definitions { entries, changed });
     }
@@ -149,7 +149,7 @@ impl DefinitionSync {
     /// Passes on what has changed, and starts the next call.
     fn advance(&mut self, cx: &mut Context) {
         if cx.definitions.is_loaded() && !self.changed.is_empty() {
-            self.tell_shard(cx);
+            self.notify_shard(cx);
         }
         if !self.is_calling
             && cx.now >= self.paused_until
@@ -196,7 +196,7 @@ impl DefinitionSync {
                 let is_complete = self.copy.as_mut()?.on_scanned(cx.now, cursor, cx.definitions.entries().len());
                 if is_complete && !cx.definitions.is_loaded() {
                     cx.definitions.set_loaded();
-                    self.tell_shard(cx);
+                    self.notify_shard(cx);
                 }
             }
             Job::Count(_, known) => {

@@ -15,7 +15,7 @@ use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::model::definition::Definition;
 use crate::model::feed::{Feed, FeedKey};
-use crate::peer_message::engine::MarkedMessages;
+use crate::peer_message::engine::BacklogMessages;
 use crate::telemetry::event::Event;
 
 /// How long the names are kept after the first publish. Running nodes reconnect within 5 seconds.
@@ -101,10 +101,10 @@ impl LateFeeds {
     }
 
     /// Returns a feed's gaps, for the shard that can now write its records.
-    pub(super) fn take_gaps(&mut self, feed: FeedKey) -> Option<Vec<MarkedMessages>> {
+    pub(super) fn take_gaps(&mut self, feed: FeedKey) -> Option<Vec<BacklogMessages>> {
         // The offset 0 stands for no cursor.
         let before = Cursor { log: 0, offset: 0 };
-        let gap = |source| MarkedMessages { source, lost: None, before, batches: Vec::new() };
+        let gap = |source| BacklogMessages { source, lost: None, before, batches: Vec::new() };
         Some(self.gaps.remove(&feed)?.into_iter().map(gap).collect())
     }
 }

@@ -14,7 +14,7 @@ const EXAMPLE: &str = "lines://127.0.0.1:9001/CHANNEL?may=send";
 
 /// The value of the parameter `may`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(crate) struct Permissions {
+pub(crate) struct ListenerPermissions {
     pub(crate) receive: bool,
     pub(crate) send: bool,
 }
@@ -98,13 +98,13 @@ impl Protocol {
     }
 
     /// The permissions that do not come from the parameter `may`. A client that may only send still gets its replies.
-    fn permissions(self) -> Permissions {
+    fn permissions(self) -> ListenerPermissions {
         use AxonSocket::{Pub, Pull, Push, Rep, Req, Sub};
         match self {
-            Protocol::Lines | Protocol::Json => Permissions::default(),
-            Protocol::Axon(Pub | Push | Req) => Permissions { receive: false, send: true },
-            Protocol::Axon(Sub | Pull) => Permissions { receive: true, send: false },
-            Protocol::Axon(Rep) => Permissions { receive: true, send: true },
+            Protocol::Lines | Protocol::Json => ListenerPermissions::default(),
+            Protocol::Axon(Pub | Push | Req) => ListenerPermissions { receive: false, send: true },
+            Protocol::Axon(Sub | Pull) => ListenerPermissions { receive: true, send: false },
+            Protocol::Axon(Rep) => ListenerPermissions { receive: true, send: true },
         }
     }
 }
@@ -121,7 +121,7 @@ pub struct Listener {
     pub(crate) protocol: Protocol,
     /// The channel of all its clients. `None` if they choose their channels and authenticate.
     pub(crate) channel: Option<ChannelRef>,
-    pub(crate) may: Permissions,
+    pub(crate) permissions: ListenerPermissions,
     pub(crate) echo: bool,
     pub(crate) pull: bool,
     pub(crate) since: StartPosition,
@@ -171,7 +171,7 @@ impl Listener {
             from: Vec::new(),
             protocol,
             channel,
-            may: protocol.permissions(),
+            permissions: protocol.permissions(),
             echo: false,
             pull: true,
             since: StartPosition::Since(Since::Now),
@@ -185,10 +185,10 @@ impl Listener {
             listener.set(name, text).map_err(|allowed| format!("{} {allowed}", shorten(name)))?;
             seen.push(name);
         }
-        if protocol == Protocol::Lines && listener.may == Permissions::default() {
+        if protocol == Protocol::Lines && listener.permissions == ListenerPermissions::default() {
             return Err("may is required: add may=send, may=receive or may=send,receive".to_owned());
         }
-        if listener.since != StartPosition::Since(Since::Now) && !listener.may.receive {
+        if listener.since != StartPosition::Since(Since::Now) && !listener.permissions.receive {
             return Err("since requires may=receive".to_owned());
         }
         if listener.channel.is_some() && listener.from.is_empty() && !listener.address.ip().to_canonical().is_loopback()
@@ -205,7 +205,7 @@ impl Listener {
         let switch = || if text.is_empty() { Ok(true) } else { value::switch(text) };
         let (name, known) = (name.to_ascii_lowercase(), self.protocol.parameters());
         match known.iter().find(|known| **known == name).copied().unwrap_or_default() {
-            "may" => self.may = permissions(text).ok_or("must be send, receive or send,receive")?,
+            "may" => self.permissions = parse_permissions(text).ok_or("must be send, receive or send,receive")?,
             "echo" => self.echo = switch()?,
             "pull" => self.pull = switch()?,
             "tls" => self.is_tls = switch()?,
@@ -217,10 +217,10 @@ impl Listener {
     }
 }
 
-fn permissions(text: &str) -> Option<Permissions> {
-    text.split(',').try_fold(Permissions::default(), |may, word| match word {
-        _ if is_same_name(word, "send") => Some(Permissions { send: true, ..may }),
-        _ if is_same_name(word, "receive") => Some(Permissions { receive: true, ..may }),
+fn parse_permissions(text: &str) -> Option<ListenerPermissions> {
+    text.split(',').try_fold(ListenerPermissions::default(), |permissions, word| match word {
+        _ if is_same_name(word, "send") => Some(ListenerPermissions { send: true, ..permissions }),
+        _ if is_same_name(word, "receive") => Some(ListenerPermissions { receive: true, ..permissions }),
         _ => None,
     })
 }
@@ -255,7 +255,7 @@ mod tests {
     use super::*;
     use crate::settings::HostFacts;
 
-    const BOTH: Permissions = Permissions { receive: true, send: true };
+    const BOTH: ListenerPermissions = ListenerPermissions { receive: true, send: true };
 
     fn parse_with(urls: &str, more: &[(&str, &str)]) -> Result<Vec<Listener>, String> {
         let env = [("WRS_LISTEN", urls)].into_iter().chain(more.iter().copied());
@@ -276,7 +276,7 @@ mod tests {
             from: Vec::new(),
             protocol: Protocol::Lines,
             channel: Some(ChannelRef::Id(ChannelId::from_bits(0xD679_05F5, 4))),
-            may: Permissions { receive: false, send: true },
+            permissions: ListenerPermissions { receive: false, send: true },
             echo: false,
             pull: true,
             since: StartPosition::Since(Since::Now),
@@ -290,7 +290,7 @@ mod tests {
         let tls = [("WRS_SSL", "true"), ("WRS_SSL_CERT_PATH", "c"), ("WRS_SSL_KEY_PATH", "k"), ("WRS_ID_LENGTH", "2")];
         let listener = parse_with(url, &tls).unwrap().remove(0);
         assert_eq!(
-            (&*listener.channel.as_ref().unwrap().label(2), listener.may, listener.since.at(Duration::ZERO)),
+            (&*listener.channel.as_ref().unwrap().label(2), listener.permissions, listener.since.at(Duration::ZERO)),
             ("AB-CD", BOTH, Since::Last(5))
         );
         assert!(listener.echo && !listener.pull && listener.is_tls());
@@ -303,7 +303,8 @@ mod tests {
         for separator in [" ", ",", ", ", "\n", " , "] {
             let urls = [1, 2].map(|port| format!("lines://127.0.0.1:{port}/D679-05F5?may=send,receive"));
             let listeners = parse(&urls.join(separator)).unwrap();
-            let found: Vec<_> = listeners.iter().map(|listener| (listener.address().port(), listener.may)).collect();
+            let found: Vec<_> =
+                listeners.iter().map(|listener| (listener.address().port(), listener.permissions)).collect();
             assert_eq!(found, [(1, BOTH), (2, BOTH)], "{separator:?}");
         }
         let many = |count| parse(&"lines://127.0.0.1:0/D679-05F5?may=send ".repeat(count));

@@ -193,8 +193,8 @@ fn a_value_that_is_not_utf8_is_refused_by_name() {
         (&["pub", "ID", "s3cret", "gr\u{fc}n"], &[], "argument 4 is"),
         (&["\u{e4}"], &[], "argument 1 is"),
     ] {
-        let told = run(args, env).unwrap_err().to_string();
-        assert!(told.starts_with(name) && told.ends_with("not UTF-8 text") && !told.contains("s3cret"), "{told}");
+        let error = run(args, env).unwrap_err().to_string();
+        assert!(error.starts_with(name) && error.ends_with("not UTF-8 text") && !error.contains("s3cret"), "{error}");
     }
     let others = [("PATH", "\u{e4}"), ("\u{e4}", "x"), ("WRS_X\u{e4}", "\u{e4}")];
     assert_eq!(run(&[], &others).unwrap().warnings, ["unknown variable \"WRS_X\u{fffd}\""]);

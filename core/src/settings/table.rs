@@ -101,7 +101,7 @@ const SERVICE: &[Variable] = &[
          responds, a node that has no channels may join it.",
         |d, t| put(&mut d.config.domain, v::domain(t)),
     ),
-    // Eight digits are 32 bits: fewer can be guessed by trying. 128 are 512 bits, more than anyone needs, and stand in URLs.
+    // Fewer than 8 digits (32 bits) could be guessed. 128 digits (512 bits) are more than anyone needs, and still fit in a URL.
     value("WRS_TOKEN_LENGTH", "DIGITS", "16", "Length of a channel token in hex digits, 8 to 128.", |d, t| {
         put(&mut d.config.token_length, v::length(t, 8, 128))
     }),

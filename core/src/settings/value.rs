@@ -80,7 +80,7 @@ pub(super) fn ip(text: &str) -> Read<IpAddr> {
     bare.parse().map_err(|_| "must be an IP address, such as 127.0.0.1, 0.0.0.0 or ::".to_owned())
 }
 
-/// A host name or an address, as it stands in a URL: an IPv6 address gets brackets.
+/// A host name or an address, as written in a URL: an IPv6 address gets brackets.
 pub(super) fn domain(text: &str) -> Read<String> {
     let bare = text.strip_prefix('[').and_then(|t| t.strip_suffix(']')).unwrap_or(text);
     match bare.parse::<IpAddr>() {

@@ -15,9 +15,9 @@ use crate::control_plane::probe::Probe;
 use crate::control_plane::{Cluster, Directive, Start, State};
 use crate::effect::{Effect, Over};
 use crate::input::Input;
-use crate::link::{Heard, PeerLinks};
+use crate::link::{LinkEvent, PeerLinks};
 use crate::model::catalogue::Command;
-use crate::peer_message::{Mail, Order, PeerId};
+use crate::peer_message::{LinkMessage, NodeCommand, PeerId};
 use crate::protocol::io::Io;
 use crate::settings::{Config, NodeAddress};
 use crate::telemetry::event::Event;
@@ -26,14 +26,14 @@ use crate::telemetry::metrics::{Counter, Gauge};
 /// The stream of the node's key that the control plane draws random numbers from.
 pub(super) const CONTROL_STREAM: u64 = u64::MAX;
 /// The one for the links.
-const GATE_STREAM: u64 = u64::MAX - 1;
+const LINKS_STREAM: u64 = u64::MAX - 1;
 /// The most messages to other nodes that wait for the end of an iteration.
 const BATCH_MAX: usize = 256;
 
 /// What only shard 0 has.
 pub(super) struct Control {
     cluster: Cluster,
-    gate: PeerLinks,
+    links: PeerLinks,
     operators: Operators,
     /// The number of the last change that each sibling has applied.
     applied: Vec<u64>,
@@ -65,7 +65,7 @@ pub(super) struct Control {
 /// Makes the process end with an error once all shards have drained.
 pub(super) fn fail(io: &mut Io, why: String) {
     io.cx.out.emit(Effect::Fail { why });
-    io.broker.send_order_to_all(&mut io.cx, || Order::Fail);
+    io.broker.send_command_to_all(&mut io.cx, || NodeCommand::Fail);
 }
 
 impl Control {
@@ -80,10 +80,10 @@ impl Control {
         let mut cluster = Cluster::with_config(config, start, Time::ZERO).map_err(|error| error.to_string())?;
         cluster.replicated(0);
         Ok(Control {
-            gate: PeerLinks::with_config(
+            links: PeerLinks::with_config(
                 config.clone(),
                 cluster.introduction().clone(),
-                Random::stream(boot.key, GATE_STREAM),
+                Random::stream(boot.key, LINKS_STREAM),
             ),
             cluster,
             operators: Operators::default(),
@@ -105,7 +105,7 @@ impl Control {
 
     pub(super) fn configure(&mut self, config: &Arc<Config>) {
         self.cluster.configure(Arc::clone(config));
-        self.gate.configure(Arc::clone(config));
+        self.links.configure(Arc::clone(config));
     }
 
     #[inline]
@@ -115,7 +115,7 @@ impl Control {
 
     #[inline]
     pub(super) fn needs_settling(&self, broker: &Broker) -> bool {
-        self.has_work || broker.has_outgoing_mail() || self.operators.has_joins()
+        self.has_work || broker.has_outgoing_link_messages() || self.operators.has_joins()
     }
 
     #[inline]
@@ -133,7 +133,7 @@ impl Control {
     }
 
     fn update_deadline(&mut self) {
-        self.due = earlier(self.cluster_due, self.gate.deadline());
+        self.due = earlier(self.cluster_due, self.links.deadline());
     }
 
     fn update_cluster_deadline(&mut self) {
@@ -150,11 +150,11 @@ impl Control {
     pub(super) fn handle(&mut self, io: &mut Io, input: Input<'_>) {
         let (now, out) = (io.cx.now, &mut *io.cx.out);
         match input {
-            Input::Flushed { conn, unsent } => return self.has_work |= self.gate.flushed(conn, unsent),
-            Input::Received { conn, bytes } if self.gate.has(conn) => {
+            Input::Flushed { conn, unsent } => return self.has_work |= self.links.flushed(conn, unsent),
+            Input::Received { conn, bytes } if self.links.has(conn) => {
                 self.has_work = true;
-                self.gate.received(now, conn, bytes, out);
-                if let Some(frame) = self.gate.take_undecodable() {
+                self.links.received(now, conn, bytes, out);
+                if let Some(frame) = self.links.take_undecodable() {
                     io.cx.drop_undecodable(io.broker.metrics_mut(), frame);
                 }
                 return;
@@ -167,12 +167,12 @@ impl Control {
             (Input::Linked { conn, dial, .. }, Some(probe)) if dial == probe_dial => {
                 out.emit(Effect::Send { conn, bytes: probe.ask(conn, &io.cx.config.domain) });
             }
-            (Input::Linked { conn, from, dial }, _) => self.gate.linked(now, conn, from, dial, out),
+            (Input::Linked { conn, from, dial }, _) => self.links.linked(now, conn, from, dial, out),
             (Input::DialFailed { dial, .. }, _) if Some(dial) == probe_dial => self.end_probe(now),
-            (Input::DialFailed { dial, why }, _) => _ = self.gate.dial_failed(now, dial, why),
-            (Input::Ended { conn }, _) if self.gate.has(conn) => self.gate.ended(now, conn, out),
-            (Input::Closed { conn }, _) if self.gate.has(conn) => self.gate.closed(now, conn, out),
-            (Input::Broken { conn, why }, _) if self.gate.has(conn) => self.gate.broken(now, conn, why, out),
+            (Input::DialFailed { dial, why }, _) => _ = self.links.dial_failed(now, dial, why),
+            (Input::Ended { conn }, _) if self.links.has(conn) => self.links.ended(now, conn, out),
+            (Input::Closed { conn }, _) if self.links.has(conn) => self.links.closed(now, conn, out),
+            (Input::Broken { conn, why }, _) if self.links.has(conn) => self.links.broken(now, conn, why, out),
             (Input::Received { conn, bytes }, Some(probe)) if Some(conn) == probe_conn => {
                 if let Some(response) = probe.received(bytes) {
                     self.probe = None;
@@ -213,8 +213,8 @@ impl Control {
             return;
         }
         self.wake_cluster();
-        if self.gate.deadline().is_some_and(|at| at <= now) {
-            self.gate.timeout(now, out);
+        if self.links.deadline().is_some_and(|at| at <= now) {
+            self.links.timeout(now, out);
         }
         if self.cluster.deadline().is_some_and(|at| at <= now) {
             self.cluster.timeout(now);
@@ -250,7 +250,7 @@ impl Control {
                 if !self.operators.start(
                     io,
                     &mut self.cluster,
-                    &self.gate,
+                    &self.links,
                     Requester { shard: from, ticket },
                     operation,
                 ) {
@@ -264,10 +264,10 @@ impl Control {
             ControlRequest::Replicated(epoch) => self.cluster.replicated(epoch),
             ControlRequest::EvictionsHandled(count) => self.cluster.fallen(now, count),
             ControlRequest::SiblingDrained => self.drained += 1,
-            ControlRequest::DropLink(node) => self.gate.forget(now, node, io.cx.out),
-            ControlRequest::SendUrgently(node, mail) => {
+            ControlRequest::DropLink(node) => self.links.forget(now, node, io.cx.out),
+            ControlRequest::SendUrgently(node, link_message) => {
                 self.has_work = true;
-                return self.gate.mail_urgently(now, node, &mail);
+                return self.links.send_urgently(now, node, &link_message);
             }
             ControlRequest::StorageFailed(why) => fail(io, why),
             ControlRequest::Fail => debug_assert!(false, "every shard handles this itself"),
@@ -284,7 +284,7 @@ impl Control {
         if !self.has_work {
             return false;
         }
-        if let Some(event) = self.gate.next_heard() {
+        if let Some(event) = self.links.next_heard() {
             self.on_link_event(io, event);
             return true;
         }
@@ -298,61 +298,67 @@ impl Control {
             self.update_cluster_deadline();
         }
         self.has_work = false;
-        self.gate.flush(io.cx.now, io.cx.out);
-        self.gate.count(io.broker.metrics_mut());
+        self.links.flush(io.cx.now, io.cx.out);
+        self.links.count(io.broker.metrics_mut());
         self.update_deadline();
         false
     }
 
     /// Writes the broker's messages for other nodes to the links, unless they wait for the end of the iteration. Returns
     /// whether one could not be written, in which case the broker may have new events.
-    pub(super) fn send_mail(&mut self, io: &mut Io) -> bool {
+    pub(super) fn send_link_messages(&mut self, io: &mut Io) -> bool {
         let count = io.broker.outbox().len();
         if count == 0 || count < BATCH_MAX && self.is_batching() {
             self.has_batch |= count > 0;
             return false;
         }
         let mut unsent = None;
-        while let Some((node, mail)) = io.broker.outbox().pop_front() {
-            if !self.gate.mail(io.cx.now, node, &mail) && io.broker.members().node_of(node).is_some() {
+        while let Some((node, link_message)) = io.broker.outbox().pop_front() {
+            if !self.links.mail(io.cx.now, node, &link_message) && io.broker.members().node_of(node).is_some() {
                 io.broker.metrics_mut().increase(Counter::Unmailed, 1);
                 unsent = Some(node);
                 // The node will give no credit for it, and the window would shrink for good.
-                if let Some(bytes) = mail.data() {
-                    io.broker.on_mail(&mut io.cx, PeerId::Node(node), Mail::Credit { bytes });
+                if let Some(bytes) = link_message.data() {
+                    io.broker.on_link_message(&mut io.cx, PeerId::Node(node), LinkMessage::Credit { bytes });
                 }
             }
         }
-        if let Some(life) = unsent {
-            io.cx.report(Event::Unmailed { life });
+        if let Some(node_session) = unsent {
+            io.cx.report(Event::Unmailed { life: node_session });
         }
-        self.gate.flush(io.cx.now, io.cx.out);
+        self.links.flush(io.cx.now, io.cx.out);
         self.update_deadline();
         unsent.is_some()
     }
 
     /// Responds to requests to join a cluster that are complete or have timed out. Returns whether there were any.
-    pub(super) fn answer_joins(&mut self, io: &mut Io) -> bool {
-        self.operators.has_joins() && self.operators.answer_joins(io, &self.cluster, &self.gate)
+    pub(super) fn respond_to_joins(&mut self, io: &mut Io) -> bool {
+        self.operators.has_joins() && self.operators.respond_to_joins(io, &self.cluster, &self.links)
     }
 
-    fn on_link_event(&mut self, io: &mut Io, event: Heard) {
-        self.has_cluster_work |= !matches!(event, Heard::Mail(..));
+    fn on_link_event(&mut self, io: &mut Io, event: LinkEvent) {
+        self.has_cluster_work |= !matches!(event, LinkEvent::Mail(..));
         let now = io.cx.now;
         let cluster = &mut self.cluster;
         match event {
-            Heard::Up { life, introduction, from } => cluster.link_up(now, life, &introduction, from),
-            Heard::Succeeded { life, introduction, .. } => cluster.succeeded(now, life, &introduction),
-            Heard::Told { life, introduction } => cluster.link_told(now, life, &introduction),
-            Heard::Down { life } => cluster.link_down(now, life),
-            Heard::Post(life, bytes) => cluster.heard(now, life, &bytes),
-            Heard::Mail(life, mail) => io.broker.on_mail(&mut io.cx, PeerId::Node(life), mail),
-            Heard::Met { dial, introduction, from, .. } => {
+            LinkEvent::Up { life: node_session, introduction, from } => {
+                cluster.link_up(now, node_session, &introduction, from)
+            }
+            LinkEvent::Succeeded { life: node_session, introduction, .. } => {
+                cluster.succeeded(now, node_session, &introduction)
+            }
+            LinkEvent::Told { life: node_session, introduction } => cluster.link_told(now, node_session, &introduction),
+            LinkEvent::Down { life: node_session } => cluster.link_down(now, node_session),
+            LinkEvent::Post(node_session, bytes) => cluster.heard(now, node_session, &bytes),
+            LinkEvent::Mail(node_session, link_message) => {
+                io.broker.on_link_message(&mut io.cx, PeerId::Node(node_session), link_message)
+            }
+            LinkEvent::Met { dial, introduction, from, .. } => {
                 if let Some(dial) = self.dials.remove(&dial) {
                     cluster.met(now, dial, &introduction, from);
                 }
             }
-            Heard::Unmet { dial, why } => {
+            LinkEvent::Unmet { dial, why } => {
                 if let Some(dial) = self.dials.remove(&dial) {
                     cluster.unmet(now, dial, &why);
                 }
@@ -379,7 +385,7 @@ impl Control {
         broker.restore(cx, state);
         // This comes last and has the snapshot's number, so that its acknowledgement covers everything.
         let members = self.cluster.members().clone();
-        broker.send_order_to_siblings(cx, || Order::Members(number, Box::new(members.clone())));
+        broker.send_command_to_siblings(cx, || NodeCommand::Members(number, Box::new(members.clone())));
         broker.set_members(cx, members, left);
         self.on_applied(io, number);
     }
@@ -399,46 +405,46 @@ impl Control {
             // Each shard has its own membership table.
             Directive::Apply { number, command: Command::Node(change), own: _ } => {
                 broker.change_members(cx, &change);
-                broker.send_order_to_siblings(cx, || Order::Apply(number, change.clone()));
+                broker.send_command_to_siblings(cx, || NodeCommand::Apply(number, change.clone()));
                 self.on_applied(io, number);
             }
             Directive::Apply { .. } => self.change_catalogue(io, directive),
             Directive::Restore(state) => self.restore(io, *state),
             Directive::Confirmed(number) => broker.confirm_everywhere(cx, number),
             Directive::Settle { shard, ticket, outcome } => {
-                broker.send_order(cx, shard, Order::Settled(ticket, outcome))
+                broker.send_command(cx, shard, NodeCommand::Settled(ticket, outcome))
             }
-            Directive::Post { life, bytes } => {
-                if !self.gate.post(life, &bytes) {
-                    self.cluster.unposted(life);
+            Directive::Post { session: node_session, bytes } => {
+                if !self.links.post(node_session, &bytes) {
+                    self.cluster.unposted(node_session);
                 }
             }
-            Directive::Expect(peers) => self.gate.expect(now, peers),
-            Directive::HangUp(life) => self.gate.hang_up(now, life, cx.out),
-            Directive::Meet { dial, address } => _ = self.dials.insert(self.gate.meet(address), dial),
+            Directive::Expect(peers) => self.links.expect(now, peers),
+            Directive::HangUp(node_session) => self.links.hang_up(now, node_session, cx.out),
+            Directive::Meet { dial, address } => _ = self.dials.insert(self.links.meet(address), dial),
             Directive::Resolve(host) => cx.out.emit(Effect::Resolve { host }),
             Directive::Probe => {
-                let dial = self.gate.next_dial();
+                let dial = self.links.next_dial();
                 self.probe = Some(Probe::new(dial, now + cx.config.dial_timeout + cx.config.handshake_timeout));
                 let address = NodeAddress { host: cx.config.domain.clone(), port: Some(self.public_port) };
                 cx.out.emit(Effect::Dial { dial, address, over: Over::Api });
             }
-            Directive::Lease(until) => broker.send_order_to_all(cx, || Order::Lease(until)),
-            // The siblings are told once this shard has handled it.
-            Directive::Out => broker.send_order(cx, FIRST_SHARD, Order::Out(broker.evictions() + 1)),
-            Directive::NodeSession(life) => broker.send_order_to_all(cx, || Order::Life(life)),
+            Directive::Lease(until) => broker.send_command_to_all(cx, || NodeCommand::Lease(until)),
+            // The siblings are notified once this shard has handled it.
+            Directive::Out => broker.send_command(cx, FIRST_SHARD, NodeCommand::Out(broker.evictions() + 1)),
+            Directive::NodeSession(node_session) => broker.send_command_to_all(cx, || NodeCommand::Life(node_session)),
             Directive::Introduce(introduction) => {
                 broker.set_cluster(cx, introduction.cluster);
-                self.gate.set_introduction(now, introduction, cx.out)
+                self.links.set_introduction(now, introduction, cx.out)
             }
-            Directive::Answer { ticket, answer } => {
-                self.operators.on_result(io, &self.cluster, &self.gate, ticket, answer)
+            Directive::Response { ticket, result: response } => {
+                self.operators.on_result(io, &self.cluster, &self.links, ticket, response)
             }
             Directive::Slice => self.cluster.write_slice(broker.catalogue()),
             Directive::Store(store) => cx.out.emit(Effect::Store(store)),
             Directive::Disk(trouble) => {
                 broker.metrics_mut().set_gauge(Gauge::DiskPaused, trouble.is_some().into());
-                broker.send_order_to_all(cx, || Order::Disk(trouble));
+                broker.send_command_to_all(cx, || NodeCommand::Disk(trouble));
             }
             Directive::Fail(why) => fail(io, why),
             Directive::Log(event) => cx.report(event),

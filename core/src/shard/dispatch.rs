@@ -10,7 +10,7 @@ use crate::effect::Effect;
 use crate::input::{Input, PeerMessage};
 use crate::model::catalogue::Outcome;
 use crate::model::operator::Refused;
-use crate::peer_message::{Mail, Order, PeerId};
+use crate::peer_message::{LinkMessage, NodeCommand, PeerId};
 use crate::protocol::Adapters;
 use crate::protocol::adapter::NodeEvent;
 use crate::protocol::io::{Io, Services};
@@ -43,8 +43,8 @@ impl Dispatcher<'_> {
                 }
             }
             // Fan-out skips the conversion to `Message`, which would copy it twice.
-            Input::Peer { peer, message: PeerMessage::Mail(mail @ Mail::Publish { .. }) } => {
-                self.io.broker.on_mail(&mut self.io.cx, PeerId::Shard(peer), mail)
+            Input::Peer { peer, message: PeerMessage::Mail(link_message @ LinkMessage::Publish { .. }) } => {
+                self.io.broker.on_link_message(&mut self.io.cx, PeerId::Shard(peer), link_message)
             }
             Input::Peer { peer, message } => self.io.broker.on_message(&mut self.io.cx, peer, message.into()),
             other => self.handle_other(other),
@@ -94,7 +94,7 @@ impl Dispatcher<'_> {
             Input::AcceptPaused { why } => io.conns().accept_paused(why),
             Input::AcceptResumed => io.conns().accept_resumed(),
             Input::Measured { ticket, usage } => io.broker.on_measured(&mut io.cx, ticket, &usage.into()),
-            Input::UrlAnswered { call, answer } => io.broker.on_url_response(&mut io.cx, call, answer),
+            Input::UrlAnswered { call, answer: response } => io.broker.on_url_response(&mut io.cx, call, response),
             Input::Clock { since_epoch } => {
                 io.transport.set_clock(since_epoch);
                 io.broker.encoder().set_clock(since_epoch);
@@ -186,7 +186,10 @@ impl Dispatcher<'_> {
             // The last batch may be for this shard.
             io.broker.flush(&mut io.cx);
             if io.broker.is_idle()
-                && !self.control.as_mut().is_some_and(|control| control.answer_joins(io) || control.send_mail(io))
+                && !self
+                    .control
+                    .as_mut()
+                    .is_some_and(|control| control.respond_to_joins(io) || control.send_link_messages(io))
             {
                 return;
             }
@@ -200,10 +203,14 @@ impl Dispatcher<'_> {
             (ControlRequest::Measure { from, ticket }, None) => operator::send_metrics(&mut self.io, from, ticket),
             // Shard 0 has no control plane if the node could not start.
             (ControlRequest::Propose { from, ticket, .. }, None) => {
-                self.io.broker.send_order(&mut self.io.cx, from, Order::Settled(ticket, Outcome::NoLeader));
+                self.io.broker.send_command(&mut self.io.cx, from, NodeCommand::Settled(ticket, Outcome::NoLeader));
             }
             (ControlRequest::Operate { from, ticket, .. }, None) => {
-                self.io.broker.send_order(&mut self.io.cx, from, Order::Operated(ticket, Err(Refused::NoLeader)));
+                self.io.broker.send_command(
+                    &mut self.io.cx,
+                    from,
+                    NodeCommand::Operated(ticket, Err(Refused::NoLeader)),
+                );
             }
             (
                 ControlRequest::Applied(..)

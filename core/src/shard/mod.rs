@@ -111,7 +111,7 @@ impl Shard {
         self.broker.configure(&config);
         if self.adapters.emulates_connections() {
             // The inboxes of SockJS's sessions.
-            self.broker.enable_named_channels();
+            self.broker.enable_ephemeral_channels();
         }
         if let Some(control) = &mut self.control {
             control.configure(&config);
@@ -228,9 +228,9 @@ impl Shard {
 
 /// The router of a node that has just started. A node that bootstraps a cluster on its own is live at once.
 fn first_router(here: ShardId, key: [u8; 32], config: &Config, founders: Option<Founders>) -> Router {
-    let (node, life) = first_names(&mut Random::stream(key, CONTROL_STREAM));
+    let (node, node_session) = first_names(&mut Random::stream(key, CONTROL_STREAM));
     let members = founders.as_ref().map(Founders::table).unwrap_or_default();
-    let mut router = Router::new(Membership::new(here, config.shards, life, members), config);
+    let mut router = Router::new(Membership::new(here, config.shards, node_session, members), config);
     if here == FIRST_SHARD {
         router.metrics.set_gauge(Gauge::HistoryLimitBytes, config.history_bytes_max as u64);
     }
@@ -238,7 +238,7 @@ fn first_router(here: ShardId, key: [u8; 32], config: &Config, founders: Option<
         let address = NodeAddress { host: "127.0.0.1".to_owned(), port: Some(config.node_port) };
         let member = members::Member { incarnation: 0, address, shards: config.shards, version: VERSION, life: None };
         router.membership.apply(&NodeChange::Join { node, member });
-        router.membership.apply(&NodeChange::Live { node, life });
+        router.membership.apply(&NodeChange::Live { node, life: node_session });
         router.authority = Authority::unlimited(router.membership.epoch());
     }
     router

@@ -9,7 +9,7 @@ use crate::context;
 use crate::control_plane::{Cluster, NotReady, Part};
 use crate::link::PeerLinks;
 use crate::model::operator::{ClusterView, Done, LinkView, NodeView, Operation, Refused, Standing};
-use crate::peer_message::{Order, Ticket};
+use crate::peer_message::{NodeCommand, Ticket};
 use crate::protocol::io::Io;
 use crate::telemetry::metrics::Gauge;
 
@@ -47,7 +47,7 @@ impl Operators {
         &mut self,
         io: &mut Io,
         cluster: &mut Cluster,
-        gate: &PeerLinks,
+        peer_links: &PeerLinks,
         requester: Requester,
         operation: Operation,
     ) -> bool {
@@ -55,7 +55,7 @@ impl Operators {
         let (now, ticket) = (io.cx.now, Ticket(self.last_ticket));
         match operation {
             Operation::View => {
-                respond(io, cluster, gate, requester, Ok(String::new()));
+                respond(io, cluster, peer_links, requester, Ok(String::new()));
                 return false;
             }
             Operation::Join { address, force } => cluster.join(now, ticket, address, force),
@@ -70,26 +70,28 @@ impl Operators {
         &mut self,
         io: &mut Io,
         cluster: &Cluster,
-        gate: &PeerLinks,
+        peer_links: &PeerLinks,
         ticket: Ticket,
         result: Result<Done, Refused>,
     ) {
         match (self.pending.remove(&ticket), result) {
             (Some(requester), Ok(Done::Joined)) => self.joins.push((requester, io.cx.now + JOIN_TIMEOUT)),
-            (Some(requester), result) => respond(io, cluster, gate, requester, result.map(|done| done.to_string())),
+            (Some(requester), result) => {
+                respond(io, cluster, peer_links, requester, result.map(|done| done.to_string()))
+            }
             (None, _) => {}
         }
     }
 
     /// Returns whether any join has got its response.
-    pub(super) fn answer_joins(&mut self, io: &mut Io, cluster: &Cluster, gate: &PeerLinks) -> bool {
+    pub(super) fn respond_to_joins(&mut self, io: &mut Io, cluster: &Cluster, peer_links: &PeerLinks) -> bool {
         let (now, is_serving, before) = (io.cx.now, io.broker.are_all_serving(&io.cx), self.joins.len());
         let is_ready = is_serving && io.broker.was_replicated() && !io.broker.is_replica_starting();
         for (requester, _) in self.joins.extract_if(.., |(_, deadline)| is_ready || *deadline <= now) {
             respond(
                 io,
                 cluster,
-                gate,
+                peer_links,
                 requester,
                 if is_serving { Ok(Done::Joined.to_string()) } else { Err(Refused::NotServing) },
             );
@@ -98,11 +100,12 @@ impl Operators {
     }
 }
 
-fn respond(io: &mut Io, cluster: &Cluster, gate: &PeerLinks, to: Requester, result: Result<String, Refused>) {
+fn respond(io: &mut Io, cluster: &Cluster, peer_links: &PeerLinks, to: Requester, result: Result<String, Refused>) {
     let not_ready = not_ready(io, cluster);
-    let result = result
-        .map(|done| Box::new(Standing { view: view(io.cx.now, cluster, gate, not_ready.clone()), not_ready, done }));
-    io.broker.send_order(&mut io.cx, to.shard, Order::Operated(to.ticket, result));
+    let result = result.map(|done| {
+        Box::new(Standing { view: view(io.cx.now, cluster, peer_links, not_ready.clone()), not_ready, done })
+    });
+    io.broker.send_command(&mut io.cx, to.shard, NodeCommand::Operated(to.ticket, result));
 }
 
 /// Why the node should get no traffic, apart from a drain.
@@ -114,7 +117,7 @@ fn not_ready(io: &Io, cluster: &Cluster) -> Option<String> {
         .or_else(|| waits_for(io.broker.is_replica_starting(), "its replica of the durable channels does not vote yet"))
 }
 
-fn view(now: Time, cluster: &Cluster, gate: &PeerLinks, not_ready: Option<String>) -> ClusterView {
+fn view(now: Time, cluster: &Cluster, peer_links: &PeerLinks, not_ready: Option<String>) -> ClusterView {
     // Without a leader, what this node remembers about the others may be outdated.
     let has_leader = cluster.is_led();
     let nodes = cluster.members().iter().map(|(node, member)| NodeView {
@@ -125,7 +128,7 @@ fn view(now: Time, cluster: &Cluster, gate: &PeerLinks, not_ready: Option<String
         version: member.version,
         applied: cluster.applied_of(node),
     });
-    let links = gate.views().filter_map(|link| {
+    let links = peer_links.views().filter_map(|link| {
         let up = link.up.as_ref();
         Some(LinkView {
             node: link.node?.to_string(),
@@ -173,5 +176,5 @@ pub(super) fn update_gauges(io: &mut Io, cluster: &Cluster) {
 pub(super) fn send_metrics(io: &mut Io, to: ShardId, ticket: Ticket) {
     io.broker.update_gauges();
     let metrics = Box::new(io.broker.metrics().clone());
-    io.broker.send_order(&mut io.cx, to, Order::Measured(ticket, metrics));
+    io.broker.send_command(&mut io.cx, to, NodeCommand::Measured(ticket, metrics));
 }

@@ -5,7 +5,7 @@ use super::drain::Drain;
 use crate::base::id::FIRST_SHARD;
 use crate::context;
 use crate::effect::Effect;
-use crate::peer_message::Order;
+use crate::peer_message::NodeCommand;
 use crate::protocol::adapter::NodeEvent;
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Gauge;
@@ -89,7 +89,7 @@ impl Dispatcher<'_> {
                 return;
             }
         } else {
-            self.io.broker.send_order(&mut self.io.cx, FIRST_SHARD, Order::Drained);
+            self.io.broker.send_command(&mut self.io.cx, FIRST_SHARD, NodeCommand::Drained);
         }
         *self.drain = Drain::Done;
         self.adapters.on_node(&mut self.io, NodeEvent::Stopped);

@@ -48,13 +48,13 @@ pub(crate) struct UndecodableLog {
 impl UndecodableLog {
     /// Counts a message. Returns the event to log, if one is due.
     pub(crate) fn record(&mut self, now: Time, metrics: &mut Metrics, message: Undecodable) -> Option<Event> {
-        let (life, kind, bytes) = (message.from, message.kind, message.bytes as u64);
+        let (node_session, kind, bytes) = (message.from, message.kind, message.bytes as u64);
         if message.is_unknown {
             metrics.increase(Counter::UnknownMessages, 1);
-            self.unknown.record(now).map(|times| Event::MessageUnknown { life, kind, bytes, times })
+            self.unknown.record(now).map(|times| Event::MessageUnknown { life: node_session, kind, bytes, times })
         } else {
             metrics.increase(Counter::MalformedMessages, 1);
-            self.malformed.record(now).map(|times| Event::MessageUndecodable { life, kind, bytes, times })
+            self.malformed.record(now).map(|times| Event::MessageUndecodable { life: node_session, kind, bytes, times })
         }
     }
 }

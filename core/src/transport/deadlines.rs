@@ -9,7 +9,7 @@ use crate::api::problem::Problem;
 use crate::base::allowance::is_overdue;
 use crate::base::id::ConnId;
 use crate::base::time::{Time, earlier};
-use crate::codec::encoding::Form;
+use crate::codec::encoding::Encoding;
 use crate::codec::events::Note;
 use crate::codec::frame;
 use crate::codec::frame::{CloseCode, OpCode};
@@ -116,8 +116,8 @@ impl Connections<'_> {
         }
         let is_silent = client.lost(interval).is_some();
         let silence = now.since(client.heard);
-        let form = client.sender.form;
-        let has_tagged_beats = client.beats && form == Form::TAGGED;
+        let encoding = client.sender.form;
+        let has_tagged_beats = client.beats && encoding == Encoding::TAGGED;
         client.pinged = now;
         client.silent = true;
         if !is_silent {
@@ -134,7 +134,7 @@ impl Connections<'_> {
         let mut bytes = BytesMut::new();
         frame::encode(&mut bytes, OpCode::Ping, &[]);
         // Scripts do not see pings, so an encoding that has control messages gets a heartbeat too.
-        bytes.extend_from_slice(&form.note(Note::Beat, None).unwrap_or_default());
+        bytes.extend_from_slice(&encoding.note(Note::Beat, None).unwrap_or_default());
         if has_tagged_beats {
             frame::encode(&mut bytes, OpCode::Text, br#"{"event":"beat"}"#);
         }
@@ -152,9 +152,9 @@ impl Connections<'_> {
         if is_lost && !has_stalled {
             return self.emit(TransportEvent::Close(session.conn, CloseCode::TOO_SLOW, ""));
         }
-        let form = client.sender.form;
-        let is_visible = client.beats || matches!(form.base(), Form::Lines { .. } | Form::Quoted { .. });
-        let silent = || form.piece(SILENT_HEARTBEAT.len(), |out| out.extend_from_slice(SILENT_HEARTBEAT));
-        self.send_on(session, is_visible.then(|| form.note(Note::Beat, None)).flatten().unwrap_or_else(silent));
+        let encoding = client.sender.form;
+        let is_visible = client.beats || matches!(encoding.base(), Encoding::Lines { .. } | Encoding::Quoted { .. });
+        let silent = || encoding.piece(SILENT_HEARTBEAT.len(), |out| out.extend_from_slice(SILENT_HEARTBEAT));
+        self.send_on(session, is_visible.then(|| encoding.note(Note::Beat, None)).flatten().unwrap_or_else(silent));
     }
 }

@@ -6,9 +6,9 @@ use super::response_options::{Entry, Translation};
 use super::session::{Listing, Phase, Session};
 use super::{Connections, Transport, TransportEvent};
 use crate::api::problem::Problem;
-use crate::api::{Answer, Cors, ErrorBody, WARNING_HEADER, Warnings, jsonp};
+use crate::api::{Cors, ErrorBody, Response, WARNING_HEADER, Warnings, jsonp};
 use crate::base::id::ConnId;
-use crate::codec::http::{Dated, Terms};
+use crate::codec::http::{Dated, ResponseFraming};
 
 /// A streamed list continues when fewer bytes than this are unsent.
 const LIST_LOW_WATER: usize = 64 << 10;
@@ -17,12 +17,12 @@ const LIST_LOW_WATER: usize = 64 << 10;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StreamId {
     conn: ConnId,
-    terms: Terms,
+    framing: ResponseFraming,
 }
 
 impl StreamId {
-    pub(crate) fn new(conn: ConnId, terms: Terms) -> Self {
-        StreamId { conn, terms }
+    pub(crate) fn new(conn: ConnId, framing: ResponseFraming) -> Self {
+        StreamId { conn, framing }
     }
 
     pub(crate) fn conn(self) -> ConnId {
@@ -30,8 +30,8 @@ impl StreamId {
     }
 
     /// How the response must be written.
-    pub(crate) fn terms(self) -> Terms {
-        self.terms
+    pub(crate) fn framing(self) -> ResponseFraming {
+        self.framing
     }
 }
 
@@ -61,27 +61,28 @@ impl Transport {
 }
 
 impl Connections<'_> {
-    pub(crate) fn respond(&mut self, stream: StreamId, response: &Answer) {
-        self.with(stream.conn, |this, session| this.respond_on(session, stream.terms, response));
+    pub(crate) fn respond(&mut self, stream: StreamId, response: &Response) {
+        self.with(stream.conn, |this, session| this.respond_on(session, stream.framing, response));
     }
 
-    pub(super) fn respond_on(&mut self, session: &mut Session, terms: Terms, response: &Answer) {
+    pub(super) fn respond_on(&mut self, session: &mut Session, framing: ResponseFraming, response: &Response) {
         self.metrics.answered(response.status.as_u16());
-        let terms = if self.cx.is_draining() { terms.closing() } else { terms };
+        let framing = if self.cx.is_draining() { framing.closing() } else { framing };
         session.owes_from(self.cx.now);
         match self.state.response_options.remove(session.conn) {
-            None => self.send_response(session, terms, response),
+            None => self.send_response(session, framing, response),
             Some(Entry { translation: Some(translation), .. }) => {
-                self.send_translated(session, terms, response, translation)
+                self.send_translated(session, framing, response, translation)
             }
-            Some(Entry { warnings, .. }) => self.send_with_warnings(session, terms, response, &warnings),
+            Some(Entry { warnings, .. }) => self.send_with_warnings(session, framing, response, &warnings),
         }
-        self.end_response(session, terms.keep_alive);
+        self.end_response(session, framing.keep_alive);
     }
 
     #[inline]
-    fn send_response(&mut self, session: &mut Session, terms: Terms, response: &Answer) {
-        let (bytes, shared_body) = response.encode_shared(Dated { terms, date: &self.state.date }, &session.cors);
+    fn send_response(&mut self, session: &mut Session, framing: ResponseFraming, response: &Response) {
+        let (bytes, shared_body) =
+            response.encode_shared(Dated { terms: framing, date: &self.state.date }, &session.cors);
         self.send_on(session, bytes);
         if let Some(body) = shared_body {
             self.send_on(session, body);
@@ -89,19 +90,25 @@ impl Connections<'_> {
     }
 
     #[cold]
-    fn send_translated(&mut self, session: &mut Session, terms: Terms, response: &Answer, translation: Translation) {
+    fn send_translated(
+        &mut self,
+        session: &mut Session,
+        framing: ResponseFraming,
+        response: &Response,
+        translation: Translation,
+    ) {
         match translation {
             Translation::Grpc(call) => {
                 let (response, trailers) = call.respond(response);
                 if let Some(trailers) = trailers {
                     self.cx.out.set_trailers(session.conn, trailers);
                 }
-                self.send_response(session, terms, &response);
+                self.send_response(session, framing, &response);
             }
             Translation::Jsonp(callback) => {
                 let parts = jsonp::wrap(&callback, &response.body);
-                let dated = Dated { terms, date: &self.state.date };
-                let script = Answer::body(jsonp::CONTENT_TYPE, Bytes::new()).as_script();
+                let dated = Dated { terms: framing, date: &self.state.date };
+                let script = Response::body(jsonp::CONTENT_TYPE, Bytes::new()).as_script();
                 let head = script.encode_head(dated, &session.cors, parts.iter().map(Bytes::len).sum());
                 for part in std::iter::once(head).chain(parts) {
                     self.send_on(session, part);
@@ -113,16 +120,22 @@ impl Connections<'_> {
 
     /// The body of an error gets no warnings.
     #[cold]
-    fn send_with_warnings(&mut self, session: &mut Session, terms: Terms, response: &Answer, warnings: &Warnings) {
+    fn send_with_warnings(
+        &mut self,
+        session: &mut Session,
+        framing: ResponseFraming,
+        response: &Response,
+        warnings: &Warnings,
+    ) {
         if warnings.is_empty() {
-            return self.send_response(session, terms, response);
+            return self.send_response(session, framing, response);
         }
         if warnings.needs_headers() {
             let mut response = response.clone();
             response.fields.extend(warnings.headers().map(|warning| (WARNING_HEADER, warning.into())));
-            return self.send_response(session, terms, &response);
+            return self.send_response(session, framing, &response);
         }
-        let dated = Dated { terms, date: &self.state.date };
+        let dated = Dated { terms: framing, date: &self.state.date };
         let extend = || response.encode_extended(dated, &session.cors, warnings.object_end());
         match response.status.is_success().then(extend).flatten() {
             Some(parts) => {
@@ -130,7 +143,7 @@ impl Connections<'_> {
                     self.send_on(session, part);
                 }
             }
-            None => self.send_response(session, terms, response),
+            None => self.send_response(session, framing, response),
         }
     }
 

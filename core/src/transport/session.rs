@@ -18,7 +18,7 @@ use crate::base::time::{Time, earlier};
 use crate::broker::bus::interface::AdapterId;
 use crate::broker::router::Sender;
 use crate::client_memory::Trust;
-use crate::codec::http::{Body, BodyKind, BodyStream, Head, HeadScan, HttpFault, Limits, RequestHead, Terms};
+use crate::codec::http::{Body, BodyKind, BodyStream, Head, HeadScan, HttpFault, Limits, RequestHead, ResponseFraming};
 use crate::codec::message::{self, Reader};
 use crate::codec::sockjs;
 use crate::settings::Config;
@@ -570,10 +570,10 @@ impl Session {
     }
 
     /// Returns the response options for a request that timed out.
-    pub fn late_terms(&self) -> Terms {
+    pub fn late_terms(&self) -> ResponseFraming {
         match &self.phase {
-            Phase::Body(arriving) => Terms::of(&arriving.head).closing(),
-            _ => Terms::UNREADABLE,
+            Phase::Body(arriving) => ResponseFraming::of(&arriving.head).closing(),
+            _ => ResponseFraming::UNREADABLE,
         }
     }
 

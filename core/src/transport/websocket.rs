@@ -57,7 +57,7 @@ impl<'b> Incoming<'b> {
 pub(crate) enum Interrupt {
     /// The input is used up, or the client has to wait.
     End,
-    /// A control frame, which `Connections::answer_ping` handles. Reading continues afterwards.
+    /// A control frame, which `Connections::send_pong` handles. Reading continues afterwards.
     Ping(Vec<u8>),
     Close(Option<CloseCode>),
     Fault(Fault),
@@ -172,7 +172,7 @@ impl Transport {
 }
 
 impl Connections<'_> {
-    pub(crate) fn answer_ping(&mut self, conn: ConnId, payload: &[u8]) {
+    pub(crate) fn send_pong(&mut self, conn: ConnId, payload: &[u8]) {
         let mut bytes = BytesMut::new();
         frame::encode(&mut bytes, OpCode::Pong, payload);
         self.send(conn, bytes.freeze());
@@ -216,14 +216,14 @@ impl Connections<'_> {
         }
     }
 
-    /// Sends a close frame and waits for the client's. `is_answer`: the client's has already arrived.
-    pub(crate) fn close_websocket(&mut self, conn: ConnId, code: CloseCode, reason: &str, is_answer: bool) {
+    /// Sends a close frame and waits for the client's. `is_reply`: the client's has already arrived.
+    pub(crate) fn close_websocket(&mut self, conn: ConnId, code: CloseCode, reason: &str, is_reply: bool) {
         self.with(conn, |this, session| {
             let Phase::Client(client) = &mut session.phase else { return };
             let reader = std::mem::replace(&mut client.reader, message::Reader::new());
             let inflates = client.inflates;
             let until = this.close_deadline(code);
-            session.phase = Phase::Closing(Box::new(Closing { until, reader, inflates, answered: is_answer }));
+            session.phase = Phase::Closing(Box::new(Closing { until, reader, inflates, answered: is_reply }));
             let mut bytes = BytesMut::new();
             match code {
                 NO_STATUS => frame::encode(&mut bytes, OpCode::Close, &[]),

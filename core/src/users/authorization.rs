@@ -6,11 +6,11 @@ use super::authenticator::Current;
 use super::namespaces::Namespaces;
 use super::principal::Principal;
 use super::rules::{NOTHING, union};
-use crate::auth::answer::Answer;
+use crate::auth::backend_response::BackendResponse;
 use crate::auth::grant::{ChannelTokens, Denied, Grant, Intent};
 use crate::auth::identity::{Identity, Rights};
 use crate::auth::pattern_set::PatternSet;
-use crate::auth::tokens::May;
+use crate::auth::tokens::Permissions;
 use crate::base::id::ChannelId;
 use crate::model::name::{ChannelName, ChannelRef};
 
@@ -23,10 +23,12 @@ pub(crate) enum Access {
 }
 
 /// What a user, or an anonymous client, may do on a named channel.
-pub(crate) fn permissions(namespaces: &Namespaces, identity: Option<&Identity>, name: &ChannelName) -> May {
+pub(crate) fn permissions(namespaces: &Namespaces, identity: Option<&Identity>, name: &ChannelName) -> Permissions {
     let is_listed = |patterns: &PatternSet| patterns.covers(name.as_str());
     let (listed, claims) = match identity.map(Identity::rights) {
-        Some(Rights::Listed { receive, send }) => (May { receive: is_listed(receive), send: is_listed(send) }, None),
+        Some(Rights::Listed { receive, send }) => {
+            (Permissions { receive: is_listed(receive), send: is_listed(send) }, None)
+        }
         Some(Rights::Rules(claims)) => (NOTHING, Some(claims)),
         None => (NOTHING, None),
     };
@@ -37,9 +39,9 @@ pub(crate) fn permissions(namespaces: &Namespaces, identity: Option<&Identity>, 
 /// The rights of a client on a named channel.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Decision {
-    pub(crate) may: May,
+    pub(crate) permissions: Permissions,
     /// The backend's part of them, if it was asked.
-    pub(crate) answer: Option<May>,
+    pub(crate) backend_rights: Option<Permissions>,
 }
 
 /// Adds the backend's answer to the [`permissions`], if they are not enough for the intent. `lookup` finds that answer.
@@ -49,26 +51,26 @@ pub(crate) fn decide(
     identity: Option<&Identity>,
     name: &ChannelName,
     intent: Intent,
-    lookup: impl FnOnce(&Identity, &ChannelName) -> Option<Answer>,
+    lookup: impl FnOnce(&Identity, &ChannelName) -> Option<BackendResponse>,
 ) -> Result<Decision, Denied> {
-    let may = permissions(namespaces, identity, name);
+    let allowed = permissions(namespaces, identity, name);
     let is_enough = match intent {
-        Intent::Connect => may == May::ALL,
-        Intent::Describe => may != NOTHING,
-        Intent::Publish => may.send,
-        Intent::Subscribe => may.receive,
+        Intent::Connect => allowed == Permissions::ALL,
+        Intent::Describe => allowed != NOTHING,
+        Intent::Publish => allowed.send,
+        Intent::Subscribe => allowed.receive,
         Intent::Manage => true,
     };
     let asks =
         |identity: &&Identity| matches!(identity.rights(), Rights::Rules(_)) && namespaces.endpoint(name).is_some();
     if is_enough {
-        return Ok(Decision { may, answer: None });
+        return Ok(Decision { permissions: allowed, backend_rights: None });
     }
     let Some(identity) = identity.filter(asks) else {
-        return Ok(Decision { may, answer: None });
+        return Ok(Decision { permissions: allowed, backend_rights: None });
     };
-    let answer = lookup(identity, name).ok_or(Denied::Unanswered)?.map_err(Denied::Backend)?;
-    Ok(Decision { may: union(may, answer), answer: Some(answer) })
+    let backend_rights = lookup(identity, name).ok_or(Denied::Unanswered)?.map_err(Denied::Backend)?;
+    Ok(Decision { permissions: union(allowed, backend_rights), backend_rights: Some(backend_rights) })
 }
 
 /// Whether first use by a client with rights on a name creates its channel. Anonymous clients must not create any number of them.
@@ -85,7 +87,7 @@ pub(crate) fn authorize(
     principal: &Principal,
     channel: &ChannelRef,
     intent: Intent,
-    lookup: impl FnOnce(&Identity, &ChannelName) -> Option<Answer>,
+    lookup: impl FnOnce(&Identity, &ChannelName) -> Option<BackendResponse>,
 ) -> Result<Access, Denied> {
     let (name, id) = match channel {
         ChannelRef::Name(name) => (name, current.catalogue.find(name.as_str())),
@@ -126,24 +128,25 @@ pub(crate) fn authorize(
         Some(Err(Denied::InvalidToken)) | None => None,
         Some(Err(denied)) => Some(denied),
     };
-    let Decision { may, answer } = decide(namespaces, identity.map(|identity| &**identity), name, intent, lookup)?;
-    let (cannot_publish, cannot_subscribe) = match answer {
+    let Decision { permissions: allowed, backend_rights } =
+        decide(namespaces, identity.map(|identity| &**identity), name, intent, lookup)?;
+    let (cannot_publish, cannot_subscribe) = match backend_rights {
         Some(_) => (Denied::BackendRefusesPublish, Denied::BackendRefusesSubscribe),
         None => (Denied::UserCannotPublish, Denied::UserCannotSubscribe),
     };
     let missing_right = match intent {
         Intent::Manage => Some(Denied::UserCannotManage),
-        Intent::Publish => (!may.send).then_some(cannot_publish),
-        Intent::Subscribe => (!may.receive).then_some(cannot_subscribe),
-        Intent::Connect | Intent::Describe => (may == NOTHING).then_some(cannot_subscribe),
+        Intent::Publish => (!allowed.send).then_some(cannot_publish),
+        Intent::Subscribe => (!allowed.receive).then_some(cannot_subscribe),
+        Intent::Connect | Intent::Describe => (allowed == NOTHING).then_some(cannot_subscribe),
     };
     match (missing_right, id) {
-        (Some(denied), _) if identity.is_some() && answer.is_some() => Err(denied),
+        (Some(denied), _) if identity.is_some() && backend_rights.is_some() => Err(denied),
         (Some(denied), _) if identity.is_some() => {
             Err(missing_claim(namespaces, principal, name, intent).unwrap_or(denied))
         }
         (Some(_), _) => Err(refusal.unwrap_or(if has_tokens { Denied::NoneForName } else { Denied::MissingForName })),
-        (None, Some(id)) => granted(Grant::by_rights(id, may).with_answer(answer, intent)),
+        (None, Some(id)) => granted(Grant::by_rights(id, allowed).with_backend_rights(backend_rights, intent)),
         (None, None) => absent(),
     }
 }
@@ -154,16 +157,16 @@ pub(crate) fn authorize_wildcard(
     current: Current,
     principal: &Principal,
     pattern: &ChannelName,
-    lookup: impl FnOnce(&Identity, &ChannelName) -> Option<Answer>,
-) -> Result<Option<May>, Denied> {
+    lookup: impl FnOnce(&Identity, &ChannelName) -> Option<BackendResponse>,
+) -> Result<Option<Permissions>, Denied> {
     let identity = principal.identity().map(|identity| &**identity);
     identity.map(|identity| current.check(identity)).transpose().map_err(Denied::Token)?;
     if principal.has_api_token {
         return Ok(None);
     }
     match decide(namespaces, identity, pattern, Intent::Subscribe, lookup)? {
-        Decision { may, answer } if may.receive => Ok(answer),
-        Decision { answer: Some(_), .. } => Err(Denied::BackendRefusesSubscribe),
+        Decision { permissions: allowed, backend_rights } if allowed.receive => Ok(backend_rights),
+        Decision { backend_rights: Some(_), .. } => Err(Denied::BackendRefusesSubscribe),
         _ if identity.is_none() && principal.channel_tokens.is_empty() => Err(Denied::MissingForName),
         _ => Err(missing_claim(namespaces, principal, pattern, Intent::Subscribe).unwrap_or(Denied::UncoveredWildcard)),
     }
@@ -175,7 +178,7 @@ fn missing_claim(namespaces: &Namespaces, principal: &Principal, name: &ChannelN
     let Rights::Rules(claims) = principal.identity()?.rights() else { return None };
     let wanted = match intent {
         Intent::Manage => return None,
-        _ => May { receive: intent != Intent::Publish, send: intent != Intent::Subscribe },
+        _ => Permissions { receive: intent != Intent::Publish, send: intent != Intent::Subscribe },
     };
     let claim = namespaces.get(name.namespace())?.rules.missing_claim(name.as_str(), claims, wanted)?;
     Some(Denied::MissingClaim { claim: claim.as_str().to_owned(), is_for_publishing: intent == Intent::Publish })
@@ -195,7 +198,7 @@ mod tests {
     use crate::auth::admission::TokenHash;
     use crate::auth::grant::Intent::{Connect, Manage, Publish, Subscribe};
     use crate::auth::identity::TokenError;
-    use crate::auth::tokens::{Pass, PassId};
+    use crate::auth::tokens::{ScopedToken, ScopedTokenId};
     use crate::base::time::Time;
     use crate::model::catalogue::{Catalogue, Command};
     use crate::model::channel::{Channel, Properties};
@@ -203,8 +206,8 @@ mod tests {
     use crate::settings::Config;
     use crate::users::fixtures::{NOW, after, identity, revoke};
 
-    const RECEIVE: May = May { receive: true, send: false };
-    const SEND: May = May { receive: false, send: true };
+    const RECEIVE: Permissions = Permissions { receive: true, send: false };
+    const SEND: Permissions = Permissions { receive: false, send: true };
     const NAMESPACES: &str = r#"{
         "user": {"pattern": "pub-sub", "allow": [{"channels": "user:{sub}", "may": "receive"}]},
         "news": {"pattern": "pub-sub", "allow": [{"channels": ["news:new", "news:*"], "may": "receive", "anonymous": true}]},
@@ -221,7 +224,7 @@ mod tests {
 
     #[derive(PartialEq, Debug)]
     enum Allowed {
-        Use(May),
+        Use(Permissions),
         Create,
     }
 
@@ -240,8 +243,9 @@ mod tests {
                 ),
             );
             for (serial, token, until) in [(1, "receive", None), (2, "expired", Some(NOW * 1_000))] {
-                let pass = Pass { id: PassId(serial), token: TokenHash::of(token), may: RECEIVE, until };
-                catalogue.apply(Time::ZERO, 0, &Command::Admit { channel: id, pass, at: 0 });
+                let scoped_token =
+                    ScopedToken { id: ScopedTokenId(serial), token: TokenHash::of(token), may: RECEIVE, until };
+                catalogue.apply(Time::ZERO, 0, &Command::Admit { channel: id, scoped_token, at: 0 });
             }
         }
         catalogue.confirm(4);
@@ -284,7 +288,7 @@ mod tests {
         let ada = user(json!({"wrs": {"send": ["room:*", "news:*"]}}));
         assert_eq!(ask(&ada, "room:1", Connect), Ok(Allowed::Use(SEND)));
         assert_eq!(ask(&ada, "user:ada", Subscribe), Err(Denied::UserCannotSubscribe));
-        assert_eq!(ask(&ada, "news:top", Subscribe), Ok(Allowed::Use(May::ALL)));
+        assert_eq!(ask(&ada, "news:top", Subscribe), Ok(Allowed::Use(Permissions::ALL)));
     }
 
     #[test]
@@ -292,7 +296,7 @@ mod tests {
         let ada = user(json!({"wrs": {"receive": ["room:*"], "send": ["room:*"]}}));
         assert_eq!(ask(&ada, "room:1", Manage), Err(Denied::UserCannotManage));
         assert_eq!(ask(&ada, "0000-0001", Subscribe), Err(Denied::MissingToken));
-        assert_eq!(ask(&ada.with_channel_token("0000-0001"), "0000-0001", Manage), Ok(Allowed::Use(May::ALL)));
+        assert_eq!(ask(&ada.with_channel_token("0000-0001"), "0000-0001", Manage), Ok(Allowed::Use(Permissions::ALL)));
     }
 
     #[test]
@@ -325,7 +329,7 @@ mod tests {
             assert_eq!(ask(principal, "unknown:1", Publish), Err(Denied::NoNamespace));
         }
         assert_eq!(ask(&operator, "user:bob", Manage), Err(Denied::NoNamedChannel));
-        assert_eq!(ask(&operator, "user:ada", Manage), Ok(Allowed::Use(May::ALL)));
+        assert_eq!(ask(&operator, "user:ada", Manage), Ok(Allowed::Use(Permissions::ALL)));
     }
 
     #[test]
@@ -345,7 +349,7 @@ mod tests {
 
     #[test]
     fn a_channel_token_grants_its_own_permissions() {
-        assert_eq!(ask(&with_token("0000-0004"), "room:1", Manage), Ok(Allowed::Use(May::ALL)));
+        assert_eq!(ask(&with_token("0000-0004"), "room:1", Manage), Ok(Allowed::Use(Permissions::ALL)));
         assert_eq!(ask(&with_token("receive"), "room:1", Subscribe), Ok(Allowed::Use(RECEIVE)));
         assert_eq!(ask(&with_token("receive"), "room:1", Publish), Err(Denied::CannotPublish));
     }
@@ -371,7 +375,7 @@ mod tests {
             Ok(Access::Granted(grant)) => (grant.is_by_rights(), grant.token(), grant.identity().is_some()),
             other => panic!("{other:?}"),
         };
-        assert_eq!(origin("receive"), (false, Some(PassId(1)), true));
+        assert_eq!(origin("receive"), (false, Some(ScopedTokenId(1)), true));
         assert_eq!(origin("wrong"), (true, None, true));
     }
 

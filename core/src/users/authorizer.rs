@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use super::answer_cache::AnswerCache;
 use super::authenticator::{Authenticator, Current};
 use super::authorization::{Access, authorize};
 use super::namespaces::Namespaces;
 use super::principal::Principal;
+use super::rights_cache::RightsCache;
 use crate::auth::admission::Credentials;
 use crate::auth::grant::{ChannelTokens, Denied, Grant, Intent};
 use crate::auth::identity::{Identity, TokenError};
@@ -17,7 +17,7 @@ use crate::model::name::ChannelRef;
 pub(crate) struct Authorizer<'a> {
     authenticator: &'a mut Authenticator,
     namespaces: &'a Namespaces,
-    answers: &'a AnswerCache,
+    rights_cache: &'a RightsCache,
     current: Current<'a>,
 }
 
@@ -26,10 +26,10 @@ impl<'a> Authorizer<'a> {
     pub(crate) fn new(
         authenticator: &'a mut Authenticator,
         namespaces: &'a Namespaces,
-        answers: &'a AnswerCache,
+        rights_cache: &'a RightsCache,
         current: Current<'a>,
     ) -> Self {
-        Authorizer { authenticator, namespaces, answers, current }
+        Authorizer { authenticator, namespaces, rights_cache, current }
     }
 
     pub(crate) fn authenticate(&mut self, credentials: &Credentials) -> Result<Principal, TokenError> {
@@ -49,7 +49,7 @@ impl<'a> Authorizer<'a> {
     ) -> Result<Access, Denied> {
         let principal = self.authenticate(credentials).map_err(Denied::Token)?;
         authorize(self.namespaces, self.current, &principal, channel, intent, |identity, name| {
-            self.answers.get(self.current.now, identity, name)
+            self.rights_cache.get(self.current.now, identity, name)
         })
     }
 

@@ -8,12 +8,12 @@ use serde_json::{Value, json};
 use super::json::Node;
 use super::rules::NOTHING;
 use crate::auth::identity::{Identity, Rights};
-use crate::auth::tokens::May;
+use crate::auth::tokens::Permissions;
 use crate::base::text;
 use crate::base::time::rfc_3339;
 use crate::model::name::ChannelName;
 use crate::settings::AuthorizeSecrets;
-use crate::webhook::{Url, UrlAnswer, UrlRequest, signature};
+use crate::webhook::{Url, UrlRequest, UrlResponse, signature};
 
 /// The size limit of a backend's response to a request for rights.
 pub const AUTHORIZE_BYTES_MAX: usize = 64 << 10;
@@ -66,8 +66,8 @@ impl Endpoint {
     }
 
     /// For how long an answer is reused.
-    pub(crate) fn cache_time(&self, answer: May) -> Duration {
-        if answer == NOTHING { self.cache.min(REFUSAL_CACHE_MAX) } else { self.cache }
+    pub(crate) fn cache_time(&self, backend_rights: Permissions) -> Duration {
+        if backend_rights == NOTHING { self.cache.min(REFUSAL_CACHE_MAX) } else { self.cache }
     }
 
     pub(super) fn summary(&self) -> EndpointSummary<'_> {
@@ -100,9 +100,9 @@ pub(crate) fn request<'a>(
 
 /// Returns the rights on each of the channels. An error never quotes the response, because clients see it.
 pub(crate) fn read_response<'a>(
-    response: &UrlAnswer,
+    response: &UrlResponse,
     channels: impl Iterator<Item = &'a ChannelName>,
-) -> Result<Vec<May>, String> {
+) -> Result<Vec<Permissions>, String> {
     match response.status {
         200..300 if response.body.len() > AUTHORIZE_BYTES_MAX => return Err("the response exceeds 64 KiB".to_owned()),
         status @ 200..300 if response.body.is_empty() => return Err(format!("HTTP status {status} without a body")),
@@ -113,19 +113,22 @@ pub(crate) fn read_response<'a>(
     let json = text::decode(&response.body).ok().and_then(|json| serde_json::from_str(&json).ok());
     let body: Value = json.ok_or("the response is not JSON")?;
     // PHP encodes an empty map as an array.
-    let may = body.get("may").filter(|may| may.is_object() || may.as_array().is_some_and(Vec::is_empty));
-    let may = may.ok_or("the response has no object \"may\"")?;
+    let granted =
+        body.get("may").filter(|granted| granted.is_object() || granted.as_array().is_some_and(Vec::is_empty));
+    let granted = granted.ok_or("the response has no object \"may\"")?;
     let invalid = || "the rights on a channel must be a list of \"receive\" and \"send\"".to_owned();
-    channels.map(|channel| read_rights(may.get(channel.as_str()).unwrap_or(&Value::Null)).ok_or_else(invalid)).collect()
+    channels
+        .map(|channel| read_rights(granted.get(channel.as_str()).unwrap_or(&Value::Null)).ok_or_else(invalid))
+        .collect()
 }
 
-fn read_rights(words: &Value) -> Option<May> {
+fn read_rights(words: &Value) -> Option<Permissions> {
     if words.is_null() {
         return Some(NOTHING);
     }
-    words.as_array()?.iter().try_fold(NOTHING, |may, word| match word.as_str()? {
-        "receive" => Some(May { receive: true, ..may }),
-        "send" => Some(May { send: true, ..may }),
+    words.as_array()?.iter().try_fold(NOTHING, |granted, word| match word.as_str()? {
+        "receive" => Some(Permissions { receive: true, ..granted }),
+        "send" => Some(Permissions { send: true, ..granted }),
         _ => None,
     })
 }

@@ -43,23 +43,15 @@ pub(super) struct KeyCache {
     /// The hashes of the tokens that have asked for the next load.
     asking: BTreeSet<[u8; 32]>,
     /// The same for the last load, if it has succeeded.
-    answered: BTreeSet<[u8; 32]>,
+    served: BTreeSet<[u8; 32]>,
     /// The ids of the keys that were removed last.
     removed: Vec<String>,
 }
 
 impl KeyCache {
     pub(super) fn new(set: Option<KeySet>) -> Self {
-        let (failing_since, request, asking, answered, removed) = Default::default();
-        KeyCache {
-            has_result: set.is_some(),
-            set: set.map(Arc::new),
-            failing_since,
-            request,
-            asking,
-            answered,
-            removed,
-        }
+        let (failing_since, request, asking, served, removed) = Default::default();
+        KeyCache { has_result: set.is_some(), set: set.map(Arc::new), failing_since, request, asking, served, removed }
     }
 
     fn is_stale(&self, now: Time) -> bool {
@@ -95,7 +87,7 @@ impl KeyCache {
             None => Err(TokenError::KeysUnavailable),
             Some(Err(NoKey::UnknownId)) => {
                 let is_removed = self.removed.iter().any(|removed| Some(removed.as_str()) == id);
-                Err(match is_removed || self.answered.contains(&hash()) {
+                Err(match is_removed || self.served.contains(&hash()) {
                     true => Invalid("The token's key (\"kid\") is not in WRS_JWT_KEYS."),
                     false => TokenError::KeyUnknown,
                 })
@@ -139,7 +131,7 @@ impl KeyCache {
     pub(super) fn on_load(&mut self, now: Time, set: Option<Arc<KeySet>>, was_requested: bool) {
         if was_requested {
             let asking = std::mem::take(&mut self.asking);
-            self.answered = if set.is_some() { asking } else { BTreeSet::new() };
+            self.served = if set.is_some() { asking } else { BTreeSet::new() };
         }
         match set {
             Some(set) => {

@@ -3,7 +3,6 @@
 //! A host calls [`prepare`] before it creates its shards. To support SIGHUP and a URL in `WRS_JWT_KEYS`, it also passes each
 //! [`Reload`] to them.
 
-pub(crate) mod answer_cache;
 mod audience;
 pub(crate) mod authenticator;
 pub(crate) mod authorization;
@@ -21,6 +20,7 @@ pub(crate) mod namespaces;
 mod principal;
 mod public_key;
 mod reload;
+pub(crate) mod rights_cache;
 mod rules;
 mod secret;
 mod sign;

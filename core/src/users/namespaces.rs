@@ -242,8 +242,8 @@ impl Namespaces {
         self.iter().filter(|(_, namespace)| namespace.settings.pattern == Some(Pattern::PubSub)).find_map(
             |(name, namespace)| {
                 let channel = format!("{name}:lobby");
-                let may = namespace.rules.permissions(&channel, Some(&claims));
-                (may.receive && may.send).then_some(channel)
+                let permissions = namespace.rules.permissions(&channel, Some(&claims));
+                (permissions.receive && permissions.send).then_some(channel)
             },
         )
     }

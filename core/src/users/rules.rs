@@ -5,22 +5,22 @@ use serde_json::{Map, Value};
 
 use super::json::Node;
 use crate::auth::channel_pattern::{ChannelPattern, ClaimPath};
-use crate::auth::tokens::May;
+use crate::auth::tokens::Permissions;
 use crate::base::text::{self, shorten};
 
 /// The most rules of a namespace, and the most patterns of a rule.
 const RULES_MAX: usize = 128;
 
-pub(crate) const NOTHING: May = May { receive: false, send: false };
+pub(crate) const NOTHING: Permissions = Permissions { receive: false, send: false };
 
-pub(crate) fn union(a: May, b: May) -> May {
-    May { receive: a.receive || b.receive, send: a.send || b.send }
+pub(crate) fn union(a: Permissions, b: Permissions) -> Permissions {
+    Permissions { receive: a.receive || b.receive, send: a.send || b.send }
 }
 
 #[derive(Clone, Debug)]
 struct Rule {
     channels: Vec<ChannelPattern>,
-    may: May,
+    permissions: Permissions,
     conditions: Vec<(ClaimPath, Value)>,
     is_anonymous: bool,
 }
@@ -38,13 +38,16 @@ impl Rules {
     }
 
     /// What the rules allow on a channel. Without `claims`, only anonymous rules apply.
-    pub(super) fn permissions(&self, name: &str, claims: Option<&Value>) -> May {
-        self.0.iter().filter(|rule| rule.applies(name, claims)).fold(NOTHING, |may, rule| union(may, rule.may))
+    pub(super) fn permissions(&self, name: &str, claims: Option<&Value>) -> Permissions {
+        self.0
+            .iter()
+            .filter(|rule| rule.applies(name, claims))
+            .fold(NOTHING, |granted, rule| union(granted, rule.permissions))
     }
 
     /// A claim that the token lacks, and with which a rule could grant one of the `wanted` rights on a channel.
-    pub(super) fn missing_claim(&self, name: &str, claims: &Value, wanted: May) -> Option<&ClaimPath> {
-        let grants = |rule: &&Rule| rule.may.receive && wanted.receive || rule.may.send && wanted.send;
+    pub(super) fn missing_claim(&self, name: &str, claims: &Value, wanted: Permissions) -> Option<&ClaimPath> {
+        let grants = |rule: &&Rule| rule.permissions.receive && wanted.receive || rule.permissions.send && wanted.send;
         self.0.iter().filter(grants).find_map(|rule| rule.missing_claim(name, claims))
     }
 
@@ -62,24 +65,25 @@ impl Rules {
 impl Rule {
     /// A field that is `null` is an error here, because ignoring it could widen the rule.
     fn parse(namespace: &str, rule: &Node) -> Result<Self, String> {
-        let [channels, may, conditions, anonymous] = rule.fields(["channels", "may", "if", "anonymous"])?;
+        let [channels, granted, conditions, anonymous] = rule.fields(["channels", "may", "if", "anonymous"])?;
         let missing = |field| rule.error(format_args!("the field \"{field}\" is missing or empty"));
         let channels = channels.map_or_else(Vec::new, |channels| channels.elements());
         let channels: Vec<_> = channels.iter().map(|element| pattern(namespace, element)).collect::<Result<_, _>>()?;
-        let words = may.map_or_else(Vec::new, |may| may.elements());
-        let may = words.iter().try_fold(NOTHING, |may, word| permission(word).map(|more| union(may, more)))?;
+        let words = granted.map_or_else(Vec::new, |granted| granted.elements());
+        let granted =
+            words.iter().try_fold(NOTHING, |granted, word| permission(word).map(|more| union(granted, more)))?;
         let conditions = conditions.map_or(Ok(Vec::new()), |node| parse_conditions(&node))?;
         let is_anonymous = anonymous.map_or(Ok(false), |anonymous| anonymous.read("true or false", text::switch))?;
         if channels.is_empty() {
             Err(missing("channels"))
-        } else if may == NOTHING {
+        } else if granted == NOTHING {
             Err(missing("may"))
         } else if channels.len() > RULES_MAX {
             Err(rule.error(format_args!("a rule may have at most {RULES_MAX} patterns")))
         } else if is_anonymous && (!conditions.is_empty() || channels.iter().any(ChannelPattern::has_placeholder)) {
             Err(rule.error("an anonymous client has no claims, so the rule cannot use \"if\" or placeholders"))
         } else {
-            Ok(Rule { channels, may, conditions, is_anonymous })
+            Ok(Rule { channels, permissions: granted, conditions, is_anonymous })
         }
     }
 
@@ -106,7 +110,7 @@ impl Serialize for Rule {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut rule = serializer.serialize_map(None)?;
         rule.serialize_entry("channels", &self.channels.iter().map(ChannelPattern::to_string).collect::<Vec<_>>())?;
-        rule.serialize_entry("may", &self.may.words())?;
+        rule.serialize_entry("may", &self.permissions.words())?;
         if !self.conditions.is_empty() {
             let conditions = self.conditions.iter().map(|(claim, value)| (claim.as_str().to_owned(), value.clone()));
             rule.serialize_entry("if", &conditions.collect::<Map<_, _>>())?;
@@ -123,10 +127,10 @@ fn pattern(namespace: &str, node: &Node) -> Result<ChannelPattern, String> {
     if pattern.is_in(namespace) { Ok(pattern) } else { Err(invalid(&format!("it must start with \"{namespace}:\""))) }
 }
 
-fn permission(word: &Node) -> Result<May, String> {
+fn permission(word: &Node) -> Result<Permissions, String> {
     word.read("\"receive\" or \"send\"", |word| match text::trim(word).to_ascii_lowercase().as_str() {
-        "receive" => Some(May { receive: true, send: false }),
-        "send" => Some(May { receive: false, send: true }),
+        "receive" => Some(Permissions { receive: true, send: false }),
+        "send" => Some(Permissions { receive: false, send: true }),
         _ => None,
     })
 }
@@ -157,8 +161,8 @@ mod tests {
     use super::*;
     use crate::users::fixtures::assert_error;
 
-    const RECEIVE: May = May { receive: true, send: false };
-    const SEND: May = May { receive: false, send: true };
+    const RECEIVE: Permissions = Permissions { receive: true, send: false };
+    const SEND: Permissions = Permissions { receive: false, send: true };
 
     fn parse(allow: Value) -> Result<Rules, String> {
         Rules::parse("room", &Node::root(&allow.to_string())?)
@@ -176,10 +180,10 @@ mod tests {
         ]))
         .unwrap();
         let (user, staff) = (json!({"sub": "ada"}), json!({"sub": "ada", "realm_access": {"roles": ["dev", "staff"]}}));
-        let may = |claims| ["room:ada", "room:bob", "room:eve"].map(|name| rules.permissions(name, claims));
-        assert_eq!(may(Some(&user)), [RECEIVE, NOTHING, NOTHING]);
-        assert_eq!(may(Some(&staff)), [May::ALL, SEND, NOTHING]);
-        assert_eq!(may(None), [NOTHING; 3]);
+        let granted = |claims| ["room:ada", "room:bob", "room:eve"].map(|name| rules.permissions(name, claims));
+        assert_eq!(granted(Some(&user)), [RECEIVE, NOTHING, NOTHING]);
+        assert_eq!(granted(Some(&staff)), [Permissions::ALL, SEND, NOTHING]);
+        assert_eq!(granted(None), [NOTHING; 3]);
     }
 
     #[test]

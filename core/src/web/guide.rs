@@ -37,7 +37,7 @@ pub(super) fn render(markdown: &str) -> Guide {
 pub(super) fn parse(markdown: &str) -> Vec<Event<'_>> {
     let options =
         Options::ENABLE_TABLES | Options::ENABLE_STRIKETHROUGH | Options::ENABLE_TASKLISTS | Options::ENABLE_FOOTNOTES;
-    Parser::new_ext(markdown, options).flat_map(tame).collect()
+    Parser::new_ext(markdown, options).flat_map(sanitize).collect()
 }
 
 pub(super) fn to_html(events: Vec<Event<'_>>) -> String {
@@ -69,7 +69,7 @@ fn without_front_matter(markdown: &str) -> &str {
 
 /// Sanitizes one event: raw HTML becomes text, and an unsafe link loses its target. Content that may be wider than a phone's screen becomes
 /// a scrollable region that can receive keyboard focus.
-fn tame(event: Event<'_>) -> impl Iterator<Item = Event<'_>> {
+fn sanitize(event: Event<'_>) -> impl Iterator<Item = Event<'_>> {
     let (event, after) = match event {
         Event::Start(Tag::HtmlBlock) => (Event::Start(Tag::Paragraph), None),
         Event::End(TagEnd::HtmlBlock) => (Event::End(TagEnd::Paragraph), None),

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::{CallId, Contents, Hook, Mark, Parcel};
+use super::{CallId, ConsumerOffset, Contents, DeliveryRange, Hook};
 use crate::base::backoff::Backoff;
 use crate::base::cursor::{Cursor, Resume};
 use crate::base::time::Time;
@@ -13,7 +13,7 @@ use crate::base::time::Time;
 /// The delay before a failed request is sent again.
 pub(crate) const RETRY: Backoff = Backoff { min: Duration::from_secs(1), max: Duration::from_secs(300) };
 /// The jitter of the delay, in percent in either direction. It spreads out the retries to a receiver that was down.
-const BACK_OFF_CHANCE: u64 = 20;
+const JITTER_PERCENT: u64 = 20;
 /// The maximum delay that a receiver can request.
 pub(crate) const RETRY_AFTER_MAX: Duration = Duration::from_secs(86_400);
 /// A webhook is disabled after it has failed continuously for this many milliseconds.
@@ -42,7 +42,7 @@ pub enum Step {
     /// Replicate the offset, and call [`Delivery::marked`] once the replica has it.
     Mark,
     /// Send a request for this range, and call [`Delivery::answered`] with the result.
-    Call(Parcel),
+    Call(DeliveryRange),
     /// Delete the webhook, because its receiver has responded with 410.
     Delete,
     /// Disable the webhook, because its requests have been failing for too long.
@@ -51,7 +51,7 @@ pub enum Step {
 
 /// The outcome of a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Answered {
+pub enum RequestOutcome {
     /// The receiver responded with this status, and optionally a `Retry-After` delay.
     Status(u16, Option<Duration>),
     /// The request got no response, for this reason.
@@ -74,22 +74,22 @@ enum Stage {
     /// Waiting for a batch to fill, until this time or until the message with this offset arrives.
     Gathering(Time, u64),
     /// The offset is being replicated.
-    Marking,
+    Replicating,
     /// A request is in flight.
     Calling,
     /// Waiting to retry at this time.
     Waiting(Time),
     /// The webhook is being deleted or disabled.
-    Over,
+    Ending,
 }
 
 /// The delivery state of one webhook on its channel's owner.
 #[derive(Debug)]
 pub struct Delivery {
     /// The delivery progress.
-    pub mark: Mark,
+    pub mark: ConsumerOffset,
     /// Whether the replica has the current offset.
-    is_marked: bool,
+    is_replicated: bool,
     stage: Stage,
     /// The number of consecutive failures.
     failures: u32,
@@ -107,15 +107,16 @@ pub struct Delivery {
 
 impl Delivery {
     /// Resumes from a consumer offset. One that predates the webhook's current start cursor is ignored.
-    pub(crate) fn resume(hook: &Hook, mark: Option<Mark>) -> Self {
-        let mut mark = mark.filter(|mark| mark.turn == hook.turn).unwrap_or_else(|| Mark::initial(hook));
+    pub(crate) fn resume(hook: &Hook, offset: Option<ConsumerOffset>) -> Self {
+        let mut offset =
+            offset.filter(|offset| offset.turn == hook.turn).unwrap_or_else(|| ConsumerOffset::initial(hook));
         // A request that was planned before the batch size was lowered is planned again.
         let size = hook.batch.map_or(1, |batch| batch.size);
-        mark.next = mark.next.filter(|parcel| message_count(mark.at, parcel) <= size);
+        offset.next = offset.next.filter(|range| message_count(offset.at, range) <= size);
         Delivery {
-            mark,
+            mark: offset,
             // The stored offset may not have reached the replica.
-            is_marked: false,
+            is_replicated: false,
             stage: Stage::Idle,
             failures: 0,
             size_limit: u64::MAX,
@@ -129,7 +130,7 @@ impl Delivery {
     /// Returns how many messages to read after the webhook's cursor.
     pub(crate) fn lookahead(&self, hook: &Hook) -> u64 {
         match self.mark.next.filter(|_| !mutant!(PlansAnew)) {
-            Some(Parcel { end, what: Contents::Messages }) => end.offset.saturating_sub(self.mark.at.offset),
+            Some(DeliveryRange { end, what: Contents::Messages }) => end.offset.saturating_sub(self.mark.at.offset),
             _ => hook.batch.map_or(1, |batch| batch.size.min(self.size_limit)),
         }
     }
@@ -155,7 +156,7 @@ impl Delivery {
             Stage::Idle => true,
             Stage::Gathering(until, full) => until <= now || last >= full,
             Stage::Waiting(until) => until <= now,
-            Stage::Marking | Stage::Calling | Stage::Over => false,
+            Stage::Replicating | Stage::Calling | Stage::Ending => false,
         }
     }
 
@@ -164,36 +165,36 @@ impl Delivery {
     pub(crate) fn next_step(&mut self, now: Time, hook: &Hook, ahead: &Ahead) -> Step {
         match self.stage {
             _ if hook.is_disabled => return Step::Rest(None),
-            Stage::Marking | Stage::Calling | Stage::Over => return Step::Rest(None),
+            Stage::Replicating | Stage::Calling | Stage::Ending => return Step::Rest(None),
             Stage::Waiting(until) if until > now => return Step::Rest(Some(until)),
             Stage::Idle | Stage::Gathering(..) | Stage::Waiting(_) => {}
         }
-        let planned = self.mark.next.filter(|parcel| match parcel.what {
-            Contents::Messages => ahead.resume == Resume::Exact && ahead.end == parcel.end,
+        let planned = self.mark.next.filter(|range| match range.what {
+            Contents::Messages => ahead.resume == Resume::Exact && ahead.end == range.end,
             Contents::Gap(_) => true,
         });
         match planned.map_or_else(|| self.plan(now, hook, ahead), Ok) {
-            Ok(parcel) if self.is_marked && self.mark.next == Some(parcel) => {
+            Ok(range) if self.is_replicated && self.mark.next == Some(range) => {
                 self.stage = Stage::Calling;
-                return Step::Call(parcel);
+                return Step::Call(range);
             }
-            Ok(parcel) => self.mark.next = Some(parcel),
-            Err(until) if self.is_marked => {
+            Ok(range) => self.mark.next = Some(range),
+            Err(until) if self.is_replicated => {
                 let full = ahead.before.offset + self.lookahead(hook);
                 self.stage = until.map_or(Stage::Idle, |until| Stage::Gathering(until, full));
                 return Step::Rest(until);
             }
             Err(_) => self.mark.next = None,
         }
-        self.stage = Stage::Marking;
-        self.is_marked = false;
+        self.stage = Stage::Replicating;
+        self.is_replicated = false;
         Step::Mark
     }
 
     /// Plans the next request. If none is due, the error holds the deadline of the incomplete batch, or `None` without messages.
-    fn plan(&self, now: Time, hook: &Hook, ahead: &Ahead) -> Result<Parcel, Option<Time>> {
+    fn plan(&self, now: Time, hook: &Hook, ahead: &Ahead) -> Result<DeliveryRange, Option<Time>> {
         if let Resume::Gap(lost) = ahead.resume {
-            return Ok(Parcel { end: ahead.before, what: Contents::Gap(lost) });
+            return Ok(DeliveryRange { end: ahead.before, what: Contents::Gap(lost) });
         }
         let count = ahead.end.offset.saturating_sub(ahead.before.offset);
         if count == 0 {
@@ -211,14 +212,14 @@ impl Delivery {
                 return Err(Some(until));
             }
         }
-        Ok(Parcel { end: ahead.end, what: Contents::Messages })
+        Ok(DeliveryRange { end: ahead.end, what: Contents::Messages })
     }
 
     /// Records that the replica has the offset. The caller should then determine the next step.
     pub fn marked(&mut self) {
-        if self.stage == Stage::Marking {
+        if self.stage == Stage::Replicating {
             self.stage = Stage::Idle;
-            self.is_marked = true;
+            self.is_replicated = true;
         }
     }
 
@@ -235,24 +236,24 @@ impl Delivery {
 
     /// Moves past a [`Step::Call`] without sending it.
     pub(crate) fn skip(&mut self) {
-        if let Some(parcel) = self.mark.next.take() {
-            self.mark.at = parcel.end;
-            self.is_marked = false;
+        if let Some(range) = self.mark.next.take() {
+            self.mark.at = range.end;
+            self.is_replicated = false;
             self.stage = Stage::Idle;
         }
     }
 
-    /// Handles the outcome of a request. `wall` is the current time in milliseconds since 1970, and `chance` is a random number.
+    /// Handles the outcome of a request. `wall` is the current time in milliseconds since 1970, and `random` is a random number.
     /// After [`Step::Rest`], the caller should determine the next step.
-    pub fn answered(&mut self, now: Time, wall: u64, answered: Answered, chance: u64) -> Step {
+    pub fn answered(&mut self, now: Time, wall: u64, outcome: RequestOutcome, random: u64) -> Step {
         if !self.is_calling() {
             return Step::Rest(None);
         }
-        let Some(parcel) = self.mark.next else { return Step::Rest(None) };
-        let (status, error, retry_after) = match answered {
-            Answered::Status(status, _) if (200..300).contains(&status) => {
-                self.mark = Mark { at: parcel.end, next: None, failing_since: 0, ..self.mark };
-                self.is_marked = false;
+        let Some(range) = self.mark.next else { return Step::Rest(None) };
+        let (status, error, retry_after) = match outcome {
+            RequestOutcome::Status(status, _) if (200..300).contains(&status) => {
+                self.mark = ConsumerOffset { at: range.end, next: None, failing_since: 0, ..self.mark };
+                self.is_replicated = false;
                 self.stage = Stage::Idle;
                 self.failures = 0;
                 self.last = LastTry { status: Some(status), error: None };
@@ -263,49 +264,49 @@ impl Delivery {
                 }
                 return Step::Rest(None);
             }
-            Answered::Status(413, retry_after) if message_count(self.mark.at, &parcel) > 1 => {
+            RequestOutcome::Status(413, retry_after) if message_count(self.mark.at, &range) > 1 => {
                 // The endpoint has processed none of the messages, so they can be sent in smaller batches with new ids.
-                self.size_limit = message_count(self.mark.at, &parcel) / 2;
+                self.size_limit = message_count(self.mark.at, &range) / 2;
                 self.successes = 0;
                 self.last = LastTry { status: Some(413), error: Some(describe_status(413)) };
                 let until = retry_after.map(|wait| now + wait.min(RETRY_AFTER_MAX));
                 self.mark.next = None;
-                self.is_marked = false;
+                self.is_replicated = false;
                 self.stage = until.map_or(Stage::Idle, Stage::Waiting);
                 return Step::Rest(until);
             }
-            Answered::Status(410, _) => {
-                self.stage = Stage::Over;
+            RequestOutcome::Status(410, _) => {
+                self.stage = Stage::Ending;
                 return Step::Delete;
             }
-            Answered::Status(status, retry_after) => (Some(status), describe_status(status), retry_after),
-            Answered::Nothing(why) => (None, why, None),
+            RequestOutcome::Status(status, retry_after) => (Some(status), describe_status(status), retry_after),
+            RequestOutcome::Nothing(why) => (None, why, None),
         };
         self.last = LastTry { status, error: Some(error) };
         self.failures += 1;
         if self.mark.failing_since == 0 {
             self.mark.failing_since = wall.max(1);
-            self.is_marked = false;
+            self.is_replicated = false;
         } else if wall.saturating_sub(self.mark.failing_since) >= FAILING_MS_MAX {
-            self.stage = Stage::Over;
+            self.stage = Stage::Ending;
             return Step::Disable;
         }
-        let until = now + back_off(self.failures, chance).max(retry_after.unwrap_or_default().min(RETRY_AFTER_MAX));
+        let until = now + back_off(self.failures, random).max(retry_after.unwrap_or_default().min(RETRY_AFTER_MAX));
         self.stage = Stage::Waiting(until);
         Step::Rest(Some(until))
     }
 
     /// Schedules a retry at the given time, because the cluster did not delete or disable the webhook.
     pub fn goes_on(&mut self, until: Time) {
-        if self.stage == Stage::Over {
+        if self.stage == Stage::Ending {
             self.stage = Stage::Waiting(until);
         }
     }
 }
 
 /// The number of messages in a request that starts after `at`.
-fn message_count(at: Cursor, parcel: &Parcel) -> u64 {
-    if parcel.what == Contents::Messages { parcel.end.offset.saturating_sub(at.offset) } else { 0 }
+fn message_count(at: Cursor, range: &DeliveryRange) -> u64 {
+    if range.what == Contents::Messages { range.end.offset.saturating_sub(at.offset) } else { 0 }
 }
 
 /// The reason for a failure with this status.
@@ -317,8 +318,8 @@ pub(crate) fn describe_status(status: u16) -> String {
 }
 
 /// Returns the retry delay after this many consecutive failures.
-fn back_off(failures: u32, chance: u64) -> Duration {
-    let percent = 100 - BACK_OFF_CHANCE + chance % (2 * BACK_OFF_CHANCE + 1);
+fn back_off(failures: u32, random: u64) -> Duration {
+    let percent = 100 - JITTER_PERCENT + random % (2 * JITTER_PERCENT + 1);
     RETRY.delay(failures.saturating_sub(1)) * percent as u32 / 100
 }
 

@@ -17,7 +17,7 @@
 //! | `delivery`, `retry` | the state machine of one webhook: what to send next, when to send it, and when to retry |
 //!
 //! **Data flow.** The catalogue holds a `Hook`, on which all nodes agree: the URL, the signing keys and the start cursor. The
-//! channel's primary delivers, because it has the history. Its progress is a [`Mark`], which is stored with both logs of the
+//! channel's primary delivers, because it has the history. Its progress is a [`ConsumerOffset`], which is stored with both logs of the
 //! history. The primary records which messages it is about to send, and sends them once the replica has that record. If either
 //! node fails, the next primary resends exactly these messages with the same `webhook-id`, or continues after them.
 //!
@@ -33,8 +33,8 @@
 //! This module performs no I/O, reads no clock and generates no random numbers.
 
 mod address;
-mod agreed;
 mod body;
+mod catalogue;
 mod delivery;
 mod options;
 mod pause;
@@ -49,16 +49,16 @@ use std::fmt;
 use crate::base::cursor::{Cursor, LogId};
 
 pub use address::is_public;
-pub use agreed::Unchanged;
-pub(crate) use agreed::{HookChange, Hooks};
 pub(crate) use body::{put_closed, put_head, raw_body};
 pub use body::{put_gap, put_messages};
-pub use delivery::{Ahead, Answered, Delivery, LastTry, Step};
+pub use catalogue::Unchanged;
+pub(crate) use catalogue::{HookChange, Hooks};
+pub use delivery::{Ahead, Delivery, LastTry, RequestOutcome, Step};
 pub(crate) use delivery::{RETRY, RETRY_AFTER_MAX, describe_status};
 pub(crate) use options::{BasicAuth, BodyFormat, Headers, PushOptions, RequestOptions};
 pub(crate) use pause::Pause;
 pub(crate) use pusher_urls::pusher_urls;
-pub use request::{ANSWER_BYTES_MAX, CALL_TIMEOUT, CallId, Callable, UrlAnswer, UrlRequest};
+pub use request::{CALL_TIMEOUT, CallId, Callable, RESPONSE_BYTES_MAX, UrlRequest, UrlResponse};
 pub use retry::retry_after;
 pub use signing::{KEY_BYTES, Key, signature};
 pub use url::{URL_BYTES_MAX, Url};
@@ -116,7 +116,7 @@ pub(crate) struct Hook {
     pub(crate) start: Cursor,
     /// Incremented by every change.
     pub(crate) version: u64,
-    /// The version that last set `start`. A [`Mark`] with a different `turn` is stale.
+    /// The version that last set `start`. A [`ConsumerOffset`] with a different `turn` is stale.
     pub(crate) turn: u64,
     /// Whether delivery has stopped because every request has failed for a day.
     pub(crate) is_disabled: bool,
@@ -154,20 +154,20 @@ impl Hook {
 
 /// The delivery progress of a webhook. It is stored with the channel's history on both the primary and the replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Mark {
+pub struct ConsumerOffset {
     /// The webhook's `turn` when this offset was created.
     pub turn: u64,
     /// The receiver has acknowledged everything up to this cursor.
     pub at: Cursor,
     /// The request that is planned or in flight.
-    pub next: Option<Parcel>,
+    pub next: Option<DeliveryRange>,
     /// When the current series of failures began, in milliseconds since 1970, or 0 if the last request succeeded.
     pub failing_since: u64,
 }
 
 /// The range that one request covers: everything from the webhook's cursor up to `end`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Parcel {
+pub struct DeliveryRange {
     /// The cursor at the end of the range.
     pub end: Cursor,
     /// Whether the range holds messages or a gap.
@@ -183,16 +183,16 @@ pub enum Contents {
     Gap(Option<u64>),
 }
 
-impl Mark {
+impl ConsumerOffset {
     /// Returns the offset of a webhook that has not sent anything yet.
     pub(crate) fn initial(hook: &Hook) -> Self {
-        Mark { turn: hook.turn, at: hook.start, next: None, failing_since: 0 }
+        ConsumerOffset { turn: hook.turn, at: hook.start, next: None, failing_since: 0 }
     }
 
     /// Returns the `webhook-id` for a delivery range. It is the same for every attempt on every node, and differs for different contents.
-    pub fn name(&self, hook: HookId, parcel: &Parcel) -> String {
-        let kind = if parcel.what == Contents::Messages { "msg" } else { "gap" };
-        format!("{kind}_{hook}_{}_{}_{}", self.turn, self.at, parcel.end)
+    pub fn name(&self, hook: HookId, range: &DeliveryRange) -> String {
+        let kind = if range.what == Contents::Messages { "msg" } else { "gap" };
+        format!("{kind}_{hook}_{}_{}_{}", self.turn, self.at, range.end)
     }
 }
 

@@ -14,7 +14,7 @@ pub const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// The longest timeout of a request that delivers a task.
 pub(super) const TASK_TIMEOUT_MS_MAX: u64 = 15 * 60_000;
 /// The maximum number of bytes that are used from a response body.
-pub const ANSWER_BYTES_MAX: usize = 4 << 10;
+pub const RESPONSE_BYTES_MAX: usize = 4 << 10;
 
 /// The id of a request in flight, assigned by the shard that sends it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -76,22 +76,22 @@ pub struct UrlRequest {
     pub port: u16,
     /// The head, then the body.
     pub bytes: [Bytes; 2],
-    /// Whether to return the response body, up to [`ANSWER_BYTES_MAX`].
+    /// Whether to return the response body, up to [`RESPONSE_BYTES_MAX`].
     pub wants_body: bool,
 }
 
 /// A receiver's response.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct UrlAnswer {
+pub struct UrlResponse {
     /// The status.
     pub status: u16,
     /// The unparsed `Retry-After` header.
     pub retry_after: Option<String>,
-    /// The body, if it was requested. Otherwise [`UrlAnswer::DEAD`] if the response has that header.
+    /// The body, if it was requested. Otherwise [`UrlResponse::DEAD`] if the response has that header.
     pub body: Vec<u8>,
 }
 
-impl UrlAnswer {
+impl UrlResponse {
     /// The header with which an endpoint makes a task a dead letter.
     pub const DEAD: &'static [u8] = b"WRS-Dead: true";
 }
@@ -107,9 +107,9 @@ impl UrlRequest {
         UrlRequest::new(url, [head.into(), body.freeze()], false)
     }
 
-    /// Creates the request that verifies an endpoint. The endpoint agrees to receive requests by responding with `word`.
-    pub fn challenge(url: &Url, word: &str) -> Self {
-        let head = head("GET", &url.target_with("challenge", word), url) + "\r\n";
+    /// Creates the request that verifies an endpoint. The endpoint agrees to receive requests by responding with `challenge`.
+    pub fn challenge(url: &Url, challenge: &str) -> Self {
+        let head = head("GET", &url.target_with("challenge", challenge), url) + "\r\n";
         UrlRequest::new(url, [head.into(), Bytes::new()], true)
     }
 

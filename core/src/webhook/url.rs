@@ -169,8 +169,8 @@ mod tests {
             ("http://a/\r\nX: y", "percent"),
             ("http://ä/", "percent"),
         ] {
-            let said = Url::parse(text).unwrap_err();
-            assert!(said.contains(why), "{text}: {said}");
+            let error = Url::parse(text).unwrap_err();
+            assert!(error.contains(why), "{text}: {error}");
         }
         assert!(Url::parse(&format!("http://a/{}", "x".repeat(URL_BYTES_MAX))).unwrap_err().contains("longer"));
     }
@@ -180,8 +180,8 @@ mod tests {
         fn no_url_breaks_out_of_a_request(text in "(http://|https://)?\\PC{0,40}") {
             if let Ok(url) = Url::parse(&text) {
                 prop_assert!(url.target().starts_with('/') && url.port > 0);
-                let words = [url.target(), url.authority()].concat();
-                prop_assert!(words.bytes().all(|byte| byte.is_ascii_graphic()), "{}", words);
+                let parts = [url.target(), url.authority()].concat();
+                prop_assert!(parts.bytes().all(|byte| byte.is_ascii_graphic()), "{}", parts);
                 prop_assert_eq!(Url::parse(url.as_str()), Ok(url.clone()));
             }
         }

@@ -24,10 +24,10 @@ fn e1_entries_of_earlier_terms_are_not_committed_by_counting() {
     group.cut_both(1, 5);
     let _ = group.step(1, Input::Campaign);
     while group.status(1).role != Role::Leader {
-        let message = group.mail.pop_front().unwrap();
+        let message = group.outbox.pop_front().unwrap();
         let _ = group.deliver(message);
     }
-    group.mail.clear();
+    group.outbox.clear();
     let term = group.status(1).term;
     for peer in [2, 3, 4] {
         let ack = group.message(peer, 1, term, Body::Appended { index: 2 });
@@ -47,9 +47,9 @@ fn e2_a_rejoining_node_does_not_disrupt() {
     let mut group = Group::led(3);
     let term = group.status(1).term;
     group.isolate(3);
-    group.pass(ELECTION * 20);
+    group.advance(ELECTION * 20);
     group.heal();
-    group.pass(ELECTION * 5);
+    group.advance(ELECTION * 5);
     assert_eq!((group.leaders(), group.status(3).term), (vec![1], term));
 }
 
@@ -58,7 +58,7 @@ fn e2_a_rejoining_node_does_not_disrupt() {
 fn e2_a_leader_that_hears_no_one_steps_down() {
     let mut group = Group::led(3);
     group.cut.extend([(id(2), id(1)), (id(3), id(1))]);
-    group.pass(ELECTION * 10);
+    group.advance(ELECTION * 10);
     assert_ne!(group.status(1).role, Role::Leader);
     let leaders = group.leaders();
     assert!(leaders == [2] || leaders == [3], "{leaders:?}");
@@ -69,14 +69,14 @@ fn e2_a_leader_that_hears_no_one_steps_down() {
 fn e3_pre_vote_on_some_nodes_does_not_deadlock() {
     for without in 0..8u64 {
         let mut group = Group::with(3, |c| Config { pre_vote: without & (1 << (c.id.0 - 1)) == 0, ..c });
-        group.pass(ELECTION * 10);
+        group.advance(ELECTION * 10);
         let leader = group.leaders()[0];
         let outsider = leader % 3 + 1;
         group.isolate(outsider);
-        group.pass(ELECTION * 10);
+        group.advance(ELECTION * 10);
         group.restart_as(outsider, |c| Config { pre_vote: !c.pre_vote, ..c });
         group.heal();
-        group.pass(ELECTION * 20);
+        group.advance(ELECTION * 20);
         let leaders = group.leaders();
         assert_eq!(leaders.len(), 1, "without pre-vote: {without:03b}");
         let terms: Vec<Term> = (1..=3).map(|n| group.status(n).term).collect();
@@ -95,7 +95,7 @@ fn e4_pre_vote_split_heals() {
     group.add(config(1), boot(3, 1, &[1, 1, 1]));
     group.add(config(2), boot(3, 7, &[]));
     group.isolate(3);
-    group.pass(ELECTION * 10);
+    group.advance(ELECTION * 10);
     assert_eq!(group.leaders(), [1]);
     assert!(group.status(1).term > 7);
 }
@@ -111,7 +111,7 @@ fn e5_a_half_connected_leader_is_replaced() {
         // Reads and appends can refresh a lease, as heartbeats do.
         let _ = group.step(1, Input::Read { token: ReadToken(1) });
         let _ = group.propose(1, "stuck");
-        group.pass(ELECTION / 2);
+        group.advance(ELECTION / 2);
     }
     let leaders = group.leaders();
     assert_eq!(leaders.len(), 1);
@@ -129,16 +129,16 @@ fn e6_a_vote_is_durable_before_it_is_given() {
     let ask = |transfer| Body::Vote { last_index: 9, last_term: 1, transfer, committed: EntryId::default() };
     let vote = group.message(1, 2, 2, ask(false));
     group.deliver(vote).unwrap();
-    assert!(group.mail.is_empty());
+    assert!(group.outbox.is_empty());
     let record = group.node(2).disk.queue.back().cloned().unwrap();
     assert_eq!(record.hard, Some(HardState { term: 2, vote: Some(id(1)), commit: 1 }));
     assert!(record.sync);
     group.sync(2);
-    assert_eq!(group.mail.pop_front().unwrap().body, Body::VoteReply { granted: true });
+    assert_eq!(group.outbox.pop_front().unwrap().body, Body::VoteReply { granted: true });
     group.restart(2);
     let other = group.message(3, 2, 2, ask(false));
     group.deliver(other).unwrap();
-    assert_eq!(group.mail.pop_front().unwrap().body, Body::VoteReply { granted: false }, "one vote in a term");
+    assert_eq!(group.outbox.pop_front().unwrap().body, Body::VoteReply { granted: false }, "one vote in a term");
 }
 
 /// A candidate's own vote counts only once it is durable.
@@ -165,9 +165,10 @@ fn e6_a_candidate_requests_votes_once_its_own_is_durable() {
     group.deliver(append).unwrap();
     let _ = group.step(1, Input::Campaign);
     assert_eq!(group.status(1).role, Role::Candidate);
-    assert!(group.mail.is_empty(), "neither the entry nor the vote is durable");
+    assert!(group.outbox.is_empty(), "neither the entry nor the vote is durable");
     group.sync(1);
-    let asked = group.mail.iter().filter(|m| matches!(m.body, Body::Vote { last_index: 2, last_term: 2, .. })).count();
+    let asked =
+        group.outbox.iter().filter(|m| matches!(m.body, Body::Vote { last_index: 2, last_term: 2, .. })).count();
     assert_eq!(asked, 2);
 }
 
@@ -180,7 +181,7 @@ fn e6_a_vote_survives_stepping_down_in_its_term() {
     let heartbeat = group.message(2, 1, term, Body::Heartbeat { commit: 0, round: 1 });
     group.deliver(heartbeat).unwrap();
     assert_eq!((group.status(1).role, group.status(1).vote), (Role::Follower, Some(id(1))));
-    group.mail.clear();
+    group.outbox.clear();
     let _ = group.step(1, Input::ForgetLeader);
     let vote = group.message(
         3,
@@ -189,7 +190,7 @@ fn e6_a_vote_survives_stepping_down_in_its_term() {
         Body::Vote { last_index: 9, last_term: 1, transfer: true, committed: EntryId::default() },
     );
     group.deliver(vote).unwrap();
-    assert_eq!(group.mail.pop_front().unwrap().body, Body::VoteReply { granted: false });
+    assert_eq!(group.outbox.pop_front().unwrap().body, Body::VoteReply { granted: false });
 }
 
 /// A leader ignores late vote responses and requests to campaign.
@@ -249,7 +250,7 @@ fn the_newest_log_wins() {
     group.add(config(2), boot(3, 2, &[2]));
     group.add(config(3), boot(3, 2, &[]));
     group.isolate(3);
-    group.pass(ELECTION * 10);
+    group.advance(ELECTION * 10);
     assert_eq!(group.leaders(), [2]);
     assert_eq!(group.terms(1), group.terms(2));
 }
@@ -259,9 +260,9 @@ fn the_newest_log_wins() {
 fn the_same_inputs_produce_the_same_actions() {
     let run = || {
         let mut group = Group::new(5);
-        group.pass(ELECTION * 5);
+        group.advance(ELECTION * 5);
         group.isolate(group.leaders()[0]);
-        group.pass(ELECTION * 5);
+        group.advance(ELECTION * 5);
         (1..=5)
             .map(|n| (group.status(n), group.node(n).disk.boot.clone(), group.node(n).events.clone()))
             .collect::<Vec<_>>()

@@ -26,13 +26,13 @@ fn m1_no_change_before_an_entry_of_the_leaders_term_is_committed() {
     }
     let _ = group.step(2, Input::Campaign);
     while group.status(2).role != Role::Leader {
-        let message = group.mail.pop_front().unwrap();
+        let message = group.outbox.pop_front().unwrap();
         let _ = group.deliver(message);
     }
-    group.mail.clear();
+    group.outbox.clear();
     assert_eq!(group.change(2, ChangeKind::Remove, 1), refused(ConfRefusal::Pending { until: 3 }));
     assert!(!group.status(2).conf_settled);
-    group.pass(HEARTBEAT * 3);
+    group.advance(HEARTBEAT * 3);
     group.change(2, ChangeKind::Remove, 1).unwrap();
     group.settle();
     assert_eq!(group.status(3).conf.voters, ids([2, 3]));
@@ -73,7 +73,7 @@ fn m2_a_restarted_node_does_not_campaign_under_a_configuration_two_changes_old()
     assert!(group.status(2).commit >= first, "the commit index is durable with the entries that it came with");
     assert_eq!(group.step(2, Input::Campaign), Err(Ignored::NotNow));
     group.propose(1, "y").unwrap();
-    group.pass(ELECTION * 10);
+    group.advance(ELECTION * 10);
     assert_eq!(group.leaders(), [1]);
 }
 
@@ -103,10 +103,10 @@ fn m3_auto_leave_survives_a_change_of_leader() {
     group.node(1).auto_apply = false;
     group.step(1, change).unwrap();
     group.settle();
-    group.pass(HEARTBEAT * 2);
+    group.advance(HEARTBEAT * 2);
     assert!(group.status(2).conf.is_joint() && !group.status(1).conf.is_joint());
     group.isolate(1);
-    group.pass(ELECTION * 10);
+    group.advance(ELECTION * 10);
     let leaders: Vec<u64> = group.leaders().into_iter().filter(|leader| *leader != 1).collect();
     assert_eq!(leaders.len(), 1);
     assert!((2..=3).all(|n| group.status(n).conf.voters == ids([2, 3]) && !group.status(n).conf.is_joint()));
@@ -123,7 +123,7 @@ fn m3_a_duplicate_leave_is_ignored() {
         group.step(1, joint(&[], Transition::Auto)).unwrap();
     }
     group.settle();
-    group.pass(HEARTBEAT * 2);
+    group.advance(HEARTBEAT * 2);
     for number in 1..=3 {
         assert_eq!(group.node(number).raft.fatal(), None);
         assert_eq!(group.status(number).conf.learners, ids([4]));
@@ -139,12 +139,12 @@ fn m4_a_learner_votes_when_asked() {
     let mut group = Group::led(2);
     group.join(3);
     group.change(1, ChangeKind::AddLearner, 3).unwrap();
-    group.pass(HEARTBEAT * 3);
+    group.advance(HEARTBEAT * 3);
     assert_eq!(group.status(3).conf.learners, ids([3]));
     let vote = Body::Vote { last_index: 99, last_term: 9, transfer: true, committed: EntryId::default() };
     let vote = group.message(2, 3, 9, vote);
     group.deliver(vote).unwrap();
-    assert_eq!(group.mail.pop_front().unwrap().body, Body::VoteReply { granted: true });
+    assert_eq!(group.outbox.pop_front().unwrap().body, Body::VoteReply { granted: true });
 }
 
 /// A learner never campaigns: not on a timeout, on `Input::Campaign` or on `TimeoutNow`.
@@ -153,13 +153,13 @@ fn m4_a_learner_never_campaigns() {
     let mut group = Group::led(2);
     group.join(3);
     group.change(1, ChangeKind::AddLearner, 3).unwrap();
-    group.pass(HEARTBEAT * 3);
+    group.advance(HEARTBEAT * 3);
     assert_eq!(group.step(3, Input::Campaign), Err(Ignored::NotNow));
     let now = group.message(1, 3, group.status(3).term, Body::TimeoutNow);
     assert_eq!(group.deliver(now), Err(Ignored::NotNow));
     assert_eq!(group.step(1, Input::TransferLeader { to: id(3) }), Err(Ignored::NotNow));
     group.isolate(3);
-    group.pass(ELECTION * 10);
+    group.advance(ELECTION * 10);
     assert_eq!((group.status(3).role, group.node(3).raft.deadline()), (Role::Follower, None));
 }
 
@@ -193,8 +193,8 @@ fn m5_a_snapshot_drops_later_configurations() {
     assert_eq!((group.status(1).last_index, group.status(1).applied), (9, 9));
     assert_eq!(group.status(1).conf, Conf::of_voters(ids(1..=3)));
     assert_eq!(group.node(1).raft.snapshot_meta(9).unwrap().conf, Conf::of_voters(ids(1..=3)));
-    let told = Action::Dropped { ticket: Ticket(0), reason: DropReason::Unknown };
-    assert!(group.node(1).events.contains(&told));
+    let dropped = Action::Dropped { ticket: Ticket(0), reason: DropReason::Unknown };
+    assert!(group.node(1).events.contains(&dropped));
 }
 
 /// A node that was once the only voter, lost its disk and was added again rejects a snapshot from that time. With that
@@ -208,7 +208,7 @@ fn r5_a_rejoining_node_rejects_snapshots_from_its_earlier_membership() {
     let old = Message { session, ..group.message(1, 4, 2, Body::Snapshot { meta }) };
     assert_eq!(group.step(4, Input::Receive(old)), Err(Ignored::OtherSession));
     group.isolate(4);
-    group.pass(ELECTION * 10);
+    group.advance(ELECTION * 10);
     assert_eq!((group.leaders(), group.status(4).last_index), (vec![1], 0));
 }
 
@@ -222,7 +222,7 @@ fn a_restarted_node_campaigns_when_its_changes_are_in_force() {
     let boot = Boot { applied, ..group.node(1).disk.boot.clone() };
     group.add(config(1), boot);
     assert_eq!(group.status(1).conf.learners, ids([2]));
-    group.pass(ELECTION * 5);
+    group.advance(ELECTION * 5);
     assert_eq!(group.leaders(), [1]);
 }
 
@@ -246,7 +246,7 @@ fn m6_the_leader_of_two_can_remove_itself() {
     group.settle();
     assert_eq!((group.status(1).role, group.status(1).leader), (Role::Follower, None));
     assert_eq!(group.node(1).raft.deadline(), None, "it never campaigns again");
-    group.pass(ELECTION * 10);
+    group.advance(ELECTION * 10);
     assert_eq!((group.leaders(), group.status(2).conf.voters.clone()), (vec![2], ids([2])));
     group.propose(2, "x").unwrap();
     group.settle();
@@ -263,13 +263,13 @@ fn m6_a_removed_node_does_not_lock_the_group() {
     group.propose(1, "tail").unwrap();
     let change = group.take(|m| matches!(&m.body, Body::Append { entries, .. } if entries.len() == 1)).unwrap();
     group.deliver(change).unwrap();
-    let answer = group.take(|m| m.to == id(1) && matches!(m.body, Body::Appended { .. })).unwrap();
-    group.mail.clear();
-    group.deliver(answer).unwrap();
-    group.mail.clear();
+    let response = group.take(|m| m.to == id(1) && matches!(m.body, Body::Appended { .. })).unwrap();
+    group.outbox.clear();
+    group.deliver(response).unwrap();
+    group.outbox.clear();
     assert!(group.status(1).last_index > group.status(2).last_index);
     assert_eq!((group.status(1).conf.voters.clone(), group.status(2).conf.voters.len()), (ids([2]), 2));
-    group.pass(ELECTION * 10);
+    group.advance(ELECTION * 10);
     assert_eq!((group.leaders(), group.status(2).conf.voters.clone()), (vec![2], ids([2])));
 }
 
@@ -289,8 +289,8 @@ fn m6_a_candidate_that_learns_of_its_removal_does_not_lead() {
     let _ = group.step(3, Input::Campaign);
     let term = group.status(3).term;
     assert_eq!(group.status(3).role, Role::Candidate);
-    let told = group.message(1, 3, 0, Body::Committed { index: 3, term: 2 });
-    group.step(3, Input::Receive(told)).unwrap();
+    let commit_notice = group.message(1, 3, 0, Body::Committed { index: 3, term: 2 });
+    group.step(3, Input::Receive(commit_notice)).unwrap();
     assert_eq!((group.status(3).role, group.status(3).conf.voters.clone()), (Role::Follower, ids([1, 2])));
     for peer in [1, 2] {
         let grant = group.message(peer, 3, term, Body::VoteReply { granted: true });
@@ -323,29 +323,29 @@ fn m4_a_learner_learns_of_its_promotion_from_a_vote_request() {
     let mut group = Group::led(2);
     group.join(3);
     group.change(1, ChangeKind::AddLearner, 3).unwrap();
-    group.pass(HEARTBEAT * 3);
+    group.advance(HEARTBEAT * 3);
     group.change(1, ChangeKind::AddVoter, 3).unwrap();
     group.propose(1, "tail").unwrap();
     let change = group.status(1).last_index - 1;
     let appends: Vec<Message> = std::iter::from_fn(|| group.take(|m| m.to == id(3))).collect();
     let to_2 = group.take(|m| m.to == id(2)).unwrap();
-    group.mail.clear();
+    group.outbox.clear();
     for append in appends.into_iter().chain([to_2]) {
         group.deliver(append).unwrap();
     }
-    let answer = group.take(|m| m.from == id(2)).unwrap();
-    group.mail.clear();
-    group.deliver(answer).unwrap();
+    let response = group.take(|m| m.from == id(2)).unwrap();
+    group.outbox.clear();
+    group.deliver(response).unwrap();
     assert_eq!(group.status(1).commit, change);
-    group.mail.clear();
+    group.outbox.clear();
     let beat = group.message(1, 2, group.status(1).term, Body::Heartbeat { commit: change, round: 9 });
     group.deliver(beat).unwrap();
-    group.mail.clear();
+    group.outbox.clear();
     let (knows, promoted) = (group.status(2), group.status(3));
     assert_eq!((knows.last_index, knows.commit, knows.conf.voters), (change, change, ids([1, 2, 3])));
     assert_eq!((promoted.last_index, promoted.commit, promoted.conf.learners), (change + 1, change - 1, ids([3])));
     group.isolate(1);
-    group.pass(ELECTION * 10);
+    group.advance(ELECTION * 10);
     assert_eq!(group.status(3).role, Role::Leader);
 }
 
@@ -368,7 +368,7 @@ fn m6_a_demoted_leader_steps_down() {
     let mut group = Group::led(3);
     group.step(1, joint(&[(ChangeKind::AddLearner, 1)], Transition::JointImplicit)).unwrap();
     group.settle();
-    group.pass(ELECTION * 5);
+    group.advance(ELECTION * 5);
     let leader = group.leaders();
     assert!(leader == [2] || leader == [3]);
     assert_eq!(group.status(1).conf.learners, ids([1]));
@@ -385,18 +385,18 @@ fn m7_keeps_quorum_detects_a_change_that_loses_the_quorum() {
     assert!(!group.node(1).raft.keeps_quorum(&add(2)), "node 2 is unreachable");
     group.join(2);
     group.change(1, ChangeKind::AddLearner, 2).unwrap();
-    group.pass(ELECTION * 2);
+    group.advance(ELECTION * 2);
     assert!(group.node(1).raft.keeps_quorum(&add(2)));
     group.change(1, ChangeKind::AddVoter, 2).unwrap();
     group.settle();
     group.join(3);
     group.change(1, ChangeKind::AddLearner, 3).unwrap();
-    group.pass(ELECTION * 2);
+    group.advance(ELECTION * 2);
     group.change(1, ChangeKind::AddVoter, 3).unwrap();
     group.settle();
     group.isolate(3);
-    group.pass(ELECTION);
-    group.pass(HEARTBEAT * 5);
+    group.advance(ELECTION);
+    group.advance(HEARTBEAT * 5);
     let remove = ConfChange::single(ChangeKind::Remove, id(2));
     assert!(!group.node(1).raft.keeps_quorum(&remove), "1 and 3 cannot form a quorum while 3 is down");
 }
@@ -410,7 +410,7 @@ fn m8_a_lost_quorum_is_recovered_by_hand() {
     let boot = group.node(2).disk.boot.clone().force_voters(ids([2]));
     group.nodes.clear();
     group.add(Config { cluster: ClusterId(2), ..config(2) }, boot);
-    group.pass(ELECTION * 5);
+    group.advance(ELECTION * 5);
     group.propose(2, "b").unwrap();
     assert_eq!(group.payloads(2), ["a", "b"]);
     let old = Message { cluster: ClusterId(1), ..group.message(1, 2, 9, Body::Heartbeat { commit: 0, round: 1 }) };
@@ -430,11 +430,11 @@ fn a_node_joins_catches_up_and_is_promoted() {
     group.step(1, Input::SnapshotTaken { meta }).unwrap();
     group.join(4);
     group.change(1, ChangeKind::AddLearner, 4).unwrap();
-    group.pass(HEARTBEAT * 5);
+    group.advance(HEARTBEAT * 5);
     assert_eq!(group.status(4).commit, group.status(1).commit);
     assert!(group.status(4).snapshot > applied, "a node rejects a snapshot from before it was added");
     group.change(1, ChangeKind::AddVoter, 4).unwrap();
-    group.pass(HEARTBEAT * 5);
+    group.advance(HEARTBEAT * 5);
     assert_eq!(group.status(4).conf.voters, ids(1..=4));
     group.isolate(1);
     group.isolate(2);

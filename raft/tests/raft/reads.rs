@@ -14,12 +14,12 @@ fn read(token: u64) -> Input {
 
 /// The completed reads of a node, with their index or `None` if they failed.
 fn reads(group: &mut Group, number: u64) -> Vec<(u64, Option<Index>)> {
-    let told = group.node(number).events.iter().filter_map(|action| match action {
+    let outcomes = group.node(number).events.iter().filter_map(|action| match action {
         Action::ReadReady { token, index } => Some((token.0, Some(*index))),
         Action::ReadFailed { token, .. } => Some((token.0, None)),
         _ => None,
     });
-    told.collect()
+    outcomes.collect()
 }
 
 /// A leader that has committed nothing in its term cannot know what was committed before it.
@@ -28,7 +28,7 @@ fn l1_a_read_waits_for_the_first_commit_of_the_term() {
     let mut group = Group::new(3);
     let _ = group.step(1, Input::Campaign);
     while group.status(1).role != Role::Leader {
-        let message = group.mail.pop_front().unwrap();
+        let message = group.outbox.pop_front().unwrap();
         let _ = group.deliver(message);
     }
     group.step(1, read(1)).unwrap();
@@ -60,13 +60,13 @@ fn l1_a_single_node_leader_waits_too() {
 #[test]
 fn l2_a_late_heartbeat_response_confirms_no_later_read() {
     let mut group = Group::led(3);
-    group.pass(HEARTBEAT);
+    group.advance(HEARTBEAT);
     group.step(1, read(7)).unwrap();
-    let beats: Vec<Message> = group.mail.drain(..).filter(|m| matches!(m.body, Body::Heartbeat { .. })).collect();
+    let beats: Vec<Message> = group.outbox.drain(..).filter(|m| matches!(m.body, Body::Heartbeat { .. })).collect();
     let mut echoes = Vec::new();
     for beat in beats {
         group.deliver(beat).unwrap();
-        echoes.extend(group.mail.drain(..));
+        echoes.extend(group.outbox.drain(..));
     }
     assert_eq!(echoes.len(), 2);
     group.deliver(echoes[0].clone()).unwrap();
@@ -80,7 +80,7 @@ fn l2_a_late_heartbeat_response_confirms_no_later_read() {
         group.deliver(echo).unwrap();
     }
     assert_eq!(reads(&mut group, 1).len(), 1, "no quorum was asked since the second read");
-    group.pass(HEARTBEAT);
+    group.advance(HEARTBEAT);
     assert_eq!(reads(&mut group, 1).len(), 2);
 }
 
@@ -93,7 +93,7 @@ fn reads_share_a_round_and_followers_forward_them() {
         group.node(1).raft.step(now, read(token)).unwrap();
     }
     group.flush(1);
-    assert_eq!(group.mail.len(), 2);
+    assert_eq!(group.outbox.len(), 2);
     group.step(2, read(500)).unwrap();
     group.settle();
     assert_eq!(reads(&mut group, 1).len(), 100);
@@ -113,7 +113,7 @@ fn l2_a_read_response_from_before_a_restart_is_ignored() {
     group.step(2, read(2)).unwrap();
     let before = asked(&mut group);
     group.restart_as(2, |c| Config { seed: c.seed + 100, ..c });
-    group.pass(HEARTBEAT * 2);
+    group.advance(HEARTBEAT * 2);
     group.step(2, read(3)).unwrap();
     let after = asked(&mut group);
     assert_ne!(before, after);
@@ -130,7 +130,7 @@ fn reads_that_cannot_be_served_fail() {
     group.isolate(1);
     group.step(1, read(1)).unwrap();
     group.step(2, read(2)).unwrap();
-    group.pass(ELECTION * 3);
+    group.advance(ELECTION * 3);
     assert_eq!(reads(&mut group, 1), [(1, None)]);
     assert_eq!(reads(&mut group, 2), [(2, None)]);
     let mut lonely = Group::new(3);
@@ -162,29 +162,29 @@ fn a_deposed_leader_confirms_no_read() {
     let mut group = Group::with(3, |c| Config { check_quorum: c.id != id(1), ..c });
     group.lead(1);
     group.isolate(1);
-    group.pass(ELECTION * 5);
+    group.advance(ELECTION * 5);
     let leader = group.leaders().into_iter().find(|leader| *leader != 1).unwrap();
     group.propose(leader, "new").unwrap();
     group.settle();
     assert_eq!(group.status(1).role, Role::Leader);
     group.step(1, read(1)).unwrap();
-    group.pass(ELECTION);
+    group.advance(ELECTION);
     assert_eq!(reads(&mut group, 1), []);
     group.heal();
-    group.pass(ELECTION);
+    group.advance(ELECTION);
     assert_eq!(reads(&mut group, 1), [(1, None)]);
 }
 
 fn leased() -> Group {
     let mut group = Group::with(3, |c| Config { reads: ReadMode::Lease { drift_ppm_max: 500 }, ..c });
-    group.pass(ELECTION * 5);
+    group.advance(ELECTION * 5);
     let leader = group.leaders()[0];
     if leader != 1 {
         group.step(leader, Input::TransferLeader { to: id(1) }).unwrap();
-        group.pass(ELECTION);
+        group.advance(ELECTION);
     }
     assert_eq!(group.leaders(), [1]);
-    group.pass(ELECTION);
+    group.advance(ELECTION);
     group
 }
 
@@ -194,12 +194,12 @@ fn l3_a_lease_ends_before_another_leader_can_be_elected() {
     let mut group = leased();
     group.step(1, read(1)).unwrap();
     assert_eq!(reads(&mut group, 1).len(), 1, "served without a round");
-    group.mail.clear();
+    group.outbox.clear();
     group.isolate(1);
     let (mut served, begin) = (1, group.now);
     let mut token = 2;
     while !group.leaders().iter().any(|leader| *leader != 1) {
-        group.pass(Duration::from_millis(5));
+        group.advance(Duration::from_millis(5));
         let elected = group.leaders().iter().any(|leader| *leader != 1);
         let _ = group.step(1, read(token));
         token += 1;
@@ -236,7 +236,7 @@ fn l3_a_transfer_revokes_the_lease() {
     assert_eq!(reads(&mut group, 1).len(), 0);
     group.settle();
     group.heal();
-    group.pass(HEARTBEAT * 12);
+    group.advance(HEARTBEAT * 12);
     assert_eq!(group.leaders(), [1], "the offer was lost");
     let before = reads(&mut group, 1).len();
     group.step(1, read(2)).unwrap();
@@ -275,9 +275,9 @@ fn l4_the_target_is_caught_up_first() {
     }
     group.settle();
     group.step(1, Input::TransferLeader { to: id(3) }).unwrap();
-    assert!(!group.mail.iter().any(|message| message.body == Body::TimeoutNow));
+    assert!(!group.outbox.iter().any(|message| message.body == Body::TimeoutNow));
     group.heal();
-    group.pass(HEARTBEAT * 2);
+    group.advance(HEARTBEAT * 2);
     assert_eq!(group.leaders(), [3]);
     assert_eq!(group.payloads(3).len(), 5);
 }
@@ -288,7 +288,7 @@ fn l4_a_transfer_times_out() {
     let mut group = Group::led(3);
     group.isolate(3);
     group.step(1, Input::TransferLeader { to: id(3) }).unwrap();
-    group.pass(ELECTION + HEARTBEAT);
+    group.advance(ELECTION + HEARTBEAT);
     assert_eq!(group.status(1).transferring_to, None);
     group.propose(1, "x").unwrap();
     group.settle();
@@ -308,7 +308,7 @@ fn s1_a_snapshot_over_a_conflicting_tail_discards_the_log() {
     group.deliver(snapshot).unwrap();
     let status = group.status(3);
     assert_eq!((status.first_index, status.last_index, status.commit, status.applied), (6, 5, 5, 5));
-    assert_eq!(group.mail.pop_front().unwrap().body, Body::Appended { index: 5 });
+    assert_eq!(group.outbox.pop_front().unwrap().body, Body::Appended { index: 5 });
 }
 
 /// A snapshot that matches the log keeps the entries after it.
@@ -337,7 +337,7 @@ fn s2_a_snapshot_at_the_last_index_resumes_replication() {
     group.step(1, Input::SnapshotTaken { meta }).unwrap();
     assert_eq!(group.status(1).first_index, applied + 1);
     group.heal();
-    group.pass(HEARTBEAT * 3);
+    group.advance(HEARTBEAT * 3);
     let peer = group.status(1).progress.get(id(3)).unwrap().clone();
     assert_eq!((peer.state, peer.matched), (ProgressState::Replicate, applied));
     group.propose(1, "y").unwrap();
@@ -373,14 +373,14 @@ fn s3_a_snapshot_does_not_race_with_an_apply_in_progress() {
     group.node(3).auto_apply = false;
     group.propose(1, "x").unwrap();
     group.settle();
-    group.pass(HEARTBEAT);
+    group.advance(HEARTBEAT);
     group.node(3).auto_sync = false;
     let (term, handed) = (group.status(3).term, group.status(3).applying);
     let meta = Box::new(SnapshotMeta { index: 20, term, conf: Conf::of_voters(ids(1..=3)) });
     let snapshot = group.message(1, 3, term, Body::Snapshot { meta });
-    group.mail.clear();
+    group.outbox.clear();
     group.deliver(snapshot).unwrap();
-    assert!(group.mail.is_empty(), "not durable yet");
+    assert!(group.outbox.is_empty(), "not durable yet");
     assert_eq!(group.step(3, Input::Campaign), Err(Ignored::NotNow));
     group.step(3, Input::Applied { index: handed }).unwrap();
     assert_eq!(group.status(3).applied, handed);
@@ -403,14 +403,14 @@ fn a_failed_snapshot_is_tried_again() {
     group.step(1, Input::SnapshotTaken { meta }).unwrap();
     group.heal();
     group.node(1).snapshots_arrive = false;
-    group.pass(HEARTBEAT * 10);
+    group.advance(HEARTBEAT * 10);
     let offers = |group: &mut Group| {
         group.node(1).events.iter().filter(|action| matches!(action, Action::SendSnapshot { .. })).count()
     };
     let failed = offers(&mut group);
     assert!((3..=10).contains(&failed), "{failed} offers in ten heartbeats");
     group.node(1).snapshots_arrive = true;
-    group.pass(HEARTBEAT * 3);
+    group.advance(HEARTBEAT * 3);
     assert_eq!(offers(&mut group), failed + 1);
     assert_eq!(group.status(3).commit, group.status(1).commit);
 }
@@ -433,15 +433,15 @@ fn l3_a_leader_reports_when_its_lease_expires() {
     let mut group = leased();
     let timeout = group.node(1).raft.config().election_timeout;
     let at = group.now;
-    group.pass(Duration::from_millis(350));
+    group.advance(Duration::from_millis(350));
     let until = group.node(1).raft.lease_until().unwrap();
     assert!(until > at && until <= group.now + timeout.mul_f64(0.999));
     assert_eq!(group.node(2).raft.lease_until(), None, "the node is not the leader");
     group.isolate(1);
-    group.pass(Duration::from_millis(300));
+    group.advance(Duration::from_millis(300));
     assert_eq!(group.node(1).raft.lease_until(), Some(until), "no follower responds any more");
     group.heal();
-    group.pass(Duration::from_millis(300));
+    group.advance(Duration::from_millis(300));
     group.step(1, Input::TransferLeader { to: id(2) }).unwrap();
     assert_eq!(group.node(1).raft.lease_until(), None, "a leadership transfer is in progress");
 

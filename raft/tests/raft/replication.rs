@@ -32,7 +32,7 @@ fn r1_a_repeated_append_does_not_truncate() {
         group.deliver(message).unwrap();
     }
     assert_eq!(group.status(1).last_index, 5);
-    let acks: Vec<Body> = group.mail.iter().map(|message| message.body.clone()).collect();
+    let acks: Vec<Body> = group.outbox.iter().map(|message| message.body.clone()).collect();
     assert_eq!(acks, [5, 2, 2].map(|index| Body::Appended { index }), "each response covers only its own append");
 }
 
@@ -49,7 +49,7 @@ fn r2_an_append_below_the_snapshot_is_no_conflict() {
     assert_eq!(group.status(2).first_index, 8);
     let old = group.message(1, 2, group.status(1).term, append(2, 2, 7, &[2, 2]));
     group.deliver(old).unwrap();
-    assert_eq!(group.mail.pop_front().unwrap().body, Body::Appended { index: 7 });
+    assert_eq!(group.outbox.pop_front().unwrap().body, Body::Appended { index: 7 });
     assert_eq!(group.status(2).last_index, 7);
 }
 
@@ -65,7 +65,7 @@ fn r2_a_heartbeat_commits_no_more_than_matches() {
     let matched = group.status(1).progress.get(id(3)).unwrap().matched;
     assert!(group.status(1).commit > matched);
     group.lost.clear();
-    group.pass(HEARTBEAT * 3);
+    group.advance(HEARTBEAT * 3);
     let beats: Vec<&Message> =
         group.lost.iter().filter(|m| m.to == id(3) && matches!(m.body, Body::Heartbeat { .. })).collect();
     assert!(!beats.is_empty());
@@ -102,7 +102,7 @@ fn r4_a_response_from_an_earlier_membership_is_ignored() {
     assert_eq!(group.step(1, Input::Receive(late)), Err(Ignored::OtherSession));
     assert_eq!(group.status(1).progress.get(id(3)).unwrap().matched, 0);
     group.heal();
-    group.pass(ELECTION);
+    group.advance(ELECTION);
     assert_eq!(group.status(3).last_index, group.status(1).last_index);
     // The new member also ignores a late heartbeat that was meant for the old one, instead of stopping.
     let commit = index;
@@ -113,18 +113,18 @@ fn r4_a_response_from_an_earlier_membership_is_ignored() {
 /// A node that restarts with its old id and an empty disk is ignored, and no node stops because of it.
 #[test]
 fn r5_a_node_with_a_wiped_disk_is_refused() {
-    let told = |c: Config| Config { incarnation: Incarnation(c.id.0 * 10), ..c };
-    let mut group = Group::with(3, told);
+    let with_incarnation = |c: Config| Config { incarnation: Incarnation(c.id.0 * 10), ..c };
+    let mut group = Group::with(3, with_incarnation);
     // Let node 3 lead before node 1, so that every node has seen its incarnation.
     group.lead(3);
-    group.pass(ELECTION);
+    group.advance(ELECTION);
     group.step(3, Input::TransferLeader { to: id(1) }).unwrap();
     group.settle();
     group.propose(1, "a").unwrap();
     group.settle();
-    group.pass(ELECTION);
+    group.advance(ELECTION);
     group.add(Config { incarnation: Incarnation(31), ..config(3) }, Boot::empty());
-    group.pass(ELECTION * 5);
+    group.advance(ELECTION * 5);
     assert_eq!((group.leaders(), group.status(3).last_index), (vec![1], 0));
     assert!(!group.status(1).progress.get(id(3)).unwrap().recent_active);
     let term = group.status(2).term;
@@ -134,7 +134,7 @@ fn r5_a_node_with_a_wiped_disk_is_refused() {
     group.change(1, ChangeKind::Remove, 3).unwrap();
     group.settle();
     group.change(1, ChangeKind::AddLearner, 3).unwrap();
-    group.pass(ELECTION);
+    group.advance(ELECTION);
     let session = group.status(1).progress.get(id(3)).unwrap().session;
     assert!(group.status(3).snapshot >= session, "its snapshot is from its current membership");
     assert_eq!(group.status(3).commit, group.status(1).commit);
@@ -144,8 +144,8 @@ fn r5_a_node_with_a_wiped_disk_is_refused() {
 /// Returns the last acknowledgement of its old incarnation, undelivered.
 fn replaced(group: &mut Group, named: Incarnation) -> Message {
     group.propose(1, "a").unwrap();
-    let late = group.mail.iter().position(|m| m.to == id(3)).unwrap();
-    let append = group.mail.remove(late).unwrap();
+    let late = group.outbox.iter().position(|m| m.to == id(3)).unwrap();
+    let append = group.outbox.remove(late).unwrap();
     group.deliver(append).unwrap();
     let late = group.take(|m| m.from == id(3) && matches!(m.body, Body::Appended { .. })).unwrap();
     group.settle();
@@ -185,7 +185,7 @@ fn r4_memberships_survive_a_snapshot_and_a_restart() {
             assert!(group.step(1, Input::Receive(late)).is_err());
         }
         group.heal();
-        group.pass(ELECTION);
+        group.advance(ELECTION);
         let progress = group.status(1).progress.get(id(3)).unwrap().clone();
         assert!(progress.recent_active && progress.matched == group.status(1).last_index, "{named:?}: {progress}");
     }
@@ -210,12 +210,12 @@ fn r5_a_recorded_incarnation_survives_a_restart() {
     group.restart(1);
     group.isolate(2);
     group.add(Config { incarnation: Incarnation(31), ..config(3) }, Boot::empty());
-    group.pass(ELECTION * 10);
+    group.advance(ELECTION * 10);
     assert!(group.leaders().is_empty(), "the wrong incarnation does not count towards a quorum");
     let term = group.status(1).term;
     for body in [Body::VoteReply { granted: true }, Body::PreVoteReply { granted: true }, Body::Appended { index: 5 }] {
-        let word = Message { incarnation: Incarnation(31), ..group.message(3, 1, term, body) };
-        assert_eq!(group.step(1, Input::Receive(word)), Err(Ignored::OtherIncarnation));
+        let response = Message { incarnation: Incarnation(31), ..group.message(3, 1, term, body) };
+        assert_eq!(group.step(1, Input::Receive(response)), Err(Ignored::OtherIncarnation));
     }
     let body = Body::Vote { last_index: 99, last_term: term, transfer: false, committed: EntryId::default() };
     let ask = Message { incarnation: Incarnation(31), ..group.message(3, 1, term + 1, body) };
@@ -235,7 +235,7 @@ fn r5_a_later_membership_is_accepted() {
     group.isolate(2);
     replaced(&mut group, Incarnation(31));
     group.cut.retain(|(from, to)| *from == id(2) || *to == id(2));
-    group.pass(ELECTION);
+    group.advance(ELECTION);
     group.change(1, ChangeKind::AddVoter, 3).unwrap();
     group.settle();
     assert_eq!(group.status(2).conf.stay(id(3)).unwrap().incarnation, Incarnation(30));
@@ -277,7 +277,7 @@ fn r6_many_conflicts_are_found_in_few_steps() {
     let mut refusals = 0;
     group.now = group.now + HEARTBEAT;
     group.step(1, Input::Timeout).unwrap();
-    while let Some(message) = group.mail.pop_front() {
+    while let Some(message) = group.outbox.pop_front() {
         refusals += u32::from(matches!(message.body, Body::Rejected { .. }));
         let _ = group.deliver(message);
     }
@@ -303,7 +303,7 @@ fn figure_7_every_follower_log_becomes_the_leaders() {
         group.add(config(at as u64 + 2), boot(7, 7, terms));
     }
     group.lead(1);
-    group.pass(HEARTBEAT * 5);
+    group.advance(HEARTBEAT * 5);
     for number in 2..=7 {
         assert_eq!(group.terms(number), group.terms(1), "node {number}");
         assert_eq!(group.status(number).commit, group.status(1).commit);
@@ -359,12 +359,12 @@ fn r8_a_late_write_does_not_mark_replaced_entries_durable() {
 fn r8_no_record_holds_entries_of_a_term_it_does_not_know() {
     let mut group = Group::led(3);
     group.isolate(1);
-    group.pass(ELECTION * 5);
+    group.advance(ELECTION * 5);
     let leader = group.leaders().into_iter().find(|leader| *leader != 1).unwrap();
     group.node(1).auto_sync = false;
     group.propose(leader, "x").unwrap();
     group.heal();
-    group.pass(HEARTBEAT * 3);
+    group.advance(HEARTBEAT * 3);
     let (mut known, mut seen) = (group.node(1).disk.boot.hard.term, 0);
     for record in &group.node(1).disk.queue {
         known = known.max(record.hard.map_or(0, |hard| hard.term));
@@ -401,7 +401,7 @@ fn a_leader_replicates_in_parallel_with_its_own_write() {
     group.node(1).auto_sync = false;
     group.cut_both(1, 3);
     group.propose(1, "x").unwrap();
-    assert!(group.mail.iter().any(|message| matches!(message.body, Body::Append { .. })), "sent before the write");
+    assert!(group.outbox.iter().any(|message| matches!(message.body, Body::Append { .. })), "sent before the write");
     group.settle();
     let last = group.status(1).last_index;
     assert_eq!(group.status(1).commit, last - 1, "one of two");
@@ -417,17 +417,17 @@ fn d3_a_failed_write_is_terminal() {
     group.propose(1, "x").unwrap();
     let record = group.node(1).disk.queue.back().unwrap().id;
     group.node(1).events.clear();
-    group.mail.clear();
+    group.outbox.clear();
     group.step(1, Input::PersistFailed { record }).unwrap();
     let ticket = Ticket(u64::from(b'x'));
-    let told = [Action::Dropped { ticket, reason: DropReason::Stopped }, Action::Fatal(Fatal::WriteFailed)];
-    assert_eq!(group.node(1).events, told);
+    let expected_events = [Action::Dropped { ticket, reason: DropReason::Stopped }, Action::Fatal(Fatal::WriteFailed)];
+    assert_eq!(group.node(1).events, expected_events);
     assert_eq!(group.step(1, Input::Persisted { record }), Err(Ignored::Stopped));
     assert_eq!(group.propose(1, "y"), Err(Ignored::Stopped));
     assert_eq!(group.node(1).raft.deadline(), None);
-    assert!(group.mail.is_empty());
+    assert!(group.outbox.is_empty());
     assert_eq!(group.node(1).events.len(), 3, "the later proposal is dropped too: {:?}", group.node(1).events);
-    group.pass(ELECTION * 5);
+    group.advance(ELECTION * 5);
     assert_eq!(group.leaders().len() - usize::from(group.leaders().contains(&1)), 1, "the other nodes elect a leader");
 }
 
@@ -439,13 +439,13 @@ fn d4_no_acknowledgement_above_what_is_durable() {
     for body in [append(1, 1, 1, &[2, 2]), append(1, 1, 1, &[2, 2]), append(3, 2, 3, &[])] {
         let message = group.message(2, 1, 2, body);
         group.deliver(message).unwrap();
-        assert!(group.mail.is_empty(), "nothing is durable yet");
+        assert!(group.outbox.is_empty(), "nothing is durable yet");
     }
     let first = group.node(1).disk.queue.front().unwrap().id;
     let now = group.now;
     group.node(1).raft.step(now, Input::Persisted { record: first }).unwrap();
     group.flush(1);
-    assert_eq!(group.mail.len(), 3);
+    assert_eq!(group.outbox.len(), 3);
 }
 
 /// D5: it is harmless if a crash lowers the commit index, even below the applied index.
@@ -460,7 +460,7 @@ fn d5_the_commit_index_may_fall_back_over_a_restart() {
     group.node(2).disk.boot.hard.commit = 1;
     group.restart(2);
     assert_eq!(group.status(2).commit, 1);
-    group.pass(HEARTBEAT * 2);
+    group.advance(HEARTBEAT * 2);
     assert_eq!(group.status(2).commit, commit);
     let boot = Boot { applied: 4, ..group.node(2).disk.boot.clone() };
     group.add(config(2), boot);
@@ -479,7 +479,7 @@ fn a_lost_log_is_fatal_and_typed() {
     group.node(2).disk.boot.entries.clear();
     group.node(2).disk.boot.hard.commit = 1;
     group.restart(2);
-    group.pass(HEARTBEAT * 3);
+    group.advance(HEARTBEAT * 3);
     assert_eq!(group.node(2).raft.fatal(), Some(Fatal::LogLost { commit: 3, last: 1 }));
     assert_eq!(group.leaders(), [1]);
 }
@@ -509,9 +509,9 @@ fn a_truncated_proposal_is_not_dropped_while_it_may_be_restored() {
     let body = Body::Append { prev_index: 2, prev_term: term, commit: 3, entries: vec![back].into() };
     let again = group.message(2, 1, term + 2, body);
     group.step(1, Input::Receive(again)).unwrap();
-    let told: Vec<&Action> =
+    let reported: Vec<&Action> =
         group.nodes[&id(1)].events.iter().filter(|a| matches!(a, Action::Committed { .. })).collect();
-    assert_eq!(told, [&Action::Committed { ticket: Ticket(u64::from(b'a')), term, first: 3, last: 3 }]);
+    assert_eq!(reported, [&Action::Committed { ticket: Ticket(u64::from(b'a')), term, first: 3, last: 3 }]);
 }
 
 /// An overwritten proposal is reported as such, and a committed one is reported exactly once.
@@ -520,10 +520,10 @@ fn the_outcome_of_every_proposal_is_reported() {
     let mut group = Group::led(3);
     group.isolate(1);
     group.propose(1, "a").unwrap();
-    group.pass(ELECTION * 5);
+    group.advance(ELECTION * 5);
     group.node(1).events.clear();
     group.heal();
-    group.pass(ELECTION);
+    group.advance(ELECTION);
     let overwritten = Action::Dropped { ticket: Ticket(u64::from(b'a')), reason: DropReason::Overwritten };
     assert!(group.node(1).events.contains(&overwritten));
     let leader = group.leaders()[0];
@@ -547,12 +547,12 @@ fn truncated_proposals_do_not_block_new_ones() {
         let others = group.message(2, 1, 0, Body::Propose { payloads: vec![Bytes::from_static(b"x"); 20] });
         group.step(1, Input::Receive(others)).unwrap();
         group.propose(1, payload).unwrap();
-        group.pass(ELECTION * 5);
+        group.advance(ELECTION * 5);
         group.heal();
-        group.pass(ELECTION);
+        group.advance(ELECTION);
         let leader = group.leaders()[0];
         group.step(leader, Input::TransferLeader { to: id(1) }).unwrap();
-        group.pass(ELECTION);
+        group.advance(ELECTION);
         assert_eq!((group.leaders(), group.status(1).proposals_pending), (vec![1], 1));
         group.propose(1, "c").unwrap();
         group.settle();
@@ -562,14 +562,14 @@ fn truncated_proposals_do_not_block_new_ones() {
         group.propose(1, "c").unwrap();
         group.settle();
     }
-    let told = |payload: u8| {
+    let drop_reasons = |payload: u8| {
         let fates = group.nodes[&id(1)].events.iter().filter_map(|action| match action {
             Action::Dropped { ticket, reason } if ticket.0 == u64::from(payload) => Some(*reason),
             _ => None,
         });
         fates.collect::<Vec<_>>()
     };
-    assert_eq!((told(b'a'), told(b'b')), (vec![DropReason::Unknown], vec![DropReason::Overwritten]));
+    assert_eq!((drop_reasons(b'a'), drop_reasons(b'b')), (vec![DropReason::Unknown], vec![DropReason::Overwritten]));
 }
 
 /// The number of appends in flight is limited, and replication resumes when responses arrive.
@@ -586,7 +586,7 @@ fn a_silent_peer_gets_no_more_than_the_window() {
     let peer = group.status(1).progress.get(id(3)).unwrap().clone();
     assert_eq!(peer.inflights.count(), 4);
     group.heal();
-    group.pass(HEARTBEAT * 3);
+    group.advance(HEARTBEAT * 3);
     assert_eq!(group.status(3).last_index, group.status(1).last_index);
 }
 
@@ -602,7 +602,7 @@ fn an_overloaded_leader_drops_proposals() {
     }
     assert_eq!(group.propose(1, "x"), Err(Ignored::Proposal(DropReason::Overloaded)));
     group.heal();
-    group.pass(HEARTBEAT * 3);
+    group.advance(HEARTBEAT * 3);
     group.propose(1, "x").unwrap();
 }
 
@@ -611,7 +611,7 @@ fn an_overloaded_leader_drops_proposals() {
 fn a_dead_follower_does_not_grow_the_memory_over_a_million_proposals() {
     let mut group = Group::led(3);
     group.isolate(3);
-    group.pass(ELECTION * 3);
+    group.advance(ELECTION * 3);
     for number in [1, 2] {
         group.node(number).remembers = false;
     }
@@ -649,21 +649,21 @@ fn rejections_on_a_reordering_link_do_not_multiply_messages() {
     for _ in 0..1000 {
         group.propose(1, "x").unwrap();
     }
-    group.mail.clear();
+    group.outbox.clear();
     group.heal();
     group.step(1, Input::Unreachable { peer: id(2) }).unwrap();
     group.now = group.now + HEARTBEAT;
     group.step(1, Input::Timeout).unwrap();
     // Deliver the messages in a deterministic, scrambled order.
     let mut delivered = 0;
-    while !group.mail.is_empty() {
-        let at = (delivered * 7_919) % group.mail.len();
-        let message = group.mail.remove(at).unwrap();
+    while !group.outbox.is_empty() {
+        let at = (delivered * 7_919) % group.outbox.len();
+        let message = group.outbox.remove(at).unwrap();
         let _ = group.deliver(message);
         delivered += 1;
         assert!(delivered < 60_000, "{:?}", group.status(1).progress.get(id(2)));
     }
-    group.pass(ELECTION);
+    group.advance(ELECTION);
     assert_eq!(group.status(2).last_index, group.status(1).last_index);
 }
 
@@ -715,9 +715,9 @@ fn a_stalled_disk_holds_no_more_than_the_limit() {
         let message = group.message(2, 1, 2, append(1, 1, 1, &[2]));
         group.deliver(message).unwrap();
     }
-    assert_eq!((group.status(1).messages_held, group.mail.len()), (10, 0));
+    assert_eq!((group.status(1).messages_held, group.outbox.len()), (10, 0));
     group.sync(1);
-    assert_eq!(group.mail.len(), 10);
+    assert_eq!(group.outbox.len(), 10);
 }
 
 /// In-memory nodes that apply immediately agree without any writes or reports. Only a snapshot, which replaces the
@@ -735,7 +735,7 @@ fn in_memory_nodes_write_nothing_and_agree() {
     group.add(settings(config(4)), Boot::empty());
     group.node(4).auto_apply = false;
     group.change(1, ChangeKind::AddLearner, 4).unwrap();
-    group.pass(HEARTBEAT * 5);
+    group.advance(HEARTBEAT * 5);
     group.propose(1, "b").unwrap();
     group.settle();
     for number in 1..=3 {
@@ -746,7 +746,7 @@ fn in_memory_nodes_write_nothing_and_agree() {
     assert_eq!((group.status(4).applied, group.status(4).snapshot), (5, 4));
     assert_eq!(group.node(4).disk.boot.record, RecordId(1), "the snapshot, and nothing else");
     group.isolate(1);
-    group.pass(ELECTION * 10);
+    group.advance(ELECTION * 10);
     assert_eq!(group.leaders().iter().filter(|leader| **leader != 1).count(), 1);
 }
 
@@ -759,12 +759,12 @@ fn accepted_is_reported_before_committed() {
         group.lead(1);
         group.propose(1, "a").unwrap();
         group.settle();
-        let told = |action: &Action| match action {
+        let summarize = |action: &Action| match action {
             Action::Accepted { first, .. } => Some(("accepted", *first)),
             Action::Committed { first, .. } => Some(("committed", *first)),
             _ => None,
         };
-        let order: Vec<_> = group.node(1).events.iter().filter_map(told).collect();
+        let order: Vec<_> = group.node(1).events.iter().filter_map(summarize).collect();
         assert_eq!(order, [("accepted", 3), ("committed", 3)], "{in_memory} {apply_at_once}");
     }
 }

@@ -23,10 +23,10 @@ fn create_many(node: &Node, count: usize) {
     let authority = node.url.strip_prefix("http://").unwrap();
     let mut stream = TcpStream::connect(authority).unwrap();
     stream.set_write_timeout(Some(crate::PATIENCE)).unwrap();
-    let mut answers = BufReader::new(stream.try_clone().unwrap());
+    let mut responses = BufReader::new(stream.try_clone().unwrap());
     let reading = std::thread::spawn(move || {
         let mut text = String::new();
-        answers.read_to_string(&mut text).unwrap();
+        responses.read_to_string(&mut text).unwrap();
         text.matches("HTTP/1.1 201").count()
     });
     for number in 1..=count {
@@ -88,8 +88,8 @@ fn list_needs_the_api_token_if_the_node_requires_authentication() {
 fn commands_accept_a_channel_in_every_notation() {
     let node = Node::start(&[]);
     let json = node.run(&["create", "echo", "--json"]).done();
-    let answer: Value = serde_json::from_str(&json).unwrap();
-    let (id, token) = (answer["data"]["id"].as_str().unwrap(), answer["token"].as_str().unwrap());
+    let response: Value = serde_json::from_str(&json).unwrap();
+    let (id, token) = (response["data"]["id"].as_str().unwrap(), response["token"].as_str().unwrap());
     let line = format!("{id} {token}\n");
     // PowerShell writes UTF-16 with a byte order mark.
     let utf_16: Vec<u8> = format!("\u{feff}{line}").encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -113,7 +113,7 @@ fn commands_accept_a_channel_in_every_notation() {
         let arguments = [&["echo"], named, &["--count", "1"]].concat();
         assert!(node.run(&arguments).done().contains("1 received"), "{arguments:?}");
     }
-    let laid_out = serde_json::to_string_pretty(&answer).unwrap();
+    let laid_out = serde_json::to_string_pretty(&response).unwrap();
     for piped in [&line, &json, &laid_out] {
         assert!(
             node.run_with(piped.as_bytes(), &["echo", "-", "--count", "1"]).done().contains("1 received"),
@@ -136,7 +136,7 @@ fn a_channel_url_selects_its_node_which_does_not_get_the_configured_token() {
 
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let foreign = format!("http://{}/relay/channels/{id}/connect?token=1&echo=no", listener.local_addr().unwrap());
-    let heard = std::thread::spawn(move || {
+    let received = std::thread::spawn(move || {
         [(); 2].map(|()| {
             let lines = BufReader::new(listener.accept().unwrap().0).lines().map(Result::unwrap);
             lines.take_while(|line| !line.is_empty()).collect::<Vec<_>>().join("\n")
@@ -145,7 +145,7 @@ fn a_channel_url_selects_its_node_which_does_not_get_the_configured_token() {
     let mut command = wrs(&[("WRS_AUTH_TOKEN", "0pen-api")]);
     command.args(["sub", &foreign]);
     Running::start(command).finish().failed(1);
-    let [lookup, head] = crate::process::join(heard);
+    let [lookup, head] = crate::process::join(received);
     assert!(
         lookup.starts_with(&format!("GET /relay/channels/{id} HTTP/1.1")) && !lookup.contains("0pen-api"),
         "{lookup}"
@@ -176,9 +176,9 @@ fn an_invalid_channel_is_refused_without_showing_its_token() {
 
 /// Reads the first line of a command's standard error.
 fn remark(command: &mut Running) -> String {
-    let mut said = String::new();
-    BufReader::new(crate::process::Pipe(command.child().stderr.take().unwrap())).read_line(&mut said).unwrap();
-    said
+    let mut warning = String::new();
+    BufReader::new(crate::process::Pipe(command.child().stderr.take().unwrap())).read_line(&mut warning).unwrap();
+    warning
 }
 
 #[test]
@@ -188,9 +188,12 @@ fn req_and_reply_warn_and_continue_on_a_pattern_without_requests() {
         let [id, token] = node.create(pattern);
         for command in [&["reply", &id, &token][..], &["req", &id, &token, "1", "--timeout", "1h"]] {
             let mut running = node.start_command(command);
-            let said = remark(&mut running);
-            assert!(said.contains(&format!("uses the {pattern} pattern, which does not support requests")), "{said}");
-            assert!(said.contains("connect") && said.contains("req-repl or fan-in-out"), "{said}");
+            let warning = remark(&mut running);
+            assert!(
+                warning.contains(&format!("uses the {pattern} pattern, which does not support requests")),
+                "{warning}"
+            );
+            assert!(warning.contains("connect") && warning.contains("req-repl or fan-in-out"), "{warning}");
             if pattern == "pub-sub" {
                 assert!(running.child().try_wait().unwrap().is_none());
             }

@@ -48,7 +48,7 @@ impl Proxy {
                 }
                 connections.lock().unwrap().push(client.try_clone().unwrap());
                 let (authority, losing, refusing) = (authority.clone(), losing.clone(), refusing.clone());
-                std::thread::spawn(move || pass(client, &authority, to_upgrades, &losing, &refusing));
+                std::thread::spawn(move || forward(client, &authority, to_upgrades, &losing, &refusing));
             }
         });
         proxy
@@ -73,7 +73,7 @@ impl Proxy {
     }
 }
 
-fn pass(
+fn forward(
     mut client: TcpStream,
     authority: &str,
     to_upgrades: Option<&str>,
@@ -88,8 +88,8 @@ fn pass(
     let wants_upgrade = String::from_utf8_lossy(&head).to_ascii_lowercase().contains("upgrade: websocket");
     let one_less = |left: usize| left.checked_sub(1);
     let is_refused = refusing.fetch_update(Ordering::SeqCst, Ordering::SeqCst, one_less).is_ok();
-    if let Some(answer) = is_refused.then_some(UNAVAILABLE).or(to_upgrades.filter(|_| wants_upgrade)) {
-        client.write_all(answer.as_bytes()).unwrap();
+    if let Some(response) = is_refused.then_some(UNAVAILABLE).or(to_upgrades.filter(|_| wants_upgrade)) {
+        client.write_all(response.as_bytes()).unwrap();
         return client.shutdown(Shutdown::Both).unwrap();
     }
     let mut node = TcpStream::connect(authority).unwrap();
@@ -150,9 +150,9 @@ fn only_a_channel_with_a_history_can_be_read() {
     assert!(node.run(&["history", &id, &token]).failed(1).contains("has no history"));
     assert!(node.run(&["history", &id, &token, "--since", "yesterday"]).failed(2).contains("--since must be a cursor"));
     assert!(node.run(&["create", "push-pull", "--history"]).failed(1).contains("push-pull"));
-    let answer = node.run(&["create", "pub-sub", "--history-ttl", "1m", "--history-bytes", "64K", "--json"]).done();
-    let answer: Value = serde_json::from_str(&answer).unwrap();
-    assert_eq!(answer["data"]["history"], serde_json::json!({"size": 100, "ttl": 60_000, "bytes": 65_536}));
+    let response = node.run(&["create", "pub-sub", "--history-ttl", "1m", "--history-bytes", "64K", "--json"]).done();
+    let response: Value = serde_json::from_str(&response).unwrap();
+    assert_eq!(response["data"]["history"], serde_json::json!({"size": 100, "ttl": 60_000, "bytes": 65_536}));
 }
 
 #[test]

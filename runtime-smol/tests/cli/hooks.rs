@@ -26,8 +26,8 @@ pub(super) fn receiver() -> (String, Receiver<Value>) {
             reader.read_exact(&mut body).unwrap();
             sender.send(serde_json::from_slice(&body).unwrap()).unwrap();
         }
-        let answer = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{challenge}", challenge.len());
-        reader.get_mut().write_all(answer.as_bytes()).unwrap();
+        let response = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{challenge}", challenge.len());
+        reader.get_mut().write_all(response.as_bytes()).unwrap();
     };
     std::thread::spawn(move || {
         for stream in listener.incoming() {

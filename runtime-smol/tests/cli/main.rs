@@ -232,8 +232,8 @@ fn a_script_that_publishes_right_after_it_subscribes_loses_nothing() {
         assert_eq!(sub.finish().done(), "hello, world\n");
     }
     let [id, token] = node.create("pub-sub");
-    let unheard = node.run(&["pub", &id, &token, "hello?"]);
-    assert!(unheard.code == Some(0) && unheard.err.contains("no other client is connected"), "{unheard:?}");
+    let undelivered = node.run(&["pub", &id, &token, "hello?"]);
+    assert!(undelivered.code == Some(0) && undelivered.err.contains("no other client is connected"), "{undelivered:?}");
 }
 
 #[test]
@@ -472,7 +472,7 @@ fn replies_are_read_from_a_pipe() {
     let mut command = node.command(&["reply", &id, &token, "--pipe"]);
     command.stdin(Stdio::piped());
     let mut reply = Running::start(command);
-    let (mut answers, mut questions) = (reply.stdin(), reply.lines());
+    let (mut replies, mut requests) = (reply.stdin(), reply.lines());
     node.await_clients(&id, 1);
     // The second request arrives while the first one waits for its reply.
     let first = node.start_command(&[
@@ -482,17 +482,17 @@ fn replies_are_read_from_a_pipe() {
         r#"{"n":
         1}"#,
     ]);
-    assert_eq!(questions.next().as_deref(), Some(r#"{"n":1}"#));
+    assert_eq!(requests.next().as_deref(), Some(r#"{"n":1}"#));
     let second = node.start_command(&["req", &id, &token, "two"]);
     node.await_clients(&id, 3);
-    writeln!(answers, "{{\"one\":1}}").unwrap();
+    writeln!(replies, "{{\"one\":1}}").unwrap();
     assert_eq!(first.finish().done(), "{\"one\":1}\n");
-    assert_eq!(questions.next().as_deref(), Some("\"two\""));
-    writeln!(answers, "zwei").unwrap();
+    assert_eq!(requests.next().as_deref(), Some("\"two\""));
+    writeln!(replies, "zwei").unwrap();
     assert_eq!(second.finish().done(), "\"zwei\"\n");
-    drop(answers);
+    drop(replies);
     node.run(&["req", &id, &token, "three", "--timeout", "100"]).failed(1);
-    assert_eq!(questions.next().as_deref(), Some("\"three\""));
+    assert_eq!(requests.next().as_deref(), Some("\"three\""));
     reply.finish().done();
 }
 
@@ -721,16 +721,16 @@ fn a_shutdown_is_distinguished_from_a_crash() {
 fn a_server_that_is_not_a_node_is_reported() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let answers = [(&b""[..], "cannot reach"), (b"SSH-2.0-x\r\n\r\n", "invalid HTTP response")];
+    let responses = [(&b""[..], "cannot reach"), (b"SSH-2.0-x\r\n\r\n", "invalid HTTP response")];
     std::thread::spawn(move || {
-        for (answer, _) in answers {
+        for (response, _) in responses {
             let (mut stream, _) = listener.accept().unwrap();
             let mut head = [0; 1024];
             assert!(stream.read(&mut head).unwrap() > 0);
-            stream.write_all(answer).unwrap();
+            stream.write_all(response).unwrap();
         }
     });
-    for (_, part) in answers {
+    for (_, part) in responses {
         let mut command = wrs(&[]);
         command.args(["health", "--url", &url]);
         let why = Running::start(command).finish().failed(1);

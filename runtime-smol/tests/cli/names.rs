@@ -83,7 +83,7 @@ fn a_message_that_looks_like_a_token_is_never_dropped() {
 fn a_webhook_id_is_not_taken_for_a_token_nor_a_bare_word_for_a_channel() {
     let auth = [("WRS_AUTH", "true"), ("WRS_AUTH_TOKEN", API_TOKEN), ("WRS_AUTH_RESOURCES", "manage")];
     let node = Node::start(&[&auth[..], &[("WRS_HOOKS", "true"), ("WRS_HOOKS_ALLOW", "127.0.0.1")]].concat());
-    let run = |words: &[&str]| node.run(&[words, &["--auth", API_TOKEN]].concat());
+    let run = |arguments: &[&str]| node.run(&[arguments, &["--auth", API_TOKEN]].concat());
     run(&["create", "pub-sub", "--name", "room:1", "--history"]).done();
     let added = run(&["hook", "add", "room:1", &crate::hooks::receiver().0]).done();
     assert!(run(&["hook", "remove", "room:1", added.split(' ').next().unwrap()]).done().contains("deleted"));
@@ -94,7 +94,7 @@ fn a_webhook_id_is_not_taken_for_a_token_nor_a_bare_word_for_a_channel() {
 #[test]
 fn recheck_needs_a_scope_and_the_api_token_and_prints_its_counts() {
     let node = Node::start(&[("WRS_AUTH", "true"), ("WRS_AUTH_TOKEN", API_TOKEN), ("WRS_AUTH_RESOURCES", "manage")]);
-    let run = |words: &[&str]| node.run(&[&["recheck", "--auth", API_TOKEN], words].concat());
+    let run = |arguments: &[&str]| node.run(&[&["recheck", "--auth", API_TOKEN], arguments].concat());
     assert_eq!(run(&["--user", "ada", "--channel", "room:1"]).done(), "checked 0, ended 0\n");
     assert_eq!(run(&["--channel", "room:1", "--json"]).done(), "{\"checked\":0,\"ended\":0}\n");
     assert!(run(&[]).failed(2).contains("--user or --channel"));

@@ -34,8 +34,8 @@ impl Jobs {
     }
 
     /// Runs a command whose words are followed by the channel and then by `rest`.
-    fn run(&self, words: &[&str], rest: &[&str]) -> super::Finished {
-        self.node.run(&[words, &[&self.id, &self.token], rest].concat())
+    fn run(&self, arguments: &[&str], rest: &[&str]) -> super::Finished {
+        self.node.run(&[arguments, &[&self.id, &self.token], rest].concat())
     }
 
     /// Starts a worker that runs a shell script in the folder. It leads a process group, as in a terminal.

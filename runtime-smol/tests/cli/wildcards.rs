@@ -18,7 +18,7 @@ fn start() -> Node {
 #[test]
 fn a_wildcard_prints_the_latest_and_later_messages_with_their_channels() {
     let node = start();
-    let run = |words: &[&str]| node.run(&[words, &["--auth", API_TOKEN]].concat());
+    let run = |arguments: &[&str]| node.run(&[arguments, &["--auth", API_TOKEN]].concat());
     run(&["pub", "device:a+b:1", "old", "latest"]).done();
     run(&["pub", "device:other:1", "unmatched"]).done();
 
@@ -39,9 +39,9 @@ fn a_wildcard_prints_the_latest_and_later_messages_with_their_channels() {
 #[test]
 fn a_wildcard_is_refused_where_it_cannot_work() {
     let node = start();
-    let run = |words: &[&str]| node.run(&[words, &["--auth", API_TOKEN]].concat());
-    for words in [&["pub", "device:*", "hello"][..], &["history", "device:*"], &["delete", "device:*"]] {
-        assert!(run(words).failed(2).contains("only the command sub"), "{words:?}");
+    let run = |arguments: &[&str]| node.run(&[arguments, &["--auth", API_TOKEN]].concat());
+    for arguments in [&["pub", "device:*", "hello"][..], &["history", "device:*"], &["delete", "device:*"]] {
+        assert!(run(arguments).failed(2).contains("only the command sub"), "{arguments:?}");
     }
     assert!(run(&["sub", "room:*"]).failed(1).contains("409"));
     assert!(run(&["sub", "device:*", "--since", "all"]).failed(1).contains("400"));

@@ -35,7 +35,7 @@ mod tests {
     }
 
     impl Pair {
-        fn tell(&mut self, node: usize, input: Input) {
+        fn step(&mut self, node: usize, input: Input) {
             let mut actions = Vec::new();
             self.nodes[node].handle(self.now, input, &mut actions);
             let strip = |action| match action {
@@ -44,13 +44,13 @@ mod tests {
             };
             for action in actions.into_iter().map(strip).collect::<Vec<_>>() {
                 match action {
-                    Action::Persist(record) => self.tell(node, Input::Persisted { record: record.id }),
+                    Action::Persist(record) => self.step(node, Input::Persisted { record: record.id }),
                     Action::Send(message) => match &message.body {
                         Body::Append { entries, .. } => {
                             self.payload_bytes += entries.payload_bytes();
                             self.slow.push_back(message);
                         }
-                        _ => self.tell(1 - node, Input::Receive(message)),
+                        _ => self.step(1 - node, Input::Receive(message)),
                     },
                     _ => {}
                 }
@@ -65,14 +65,14 @@ mod tests {
             Raft::new(config, Boot::found([NodeId(1), NodeId(2)]), Time::ZERO).unwrap()
         };
         let mut pair = Pair { nodes: [1, 2].map(start), now: Time::ZERO, slow: VecDeque::new(), payload_bytes: 0 };
-        pair.tell(0, Input::Campaign);
-        pair.tell(0, Input::Propose { ticket: Ticket(1), payload: vec![0; PAYLOAD_BYTES as usize].into() });
+        pair.step(0, Input::Campaign);
+        pair.step(0, Input::Propose { ticket: Ticket(1), payload: vec![0; PAYLOAD_BYTES as usize].into() });
         while pair.slow.len() < 10 {
             pair.now = pair.nodes[0].deadline().unwrap();
-            pair.tell(0, Input::Timeout);
+            pair.step(0, Input::Timeout);
         }
         while let Some(append) = pair.slow.pop_front() {
-            pair.tell(1, Input::Receive(append));
+            pair.step(1, Input::Receive(append));
         }
         assert_eq!((pair.nodes[1].log().committed(), pair.payload_bytes), (3, PAYLOAD_BYTES));
     }

@@ -266,16 +266,16 @@ impl Replica {
     }
 
     /// Raft explains why it ignores an input, but no reason needs a reaction.
-    fn tell_raft(&mut self, cx: &Context<'_>, input: Input) {
+    fn step_raft(&mut self, cx: &Context<'_>, input: Input) {
         let _ = self.raft.step(cx.raft_time(), input);
     }
 
     pub(super) fn on_view(&mut self, cx: &Context<'_>, previous: &View) {
         for member in previous.members.iter().filter(|member| cx.session_of(member.node) != member.session) {
             let peer = NodeId(member.node);
-            self.tell_raft(cx, Input::Unreachable { peer });
+            self.step_raft(cx, Input::Unreachable { peer });
             if member.session.is_some() && self.raft.leader() == Some(peer) {
-                self.tell_raft(cx, Input::ForgetLeader);
+                self.step_raft(cx, Input::ForgetLeader);
             }
             if self.raft.leader().is_none() {
                 self.schedule_campaign(cx);
@@ -341,7 +341,7 @@ impl Replica {
     }
 
     fn receive(&mut self, cx: &Context<'_>, message: wrs_raft::Message) {
-        self.tell_raft(cx, Input::Receive(message));
+        self.step_raft(cx, Input::Receive(message));
         self.follow_role();
     }
 
@@ -419,14 +419,14 @@ impl Replica {
             && self.raft.leader().is_none()
             && self.raft.role() != Role::Candidate
         {
-            self.tell_raft(cx, Input::Campaign);
+            self.step_raft(cx, Input::Campaign);
         }
         if self.held_appends.can_release(self.pace) {
             for message in self.held_appends.release() {
                 self.receive(cx, message);
             }
         }
-        self.tell_raft(cx, Input::Timeout);
+        self.step_raft(cx, Input::Timeout);
         self.follow_role();
         if let Some(backup) = &mut self.backup {
             backup.poll(cx, &mut self.raft);
@@ -454,7 +454,7 @@ impl Replica {
     fn sync(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
         if self.wal.needs_sync() {
             self.wal.sync(cx)?;
-            self.tell_raft(cx, Input::Persisted { record: self.wal.durable() });
+            self.step_raft(cx, Input::Persisted { record: self.wal.durable() });
             self.checkpoint_at = earliest_checkpoint(cx, self.checkpoint_at);
         }
         Ok(())
@@ -492,7 +492,7 @@ impl Replica {
                 (Action::Persist(record), _) => {
                     self.wal.append(&record);
                     if mutant!(AnswersBeforeSync) {
-                        self.tell_raft(cx, Input::Persisted { record: record.id });
+                        self.step_raft(cx, Input::Persisted { record: record.id });
                         has_confirmed_read = true;
                     }
                 }
@@ -555,7 +555,7 @@ impl Replica {
         let founding = self.checkpoint.founding;
         if self.machine.generation() < machine_generation(founding) {
             let payload = machine::generation_entry(machine_generation(founding));
-            self.tell_raft(cx, Input::Propose { ticket: Ticket(0), payload });
+            self.step_raft(cx, Input::Propose { ticket: Ticket(0), payload });
             return self.advance(cx);
         }
         let leadership = Leadership { generation: founding.generation, term: *term, session: cx.view.session };
@@ -662,8 +662,8 @@ impl Replica {
         let has_changed = meta.conf != self.raft.snapshot().conf;
         // Followers that are slightly behind are served from memory.
         let upto = if previous.members.len() > 1 { previous.index } else { meta.index };
-        self.tell_raft(cx, Input::SnapshotTaken { meta });
-        self.tell_raft(cx, Input::Compact { upto });
+        self.step_raft(cx, Input::SnapshotTaken { meta });
+        self.step_raft(cx, Input::Compact { upto });
         if self.wal.is_segment_full(cx) {
             self.wal.rotate(cx, &checkpoint_record(&self.raft)?)?;
         }

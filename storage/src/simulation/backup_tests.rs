@@ -49,7 +49,7 @@ fn back_up(world: &mut World, id: u64, mut meanwhile: impl FnMut(&mut World)) ->
 /// The restored files after a power loss.
 fn restore(world: &mut World, fill: impl FnOnce(Restore) -> Result<Restored, String>) -> (SimulatedDisk, Founding) {
     let disk = SimulatedDisk::new();
-    let Restored { founding, .. } = fill(Restore::new(disk.clone(), world.dice.below(u64::MAX))).unwrap();
+    let Restored { founding, .. } = fill(Restore::new(disk.clone(), world.rng.below(u64::MAX))).unwrap();
     (disk.durable_copy(), founding)
 }
 
@@ -258,9 +258,9 @@ fn a_backup_among_random_faults_fails_or_is_complete() {
             world.run_for(1_000);
             random::repair_some(&mut world);
             let (ids, confirmed) = (world.ids(), world.clients.checker.archived());
-            let id = *world.dice.pick(&ids);
+            let id = *world.rng.pick(&ids);
             let disturb = |world: &mut World| {
-                if world.dice.chance(10) {
+                if world.rng.chance(10) {
                     random::disturb(world);
                 }
             };

@@ -102,17 +102,17 @@ fn flip_bits(seed: u64) {
     let nodes = [1, 1, 3][seed as usize % 3];
     let mut world = World::new(seed, nodes);
     world.wait_for_write(10_000);
-    let duration = world.dice.below(3_000);
+    let duration = world.rng.below(3_000);
     world.run_for(duration);
     world.verify();
     world.clients.load = Load::Idle;
-    let id = 1 + world.dice.below(nodes);
+    let id = 1 + world.rng.below(nodes);
     world.stop(id);
     let disk = world.node(id).disk.clone();
-    for _ in 0..=world.dice.below(3) {
-        let names = if world.dice.chance(60) { store_files(&disk) } else { disk.list().unwrap() };
-        let name = &world.dice.pick(&names).clone();
-        let offset = world.dice.pick(&disk.used_sectors(name)) + world.dice.below(512);
+    for _ in 0..=world.rng.below(3) {
+        let names = if world.rng.chance(60) { store_files(&disk) } else { disk.list().unwrap() };
+        let name = &world.rng.pick(&names).clone();
+        let offset = world.rng.pick(&disk.used_sectors(name)) + world.rng.below(512);
         inflict(&mut world, id, name, Damage::FlipBit(offset));
     }
     world.start(id);

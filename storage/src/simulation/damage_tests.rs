@@ -19,7 +19,7 @@ pub(super) enum Damage {
 
 pub(super) fn inflict(world: &mut World, id: u64, name: &str, damage: Damage) {
     world.note(&format!("{damage:?} in {name} on {id}"));
-    let bit = world.dice.below(8);
+    let bit = world.rng.below(8);
     let node = world.node(id);
     node.may_be_damaged = true;
     match damage {
@@ -73,7 +73,7 @@ fn damages(world: &mut World, disk: &SimulatedDisk, name: &str) -> Vec<Damage> {
     // A table has its index, its filter and its root at the end.
     let edge = if name.starts_with("table-") { size.saturating_sub(160)..size } else { 0..320.min(size) };
     damages.extend(edge.step_by(stride(9)).map(Damage::FlipBit));
-    damages.extend(sectors.iter().step_by(stride(5)).map(|sector| Damage::FlipBit(sector + world.dice.below(512))));
+    damages.extend(sectors.iter().step_by(stride(5)).map(|sector| Damage::FlipBit(sector + world.rng.below(512))));
     damages
 }
 
@@ -239,8 +239,8 @@ pub(super) fn a_recovery_keeps_the_whole_log_of_the_last_replica() {
     // No replica has recorded that the last entry is committed.
     world.clients.load = Load::Idle;
     world.run_for(100);
-    let World { nodes, clients, dice, .. } = &mut world;
-    nodes.get_mut(&1).unwrap().process.as_mut().unwrap().shard.publish_new(clients, dice, ARCHIVE);
+    let World { nodes, clients, rng, .. } = &mut world;
+    nodes.get_mut(&1).unwrap().process.as_mut().unwrap().shard.publish_new(clients, rng, ARCHIVE);
     world.wait_for_write(1_000);
     world.clients.load = Load::Mixed;
     for id in 1..=3 {

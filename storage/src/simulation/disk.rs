@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
-use super::Dice;
+use super::Rng;
 use crate::partition::{Disk, File};
 
 const SECTOR: usize = 512;
@@ -270,16 +270,16 @@ impl SimulatedDisk {
     }
 
     /// Keeps a random subset of what was not synced.
-    pub(super) fn lose_power(&self, dice: &mut Dice) {
+    pub(super) fn lose_power(&self, rng: &mut Rng) {
         let state = &mut *self.state();
-        let percent = *dice.pick(&[0, 10, 50, 90, 99]);
-        for change in state.unsynced_names.drain(..).filter(|_| dice.chance(percent)) {
+        let percent = *rng.pick(&[0, 10, 50, 90, 99]);
+        for change in state.unsynced_names.drain(..).filter(|_| rng.chance(percent)) {
             change.apply(&mut state.durable_names);
         }
         state.names = state.durable_names.clone();
         for inode in state.inodes.iter().filter_map(Weak::upgrade) {
             let mut inode = inode.lock().unwrap();
-            inode.settle(SECTOR, || dice.chance(percent));
+            inode.settle(SECTOR, || rng.chance(percent));
             inode.current = inode.durable.clone();
         }
     }

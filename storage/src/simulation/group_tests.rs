@@ -55,7 +55,7 @@ pub(super) fn a_write_whose_result_is_lost_is_applied_once() {
     world.network.cut(leader, follower);
     world.clients.load = Load::Idle;
     let shard = &mut world.nodes.get_mut(&follower).unwrap().process.as_mut().unwrap().shard;
-    shard.publish_new(&mut world.clients, &mut world.dice, ARCHIVE);
+    shard.publish_new(&mut world.clients, &mut world.rng, ARCHIVE);
     world.run_for(1_000);
     world.crash(leader, Trip::Kill);
     world.run_for(8_000);

@@ -28,11 +28,11 @@ pub(crate) use disk::SimulatedDisk;
 
 use crate::partition::Random;
 
-struct Dice(Random);
+struct Rng(Random);
 
-impl Dice {
-    fn new(seed: u64) -> Dice {
-        Dice(Random::new(Random::new(seed).draw()))
+impl Rng {
+    fn new(seed: u64) -> Rng {
+        Rng(Random::new(Random::new(seed).draw()))
     }
 
     /// Returns 0 if `end` is 0.

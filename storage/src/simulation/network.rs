@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Dice;
+use super::Rng;
 use crate::protocol::{Input, Leadership, Response};
 
 #[expect(clippy::large_enum_variant, reason = "most are writes, and a box would cost each an allocation")]
@@ -42,8 +42,8 @@ pub(super) struct Network {
 }
 
 impl Network {
-    pub(super) fn send(&mut self, now: u64, dice: &mut Dice, packet: Packet) {
-        let delay = if packet.from == packet.to { 0 } else { dice.below(self.delay_max + 1) };
+    pub(super) fn send(&mut self, now: u64, rng: &mut Rng, packet: Packet) {
+        let delay = if packet.from == packet.to { 0 } else { rng.below(self.delay_max + 1) };
         let arrival = self.last_arrival.entry((packet.from, packet.to)).or_default();
         *arrival = (now + delay).max(*arrival);
         self.serial += 1;

@@ -142,7 +142,7 @@ impl Operator {
         for mut id in self.world.ids() {
             self.wipe(id, "");
             // A node that has lost its whole data directory returns under a new id, and replaces the old member.
-            if let Some(new) = self.world.unused_id().filter(|_| self.world.dice.chance(30)) {
+            if let Some(new) = self.world.unused_id().filter(|_| self.world.rng.chance(30)) {
                 self.world.remove_node(std::mem::replace(&mut id, new));
                 self.world.add_node(new);
             }
@@ -155,10 +155,10 @@ impl Operator {
 
     fn act(&mut self) {
         let ids = self.world.ids();
-        let id = *self.world.dice.pick(&ids);
-        match self.world.dice.below(20) {
+        let id = *self.world.rng.pick(&ids);
+        match self.world.rng.below(20) {
             0..=5 => {
-                let prefix = *self.world.dice.pick(&["", "", "", "log-", "store"]);
+                let prefix = *self.world.rng.pick(&["", "", "", "log-", "store"]);
                 self.wipe(id, prefix);
             }
             6..=7 => {
@@ -166,12 +166,12 @@ impl Operator {
                     self.wipe(*other, "");
                 }
                 self.world.stop(id);
-                let other = *self.world.dice.pick(&ids);
+                let other = *self.world.rng.pick(&ids);
                 self.world.start(other);
                 self.recover(other, false);
             }
             8..=13 => {
-                let discards_data = self.world.dice.chance(15);
+                let discards_data = self.world.rng.chance(15);
                 self.recover(id, discards_data);
             }
             14..=17 if ids.len() > 1 => self.remove(id),
@@ -214,13 +214,13 @@ pub(super) fn run(seed: u64) {
     let mut operator = Operator::new(world);
     operator.world.wait_for_write(20_000);
     for _ in 0..ROUNDS {
-        if operator.world.dice.chance(40) {
+        if operator.world.rng.chance(40) {
             random::disturb(&mut operator.world);
         }
         operator.act();
         random::repair_some(&mut operator.world);
-        let duration = *operator.world.dice.pick(&[20, 300, 1_500]);
-        let duration = operator.world.dice.below(duration);
+        let duration = *operator.world.rng.pick(&[20, 300, 1_500]);
+        let duration = operator.world.rng.below(duration);
         operator.world.run_for(duration);
     }
     operator.restore_service();

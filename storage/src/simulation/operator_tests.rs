@@ -1,4 +1,4 @@
-//! The situations in which an operator's command once lost data, and what the operator is told.
+//! The situations in which an operator's command once lost data, and what the command reports.
 
 use super::disk::Trip;
 use super::operator::Operator;

@@ -38,7 +38,7 @@ fn with_short_segments(seed: u64, nodes: u64) -> World {
 #[test]
 pub(super) fn one_node_loses_power_at_each_write() {
     let crash_while_opening = |world: &mut World, id| {
-        let (writes, trip) = (world.dice.below(30), *world.dice.pick(&[Trip::Kill, Trip::PowerLoss]));
+        let (writes, trip) = (world.rng.below(30), *world.rng.pick(&[Trip::Kill, Trip::PowerLoss]));
         world.node(id).disk.trip_after(writes, trip);
         world.start(id);
         world.run_for(50);

@@ -18,17 +18,17 @@ pub(super) fn disturb(world: &mut World) {
 
 fn inject_fault(world: &mut World, kinds: u64) {
     let ids = world.ids();
-    let any = *world.dice.pick(&ids);
+    let any = *world.rng.pick(&ids);
     let id = match world.leader() {
-        Some(leader) if world.dice.chance(50) => leader,
+        Some(leader) if world.rng.chance(50) => leader,
         _ => any,
     };
     let disk = world.node(id).disk.clone();
-    let writes = world.dice.below(40);
-    match world.dice.below(kinds) {
+    let writes = world.rng.below(40);
+    match world.rng.below(kinds) {
         0..=2 => disk.trip_after(writes, Trip::PowerLoss),
         3 => disk.trip_after(writes, Trip::Kill),
-        4 => disk.trip_after(writes, Trip::Hang(world.dice.below(6_000))),
+        4 => disk.trip_after(writes, Trip::Hang(world.rng.below(6_000))),
         5 => disk.trip_after(writes, Trip::SyncFailure),
         6 => {
             for id in &ids {
@@ -45,9 +45,9 @@ fn inject_fault(world: &mut World, kinds: u64) {
         11 => world.expire_session(id),
         12 => {
             world.note(&format!("the disk of {id} fills up"));
-            disk.set_capacity(disk.used_bytes() + *world.dice.pick(&[0, 8 << 10, 64 << 10, 512 << 10]));
+            disk.set_capacity(disk.used_bytes() + *world.rng.pick(&[0, 8 << 10, 64 << 10, 512 << 10]));
         }
-        13 => world.loss_percent = world.dice.below(20),
+        13 => world.loss_percent = world.rng.below(20),
         14 | 15 if world.has_voters(3) && leaving(world).is_none() => lose_disk(world, id),
         16 | 17 if ids.len() < 5 && !ids.contains(&15) => world.add_node(ids[ids.len() - 1] + 1),
         18 if ids.len() > 1 && world.has_voters(ids.len().min(3)) && leaving(world).is_none() => {
@@ -66,8 +66,8 @@ fn lose_disk(world: &mut World, id: u64) {
     world.note(&format!("{id} loses files"));
     world.node(id).may_be_damaged = true;
     let disk = world.node(id).disk.clone();
-    let (names, percent) = (disk.list().unwrap(), *world.dice.pick(&[50, 100]));
-    for name in names.iter().filter(|_| world.dice.chance(percent)) {
+    let (names, percent) = (disk.list().unwrap(), *world.rng.pick(&[50, 100]));
+    for name in names.iter().filter(|_| world.rng.chance(percent)) {
         disk.remove(name).unwrap();
     }
     disk.sync_directory().unwrap();
@@ -76,7 +76,7 @@ fn lose_disk(world: &mut World, id: u64) {
 /// Restarts a node on the store that version 0.4 would have, so that the next faults hit its migration.
 fn upgrade_some(world: &mut World) {
     let ids = world.ids();
-    let (id, has_crashed) = (*world.dice.pick(&ids), world.dice.chance(50));
+    let (id, has_crashed) = (*world.rng.pick(&ids), world.rng.chance(50));
     world.node(id).disk.reset_trip();
     world.node(id).disk.set_capacity(CAPACITY);
     world.downgrade(id, has_crashed);
@@ -89,7 +89,7 @@ fn leaving(world: &World) -> Option<u64> {
 
 pub(super) fn repair_some(world: &mut World) {
     for id in world.ids() {
-        if world.dice.chance(50) {
+        if world.rng.chance(50) {
             world.start(id);
             world.node(id).disk.set_capacity(CAPACITY);
             if world.node(id).member.session.is_none() {
@@ -97,7 +97,7 @@ pub(super) fn repair_some(world: &mut World) {
             }
         }
     }
-    if world.dice.chance(25) {
+    if world.rng.chance(25) {
         world.network.heal();
     }
 }
@@ -105,12 +105,12 @@ pub(super) fn repair_some(world: &mut World) {
 /// A cluster with random sizes and delays, and no nodes yet.
 pub(super) fn world(seed: u64) -> World {
     let mut world = World::new(seed, 0);
-    world.network.delay_max = *world.dice.pick(&[0, 3, 40]);
-    world.view_delay_max = *world.dice.pick(&[0, 20, 600]);
-    world.sizes.retained_log = *world.dice.pick(&[0, 32 << 10, 1 << 20]);
-    world.sizes.segment = *world.dice.pick(&[2 << 10, 12 << 10]);
-    world.sizes.changes = *world.dice.pick(&[4 << 10, 64 << 10]);
-    world.background_percent = *world.dice.pick(&[1, 10, 100]);
+    world.network.delay_max = *world.rng.pick(&[0, 3, 40]);
+    world.view_delay_max = *world.rng.pick(&[0, 20, 600]);
+    world.sizes.retained_log = *world.rng.pick(&[0, 32 << 10, 1 << 20]);
+    world.sizes.segment = *world.rng.pick(&[2 << 10, 12 << 10]);
+    world.sizes.changes = *world.rng.pick(&[4 << 10, 64 << 10]);
+    world.background_percent = *world.rng.pick(&[1, 10, 100]);
     world.sizes.checkpoint_interval_ms = [1_000, 60_000][(seed / 6 % 2) as usize];
     world.sizes.scrub_interval_ms = [0, 60_000, 60_000, 60_000, 60_000][(seed % 5) as usize];
     world.sizes.table = [2 << 10, 8 << 10][(seed / 2 % 2) as usize];
@@ -129,8 +129,8 @@ pub(super) fn run(seed: u64) {
             upgrade_some(&mut world);
         }
         inject_fault(&mut world, 20);
-        let duration = *world.dice.pick(&[20, 300, 1_500, 5_000]);
-        let duration = world.dice.below(duration);
+        let duration = *world.rng.pick(&[20, 300, 1_500, 5_000]);
+        let duration = world.rng.below(duration);
         world.run_for(duration);
         if let Some(id) = leaving(&world).filter(|id| world.has_left(*id)) {
             world.remove_node(id);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::Dice;
+use super::Rng;
 use super::checker::{self, ARCHIVE, Checker, QUEUE, ReadContext, SHORT};
 use super::task_groups::{GROUPED, GroupChecker};
 use crate::protocol::{
@@ -195,30 +195,30 @@ impl Shard {
 
     /// Messages with keys of their own are retried in other batches: split, and together with new ones. One that says that it is
     /// a retry goes alone.
-    fn retry(&mut self, clients: &mut Clients, dice: &mut Dice, mut publish: Publish) {
-        publish.is_resent = clients.evicts_keys || matches!(publish.keys, Keys::Numbered(_)) && dice.chance(70);
+    fn retry(&mut self, clients: &mut Clients, rng: &mut Rng, mut publish: Publish) {
+        publish.is_resent = clients.evicts_keys || matches!(publish.keys, Keys::Numbered(_)) && rng.chance(70);
         if matches!(publish.keys, Keys::Each | Keys::Numbered(_)) {
-            let count = if publish.is_resent { 1 } else { 1 + dice.below(publish.ids.len() as u64) as usize };
+            let count = if publish.is_resent { 1 } else { 1 + rng.below(publish.ids.len() as u64) as usize };
             let rest = publish.ids.split_off(count);
             clients.retries.extend((!rest.is_empty()).then(|| Publish { ids: rest, ..publish.clone() }));
         }
-        if publish.keys == Keys::Each && !publish.is_resent && clients.load == Load::Mixed && dice.chance(50) {
-            publish.ids.insert(dice.below(2) as usize, clients.checker.new_id());
+        if publish.keys == Keys::Each && !publish.is_resent && clients.load == Load::Mixed && rng.chance(50) {
+            publish.ids.insert(rng.below(2) as usize, clients.checker.new_id());
         }
         self.publish(clients.now, publish);
     }
 
-    pub(super) fn publish_new(&mut self, clients: &mut Clients, dice: &mut Dice, channel: ChannelKey) {
+    pub(super) fn publish_new(&mut self, clients: &mut Clients, rng: &mut Rng, channel: ChannelKey) {
         if self.unconfirmed.len() < UNCONFIRMED_MAX {
-            let ids: Vec<u64> = (0..=dice.below(3)).map(|_| clients.checker.new_id()).collect();
-            let keys = if clients.load == Load::Mixed && dice.chance(60) {
-                *dice.pick(&[Keys::Batch, Keys::Each, Keys::Numbered(ids[0] / PUBLISHER_IDS)])
+            let ids: Vec<u64> = (0..=rng.below(3)).map(|_| clients.checker.new_id()).collect();
+            let keys = if clients.load == Load::Mixed && rng.chance(60) {
+                *rng.pick(&[Keys::Batch, Keys::Each, Keys::Numbered(ids[0] / PUBLISHER_IDS)])
             } else {
                 Keys::None
             };
             let publish = Publish { channel, ids, keys, first_sent: clients.now, is_resent: false };
             // Its client loses the connection, and retries on any node.
-            let is_retried = matches!(keys, Keys::Each | Keys::Numbered(_)) && !clients.evicts_keys && dice.chance(10);
+            let is_retried = matches!(keys, Keys::Each | Keys::Numbered(_)) && !clients.evicts_keys && rng.chance(10);
             clients.retries.extend(is_retried.then(|| publish.clone()));
             self.publish(clients.now, publish);
         }
@@ -269,7 +269,7 @@ impl Shard {
     }
 
     /// Lets the clients act once.
-    pub(super) fn tick(&mut self, now: u64, clients: &mut Clients, dice: &mut Dice) {
+    pub(super) fn tick(&mut self, now: u64, clients: &mut Clients, rng: &mut Rng) {
         clients.now = now;
         if self.leadership.is_none() {
             return;
@@ -277,27 +277,27 @@ impl Shard {
         if now >= clients.retries_at
             && let Some(publish) = clients.retries.pop()
         {
-            self.retry(clients, dice, publish);
+            self.retry(clients, rng, publish);
         }
-        match (clients.load, dice.below(10)) {
+        match (clients.load, rng.below(10)) {
             (Load::Idle, _) => {}
             (Load::Short(channels), _) => {
                 for _ in 0..8 {
-                    let channel = ChannelKey(SHORT.0 + dice.below(channels));
-                    self.publish_new(clients, dice, channel);
+                    let channel = ChannelKey(SHORT.0 + rng.below(channels));
+                    self.publish_new(clients, rng, channel);
                 }
             }
             (Load::Mixed, 0..=4) => {
-                let channel = *dice.pick(&[ARCHIVE, ARCHIVE, QUEUE, SHORT]);
-                self.publish_new(clients, dice, channel);
+                let channel = *rng.pick(&[ARCHIVE, ARCHIVE, QUEUE, SHORT]);
+                self.publish_new(clients, rng, channel);
             }
-            (Load::Mixed, 5) if !self.is_following => self.read(clients, ARCHIVE, dice.chance(20)),
+            (Load::Mixed, 5) if !self.is_following => self.read(clients, ARCHIVE, rng.chance(20)),
             (Load::Mixed, 5..=7) => self.read(clients, SHORT, false),
-            (Load::Mixed, _) => self.take(now, 1 + dice.below(4) as u32, dice.chance(50)),
+            (Load::Mixed, _) => self.take(now, 1 + rng.below(4) as u32, rng.chance(50)),
             (Load::Grouped { adds: true }, roll @ 0..=3) if self.unconfirmed.len() < UNCONFIRMED_MAX => {
                 let ids: Vec<u64> =
-                    (0..=dice.below(3)).map(|_| clients.checker.new_id() + dice.below(4) * 1_000_001).collect();
-                let operation = if roll == 0 { clients.groups.cancel(dice) } else { clients.groups.append(&ids) };
+                    (0..=rng.below(3)).map(|_| clients.checker.new_id() + rng.below(4) * 1_000_001).collect();
+                let operation = if roll == 0 { clients.groups.cancel(rng) } else { clients.groups.append(&ids) };
                 if let Some(operation) = operation {
                     self.write(GROUPED, operation, None);
                 }
@@ -332,7 +332,7 @@ impl Shard {
         &mut self,
         now: u64,
         clients: &mut Clients,
-        dice: &mut Dice,
+        rng: &mut Rng,
         from: Leadership,
         response: Response,
     ) {
@@ -357,7 +357,7 @@ impl Shard {
                 if matches!(self.pending.get(&ticket), Some(Pending::TakeGrouped { .. })) =>
             {
                 let Some(Pending::TakeGrouped { requested_at }) = self.pending.remove(&ticket) else { return };
-                for operation in tasks.iter().filter_map(|task| clients.groups.on_task(requested_at, task, dice)) {
+                for operation in tasks.iter().filter_map(|task| clients.groups.on_task(requested_at, task, rng)) {
                     self.write(GROUPED, operation, None);
                 }
             }
@@ -385,7 +385,7 @@ impl Shard {
                 };
                 for task in tasks {
                     let id = checker.on_task(generation, requested_at, now, &task);
-                    let roll = if clients.load == Load::Mixed { dice.below(10) } else { 0 };
+                    let roll = if clients.load == Load::Mixed { rng.below(10) } else { 0 };
                     // Every 13th task kills its worker.
                     if roll < 6 && !id.is_multiple_of(13) {
                         checker.on_ack_sent(id);

@@ -157,11 +157,11 @@ pub(super) fn a_hanging_disk_does_not_shorten_a_lease() {
     let mut world = World::new(10, 1);
     world.clients.load = Load::Idle;
     world.run_for(500);
-    let World { nodes, clients, dice, .. } = &mut world;
+    let World { nodes, clients, rng, .. } = &mut world;
     let process = nodes.get_mut(&1).unwrap().process.as_mut().unwrap();
     let leadership = process.status.leadership.unwrap();
     let request = Request::Take { ticket: 1, channel: QUEUE, limit: 1, lease_ms: Some(10_000), waits: true };
-    process.shard.publish_new(clients, dice, QUEUE);
+    process.shard.publish_new(clients, rng, QUEUE);
     process.inbox.push(Input::Request {
         from: ShardAddr { session: leadership.session, shard: 1 },
         leadership,

@@ -2,7 +2,7 @@
 
 use super::disk::{CAPACITY, SimulatedDisk, Trip};
 use super::world::SIZES;
-use super::{Dice, seeds, stride};
+use super::{Rng, seeds, stride};
 use crate::machine::tests::Rows;
 use crate::machine::{Direction, Map, StoreError};
 use crate::partition::store::tests::{TestStore, downgrade};
@@ -45,15 +45,15 @@ fn has_file(disk: &SimulatedDisk, prefix: &str) -> bool {
 }
 
 /// Makes one random change to both, and compares some reads.
-fn edit(dice: &mut Dice, store: &mut TestStore, model: &mut Rows) {
+fn edit(rng: &mut Rng, store: &mut TestStore, model: &mut Rows) {
     const KEYS: u64 = 400;
-    let roll = dice.below(20);
-    let first = dice.below(KEYS);
-    let count = dice.below(30);
-    let filler = dice.below(256) as u8;
-    let length = *dice.pick(&[0, 10, 10, 10, 30, 300]);
-    let read = dice.below(KEYS);
-    let limit = 1 + dice.below(12) as usize;
+    let roll = rng.below(20);
+    let first = rng.below(KEYS);
+    let count = rng.below(30);
+    let filler = rng.below(256) as u8;
+    let length = *rng.pick(&[0, 10, 10, 10, 30, 300]);
+    let read = rng.below(KEYS);
+    let limit = 1 + rng.below(12) as usize;
     let [expected, found] = [model as &mut dyn Map, &mut store.rows()].map(|map| {
         match roll {
             0 => map.remove_range(&key(first), &key(first + count)).unwrap(),
@@ -73,7 +73,7 @@ fn edit(dice: &mut Dice, store: &mut TestStore, model: &mut Rows) {
 
 /// Changes, checkpoints and merges in any order, among power losses and full disks. Every third run starts with a migration.
 fn run_like_a_map(seed: u64) {
-    let mut dice = Dice::new(seed);
+    let mut rng = Rng::new(seed);
     let disk = SimulatedDisk::new();
     let mut store = TestStore::create(&disk, SMALL);
     let mut model = Rows::new();
@@ -82,7 +82,7 @@ fn run_like_a_map(seed: u64) {
     store.checkpoint(0);
     if seed % 3 == 1 {
         drop(store);
-        downgrade(&disk, dice.chance(50));
+        downgrade(&disk, rng.chance(50));
         store = TestStore::open(&disk, SMALL).unwrap();
     }
     // The rows of the last checkpoint that is known to be durable, and of the one that has started last.
@@ -90,16 +90,16 @@ fn run_like_a_map(seed: u64) {
     let mut started = model.clone();
     let mut snapshot = None;
     for _ in 0..300 {
-        for _ in 0..dice.below(4) {
-            edit(&mut dice, &mut store, &mut model);
+        for _ in 0..rng.below(4) {
+            edit(&mut rng, &mut store, &mut model);
         }
-        if !store.is_committing() && dice.chance(50) {
+        if !store.is_committing() && rng.chance(50) {
             durable = std::mem::replace(&mut started, model.clone());
             store.start_checkpoint(0);
         }
-        match dice.below(100) {
-            0..8 => disk.trip_after(dice.below(12), *dice.pick(&[Trip::PowerLoss, Trip::PowerLoss, Trip::Kill])),
-            8 => disk.set_capacity(disk.used_bytes() + dice.below(3) * 4_096),
+        match rng.below(100) {
+            0..8 => disk.trip_after(rng.below(12), *rng.pick(&[Trip::PowerLoss, Trip::PowerLoss, Trip::Kill])),
+            8 => disk.set_capacity(disk.used_bytes() + rng.below(3) * 4_096),
             9..20 => disk.set_capacity(CAPACITY),
             20..24 => {
                 let expected = if store.is_committing() { &durable } else { &started };
@@ -109,7 +109,7 @@ fn run_like_a_map(seed: u64) {
             }
             _ => {}
         }
-        if dice.chance(70) {
+        if rng.chance(70) {
             disk.run_background();
         }
         let was_committing = store.is_committing();
@@ -120,7 +120,7 @@ fn run_like_a_map(seed: u64) {
         snapshot = None;
         drop(store);
         if disk.tripped() == Some(Trip::PowerLoss) {
-            disk.lose_power(&mut dice);
+            disk.lose_power(&mut rng);
         }
         disk.reset_trip();
         disk.set_capacity(CAPACITY);
@@ -158,7 +158,7 @@ fn lose_power_at_each_write(
             return assert!(result.is_ok() && writes > 10);
         }
         let mut outcomes = disk.copies_without_one_name_change();
-        disk.lose_power(&mut Dice::new(writes));
+        disk.lose_power(&mut Rng::new(writes));
         disk.reset_trip();
         outcomes.push(disk);
         for disk in outcomes {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::checker::{frame, ids};
 use super::shard::Load;
-use super::{Dice, is_long, random, seeds};
+use super::{Rng, is_long, random, seeds};
 use crate::protocol::*;
 
 pub(super) const GROUPED: ChannelKey = ChannelKey(0);
@@ -52,15 +52,15 @@ impl GroupChecker {
     }
 
     /// Cancels the oldest open task, which is often leased, or any other.
-    pub(super) fn cancel(&mut self, dice: &mut Dice) -> Option<Operation> {
-        let index = if dice.chance(50) { 0 } else { dice.below(self.open.len() as u64) };
+    pub(super) fn cancel(&mut self, rng: &mut Rng) -> Option<Operation> {
+        let index = if rng.chance(50) { 0 } else { rng.below(self.open.len() as u64) };
         let task = *self.open.keys().nth(index as usize)?;
         self.close(task);
         Some(Operation::Cancel(task))
     }
 
     /// Checks a lease, and returns what its worker does, unless that crashes.
-    pub(super) fn on_task(&mut self, requested_at: u64, task: &Task, dice: &mut Dice) -> Option<Operation> {
+    pub(super) fn on_task(&mut self, requested_at: u64, task: &Task, rng: &mut Rng) -> Option<Operation> {
         let (lease, id) = (task.lease, ids(&task.frame.0)[0]);
         assert_eq!(task.group, Some(group(id)));
         assert!(
@@ -71,14 +71,14 @@ impl GroupChecker {
         let earlier = self.open.range(..lease.task).filter(|(_, other)| group(**other) == group(id)).count();
         assert!(earlier < self.limit as usize, "{lease:?} overtakes {earlier} tasks of its group");
         self.add(lease.task, id);
-        match dice.below(10) {
+        match rng.below(10) {
             0..=5 => {
                 self.close(lease.task);
                 Some(Operation::Ack(lease))
             }
             6 | 7 => Some(Operation::NackWithError {
                 lease,
-                delay_ms: Some(dice.below(200)),
+                delay_ms: Some(rng.below(200)),
                 is_dead: false,
                 error: id.to_string(),
             }),
@@ -114,7 +114,7 @@ pub(super) fn run(seed: u64) {
     world.clients.load = Load::Grouped { adds: true };
     world.start_together([3, 1, 3, 3][seed as usize % 4]);
     for _ in 0..10 {
-        let duration = world.dice.below(2_500);
+        let duration = world.rng.below(2_500);
         world.run_for(duration);
         random::repair_some(&mut world);
         random::disturb(&mut world);

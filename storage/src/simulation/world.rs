@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::Dice;
+use super::Rng;
 use super::checker::Checker;
 use super::disk::{SimulatedDisk, Trip};
 use super::network::{self, Network, Packet, Payload};
@@ -65,7 +65,7 @@ pub(super) struct Node {
 
 pub(super) struct World {
     pub(super) now: u64,
-    pub(super) dice: Dice,
+    pub(super) rng: Rng,
     pub(super) nodes: BTreeMap<u64, Node>,
     pub(super) network: Network,
     pub(super) clients: Clients,
@@ -91,7 +91,7 @@ impl World {
         crate::steps::set_key_limit(None);
         let mut world = World {
             now: 0,
-            dice: Dice::new(seed),
+            rng: Rng::new(seed),
             nodes: BTreeMap::new(),
             network: Network::default(),
             clients: Clients {
@@ -212,14 +212,14 @@ impl World {
         self.note(&format!("start {id}"));
         let disk = self.node(id).disk.clone();
         let process = Process {
-            partition: Partition::with_sizes(Box::new(disk), self.dice.below(u64::MAX), self.sizes),
+            partition: Partition::with_sizes(Box::new(disk), self.rng.below(u64::MAX), self.sizes),
             shard: Shard::new(0),
             status: Status::default(),
             disk_status: DiskStatus::default(),
             is_ready: false,
             session: 0,
             // The clocks of two starts differ by up to two years.
-            clock_origin: self.dice.below(1 << 36),
+            clock_origin: self.rng.below(1 << 36),
             inbox: Vec::new(),
             views: VecDeque::new(),
             busy_until: 0,
@@ -269,7 +269,7 @@ impl World {
         disk.trip_now(trip);
         drop(self.end_process(id));
         if trip == Trip::PowerLoss {
-            disk.lose_power(&mut self.dice);
+            disk.lose_power(&mut self.rng);
         }
         disk.reset_trip();
     }
@@ -316,7 +316,7 @@ impl World {
             let is_serving = node.member.session.is_some() && !node.member.is_stopping;
             let (session, members, founding) = (process.session, members.clone(), self.founding);
             let view = View { node: *id, session, is_serving, members, founding, bytes_max: 1 << 40 };
-            process.views.push_back((self.now + self.dice.below(self.view_delay_max + 1), view));
+            process.views.push_back((self.now + self.rng.below(self.view_delay_max + 1), view));
         }
     }
 
@@ -364,7 +364,7 @@ impl World {
         self.deliver_arrivals();
         let is_clients_turn = self.now >= self.clients_at;
         if is_clients_turn {
-            self.clients_at = self.now + 1 + self.dice.below(2 * CLIENT_INTERVAL_MS);
+            self.clients_at = self.now + 1 + self.rng.below(2 * CLIENT_INTERVAL_MS);
         }
         for id in self.ids() {
             let Some(process) = &mut self.nodes.get_mut(&id).unwrap().process else { continue };
@@ -372,13 +372,13 @@ impl World {
                 process.inbox.push(Input::View(view));
             }
             if is_clients_turn {
-                process.shard.tick(self.now, &mut self.clients, &mut self.dice);
+                process.shard.tick(self.now, &mut self.clients, &mut self.rng);
             }
             for (from, leadership, request) in process.shard.take_requests() {
                 let payload = Payload::Partition(Input::Request { from, leadership, request });
                 self.network.send(
                     self.now,
-                    &mut self.dice,
+                    &mut self.rng,
                     Packet { from: from.session, to: leadership.session, payload },
                 );
             }
@@ -399,7 +399,7 @@ impl World {
             Payload::Partition(input) => process.inbox.push(input),
             Payload::Leadership(leadership) => process.shard.on_leadership(leadership),
             Payload::Response(from, response) => {
-                process.shard.on_response(self.now, &mut self.clients, &mut self.dice, from, response);
+                process.shard.on_response(self.now, &mut self.clients, &mut self.rng, from, response);
             }
         }
     }
@@ -410,7 +410,7 @@ impl World {
         let is_idle = process.inbox.is_empty() && process.partition.deadline().is_some_and(|at| at < now);
         process.idle_steps = if is_idle { process.idle_steps + 1 } else { 0 };
         assert!(process.idle_steps < 100, "node {id} spins");
-        if self.dice.chance(self.background_percent) {
+        if self.rng.chance(self.background_percent) {
             disk.run_background();
         }
         let has_view = process.inbox.iter().any(|input| matches!(input, Input::View(_)));
@@ -455,7 +455,7 @@ impl World {
         let Some(leadership) = self.process(id).and_then(|process| process.status.leadership) else { return };
         for to in self.nodes.values().filter_map(|node| node.member.session) {
             let packet = Packet { from: leadership.session, to, payload: Payload::Leadership(leadership) };
-            self.network.send(self.now, &mut self.dice, packet);
+            self.network.send(self.now, &mut self.rng, packet);
         }
     }
 
@@ -467,14 +467,14 @@ impl World {
             Output::Responses { to, leadership, responses } => {
                 for payload in responses.into_iter().map(|response| Payload::Response(leadership, response)) {
                     let packet = Packet { from: leadership.session, to: to.session, payload };
-                    self.network.send(self.now, &mut self.dice, packet);
+                    self.network.send(self.now, &mut self.rng, packet);
                 }
             }
             Output::Peer { .. } | Output::UrgentPeer { .. }
-                if self.loss_percent > 0 && self.dice.chance(self.loss_percent) => {}
+                if self.loss_percent > 0 && self.rng.chance(self.loss_percent) => {}
             Output::Peer { session, message } | Output::UrgentPeer { session, message } => {
                 let payload = Payload::Partition(Input::Peer { session: own_session, message });
-                self.network.send(self.now, &mut self.dice, Packet { from: own_session, to: session, payload });
+                self.network.send(self.now, &mut self.rng, Packet { from: own_session, to: session, payload });
             }
             Output::Founded(founding) => {
                 if self.founding.is_none_or(|recorded| recorded.generation < founding.generation) {

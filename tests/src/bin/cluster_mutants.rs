@@ -6,21 +6,21 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::print_stdout)]
 
 /// A mutant, and the simulator that must catch it.
-struct Fault {
+struct Mutant {
     name: String,
-    what: &'static str,
+    description: &'static str,
     switch: Box<dyn Fn(bool)>,
     /// Runs a seed, and returns the violated invariant, if any.
     run: fn(u64) -> Option<String>,
 }
 
-fn faults() -> Vec<Fault> {
+fn mutants() -> Vec<Mutant> {
     use wrs_core::unstable::mutation::{self, Mutation};
     use wrs_tests::cluster_sim::{
-        self, attendance, closing, durable, names, present, races, rechecks, retention, straggler,
+        self, closing, durable, names, presence, pusher_presence, races, rechecks, retention, version_race,
     };
     use wrs_tests::shared_sim::{accounts, application, histories};
-    let mut of_application = [
+    let mut application_mutants = [
         mutation::OF_GENERATIONS,
         mutation::OF_OPENING,
         mutation::OF_RELAYS,
@@ -31,13 +31,13 @@ fn faults() -> Vec<Fault> {
     ]
     .concat();
     // Many of these need a staged test, which `tests/engine/apps/shared_*.rs` has. So they run here only when they are named.
-    of_application.retain(|(fault, _)| std::env::args().any(|argument| argument == format!("{fault:?}")));
+    application_mutants.retain(|(mutation, _)| std::env::args().any(|argument| argument == format!("{mutation:?}")));
     type Run = fn(u64) -> Option<String>;
     let lists: [(&[(Mutation, &str)], Run); _] = [
         (mutation::OF_CLUSTER, |seed| cluster_sim::run(seed).err()),
-        (mutation::OF_HISTORIES, |seed| cluster_sim::kept::run(seed).err()),
-        (mutation::OF_KEYED_BATCHES, |seed| cluster_sim::kept::run(seed).err()),
-        (mutation::OF_PRESENCE, |seed| present::run(seed).err()),
+        (mutation::OF_HISTORIES, |seed| cluster_sim::histories::run(seed).err()),
+        (mutation::OF_KEYED_BATCHES, |seed| cluster_sim::histories::run(seed).err()),
+        (mutation::OF_PRESENCE, |seed| pusher_presence::run(seed).err()),
         (mutation::OF_DIRECTORY, |seed| cluster_sim::run(seed).err()),
         (mutation::OF_DURABLE, |seed| durable::run(seed).err()),
         (mutation::OF_FEEDS, |seed| durable::feeds::run(seed).err()),
@@ -45,22 +45,22 @@ fn faults() -> Vec<Fault> {
         (mutation::OF_LISTS, |seed| durable::crowd::run(seed).err()),
         (mutation::OF_SHARED, |seed| histories::run(seed).err()),
         (mutation::OF_ACCOUNTS, |seed| accounts::run(seed).err()),
-        (&of_application, |seed| application::run(seed).err()),
+        (&application_mutants, |seed| application::run(seed).err()),
         (mutation::OF_CLOSING, |seed| closing::run(seed).err()),
         (mutation::OF_NAMES, |seed| names::run(seed).err()),
         (mutation::OF_RECHECKS, |seed| rechecks::run(seed).err()),
         (mutation::OF_RETENTION, |seed| retention::run(seed).err()),
-        (mutation::OF_CATALOGUE_PRESENCE, |seed| attendance::run(seed).err()),
-        (mutation::OF_PRESENCE_STATE, |seed| attendance::run_with_states(seed).err()),
+        (mutation::OF_CATALOGUE_PRESENCE, |seed| presence::run(seed).err()),
+        (mutation::OF_PRESENCE_STATE, |seed| presence::run_with_states(seed).err()),
     ];
-    let mut faults = Vec::new();
+    let mut mutants = Vec::new();
     for (list, run) in lists {
-        faults.extend(list.iter().map(|&(fault, what)| Fault {
-            name: format!("{fault:?}"),
-            what,
-            switch: Box::new(move |on| mutation::switch_on(on.then_some(fault))),
-            run: match fault {
-                Mutation::AppendsUnreadable => |seed| straggler::run(seed).err(),
+        mutants.extend(list.iter().map(|&(mutation, description)| Mutant {
+            name: format!("{mutation:?}"),
+            description,
+            switch: Box::new(move |on| mutation::switch_on(on.then_some(mutation))),
+            run: match mutation {
+                Mutation::AppendsUnreadable => |seed| version_race::run(seed).err(),
                 Mutation::TranslatesBeyondGeneration | Mutation::TranslatesToEndOfGeneration => {
                     |seed| histories::run(seed).err()
                 }
@@ -75,45 +75,46 @@ fn faults() -> Vec<Fault> {
             },
         }));
     }
-    faults
+    mutants
 }
 
 fn main() {
-    let number = |at: usize, default: u64| {
-        std::env::args().nth(at).map_or(default, |n| n.parse().expect("the argument is a number"))
+    let number = |index: usize, default: u64| {
+        std::env::args().nth(index).map_or(default, |n| n.parse().expect("the argument is a number"))
     };
-    let (most, first) = (number(1, 300), number(2, 0));
+    let (seeds_max, first) = (number(1, 300), number(2, 0));
     std::panic::set_hook(Box::new(|_| {}));
     println!("| mutant | seeds | violation |\n|---|---|---|");
     let names: Vec<String> = std::env::args().skip(3).collect();
-    let (mut missed, mut run_of) = (0, 0);
-    for Fault { name, what, switch, run } in faults() {
+    let (mut survivors, mut total) = (0, 0);
+    for Mutant { name, description, switch, run } in mutants() {
         if !names.is_empty() && !names.contains(&name) {
             continue;
         }
-        run_of += 1;
+        total += 1;
         let run = |seed| std::panic::catch_unwind(|| run(seed)).unwrap_or(Some("the run panicked".to_owned()));
         let mut found = None;
-        for seed in first..first + most {
+        for seed in first..first + seeds_max {
             switch(true);
-            let noticed = run(seed);
+            let failure = run(seed);
             switch(false);
             // A seed that also fails without the mutant proves nothing.
-            if let Some(why) = noticed.filter(|_| run(seed).is_none()) {
-                found = Some((seed - first + 1, why));
+            if let Some(violation) = failure.filter(|_| run(seed).is_none()) {
+                found = Some((seed - first + 1, violation));
                 break;
             }
         }
-        let (seeds, why) = match found {
-            Some((seeds, why)) => (seeds.to_string(), why),
+        let (seeds, violation) = match found {
+            Some((seeds, violation)) => (seeds.to_string(), violation),
             None => {
-                missed += 1;
-                (format!("> {most}"), "survived".to_owned())
+                survivors += 1;
+                (format!("> {seeds_max}"), "survived".to_owned())
             }
         };
-        let why: String = why.split_once(": ").map_or(&*why, |(_, why)| why).chars().take(90).collect();
-        println!("| {name}: {what} | {seeds} | {} |", why.replace(['|', '\n'], " "));
+        let violation: String =
+            violation.split_once(": ").map_or(&*violation, |(_, violation)| violation).chars().take(90).collect();
+        println!("| {name}: {description} | {seeds} | {} |", violation.replace(['|', '\n'], " "));
     }
-    println!("\n{run_of} mutants, {missed} survived");
-    std::process::exit(i32::from(missed > 0));
+    println!("\n{total} mutants, {survivors} survived");
+    std::process::exit(i32::from(survivors > 0));
 }

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use wrs_tests::raft_sim::exhaust::{Bounds, Explored, LeftOut, explore};
-use wrs_tests::raft_sim::{RaftCluster, shallow};
+use wrs_tests::raft_sim::{RaftCluster, missing_coverage};
 use wrs_tests::sim::runner::{Plan, run_seeds};
 use wrs_tests::sim::shrink::shrink;
 use wrs_tests::sim::{Scenario, Spec};
@@ -21,7 +21,7 @@ raft_sim exhaust-mutants [TERMS [ENTRIES [CRASHES [STATES]]]]  list the mutants 
 raft_sim mutants [SEEDS [EVENTS [THREADS [NAME..]]]]   count the seeds needed to catch each mutant";
 
 /// A run of at least this many seeds must hit every required coverage counter.
-const SEEDS_DEEP: u64 = 500;
+const COVERAGE_SEEDS_MIN: u64 = 500;
 
 fn number(argument: Option<&String>, default: u64) -> u64 {
     argument.and_then(|text| text.parse().ok()).unwrap_or(default)
@@ -54,11 +54,11 @@ fn run(arguments: &[String]) -> ExitCode {
         summary.compared,
         summary.failures.len()
     );
-    let shallow = if summary.seeds < SEEDS_DEEP { Vec::new() } else { shallow(&summary.coverage) };
-    if !shallow.is_empty() {
-        println!("never reached, or undecided: {}", shallow.join(", "));
+    let missing = if summary.seeds < COVERAGE_SEEDS_MIN { Vec::new() } else { missing_coverage(&summary.coverage) };
+    if !missing.is_empty() {
+        println!("never reached, or undecided: {}", missing.join(", "));
     }
-    if summary.failures.is_empty() && shallow.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if summary.failures.is_empty() && missing.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn bounds(arguments: &[String], entries: u64, states_max: u64) -> Bounds {
@@ -70,9 +70,9 @@ fn bounds(arguments: &[String], entries: u64, states_max: u64) -> Bounds {
 }
 
 /// Runs an exhaustive search within `bounds`, and prints its progress.
-fn walk(bounds: &Bounds) -> Explored {
+fn search(bounds: &Bounds) -> Explored {
     let start = Instant::now();
-    let tell = |explored: &Explored| {
+    let report = |explored: &Explored| {
         let Explored { states, distinct, steps, machines, messages, depth, rank, waiting, complete, .. } = explored;
         let seconds = start.elapsed().as_secs_f64();
         println!(
@@ -81,8 +81,8 @@ fn walk(bounds: &Bounds) -> Explored {
         );
     };
     println!("{bounds:?}");
-    let explored = explore(bounds, &mut |explored| tell(explored));
-    tell(&explored);
+    let explored = explore(bounds, &mut |explored| report(explored));
+    report(&explored);
     if let Some(rule) = &explored.violation {
         println!("FAIL {rule}");
     }
@@ -91,17 +91,17 @@ fn walk(bounds: &Bounds) -> Explored {
 
 /// Runs an exhaustive search, which must complete without a violation.
 fn exhaust(arguments: &[String]) -> ExitCode {
-    let explored = walk(&bounds(arguments, 3, u64::MAX));
+    let explored = search(&bounds(arguments, 3, u64::MAX));
     if explored.violation.is_none() && explored.complete { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// Checks that a search with all reductions reaches the same states as one with only `LeftOut::FewerMessages`.
 fn exhaust_compare(arguments: &[String]) -> ExitCode {
     let bounds = Bounds { outlined: true, ..bounds(arguments, 1, u64::MAX) };
-    let (some, more) = (walk(&bounds), walk(&Bounds { left_out: LeftOut::FewerMessages, ..bounds }));
-    let held = [&some, &more].iter().all(|explored| explored.violation.is_none() && explored.complete);
-    let same = some.seen == more.seen && some.outlines == more.outlines;
-    println!("{} and {} outlines, the same: {same}", some.outlines.len(), more.outlines.len());
+    let (reduced, unreduced) = (search(&bounds), search(&Bounds { left_out: LeftOut::FewerMessages, ..bounds }));
+    let held = [&reduced, &unreduced].iter().all(|explored| explored.violation.is_none() && explored.complete);
+    let same = reduced.seen == unreduced.seen && reduced.outlines == unreduced.outlines;
+    println!("{} and {} outlines, the same: {same}", reduced.outlines.len(), unreduced.outlines.len());
     if held && same { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 

@@ -1,6 +1,6 @@
 //! The backend of a run about rights, which is slow and may fail.
 
-use wrs_core::host::{UrlAnswer, UrlRequest};
+use wrs_core::host::{UrlRequest, UrlResponse};
 
 use crate::backend::Memberships;
 use crate::sim::Random;
@@ -18,11 +18,15 @@ pub struct Backend {
 
 impl Backend {
     /// Decides at once, so that a late response is as outdated as it can be. Returns the delay and the outcome, if there is one.
-    pub(super) fn called(&self, random: &mut Random, request: &UrlRequest) -> Option<(u64, Result<UrlAnswer, String>)> {
+    pub(super) fn on_request(
+        &self,
+        random: &mut Random,
+        request: &UrlRequest,
+    ) -> Option<(u64, Result<UrlResponse, String>)> {
         let outcome = match if self.fails { random.below(12) } else { 3 } {
             0 => return None,
             1 => Err("the connection broke".to_owned()),
-            2 => Ok(UrlAnswer { status: 500, ..self.memberships.respond(request) }),
+            2 => Ok(UrlResponse { status: 500, ..self.memberships.respond(request) }),
             _ => Ok(self.memberships.respond(request)),
         };
         Some((random.below(self.delay_max), outcome))

@@ -77,22 +77,22 @@ fn pieces(world: &World, conn: usize) -> Vec<Piece> {
 /// Whether a request has its response, or a WebSocket its close frame.
 fn is_complete(world: &World, conn: usize) -> bool {
     let is_last = |piece: &Piece| match piece {
-        Piece::Answer(response) => response.status != 101,
+        Piece::Response(response) => response.status != 101,
         Piece::Frame(first, _) => *first == 0x88,
     };
-    !world.state.model.clients[conn].lasts() || pieces(world, conn).last().is_some_and(is_last)
+    !world.state.model.clients[conn].is_connected() || pieces(world, conn).last().is_some_and(is_last)
 }
 
 impl Run {
     fn any_node(&mut self) -> usize {
-        let running = self.world.state.up();
+        let running = self.world.state.running_slots();
         pick(&mut self.world.state.random, &running)
     }
 
     fn open(&mut self, slot: usize, request: String) -> Option<usize> {
         let conn = self.world.connect(slot, true)?;
         self.world.state.recorded.insert(conn, Vec::new());
-        self.world.state.program_sends(conn, request.into_bytes());
+        self.world.state.client_sends(conn, request.into_bytes());
         Some(conn)
     }
 
@@ -105,18 +105,18 @@ impl Run {
     fn finish(&mut self, conn: Option<usize>) -> Vec<Piece> {
         let Some(conn) = conn else { return Vec::new() };
         let until = self.world.state.now() + RESPONSE_TIMEOUT;
-        while !is_complete(&self.world, conn) && self.world.state.now() < until && !self.world.is_broken() {
-            self.world.pass(5 * MILLI);
+        while !is_complete(&self.world, conn) && self.world.state.now() < until && !self.world.has_violation() {
+            self.world.run_for(5 * MILLI);
         }
-        if self.world.state.model.clients[conn].lasts() {
-            self.world.state.hang_up(conn);
+        if self.world.state.model.clients[conn].is_connected() {
+            self.world.state.disconnect(conn);
         }
         pieces(&self.world, conn)
     }
 
     fn reply(&mut self, conn: Option<usize>) -> Reply {
         match self.finish(conn).pop() {
-            Some(Piece::Answer(response)) => {
+            Some(Piece::Response(response)) => {
                 (response.status, serde_json::from_slice(&response.body).unwrap_or_default())
             }
             _ => (0, Value::Null),
@@ -166,7 +166,7 @@ impl Run {
                         let frame = String::from_utf8_lossy(&frame);
                         reader.messages.extend(frame.split_once('\n').map(|(at, text)| (at.into(), text.into())));
                     }
-                    Piece::Frame(..) | Piece::Answer(_) => {}
+                    Piece::Frame(..) | Piece::Response(_) => {}
                 }
             }
             if reader.has_end {
@@ -178,7 +178,7 @@ impl Run {
     }
 
     fn fail(&mut self, victim: usize) {
-        self.world.trouble(&[victim]);
+        self.world.record_fault(&[victim]);
         let random = &mut self.world.state.random;
         match (random.coin(), random.coin()) {
             (true, _) => self.world.state.network.partition(&Partition::Isolate(victim)),
@@ -205,26 +205,26 @@ impl Run {
             let slot = if is_for_victim && self.world.state.is_up(victim) { victim } else { self.any_node() };
             let target = format!("/channels/{id}/{}?token={token}", if closes { "close" } else { "messages" });
             sent.push((self.send(slot, "POST", &target, &body), closes, body));
-            self.world.pass(pause);
+            self.world.run_for(pause);
         }
         sent.into_iter().map(|(conn, closes, body)| Write { closes, body, reply: self.reply(conn) }).collect()
     }
 
     fn heal(&mut self) -> Result<(), String> {
-        self.world.state.network.mend();
-        self.world.state.release();
+        self.world.state.network.heal();
+        self.world.state.resume_stalled_connections();
         for slot in 0..self.world.state.plan.nodes {
             if !self.world.state.is_up(slot) {
                 self.world.start(slot);
             }
         }
-        self.world.become_whole(HEALING_TIMEOUT)
+        self.world.wait_until_healthy(HEALING_TIMEOUT)
     }
 
     /// Polls every node. Returns the messages, on which they must agree.
     fn poll(&mut self, Channel { id, token }: &Channel, end: &str) -> Result<Vec<Message>, String> {
         let mut pages = Vec::new();
-        for slot in self.world.state.up() {
+        for slot in self.world.state.running_slots() {
             pages.push(self.request(slot, "GET", &format!("/channels/{id}/messages?token={token}"), "")?);
         }
         let data = pages[0]["data"].as_array().cloned().unwrap_or_default();
@@ -240,7 +240,7 @@ impl Run {
         let expiring_end = self.close(&expiring)?;
         let reader = |_| Reader { conn: self.subscribe(&channel, "all"), messages: Vec::new(), has_end: false };
         let mut readers: Vec<Reader> = (0..READERS).map(reader).collect();
-        self.world.pass(100 * MILLI);
+        self.world.run_for(100 * MILLI);
         let writes = self.race(&channel);
         self.heal()?;
 
@@ -258,7 +258,7 @@ impl Run {
             let position = messages.iter().position(|(_, text)| *text == write.body);
             let receipt = text(&write.reply.1["data"]["cursor"]);
             let is_last = position.is_some_and(|position| position + 1 == messages.len());
-            let fits = match write.reply.0 {
+            let is_valid = match write.reply.0 {
                 200 if write.closes => receipt == end && (write.body.is_empty() || is_last),
                 200 => position.is_some_and(|position| messages[position].0 == receipt),
                 409 => is_refused(write) && !write.body.is_empty() && position.is_none(),
@@ -267,7 +267,7 @@ impl Run {
                 0 | 503 | 504 => !write.closes || position.is_none() || is_last,
                 _ => false,
             };
-            if !fits {
+            if !is_valid {
                 return Err(format!("{write:?} contradicts the end {end} after {messages:?}"));
             }
         }
@@ -294,7 +294,7 @@ impl Run {
             }
             sent.push(self.send(slot, "POST", &format!("/channels/{id}/messages?token={token}"), &body));
             let pause = self.world.state.random.below(spread);
-            self.world.pass(pause);
+            self.world.run_for(pause);
         }
         sent.into_iter().try_for_each(|conn| match self.reply(conn) {
             (200 | 404, _) => Ok(()),
@@ -324,11 +324,11 @@ fn plan(seed: u64, root: &Random) -> Plan {
 /// Describes the first invariant that was violated.
 pub fn run(seed: u64) -> Result<usize, String> {
     let root = Random::new(seed);
-    let mut run = Run { world: World::of(plan(seed, &root), &root), refused: 0 };
-    run.world.form();
+    let mut run = Run { world: World::with_plan(plan(seed, &root), &root), refused: 0 };
+    run.world.form_cluster();
     let result = (0..ROUNDS).try_for_each(|_| run.round()).and_then(|()| run.delete_among_publishes());
-    match run.world.state.model.broken.clone().or(result.err()) {
-        Some(why) => Err(format!("seed {seed} at {:.3} s: {why}", run.world.state.now() as f64 / 1e9)),
+    match run.world.state.model.violation.clone().or(result.err()) {
+        Some(reason) => Err(format!("seed {seed} at {:.3} s: {reason}", run.world.state.now() as f64 / 1e9)),
         None => Ok(run.refused),
     }
 }

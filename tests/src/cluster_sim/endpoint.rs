@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
-use wrs_core::host::{UrlAnswer, UrlRequest};
+use wrs_core::host::{UrlRequest, UrlResponse};
 
 use crate::sim::{MILLI, Random};
 
 pub(super) const GROUPS: u64 = 3;
 
 /// A response and its delay, or `None` if the endpoint never responds.
-type Reaction = Option<(u64, Result<UrlAnswer, String>)>;
+type DelayedResponse = Option<(u64, Result<UrlResponse, String>)>;
 
 /// The webhook's endpoint. Task `n` is in group `n % GROUPS`, and every tenth task is rejected permanently.
 ///
@@ -27,8 +27,8 @@ impl Endpoint {
         Endpoint { random, is_reliable: false, settled: BTreeSet::new() }
     }
 
-    pub(super) fn on_request(&mut self, request: &UrlRequest) -> Result<Reaction, String> {
-        let respond = |status, body: &[u8]| Ok(UrlAnswer { status, retry_after: None, body: body.to_vec() });
+    pub(super) fn on_request(&mut self, request: &UrlRequest) -> Result<DelayedResponse, String> {
+        let respond = |status, body: &[u8]| Ok(UrlResponse { status, retry_after: None, body: body.to_vec() });
         if let Some((_, rest)) = String::from_utf8_lossy(&request.bytes[0]).split_once("challenge=") {
             return Ok(Some((MILLI, respond(200, rest.split(' ').next().unwrap_or_default().as_bytes()))));
         }
@@ -45,7 +45,7 @@ impl Endpoint {
             2 | 3 => respond(500, b""),
             _ => {
                 self.settled.insert(task);
-                if task % 10 == 9 { respond(422, UrlAnswer::DEAD) } else { respond(204, b"") }
+                if task % 10 == 9 { respond(422, UrlResponse::DEAD) } else { respond(204, b"") }
             }
         };
         Ok(Some((delay, response)))

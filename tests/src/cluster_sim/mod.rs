@@ -30,39 +30,39 @@
 //! | `version_race` | A race between the join of an older node and the creation of a newer channel |
 //! | `races` | Staged races around the start or the eviction of a node |
 
-pub mod alone;
-pub mod attendance;
 pub mod backend;
+pub mod boot;
+pub mod bursts;
 pub mod checks;
+pub mod clients;
 pub mod closing;
-pub mod crossing;
+pub mod data_directory;
 pub mod durable;
 mod endpoint;
 pub mod event_reader;
-mod finish;
 pub mod flow;
-mod hooked;
-pub mod kept;
+pub mod histories;
+pub mod iteration;
+pub mod membership_change;
 pub mod model;
 pub mod names;
 pub mod nemesis;
 pub mod net;
+mod phases;
 pub mod plan;
-pub mod present;
+pub mod presence;
 pub mod probes;
-pub mod program;
+pub mod pusher_presence;
 pub mod races;
 pub mod rechecks;
 pub mod replay;
 pub mod retention;
-pub mod rush;
-pub mod scenes;
-pub mod seam;
+pub mod scenarios;
+pub mod single_node;
 pub mod state;
 mod storage_thread;
-pub mod store;
-pub mod straggler;
-pub mod turn;
+pub mod version_race;
+mod webhooks;
 pub mod world;
 
 use std::collections::BTreeMap;
@@ -76,7 +76,7 @@ use crate::sim::{MILLI, SECOND};
 /// A run is extended until the shards have handled this many inputs.
 const EVENTS_MIN: u64 = 2_000;
 /// The longest such extension, in seconds. A single node may pause for a minute, and more than once.
-const SECONDS_MORE_MAX: u64 = 300;
+const EXTENSION_SECONDS_MAX: u64 = 300;
 
 /// Statistics of a successful run.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -84,7 +84,7 @@ pub struct Report {
     /// The number of inputs that the shards handled.
     pub events: u64,
     /// The number of messages queued for receivers.
-    pub given: u64,
+    pub deliveries: u64,
     /// The number of client connections.
     pub conns: usize,
     /// The number of channels created.
@@ -104,40 +104,40 @@ pub struct Report {
 /// # Errors
 /// Describes the first invariant that was violated, and when.
 pub fn run(seed: u64) -> Result<Report, String> {
-    run_aimed(seed, Aim::of(seed))
+    run_with_aim(seed, Aim::of(seed))
 }
 
 /// Runs one seed with the given `aim` instead of the one that the seed selects.
 ///
 /// # Errors
 /// Describes the first invariant that was violated, and when.
-pub fn run_aimed(seed: u64, aim: Aim) -> Result<Report, String> {
+pub fn run_with_aim(seed: u64, aim: Aim) -> Result<Report, String> {
     let mut world = World::new(seed, aim);
     if world.state.trace {
         eprintln!("{:#?}", world.state.plan);
     }
-    world.form();
-    if aim.disks && !world.is_broken() {
+    world.form_cluster();
+    if aim.disks && !world.has_violation() {
         // The nemesis counts a node as unavailable until it has settled, and would inject few disk faults before then.
-        world.pass(nemesis::SETTLING);
+        world.run_for(nemesis::SETTLING_TIME);
     }
-    if !world.is_broken() {
-        world.state.agenda.after(0, Event::Act);
+    if !world.has_violation() {
+        world.state.agenda.after(0, Event::ClientAction);
         if world.state.plan.nemesis.mean_ms > 0 {
-            world.state.agenda.after(world.state.plan.nemesis.mean_ms * MILLI, Event::Fault);
+            world.state.agenda.after(world.state.plan.nemesis.mean_ms * MILLI, Event::FaultDue);
         }
-        world.pass(world.state.plan.span_ms * MILLI);
-        for _ in 0..SECONDS_MORE_MAX {
-            if world.state.model.at.tick < EVENTS_MIN {
-                world.pass(SECOND);
+        world.run_for(world.state.plan.span_ms * MILLI);
+        for _ in 0..EXTENSION_SECONDS_MAX {
+            if world.state.model.now.tick < EVENTS_MIN {
+                world.run_for(SECOND);
             }
         }
     }
-    for part in [World::heal, World::prove, |world: &mut World| world.state.model.judge()] {
-        if world.is_broken() {
+    for phase in [World::heal, World::check_healed_cluster, |world: &mut World| world.state.model.check_deliveries()] {
+        if world.has_violation() {
             break;
         }
-        part(&mut world);
+        phase(&mut world);
     }
     world.report()
 }
@@ -146,15 +146,15 @@ impl World {
     /// Returns the run's statistics, or the first violation.
     fn report(&self) -> Result<Report, String> {
         let state = &self.state;
-        if let Some(broken) = &state.model.broken {
+        if let Some(violation) = &state.model.violation {
             let seed = state.plan.seed;
             let time = state.now() as f64 / 1e9;
-            let tick = state.model.at.tick;
-            return Err(format!("seed {seed} at {time:.6} s, event {tick}: {broken}"));
+            let tick = state.model.now.tick;
+            return Err(format!("seed {seed} at {time:.6} s, event {tick}: {violation}"));
         }
         Ok(Report {
-            events: state.model.at.tick,
-            given: state.model.given,
+            events: state.model.now.tick,
+            deliveries: state.model.deliveries,
             conns: state.model.clients.len(),
             channels: state.model.channels.len(),
             codes: state.model.codes.clone(),

@@ -9,11 +9,11 @@ use std::net::IpAddr;
 
 use wrs_core::unstable::pattern::Pattern;
 
-use super::alone::clients::Program;
-use super::alone::strict::Exact;
-use super::flow::{Flow, Reading};
+use super::flow::{Flow, ReadSpeed};
+use super::single_node::clients::Behavior;
+use super::single_node::strict::StrictModel;
 use crate::kit::client::{Response, Stream};
-use crate::patterns::{Due, Place, Verb, due};
+use crate::patterns::{Candidate, Expected, MessageKind, expected_outcome};
 
 /// The patterns that the model knows. Work queues need storage, and `durable` checks them.
 pub(super) const PATTERNS: [Pattern; 5] =
@@ -21,7 +21,7 @@ pub(super) const PATTERNS: [Pattern; 5] =
 
 /// A point in a run, both as a position in the sequence of inputs and as a time.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub struct At {
+pub struct Timestamp {
     /// Increases with every input.
     pub tick: u64,
     /// True time, in nanoseconds.
@@ -42,30 +42,30 @@ pub struct Channel {
     /// The idle time after which it expires, in milliseconds.
     pub timeout: Option<u64>,
     /// When its creation was confirmed.
-    pub made: At,
+    pub created_at: Timestamp,
     /// The number of requests that may have removed it, because they are pending or their outcome is unknown.
-    pub removers: u32,
+    pub pending_deletes: u32,
     /// When its removal was confirmed.
-    pub gone: Option<At>,
+    pub deleted_at: Option<Timestamp>,
     /// When a node first reported that it expired.
-    pub timed_out: Option<At>,
+    pub expired_at: Option<Timestamp>,
     /// Whether the cluster may have lost its creation or its removal.
-    pub vague: bool,
+    pub is_uncertain: bool,
     /// The clients that were admitted with 101, in order of admission.
     pub clients: Vec<usize>,
     /// When it last accepted a message, in true time.
-    pub active: u64,
+    pub last_active_at: u64,
     /// The earliest true time at which it may expire.
-    pub lives_until: u64,
+    pub earliest_expiry: u64,
     /// Its messages, in the order in which they were accepted.
     pub messages: Vec<usize>,
     /// The peak number of clients.
-    pub most: u64,
+    pub peak_clients: u64,
 }
 
 impl Channel {
     /// Whether its timeout is short enough to expire during a run.
-    pub fn is_mortal(&self) -> bool {
+    pub fn can_expire(&self) -> bool {
         self.timeout.is_some_and(|timeout| timeout < 10_000_000)
     }
 }
@@ -78,29 +78,29 @@ pub struct Message {
     /// The index of the channel.
     pub channel: usize,
     /// Its sequence number among the sender's messages, starting at 1.
-    pub serial: u64,
+    pub sequence: u64,
     /// The WebSocket opcode: 1 for text, 2 for binary.
     pub opcode: u8,
     /// The payload that receivers must get.
     pub payload: Vec<u8>,
     /// Whether it is a plain message, a request, a reply or malformed.
-    pub verb: Verb,
+    pub verb: MessageKind,
     /// When a node accepted it.
-    pub taken: Option<At>,
+    pub accepted_at: Option<Timestamp>,
     /// The clients that received it, and when.
-    pub got: Vec<(usize, At)>,
+    pub deliveries: Vec<(usize, Timestamp)>,
 }
 
 impl Message {
     /// Whether it goes to one receiver, chosen round-robin.
-    pub fn is_in_turn(&self, pattern: Pattern) -> bool {
-        matches!(due(pattern, self.verb), Due::Promised(promise) if promise.one)
+    pub fn is_round_robin(&self, pattern: Pattern) -> bool {
+        matches!(expected_outcome(pattern, self.verb), Expected::Guaranteed(promise) if promise.one)
     }
 }
 
 /// A boundary in the bytes that a client has sent.
 #[derive(Clone, Copy, Debug)]
-pub enum Mark {
+pub enum Boundary {
     /// The end of the message with this index.
     Message(usize),
     /// The end of a request.
@@ -109,7 +109,7 @@ pub enum Mark {
 
 /// The kind of a request, which determines the valid responses.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Want {
+pub enum RequestKind {
     /// A WebSocket upgrade to join a channel.
     Join,
     /// Creates a channel with this pattern, client limit and timeout.
@@ -125,46 +125,46 @@ pub enum Want {
     /// The response must have one of these statuses.
     Status(&'static [u16]),
     /// Any response is valid. It is stored for the caller to inspect.
-    Anything,
+    Unchecked,
 }
 
 /// A pending request.
 #[derive(Debug)]
-pub struct Asked {
+pub struct PendingRequest {
     /// The kind of request.
-    pub want: Want,
+    pub kind: RequestKind,
     /// When the node had received all of it.
-    pub since: Option<At>,
+    pub received_at: Option<Timestamp>,
     /// Whether its channel certainly existed at that time.
-    pub sure: bool,
+    pub channel_existed: bool,
     /// Whether its channel was certainly deleted at that time.
-    pub gone: bool,
+    pub channel_was_deleted: bool,
 }
 
 /// Why a connection ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Why {
+pub enum EndReason {
     /// The node closed it with this close code.
     Closed(u16),
     /// The client disconnected.
-    Left,
+    ClientLeft,
     /// The node's process ended.
-    Died,
+    NodeDied,
     /// The node closed it without a close frame.
-    Cut,
+    Aborted,
 }
 
 /// A client connection.
 #[derive(Debug)]
 pub struct Client {
     /// The index of its connection in `State::connections`.
-    pub wire: usize,
+    pub conn_index: usize,
     /// The slot of its node.
     pub slot: usize,
     /// The process in that slot that it connected to.
-    pub run: u64,
+    pub pid: u64,
     /// Its IP address.
-    pub from: IpAddr,
+    pub address: IpAddr,
     /// The index of the channel that it joins, if any.
     pub channel: Option<usize>,
     /// Whether it wants its own messages back.
@@ -172,74 +172,74 @@ pub struct Client {
     /// Whether it takes part in round-robin distribution.
     pub pull: bool,
     /// The number of bytes that it has sent.
-    pub sent: u64,
+    pub bytes_sent: u64,
     /// The number of those bytes that its node has read.
-    pub delivered: u64,
+    pub bytes_read: u64,
     /// The messages and requests that its node has not read completely, with their end offsets.
-    pub marks: VecDeque<(u64, Mark)>,
+    pub boundaries: VecDeque<(u64, Boundary)>,
     /// The requests that await a response.
-    pub asked: VecDeque<Asked>,
+    pub pending_requests: VecDeque<PendingRequest>,
     /// When its node received its request to join.
-    pub came: Option<At>,
+    pub join_requested_at: Option<Timestamp>,
     /// When its 101 was queued.
-    pub seated: Option<At>,
+    pub admitted_at: Option<Timestamp>,
     /// When and why it ended.
-    pub ended: Option<(At, Why)>,
+    pub ended: Option<(Timestamp, EndReason)>,
     /// Its client id, once it is admitted.
     pub id: String,
     /// The number of messages that it has sent.
-    pub serial: u64,
+    pub sequence: u64,
     /// The highest sequence number that it has received from each sender.
-    pub last: BTreeMap<usize, u64>,
+    pub last_sequence: BTreeMap<usize, u64>,
     /// How often it has received each of [`ERRORS`](crate::patterns::ERRORS).
     pub errors: [u64; 3],
     /// The minimum and maximum number of times that it should have received each of those errors.
-    pub due: [(u64, u64); 3],
+    pub expected_errors: [(u64, u64); 3],
     /// The origins of the requests that it has received.
-    pub requests: VecDeque<String>,
+    pub request_origins: VecDeque<String>,
     /// The latest response.
-    pub answer: Option<Response>,
+    pub response: Option<Response>,
     /// How quickly it reads.
-    pub reading: Reading,
+    pub reading: ReadSpeed,
     /// The parser of the bytes that its node has queued for it.
     pub stream: Stream,
     /// What has passed through its socket.
     pub flow: Flow,
     /// Its behavior, if it is a random client of a single-node run.
-    pub program: Program,
+    pub behavior: Behavior,
     /// When its node last read from it, in true time.
-    pub heard: u64,
+    pub last_read_at: u64,
     /// Whether it got a request timeout, after which no other response follows.
-    pub late: bool,
+    pub got_request_timeout: bool,
     /// The close codes that its behavior justifies.
-    pub faults: Vec<u16>,
+    pub expected_close_codes: Vec<u16>,
     /// Whether it has stopped sending messages.
-    pub done: bool,
+    pub has_stopped_sending: bool,
     /// Whether it has shut down its side of the connection.
-    pub fin: bool,
+    pub has_sent_fin: bool,
     /// Its shard is stalled until this true time. In a long stall, another client may take its place before it is closed.
-    pub frozen_until: u64,
+    pub stalled_until: u64,
 }
 
 impl Client {
     /// Whether it has been admitted to its channel and is still connected.
-    pub fn is_there(&self) -> bool {
-        self.seated.is_some() && self.ended.is_none()
+    pub fn is_subscribed(&self) -> bool {
+        self.admitted_at.is_some() && self.ended.is_none()
     }
 
     /// Whether it reads everything immediately.
     pub fn is_prompt(&self) -> bool {
-        self.reading == Reading::Prompt
+        self.reading == ReadSpeed::Prompt
     }
 
     /// Whether its connection is still open.
-    pub fn lasts(&self) -> bool {
+    pub fn is_connected(&self) -> bool {
         self.ended.is_none()
     }
 
     /// Its role in the routing of a message.
-    pub fn place(&self, own: bool) -> Place {
-        Place { own, echo: self.echo, pull: self.pull }
+    pub fn role(&self, is_sender: bool) -> Candidate {
+        Candidate { own: is_sender, echo: self.echo, pull: self.pull }
     }
 }
 
@@ -253,182 +253,199 @@ pub struct Model {
     /// All messages.
     pub messages: Vec<Message>,
     /// The messages whose delivery has not been checked yet.
-    pub open: Vec<usize>,
+    pub unchecked_messages: Vec<usize>,
     /// The client of each connection, if it has one.
-    pub(super) by_wire: Vec<Option<usize>>,
+    pub(super) client_by_connection: Vec<Option<usize>>,
     /// The current point in the run.
-    pub at: At,
+    pub now: Timestamp,
     /// The number of creations whose outcome is unknown.
-    pub unknown: u64,
+    pub timed_out_creations: u64,
     /// When a reset last completed, or may have completed.
-    pub last_reset: At,
+    pub last_reset: Timestamp,
     /// The ids of the channels that a node has reported as expired.
     pub expired: BTreeSet<String>,
     /// The first invariant violation.
-    pub broken: Option<String>,
+    pub violation: Option<String>,
     /// How often the nodes sent each close code.
     pub codes: BTreeMap<u16, u64>,
     /// How often the nodes responded with each HTTP status.
     pub statuses: BTreeMap<u16, u64>,
     /// The number of messages delivered.
-    pub given: u64,
+    pub deliveries: u64,
     /// The channel creations that have been applied, by slot, process, shard and channel id.
-    pub told: BTreeSet<(usize, u64, usize, u128)>,
+    pub applied_creations: BTreeSet<(usize, u64, usize, u128)>,
     /// The node sessions that have ended, as prefixes of client ids. `ended_processes` has the processes that have ended.
-    pub lives_over: BTreeSet<String>,
-    pub(super) runs_over: BTreeSet<(usize, u64)>,
+    pub ended_sessions: BTreeSet<String>,
+    pub(super) ended_processes: BTreeSet<(usize, u64)>,
     /// Whether more voters have lost their state than the cluster tolerates.
-    pub loss: bool,
+    pub is_state_lost: bool,
     /// The true times at which nothing was in flight.
-    pub settled: Vec<u64>,
+    pub quiescent_times: Vec<u64>,
     /// The true time since which the cluster has been healthy, or `None` if it is not.
-    pub calm: Option<u64>,
+    pub healthy_since: Option<u64>,
     /// The additional state for the stricter checks of a single-node run, or `None` in a cluster.
-    pub exact: Option<Exact>,
+    pub strict: Option<StrictModel>,
 }
 
 impl Model {
     /// Records an invariant violation. Only the first one is kept.
-    pub fn break_off(&mut self, what: String) {
-        self.broken.get_or_insert(what);
+    pub fn record_violation(&mut self, description: String) {
+        self.violation.get_or_insert(description);
     }
 
     /// The client of a connection, if it has one.
-    pub fn client_of(&self, wire: usize) -> Option<usize> {
-        self.by_wire.get(wire).copied().flatten()
+    pub fn client_of(&self, conn_index: usize) -> Option<usize> {
+        self.client_by_connection.get(conn_index).copied().flatten()
     }
 
     /// Registers a new client connection and returns its index.
-    pub fn connect(&mut self, wire: usize, (slot, run): (usize, u64), from: IpAddr, reading: Reading) -> usize {
-        let number = self.clients.len();
-        if self.by_wire.len() <= wire {
-            self.by_wire.resize(wire + 1, None);
+    pub fn connect(
+        &mut self,
+        conn_index: usize,
+        (slot, pid): (usize, u64),
+        address: IpAddr,
+        reading: ReadSpeed,
+    ) -> usize {
+        let client_index = self.clients.len();
+        if self.client_by_connection.len() <= conn_index {
+            self.client_by_connection.resize(conn_index + 1, None);
         }
-        self.by_wire[wire] = Some(number);
+        self.client_by_connection[conn_index] = Some(client_index);
         self.clients.push(Client {
-            wire,
+            conn_index,
             slot,
-            run,
-            from,
+            pid,
+            address,
             channel: None,
             echo: true,
             pull: true,
-            sent: 0,
-            delivered: 0,
-            marks: VecDeque::new(),
-            asked: VecDeque::new(),
-            came: None,
-            seated: None,
+            bytes_sent: 0,
+            bytes_read: 0,
+            boundaries: VecDeque::new(),
+            pending_requests: VecDeque::new(),
+            join_requested_at: None,
+            admitted_at: None,
             ended: None,
             id: String::new(),
-            serial: 0,
-            last: BTreeMap::new(),
+            sequence: 0,
+            last_sequence: BTreeMap::new(),
             errors: [0; 3],
-            due: [(0, 0); 3],
-            requests: VecDeque::new(),
-            answer: None,
+            expected_errors: [(0, 0); 3],
+            request_origins: VecDeque::new(),
+            response: None,
             reading,
             stream: Stream::default(),
             flow: Flow::default(),
-            program: Program::default(),
-            heard: 0,
-            late: false,
-            faults: Vec::new(),
-            done: false,
-            fin: false,
-            frozen_until: 0,
+            behavior: Behavior::default(),
+            last_read_at: 0,
+            got_request_timeout: false,
+            expected_close_codes: Vec::new(),
+            has_stopped_sending: false,
+            has_sent_fin: false,
+            stalled_until: 0,
         });
-        number
+        client_index
     }
 
     /// Whether a channel certainly exists.
-    pub fn is_sure(&self, at: usize) -> bool {
-        let channel = &self.channels[at];
-        let may_time_out = match &self.exact {
-            None => channel.is_mortal(),
-            Some(exact) => {
-                let counts = channel.timeout.is_some();
-                counts && (exact.rates() || channel.timed_out.is_some() || self.at.time >= channel.lives_until)
+    pub fn certainly_exists(&self, channel_index: usize) -> bool {
+        let channel = &self.channels[channel_index];
+        let may_expire = match &self.strict {
+            None => channel.can_expire(),
+            Some(strict) => {
+                let has_timeout = channel.timeout.is_some();
+                has_timeout
+                    && (strict.is_rate_limited()
+                        || channel.expired_at.is_some()
+                        || self.now.time >= channel.earliest_expiry)
             }
         };
-        channel.removers == 0 && channel.gone.is_none() && !channel.vague && !may_time_out
+        channel.pending_deletes == 0 && channel.deleted_at.is_none() && !channel.is_uncertain && !may_expire
     }
 
     /// The number of clients that are connected to a channel.
-    pub fn there(&self, channel: usize) -> usize {
-        self.channels[channel].clients.iter().filter(|client| self.clients[**client].is_there()).count()
+    pub fn subscriber_count(&self, channel: usize) -> usize {
+        self.channels[channel].clients.iter().filter(|client| self.clients[**client].is_subscribed()).count()
     }
 
     /// Records that a node is about to read `count` bytes from a client.
-    pub fn deliver(&mut self, number: usize, count: usize) {
-        let client = &mut self.clients[number];
-        client.delivered += count as u64;
-        client.heard = self.at.time;
-        while let Some((end, mark)) = self.clients[number].marks.front().copied()
-            && end <= self.clients[number].delivered
+    pub fn record_read(&mut self, client_index: usize, count: usize) {
+        let client = &mut self.clients[client_index];
+        client.bytes_read += count as u64;
+        client.last_read_at = self.now.time;
+        while let Some((end, boundary)) = self.clients[client_index].boundaries.front().copied()
+            && end <= self.clients[client_index].bytes_read
         {
-            self.clients[number].marks.pop_front();
-            match mark {
-                Mark::Message(message) => self.take_in(number, message),
-                Mark::Request => self.hand_over(number),
+            self.clients[client_index].boundaries.pop_front();
+            match boundary {
+                Boundary::Message(message) => self.accept_message(client_index, message),
+                Boundary::Request => self.accept_request(client_index),
             }
         }
     }
 
     /// Whether the node regards a connection as closed, so that it must neither write to it nor read from it. In a cluster, the
     /// model records a client's departure before the node learns of it. On a single node, it records it when the node does.
-    pub(super) fn is_over(&self, number: usize) -> bool {
-        match self.clients[number].ended {
+    pub(super) fn is_closed_on_node(&self, client_index: usize) -> bool {
+        match self.clients[client_index].ended {
             None => false,
-            Some((_, Why::Left)) => self.exact.is_some(),
-            Some((_, Why::Closed(_) | Why::Cut | Why::Died)) => true,
+            Some((_, EndReason::ClientLeft)) => self.strict.is_some(),
+            Some((_, EndReason::Closed(_) | EndReason::Aborted | EndReason::NodeDied)) => true,
         }
     }
 
-    fn take_in(&mut self, number: usize, message: usize) {
+    fn accept_message(&mut self, client_index: usize, message: usize) {
         // A node ignores everything that arrives after it has closed the connection.
-        if self.is_over(number) {
+        if self.is_closed_on_node(client_index) {
             return;
         }
-        let at = self.at;
-        self.messages[message].taken = Some(at);
+        let now = self.now;
+        self.messages[message].accepted_at = Some(now);
         let channel = self.messages[message].channel;
         let channel = &mut self.channels[channel];
-        channel.active = channel.active.max(at.time);
-        if at.time < channel.lives_until {
-            channel.lives_until = channel.lives_until.max(at.time + channel.timeout.unwrap_or(0) * 1_000_000);
+        channel.last_active_at = channel.last_active_at.max(now.time);
+        if now.time < channel.earliest_expiry {
+            channel.earliest_expiry = channel.earliest_expiry.max(now.time + channel.timeout.unwrap_or(0) * 1_000_000);
         }
         channel.messages.push(message);
     }
 
-    fn hand_over(&mut self, number: usize) {
-        let at = self.at;
-        let client = &mut self.clients[number];
+    fn accept_request(&mut self, client_index: usize) {
+        let now = self.now;
+        let client = &mut self.clients[client_index];
         let channel = client.channel;
-        let Some(asked) = client.asked.iter_mut().find(|asked| asked.since.is_none()) else { return };
-        asked.since = Some(at);
-        let of = match asked.want {
-            Want::Join => {
-                client.came = Some(at);
+        let Some(request) = client.pending_requests.iter_mut().find(|request| request.received_at.is_none()) else {
+            return;
+        };
+        request.received_at = Some(now);
+        let target = match request.kind {
+            RequestKind::Join => {
+                client.join_requested_at = Some(now);
                 channel
             }
-            Want::Get(channel) | Want::Delete(channel) => Some(channel),
-            Want::Create(..) | Want::Reset | Want::List | Want::Status(_) | Want::Anything => None,
+            RequestKind::Get(channel) | RequestKind::Delete(channel) => Some(channel),
+            RequestKind::Create(..)
+            | RequestKind::Reset
+            | RequestKind::List
+            | RequestKind::Status(_)
+            | RequestKind::Unchecked => None,
         };
-        let want = asked.want.clone();
-        if let Some(of) = of {
-            let sure = self.is_sure(of);
-            let gone = self.channels[of].gone.is_some() && !self.channels[of].vague;
-            if let Some(asked) = self.clients[number].asked.iter_mut().rfind(|asked| asked.since.is_some()) {
-                asked.sure = sure;
-                asked.gone = gone;
+        let request_kind = request.kind.clone();
+        if let Some(target) = target {
+            let exists = self.certainly_exists(target);
+            let is_deleted = self.channels[target].deleted_at.is_some() && !self.channels[target].is_uncertain;
+            if let Some(request) =
+                self.clients[client_index].pending_requests.iter_mut().rfind(|request| request.received_at.is_some())
+            {
+                request.channel_existed = exists;
+                request.channel_was_deleted = is_deleted;
             }
         }
-        match want {
-            Want::Delete(channel) => self.channels[channel].removers += 1,
-            Want::Reset => {
+        match request_kind {
+            RequestKind::Delete(channel) => self.channels[channel].pending_deletes += 1,
+            RequestKind::Reset => {
                 for channel in &mut self.channels {
-                    channel.removers += 1;
+                    channel.pending_deletes += 1;
                 }
             }
             _ => {}
@@ -436,19 +453,19 @@ impl Model {
     }
 
     /// Records the end of a connection. Only the first reason is kept.
-    pub fn end(&mut self, number: usize, why: Why) {
-        let at = self.at;
-        let client = &mut self.clients[number];
-        client.ended.get_or_insert((at, why));
-        client.done = true;
+    pub fn record_end(&mut self, client_index: usize, reason: EndReason) {
+        let now = self.now;
+        let client = &mut self.clients[client_index];
+        client.ended.get_or_insert((now, reason));
+        client.has_stopped_sending = true;
     }
 
     /// Records the end of a node's process, and of all its connections.
-    pub fn node_died(&mut self, slot: usize, run: u64) {
-        self.runs_over.insert((slot, run));
-        for number in 0..self.clients.len() {
-            if self.clients[number].slot == slot && self.clients[number].ended.is_none() {
-                self.end(number, Why::Died);
+    pub fn node_died(&mut self, slot: usize, pid: u64) {
+        self.ended_processes.insert((slot, pid));
+        for client_index in 0..self.clients.len() {
+            if self.clients[client_index].slot == slot && self.clients[client_index].ended.is_none() {
+                self.record_end(client_index, EndReason::NodeDied);
             }
         }
     }
@@ -457,52 +474,61 @@ impl Model {
     ///
     /// Invariant: an admitted client gets a close frame first, and a prompt client gets a response to each complete request. If
     /// the node is shutting down (`is_stopping`), a channel list may be cut off (`docs/cluster.md`, "Graceful shutdown").
-    pub fn closed_by_node(&mut self, stops: bool, number: usize, unsent: usize) {
-        let client = &self.clients[number];
-        let owed = |asked: &Asked| asked.since.is_some() && !(stops && asked.want == Want::List);
-        if client.ended.is_none() && client.seated.is_some() {
-            return self.break_off(format!(
-                "client {number} was disconnected without a close frame, with {unsent} bytes unsent"
+    pub fn closed_by_node(&mut self, is_stopping: bool, client_index: usize, unsent: usize) {
+        let client = &self.clients[client_index];
+        let awaits_response = |request: &PendingRequest| {
+            request.received_at.is_some() && !(is_stopping && request.kind == RequestKind::List)
+        };
+        if client.ended.is_none() && client.admitted_at.is_some() {
+            return self.record_violation(format!(
+                "client {client_index} was disconnected without a close frame, with {unsent} bytes unsent"
             ));
         }
         // A request timeout closes the connection, so pipelined requests get no response (`handshake-timeout` in
         // `docs/limits.md`).
-        let excused = client.late || self.exact.as_ref().is_some_and(|exact| exact.may_break_off(self.at.time));
-        if client.ended.is_none() && client.is_prompt() && !excused && client.asked.iter().any(owed) {
-            let asked = &client.asked;
-            return self.break_off(format!("client {number} was disconnected without a response to {asked:?}"));
+        let excused =
+            client.got_request_timeout || self.strict.as_ref().is_some_and(|strict| strict.may_abort(self.now.time));
+        if client.ended.is_none()
+            && client.is_prompt()
+            && !excused
+            && client.pending_requests.iter().any(awaits_response)
+        {
+            let request = &client.pending_requests;
+            return self
+                .record_violation(format!("client {client_index} was disconnected without a response to {request:?}"));
         }
-        self.end(number, Why::Cut);
+        self.record_end(client_index, EndReason::Aborted);
     }
 
     /// Records that a node has reported a channel as expired.
     ///
     /// Invariant: a channel expires only if it has a timeout and has been idle for that long.
-    pub fn timed_out(&mut self, id: &str) {
+    pub fn record_expiry(&mut self, id: &str) {
         self.expired.insert(id.to_owned());
-        let at = self.at;
-        let Some(place) = self.channels.iter().position(|channel| channel.id == id) else { return };
-        let channel = &mut self.channels[place];
-        if channel.timed_out.is_none() {
-            channel.timed_out = Some(at);
-            if self.exact.is_some() {
-                return self.check_countdown(place);
+        let now = self.now;
+        let Some(channel_index) = self.channels.iter().position(|channel| channel.id == id) else { return };
+        let channel = &mut self.channels[channel_index];
+        if channel.expired_at.is_none() {
+            channel.expired_at = Some(now);
+            if self.strict.is_some() {
+                return self.check_countdown(channel_index);
             }
             let timeout = channel.timeout.map(|timeout| timeout * 1_000_000);
             // Clocks may run 1% fast, and a report of activity may be in flight while the deletion is committed. Activity on a
             // node that was not live may never be reported, so only a healthy cluster is checked.
-            let idle = at.time.saturating_sub(channel.active);
-            let calm = self.calm.is_some_and(|calm| calm + 1_000_000_000 < channel.active);
+            let idle = now.time.saturating_sub(channel.last_active_at);
+            let was_healthy =
+                self.healthy_since.is_some_and(|was_healthy| was_healthy + 1_000_000_000 < channel.last_active_at);
             let grace = 1_000_000_000;
             match timeout {
-                None => self.break_off(format!("channel {id} expired although it has no timeout")),
-                Some(timeout) if calm && idle > grace && idle < timeout / 100 * 98 => {
-                    let what = format!(
+                None => self.record_violation(format!("channel {id} expired although it has no timeout")),
+                Some(timeout) if was_healthy && idle > grace && idle < timeout / 100 * 98 => {
+                    let description = format!(
                         "channel {id} expired after {} ms, before its timeout of {} ms",
                         idle / 1_000_000,
                         timeout / 1_000_000
                     );
-                    self.break_off(what);
+                    self.record_violation(description);
                 }
                 Some(_) => {}
             }

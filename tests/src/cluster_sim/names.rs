@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 use wrs_core::config::{Auth, Config, HostFacts, Options, Rules, Secret};
 
-use super::model::Want;
+use super::model::RequestKind;
 use super::plan::{Aim, Forming, Nemesis, Plan, pick};
 use super::world::World;
 use crate::kit::client::{Response, UPGRADE};
@@ -28,14 +28,14 @@ const HEALING_TIMEOUT: u64 = 60 * SECOND;
 type Reply = (u16, Value);
 
 /// What the clients know about one name or user: `Some(None)` if it is absent, and `None` if they cannot know.
-type Knowledge<T> = Option<Option<T>>;
+type ExpectedState<T> = Option<Option<T>>;
 
 struct Run {
     world: World,
     /// The id of each name.
-    channels: BTreeMap<String, Knowledge<Value>>,
+    channels: BTreeMap<String, ExpectedState<Value>>,
     /// The `notBefore` of each user.
-    revocations: BTreeMap<String, Knowledge<Value>>,
+    revocations: BTreeMap<String, ExpectedState<Value>>,
     created: usize,
 }
 
@@ -46,7 +46,7 @@ fn is_unknown(status: u16) -> bool {
 impl Run {
     fn running(&self) -> Vec<usize> {
         let state = &self.world.state;
-        state.up().into_iter().filter(|slot| state.nodes[*slot].paused.is_none()).collect()
+        state.running_slots().into_iter().filter(|slot| state.nodes[*slot].paused_until.is_none()).collect()
     }
 
     fn any_node(&mut self) -> usize {
@@ -56,9 +56,9 @@ impl Run {
 
     fn send(&mut self, slot: usize, request: &str, headers: &str, body: &str) -> Option<usize> {
         let conn = self.world.connect(slot, true)?;
-        let fields = format!("Host: a\r\nAuthorization: Bearer {API_TOKEN}\r\nContent-Length: {}", body.len());
-        let bytes = format!("{request} HTTP/1.1\r\n{fields}\r\n{headers}\r\n{body}").into_bytes();
-        self.world.state.ask(conn, bytes, Want::Anything);
+        let common_headers = format!("Host: a\r\nAuthorization: Bearer {API_TOKEN}\r\nContent-Length: {}", body.len());
+        let bytes = format!("{request} HTTP/1.1\r\n{common_headers}\r\n{headers}\r\n{body}").into_bytes();
+        self.world.state.send_http_request(conn, bytes, RequestKind::Unchecked);
         Some(conn)
     }
 
@@ -75,7 +75,7 @@ impl Run {
             let body = body(&mut self.world.state.random);
             let conn = self.send(slot, request, headers, &body);
             let pause = self.world.state.random.below(spread);
-            self.world.pass(pause);
+            self.world.run_for(pause);
             conn
         };
         (0..RACERS).map(send).collect()
@@ -83,19 +83,19 @@ impl Run {
 
     fn await_reply(&mut self, conn: Option<usize>) -> Reply {
         let Some(conn) = conn else { return (503, Value::Null) };
-        self.world.pass_until(RESPONSE_TIMEOUT, |world| {
+        self.world.run_until(RESPONSE_TIMEOUT, |world| {
             let client = &world.state.model.clients[conn];
-            client.answer.is_some() || !client.lasts()
+            client.response.is_some() || !client.is_connected()
         });
-        let response = self.world.state.model.clients[conn].answer.clone();
+        let response = self.world.state.model.clients[conn].response.clone();
         response.map_or((0, Value::Null), |response| {
             (response.status, serde_json::from_slice(&response.body).unwrap_or_default())
         })
     }
 
     fn close(&mut self, conn: Option<usize>) {
-        if let Some(conn) = conn.filter(|conn| self.world.state.model.clients[*conn].lasts()) {
-            self.world.state.hang_up(conn);
+        if let Some(conn) = conn.filter(|conn| self.world.state.model.clients[*conn].is_connected()) {
+            self.world.state.disconnect(conn);
         }
     }
 
@@ -122,14 +122,14 @@ impl Run {
         let ids: BTreeSet<String> = successes.clone().map(|(_, body)| body["data"]["id"].to_string()).collect();
         let id = successes.clone().next().map(|(_, body)| body["data"]["id"].clone());
         let known = self.channels.entry(name.to_owned()).or_insert(Some(None));
-        let fits = match known {
+        let is_valid = match known {
             Some(Some(existing)) => count(201) == 0 && id.as_ref().is_none_or(|id| id == existing),
             Some(None) => count(201) == 1 || has_unknown && count(201) == 0 || count(503) == RACERS,
             None => count(201) <= 1,
         };
         let has_right_tokens = successes.clone().all(|(status, body)| body["token"].is_string() == (*status == 201));
         let are_expected = replies.iter().all(|(status, _)| matches!(status, 0 | 200 | 201 | 409 | 503 | 504));
-        if !fits || ids.len() > 1 || !has_right_tokens || !are_expected {
+        if !is_valid || ids.len() > 1 || !has_right_tokens || !are_expected {
             let statuses: Vec<u16> = replies.iter().map(|(status, _)| *status).collect();
             return Err(format!("PUTs for {name}, known as {known:?}, got {statuses:?} with the ids {ids:?}"));
         }
@@ -175,12 +175,13 @@ impl Run {
     fn leader(&mut self) -> Option<usize> {
         let leads = |response: Response| response.text("role").as_deref() == Some("leader");
         let mut running = self.running().into_iter();
-        running.find(|slot| self.world.ask_node(*slot, "GET", "/cluster", Want::Anything).is_some_and(leads))
+        running
+            .find(|slot| self.world.request_node(*slot, "GET", "/cluster", RequestKind::Unchecked).is_some_and(leads))
     }
 
     fn crash(&mut self, slot: usize) {
         let is_silent = self.world.state.random.coin();
-        self.world.trouble(&[slot]);
+        self.world.record_fault(&[slot]);
         self.world.stop(slot, is_silent, is_silent);
     }
 
@@ -194,13 +195,13 @@ impl Run {
         self.put(&first, |run| match kind {
             0 => {}
             1 => {
-                run.world.trouble(&[victim]);
+                run.world.record_fault(&[victim]);
                 run.world.state.network.partition(&Partition::Isolate(victim));
             }
             _ => run.crash(victim),
         })?;
         let pause = self.world.state.random.below(6 * SECOND);
-        self.world.pass(pause);
+        self.world.run_for(pause);
         for _ in 0..3 {
             self.change()?;
             let next = name(self);
@@ -217,15 +218,15 @@ impl Run {
     }
 
     fn heal(&mut self) -> Result<(), String> {
-        self.world.state.network.mend();
-        self.world.state.release();
+        self.world.state.network.heal();
+        self.world.state.resume_stalled_connections();
         let slots = 0..self.world.state.plan.nodes;
         for slot in slots.clone() {
             if !self.world.state.is_up(slot) {
                 self.world.start(slot);
             }
         }
-        self.world.become_whole(HEALING_TIMEOUT)
+        self.world.wait_until_healthy(HEALING_TIMEOUT)
     }
 
     /// Invariant: all nodes show the same names and revocations, and these agree with every confirmed change.
@@ -263,7 +264,7 @@ impl Run {
         // A node that lags applies the creation after the others have started to use it.
         let slot = self.any_node();
         let lag = self.world.state.random.below(60 * MILLI);
-        let shard = self.world.state.random.below(self.world.state.nodes[slot].desks.len() as u64) as usize;
+        let shard = self.world.state.random.below(self.world.state.nodes[slot].workers.len() as u64) as usize;
         self.world.hang_until(slot, shard, self.world.state.now() + lag);
         let conns = self.race(&format!("GET /channels/{name}/connect"), UPGRADE, |_| String::new());
         for conn in &conns {
@@ -285,8 +286,8 @@ impl Run {
         Ok(())
     }
 
-    fn perform(&mut self) -> Result<(), String> {
-        self.world.form();
+    fn simulate(&mut self) -> Result<(), String> {
+        self.world.form_cluster();
         for round in 0..ROUNDS {
             (0..3).try_for_each(|number| self.race_for_first_use(&format!("room:{round}:{number}")))?;
             self.round()?;
@@ -332,11 +333,11 @@ fn plan(seed: u64, root: &Random) -> Result<Plan, String> {
 /// Describes the first invariant that was violated.
 pub fn run(seed: u64) -> Result<usize, String> {
     let root = Random::new(seed);
-    let world = World::of(plan(seed, &root)?, &root);
+    let world = World::with_plan(plan(seed, &root)?, &root);
     let mut run = Run { world, channels: BTreeMap::new(), revocations: BTreeMap::new(), created: 0 };
-    let result = run.perform();
-    match run.world.state.model.broken.clone().or(result.err()) {
-        Some(why) => Err(format!("seed {seed} at {:.3} s: {why}", run.world.state.now() as f64 / 1e9)),
+    let result = run.simulate();
+    match run.world.state.model.violation.clone().or(result.err()) {
+        Some(reason) => Err(format!("seed {seed} at {:.3} s: {reason}", run.world.state.now() as f64 / 1e9)),
         None => Ok(run.created),
     }
 }

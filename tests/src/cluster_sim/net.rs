@@ -24,32 +24,39 @@ pub enum Chunk {
 #[derive(Debug)]
 pub struct Pipe {
     /// The chunks in flight, oldest first.
-    pub flight: VecDeque<Chunk>,
+    pub in_flight: VecDeque<Chunk>,
     /// The number of bytes in `in_flight`.
-    pub flight_bytes: usize,
+    pub in_flight_bytes: usize,
     /// How many of the oldest chunks have their arrival scheduled.
     pub scheduled: usize,
     /// Whether further chunks wait for the network to heal.
     pub stalled: bool,
     /// When the newest chunk arrives, in true time.
-    pub newest: u64,
+    pub last_arrival_at: u64,
     /// The maximum number of bytes that are in flight or unread.
     pub window: usize,
 }
 
 impl Pipe {
     fn new(window: usize) -> Pipe {
-        Pipe { flight: VecDeque::new(), flight_bytes: 0, scheduled: 0, stalled: false, newest: 0, window }
+        Pipe {
+            in_flight: VecDeque::new(),
+            in_flight_bytes: 0,
+            scheduled: 0,
+            stalled: false,
+            last_arrival_at: 0,
+            window,
+        }
     }
 }
 
 /// A shard's end of a connection.
 #[derive(Debug)]
-pub struct Sock {
+pub struct Socket {
     /// The shard's id for the socket.
     pub id: ConnId,
     /// What the shard has queued.
-    pub line: Line,
+    pub send_queue: Line,
     /// The bytes that have arrived and are unread.
     pub inbox: VecDeque<u8>,
     /// Whether the other end has shut down its side.
@@ -57,33 +64,33 @@ pub struct Sock {
     /// Whether the connection has been reset.
     pub reset: bool,
     /// Whether the shard has been notified of the end of the stream.
-    pub end_told: bool,
+    pub is_end_reported: bool,
     /// Whether reading is enabled.
-    pub reads: bool,
+    pub is_reading: bool,
     /// Whether the last write was partial.
     pub blocked: bool,
     /// Whether the socket is in the list of those to flush.
     pub dirty: bool,
     /// Whether the socket is in the list of those to read.
-    pub listed: bool,
+    pub is_read_scheduled: bool,
     /// Whether this end has sent its FIN.
     pub fin_sent: bool,
 }
 
-impl Sock {
+impl Socket {
     /// Creates a socket with reading enabled.
-    pub fn new(id: ConnId) -> Sock {
-        Sock {
+    pub fn new(id: ConnId) -> Socket {
+        Socket {
             id,
-            line: Line::plain(),
+            send_queue: Line::plain(),
             inbox: VecDeque::new(),
             fin: false,
             reset: false,
-            end_told: false,
-            reads: true,
+            is_end_reported: false,
+            is_reading: true,
             blocked: false,
             dirty: false,
-            listed: false,
+            is_read_scheduled: false,
             fin_sent: false,
         }
     }
@@ -94,7 +101,7 @@ impl Sock {
         self.dirty = false;
         self.blocked = false;
         while !self.blocked {
-            let piece = self.line.piece(scratch);
+            let piece = self.send_queue.piece(scratch);
             if piece.is_empty() {
                 break;
             }
@@ -102,9 +109,9 @@ impl Sock {
             self.blocked = taken < piece.len();
             out.extend_from_slice(&piece[..taken]);
             room -= taken;
-            self.line.wrote(taken);
+            self.send_queue.wrote(taken);
             if self.blocked {
-                self.line.hold_up_in(backlog);
+                self.send_queue.hold_up_in(backlog);
             }
         }
         out
@@ -112,7 +119,7 @@ impl Sock {
 
     /// Whether a read would return data, the end of the stream or a reset.
     pub fn is_readable(&self) -> bool {
-        self.reset || (self.reads && !self.end_told && (!self.inbox.is_empty() || self.fin))
+        self.reset || (self.is_reading && !self.is_end_reported && (!self.inbox.is_empty() || self.fin))
     }
 }
 
@@ -120,7 +127,7 @@ impl Sock {
 #[derive(Debug)]
 pub enum End {
     /// The client with this index.
-    Program(usize),
+    Client(usize),
     /// A socket of a shard.
     Shard {
         /// The node's slot.
@@ -128,19 +135,19 @@ pub enum End {
         /// The shard.
         shard: usize,
         /// The socket.
-        sock: Box<Sock>,
+        socket: Box<Socket>,
     },
     /// A peer that is not a node. It sends garbage and ignores what it receives.
-    Stranger,
+    GarbagePeer,
     /// A closed end, which responds to data with a reset.
-    Gone,
+    Closed,
     /// An end on a machine that is powered off, which drops data silently.
-    Dark,
+    PoweredOff,
 }
 
 impl End {
     /// The slot and shard, if a shard owns this end.
-    pub fn place(&self) -> Option<(usize, usize)> {
+    pub fn owner(&self) -> Option<(usize, usize)> {
         match self {
             End::Shard { slot, shard, .. } => Some((*slot, *shard)),
             _ => None,
@@ -148,9 +155,9 @@ impl End {
     }
 
     /// The socket, if a shard owns this end.
-    pub fn sock(&mut self) -> Option<&mut Sock> {
+    pub fn socket(&mut self) -> Option<&mut Socket> {
         match self {
-            End::Shard { sock, .. } => Some(sock),
+            End::Shard { socket, .. } => Some(socket),
             _ => None,
         }
     }
@@ -158,7 +165,7 @@ impl End {
 
 /// One connection.
 #[derive(Debug)]
-pub struct Wire {
+pub struct TcpConnection {
     /// The two ends. The first one initiated the connection.
     pub ends: [End; 2],
     /// The outgoing pipe of each end.
@@ -167,16 +174,16 @@ pub struct Wire {
     pub route: Option<(usize, usize)>,
 }
 
-impl Wire {
+impl TcpConnection {
     /// Creates a connection with the same window in both directions.
-    pub fn new(ends: [End; 2], window: usize, route: Option<(usize, usize)>) -> Wire {
-        Wire { ends, pipes: [Pipe::new(window), Pipe::new(window)], route }
+    pub fn new(ends: [End; 2], window: usize, route: Option<(usize, usize)>) -> TcpConnection {
+        TcpConnection { ends, pipes: [Pipe::new(window), Pipe::new(window)], route }
     }
 
     /// How much may be written from `side` now.
-    pub fn room(&mut self, side: usize) -> usize {
-        let unread = self.ends[1 - side].sock().map_or(0, |sock| sock.inbox.len());
+    pub fn available_window(&mut self, side: usize) -> usize {
+        let unread = self.ends[1 - side].socket().map_or(0, |socket| socket.inbox.len());
         let pipe = &self.pipes[side];
-        pipe.window.saturating_sub(pipe.flight_bytes + unread)
+        pipe.window.saturating_sub(pipe.in_flight_bytes + unread)
     }
 }

@@ -12,7 +12,7 @@ use wrs_core::unstable::members::Member;
 use wrs_core::unstable::settings::PROTOCOL_MIN;
 use wrs_core::unstable::web::{PageContext, Pages};
 
-use super::alone::plan::Alone;
+use super::single_node::plan::Alone;
 use crate::sim::Random;
 
 /// The cluster port of every node.
@@ -156,8 +156,8 @@ pub struct Plan {
 }
 
 /// Picks a random element.
-pub(super) fn pick<T: Copy>(random: &mut Random, of: &[T]) -> T {
-    of[random.below(of.len() as u64) as usize]
+pub(super) fn pick<T: Copy>(random: &mut Random, choices: &[T]) -> T {
+    choices[random.below(choices.len() as u64) as usize]
 }
 
 fn ms(ms: u64) -> Duration {
@@ -172,8 +172,9 @@ impl Plan {
         let shards = (0..slots).map(|_| pick(random, &[1, 1, 1, 2, 2, 3, 4])).collect();
         let memory = random.below(3) > 0;
         // Heartbeats cost events even in an idle cluster, so few runs use fast ones.
-        let slow = [(300, 2_000, 3_000), (300, 1_000, 1_500), (300, 1_000, 1_500), (100, 600, 900)];
-        let (heartbeat, least, most) = if random.below(8) == 0 { (50, 300, 600) } else { pick(random, &slow) };
+        let slow_timings = [(300, 2_000, 3_000), (300, 1_000, 1_500), (300, 1_000, 1_500), (100, 600, 900)];
+        let (heartbeat, election_min, election_max) =
+            if random.below(8) == 0 { (50, 300, 600) } else { pick(random, &slow_timings) };
         let message_bytes_max = pick(random, &[600, 2_000]);
         let config = Config {
             message_bytes_max,
@@ -190,8 +191,8 @@ impl Plan {
             keepalive_timeout: ms(75_000),
             drain_timeout: ms(pick(random, &[6_000, 10_000])),
             heartbeat: ms(heartbeat),
-            election_timeout_min: ms(least),
-            election_timeout_max: ms(most),
+            election_timeout_min: ms(election_min),
+            election_timeout_max: ms(election_max),
             snapshot_length: pick(random, &[4, 20, 10_000]),
             startup_delay_max: ms(pick(random, &[100, 1_000])),
             cluster_secret: Some(Secret::new("a secret of the simulation")),
@@ -218,10 +219,10 @@ impl Plan {
             Forming::Given => (false, Forming::Seeds),
             other => (false, other),
         };
-        let calm = random.below(6) == 0;
-        let weight = |random: &mut Random, heavy: u32| if random.below(3) > 0 { heavy } else { 0 };
+        let has_no_faults = random.below(6) == 0;
+        let weight = |random: &mut Random, value: u32| if random.below(3) > 0 { value } else { 0 };
         let nemesis = Nemesis {
-            mean_ms: if calm { 0 } else { pick(random, &[300, 1_000, 3_000]) },
+            mean_ms: if has_no_faults { 0 } else { pick(random, &[300, 1_000, 3_000]) },
             crash: weight(random, 3),
             drain: weight(random, 2),
             pause: weight(random, 3),
@@ -237,9 +238,9 @@ impl Plan {
         let slots = if forming == Forming::Dns && nodes == 1 { slots.min(2) } else { slots };
         // Most runs are short, so that many seeds can be tried. The long ones cover slow processes.
         let long = random.below(8) == 0 || aim.disks;
-        let (span_ms, hurry) =
+        let (span_ms, speedup) =
             if long { (pick(random, &[4_000, 8_000, 15_000]), 1) } else { (pick(random, &[300, 700, 1_500]), 4) };
-        let nemesis = Nemesis { mean_ms: nemesis.mean_ms / hurry, ..nemesis };
+        let nemesis = Nemesis { mean_ms: nemesis.mean_ms / speedup, ..nemesis };
         Plan {
             options: None,
             seed,
@@ -269,7 +270,7 @@ impl Plan {
     }
 
     /// The approximate time from a node's last message until the leader evicts it, in nanoseconds.
-    pub fn counted_out_after(&self) -> u64 {
+    pub fn eviction_delay(&self) -> u64 {
         let lease = self.config.election_timeout_min * 3 / 4;
         (lease + lease / 10 + ms(100)).as_nanos() as u64
     }
@@ -280,8 +281,8 @@ impl Plan {
     }
 
     /// Whether the process `pid` in a slot uses the newest version of the cluster protocol.
-    pub fn is_upgraded(&self, slot: usize, run: u64) -> bool {
-        self.aim.upgrade && (run > 1 || slot >= self.nodes)
+    pub fn is_upgraded(&self, slot: usize, pid: u64) -> bool {
+        self.aim.upgrade && (pid > 1 || slot >= self.nodes)
     }
 
     /// The configuration of the node in a slot.
@@ -321,7 +322,7 @@ impl Plan {
     }
 
     /// The boot parameters of the node in a slot. The web pages are the same for every seed, so they are built only once.
-    pub fn boot(&self, slot: usize, run: u64) -> Boot {
+    pub fn boot(&self, slot: usize, pid: u64) -> Boot {
         static PAGES: std::sync::OnceLock<Arc<Pages>> = std::sync::OnceLock::new();
         let pages = PAGES.get_or_init(|| {
             Arc::new(Pages::new(&PageContext {
@@ -338,9 +339,9 @@ impl Plan {
         let mut key = [9; 32];
         key[..8].copy_from_slice(&self.seed.to_le_bytes());
         key[8..16].copy_from_slice(&(slot as u64).to_le_bytes());
-        key[16..24].copy_from_slice(&run.to_le_bytes());
+        key[16..24].copy_from_slice(&pid.to_le_bytes());
         let config = self.config_of(slot);
-        let older = self.aim.upgrade && !self.is_upgraded(slot, run) || self.aim.straggler && slot >= self.nodes;
+        let older = self.aim.upgrade && !self.is_upgraded(slot, pid) || self.aim.straggler && slot >= self.nodes;
         let protocol = if older { PROTOCOL_MIN } else { config.protocol };
         Boot {
             config: Arc::new(Config { protocol, ..config }),
@@ -349,7 +350,7 @@ impl Plan {
             public_port: API_PORT,
             node_port: NODE_PORT,
             stored: None,
-            founders: (self.forming == Forming::Given && run == 1 && slot < self.nodes).then(|| self.founders(slot)),
+            founders: (self.forming == Forming::Given && pid == 1 && slot < self.nodes).then(|| self.founders(slot)),
         }
     }
 }

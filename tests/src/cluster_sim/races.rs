@@ -8,7 +8,7 @@ use wrs_core::host::PeerMessage;
 use wrs_core::unstable::pattern::Pattern;
 use wrs_core::unstable::peer_message::Order;
 
-use super::model::Want;
+use super::model::RequestKind;
 use super::plan::{Aim, Forming, Nemesis, Plan};
 use super::probes;
 use super::world::World;
@@ -16,7 +16,7 @@ use crate::kit::client::Response;
 use crate::sim::{MILLI, Partition, Random, SECOND};
 
 /// How long a step of a run may take.
-const PATIENCE: u64 = 20 * SECOND;
+const TIMEOUT: u64 = 20 * SECOND;
 /// The shard that hangs.
 const SIBLING: usize = 1;
 /// With this many channels, the hanging shard usually owns at least one.
@@ -45,8 +45,8 @@ fn cluster_with(seed: u64, nodes: usize, adjust: impl FnOnce(&mut Plan)) -> Worl
     config.election_timeout_max = Duration::from_millis(900);
     config.channels_max = 1_000;
     adjust(&mut plan);
-    let mut world = World::of(plan, &root);
-    world.form();
+    let mut world = World::with_plan(plan, &root);
+    world.form_cluster();
     world
 }
 
@@ -57,17 +57,17 @@ impl World {
     }
 
     /// Waits for the response to a request, and returns its status.
-    fn status_of(&mut self, number: usize) -> Option<u16> {
-        self.pass_until(PATIENCE, |world| world.state.model.clients[number].answer.is_some());
-        self.state.model.clients[number].answer.as_ref().map(|answer| answer.status)
+    fn await_status(&mut self, client_index: usize) -> Option<u16> {
+        self.run_until(TIMEOUT, |world| world.state.model.clients[client_index].response.is_some());
+        self.state.model.clients[client_index].response.as_ref().map(|response| response.status)
     }
 
     fn get_from(&mut self, slot: usize, shard: usize, path: &str) -> Option<Response> {
-        let number = self.connect_at(slot, shard, true)?;
-        self.request(number, "GET", path, "", Want::Anything);
-        self.status_of(number);
-        self.state.hang_up(number);
-        self.state.model.clients[number].answer.clone()
+        let client_index = self.connect_at(slot, shard, true)?;
+        self.request(client_index, "GET", path, "", RequestKind::Unchecked);
+        self.await_status(client_index);
+        self.state.disconnect(client_index);
+        self.state.model.clients[client_index].response.clone()
     }
 
     fn serves(&mut self, slot: usize, shard: usize, path: &str) -> bool {
@@ -75,24 +75,24 @@ impl World {
     }
 
     /// Requests a subscription on one shard, and returns the client's index in the model.
-    fn ask_on(&mut self, slot: usize, shard: usize, channel: usize) -> Result<usize, String> {
-        let number = self.connect_at(slot, shard, true).ok_or("the node is not listening")?;
-        self.ask_to_be_on(number, channel, true, true);
-        Ok(number)
+    fn request_join_on(&mut self, slot: usize, shard: usize, channel: usize) -> Result<usize, String> {
+        let client_index = self.connect_at(slot, shard, true).ok_or("the node is not listening")?;
+        self.request_join(client_index, channel, true, true);
+        Ok(client_index)
     }
 
     fn subscribe_on(&mut self, slot: usize, shard: usize, channel: usize) -> Result<(), String> {
-        let number = self.ask_on(slot, shard, channel)?;
-        let status = self.status_of(number);
+        let client_index = self.request_join_on(slot, shard, channel)?;
+        let status = self.await_status(client_index);
         self.require(status == Some(101), "a subscription was refused")
     }
 
     /// Pauses one of three nodes until the `survivor` reports that it was evicted.
     fn evict(&mut self, slot: usize, survivor: usize) -> Result<(), String> {
-        let until = self.state.now() + PATIENCE;
-        self.pause_for(slot, PATIENCE);
+        let until = self.state.now() + TIMEOUT;
+        self.pause_for(slot, TIMEOUT);
         loop {
-            self.pass(50 * MILLI);
+            self.run_for(50 * MILLI);
             self.require(self.state.now() < until, "a paused node was not evicted")?;
             let view = self.get_from(survivor, 0, "/cluster").map(|response| response.body).unwrap_or_default();
             if String::from_utf8_lossy(&view).matches(r#""live":true"#).count() == 2 {
@@ -103,12 +103,14 @@ impl World {
 
     /// Resets all connections between nodes, at both ends.
     fn reset_links(&mut self) {
-        for (wire, side) in (0..self.state.wires.len()).flat_map(|wire| [(wire, 0), (wire, 1)]) {
-            if self.state.wires[wire].route.is_some()
-                && let Some(socket) = self.state.wires[wire].ends[side].sock()
+        for (conn_index, side) in
+            (0..self.state.connections.len()).flat_map(|conn_index| [(conn_index, 0), (conn_index, 1)])
+        {
+            if self.state.connections[conn_index].route.is_some()
+                && let Some(socket) = self.state.connections[conn_index].ends[side].socket()
             {
                 socket.reset = true;
-                self.state.list(wire, side);
+                self.state.schedule_read(conn_index, side);
             }
         }
     }
@@ -122,14 +124,14 @@ pub fn a_shard_opens_late(seed: u64) -> Result<(), String> {
     let (mut world, newcomer) = (cluster(seed, 3), 3);
     world.start(newcomer);
     let is_seal = |message: &PeerMessage| matches!(message, PeerMessage::Order(Order::Sealed(..)));
-    let has_sealed =
-        world.pass_until(PATIENCE, |world| world.state.nodes[newcomer].desks[0].parcels[SIBLING].iter().any(is_seal));
+    let has_sealed = world
+        .run_until(TIMEOUT, |world| world.state.nodes[newcomer].workers[0].peer_queues[SIBLING].iter().any(is_seal));
     world.require(has_sealed, "a new node did not seal an epoch")?;
     let until = world.state.now() + 300 * MILLI;
     world.hang_until(newcomer, SIBLING, until);
     while !world.serves(newcomer, 0, "/readyz") {
-        world.require(world.state.now() < until + PATIENCE, "a new node did not become ready")?;
-        world.pass(10 * MILLI);
+        world.require(world.state.now() < until + TIMEOUT, "a new node did not become ready")?;
+        world.run_for(10 * MILLI);
     }
     let serves = world.serves(newcomer, SIBLING, "/channels");
     world.require(serves, "a node is ready before one of its shards serves")
@@ -146,17 +148,17 @@ pub fn an_evicted_node_returns(seed: u64) -> Result<(), String> {
     let survivor = (seed as usize + 1) % 3;
     let channel = probes::create(&mut world, Pattern::PubSub, Some(1), None).ok_or("the channel was not created")?;
     world.subscribe_on(evicted, SIBLING, channel)?;
-    let until = world.state.now() + PATIENCE;
+    let until = world.state.now() + TIMEOUT;
     world.hang_until(evicted, SIBLING, until);
     world.evict(evicted, survivor)?;
     world.pause_for(evicted, 0);
     // The cluster waits for `out_after` before it assumes that the clients are closed.
     let until = world.state.now() + world.state.plan.config.out_after().as_nanos() as u64 / 2;
     while world.state.now() < until {
-        let number = world.join(survivor, channel, true, true, true).ok_or("the node is not listening")?;
-        let status = world.status_of(number);
+        let client_index = world.join(survivor, channel, true, true, true).ok_or("the node is not listening")?;
+        let status = world.await_status(client_index);
         world.require(status != Some(101), "a channel with a limit of one client admitted a second")?;
-        world.pass(50 * MILLI);
+        world.run_for(50 * MILLI);
     }
     Ok(())
 }
@@ -173,17 +175,17 @@ pub fn a_decision_is_for_a_failed_node(seed: u64) -> Result<(), String> {
     let unlimited = create(None)?;
     let full = (0..FULL_CHANNELS).map(|_| create(Some(1))).collect::<Result<Vec<_>, _>>()?;
     full.iter().try_for_each(|channel| world.subscribe_on(third, 0, *channel))?;
-    let until = world.state.now() + PATIENCE;
+    let until = world.state.now() + TIMEOUT;
     world.hang_until(survivor, SIBLING, until);
     // These are the first clients of both shards.
-    full.iter().try_for_each(|channel| world.ask_on(failed, 0, *channel).map(drop))?;
-    world.pass(100 * MILLI);
+    full.iter().try_for_each(|channel| world.request_join_on(failed, 0, *channel).map(drop))?;
+    world.run_for(100 * MILLI);
     world.evict(failed, survivor)?;
-    let pending = full.iter().map(|_| world.ask_on(survivor, 0, unlimited)).collect::<Result<Vec<_>, _>>()?;
-    world.pass(MILLI);
+    let pending = full.iter().map(|_| world.request_join_on(survivor, 0, unlimited)).collect::<Result<Vec<_>, _>>()?;
+    world.run_for(MILLI);
     world.hang_until(survivor, SIBLING, 0);
     world.state.wake(survivor, SIBLING);
-    let is_refused = pending.into_iter().any(|number| world.status_of(number) == Some(429));
+    let is_refused = pending.into_iter().any(|client_index| world.await_status(client_index) == Some(429));
     world.require(!is_refused, "a channel without a limit refused a client with 429")
 }
 
@@ -202,22 +204,24 @@ pub fn a_shard_reads_announcements_after_an_eviction(seed: u64) -> Result<(), St
     });
     let create = |_| probes::create(&mut world, Pattern::ReqRepl, None, None).ok_or("the channel was not created");
     let channels = (0..ANNOUNCED_CHANNELS).map(create).collect::<Result<Vec<_>, _>>()?;
-    let until = world.state.now() + PATIENCE;
+    let until = world.state.now() + TIMEOUT;
     world.hang_until(evicted, SIBLING, until);
-    let pending =
-        channels.iter().map(|channel| world.ask_on(evicted, announcing, *channel)).collect::<Result<Vec<_>, _>>()?;
-    world.pass(50 * MILLI);
+    let pending = channels
+        .iter()
+        .map(|channel| world.request_join_on(evicted, announcing, *channel))
+        .collect::<Result<Vec<_>, _>>()?;
+    world.run_for(50 * MILLI);
     world.evict(evicted, survivor)?;
     world.pause_for(evicted, 0);
-    for number in pending {
-        world.status_of(number);
-        world.state.hang_up(number);
+    for client_index in pending {
+        world.await_status(client_index);
+        world.state.disconnect(client_index);
     }
     world.hang_until(evicted, SIBLING, 0);
     world.state.wake(evicted, SIBLING);
-    world.become_whole(PATIENCE)?;
+    world.wait_until_healthy(TIMEOUT)?;
     for channel in channels {
-        probes::alone_at(&mut world, channel, evicted, SIBLING);
+        probes::check_no_recipient_on(&mut world, channel, evicted, SIBLING);
     }
     world.report().map(drop)
 }
@@ -231,17 +235,20 @@ pub fn a_new_voter_is_cut_off(seed: u64) -> Result<(), String> {
     let mut world = cluster(seed, 2);
     world.stop(1, false, false);
     world.start(1);
-    world.become_whole(PATIENCE)?;
-    let until = world.state.now() + PATIENCE;
+    world.wait_until_healthy(TIMEOUT)?;
+    let until = world.state.now() + TIMEOUT;
     let has_learner = |body: &[u8]| String::from_utf8_lossy(body).contains("learner");
-    while world.ask_node(0, "GET", "/cluster", Want::Anything).is_none_or(|answer| has_learner(&answer.body)) {
+    while world
+        .request_node(0, "GET", "/cluster", RequestKind::Unchecked)
+        .is_none_or(|response| has_learner(&response.body))
+    {
         world.require(world.state.now() < until, "a restarted node did not become a voter")?;
-        world.pass(10 * MILLI);
+        world.run_for(10 * MILLI);
     }
-    world.pass(100 * MILLI);
+    world.run_for(100 * MILLI);
     world.state.network.partition(&Partition::Isolate(0));
     world.reset_links();
-    world.pass(4 * SECOND);
+    world.run_for(4 * SECOND);
     let is_ready = (0..2).any(|slot| world.serves(slot, 0, "/readyz"));
     world.require(!is_ready, "one of two voters is ready without a majority")
 }
@@ -257,18 +264,18 @@ pub fn a_backend_publishes_during_a_subscription(seed: u64) -> Result<(), String
     let channel = probes::create(&mut world, Pattern::PubSub, None, None).ok_or("the channel was not created")?;
     let until = world.state.now() + 200 * MILLI;
     world.hang_until(other, 0, until);
-    let subscriber = world.ask_on(node, SIBLING, channel)?;
-    world.pass(50 * MILLI);
+    let subscriber = world.request_join_on(node, SIBLING, channel)?;
+    world.run_for(50 * MILLI);
     let backend = world.connect_at(node, SIBLING, true).ok_or("the node is not listening")?;
     let known = &world.state.model.channels[channel];
     let path = format!("/channels/{}/messages?token={}", known.id, known.token);
-    world.request(backend, "POST", &path, "to nobody", Want::Anything);
-    let statuses = [backend, subscriber].map(|number| world.status_of(number));
+    world.request(backend, "POST", &path, "to nobody", RequestKind::Unchecked);
+    let statuses = [backend, subscriber].map(|client_index| world.await_status(client_index));
     world.require(statuses == [Some(200), Some(101)], "the publish or the subscription was refused")?;
-    let publisher = world.ask_on(other, 0, channel)?;
-    world.status_of(publisher);
+    let publisher = world.request_join_on(other, 0, channel)?;
+    world.await_status(publisher);
     let message = world.state.send_message(publisher).ok_or("the publisher is not subscribed")?;
-    let has_arrived = world.pass_until(PATIENCE, |world| world.state.model.messages[message].got.len() == 2);
+    let has_arrived = world.run_until(TIMEOUT, |world| world.state.model.messages[message].deliveries.len() == 2);
     world.require(has_arrived, "a confirmed subscriber missed a message")
 }
 
@@ -281,13 +288,13 @@ pub fn a_publisher_hangs_during_a_subscription(seed: u64) -> Result<(), String> 
     let node = seed as usize % 3;
     let other = (seed as usize + 1) % 3;
     let channel = probes::create(&mut world, Pattern::PubSub, None, None).ok_or("the channel was not created")?;
-    let publisher = world.ask_on(other, SIBLING, channel)?;
-    world.status_of(publisher);
+    let publisher = world.request_join_on(other, SIBLING, channel)?;
+    world.await_status(publisher);
     let until = world.state.now() + 200 * MILLI;
     world.hang_until(other, SIBLING, until);
     world.subscribe_on(node, 0, channel)?;
     let message = world.state.send_message(publisher).ok_or("the publisher is not subscribed")?;
-    let has_arrived = world.pass_until(PATIENCE, |world| world.state.model.messages[message].got.len() == 2);
+    let has_arrived = world.run_until(TIMEOUT, |world| world.state.model.messages[message].deliveries.len() == 2);
     world.require(has_arrived, "a confirmed subscriber missed a message")
 }
 
@@ -298,14 +305,14 @@ pub fn a_publisher_hangs_during_a_subscription(seed: u64) -> Result<(), String> 
 pub fn an_operator_asks_right_after_a_crash(seed: u64) -> Result<(), String> {
     let mut world = cluster(seed, 3);
     let crashed = seed as usize % 3;
-    let asked = (seed as usize + 1) % 3;
-    let until = world.state.now() + PATIENCE;
-    while !world.serves(asked, SIBLING, "/cluster/can-stop") {
+    let queried = (seed as usize + 1) % 3;
+    let until = world.state.now() + TIMEOUT;
+    while !world.serves(queried, SIBLING, "/cluster/can-stop") {
         world.require(world.state.now() < until, "can-stop never succeeded in a healthy cluster")?;
-        world.pass(10 * MILLI);
+        world.run_for(10 * MILLI);
     }
     world.stop(crashed, false, false);
-    world.pass(100 * MILLI);
-    let status = world.get_from(asked, SIBLING, "/cluster/can-stop").map(|response| response.status);
+    world.run_for(100 * MILLI);
+    let status = world.get_from(queried, SIBLING, "/cluster/can-stop").map(|response| response.status);
     world.require(status == Some(409), "can-stop allowed a second of three nodes to stop")
 }

@@ -21,7 +21,7 @@ const ROUNDS: usize = 3;
 /// The first loses the right, and the second keeps it.
 const USERS: [&str; 2] = ["ada", "bob"];
 /// The clients that connect before a recheck, and those that race with it.
-const EARLY: usize = 6;
+const EARLY_CLIENTS: usize = 6;
 const RACERS: u64 = 16;
 const RESPONSE_TIMEOUT: u64 = 15 * SECOND;
 const HEALING_TIMEOUT: u64 = 60 * SECOND;
@@ -57,14 +57,14 @@ impl Run {
     }
 
     fn any_node(&mut self) -> usize {
-        let running = self.world.state.up();
+        let running = self.world.state.running_slots();
         pick(&mut self.world.state.random, &running)
     }
 
     fn open(&mut self, slot: usize, request: String) -> Option<usize> {
         let conn = self.world.connect(slot, true)?;
         self.world.state.recorded.insert(conn, Vec::new());
-        self.world.state.program_sends(conn, request.into_bytes());
+        self.world.state.client_sends(conn, request.into_bytes());
         Some(conn)
     }
 
@@ -98,20 +98,20 @@ impl Run {
         )
     }
 
-    fn hang_up(&mut self, conn: usize) {
-        if self.world.state.model.clients[conn].lasts() {
-            self.world.state.hang_up(conn);
+    fn disconnect(&mut self, conn: usize) {
+        if self.world.state.model.clients[conn].is_connected() {
+            self.world.state.disconnect(conn);
         }
     }
 
     fn reply(&mut self, conn: Option<usize>) -> Reply {
         let Some(conn) = conn else { return (0, Value::Null) };
-        self.world.pass_until(RESPONSE_TIMEOUT, |world| {
-            !world.state.model.clients[conn].lasts() || !pieces(world, conn).is_empty()
+        self.world.run_until(RESPONSE_TIMEOUT, |world| {
+            !world.state.model.clients[conn].is_connected() || !pieces(world, conn).is_empty()
         });
-        self.hang_up(conn);
+        self.disconnect(conn);
         match pieces(&self.world, conn).pop() {
-            Some(Piece::Answer(response)) => {
+            Some(Piece::Response(response)) => {
                 (response.status, serde_json::from_slice(&response.body).unwrap_or_default())
             }
             _ => (0, Value::Null),
@@ -123,7 +123,7 @@ impl Run {
         for _ in 0..ATTEMPTS_MAX {
             match self.reply(sent.1) {
                 (200, response) => return Ok((sent.0, response)),
-                (0 | 503 | 504, _) => self.world.pass(500 * MILLI),
+                (0 | 503 | 504, _) => self.world.run_for(500 * MILLI),
                 reply => return Err(format!("POST {path} got {reply:?}")),
             }
             let slot = self.any_node();
@@ -145,7 +145,7 @@ impl Run {
         let is_silent = random.coin();
         let span = random.below(8 * SECOND);
         if kind < 3 {
-            self.world.trouble(&[victim]);
+            self.world.record_fault(&[victim]);
         }
         match kind {
             0 => self.world.state.network.partition(&Partition::Isolate(victim)),
@@ -159,7 +159,7 @@ impl Run {
     fn delay_a_shard(&mut self) {
         let slot = self.any_node();
         let state = &mut self.world.state;
-        let shard = state.random.below(state.nodes[slot].desks.len() as u64);
+        let shard = state.random.below(state.nodes[slot].workers.len() as u64);
         let lag = state.random.below(60 * MILLI);
         self.world.hang_until(slot, shard as usize, self.world.state.now() + lag);
     }
@@ -186,7 +186,7 @@ impl Run {
             }
             self.subscribe_anyone(4);
             let pause = self.world.state.random.below(spread);
-            self.world.pass(pause);
+            self.world.run_for(pause);
         }
         let (slot, response) = self.complete(sent, "/rechecks", &scope)?;
         self.ended += response["data"]["ended"].as_u64().ok_or_else(|| format!("a recheck returns {response}"))?;
@@ -194,14 +194,14 @@ impl Run {
     }
 
     fn heal(&mut self) -> Result<(), String> {
-        self.world.state.network.mend();
-        self.world.state.release();
+        self.world.state.network.heal();
+        self.world.state.resume_stalled_connections();
         for slot in 0..self.world.state.plan.nodes {
             if !self.world.state.is_up(slot) {
                 self.world.start(slot);
             }
         }
-        self.world.become_whole(HEALING_TIMEOUT)
+        self.world.wait_until_healthy(HEALING_TIMEOUT)
     }
 
     fn round(&mut self, round: usize) -> Result<(), String> {
@@ -216,10 +216,10 @@ impl Run {
             backend.memberships.set(user, &channel, BOTH);
         }
         self.channel = channel;
-        for _ in 0..EARLY {
+        for _ in 0..EARLY_CLIENTS {
             self.subscribe_anyone(2);
         }
-        self.world.pass(SECOND);
+        self.world.run_for(SECOND);
 
         let slot = self.withdraw()?;
         self.publish(slot)?;
@@ -227,18 +227,18 @@ impl Run {
         self.backend().delay_max = MILLI;
         self.backend().fails = false;
         // Requests that the backend has left without a response time out, and each user has its whole burst again.
-        self.world.pass(3 * SECOND);
+        self.world.run_for(3 * SECOND);
         let first_late = self.clients.len();
-        for slot in self.world.state.up() {
+        for slot in self.world.state.running_slots() {
             for serial in 0..4 {
                 self.subscribe(slot, USERS[0], serial);
             }
             self.subscribe(slot, USERS[1], 0);
         }
-        self.world.pass(500 * MILLI);
+        self.world.run_for(500 * MILLI);
         let slot = self.any_node();
         self.publish(slot)?;
-        self.world.pass(500 * MILLI);
+        self.world.run_for(500 * MILLI);
         self.verify(first_late)
     }
 
@@ -251,25 +251,25 @@ impl Run {
         let victim = self.any_node();
         self.subscribe(victim, USERS[0], 0);
         let publisher = self.open(victim, upgrade(&format!("/channels/room:cut/connect?auth={API_TOKEN}"), ""));
-        self.world.pass(SECOND);
-        self.world.trouble(&[victim]);
+        self.world.run_for(SECOND);
+        self.world.record_fault(&[victim]);
         self.world.state.network.partition(&Partition::Isolate(victim));
         // The request comes before or after the eviction.
         let pause = self.world.state.random.below(4 * SECOND);
-        self.world.pass(pause);
+        self.world.run_for(pause);
         self.backend().memberships.set(USERS[0], "room:cut", &[]);
         let (path, body) =
             (pick(&mut self.world.state.random, &["/rechecks", "/revocations"]), json!({"user": USERS[0]}));
         let slot = (victim + 1) % self.world.state.plan.nodes;
         let conn = self.post(slot, path, &body.to_string());
         self.complete((slot, conn), path, &body.to_string())?;
-        if let Some(conn) = publisher.filter(|conn| self.world.state.model.clients[*conn].lasts()) {
+        if let Some(conn) = publisher.filter(|conn| self.world.state.model.clients[*conn].is_connected()) {
             let mut bytes = Vec::new();
             frame(&mut bytes, 0x81, SECRET_TEXT.as_bytes(), [1, 2, 3, 4]);
-            self.world.state.program_sends(conn, bytes);
+            self.world.state.client_sends(conn, bytes);
         }
-        self.world.pass(500 * MILLI);
-        self.verify(usize::MAX).map_err(|why| format!("after POST {path} with node {victim} cut off, {why}"))
+        self.world.run_for(500 * MILLI);
+        self.verify(usize::MAX).map_err(|reason| format!("after POST {path} with node {victim} cut off, {reason}"))
     }
 
     /// Invariant: the first user never receives the message, and the second is never refused. The clients from index `first_late`
@@ -277,18 +277,19 @@ impl Run {
     fn verify(&mut self, first_late: usize) -> Result<(), String> {
         for (index, Client { user, conn }) in std::mem::take(&mut self.clients).into_iter().enumerate() {
             let text = String::from_utf8_lossy(&self.world.state.recorded[&conn]).into_owned();
-            let is_refused = ["may-not-", "\"code\":4403", "no longer allows"].iter().any(|sign| text.contains(sign));
-            let why = match (user == USERS[1], text.contains(SECRET_TEXT)) {
+            let is_refused =
+                ["may-not-", "\"code\":4403", "no longer allows"].iter().any(|marker| text.contains(marker));
+            let reason = match (user == USERS[1], text.contains(SECRET_TEXT)) {
                 (false, true) => Some("has received a message after its recheck"),
                 (true, _) if is_refused => Some("was refused although the backend allows it"),
                 (true, false) if index >= first_late => Some("did not receive the message"),
                 (false, false) if index >= first_late && !is_refused => Some("was not refused after its recheck"),
                 _ => None,
             };
-            if let Some(why) = why {
-                return Err(format!("{user} {why}, on connection {conn}: {text}"));
+            if let Some(reason) = reason {
+                return Err(format!("{user} {reason}, on connection {conn}: {text}"));
             }
-            self.hang_up(conn);
+            self.disconnect(conn);
         }
         Ok(())
     }
@@ -338,13 +339,17 @@ fn plan(seed: u64, root: &Random) -> Result<Plan, String> {
 /// Describes the first invariant that was violated.
 pub fn run(seed: u64) -> Result<u64, String> {
     let root = Random::new(seed);
-    let mut run =
-        Run { world: World::of(plan(seed, &root)?, &root), channel: String::new(), clients: Vec::new(), ended: 0 };
+    let mut run = Run {
+        world: World::with_plan(plan(seed, &root)?, &root),
+        channel: String::new(),
+        clients: Vec::new(),
+        ended: 0,
+    };
     run.world.state.backend = Some(Backend::default());
-    run.world.form();
+    run.world.form_cluster();
     let result = (0..ROUNDS).try_for_each(|round| run.round(round)).and_then(|()| run.withdraw_from_cut_off_node());
-    match run.world.state.model.broken.clone().or(result.err()) {
-        Some(why) => Err(format!("seed {seed} at {:.3} s: {why}", run.world.state.now() as f64 / 1e9)),
+    match run.world.state.model.violation.clone().or(result.err()) {
+        Some(reason) => Err(format!("seed {seed} at {:.3} s: {reason}", run.world.state.now() as f64 / 1e9)),
         None => Ok(run.ended),
     }
 }

@@ -72,12 +72,12 @@ impl State {
 
     pub(super) fn step_storage(&mut self, slot: usize) {
         let now = self.now();
-        let local_ms = self.local(slot).as_nanos() / MILLI;
+        let local_ms = self.local_time(slot).as_nanos() / MILLI;
         let thread = &mut self.storage[slot];
         if thread.step_at.take_if(|at| *at == now).is_none() {
             return;
         }
-        let resumes_at = thread.hangs_until.max(self.nodes[slot].paused.unwrap_or(0));
+        let resumes_at = thread.hangs_until.max(self.nodes[slot].paused_until.unwrap_or(0));
         if resumes_at > now {
             return self.wake_storage_at(slot, resumes_at);
         }
@@ -94,10 +94,10 @@ impl State {
     }
 
     fn deliver_storage_output(&mut self, slot: usize, output: Output) {
-        self.say(|| format!("storage {slot}: {output:?}").chars().take(400).collect());
+        self.print_trace(|| format!("storage {slot}: {output:?}").chars().take(400).collect());
         let (shard, message) = address_storage_output(&output);
         let shard = usize::from(shard.0);
-        self.nodes[slot].desks[shard].parcels[shard].push_back(message);
+        self.nodes[slot].workers[shard].peer_queues[shard].push_back(message);
         self.wake(slot, shard);
         if let Output::Status(status) = output {
             self.storage[slot].status = status;
@@ -107,7 +107,7 @@ impl State {
     /// The node has drained, so its partition takes a last checkpoint.
     pub(super) fn stop_storage(&mut self, slot: usize) {
         if let Some(partition) = self.storage[slot].partition.take() {
-            partition.stop(self.local(slot).as_nanos() / MILLI, &mut drop);
+            partition.stop(self.local_time(slot).as_nanos() / MILLI, &mut drop);
         }
     }
 }

@@ -87,7 +87,7 @@ impl Response {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Piece {
     /// An HTTP response.
-    Answer(Response),
+    Response(Response),
     /// A WebSocket frame: its first byte without RSV1, and its decompressed payload.
     Frame(u8, Vec<u8>),
 }
@@ -112,10 +112,10 @@ impl Stream {
 
     /// Parses the next response or frame. Returns `None` if it is incomplete, and an error if it is malformed.
     pub fn next(&mut self, inflate: &mut Inflate) -> Result<Option<Piece>, String> {
-        let read = if self.frames { self.next_frame(inflate)? } else { self.next_answer()? };
+        let read = if self.frames { self.next_frame(inflate)? } else { self.next_response()? };
         let Some((piece, used)) = read else { return Ok(None) };
         self.bytes.drain(..used);
-        if let Piece::Answer(response) = &piece {
+        if let Piece::Response(response) = &piece {
             self.frames |= response.status == 101;
         }
         Ok(Some(piece))
@@ -141,7 +141,7 @@ impl Stream {
         Ok(Some((Piece::Frame(first & !0x40, payload), end)))
     }
 
-    fn next_answer(&self) -> Result<Option<(Piece, usize)>, String> {
+    fn next_response(&self) -> Result<Option<(Piece, usize)>, String> {
         let Some(end) = self.bytes.windows(4).position(|four| four == b"\r\n\r\n") else { return Ok(None) };
         let head = String::from_utf8(self.bytes[..end].to_vec()).map_err(|_| "the head is not UTF-8")?;
         let status = head.strip_prefix("HTTP/1.1 ").and_then(|rest| rest.get(..3)?.parse().ok());
@@ -172,6 +172,6 @@ impl Stream {
             response.body = body.to_vec();
             at += length;
         }
-        Ok(Some((Piece::Answer(response), at)))
+        Ok(Some((Piece::Response(response), at)))
     }
 }

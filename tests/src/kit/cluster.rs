@@ -251,7 +251,7 @@ impl Cluster {
     /// Takes the next response on a connection, if it is complete.
     pub fn response(&mut self, conn: Conn) -> Option<Response> {
         match self.next_piece(conn)? {
-            Piece::Answer(response) => Some(response),
+            Piece::Response(response) => Some(response),
             frame => panic!("{frame:?} is not a response"),
         }
     }

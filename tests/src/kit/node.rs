@@ -14,7 +14,7 @@ use wrs_core::client_memory::ClientMemory;
 use wrs_core::config::{Config, HostFacts, Options};
 use wrs_core::event::Level;
 use wrs_core::host::{
-    Accepted, CallId, Http2Event, Machine, PeerMessage, UrlAnswer, UrlRequest, address_storage_output,
+    Accepted, CallId, Http2Event, Machine, PeerMessage, UrlRequest, UrlResponse, address_storage_output,
 };
 use wrs_core::id::{ConnId, ShardId};
 use wrs_core::input::Input;
@@ -105,9 +105,9 @@ pub struct Node {
     /// The indexes of the sockets that the node has paused.
     paused: BTreeSet<usize>,
     /// Whether messages between the shards are held back.
-    pub holds_mail: bool,
+    pub holds_messages: bool,
     /// The same for the messages to one shard.
-    pub holds_mail_to: Option<usize>,
+    pub holds_messages_to: Option<usize>,
     /// Whether clients stop before the last byte of each write, and never end their input.
     pub truncates_writes: bool,
     /// Whether new clients read nothing, until [`Node::resume_reading`].
@@ -115,7 +115,7 @@ pub struct Node {
     /// Whether the test provokes events of [`dropped`], which otherwise make it fail.
     pub may_drop_messages: bool,
     /// Whether the clients that read respond to WebSocket pings.
-    pub answers_pings: bool,
+    pub responds_to_pings: bool,
     pings: Vec<(Conn, Bytes)>,
     /// The budget of `WRS_CLIENT_MEMORY`.
     pub memory: ClientMemory,
@@ -177,12 +177,12 @@ impl Node {
             shards,
             sockets: Vec::new(),
             paused: BTreeSet::new(),
-            holds_mail: false,
-            holds_mail_to: None,
+            holds_messages: false,
+            holds_messages_to: None,
             truncates_writes: false,
             stalls_new_clients: false,
             may_drop_messages: false,
-            answers_pings: false,
+            responds_to_pings: false,
             pings: Vec::new(),
             memory,
             partition: Partition::new(MemoryDisk::default(), 7),
@@ -240,8 +240,8 @@ impl Node {
     }
 
     /// Responds to an outgoing request that was taken from [`Node::calls`].
-    pub fn respond(&mut self, call: &Call, answer: Result<UrlAnswer, String>) {
-        self.handle(call.shard, Input::UrlAnswered { call: call.id, answer });
+    pub fn respond(&mut self, call: &Call, response: Result<UrlResponse, String>) {
+        self.handle(call.shard, Input::UrlAnswered { call: call.id, answer: response });
         self.settle();
     }
 
@@ -444,7 +444,7 @@ impl Node {
     /// The last complete response on a connection.
     pub fn response(&self, conn: Conn) -> Option<Response> {
         self.pieces(conn).into_iter().rev().find_map(|piece| match piece {
-            Piece::Answer(response) => Some(response),
+            Piece::Response(response) => Some(response),
             Piece::Frame(..) => None,
         })
     }
@@ -488,7 +488,7 @@ impl Node {
                         sent.push(bytes.clone());
                     }
                     let is_ping = matches!(bytes[..], [0x89, length, ..] if bytes.len() == 2 + usize::from(length));
-                    if is_ping && self.answers_pings && socket.unread.is_none() {
+                    if is_ping && self.responds_to_pings && socket.unread.is_none() {
                         self.pings.push((self.conn(conn.index as usize), bytes.slice(2..)));
                     }
                 }
@@ -546,10 +546,10 @@ impl Node {
     }
 
     fn next_message(&mut self) -> Option<(usize, Input<'static>)> {
-        if self.holds_mail {
+        if self.holds_messages {
             return None;
         }
-        let stalled = self.holds_mail_to;
+        let stalled = self.holds_messages_to;
         self.shards.next_message_for(|shard| Some(shard) != stalled)
     }
 

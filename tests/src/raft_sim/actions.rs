@@ -7,8 +7,8 @@ use wrs_raft::wire::{decode, encode};
 use wrs_raft::{Action, Body, DropReason, Entries, EntryKind, Input, Message, NodeId, Record, RecordId, SnapshotMeta};
 
 use super::app::Command;
-use super::history::Fate;
-use super::node::Saved;
+use super::history::ProposalOutcome;
+use super::node::SavedSnapshot;
 use super::world::{Event, Packet, World};
 use crate::sim::SyncResult;
 
@@ -25,16 +25,16 @@ impl World {
             Action::Configured { .. } => self.coverage.hit("configured"),
             Action::Accepted { ticket, first, .. } => {
                 if let Some(attempt) = self.history.attempts.get_mut(ticket.0 as usize) {
-                    attempt.accepted = first;
+                    attempt.accepted_at = first;
                 }
             }
-            Action::Committed { ticket, first, last, .. } => self.answer_commit(slot, ticket.0, first, last),
-            Action::Dropped { ticket, reason } => self.answer_drop(ticket.0, reason),
+            Action::Committed { ticket, first, last, .. } => self.on_committed(slot, ticket.0, first, last),
+            Action::Dropped { ticket, reason } => self.on_dropped(ticket.0, reason),
             Action::ReadReady { token, index } => {
                 self.nodes[slot].reads.push((token.0, index));
                 self.serve_reads(slot);
             }
-            Action::ReadFailed { token, .. } => self.answer_read_failed(token.0),
+            Action::ReadFailed { token, .. } => self.on_read_failed(token.0),
             Action::SnapshotWanted { .. } => {
                 self.coverage.hit("snapshots wanted");
                 self.nodes[slot].snapshot_wanted = true;
@@ -45,7 +45,7 @@ impl World {
                 if self.nodes[slot].stranger {
                     // A stranger may stop when it receives a message that was meant for its previous incarnation.
                     self.coverage.hit("strangers stopped");
-                    return self.lose(slot);
+                    return self.lose_disk(slot);
                 }
                 if !self.nodes[slot].write_failed {
                     return self.fail("no fatal error", format!("node {}: {fatal}", slot + 1));
@@ -60,8 +60,8 @@ impl World {
         let to = packet.message.to.0 as usize - 1;
         let now = self.agenda.now();
         let mut arrivals = [None; 2];
-        self.network.carry(now, slot, to, |at| arrivals[usize::from(arrivals[0].is_some())] = Some(at));
-        if self.plan.codec && !self.survives_bytes(&packet.message) {
+        self.network.transmit(now, slot, to, |at| arrivals[usize::from(arrivals[0].is_some())] = Some(at));
+        if self.plan.codec && !self.survives_codec(&packet.message) {
             return;
         }
         self.digest.add(packet.message.term << 8 | to as u64);
@@ -84,7 +84,7 @@ impl World {
     /// Checks that a message is unchanged by encoding and decoding. Returns `false` if it is corrupted in transit.
     ///
     /// A real link detects corruption, so such a message is dropped. Decoding it still must not panic.
-    pub(super) fn survives_bytes(&mut self, message: &Message) -> bool {
+    pub(super) fn survives_codec(&mut self, message: &Message) -> bool {
         let mut out = BytesMut::new();
         encode(message, &mut out);
         let bytes = out.freeze();
@@ -94,20 +94,20 @@ impl World {
         let damaged = !self.healing && self.random.chance(self.plan.damage_ppm);
         if damaged {
             self.coverage.hit("damaged messages");
-            let mut noise = bytes.to_vec();
-            let at = self.random.below(noise.len() as u64) as usize;
-            noise[at] ^= 1 << self.random.below(8);
-            noise.truncate(noise.len() - self.random.below(3).min(noise.len() as u64) as usize);
-            let _ = decode(&Bytes::from(noise));
+            let mut corrupted = bytes.to_vec();
+            let at = self.random.below(corrupted.len() as u64) as usize;
+            corrupted[at] ^= 1 << self.random.below(8);
+            corrupted.truncate(corrupted.len() - self.random.below(3).min(corrupted.len() as u64) as usize);
+            let _ = decode(&Bytes::from(corrupted));
         }
         !damaged
     }
 
     pub(super) fn send_snapshot(&mut self, slot: usize, to: NodeId, mut message: Message) {
         self.coverage.hit("snapshots sent");
-        let life = self.nodes[slot].life;
+        let boot = self.nodes[slot].boot;
         let Body::Snapshot { meta } = &mut message.body else { return };
-        let Some(saved) = self.nodes[slot].saved(meta.index) else {
+        let Some(saved) = self.nodes[slot].snapshot_at(meta.index) else {
             return self.fail("snapshots exist", format!("node {} has no snapshot at {}", slot + 1, meta.index));
         };
         **meta = saved.meta.clone();
@@ -115,19 +115,19 @@ impl World {
             return self.begin_transfer(slot, to, message, &saved);
         }
         let now = self.agenda.now();
-        let (from, place) = (slot, to.0 as usize - 1);
+        let (from, to_slot) = (slot, to.0 as usize - 1);
         let mut at = None;
-        self.network.carry(now, from, place, |arrival| at = at.or(Some(arrival)));
-        let slow = self.random.exponential(self.plan.election / 4);
+        self.network.transmit(now, from, to_slot, |arrival| at = at.or(Some(arrival)));
+        let slow = self.random.exponential(self.plan.election_timeout / 4);
         let report = now + slow + self.plan.link.delay_min;
         if let Some(at) = at {
             let packet = Packet { message, snapshot: Some(saved) };
-            self.agenda.at(at + slow, Event::Arrive { to: place, packet: Box::new(packet) });
+            self.agenda.at(at + slow, Event::Arrive { to: to_slot, packet: Box::new(packet) });
         }
         // A reported failure may be false, but a reported success never is.
         let delivered = at.is_some() && !self.random.chance(100_000);
         let report = report.max(at.unwrap_or(0) + slow + 1);
-        self.agenda.at(report, Event::Reported { node: slot, life, to: to.0, delivered });
+        self.agenda.at(report, Event::Reported { node: slot, boot, to: to.0, delivered });
     }
 
     pub(super) fn persist(&mut self, slot: usize, record: Record) {
@@ -135,9 +135,9 @@ impl World {
         if node.config.in_memory {
             // An in-memory node writes nothing. The delay models the time that the application needs to install the
             // snapshot.
-            let (record_id, life, delay) = (record.id, node.life, node.disk.sync_delay());
+            let (record_id, boot, delay) = (record.id, node.boot, node.disk.sync_delay());
             node.unsynced.push_back(record);
-            self.agenda.after(delay, Event::Synced { node: slot, life, record: record_id, segment: 0 });
+            self.agenda.after(delay, Event::Synced { node: slot, boot, record: record_id, segment: 0 });
             return;
         }
         let sync = record.sync;
@@ -158,19 +158,19 @@ impl World {
         node.syncing = true;
         node.sync_wanted = false;
         let record = node.wal.sync_begin(&mut node.disk);
-        let (segment, life, delay) = (node.wal.number(), node.life, node.disk.sync_delay());
-        self.agenda.after(delay, Event::Synced { node: slot, life, record, segment });
+        let (segment, boot, delay) = (node.wal.number(), node.boot, node.disk.sync_delay());
+        self.agenda.after(delay, Event::Synced { node: slot, boot, record, segment });
     }
 
-    pub(super) fn synced(&mut self, slot: usize, record: RecordId, segment: u64) {
-        let life = self.nodes[slot].life;
+    pub(super) fn on_synced(&mut self, slot: usize, record: RecordId, segment: u64) {
+        let boot = self.nodes[slot].boot;
         let node = &mut self.nodes[slot];
         node.syncing = false;
         if !node.config.in_memory {
             if node.wal.sync_end(&mut node.disk, record) == SyncResult::Failed {
                 let record = node.unsynced.front().map_or(record, |record| record.id);
                 node.write_failed = true;
-                self.inputs.push_back((slot, life, Input::PersistFailed { record }));
+                self.inputs.push_back((slot, boot, Input::PersistFailed { record }));
                 return;
             }
             node.wal.retire(&mut node.disk, segment == node.wal.number());
@@ -179,20 +179,20 @@ impl World {
         while self.nodes[slot].unsynced.front().is_some_and(|oldest| oldest.id <= record) {
             let Some(record) = self.nodes[slot].unsynced.pop_front() else { break };
             let id = record.id;
-            self.settle(slot, &record);
+            self.on_record_durable(slot, &record);
             newest = Some(id);
             if self.plan.report_each {
-                self.inputs.push_back((slot, life, Input::Persisted { record: id }));
+                self.inputs.push_back((slot, boot, Input::Persisted { record: id }));
             }
         }
         if let (Some(record), false) = (newest, self.plan.report_each) {
-            self.inputs.push_back((slot, life, Input::Persisted { record }));
+            self.inputs.push_back((slot, boot, Input::Persisted { record }));
         }
         self.sync(slot);
     }
 
     /// Handles a record that has become durable, and installs its snapshot if it has one.
-    pub(super) fn settle(&mut self, slot: usize, record: &Record) {
+    pub(super) fn on_record_durable(&mut self, slot: usize, record: &Record) {
         if self.nodes[slot].config.in_memory {
             self.note_restored(slot, record);
         } else {
@@ -243,8 +243,8 @@ impl World {
         let delay = self.random.exponential(self.plan.apply_mean);
         let node = &mut self.nodes[slot];
         node.apply_due = true;
-        let life = node.life;
-        self.agenda.after(delay, Event::Applied { node: slot, life });
+        let boot = node.boot;
+        self.agenda.after(delay, Event::Applied { node: slot, boot });
     }
 
     /// Applies the oldest batch of entries.
@@ -252,7 +252,7 @@ impl World {
         let activate = self.random.chance(200_000);
         let node = &mut self.nodes[slot];
         let Some(entries) = node.applying.pop_front() else { return };
-        let life = node.life;
+        let boot = node.boot;
         for entry in &entries {
             if entry.index <= node.app.applied {
                 // An installed snapshot already covers this entry.
@@ -263,13 +263,13 @@ impl World {
             let command = if conf { None } else { Command::decode(&entry.payload) };
             node.app.apply(entry.index, chain, command);
             if conf && activate {
-                self.inputs.push_back((slot, life, Input::Activate { index: entry.index }));
+                self.inputs.push_back((slot, boot, Input::Activate { index: entry.index }));
             }
         }
         let (applied, chain) = (node.app.applied, node.app.chain);
         let more = !node.applying.is_empty();
         self.check_applied(slot, applied, chain);
-        self.inputs.push_back((slot, life, Input::Applied { index: applied }));
+        self.inputs.push_back((slot, boot, Input::Applied { index: applied }));
         self.serve_reads(slot);
         if more {
             self.schedule_apply(slot);
@@ -293,32 +293,32 @@ impl World {
         let Some(meta) = machine.snapshot_meta(index) else { return };
         node.saving = true;
         node.snapshot_wanted = false;
-        let life = node.life;
-        let saved = Rc::new(Saved { meta: *meta, app: node.app.clone(), own: true });
+        let boot = node.boot;
+        let saved = Rc::new(SavedSnapshot { meta: *meta, app: node.app.clone(), is_local: true });
         self.check_snapshot(slot, &saved);
-        self.agenda.after(delay, Event::Saved { node: slot, life, saved });
+        self.agenda.after(delay, Event::Saved { node: slot, boot, saved });
     }
 
-    pub(super) fn saved(&mut self, slot: usize, saved: Rc<Saved>) {
+    pub(super) fn on_snapshot_saved(&mut self, slot: usize, saved: Rc<SavedSnapshot>) {
         self.coverage.hit("snapshots taken");
         let meta = Box::new(saved.meta.clone());
         let node = &mut self.nodes[slot];
         node.saving = false;
         node.snapshots.push(saved);
-        self.give(slot, Input::SnapshotTaken { meta });
+        self.handle_input(slot, Input::SnapshotTaken { meta });
     }
 
-    pub(super) fn answer_drop(&mut self, ticket: u64, reason: DropReason) {
-        let (fate, forwarded) = match reason {
-            DropReason::Forwarded { .. } => (Fate::Unknown, true),
-            DropReason::Unknown | DropReason::Stopped => (Fate::Unknown, false),
+    pub(super) fn on_dropped(&mut self, ticket: u64, reason: DropReason) {
+        let (outcome, forwarded) = match reason {
+            DropReason::Forwarded { .. } => (ProposalOutcome::Unknown, true),
+            DropReason::Unknown | DropReason::Stopped => (ProposalOutcome::Unknown, false),
             DropReason::NotLeader { .. }
             | DropReason::Transferring { .. }
             | DropReason::Overloaded
             | DropReason::Removed
             | DropReason::Malformed
             | DropReason::Conf(_)
-            | DropReason::Overwritten => (Fate::Failed, false),
+            | DropReason::Overwritten => (ProposalOutcome::Failed, false),
         };
         self.coverage.hit(match reason {
             DropReason::NotLeader { .. } => "dropped: not leader",
@@ -334,6 +334,6 @@ impl World {
             DropReason::NotLeader { leader } => leader,
             _ => None,
         };
-        self.settle_attempt(ticket, fate, forwarded, hint);
+        self.on_not_committed(ticket, outcome, forwarded, hint);
     }
 }

@@ -43,12 +43,12 @@ impl Command {
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Command> {
         let (attempt, rest) = bytes.split_first_chunk::<8>()?;
-        let (who, rest) = rest.split_first_chunk::<2>()?;
+        let (client_and_key, rest) = rest.split_first_chunk::<2>()?;
         let (sequence, _) = rest.split_first_chunk::<4>()?;
         Some(Command {
             attempt: u64::from_le_bytes(*attempt),
-            client: who[0],
-            key: who[1],
+            client: client_and_key[0],
+            key: client_and_key[1],
             sequence: u32::from_le_bytes(*sequence),
         })
     }

@@ -8,15 +8,15 @@ use std::rc::Rc;
 
 use wrs_raft::{Action, Body, Boot, Conf, DropReason, EntryKind, Message, NodeId, ProgressState, Raft, Record, Role};
 
-use super::history::Shadow;
-use super::node::{Saved, View};
+use super::history::ShadowLog;
+use super::node::{SavedSnapshot, View};
 use super::plan::NODES;
 use super::world::World;
 
 /// The number of events between comparisons of a node's entire log.
-const DEEP_EVERY: u64 = 1_021;
+const WHOLE_LOG_CHECK_EVERY: u64 = 1_021;
 /// The number of events between checks of a node's counters.
-const COUNT_EVERY: u64 = 31;
+const COUNTER_CHECK_EVERY: u64 = 31;
 
 impl World {
     /// Checks the records that a state machine is about to write.
@@ -32,7 +32,8 @@ impl World {
         let node = &mut self.nodes[slot];
         let before = node.written.last();
         let first = record.entries.first().map_or(before + 1, |entry| entry.index);
-        let leads = node.leads() && node.view.leads && node.machine.as_ref().map_or(0, Raft::term) == node.view.term;
+        let leads =
+            node.is_leader() && node.view.is_leader && node.machine.as_ref().map_or(0, Raft::term) == node.view.term;
         if leads && (first <= before || record.snapshot.is_some()) {
             let detail = format!("node {} leads and rewrites {first} of {before}", slot + 1);
             return self.fail("leader append-only", detail);
@@ -45,7 +46,7 @@ impl World {
             self.coverage.hit("truncations");
         }
         let node = &mut self.nodes[slot];
-        if let Err(detail) = node.written.take(record, &self.history.committed) {
+        if let Err(detail) = node.written.apply_record(record, &self.history.committed) {
             return self.fail("log matching", format!("node {}: {detail}", slot + 1));
         }
         self.history.note_changes(record);
@@ -70,51 +71,51 @@ impl World {
         let view = View {
             term: machine.term(),
             vote: machine.vote().map(|vote| vote.0),
-            leads: node.leads(),
+            is_leader: node.is_leader(),
             commit: log.committed(),
             applied: log.applied(),
             first: log.first_index(),
-            conf_from: before.conf_from,
+            conf_index: before.conf_index,
         };
-        let who = slot + 1;
+        let node_id = slot + 1;
         if view.term < before.term || (view.term == before.term && before.vote.is_some() && view.vote != before.vote) {
-            return self.fail("term and vote are monotone", format!("node {who}: {before:?} and then {view:?}"));
+            return self.fail("term and vote are monotone", format!("node {node_id}: {before:?} and then {view:?}"));
         }
         if view.commit < before.commit || view.applied < before.applied || view.first < before.first {
-            return self.fail("indexes are monotone", format!("node {who}: {before:?} and then {view:?}"));
+            return self.fail("indexes are monotone", format!("node {node_id}: {before:?} and then {view:?}"));
         }
         let last = log.last_index();
         // While a received snapshot is being persisted, the log already starts after it, but the applied index has not
         // advanced.
         let base = view.applied.max(machine.snapshot().index);
         if view.applied > view.commit || view.commit > last || view.first > base + 1 {
-            return self.fail("applied <= commit <= last", format!("node {who}: {view:?}, last {last}"));
+            return self.fail("applied <= commit <= last", format!("node {node_id}: {view:?}, last {last}"));
         }
         let written = node.written.last();
-        let same = written == last && node.written.at(last).map(|mark| mark.term) == Some(log.last_id().term);
+        let same = written == last && node.written.at(last).map(|summary| summary.term) == Some(log.last_id().term);
         if !same {
-            let detail = format!("node {who}: the log ends at {:?}, the records at {written}", log.last_id());
+            let detail = format!("node {node_id}: the log ends at {:?}, the records at {written}", log.last_id());
             return self.fail("the records match the log", detail);
         }
         if !node.config.in_memory && machine.log().stable() > node.durable.last().max(view.first - 1) {
-            let detail = format!("node {who}: {} of {}", machine.log().stable(), node.durable.last());
+            let detail = format!("node {node_id}: {} of {}", machine.log().stable(), node.durable.last());
             return self.fail("stable entries are durable", detail);
         }
-        if view.leads && !(before.leads && before.term == view.term) {
+        if view.is_leader && !(before.is_leader && before.term == view.term) {
             self.check_new_leader(slot, view.term);
         }
         if view.commit > before.commit {
             self.check_commit(slot, before, view, actions);
         }
-        if self.violation.is_none() && view.leads {
+        if self.violation.is_none() && view.is_leader {
             self.check_leader(slot, view);
         }
         self.nodes[slot].view = view;
-        if self.events.is_multiple_of(COUNT_EVERY) {
+        if self.events.is_multiple_of(COUNTER_CHECK_EVERY) {
             self.check_counters(slot);
         }
-        if self.events.is_multiple_of(DEEP_EVERY) {
-            self.check_deep(slot);
+        if self.events.is_multiple_of(WHOLE_LOG_CHECK_EVERY) {
+            self.check_whole_log(slot);
         }
     }
 
@@ -123,7 +124,7 @@ impl World {
     fn check_new_leader(&mut self, slot: usize, term: u64) {
         self.coverage.hit("elections");
         let node = &self.nodes[slot];
-        let me = (node.id, node.life);
+        let me = (node.id, node.boot);
         let known = *self.history.leaders.entry(term).or_insert(me);
         if known != me {
             let detail =
@@ -132,15 +133,17 @@ impl World {
         }
         // A candidate sends no message for its own vote, so that vote counts once it is durable.
         let own = node.durable_hard.term == term && node.durable_hard.vote == Some(NodeId(me.0));
-        let words = self.history.words.get(&term);
-        let said = |id: NodeId| (id.0 == me.0 && own) || words.is_some_and(|all| all.contains(&(id.0, me.0)));
-        let now = node.machine.as_ref().is_some_and(|machine| holds_quorum(machine.conf(), said));
-        if !now && !holds_quorum(self.history.conf_at(node.view.conf_from), said) {
-            let detail = format!("node {} leads term {term} with the votes {words:?}", me.0);
+        let votes = self.history.granted_votes.get(&term);
+        let voted = |id: NodeId| (id.0 == me.0 && own) || votes.is_some_and(|all| all.contains(&(id.0, me.0)));
+        let has_quorum = node.machine.as_ref().is_some_and(|machine| holds_quorum(machine.conf(), voted));
+        if !has_quorum && !holds_quorum(self.history.conf_at(node.view.conf_index), voted) {
+            let detail = format!("node {} leads term {term} with the votes {votes:?}", me.0);
             return self.fail("a leader is elected by a quorum", detail);
         }
         let index = self.history.committed_before(term);
-        if node.written.at(index).map(|mark| mark.chain) != self.history.committed.at(index).map(|mark| mark.chain) {
+        if node.written.at(index).map(|summary| summary.chain)
+            != self.history.committed.at(index).map(|summary| summary.chain)
+        {
             let detail = format!("node {} leads term {term} without the committed entries up to {index}", me.0);
             return self.fail("leader completeness", detail);
         }
@@ -160,42 +163,45 @@ impl World {
     fn check_commit(&mut self, slot: usize, before: View, view: View, actions: &[Action]) {
         let node = &self.nodes[slot];
         let Some(machine) = &node.machine else { return };
-        let who = slot + 1;
+        let node_id = slot + 1;
         let known = self.history.committed.last();
         let common = view.commit.min(known);
-        if node.written.at(common).map(|mark| mark.chain) != self.history.committed.at(common).map(|mark| mark.chain) {
-            let detail = format!("node {who} commits {common} with another history");
+        if node.written.at(common).map(|summary| summary.chain)
+            != self.history.committed.at(common).map(|summary| summary.chain)
+        {
+            let detail = format!("node {node_id} commits {common} with another history");
             return self.fail("state machine safety", detail);
         }
         if view.commit <= known {
             return;
         }
-        if !view.leads && !before.leads {
-            let detail = format!("node {who} commits {}, no leader has ({known})", view.commit);
+        if !view.is_leader && !before.is_leader {
+            let detail = format!("node {node_id} commits {}, no leader has ({known})", view.commit);
             return self.fail("leaders commit", detail);
         }
-        let mark = node.written.at(view.commit).unwrap_or_default();
-        let term = if view.leads { view.term } else { before.term };
-        if mark.term != term {
-            let detail = format!("node {who} commits {} of term {} in term {term}", view.commit, mark.term);
+        let summary = node.written.at(view.commit).unwrap_or_default();
+        let term = if view.is_leader { view.term } else { before.term };
+        if summary.term != term {
+            let detail = format!("node {node_id} commits {} of term {} in term {term}", view.commit, summary.term);
             return self.fail("only own entries are committed by counting", detail);
         }
         // The same input may have changed the configuration before or after the commit, so accept a quorum of any of
         // these.
-        let earlier = self.history.conf_at(before.conf_from);
+        let earlier = self.history.conf_at(before.conf_index);
         let mut confs = vec![machine.conf().clone(), earlier.clone(), self.history.conf_at(before.applied).clone()];
         confs.extend(actions.iter().filter_map(|action| match action {
             Action::Configured { conf, .. } => Some((**conf).clone()),
             _ => None,
         }));
         let durable = |id: NodeId| {
-            let place = &self.nodes[id.0 as usize - 1];
-            let same = |log: &Shadow| log.at(view.commit).is_some_and(|there| there.chain == mark.chain);
-            same(&place.former) || (!place.stranger && same(&place.durable))
+            let replica = &self.nodes[id.0 as usize - 1];
+            let same =
+                |log: &ShadowLog| log.at(view.commit).is_some_and(|remote_entry| remote_entry.chain == summary.chain);
+            same(&replica.lost_log) || (!replica.stranger && same(&replica.durable))
         };
         if !confs.iter().any(|conf| holds_quorum(conf, durable)) {
             let holders: Vec<u64> = (1..=NODES as u64).filter(|id| durable(NodeId(*id))).collect();
-            let detail = format!("node {who} commits {}, durable on {holders:?}, of {}", view.commit, confs[0]);
+            let detail = format!("node {node_id} commits {}, durable on {holders:?}, of {}", view.commit, confs[0]);
             return self.fail("committed entries are durable on a quorum", detail);
         }
         if machine.conf().is_joint() {
@@ -207,7 +213,7 @@ impl World {
             return self.fail(rule, detail);
         }
         if self.history.conf_changes != changes {
-            self.after_conf();
+            self.on_conf_committed();
         }
     }
 
@@ -231,18 +237,18 @@ impl World {
     /// Checks that a peer that has just responded really holds the entries that the leader considers matched.
     pub(super) fn check_peer(&mut self, slot: usize, from: u64) {
         let node = &self.nodes[slot];
-        let Some(machine) = node.machine.as_ref().filter(|_| node.leads() && !node.dirty) else { return };
+        let Some(machine) = node.machine.as_ref().filter(|_| node.is_leader() && !node.dirty) else { return };
         let Some(progress) = machine.progress().get(NodeId(from)) else { return };
         let peer = &self.nodes[from as usize - 1];
         let matched = progress.matched;
-        let void = peer.lost_at > 0 && progress.session <= peer.lost_at;
+        let is_obsolete = peer.lost_at > 0 && progress.session <= peer.lost_at;
         // The progress is allowed to be stale if the peer has since lost its disk, or has moved to a later term, whose
         // leader may have truncated its log. For lost disks, see "Assumptions" in the documentation of `wrs_raft`.
-        if void || peer.durable_hard.term > machine.term() {
+        if is_obsolete || peer.durable_hard.term > machine.term() {
             return;
         }
-        let (there, here) = (peer.holds(matched), node.written.at(matched));
-        if there.map(|mark| mark.chain) != here.map(|mark| mark.chain) {
+        let (remote_entry, own_entry) = (peer.acknowledgeable_entry(matched), node.written.at(matched));
+        if remote_entry.map(|summary| summary.chain) != own_entry.map(|summary| summary.chain) {
             let detail =
                 format!("node {} believes that {from} holds {matched}: it ends at {}", slot + 1, peer.durable.last());
             self.fail("a peer has the entries that its progress claims", detail);
@@ -256,13 +262,13 @@ impl World {
         let Some(machine) = &node.machine else { return };
         let status = machine.status();
         let config = &node.config;
-        if node.leads() {
+        if node.is_leader() {
             // This is only an upper bound, because a leader does not count the entries that it inherits from earlier
             // terms.
             let bytes = |index| node.written.at(index).unwrap_or_default().bytes;
-            let open = bytes(status.last_index) - bytes(status.applied);
-            if status.uncommitted_bytes > open {
-                let detail = format!("node {}: {} of {open}", slot + 1, status.uncommitted_bytes);
+            let unapplied = bytes(status.last_index) - bytes(status.applied);
+            if status.uncommitted_bytes > unapplied {
+                let detail = format!("node {}: {} of {unapplied}", slot + 1, status.uncommitted_bytes);
                 return self.fail("the count of uncommitted bytes matches the log", detail);
             }
             for (id, progress) in status.progress.iter() {
@@ -276,9 +282,9 @@ impl World {
                 }
             }
         }
-        let alone = !status.conf.is_joint() && status.conf.voters == [NodeId(node.id)];
-        let began = machine.log().term(status.commit) == Some(status.term);
-        if node.leads() && alone && began && status.reads_pending > 0 {
+        let is_only_voter = !status.conf.is_joint() && status.conf.voters == [NodeId(node.id)];
+        let has_committed_in_term = machine.log().term(status.commit) == Some(status.term);
+        if node.is_leader() && is_only_voter && has_committed_in_term && status.reads_pending > 0 {
             let detail = format!("node {} is the only voter, but {} reads are pending", slot + 1, status.reads_pending);
             return self.fail("a single voter serves reads immediately", detail);
         }
@@ -294,23 +300,23 @@ impl World {
     }
 
     /// Checks that every entry of the log matches the records that were written.
-    fn check_deep(&mut self, slot: usize) {
+    fn check_whole_log(&mut self, slot: usize) {
         let node = &self.nodes[slot];
         let Some(machine) = &node.machine else { return };
         let log = machine.log();
         let first = log.first_index();
         let mut before = node.written.at(first - 1).unwrap_or_default();
         for index in first..=log.last_index() {
-            let (mark, entry) = (node.written.at(index), log.entry(index));
-            let (Some(mark), Some(entry)) = (mark, entry) else {
+            let (summary, entry) = (node.written.at(index), log.entry(index));
+            let (Some(summary), Some(entry)) = (summary, entry) else {
                 return self.fail("the records match the log", format!("node {}: no entry {index}", slot + 1));
             };
             let conf = entry.kind == EntryKind::Conf;
             let chain = super::app::chain_after(before.chain, entry.term, conf, &entry.payload);
-            if chain != mark.chain || log.term(index) != Some(mark.term) || entry.index != index {
+            if chain != summary.chain || log.term(index) != Some(summary.term) || entry.index != index {
                 return self.fail("the records match the log", format!("node {}: entry {index} differs", slot + 1));
             }
-            before = mark;
+            before = summary;
         }
     }
 
@@ -321,8 +327,8 @@ impl World {
             Action::Send(message) | Action::SendSnapshot { message, .. } => self.check_message(slot, message),
             Action::Apply(entries) => {
                 for entry in entries {
-                    let mark = self.history.committed.at(entry.index);
-                    if mark.map(|mark| mark.term) != Some(entry.term) {
+                    let summary = self.history.committed.at(entry.index);
+                    if summary.map(|summary| summary.term) != Some(entry.term) {
                         let detail = format!("node {} applies {} of term {}", slot + 1, entry.index, entry.term);
                         return self.fail("state machine safety", detail);
                     }
@@ -340,15 +346,15 @@ impl World {
                     let detail = format!("node {} at {index}: {conf}, but the log has {known}", slot + 1);
                     return self.fail("the configuration matches the log", detail);
                 }
-                self.nodes[slot].view.conf_from = *index;
+                self.nodes[slot].view.conf_index = *index;
             }
-            Action::Dropped { reason: DropReason::Overloaded, .. } => self.check_refused(slot),
+            Action::Dropped { reason: DropReason::Overloaded, .. } => self.check_overloaded(slot),
             _ => {}
         }
     }
 
     /// Checks that a leader reports overload only while it has unapplied entries, whose completion will make room.
-    fn check_refused(&mut self, slot: usize) {
+    fn check_overloaded(&mut self, slot: usize) {
         // In a batch, an input may have been refused before the other inputs made room.
         if self.plan.batch_ppm > 0 || self.healing {
             return;
@@ -364,16 +370,18 @@ impl World {
     fn check_message(&mut self, slot: usize, message: &Message) {
         let node = &self.nodes[slot];
         let Some(machine) = &node.machine else { return };
-        let kept = node.durable_hard;
-        let who = slot + 1;
+        let durable_state = node.durable_hard;
+        let node_id = slot + 1;
         match &message.body {
             Body::VoteReply { granted: true } => self.check_vote(slot, message.term, message.to.0),
             Body::Vote { last_index, last_term, .. } => {
                 let (last_index, last_term) = (*last_index, *last_term);
-                let same = node.durable.at(last_index).map(|mark| mark.term) == Some(last_term);
-                if kept.term == message.term && !same && machine.role() == Role::Candidate {
-                    let detail =
-                        format!("node {who} asks for votes with {last_index}, durable up to {}", node.durable.last());
+                let same = node.durable.at(last_index).map(|summary| summary.term) == Some(last_term);
+                if durable_state.term == message.term && !same && machine.role() == Role::Candidate {
+                    let detail = format!(
+                        "node {node_id} asks for votes with {last_index}, durable up to {}",
+                        node.durable.last()
+                    );
                     return self.fail("a vote request names a durable entry", detail);
                 }
                 self.check_vote(slot, message.term, node.id);
@@ -381,9 +389,11 @@ impl World {
             Body::Appended { index } if *index > 0 => {
                 // An acknowledgement from an earlier term may be sent after its entries were truncated. That is safe: a
                 // later leader was elected without them, so they were never on a quorum.
-                if kept.term < message.term || (kept.term == message.term && node.holds(*index).is_none()) {
+                if durable_state.term < message.term
+                    || (durable_state.term == message.term && node.acknowledgeable_entry(*index).is_none())
+                {
                     let detail = format!(
-                        "node {who} acknowledges {index} of term {}, but only {} and {kept:?} are durable",
+                        "node {node_id} acknowledges {index} of term {}, but only {} and {durable_state:?} are durable",
                         message.term,
                         node.durable.last()
                     );
@@ -395,11 +405,11 @@ impl World {
             // created.
             Body::Append { prev_index, prev_term, commit, entries } if message.term == machine.term() => {
                 let last = prev_index + entries.len() as u64;
-                let prev = node.written.at(*prev_index).map(|mark| mark.term);
+                let prev = node.written.at(*prev_index).map(|summary| summary.term);
                 let newest = entries.last().map_or(Some(*prev_term), |entry| Some(entry.term));
-                let wrong = prev != Some(*prev_term) || node.written.at(last).map(|mark| mark.term) != newest;
+                let wrong = prev != Some(*prev_term) || node.written.at(last).map(|summary| summary.term) != newest;
                 if wrong || *commit > machine.log().committed() {
-                    let detail = format!("node {who} sends {prev_index}..{last} with commit {commit}");
+                    let detail = format!("node {node_id} sends {prev_index}..{last} with commit {commit}");
                     self.fail("appends match the leader's log", detail);
                 }
             }
@@ -408,22 +418,25 @@ impl World {
                 let progress =
                     machine.progress().get(message.to).filter(|progress| progress.session == message.session);
                 let matched = progress.map_or(u64::MAX, |progress| progress.matched);
-                if node.leads() && message.term == machine.term() && *commit > matched.min(machine.log().committed()) {
-                    let detail = format!("node {who} tells {} to commit {commit}, it holds {matched}", message.to);
+                if node.is_leader()
+                    && message.term == machine.term()
+                    && *commit > matched.min(machine.log().committed())
+                {
+                    let detail = format!("node {node_id} tells {} to commit {commit}, it holds {matched}", message.to);
                     self.fail("heartbeats commit only matched entries", detail);
                 }
             }
             Body::Committed { index, term } => {
                 self.coverage.hit("told committed");
-                if self.history.committed.at(*index).map(|mark| mark.term) != Some(*term) {
-                    let detail = format!("node {who} says that {index} of term {term} is committed");
+                if self.history.committed.at(*index).map(|summary| summary.term) != Some(*term) {
+                    let detail = format!("node {node_id} says that {index} of term {term} is committed");
                     self.fail("entries reported as committed are committed", detail);
                 }
             }
             Body::Snapshot { meta } => {
-                let known = self.history.committed.at(meta.index).map(|mark| mark.term);
+                let known = self.history.committed.at(meta.index).map(|summary| summary.term);
                 if known != Some(meta.term) || *self.history.conf_at(meta.index) != meta.conf {
-                    let detail = format!("node {who} sends {meta:?}");
+                    let detail = format!("node {node_id} sends {meta:?}");
                     self.fail("a snapshot matches the committed log", detail);
                 }
             }
@@ -439,14 +452,16 @@ impl World {
             let detail = format!("node {} votes for {to} in term {term} and has no log", slot + 1);
             return self.fail("a node with an empty log does not vote", detail);
         }
-        let kept = node.durable_hard;
-        let durable = kept.term > term || (kept.term == term && kept.vote == Some(NodeId(to)));
+        let durable_state = node.durable_hard;
+        let durable =
+            durable_state.term > term || (durable_state.term == term && durable_state.vote == Some(NodeId(to)));
         if !durable {
-            let detail = format!("node {} votes for {to} in term {term}, but its durable state is {kept:?}", slot + 1);
+            let detail =
+                format!("node {} votes for {to} in term {term}, but its durable state is {durable_state:?}", slot + 1);
             return self.fail("votes are durable before they are sent", detail);
         }
         if !node.stranger {
-            self.history.words.entry(term).or_default().push((node.id, to));
+            self.history.granted_votes.entry(term).or_default().push((node.id, to));
         }
         let key = (node.id, node.config.incarnation.0, term);
         let known = *self.history.votes.entry(key).or_insert(to);
@@ -465,9 +480,10 @@ impl World {
             return;
         }
         let leader = &self.nodes[message.to.0 as usize - 1];
-        let led = leader.leads() && !leader.dirty && leader.machine.as_ref().map(Raft::term) == Some(message.term);
-        let (there, here) = (leader.written.at(index), node.holds(index));
-        if led && there.map(|mark| mark.chain) != here.map(|mark| mark.chain) {
+        let is_current_leader =
+            leader.is_leader() && !leader.dirty && leader.machine.as_ref().map(Raft::term) == Some(message.term);
+        let (remote_entry, own_entry) = (leader.written.at(index), node.acknowledgeable_entry(index));
+        if is_current_leader && remote_entry.map(|summary| summary.chain) != own_entry.map(|summary| summary.chain) {
             let detail = format!("node {} acknowledges {index} to {}: the logs differ", slot + 1, message.to);
             return self.fail("an acknowledged log matches the leader's", detail);
         }
@@ -489,7 +505,7 @@ impl World {
             }
             node.durable_hard = hard;
         }
-        if let Err(detail) = node.durable.take(record, &self.history.committed) {
+        if let Err(detail) = node.durable.apply_record(record, &self.history.committed) {
             return self.fail("log matching", format!("node {}: {detail}", slot + 1));
         }
         let node = &self.nodes[slot];
@@ -503,15 +519,18 @@ impl World {
 
     /// Checks that recovery lost no durable term, vote or commit index, and that the recovered log ends with the last
     /// durable entry.
-    pub(super) fn check_recovered(&mut self, slot: usize, found: &Boot) {
+    pub(super) fn check_recovered(&mut self, slot: usize, recovered: &Boot) {
         let node = &self.nodes[slot];
-        let (hard, kept) = (found.hard, node.durable_hard);
-        let vote = hard.term > kept.term || hard.vote == kept.vote;
-        if hard.term < kept.term || !vote || hard.commit < kept.commit {
-            return self.fail("recovery", format!("node {}: {kept:?} was durable, {hard:?} is found", slot + 1));
+        let (hard, durable_state) = (recovered.hard, node.durable_hard);
+        let vote = hard.term > durable_state.term || hard.vote == durable_state.vote;
+        if hard.term < durable_state.term || !vote || hard.commit < durable_state.commit {
+            return self
+                .fail("recovery", format!("node {}: {durable_state:?} was durable, {hard:?} is found", slot + 1));
         }
-        let last =
-            found.entries.last().map_or((found.snapshot.index, found.snapshot.term), |last| (last.index, last.term));
+        let last = recovered
+            .entries
+            .last()
+            .map_or((recovered.snapshot.index, recovered.snapshot.term), |last| (last.index, last.term));
         let known = (node.durable.last(), node.durable.at(node.durable.last()).unwrap_or_default().term);
         if last != known {
             self.fail("recovery", format!("node {}: the log ends at {last:?}, durable at {known:?}", slot + 1));
@@ -520,7 +539,7 @@ impl World {
 
     /// Checks State Machine Safety for the application: it has applied exactly the committed entries up to `applied`.
     pub(super) fn check_applied(&mut self, slot: usize, applied: u64, chain: u64) {
-        if self.history.committed.at(applied).map(|mark| mark.chain) != Some(chain) {
+        if self.history.committed.at(applied).map(|summary| summary.chain) != Some(chain) {
             self.fail(
                 "state machine safety",
                 format!("node {} applied {applied} and differs from the committed log", slot + 1),
@@ -529,12 +548,12 @@ impl World {
     }
 
     /// Checks that a snapshot has the term, state and configuration of the committed log at its index.
-    pub(super) fn check_snapshot(&mut self, slot: usize, saved: &Rc<Saved>) {
+    pub(super) fn check_snapshot(&mut self, slot: usize, saved: &Rc<SavedSnapshot>) {
         let meta = &saved.meta;
-        let mark = self.history.committed.at(meta.index).unwrap_or_default();
+        let summary = self.history.committed.at(meta.index).unwrap_or_default();
         let conf = self.history.conf_at(meta.index);
-        if mark.term != meta.term || mark.chain != saved.app.chain || meta.conf != *conf {
-            let detail = format!("node {}: {meta:?}, but the log has term {} and {conf}", slot + 1, mark.term);
+        if summary.term != meta.term || summary.chain != saved.app.chain || meta.conf != *conf {
+            let detail = format!("node {}: {meta:?}, but the log has term {} and {conf}", slot + 1, summary.term);
             self.fail("a snapshot matches the committed log", detail);
         }
     }

@@ -4,16 +4,16 @@
 use wrs_raft::{Input, NodeId, ReadToken, Ticket};
 
 use super::app::{Command, KEYS};
-use super::history::{Attempt, Fate};
+use super::history::{Attempt, ProposalOutcome};
+use super::linearizability::PendingWrite;
 use super::node::State;
 use super::plan::NODES;
-use super::told::Pending;
 use super::world::{Event, World};
 
 /// The first ticket that is reserved for the operator's membership changes.
-pub const OPERATOR: u64 = 1 << 40;
+pub const OPERATOR_TICKET: u64 = 1 << 40;
 /// The client id of proposals that no client waits for.
-pub const NOBODY: u8 = u8::MAX;
+pub const NO_CLIENT: u8 = u8::MAX;
 
 /// Disabling this name in a spec turns off the linearizability checks that use log positions. The search in
 /// `linearizability` must then find the same violations by itself.
@@ -24,103 +24,103 @@ const WITNESS: &str = "witness";
 pub struct Client {
     sequence: u32,
     /// Increases whenever the client's timer is set, which invalidates earlier timers.
-    turn: u64,
+    timer_id: u64,
     waiting: Option<Waiting>,
     /// The slot of the node to contact next.
     hint: usize,
     /// Whether `hint` was set after a rejection. Otherwise the request has timed out, and the retry picks a random
     /// node.
-    told: bool,
+    is_redirected: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Waiting {
-    Write { floor: u64, key: u8, pending: Pending },
+    Write { floor: u64, key: u8, pending: PendingWrite },
     Read { token: u64 },
 }
 
 /// A read request.
 #[derive(Clone, Copy, Debug)]
-pub struct Question {
+pub struct ReadRequest {
     client: usize,
     /// The highest log position that had been acknowledged when the read began.
     floor: u64,
     /// The logical time at which the read began, for the linearizability check.
     from: u64,
-    answered: bool,
+    is_complete: bool,
 }
 
 impl World {
     /// Handles a client's timer: retries a pending write, abandons a pending read, or starts a new request.
-    pub(super) fn client(&mut self, at: usize, turn: u64) {
-        if self.clients[at].turn != turn {
+    pub(super) fn on_client_timer(&mut self, client_id: usize, timer_id: u64) {
+        if self.clients[client_id].timer_id != timer_id {
             return;
         }
-        let waiting = self.clients[at].waiting;
+        let waiting = self.clients[client_id].waiting;
         match waiting {
             Some(Waiting::Write { .. }) => {
-                if !std::mem::take(&mut self.clients[at].told) {
-                    self.clients[at].hint = self.load.below(NODES as u64) as usize;
+                if !std::mem::take(&mut self.clients[client_id].is_redirected) {
+                    self.clients[client_id].hint = self.workload_random.below(NODES as u64) as usize;
                 }
-                self.try_write(at);
+                self.try_write(client_id);
             }
             Some(Waiting::Read { .. }) => {
-                self.clients[at].hint = self.load.below(NODES as u64) as usize;
-                self.clients[at].waiting = None;
-                self.set_client(at, self.plan.think_mean);
+                self.clients[client_id].hint = self.workload_random.below(NODES as u64) as usize;
+                self.clients[client_id].waiting = None;
+                self.set_client_timer(client_id, self.plan.think_mean);
             }
-            None if self.quiet => {}
-            None => self.begin(at),
+            None if self.clients_stopped => {}
+            None => self.start_request(client_id),
         }
     }
 
-    fn begin(&mut self, at: usize) {
+    fn start_request(&mut self, client_id: usize) {
         let floor = self.history.positions.begin();
-        if self.load.chance(self.plan.read_ppm) {
-            self.ask(at, floor);
+        if self.workload_random.chance(self.plan.read_ppm) {
+            self.start_read(client_id, floor);
         } else {
-            let key = self.load.below(KEYS as u64) as u8;
-            self.clients[at].sequence += 1;
-            let pending = self.history.told.write(key, at as u8, self.clients[at].sequence);
-            self.clients[at].waiting = Some(Waiting::Write { floor, key, pending });
-            self.try_write(at);
+            let key = self.workload_random.below(KEYS as u64) as u8;
+            self.clients[client_id].sequence += 1;
+            let pending = self.history.operations.write(key, client_id as u8, self.clients[client_id].sequence);
+            self.clients[client_id].waiting = Some(Waiting::Write { floor, key, pending });
+            self.try_write(client_id);
         }
     }
 
     /// Sets the client's timer to a random delay with the mean `delay`.
-    fn set_client(&mut self, at: usize, delay: u64) {
-        let delay = self.load.exponential(delay);
-        self.clients[at].turn += 1;
-        let turn = self.clients[at].turn;
-        self.agenda.after(delay, Event::Client { client: at, turn });
+    fn set_client_timer(&mut self, client_id: usize, delay: u64) {
+        let delay = self.workload_random.exponential(delay);
+        self.clients[client_id].timer_id += 1;
+        let timer_id = self.clients[client_id].timer_id;
+        self.agenda.after(delay, Event::Client { client: client_id, timer_id });
     }
 
     /// Returns the slot of the node to contact: the client's hint, or the next node that is running.
-    fn place(&self, at: usize) -> Option<usize> {
-        let hint = self.clients[at].hint;
+    fn target_slot(&self, client_id: usize) -> Option<usize> {
+        let hint = self.clients[client_id].hint;
         (0..NODES).map(|step| (hint + step) % NODES).find(|slot| self.nodes[*slot].is_alive())
     }
 
-    fn try_write(&mut self, at: usize) {
-        self.set_client(at, self.plan.election * 2);
-        let Some(slot) = self.place(at) else { return };
-        let Some(Waiting::Write { key, .. }) = self.clients[at].waiting else { return };
-        let sequence = self.clients[at].sequence;
-        let attempt = self.attempt(slot, at as u8, sequence, 1);
-        let size = self.load.below(self.plan.payload_max + 1) as usize;
-        let payload = Command { attempt, client: at as u8, key, sequence }.encode(size);
-        self.give(slot, Input::Propose { ticket: Ticket(attempt), payload });
+    fn try_write(&mut self, client_id: usize) {
+        self.set_client_timer(client_id, self.plan.election_timeout * 2);
+        let Some(slot) = self.target_slot(client_id) else { return };
+        let Some(Waiting::Write { key, .. }) = self.clients[client_id].waiting else { return };
+        let sequence = self.clients[client_id].sequence;
+        let attempt = self.record_attempt(slot, client_id as u8, sequence, 1);
+        let size = self.workload_random.below(self.plan.payload_max + 1) as usize;
+        let payload = Command { attempt, client: client_id as u8, key, sequence }.encode(size);
+        self.handle_input(slot, Input::Propose { ticket: Ticket(attempt), payload });
     }
 
     /// Records an attempt to propose, and returns its number.
-    fn attempt(&mut self, slot: usize, client: u8, sequence: u32, entries: u32) -> u64 {
-        let node = (slot, self.nodes[slot].life);
+    fn record_attempt(&mut self, slot: usize, client: u8, sequence: u32, entries: u32) -> u64 {
+        let node = (slot, self.nodes[slot].boot);
         let attempt = Attempt {
-            fate: Fate::Open,
-            at: 0,
-            accepted: 0,
+            outcome: ProposalOutcome::Pending,
+            committed_at: 0,
+            accepted_at: 0,
             forwarded: false,
-            copies: 0,
+            committed_entries: 0,
             entries,
             client,
             sequence,
@@ -132,46 +132,46 @@ impl World {
 
     /// Proposes a batch of `count` entries that no client waits for.
     pub(super) fn burst(&mut self, slot: usize, count: u32, bytes: u64) {
-        let attempt = self.attempt(slot, NOBODY, 0, count);
-        let command = Command { attempt, client: NOBODY, key: 0, sequence: 0 };
+        let attempt = self.record_attempt(slot, NO_CLIENT, 0, count);
+        let command = Command { attempt, client: NO_CLIENT, key: 0, sequence: 0 };
         let payloads = (0..count).map(|_| command.encode(bytes as usize)).collect();
-        self.give(slot, Input::ProposeMany { ticket: Ticket(attempt), payloads });
+        self.handle_input(slot, Input::ProposeMany { ticket: Ticket(attempt), payloads });
     }
 
-    fn ask(&mut self, at: usize, floor: u64) {
-        self.set_client(at, self.plan.election * 2);
-        let Some(slot) = self.place(at) else { return };
-        let token = self.questions.len() as u64;
-        let from = self.history.told.begin();
-        self.questions.push(Question { client: at, floor, from, answered: false });
-        self.clients[at].waiting = Some(Waiting::Read { token });
-        self.give(slot, Input::Read { token: ReadToken(token) });
+    fn start_read(&mut self, client_id: usize, floor: u64) {
+        self.set_client_timer(client_id, self.plan.election_timeout * 2);
+        let Some(slot) = self.target_slot(client_id) else { return };
+        let token = self.read_requests.len() as u64;
+        let from = self.history.operations.begin();
+        self.read_requests.push(ReadRequest { client: client_id, floor, from, is_complete: false });
+        self.clients[client_id].waiting = Some(Waiting::Read { token });
+        self.handle_input(slot, Input::Read { token: ReadToken(token) });
     }
 
     /// Serves the reads whose index the application has reached.
     pub(super) fn serve_reads(&mut self, slot: usize) {
         let applied = self.nodes[slot].app.applied;
-        let mut at = 0;
-        while let Some((token, index)) = self.nodes[slot].reads.get(at).copied() {
+        let mut position = 0;
+        while let Some((token, index)) = self.nodes[slot].reads.get(position).copied() {
             if index > applied && !fault!(ReadsServedEarly) {
-                at += 1;
+                position += 1;
                 continue;
             }
-            self.nodes[slot].reads.swap_remove(at);
-            self.answer_read(slot, token, index, applied);
+            self.nodes[slot].reads.swap_remove(position);
+            self.complete_read(slot, token, index, applied);
         }
     }
 
     /// Completes a read. Each read gets one response, and its index must cover everything that was acknowledged before
     /// it began.
-    fn answer_read(&mut self, slot: usize, token: u64, index: u64, applied: u64) {
-        let Some(question) = self.questions.get_mut(token as usize) else { return };
-        let Question { client, floor, from, answered } =
-            std::mem::replace(question, Question { answered: true, ..*question });
-        if answered {
+    fn complete_read(&mut self, slot: usize, token: u64, index: u64, applied: u64) {
+        let Some(request) = self.read_requests.get_mut(token as usize) else { return };
+        let ReadRequest { client, floor, from, is_complete } =
+            std::mem::replace(request, ReadRequest { is_complete: true, ..*request });
+        if is_complete {
             return self.fail("a read has one response", format!("read {token} at node {}", slot + 1));
         }
-        self.history.told.read((token % KEYS as u64) as u8, from, &self.nodes[slot].app);
+        self.history.operations.record_read((token % KEYS as u64) as u8, from, &self.nodes[slot].app);
         if !self.history.positions.read(floor, index) && !self.spec.is_off(WITNESS) {
             let detail =
                 format!("node {} reads at {index}, but {floor} was acknowledged before the read began", slot + 1);
@@ -182,51 +182,52 @@ impl World {
         self.coverage.hit("reads");
         if self.waits_for(client, token) {
             self.clients[client].waiting = None;
-            self.set_client(client, self.plan.think_mean);
+            self.set_client_timer(client, self.plan.think_mean);
         }
     }
 
     fn waits_for(&self, client: usize, token: u64) -> bool {
         let waiting = self.clients.get(client).and_then(|client| client.waiting);
-        matches!(waiting, Some(Waiting::Read { token: asked }) if asked == token)
+        matches!(waiting, Some(Waiting::Read { token: awaited }) if awaited == token)
     }
 
     /// Sends a read to every other node that considers itself the leader. A write has just been acknowledged, so a
     /// deposed leader that served the read would return stale data.
-    fn ask_other_leaders(&mut self, acknowledged_by: usize) {
+    fn read_from_other_leaders(&mut self, acknowledged_by: usize) {
         if self.plan.read_ppm == 0 || self.healing {
             return;
         }
         for slot in (0..NODES).filter(|slot| *slot != acknowledged_by) {
             let node = &self.nodes[slot];
-            if node.leads() && node.state == State::Up {
-                self.ask_for_nobody(slot);
+            if node.is_leader() && node.state == State::Up {
+                self.start_probe_read(slot);
                 self.coverage.hit("deposed leaders asked");
             }
         }
     }
 
     /// Starts a read that no client waits for.
-    pub(super) fn ask_for_nobody(&mut self, slot: usize) {
+    pub(super) fn start_probe_read(&mut self, slot: usize) {
         let floor = self.history.positions.begin();
-        let token = self.questions.len() as u64;
-        let from = self.history.told.begin();
-        self.questions.push(Question { client: usize::MAX, floor, from, answered: false });
-        self.inputs.push_back((slot, self.nodes[slot].life, Input::Read { token: ReadToken(token) }));
+        let token = self.read_requests.len() as u64;
+        let from = self.history.operations.begin();
+        self.read_requests.push(ReadRequest { client: usize::MAX, floor, from, is_complete: false });
+        self.inputs.push_back((slot, self.nodes[slot].boot, Input::Read { token: ReadToken(token) }));
     }
 
     /// Handles a failed read. It must not have had a response before.
-    pub(super) fn answer_read_failed(&mut self, token: u64) {
-        let Some(question) = self.questions.get_mut(token as usize) else { return };
-        let Question { client, answered, .. } = std::mem::replace(question, Question { answered: true, ..*question });
-        if answered {
+    pub(super) fn on_read_failed(&mut self, token: u64) {
+        let Some(request) = self.read_requests.get_mut(token as usize) else { return };
+        let ReadRequest { client, is_complete, .. } =
+            std::mem::replace(request, ReadRequest { is_complete: true, ..*request });
+        if is_complete {
             return self.fail("a read has one response", format!("read {token} fails after it had a response"));
         }
         self.coverage.hit("reads failed");
         if self.waits_for(client, token) {
             self.clients[client].waiting = None;
-            self.clients[client].hint = self.load.below(NODES as u64) as usize;
-            self.set_client(client, self.plan.think_mean);
+            self.clients[client].hint = self.workload_random.below(NODES as u64) as usize;
+            self.set_client_timer(client, self.plan.think_mean);
         }
     }
 
@@ -234,61 +235,75 @@ impl World {
     ///
     /// A proposal has only one reported outcome, and must really be committed at those indexes. A write must take
     /// effect after everything that was acknowledged before it began.
-    pub(super) fn answer_commit(&mut self, slot: usize, ticket: u64, first: u64, last: u64) {
+    pub(super) fn on_committed(&mut self, slot: usize, ticket: u64, first: u64, last: u64) {
         let Some(attempt) = self.history.attempts.get_mut(ticket as usize) else { return };
-        let told = *attempt;
-        attempt.fate = Fate::Committed;
-        if told.fate != Fate::Open {
-            return self.fail("an outcome is reported once", format!("proposal {ticket} was {:?}", told.fate));
+        let before = *attempt;
+        attempt.outcome = ProposalOutcome::Committed;
+        if before.outcome != ProposalOutcome::Pending {
+            return self.fail("an outcome is reported once", format!("proposal {ticket} was {:?}", before.outcome));
         }
-        let where_ = (told.accepted, told.at, u64::from(told.entries));
-        if where_ != (first, first, last + 1 - first) || last > self.history.committed.last() {
-            let detail = format!("node {}: proposal {ticket} was reported at {first}, but is at {}", slot + 1, told.at);
+        let position = (before.accepted_at, before.committed_at, u64::from(before.entries));
+        if position != (first, first, last + 1 - first) || last > self.history.committed.last() {
+            let detail = format!(
+                "node {}: proposal {ticket} was reported at {first}, but is at {}",
+                slot + 1,
+                before.committed_at
+            );
             return self.fail("entries reported as committed are committed", detail);
         }
-        let client = usize::from(told.client);
+        let client = usize::from(before.client);
         let Some(Waiting::Write { floor, pending, .. }) = self.clients.get(client).and_then(|client| client.waiting)
         else {
             return;
         };
-        if self.clients[client].sequence != told.sequence {
+        if self.clients[client].sequence != before.sequence {
             return;
         }
-        let effect = self.history.effects[client].get(told.sequence as usize - 1).copied().unwrap_or(0);
-        self.history.told.wrote(pending);
+        let effect = self.history.effects[client].get(before.sequence as usize - 1).copied().unwrap_or(0);
+        self.history.operations.complete_write(pending);
         if !self.history.positions.write(floor, effect) && !self.spec.is_off(WITNESS) {
             let detail = format!("a write took effect at {effect}, but {floor} was acknowledged before it began");
             return self.fail("writes are linearizable", detail);
         }
         self.clients[client].waiting = None;
         self.clients[client].hint = slot;
-        self.set_client(client, self.plan.think_mean);
-        self.ask_other_leaders(slot);
+        self.set_client_timer(client, self.plan.think_mean);
+        self.read_from_other_leaders(slot);
     }
 
     /// Handles the report that a proposal has failed, or that its outcome is unknown.
     ///
     /// A proposal has only one reported outcome, and one that is reported as failed must not be committed.
-    pub(super) fn settle_attempt(&mut self, ticket: u64, fate: Fate, forwarded: bool, hint: Option<NodeId>) {
+    pub(super) fn on_not_committed(
+        &mut self,
+        ticket: u64,
+        outcome: ProposalOutcome,
+        forwarded: bool,
+        hint: Option<NodeId>,
+    ) {
         let Some(attempt) = self.history.attempts.get_mut(ticket as usize) else { return };
-        let told = *attempt;
-        attempt.fate = fate;
+        let before = *attempt;
+        attempt.outcome = outcome;
         attempt.forwarded |= forwarded;
-        if told.fate != Fate::Open {
-            return self.fail("an outcome is reported once", format!("proposal {ticket} was {:?}", told.fate));
+        if before.outcome != ProposalOutcome::Pending {
+            return self.fail("an outcome is reported once", format!("proposal {ticket} was {:?}", before.outcome));
         }
-        if fate == Fate::Failed && told.at != 0 {
-            let detail = format!("proposal {ticket} is committed at {} and was reported as failed", told.at);
+        if outcome == ProposalOutcome::Failed && before.committed_at != 0 {
+            let detail =
+                format!("proposal {ticket} is committed at {} and was reported as failed", before.committed_at);
             return self.fail("a failed proposal stays failed", detail);
         }
-        let client = usize::from(told.client);
-        let waits = self.clients.get(client).is_some_and(|client| client.sequence == told.sequence);
-        if waits && fate == Fate::Failed && matches!(self.clients[client].waiting, Some(Waiting::Write { .. })) {
+        let client = usize::from(before.client);
+        let waits = self.clients.get(client).is_some_and(|client| client.sequence == before.sequence);
+        if waits
+            && outcome == ProposalOutcome::Failed
+            && matches!(self.clients[client].waiting, Some(Waiting::Write { .. }))
+        {
             let next = hint.map(|node| node.0 as usize - 1);
-            let next = next.unwrap_or_else(|| self.load.below(NODES as u64) as usize);
+            let next = next.unwrap_or_else(|| self.workload_random.below(NODES as u64) as usize);
             self.clients[client].hint = next;
-            self.clients[client].told = true;
-            self.set_client(client, self.plan.think_mean + self.plan.election / 20);
+            self.clients[client].is_redirected = true;
+            self.set_client_timer(client, self.plan.think_mean + self.plan.election_timeout / 20);
         }
     }
 }

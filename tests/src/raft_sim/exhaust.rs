@@ -48,10 +48,10 @@
 
 mod facts;
 mod frontier;
-mod names;
-mod place;
+mod node;
+mod normalize;
 mod search;
-mod words;
+mod symmetry;
 
 use std::collections::BTreeSet;
 
@@ -60,7 +60,7 @@ use search::Search;
 
 const NODES: usize = 3;
 /// The number of states between progress reports.
-const TOLD_EVERY: u64 = 500_000;
+const REPORT_EVERY: u64 = 500_000;
 
 /// The limits of a search.
 #[derive(Clone, Copy, Debug)]
@@ -136,66 +136,66 @@ pub struct Explored {
 }
 
 /// Explores every state within `bounds`, and periodically reports its progress to `report`.
-pub fn explore(bounds: &Bounds, tell: &mut dyn FnMut(&Explored)) -> Explored {
-    let mut walk = Walk {
+pub fn explore(bounds: &Bounds, report: &mut dyn FnMut(&Explored)) -> Explored {
+    let mut explorer = Explorer {
         bounds,
         search: Search::new(*bounds),
         frontier: Frontier::new(bounds.left_out >= LeftOut::FewerMessages),
         explored: Explored::default(),
     };
-    let first = walk.search.first();
-    walk.meet(first);
-    while let Some(state) = walk.frontier.next() {
-        if walk.explored.states >= bounds.states_max {
-            return walk.end(false);
+    let first = explorer.search.initial();
+    explorer.discover(first);
+    while let Some(state) = explorer.frontier.next() {
+        if explorer.explored.states >= bounds.states_max {
+            return explorer.end(false);
         }
-        if let Err((rule, step)) = walk.go_on(state) {
+        if let Err((rule, step)) = explorer.expand(state) {
             let steps = state.depth + 1;
-            walk.explored.violation = Some(format!("{rule}; {steps} steps, the last: {step}"));
-            return walk.end(false);
+            explorer.explored.violation = Some(format!("{rule}; {steps} steps, the last: {step}"));
+            return explorer.end(false);
         }
-        if walk.explored.states.is_multiple_of(TOLD_EVERY) {
-            walk.count();
-            tell(&walk.explored);
+        if explorer.explored.states.is_multiple_of(REPORT_EVERY) {
+            explorer.count();
+            report(&explorer.explored);
         }
     }
-    walk.end(true)
+    explorer.end(true)
 }
 
 /// A search in progress.
-struct Walk<'a> {
+struct Explorer<'a> {
     bounds: &'a Bounds,
     search: Search,
     frontier: Frontier,
     explored: Explored,
 }
 
-impl Walk<'_> {
-    fn meet(&mut self, state: State) {
-        if self.frontier.note(&state, &self.search.sets) {
-            self.frontier.open(state, self.search.rank(&state));
+impl Explorer<'_> {
+    fn discover(&mut self, state: State) {
+        if self.frontier.visit(&state, &self.search.sets) {
+            self.frontier.queue(state, self.search.rank(&state));
         }
     }
 
     /// Expands a state by every possible event. On a violation, returns the invariant and the step that violated it.
-    fn go_on(&mut self, mut state: State) -> Result<(), (String, String)> {
+    fn expand(&mut self, mut state: State) -> Result<(), (String, String)> {
         if self.bounds.left_out >= LeftOut::FewerMessages {
-            let answered = self.search.answered(&state)?;
-            if answered != state && !self.frontier.note(&answered, &self.search.sets) {
+            let with_responses = self.search.with_responses(&state)?;
+            if with_responses != state && !self.frontier.visit(&with_responses, &self.search.sets) {
                 return Ok(());
             }
-            state = answered;
+            state = with_responses;
         }
         self.explored.states += 1;
         self.explored.depth = self.explored.depth.max(u32::from(state.depth));
         let (mut events, mut next) = (Vec::new(), Vec::new());
         self.search.events(&state, &mut events);
         for (id, event) in events {
-            let after = self.search.after(&state, id, event, &mut next);
+            let after = self.search.successors(&state, id, event, &mut next);
             after.map_err(|rule| (rule, self.search.describe(id, event)))?;
             for state in next.drain(..) {
                 self.explored.steps += 1;
-                self.meet(state);
+                self.discover(state);
             }
         }
         Ok(())
@@ -215,9 +215,9 @@ impl Walk<'_> {
         self.count();
         self.explored.seen = self.search.seen();
         if self.bounds.outlined {
-            let alike = self.search.check_names();
-            self.explored.violation = self.explored.violation.or(alike.err());
-            self.explored.outlines = self.frontier.marks().filter_map(|mark| self.search.outline(mark)).collect();
+            let symmetry = self.search.check_symmetry();
+            self.explored.violation = self.explored.violation.or(symmetry.err());
+            self.explored.outlines = self.frontier.keys().filter_map(|key| self.search.outline(key)).collect();
         }
         self.explored.complete = complete;
         self.explored

@@ -7,14 +7,14 @@ use std::hash::{BuildHasherDefault, Hasher};
 use wrs_raft::{Conf, ConfChange, EntryKind, Record};
 
 use super::app::{App, Command, chain_after};
-use super::told::Told;
+use super::linearizability::ClientHistory;
 use crate::sim::oracle::Positions;
 
 /// A fast hasher for maps that are never iterated.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Fast(u64);
+pub struct FastHasher(u64);
 
-impl Hasher for Fast {
+impl Hasher for FastHasher {
     fn finish(&self) -> u64 {
         self.0 ^ (self.0 >> 29)
     }
@@ -31,11 +31,11 @@ impl Hasher for Fast {
 }
 
 /// A map for lookups only. Do not iterate over it, because a run must not depend on hash order.
-pub type FastMap<K, V> = HashMap<K, V, BuildHasherDefault<Fast>>;
+pub type FastMap<K, V> = HashMap<K, V, BuildHasherDefault<FastHasher>>;
 
 /// The summary of a log entry that the checks need.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Mark {
+pub struct EntrySummary {
     /// The entry's term.
     pub term: u64,
     /// The hash chain of the log up to this entry. Equal chains imply equal logs.
@@ -46,51 +46,51 @@ pub struct Mark {
 
 /// A shadow log: the checks' summary of a log. It starts at index 1, and is never compacted.
 #[derive(Clone, Debug, Default)]
-pub struct Shadow {
-    marks: Vec<Mark>,
+pub struct ShadowLog {
+    summaries: Vec<EntrySummary>,
     /// The indexes of the membership changes.
     confs: Vec<u64>,
 }
 
-impl Shadow {
+impl ShadowLog {
     /// The log of an initial voter, which has only the bootstrap entry.
-    pub fn founded() -> Shadow {
-        Shadow { marks: vec![Mark { term: 1, chain: 1, bytes: 0 }], confs: Vec::new() }
+    pub fn bootstrapped() -> ShadowLog {
+        ShadowLog { summaries: vec![EntrySummary { term: 1, chain: 1, bytes: 0 }], confs: Vec::new() }
     }
 
     /// The last index.
     pub fn last(&self) -> u64 {
-        self.marks.len() as u64
+        self.summaries.len() as u64
     }
 
     /// Returns the entry at `index`. Index 0 yields the default summary.
-    pub fn at(&self, index: u64) -> Option<Mark> {
+    pub fn at(&self, index: u64) -> Option<EntrySummary> {
         match index.checked_sub(1) {
-            None => Some(Mark::default()),
-            Some(at) => self.marks.get(at as usize).copied(),
+            None => Some(EntrySummary::default()),
+            Some(at) => self.summaries.get(at as usize).copied(),
         }
     }
 
     /// Appends an entry.
-    pub fn push(&mut self, mark: Mark, conf: bool) {
-        self.marks.push(mark);
+    pub fn push(&mut self, summary: EntrySummary, conf: bool) {
+        self.summaries.push(summary);
         if conf {
             self.confs.push(self.last());
         }
     }
 
     /// Removes the entries after `last`.
-    pub fn cut(&mut self, last: u64) {
-        self.marks.truncate(last as usize);
+    pub fn truncate(&mut self, last: u64) {
+        self.summaries.truncate(last as usize);
         while self.confs.last().is_some_and(|conf| *conf > last) {
             self.confs.pop();
         }
     }
 
     /// Replaces this log with the entries of `other` up to `last`.
-    pub fn copy(&mut self, other: &Shadow, last: u64) {
-        self.marks.clear();
-        self.marks.extend_from_slice(&other.marks[..(last as usize).min(other.marks.len())]);
+    pub fn copy_prefix(&mut self, other: &ShadowLog, last: u64) {
+        self.summaries.clear();
+        self.summaries.extend_from_slice(&other.summaries[..(last as usize).min(other.summaries.len())]);
         self.confs.clear();
         self.confs.extend(other.confs.iter().copied().filter(|conf| *conf <= last));
     }
@@ -108,26 +108,26 @@ impl Shadow {
     /// Applies a record's snapshot and entries, and recomputes the hash chain.
     ///
     /// Fails if the snapshot is not a prefix of `committed`, or if the entries would leave a gap.
-    pub fn take(&mut self, record: &Record, committed: &Shadow) -> Result<(), String> {
+    pub fn apply_record(&mut self, record: &Record, committed: &ShadowLog) -> Result<(), String> {
         if let Some(meta) = &record.snapshot {
-            let known = committed.at(meta.index).filter(|mark| mark.term == meta.term);
+            let known = committed.at(meta.index).filter(|summary| summary.term == meta.term);
             known.ok_or_else(|| format!("a snapshot at {} of term {} is not committed", meta.index, meta.term))?;
-            self.copy(committed, meta.index);
+            self.copy_prefix(committed, meta.index);
         }
         let Some(first) = record.entries.first() else { return Ok(()) };
         if first.index > self.last() + 1 {
             return Err(format!("entry {} follows {}", first.index, self.last()));
         }
-        self.cut(first.index - 1);
-        let mut mark = self.at(self.last()).unwrap_or_default();
+        self.truncate(first.index - 1);
+        let mut summary = self.at(self.last()).unwrap_or_default();
         for entry in &record.entries {
             let conf = entry.kind == EntryKind::Conf;
-            mark = Mark {
+            summary = EntrySummary {
                 term: entry.term,
-                chain: chain_after(mark.chain, entry.term, conf, &entry.payload),
-                bytes: mark.bytes + entry.payload.len() as u64,
+                chain: chain_after(summary.chain, entry.term, conf, &entry.payload),
+                bytes: summary.bytes + entry.payload.len() as u64,
             };
-            self.push(mark, conf);
+            self.push(summary, conf);
         }
         Ok(())
     }
@@ -135,9 +135,9 @@ impl Shadow {
 
 /// The reported outcome of a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum ProposalOutcome {
     /// No outcome has been reported yet.
-    Open,
+    Pending,
     /// The proposal was reported as committed.
     Committed,
     /// The proposal was reported as failed, so it must never be committed.
@@ -150,15 +150,15 @@ pub enum Fate {
 #[derive(Clone, Copy, Debug)]
 pub struct Attempt {
     /// The reported outcome.
-    pub fate: Fate,
+    pub outcome: ProposalOutcome,
     /// The index at which it was first committed, or 0.
-    pub at: u64,
+    pub committed_at: u64,
     /// The index at which the leader reported accepting it, or 0.
-    pub accepted: u64,
+    pub accepted_at: u64,
     /// Whether a follower forwarded it, in which case the network may duplicate it.
     pub forwarded: bool,
     /// The number of its entries that are committed, including duplicates.
-    pub copies: u32,
+    pub committed_entries: u32,
     /// The number of entries in the proposal.
     pub entries: u32,
     /// The proposing client, or `u8::MAX` if no client waits for it.
@@ -177,7 +177,7 @@ pub struct History {
     /// Each membership change that was ever written, by term and index.
     changes: FastMap<(u64, u64), ConfChange>,
     /// The committed log, on which all nodes must agree.
-    pub committed: Shadow,
+    pub committed: ShadowLog,
     /// Each term in which entries were committed, with the last index that was committed in it.
     committed_by: Vec<(u64, u64)>,
     /// The id and boot of each term's leader.
@@ -193,21 +193,21 @@ pub struct History {
     /// The candidate of each vote, by the voter's id, its incarnation and the term.
     pub votes: FastMap<(u64, u64, u64), u64>,
     /// The votes that were sent in each term, as pairs of voter and candidate. Strangers' votes are omitted.
-    pub words: FastMap<u64, Vec<(u64, u64)>>,
+    pub granted_votes: FastMap<u64, Vec<(u64, u64)>>,
     /// All attempts to propose, indexed by ticket.
     pub attempts: Vec<Attempt>,
     /// The log positions that clients have observed.
     pub positions: Positions,
     /// The clients' operations and their values, for the linearizability check.
-    pub told: Told,
+    pub operations: ClientHistory,
     /// The number of committed membership changes.
     pub conf_changes: u64,
 }
 
 impl History {
     /// Creates the history of a group that is bootstrapped with `conf`.
-    pub fn founded(conf: Conf) -> History {
-        let mut history = History { committed: Shadow::founded(), ..History::default() };
+    pub fn bootstrapped(conf: Conf) -> History {
+        let mut history = History { committed: ShadowLog::bootstrapped(), ..History::default() };
         history.chains.insert((1, 1), 1);
         history.committed_by.push((1, 1));
         history.confs.push((1, conf));
@@ -218,12 +218,12 @@ impl History {
 
     /// Records the entries of `shadow` from `first` on, and checks Log Matching: logs that share an entry's term and
     /// index are identical up to that entry.
-    pub fn note_entries(&mut self, shadow: &Shadow, first: u64) -> Result<(), String> {
+    pub fn note_entries(&mut self, shadow: &ShadowLog, first: u64) -> Result<(), String> {
         for index in first..=shadow.last() {
-            let Some(mark) = shadow.at(index) else { break };
-            let known = *self.chains.entry((mark.term, index)).or_insert(mark.chain);
-            if known != mark.chain {
-                return Err(format!("two logs differ at or before entry {index} of term {}", mark.term));
+            let Some(summary) = shadow.at(index) else { break };
+            let known = *self.chains.entry((summary.term, index)).or_insert(summary.chain);
+            if known != summary.chain {
+                return Err(format!("two logs differ at or before entry {index} of term {}", summary.term));
             }
         }
         Ok(())
@@ -239,7 +239,7 @@ impl History {
     }
 
     /// Returns the uncommitted membership changes in `log`, with their indexes.
-    pub fn open_changes<'a>(&'a self, log: &'a Shadow) -> impl Iterator<Item = (u64, &'a ConfChange)> {
+    pub fn uncommitted_changes<'a>(&'a self, log: &'a ShadowLog) -> impl Iterator<Item = (u64, &'a ConfChange)> {
         let open = log.confs.iter().rev().take_while(|conf| **conf > self.committed.last());
         open.filter_map(|conf| {
             let term = log.at(*conf)?.term;
@@ -258,20 +258,20 @@ impl History {
     /// Returns the name and details of an invariant that the new entries violate.
     pub fn commit<'a>(
         &mut self,
-        shadow: &Shadow,
+        shadow: &ShadowLog,
         index: u64,
         term: u64,
         entry: impl Fn(u64) -> Option<&'a wrs_raft::Entry>,
     ) -> Result<(), (&'static str, String)> {
         while self.committed.last() < index {
             let at = self.committed.last() + 1;
-            let (Some(mark), Some(entry)) = (shadow.at(at), entry(at)) else {
+            let (Some(summary), Some(entry)) = (shadow.at(at), entry(at)) else {
                 return Err(("commit is in the log", format!("entry {at} is committed and not in the leader's log")));
             };
             let conf = entry.kind == EntryKind::Conf;
-            self.committed.push(mark, conf);
+            self.committed.push(summary, conf);
             let command = if conf { None } else { Command::decode(&entry.payload) };
-            if let Some(done) = self.app.apply(at, mark.chain, command) {
+            if let Some(done) = self.app.apply(at, summary.chain, command) {
                 let effects = &mut self.effects[usize::from(done.client)];
                 effects.resize(done.sequence as usize, 0);
                 effects[done.sequence as usize - 1] = at;
@@ -310,15 +310,18 @@ impl History {
     /// most once unless it was forwarded, because the network may then duplicate it.
     fn commit_attempt(&mut self, at: u64, attempt: u64) -> Result<(), (&'static str, String)> {
         let Some(attempt) = self.attempts.get_mut(attempt as usize) else { return Ok(()) };
-        if attempt.fate == Fate::Failed {
+        if attempt.outcome == ProposalOutcome::Failed {
             return Err(("a failed proposal stays failed", format!("entry {at} was reported as failed")));
         }
-        attempt.copies += 1;
-        if attempt.at == 0 {
-            attempt.at = at;
+        attempt.committed_entries += 1;
+        if attempt.committed_at == 0 {
+            attempt.committed_at = at;
         }
-        if attempt.copies > attempt.entries && !attempt.forwarded {
-            return Err(("a proposal is committed once", format!("entry {at} was committed at {} too", attempt.at)));
+        if attempt.committed_entries > attempt.entries && !attempt.forwarded {
+            return Err((
+                "a proposal is committed once",
+                format!("entry {at} was committed at {} too", attempt.committed_at),
+            ));
         }
         Ok(())
     }
@@ -367,18 +370,18 @@ mod tests {
 
     #[test]
     fn a_shadow_log_truncates_and_detects_divergence() {
-        let mut history = History::founded(conf(&[1], &[]));
+        let mut history = History::bootstrapped(conf(&[1], &[]));
         let entry = |index, term| wrs_raft::Entry { index, term, payload: vec![1].into(), ..Default::default() };
         let record = |entries: Vec<wrs_raft::Entry>| Record { entries: entries.into(), ..Default::default() };
-        let (mut a, mut b) = (Shadow::founded(), Shadow::founded());
-        a.take(&record(vec![entry(2, 2), entry(3, 2)]), &history.committed).unwrap();
-        b.take(&record(vec![entry(2, 3)]), &history.committed).unwrap();
+        let (mut a, mut b) = (ShadowLog::bootstrapped(), ShadowLog::bootstrapped());
+        a.apply_record(&record(vec![entry(2, 2), entry(3, 2)]), &history.committed).unwrap();
+        b.apply_record(&record(vec![entry(2, 3)]), &history.committed).unwrap();
         history.note_entries(&a, 2).unwrap();
         history.note_entries(&b, 2).unwrap();
-        b.take(&record(vec![entry(3, 2)]), &history.committed).unwrap();
+        b.apply_record(&record(vec![entry(3, 2)]), &history.committed).unwrap();
         assert!(history.note_entries(&b, 3).is_err(), "same term and index after different logs");
-        b.take(&record(vec![entry(2, 2), entry(3, 2)]), &history.committed).unwrap();
+        b.apply_record(&record(vec![entry(2, 2), entry(3, 2)]), &history.committed).unwrap();
         assert_eq!(a.at(3), b.at(3));
-        assert!(b.take(&record(vec![entry(9, 9)]), &history.committed).is_err());
+        assert!(b.apply_record(&record(vec![entry(9, 9)]), &history.committed).is_err());
     }
 }

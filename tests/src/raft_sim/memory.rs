@@ -6,19 +6,19 @@
 
 use wrs_raft::{Action, Entries, HardState, Record};
 
-use super::history::Shadow;
+use super::history::ShadowLog;
 use super::world::World;
 
 impl World {
     /// Updates the shadow logs of an in-memory node after a flush.
-    pub(super) fn note_remembered(&mut self, slot: usize, actions: &[Action]) {
+    pub(super) fn track_in_memory_log(&mut self, slot: usize, actions: &[Action]) {
         let node = &self.nodes[slot];
         let Some(machine) = node.machine.as_ref().filter(|machine| machine.fatal().is_none()) else { return };
         if !node.config.in_memory {
             return;
         }
         let (term, vote, commit) = (machine.term(), machine.vote(), machine.log().committed());
-        let written = self.unnoted(slot, &node.written);
+        let written = self.missing_entries(slot, &node.written);
         let waits = !node.unsynced.is_empty() || actions.iter().any(|action| matches!(action, Action::Persist(_)));
         self.nodes[slot].durable_hard = HardState { term, vote, commit };
         if let Some(record) = written {
@@ -27,7 +27,7 @@ impl World {
         if waits {
             return;
         }
-        if let Some(record) = self.unnoted(slot, &self.nodes[slot].durable) {
+        if let Some(record) = self.missing_entries(slot, &self.nodes[slot].durable) {
             self.note_durable(slot, &record);
         }
     }
@@ -39,11 +39,11 @@ impl World {
     }
 
     /// Returns a record of the entries that the node's log has and `known` lacks, if there are any.
-    fn unnoted(&self, slot: usize, known: &Shadow) -> Option<Record> {
+    fn missing_entries(&self, slot: usize, known: &ShadowLog) -> Option<Record> {
         let log = self.nodes[slot].machine.as_ref()?.log();
         let mut same = known.last().min(log.last_index());
         // By Log Matching, logs with the same term at an index are identical up to it. `check_record` verifies that.
-        while same >= log.first_index() && known.at(same).map(|mark| mark.term) != log.term(same) {
+        while same >= log.first_index() && known.at(same).map(|summary| summary.term) != log.term(same) {
             same -= 1;
         }
         if same == log.last_index() {

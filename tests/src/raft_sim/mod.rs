@@ -39,13 +39,13 @@ mod check;
 mod client;
 pub mod exhaust;
 mod history;
-mod life;
-mod live;
+mod linearizability;
+mod liveness;
 mod memory;
 mod nemesis;
 mod node;
 mod plan;
-mod told;
+mod restarts;
 mod transfer;
 mod wal;
 mod world;
@@ -56,7 +56,7 @@ pub use plan::{FAULTS, Plan};
 pub use world::World;
 
 /// Coverage counters that a run of many seeds must hit. Passing proves little if these states were never reached.
-const DEEP: &[&str] = &[
+const REQUIRED_COVERAGE: &[&str] = &[
     "elections while joint",
     "commits while joint",
     "snapshots installed",
@@ -74,10 +74,11 @@ const DEEP: &[&str] = &[
 /// Returns the required coverage counters that were never hit, plus `UNDECIDED` if a linearizability check gave up. The
 /// list is empty if the coverage is sufficient.
 #[must_use]
-pub fn shallow(coverage: &Coverage) -> Vec<&'static str> {
-    let mut shallow: Vec<&str> = DEEP.iter().copied().filter(|deep| coverage.count(deep) == 0).collect();
-    shallow.extend((coverage.count(UNDECIDED) > 0).then_some(UNDECIDED));
-    shallow
+pub fn missing_coverage(coverage: &Coverage) -> Vec<&'static str> {
+    let mut missing_coverage: Vec<&str> =
+        REQUIRED_COVERAGE.iter().copied().filter(|counter| coverage.count(counter) == 0).collect();
+    missing_coverage.extend((coverage.count(UNDECIDED) > 0).then_some(UNDECIDED));
+    missing_coverage
 }
 
 /// The coverage counter of histories for which the linearizability check ran out of steps.

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use wrs_raft::{Config, Entries, HardState, Index, Raft, Record, Role, SnapshotMeta};
 
 use super::app::App;
-use super::history::{Mark, Shadow};
+use super::history::{EntrySummary, ShadowLog};
 use super::transfer::Transfers;
 use super::wal::Wal;
 use super::world::Event;
@@ -16,7 +16,7 @@ use crate::sim::{Clock, Disk};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
     /// The node has never run.
-    Unborn,
+    NeverStarted,
     /// The node is running.
     Up,
     /// The process is suspended, and its events are queued.
@@ -32,13 +32,13 @@ pub enum State {
 
 /// A durable snapshot of the application.
 #[derive(Clone, Debug)]
-pub struct Saved {
+pub struct SavedSnapshot {
     /// The index, term and configuration of the snapshot.
     pub meta: SnapshotMeta,
     /// The application's state.
     pub app: App,
     /// Whether this node took the snapshot. If so, recovery may use it even if no record refers to it.
-    pub own: bool,
+    pub is_local: bool,
 }
 
 /// The state that the checks observed after a node's last flush.
@@ -46,11 +46,11 @@ pub struct Saved {
 pub struct View {
     pub term: u64,
     pub vote: Option<u64>,
-    pub leads: bool,
+    pub is_leader: bool,
     pub commit: Index,
     pub applied: Index,
     pub first: Index,
-    pub conf_from: Index,
+    pub conf_index: Index,
 }
 
 /// A simulated node.
@@ -60,13 +60,13 @@ pub struct Node {
     pub machine: Option<Raft>,
     pub config: Config,
     /// The incarnation that the node will have with its next empty disk.
-    pub reborn: u64,
+    pub next_incarnation: u64,
     /// Identifies the current boot. It increases with each crash, which invalidates the node's scheduled events.
-    pub life: u32,
+    pub boot: u32,
     pub clock: Clock,
     pub disk: Disk,
     pub wal: Wal,
-    pub snapshots: Vec<Rc<Saved>>,
+    pub snapshots: Vec<Rc<SavedSnapshot>>,
     /// Outgoing and incoming chunked snapshot transfers.
     pub transfers: Transfers,
     pub app: App,
@@ -92,33 +92,33 @@ pub struct Node {
     /// Whether a write has failed, which permits the state machine to stop with a fatal error.
     pub write_failed: bool,
     /// Whether durable bytes were corrupted, which permits recovery to fail.
-    pub rotten: bool,
+    pub is_corrupted: bool,
     /// Whether the node runs on an empty disk while the group still lists its previous incarnation. The votes and
     /// acknowledgements of such a *stranger* must not count.
     pub stranger: bool,
     /// Whether this in-memory node has rejoined with empty state and is not yet a voter again.
-    pub returned: bool,
+    pub is_rejoining: bool,
     /// The durable log of the disk that was lost. Acknowledgements from before the loss still count towards a commit.
-    pub former: Shadow,
+    pub lost_log: ShadowLog,
     /// The highest index in the group when this node lost its disk. A leader's progress from before then is obsolete.
     pub lost_at: Index,
 
-    pub written: Shadow,
-    pub durable: Shadow,
+    pub written: ShadowLog,
+    pub durable: ShadowLog,
     pub durable_hard: HardState,
     pub view: View,
 }
 
 impl Node {
     /// Creates a node that has never run.
-    pub fn unborn(id: u64, config: Config, clock: Clock, disk: Disk, store: Disk) -> Node {
+    pub fn new(id: u64, config: Config, clock: Clock, disk: Disk, store: Disk) -> Node {
         Node {
             id,
-            state: State::Unborn,
+            state: State::NeverStarted,
             machine: None,
             config,
-            reborn: 0,
-            life: 0,
+            next_incarnation: 0,
+            boot: 0,
             clock,
             disk,
             wal: Wal::default(),
@@ -138,13 +138,13 @@ impl Node {
             dirty: false,
             reads: Vec::new(),
             write_failed: false,
-            rotten: false,
+            is_corrupted: false,
             stranger: false,
-            returned: false,
-            former: Shadow::default(),
+            is_rejoining: false,
+            lost_log: ShadowLog::default(),
             lost_at: 0,
-            written: Shadow::default(),
-            durable: Shadow::default(),
+            written: ShadowLog::default(),
+            durable: ShadowLog::default(),
             durable_hard: HardState::default(),
             view: View::default(),
         }
@@ -156,33 +156,33 @@ impl Node {
     }
 
     /// Whether the node is a leader that has not stopped with a fatal error.
-    pub fn leads(&self) -> bool {
+    pub fn is_leader(&self) -> bool {
         self.machine.as_ref().is_some_and(|machine| machine.role() == Role::Leader && machine.fatal().is_none())
     }
 
     /// Whether the node has an uncorrupted disk and is not a stranger.
     pub fn is_intact(&self) -> bool {
-        matches!(self.state, State::Up | State::Paused | State::Down) && !self.rotten && !self.stranger
+        matches!(self.state, State::Up | State::Paused | State::Down) && !self.is_corrupted && !self.stranger
     }
 
     /// Whether the node can grant votes. It cannot if it became a voter again before it caught up, or if it is down and
     /// its durable log is empty.
     pub fn can_vote(&self) -> bool {
-        let kept = !self.config.in_memory && self.durable.last() > 0;
-        self.is_intact() && self.machine.as_ref().map_or(kept, Raft::grants_votes)
+        let has_durable_log = !self.config.in_memory && self.durable.last() > 0;
+        self.is_intact() && self.machine.as_ref().map_or(has_durable_log, Raft::grants_votes)
     }
 
     /// Returns the entry at `index` if the node may acknowledge it, which normally means that it is durable.
     ///
     /// An in-memory node may also acknowledge committed entries while the application is still installing a snapshot
     /// that has arrived in full.
-    pub fn holds(&self, index: Index) -> Option<Mark> {
+    pub fn acknowledgeable_entry(&self, index: Index) -> Option<EntrySummary> {
         let arrived = self.config.in_memory && index <= self.durable_hard.commit;
         if arrived { self.written.at(index) } else { self.durable.at(index) }
     }
 
     /// Returns the saved snapshot at `index`, or else the newest one after it.
-    pub fn saved(&self, index: Index) -> Option<Rc<Saved>> {
+    pub fn snapshot_at(&self, index: Index) -> Option<Rc<SavedSnapshot>> {
         let exact = self.snapshots.iter().find(|saved| saved.meta.index == index);
         let newest =
             || self.snapshots.iter().filter(|saved| saved.meta.index > index).max_by_key(|saved| saved.meta.index);
@@ -190,7 +190,7 @@ impl Node {
     }
 
     /// Discards the volatile state, as a crash does.
-    pub fn forget(&mut self) {
+    pub fn clear_volatile_state(&mut self) {
         self.machine = None;
         self.applying.clear();
         self.apply_due = false;
@@ -204,6 +204,6 @@ impl Node {
         self.dirty = false;
         self.reads.clear();
         self.write_failed = false;
-        self.life += 1;
+        self.boot += 1;
     }
 }

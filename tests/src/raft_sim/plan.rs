@@ -47,9 +47,9 @@ pub const FAULTS: &[&str] = &[
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// The number of initial voters. Their ids start at 1.
-    pub founders: usize,
+    pub initial_voters: usize,
     /// The election timeout.
-    pub election: u64,
+    pub election_timeout: u64,
     /// The configuration that every node starts with, apart from its id, seed, incarnation and `in_memory`.
     pub config: Config,
     /// The network's faults.
@@ -83,21 +83,21 @@ pub struct Plan {
     /// The probability that the flush after an input is delayed, so that inputs are batched, in parts per million.
     pub batch_ppm: u32,
     /// Whether `pre_vote` and `check_quorum` may change when a node restarts.
-    pub flip: bool,
+    pub changes_election_options: bool,
     /// The share of membership changes whose joint configuration the operator must leave explicitly, in parts per
     /// million.
     pub explicit_joint_ppm: u32,
     /// Whether each durable record is reported separately, instead of only the last one of a sync.
     pub report_each: bool,
     /// Whether membership changes specify the incarnation of each node.
-    pub names: bool,
+    pub specifies_incarnations: bool,
     /// Whether messages are encoded and decoded in transit.
     pub codec: bool,
     /// The share of encoded messages that are corrupted and therefore dropped, in parts per million.
     pub damage_ppm: u32,
     /// For each slot, whether the node keeps its state only in memory. Such a node always restarts as a new
     /// incarnation.
-    pub memory: [bool; NODES],
+    pub in_memory: [bool; NODES],
     /// The size of a snapshot chunk in bytes. With 0, a snapshot is sent as one message.
     pub chunk_bytes: u64,
     /// The time after which an unacknowledged chunk is sent again.
@@ -107,7 +107,7 @@ pub struct Plan {
     /// The number of padding bytes after the application's state in a snapshot.
     pub snapshot_padding: usize,
     /// Whether a leader aborts its snapshot transfers when it steps down.
-    pub tidy_senders: bool,
+    pub aborts_on_step_down: bool,
 }
 
 impl Plan {
@@ -116,21 +116,21 @@ impl Plan {
     pub fn draw(spec: &Spec) -> Plan {
         let mut random = Random::new(spec.seed).branch(1);
         let random = &mut random;
-        let on = |name: &str, chance: bool| chance && !spec.is_off(name);
-        let founders = *random.pick(&[1, 2, 3, 3, 3, 3, 4, 5, 5, 5, 7]).unwrap_or(&3);
-        let election = *random.pick(&[100 * MILLI, 200 * MILLI, 300 * MILLI]).unwrap_or(&MILLI);
+        let enabled = |name: &str, chance: bool| chance && !spec.is_off(name);
+        let initial_voters = *random.pick(&[1, 2, 3, 3, 3, 3, 4, 5, 5, 5, 7]).unwrap_or(&3);
+        let election_timeout = *random.pick(&[100 * MILLI, 200 * MILLI, 300 * MILLI]).unwrap_or(&MILLI);
         let lease = random.below(5) == 0;
-        let config = Plan::draw_config(random, election, lease);
-        let some = |random: &mut Random, most: u64| if random.coin() { random.below(most) as u32 } else { 0 };
+        let config = Plan::draw_config(random, election_timeout, lease);
+        let optional_rate = |random: &mut Random, max: u64| if random.coin() { random.below(max) as u32 } else { 0 };
 
         let delay = *random.pick(&[50 * MICRO, 500 * MICRO, 2 * MILLI, 8 * MILLI]).unwrap_or(&MICRO);
         let mut link = LinkFaults {
-            loss_ppm: some(random, 200_000),
-            duplicate_ppm: some(random, 300_000),
+            loss_ppm: optional_rate(random, 200_000),
+            duplicate_ppm: optional_rate(random, 300_000),
             delay_min: delay / 2,
             delay_mean: delay,
-            late_ppm: some(random, 60_000),
-            late_max: election * (1 + random.below(8)),
+            late_ppm: optional_rate(random, 60_000),
+            late_max: election_timeout * (1 + random.below(8)),
             ordered: random.below(4) == 0,
         };
         let sync = *random.pick(&[20 * MICRO, 500 * MICRO, 3 * MILLI, 10 * MILLI]).unwrap_or(&MICRO);
@@ -138,10 +138,10 @@ impl Plan {
             sector_bytes: *random.pick(&[64, 512, 4096]).unwrap_or(&512),
             sync_min: sync / 2,
             sync_mean: sync,
-            slow_ppm: some(random, 50_000),
-            slow_max: election * (1 + random.below(5)),
+            slow_ppm: optional_rate(random, 50_000),
+            slow_max: election_timeout * (1 + random.below(5)),
             fail_ppm: if random.below(4) == 0 { random.below(1_500) as u32 } else { 0 },
-            torn_ppm: some(random, 300_000),
+            torn_ppm: optional_rate(random, 300_000),
         };
         for (name, rate) in [
             ("loss", &mut link.loss_ppm),
@@ -152,16 +152,16 @@ impl Plan {
         ] {
             *rate = if spec.is_off(name) { 0 } else { *rate };
         }
-        let mut busy = false;
+        let mut has_churn = false;
         let weights = crate::raft_sim::nemesis::KINDS
             .iter()
-            .map(|(name, most)| {
-                let weight = if random.below(3) == 0 { 0 } else { 1 + random.below(*most) as u32 };
+            .map(|(name, max)| {
+                let weight = if random.below(3) == 0 { 0 } else { 1 + random.below(*max) as u32 };
                 if spec.is_off(name) || *name == "lease" { 0 } else { weight }
             })
             .collect();
         let mut weights: Vec<u32> = weights;
-        let founders = if random.below(4) == 0 {
+        let initial_voters = if random.below(4) == 0 {
             // This seed has heavy membership churn: disks are lost, and nodes rejoin with their old ids within one
             // term.
             for (weight, (name, _)) in weights.iter_mut().zip(crate::raft_sim::nemesis::KINDS) {
@@ -175,43 +175,47 @@ impl Plan {
                 *weight = if spec.is_off(name) { 0 } else { *weight };
             }
             link.late_ppm = if spec.is_off("late") { 0 } else { link.late_ppm.max(30_000) };
-            busy = true;
+            has_churn = true;
             1 + random.below(4) as usize
         } else {
-            founders
+            initial_voters
         };
         let bound = if lease { 400 } else { 100_000 };
         let mut plan = Plan {
-            founders,
-            election,
+            initial_voters,
+            election_timeout,
             config,
             link,
             disk,
             lease,
-            drift_ppm: if on("clock", random.coin()) { 1 + random.below(bound) as i32 } else { 0 },
-            jumps: on("clock", random.coin()) && !lease,
-            nemesis_mean: if busy { election / 3 } else { election * (1 + random.below(12)) / 4 },
+            drift_ppm: if enabled("clock", random.coin()) { 1 + random.below(bound) as i32 } else { 0 },
+            jumps: enabled("clock", random.coin()) && !lease,
+            nemesis_mean: if has_churn { election_timeout / 3 } else { election_timeout * (1 + random.below(12)) / 4 },
             weights,
-            downtime_mean: election * (1 + random.below(10)) / 2,
-            think_mean: *random.pick(&[delay, 5 * MILLI, 20 * MILLI, election / 2]).unwrap_or(&MILLI),
+            downtime_mean: election_timeout * (1 + random.below(10)) / 2,
+            think_mean: *random.pick(&[delay, 5 * MILLI, 20 * MILLI, election_timeout / 2]).unwrap_or(&MILLI),
             clients: 1 + random.below(super::app::CLIENTS as u64) as usize,
-            read_ppm: if on("reads", random.below(4) > 0) { random.below(700_000) as u32 } else { 0 },
+            read_ppm: if enabled("reads", random.below(4) > 0) { random.below(700_000) as u32 } else { 0 },
             payload_max: *random.pick(&[16, 64, 64, 2_000]).unwrap_or(&16),
-            apply_mean: if random.coin() { 0 } else { *random.pick(&[MICRO, MILLI, election / 4]).unwrap_or(&MICRO) },
+            apply_mean: if random.coin() {
+                0
+            } else {
+                *random.pick(&[MICRO, MILLI, election_timeout / 4]).unwrap_or(&MICRO)
+            },
             snapshot_every: *random.pick(&[0, 5, 20, 100]).unwrap_or(&0),
-            batch_ppm: if on("batch", random.below(3) == 0) { random.below(600_000) as u32 } else { 0 },
-            flip: on("flip", random.below(4) == 0) && !lease,
-            explicit_joint_ppm: some(random, 1_000_000),
+            batch_ppm: if enabled("batch", random.below(3) == 0) { random.below(600_000) as u32 } else { 0 },
+            changes_election_options: enabled("flip", random.below(4) == 0) && !lease,
+            explicit_joint_ppm: optional_rate(random, 1_000_000),
             report_each: random.coin(),
-            names: random.below(3) > 0,
-            codec: on("codec", random.below(4) == 0),
-            damage_ppm: some(random, 50_000),
-            memory: [false; NODES],
+            specifies_incarnations: random.below(3) > 0,
+            codec: enabled("codec", random.below(4) == 0),
+            damage_ppm: optional_rate(random, 50_000),
+            in_memory: [false; NODES],
             chunk_bytes: 0,
             chunk_retry: 0,
             chunk_damage_ppm: 0,
             snapshot_padding: 0,
-            tidy_senders: false,
+            aborts_on_step_down: false,
         };
         if let (true, Some(weight)) = (lease && !spec.is_off("lease"), plan.weights.last_mut()) {
             *weight = 6;
@@ -230,10 +234,10 @@ impl Plan {
         }
         self.chunk_bytes = *random.pick(&[5, 16, 40, 400]).unwrap_or(&16);
         self.snapshot_padding = if random.coin() { random.below(self.chunk_bytes * 24) as usize } else { 0 };
-        self.chunk_retry = (self.link.delay_mean * 4).max(self.election / (1 + random.below(10)));
+        self.chunk_retry = (self.link.delay_mean * 4).max(self.election_timeout / (1 + random.below(10)));
         let damage = if random.coin() { random.below(150_000) as u32 } else { 0 };
         self.chunk_damage_ppm = if spec.is_off("chunk-damage") { 0 } else { damage };
-        self.tidy_senders = random.coin();
+        self.aborts_on_step_down = random.coin();
         self.snapshot_every = if self.snapshot_every == 0 { 20 } else { self.snapshot_every.min(20) };
         self.config.log_tail_entries = self.config.log_tail_entries.min(3);
     }
@@ -246,11 +250,11 @@ impl Plan {
         if random.below(6) > 0 || spec.is_off("memory") {
             return;
         }
-        for place in &mut self.memory {
-            *place = all || random.coin();
+        for is_in_memory in &mut self.in_memory {
+            *is_in_memory = all || random.coin();
         }
-        self.founders = if random.below(4) == 0 { self.founders } else { self.founders.max(3) };
-        self.nemesis_mean = self.nemesis_mean.min(self.election / 2);
+        self.initial_voters = if random.below(4) == 0 { self.initial_voters } else { self.initial_voters.max(3) };
+        self.nemesis_mean = self.nemesis_mean.min(self.election_timeout / 2);
         for (weight, (name, _)) in self.weights.iter_mut().zip(crate::raft_sim::nemesis::KINDS) {
             *weight = match *name {
                 _ if spec.is_off(name) => 0,
@@ -262,10 +266,10 @@ impl Plan {
         }
     }
 
-    fn draw_config(random: &mut Random, election: u64, lease: bool) -> Config {
+    fn draw_config(random: &mut Random, election_timeout: u64, lease: bool) -> Config {
         let mut config = Config::new(wrs_raft::NodeId(1));
-        config.election_timeout = Duration::from_nanos(election);
-        config.heartbeat_interval = Duration::from_nanos(election / random.between(3, 10));
+        config.election_timeout = Duration::from_nanos(election_timeout);
+        config.heartbeat_interval = Duration::from_nanos(election_timeout / random.between(3, 10));
         config.pre_vote = random.below(5) > 0;
         config.check_quorum = lease || random.below(5) > 0;
         config.reads = if lease { ReadMode::Lease { drift_ppm_max: 1_000 } } else { ReadMode::Quorum };

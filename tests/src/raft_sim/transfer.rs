@@ -19,12 +19,12 @@ use wrs_raft::wire::{decode_part, encode_part};
 use wrs_raft::{Body, Input, Message, NodeId, Raft, Time};
 
 use super::app::App;
-use super::node::Saved;
+use super::node::SavedSnapshot;
 use super::world::{Event, World};
 use crate::sim::{Crash, Disk, FileId, MICRO};
 
 /// The number of unanswered chunks beyond which a transfer is aborted.
-const SILENT_CHUNKS_MAX: u32 = 6;
+const UNACKNOWLEDGED_CHUNKS_MAX: u32 = 6;
 
 /// An outgoing transfer.
 #[derive(Debug)]
@@ -34,10 +34,10 @@ struct Sending {
     bytes: Bytes,
     message: Rc<Message>,
     /// Changes whenever the retransmission timer is set, which invalidates earlier timers.
-    turn: u64,
-    silent: u32,
+    timer_id: u64,
+    unacknowledged: u32,
     /// The offset that the peer requested last.
-    wanted: Option<u64>,
+    requested_offset: Option<u64>,
 }
 
 /// An incoming transfer.
@@ -58,15 +58,23 @@ pub struct Transfers {
     /// The disk for partial snapshots.
     store: Disk,
     /// The partial snapshot and its file. This survives a crash, although some of the file's bytes may not.
-    part: Option<(SnapshotId, FileId)>,
-    files: FileId,
-    turns: u64,
+    partial: Option<(SnapshotId, FileId)>,
+    last_file: FileId,
+    last_timer_id: u64,
 }
 
 impl Transfers {
     /// Creates the state of a node without transfers, which keeps partial snapshots in `store`.
     pub fn new(store: Disk) -> Transfers {
-        Transfers { sending: BTreeMap::new(), receiving: None, done: None, store, part: None, files: 0, turns: 0 }
+        Transfers {
+            sending: BTreeMap::new(),
+            receiving: None,
+            done: None,
+            store,
+            partial: None,
+            last_file: 0,
+            last_timer_id: 0,
+        }
     }
 
     /// Drops all transfers, and applies `crash` to the disk.
@@ -81,17 +89,17 @@ impl Transfers {
     pub fn wipe(&mut self) {
         self.crash(Crash::LoseAll);
         self.store.wipe();
-        self.part = None;
+        self.partial = None;
     }
 
     /// Whether the node has a partial snapshot.
     pub fn is_receiving(&self) -> bool {
-        self.part.is_some()
+        self.partial.is_some()
     }
 
     /// Starts or resumes receiving `id`. Returns the number of bytes that are already stored.
     fn begin(&mut self, id: SnapshotId, term: u64) -> usize {
-        let kept = self.part.filter(|(known, _)| *known == id);
+        let kept = self.partial.filter(|(known, _)| *known == id);
         let incoming = match kept {
             Some((_, file)) => {
                 let incoming = Incoming::resume(id, &self.store.read(file));
@@ -110,13 +118,13 @@ impl Transfers {
 
     /// Replaces the partial snapshot with an empty file for `id`.
     fn new_file(&mut self, id: SnapshotId) {
-        self.drop_part();
-        self.files += 1;
-        self.part = Some((id, self.files));
+        self.drop_partial();
+        self.last_file += 1;
+        self.partial = Some((id, self.last_file));
     }
 
-    fn drop_part(&mut self) {
-        if let Some((_, file)) = self.part.take() {
+    fn drop_partial(&mut self) {
+        if let Some((_, file)) = self.partial.take() {
             self.store.remove(file);
             self.store.sync_directory();
         }
@@ -125,7 +133,7 @@ impl Transfers {
 
 impl World {
     /// Starts sending a snapshot. All nodes must send the same bytes for the same index.
-    pub(super) fn begin_transfer(&mut self, slot: usize, to: NodeId, message: Message, saved: &Saved) {
+    pub(super) fn begin_transfer(&mut self, slot: usize, to: NodeId, message: Message, saved: &SavedSnapshot) {
         let Body::Snapshot { meta } = &message.body else { return };
         let bytes = saved.app.encode(self.plan.snapshot_padding);
         let known = self.history.snapshots.entry(meta.index).or_insert_with(|| bytes.clone());
@@ -136,7 +144,15 @@ impl World {
         let id = SnapshotId::of(meta.index, meta.term, &bytes);
         let retry = Duration::from_nanos(self.plan.chunk_retry);
         let outgoing = Outgoing::new(id, self.plan.chunk_bytes, retry);
-        let sending = Sending { outgoing, id, bytes, message: Rc::new(message), turn: 0, silent: 0, wanted: None };
+        let sending = Sending {
+            outgoing,
+            id,
+            bytes,
+            message: Rc::new(message),
+            timer_id: 0,
+            unacknowledged: 0,
+            requested_offset: None,
+        };
         if self.nodes[slot].transfers.sending.insert(to.0, sending).is_some() {
             self.coverage.hit("transfers replaced");
         }
@@ -149,32 +165,35 @@ impl World {
         let now = self.agenda.now();
         let node = &mut self.nodes[slot];
         let local = Time::from_nanos(node.clock.local(now));
-        let leads = node.machine.as_ref().filter(|_| node.leads()).map(Raft::term);
+        let leader_term = node.machine.as_ref().filter(|_| node.is_leader()).map(Raft::term);
         let transfers = &mut node.transfers;
         let Some(sending) = transfers.sending.get_mut(&to) else { return };
         let done = sending.outgoing.is_done();
-        let stale = leads != Some(sending.message.term);
-        if done || sending.silent > SILENT_CHUNKS_MAX || (self.plan.tidy_senders && stale) {
+        let stale = leader_term != Some(sending.message.term);
+        if done || sending.unacknowledged > UNACKNOWLEDGED_CHUNKS_MAX || (self.plan.aborts_on_step_down && stale) {
             transfers.sending.remove(&to);
             self.coverage.hit(if done { "transfers done" } else { "transfers given up" });
             let input = Input::SnapshotSent { to: NodeId(to), delivered: done };
-            self.inputs.push_back((slot, self.nodes[slot].life, input));
+            self.inputs.push_back((slot, self.nodes[slot].boot, input));
             return;
         }
-        transfers.turns += 1;
-        sending.turn = transfers.turns;
-        let (turn, life) = (sending.turn, node.life);
+        transfers.last_timer_id += 1;
+        sending.timer_id = transfers.last_timer_id;
+        let (timer_id, boot) = (sending.timer_id, node.boot);
         let range = sending.outgoing.next(local);
-        let astray = range.as_ref().filter(|range| sending.wanted.is_some_and(|wanted| wanted != range.start)).cloned();
+        let wrong_range = range
+            .as_ref()
+            .filter(|range| sending.requested_offset.is_some_and(|wanted| wanted != range.start))
+            .cloned();
         let part = range.map(|range| {
-            sending.silent += 1;
+            sending.unacknowledged += 1;
             let bytes = sending.bytes.slice(range.start as usize..range.end as usize);
             (Part::chunk(sending.id, range.start, bytes), sending.message.clone())
         });
         let retry = local + Duration::from_nanos(self.plan.chunk_retry);
         let at = node.clock.true_at(retry.as_nanos()).max(now + MICRO);
-        self.agenda.at(at, Event::Retry { node: slot, life, to, turn });
-        if let Some(range) = astray {
+        self.agenda.at(at, Event::Retry { node: slot, boot, to, timer_id });
+        if let Some(range) = wrong_range {
             return self
                 .fail("a sender sends the requested offset", format!("node {} sends {range:?} to {to}", slot + 1));
         }
@@ -184,8 +203,8 @@ impl World {
     }
 
     /// Handles the retransmission timer of a transfer.
-    pub(super) fn retry(&mut self, slot: usize, to: u64, turn: u64) {
-        if self.nodes[slot].transfers.sending.get(&to).is_some_and(|sending| sending.turn == turn) {
+    pub(super) fn on_retry_timer(&mut self, slot: usize, to: u64, timer_id: u64) {
+        if self.nodes[slot].transfers.sending.get(&to).is_some_and(|sending| sending.timer_id == timer_id) {
             self.send_chunk(slot, to);
         }
     }
@@ -198,12 +217,12 @@ impl World {
                 return self.fail("a message survives encoding and decoding", format!("{part:?}"));
             }
         }
-        let (now, place) = (self.agenda.now(), to as usize - 1);
+        let (now, to_slot) = (self.agenda.now(), to as usize - 1);
         let mut arrivals = [None; 2];
-        self.network.carry(now, slot, place, |at| arrivals[usize::from(arrivals[0].is_some())] = Some(at));
+        self.network.transmit(now, slot, to_slot, |at| arrivals[usize::from(arrivals[0].is_some())] = Some(at));
         for at in arrivals.into_iter().flatten() {
             let part = Box::new(self.damage(&part));
-            self.agenda.at(at, Event::Part { to: place, from: slot, message: message.clone(), part });
+            self.agenda.at(at, Event::Part { to: to_slot, from: slot, message: message.clone(), part });
         }
     }
 
@@ -215,16 +234,16 @@ impl World {
             && !self.healing
             && self.random.chance(self.plan.chunk_damage_ppm)
         {
-            let mut noise = bytes.to_vec();
-            let at = self.random.below(noise.len() as u64) as usize;
-            noise[at] ^= 1 << self.random.below(8);
-            *bytes = Bytes::from(noise);
+            let mut corrupted = bytes.to_vec();
+            let at = self.random.below(corrupted.len() as u64) as usize;
+            corrupted[at] ^= 1 << self.random.below(8);
+            *bytes = Bytes::from(corrupted);
         }
         part
     }
 
     /// Handles a received chunk, or a peer's request for the next one.
-    pub(super) fn hear_part(&mut self, slot: usize, from: usize, message: Option<Rc<Message>>, part: Part) {
+    pub(super) fn on_part(&mut self, slot: usize, from: usize, message: Option<Rc<Message>>, part: Part) {
         if !self.nodes[slot].is_alive() {
             return;
         }
@@ -233,14 +252,14 @@ impl World {
                 let to = from as u64 + 1;
                 let sending = self.nodes[slot].transfers.sending.get_mut(&to);
                 if let Some(sending) = sending.filter(|sending| sending.id == id) {
-                    sending.silent = 0;
-                    sending.wanted = Some(offset);
+                    sending.unacknowledged = 0;
+                    sending.requested_offset = Some(offset);
                     sending.outgoing.wanted(offset);
                     self.send_chunk(slot, to);
                 }
             }
             (Part::Chunk { id, offset, checksum, bytes }, Some(message)) => {
-                let Some(offset) = self.take_chunk(slot, &message, id, (offset, checksum, bytes)) else { return };
+                let Some(offset) = self.receive_chunk(slot, &message, id, (offset, checksum, bytes)) else { return };
                 self.send_part(slot, from as u64 + 1, None, Part::Want { id, offset });
             }
             (Part::Chunk { .. }, None) => {}
@@ -250,7 +269,7 @@ impl World {
     /// Handles a chunk, and returns the offset to request next. Returns `None` if a newer transfer takes precedence.
     ///
     /// A receiver that requests no more bytes must have the complete snapshot.
-    fn take_chunk(
+    fn receive_chunk(
         &mut self,
         slot: usize,
         message: &Rc<Message>,
@@ -262,8 +281,8 @@ impl World {
             if durable {
                 // The same snapshot is being sent again. The state machine may have ignored the earlier message, so
                 // pass this one on.
-                let life = self.nodes[slot].life;
-                self.inputs.push_back((slot, life, Input::Receive((**message).clone())));
+                let boot = self.nodes[slot].boot;
+                self.inputs.push_back((slot, boot, Input::Receive((**message).clone())));
             }
             return Some(id.bytes);
         }
@@ -271,15 +290,15 @@ impl World {
         if machine.log().committed() >= id.index {
             // The snapshot contains nothing new. The state machine responds with its current position.
             self.coverage.hit("transfers of nothing new");
-            let life = self.nodes[slot].life;
-            self.inputs.push_back((slot, life, Input::Receive((**message).clone())));
+            let boot = self.nodes[slot].boot;
+            self.inputs.push_back((slot, boot, Input::Receive((**message).clone())));
             return Some(id.bytes);
         }
         let transfers = &mut self.nodes[slot].transfers;
         let mut begun = false;
         match &mut transfers.receiving {
-            Some(now) if now.incoming.id() == id => now.term = now.term.max(message.term),
-            Some(now) if (message.term, id.index) < (now.term, now.incoming.id().index) => return None,
+            Some(current) if current.incoming.id() == id => current.term = current.term.max(message.term),
+            Some(current) if (message.term, id.index) < (current.term, current.incoming.id().index) => return None,
             interrupted => {
                 if interrupted.is_some() {
                     self.coverage.hit("transfers interrupted");
@@ -316,12 +335,12 @@ impl World {
         self.coverage.hit("chunks");
         let sync = self.random.below(8) == 0;
         let transfers = &mut self.nodes[slot].transfers;
-        let Some((_, file)) = transfers.part else { return };
-        let (here, at) = (transfers.store.len(file), offset as usize);
+        let Some((_, file)) = transfers.partial else { return };
+        let (stored, at) = (transfers.store.len(file), offset as usize);
         let sent = self.history.snapshots.get(&id.index).and_then(|whole| whole.get(at..at + bytes.len()));
-        if here != at || sent != Some(&bytes[..]) {
+        if stored != at || sent != Some(&bytes[..]) {
             let detail = format!(
-                "node {} writes {} bytes of {} at {at}, with {here} already stored",
+                "node {} writes {} bytes of {} at {at}, with {stored} already stored",
                 slot + 1,
                 bytes.len(),
                 id.index
@@ -340,17 +359,17 @@ impl World {
     fn refuse_chunk(&mut self, slot: usize, id: SnapshotId, offset: u64, bytes: &Bytes) {
         self.coverage.hit("chunks refused");
         let transfers = &mut self.nodes[slot].transfers;
-        let Some((_, file)) = transfers.part else { return };
+        let Some((_, file)) = transfers.partial else { return };
         let have = transfers.receiving.as_ref().map_or(0, |receiving| receiving.incoming.have()) as usize;
-        let here = transfers.store.read(file);
+        let stored = transfers.store.read(file);
         let whole = self.history.snapshots.get(&id.index);
         let sent = |at: usize, bytes: &[u8]| whole.and_then(|whole| whole.get(at..at + bytes.len())) == Some(bytes);
-        let sound = sent(offset as usize, bytes) && sent(0, &here);
-        if have < here.len() {
+        let is_intact = sent(offset as usize, bytes) && sent(0, &stored);
+        if have < stored.len() {
             self.coverage.hit("transfers begun again");
             transfers.new_file(id);
         }
-        if sound {
+        if is_intact {
             self.fail("only corrupted chunks are refused", format!("node {}: {} at {offset}", slot + 1, id.index));
         }
     }
@@ -360,7 +379,7 @@ impl World {
     fn finish_transfer(&mut self, slot: usize, message: &Rc<Message>, id: SnapshotId) {
         let node = &mut self.nodes[slot];
         let transfers = &mut node.transfers;
-        let Some((_, file)) = transfers.part else { return };
+        let Some((_, file)) = transfers.partial else { return };
         let bytes = transfers.store.read(file);
         transfers.receiving = None;
         transfers.done = Some((id, false));
@@ -370,10 +389,10 @@ impl World {
             let detail = format!("node {} has another state at {}", slot + 1, id.index);
             return self.fail("a snapshot arrives as it was sent", detail);
         };
-        let saved = Rc::new(Saved { meta: (**meta).clone(), app, own: false });
-        let (life, delay) = (node.life, transfers.store.sync_delay());
+        let saved = Rc::new(SavedSnapshot { meta: (**meta).clone(), app, is_local: false });
+        let (boot, delay) = (node.boot, transfers.store.sync_delay());
         let message = Box::new((**message).clone());
-        self.agenda.after(delay, Event::Stored { node: slot, life, saved, message });
+        self.agenda.after(delay, Event::Stored { node: slot, boot, saved, message });
         self.crash_within(slot, delay, 3);
     }
 
@@ -383,20 +402,20 @@ impl World {
         if self.random.below(one_in) > 0 || self.spec.is_off("crash") || self.healing {
             return;
         }
-        let (life, delay) = (self.nodes[slot].life, self.random.below(span));
-        self.agenda.after(delay, Event::PowerCut { node: slot, life });
+        let (boot, delay) = (self.nodes[slot].boot, self.random.below(span));
+        self.agenda.after(delay, Event::PowerCut { node: slot, boot });
     }
 
     /// Passes a received snapshot to the state machine, now that it is durable.
-    pub(super) fn stored(&mut self, slot: usize, saved: Rc<Saved>, message: Message) {
+    pub(super) fn on_snapshot_stored(&mut self, slot: usize, saved: Rc<SavedSnapshot>, message: Message) {
         let transfers = &mut self.nodes[slot].transfers;
         if let Some((done, durable)) = &mut transfers.done {
             *durable |= done.index == saved.meta.index;
-            if transfers.part.is_some_and(|(id, _)| id == *done) {
-                transfers.drop_part();
+            if transfers.partial.is_some_and(|(id, _)| id == *done) {
+                transfers.drop_partial();
             }
         }
         self.nodes[slot].snapshots.push(saved);
-        self.give(slot, Input::Receive(message));
+        self.handle_input(slot, Input::Receive(message));
     }
 }

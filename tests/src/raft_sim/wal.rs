@@ -32,7 +32,7 @@ pub(super) struct Wal {
 
 impl Wal {
     /// Creates the log on an empty disk. Its header is durable immediately.
-    pub(super) fn found(disk: &mut Disk, node: u64, incarnation: u64) -> Wal {
+    pub(super) fn create(disk: &mut Disk, node: u64, incarnation: u64) -> Wal {
         let segment = Segment {
             cluster: ClusterId(0),
             node: NodeId(node),
@@ -41,7 +41,7 @@ impl Wal {
             salt: node,
         };
         let mut wal = Wal { segment, ..Wal::default() };
-        wal.head(disk);
+        wal.write_header(disk);
         wal.sync_now(disk);
         wal
     }
@@ -54,7 +54,7 @@ impl Wal {
         disk.faults.fail_ppm = rate;
     }
 
-    fn head(&mut self, disk: &mut Disk) {
+    fn write_header(&mut self, disk: &mut Disk) {
         disk.append(self.segment.number, self.segment.encode().to_vec());
         disk.sync_directory();
         self.end = SEGMENT_HEADER_BYTES as u64;
@@ -80,7 +80,7 @@ impl Wal {
     pub(super) fn begin_segment(&mut self, disk: &mut Disk, checkpoint: &Record, salt: u64) {
         self.old = Some(self.segment.number);
         self.segment = Segment { number: self.segment.number + 1, salt, ..self.segment };
-        self.head(disk);
+        self.write_header(disk);
         self.append(disk, checkpoint);
         self.checkpoint = Some(checkpoint.id);
     }
@@ -129,28 +129,28 @@ impl Wal {
     pub(super) fn recover(&mut self, disk: &mut Disk) -> Result<Recovered, RecoverError> {
         let files: Vec<FileId> = disk.files().collect();
         let segments: Vec<Bytes> = files.iter().map(|file| Bytes::from(disk.read(*file))).collect();
-        let found = recover(&segments, self.durable)?;
+        let recovered = recover(&segments, self.durable)?;
         for (at, file) in files.iter().enumerate() {
-            match at.cmp(&found.at) {
+            match at.cmp(&recovered.at) {
                 std::cmp::Ordering::Less => {}
-                std::cmp::Ordering::Equal => disk.truncate(*file, found.end as usize),
+                std::cmp::Ordering::Equal => disk.truncate(*file, recovered.end as usize),
                 std::cmp::Ordering::Greater => disk.remove(*file),
             }
         }
         disk.sync_directory();
-        let old = files.get(..found.at).and_then(<[FileId]>::last).copied();
+        let old = files.get(..recovered.at).and_then(<[FileId]>::last).copied();
         *self = Wal {
-            segment: found.segment,
-            end: found.end,
+            segment: recovered.segment,
+            end: recovered.end,
             records: 0,
-            newest: found.boot.record,
-            durable: found.boot.record,
+            newest: recovered.boot.record,
+            durable: recovered.boot.record,
             old,
             // If there is a previous segment, this one starts with a checkpoint.
-            checkpoint: old.map(|_| found.boot.record),
+            checkpoint: old.map(|_| recovered.boot.record),
             deleted: false,
         };
-        Ok(found)
+        Ok(recovered)
     }
 }
 
@@ -175,7 +175,7 @@ mod tests {
 
     fn written(seed: u64) -> (Disk, Wal) {
         let mut disk = Disk::new(DiskFaults { torn_ppm: 100_000, ..DiskFaults::none(1) }, Random::new(seed));
-        let mut wal = Wal::found(&mut disk, 1, 7);
+        let mut wal = Wal::create(&mut disk, 1, 7);
         for index in 1..=200 {
             wal.append(&mut disk, &record(index));
             if wal.is_full() {
@@ -195,10 +195,10 @@ mod tests {
         for seed in 0..300 {
             let (mut disk, mut wal) = written(seed);
             disk.crash(if seed % 2 == 0 { Crash::Sectors } else { Crash::Prefix });
-            let found = wal.recover(&mut disk).unwrap();
-            let last = found.boot.entries.last().map_or(found.boot.snapshot.index, |entry| entry.index);
+            let recovered = wal.recover(&mut disk).unwrap();
+            let last = recovered.boot.entries.last().map_or(recovered.boot.snapshot.index, |entry| entry.index);
             assert!((198..=200).contains(&last), "{last}");
-            assert!(found.boot.snapshot.index > 100);
+            assert!(recovered.boot.snapshot.index > 100);
         }
     }
 

@@ -8,9 +8,9 @@ use std::rc::Rc;
 use wrs_raft::snapshot::Part;
 use wrs_raft::{Action, Conf, Input, Message, NodeId, Raft, RecordId, Time};
 
-use super::client::{Client, Question};
+use super::client::{Client, ReadRequest};
 use super::history::History;
-use super::node::{Node, Saved, State};
+use super::node::{Node, SavedSnapshot, State};
 use super::plan::{NODES, Plan};
 use crate::sim::{Agenda, Clock, Coverage, Digest, Disk, DiskFaults, MICRO, Network, Outcome, Random, Spec, Violation};
 
@@ -21,7 +21,7 @@ const CHECKPOINT_ENTRIES: u64 = 300;
 #[derive(Clone, Debug)]
 pub struct Packet {
     pub message: Message,
-    pub snapshot: Option<Rc<Saved>>,
+    pub snapshot: Option<Rc<SavedSnapshot>>,
 }
 
 /// A scheduled event. `boot` identifies a boot of the node, so that events from before a crash are ignored.
@@ -30,35 +30,35 @@ pub enum Event {
     /// A message arrives.
     Arrive { to: usize, packet: Box<Packet> },
     /// A node's deadline may have passed.
-    Timer { node: usize, life: u32 },
+    Timer { node: usize, boot: u32 },
     /// A sync completes. It covers the records up to `record`, and began while `segment` was the newest segment.
-    Synced { node: usize, life: u32, record: RecordId, segment: u64 },
+    Synced { node: usize, boot: u32, record: RecordId, segment: u64 },
     /// The application finishes applying the oldest batch of entries.
-    Applied { node: usize, life: u32 },
+    Applied { node: usize, boot: u32 },
     /// A local snapshot of the application becomes durable.
-    Saved { node: usize, life: u32, saved: Rc<Saved> },
+    Saved { node: usize, boot: u32, saved: Rc<SavedSnapshot> },
     /// A snapshot chunk arrives with its Raft message, or a receiver reports the offset that it needs next.
     Part { to: usize, from: usize, message: Option<Rc<Message>>, part: Box<Part> },
     /// The retransmission timer of a chunk fires.
-    Retry { node: usize, life: u32, to: u64, turn: u64 },
+    Retry { node: usize, boot: u32, to: u64, timer_id: u64 },
     /// A snapshot that arrived in chunks becomes durable.
-    Stored { node: usize, life: u32, saved: Rc<Saved>, message: Box<Message> },
+    Stored { node: usize, boot: u32, saved: Rc<SavedSnapshot>, message: Box<Message> },
     /// A node crashes.
-    PowerCut { node: usize, life: u32 },
+    PowerCut { node: usize, boot: u32 },
     /// The sender of a snapshot learns whether it was delivered.
-    Reported { node: usize, life: u32, to: u64, delivered: bool },
+    Reported { node: usize, boot: u32, to: u64, delivered: bool },
     /// A delayed flush is due.
-    Flush { node: usize, life: u32 },
+    Flush { node: usize, boot: u32 },
     /// A pause ends.
-    Resume { node: usize, life: u32 },
+    Resume { node: usize, boot: u32 },
     /// A node restarts.
-    Restart { node: usize, life: u32 },
+    Restart { node: usize, boot: u32 },
     /// A client starts its next request, or its current request times out.
-    Client { client: usize, turn: u64 },
+    Client { client: usize, timer_id: u64 },
     /// The next fault action.
     Nemesis,
     /// All partitions heal, unless a newer one has started since.
-    Mend { partition: u32 },
+    Heal { partition: u32 },
     /// A node is isolated in both directions.
     CutOff { node: usize },
 }
@@ -80,7 +80,7 @@ impl Event {
             | Event::Restart { .. }
             | Event::Client { .. }
             | Event::Nemesis
-            | Event::Mend { .. }
+            | Event::Heal { .. }
             | Event::PowerCut { .. }
             | Event::CutOff { .. } => None,
         }
@@ -99,7 +99,7 @@ impl Event {
             Event::Restart { .. } => 8,
             Event::Client { .. } => 9,
             Event::Nemesis => 10,
-            Event::Mend { .. } => 11,
+            Event::Heal { .. } => 11,
             Event::CutOff { .. } => 12,
             Event::Part { to, from, .. } => 256 * (*to as u64 + 1) + *from as u64,
             Event::Retry { .. } => 13,
@@ -119,16 +119,16 @@ pub struct World {
     pub(super) nodes: Vec<Node>,
     pub(super) history: History,
     pub(super) clients: Vec<Client>,
-    pub(super) questions: Vec<Question>,
+    pub(super) read_requests: Vec<ReadRequest>,
     /// The source of the driver's random decisions.
     pub(super) random: Random,
-    pub(super) load: Random,
-    pub(super) nemesis: Random,
-    pub(super) actions: u32,
+    pub(super) workload_random: Random,
+    pub(super) nemesis_random: Random,
+    pub(super) action_count: u32,
     pub(super) partition: u32,
     pub(super) healing: bool,
     /// Whether clients have stopped starting new requests.
-    pub(super) quiet: bool,
+    pub(super) clients_stopped: bool,
     pub(super) events: u64,
     pub(super) digest: Digest,
     pub(super) violation: Option<Violation>,
@@ -145,21 +145,21 @@ impl World {
     pub fn new(spec: &Spec, trace: bool) -> World {
         let plan = Plan::draw(spec);
         let root = Random::new(spec.seed);
-        let conf = Conf::of_voters((1..=plan.founders as u64).map(NodeId));
+        let conf = Conf::of_voters((1..=plan.initial_voters as u64).map(NodeId));
         let mut world = World {
             network: Network::new(NODES, plan.link.clone(), root.branch(2)),
             nodes: Vec::new(),
-            history: History::founded(conf),
+            history: History::bootstrapped(conf),
             clients: (0..plan.clients).map(|_| Client::default()).collect(),
-            questions: Vec::new(),
+            read_requests: Vec::new(),
             random: root.branch(3),
-            load: root.branch(4),
-            nemesis: root.branch(5),
+            workload_random: root.branch(4),
+            nemesis_random: root.branch(5),
             agenda: Agenda::default(),
-            actions: 0,
+            action_count: 0,
             partition: 0,
             healing: false,
-            quiet: false,
+            clients_stopped: false,
             events: 0,
             digest: Digest::default(),
             violation: None,
@@ -176,23 +176,23 @@ impl World {
             let id = slot as u64 + 1;
             let mut config = world.plan.config.clone();
             config.id = NodeId(id);
-            config.in_memory = world.plan.memory[slot];
+            config.in_memory = world.plan.in_memory[slot];
             let drift = world.plan.drift_ppm;
             let drift = if drift == 0 { 0 } else { clocks.below(2 * drift as u64 + 1) as i32 - drift };
             let clock = Clock::new(1 + clocks.below(1 << 40), drift);
             let disk = Disk::new(world.plan.disk.clone(), root.branch(100 + id));
             let store = Disk::new(DiskFaults { fail_ppm: 0, ..world.plan.disk.clone() }, root.branch(200 + id));
-            world.nodes.push(Node::unborn(id, config, clock, disk, store));
-            world.name(slot);
+            world.nodes.push(Node::new(id, config, clock, disk, store));
+            world.assign_incarnation(slot);
         }
-        for slot in 0..world.plan.founders {
-            world.found(slot);
+        for slot in 0..world.plan.initial_voters {
+            world.bootstrap(slot);
         }
         for client in 0..world.clients.len() {
-            let at = world.load.below(world.plan.election * 3);
-            world.agenda.at(at, Event::Client { client, turn: 0 });
+            let at = world.workload_random.below(world.plan.election_timeout * 3);
+            world.agenda.at(at, Event::Client { client, timer_id: 0 });
         }
-        let first = world.plan.election * 2;
+        let first = world.plan.election_timeout * 2;
         world.agenda.at(first, Event::Nemesis);
         world
     }
@@ -211,21 +211,21 @@ impl World {
     #[must_use]
     pub fn run(mut self) -> Outcome {
         while self.events < self.spec.events && self.violation.is_none() {
-            if !self.turn() {
+            if !self.step() {
                 break;
             }
         }
         if self.violation.is_none() {
-            self.live();
+            self.check_liveness();
         }
         if self.violation.is_none() {
-            self.check_told();
+            self.check_linearizability();
         }
         self.count_coverage();
         Outcome {
             events: self.events,
             digest: self.digest.value(),
-            actions: self.actions,
+            actions: self.action_count,
             violation: self.violation,
             coverage: self.coverage,
         }
@@ -239,7 +239,7 @@ impl World {
     }
 
     /// Processes the next event. Returns `false` if there is none.
-    pub(super) fn turn(&mut self) -> bool {
+    pub(super) fn step(&mut self) -> bool {
         let Some(event) = self.agenda.take() else { return false };
         self.events += 1;
         self.digest.add(self.agenda.now());
@@ -250,62 +250,66 @@ impl World {
             self.nodes[slot].inbox.push(event);
             return true;
         }
-        self.happen(event);
-        self.drain();
+        self.handle_event(event);
+        self.drain_inputs();
         true
     }
 
-    pub(super) fn drain(&mut self) {
-        while let Some((slot, life, input)) = self.inputs.pop_front() {
-            if self.nodes[slot].life == life {
-                self.give(slot, input);
+    pub(super) fn drain_inputs(&mut self) {
+        while let Some((slot, boot, input)) = self.inputs.pop_front() {
+            if self.nodes[slot].boot == boot {
+                self.handle_input(slot, input);
             }
         }
     }
 
-    pub(super) fn lives(&self, node: usize, life: u32) -> bool {
-        self.nodes[node].life == life && self.nodes[node].is_alive()
+    pub(super) fn is_current_boot(&self, node: usize, boot: u32) -> bool {
+        self.nodes[node].boot == boot && self.nodes[node].is_alive()
     }
 
-    pub(super) fn happen(&mut self, event: Event) {
+    pub(super) fn handle_event(&mut self, event: Event) {
         if self.trace {
-            self.tell(&event);
+            self.trace_event(&event);
         }
         match event {
-            Event::Arrive { to, packet } => self.arrive(to, *packet),
-            Event::Timer { node, life } if self.lives(node, life) => self.timer(node),
-            Event::Synced { node, life, record, segment } if self.lives(node, life) => {
-                self.synced(node, record, segment)
+            Event::Arrive { to, packet } => self.on_arrival(to, *packet),
+            Event::Timer { node, boot } if self.is_current_boot(node, boot) => self.on_timer(node),
+            Event::Synced { node, boot, record, segment } if self.is_current_boot(node, boot) => {
+                self.on_synced(node, record, segment)
             }
-            Event::Applied { node, life } if self.lives(node, life) => {
+            Event::Applied { node, boot } if self.is_current_boot(node, boot) => {
                 self.nodes[node].apply_due = false;
                 self.apply_next(node);
             }
-            Event::Saved { node, life, saved } if self.lives(node, life) => self.saved(node, saved),
-            Event::Part { to, from, message, part } => self.hear_part(to, from, message, *part),
-            Event::Retry { node, life, to, turn } if self.lives(node, life) => self.retry(node, to, turn),
-            Event::Stored { node, life, saved, message } if self.lives(node, life) => {
-                self.stored(node, saved, *message);
+            Event::Saved { node, boot, saved } if self.is_current_boot(node, boot) => {
+                self.on_snapshot_saved(node, saved)
             }
-            Event::Reported { node, life, to, delivered } if self.lives(node, life) => {
-                self.give(node, Input::SnapshotSent { to: NodeId(to), delivered });
+            Event::Part { to, from, message, part } => self.on_part(to, from, message, *part),
+            Event::Retry { node, boot, to, timer_id } if self.is_current_boot(node, boot) => {
+                self.on_retry_timer(node, to, timer_id)
             }
-            Event::Flush { node, life } if self.lives(node, life) => {
+            Event::Stored { node, boot, saved, message } if self.is_current_boot(node, boot) => {
+                self.on_snapshot_stored(node, saved, *message);
+            }
+            Event::Reported { node, boot, to, delivered } if self.is_current_boot(node, boot) => {
+                self.handle_input(node, Input::SnapshotSent { to: NodeId(to), delivered });
+            }
+            Event::Flush { node, boot } if self.is_current_boot(node, boot) => {
                 self.nodes[node].dirty = false;
                 self.flush(node);
             }
-            Event::Resume { node, life } if self.nodes[node].life == life => self.resume(node),
-            Event::Restart { node, life } if self.nodes[node].life == life => self.restart(node),
-            Event::PowerCut { node, life } if self.lives(node, life) => self.cut_power(node),
-            Event::Client { client, turn } => self.client(client, turn),
-            Event::Nemesis => self.act(),
+            Event::Resume { node, boot } if self.nodes[node].boot == boot => self.resume(node),
+            Event::Restart { node, boot } if self.nodes[node].boot == boot => self.restart(node),
+            Event::PowerCut { node, boot } if self.is_current_boot(node, boot) => self.cut_power(node),
+            Event::Client { client, timer_id } => self.on_client_timer(client, timer_id),
+            Event::Nemesis => self.run_nemesis(),
             Event::CutOff { node } => self.cut_off(node),
-            Event::Mend { partition } if self.partition == partition && !self.healing => self.network.mend(),
+            Event::Heal { partition } if self.partition == partition && !self.healing => self.network.heal(),
             _ => {}
         }
     }
 
-    pub(super) fn tell(&self, event: &Event) {
+    pub(super) fn trace_event(&self, event: &Event) {
         let now = self.agenda.now() / MICRO;
         match event {
             Event::Arrive { to, packet } => {
@@ -318,23 +322,23 @@ impl World {
 
     // Inputs.
 
-    pub(super) fn arrive(&mut self, to: usize, packet: Packet) {
+    pub(super) fn on_arrival(&mut self, to: usize, packet: Packet) {
         if !self.nodes[to].is_alive() {
             return;
         }
         if let Some(saved) = packet.snapshot {
-            let saved = Saved { own: false, ..(*saved).clone() };
+            let saved = SavedSnapshot { is_local: false, ..(*saved).clone() };
             self.nodes[to].snapshots.push(Rc::new(saved));
         }
         let from = packet.message.from.0;
-        let answer = packet.message.body.is_answer();
-        self.give(to, Input::Receive(packet.message));
-        if answer {
+        let is_response = packet.message.body.is_answer();
+        self.handle_input(to, Input::Receive(packet.message));
+        if is_response {
             self.check_peer(to, from);
         }
     }
 
-    pub(super) fn timer(&mut self, slot: usize) {
+    pub(super) fn on_timer(&mut self, slot: usize) {
         let now = self.agenda.now();
         let node = &mut self.nodes[slot];
         if node.timer_at > now {
@@ -345,7 +349,7 @@ impl World {
         let local = Time::from_nanos(node.clock.local(now));
         let due = node.machine.as_ref().and_then(Raft::deadline).is_some_and(|at| at <= local);
         if due {
-            self.give(slot, Input::Timeout);
+            self.handle_input(slot, Input::Timeout);
         } else {
             self.set_timer(slot);
         }
@@ -359,13 +363,13 @@ impl World {
         let at = node.clock.true_at(at.as_nanos()).max(now + MICRO);
         if at < node.timer_at {
             node.timer_at = at;
-            let life = node.life;
-            self.agenda.at(at, Event::Timer { node: slot, life });
+            let boot = node.boot;
+            self.agenda.at(at, Event::Timer { node: slot, boot });
         }
     }
 
     /// Passes an input to a node's state machine. The flush follows immediately, or is delayed to batch later inputs.
-    pub(super) fn give(&mut self, slot: usize, input: Input) {
+    pub(super) fn handle_input(&mut self, slot: usize, input: Input) {
         let now = self.agenda.now();
         let batch = self.plan.batch_ppm;
         let node = &mut self.nodes[slot];
@@ -377,9 +381,9 @@ impl World {
         }
         if self.random.chance(batch) {
             node.dirty = true;
-            let life = node.life;
+            let boot = node.boot;
             let delay = self.random.below(200 * MICRO);
-            self.agenda.after(delay, Event::Flush { node: slot, life });
+            self.agenda.after(delay, Event::Flush { node: slot, boot });
             return;
         }
         self.flush(slot);
@@ -391,7 +395,7 @@ impl World {
         let Some(machine) = self.nodes[slot].machine.as_mut() else { return };
         machine.flush(&mut actions);
         self.check_written(slot, &actions);
-        self.note_remembered(slot, &actions);
+        self.track_in_memory_log(slot, &actions);
         self.check_node(slot, &actions);
         let mut crashed = false;
         for action in actions.drain(..) {

@@ -20,20 +20,20 @@ const AT_ONCE: usize = 4;
 /// The number of running clusters, used as a semaphore.
 static RUNNING: (Mutex<usize>, Condvar) = (Mutex::new(0), Condvar::new());
 
-struct Turn;
+struct ClusterPermit;
 
-impl Turn {
-    fn take() -> Turn {
+impl ClusterPermit {
+    fn take() -> ClusterPermit {
         let mut running = RUNNING.0.lock().unwrap();
         while *running >= AT_ONCE {
             running = RUNNING.1.wait(running).unwrap();
         }
         *running += 1;
-        Turn
+        ClusterPermit
     }
 }
 
-impl Drop for Turn {
+impl Drop for ClusterPermit {
     fn drop(&mut self) {
         *RUNNING.0.lock().unwrap() -= 1;
         RUNNING.1.notify_one();
@@ -48,19 +48,19 @@ pub struct Cluster {
     pub links: Links,
     runtimes: Vec<Runtime>,
     settings: Vec<Vec<String>>,
-    _turn: Turn,
+    _permit: ClusterPermit,
 }
 
 /// An unparsed HTTP response.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct RawResponse {
     /// The status code.
     pub status: u16,
     /// The whole response, including its head.
     pub text: String,
 }
 
-impl Answer {
+impl RawResponse {
     /// The body as JSON.
     pub fn json(&self) -> Value {
         let body = self.text.split_once("\r\n\r\n").map_or("", |(_, body)| body);
@@ -70,7 +70,7 @@ impl Answer {
 
 /// Sends one request to a node that may be down or partitioned. Returns `None` if the connection fails or yields no
 /// status line.
-pub fn attempt(port: u16, method: &str, path: &str, body: &str) -> Option<Answer> {
+pub fn attempt(port: u16, method: &str, path: &str, body: &str) -> Option<RawResponse> {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
     stream.set_read_timeout(Some(PATIENCE)).ok()?;
     let length = body.len();
@@ -79,16 +79,17 @@ pub fn attempt(port: u16, method: &str, path: &str, body: &str) -> Option<Answer
     let mut text = String::new();
     stream.read_to_string(&mut text).ok()?;
     let status = text.strip_prefix("HTTP/1.1 ")?.get(..3)?.parse().ok()?;
-    Some(Answer { status, text })
+    Some(RawResponse { status, text })
 }
 
 impl Cluster {
     /// Creates `count` slots for nodes with the given `settings`, without starting any. Even slots use the runtime's
     /// number of shards, and odd slots use one shard.
     pub fn places(runtime: &Runtime, count: usize, settings: &[&str]) -> Cluster {
-        let turn = Turn::take();
+        let turn = ClusterPermit::take();
         let links = Links::default();
-        let mut cluster = Cluster { nodes: Vec::new(), links, runtimes: Vec::new(), settings: Vec::new(), _turn: turn };
+        let mut cluster =
+            Cluster { nodes: Vec::new(), links, runtimes: Vec::new(), settings: Vec::new(), _permit: turn };
         for _ in 0..count {
             cluster.add_place(runtime, settings);
         }

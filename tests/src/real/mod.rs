@@ -8,8 +8,6 @@
 #[cfg(unix)]
 mod backend;
 mod balance;
-#[cfg(target_os = "linux")]
-mod before;
 mod closed_port;
 #[cfg(unix)]
 mod cluster;
@@ -18,6 +16,8 @@ mod hosts;
 mod http;
 #[cfg(unix)]
 mod links;
+#[cfg(target_os = "linux")]
+mod preload;
 pub mod process;
 mod reader;
 mod receiver;
@@ -35,16 +35,16 @@ use std::time::{Duration, Instant};
 #[cfg(unix)]
 pub use backend::Backend;
 pub use balance::Balancer;
-#[cfg(target_os = "linux")]
-pub use before::{BrokenDisk, LateRing, SimulatedClock};
 pub use closed_port::ClosedPort;
 #[cfg(unix)]
-pub use cluster::{API_TOKEN, Answer, Cluster, ELECTION_MAX, ELECTION_MIN, attempt, view};
+pub use cluster::{API_TOKEN, Cluster, ELECTION_MAX, ELECTION_MIN, RawResponse, attempt, view};
 #[cfg(target_os = "linux")]
 pub use hosts::Hosts;
 pub use http::{Http, Response, upgrade_request};
 #[cfg(unix)]
 pub use links::Links;
+#[cfg(target_os = "linux")]
+pub use preload::{BrokenDisk, LateRing, SimulatedClock};
 pub use reader::{Event, Events, Objects};
 pub use receiver::{Call, Receiver};
 pub use redis::Redis;
@@ -53,7 +53,7 @@ pub use scratch::{Scratch, data_directory};
 pub use server::{Channel, Server, exit_of, exit_unread};
 pub use stream::Stream;
 pub use tls::Certificate;
-pub use ws::{Got, Ws};
+pub use ws::{Received, Ws};
 
 /// The timeout for anything that should happen immediately. It is long because tests share their machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -62,10 +62,10 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 ///
 /// # Panics
 /// If it returns no value within [`PATIENCE`].
-pub fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+pub fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = poll() {
             return found;
         }
         assert!(start.elapsed() < PATIENCE, "timed out waiting until {what}");

@@ -30,24 +30,24 @@ pub struct Call {
 pub struct Receiver {
     /// The endpoint's URL, without a path.
     pub url: String,
-    answer: Arc<dyn Fn(Call) -> Option<&'static str> + Send + Sync>,
+    respond: Arc<dyn Fn(Call) -> Option<&'static str> + Send + Sync>,
     silent: Arc<Mutex<Vec<TcpStream>>>,
 }
 
 impl Receiver {
     /// Starts an endpoint. `respond` returns the status for each request, such as `204 No Content`, or `None` to keep
     /// the connection open without responding.
-    pub fn start(answer: impl Fn(Call) -> Option<&'static str> + Send + Sync + 'static) -> Receiver {
-        Receiver::start_on(TcpListener::bind(("127.0.0.1", 0)).unwrap(), answer)
+    pub fn start(respond: impl Fn(Call) -> Option<&'static str> + Send + Sync + 'static) -> Receiver {
+        Receiver::start_on(TcpListener::bind(("127.0.0.1", 0)).unwrap(), respond)
     }
 
     /// Like [`Receiver::start`], on a listener that the caller has bound.
     pub fn start_on(
         listener: TcpListener,
-        answer: impl Fn(Call) -> Option<&'static str> + Send + Sync + 'static,
+        respond: impl Fn(Call) -> Option<&'static str> + Send + Sync + 'static,
     ) -> Receiver {
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let receiver = Receiver { url, answer: Arc::new(answer), silent: Arc::default() };
+        let receiver = Receiver { url, respond: Arc::new(respond), silent: Arc::default() };
         let own = receiver.clone();
         thread::spawn(move || {
             for stream in listener.incoming() {
@@ -79,7 +79,7 @@ impl Receiver {
                 let signed = field("X-Pusher-Key: ").zip(field("X-Pusher-Signature: "));
                 let body = serde_json::from_slice(&raw_body).unwrap_or_default();
                 let call = Call { path, id, signed, body, head: head.clone(), raw_body };
-                let Some(status) = (self.answer)(call) else {
+                let Some(status) = (self.respond)(call) else {
                     self.silent.lock().unwrap().push(reader.into_inner());
                     return None;
                 };

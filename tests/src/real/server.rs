@@ -307,7 +307,7 @@ impl Server {
 
     /// Returns the `data` of `GET /channels/{id}`, or `None` if the channel does not exist.
     #[track_caller]
-    pub fn look(&self, channel: &Channel) -> Option<Value> {
+    pub fn channel_data(&self, channel: &Channel) -> Option<Value> {
         let response = self.get(&channel.resource());
         match response.status {
             200 => Some(response.json()["data"].clone()),
@@ -319,7 +319,7 @@ impl Server {
     /// The current number of clients of a channel.
     #[track_caller]
     pub fn clients(&self, channel: &Channel) -> u64 {
-        self.look(channel).expect("the channel exists")["clients"].as_u64().unwrap()
+        self.channel_data(channel).expect("the channel exists")["clients"].as_u64().unwrap()
     }
 
     /// The value of a series in `GET /metrics`.
@@ -348,7 +348,7 @@ impl Server {
     }
 
     /// The lines of standard error so far.
-    pub fn said(&self) -> Vec<String> {
+    pub fn stderr_lines(&self) -> Vec<String> {
         self.err.all()
     }
 
@@ -382,7 +382,7 @@ impl Server {
         self.child.id()
     }
 
-    /// Waits until the process ends by itself. Afterwards [`Server::log`] and [`Server::said`] are complete.
+    /// Waits until the process ends by itself. Afterwards [`Server::log`] and [`Server::stderr_lines`] are complete.
     pub fn wait(&mut self) -> ExitStatus {
         let status = super::until("the server ends", || self.child.try_wait().unwrap());
         self.out.wait_for_end();
@@ -446,14 +446,14 @@ impl Drop for Server {
         let _ = self.child.wait();
         self.out.leave(false);
         self.err.wait_for_end();
-        let said = self.err.all().join("\n");
+        let stderr = self.err.all().join("\n");
         if !std::thread::panicking() {
-            assert!(!said.contains("panicked"), "the server panicked: {said}");
+            assert!(!stderr.contains("panicked"), "the server panicked: {stderr}");
             self.out.wait_for_end();
             let dropped = self.out.all().into_iter().find(|line| crate::dropped::is_reported_by(line));
             assert_eq!(dropped, None, "the server has dropped a message");
-        } else if !said.is_empty() {
-            eprintln!("the server's output: {said}");
+        } else if !stderr.is_empty() {
+            eprintln!("the server's output: {stderr}");
         }
     }
 }

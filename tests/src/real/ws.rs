@@ -13,7 +13,7 @@ use super::{PATIENCE, Stream, http::is_end};
 
 /// What a client has received.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Got {
+pub enum Received {
     /// A text message.
     Text(String),
     /// A binary message.
@@ -97,17 +97,17 @@ impl Ws {
 
     /// Waits for the next message or the end of the connection. Responds to pings, and ignores pongs.
     #[track_caller]
-    pub fn recv(&mut self) -> Got {
+    pub fn recv(&mut self) -> Received {
         let start = Instant::now();
         loop {
             match self.socket.read() {
-                Ok(Message::Text(text)) => return Got::Text(text.to_string()),
-                Ok(Message::Binary(bytes)) => return Got::Binary(bytes.to_vec()),
+                Ok(Message::Text(text)) => return Received::Text(text.to_string()),
+                Ok(Message::Binary(bytes)) => return Received::Binary(bytes.to_vec()),
                 Ok(Message::Close(frame)) => {
                     let (code, reason) =
                         frame.map_or((1005, String::new()), |frame| (frame.code.into(), frame.reason.to_string()));
                     self.see_the_end();
-                    return Got::Closed(code, reason);
+                    return Received::Closed(code, reason);
                 }
                 // The server's pings keep the socket's own timeout from expiring.
                 Ok(Message::Ping(_) | Message::Pong(_) | Message::Frame(_)) => {
@@ -117,8 +117,8 @@ impl Ws {
                     panic!("nothing arrived in time")
                 }
                 Err(Error::Io(error)) if error.kind() == ErrorKind::Interrupted => {}
-                Err(Error::Io(error)) if is_end(&error) => return Got::Lost,
-                Err(Error::ConnectionClosed | Error::AlreadyClosed | Error::Protocol(_)) => return Got::Lost,
+                Err(Error::Io(error)) if is_end(&error) => return Received::Lost,
+                Err(Error::ConnectionClosed | Error::AlreadyClosed | Error::Protocol(_)) => return Received::Lost,
                 Err(error) => panic!("{error}"),
             }
         }
@@ -142,7 +142,7 @@ impl Ws {
     #[track_caller]
     pub fn text(&mut self) -> String {
         match self.recv() {
-            Got::Text(text) => text,
+            Received::Text(text) => text,
             other => panic!("{other:?} is not a text message"),
         }
     }
@@ -151,7 +151,7 @@ impl Ws {
     #[track_caller]
     pub fn binary(&mut self) -> Vec<u8> {
         match self.recv() {
-            Got::Binary(bytes) => bytes,
+            Received::Binary(bytes) => bytes,
             other => panic!("{other:?} is not a binary message"),
         }
     }
@@ -166,7 +166,7 @@ impl Ws {
     #[track_caller]
     pub fn closed(&mut self) -> u16 {
         match self.recv() {
-            Got::Closed(code, _) => code,
+            Received::Closed(code, _) => code,
             other => panic!("{other:?} is not a close frame"),
         }
     }
@@ -178,9 +178,9 @@ impl Ws {
         self.socket.close(Some(frame)).unwrap();
         loop {
             match self.recv() {
-                Got::Text(_) | Got::Binary(_) => {}
-                Got::Closed(code, _) => return code,
-                Got::Lost => panic!("no response to the close frame"),
+                Received::Text(_) | Received::Binary(_) => {}
+                Received::Closed(code, _) => return code,
+                Received::Lost => panic!("no response to the close frame"),
             }
         }
     }

@@ -49,7 +49,7 @@ impl Connection {
     /// Takes the response to a request, once it has arrived.
     pub fn response(&mut self, relays: &mut [Relay]) -> Option<Response> {
         self.receive(relays);
-        let Piece::Answer(response) = self.end.take()? else { return None };
+        let Piece::Response(response) = self.end.take()? else { return None };
         Some(response)
     }
 
@@ -83,7 +83,7 @@ impl Connection {
         let mut inflate = Inflate::new();
         while let Some(piece) = self.stream.next(&mut inflate).unwrap() {
             match piece {
-                Piece::Answer(response) if response.status == 101 => {}
+                Piece::Response(response) if response.status == 101 => {}
                 Piece::Frame(0x81, text) => objects.push(serde_json::from_slice(&text).unwrap()),
                 Piece::Frame(0x89, _) => {}
                 end => {
@@ -102,7 +102,7 @@ impl Connection {
             Some(Piece::Frame(_, payload)) => {
                 Some(format!("{:?}", payload.first_chunk().copied().map(u16::from_be_bytes)))
             }
-            Some(Piece::Answer(response)) => Some(String::from_utf8_lossy(&response.body).into_owned()),
+            Some(Piece::Response(response)) => Some(String::from_utf8_lossy(&response.body).into_owned()),
             None => (relay.has_ended() || relay.node.has_ended(self.conn)).then(|| "no close frame".to_owned()),
         }
     }

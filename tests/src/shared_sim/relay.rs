@@ -47,7 +47,7 @@ impl Relay {
             Node::start_as(settings, Identity { shards, key, started: Duration::from_millis(started) }, |config| {
                 config.list_chunk = list_chunk.unwrap_or(config.list_chunk)
             });
-        node.answers_pings = true;
+        node.responds_to_pings = true;
         let uplink = Uplink::new(settings, shards, random);
         Relay { node, uplink, shards: shards.into(), state: State::Running, age: 0, unread: Vec::new() }
     }
@@ -241,7 +241,7 @@ pub fn start_with_engine(settings: &[&str], server: impl Server + 'static) -> No
     let engine = format!("WRS_ENGINE={}", server.urls());
     let Relay { mut node, uplink, .. } = Relay::start(&[settings, &[&engine]].concat(), 2, 0, None, Random::new(0));
     node.engine = Some(Box::new(OwnEngine(uplink, server)));
-    node.answers_pings = false;
+    node.responds_to_pings = false;
     node.advance(Duration::ZERO);
     node
 }

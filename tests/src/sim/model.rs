@@ -7,10 +7,10 @@ pub trait Model: Clone + Eq + Hash {
     /// A client's request.
     type Operation: Clone;
     /// The response to an operation.
-    type Answer: Clone + PartialEq;
+    type Response: Clone + PartialEq;
 
     /// Applies an operation, and returns its response.
-    fn apply(&mut self, operation: &Self::Operation) -> Self::Answer;
+    fn apply(&mut self, operation: &Self::Operation) -> Self::Response;
 }
 
 /// A single register: the simplest service that reveals stale reads, and lost or duplicated writes.
@@ -28,7 +28,7 @@ pub enum RegisterOperation {
 
 impl Model for Register {
     type Operation = RegisterOperation;
-    type Answer = u64;
+    type Response = u64;
 
     fn apply(&mut self, operation: &RegisterOperation) -> u64 {
         match operation {

@@ -1,7 +1,7 @@
 //! A simulated network of directed links between endpoints.
 //!
 //! The network only decides whether and when a packet arrives. It neither sees the contents nor schedules events:
-//! [`Network::carry`] reports each arrival time to the caller. It can therefore model both datagrams, with loss,
+//! [`Network::transmit`] reports each arrival time to the caller. It can therefore model both datagrams, with loss,
 //! duplication and reordering, and streams ([`LinkFaults::ordered`]), which keep their order and lose data only with
 //! the whole connection.
 
@@ -74,7 +74,7 @@ pub enum Partition {
 impl Partition {
     /// Whether the partition breaks the link.
     #[must_use]
-    pub fn breaks(&self, from: usize, to: usize, places: usize) -> bool {
+    pub fn breaks(&self, from: usize, to: usize, endpoints: usize) -> bool {
         let side = |sides: &[bool], place: usize| sides.get(place).copied().unwrap_or(false);
         match self {
             Partition::Split(sides) => side(sides, from) != side(sides, to),
@@ -86,7 +86,7 @@ impl Partition {
             }
             Partition::Ring => {
                 let gap = from.abs_diff(to);
-                gap != 1 && gap + 1 != places
+                gap != 1 && gap + 1 != endpoints
             }
             Partition::Link { from: a, to: b } => from == *a && to == *b,
         }
@@ -103,7 +103,7 @@ struct Link {
 /// A full mesh of directed links.
 #[derive(Clone, Debug)]
 pub struct Network {
-    places: usize,
+    endpoints: usize,
     /// The fault rates of all links, which may be changed at any time.
     pub faults: LinkFaults,
     links: Vec<Link>,
@@ -113,25 +113,25 @@ pub struct Network {
 impl Network {
     /// Creates a network with the given number of endpoints.
     #[must_use]
-    pub fn new(places: usize, faults: LinkFaults, random: Random) -> Network {
-        Network { places, faults, links: vec![Link::default(); places * places], random }
+    pub fn new(endpoints: usize, faults: LinkFaults, random: Random) -> Network {
+        Network { endpoints, faults, links: vec![Link::default(); endpoints * endpoints], random }
     }
 
     fn link(&mut self, from: usize, to: usize) -> &mut Link {
-        &mut self.links[from * self.places + to]
+        &mut self.links[from * self.endpoints + to]
     }
 
     /// Whether the link is broken now.
     #[must_use]
     pub fn is_broken(&self, from: usize, to: usize) -> bool {
-        self.links[from * self.places + to].broken
+        self.links[from * self.endpoints + to].broken
     }
 
     /// Breaks the links of `partition`, in addition to those that are already broken.
     pub fn partition(&mut self, partition: &Partition) {
-        for from in 0..self.places {
-            for to in 0..self.places {
-                if from != to && partition.breaks(from, to, self.places) {
+        for from in 0..self.endpoints {
+            for to in 0..self.endpoints {
+                if from != to && partition.breaks(from, to, self.endpoints) {
                     self.link(from, to).broken = true;
                 }
             }
@@ -139,7 +139,7 @@ impl Network {
     }
 
     /// Heals and unclogs every link.
-    pub fn mend(&mut self) {
+    pub fn heal(&mut self) {
         for link in &mut self.links {
             link.broken = false;
             link.clogged_until = 0;
@@ -147,10 +147,10 @@ impl Network {
     }
 
     /// Heals the links within `core`, and breaks all others.
-    pub fn mend_core(&mut self, core: &[bool]) {
-        self.mend();
-        for from in 0..self.places {
-            for to in 0..self.places {
+    pub fn heal_core(&mut self, core: &[bool]) {
+        self.heal();
+        for from in 0..self.endpoints {
+            for to in 0..self.endpoints {
                 let inside = core.get(from) == Some(&true) && core.get(to) == Some(&true);
                 self.link(from, to).broken = !inside;
             }
@@ -175,9 +175,9 @@ impl Network {
 
     /// Decides the fate of a packet that is sent at `now`. Calls `arrives` with the time of each of its zero, one or
     /// two arrivals, and returns whether there is any.
-    pub fn carry(&mut self, now: u64, from: usize, to: usize, mut arrives: impl FnMut(u64)) -> bool {
+    pub fn transmit(&mut self, now: u64, from: usize, to: usize, mut arrives: impl FnMut(u64)) -> bool {
         let faults = &self.faults;
-        let link = &mut self.links[from * self.places + to];
+        let link = &mut self.links[from * self.endpoints + to];
         if link.broken || self.random.chance(faults.loss_ppm) {
             return false;
         }
@@ -207,7 +207,7 @@ mod tests {
 
     fn arrivals(network: &mut Network, now: u64, from: usize, to: usize) -> Vec<u64> {
         let mut all = Vec::new();
-        network.carry(now, from, to, |at| all.push(at));
+        network.transmit(now, from, to, |at| all.push(at));
         all
     }
 
@@ -240,7 +240,7 @@ mod tests {
         network.partition(&Partition::Bridge { sides: vec![true, true, false, false, false], through: 2 });
         assert!(network.is_broken(0, 3) && network.is_broken(4, 1));
         assert!(!network.is_broken(0, 2) && !network.is_broken(2, 4) && !network.is_broken(3, 4));
-        network.mend_core(&[true, false, false, true, false]);
+        network.heal_core(&[true, false, false, true, false]);
         assert!(!network.is_broken(0, 3) && network.is_broken(0, 1) && network.is_broken(3, 4));
     }
 
@@ -249,10 +249,10 @@ mod tests {
         let mut network = Network::new(3, LinkFaults::none(1), Random::new(4));
         network.partition(&Partition::Mute(0));
         assert!(network.is_broken(0, 1) && !network.is_broken(1, 0));
-        network.mend();
+        network.heal();
         network.clog(1, 0, 500);
         assert_eq!(arrivals(&mut network, 10, 1, 0), [500]);
-        network.mend();
+        network.heal();
         assert_eq!((arrivals(&mut network, 20, 1, 0), network.newest_arrival()), (vec![500], 500), "behind that one");
     }
 }

@@ -45,7 +45,7 @@ impl Positions {
 
 /// One operation, as its client observed it.
 #[derive(Clone, Debug)]
-pub struct Seen<M: Model> {
+pub struct Observation<M: Model> {
     /// The time of the request.
     pub from: u64,
     /// The time of the response. Without one, the operation may have taken effect at any time after `from`, or never.
@@ -53,7 +53,7 @@ pub struct Seen<M: Model> {
     /// The request.
     pub operation: M::Operation,
     /// The response, or `None` if there was none or it was only an acknowledgement.
-    pub answer: Option<M::Answer>,
+    pub response: Option<M::Response>,
 }
 
 /// The result of a linearizability check.
@@ -73,18 +73,18 @@ pub enum Verdict {
 /// The cost is exponential in the number of concurrent writes. It is linear in the length of the history, provided that
 /// different orders lead to equal states. Linearizability is a local property, so check each key separately.
 #[must_use]
-pub fn linearizable<M: Model>(initial: &M, history: &[Seen<M>], steps_max: u64) -> Verdict {
+pub fn linearizable<M: Model>(initial: &M, history: &[Observation<M>], steps_max: u64) -> Verdict {
     Search::new(initial, history).run(steps_max)
 }
 
 /// Returns the end time of the shortest prefix of `history` that is not linearizable, if there is one.
 #[must_use]
-pub fn impossible_from<M: Model>(initial: &M, history: &[Seen<M>], steps_max: u64) -> Option<u64> {
+pub fn impossible_from<M: Model>(initial: &M, history: &[Observation<M>], steps_max: u64) -> Option<u64> {
     let impossible = |until: u64| {
         let begun = history.iter().filter(|seen| seen.from <= until);
-        let part: Vec<Seen<M>> = begun
+        let part: Vec<Observation<M>> = begun
             .map(|seen| match seen.to {
-                Some(to) if to > until => Seen { to: None, answer: None, ..seen.clone() },
+                Some(to) if to > until => Observation { to: None, response: None, ..seen.clone() },
                 _ => seen.clone(),
             })
             .collect();
@@ -103,7 +103,7 @@ pub fn impossible_from<M: Model>(initial: &M, history: &[Seen<M>], steps_max: u6
 /// A call or a return, in a doubly linked list that is sorted by time. An operation is unlinked when it is linearized,
 /// and linked again on backtracking.
 #[derive(Clone, Copy, Debug)]
-struct Mark {
+struct Event {
     operation: usize,
     /// The index of the operation's return. It is this event's own index for a return, and for a call that never
     /// returned.
@@ -124,9 +124,9 @@ struct Choice<M> {
 }
 
 struct Search<'a, M: Model> {
-    history: &'a [Seen<M>],
+    history: &'a [Observation<M>],
     /// The linked list. The first and last elements are sentinels.
-    marks: Vec<Mark>,
+    events: Vec<Event>,
     /// A bit set of the linearized operations.
     placed: Vec<u64>,
     state: M,
@@ -137,29 +137,29 @@ struct Search<'a, M: Model> {
 }
 
 impl<'a, M: Model> Search<'a, M> {
-    fn new(initial: &M, history: &'a [Seen<M>]) -> Self {
+    fn new(initial: &M, history: &'a [Observation<M>]) -> Self {
         // Calls sort before returns with the same time, so that such operations count as concurrent.
         let calls = history.iter().enumerate().map(|(at, seen)| (seen.from, 0, at));
         let returns = history.iter().enumerate().filter_map(|(at, seen)| Some((seen.to?, 1, at)));
         let mut order: Vec<(u64, u8, usize)> = calls.chain(returns).collect();
         order.sort_unstable();
-        let mut marks = Vec::with_capacity(order.len() + 2);
+        let mut events = Vec::with_capacity(order.len() + 2);
         let mut call_of = vec![0; history.len()];
-        marks.push(Mark { operation: usize::MAX, end: 0, call: false, next: 1, before: 0 });
+        events.push(Event { operation: usize::MAX, end: 0, call: false, next: 1, before: 0 });
         for (_, kind, operation) in order {
-            let at = marks.len();
-            marks.push(Mark { operation, end: at, call: kind == 0, next: at + 1, before: at - 1 });
+            let at = events.len();
+            events.push(Event { operation, end: at, call: kind == 0, next: at + 1, before: at - 1 });
             if kind == 0 {
                 call_of[operation] = at;
             } else {
-                marks[call_of[operation]].end = at;
+                events[call_of[operation]].end = at;
             }
         }
-        let tail = marks.len();
-        marks.push(Mark { operation: usize::MAX, end: tail, call: false, next: tail, before: tail - 1 });
+        let tail = events.len();
+        events.push(Event { operation: usize::MAX, end: tail, call: false, next: tail, before: tail - 1 });
         Search {
             history,
-            marks,
+            events,
             placed: vec![0; history.len().div_ceil(64)],
             state: initial.clone(),
             known: HashSet::new(),
@@ -170,10 +170,10 @@ impl<'a, M: Model> Search<'a, M> {
 
     fn run(mut self, steps_max: u64) -> Verdict {
         for _ in 0..steps_max {
-            let Some(returned) = self.place_what_changes_nothing() else { return Verdict::Linearizable };
+            let Some(returned) = self.linearize_read_only_operations() else { return Verdict::Linearizable };
             let choice = self.choose(returned);
             self.choices.push(choice);
-            if !self.go_on() {
+            if !self.backtrack() {
                 return Verdict::Impossible;
             }
         }
@@ -184,11 +184,11 @@ impl<'a, M: Model> Search<'a, M> {
     /// order.
     ///
     /// Returns the remaining operation that returned first, or `None` if all completed operations are linearized.
-    fn place_what_changes_nothing(&mut self) -> Option<usize> {
-        let tail = self.marks.len() - 1;
-        let mut at = self.marks[0].next;
+    fn linearize_read_only_operations(&mut self) -> Option<usize> {
+        let tail = self.events.len() - 1;
+        let mut at = self.events[0].next;
         while at < tail {
-            let Mark { operation, end, call, .. } = self.marks[at];
+            let Event { operation, end, call, .. } = self.events[at];
             if !call {
                 return Some(operation);
             }
@@ -197,8 +197,8 @@ impl<'a, M: Model> Search<'a, M> {
                 self.unlink(at, true);
                 self.path.push(at);
             }
-            let next = self.marks[at].next;
-            at = if free && next == end { self.marks[end].next } else { next };
+            let next = self.events[at].next;
+            at = if free && next == end { self.events[end].next } else { next };
         }
         None
     }
@@ -207,24 +207,24 @@ impl<'a, M: Model> Search<'a, M> {
     fn after(&self, operation: usize) -> Option<M> {
         let seen = &self.history[operation];
         let mut state = self.state.clone();
-        let answer = state.apply(&seen.operation);
-        seen.answer.as_ref().is_none_or(|told| *told == answer).then_some(state)
+        let response = state.apply(&seen.operation);
+        seen.response.as_ref().is_none_or(|expected| *expected == response).then_some(state)
     }
 
     /// Lists the operations that can be linearized before `returned` returns. That operation is tried first, then those
     /// that make its response valid, and then the rest by their return time.
     fn choose(&self, returned: usize) -> Choice<M> {
         let mut open = Vec::new();
-        let mut at = self.marks[0].next;
-        while self.marks[at].call {
-            let operation = self.marks[at].operation;
+        let mut at = self.events[0].next;
+        while self.events[at].call {
+            let operation = self.events[at].operation;
             if let Some(mut after) = self.after(operation) {
-                let told = &self.history[returned];
-                let answer = after.apply(&told.operation);
-                let helps = told.answer.as_ref().is_some_and(|told| *told == answer);
+                let observed = &self.history[returned];
+                let response = after.apply(&observed.operation);
+                let helps = observed.response.as_ref().is_some_and(|observed| *observed == response);
                 open.push((operation != returned, !helps, self.history[operation].to.unwrap_or(u64::MAX), at));
             }
-            at = self.marks[at].next;
+            at = self.events[at].next;
         }
         open.sort_unstable_by(|a, b| b.cmp(a));
         let open = open.into_iter().map(|(_, _, _, at)| at).collect();
@@ -233,7 +233,7 @@ impl<'a, M: Model> Search<'a, M> {
 
     /// Backtracks to the latest choice that leads to an unvisited configuration, and takes it. Returns `false` if there
     /// is none.
-    fn go_on(&mut self) -> bool {
+    fn backtrack(&mut self) -> bool {
         while let Some(choice) = self.choices.last_mut() {
             let (next, placed) = (choice.open.pop(), choice.placed);
             self.state = choice.state.clone();
@@ -246,7 +246,7 @@ impl<'a, M: Model> Search<'a, M> {
                 self.choices.pop();
                 continue;
             };
-            let Some(after) = self.after(self.marks[at].operation) else { continue };
+            let Some(after) = self.after(self.events[at].operation) else { continue };
             self.unlink(at, true);
             self.path.push(at);
             if self.known.insert((self.placed.clone(), after.clone())) {
@@ -259,17 +259,17 @@ impl<'a, M: Model> Search<'a, M> {
 
     /// Unlinks an operation and marks it as linearized, or undoes that if `placed` is false.
     fn unlink(&mut self, call: usize, placed: bool) {
-        let Mark { operation, end, .. } = self.marks[call];
+        let Event { operation, end, .. } = self.events[call];
         self.placed[operation / 64] ^= 1 << (operation % 64);
         // Events must be linked again in the reverse order of their removal.
-        let marks = if placed { [call, end] } else { [end, call] };
-        for (turn, at) in marks.into_iter().enumerate() {
+        let events = if placed { [call, end] } else { [end, call] };
+        for (turn, at) in events.into_iter().enumerate() {
             if call == end && turn > 0 {
                 break;
             }
-            let Mark { next, before, .. } = self.marks[at];
-            self.marks[before].next = if placed { next } else { at };
-            self.marks[next].before = if placed { before } else { at };
+            let Event { next, before, .. } = self.events[at];
+            self.events[before].next = if placed { next } else { at };
+            self.events[next].before = if placed { before } else { at };
         }
     }
 }
@@ -280,11 +280,11 @@ mod tests {
     use super::super::model::{Register, RegisterOperation, RegisterOperation::*};
     use super::*;
 
-    fn seen(from: u64, to: u64, operation: RegisterOperation, answer: u64) -> Seen<Register> {
-        Seen { from, to: Some(to), operation, answer: Some(answer) }
+    fn seen(from: u64, to: u64, operation: RegisterOperation, response: u64) -> Observation<Register> {
+        Observation { from, to: Some(to), operation, response: Some(response) }
     }
 
-    fn possible(history: &[Seen<Register>]) -> bool {
+    fn possible(history: &[Observation<Register>]) -> bool {
         match linearizable(&Register(0), history, 1_000_000) {
             Verdict::Linearizable => true,
             Verdict::Impossible => false,
@@ -313,35 +313,41 @@ mod tests {
     fn a_lost_write_is_found_and_an_unanswered_one_may_be_lost() {
         let history = [seen(0, 1, Swap(5), 0), seen(2, 3, Swap(6), 0)];
         assert!(!possible(&history));
-        let unanswered = Seen { from: 0, to: None, operation: Swap(5), answer: None };
+        let unanswered = Observation { from: 0, to: None, operation: Swap(5), response: None };
         assert!(possible(&[unanswered.clone(), seen(2, 3, Swap(6), 0)]));
         assert!(possible(&[unanswered, seen(2, 3, Swap(6), 5)]));
     }
 
     #[test]
     fn a_write_that_takes_effect_twice_is_found() {
-        let told = |from, to, value| Seen { from, to: Some(to), operation: Swap(value), answer: None };
-        let history = [told(0, 9, 5), seen(1, 2, Read, 5), told(3, 4, 6), seen(5, 6, Read, 6), seen(7, 8, Read, 5)];
+        let acknowledged = |from, to, value| Observation { from, to: Some(to), operation: Swap(value), response: None };
+        let history = [
+            acknowledged(0, 9, 5),
+            seen(1, 2, Read, 5),
+            acknowledged(3, 4, 6),
+            seen(5, 6, Read, 6),
+            seen(7, 8, Read, 5),
+        ];
         assert!(possible(&history[..4]));
         assert!(!possible(&history));
     }
 
     #[test]
     fn a_search_that_reaches_its_step_limit_is_undecided() {
-        let write = |at| Seen { from: at, to: Some(100), operation: Swap(at + 1), answer: None };
+        let write = |at| Observation { from: at, to: Some(100), operation: Swap(at + 1), response: None };
         let history: Vec<_> = (0..9).map(write).chain([seen(101, 102, Read, 77)]).collect();
         assert_eq!(linearizable(&Register(0), &history, 5), Verdict::Undecided);
         assert!(!possible(&history));
     }
 
     /// A reference implementation that tries every order that agrees with real time.
-    fn any_order(state: &Register, history: &[Seen<Register>]) -> bool {
+    fn any_order(state: &Register, history: &[Observation<Register>]) -> bool {
         let Some(first_end) = history.iter().filter_map(|seen| seen.to).min() else { return true };
         (0..history.len()).filter(|at| history[*at].from <= first_end).any(|at| {
             let (mut next, mut rest) = (state.clone(), history.to_vec());
-            let told = rest.remove(at);
-            let answer = next.apply(&told.operation);
-            told.answer.is_none_or(|told| told == answer) && any_order(&next, &rest)
+            let observed = rest.remove(at);
+            let response = next.apply(&observed.operation);
+            observed.response.is_none_or(|observed| observed == response) && any_order(&next, &rest)
         })
     }
 
@@ -350,13 +356,13 @@ mod tests {
         let mut random = Random::new(7);
         let mut counts = [0, 0];
         for _ in 0..3_000 {
-            let history: Vec<Seen<Register>> = (0..random.between(1, 7))
+            let history: Vec<Observation<Register>> = (0..random.between(1, 7))
                 .map(|at| {
                     let from = random.below(12);
                     let to = (random.below(5) > 0).then(|| from + random.below(8));
                     let operation = if random.coin() { Read } else { Swap(at + 1) };
-                    let answer = (to.is_some() && (operation == Read || random.coin())).then(|| random.below(4));
-                    Seen { from, to, operation, answer }
+                    let response = (to.is_some() && (operation == Read || random.coin())).then(|| random.below(4));
+                    Observation { from, to, operation, response }
                 })
                 .collect();
             let expected = any_order(&Register(0), &history);

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use wrs_tests::real::{Channel, Cluster, Got, PATIENCE, Runtime, Server, Stream, Ws, attempt, until};
+use wrs_tests::real::{Channel, Cluster, PATIENCE, Received, Runtime, Server, Stream, Ws, attempt, until};
 
 use crate::load::{Creator, DEFAULT_TIMES, Load, ids};
 
@@ -34,10 +34,10 @@ struct Echo {
 impl Echo {
     fn start(mut ws: Ws) -> Echo {
         let stop = Arc::new(AtomicBool::new(false));
-        let told = stop.clone();
+        let stopping = stop.clone();
         let work = move || {
             let (mut gap, mut last, mut count) = (Duration::ZERO, Instant::now(), 0_u64);
-            while !told.load(Ordering::Relaxed) {
+            while !stopping.load(Ordering::Relaxed) {
                 ws.send(&count.to_string());
                 assert_eq!(ws.text(), count.to_string());
                 gap = gap.max(last.elapsed());
@@ -69,7 +69,7 @@ struct Kill {
     /// node.
     push_pull: Duration,
     /// The number of push-pull senders that were disconnected.
-    told: usize,
+    senders_closed: usize,
 }
 
 fn loads(cluster: &Cluster, stays: &[usize], channels: &[Channel], more: &str) -> Vec<Load> {
@@ -110,7 +110,8 @@ fn kill_leader(cluster: &mut Cluster, acknowledged: &mut BTreeSet<String>) -> Ki
     // last messages.
     cluster.ready();
     thread::sleep(WHILE);
-    let mut kill = Kill { created, echo: Duration::ZERO, pub_sub: Duration::ZERO, push_pull: Duration::ZERO, told: 0 };
+    let mut kill =
+        Kill { created, echo: Duration::ZERO, pub_sub: Duration::ZERO, push_pull: Duration::ZERO, senders_closed: 0 };
     kill.echo = echoes.into_iter().map(Echo::end).max().unwrap();
     for creator in creators {
         let created = creator.end();
@@ -120,30 +121,30 @@ fn kill_leader(cluster: &mut Cluster, acknowledged: &mut BTreeSet<String>) -> Ki
     let server = cluster.node(stays[0]);
     for (load, channel) in shared_loads.iter_mut().zip(&shared) {
         let sent = load.stop();
-        load.all_heard(&sent);
-        for heard in load.end(server, channel) {
-            assert_eq!(heard.code, Some(4404), "a survivor's client was closed");
-            heard.in_order();
+        load.await_all_received(&sent);
+        for received in load.end(server, channel) {
+            assert_eq!(received.code, Some(4404), "a survivor's client was closed");
+            received.assert_in_order();
             for (name, sent) in &sent {
                 assert_eq!(sent.closed, None, "a survivor's client was closed");
-                heard.whole(name, sent.count);
+                received.assert_complete(name, sent.count);
             }
-            kill.pub_sub = kill.pub_sub.max(heard.gap);
+            kill.pub_sub = kill.pub_sub.max(received.gap);
         }
     }
     for (load, channel) in pulled_loads.iter_mut().zip(&pulled) {
         let sent = load.stop();
-        load.all_taken(&sent);
+        load.await_all_taken(&sent);
         let mut all = BTreeSet::new();
-        for heard in load.end(server, channel) {
-            assert_eq!(heard.code, Some(4404), "a survivor's worker was closed");
-            kill.push_pull = kill.push_pull.max(heard.gap);
-            for message in heard.all() {
+        for received in load.end(server, channel) {
+            assert_eq!(received.code, Some(4404), "a survivor's worker was closed");
+            kill.push_pull = kill.push_pull.max(received.gap);
+            for message in received.all() {
                 assert!(all.insert(message.clone()), "{message:?} was delivered twice");
             }
         }
         for (name, sent) in &sent {
-            kill.told += usize::from(sent.closed.is_some());
+            kill.senders_closed += usize::from(sent.closed.is_some());
             let whole = (0..sent.count).all(|number| all.contains(&(name.clone(), number)));
             assert!(whole || sent.closed.is_some(), "messages of {name} were lost silently");
         }
@@ -156,8 +157,8 @@ fn kill_leader(cluster: &mut Cluster, acknowledged: &mut BTreeSet<String>) -> Ki
 /// Waits until a node can create a channel, and returns the time elapsed since `since`.
 fn creates(port: u16, since: Instant) -> Duration {
     until("creation resumes", || {
-        let answer = attempt(port, "POST", "/channels", r#"{"pattern":"echo"}"#)?;
-        (answer.status == 201).then(|| since.elapsed())
+        let response = attempt(port, "POST", "/channels", r#"{"pattern":"echo"}"#)?;
+        (response.status == 201).then(|| since.elapsed())
     })
 }
 
@@ -172,10 +173,10 @@ pub fn twenty_leaders_are_killed(runtime: &Runtime) {
     let mut kills = Vec::new();
     for number in 0..KILLS {
         let kill = kill_leader(&mut cluster, &mut acknowledged);
-        let Kill { created, echo, pub_sub, push_pull, told } = kill;
+        let Kill { created, echo, pub_sub, push_pull, senders_closed } = kill;
         println!(
             "kill {number}: created again after {created:?}, gaps: echo {echo:?}, pub-sub {pub_sub:?}, push-pull {push_pull:?}; \
-             {told} of 6 push-pull senders closed"
+             {senders_closed} of 6 push-pull senders closed"
         );
         kills.push(kill);
     }
@@ -212,7 +213,7 @@ pub fn twenty_leaders_are_killed(runtime: &Runtime) {
 /// The number of racing clients on the surviving nodes. `CLIENT_LIMIT` is the client limit, and `RACES` the total number of
 /// attempts.
 const RACERS: usize = 24;
-const SEATS: u64 = 10;
+const CLIENT_LIMIT: u64 = 10;
 const RACES: u64 = 10_000;
 /// How long an admitted client stays connected.
 const HOLD: Duration = Duration::from_millis(2);
@@ -223,37 +224,37 @@ const HOLD: Duration = Duration::from_millis(2);
 /// number of admitted clients.
 pub fn ten_thousand_joins_race_for_a_client_limit_of_ten(runtime: &Runtime) {
     let mut cluster = Cluster::of(runtime, 3, &[]);
-    let channel = cluster.node(0).create(&format!(r#"{{"pattern":"pub-sub","clientLimit":{SEATS}}}"#));
+    let channel = cluster.node(0).create(&format!(r#"{{"pattern":"pub-sub","clientLimit":{CLIENT_LIMIT}}}"#));
     let victim = cluster.follower();
     let stays: Vec<usize> = (0..3).filter(|index| *index != victim).collect();
-    let (tried, seated) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-    let seats = Arc::new(AtomicU64::new(0));
+    let (tried, admitted) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+    let connected = Arc::new(AtomicU64::new(0));
     let race = |index: usize| {
         let (port, path) = (cluster.node(index).port, channel.path(""));
-        let (tried, seated, seats) = (tried.clone(), seated.clone(), seats.clone());
-        thread::spawn(move || race(port, &path, &tried, &seated, &seats))
+        let (tried, admitted, connected) = (tried.clone(), admitted.clone(), connected.clone());
+        thread::spawn(move || race(port, &path, &tried, &admitted, &connected))
     };
     let racers: Vec<_> = (0..RACERS).map(|number| race(stays[number % 2])).collect();
     let doomed: Vec<_> = (0..RACERS / 2).map(|_| race(victim)).collect();
     until("the race has started", || (tried.load(Ordering::Relaxed) > RACES / 4).then_some(()));
     cluster.kill(victim);
-    let mut told = BTreeMap::new();
+    let mut statuses = BTreeMap::new();
     for racer in racers.into_iter().chain(doomed) {
         for (what, count) in racer.join().unwrap() {
-            *told.entry(what).or_insert(0_u64) += count;
+            *statuses.entry(what).or_insert(0_u64) += count;
         }
     }
     cluster.ready();
-    println!("{} joins: {told:?}, {} admitted", tried.load(Ordering::Relaxed), seated.load(Ordering::Relaxed));
-    assert!(seated.load(Ordering::Relaxed) > RACES / 100, "the clients did not race for the limit");
+    println!("{} joins: {statuses:?}, {} admitted", tried.load(Ordering::Relaxed), admitted.load(Ordering::Relaxed));
+    assert!(admitted.load(Ordering::Relaxed) > RACES / 100, "the clients did not race for the limit");
     // No slot has leaked: the channel still admits exactly as many clients as its limit.
     let mut clients: Vec<Ws> = Vec::new();
     until("every client slot is free", || {
-        let response = cluster.node(stays[0]).look(&channel)?;
+        let response = cluster.node(stays[0]).channel_data(&channel)?;
         (response["clients"] == 0).then_some(())
     });
-    for seat in 0..SEATS {
-        let server = cluster.node(stays[seat as usize % 2]);
+    for slot in 0..CLIENT_LIMIT {
+        let server = cluster.node(stays[slot as usize % 2]);
         let path = channel.path("");
         clients.push(until("a client is admitted", || Ws::try_connect(server.stream(), server.port, &path).ok()));
     }
@@ -262,25 +263,25 @@ pub fn ten_thousand_joins_race_for_a_client_limit_of_ten(runtime: &Runtime) {
 
 /// Connects and disconnects until all attempts are used up. Returns the number of responses by status, with 0 for no
 /// response.
-fn race(port: u16, path: &str, tried: &AtomicU64, seated: &AtomicU64, seats: &AtomicU64) -> BTreeMap<u16, u64> {
-    let mut told = BTreeMap::new();
+fn race(port: u16, path: &str, tried: &AtomicU64, admitted: &AtomicU64, connected: &AtomicU64) -> BTreeMap<u16, u64> {
+    let mut statuses = BTreeMap::new();
     while tried.load(Ordering::Relaxed) < RACES {
         let Ok(stream) = std::net::TcpStream::connect(("127.0.0.1", port)) else { break };
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         match Ws::try_connect(Stream::Plain(stream), port, path) {
             Ok(mut ws) => {
-                let now = seats.fetch_add(1, Ordering::SeqCst) + 1;
-                assert!(now <= SEATS, "{now} clients are admitted with a limit of {SEATS}");
+                let now = connected.fetch_add(1, Ordering::SeqCst) + 1;
+                assert!(now <= CLIENT_LIMIT, "{now} clients are admitted with a limit of {CLIENT_LIMIT}");
                 tried.fetch_add(1, Ordering::Relaxed);
-                seated.fetch_add(1, Ordering::Relaxed);
-                *told.entry(101).or_insert(0) += 1;
+                admitted.fetch_add(1, Ordering::Relaxed);
+                *statuses.entry(101).or_insert(0) += 1;
                 thread::sleep(HOLD);
-                seats.fetch_sub(1, Ordering::SeqCst);
+                connected.fetch_sub(1, Ordering::SeqCst);
                 // The node may have been killed, so a failed close is not an error.
                 let _ = ws.socket.close(None);
             }
             Err(status) => {
-                *told.entry(status).or_insert(0) += 1;
+                *statuses.entry(status).or_insert(0) += 1;
                 match status {
                     429 => drop(tried.fetch_add(1, Ordering::Relaxed)),
                     // The channel's owner is unavailable. Retry without counting the attempt.
@@ -289,7 +290,7 @@ fn race(port: u16, path: &str, tried: &AtomicU64, seated: &AtomicU64, seats: &At
             }
         }
     }
-    told
+    statuses
 }
 
 /// A rolling restart under load loses no channel. The clients of the stopping node are closed with 1001, and all others
@@ -309,7 +310,7 @@ pub fn a_rolling_restart_under_load_notifies_every_client(runtime: &Runtime) {
             // Clients are spread round-robin, so every third one is on the stopping node.
             for client in clients.iter_mut().skip(index).step_by(3) {
                 match client.recv() {
-                    Got::Closed(code, _) => *codes.entry(code).or_default() += 1,
+                    Received::Closed(code, _) => *codes.entry(code).or_default() += 1,
                     other => panic!("{other:?} is not a close frame"),
                 }
             }
@@ -322,7 +323,7 @@ pub fn a_rolling_restart_under_load_notifies_every_client(runtime: &Runtime) {
             let sender = (index + 1) % 3;
             clients[sender].send(&number.to_string());
             for (place, client) in clients.iter_mut().enumerate().filter(|(place, _)| place % 3 != index) {
-                assert_eq!(client.recv(), Got::Text(number.to_string()), "client {place} of node {}", place % 3);
+                assert_eq!(client.recv(), Received::Text(number.to_string()), "client {place} of node {}", place % 3);
             }
         }
         let created = creator.end();

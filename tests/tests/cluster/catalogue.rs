@@ -78,10 +78,10 @@ pub fn channels_survive_their_leader(runtime: &Runtime) {
     cluster.kill(cluster.leader());
     cluster.ready();
     for channel in &channels {
-        assert!(cluster.running().all(|server| server.look(channel).is_some()), "{channel:?}");
+        assert!(cluster.running().all(|server| server.channel_data(channel).is_some()), "{channel:?}");
     }
     let later = cluster.node(cluster.follower()).channel("echo");
-    assert!(cluster.running().all(|server| server.look(&later).is_some()));
+    assert!(cluster.running().all(|server| server.channel_data(&later).is_some()));
 }
 
 pub fn channels_are_recovered_from_disk(runtime: &Runtime) {
@@ -102,8 +102,8 @@ pub fn channels_are_recovered_from_disk(runtime: &Runtime) {
     cluster.ready();
     for (server, id) in cluster.running().zip(&ids) {
         assert_eq!(view(server)["id"], *id, "a node's identity is stored on its disk");
-        assert!(channels.iter().all(|channel| server.look(channel).is_some()));
-        assert!(server.look(&gone).is_none());
+        assert!(channels.iter().all(|channel| server.channel_data(channel).is_some()));
+        assert!(server.channel_data(&gone).is_none());
     }
     let mut clients = cluster.spread(&channels[0], 3, "");
     clients[0].send("again");
@@ -115,8 +115,8 @@ pub fn tokens_are_valid_on_every_node_and_recovered_from_disk(runtime: &Runtime)
     let (_dirs, mut cluster) = Dirs::cluster(runtime, "tokens", &["WRS_NODE_SNAPSHOT_LENGTH=20"]);
     let channel = cluster.node(0).channel("pub-sub");
     let tokens = format!("{}/tokens?token={}", channel.resource(), channel.token);
-    let create = |server: &Server, may: &str| {
-        let created = server.post(&tokens, &format!(r#"{{"may":["{may}"],"ttl":"1h"}}"#)).json();
+    let create = |server: &Server, permission: &str| {
+        let created = server.post(&tokens, &format!(r#"{{"may":["{permission}"],"ttl":"1h"}}"#)).json();
         let text = |value: &serde_json::Value| value.as_str().unwrap().to_owned();
         (text(&created["data"]["id"]), Channel { token: text(&created["token"]), ..channel.clone() })
     };
@@ -163,7 +163,7 @@ pub fn a_node_with_a_disk_keeps_its_identity_after_a_restart(runtime: &Runtime) 
     let now = view(cluster.node(index));
     assert_eq!(now["id"], id);
     assert_eq!(now["nodes"].as_array().unwrap().len(), 3, "{now}");
-    assert!(cluster.node(index).look(&channel).is_some(), "the node has caught up");
+    assert!(cluster.node(index).channel_data(&channel).is_some(), "the node has caught up");
 }
 
 pub fn an_operator_recovers_the_survivor_of_a_lost_majority(runtime: &Runtime) {
@@ -193,10 +193,10 @@ pub fn an_operator_recovers_the_survivor_of_a_lost_majority(runtime: &Runtime) {
     let figures = ["wrs_ready", "wrs_has_leader", "wrs_is_leader", "wrs_live_members", "wrs_members"];
     assert_eq!(figures.map(|name| left.metric(name)), [0, 0, 0, 0, 3]);
     left.logged("warn leader-changed leader=none");
-    let told = left.post("/cluster/recover", "");
-    assert_eq!(told.status, 200, "{}", told.text());
+    let response = left.post("/cluster/recover", "");
+    assert_eq!(response.status, 200, "{}", response.text());
     cluster.ready();
-    assert!(cluster.node(2).look(&channel).is_some(), "the data on its disk has survived");
+    assert!(cluster.node(2).channel_data(&channel).is_some(), "the data on its disk has survived");
     cluster.start(0);
     cluster.start(1);
     cluster.ready();

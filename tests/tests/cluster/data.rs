@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use wrs_tests::real::{Certificate, Cluster, Got, Http, Runtime, Server, Ws, until, upgrade_request};
+use wrs_tests::real::{Certificate, Cluster, Http, Received, Runtime, Server, Ws, until, upgrade_request};
 
 use crate::load::DEFAULT_TIMES;
 
@@ -17,8 +17,8 @@ fn rest(client: &mut Ws) -> Vec<String> {
     let mut texts = Vec::new();
     loop {
         match client.recv() {
-            Got::Text(text) => texts.push(text),
-            Got::Closed(4404, _) => return texts,
+            Received::Text(text) => texts.push(text),
+            Received::Closed(4404, _) => return texts,
             other => panic!("{other:?} after {texts:?}"),
         }
     }
@@ -223,7 +223,7 @@ pub fn client_count_and_countdown_are_cluster_wide(runtime: &Runtime) {
         until("all clients are counted", || (server.clients(&channel) == 9).then_some(()));
     }
     let countdowns = || -> Vec<i64> {
-        cluster.running().map(|server| server.look(&channel).unwrap()["countdown"].as_i64().unwrap()).collect()
+        cluster.running().map(|server| server.channel_data(&channel).unwrap()["countdown"].as_i64().unwrap()).collect()
     };
     until("the countdown runs on every node", || countdowns().iter().all(|left| *left < 58_500).then_some(()));
     clients[1].send("still here");
@@ -245,7 +245,7 @@ pub fn client_count_and_countdown_are_cluster_wide(runtime: &Runtime) {
 pub fn a_post_prolongs_a_channel_on_all_nodes(runtime: &Runtime) {
     let cluster = Cluster::of(runtime, 3, &[]);
     let channel = cluster.node(0).create(r#"{"pattern":"pub-sub","timeout":600000}"#);
-    let countdown = |index: usize| cluster.node(index).look(&channel).unwrap()["countdown"].as_u64().unwrap();
+    let countdown = |index: usize| cluster.node(index).channel_data(&channel).unwrap()["countdown"].as_u64().unwrap();
     for sender in 0..3 {
         let start = countdown(sender);
         let fallen = until("the countdown runs", || Some(countdown(sender)).filter(|left| *left + 700 < start));
@@ -277,7 +277,7 @@ pub fn a_channel_expires_on_all_nodes(runtime: &Runtime) {
     assert!(lived >= Duration::from_millis(1_450), "{lived:?}");
     println!("a timeout of 1500 ms took {lived:?} on three nodes");
     for server in cluster.running() {
-        until("the channel is gone on every node", || server.look(&expiring).is_none().then_some(()));
+        until("the channel is gone on every node", || server.channel_data(&expiring).is_none().then_some(()));
     }
 }
 
@@ -348,8 +348,8 @@ pub fn messages_cross_links_that_have_tls_and_a_secret(runtime: &Runtime) {
     let nodes: Vec<Server> =
         (0..3).map(|_| runtime.start(&[&cert, &key, "WRS_CLUSTER_SECRET=not to be heard"])).collect();
     for node in &nodes[1..] {
-        let told = node.post(&format!("/cluster/join/127.0.0.1:{}", nodes[0].node_port), "");
-        assert_eq!(told.status, 200, "{}", told.text());
+        let response = node.post(&format!("/cluster/join/127.0.0.1:{}", nodes[0].node_port), "");
+        assert_eq!(response.status, 200, "{}", response.text());
     }
     let channel = nodes[0].channel("push-pull");
     let mut workers: Vec<Ws> = nodes.iter().map(|node| node.join(&channel)).collect();
@@ -369,6 +369,6 @@ pub fn messages_cross_links_that_have_tls_and_a_secret(runtime: &Runtime) {
     }
     assert_eq!(numbers.len(), 30);
     let stranger = runtime.start(&["WRS_CLUSTER_SECRET=not to be heard"]);
-    let told = stranger.post(&format!("/cluster/join/127.0.0.1:{}", nodes[0].node_port), "");
-    assert_eq!(told.status, 502, "{}", told.text());
+    let response = stranger.post(&format!("/cluster/join/127.0.0.1:{}", nodes[0].node_port), "");
+    assert_eq!(response.status, 502, "{}", response.text());
 }

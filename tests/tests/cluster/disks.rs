@@ -18,9 +18,9 @@ const CREATE: &str = r#"{"pattern":"echo"}"#;
 fn disk_pauses(
     place: (Dirs, Cluster),
     leads: bool,
-    harm: impl Fn(&Server, usize),
-    mend: impl Fn(&Server, usize),
-    says: &str,
+    inject: impl Fn(&Server, usize),
+    heal: impl Fn(&Server, usize),
+    expected: &str,
 ) {
     let (_dirs, cluster) = place;
     let index = if leads { cluster.leader() } else { cluster.follower() };
@@ -33,26 +33,27 @@ fn disk_pauses(
     let creator = Creator::start(other);
     until("channels are created there", || (ids(node).len() > 10).then_some(()));
     let begin = Instant::now();
-    harm(node, index);
+    inject(node, index);
     let refused = until("the node refuses changes", || {
-        attempt(node.port, "POST", "/channels", CREATE).filter(|answer| answer.status == 503)
+        attempt(node.port, "POST", "/channels", CREATE).filter(|response| response.status == 503)
     });
-    assert!(refused.text.contains(says), "{refused:?}");
+    assert!(refused.text.contains(expected), "{refused:?}");
     let is_live = |server: &Server| {
         let nodes = view(server)["nodes"].as_array().unwrap().clone();
         nodes.iter().any(|node| node["id"] == id && node["live"] == true)
     };
     until("the other nodes continue without it", || (!is_live(other)).then_some(()));
     let out = begin.elapsed();
-    let unready = until("the node is not ready", || Some(node.get("/readyz")).filter(|answer| answer.status == 503));
-    assert!(unready.text().contains(says), "{}", unready.text());
-    assert!(view(node)["disk"].as_str().is_some_and(|disk| disk.contains(says)), "{}", view(node));
+    let unready =
+        until("the node is not ready", || Some(node.get("/readyz")).filter(|response| response.status == 503));
+    assert!(unready.text().contains(expected), "{}", unready.text());
+    assert!(view(node)["disk"].as_str().is_some_and(|disk| disk.contains(expected)), "{}", view(node));
     assert_eq!(there.closed(), 1012);
     let closed = begin.elapsed();
     here[0].send("still here");
     assert!(here.iter_mut().all(|client| client.text() == "still here"));
     let later = cluster.node(others[1]).channel("echo");
-    mend(node, index);
+    heal(node, index);
     cluster.ready();
     let created = creator.end();
     println!(
@@ -98,9 +99,9 @@ fn with_broken_disks(runtime: &Runtime, name: &str, run: impl FnOnce((Dirs, Clus
     run((dirs, cluster), &disk);
 }
 
-fn pausing_call(runtime: &Runtime, call: &str, leads: bool, says: &str) {
+fn pausing_call(runtime: &Runtime, call: &str, leads: bool, expected: &str) {
     with_broken_disks(runtime, &format!("pausing-{call}-{leads}"), |place, disk| {
-        disk_pauses(place, leads, |_, index| disk.break_at(index, call), |_, index| disk.mend(index), says);
+        disk_pauses(place, leads, |_, index| disk.break_at(index, call), |_, index| disk.heal(index), expected);
     });
 }
 
@@ -133,33 +134,33 @@ fn disk_fails(place: (Dirs, Cluster), leads: bool, disk: &BrokenDisk, call: &str
     let start = Instant::now();
     disk.break_at(index, call);
     let refused = until("the node refuses changes", || {
-        let answer = attempt(failing.port, "POST", "/channels", CREATE);
+        let response = attempt(failing.port, "POST", "/channels", CREATE);
         // A change proposed before the failure may have an unknown outcome (504). After the exit there is no response.
-        (answer.as_ref().is_none_or(|answer| answer.status != 201)).then_some(answer)
+        (response.as_ref().is_none_or(|response| response.status != 201)).then_some(response)
     });
-    assert!(refused.as_ref().is_none_or(|answer| matches!(answer.status, 503 | 504)), "{refused:?}");
-    assert!(attempt(failing.port, "GET", "/readyz", "").is_none_or(|answer| answer.status == 503));
+    assert!(refused.as_ref().is_none_or(|response| matches!(response.status, 503 | 504)), "{refused:?}");
+    assert!(attempt(failing.port, "GET", "/readyz", "").is_none_or(|response| response.status == 503));
     assert_eq!(there.closed(), 1012);
     assert_eq!(failing.wait().code(), Some(1), "{:#?}", failing.log());
     let took = start.elapsed();
     assert!(took < Duration::from_secs(10), "{took:?}");
-    let said = failing.said().join("\n");
-    assert!(said.contains("data directory") && said.contains("Input/output error"), "{said}");
+    let output = failing.stderr_lines().join("\n");
+    assert!(output.contains("data directory") && output.contains("Input/output error"), "{output}");
     cluster.ready();
     let ready = start.elapsed();
     let (mut created, created_there) = (creator.end(), creator_there.end());
     // Requests in flight were refused (503) or had an unknown outcome (504). Later ones got no response (0).
     assert!(created_there.refused.keys().all(|status| matches!(status, 0 | 503 | 504)), "{:?}", created_there.refused);
-    let told = created_there.refused;
+    let refused_there = created_there.refused;
     println!(
-        "a disk that failed ended its node within {took:?}, the others were ready after {ready:?}; there: {told:?}"
+        "a disk that failed ended its node within {took:?}, the others were ready after {ready:?}; there: {refused_there:?}"
     );
     created.ids.extend(created_there.ids);
     here[0].send("still here");
     assert!(here.iter_mut().all(|client| client.text() == "still here"));
     let later = cluster.node(others[1]).channel("echo");
     // Once the disk works again, the node rejoins with the same id.
-    disk.mend(index);
+    disk.heal(index);
     cluster.start(index);
     cluster.ready();
     let node = cluster.node(index);
@@ -195,7 +196,7 @@ pub fn a_single_node_relays_while_its_disk_is_full(runtime: &Runtime) {
     let mut clients = [node.join(&channel), node.join(&channel)];
     node.fill_disk();
     let refused = until("the node refuses changes", || {
-        attempt(node.port, "POST", "/channels", CREATE).filter(|answer| answer.status == 503)
+        attempt(node.port, "POST", "/channels", CREATE).filter(|response| response.status == 503)
     });
     assert!(refused.text.contains("This node's disk is full, so nothing was changed."), "{refused:?}");
     assert_eq!(node.delete(&channel.resource()).status, 503);
@@ -207,7 +208,7 @@ pub fn a_single_node_relays_while_its_disk_is_full(runtime: &Runtime) {
     assert_eq!((node.get("/readyz").status, node.metric("wrs_disk_paused")), (200, 1));
     node.empty_disk();
     let created = until("the node accepts changes again", || {
-        attempt(node.port, "POST", "/channels", CREATE).filter(|answer| answer.status == 201)
+        attempt(node.port, "POST", "/channels", CREATE).filter(|response| response.status == 201)
     });
     assert!(created.text.contains("token") && view(&node)["disk"].is_null());
     clients[0].send("still there");

@@ -5,18 +5,18 @@ use std::io::Write;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use wrs_tests::real::{Channel, Cluster, ELECTION_MAX, ELECTION_MIN, Got, Runtime, Server, attempt, until, view};
+use wrs_tests::real::{Channel, Cluster, ELECTION_MAX, ELECTION_MIN, Received, Runtime, Server, attempt, until, view};
 
 use crate::load::{Creator, Load, ids};
 
 /// How long the load runs before and after a fault.
-const WHILE: Duration = Duration::from_millis(700);
+const LOAD_TIME: Duration = Duration::from_millis(700);
 /// The interval between messages for each of the 12 or more senders. Debug builds on two cores must keep up with
 /// several tests at once.
 const PACE: Duration = Duration::from_millis(8);
 
 /// How long an isolated member waits before it assumes that it has been evicted.
-fn out_after() -> Duration {
+fn eviction_delay() -> Duration {
     2 * (ELECTION_MAX + Duration::from_millis(500))
 }
 
@@ -38,31 +38,31 @@ fn killed_under_load(runtime: &Runtime, leads: bool) {
         }
     }
     let creator = Creator::start(cluster.node(stays[0]));
-    thread::sleep(WHILE);
+    thread::sleep(LOAD_TIME);
     let killed = Instant::now();
     cluster.kill(victim);
     let resumed = until("creation resumes", || {
-        let answer = attempt(cluster.node(stays[1]).port, "POST", "/channels", r#"{"pattern":"echo"}"#)?;
-        (answer.status == 201).then(|| killed.elapsed())
+        let response = attempt(cluster.node(stays[1]).port, "POST", "/channels", r#"{"pattern":"echo"}"#)?;
+        (response.status == 201).then(|| killed.elapsed())
     });
     cluster.ready();
-    thread::sleep(WHILE);
+    thread::sleep(LOAD_TIME);
     let created = creator.end();
     let mut gap = Duration::ZERO;
     let mut count = 0;
     for (load, channel) in loads.iter_mut().zip(&channels) {
         let sent = load.stop();
-        load.all_heard(&sent);
-        assert!(cluster.running().all(|server| server.look(channel).is_some()));
-        for heard in load.end(cluster.node(stays[0]), channel) {
-            assert_eq!(heard.code, Some(4404), "a survivor's client was closed");
-            heard.in_order();
+        load.await_all_received(&sent);
+        assert!(cluster.running().all(|server| server.channel_data(channel).is_some()));
+        for received in load.end(cluster.node(stays[0]), channel) {
+            assert_eq!(received.code, Some(4404), "a survivor's client was closed");
+            received.assert_in_order();
             for (name, sent) in &sent {
                 assert_eq!(sent.closed, None, "a survivor's client was closed");
-                heard.whole(name, sent.count);
+                received.assert_complete(name, sent.count);
                 count += sent.count;
             }
-            gap = gap.max(heard.gap);
+            gap = gap.max(received.gap);
         }
     }
     for server in cluster.running() {
@@ -105,26 +105,26 @@ pub fn work_is_done_once_or_its_sender_is_notified_when_an_owner_dies(runtime: &
             load.sender(&index.to_string(), cluster.node(*index).join_as(channel, "&pull=false"));
         }
     }
-    thread::sleep(WHILE);
+    thread::sleep(LOAD_TIME);
     cluster.kill(victim);
     cluster.ready();
-    thread::sleep(WHILE);
-    let (mut told, mut count, mut gap) = (0, 0, Duration::ZERO);
+    thread::sleep(LOAD_TIME);
+    let (mut notified, mut count, mut gap) = (0, 0, Duration::ZERO);
     for (load, channel) in loads.iter_mut().zip(&channels) {
         let sent = load.stop();
-        load.all_taken(&sent);
-        let heard = load.end(cluster.node(stays[0]), channel);
+        load.await_all_taken(&sent);
+        let received = load.end(cluster.node(stays[0]), channel);
         let mut all = BTreeSet::new();
-        for heard in &heard {
-            assert_eq!(heard.code, Some(4404), "a survivor's worker was closed");
-            heard.in_order();
-            gap = gap.max(heard.gap);
-            for message in heard.all() {
+        for received in &received {
+            assert_eq!(received.code, Some(4404), "a survivor's worker was closed");
+            received.assert_in_order();
+            gap = gap.max(received.gap);
+            for message in received.all() {
                 assert!(all.insert(message.clone()), "{message:?} was delivered twice");
             }
         }
         for (name, sent) in sent {
-            told += u32::from(sent.closed.is_some());
+            notified += u32::from(sent.closed.is_some());
             count += sent.count;
             if sent.closed.is_none() {
                 let missing: Vec<u64> = (0..sent.count).filter(|n| !all.contains(&(name.clone(), *n))).collect();
@@ -136,7 +136,7 @@ pub fn work_is_done_once_or_its_sender_is_notified_when_an_owner_dies(runtime: &
             }
         }
     }
-    println!("an owner died: {told} of 12 senders closed, {count} messages, largest gap {gap:?}");
+    println!("an owner died: {notified} of 12 senders closed, {count} messages, largest gap {gap:?}");
 }
 
 pub fn a_paused_node_closes_its_clients_and_rejoins(runtime: &Runtime) {
@@ -157,7 +157,7 @@ pub fn a_paused_node_closes_its_clients_and_rejoins(runtime: &Runtime) {
     cluster.node(paused).signal("CONT");
     assert_eq!(there.closed(), 1012);
     cluster.ready();
-    assert!(cluster.node(paused).look(&during).is_some(), "the node has caught up");
+    assert!(cluster.node(paused).channel_data(&during).is_some(), "the node has caught up");
     let mut again = cluster.node(paused).join(&channel);
     again.send("back");
     assert_eq!((again.text(), here.text()), ("back".to_owned(), "back".to_owned()));
@@ -173,13 +173,13 @@ pub fn a_minority_reports_that_it_is_unavailable_and_recovers(runtime: &Runtime)
     let mut here = cluster.node(others[0]).join(&channel);
     cluster.links.isolate(alone);
     let refused = until("the minority reports that it is unavailable", || {
-        let answer = attempt(cluster.node(alone).port, "POST", "/channels", r#"{"pattern":"echo"}"#)?;
-        (answer.status != 201).then_some(answer)
+        let response = attempt(cluster.node(alone).port, "POST", "/channels", r#"{"pattern":"echo"}"#)?;
+        (response.status != 201).then_some(response)
     });
     // A change proposed before the node noticed the partition may have an unknown outcome (504).
     assert!(matches!(refused.status, 503 | 504), "{refused:?}");
     let refused = until("it knows", || {
-        Some(cluster.node(alone).post("/channels", r#"{"pattern":"echo"}"#)).filter(|answer| answer.status == 503)
+        Some(cluster.node(alone).post("/channels", r#"{"pattern":"echo"}"#)).filter(|response| response.status == 503)
     });
     assert!(refused.header("Retry-After").is_some());
     let unsure = cluster.node(alone).get(&channel.resource());
@@ -188,8 +188,8 @@ pub fn a_minority_reports_that_it_is_unavailable_and_recovers(runtime: &Runtime)
     assert_eq!(cluster.node(alone).ask(&channel.path(""), &[]).status, 503);
     assert_eq!(cluster.node(alone).get("/readyz").status, 503);
     let during = until("the majority continues", || {
-        let answer = cluster.node(others[0]).post("/channels", r#"{"pattern":"echo"}"#);
-        (answer.status == 201).then(|| answer.json()["data"]["id"].as_str().unwrap().to_owned())
+        let response = cluster.node(others[0]).post("/channels", r#"{"pattern":"echo"}"#);
+        (response.status == 201).then(|| response.json()["data"]["id"].as_str().unwrap().to_owned())
     });
     here.send("in the majority");
     assert_eq!(here.text(), "in the majority");
@@ -216,7 +216,7 @@ pub fn a_silent_link_is_noticed(runtime: &Runtime) {
     let channel = cluster.node(leader).channel("echo");
     cluster.links.heal();
     cluster.ready();
-    assert!(cluster.running().all(|server| server.look(&channel).is_some()));
+    assert!(cluster.running().all(|server| server.channel_data(&channel).is_some()));
 }
 
 pub fn flapping_links_lose_and_duplicate_nothing(runtime: &Runtime) {
@@ -241,45 +241,45 @@ pub fn flapping_links_lose_and_duplicate_nothing(runtime: &Runtime) {
         flaps += 1;
         thread::sleep(Duration::from_millis(100));
     }
-    thread::sleep(WHILE);
+    thread::sleep(LOAD_TIME);
     cluster.ready();
-    let (mut told, mut count, mut gap) = (0, 0, Duration::ZERO);
+    let (mut notified, mut count, mut gap) = (0, 0, Duration::ZERO);
     for (index, (load, channel)) in loads.iter_mut().zip(shared.iter().chain(&pulled)).enumerate() {
         let sent = load.stop();
         if index < 3 {
-            load.all_heard(&sent)
+            load.await_all_received(&sent)
         } else {
-            load.all_taken(&sent)
+            load.await_all_taken(&sent)
         }
-        let heard = load.end(cluster.node(0), channel);
+        let received = load.end(cluster.node(0), channel);
         let mut all = BTreeSet::new();
-        for heard in &heard {
-            heard.in_order();
-            gap = gap.max(heard.gap);
-            told += u32::from(heard.code != Some(4404));
-            assert!(matches!(heard.code, Some(1012 | 4404)), "{:?}", heard.code);
-            for message in heard.all() {
+        for received in &received {
+            received.assert_in_order();
+            gap = gap.max(received.gap);
+            notified += u32::from(received.code != Some(4404));
+            assert!(matches!(received.code, Some(1012 | 4404)), "{:?}", received.code);
+            for message in received.all() {
                 assert!(index < 3 || all.insert(message.clone()), "{message:?} was delivered twice");
             }
         }
         for (name, sent) in &sent {
-            told += u32::from(sent.closed.is_some());
+            notified += u32::from(sent.closed.is_some());
             count += sent.count;
             if let Some(end) = &sent.closed {
-                assert!(matches!(end, Got::Closed(1012, _) | Got::Lost), "{end:?}");
+                assert!(matches!(end, Received::Closed(1012, _) | Received::Lost), "{end:?}");
                 continue;
             }
             if index < 3 {
-                for heard in heard.iter().filter(|heard| heard.code == Some(4404)) {
-                    heard.whole(name, sent.count);
+                for received in received.iter().filter(|received| received.code == Some(4404)) {
+                    received.assert_complete(name, sent.count);
                 }
-            } else if heard.iter().all(|heard| heard.code == Some(4404)) {
+            } else if received.iter().all(|received| received.code == Some(4404)) {
                 let missing: Vec<u64> = (0..sent.count).filter(|n| !all.contains(&(name.clone(), *n))).collect();
                 assert!(missing.is_empty(), "of {} from {name} miss {missing:?}", sent.count);
             }
         }
     }
-    println!("{flaps} flaps, {count} messages: {told} of 36 clients closed, largest gap {gap:?}");
+    println!("{flaps} flaps, {count} messages: {notified} of 36 clients closed, largest gap {gap:?}");
 }
 
 pub fn garbage_on_the_cluster_port_is_harmless(runtime: &Runtime) {
@@ -331,7 +331,7 @@ pub fn a_rolling_restart_loses_no_channel(runtime: &Runtime) {
         println!("node {index} stopped within {took:?}");
     }
     for server in cluster.running() {
-        assert!(channels.iter().all(|channel| server.look(channel).is_some()));
+        assert!(channels.iter().all(|channel| server.channel_data(channel).is_some()));
         assert_eq!(view(server)["nodes"].as_array().unwrap().len(), 3);
     }
 }
@@ -359,36 +359,36 @@ fn joined_under_load(runtime: &Runtime, pattern: &str) {
         }
     }
     let creator = Creator::start(cluster.node(0));
-    thread::sleep(WHILE);
+    thread::sleep(LOAD_TIME);
     let seeds = format!("WRS_SEEDS={} {} {}", cluster.address(0), cluster.address(1), cluster.address(2));
     let fourth = cluster.add_place(runtime, &[&seeds]);
     let start = Instant::now();
     cluster.start(fourth);
     cluster.ready();
     println!("a new node was ready within {:?}", start.elapsed());
-    thread::sleep(WHILE);
+    thread::sleep(LOAD_TIME);
     let created = creator.end();
     assert_eq!(created.refused.len(), 0, "{:?}", created.refused);
     for (load, channel) in loads.iter_mut().zip(&channels) {
         let sent = load.stop();
         if to_all {
-            load.all_heard(&sent)
+            load.await_all_received(&sent)
         } else {
-            load.all_taken(&sent)
+            load.await_all_taken(&sent)
         }
-        let heard = load.end(cluster.node(fourth), channel);
+        let received = load.end(cluster.node(fourth), channel);
         let mut all = BTreeSet::new();
-        for heard in &heard {
-            assert_eq!(heard.code, Some(4404));
-            heard.in_order();
-            let once = heard.all().map(|message| all.insert(message)).filter(|new| *new).count();
-            assert!(to_all || once == heard.all().count(), "given twice");
+        for received in &received {
+            assert_eq!(received.code, Some(4404));
+            received.assert_in_order();
+            let once = received.all().map(|message| all.insert(message)).filter(|new| *new).count();
+            assert!(to_all || once == received.all().count(), "given twice");
         }
         for (name, sent) in &sent {
             assert_eq!(sent.closed, None);
             if to_all {
-                for heard in &heard {
-                    heard.whole(name, sent.count);
+                for received in &received {
+                    received.assert_complete(name, sent.count);
                 }
             } else {
                 assert!((0..sent.count).all(|number| all.contains(&(name.clone(), number))), "lost");
@@ -408,7 +408,7 @@ pub fn a_stopped_node_leaves(runtime: &Runtime) {
     stopped.signal("TERM");
     for (number, client) in clients.iter_mut().enumerate() {
         if number % 3 == index {
-            assert_eq!(client.recv(), Got::Closed(1001, "the node is shutting down".to_owned()));
+            assert_eq!(client.recv(), Received::Closed(1001, "the node is shutting down".to_owned()));
         }
     }
     assert_eq!(stopped.wait().code(), Some(0), "{:#?}", stopped.log());
@@ -420,7 +420,7 @@ pub fn a_stopped_node_leaves(runtime: &Runtime) {
             2,
             "a stopped in-memory node is no longer a member"
         );
-        assert!(server.look(&channel).is_some());
+        assert!(server.channel_data(&channel).is_some());
     }
     println!("the leader left within {took:?}, all were ready after {:?}", start.elapsed());
     assert!(took < Duration::from_secs(10), "{took:?}");
@@ -457,9 +457,12 @@ pub fn the_last_of_two_nodes_continues(runtime: &Runtime) {
     until("the node reports that it is unavailable", || {
         (cluster.node(left).get("/readyz").status == 503).then_some(())
     });
-    thread::sleep(out_after());
+    thread::sleep(eviction_delay());
     assert_eq!(cluster.node(left).post("/channels", r#"{"pattern":"echo"}"#).status, 503);
     cluster.start(dead);
     cluster.ready();
-    assert!(cluster.running().all(|server| server.look(&channel).is_some()), "the node with the longest log continues");
+    assert!(
+        cluster.running().all(|server| server.channel_data(&channel).is_some()),
+        "the node with the longest log continues"
+    );
 }

@@ -29,8 +29,8 @@ fn with_token(path: &str) -> String {
 /// Repeats a request on the nodes that are up until it succeeds.
 fn call(cluster: &Cluster, method: &str, path: &str, body: &str) -> Value {
     until(&format!("{method} {path} succeeds"), || {
-        let answers = cluster.running().filter_map(|server| attempt(server.port, method, &with_token(path), body));
-        answers.into_iter().find(|answer| answer.status < 300).map(|answer| answer.json())
+        let responses = cluster.running().filter_map(|server| attempt(server.port, method, &with_token(path), body));
+        responses.into_iter().find(|response| response.status < 300).map(|response| response.json())
     })
 }
 
@@ -102,8 +102,8 @@ fn messages_survive_kills(runtime: &Runtime, nodes: usize) {
         for number in (0..).take_while(|_| !is_done.load(Ordering::Relaxed)) {
             let (source, text) = (format!("disk:{}", number % 5), format!("{publisher}-{number}"));
             let port = ports.lock().unwrap()[number % nodes];
-            let answer = attempt(port, "POST", &with_token(&format!("/channels/{source}/messages")), &text);
-            if let Some(receipt) = answer.filter(|answer| answer.status == 200).map(|answer| answer.json()) {
+            let response = attempt(port, "POST", &with_token(&format!("/channels/{source}/messages")), &text);
+            if let Some(receipt) = response.filter(|response| response.status == 200).map(|response| response.json()) {
                 confirmed
                     .lock()
                     .unwrap()

@@ -7,7 +7,7 @@ use wrs_tests::real::{Channel, Cluster, Runtime};
 fn works(cluster: &Cluster, pattern: &str) -> Channel {
     let up = cluster.up();
     let channel = cluster.node(up[0]).channel(pattern);
-    assert!(cluster.running().all(|server| server.look(&channel).is_some()));
+    assert!(cluster.running().all(|server| server.channel_data(&channel).is_some()));
     let mut clients = cluster.spread(&channel, 2 * up.len(), "");
     let count = clients.len();
     match pattern {
@@ -38,7 +38,7 @@ pub fn five_nodes_survive_the_loss_of_two(runtime: &Runtime) {
     cluster.ready();
     works(&cluster, "pub-sub");
     works(&cluster, "push-pull");
-    assert!(cluster.running().all(|server| channels.iter().all(|channel| server.look(channel).is_some())));
+    assert!(cluster.running().all(|server| channels.iter().all(|channel| server.channel_data(channel).is_some())));
     let up = cluster.up();
     staying[up[0]].send("still here");
     for index in &up {

@@ -12,7 +12,7 @@ use wrs_tests::real::{Balancer, Channel, Cluster, Kind, Runtime, Server, until, 
 use crate::load::DEFAULT_TIMES;
 
 /// Long enough for a node to query its seeds several times, and to bootstrap a cluster if it were going to.
-const SEVERAL_QUESTIONS: Duration = Duration::from_millis(2_500);
+const SEVERAL_SEED_QUERIES: Duration = Duration::from_millis(2_500);
 
 /// The bound for an immediate refusal. A node that retried would take longer.
 const AT_ONCE: Duration = Duration::from_secs(8);
@@ -65,14 +65,14 @@ pub fn a_majority_of_the_seeds_bootstraps_and_the_last_one_joins(runtime: &Runti
     cluster.start(2);
     cluster.ready();
     assert_eq!(view(cluster.node(2))["cluster"], founded);
-    assert!(cluster.node(2).look(&channel).is_some(), "a node that is ready has caught up");
+    assert!(cluster.node(2).channel_data(&channel).is_some(), "a node that is ready has caught up");
 }
 
 pub fn a_minority_of_the_seeds_does_not_bootstrap(runtime: &Runtime) {
     let mut cluster = Cluster::places(runtime, 3, &[]);
     cluster.seed(3);
     cluster.start(0);
-    std::thread::sleep(SEVERAL_QUESTIONS);
+    std::thread::sleep(SEVERAL_SEED_QUERIES);
     let lone = cluster.node(0);
     lone.get("/readyz").problem(503);
     let refused = lone.post("/channels", r#"{"pattern":"echo"}"#);
@@ -91,8 +91,8 @@ pub fn a_node_reports_which_seeds_it_waits_for(runtime: &Runtime) {
     let lone = cluster.node(0);
     let silent = [cluster.address(1), cluster.address(2)];
     let names_all = |text: &str| text.contains("1 of 3 seeds") && silent.iter().all(|address| text.contains(address));
-    let told = lone.logged("not-ready");
-    assert!(told.contains(" warn ") && names_all(&told), "{told}");
+    let event = lone.logged("not-ready");
+    assert!(event.contains(" warn ") && names_all(&event), "{event}");
     let why = view(lone)["reason"].as_str().unwrap().to_owned();
     assert!(names_all(&why), "{why}");
     assert!(names_all(&lone.get("/readyz").problem(503)));
@@ -146,7 +146,7 @@ pub fn nodes_join_by_rest(runtime: &Runtime) {
         join(&cluster, index, index - 1);
     }
     cluster.ready();
-    assert!(cluster.running().all(|server| server.look(&channel).is_some()));
+    assert!(cluster.running().all(|server| server.channel_data(&channel).is_some()));
     // A join succeeds if the node is already a member.
     join(&cluster, 2, 0);
 }
@@ -159,7 +159,7 @@ pub fn a_node_that_has_joined_serves_at_once(runtime: &Runtime) {
     let channel = cluster.node(0).channel("echo");
     for index in 1..3 {
         join(&cluster, index, index - 1);
-        assert!(cluster.node(index).look(&channel).is_some(), "a node that has joined has caught up");
+        assert!(cluster.node(index).channel_data(&channel).is_some(), "a node that has joined has caught up");
     }
 }
 
@@ -180,8 +180,8 @@ pub fn a_node_with_channels_joins_only_by_force(runtime: &Runtime) {
     assert_eq!(closed.closed(), 1012);
     cluster.ready();
     for server in cluster.running() {
-        assert!(server.look(&kept).is_some());
-        assert!(server.look(&lost).is_none());
+        assert!(server.channel_data(&kept).is_some());
+        assert!(server.channel_data(&lost).is_none());
     }
     staying.send("unharmed");
     assert_eq!(staying.text(), "unharmed");
@@ -216,7 +216,7 @@ pub fn a_join_with_mismatched_settings_is_refused_without_effect(runtime: &Runti
         assert_eq!(server.get("/readyz").status, 200);
         serves(server);
     }
-    assert!(cluster.node(0).look(&channel).is_some());
+    assert!(cluster.node(0).channel_data(&channel).is_some());
 }
 
 pub fn joining_an_unreachable_node_reports_an_error(runtime: &Runtime) {
@@ -237,7 +237,7 @@ pub fn a_node_discovers_the_cluster_behind_its_domain(runtime: &Runtime) {
     cluster.set(1, &format!("WRS_PUBLIC_API_PORT={port}"));
     cluster.start(1);
     cluster.ready();
-    assert!(cluster.node(1).look(&channel).is_some());
+    assert!(cluster.node(1).channel_data(&channel).is_some());
 }
 
 /// Configures nodes behind one load balancer, without starting them.
@@ -268,7 +268,7 @@ pub fn nodes_that_start_together_behind_one_domain_become_one(runtime: &Runtime)
     cluster.ready_within(MERGED);
     println!("five nodes that started together were one cluster after {:?}", start.elapsed());
     let channel = serves(cluster.node(0));
-    assert!(cluster.running().all(|server| server.look(&channel).is_some()));
+    assert!(cluster.running().all(|server| server.channel_data(&channel).is_some()));
 }
 
 pub fn an_empty_cluster_merges_into_another_behind_the_same_domain(runtime: &Runtime) {
@@ -289,7 +289,7 @@ pub fn an_empty_cluster_merges_into_another_behind_the_same_domain(runtime: &Run
     println!("three nodes without channels went to two with one within {:?}", start.elapsed());
     assert_eq!(cluster_of(&cluster, 4), stays, "the smaller one has a channel");
     assert!(cluster.running().all(|server| view(server)["nodes"].as_array().unwrap().len() == 5));
-    assert!(cluster.running().all(|server| server.look(&channel).is_some()));
+    assert!(cluster.running().all(|server| server.channel_data(&channel).is_some()));
     client.send("unharmed");
     assert_eq!(client.text(), "unharmed");
 }
@@ -311,7 +311,7 @@ pub fn two_clusters_behind_one_domain_that_both_hold_channels_stay_apart(runtime
     }
     assert_ne!(cluster_of(&cluster, 0), cluster_of(&cluster, 2));
     for (index, channel) in [(1, &channels[0]), (3, &channels[1])] {
-        assert!(cluster.node(index).look(channel).is_some());
+        assert!(cluster.node(index).channel_data(channel).is_some());
     }
 }
 

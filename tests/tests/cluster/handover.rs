@@ -47,7 +47,7 @@ fn stop(cluster: &mut Cluster, ports: &Ports, indexes: &[usize]) {
 /// afterwards.
 fn without_a_gap(mut cluster: Cluster, operate: impl FnOnce(&mut Cluster, &Ports) + Send) {
     let channels: Vec<Channel> = (0..CHANNELS).map(|_| cluster.node(0).create(CHANNEL)).collect();
-    let cursor = |channel| cluster.node(0).look(channel).unwrap()["cursor"].as_str().unwrap().to_owned();
+    let cursor = |channel| cluster.node(0).channel_data(channel).unwrap()["cursor"].as_str().unwrap().to_owned();
     let starts: Vec<String> = channels.iter().map(cursor).collect();
     let ports = Ports::of(&cluster);
     let mut published = vec![Vec::new(); CHANNELS];

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde_json::Value;
 use wrs_tests::real::{Call, Channel, Cluster, Receiver, Runtime, attempt, until};
 
-use crate::resume::home_of;
+use crate::resume::primary_of;
 
 /// Enough channels that each node is likely to be the primary of some.
 const CHANNELS: usize = 9;
@@ -71,8 +71,8 @@ fn send(path: &str, ports: &Mutex<Vec<u16>>, run: &Run, is_over: &AtomicBool) ->
     let mut end = 0;
     for turn in 0.. {
         let port = { *ports.lock().unwrap().iter().cycle().nth(turn % 3).unwrap() };
-        let answer = attempt(port, "POST", path, "hello").filter(|answer| answer.status == 200);
-        if let Some(receipt) = answer {
+        let response = attempt(port, "POST", path, "hello").filter(|response| response.status == 200);
+        if let Some(receipt) = response {
             end = receipt.json()["data"]["cursor"].as_str().unwrap().split_once('-').unwrap().1.parse().unwrap();
         }
         if is_over.load(Ordering::Relaxed) && end >= run.messages {
@@ -109,8 +109,8 @@ fn skips_nothing(runtime: &Runtime, run: &Run) {
     let channels: Vec<_> = (0..CHANNELS).map(|number| cluster.node(number % 3).create(history)).collect();
     for (number, channel) in channels.iter().enumerate() {
         let wanted = format!(r#"{{"url":"{}/{number}","batch":{{"size":{}}}}}"#, receiver.url, run.batch);
-        let answer = cluster.node(number % 3).post(&channel.below("hooks", ""), &wanted);
-        assert_eq!(answer.status, 201, "{answer:?}");
+        let response = cluster.node(number % 3).post(&channel.below("hooks", ""), &wanted);
+        assert_eq!(response.status, 201, "{response:?}");
     }
     let alive = |cluster: &Cluster| cluster.running().map(|server| server.port).collect::<Vec<u16>>();
     let (ports, is_over) = (Mutex::new(alive(&cluster)), AtomicBool::new(false));
@@ -123,12 +123,12 @@ fn skips_nothing(runtime: &Runtime, run: &Run) {
         let senders: Vec<_> = channels.iter().map(sender).collect();
         for death in 0..run.deaths {
             thread::sleep(Duration::from_millis(700));
-            let home = home_of(&cluster, &channels[death % CHANNELS]);
-            cluster.kill(home);
+            let primary = primary_of(&cluster, &channels[death % CHANNELS]);
+            cluster.kill(primary);
             *ports.lock().unwrap() = alive(&cluster);
             cluster.ready();
             thread::sleep(Duration::from_millis(500));
-            cluster.start(home);
+            cluster.start(primary);
             cluster.ready();
             *ports.lock().unwrap() = alive(&cluster);
         }

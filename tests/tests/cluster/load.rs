@@ -8,7 +8,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use wrs_tests::real::{Answer, Channel, Got, Server, Ws, attempt};
+use wrs_tests::real::{Channel, RawResponse, Received, Server, Ws, attempt};
 
 /// The product's default timeouts, which test clusters otherwise shorten. They suit scenarios that wait for no
 /// election, and in which a busy machine must not cost a node its lease.
@@ -23,31 +23,31 @@ const REQUESTS_AHEAD_MAX: u64 = 16;
 /// completely.
 const SLOW_PACE: Duration = Duration::from_millis(50);
 /// A stopping requester gives up on outstanding replies after this long without one.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(4);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(4);
 /// Delivery is considered complete after this long without a message.
 const QUIET: Duration = Duration::from_secs(1);
 
 /// The record of one sender.
-pub struct Sent {
+pub struct SenderLog {
     /// The number of messages sent. They are numbered `0..count`, and prefixed with the sender's name.
     pub count: u64,
     /// How the connection ended, unless the sender closed it cleanly.
-    pub closed: Option<Got>,
+    pub closed: Option<Received>,
 }
 
 /// The record of one receiver.
-pub struct Heard {
+pub struct ReceiverLog {
     /// The message numbers by sender, in order of arrival.
     pub messages: BTreeMap<String, Vec<u64>>,
     /// Notices from the server, such as errors.
-    pub told: Vec<String>,
+    pub notices: Vec<String>,
     /// The close code, or `None` if the connection ended without a close frame.
     pub code: Option<u16>,
     /// The longest time between two messages.
     pub gap: Duration,
 }
 
-impl Heard {
+impl ReceiverLog {
     /// Returns the sender and number of every message.
     pub fn all(&self) -> impl Iterator<Item = (String, u64)> {
         self.messages.iter().flat_map(|(name, numbers)| numbers.iter().map(|number| (name.clone(), *number)))
@@ -55,7 +55,7 @@ impl Heard {
 
     /// Checks that no message was duplicated or reordered.
     #[track_caller]
-    pub fn in_order(&self) {
+    pub fn assert_in_order(&self) {
         for (name, numbers) in &self.messages {
             assert!(numbers.is_sorted_by(|a, b| a < b), "from {name}: {numbers:?}");
         }
@@ -63,7 +63,7 @@ impl Heard {
 
     /// Checks that all `count` messages of a sender arrived.
     #[track_caller]
-    pub fn whole(&self, name: &str, count: u64) {
+    pub fn assert_complete(&self, name: &str, count: u64) {
         let numbers = self.messages.get(name).cloned().unwrap_or_default();
         let missing: Vec<u64> = (0..count).filter(|number| numbers.binary_search(number).is_err()).collect();
         assert!(missing.is_empty(), "of {count} messages from {name}, {missing:?} are missing");
@@ -71,15 +71,15 @@ impl Heard {
 }
 
 /// The record of one requester.
-pub struct Asked {
+pub struct RequesterLog {
     /// The number of requests sent. They are numbered `0..count`, and carry the requester's name.
     pub count: u64,
     /// The numbers of the requests that got a reply, in order of arrival.
-    pub answered: Vec<u64>,
+    pub replied: Vec<u64>,
     /// Notices from the server, such as errors.
-    pub told: Vec<String>,
+    pub notices: Vec<String>,
     /// How the connection ended, unless the requester closed it cleanly.
-    pub closed: Option<Got>,
+    pub closed: Option<Received>,
 }
 
 /// The clients of one channel, each on its own thread.
@@ -88,12 +88,12 @@ pub struct Load {
     /// The time between two messages of a client, if it is not [`PACE`].
     pace: Option<Duration>,
     stop: Arc<AtomicBool>,
-    senders: Vec<(String, JoinHandle<Sent>)>,
-    askers: Vec<(String, JoinHandle<Asked>)>,
-    receivers: Vec<JoinHandle<Heard>>,
+    senders: Vec<(String, JoinHandle<SenderLog>)>,
+    requesters: Vec<(String, JoinHandle<RequesterLog>)>,
+    receivers: Vec<JoinHandle<ReceiverLog>>,
     /// The number of messages that each receiver has received. It jumps to a huge value when the connection ends, so
     /// that no wait depends on a closed receiver.
-    heard: Vec<Arc<AtomicU64>>,
+    received_counts: Vec<Arc<AtomicU64>>,
 }
 
 impl Load {
@@ -110,7 +110,7 @@ impl Load {
             let mut count = 0;
             while !stop.load(Ordering::Relaxed) {
                 if ws.socket.send(tungstenite::Message::text(format!("{own}:{count}"))).is_err() {
-                    return Sent { count, closed: Some(last_word(&mut ws)) };
+                    return SenderLog { count, closed: Some(read_until_end(&mut ws)) };
                 }
                 count += 1;
                 thread::sleep(pace);
@@ -118,10 +118,10 @@ impl Load {
             // The server answers the close frame after all earlier messages. A clean close therefore shows that it
             // accepted them all.
             let frame = tungstenite::protocol::CloseFrame { code: 1000.into(), reason: "".into() };
-            let asked = ws.socket.close(Some(frame)).is_ok();
-            let last = last_word(&mut ws);
-            let ended_well = asked && last == Got::Closed(1000, String::new());
-            Sent { count, closed: (!ended_well).then_some(last) }
+            let sent_close = ws.socket.close(Some(frame)).is_ok();
+            let last = read_until_end(&mut ws);
+            let ended_well = sent_close && last == Received::Closed(1000, String::new());
+            SenderLog { count, closed: (!ended_well).then_some(last) }
         };
         self.senders.push((name.to_owned(), thread::spawn(work)));
     }
@@ -135,44 +135,45 @@ impl Load {
     }
 
     /// Starts a client that replies to requests until its connection ends. It records the requests as its messages.
-    pub fn answerer(&mut self, ws: Ws) {
+    pub fn responder(&mut self, ws: Ws) {
         self.listen(ws, |ws, text| {
             let mut message: Value = serde_json::from_str(text).unwrap();
-            let asked = (message["name"].as_str()?.to_owned(), message["number"].as_u64()?);
+            let request = (message["name"].as_str()?.to_owned(), message["number"].as_u64()?);
             message["type"] = "reply".into();
             // If the connection has ended, the next read reports that.
             let _ = ws.socket.send(tungstenite::Message::text(message.to_string()));
-            Some(asked)
+            Some(request)
         });
     }
 
     /// Starts a receiver. `read` returns a message's sender and number, or `None` for a notice from the server.
     fn listen(&mut self, mut ws: Ws, read: impl Fn(&mut Ws, &str) -> Option<(String, u64)> + Send + 'static) {
         let count = Arc::new(AtomicU64::new(0));
-        self.heard.push(count.clone());
+        self.received_counts.push(count.clone());
         let work = move || {
-            let mut heard = Heard { messages: BTreeMap::new(), told: Vec::new(), code: None, gap: Duration::ZERO };
+            let mut received =
+                ReceiverLog { messages: BTreeMap::new(), notices: Vec::new(), code: None, gap: Duration::ZERO };
             let mut last: Option<Instant> = None;
             loop {
                 let got = ws.recv();
-                let text = matches!(got, Got::Text(_));
+                let text = matches!(got, Received::Text(_));
                 count.fetch_add(if text { 1 } else { u64::MAX / 2 }, Ordering::Relaxed);
                 match got {
-                    Got::Text(text) => {
+                    Received::Text(text) => {
                         let now = Instant::now();
-                        heard.gap = heard.gap.max(last.map_or(Duration::ZERO, |last| now.duration_since(last)));
+                        received.gap = received.gap.max(last.map_or(Duration::ZERO, |last| now.duration_since(last)));
                         last = Some(now);
                         match read(&mut ws, &text) {
-                            Some((name, number)) => heard.messages.entry(name).or_default().push(number),
-                            None => heard.told.push(text),
+                            Some((name, number)) => received.messages.entry(name).or_default().push(number),
+                            None => received.notices.push(text),
                         }
                     }
-                    Got::Binary(_) => {}
-                    Got::Closed(code, _) => {
-                        heard.code = Some(code);
-                        return heard;
+                    Received::Binary(_) => {}
+                    Received::Closed(code, _) => {
+                        received.code = Some(code);
+                        return received;
                     }
-                    Got::Lost => return heard,
+                    Received::Lost => return received,
                 }
             }
         };
@@ -180,36 +181,36 @@ impl Load {
     }
 
     /// Starts a client that sends requests and collects the replies until the load stops.
-    pub fn asker(&mut self, name: &str, mut ws: Ws) {
+    pub fn requester(&mut self, name: &str, mut ws: Ws) {
         let (stop, own, pace) = (self.stop.clone(), name.to_owned(), self.pace.unwrap_or(PACE));
         let work = move || {
-            let mut asked = Asked { count: 0, answered: Vec::new(), told: Vec::new(), closed: None };
+            let mut log = RequesterLog { count: 0, replied: Vec::new(), notices: Vec::new(), closed: None };
             ws.socket.get_ref().socket().set_read_timeout(Some(PACE)).unwrap();
-            while asked.closed.is_none() && !stop.load(Ordering::Relaxed) {
-                let request = json!({"type": "request", "name": own, "number": asked.count}).to_string();
+            while log.closed.is_none() && !stop.load(Ordering::Relaxed) {
+                let request = json!({"type": "request", "name": own, "number": log.count}).to_string();
                 if ws.socket.send(tungstenite::Message::text(request)).is_err() {
                     break;
                 }
-                asked.count += 1;
-                let ahead = asked.count - asked.answered.last().map_or(0, |number| number + 1);
-                asked.hear(
+                log.count += 1;
+                let ahead = log.count - log.replied.last().map_or(0, |number| number + 1);
+                log.read_replies(
                     &mut ws,
                     if ahead < REQUESTS_AHEAD_MAX { pace } else { SLOW_PACE },
                     REQUESTS_AHEAD_MAX as usize,
                 );
             }
-            let missing = (asked.count as usize).saturating_sub(asked.answered.len());
-            asked.hear(&mut ws, ANSWERS_WITHIN, missing);
+            let missing = (log.count as usize).saturating_sub(log.replied.len());
+            log.read_replies(&mut ws, REPLY_TIMEOUT, missing);
             ws.socket.get_ref().socket().set_read_timeout(Some(wrs_tests::real::PATIENCE)).unwrap();
             let frame = tungstenite::protocol::CloseFrame { code: 1000.into(), reason: "".into() };
-            if asked.closed.is_none() {
+            if log.closed.is_none() {
                 let _ = ws.socket.close(Some(frame));
-                let last = last_word(&mut ws);
-                asked.closed = (last != Got::Closed(1000, String::new())).then_some(last);
+                let last = read_until_end(&mut ws);
+                log.closed = (last != Received::Closed(1000, String::new())).then_some(last);
             }
-            asked
+            log
         };
-        self.askers.push((name.to_owned(), thread::spawn(work)));
+        self.requesters.push((name.to_owned(), thread::spawn(work)));
     }
 
     /// Signals all senders and requesters to stop, without waiting for them.
@@ -231,13 +232,13 @@ impl Load {
     }
 
     /// Stops the requesters, waits for their outstanding replies, and returns their records by name.
-    pub fn stop_asking(&mut self) -> BTreeMap<String, Asked> {
+    pub fn stop_requesters(&mut self) -> BTreeMap<String, RequesterLog> {
         self.halt();
-        self.askers.drain(..).map(|(name, asker)| (name, asker.join().unwrap())).collect()
+        self.requesters.drain(..).map(|(name, requester)| (name, requester.join().unwrap())).collect()
     }
 
     /// Stops the senders, and returns their records by name.
-    pub fn stop(&mut self) -> BTreeMap<String, Sent> {
+    pub fn stop(&mut self) -> BTreeMap<String, SenderLog> {
         self.halt();
         self.senders.drain(..).map(|(name, sender)| (name, sender.join().unwrap())).collect()
     }
@@ -246,20 +247,20 @@ impl Load {
     ///
     /// Call this before deleting the channel. A deletion takes a different path, and can overtake messages in flight to
     /// another node.
-    pub fn all_heard(&self, sent: &BTreeMap<String, Sent>) {
-        self.until_heard(sent, |heard, all| heard.iter().all(|count| *count >= all));
+    pub fn await_all_received(&self, sent: &BTreeMap<String, SenderLog>) {
+        self.await_counts(sent, |counts, all| counts.iter().all(|count| *count >= all));
     }
 
     /// Waits until the receivers together have every message, for patterns that deliver each message to one receiver.
-    pub fn all_taken(&self, sent: &BTreeMap<String, Sent>) {
-        self.until_heard(sent, |heard, all| heard.iter().copied().fold(0, u64::saturating_add) >= all);
+    pub fn await_all_taken(&self, sent: &BTreeMap<String, SenderLog>) {
+        self.await_counts(sent, |counts, all| counts.iter().copied().fold(0, u64::saturating_add) >= all);
     }
 
     /// Waits until `enough` accepts the receivers' counts, given the total from the senders that closed cleanly.
     ///
     /// The counts also include messages from disconnected senders. If there are such senders, this also waits until
     /// delivery has stopped.
-    fn until_heard(&self, sent: &BTreeMap<String, Sent>, enough: impl Fn(&[u64], u64) -> bool) {
+    fn await_counts(&self, sent: &BTreeMap<String, SenderLog>, enough: impl Fn(&[u64], u64) -> bool) {
         let all = sent.values().filter(|sent| sent.closed.is_none()).map(|sent| sent.count).sum();
         wrs_tests::real::until("all messages are received", || enough(&self.counts(), all).then_some(()));
         if sent.values().any(|sent| sent.closed.is_some()) {
@@ -269,55 +270,55 @@ impl Load {
 
     /// Returns the number of messages that each receiver has received.
     fn counts(&self) -> Vec<u64> {
-        self.heard.iter().map(|heard| heard.load(Ordering::Relaxed)).collect()
+        self.received_counts.iter().map(|count| count.load(Ordering::Relaxed)).collect()
     }
 
     /// Deletes the channel, and returns the receivers' records. The deletion may overtake messages in flight.
-    pub fn end(&mut self, server: &Server, channel: &Channel) -> Vec<Heard> {
+    pub fn end(&mut self, server: &Server, channel: &Channel) -> Vec<ReceiverLog> {
         assert_eq!(server.delete(&channel.resource()).status, 200);
         self.ended()
     }
 
     /// Waits until the receivers' connections have ended, and returns their records.
-    pub fn ended(&mut self) -> Vec<Heard> {
+    pub fn ended(&mut self) -> Vec<ReceiverLog> {
         self.receivers.drain(..).map(|receiver| receiver.join().unwrap()).collect()
     }
 }
 
-impl Asked {
+impl RequesterLog {
     /// Reads until `count` more replies have arrived, or nothing has arrived for `patience`.
-    fn hear(&mut self, ws: &mut Ws, patience: Duration, count: usize) {
-        let (mut last, wanted) = (Instant::now(), self.answered.len() + count);
-        while self.closed.is_none() && self.answered.len() < wanted && last.elapsed() < patience {
+    fn read_replies(&mut self, ws: &mut Ws, patience: Duration, count: usize) {
+        let (mut last, wanted) = (Instant::now(), self.replied.len() + count);
+        while self.closed.is_none() && self.replied.len() < wanted && last.elapsed() < patience {
             match ws.socket.read() {
                 Ok(tungstenite::Message::Text(text)) => {
                     let message: Value = serde_json::from_str(&text).unwrap();
                     match message["number"].as_u64().filter(|_| message["type"] == "reply") {
-                        Some(number) => self.answered.push(number),
-                        None => self.told.push(text.to_string()),
+                        Some(number) => self.replied.push(number),
+                        None => self.notices.push(text.to_string()),
                     }
                     last = Instant::now();
                 }
                 Ok(tungstenite::Message::Close(frame)) => {
                     let frame = frame.map(|frame| (frame.code.into(), frame.reason.to_string()));
                     let (code, reason) = frame.unwrap_or((1005, String::new()));
-                    self.closed = Some(Got::Closed(code, reason));
+                    self.closed = Some(Received::Closed(code, reason));
                 }
                 Ok(_) => {}
                 Err(tungstenite::Error::Io(error))
                     if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted) => {
                 }
-                Err(_) => self.closed = Some(Got::Lost),
+                Err(_) => self.closed = Some(Received::Lost),
             }
         }
     }
 }
 
 /// Skips the remaining messages, and returns how the connection ended.
-fn last_word(ws: &mut Ws) -> Got {
+fn read_until_end(ws: &mut Ws) -> Received {
     loop {
         match ws.recv() {
-            Got::Text(_) | Got::Binary(_) => {}
+            Received::Text(_) | Received::Binary(_) => {}
             end => return end,
         }
     }
@@ -344,18 +345,18 @@ impl Creator {
     /// Starts creating channels on `server`.
     pub fn start(server: &Server) -> Creator {
         let (stop, port) = (Arc::new(AtomicBool::new(false)), server.port);
-        let told = stop.clone();
+        let stopping = stop.clone();
         let work = move || {
             let mut created = Created::default();
             let mut last = Instant::now();
-            while !told.load(Ordering::Relaxed) {
+            while !stopping.load(Ordering::Relaxed) {
                 match attempt(port, "POST", "/channels", r#"{"pattern":"echo"}"#) {
-                    Some(answer @ Answer { status: 201, .. }) => {
-                        created.ids.insert(answer.json()["data"]["id"].as_str().unwrap().to_owned());
+                    Some(response @ RawResponse { status: 201, .. }) => {
+                        created.ids.insert(response.json()["data"]["id"].as_str().unwrap().to_owned());
                         created.gap = created.gap.max(last.elapsed());
                         last = Instant::now();
                     }
-                    other => *created.refused.entry(other.map_or(0, |answer| answer.status)).or_default() += 1,
+                    other => *created.refused.entry(other.map_or(0, |response| response.status)).or_default() += 1,
                 }
                 thread::sleep(Duration::from_millis(5));
             }

@@ -35,8 +35,9 @@ fn expect(watcher: &mut Ws, event: &str, user: &str) {
 fn all_nodes_list(cluster: &Cluster, users: &[&str]) {
     let path = format!("/channels/room:1/presence?token={}", token("reader"));
     for server in cluster.running() {
-        let answer = until("the list", || attempt(server.port, "GET", &path, "").filter(|answer| answer.status != 503));
-        assert_eq!(names(&answer.json()["data"]), users);
+        let response =
+            until("the list", || attempt(server.port, "GET", &path, "").filter(|response| response.status != 503));
+        assert_eq!(names(&response.json()["data"]), users);
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 use serde_json::{Value, json};
 use wrs_core::config::PusherApp;
 use wrs_core::unstable::pusher::sign;
-use wrs_tests::real::{Cluster, ELECTION_MAX, Got, Receiver, Runtime, Server, Stream, attempt, until};
+use wrs_tests::real::{Cluster, ELECTION_MAX, Received, Receiver, Runtime, Server, Stream, attempt, until};
 
 const APP: &str = "shop:key:secret";
 const ROOM: &str = "presence-room";
@@ -39,17 +39,17 @@ impl Member {
         let auth = format!("{}:{}", app.key, sign(app, &[&name, ":", ROOM, ":", &who]));
         let wanted = json!({ "channel": ROOM, "auth": auth, "channel_data": who });
         ws.send(&json!({ "event": "pusher:subscribe", "data": wanted }).to_string());
-        let answer = ws.json();
-        assert_eq!(answer["event"], "pusher_internal:subscription_succeeded", "{answer}");
-        let ids = data(&answer)["presence"]["ids"].as_array().unwrap().clone();
+        let response = ws.json();
+        assert_eq!(response["event"], "pusher_internal:subscription_succeeded", "{response}");
+        let ids = data(&response)["presence"]["ids"].as_array().unwrap().clone();
         let users: Users = Arc::new(Mutex::new(ids.iter().map(|id| id.as_str().unwrap().to_owned()).collect()));
         let Stream::Plain(socket) = ws.socket.get_ref() else { panic!("TLS is off") };
-        let (socket, told) = (socket.try_clone().unwrap(), users.clone());
+        let (socket, shared_users) = (socket.try_clone().unwrap(), users.clone());
         let reader = thread::spawn(move || {
-            while let Got::Text(text) = ws.recv() {
+            while let Received::Text(text) = ws.recv() {
                 let message: Value = serde_json::from_str(&text).unwrap();
                 let Some(user) = data(&message)["user_id"].as_str().map(str::to_owned) else { continue };
-                let mut users = told.lock().unwrap();
+                let mut users = shared_users.lock().unwrap();
                 match message["event"].as_str().unwrap() {
                     "pusher_internal:member_added" => assert!(users.insert(user), "{text}: was there"),
                     "pusher_internal:member_removed" => {
@@ -75,9 +75,9 @@ fn users_of(app: &PusherApp, server: &Server) -> Option<BTreeSet<String>> {
     let path = format!("/apps/{}/channels/{ROOM}/users", app.id);
     let query = format!("auth_key={}&auth_timestamp={now}&auth_version=1.0", app.key);
     let signature = sign(app, &["GET\n", &path, "\n", &query]);
-    let answer = attempt(server.port, "GET", &format!("{path}?{query}&auth_signature={signature}"), "")?;
-    (answer.status == 200).then_some(())?;
-    Some(answer.json()["users"].as_array()?.iter().map(|user| user["id"].as_str().unwrap().to_owned()).collect())
+    let response = attempt(server.port, "GET", &format!("{path}?{query}&auth_signature={signature}"), "")?;
+    (response.status == 200).then_some(())?;
+    Some(response.json()["users"].as_array()?.iter().map(|user| user["id"].as_str().unwrap().to_owned()).collect())
 }
 
 /// The state that the app's backend derives from webhooks.
@@ -89,7 +89,7 @@ struct Backend {
 
 impl Backend {
     /// Applies a webhook event, and checks that it is neither a duplicate nor inconsistent with earlier events.
-    fn hear(&mut self, event: &Value) {
+    fn on_event(&mut self, event: &Value) {
         let user = || event["user_id"].as_str().unwrap().to_owned();
         let fits = match event["name"].as_str().unwrap() {
             "member_added" => self.users.insert(user()),
@@ -103,23 +103,23 @@ impl Backend {
 }
 
 pub fn clients_and_the_backend_agree_on_the_members_after_a_node_dies(runtime: &Runtime) {
-    outlives(runtime, 45);
+    survives_node_loss(runtime, 45);
 }
 
 pub fn a_thousand_members_and_a_death(runtime: &Runtime) {
-    outlives(runtime, 1_000);
+    survives_node_loss(runtime, 1_000);
 }
 
-fn outlives(runtime: &Runtime, count: usize) {
+fn survives_node_loss(runtime: &Runtime, count: usize) {
     let app = PusherApp::parse(APP).unwrap();
     let backend = Arc::new(Mutex::new(Backend::default()));
-    let (heard, signer) = (backend.clone(), app.clone());
+    let (shared_backend, signer) = (backend.clone(), app.clone());
     let receiver = Receiver::start(move |call| {
         let signature = sign(&signer, &[&call.body.to_string()]);
         assert_eq!(call.signed, Some((signer.key.clone(), signature)));
-        let mut backend = heard.lock().unwrap();
+        let mut backend = shared_backend.lock().unwrap();
         for event in call.body["events"].as_array().unwrap() {
-            backend.hear(event);
+            backend.on_event(event);
         }
         Some("204 No Content")
     });

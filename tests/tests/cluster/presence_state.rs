@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use serde_json::{Value, json};
 use wrs_tests::kit::jwt;
-use wrs_tests::real::{API_TOKEN, Cluster, Got, Kind, Runtime, Ws, until, view};
+use wrs_tests::real::{API_TOKEN, Cluster, Kind, Received, Runtime, Ws, until, view};
 
 use crate::catalogue::Dirs;
 
@@ -108,7 +108,7 @@ pub fn presence_is_enabled_in_place_once_every_node_supports_that(runtime: &Runt
     let mut before = watch(&cluster, 1, "bob");
     assert_eq!([(); 2].map(|()| before.json()["event"].take()), ["hello", "open"]);
     until("all nodes are upgraded", || (patch(&cluster, ROOM).status == 200).then_some(()));
-    assert!(matches!(before.recv(), Got::Closed(1012, _)));
+    assert!(matches!(before.recv(), Received::Closed(1012, _)));
     let (mut ada, mut bob) = (watch(&cluster, 2, "ada"), watch(&cluster, 1, "bob"));
     bob.send(r#"{"op":"state","channel":"room:1","state":1}"#);
     assert_eq!(next_state(&mut ada), json!(["bob", 1]));

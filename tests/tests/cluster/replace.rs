@@ -93,17 +93,17 @@ pub fn an_untrusted_certificate_is_reported_at_both_ends(runtime: &Runtime) {
     let (server, stranger) = (ours.start(runtime), theirs.start(runtime));
     let unknown = "the peer's certificate is not in WRS_NODE_SSL_CERT_PATH";
     let untrusted = "the peer does not trust the certificate of this node";
-    let told = join(&stranger, &server).problem(502);
-    assert!(told.contains(unknown), "{told}");
+    let problem = join(&stranger, &server).problem(502);
+    assert!(problem.contains(unknown), "{problem}");
     server.logged(untrusted);
     // Now the joining node trusts the server, but the server does not trust it.
     let (certificate, key) = theirs.read();
     theirs.write(&(certificate + &ours.read().0, key));
     reload(&stranger);
-    let told = join(&stranger, &server).problem(502);
-    assert!(told.contains(untrusted), "{told}");
+    let problem = join(&stranger, &server).problem(502);
+    assert!(problem.contains(untrusted), "{problem}");
     server.logged(unknown);
-    let told = join(&runtime.start(&[]), &server).problem(502);
-    assert!(told.contains("the peer uses TLS"), "{told}");
+    let problem = join(&runtime.start(&[]), &server).problem(502);
+    assert!(problem.contains("the peer uses TLS"), "{problem}");
     server.logged("the peer does not speak TLS");
 }

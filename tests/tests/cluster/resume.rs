@@ -122,25 +122,25 @@ impl Body {
 
 /// A reader's transport: WebSocket with `wrs.cursor`, SSE, NDJSON or long polling.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Way {
+enum Transport {
     Numbered,
     Events,
     Lines,
     Polls,
 }
 
-const WAYS: [Way; 4] = [Way::Numbered, Way::Events, Way::Lines, Way::Polls];
+const TRANSPORTS: [Transport; 4] = [Transport::Numbered, Transport::Events, Transport::Lines, Transport::Polls];
 
 /// What a reader has seen.
 pub struct Seen {
-    way: Way,
+    transport: Transport,
     /// The last cursor.
     at: String,
     pub texts: Vec<String>,
     /// The number of successful connections.
     connections: u64,
     /// The number of responses by status, with 0 for no response.
-    told: BTreeMap<u16, u64>,
+    statuses: BTreeMap<u16, u64>,
     /// The violations that the reader has detected.
     pub faults: Vec<String>,
 }
@@ -148,8 +148,8 @@ pub struct Seen {
 impl Seen {
     /// Records a message, and checks that its cursor directly follows the previous one.
     fn take(&mut self, cursor: &str, text: &str) {
-        let (edition, offset) = self.at.split_once('-').unwrap();
-        let next = format!("{edition}-{}", offset.parse::<u64>().unwrap() + 1);
+        let (log_id, offset) = self.at.split_once('-').unwrap();
+        let next = format!("{log_id}-{}", offset.parse::<u64>().unwrap() + 1);
         if cursor != next {
             self.faults.push(format!("{text:?} is at {cursor}, but {next} was expected"));
         }
@@ -171,17 +171,17 @@ impl Seen {
 
     /// Reads on one connection until it ends, or until `most` messages have arrived.
     fn read(&mut self, port: u16, channel: &Channel, most: u64) {
-        match self.way {
-            Way::Numbered => self.read_numbered(port, channel, most),
-            Way::Events => self.read_events(port, channel, most),
-            Way::Lines => self.read_lines(port, channel, most),
-            Way::Polls => self.poll(port, channel, most),
+        match self.transport {
+            Transport::Numbered => self.read_numbered(port, channel, most),
+            Transport::Events => self.read_events(port, channel, most),
+            Transport::Lines => self.read_lines(port, channel, most),
+            Transport::Polls => self.poll(port, channel, most),
         }
     }
 
     /// Counts a response status.
     fn note(&mut self, status: u16) {
-        *self.told.entry(status).or_default() += 1;
+        *self.statuses.entry(status).or_default() += 1;
     }
 
     /// Counts a response status, and returns whether it is 200.
@@ -286,15 +286,15 @@ impl Seen {
         if !self.count(body.status) {
             return;
         }
-        let Some(answer) = body.json() else { return };
+        let Some(response) = body.json() else { return };
         let at = self.at.clone();
-        self.begin(&at, &answer);
-        for message in answer["data"].as_array().unwrap() {
+        self.begin(&at, &response);
+        for message in response["data"].as_array().unwrap() {
             self.take(message["cursor"].as_str().unwrap(), message["data"].as_str().unwrap());
         }
-        if answer["cursor"] != self.at.as_str() {
+        if response["cursor"] != self.at.as_str() {
             self.faults
-                .push(format!("the next page begins at {}, but {} is the last message", answer["cursor"], self.at));
+                .push(format!("the next page begins at {}, but {} is the last message", response["cursor"], self.at));
         }
     }
 }
@@ -303,11 +303,11 @@ impl Seen {
 pub fn reader(number: u64, ports: &Ports, channel: &Channel, start: &str) -> Seen {
     let mut random = Random::of(number);
     let mut seen = Seen {
-        way: WAYS[number as usize % WAYS.len()],
+        transport: TRANSPORTS[number as usize % TRANSPORTS.len()],
         at: start.to_owned(),
         texts: Vec::new(),
         connections: 0,
-        told: BTreeMap::new(),
+        statuses: BTreeMap::new(),
         faults: Vec::new(),
     };
     while !seen.is_over() {
@@ -326,9 +326,9 @@ pub fn post(ports: &Ports, random: &mut Random, channel: &Channel, text: &str) -
     let key = format!("Idempotency-Key: {text}\r\n");
     let mut refusals = Vec::new();
     let cursor = until("a message is accepted", || {
-        let answer = open(ports.any(random), "POST", &channel.below("messages", ""), &key, text);
-        let status = answer.as_ref().map_or(0, |answer| answer.status);
-        let cursor = answer.filter(|_| status == 200).and_then(|mut answer| answer.json());
+        let response = open(ports.any(random), "POST", &channel.below("messages", ""), &key, text);
+        let status = response.as_ref().map_or(0, |response| response.status);
+        let cursor = response.filter(|_| status == 200).and_then(|mut response| response.json());
         if cursor.is_none() {
             refusals.push(status);
             thread::sleep(Duration::from_millis(50));
@@ -342,18 +342,18 @@ pub fn post(ports: &Ports, random: &mut Random, channel: &Channel, text: &str) -
 ///
 /// It repeats the cluster's rendezvous hashing, and takes each node's session from the id of a client that connects
 /// there.
-pub fn home_of(cluster: &Cluster, channel: &Channel) -> usize {
+pub fn primary_of(cluster: &Cluster, channel: &Channel) -> usize {
     let probe = cluster.node(0).channel("echo");
     let mut members = Members::new();
     for index in cluster.up() {
-        let life = ClientId::parse(&cluster.node(index).join(&probe).id()).unwrap().life;
+        let node_session = ClientId::parse(&cluster.node(index).join(&probe).id()).unwrap().life;
         let node = NodeId(index as u64);
         let address = NodeAddress::parse("127.0.0.1:1").unwrap();
         members.apply(&NodeChange::Join {
             node,
             member: Member { incarnation: 1, address, shards: 1, version: 1, life: None },
         });
-        members.apply(&NodeChange::Live { node, life });
+        members.apply(&NodeChange::Live { node, life: node_session });
     }
     let id = ChannelId::parse(&channel.id, channel.id.len() / 2).unwrap();
     members.node_of(members.home(id).unwrap()).unwrap().0 as usize
@@ -361,10 +361,10 @@ pub fn home_of(cluster: &Cluster, channel: &Channel) -> usize {
 
 /// Repeatedly kills the channel's primary with SIGKILL, one node at a time. Meanwhile, readers on all transports
 /// reconnect to random nodes, and publishers retry every unconfirmed message.
-fn homes_are_killed(runtime: &Runtime, readers: u64, kills: usize) {
+fn primaries_are_killed(runtime: &Runtime, readers: u64, kills: usize) {
     let mut cluster = Cluster::of(runtime, 3, &[]);
     let channel = cluster.node(0).create(CHANNEL);
-    let start = cluster.node(0).look(&channel).unwrap()["cursor"].as_str().unwrap().to_owned();
+    let start = cluster.node(0).channel_data(&channel).unwrap()["cursor"].as_str().unwrap().to_owned();
     let ports = Ports::of(&cluster);
     let stop = AtomicU64::new(0);
     let began = Instant::now();
@@ -389,18 +389,18 @@ fn homes_are_killed(runtime: &Runtime, readers: u64, kills: usize) {
         let mut random = Random::of(7);
         for kill in 0..kills {
             thread::sleep(Duration::from_millis(300 + random.below(700)));
-            let home = home_of(&cluster, channel);
-            ports.set(home, 0);
+            let primary = primary_of(&cluster, channel);
+            ports.set(primary, 0);
             let killed = Instant::now();
-            cluster.kill(home);
+            cluster.kill(primary);
             // A receipt shows that the history is on two nodes again.
             let text = format!("after death {kill}");
             post(ports, &mut random, channel, &text);
-            println!("kill {kill}: node {home}, the next receipt after {:?}", killed.elapsed());
+            println!("kill {kill}: node {primary}, the next receipt after {:?}", killed.elapsed());
             cluster.ready();
-            cluster.start(home);
+            cluster.start(primary);
             cluster.ready();
-            ports.set(home, cluster.node(home).port);
+            ports.set(primary, cluster.node(primary).port);
             post(ports, &mut random, channel, &format!("after return {kill}"));
         }
         stop.store(1, Ordering::SeqCst);
@@ -412,14 +412,17 @@ fn homes_are_killed(runtime: &Runtime, readers: u64, kills: usize) {
     for status in receipts.iter().flat_map(|receipt| &receipt.2) {
         *refusals.entry(*status).or_default() += 1;
     }
-    for way in WAYS {
-        let of_way = || seen.iter().filter(|seen| seen.way == way);
-        let mut told: BTreeMap<u16, u64> = BTreeMap::new();
-        for (status, count) in of_way().flat_map(|seen| &seen.told) {
-            *told.entry(*status).or_default() += count;
+    for transport in TRANSPORTS {
+        let on_transport = || seen.iter().filter(|seen| seen.transport == transport);
+        let mut statuses: BTreeMap<u16, u64> = BTreeMap::new();
+        for (status, count) in on_transport().flat_map(|seen| &seen.statuses) {
+            *statuses.entry(*status).or_default() += count;
         }
-        let connections: u64 = of_way().map(|seen| seen.connections).sum();
-        println!("{way:?}: {} readers, {connections} exact resumes, responses {told:?}", of_way().count());
+        let connections: u64 = on_transport().map(|seen| seen.connections).sum();
+        println!(
+            "{transport:?}: {} readers, {connections} exact resumes, responses {statuses:?}",
+            on_transport().count()
+        );
     }
     println!(
         "{kills} kills in {:?}: {} messages, {} receipts, refused in between {refusals:?}",
@@ -428,8 +431,12 @@ fn homes_are_killed(runtime: &Runtime, readers: u64, kills: usize) {
         receipts.len()
     );
     for (number, reader) in seen.iter().enumerate() {
-        assert!(reader.faults.is_empty(), "reader {number} ({:?}): {:#?}", reader.way, reader.faults);
-        assert!(reader.texts == seen[0].texts, "reader {number} ({:?}) saw another sequence than reader 0", reader.way);
+        assert!(reader.faults.is_empty(), "reader {number} ({:?}): {:#?}", reader.transport, reader.faults);
+        assert!(
+            reader.texts == seen[0].texts,
+            "reader {number} ({:?}) saw another sequence than reader 0",
+            reader.transport
+        );
     }
     // Offsets count from 1.
     for (cursor, text, _) in &receipts {
@@ -444,11 +451,11 @@ fn homes_are_killed(runtime: &Runtime, readers: u64, kills: usize) {
 }
 
 pub fn readers_miss_nothing_while_primaries_are_killed(runtime: &Runtime) {
-    homes_are_killed(runtime, 32, 3);
+    primaries_are_killed(runtime, 32, 3);
 }
 
 pub fn three_hundred_readers_and_twenty_kills(runtime: &Runtime) {
-    homes_are_killed(runtime, 300, 20);
+    primaries_are_killed(runtime, 300, 20);
 }
 
 /// One client that behaves as a browser's `EventSource`.
@@ -542,7 +549,7 @@ fn nodes_are_restarted(runtime: &Runtime, browsers: u64, restarts: usize) {
             cluster.ready();
             ports.set(index, cluster.node(index).port);
             until("all browsers have reconnected", || {
-                let clients = cluster.node(index).look(channel)?["clients"].as_u64()?;
+                let clients = cluster.node(index).channel_data(channel)?["clients"].as_u64()?;
                 (clients == browsers).then_some(())
             });
         }

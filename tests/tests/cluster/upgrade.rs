@@ -9,14 +9,14 @@ use std::thread;
 use std::time::Duration;
 
 use wrs_tests::real::{
-    Channel, Cluster, Got, Kind, Receiver, Response, Runtime, Scratch, Server, attempt, until, view,
+    Channel, Cluster, Kind, Received, Receiver, Response, Runtime, Scratch, Server, attempt, until, view,
 };
 
 use crate::load::{Creator, DEFAULT_TIMES, Load, ids};
 use crate::upgrade_durable::{CLOSABLE_UPDATES_SINCE, DurableTraffic};
 
 /// How long the load runs before and after a node is replaced.
-const WHILE: Duration = Duration::from_millis(700);
+const LOAD_TIME: Duration = Duration::from_millis(700);
 /// The channels under load alternate between these patterns.
 const PATTERNS: [&str; 2] = ["pub-sub", "push-pull"];
 const CHANNELS: usize = 6;
@@ -156,12 +156,12 @@ fn released_nodes_are_replaced(runtime: &Runtime, own: &[String]) {
             released_node_joins(&mut cluster, runtime, &[&directory]);
         } else {
             // The released version cannot read the change of `closable`.
-            older_is_not_let_in(&mut cluster, runtime, &[&directory]);
+            older_node_is_refused(&mut cluster, runtime, &[&directory]);
         }
     } else if has_histories {
         released_node_joins(&mut cluster, runtime, &[]);
     } else {
-        older_is_not_let_in(&mut cluster, runtime, &[]);
+        older_node_is_refused(&mut cluster, runtime, &[]);
     }
 }
 
@@ -199,7 +199,7 @@ fn released_node_joins(cluster: &mut Cluster, runtime: &Runtime, settings: &[&st
 
 /// Once the log has held an entry in a newer format, a node that cannot read it must not be able to join.
 #[track_caller]
-fn older_is_not_let_in(cluster: &mut Cluster, runtime: &Runtime, settings: &[&str]) {
+fn older_node_is_refused(cluster: &mut Cluster, runtime: &Runtime, settings: &[&str]) {
     let late = cluster.add_place(&Runtime { kind: Kind::Released, ..*runtime }, settings);
     cluster.start(late);
     let path = format!("/cluster/join/{}", cluster.address(0));
@@ -212,7 +212,7 @@ fn older_is_not_let_in(cluster: &mut Cluster, runtime: &Runtime, settings: &[&st
 #[track_caller]
 fn each_is_replaced(cluster: &mut Cluster, mut renew: impl FnMut(&mut Cluster, usize)) {
     let channels: Vec<Channel> = (0..CHANNELS).map(|number| cluster.node(number % 3).channel("pub-sub")).collect();
-    let (mut acknowledged, mut told, mut messages) = (BTreeSet::new(), 0, 0);
+    let (mut acknowledged, mut notified, mut messages) = (BTreeSet::new(), 0, 0);
     for index in 0..3 {
         let stays: Vec<usize> = (0..3).filter(|other| *other != index).collect();
         let mut loaded = Vec::new();
@@ -229,78 +229,81 @@ fn each_is_replaced(cluster: &mut Cluster, mut renew: impl FnMut(&mut Cluster, u
             loaded.push((pattern, channel, load));
         }
         let creator = Creator::start(cluster.node(stays[0]));
-        thread::sleep(WHILE);
+        thread::sleep(LOAD_TIME);
         renew(cluster, index);
         let mut stopped = cluster.take(index);
         stopped.signal("TERM");
         assert_eq!(stopped.wait().code(), Some(0), "{:#?}", stopped.log());
         cluster.start(index);
         cluster.ready();
-        thread::sleep(WHILE);
+        thread::sleep(LOAD_TIME);
         let created = creator.end();
         assert!(created.refused.keys().all(|status| matches!(status, 503 | 504)), "{:?}", created.refused);
         acknowledged.extend(created.ids);
         for (pattern, channel, load) in &mut loaded {
             let came = settle(cluster.node(index), pattern, channel, load);
-            told += came.told;
+            notified += came.notified;
             messages += came.messages;
         }
     }
     println!(
-        "{messages} messages and {} channels acknowledged while nodes were replaced; {told} of {} clients asked to reconnect",
+        "{messages} messages and {} channels acknowledged while nodes were replaced; {notified} of {} clients asked to reconnect",
         acknowledged.len(),
         3 * CHANNELS * 4
     );
     for server in cluster.running() {
         let known = ids(server);
         assert!(acknowledged.is_subset(&known), "lost: {:?}", acknowledged.difference(&known));
-        assert!(channels.iter().all(|channel| server.look(channel).is_some()));
+        assert!(channels.iter().all(|channel| server.channel_data(channel).is_some()));
     }
 }
 
 /// The outcome for one channel's clients.
-struct Came {
+struct ChannelOutcome {
     messages: u64,
     /// The number of clients closed with 1012. That is legitimate on a busy machine, where a starved node can be
     /// evicted.
-    told: u32,
+    notified: u32,
 }
 
 /// Deletes a channel, and checks that no message between clients that stayed connected was lost, duplicated or
 /// reordered.
 #[track_caller]
-fn settle(server: &Server, pattern: &str, channel: &Channel, load: &mut Load) -> Came {
+fn settle(server: &Server, pattern: &str, channel: &Channel, load: &mut Load) -> ChannelOutcome {
     let to_all = pattern == "pub-sub";
     let sent = load.stop();
     if to_all {
-        load.all_heard(&sent)
+        load.await_all_received(&sent)
     } else {
-        load.all_taken(&sent)
+        load.await_all_taken(&sent)
     }
     until("the channel is deleted", || {
-        let answer = attempt(server.port, "DELETE", &channel.resource(), "")?;
-        matches!(answer.status, 200 | 404).then_some(())
+        let response = attempt(server.port, "DELETE", &channel.resource(), "")?;
+        matches!(response.status, 200 | 404).then_some(())
     });
-    let heard = load.ended();
+    let received = load.ended();
     let closed = sent.values().filter_map(|sent| sent.closed.as_ref());
-    let told_senders = closed.inspect(|end| assert!(matches!(end, Got::Closed(1012, _)), "{end:?}")).count();
-    let told_receivers = heard.iter().filter(|heard| heard.code != Some(4404)).count();
+    let notified_senders = closed.inspect(|end| assert!(matches!(end, Received::Closed(1012, _)), "{end:?}")).count();
+    let notified_receivers = received.iter().filter(|received| received.code != Some(4404)).count();
     let mut taken = BTreeSet::new();
-    for heard in &heard {
-        assert!(matches!(heard.code, Some(1012 | 4404)), "{:?}", heard.code);
-        heard.in_order();
-        assert!(to_all || heard.all().all(|message| taken.insert(message)), "a message was delivered twice");
+    for received in &received {
+        assert!(matches!(received.code, Some(1012 | 4404)), "{:?}", received.code);
+        received.assert_in_order();
+        assert!(to_all || received.all().all(|message| taken.insert(message)), "a message was delivered twice");
     }
     for (name, sent) in sent.iter().filter(|(_, sent)| sent.closed.is_none()) {
         if to_all {
-            for heard in heard.iter().filter(|heard| heard.code == Some(4404)) {
-                heard.whole(name, sent.count);
+            for received in received.iter().filter(|received| received.code == Some(4404)) {
+                received.assert_complete(name, sent.count);
             }
-        } else if told_receivers == 0 {
+        } else if notified_receivers == 0 {
             let missing: Vec<u64> =
                 (0..sent.count).filter(|number| !taken.contains(&(name.clone(), *number))).collect();
             assert!(missing.is_empty(), "of {} from {name} miss {missing:?}", sent.count);
         }
     }
-    Came { messages: sent.values().map(|sent| sent.count).sum(), told: (told_senders + told_receivers) as u32 }
+    ChannelOutcome {
+        messages: sent.values().map(|sent| sent.count).sum(),
+        notified: (notified_senders + notified_receivers) as u32,
+    }
 }

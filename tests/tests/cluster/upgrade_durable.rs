@@ -151,13 +151,13 @@ impl DurableTraffic {
 
         let guess = format!("leases/{}_1/ack", text(&self.hold_task(server)["cursor"]));
         assert_eq!(server.post(&self.held.below(&guess, ""), "").json()["code"], "unknown-task");
-        assert_eq!(server.look(&self.held).unwrap()["leased"], self.leases.len());
+        assert_eq!(server.channel_data(&self.held).unwrap()["leased"], self.leases.len());
         for lease in &self.leases {
             insist(server.port, &self.held.below(&format!("leases/{lease}/ack"), ""), "");
         }
-        assert_eq!(server.look(&self.held).unwrap()["leased"], 0);
+        assert_eq!(server.channel_data(&self.held).unwrap()["leased"], 0);
         until("the history is closable", || (self.change_history(server, CLOSABLE) == 200).then_some(()));
-        assert!(cluster.running().all(|server| server.look(&self.history).unwrap()["closable"] == true));
+        assert!(cluster.running().all(|server| server.channel_data(&self.history).unwrap()["closable"] == true));
         assert_eq!(self.resize_history(server, 2), 200);
         assert!(cluster.running().all(|server| texts(server, &self.history).len() == 2));
         await_voters(cluster, 3);

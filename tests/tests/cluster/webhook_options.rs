@@ -6,7 +6,7 @@ use serde_json::json;
 use wrs_tests::real::{Call, Channel, Cluster, Receiver, Runtime, until};
 
 use crate::catalogue::Dirs;
-use crate::resume::home_of;
+use crate::resume::primary_of;
 
 const SETTINGS: [&str; 2] = ["WRS_HOOKS=true", "WRS_HOOKS_ALLOW=127.0.0.1"];
 const CHANNEL: &str = r#"{"pattern":"pub-sub","history":true}"#;
@@ -45,7 +45,7 @@ pub fn retry_after_holds_when_the_primary_changes(runtime: &Runtime) {
         assert_eq!(cluster.node(0).post(&channel.below("messages", ""), "y").status, 200);
     }
     // Replicas take over, and then the restarted node fetches some of the logs.
-    let primary = home_of(&cluster, &channels[0]);
+    let primary = primary_of(&cluster, &channels[0]);
     cluster.kill(primary);
     for channel in &channels {
         await_waiting(&cluster, channel);

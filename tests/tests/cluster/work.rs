@@ -8,12 +8,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use wrs_tests::real::{Channel, Cluster, Got, Runtime, Server, Ws, attempt, until};
+use wrs_tests::real::{Channel, Cluster, Received, Runtime, Server, Ws, attempt, until};
 
 use crate::load::Load;
 
 /// How long the load runs before and after the change.
-const WHILE: Duration = Duration::from_millis(700);
+const LOAD_TIME: Duration = Duration::from_millis(700);
 /// How long the load runs after a node has died. Moving its channels to new owners comes last, and is slow on a busy
 /// machine.
 const WHILE_AFTER_DEATH: Duration = Duration::from_secs(3);
@@ -24,7 +24,7 @@ const CHANNELS: usize = 9;
 const PACE: Duration = Duration::from_millis(12);
 
 /// This many final messages of each sender are sent long after the change, so none of them may be lost.
-const SURE: u64 = 20;
+const GUARANTEED_TAIL: u64 = 20;
 
 /// Timeouts for scenarios in which no node dies. They are long, so that a node that is starved for a few seconds is not
 /// evicted.
@@ -102,21 +102,21 @@ impl Change {
 /// Creates a channel, and retries if the node is briefly without a lease.
 fn channel(server: &Server, pattern: &str) -> Channel {
     let body = json!({ "pattern": pattern }).to_string();
-    let answer = until("a channel is created", || {
-        attempt(server.port, "POST", "/channels", &body).filter(|answer| answer.status == 201)
+    let response = until("a channel is created", || {
+        attempt(server.port, "POST", "/channels", &body).filter(|response| response.status == 201)
     });
-    let answer = answer.json();
+    let response = response.json();
     let text = |value: &Value| value.as_str().unwrap().to_owned();
-    Channel { id: text(&answer["data"]["id"]), token: text(&answer["token"]) }
+    Channel { id: text(&response["data"]["id"]), token: text(&response["token"]) }
 }
 
 /// Connects a client, and retries if the node is briefly without a lease.
 fn join(server: &Server, channel: &Channel, more: &str) -> Ws {
     until("a client is admitted", || {
         let asked = Instant::now();
-        let seat = Ws::try_connect(server.stream(), server.port, &channel.path(more));
+        let connection = Ws::try_connect(server.stream(), server.port, &channel.path(more));
         // A busy machine explains a 503. Print the status, because any other one deserves investigation.
-        seat.map_err(|status| println!("refused with {status} after {:?}", asked.elapsed())).ok()
+        connection.map_err(|status| println!("refused with {status} after {:?}", asked.elapsed())).ok()
     })
 }
 
@@ -153,7 +153,7 @@ impl Scene {
 
     /// Applies the change under load, and returns the time until all nodes were ready.
     fn happen(&mut self, runtime: &Runtime) -> Duration {
-        thread::sleep(WHILE);
+        thread::sleep(LOAD_TIME);
         let start = Instant::now();
         match (self.change, self.goes) {
             (Change::Leaves | Change::LeaderLeaves, Some(index)) => {
@@ -174,7 +174,7 @@ impl Scene {
         let took = start.elapsed();
         thread::sleep(match self.change {
             Change::Dies | Change::DiesWithClients => WHILE_AFTER_DEATH,
-            Change::Leaves | Change::LeaderLeaves | Change::Comes => WHILE,
+            Change::Leaves | Change::LeaderLeaves | Change::Comes => LOAD_TIME,
         });
         took
     }
@@ -184,14 +184,14 @@ impl Scene {
     fn had(&mut self, number: usize) -> (BTreeSet<(String, u64)>, Duration) {
         let (mut all, mut gap) = (BTreeSet::new(), Duration::ZERO);
         let server = self.cluster.node(self.stays[0]);
-        for (at, heard) in self.loads[number].end(server, &self.channels[number]).into_iter().enumerate() {
+        for (at, received) in self.loads[number].end(server, &self.channels[number]).into_iter().enumerate() {
             if at < self.stays.len() {
-                assert_eq!(heard.code, Some(4404), "a worker on a remaining node was closed");
-                gap = gap.max(heard.gap);
+                assert_eq!(received.code, Some(4404), "a worker on a remaining node was closed");
+                gap = gap.max(received.gap);
             }
-            assert_eq!(heard.told, Vec::<String>::new(), "every requester is still connected");
-            heard.in_order();
-            for message in heard.all() {
+            assert_eq!(received.notices, Vec::<String>::new(), "every requester is still connected");
+            received.assert_in_order();
+            for message in received.all() {
                 assert!(all.insert(message.clone()), "{message:?} was delivered twice");
             }
         }
@@ -204,7 +204,7 @@ impl Scene {
         let missing: Vec<u64> = (0..count).filter(|number| !had.contains(&(name.to_owned(), *number))).collect();
         let may_miss = self.change == Change::DiesWithClients;
         assert!(may_miss || missing.is_empty(), "of {count} messages from {name}, {missing:?} are missing");
-        let after = count.saturating_sub(SURE);
+        let after = count.saturating_sub(GUARANTEED_TAIL);
         assert!(
             missing.iter().all(|number| *number < after),
             "of {count} messages from {name}, {missing:?} are missing"
@@ -233,7 +233,7 @@ fn push_pull(runtime: &Runtime, change: Change) {
         let sent = scene.loads[number].stop();
         match change {
             Change::DiesWithClients => scene.loads[number].quiet(),
-            _ => scene.loads[number].all_taken(&sent),
+            _ => scene.loads[number].await_all_taken(&sent),
         }
         for sent in sent.values() {
             assert_eq!(sent.closed, None, "a sender on a remaining node was closed");
@@ -253,10 +253,10 @@ fn fan_in_out(runtime: &Runtime, change: Change) {
     let at_work = scene.at_work();
     for (load, channel) in scene.loads.iter_mut().zip(&scene.channels) {
         for index in &at_work {
-            load.answerer(join(scene.cluster.node(*index), channel, ""));
+            load.responder(join(scene.cluster.node(*index), channel, ""));
         }
         for index in &scene.stays {
-            load.asker(&index.to_string(), join(scene.cluster.node(*index), channel, "&pull=false"));
+            load.requester(&index.to_string(), join(scene.cluster.node(*index), channel, "&pull=false"));
         }
     }
     let took = scene.happen(runtime);
@@ -265,23 +265,23 @@ fn fan_in_out(runtime: &Runtime, change: Change) {
     }
     let (mut count, mut lost, mut gap) = (0, 0, Duration::ZERO);
     for number in 0..CHANNELS {
-        let asked = scene.loads[number].stop_asking();
+        let asked = scene.loads[number].stop_requesters();
         for asked in asked.values() {
-            assert_eq!(asked.closed, None::<Got>, "a requester on a remaining node was closed");
-            assert_eq!(asked.told, Vec::<String>::new(), "a worker was available throughout");
+            assert_eq!(asked.closed, None::<Received>, "a requester on a remaining node was closed");
+            assert_eq!(asked.notices, Vec::<String>::new(), "a worker was available throughout");
         }
         let (had, waited) = scene.had(number);
         gap = gap.max(waited);
         for (name, asked) in asked {
             scene.check(&name, asked.count, &had);
-            let mut answers = BTreeMap::<u64, u32>::new();
-            for number in &asked.answered {
-                *answers.entry(*number).or_default() += 1;
+            let mut replies = BTreeMap::<u64, u32>::new();
+            for number in &asked.replied {
+                *replies.entry(*number).or_default() += 1;
             }
-            assert!(answers.values().all(|times| *times == 1), "{name} got duplicate replies: {answers:?}");
-            let answered = answers.keys().map(|number| (name.clone(), *number)).collect();
+            assert!(replies.values().all(|times| *times == 1), "{name} got duplicate replies: {replies:?}");
+            let replied = replies.keys().map(|number| (name.clone(), *number)).collect();
             count += asked.count;
-            lost += scene.check(&name, asked.count, &answered);
+            lost += scene.check(&name, asked.count, &replied);
         }
     }
     println!("all were ready within {took:?}: {count} requests, {lost} lost with their worker, largest gap {gap:?}");

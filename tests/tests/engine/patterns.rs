@@ -13,7 +13,10 @@ use wrs_core::unstable::codec::deflate::Inflate;
 use wrs_core::unstable::pattern::Pattern;
 use wrs_tests::kit::client::{Piece, Stream, frame, handshake};
 use wrs_tests::kit::node::{Conn, Identity, Node};
-use wrs_tests::patterns::{Due, ERRORS, MALFORMED, NO_RECIPIENT, ORIGIN_GONE, Otherwise, Place, Verb, due, promise};
+use wrs_tests::patterns::{
+    Candidate, ERRORS, Expected, Fallback, MALFORMED, MessageKind, NO_RECIPIENT, ORIGIN_GONE, expected_outcome,
+    guarantee,
+};
 
 /// The number of clients in a run.
 const CLIENTS: usize = 6;
@@ -24,21 +27,21 @@ const FROM: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 #[derive(Clone, Debug)]
 enum Step {
     Join { who: usize, echo: bool, pull: bool },
-    Leave { who: usize, politely: bool },
-    Say { who: usize, what: Verb, binary: bool },
+    Leave { who: usize, gracefully: bool },
+    Publish { who: usize, kind: MessageKind, binary: bool },
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let what = prop_oneof![
-        3 => Just(Verb::Plain),
-        4 => Just(Verb::Request),
-        3 => (0..CLIENTS).prop_map(|to| Verb::Reply(Some(to))),
-        1 => Just(Verb::Malformed),
+    let kind = prop_oneof![
+        3 => Just(MessageKind::Plain),
+        4 => Just(MessageKind::Request),
+        3 => (0..CLIENTS).prop_map(|to| MessageKind::Reply(Some(to))),
+        1 => Just(MessageKind::Malformed),
     ];
     prop_oneof![
         2 => (0..CLIENTS, any::<bool>(), any::<bool>()).prop_map(|(who, echo, pull)| Step::Join { who, echo, pull }),
-        1 => (0..CLIENTS, any::<bool>()).prop_map(|(who, politely)| Step::Leave { who, politely }),
-        6 => (0..CLIENTS, what, any::<bool>()).prop_map(|(who, what, binary)| Step::Say { who, what, binary }),
+        1 => (0..CLIENTS, any::<bool>()).prop_map(|(who, gracefully)| Step::Leave { who, gracefully }),
+        6 => (0..CLIENTS, kind, any::<bool>()).prop_map(|(who, kind, binary)| Step::Publish { who, kind, binary }),
     ]
 }
 
@@ -50,7 +53,7 @@ struct Model {
 }
 
 /// The expected recipients, each with `Ok` for the message itself or `Err` with an error code.
-type Gets = Vec<(usize, Result<(), &'static str>)>;
+type Deliveries = Vec<(usize, Result<(), &'static str>)>;
 
 impl Model {
     /// Chooses the head of the queue and moves it to the tail. If the sender is at the head and not alone, it is skipped first.
@@ -63,23 +66,23 @@ impl Model {
         chosen
     }
 
-    fn say(&mut self, pattern: Pattern, from: usize, what: Verb) -> Gets {
-        let promise = match due(pattern, what) {
-            Due::Promised(promise) => promise,
-            Due::Malformed => return vec![(from, Err(MALFORMED))],
-            Due::Reply(to) => {
-                let there = to.filter(|to| self.echo.contains_key(to));
-                return vec![there.map_or((from, Err(ORIGIN_GONE)), |to| (to, Ok(())))];
+    fn publish(&mut self, pattern: Pattern, from: usize, kind: MessageKind) -> Deliveries {
+        let guarantee = match expected_outcome(pattern, kind) {
+            Expected::Guaranteed(guarantee) => guarantee,
+            Expected::Malformed => return vec![(from, Err(MALFORMED))],
+            Expected::Reply(to) => {
+                let recipient = to.filter(|to| self.echo.contains_key(to));
+                return vec![recipient.map_or((from, Err(ORIGIN_GONE)), |to| (to, Ok(())))];
             }
         };
-        let place = |who: usize, echo: bool| Place { own: who == from, echo, pull: self.queue.contains(&who) };
-        let may = |(who, echo): (&usize, &bool)| promise.is_for(place(*who, *echo)).then_some(*who);
-        let able: Vec<usize> = self.echo.iter().filter_map(may).collect();
-        match (able.is_empty(), promise.otherwise) {
-            (false, _) if promise.one => self.choose(from).map(|who| (who, Ok(()))).into_iter().collect(),
-            (false, _) | (true, Otherwise::Nothing) => able.into_iter().map(|who| (who, Ok(()))).collect(),
-            (true, Otherwise::Back) => vec![(from, Ok(()))],
-            (true, Otherwise::Told) => vec![(from, Err(NO_RECIPIENT))],
+        let candidate = |who: usize, echo: bool| Candidate { own: who == from, echo, pull: self.queue.contains(&who) };
+        let if_eligible = |(who, echo): (&usize, &bool)| guarantee.is_for(candidate(*who, *echo)).then_some(*who);
+        let eligible: Vec<usize> = self.echo.iter().filter_map(if_eligible).collect();
+        match (eligible.is_empty(), guarantee.fallback) {
+            (false, _) if guarantee.one => self.choose(from).map(|who| (who, Ok(()))).into_iter().collect(),
+            (false, _) | (true, Fallback::Nothing) => eligible.into_iter().map(|who| (who, Ok(()))).collect(),
+            (true, Fallback::ReturnToSender) => vec![(from, Ok(()))],
+            (true, Fallback::Error) => vec![(from, Err(NO_RECIPIENT))],
         }
     }
 }
@@ -138,20 +141,20 @@ impl Scene {
         let query = format!("&echo={echo}&pull={pull}");
         self.node.write(conn, handshake(&self.channel.0, &query, false, 1, &self.channel.1).as_bytes());
         let mut client = Client { conn, stream: Stream::default() };
-        let Some(Piece::Answer(answer)) = client.read(&mut self.node).pop() else { panic!("no 101") };
+        let Some(Piece::Response(response)) = client.read(&mut self.node).pop() else { panic!("no 101") };
         self.clients.insert(who, client);
-        self.ids.insert(who, answer.field("wrs-client-id").unwrap().to_owned());
+        self.ids.insert(who, response.field("wrs-client-id").unwrap().to_owned());
         self.model.echo.insert(who, echo);
         if pull {
             self.model.queue.push_back(who);
         }
     }
 
-    fn leave(&mut self, who: usize, politely: bool) -> Result<(), TestCaseError> {
+    fn leave(&mut self, who: usize, gracefully: bool) -> Result<(), TestCaseError> {
         self.model.echo.remove(&who);
         self.model.queue.retain(|queued| *queued != who);
         let mut client = self.clients.remove(&who).unwrap();
-        if politely {
+        if gracefully {
             let mut close = Vec::new();
             frame(&mut close, 0x88, &1000u16.to_be_bytes(), [0; 4]);
             self.node.write(client.conn, &close);
@@ -163,44 +166,44 @@ impl Scene {
     }
 
     /// Returns a message as the client sends it, and as its recipients should receive it.
-    fn write(&self, who: usize, what: Verb, number: usize) -> (String, String) {
-        let sent = match what {
-            Verb::Plain => format!("message {number}"),
-            Verb::Malformed => "{\"type\":\"request\"".to_owned(),
-            Verb::Reply(to) => {
+    fn write(&self, who: usize, kind: MessageKind, number: usize) -> (String, String) {
+        let sent = match kind {
+            MessageKind::Plain => format!("message {number}"),
+            MessageKind::Malformed => "{\"type\":\"request\"".to_owned(),
+            MessageKind::Reply(to) => {
                 let id = to.and_then(|to| self.ids.get(&to)).cloned().unwrap_or("0".repeat(32));
                 format!("{{\"type\":\"reply\",\"origin\":\"{id}\",\"n\":{number}}}")
             }
-            Verb::Request => format!("{{\"type\":\"request\",\"n\":{number}}}"),
+            MessageKind::Request => format!("{{\"type\":\"request\",\"n\":{number}}}"),
         };
-        let received = match what == Verb::Request && promise(self.pattern).requests {
+        let received = match kind == MessageKind::Request && guarantee(self.pattern).requests {
             true => sent.replacen('{', &format!("{{\"origin\":\"{}\",", self.ids[&who]), 1),
             false => sent.clone(),
         };
         (sent, received)
     }
 
-    fn say(&mut self, who: usize, what: Verb, binary: bool, number: usize) -> Result<(), TestCaseError> {
-        let (sent, received) = self.write(who, what, number);
+    fn publish(&mut self, who: usize, kind: MessageKind, binary: bool, number: usize) -> Result<(), TestCaseError> {
+        let (sent, received) = self.write(who, kind, number);
         let first = if binary { 0x82 } else { 0x81 };
         let mut bytes = Vec::new();
         frame(&mut bytes, first, sent.as_bytes(), [7, 8, 9, 10]);
         self.node.write(self.clients[&who].conn, &bytes);
-        let expected: BTreeSet<_> = self.model.say(self.pattern, who, what).into_iter().collect();
+        let expected: BTreeSet<_> = self.model.publish(self.pattern, who, kind).into_iter().collect();
         let mut got = BTreeSet::new();
         for client in self.model.echo.keys().copied() {
             for piece in self.clients.get_mut(&client).unwrap().read(&mut self.node) {
-                let Piece::Frame(kind, payload) = piece else { panic!("a response without a request") };
+                let Piece::Frame(opcode, payload) = piece else { panic!("a response without a request") };
                 let payload = String::from_utf8(payload).unwrap();
                 let is = |code: &&str| payload.starts_with(&format!("{{\"type\":\"error\",\"code\":\"{code}\""));
                 let code = ERRORS.into_iter().find(is);
                 if code.is_none() {
-                    prop_assert_eq!((kind, &payload), (first, &received));
+                    prop_assert_eq!((opcode, &payload), (first, &received));
                 }
                 prop_assert!(got.insert((client, code.map_or(Ok(()), Err))), "{} received the message twice", client);
             }
         }
-        prop_assert_eq!(got, expected, "{:?}: {:?} of {}, message {}", self.pattern, what, who, number);
+        prop_assert_eq!(got, expected, "{:?}: {:?} of {}, message {}", self.pattern, kind, who, number);
         Ok(())
     }
 }
@@ -208,12 +211,12 @@ impl Scene {
 fn run(pattern: Pattern, shards: u16, steps: &[Step]) -> Result<(), TestCaseError> {
     let mut scene = Scene::new(pattern, shards);
     for (number, step) in steps.iter().enumerate() {
-        let is_there = |who: &usize| scene.model.echo.contains_key(who);
+        let is_connected = |who: &usize| scene.model.echo.contains_key(who);
         match step {
-            Step::Join { who, echo, pull } if !is_there(who) => scene.join(*who, *echo, *pull),
-            Step::Leave { who, politely } if is_there(who) => scene.leave(*who, *politely)?,
-            Step::Say { who, what, binary } if is_there(who) => scene.say(*who, *what, *binary, number)?,
-            Step::Join { .. } | Step::Leave { .. } | Step::Say { .. } => {}
+            Step::Join { who, echo, pull } if !is_connected(who) => scene.join(*who, *echo, *pull),
+            Step::Leave { who, gracefully } if is_connected(who) => scene.leave(*who, *gracefully)?,
+            Step::Publish { who, kind, binary } if is_connected(who) => scene.publish(*who, *kind, *binary, number)?,
+            Step::Join { .. } | Step::Leave { .. } | Step::Publish { .. } => {}
         }
     }
     Ok(())

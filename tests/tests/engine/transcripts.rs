@@ -58,7 +58,7 @@ struct Conn {
 }
 
 /// Runs the commands of a transcript on a node, and collects their output.
-struct Desk {
+struct Runner {
     shards: Shards,
     held: bool,
     now: Time,
@@ -72,8 +72,8 @@ struct Desk {
     ids: u32,
 }
 
-impl Desk {
-    fn new(settings: &[&str]) -> Desk {
+impl Runner {
+    fn new(settings: &[&str]) -> Runner {
         let mut config = Config::default();
         for setting in settings {
             let (name, value) = setting.split_once('=').unwrap();
@@ -99,7 +99,7 @@ impl Desk {
             }
         }
         let boot = Boot::new(Arc::new(config), [9; 32], 8080, None);
-        Desk {
+        Runner {
             shards: Shards::new(&boot, |shard| shard),
             held: false,
             now: Time::from_millis(1),
@@ -114,7 +114,7 @@ impl Desk {
     }
 
     #[expect(deprecated, reason = "transcripts record what a released host sees")]
-    fn tell(&mut self, here: usize, input: Input<'_>) {
+    fn handle(&mut self, here: usize, input: Input<'_>) {
         let mut actions = self.shards.handle(here, self.now, input);
         for action in actions.drain() {
             self.perform(here, action);
@@ -185,12 +185,12 @@ impl Desk {
         }
         for piece in pieces {
             let line = match piece {
-                Piece::Answer(answer) => {
-                    if let Some(id) = answer.field("wrs-client-id") {
+                Piece::Response(response) => {
+                    if let Some(id) = response.field("wrs-client-id") {
                         self.names.insert(id.to_owned(), format!("<client {name}>"));
                         self.texts.insert(format!("{{{name}}}"), id.to_owned());
                     }
-                    let mut line = answer.head.lines().next().unwrap_or_default().to_owned();
+                    let mut line = response.head.lines().next().unwrap_or_default().to_owned();
                     for field in [
                         "Date",
                         "Location",
@@ -201,12 +201,12 @@ impl Desk {
                         "Sec-WebSocket-Protocol",
                         "Sec-WebSocket-Version",
                     ] {
-                        if let Some(value) = answer.field(field) {
+                        if let Some(value) = response.field(field) {
                             write!(line, " | {field}: {value}").unwrap();
                         }
                     }
-                    if !answer.body.is_empty() {
-                        write!(line, " | {}", answer.body.escape_ascii()).unwrap();
+                    if !response.body.is_empty() {
+                        write!(line, " | {}", response.body.escape_ascii()).unwrap();
                     }
                     unquoted(&line)
                 }
@@ -231,12 +231,12 @@ impl Desk {
     }
 
     /// Runs the node until it is idle, without advancing time.
-    fn rest(&mut self) {
+    fn settle(&mut self) {
         loop {
             if !self.held
                 && let Some((here, input)) = self.shards.next_message()
             {
-                self.tell(here, input);
+                self.handle(here, input);
                 continue;
             }
             if let Some(name) = self.conns.iter().find(|(_, conn)| conn.dirty).map(|(name, _)| name.clone()) {
@@ -244,12 +244,12 @@ impl Desk {
                 conn.dirty = false;
                 let (here, id, unsent) = (conn.shard, conn.id, conn.stuck.unwrap_or(0));
                 if self.open.contains(&name) {
-                    self.tell(here, Input::Flushed { conn: ConnId { index: id, generation: 0 }, unsent });
+                    self.handle(here, Input::Flushed { conn: ConnId { index: id, generation: 0 }, unsent });
                 }
                 continue;
             }
             match self.shards.first_due(self.now) {
-                Some(here) => self.tell(here, Input::Timeout),
+                Some(here) => self.handle(here, Input::Timeout),
                 None => return,
             }
         }
@@ -258,7 +258,7 @@ impl Desk {
     fn wait(&mut self, millis: u64) {
         let until = self.now + Duration::from_millis(millis);
         loop {
-            self.rest();
+            self.settle();
             match self.shards.next_deadline().filter(|at| *at <= until) {
                 Some(at) => self.now = self.now.max(at),
                 None => break,
@@ -269,7 +269,7 @@ impl Desk {
 
     fn open(&mut self, name: &str, shard: usize) {
         let conn = self.new_conn(name, shard);
-        self.tell(shard, Input::Opened { conn, from: FROM });
+        self.handle(shard, Input::Opened { conn, from: FROM });
     }
 
     fn new_conn(&mut self, name: &str, shard: usize) -> ConnId {
@@ -283,7 +283,7 @@ impl Desk {
     fn receive(&mut self, name: &str, mut bytes: Vec<u8>) {
         let conn = &self.conns[name];
         let (here, conn) = (conn.shard, ConnId { index: conn.id, generation: 0 });
-        self.tell(here, Input::Received { conn, bytes: &mut bytes });
+        self.handle(here, Input::Received { conn, bytes: &mut bytes });
     }
 
     /// Replaces placeholders such as `{x}` with the actual ids and tokens.
@@ -295,27 +295,27 @@ impl Desk {
         let (verb, rest) = command.split_once(' ').unwrap_or((command, ""));
         let rest = self.filled(rest);
         let words: Vec<&str> = rest.split(' ').collect();
-        let behind = |count: usize| rest.splitn(count + 1, ' ').nth(count).unwrap_or_default();
+        let after = |count: usize| rest.splitn(count + 1, ' ').nth(count).unwrap_or_default();
         match verb {
-            "node" => *self = Desk::new(&rest.split_whitespace().collect::<Vec<_>>()),
+            "node" => *self = Runner::new(&rest.split_whitespace().collect::<Vec<_>>()),
             "open" => self.open(words[0], words.get(1).map_or(0, |shard| shard.parse().unwrap())),
             "last" => {
                 let conn = self.new_conn(words[0], 0);
-                self.tell(0, Input::OpenedLast { conn, from: FROM });
+                self.handle(0, Input::OpenedLast { conn, from: FROM });
             }
             "full" => {
-                self.tell(0, Input::AcceptPaused { why: "Too many open files".to_owned() });
+                self.handle(0, Input::AcceptPaused { why: "Too many open files".to_owned() });
                 self.now = self.now + Duration::from_millis(50);
-                self.tell(0, Input::AcceptResumed);
+                self.handle(0, Input::AcceptResumed);
             }
             "http" => {
-                let body = behind(3);
+                let body = after(3);
                 let head =
                     format!("{} {} HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n", words[1], words[2], body.len());
                 self.receive(words[0], (head + body).into_bytes());
             }
-            "raw" => self.receive(words[0], unescaped(behind(1))),
-            "create" => self.create(words[0], behind(1)),
+            "raw" => self.receive(words[0], unescaped(after(1))),
+            "create" => self.create(words[0], after(1)),
             "join" => {
                 let (id, token) = (
                     self.texts[&format!("{{{}}}", words[1])].clone(),
@@ -328,9 +328,9 @@ impl Desk {
             }
             "text" | "binary" | "frame" => {
                 let (first, payload) = match verb {
-                    "text" => (0x81, behind(1)),
-                    "binary" => (0x82, behind(1)),
-                    _ => (u8::from_str_radix(words[1], 16).unwrap(), behind(2)),
+                    "text" => (0x81, after(1)),
+                    "binary" => (0x82, after(1)),
+                    _ => (u8::from_str_radix(words[1], 16).unwrap(), after(2)),
                 };
                 let mut out = Vec::new();
                 frame(&mut out, first, &unescaped(payload), [1, 2, 3, 4]);
@@ -340,10 +340,10 @@ impl Desk {
                 let conn = &self.conns[words[0]];
                 let (here, conn) = (conn.shard, ConnId { index: conn.id, generation: 0 });
                 if verb == "end" {
-                    self.tell(here, Input::Ended { conn });
+                    self.handle(here, Input::Ended { conn });
                 } else {
                     self.open.remove(words[0]);
-                    self.tell(here, Input::Closed { conn });
+                    self.handle(here, Input::Closed { conn });
                 }
             }
             "unsent" => {
@@ -354,30 +354,30 @@ impl Desk {
             "taken" => {
                 let conn = &self.conns[words[0]];
                 let (here, conn) = (conn.shard, ConnId { index: conn.id, generation: 0 });
-                self.tell(here, Input::Taken { conn, bytes: words[1].parse().unwrap() });
+                self.handle(here, Input::Taken { conn, bytes: words[1].parse().unwrap() });
             }
             "backlog" => {
                 let bytes = words[0].parse().unwrap();
-                self.tell(0, Input::Backlog { shard: bytes, most: bytes, node: bytes });
+                self.handle(0, Input::Backlog { shard: bytes, most: bytes, node: bytes });
             }
             "wait" => self.wait(words[0].parse().unwrap()),
             "freeze" => self.now = self.now + Duration::from_millis(words[0].parse().unwrap()),
             "clock" => {
                 let since_epoch = Duration::from_secs(words[0].parse().unwrap());
                 for here in 0..self.shards.len() {
-                    self.tell(here, Input::Clock { since_epoch });
+                    self.handle(here, Input::Clock { since_epoch });
                 }
             }
             "hold" => self.held = true,
             "go" => self.held = false,
             "drain" => {
                 for here in 0..self.shards.len() {
-                    self.tell(here, Input::Drain);
+                    self.handle(here, Input::Drain);
                 }
             }
             _ => panic!("no command {verb}"),
         }
-        self.rest();
+        self.settle();
     }
 
     fn create(&mut self, name: &str, body: &str) {
@@ -389,7 +389,7 @@ impl Desk {
         );
         let shown = std::mem::take(&mut self.out);
         self.receive(&conn, (head + body).into_bytes());
-        self.rest();
+        self.settle();
         let made = std::mem::replace(&mut self.out, shown);
         let part = |key: &str| {
             let (_, rest) = made.split_once(&format!("\"{key}\":\"")).unwrap_or_else(|| panic!("no {key} in {made}"));
@@ -404,7 +404,7 @@ impl Desk {
         self.out.push_str(&made);
         let gone = ConnId { index: self.conns[&conn].id, generation: 0 };
         self.open.remove(&conn);
-        self.tell(0, Input::Closed { conn: gone });
+        self.handle(0, Input::Closed { conn: gone });
     }
 }
 
@@ -417,16 +417,16 @@ fn unquoted(text: &str) -> String {
 fn unescaped(text: &str) -> Vec<u8> {
     let mut out = Vec::new();
     let mut rest = text;
-    while let Some((before, behind)) = rest.split_once('\\') {
+    while let Some((before, after)) = rest.split_once('\\') {
         out.extend_from_slice(before.as_bytes());
-        let taken = match behind.as_bytes().first() {
+        let taken = match after.as_bytes().first() {
             Some(b'r') => (b'\r', 1),
             Some(b'n') => (b'\n', 1),
-            Some(b'x') => (u8::from_str_radix(&behind[1..3], 16).unwrap(), 3),
+            Some(b'x') => (u8::from_str_radix(&after[1..3], 16).unwrap(), 3),
             _ => (b'\\', 0),
         };
         out.push(taken.0);
-        rest = &behind[taken.1..];
+        rest = &after[taken.1..];
     }
     out.extend_from_slice(rest.as_bytes());
     out
@@ -434,24 +434,24 @@ fn unescaped(text: &str) -> Vec<u8> {
 
 /// Runs the commands of a transcript, and returns the transcript with the actual output.
 fn rerun(text: &str) -> String {
-    let mut desk = Desk::new(&[]);
+    let mut runner = Runner::new(&[]);
     let (mut out, mut lines) = (String::new(), text.lines().peekable());
     while let Some(line) = lines.next() {
         if line.is_empty() || line.starts_with('#') {
             writeln!(out, "{line}").unwrap();
             continue;
         }
-        desk.out.clear();
-        desk.command(line);
-        assert!(desk.texts.len() < 100, "the transcript has too many placeholders");
+        runner.out.clear();
+        runner.command(line);
+        assert!(runner.texts.len() < 100, "the transcript has too many placeholders");
         if lines.peek() == Some(&"----") {
             lines.next();
             while lines.peek().is_some_and(|line| !line.is_empty()) {
                 lines.next();
             }
         }
-        writeln!(out, "{line}\n----\n{}", desk.out.trim_end()).unwrap();
-        if desk.out.trim_end().is_empty() {
+        writeln!(out, "{line}\n----\n{}", runner.out.trim_end()).unwrap();
+        if runner.out.trim_end().is_empty() {
             out.truncate(out.trim_end().len());
             out.push('\n');
         }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use wrs_core::host::UrlAnswer;
+use wrs_core::host::UrlResponse;
 use wrs_core::unstable::webhook::{CALL_TIMEOUT, HOOKS_PER_CHANNEL_MAX, signature};
 use wrs_tests::kit::node::{Conn, Identity, Node};
 
@@ -42,7 +42,7 @@ impl Rig {
         (response.status, serde_json::from_slice(&response.body).unwrap_or_default())
     }
 
-    fn ask(&mut self, line: &str, token: &str, body: &str) -> (u16, Value) {
+    fn request(&mut self, line: &str, token: &str, body: &str) -> (u16, Value) {
         let conn = self.begin(line, token, body);
         self.response(conn)
     }
@@ -50,7 +50,7 @@ impl Rig {
     /// Creates a channel with this `history` setting, and returns its id and token.
     fn channel(&mut self, history: &Value) -> (String, String) {
         let (status, channel) =
-            self.ask("POST /channels", "", &json!({"pattern": "pub-sub", "history": history}).to_string());
+            self.request("POST /channels", "", &json!({"pattern": "pub-sub", "history": history}).to_string());
         assert_eq!(status, 201, "{channel}");
         (channel["data"]["id"].as_str().unwrap().to_owned(), channel["token"].as_str().unwrap().to_owned())
     }
@@ -61,7 +61,7 @@ impl Rig {
         let call = self.node.calls.pop_front().unwrap();
         let text = |part: &bytes::Bytes| String::from_utf8(part.to_vec()).unwrap();
         let [head, body] = [0, 1].map(|part| text(&call.request.bytes[part]));
-        self.node.respond(&call, Ok(UrlAnswer { status, ..UrlAnswer::default() }));
+        self.node.respond(&call, Ok(UrlResponse { status, ..UrlResponse::default() }));
         (head, serde_json::from_str(&body).unwrap_or_default())
     }
 
@@ -69,9 +69,9 @@ impl Rig {
     fn confirm(&mut self) {
         let call = self.node.calls.pop_back().unwrap();
         let head = String::from_utf8(call.request.bytes[0].to_vec()).unwrap();
-        let word = head.split_once("challenge=").unwrap().1.split(' ').next().unwrap();
-        let answer = Ok(UrlAnswer { status: 200, retry_after: None, body: format!("{word}\n").into_bytes() });
-        self.node.respond(&call, answer);
+        let challenge = head.split_once("challenge=").unwrap().1.split(' ').next().unwrap();
+        let response = Ok(UrlResponse { status: 200, retry_after: None, body: format!("{challenge}\n").into_bytes() });
+        self.node.respond(&call, response);
     }
 
     fn hook(&mut self, id: &str, token: &str, body: &Value) -> Value {
@@ -83,7 +83,7 @@ impl Rig {
     }
 
     fn post(&mut self, id: &str, token: &str, message: &str) {
-        assert_eq!(self.ask(&format!("POST /channels/{id}/messages"), token, message).0, 200);
+        assert_eq!(self.request(&format!("POST /channels/{id}/messages"), token, message).0, 200);
     }
 }
 
@@ -112,7 +112,7 @@ fn a_webhook_receives_later_messages_signed_and_in_order() {
     assert_eq!(field(&head, "webhook-signature"), signature(&key, field(&head, "webhook-id"), time, &body));
     assert_eq!(rig.receive(204).1["data"]["data"], "two");
     assert!(rig.node.calls.is_empty());
-    let (status, list) = rig.ask(&format!("GET /channels/{id}/hooks"), &token, "");
+    let (status, list) = rig.request(&format!("GET /channels/{id}/hooks"), &token, "");
     assert_eq!((status, &list["data"][0]["lag"], &list["data"][0]["lastStatus"]), (200, &0.into(), &204.into()));
     assert!(!list.to_string().contains("whsec_"));
 }
@@ -126,7 +126,7 @@ fn a_failed_delivery_is_reported_and_retried_with_the_same_id() {
     rig.post(&id, &token, "one");
     let first = field(&rig.receive(500).0, "webhook-id").to_owned();
     assert!(rig.node.calls.is_empty());
-    let (_, shown) = rig.ask(&format!("GET {path}"), &token, "");
+    let (_, shown) = rig.request(&format!("GET {path}"), &token, "");
     let shown = &shown["data"];
     assert_eq!((&shown["state"], &shown["lastStatus"], &shown["lag"]), (&"failing".into(), &500.into(), &1.into()));
     let next = shown["nextAttempt"].as_u64().unwrap();
@@ -139,7 +139,7 @@ fn a_failed_delivery_is_reported_and_retried_with_the_same_id() {
     rig.wait(3_000);
     let (again, message) = rig.receive(200);
     assert_eq!((field(&again, "webhook-id"), &message["data"]["data"]), (&first[..], &"one".into()));
-    assert_eq!(rig.ask(&format!("GET {path}"), &token, "").1["data"]["state"], "active");
+    assert_eq!(rig.request(&format!("GET {path}"), &token, "").1["data"]["state"], "active");
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn a_410_response_deletes_the_webhook() {
     rig.receive(410);
     rig.post(&id, &token, "two");
     assert!(rig.node.calls.is_empty());
-    assert_eq!(rig.ask(&format!("GET /channels/{id}/hooks"), &token, "").1["data"], json!([]));
+    assert_eq!(rig.request(&format!("GET /channels/{id}/hooks"), &token, "").1["data"], json!([]));
 }
 
 #[test]
@@ -183,15 +183,15 @@ fn a_webhook_is_replayed_changed_and_deleted() {
     let path = format!("/channels/{id}/hooks/{}", hook["id"].as_str().unwrap());
     let first = field(&rig.receive(200).0, "webhook-id").to_owned();
     assert_eq!(rig.receive(200).1["data"]["data"], "two");
-    assert_eq!(rig.ask(&format!("POST {path}/replay"), &token, "").0, 400, "a replay needs a start position");
-    let (status, replayed) = rig.ask(&format!("POST {path}/replay?since=all"), &token, "");
+    assert_eq!(rig.request(&format!("POST {path}/replay"), &token, "").0, 400, "a replay needs a start position");
+    let (status, replayed) = rig.request(&format!("POST {path}/replay?since=all"), &token, "");
     assert_eq!((status, &replayed["data"]["lag"]), (200, &2.into()));
     let (again, message) = rig.receive(200);
     assert_eq!(message["data"]["data"], "one");
     assert_ne!(field(&again, "webhook-id"), first, "a replay needs a new id, or the endpoint drops it as a duplicate");
 
     // Both the new and the old secret sign. The URL is unchanged, so it gets no new challenge.
-    let (status, changed) = rig.ask(&format!("PUT {path}"), &token, r#"{"rotate":true,"batch":{"size":5}}"#);
+    let (status, changed) = rig.request(&format!("PUT {path}"), &token, r#"{"rotate":true,"batch":{"size":5}}"#);
     assert_eq!((status, &changed["data"]["batch"]["size"]), (200, &5.into()));
     assert_ne!(changed["secret"], hook["secret"]);
     let (head, message) = rig.receive(200);
@@ -201,8 +201,8 @@ fn a_webhook_is_replayed_changed_and_deleted() {
     rig.confirm();
     let (status, moved) = rig.response(conn);
     assert_eq!((status, &moved["data"]["url"], moved.get("secret")), (200, &"http://b.example".into(), None));
-    assert_eq!(rig.ask(&format!("DELETE {path}"), &token, "").0, 200);
-    assert_eq!(rig.ask(&format!("GET {path}"), &token, "").0, 404);
+    assert_eq!(rig.request(&format!("DELETE {path}"), &token, "").0, 200);
+    assert_eq!(rig.request(&format!("GET {path}"), &token, "").0, 404);
     rig.post(&id, &token, "three");
     assert!(rig.node.calls.is_empty());
 }
@@ -212,12 +212,13 @@ fn a_url_that_fails_the_challenge_gets_no_webhook() {
     let mut rig = Rig::new(true);
     let (id, token) = rig.channel(&json!(true));
     let line = format!("POST /channels/{id}/hooks");
-    let answer = |status, body: &str| Ok(UrlAnswer { status, retry_after: None, body: body.into() });
-    for answer in [answer(200, "hello"), answer(302, ""), answer(404, ""), Err("its address is not public".to_owned())]
+    let response = |status, body: &str| Ok(UrlResponse { status, retry_after: None, body: body.into() });
+    for response in
+        [response(200, "hello"), response(302, ""), response(404, ""), Err("its address is not public".to_owned())]
     {
         let conn = rig.begin(&line, &token, r#"{"url":"http://a.example"}"#);
         let call = rig.node.calls.pop_front().unwrap();
-        rig.node.respond(&call, answer);
+        rig.node.respond(&call, response);
         let (status, problem) = rig.response(conn);
         assert_eq!((status, &problem["code"]), (422, &"not-confirmed".into()), "{problem}");
     }
@@ -228,7 +229,7 @@ fn a_url_that_fails_the_challenge_gets_no_webhook() {
     let conn = rig.begin(&line, &token, r#"{"url":"http://a.example"}"#);
     rig.node.disconnect(conn);
     assert!(rig.node.calls.is_empty());
-    assert_eq!(rig.ask(&format!("GET /channels/{id}/hooks"), &token, "").1["data"], json!([]));
+    assert_eq!(rig.request(&format!("GET /channels/{id}/hooks"), &token, "").1["data"], json!([]));
 }
 
 #[test]
@@ -236,16 +237,17 @@ fn a_refused_request_gets_the_status_for_its_cause() {
     let mut rig = Rig::new(true);
     let (id, token) = rig.channel(&json!(true));
     let line = format!("POST /channels/{id}/hooks");
-    assert_eq!(rig.ask(&line, "wrong", "{}").0, 401);
-    assert_eq!(rig.ask(&line, &token, "{}").0, 400);
-    assert_eq!(rig.ask(&line, &token, r#"{"url":"ftp://a"}"#).0, 400);
-    assert_eq!(rig.ask(&format!("GET /channels/{id}/hooks/0000000000000001"), &token, "").0, 404);
-    let (plain, word) = rig.channel(&json!(false));
-    let (status, problem) = rig.ask(&format!("POST /channels/{plain}/hooks"), &word, r#"{"url":"http://a"}"#);
+    assert_eq!(rig.request(&line, "wrong", "{}").0, 401);
+    assert_eq!(rig.request(&line, &token, "{}").0, 400);
+    assert_eq!(rig.request(&line, &token, r#"{"url":"ftp://a"}"#).0, 400);
+    assert_eq!(rig.request(&format!("GET /channels/{id}/hooks/0000000000000001"), &token, "").0, 404);
+    let (plain, plain_token) = rig.channel(&json!(false));
+    let (status, problem) =
+        rig.request(&format!("POST /channels/{plain}/hooks"), &plain_token, r#"{"url":"http://a"}"#);
     assert_eq!((status, &problem["code"]), (409, &"needs-history".into()));
     let mut off = Rig::new(false);
     let (id, token) = off.channel(&json!(true));
-    assert_eq!(off.ask(&format!("POST /channels/{id}/hooks"), &token, r#"{"url":"http://a"}"#).0, 404);
+    assert_eq!(off.request(&format!("POST /channels/{id}/hooks"), &token, r#"{"url":"http://a"}"#).0, 404);
 }
 
 #[test]

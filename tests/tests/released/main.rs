@@ -190,14 +190,14 @@ fn write(folder: &Path, names: &[&str], snapshot_length: usize) -> Value {
 /// Creates a channel with two scoped tokens, and a webhook if it has a history. Returns the expected contents.
 fn filled(server: &Server, body: &Value, url: &str) -> Value {
     let channel = server.create(&body.to_string());
-    let mut wanted = server.look(&channel).unwrap();
-    let tokens = ["receive", "send"].map(|may| {
-        let answer = server.post(&channel.below("tokens", ""), &json!({ "may": [may] }).to_string());
-        json!({ "token": answer.json()["token"], "may": may })
+    let mut wanted = server.channel_data(&channel).unwrap();
+    let tokens = ["receive", "send"].map(|permission| {
+        let response = server.post(&channel.below("tokens", ""), &json!({ "may": [permission] }).to_string());
+        json!({ "token": response.json()["token"], "may": permission })
     });
     if !wanted["history"].is_null() {
-        let answer = server.post(&channel.below("hooks", ""), &json!({ "url": url, "batch": {} }).to_string());
-        assert_eq!(answer.status, 201, "{}", answer.text());
+        let response = server.post(&channel.below("hooks", ""), &json!({ "url": url, "batch": {} }).to_string());
+        assert_eq!(response.status, 201, "{}", response.text());
         wanted["hooks"] = json!([url]);
     }
     let kept = ["id", "pattern", "timeout", "clientLimit", "history", "hooks"];
@@ -252,7 +252,7 @@ fn opens(runtime: Runtime, data: &Path, store: &Value, settings: &[&str], check:
 /// Checks that the channel has its recorded settings, accepts its token and refuses a wrong one.
 fn channel_exists(server: &Server, wanted: &Value) -> Channel {
     let channel = Channel { id: text(&wanted["id"]), token: text(&wanted["token"]) };
-    let found = server.look(&channel).unwrap_or_else(|| panic!("{wanted} is gone"));
+    let found = server.channel_data(&channel).unwrap_or_else(|| panic!("{wanted} is gone"));
     for member in ["pattern", "timeout", "clientLimit", "history"] {
         assert_eq!(found[member], wanted[member], "{wanted}");
     }
@@ -267,8 +267,8 @@ fn holds(server: &Server, wanted: &Value) {
     let channel = channel_exists(server, wanted);
     let other = |token: String| Channel { token, id: channel.id.clone() };
     for token in wanted["tokens"].as_array().into_iter().flatten() {
-        let answer = server.ask(&other(text(&token["token"])).path(""), &[]);
-        assert_eq!((answer.status, answer.header("WRS-May")), (101, token["may"].as_str()), "{wanted}");
+        let response = server.ask(&other(text(&token["token"])).path(""), &[]);
+        assert_eq!((response.status, response.header("WRS-May")), (101, token["may"].as_str()), "{wanted}");
     }
     for hook in wanted["hooks"].as_array().into_iter().flatten() {
         let hooks = server.get(&channel.below("hooks", "")).json();

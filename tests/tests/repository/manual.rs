@@ -39,8 +39,9 @@ fn common_search_terms_find_the_right_page() {
     ] {
         // Matches in the title come first, then those in headings, then those in the text.
         let rank = |page: &&Page| {
-            let in_lines =
-                |mark| page.markdown.lines().filter(|line| line.starts_with(mark)).map(|line| count(line, term)).sum();
+            let in_lines = |prefix| {
+                page.markdown.lines().filter(|line| line.starts_with(prefix)).map(|line| count(line, term)).sum()
+            };
             let ranks: [usize; 3] = [count(page.markdown.lines().next().unwrap(), term), in_lines("##"), in_lines("")];
             ranks
         };

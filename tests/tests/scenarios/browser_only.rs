@@ -7,13 +7,13 @@ pub fn get_creates_and_deletes_channels(runtime: &Runtime) {
     for path in ["/channels/create", "/channel/create"] {
         let response = server.get(&format!("{path}?pattern=pub-sub&clientLimit=3&timeout=5000"));
         assert_eq!(response.status, 201);
-        let answer = response.json();
-        let data = &answer["data"];
+        let document = response.json();
+        let data = &document["data"];
         assert_eq!(
             (&data["pattern"], &data["clientLimit"], &data["timeout"]),
             (&"pub-sub".into(), &3.into(), &5000.into())
         );
-        let (id, token) = (data["id"].as_str().unwrap(), answer["token"].as_str().unwrap());
+        let (id, token) = (data["id"].as_str().unwrap(), document["token"].as_str().unwrap());
         assert_eq!(response.header("Location"), Some(format!("/channels/{id}").as_str()));
         let mut client = server.connect(&format!("/channels/{id}/connect?token={token}"), &[]);
         assert_eq!(server.get(&format!("/channels/{id}/delete")).status, 200);
@@ -46,5 +46,5 @@ pub fn a_cross_origin_page_changes_nothing(runtime: &Runtime) {
     server.send("GET", "/channels/create?pattern=echo", &foreign, "").problem(403);
     let channel = server.channel("echo");
     server.send("GET", &format!("{}/delete", channel.resource()), &foreign, "").problem(403);
-    assert!(server.look(&channel).is_some());
+    assert!(server.channel_data(&channel).is_some());
 }

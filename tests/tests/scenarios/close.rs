@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tungstenite::Message;
 use wrs_core::unstable::pattern::Pattern;
-use wrs_tests::real::{Channel, Got, Runtime, Server, Ws, until};
+use wrs_tests::real::{Channel, Received, Runtime, Server, Ws, until};
 
 pub fn a_close_frame_is_echoed_with_its_code(runtime: &Runtime) {
     let server = runtime.start(&[]);
@@ -76,7 +76,7 @@ pub fn a_deleted_channel_closes_with_4404(runtime: &Runtime) {
         let mut clients: Vec<_> = (0..5).map(|_| server.join(&channel)).collect();
         assert_eq!(server.delete(&channel.resource()).status, 200);
         for client in &mut clients {
-            assert!(matches!(client.recv(), Got::Closed(4404, reason) if !reason.is_empty()), "{pattern}");
+            assert!(matches!(client.recv(), Received::Closed(4404, reason) if !reason.is_empty()), "{pattern}");
         }
     }
     until("the metrics are updated", || (server.metric("wrs_clients") == 0).then_some(()));
@@ -157,7 +157,7 @@ pub fn a_frozen_server_drops_nobody(runtime: &Runtime) {
     thread::scope(|scope| {
         for client in &mut clients {
             // `recv` answers pings while it waits.
-            scope.spawn(|| assert_eq!(client.recv(), Got::Text("still here".to_owned())));
+            scope.spawn(|| assert_eq!(client.recv(), Received::Text("still here".to_owned())));
         }
         for _ in 0..2 {
             thread::sleep(INTERVAL * 5 / 4);
@@ -234,7 +234,7 @@ pub fn fragments_are_one_message(runtime: &Runtime) {
 }
 
 /// Connects a client that sends `messages` messages and immediately half-closes its socket. It can still read.
-fn says_all_and_ends(server: &Server, channel: &Channel, messages: usize) -> Ws {
+fn send_and_half_close(server: &Server, channel: &Channel, messages: usize) -> Ws {
     let mut client = server.join_as(channel, "&echo=false");
     let mut bytes = Vec::new();
     for number in 0..messages {
@@ -253,12 +253,12 @@ pub fn a_half_closed_client_is_removed_and_its_messages_are_delivered(runtime: &
         let server = runtime.start(settings);
         let channel = server.create(r#"{"pattern":"pub-sub","clientLimit":2}"#);
         let mut witness = server.join(&channel);
-        let mut ended = says_all_and_ends(&server, &channel, 300);
+        let mut ended = send_and_half_close(&server, &channel, 300);
         for number in 0..300 {
             assert_eq!(witness.text(), format!("{number:06}"));
         }
         until("the client slot is free", || (server.clients(&channel) == 1).then_some(()));
-        assert_eq!(ended.recv(), Got::Lost, "there is no close frame, because the client sent none");
+        assert_eq!(ended.recv(), Received::Lost, "there is no close frame, because the client sent none");
         let mut next = server.join(&channel);
         next.send("in its seat");
         assert_eq!(witness.text(), "in its seat");

@@ -43,8 +43,8 @@ pub fn a_refused_client_gets_the_first_reason_that_applies(runtime: &Runtime) {
     let server = runtime.start(&settings);
     let create = |body: &str| {
         let response = server.send("POST", "/channels", &[("Authorization", "Bearer api")], body);
-        let answer = response.json();
-        (answer["data"]["id"].as_str().unwrap().to_owned(), answer["token"].as_str().unwrap().to_owned())
+        let document = response.json();
+        (document["data"]["id"].as_str().unwrap().to_owned(), document["token"].as_str().unwrap().to_owned())
     };
     let (id, token) = create(r#"{"pattern":"echo","clientLimit":1}"#);
     let (other, other_token) = create(r#"{"pattern":"echo"}"#);

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use wrs_tests::real::{Runtime, Stream, until};
 
-fn ends_in_order(runtime: &Runtime, signal: &str) {
+fn drains_cleanly(runtime: &Runtime, signal: &str) {
     let mut server = runtime.start(&[]);
     let channel = server.channel("pub-sub");
     let mut clients: Vec<_> = (0..20).map(|_| server.join(&channel)).collect();
@@ -25,14 +25,14 @@ fn ends_in_order(runtime: &Runtime, signal: &str) {
 }
 
 pub fn sigterm_closes_clients_with_1001_and_exits_0(runtime: &Runtime) {
-    ends_in_order(runtime, "TERM");
+    drains_cleanly(runtime, "TERM");
     let mut idle = runtime.start(&[]);
     idle.signal("TERM");
     assert_eq!(idle.wait().code(), Some(0), "a node that never had a client");
 }
 
 pub fn sigint_drains_too(runtime: &Runtime) {
-    ends_in_order(runtime, "INT");
+    drains_cleanly(runtime, "INT");
 }
 
 pub fn a_second_signal_exits_at_once(runtime: &Runtime) {

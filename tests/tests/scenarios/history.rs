@@ -4,11 +4,11 @@ use std::thread;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use wrs_tests::real::{Channel, Events, Got, Http, Runtime, Server, until};
+use wrs_tests::real::{Channel, Events, Http, Received, Runtime, Server, until};
 
 /// The transports that can start reading from the history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Way {
+enum Transport {
     Poll,
     Events,
     Objects,
@@ -16,11 +16,12 @@ enum Way {
     Numbered,
 }
 
-const WAYS: [Way; 5] = [Way::Poll, Way::Events, Way::Objects, Way::Socket, Way::Numbered];
+const TRANSPORTS: [Transport; 5] =
+    [Transport::Poll, Transport::Events, Transport::Objects, Transport::Socket, Transport::Numbered];
 
 /// The start position that the server reported to a reader, and the first messages that it sent.
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Begun {
+struct ReaderStart {
     /// The position before the first message. For a poll, the position from which to continue.
     cursor: String,
     resume: String,
@@ -32,13 +33,20 @@ struct Begun {
 
 /// Reads `count` messages over the given transport. `header` is the value of `Last-Event-ID`, or empty for none.
 #[track_caller]
-fn begin(server: &Server, channel: &Channel, way: Way, since: &str, header: &str, count: usize) -> Begun {
+fn begin(
+    server: &Server,
+    channel: &Channel,
+    transport: Transport,
+    since: &str,
+    header: &str,
+    count: usize,
+) -> ReaderStart {
     let more = if since.is_empty() { String::new() } else { format!("&since={since}") };
     let headers = [("Last-Event-ID", header)];
     let headers = if header.is_empty() { &[][..] } else { &headers[..] };
     let text = |value: &Value| value.as_str().unwrap_or_else(|| panic!("{value} is not a string")).to_owned();
-    match way {
-        Way::Poll => {
+    match transport {
+        Transport::Poll => {
             let response = server.send("GET", &channel.below("messages", &more), headers, "");
             assert_eq!(response.status, 200, "{}", response.text());
             let body = response.json();
@@ -46,42 +54,47 @@ fn begin(server: &Server, channel: &Channel, way: Way, since: &str, header: &str
             assert_eq!(response.header("WRS-Cursor"), body["cursor"].as_str());
             let texts: Vec<_> = body["data"].as_array().unwrap().iter().map(|message| text(&message["data"])).collect();
             assert_eq!(texts.len(), count, "{body}");
-            Begun {
+            ReaderStart {
                 cursor: text(&body["cursor"]),
                 resume: text(&body["resume"]),
                 lost: Some(body["lost"].clone()),
                 texts,
             }
         }
-        Way::Events => {
+        Transport::Events => {
             let mut events = server.events(channel, &more, headers);
             let open = events.event();
             assert_eq!(open.kind, "wrs.open");
             assert_eq!(events.head.header("WRS-Cursor"), Some(&open.id[..]));
-            let said = open.json();
-            assert_eq!(events.head.header("WRS-Resume"), said["resume"].as_str());
+            let reported = open.json();
+            assert_eq!(events.head.header("WRS-Resume"), reported["resume"].as_str());
             let texts = (0..count).map(|_| events.text()).collect();
-            Begun { cursor: open.id, resume: text(&said["resume"]), lost: Some(said["lost"].clone()), texts }
+            ReaderStart {
+                cursor: open.id,
+                resume: text(&reported["resume"]),
+                lost: Some(reported["lost"].clone()),
+                texts,
+            }
         }
-        Way::Objects => {
+        Transport::Objects => {
             let mut objects = server.objects(channel, &more, headers);
             let open = objects.object();
             assert_eq!(open["event"], "open");
             let texts = (0..count).map(|_| text(&objects.object()["data"])).collect();
-            Begun {
+            ReaderStart {
                 cursor: text(&open["cursor"]),
                 resume: text(&open["resume"]),
                 lost: Some(open["lost"].clone()),
                 texts,
             }
         }
-        Way::Socket => {
+        Transport::Socket => {
             let mut socket = server.connect(&channel.path(&more), headers);
-            let said = |name| socket.header(name).unwrap_or_else(|| panic!("{name} is in the 101")).to_owned();
-            let (cursor, resume) = (said("WRS-Cursor"), said("WRS-Resume"));
-            Begun { cursor, resume, lost: None, texts: (0..count).map(|_| socket.text()).collect() }
+            let reported = |name| socket.header(name).unwrap_or_else(|| panic!("{name} is in the 101")).to_owned();
+            let (cursor, resume) = (reported("WRS-Cursor"), reported("WRS-Resume"));
+            ReaderStart { cursor, resume, lost: None, texts: (0..count).map(|_| socket.text()).collect() }
         }
-        Way::Numbered => {
+        Transport::Numbered => {
             let headers = [headers, &[("Sec-WebSocket-Protocol", "wrs.cursor")]].concat();
             let mut socket = server.connect(&channel.path(&more), &headers);
             let open = socket.text();
@@ -89,7 +102,7 @@ fn begin(server: &Server, channel: &Channel, way: Way, since: &str, header: &str
             assert_eq!(socket.header("WRS-Cursor"), open["cursor"].as_str());
             let numbered = (0..count).map(|_| socket.text());
             let texts = numbered.map(|message| message.split_once('\n').expect("a cursor").1.to_owned()).collect();
-            Begun {
+            ReaderStart {
                 cursor: text(&open["cursor"]),
                 resume: text(&open["resume"]),
                 lost: Some(open["lost"].clone()),
@@ -113,8 +126,8 @@ fn publish(server: &Server, channel: &Channel, texts: impl IntoIterator<Item = S
 
 /// Returns `cursor` with its offset moved by `by` messages.
 fn moved(cursor: &str, by: i64) -> String {
-    let (edition, offset) = cursor.split_once('-').unwrap();
-    format!("{edition}-{}", offset.parse::<i64>().unwrap() + by)
+    let (log_id, offset) = cursor.split_once('-').unwrap();
+    format!("{log_id}-{}", offset.parse::<i64>().unwrap() + by)
 }
 
 fn numbers(range: std::ops::RangeInclusive<u64>) -> Vec<String> {
@@ -131,15 +144,15 @@ pub fn a_channel_has_the_requested_history_settings(runtime: &Runtime) {
         (r#"{"size":7,"ttl":"1m","bytes":"2KiB"}"#, json!({"size": 7, "ttl": 60_000, "bytes": 2_048})),
     ] {
         let channel = server.create(&format!(r#"{{"pattern":"pub-sub","history":{asked}}}"#));
-        let shown = server.look(&channel).unwrap();
+        let shown = server.channel_data(&channel).unwrap();
         assert_eq!(shown["history"], wanted, "{asked}");
         assert!(shown["cursor"].as_str().unwrap().ends_with("-0"), "{shown}");
         let cursor = publish(&server, &channel, numbers(1..=2)).pop().unwrap();
-        assert_eq!(server.look(&channel).unwrap()["cursor"], cursor.as_str());
+        assert_eq!(server.channel_data(&channel).unwrap()["cursor"], cursor.as_str());
     }
     for none in ["null", "false"] {
         let channel = server.create(&format!(r#"{{"pattern":"pub-sub","history":{none}}}"#));
-        let shown = server.look(&channel).unwrap();
+        let shown = server.channel_data(&channel).unwrap();
         assert_eq!((shown.get("history"), shown.get("cursor")), (None, None), "{none}");
         let socket = server.join(&channel);
         assert_eq!((socket.header("WRS-Cursor"), socket.header("WRS-Resume")), (None, None));
@@ -159,8 +172,8 @@ pub fn since_selects_where_reading_begins(runtime: &Runtime) {
     let cursors = publish(&server, &channel, numbers(1..=7));
     // Make every message older than a millisecond, so that `since=1` matches none.
     thread::sleep(Duration::from_millis(20));
-    for way in WAYS {
-        let default = if way == Way::Poll { 7 } else { 0 };
+    for transport in TRANSPORTS {
+        let default = if transport == Transport::Poll { 7 } else { 0 };
         for (since, count) in [
             ("", default),
             ("all", 7),
@@ -175,13 +188,18 @@ pub fn since_selects_where_reading_begins(runtime: &Runtime) {
             (&cursors[6], 0),
             (&moved(&cursors[0], -1), 7),
         ] {
-            let begun = begin(&server, &channel, way, since, "", count);
-            assert_eq!(begun.texts, numbers(8 - count as u64..=7), "{way:?} {since}");
+            let begun = begin(&server, &channel, transport, since, "", count);
+            assert_eq!(begun.texts, numbers(8 - count as u64..=7), "{transport:?} {since}");
             let resume = if since.len() > 8 { "exact" } else { "new" };
-            assert_eq!((&begun.resume[..], begun.lost.unwrap_or(json!(0))), (resume, json!(0)), "{way:?} {since}");
+            assert_eq!(
+                (&begun.resume[..], begun.lost.unwrap_or(json!(0))),
+                (resume, json!(0)),
+                "{transport:?} {since}"
+            );
             // A poll reports where to continue. The other transports report the position before the first message.
-            let wanted = if way == Way::Poll { cursors[6].clone() } else { moved(&cursors[6], -(count as i64)) };
-            assert_eq!(begun.cursor, wanted, "{way:?} {since}");
+            let wanted =
+                if transport == Transport::Poll { cursors[6].clone() } else { moved(&cursors[6], -(count as i64)) };
+            assert_eq!(begun.cursor, wanted, "{transport:?} {since}");
         }
     }
 }
@@ -190,10 +208,10 @@ pub fn a_reader_is_notified_of_missing_messages(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.create(r#"{"pattern":"pub-sub","history":{"size":4}}"#);
     let other = server.create(r#"{"pattern":"pub-sub","history":true}"#);
-    let elsewhere = publish(&server, &other, numbers(1..=9)).pop().unwrap();
+    let foreign_cursor = publish(&server, &other, numbers(1..=9)).pop().unwrap();
     // The history retains messages 7 to 10.
     let cursors = publish(&server, &channel, numbers(1..=10));
-    for way in WAYS {
+    for transport in TRANSPORTS {
         for (since, resume, lost, count) in [
             (&cursors[9], "exact", json!(0), 0),
             (&cursors[7], "exact", json!(0), 2),
@@ -201,17 +219,18 @@ pub fn a_reader_is_notified_of_missing_messages(runtime: &Runtime) {
             (&cursors[4], "gap", json!(1), 4),
             (&moved(&cursors[0], -1), "gap", json!(6), 4),
             (&moved(&cursors[9], 1), "gap", json!(null), 4),
-            (&elsewhere, "gap", json!(null), 4),
+            (&foreign_cursor, "gap", json!(null), 4),
             (&"00000000-0".to_owned(), "gap", json!(null), 4),
         ] {
             for in_header in [false, true] {
                 let (since, header) = if in_header { ("now", &since[..]) } else { (&since[..], "") };
-                let begun = begin(&server, &channel, way, since, header, count);
-                assert_eq!(begun.resume, resume, "{way:?} {since} {header}");
-                assert_eq!(begun.lost.unwrap_or(lost.clone()), lost, "{way:?} {since} {header}");
-                assert_eq!(begun.texts, numbers(11 - count as u64..=10), "{way:?} {since} {header}");
-                let wanted = if way == Way::Poll { cursors[9].clone() } else { moved(&cursors[9], -(count as i64)) };
-                assert_eq!(begun.cursor, wanted, "{way:?} {since} {header}");
+                let begun = begin(&server, &channel, transport, since, header, count);
+                assert_eq!(begun.resume, resume, "{transport:?} {since} {header}");
+                assert_eq!(begun.lost.unwrap_or(lost.clone()), lost, "{transport:?} {since} {header}");
+                assert_eq!(begun.texts, numbers(11 - count as u64..=10), "{transport:?} {since} {header}");
+                let wanted =
+                    if transport == Transport::Poll { cursors[9].clone() } else { moved(&cursors[9], -(count as i64)) };
+                assert_eq!(begun.cursor, wanted, "{transport:?} {since} {header}");
             }
         }
     }
@@ -233,14 +252,18 @@ pub fn a_malformed_cursor_is_an_error_only_in_the_url(runtime: &Runtime) {
         }
         server.ask(&channel.path(&format!("&since={wrong}")), &[]).problem(400);
     }
-    for way in WAYS {
+    for transport in TRANSPORTS {
         for header in ["yesterday", "now", "\u{1f980}", &"9".repeat(500)] {
-            let begun = begin(&server, &channel, way, "now", header, 3);
-            assert_eq!((&begun.resume[..], begun.lost.unwrap_or_default()), ("gap", Value::Null), "{way:?} {header}");
+            let begun = begin(&server, &channel, transport, "now", header, 3);
+            assert_eq!(
+                (&begun.resume[..], begun.lost.unwrap_or_default()),
+                ("gap", Value::Null),
+                "{transport:?} {header}"
+            );
         }
     }
     for same in ["lastEventId", "last_event_id"] {
-        let cursor = server.look(&channel).unwrap()["cursor"].as_str().unwrap().to_owned();
+        let cursor = server.channel_data(&channel).unwrap()["cursor"].as_str().unwrap().to_owned();
         let path = channel.below("messages", &format!("&{same}={}", moved(&cursor, -1)));
         assert_eq!(server.get(&path).json()["data"][0]["data"], "3");
     }
@@ -260,7 +283,7 @@ pub fn messages_are_evicted_by_count_size_and_age(runtime: &Runtime) {
     publish(&server, &small, ["a", "b", "c", "d"].map(large));
     let kept = read(&small)["data"].as_array().unwrap().len();
     assert!((1..4).contains(&kept), "{kept} messages of 3,000 bytes are kept in 10,000");
-    let before = server.look(&small).unwrap()["cursor"].as_str().unwrap().to_owned();
+    let before = server.channel_data(&small).unwrap()["cursor"].as_str().unwrap().to_owned();
     let cursor = publish(&server, &small, ["e".repeat(20_000)]).pop().unwrap();
     assert_eq!(cursor, moved(&before, 1), "the message still gets an offset");
     for wanted in ["a", "b", "c", "d"].map(large).into_iter().chain(["e".repeat(20_000)]) {
@@ -369,7 +392,7 @@ pub fn a_long_poll_respects_its_limit_and_order(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let channel = server.create(r#"{"pattern":"pub-sub","history":true}"#);
     for (order, wanted, next) in [("oldest", ["1", "2"], 2), ("newest", ["5", "4"], 5)] {
-        let since = server.look(&channel).unwrap()["cursor"].as_str().unwrap().to_owned();
+        let since = server.channel_data(&channel).unwrap()["cursor"].as_str().unwrap().to_owned();
         let mut http = server.http();
         http.send(
             "GET",
@@ -439,9 +462,9 @@ pub fn all_readers_see_one_order(runtime: &Runtime) {
     for socket in &mut sockets {
         assert_eq!((0..all.len()).map(|_| socket.text()).collect::<Vec<_>>(), all);
     }
-    for way in WAYS {
-        let more = if way == Way::Poll { "all&limit=1000" } else { "all" };
-        assert_eq!(begin(&server, &channel, way, more, "", all.len()).texts, all, "{way:?}");
+    for transport in TRANSPORTS {
+        let more = if transport == Transport::Poll { "all&limit=1000" } else { "all" };
+        assert_eq!(begin(&server, &channel, transport, more, "", all.len()).texts, all, "{transport:?}");
     }
 }
 
@@ -517,8 +540,8 @@ pub fn a_slow_reader_is_notified_of_its_gap(runtime: &Runtime) {
     // A raw WebSocket cannot report a gap, so it is closed instead.
     let code = loop {
         match plain.recv() {
-            Got::Text(text) => assert_ne!(text, "the end", "the reader got no gap notice"),
-            Got::Closed(code, _) => break code,
+            Received::Text(text) => assert_ne!(text, "the end", "the reader got no gap notice"),
+            Received::Closed(code, _) => break code,
             other => panic!("{other:?}"),
         }
     };
@@ -564,7 +587,7 @@ pub fn a_repeatedly_disconnected_reader_misses_nothing(runtime: &Runtime) {
     const MESSAGES: usize = 300;
     let server = runtime.start(&[]);
     let channel = server.create(r#"{"pattern":"pub-sub","history":{"size":1000}}"#);
-    let start = server.look(&channel).unwrap()["cursor"].as_str().unwrap().to_owned();
+    let start = server.channel_data(&channel).unwrap()["cursor"].as_str().unwrap().to_owned();
     thread::scope(|scope| {
         for reader in 0..4 {
             let (server, channel, mut at) = (&server, &channel, start.clone());
@@ -613,9 +636,9 @@ pub fn since_takes_a_time_and_rejects_a_unix_timestamp(runtime: &Runtime) {
     publish(&server, &channel, numbers(1..=2));
     let now = std::time::UNIX_EPOCH.elapsed().unwrap();
     let minute = Duration::from_secs(60);
-    for way in WAYS {
+    for transport in TRANSPORTS {
         assert_eq!(
-            begin(&server, &channel, way, &wrs_core::unstable::time::rfc_3339(now - minute), "", 2).texts,
+            begin(&server, &channel, transport, &wrs_core::unstable::time::rfc_3339(now - minute), "", 2).texts,
             numbers(1..=2)
         );
     }

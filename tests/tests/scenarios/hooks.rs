@@ -26,13 +26,13 @@ fn send(server: &Server, channel: &Channel) {
 }
 
 /// Returns the median latencies from a publish to its receipt, and from a publish to its webhook call.
-fn times(server: &Server, channel: &Channel, heard: &Inbox<()>) -> [Duration; 2] {
+fn times(server: &Server, channel: &Channel, calls: &Inbox<()>) -> [Duration; 2] {
     let mut times = [Vec::new(), Vec::new()];
     for _ in 0..MESSAGES {
         let start = Instant::now();
         send(server, channel);
         times[0].push(start.elapsed());
-        heard.recv_timeout(PATIENCE).unwrap();
+        calls.recv_timeout(PATIENCE).unwrap();
         times[1].push(start.elapsed());
     }
     times.map(|mut times| {
@@ -44,7 +44,7 @@ fn times(server: &Server, channel: &Channel, heard: &Inbox<()>) -> [Duration; 2]
 pub fn dead_receivers_slow_neither_messages_nor_other_hooks(runtime: &Runtime) {
     let server = runtime.start(&["WRS_HOOKS=true", "WRS_HOOKS_ALLOW=127.0.0.1"]);
     let [alive, dead] = [0, 1].map(|_| server.create(r#"{"pattern":"pub-sub","history":true}"#));
-    let (sender, heard) = channel();
+    let (sender, calls) = channel();
     let sender = Mutex::new(sender);
     let called = std::sync::Arc::new(AtomicUsize::new(0));
     let count = called.clone();
@@ -62,10 +62,10 @@ pub fn dead_receivers_slow_neither_messages_nor_other_hooks(runtime: &Runtime) {
     for _ in 0..DEAD {
         hook(&server, &dead, &format!("{}/dead", receiver.url));
     }
-    let before = times(&server, &alive, &heard);
+    let before = times(&server, &alive, &calls);
     send(&server, &dead);
     until("all dead receivers are called", || (called.load(Ordering::Relaxed) == DEAD).then_some(()));
-    let meanwhile = times(&server, &alive, &heard);
+    let meanwhile = times(&server, &alive, &calls);
     println!("latency of receipt and webhook: {before:?} before, {meanwhile:?} with {DEAD} unresponsive receivers");
     for (before, meanwhile) in before.into_iter().zip(meanwhile) {
         assert!(meanwhile < RATIO_MAX * before + SLACK, "{before:?} became {meanwhile:?}");

@@ -9,12 +9,12 @@ use wrs_tests::real::{Http, Runtime, Server};
 const ECHO: &str = r#"{"pattern":"echo"}"#;
 
 /// Asserts that the server is still ready, for use after bad input.
-fn is_well(server: &Server) {
+fn assert_ready(server: &Server) {
     assert_eq!(server.get("/readyz").status, 200);
 }
 
 /// Asserts that the server has closed the connection.
-fn is_over(mut http: Http) {
+fn assert_closed(mut http: Http) {
     http.ends();
 }
 
@@ -60,7 +60,7 @@ pub fn a_client_may_end_the_connection(runtime: &Runtime) {
     http.send("GET", "/channels", &[("Connection", "close")], "");
     let response = http.read();
     assert_eq!((response.status, response.header("Connection")), (200, Some("close")));
-    is_over(http);
+    assert_closed(http);
 }
 
 pub fn http_1_0_ends_the_connection(runtime: &Runtime) {
@@ -71,7 +71,7 @@ pub fn http_1_0_ends_the_connection(runtime: &Runtime) {
         let response = http.read();
         assert_eq!(response.status, 200);
         assert_eq!(response.header("Transfer-Encoding"), None, "HTTP/1.0 has no chunked encoding");
-        is_over(http);
+        assert_closed(http);
     }
     let mut http = server.http();
     http.write("GET /healthz HTTP/1.0\r\nConnection: keep-alive\r\n\r\n");
@@ -95,9 +95,9 @@ pub fn a_chunked_body_is_accepted(runtime: &Runtime) {
         http.write(format!("{head}{broken}"));
         let response = http.read();
         assert!(matches!(response.status, 400 | 413), "{broken}: {}", response.status);
-        is_over(http);
+        assert_closed(http);
     }
-    is_well(&server);
+    assert_ready(&server);
 }
 
 pub fn a_body_waits_for_100_continue(runtime: &Runtime) {
@@ -122,7 +122,7 @@ pub fn every_response_has_a_date_header(runtime: &Runtime) {
     let channel = server.channel("echo");
     let second = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
     let before = second();
-    let answers = [
+    let responses = [
         server.get("/"),
         server.get("/channels"),
         server.get("/nothing"),
@@ -131,8 +131,8 @@ pub fn every_response_has_a_date_header(runtime: &Runtime) {
         server.ask(&channel.path(""), &[]),
     ];
     let between: Vec<String> = (before..=second()).map(|second| http_date(Duration::from_secs(second))).collect();
-    for answer in answers {
-        let date = answer.header("Date").unwrap_or_else(|| panic!("{answer:?}"));
+    for response in responses {
+        let date = response.header("Date").unwrap_or_else(|| panic!("{response:?}"));
         assert!(between.iter().any(|second| second == date), "{date} is none of {between:?}");
     }
 }
@@ -164,9 +164,9 @@ pub fn request_smuggling_is_refused(runtime: &Runtime) {
         assert!(matches!(response.status, 400 | 413 | 501), "{fields:?}: {}", response.status);
         response.problem(response.status);
         assert_eq!(response.header("Connection"), Some("close"), "{fields:?}");
-        is_over(http);
+        assert_closed(http);
     }
-    is_well(&server);
+    assert_ready(&server);
 }
 
 pub fn garbage_is_refused_and_harmless(runtime: &Runtime) {
@@ -190,7 +190,7 @@ pub fn garbage_is_refused_and_harmless(runtime: &Runtime) {
         let mut http = server.http();
         http.write(bytes);
         http.read().problem(status);
-        is_over(http);
+        assert_closed(http);
     }
     let mut noise = 1u32;
     for _ in 0..30 {
@@ -204,7 +204,7 @@ pub fn garbage_is_refused_and_harmless(runtime: &Runtime) {
     }
     client.send("still here");
     assert_eq!(client.text(), "still here");
-    is_well(&server);
+    assert_ready(&server);
 }
 
 pub fn a_slowly_sent_head_times_out(runtime: &Runtime) {
@@ -220,8 +220,8 @@ pub fn a_slowly_sent_head_times_out(runtime: &Runtime) {
         std::thread::sleep(Duration::from_millis(20));
     }
     http.read().problem(408);
-    is_over(http);
-    is_well(&server);
+    assert_closed(http);
+    assert_ready(&server);
 }
 
 pub fn a_slowly_sent_body_times_out(runtime: &Runtime) {
@@ -236,8 +236,8 @@ pub fn a_slowly_sent_body_times_out(runtime: &Runtime) {
         std::thread::sleep(Duration::from_millis(20));
     }
     http.read().problem(408);
-    is_over(http);
-    is_well(&server);
+    assert_closed(http);
+    assert_ready(&server);
 }
 
 pub fn a_silent_connection_is_closed(runtime: &Runtime) {
@@ -245,7 +245,7 @@ pub fn a_silent_connection_is_closed(runtime: &Runtime) {
     let start = Instant::now();
     let mut http = server.http();
     http.read().problem(408);
-    is_over(http);
+    assert_closed(http);
     assert!(start.elapsed() >= Duration::from_millis(190));
 }
 
@@ -270,7 +270,7 @@ pub fn an_idle_connection_is_closed(runtime: &Runtime) {
     let mut http = server.http();
     let start = Instant::now();
     assert_eq!(http.call("GET", "/healthz", "").status, 200);
-    is_over(http);
+    assert_closed(http);
     let idle = start.elapsed();
     assert!(idle >= Duration::from_millis(290) && idle < Duration::from_secs(4), "{idle:?}");
 }
@@ -335,7 +335,7 @@ pub fn a_response_arrives_while_the_client_keeps_sending(runtime: &Runtime) {
         }
         http.read().problem(413);
     }
-    is_well(&server);
+    assert_ready(&server);
 }
 
 pub fn a_half_closed_client_gets_its_response(runtime: &Runtime) {
@@ -346,7 +346,7 @@ pub fn a_half_closed_client_gets_its_response(runtime: &Runtime) {
     http.stream.finish();
     assert_eq!(http.read().status, 201);
     assert_eq!(http.read().json()["data"].as_array().unwrap().len(), 1);
-    is_over(http);
+    assert_closed(http);
 }
 
 pub fn a_request_split_anywhere_is_the_same_request(runtime: &Runtime) {

@@ -1,6 +1,6 @@
 //! Common variations in user input. Each either works, or is refused with one line that names the input and the valid form.
 
-use wrs_tests::real::{Certificate, Got, Runtime, Server, exit_of, upgrade_request};
+use wrs_tests::real::{Certificate, Received, Runtime, Server, exit_of, upgrade_request};
 
 pub fn a_channel_is_created_from_every_body_encoding(runtime: &Runtime) {
     let server = runtime.start(&[]);
@@ -45,7 +45,7 @@ pub fn pull_false_in_any_spelling_gets_no_work(runtime: &Runtime) {
     let mut quiet = server.join_as(&channel, "&Echo=False");
     quiet.send("not to me");
     server.join(&channel).send("to all");
-    assert_eq!(quiet.recv(), Got::Text("to all".into()));
+    assert_eq!(quiet.recv(), Received::Text("to all".into()));
 }
 
 pub fn ids_are_case_insensitive_and_case_bypasses_no_rule(runtime: &Runtime) {
@@ -167,7 +167,7 @@ pub fn a_refusal_names_the_limit_or_the_cause(runtime: &Runtime) {
     let line = server.get(&format!("/channels?x={long}")).problem(414);
     let head = server.send("GET", "/channels", &[("X", &long)], "").problem(431);
     let body = server.post("/channels", &long).problem(413);
-    assert!([&line, &head].iter().all(|told| told.contains("2048 bytes (WRS_MAX_HEADER_SIZE)")), "{line} {head}");
+    assert!([&line, &head].iter().all(|text| text.contains("2048 bytes (WRS_MAX_HEADER_SIZE)")), "{line} {head}");
     assert!(body.contains("100 bytes (WRS_MAX_BODY_SIZE)"), "{body}");
     let channel = server.channel("echo");
     let old = upgrade_request(&channel.path(""), &[]).replace("HTTP/1.1", "HTTP/1.0");

@@ -5,7 +5,7 @@ use std::sync::Barrier;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use wrs_tests::real::{Got, Http, Runtime, Server, Stream, Ws, until, upgrade_request};
+use wrs_tests::real::{Http, Received, Runtime, Server, Stream, Ws, until, upgrade_request};
 
 pub fn a_client_limit_is_exact_under_racing_joins(runtime: &Runtime) {
     const LIMIT: usize = 5;
@@ -189,7 +189,7 @@ pub fn a_slow_reader_is_closed_with_1013_after_the_frame_in_flight(runtime: &Run
     let mut whole = 0;
     let code = loop {
         match slow.recv() {
-            Got::Binary(message) => {
+            Received::Binary(message) => {
                 assert_eq!(
                     (message[0], message.len()),
                     (whole, SIZE),
@@ -197,7 +197,7 @@ pub fn a_slow_reader_is_closed_with_1013_after_the_frame_in_flight(runtime: &Run
                 );
                 whole += 1;
             }
-            Got::Closed(code, _) => break code,
+            Received::Closed(code, _) => break code,
             other => panic!("{other:?} after {whole} messages"),
         }
     };
@@ -295,8 +295,8 @@ pub fn unsent_bytes_are_limited_and_the_largest_backlogs_are_disconnected(runtim
     let (last, _) = rooms.last_mut().unwrap();
     let code = loop {
         match last.recv() {
-            Got::Binary(_) => {}
-            Got::Closed(code, _) => break code,
+            Received::Binary(_) => {}
+            Received::Closed(code, _) => break code,
             other => panic!("{other:?}"),
         }
     };
@@ -309,18 +309,18 @@ pub fn unsent_bytes_are_limited_and_the_largest_backlogs_are_disconnected(runtim
 
 /// A response may take much longer than `WRS_KEEPALIVE_TIMEOUT`, as long as the client keeps reading.
 pub fn a_response_that_is_read_steadily_does_not_time_out(runtime: &Runtime) {
-    const ANSWERS: usize = 30;
+    const RESPONSES: usize = 30;
     let server = runtime.start(&["WRS_KEEPALIVE_TIMEOUT=1500", "WRS_SEND_BUFFER=64MiB"]);
     let asset = "/docs/swagger-ui-bundle.js";
     let size = server.get(asset).body.len();
     let mut http = server.http();
-    http.write(format!("GET {asset} HTTP/1.1\r\nHost: a\r\n\r\n").repeat(ANSWERS));
+    http.write(format!("GET {asset} HTTP/1.1\r\nHost: a\r\n\r\n").repeat(RESPONSES));
     let (start, mut taken) = (Instant::now(), 0);
-    for _ in 0..ANSWERS {
+    for _ in 0..RESPONSES {
         taken += http.read().body.len();
         thread::sleep(Duration::from_millis(150));
     }
-    assert_eq!(taken, size * ANSWERS);
+    assert_eq!(taken, size * RESPONSES);
     assert!(start.elapsed() > Duration::from_millis(4_000), "{:?}", start.elapsed());
     assert_eq!(server.metric("wrs_limits_reached_total{limit=\"WRS_KEEPALIVE_TIMEOUT\"}"), 0);
 }
@@ -382,9 +382,10 @@ pub fn without_file_descriptors_health_is_served_and_other_requests_are_refused(
     let spent = cpu_ticks(server.pid()) - before;
     assert!(spent <= 15, "it spins: {spent} ticks of 10 ms in 300 ms");
     let is_warning = |line: &&String| line.contains("limit-reached") || line.contains("accept-");
-    let told =
-        until("the limit is logged", || Some(server.log().iter().filter(is_warning).count()).filter(|told| *told > 0));
-    assert!((1..=1 + start.elapsed().as_secs() / 10).contains(&(told as u64)), "{:?}", server.log());
+    let warnings = until("the limit is logged", || {
+        Some(server.log().iter().filter(is_warning).count()).filter(|warnings| *warnings > 0)
+    });
+    assert!((1..=1 + start.elapsed().as_secs() / 10).contains(&(warnings as u64)), "{:?}", server.log());
     drop((others, silent));
     until("there is room again", || (ask().status == 101).then_some(()));
 }

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
 
 use serde_json::{Value, json};
-use wrs_tests::real::{Certificate, Channel, Got, Runtime, Scratch, Server, Stream, Ws, exit_of, until};
+use wrs_tests::real::{Certificate, Channel, Received, Runtime, Scratch, Server, Stream, Ws, exit_of, until};
 
 const PUB_SUB: &str = r#"{"pattern":"pub-sub"}"#;
 const BOTH: &str = "may=send,receive";
@@ -107,8 +107,8 @@ pub fn lines_and_websocket_messages_are_exchanged(runtime: &Runtime) {
     let mut websocket = fixture.websocket();
     let (mut quiet, mut other, mut echoed) = (fixture.subscribe(0), fixture.subscribe(0), fixture.subscribe(1));
     quiet.write(b"t\xC3\xABxt\r\n\n\r\n\xFF\x00\nsp");
-    assert_eq!(websocket.recv(), Got::Text("tëxt".to_owned()));
-    assert_eq!(websocket.recv(), Got::Binary(vec![0xFF, 0]));
+    assert_eq!(websocket.recv(), Received::Text("tëxt".to_owned()));
+    assert_eq!(websocket.recv(), Received::Binary(vec![0xFF, 0]));
     quiet.write("lit\n");
     assert_eq!(websocket.text(), "split");
     for client in [&mut other, &mut echoed] {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::thread;
 
 use serde_json::{Value, json};
-use wrs_tests::real::{Channel, Got, Runtime, Server, Ws};
+use wrs_tests::real::{Channel, Received, Runtime, Server, Ws};
 
 fn joined(server: &Server, channel: &Channel, count: usize) -> Vec<Ws> {
     (0..count).map(|_| server.join(channel)).collect()
@@ -64,10 +64,10 @@ pub fn text_and_binary_keep_their_type(runtime: &Runtime) {
         client.send_binary(&[0, 255, 128, 10]);
         client.send("");
         client.send_binary(&[]);
-        assert_eq!(client.recv(), Got::Text("tëxt \u{1f980}".to_owned()), "{pattern}");
-        assert_eq!(client.recv(), Got::Binary(vec![0, 255, 128, 10]), "{pattern}");
-        assert_eq!(client.recv(), Got::Text(String::new()), "{pattern}");
-        assert_eq!(client.recv(), Got::Binary(vec![]), "{pattern}");
+        assert_eq!(client.recv(), Received::Text("tëxt \u{1f980}".to_owned()), "{pattern}");
+        assert_eq!(client.recv(), Received::Binary(vec![0, 255, 128, 10]), "{pattern}");
+        assert_eq!(client.recv(), Received::Text(String::new()), "{pattern}");
+        assert_eq!(client.recv(), Received::Binary(vec![]), "{pattern}");
     }
     for pattern in ["req-repl", "fan-in-out"] {
         let channel = server.channel(pattern);
@@ -75,7 +75,7 @@ pub fn text_and_binary_keep_their_type(runtime: &Runtime) {
         asker.send_binary(br#"{"type":"request"}"#);
         let request: Value = serde_json::from_slice(&other.binary()).unwrap();
         other.send_binary(json!({"type": "reply", "origin": request["origin"]}).to_string().as_bytes());
-        assert!(matches!(asker.recv(), Got::Binary(_)), "{pattern}");
+        assert!(matches!(asker.recv(), Received::Binary(_)), "{pattern}");
     }
 }
 
@@ -244,10 +244,10 @@ pub fn req_repl_delivers_a_request_to_all_others_and_returns_the_reply(runtime: 
             assert_eq!(request, json!({"type": "request", "question": asker, "origin": name}));
             client.send(&json!({"type": "reply", "origin": name, "answer": other}).to_string());
         }
-        let mut answers: Vec<u64> = (0..3).map(|_| clients[asker].json()["answer"].as_u64().unwrap()).collect();
-        answers.sort_unstable();
+        let mut replies: Vec<u64> = (0..3).map(|_| clients[asker].json()["answer"].as_u64().unwrap()).collect();
+        replies.sort_unstable();
         let others: Vec<u64> = (0..4).filter(|other| *other != asker as u64).collect();
-        assert_eq!(answers, others, "its own request did not come before the replies");
+        assert_eq!(replies, others, "its own request did not come before the replies");
     }
 }
 
@@ -357,10 +357,10 @@ pub fn a_request_without_a_recipient_gets_an_error(runtime: &Runtime) {
 pub fn a_reply_to_an_unknown_client_gets_an_error(runtime: &Runtime) {
     let server = runtime.start(&[]);
     for pattern in ["req-repl", "fan-in-out"] {
-        let (channel, elsewhere) = (server.channel(pattern), server.channel(pattern));
+        let (channel, other_channel) = (server.channel(pattern), server.channel(pattern));
         let mut client = server.join(&channel);
         let gone = server.join(&channel);
-        let stranger = server.join(&elsewhere);
+        let stranger = server.join(&other_channel);
         let gone_id = gone.id();
         assert_eq!(gone.leave(1000), 1000);
         let zeros = "0".repeat(gone_id.len());

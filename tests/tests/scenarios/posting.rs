@@ -72,7 +72,7 @@ pub fn the_content_type_selects_text_or_binary(runtime: &Runtime) {
         let (cursor, _) = receipt(&post("application/x-ndjson; charset=utf-8", b"one\n\n{\"two\":2}\r\n\r\nthree"));
         assert_eq!((client.text(), client.text(), client.text()), ("one".into(), "{\"two\":2}".into(), "three".into()));
         if history == "true" {
-            assert_eq!(cursor, server.look(&channel).unwrap()["cursor"], "the receipt names the last");
+            assert_eq!(cursor, server.channel_data(&channel).unwrap()["cursor"], "the receipt names the last");
         }
         // An invalid or empty batch publishes nothing.
         for (content_type, body) in
@@ -179,7 +179,7 @@ pub fn a_request_gets_a_workers_reply(runtime: &Runtime) {
             (r#"{"type":"request","a":1,"origin":"x"}"#, json!({"a": 1})),
             (r#"{"type":"order"}"#, json!({"data": {"type": "order"}})),
         ] {
-            let answer = thread::scope(|scope| {
+            let response = thread::scope(|scope| {
                 let asking = scope.spawn(|| ask(&server, &channel, "", question));
                 let request = worker.json();
                 let mut all = wanted.as_object().unwrap().clone();
@@ -190,7 +190,7 @@ pub fn a_request_gets_a_workers_reply(runtime: &Runtime) {
                 worker.send(&reply);
                 (asking.join().unwrap(), reply)
             });
-            assert_eq!((answer.0.status, answer.0.text()), (200, answer.1), "byte for byte");
+            assert_eq!((response.0.status, response.0.text()), (200, response.1), "byte for byte");
         }
         refused(&ask(&server, &channel, "&wait=50", "in vain"), 504, "no-reply");
         let late = worker.json()["origin"].clone();
@@ -214,12 +214,12 @@ pub fn a_request_may_have_many_replies(runtime: &Runtime) {
                 let origin = worker.json()["origin"].clone();
                 worker.send(&format!("{{\"type\": \"reply\", \"origin\": {origin},\n \"by\": {number}}}"));
             }
-            let answer = asking.join().unwrap();
-            assert_eq!(answer.status, 200, "{}", answer.text());
-            let lines: Vec<Value> = answer.text().lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+            let response = asking.join().unwrap();
+            assert_eq!(response.status, 200, "{}", response.text());
+            let lines: Vec<Value> = response.text().lines().map(|line| serde_json::from_str(line).unwrap()).collect();
             let mut by: Vec<u64> = lines.iter().map(|line| line["by"].as_u64().unwrap()).collect();
             by.sort_unstable();
-            (by, answer.header("Content-Type").map(str::to_owned))
+            (by, response.header("Content-Type").map(str::to_owned))
         })
     };
     let lines = Some("application/x-ndjson; charset=utf-8".to_owned());
@@ -315,7 +315,7 @@ pub fn a_posted_message_prolongs_a_channel(runtime: &Runtime) {
         r#"{"pattern":"echo","timeout":600000}"#,
     ];
     let channels = bodies.map(|body| server.create(body));
-    let countdown = |channel: &Channel| server.look(channel).unwrap()["countdown"].as_u64().unwrap();
+    let countdown = |channel: &Channel| server.channel_data(channel).unwrap()["countdown"].as_u64().unwrap();
     let fallen = until("the countdowns run", || Some(countdown(&channels[0])).filter(|left| *left < 599_500));
     for channel in &channels {
         // Retry, because a stall of half a second would let the countdown fall to its earlier value again.

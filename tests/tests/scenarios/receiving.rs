@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::thread;
 
 use serde_json::{Value, json};
-use wrs_tests::real::{Channel, Event, Events, Got, Objects, Runtime, Server, until};
+use wrs_tests::real::{Channel, Event, Events, Objects, Received, Runtime, Server, until};
 
 /// Payloads that could be confused with the framing of a transport. Each must arrive unchanged.
 const TEXTS: [&str; 14] = [
@@ -171,8 +171,8 @@ pub fn head_options_and_http_1_0_are_supported(runtime: &Runtime) {
             ("Access-Control-Request-Method", "POST"),
             ("Access-Control-Request-Headers", asked),
         ];
-        let answer = server.send("OPTIONS", &path, &preflight, "");
-        assert_eq!((answer.status, answer.header("Access-Control-Allow-Headers")), (204, Some(asked)));
+        let response = server.send("OPTIONS", &path, &preflight, "");
+        assert_eq!((response.status, response.header("Access-Control-Allow-Headers")), (204, Some(asked)));
     }
     let get = |path: &str| {
         let (mut http, mut text) = (server.http(), String::new());
@@ -185,11 +185,11 @@ pub fn head_options_and_http_1_0_are_supported(runtime: &Runtime) {
         }
         text
     };
-    for (name, mark) in
+    for (name, expected) in
         [("messages", "\"data\":\"kept\""), ("events", "\ndata: kept"), ("stream", "\"event\":\"open\"")]
     {
         let text = get(&channel.below(name, "&since=all"));
-        assert!(text.starts_with("HTTP/1.1 200 OK\r\n") && text.contains(mark), "{text}");
+        assert!(text.starts_with("HTTP/1.1 200 OK\r\n") && text.contains(expected), "{text}");
         assert!(!text.contains("chunked"), "HTTP/1.0 has no chunked encoding: {text}");
     }
 }
@@ -297,8 +297,8 @@ pub fn polls_take_one_message_each_round_robin(runtime: &Runtime) {
     thread::scope(|scope| {
         // The request gets 503 until the worker's poll is waiting, so retry it.
         let ask = || server.send("POST", &questions.below("requests", "&wait=60s"), &[], "{\"a\":1}");
-        let asking =
-            scope.spawn(move || until("a worker is connected", || Some(ask()).filter(|answer| answer.status != 503)));
+        let asking = scope
+            .spawn(move || until("a worker is connected", || Some(ask()).filter(|response| response.status != 503)));
         let request = until("a request is pending", || {
             let body = server.get(&questions.below("messages", "&wait=60s")).json();
             body["data"].get(0).map(|message| message["data"].as_str().unwrap().to_owned())
@@ -368,7 +368,7 @@ fn sees_a_close(mut events: Events) {
 pub fn a_browser_is_asked_to_retry_where_others_are_refused(runtime: &Runtime) {
     let server = runtime.start(&["WRS_MAX_CLIENTS=2"]);
     let full = server.create(r#"{"pattern":"pub-sub","clientLimit":1}"#);
-    let _seated = server.events(&full, "", &[]);
+    let _admitted = server.events(&full, "", &[]);
     until("the stream is admitted", || (server.clients(&full) == 1).then_some(()));
     sees_a_close(server.events(&full, "", &[]));
     sees_a_close(events_by(&server, &full.below("messages", ""), &[("Accept", "text/event-stream")]));
@@ -422,7 +422,7 @@ pub fn a_browser_that_connects_during_a_drain_is_asked_to_retry(runtime: &Runtim
     server.logged("draining");
     half_sent.write("localhost\r\n\r\n");
     sees_a_close(Events::open(half_sent));
-    assert_eq!(holding.recv(), Got::Closed(1001, "the node is shutting down".to_owned()));
+    assert_eq!(holding.recv(), Received::Closed(1001, "the node is shutting down".to_owned()));
     drop(holding);
     assert_eq!(server.wait().code(), Some(0));
 }

@@ -23,19 +23,19 @@ pub fn a_channel_is_created_with_the_requested_settings(runtime: &Runtime) {
         let response = server.post("/channels", &body.to_string());
         assert_eq!(response.status, 201, "{body}: {}", response.text());
         assert_eq!(response.header("Content-Type"), Some("application/json; charset=utf-8"));
-        let answer = response.json();
-        let channel = &answer["data"];
+        let document = response.json();
+        let channel = &document["data"];
         let id = channel["id"].as_str().unwrap();
         assert_eq!(response.header("Location"), Some(format!("/channels/{id}").as_str()));
         let groups: Vec<&str> = id.split('-').collect();
         let upper_hex = |text: &str| text.bytes().all(|b| b.is_ascii_digit() || (b'A'..=b'F').contains(&b));
         assert!(groups.len() == 2 && groups.iter().all(|group| group.len() == 4 && upper_hex(group)), "{id}");
-        let token = answer["token"].as_str().unwrap();
+        let token = document["token"].as_str().unwrap();
         assert!(token.len() == 16 && token.bytes().all(|b| b.is_ascii_hexdigit()), "the token has 16 hex digits");
-        assert!(answer["message"].is_string());
-        let has_warnings = answer.get("warnings").is_some();
-        assert_eq!(has_warnings, body.get("unknown").is_some(), "{answer}");
-        assert_eq!(answer.as_object().unwrap().len(), 3 + usize::from(has_warnings), "{answer}");
+        assert!(document["message"].is_string());
+        let has_warnings = document.get("warnings").is_some();
+        assert_eq!(has_warnings, body.get("unknown").is_some(), "{document}");
+        assert_eq!(document.as_object().unwrap().len(), 3 + usize::from(has_warnings), "{document}");
         let countdown = channel["countdown"].clone();
         match timeout.as_i64() {
             Some(-1) => assert_eq!(countdown, -1),
@@ -48,10 +48,10 @@ pub fn a_channel_is_created_with_the_requested_settings(runtime: &Runtime) {
         assert_eq!(*channel, wanted);
     }
     let lengths = runtime.start(&["WRS_ID_LENGTH=6", "WRS_TOKEN_LENGTH=40", "WRS_PUBLIC_API_PORT=443"]);
-    let answer = lengths.post("/channels", r#"{"pattern":"echo"}"#).json();
-    assert_eq!(answer["data"]["id"].as_str().unwrap().len(), 13);
-    assert_eq!(answer["token"].as_str().unwrap().len(), 40);
-    assert_eq!(answer["data"]["port"], 443);
+    let document = lengths.post("/channels", r#"{"pattern":"echo"}"#).json();
+    assert_eq!(document["data"]["id"].as_str().unwrap().len(), 13);
+    assert_eq!(document["token"].as_str().unwrap().len(), 40);
+    assert_eq!(document["data"]["port"], 443);
 }
 
 pub fn an_invalid_field_is_refused_and_named(runtime: &Runtime) {
@@ -101,8 +101,8 @@ pub fn both_spellings_name_one_resource(runtime: &Runtime) {
     let server = runtime.start(&[]);
     let response = server.post("/channel", r#"{"pattern":"echo"}"#);
     assert_eq!(response.status, 201);
-    let answer = response.json();
-    let (id, token) = (answer["data"]["id"].as_str().unwrap(), answer["token"].as_str().unwrap());
+    let document = response.json();
+    let (id, token) = (document["data"]["id"].as_str().unwrap(), document["token"].as_str().unwrap());
     assert_eq!(response.header("Location"), Some(format!("/channels/{id}").as_str()));
     for path in ["/channel", "/channels", "//channels", "/%63hannels", "/x/../channels", "/channels/"] {
         assert_eq!(server.get(path).json()["data"][0]["id"], id, "{path}");
@@ -121,9 +121,9 @@ pub fn a_channel_is_shown_and_deleted(runtime: &Runtime) {
     let channel = server.channel("pub-sub");
     let response = server.get(&channel.resource());
     assert_eq!((response.status, response.header("Content-Type")), (200, Some("application/json; charset=utf-8")));
-    let answer = response.json();
-    assert!(answer["message"].is_string());
-    assert_eq!((&answer["data"]["id"], &answer["data"]["pattern"]), (&json!(channel.id), &json!("pub-sub")));
+    let document = response.json();
+    assert!(document["message"].is_string());
+    assert_eq!((&document["data"]["id"], &document["data"]["pattern"]), (&json!(channel.id), &json!("pub-sub")));
     let deleted = server.delete(&channel.resource());
     assert_eq!(deleted.status, 200);
     assert!(deleted.json()["message"].is_string());
@@ -157,9 +157,9 @@ pub fn channels_are_listed_in_order_and_in_pages(runtime: &Runtime) {
     let listed = |query: &str| -> Vec<String> {
         let response = server.get(&format!("/channels{query}"));
         assert_eq!(response.header("Content-Type"), Some("application/json; charset=utf-8"));
-        let answer = response.json();
-        assert!(answer["message"].is_string());
-        let channels = answer["data"].as_array().unwrap();
+        let document = response.json();
+        assert!(document["message"].is_string());
+        let channels = document["data"].as_array().unwrap();
         channels.iter().map(|channel| channel["id"].as_str().unwrap().to_owned()).collect()
     };
     assert_eq!(listed(""), ids);
@@ -229,9 +229,9 @@ pub fn reset_deletes_every_channel(runtime: &Runtime) {
 
 pub fn one_node_is_a_cluster_of_its_own(runtime: &Runtime) {
     let server = runtime.start(&["WRS_MAX_STARTUP_DELAY=0"]);
-    let answer = server.get("/cluster").json();
-    let data = &answer["data"];
-    assert!(answer["message"].is_string());
+    let document = server.get("/cluster").json();
+    let data = &document["data"];
+    assert!(document["message"].is_string());
     assert_eq!((&data["role"], &data["ready"]), (&json!("leader"), &json!(true)));
     assert!(data["term"].as_u64() > Some(0), "{data}");
     assert_eq!(data["leader"], data["id"]);
@@ -392,7 +392,7 @@ pub fn an_unknown_path_is_404(runtime: &Runtime) {
     }
     let channel = server.channel("echo");
     server.get(&format!("{}/delete", channel.resource())).problem(404);
-    assert!(server.look(&channel).is_some());
+    assert!(server.channel_data(&channel).is_some());
 }
 
 pub fn every_page_may_use_the_api_by_default(runtime: &Runtime) {
@@ -456,7 +456,7 @@ pub fn operator_endpoints_are_closed_to_other_origins(runtime: &Runtime) {
         let preflight = [foreign, ("Access-Control-Request-Method", method)];
         assert_eq!(server.send("OPTIONS", path, &preflight, "").status, 403, "{path}");
     }
-    assert!(server.look(&kept).is_some());
+    assert!(server.channel_data(&kept).is_some());
     let own = [("Host", "relay.example:80"), ("Origin", "http://relay.example")];
     let response = server.send("GET", "/cluster", &own, "");
     assert_eq!((response.status, response.header("Access-Control-Allow-Origin")), (200, None));

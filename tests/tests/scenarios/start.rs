@@ -233,8 +233,8 @@ pub fn an_unread_log_does_not_block_the_node(runtime: &Runtime) {
         assert_eq!(server.get("/healthz").status, 200);
     }
     server.leave_log(false);
-    let told = server.logged("log-lines-dropped");
-    assert!(told.contains("warn") && !told.ends_with("lines=0"), "{told}");
+    let event = server.logged("log-lines-dropped");
+    assert!(event.contains("warn") && !event.ends_with("lines=0"), "{event}");
     server.channel("pub-sub");
     server.logged("pattern=pub-sub");
 }

@@ -9,7 +9,7 @@ fn with_timeout(server: &Server, timeout: impl std::fmt::Display) -> Channel {
 }
 
 fn countdown(server: &Server, channel: &Channel) -> i64 {
-    server.look(channel).expect("the channel exists")["countdown"].as_i64().unwrap()
+    server.channel_data(channel).expect("the channel exists")["countdown"].as_i64().unwrap()
 }
 
 pub fn a_timeout_of_0_deletes_at_once_after_the_201(runtime: &Runtime) {
@@ -26,13 +26,13 @@ pub fn a_channel_expires_after_its_timeout(runtime: &Runtime) {
     let start = Instant::now();
     let channel = with_timeout(&server, 1_500);
     let mut clients: Vec<_> = (0..3).map(|_| server.join(&channel)).collect();
-    assert!(server.look(&channel).is_some());
+    assert!(server.channel_data(&channel).is_some());
     for client in &mut clients {
         assert_eq!(client.closed(), 4408);
     }
     let lived = start.elapsed();
     assert!(lived >= Duration::from_millis(1_500) && lived < Duration::from_secs(10), "{lived:?}");
-    assert!(server.look(&channel).is_none());
+    assert!(server.channel_data(&channel).is_none());
     server.ask(&channel.path(""), &[]).problem(404);
     assert_eq!(server.metric("wrs_channels_deleted_total{reason=\"timed_out\"}"), 1);
 }
@@ -71,7 +71,7 @@ pub fn a_silent_client_does_not_prolong_a_channel(runtime: &Runtime) {
     let start = Instant::now();
     let mut client = server.join(&channel);
     // Neither pongs nor REST requests about the channel reset the countdown.
-    assert!(server.look(&channel).is_some());
+    assert!(server.channel_data(&channel).is_some());
     assert_eq!(client.closed(), 4408);
     assert!(start.elapsed() < Duration::from_secs(10));
 }
@@ -84,8 +84,11 @@ pub fn the_countdown_is_exact(runtime: &Runtime) {
     for _ in 0..5 {
         let asked = after.elapsed().as_millis() as i64;
         let left = countdown(&server, &channel);
-        let answered = before.elapsed().as_millis() as i64;
-        assert!((10_000 - answered - 1..=10_000 - asked + 1).contains(&left), "{left} after {asked} to {answered} ms");
+        let response_millis = before.elapsed().as_millis() as i64;
+        assert!(
+            (10_000 - response_millis - 1..=10_000 - asked + 1).contains(&left),
+            "{left} after {asked} to {response_millis} ms"
+        );
         std::thread::yield_now();
     }
     let endless = with_timeout(&server, -1);

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::time::Duration;
 
-use wrs_tests::real::{Certificate, Got, Http, Runtime, Server, Stream, until};
+use wrs_tests::real::{Certificate, Http, Received, Runtime, Server, Stream, until};
 
 fn encrypted(runtime: &Runtime, certificate: &Certificate, more: &[&str]) -> Server {
     let (cert, key) = (certificate.cert_setting(), certificate.key_setting());
@@ -59,8 +59,8 @@ pub fn a_bad_certificate_does_not_replace_the_old_one(runtime: &Runtime) {
     // Write a chain in which the second certificate lacks one line.
     std::fs::write(&path, format!("{whole}{}\n{}", lines[..2].join("\n"), lines[3..].join("\n"))).unwrap();
     server.signal("HUP");
-    let told = server.logged("certificates-refused");
-    assert!(told.contains("WRS_SSL_CERT_PATH") && told.contains("PEM block 2"), "{told}");
+    let event = server.logged("certificates-refused");
+    assert!(event.contains("WRS_SSL_CERT_PATH") && event.contains("PEM block 2"), "{event}");
     assert_eq!(server.get("/channels").status, 200);
 }
 
@@ -145,6 +145,6 @@ pub fn a_half_closed_tls_client_is_removed(runtime: &Runtime) {
         client.socket.get_ref().finish();
         assert_eq!(witness.text(), "the last word");
         until("the client slot is free", || (server.clients(&channel) == 1).then_some(()));
-        assert_eq!(client.recv(), Got::Lost);
+        assert_eq!(client.recv(), Received::Lost);
     }
 }

@@ -10,7 +10,7 @@ fn own(server: &Server, channel: &Channel, method: &str, more: &str, body: &str)
 }
 
 /// Creates a scoped token. Returns its id, and a copy of `channel` that uses the new token.
-fn pass(server: &Server, channel: &Channel, body: &str) -> (String, Channel) {
+fn scoped_token(server: &Server, channel: &Channel, body: &str) -> (String, Channel) {
     let created = own(server, channel, "POST", "", body);
     assert_eq!(created.status, 201, "{}", created.text());
     let created = created.json();
@@ -24,11 +24,11 @@ fn at(channel: &Channel, what: &str) -> String {
 }
 
 fn listener(server: &Server, channel: &Channel) -> Channel {
-    pass(server, channel, r#"{"may":["receive"]}"#).1
+    scoped_token(server, channel, r#"{"may":["receive"]}"#).1
 }
 
 fn sender(server: &Server, channel: &Channel) -> Channel {
-    pass(server, channel, r#"{"may":["send"]}"#).1
+    scoped_token(server, channel, r#"{"may":["send"]}"#).1
 }
 
 pub fn a_receive_only_token_cannot_publish(runtime: &Runtime) {
@@ -44,9 +44,9 @@ pub fn a_receive_only_token_cannot_publish(runtime: &Runtime) {
         assert_eq!((full.text(), listens.text()), ("yes".into(), "yes".into()), "and nothing before it");
         assert_eq!(server.clients(&channel), 2);
         for (path, body) in [("messages", "x"), ("requests", "{}")] {
-            let answer = server.post(&at(&listener, path), body);
-            answer.problem(403);
-            assert_eq!(answer.json()["code"], "may-not-send");
+            let response = server.post(&at(&listener, path), body);
+            response.problem(403);
+            assert_eq!(response.json()["code"], "may-not-send");
         }
     }
 }
@@ -67,9 +67,9 @@ pub fn a_send_only_token_receives_nothing(runtime: &Runtime) {
             assert_eq!(server.post(&at(&sender, "messages"), "two").status, 200);
             assert_eq!(full.text(), "two");
             for path in ["messages", "events", "stream"] {
-                let answer = server.get(&at(&sender, path));
-                answer.problem(403);
-                assert_eq!(answer.json()["code"], "may-not-receive", "{path}");
+                let response = server.get(&at(&sender, path));
+                response.problem(403);
+                assert_eq!(response.json()["code"], "may-not-receive", "{path}");
             }
             assert_eq!(sends.leave(1000), 1000, "nothing arrived before the response to its close frame");
             full.send("three");
@@ -109,8 +109,8 @@ pub fn a_send_only_token_receives_replies_to_its_own_requests(runtime: &Runtime)
 pub fn revoking_a_token_disconnects_its_clients(runtime: &Runtime) {
     let server = runtime.start(&["WRS_SHARDS=3"]);
     let channel = server.create(r#"{"pattern":"pub-sub","history":true}"#);
-    let (listener, listens) = pass(&server, &channel, r#"{"may":["receive"]}"#);
-    let (sender, sends) = pass(&server, &channel, r#"{"may":["send"]}"#);
+    let (listener, listens) = scoped_token(&server, &channel, r#"{"may":["receive"]}"#);
+    let (sender, sends) = scoped_token(&server, &channel, r#"{"may":["send"]}"#);
     let (mut full, other) = (server.join(&channel), self::listener(&server, &channel));
     let mut stays = server.join(&other);
     let mut holders = [server.join(&listens), server.join(&listens), server.join(&listens)];
@@ -135,7 +135,7 @@ pub fn revoking_a_token_disconnects_its_clients(runtime: &Runtime) {
 pub fn a_token_expires(runtime: &Runtime) {
     let server = runtime.start(&["WRS_SHARDS=2"]);
     let channel = server.channel("pub-sub");
-    let (_, brief) = pass(&server, &channel, r#"{"may":["receive","send"],"ttl":"1500ms"}"#);
+    let (_, brief) = scoped_token(&server, &channel, r#"{"may":["receive","send"],"ttl":"1500ms"}"#);
     let mut holder = server.join(&brief);
     holder.send("hello");
     assert_eq!(holder.text(), "hello");

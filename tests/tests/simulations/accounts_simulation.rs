@@ -9,10 +9,10 @@ use wrs_tests::shared_sim::accounts::{self, Report};
 
 #[test]
 fn bans_precede_deliveries_and_each_user_gets_a_fair_share() {
-    let runs = replay::side_by_side(&replay::seeds(0..4, 0..1_000), accounts::run);
+    let runs = replay::run_in_parallel(&replay::seeds(0..4, 0..1_000), accounts::run);
     let mut counts = Report::new();
-    for (what, count) in runs.iter().flatten() {
-        *counts.entry(what).or_default() += count;
+    for (name, count) in runs.iter().flatten() {
+        *counts.entry(name).or_default() += count;
     }
     println!("{} seeds: {counts:?}", runs.len());
     assert!(counts.contains_key("refused publishes"));
@@ -33,7 +33,7 @@ fn the_simulator_notices_each_mutant() {
             _ => (0..40).find_map(|seed| accounts::run(seed).err()),
         };
         switch_on(None);
-        let why = failure.unwrap_or_else(|| panic!("{mutant:?} was not detected"));
-        println!("{mutant:?}: {:.160}", why.replace(char::is_control, " "));
+        let reason = failure.unwrap_or_else(|| panic!("{mutant:?} was not detected"));
+        println!("{mutant:?}: {:.160}", reason.replace(char::is_control, " "));
     }
 }

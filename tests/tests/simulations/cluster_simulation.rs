@@ -11,7 +11,7 @@ use std::ops::Range;
 
 use wrs_tests::cluster_sim;
 use wrs_tests::cluster_sim::plan::Aim;
-use wrs_tests::cluster_sim::straggler::{self, First};
+use wrs_tests::cluster_sim::version_race::{self, Winner};
 use wrs_tests::cluster_sim::{races, replay};
 
 /// The seeds of `cargo test`.
@@ -19,13 +19,13 @@ const QUICK: Range<u64> = 0..6;
 /// The seeds of `scripts/test-long`.
 const LONG: Range<u64> = 0..150;
 /// One in this many seeds is run twice, to check that it replays identically.
-const TWICE_EVERY: u64 = 20;
+const REPLAY_INTERVAL: u64 = 20;
 
 /// The minimum number of inputs in a run. A shorter run would check too little.
 const EVENTS_MIN: u64 = 2_000;
 /// Regression seeds that run with the default `Aim`, each with the bug that it found. The prefix "model:" marks a bug in the
 /// simulator.
-const ONCE_FAILED: &[(u64, &str)] = &[
+const REGRESSIONS: &[(u64, &str)] = &[
     (100_871, "model: a message went to a client whose 101 was still in flight when its node was evicted"),
     (103_542, "a node with a full disk never responded to a list request that waited for a peer that had evicted it"),
     (104_496, "model: the end of a node session went unnoticed, because no client connected to the node afterwards"),
@@ -33,7 +33,7 @@ const ONCE_FAILED: &[(u64, &str)] = &[
 ];
 
 /// Regression seeds for runs in which more nodes fail than the cluster tolerates.
-const ONCE_FAILED_HARSH: &[(u64, &str)] = &[
+const REGRESSIONS_HARSH: &[(u64, &str)] = &[
     (7, "a node joined a cluster that a survivor had bootstrapped again, and treated its session as ended"),
     (13, "as 7"),
     (65, "as 7"),
@@ -45,7 +45,7 @@ const ONCE_FAILED_HARSH: &[(u64, &str)] = &[
 ];
 
 /// Regression seeds that run with the `Aim` derived from the seed.
-const ONCE_FAILED_AIMED: &[(u64, &str)] = &[
+const REGRESSIONS_AIMED: &[(u64, &str)] = &[
     (23_682, "model: the only seed lost its state, and the other members are not required to look for it"),
     (200_671, "a response of a node with a full disk unblocked the next request, which got no response"),
     (305_041, "after the loss of a majority, a learner kept its dead leader instead of following the survivor"),
@@ -70,21 +70,21 @@ const ONCE_FAILED_AIMED: &[(u64, &str)] = &[
 ];
 
 /// Regression seeds for rolling upgrades.
-const ONCE_FAILED_UPGRADING: &[(u64, &str)] =
+const REGRESSIONS_UPGRADING: &[(u64, &str)] =
     &[(90_967, "model: a healed disk stalled for so long that its node withdrew and responded with 503")];
 
 #[test]
 fn regression_seeds_pass() {
-    let plain = ONCE_FAILED.iter().map(|(seed, what)| (seed, what, Aim::default()));
+    let plain = REGRESSIONS.iter().map(|(seed, bug)| (seed, bug, Aim::default()));
     // These seeds failed in clusters of a single version, so they are replayed without an upgrade.
     let aim = |seed: u64| Aim { upgrade: false, ..Aim::of(seed) };
-    let harsh = ONCE_FAILED_HARSH.iter().map(|(seed, what)| (seed, what, Aim { harsh: true, ..aim(*seed) }));
-    let aimed = ONCE_FAILED_AIMED.iter().map(|(seed, what)| (seed, what, aim(*seed)));
-    let upgrading = ONCE_FAILED_UPGRADING.iter().map(|(seed, what)| (seed, what, Aim::of(*seed)));
+    let harsh = REGRESSIONS_HARSH.iter().map(|(seed, bug)| (seed, bug, Aim { harsh: true, ..aim(*seed) }));
+    let aimed = REGRESSIONS_AIMED.iter().map(|(seed, bug)| (seed, bug, aim(*seed)));
+    let upgrading = REGRESSIONS_UPGRADING.iter().map(|(seed, bug)| (seed, bug, Aim::of(*seed)));
     let step = if replay::is_long() { 1 } else { 8 };
-    for (seed, what, aim) in plain.chain(harsh).chain(aimed).chain(upgrading).step_by(step) {
-        let told = cluster_sim::run_aimed(*seed, aim);
-        assert!(told.is_ok(), "{what}: {told:?}");
+    for (seed, bug, aim) in plain.chain(harsh).chain(aimed).chain(upgrading).step_by(step) {
+        let result = cluster_sim::run_with_aim(*seed, aim);
+        assert!(result.is_ok(), "{bug}: {result:?}");
     }
 }
 
@@ -94,23 +94,27 @@ fn invariants_hold_with_stalled_and_full_disks() {
     let range =
         if std::env::var_os("WRS_SIM_SEED").is_some() { 0..0 } else { 0..if replay::is_long() { 12 } else { 2 } };
     for seed in range {
-        let told = cluster_sim::run_aimed(seed, Aim { disks: true, ..Aim::of(seed) });
-        assert!(told.is_ok(), "{told:?}\n  again: WRS_SIM_DISKS=1 WRS_SIM_SEED={seed} (see above)");
+        let result = cluster_sim::run_with_aim(seed, Aim { disks: true, ..Aim::of(seed) });
+        assert!(result.is_ok(), "{result:?}\n  again: WRS_SIM_DISKS=1 WRS_SIM_SEED={seed} (see above)");
     }
 }
 
 #[test]
 fn a_new_node_learns_that_the_last_client_of_a_formerly_single_node_has_left() {
-    let runs =
-        (0..1_000).map(|seed| cluster_sim::scenes::the_last_leaves_after_a_newcomer(seed).map_err(|why| (seed, why)));
+    let runs = (0..1_000).map(|seed| {
+        cluster_sim::scenarios::last_client_leaves_after_a_node_joins(seed).map_err(|reason| (seed, reason))
+    });
     let done = runs.filter(|run| run.as_ref().unwrap() == &true).count();
     assert!(done > 3, "only {done} seeds had a plan for this scenario");
 }
 
 #[test]
 fn exactly_one_of_an_older_node_and_a_newer_channel_is_accepted() {
-    let firsts = replay::side_by_side(&replay::seeds(0..8, 0..40), straggler::run);
-    assert!(firsts.len() < 40 || firsts.contains(&First::Channel) && firsts.contains(&First::Newcomer), "{firsts:?}");
+    let winners = replay::run_in_parallel(&replay::seeds(0..8, 0..40), version_race::run);
+    assert!(
+        winners.len() < 40 || winners.contains(&Winner::Channel) && winners.contains(&Winner::OlderNode),
+        "{winners:?}"
+    );
 }
 
 /// The model once demanded a 200 from a shard that read a request just before the renewal of its expired lease.
@@ -121,52 +125,52 @@ fn a_shard_of_a_ready_node_may_refuse_while_its_lease_has_expired() {
 
 #[test]
 fn a_node_is_not_ready_while_one_shard_has_not_opened() {
-    replay::side_by_side(&replay::seeds(0..3, 0..20), races::a_shard_opens_late);
+    replay::run_in_parallel(&replay::seeds(0..3, 0..20), races::a_shard_opens_late);
 }
 
 #[test]
 fn the_clients_of_an_evicted_node_count_until_they_are_closed() {
-    replay::side_by_side(&replay::seeds(0..3, 0..20), races::an_evicted_node_returns);
+    replay::run_in_parallel(&replay::seeds(0..3, 0..20), races::an_evicted_node_returns);
 }
 
 #[test]
 fn a_decision_for_a_failed_node_reaches_no_local_client() {
-    replay::side_by_side(&replay::seeds(0..3, 0..20), races::a_decision_is_for_a_failed_node);
+    replay::run_in_parallel(&replay::seeds(0..3, 0..20), races::a_decision_is_for_a_failed_node);
 }
 
 #[test]
 fn announcements_from_before_an_eviction_are_dropped() {
-    replay::side_by_side(&replay::seeds(0..2, 0..20), races::a_shard_reads_announcements_after_an_eviction);
+    replay::run_in_parallel(&replay::seeds(0..2, 0..20), races::a_shard_reads_announcements_after_an_eviction);
 }
 
 #[test]
 fn a_post_does_not_withdraw_the_interest_of_a_pending_subscription() {
-    replay::side_by_side(&replay::seeds(0..3, 0..20), races::a_backend_publishes_during_a_subscription);
+    replay::run_in_parallel(&replay::seeds(0..3, 0..20), races::a_backend_publishes_during_a_subscription);
 }
 
 #[test]
 fn a_subscription_waits_for_the_shards_that_publish_on_other_nodes() {
-    replay::side_by_side(&replay::seeds(0..3, 0..20), races::a_publisher_hangs_during_a_subscription);
+    replay::run_in_parallel(&replay::seeds(0..3, 0..20), races::a_publisher_hangs_during_a_subscription);
 }
 
 #[test]
 fn an_earlier_id_of_a_voter_does_not_start_a_recovery() {
-    replay::side_by_side(&replay::seeds(0..3, 0..20), races::a_new_voter_is_cut_off);
+    replay::run_in_parallel(&replay::seeds(0..3, 0..20), races::a_new_voter_is_cut_off);
 }
 
 #[test]
 fn no_node_may_stop_right_after_another_has_crashed() {
-    replay::side_by_side(&replay::seeds(0..3, 0..20), races::an_operator_asks_right_after_a_crash);
+    replay::run_in_parallel(&replay::seeds(0..3, 0..20), races::an_operator_asks_right_after_a_crash);
 }
 
 /// If the credit were not returned, the window between the two nodes would stay full and publishers would stay paused.
 #[test]
 fn messages_that_a_link_cannot_carry_return_their_credit() {
-    replay::all("cluster_simulation", &[645], TWICE_EVERY, EVENTS_MIN, cluster_sim::run);
+    replay::run_all("cluster_simulation", &[645], REPLAY_INTERVAL, EVENTS_MIN, cluster_sim::run);
 }
 
 #[test]
 fn invariants_hold_for_every_seed() {
     let seeds: Vec<u64> = replay::seeds(QUICK, LONG).collect();
-    replay::all("cluster_simulation", &seeds, TWICE_EVERY, EVENTS_MIN, cluster_sim::run);
+    replay::run_all("cluster_simulation", &seeds, REPLAY_INTERVAL, EVENTS_MIN, cluster_sim::run);
 }

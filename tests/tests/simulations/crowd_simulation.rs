@@ -6,6 +6,6 @@ use wrs_tests::cluster_sim::replay;
 
 #[test]
 fn long_lists_cross_nodes_in_parts() {
-    let records = replay::side_by_side(&replay::seeds(0..1, 0..6), crowd::run);
+    let records = replay::run_in_parallel(&replay::seeds(0..1, 0..6), crowd::run);
     assert!(records.iter().all(|count| *count > 0));
 }

@@ -31,22 +31,22 @@ const COVERED: &[&str] = &[
 #[test]
 fn relays_behave_like_one_node() {
     let seeds = replay::seeds(0..8, 0..1_000);
-    let runs = replay::side_by_side(&seeds, differential::run);
+    let runs = replay::run_in_parallel(&seeds, differential::run);
     let mut counts = Report::new();
-    for (what, count) in runs.iter().flatten() {
-        *counts.entry(what.clone()).or_default() += count;
+    for (name, count) in runs.iter().flatten() {
+        *counts.entry(name.clone()).or_default() += count;
     }
     println!("{} seeds: {counts:?}", runs.len());
     if seeds.start == 0 && seeds.end >= 8 {
-        let missing: Vec<_> = COVERED.iter().filter(|what| !counts.contains_key(**what)).collect();
+        let missing: Vec<_> = COVERED.iter().filter(|name| !counts.contains_key(**name)).collect();
         assert!(missing.is_empty(), "no seed covered {missing:?}");
     }
 }
 
 #[test]
 fn the_manual_lists_only_differences_that_exist() {
-    if let Err(why) = differential::check_listed_differences() {
-        panic!("{why}");
+    if let Err(reason) = differential::check_listed_differences() {
+        panic!("{reason}");
     }
 }
 
@@ -59,6 +59,6 @@ fn fixed_seeds_notice_each_mutant() {
         mutation::switch_on(Some(mutant));
         let result = differential::run(seed);
         mutation::switch_on(None);
-        assert!(result.is_err_and(|why| why.contains("difference for")), "seed {seed} did not detect {mutant:?}");
+        assert!(result.is_err_and(|reason| reason.contains("difference for")), "seed {seed} did not detect {mutant:?}");
     }
 }

@@ -6,12 +6,12 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::print_stdout)]
 
 use wrs_core::unstable::settings::PROTOCOL;
-use wrs_tests::cluster_sim::durable::narrow;
+use wrs_tests::cluster_sim::durable::saturation;
 use wrs_tests::cluster_sim::{durable, replay};
 
 #[test]
 fn nothing_confirmed_is_lost_or_duplicated() {
-    let runs = replay::side_by_side(&replay::seeds(0..2, 0..30), durable::run);
+    let runs = replay::run_in_parallel(&replay::seeds(0..2, 0..30), durable::run);
     let messages: u64 = runs.iter().map(|run| run.messages).sum();
     let dead_letters: usize = runs.iter().map(|run| run.dead_letters).sum();
     let evictions: u64 = runs.iter().map(|run| run.evictions).sum();
@@ -25,25 +25,25 @@ fn nothing_confirmed_is_lost_or_duplicated() {
 #[test]
 fn writes_to_many_channels_share_messages_unless_a_node_is_older() {
     for (protocol, batches) in [(PROTOCOL, 8), (8, 0)] {
-        assert_eq!(durable::spread::run(0, protocol), Ok(batches), "protocol version {protocol}");
+        assert_eq!(durable::write_batches::run(0, protocol), Ok(batches), "protocol version {protocol}");
     }
 }
 
 #[test]
 fn pushed_tasks_all_arrive_in_the_order_of_their_groups() {
-    replay::side_by_side(&replay::seeds(0..2, 0..30), durable::pushed::run);
+    replay::run_in_parallel(&replay::seeds(0..2, 0..30), durable::push_queue::run);
 }
 
 #[test]
 fn no_other_node_may_stop_until_a_restarted_one_has_its_replica() {
-    replay::side_by_side(&replay::seeds(0..4, 0..20), durable::restart::run);
+    replay::run_in_parallel(&replay::seeds(0..4, 0..20), durable::restart::run);
 }
 
 #[test]
 fn saturated_links_evict_no_node_and_depose_no_leader() {
-    replay::side_by_side(&replay::seeds(0..2, 0..10), |seed| {
+    replay::run_in_parallel(&replay::seeds(0..2, 0..10), |seed| {
         let is_durable = seed % 2 == 0;
-        let seen = narrow::saturate(seed, PROTOCOL, is_durable)?;
+        let seen = saturation::saturate(seed, PROTOCOL, is_durable)?;
         println!("seed {seed}: {seen:?}");
         let is_stable = (seen.unready, seen.evictions, seen.leaderships) == (0, 0, usize::from(is_durable));
         if is_stable && seen.receipts > 0 { Ok(()) } else { Err(format!("seed {seed}: {seen:?}")) }
@@ -53,6 +53,6 @@ fn saturated_links_evict_no_node_and_depose_no_leader() {
 /// Shows that the load does saturate the links: in protocol version 6, heartbeats queue behind all other traffic.
 #[test]
 fn saturated_links_make_nodes_unready_in_protocol_version_6() {
-    let seen = narrow::saturate(0, 6, true).unwrap();
+    let seen = saturation::saturate(0, 6, true).unwrap();
     assert!(seen.unready > 0, "{seen:?}");
 }

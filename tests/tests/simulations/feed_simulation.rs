@@ -8,7 +8,7 @@ use wrs_tests::cluster_sim::replay;
 
 #[test]
 fn a_feed_has_every_message_in_order_and_its_occupancy_converges() {
-    let runs = replay::side_by_side(&replay::seeds(0..2, 0..30), feeds::run);
+    let runs = replay::run_in_parallel(&replay::seeds(0..2, 0..30), feeds::run);
     let messages: usize = runs.iter().map(|run| run.messages).sum();
     let records: usize = runs.iter().map(|run| run.records).sum();
     let vacated: u64 = runs.iter().map(|run| run.vacated_by_failure).sum();

@@ -8,7 +8,7 @@
 
 use std::ops::Range;
 
-use wrs_tests::cluster_sim::{kept, replay};
+use wrs_tests::cluster_sim::{histories, replay};
 
 /// The seeds of `cargo test`.
 const QUICK: Range<u64> = 0..8;
@@ -16,7 +16,7 @@ const QUICK: Range<u64> = 0..8;
 const LONG: Range<u64> = 0..200;
 
 /// Regression seeds, each with the bug that it found.
-const ONCE_FAILED: [(u64, &str); 4] = [
+const REGRESSIONS: [(u64, &str); 4] = [
     (365, "a partitioned primary kept delivering to a webhook that its successor had taken over"),
     (1358, "the check for lost messages did not wait for a publisher's queued operations"),
     (4499, "a node that had kept consumer offsets without their log redelivered old messages to a webhook"),
@@ -25,20 +25,20 @@ const ONCE_FAILED: [(u64, &str); 4] = [
 
 #[test]
 fn every_missed_message_is_reported_as_a_gap() {
-    let runs = replay::side_by_side(&replay::seeds(QUICK, LONG), kept::run);
-    let [given, with_meta, gaps, unknown] =
+    let runs = replay::run_in_parallel(&replay::seeds(QUICK, LONG), histories::run);
+    let [deliveries, with_meta, gaps, unknown] =
         [0, 1, 2, 3].map(|at| runs.iter().filter_map(|counts| counts.get(at)).sum::<u64>());
     println!(
-        "{} seeds: {given} messages read, {with_meta} with a user or a name, {gaps} gaps, {unknown} unknown outcomes",
+        "{} seeds: {deliveries} messages read, {with_meta} with a user or a name, {gaps} gaps, {unknown} unknown outcomes",
         runs.len()
     );
-    assert!(given > 20 * runs.len() as u64, "readers got only {given} messages");
+    assert!(deliveries > 20 * runs.len() as u64, "readers got only {deliveries} messages");
     assert!(with_meta > runs.len() as u64, "readers got only {with_meta} messages with a user or a name");
 }
 
 #[test]
 fn regression_seeds_pass() {
-    for (seed, found) in ONCE_FAILED {
-        kept::run(seed).unwrap_or_else(|why| panic!("{found}: {why}"));
+    for (seed, found) in REGRESSIONS {
+        histories::run(seed).unwrap_or_else(|reason| panic!("{found}: {reason}"));
     }
 }

@@ -9,7 +9,7 @@ use wrs_tests::cluster_sim::{names, replay};
 
 #[test]
 fn names_and_revocations_survive() {
-    let runs = replay::side_by_side(&replay::seeds(0..4, 0..60), names::run);
+    let runs = replay::run_in_parallel(&replay::seeds(0..4, 0..60), names::run);
     println!("{} seeds: {} named channels were created", runs.len(), runs.iter().sum::<usize>());
     assert!(runs.iter().all(|created| *created > 0), "a run verified nothing");
 }

@@ -5,20 +5,20 @@
 
 use std::ops::Range;
 
-use wrs_tests::cluster_sim::{alone, replay};
+use wrs_tests::cluster_sim::{replay, single_node};
 
 /// The seeds of `cargo test`.
 const QUICK: Range<u64> = 0..40;
 /// The seeds of `scripts/test-long`.
 const LONG: Range<u64> = 0..300;
 /// Regression seeds outside those ranges, each with the bug that it found.
-const ONCE_FAILED: &[(u64, &str)] = &[];
+const REGRESSIONS: &[(u64, &str)] = &[];
 /// One in this many seeds is run twice, to check that it replays identically.
-const TWICE_EVERY: u64 = 50;
+const REPLAY_INTERVAL: u64 = 50;
 
 #[test]
 fn invariants_hold_for_every_seed() {
-    let usual = || replay::seeds(QUICK, LONG).chain(ONCE_FAILED.iter().map(|(seed, _)| *seed)).collect();
-    let seeds: Vec<u64> = replay::wanted().map_or_else(usual, Iterator::collect);
-    replay::all("node_simulation", &seeds, TWICE_EVERY, 0, alone::run);
+    let usual = || replay::seeds(QUICK, LONG).chain(REGRESSIONS.iter().map(|(seed, _)| *seed)).collect();
+    let seeds: Vec<u64> = replay::requested_seeds().map_or_else(usual, Iterator::collect);
+    replay::run_all("node_simulation", &seeds, REPLAY_INTERVAL, 0, single_node::run);
 }

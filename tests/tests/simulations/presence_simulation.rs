@@ -8,7 +8,7 @@
 
 use std::ops::Range;
 
-use wrs_tests::cluster_sim::{attendance, present, replay};
+use wrs_tests::cluster_sim::{presence, pusher_presence, replay};
 
 /// The seeds of `cargo test`.
 const QUICK: Range<u64> = 0..16;
@@ -17,15 +17,15 @@ const LONG: Range<u64> = 0..200;
 
 #[test]
 fn pusher_member_lists_converge() {
-    let runs = replay::side_by_side(&replay::seeds(QUICK, LONG), present::run);
-    let told: u64 = runs.iter().sum();
-    println!("{} seeds: clients received {told} events", runs.len());
-    assert!(told > 50 * runs.len() as u64, "clients received only {told} events");
+    let runs = replay::run_in_parallel(&replay::seeds(QUICK, LONG), pusher_presence::run);
+    let events: u64 = runs.iter().sum();
+    println!("{} seeds: clients received {events} events", runs.len());
+    assert!(events > 50 * runs.len() as u64, "clients received only {events} events");
 }
 
 #[test]
 fn lists_of_catalogue_channels_converge_on_every_node() {
-    let runs = replay::side_by_side(&replay::seeds(0..4, LONG), attendance::run);
+    let runs = replay::run_in_parallel(&replay::seeds(0..4, LONG), presence::run);
     let changes: u64 = runs.iter().sum();
     println!("{} seeds: clients received {changes} joins and leaves", runs.len());
     assert!(changes > 10 * runs.len() as u64, "clients received only {changes} joins and leaves");
@@ -33,7 +33,7 @@ fn lists_of_catalogue_channels_converge_on_every_node() {
 
 #[test]
 fn states_converge_on_three_nodes_with_kills_and_slow_readers() {
-    let runs = replay::side_by_side(&replay::seeds(0..3, LONG), attendance::run_with_states);
+    let runs = replay::run_in_parallel(&replay::seeds(0..3, LONG), presence::run_with_states);
     let (states, lists) =
         runs.iter().fold((0, 0), |(states, lists), run| (states + run.states, lists + run.repeated_lists));
     println!("{} seeds: clients received {states} states, and slow ones {lists} further lists", runs.len());

@@ -4,7 +4,7 @@
 
 use wrs_tests::raft_sim::exhaust::{Bounds, Explored, LeftOut, explore};
 
-fn walk(bounds: Bounds) -> Explored {
+fn explore_and_print(bounds: Bounds) -> Explored {
     let explored = explore(&bounds, &mut |_| {});
     println!("{bounds:?}: {} states, {} steps, {} machines", explored.states, explored.steps, explored.machines);
     explored
@@ -20,7 +20,7 @@ fn no_execution_of_a_tiny_cluster_violates_an_invariant() {
     let some: &[(u64, u8, u8)] = &[(1, 1, 1), (1, 2, 0), (2, 1, 0)];
     let more: &[(u64, u8, u8)] = &[(1, 2, 1), (2, 1, 1), (2, 2, 0)];
     for (terms, entries, crashes) in some.iter().chain(more.iter().filter(|_| is_thorough())).copied() {
-        let explored = walk(Bounds::new(terms, entries, crashes));
+        let explored = explore_and_print(Bounds::new(terms, entries, crashes));
         assert_eq!((explored.violation, explored.complete), (None, true));
         assert!(explored.states > 500, "{} states", explored.states);
     }
@@ -30,9 +30,9 @@ fn no_execution_of_a_tiny_cluster_violates_an_invariant() {
 fn pruning_does_not_change_the_results_of_the_search() {
     for crashes in if is_thorough() { 0..=1 } else { 0..=0 } {
         let bounds = Bounds { outlined: true, ..Bounds::new(1, 1, crashes) };
-        let least = walk(bounds);
-        let fewer = walk(Bounds { left_out: LeftOut::FewerMessages, ..bounds });
-        let all = walk(Bounds { left_out: LeftOut::Nothing, ..bounds });
+        let least = explore_and_print(bounds);
+        let fewer = explore_and_print(Bounds { left_out: LeftOut::FewerMessages, ..bounds });
+        let all = explore_and_print(Bounds { left_out: LeftOut::Nothing, ..bounds });
         assert!(all.states > least.states * 100, "{} of {}", least.states, all.states);
         assert_eq!(fewer.distinct, all.distinct);
         for other in [&fewer, &all] {

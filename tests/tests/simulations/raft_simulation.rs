@@ -5,7 +5,7 @@
 //! run. `scripts/test-long` runs 2,000 seeds.
 
 use wrs_tests::cluster_sim::replay;
-use wrs_tests::raft_sim::{RaftCluster, shallow};
+use wrs_tests::raft_sim::{RaftCluster, missing_coverage};
 use wrs_tests::sim::runner::{Plan, run_seeds};
 
 /// With at least this many seeds, the run must meet every coverage target.
@@ -33,7 +33,7 @@ fn invariants_hold_for_every_seed() {
         println!("{violation}\n  cargo run --profile sim -p wrs-tests --bin raft_sim -- replay {spec}");
     }
     assert!(summary.failures.is_empty(), "{} seeds violated an invariant", summary.failures.len());
-    let shallow = shallow(&summary.coverage);
+    let shallow = missing_coverage(&summary.coverage);
     assert!(seeds < SEEDS_DEEP || shallow.is_empty(), "{shallow:?}");
 }
 

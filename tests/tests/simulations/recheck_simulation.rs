@@ -9,7 +9,7 @@ use wrs_tests::cluster_sim::{rechecks, replay};
 
 #[test]
 fn no_message_reaches_a_user_after_a_recheck() {
-    let runs = replay::side_by_side(&replay::seeds(0..4, 0..60), rechecks::run);
+    let runs = replay::run_in_parallel(&replay::seeds(0..4, 0..60), rechecks::run);
     let ended: u64 = runs.iter().sum();
     println!("{} seeds: rechecks ended {ended} subscriptions", runs.len());
     assert!(ended > 0, "no run verified anything");

@@ -9,7 +9,7 @@ use wrs_tests::cluster_sim::{replay, retention};
 
 #[test]
 fn acknowledged_messages_survive() {
-    let runs = replay::side_by_side(&replay::seeds(0..10, 0..400), retention::run);
+    let runs = replay::run_in_parallel(&replay::seeds(0..10, 0..400), retention::run);
     println!("{} seeds: {} acknowledged messages read back", runs.len(), runs.iter().sum::<usize>());
     assert!(runs.iter().all(|messages| *messages > 0), "a run verified nothing");
 }

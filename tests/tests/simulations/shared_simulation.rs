@@ -9,7 +9,7 @@ use wrs_tests::shared_sim::histories::{self, Report};
 
 #[test]
 fn no_subscriber_stalls_skips_or_repeats_and_revocations_converge() {
-    let runs = replay::side_by_side(&replay::seeds(0..8, 0..1_000), histories::run);
+    let runs = replay::run_in_parallel(&replay::seeds(0..8, 0..1_000), histories::run);
     let sum = |count: fn(&Report) -> usize| runs.iter().map(count).sum::<usize>();
     let counts = [
         ("deliveries", sum(|run| run.deliveries)),
@@ -26,13 +26,13 @@ fn no_subscriber_stalls_skips_or_repeats_and_revocations_converge() {
 #[test]
 fn an_application_gets_the_documented_guarantees_under_failures() {
     let seeds = replay::seeds(0..5, 0..1_000);
-    let runs = replay::side_by_side(&seeds, application::run);
+    let runs = replay::run_in_parallel(&seeds, application::run);
     if runs.len() > 1 {
         assert_eq!(application::run(seeds.start).as_ref(), Ok(&runs[0]), "the first seed does not replay");
     }
     let mut counts = application::Report::new();
-    for (what, count) in runs.iter().flatten() {
-        *counts.entry(what).or_default() += count;
+    for (event, count) in runs.iter().flatten() {
+        *counts.entry(event).or_default() += count;
     }
     println!("{} seeds: {counts:?}", runs.len());
     let events = [
@@ -49,8 +49,8 @@ fn an_application_gets_the_documented_guarantees_under_failures() {
         "removals",
         "rechecks past an isolated relay",
     ];
-    for what in Failure::ALL.map(|(_, name)| name).into_iter().chain(events).filter(|_| runs.len() >= 5) {
-        assert!(counts.contains_key(what), "no seed covered {what}");
+    for event in Failure::ALL.map(|(_, name)| name).into_iter().chain(events).filter(|_| runs.len() >= 5) {
+        assert!(counts.contains_key(event), "no seed covered {event}");
     }
 }
 

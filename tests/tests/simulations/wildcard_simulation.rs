@@ -8,7 +8,7 @@ use wrs_tests::cluster_sim::replay;
 
 #[test]
 fn no_cursor_goes_back_and_every_mirror_converges() {
-    let runs = replay::side_by_side(&replay::seeds(0..2, 0..30), wildcards::run);
+    let runs = replay::run_in_parallel(&replay::seeds(0..2, 0..30), wildcards::run);
     let messages: usize = runs.iter().map(|run| run.messages).sum();
     let (gaps, removals) = runs.iter().fold((0, 0), |sum, run| (sum.0 + run.gaps, sum.1 + run.removals));
     println!("{} seeds: {messages} messages, {gaps} gaps, {removals} removals", runs.len());

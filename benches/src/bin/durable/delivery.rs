@@ -26,7 +26,7 @@ const PUBLISHERS: usize = 64;
 const RATE: f64 = 2_000.0;
 const WARM_UP: Duration = Duration::from_millis(500);
 /// This byte and the send time in microseconds replace the sequence number of a payload.
-const MARK: u8 = b'@';
+const TIME_PREFIX: u8 = b'@';
 const TIME_DIGITS: usize = SEQUENCE.len() - 1;
 const SEQUENCE: &str = "#00000000000";
 
@@ -42,7 +42,7 @@ impl Stopwatch {
     fn messages(&self, namespace: &'static str, seed: usize) -> impl FnMut() -> (String, String) + use<> {
         let (origin, mut messages) = (self.origin, Messages::new(seed));
         move || {
-            let time = format!("{}{:0TIME_DIGITS$}", char::from(MARK), origin.elapsed().as_micros());
+            let time = format!("{}{:0TIME_DIGITS$}", char::from(TIME_PREFIX), origin.elapsed().as_micros());
             (format!("{namespace}:{}", messages.channel(CHANNELS)), messages.payload().replacen(SEQUENCE, &time, 1))
         }
     }
@@ -53,7 +53,7 @@ impl Client for Stopwatch {
     fn request(&mut self, _: &mut Vec<u8>) {}
 
     fn parse(&mut self, input: &[u8], _: &mut Vec<u8>) -> io::Result<(usize, u64)> {
-        let Some(start) = input.iter().position(|byte| *byte == MARK).map(|at| at + 1) else {
+        let Some(start) = input.iter().position(|byte| *byte == TIME_PREFIX).map(|at| at + 1) else {
             return Ok((input.len(), 0));
         };
         let Some(digits) = input.get(start..start + TIME_DIGITS) else { return Ok((0, 0)) };

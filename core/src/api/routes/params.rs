@@ -6,8 +6,8 @@ use crate::api::parameters::{switch, whole};
 use crate::api::problem::Problem;
 use crate::api::queue::{QueueAction, QueueCall};
 use crate::api::route::{ChannelCall, Route};
-use crate::api::{Deed, HookCall, PusherCall};
-use crate::auth::tokens::PassId;
+use crate::api::{HookCall, PusherCall, PusherOperation};
+use crate::auth::tokens::ScopedTokenId;
 use crate::base::id::{ChannelId, ClientId};
 use crate::base::name::{ChannelName, ChannelRef};
 use crate::base::text::position;
@@ -103,7 +103,7 @@ impl<'p> Params<'p> {
     }
 
     pub(super) fn revoke_token(&self) -> Parsed<'p> {
-        self.channel(ChannelCall::RevokeToken(PassId::parse(self.second()).ok_or_else(no_route)?))
+        self.channel(ChannelCall::RevokeToken(ScopedTokenId::parse(self.second()).ok_or_else(no_route)?))
     }
 
     pub(super) fn hook(&self, call: fn(HookId) -> HookCall) -> Parsed<'p> {
@@ -130,7 +130,7 @@ impl<'p> Params<'p> {
         if is_id { Ok(Route::RemoveNode(id)) } else { Err(no_route()) }
     }
 
-    pub(super) fn pusher_backend(&self, call: Deed) -> Parsed<'p> {
+    pub(super) fn pusher_backend(&self, call: PusherOperation) -> Parsed<'p> {
         Ok(Route::Pusher(PusherCall::Backend(self.first().to_owned(), call)))
     }
 

@@ -11,7 +11,7 @@ use crate::api::operator::OperatorCall;
 use crate::api::queue::QueueAction;
 use crate::api::revocations::RevocationCall;
 use crate::api::route::{ChannelCall, Multiplexed, Route};
-use crate::api::{Deed, HookCall, PusherCall};
+use crate::api::{HookCall, PusherCall, PusherOperation};
 use crate::web::Page;
 
 const fn row(verb: Verb, path: &'static str, needs: Needs, parse: Parser) -> Row {
@@ -43,8 +43,8 @@ pub(crate) static TABLE: &[Row] = &[
     row(Get, "/stream", Lease, |_| Ok(Route::Multiplexed(Multiplexed::Ndjson))).unmetered(),
 
     // The Pusher protocol.
-    pusher(Post, "/apps/{app}/events", |p| p.pusher_backend(Deed::Trigger)),
-    pusher(Post, "/apps/{app}/batch_events", |p| p.pusher_backend(Deed::TriggerAll)),
+    pusher(Post, "/apps/{app}/events", |p| p.pusher_backend(PusherOperation::Trigger)),
+    pusher(Post, "/apps/{app}/batch_events", |p| p.pusher_backend(PusherOperation::TriggerAll)),
     pusher(Get, "/app/{key}", |p| Ok(Route::Pusher(PusherCall::Connect(p.first().into())))),
     pusher(Post, "/pusher/app/{key}/{server}/{session}/xhr_send", |p| p.pusher_session(PusherCall::Send)),
     pusher(Post, "/pusher/app/{key}/{server}/{session}/xhr", |p| {
@@ -53,11 +53,11 @@ pub(crate) static TABLE: &[Row] = &[
     pusher(Post, "/pusher/app/{key}/{server}/{session}/xhr_streaming", |p| {
         p.pusher_session(|key, session| PusherCall::Receive(key, session, true))
     }),
-    pusher(Get, "/apps/{app}/channels", |p| p.pusher_backend(Deed::List)),
-    pusher(Get, "/apps/{app}/channels/{name}", |p| p.pusher_backend(Deed::Show(p.second().into()))),
-    pusher(Get, "/apps/{app}/channels/{name}/users", |p| p.pusher_backend(Deed::ListUsers(p.second().into()))),
+    pusher(Get, "/apps/{app}/channels", |p| p.pusher_backend(PusherOperation::List)),
+    pusher(Get, "/apps/{app}/channels/{name}", |p| p.pusher_backend(PusherOperation::Show(p.second().into()))),
+    pusher(Get, "/apps/{app}/channels/{name}/users", |p| p.pusher_backend(PusherOperation::ListUsers(p.second().into()))),
     pusher(Post, "/apps/{app}/users/{user}/terminate_connections", |p| {
-        p.pusher_backend(Deed::Terminate(p.second().into()))
+        p.pusher_backend(PusherOperation::Terminate(p.second().into()))
     }),
 
     // Work queues.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::api::route::ChannelCall;
-use crate::api::{Deed, PusherCall};
+use crate::api::{PusherCall, PusherOperation};
 use crate::base::error_code::ErrorCode;
 use crate::base::name::ChannelRef;
 
@@ -113,12 +113,12 @@ fn the_pusher_routes_are_those_of_its_libraries() {
         ("POST /pusher/app/k/7/abc/xhr_streaming", PusherCall::Receive(key(), session(), true)),
         ("POST /pusher/app/k/7/abc/xhr", PusherCall::Receive(key(), session(), false)),
         ("POST /pusher/app/k/7/abc/xhr_send", PusherCall::Send(key(), session())),
-        ("POST /apps/3/events", backend(Deed::Trigger)),
-        ("POST /apps/3/batch_events", backend(Deed::TriggerAll)),
-        ("GET /apps/3/channels", backend(Deed::List)),
-        ("GET /apps/3/channels/a", backend(Deed::Show("a".into()))),
-        ("GET /apps/3/channels/a/users", backend(Deed::ListUsers("a".into()))),
-        ("POST /apps/3/users/7/terminate_connections", backend(Deed::Terminate("7".into()))),
+        ("POST /apps/3/events", backend(PusherOperation::Trigger)),
+        ("POST /apps/3/batch_events", backend(PusherOperation::TriggerAll)),
+        ("GET /apps/3/channels", backend(PusherOperation::List)),
+        ("GET /apps/3/channels/a", backend(PusherOperation::Show("a".into()))),
+        ("GET /apps/3/channels/a/users", backend(PusherOperation::ListUsers("a".into()))),
+        ("POST /apps/3/users/7/terminate_connections", backend(PusherOperation::Terminate("7".into()))),
     ] {
         with_route(ALL, request, |route| assert_eq!(route, Ok(Route::Pusher(call))));
     }

@@ -10,7 +10,7 @@ use crate::broker::bus::interface::BrokerEvent;
 use crate::broker::bus::{Bus, Common, Deferred, Timer};
 use crate::broker::router::Sender;
 use crate::model::refusal::PublishError;
-use crate::peer_message::{Order, RateUse};
+use crate::peer_message::{NodeCommand, RateUse};
 use crate::telemetry::metrics::Limit;
 
 /// Checks messages of these sizes, and counts them if they may be published.
@@ -36,7 +36,7 @@ pub(in crate::broker) fn check(
         return Err(PublishError::RateLimited);
     };
     if let Some(used) = report.map(Arc::new) {
-        bus.send_to_siblings(|| Order::RateUsed(Arc::clone(&used)));
+        bus.send_to_siblings(|| NodeCommand::RateUsed(Arc::clone(&used)));
     }
     start_sweep(bus);
     Ok(())
@@ -127,7 +127,7 @@ pub(in crate::broker) fn remove_user(common: &mut Common, conn: ConnId) {
 pub(in crate::broker) fn on_user_joined(bus: &mut Bus, from: ShardId, user: Arc<str>, conn: ConnId) {
     debug_assert_eq!(bus.shard(), FIRST_SHARD);
     if !bus.common.quotas.enter(user.clone(), (from, conn), bus.config.clients_per_user_max) {
-        bus.send_to_shard(from, Order::UserRefused(user, conn));
+        bus.send_to_shard(from, NodeCommand::UserRefused(user, conn));
     }
 }
 

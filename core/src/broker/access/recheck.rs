@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::auth::answer::Scope;
+use crate::auth::backend_response::Scope;
 use crate::base::id::{FIRST_SHARD, NodeSession};
 use crate::base::time::Time;
 use crate::broker::bus::interface::{Key, Notification, RECHECK, Tag};
@@ -46,7 +46,7 @@ impl RecheckRequests {
         bus.metrics().increase(Counter::Rechecks, 1);
         let (key, user) = (caller.key, scope.user.as_deref().map(str::to_owned));
         let nodes: BTreeSet<NodeSession> =
-            bus.members().lives().filter(|node| *node == bus.life() || !mutant!(RechecksOnlyHere)).collect();
+            bus.members().lives().filter(|node| *node == bus.node_session() || !mutant!(RechecksOnlyHere)).collect();
         for node in &nodes {
             bus.unicast(None, (*node, FIRST_SHARD), Unicast::Recheck(key.0, user.clone(), scope.channel.clone()));
         }

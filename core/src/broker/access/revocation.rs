@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::auth::grant::Grant;
-use crate::auth::tokens::PassId;
+use crate::auth::tokens::ScopedTokenId;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
 use crate::broker::bus::interface::{AdapterId, BrokerEvent, Key, Notification, Tag};
@@ -21,9 +21,9 @@ struct Users {
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct TokenUsers {
-    by_token: BTreeMap<(ChannelId, PassId), Users>,
-    by_conn: BTreeMap<ConnId, (ChannelId, PassId)>,
-    by_subscription: BTreeMap<Key, (ChannelId, PassId)>,
+    by_token: BTreeMap<(ChannelId, ScopedTokenId), Users>,
+    by_conn: BTreeMap<ConnId, (ChannelId, ScopedTokenId)>,
+    by_subscription: BTreeMap<Key, (ChannelId, ScopedTokenId)>,
 }
 
 impl TokenUsers {
@@ -38,7 +38,7 @@ impl TokenUsers {
     }
 
     /// The token that a connection uses, if its end has been reported.
-    pub(in crate::broker) fn ended_token_of(&self, conn: ConnId) -> Option<(ChannelId, PassId)> {
+    pub(in crate::broker) fn ended_token_of(&self, conn: ConnId) -> Option<(ChannelId, ScopedTokenId)> {
         self.by_conn.get(&conn).copied().filter(|token| self.by_token.get(token).is_some_and(|users| users.has_ended))
     }
 
@@ -72,7 +72,7 @@ impl TokenUsers {
         }
     }
 
-    fn remove_if_unused(&mut self, common: &mut Common, channel: ChannelId, token: PassId) {
+    fn remove_if_unused(&mut self, common: &mut Common, channel: ChannelId, token: ScopedTokenId) {
         if let Some(users) = self.by_token.get_mut(&(channel, token))
             && users.conns.is_empty()
             && users.subscriptions.is_empty()
@@ -82,7 +82,7 @@ impl TokenUsers {
         }
     }
 
-    fn arm(&mut self, bus: &mut Bus, channel: ChannelId, token: PassId) {
+    fn arm(&mut self, bus: &mut Bus, channel: ChannelId, token: ScopedTokenId) {
         let (now, millis) = (bus.now, bus.millis());
         let at = match bus.catalogue.passes().get(channel, token) {
             Some(token) => token.until.map(|until| now + Duration::from_millis(until.saturating_sub(millis))),
@@ -93,7 +93,7 @@ impl TokenUsers {
         }
     }
 
-    pub(in crate::broker) fn on_timer(&mut self, bus: &mut Bus, channel: ChannelId, token: PassId) {
+    pub(in crate::broker) fn on_timer(&mut self, bus: &mut Bus, channel: ChannelId, token: ScopedTokenId) {
         if let Some(users) = self.by_token.get_mut(&(channel, token)) {
             users.expiry = None;
         }
@@ -105,7 +105,7 @@ impl TokenUsers {
     }
 
     /// Returns whether the token is in use on this shard.
-    pub(in crate::broker) fn end(&mut self, bus: &mut Bus, channel: ChannelId, token: PassId) -> bool {
+    pub(in crate::broker) fn end(&mut self, bus: &mut Bus, channel: ChannelId, token: ScopedTokenId) -> bool {
         let Some(users) = self.by_token.get_mut(&(channel, token)) else { return false };
         users.has_ended = true;
         for conn in &users.conns {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::auth::grant::Grant;
 use crate::auth::identity::Identity;
-use crate::auth::tokens::May;
+use crate::auth::tokens::Permissions;
 use crate::base::id::ConnId;
 use crate::base::time::Time;
 use crate::broker::bus::interface::BrokerEvent;
@@ -17,7 +17,7 @@ struct Connection {
     identity: Arc<Identity>,
     expiry: Option<Time>,
     /// The right that it needs on its channel. `None` if its access depends on another token, and not on the user's rights.
-    needs: Option<May>,
+    needs: Option<Permissions>,
 }
 
 #[derive(Debug, Default)]
@@ -32,7 +32,7 @@ impl UserConnections {
         if self.by_conn.is_empty() { None } else { self.by_conn.get(&conn).map(|connection| &connection.identity) }
     }
 
-    pub(in crate::broker) fn needs(&self, conn: ConnId) -> Option<May> {
+    pub(in crate::broker) fn needs(&self, conn: ConnId) -> Option<Permissions> {
         self.by_conn.get(&conn)?.needs
     }
 
@@ -51,7 +51,7 @@ impl UserConnections {
         bus: &mut Bus,
         conn: ConnId,
         identity: &Arc<Identity>,
-        needs: Option<May>,
+        needs: Option<Permissions>,
     ) {
         self.unwatch(bus.common, conn);
         self.by_user.insert((identity.user().clone(), conn));

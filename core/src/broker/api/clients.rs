@@ -13,7 +13,7 @@ use crate::broker::clients::subscriptions::Subscriptions;
 use crate::broker::router::Sender;
 use crate::broker::{Broker, presence};
 use crate::context::Cx;
-use crate::peer_message::Mail;
+use crate::peer_message::LinkMessage;
 
 impl Broker {
     /// A key for a request that no other client or request of this shard has.
@@ -133,6 +133,6 @@ impl Broker {
 
     /// Takes a subscriber out of the round-robin queue. Messages that are already assigned to it still arrive.
     pub(crate) fn leave_queue(&mut self, cx: &mut Cx, sender: &Sender) {
-        self.shared.bus(cx).send(Mail::Leave { client: sender.client, channel: sender.channel });
+        self.shared.bus(cx).send(LinkMessage::Leave { client: sender.client, channel: sender.channel });
     }
 }

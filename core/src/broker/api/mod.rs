@@ -2,10 +2,10 @@
 
 mod channels;
 mod clients;
+mod ephemeral;
 mod flow_control;
 mod histories;
 mod management;
-mod named;
 mod names;
 mod presence;
 mod presence_state;

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use crate::auth::grant::Grant;
-use crate::auth::tokens::May;
+use crate::auth::tokens::Permissions;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::Broker;
 use crate::broker::access::quotas;
@@ -59,6 +59,11 @@ impl Broker {
         }
         let tag = Tag { adapter, key: Key::of(bus.next_client()) };
         let has_receipt = self.publishes.publish_absent(bus, (tag, conn), (name, recipients), meta, messages);
-        Ok(has_receipt.then(|| Publisher { tag, grant: Grant::configured(ChannelId::NONE, May::ALL), conn, from }))
+        Ok(has_receipt.then(|| Publisher {
+            tag,
+            grant: Grant::configured(ChannelId::NONE, Permissions::ALL),
+            conn,
+            from,
+        }))
     }
 }

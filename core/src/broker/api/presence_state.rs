@@ -2,7 +2,7 @@
 
 use crate::auth::grant::{Denied, Intent};
 use crate::auth::identity::Identity;
-use crate::auth::tokens::May;
+use crate::auth::tokens::Permissions;
 use crate::base::id::ConnId;
 use crate::broker::Broker;
 use crate::broker::access::rights::{Hold, Holder};
@@ -40,7 +40,7 @@ impl Broker {
         };
         // Without the right, a client must not learn whether the channel exists.
         let holder = subscription.map(|(holder, _)| holder);
-        let answer = self.authorize_state(holder, identity, &name).map_err(StateError::Denied)?;
+        let response = self.authorize_state(holder, identity, &name).map_err(StateError::Denied)?;
         let is_disabled = match self.catalogue().find(name.as_str()) {
             Some(id) => !self.catalogue().is(id, |channel| channel.presence_state),
             // The channel may exist on other relays, so its namespace decides.
@@ -51,7 +51,7 @@ impl Broker {
         }
         let (holder, sender) = subscription.ok_or(StateError::NotSubscribed)?;
         self.presence.set_state(&mut self.shared.bus(cx), sender.channel, Key::of(sender.client), value, source)?;
-        self.hold_for_state(holder, name, answer);
+        self.hold_for_state(holder, name, response);
         Ok(())
     }
 
@@ -74,7 +74,7 @@ impl Broker {
         }
         let Some((name, _)) = self.right_of_state(sender) else { return };
         match self.authorize_state(Some(holder), identity, &name) {
-            Ok(answer) => self.hold_for_state(holder, name, answer),
+            Ok(response) => self.hold_for_state(holder, name, response),
             Err(_) => self.clear_presence_state(cx, sender),
         }
     }
@@ -94,30 +94,30 @@ impl Broker {
         holder: Option<Holder>,
         identity: &Identity,
         name: &ChannelName,
-    ) -> Result<Option<May>, Denied> {
+    ) -> Result<Option<Permissions>, Denied> {
         self.shared.current().check(identity).map_err(Denied::Token)?;
         let hold = holder.and_then(|holder| self.hold_of(holder));
         let hold = hold.filter(|hold| !hold.is_for_state() && hold.identity.token() == identity.token());
-        let (send, answer) = match hold.and_then(|hold| hold.answer) {
-            Some(answer) if self.needs_answer(identity, name, Intent::Publish) => (answer.send, Some(answer)),
+        let (send, response) = match hold.and_then(|hold| hold.response) {
+            Some(response) if self.needs_backend(identity, name, Intent::Publish) => (response.send, Some(response)),
             _ => {
                 let decision = self.decide(Some(identity), name, Intent::Publish)?;
-                (decision.may.send, decision.answer)
+                (decision.permissions.send, decision.backend_rights)
             }
         };
-        match (send, answer) {
-            (true, _) => Ok(answer),
+        match (send, response) {
+            (true, _) => Ok(response),
             (false, Some(_)) => Err(Denied::BackendRefusesPublish),
             (false, None) => Err(Denied::UserCannotPublish),
         }
     }
 
     /// Lets rechecks find a state that rests on the backend's answer, even if its subscription does not.
-    fn hold_for_state(&mut self, holder: Holder, channel: ChannelName, answer: Option<May>) {
-        if let Some(answer) = answer.filter(|_| self.hold_of(holder).is_none())
+    fn hold_for_state(&mut self, holder: Holder, channel: ChannelName, response: Option<Permissions>) {
+        if let Some(response) = response.filter(|_| self.hold_of(holder).is_none())
             && let Some(identity) = self.identity_of(holder.conn).cloned()
         {
-            self.set_hold(holder, Some(Hold::for_state(identity, channel, answer)));
+            self.set_hold(holder, Some(Hold::for_state(identity, channel, response)));
         }
     }
 }

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::auth::answer::{Answers, BackendError, Scope};
+use crate::auth::backend_response::{BackendError, BackendResponses, Scope};
 use crate::auth::grant::{Denied, Intent};
 use crate::auth::identity::Identity;
-use crate::auth::tokens::May;
+use crate::auth::tokens::Permissions;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::Broker;
 use crate::broker::access::rights::{Hold, Holder};
@@ -18,7 +18,7 @@ use crate::users::authorization::{self, Decision};
 use crate::users::{Access, Principal};
 
 impl Broker {
-    /// After [`Denied::Unanswered`]. `Notification::Answered` follows within eight seconds.
+    /// After [`Denied::Unanswered`]. `Notification::BackendResponded` follows within eight seconds.
     pub(crate) fn ask_backend(
         &mut self,
         cx: &mut Cx,
@@ -30,16 +30,16 @@ impl Broker {
     }
 
     /// Authorizes with these answers before those of the cache, until this is called with `None`.
-    pub(crate) fn use_answers(&mut self, answers: Option<Arc<Answers>>) {
-        self.rights.use_answers(answers);
+    pub(crate) fn use_responses(&mut self, responses: Option<Arc<BackendResponses>>) {
+        self.rights.use_responses(responses);
     }
 
-    pub(crate) fn answers_in_use(&self) -> Option<Arc<Answers>> {
+    pub(crate) fn responses_in_use(&self) -> Option<Arc<BackendResponses>> {
         self.rights.cache().current().cloned()
     }
 
     /// Whether the backend decides if a user may do this.
-    pub(crate) fn needs_answer(&self, identity: &Identity, channel: &ChannelName, intent: Intent) -> bool {
+    pub(crate) fn needs_backend(&self, identity: &Identity, channel: &ChannelName, intent: Intent) -> bool {
         authorization::decide(&self.namespaces, Some(identity), channel, intent, |_, _| None).is_err()
     }
 
@@ -49,7 +49,7 @@ impl Broker {
         identity: &Identity,
         in_use: Vec<(ChannelName, Intent)>,
     ) -> Result<BTreeSet<ChannelName>, BackendError> {
-        let needed = in_use.into_iter().filter(|(channel, intent)| self.needs_answer(identity, channel, *intent));
+        let needed = in_use.into_iter().filter(|(channel, intent)| self.needs_backend(identity, channel, *intent));
         let needed: BTreeSet<ChannelName> = needed.map(|(channel, _)| channel).collect();
         let (now, mut is_complete) = (self.shared.current().now, true);
         for channel in &needed {
@@ -77,9 +77,9 @@ impl Broker {
         principal: &Principal,
         channel: &ChannelRef,
         intent: Intent,
-        answer: May,
+        response: Permissions,
     ) -> Result<Access, Denied> {
-        let held = |_: &Identity, _: &ChannelName| Some(Ok(answer));
+        let held = |_: &Identity, _: &ChannelName| Some(Ok(response));
         authorization::authorize(&self.namespaces, self.shared.current(), principal, channel, intent, held)
     }
 
@@ -108,21 +108,21 @@ impl Broker {
         conn: ConnId,
         identity: &Arc<Identity>,
         (channel, intent): (ChannelName, Intent),
-        needs: May,
-    ) -> Option<May> {
-        let Decision { may, answer } = self.decide(Some(identity), &channel, intent).ok()?;
-        self.set_hold(conn.into(), answer.map(|_| Hold { identity: identity.clone(), channel, answer, needs }));
-        Some(may)
+        needs: Permissions,
+    ) -> Option<Permissions> {
+        let Decision { permissions, backend_rights: response } = self.decide(Some(identity), &channel, intent).ok()?;
+        self.set_hold(conn.into(), response.map(|_| Hold { identity: identity.clone(), channel, response, needs }));
+        Some(permissions)
     }
 
     /// Lets rechecks find a holder whose rights `had` came from a rule that no longer grants them. It keeps them until then, and ends if
     /// it loses what it `needs`.
-    pub(crate) fn review_right(&mut self, holder: Holder, channel: &ChannelName, had: May, needs: May) {
+    pub(crate) fn review_right(&mut self, holder: Holder, channel: &ChannelName, had: Permissions, needs: Permissions) {
         let Some(identity) = self.users.identity(holder.conn) else { return };
         let is_held =
             self.hold(holder.conn, holder.subscription.map(|tag| tag.key)).is_some_and(|hold| !hold.is_for_state());
         if !is_held && !authorization::permissions(&self.namespaces, Some(identity), channel).includes(had) {
-            let hold = Hold { identity: identity.clone(), channel: channel.clone(), answer: None, needs };
+            let hold = Hold { identity: identity.clone(), channel: channel.clone(), response: None, needs };
             self.set_hold(holder, Some(hold));
         }
     }
@@ -130,7 +130,7 @@ impl Broker {
     /// Like [`Broker::review_right`], for a connection's own client or pending request.
     pub(crate) fn review_grant(&mut self, conn: ConnId, channel: ChannelId, may_send: bool) {
         if let Some((needs, name)) = self.users.needs(conn).zip(self.catalogue().name_of(channel).cloned()) {
-            self.review_right(conn.into(), &name, May { send: needs.send || may_send, ..needs }, needs);
+            self.review_right(conn.into(), &name, Permissions { send: needs.send || may_send, ..needs }, needs);
         }
     }
 

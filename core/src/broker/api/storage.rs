@@ -8,7 +8,7 @@ use crate::broker::consumers::webhooks::log::DeliveryEvent;
 use crate::context::Cx;
 use crate::model::channel::{GROUP_FILTERS_SINCE, TASKS_SINCE};
 use crate::model::storage::{Overview, StorageRequest};
-use crate::peer_message::{HookState, Mail, Ticket};
+use crate::peer_message::{HookState, LinkMessage, Ticket};
 use crate::webhook::{CallId, HookId, UrlRequest};
 
 impl Broker {
@@ -45,7 +45,7 @@ impl Broker {
     }
 
     pub(crate) fn report_webhooks(&mut self, cx: &mut Cx, to: ShardAddr, ticket: Ticket, states: Vec<HookState>) {
-        self.shared.bus(cx).send(Mail::HookStates { to, ticket, states });
+        self.shared.bus(cx).send(LinkMessage::HookStates { to, ticket, states });
     }
 
     /// Makes the tag's waiting take respond now, possibly with tasks.

@@ -1,7 +1,7 @@
 //! Wildcard subscriptions of clients that are already admitted.
 
 use crate::auth::grant::Denied;
-use crate::auth::tokens::May;
+use crate::auth::tokens::Permissions;
 use crate::base::id::ConnId;
 use crate::base::name::ChannelName;
 use crate::broker::Broker;
@@ -15,7 +15,7 @@ impl Broker {
         &self,
         principal: &Principal,
         pattern: &ChannelName,
-    ) -> Result<Option<May>, Denied> {
+    ) -> Result<Option<Permissions>, Denied> {
         let current = self.shared.current();
         authorization::authorize_wildcard(&self.namespaces, current, principal, pattern, |identity, name| {
             self.rights.cache().get(current.now, identity, name)

@@ -15,7 +15,7 @@ use crate::model::name::ChannelName;
 use crate::model::operator::{Operation, Refused, Standing};
 use crate::model::revocations::Revocation;
 use crate::peer_message::relay::RequestId;
-use crate::peer_message::{Order, Ticket};
+use crate::peer_message::{NodeCommand, Ticket};
 use crate::redis::{Content, Define, Revoke};
 use crate::settings::Config;
 use crate::telemetry::metrics::{Limit, Metrics};
@@ -106,7 +106,7 @@ impl ControlRequests {
     ) {
         let ticket = bus.next_ticket();
         self.proposals.insert(ticket, proposer);
-        bus.send_to_shard(FIRST_SHARD, Order::Propose(ticket, Box::new(command), from));
+        bus.send_to_shard(FIRST_SHARD, NodeCommand::Propose(ticket, Box::new(command), from));
     }
 
     /// Changes a definition in the engine, from where it reaches the catalogues of all relays.
@@ -152,7 +152,7 @@ impl ControlRequests {
             _ => None,
         };
         if let Some(refusal) = refusal {
-            return bus.send_to_shard(from, Order::Settled(ticket, refusal));
+            return bus.send_to_shard(from, NodeCommand::Settled(ticket, refusal));
         }
         if let Some(name) = name {
             self.shared.insert(name.clone(), vec![(from, ticket)]);
@@ -181,7 +181,7 @@ impl ControlRequests {
             outcome = Outcome::Taken;
         }
         for (shard, ticket) in self.shared.remove(name).unwrap_or_default() {
-            bus.send_to_shard(shard, Order::Settled(ticket, outcome));
+            bus.send_to_shard(shard, NodeCommand::Settled(ticket, outcome));
             if outcome == Outcome::Created && !mutant!(SharesCreation) {
                 outcome = Outcome::Taken;
             }
@@ -236,7 +236,7 @@ impl ControlRequests {
     pub(in crate::broker) fn operate(&mut self, bus: &mut Bus, tag: Tag, operation: Operation) {
         let ticket = bus.next_ticket();
         self.operations.insert(ticket, tag);
-        bus.send_to_shard(FIRST_SHARD, Order::Operate(ticket, operation));
+        bus.send_to_shard(FIRST_SHARD, NodeCommand::Operate(ticket, operation));
     }
 
     pub(in crate::broker) fn on_operated(
@@ -257,7 +257,7 @@ impl ControlRequests {
         if asks_host {
             bus.out.emit(Effect::Measure { ticket });
         }
-        bus.send_to_all_shards(|| Order::Measure(ticket));
+        bus.send_to_all_shards(|| NodeCommand::Measure(ticket));
     }
 
     pub(in crate::broker) fn on_measured(&mut self, bus: &mut Bus, ticket: Ticket, metrics: &Metrics) {

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use wrs_storage::protocol::{QueueStats, Size};
 
 use super::outcomes::{CreateError, DefineError, Defined, DeleteError, Opened, RecheckError, Report};
-use crate::auth::answer::{Answers, BackendError};
+use crate::auth::backend_response::{BackendError, BackendResponses};
 use crate::auth::grant::Grant;
 use crate::auth::identity::TokenError;
-use crate::auth::tokens::May;
+use crate::auth::tokens::Permissions;
 use crate::base::cursor::{Cursor, Gap, Resume, Since};
 use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession, ShardId};
 use crate::broker::history::page::{StoredBatch, batches};
@@ -20,7 +20,7 @@ use crate::broker::router::Sender;
 pub(crate) use crate::broker::router::membership::ShardAddr;
 use crate::broker::router::table::{Receiver, SlotIndex};
 use crate::client_memory::Charge;
-use crate::codec::encoding::Form;
+use crate::codec::encoding::Encoding;
 use crate::codec::frame;
 use crate::codec::object::{self, Message};
 use crate::model::catalogue::{Command, Outcome, Removal};
@@ -31,13 +31,13 @@ use crate::model::operator::{Operation, Refused, Standing};
 use crate::model::presence::{PresenceChange, PresencePage};
 use crate::model::refusal::PublishError;
 use crate::model::storage::StorageResponse;
-use crate::peer_message::named::{CacheMiss, Whisper, Word};
+use crate::peer_message::ephemeral::{CacheMiss, EphemeralBroadcast, EphemeralUnicast};
 use crate::peer_message::operator::OperatorMessage;
 use crate::peer_message::relay::Responses;
 use crate::peer_message::rights::RecheckCounts;
 use crate::peer_message::{HookState, Page, Tally, Ticket};
 use crate::telemetry::metrics::Metrics;
-use crate::webhook::UrlAnswer;
+use crate::webhook::UrlResponse;
 
 /// Identifies a protocol adapter. The broker only passes it back.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
@@ -72,7 +72,7 @@ pub(in crate::broker) const NO_CONNECTION: ConnId = ConnId { index: u32::MAX, ge
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Sink {
     /// The broker encodes them and writes them to the connection.
-    Direct { conn: ConnId, form: Form },
+    Direct { conn: ConnId, encoding: Encoding },
     /// The adapter receives [`Notification::Messages`]. A connection that is given is paused when the client publishes too fast,
     /// and closed with the channel.
     Adapter(Option<ConnId>),
@@ -88,14 +88,14 @@ impl Sink {
 
     /// An entry of the subscription table that delivers to this sink.
     pub(in crate::broker) fn receiver(self) -> Receiver {
-        let form = if let Sink::Direct { form, .. } = self { form } else { Form::Held };
-        Receiver { conn: self.conn().unwrap_or(NO_CONNECTION), echo: false, form, seated: false, stamp: None }
+        let encoding = if let Sink::Direct { encoding, .. } = self { encoding } else { Encoding::Held };
+        Receiver { conn: self.conn().unwrap_or(NO_CONNECTION), echo: false, form: encoding, seated: false, stamp: None }
     }
 
     /// The handle of a client that is subscribed to no channel of the catalogue. `label` appears as its channel in the log.
     pub(crate) fn detached(self, client: ClientId, label: ChannelId) -> Sender {
-        let Receiver { conn, form, .. } = self.receiver();
-        Sender { client, conn, channel: label, slot: SlotIndex::MAX, form }
+        let Receiver { conn, form: encoding, .. } = self.receiver();
+        Sender { client, conn, channel: label, slot: SlotIndex::MAX, form: encoding }
     }
 }
 
@@ -355,7 +355,7 @@ pub(crate) const VIA_ENGINE: ShardId = ShardId(u16::MAX);
 #[derive(Debug)]
 pub(crate) enum RightsChange {
     /// It continues with these rights.
-    Kept(May),
+    Kept(Permissions),
     /// It has lost the right to receive, or else to publish, and must end.
     Lost { is_receiver: bool },
     /// The backend has not answered, so it must end and try again.
@@ -412,11 +412,11 @@ pub(crate) enum Notification {
     Operated(Result<Box<Standing>, Refused>),
     Metrics(Box<Metrics>),
     Webhooks(Vec<HookState>),
-    UrlResponse(Result<UrlAnswer, String>),
+    UrlResponse(Result<UrlResponse, String>),
     /// A token must be verified now: a load of the key set has ended or timed out, or a deferred verification has its turn.
     VerifyToken,
-    /// The result of `Broker::ask_backend`. Authorize again under `Broker::use_answers`.
-    Answered(Arc<Answers>),
+    /// The result of `Broker::ask_backend`. Authorize again under `Broker::use_responses`.
+    BackendResponded(Arc<BackendResponses>),
     /// An added subscription was rechecked.
     RightsChanged(RightsChange),
     /// The result of `Broker::locate`: whether the channel has subscribers anywhere.
@@ -452,7 +452,7 @@ pub(crate) enum OccupancyChange {
 
 /// An event about ephemeral channels that is not addressed to one client.
 #[derive(Debug)]
-pub(crate) enum NamedEvent {
+pub(crate) enum EphemeralEvent {
     /// This shard has no subscribers on the channel any more.
     Released(ChannelId),
     Occupancy {
@@ -463,9 +463,9 @@ pub(crate) enum NamedEvent {
     /// Other shards may report the occupancy of this shard's channels from now on.
     OwnersChanged,
     /// An adapter's message to all shards with subscribers on the channel.
-    Broadcast(ChannelId, Whisper),
+    Broadcast(ChannelId, EphemeralBroadcast),
     /// An adapter's message to this shard, and its sender.
-    Unicast(ShardAddr, Word),
+    Unicast(ShardAddr, EphemeralUnicast),
     /// Close all connections of the user with this channel.
     TerminateUser(ChannelId),
     CacheMiss(CacheMiss),
@@ -498,7 +498,7 @@ pub(crate) enum ControlRequest {
     /// Nothing more is sent to a node that has left.
     DropLink(NodeSession),
     /// A heartbeat or a similar message, which must not wait behind other messages and may be lost.
-    SendUrgently(NodeSession, Box<crate::peer_message::Mail>),
+    SendUrgently(NodeSession, Box<crate::peer_message::LinkMessage>),
     /// The files of the durable channels could not be synced.
     StorageFailed(String),
     /// The node cannot continue.
@@ -548,7 +548,7 @@ pub(crate) enum BrokerEvent {
     Evicted,
     /// Another node has left the cluster.
     NodeEnded(NodeSession),
-    Named(NamedEvent),
+    Ephemeral(EphemeralEvent),
     /// An operator request that this shard must perform, or a response to its own, and the sender.
     Operator(ShardAddr, Box<OperatorMessage>),
     Control(ControlRequest),

@@ -20,14 +20,14 @@ use super::history::page::StoredBatch;
 use super::router::authority::Authority;
 use super::router::flow_control::Credit;
 use super::router::membership::Membership;
-use super::router::table::{FirstHop, Local, Receiver, SlotIndex};
+use super::router::table::{ChannelEntry, FirstHop, Receiver, SlotIndex};
 use super::router::{Router, Sender};
-use crate::auth::tokens::PassId;
+use crate::auth::tokens::ScopedTokenId;
 use crate::base::allowance::{scaled, step_size};
 use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::base::timers::Timers;
-use crate::codec::encoding::{Form, Place};
+use crate::codec::encoding::{Encoding, Place};
 use crate::codec::frame;
 use crate::codec::frame::OpCode;
 use crate::codec::object::Label;
@@ -42,7 +42,7 @@ use crate::model::refusal::PublishError;
 use crate::model::revocations::EngineRevocations;
 use crate::peer_message::directory::DirectoryMessage;
 use crate::peer_message::field::{Tagged, sent_list_max};
-use crate::peer_message::{Broadcast, Mail, Message, Order, Parcel, PeerId, Ticket, Unicast};
+use crate::peer_message::{AssignedBatch, Broadcast, LinkMessage, Message, NodeCommand, PeerId, Ticket, Unicast};
 use crate::redis::{Content, Request};
 use crate::settings::Config;
 use crate::telemetry::event::Event;
@@ -72,7 +72,7 @@ pub(super) enum Timer {
     EntryUpdates,
     Definitions,
     UnusedChannels,
-    Token(ChannelId, PassId),
+    Token(ChannelId, ScopedTokenId),
     Store(StoreTimer),
     /// The JWT of a connection expires.
     User(ConnId),
@@ -82,7 +82,7 @@ pub(super) enum Timer {
     /// The next step of the work that follows a membership change, an eviction or the deletion of all channels.
     Steps,
     Webhook(ChannelId, HookId),
-    NamedChannels,
+    EphemeralChannels,
     Occupancy,
     Presence,
     UsageReport,
@@ -115,7 +115,7 @@ pub(super) enum Deferred {
         channel: ChannelId,
         from: ClientId,
         to: ShardAddr,
-        parcel: Box<Parcel>,
+        assigned: Box<AssignedBatch>,
     },
     /// Publish this many pub-sub messages, whose receipt has been written.
     Publish(Sender, Bytes, usize),
@@ -165,7 +165,7 @@ pub(super) struct Common {
     last_ticket: u64,
     lingering: lingering::Lingering,
     /// Whether channels may exist that are not in the catalogue.
-    allows_named: bool,
+    allows_ephemeral: bool,
     pub(super) recipients: BTreeMap<Key, Recipient>,
     /// On shard 0: the nodes that know all channels on which this node has subscribers.
     pub(super) known_nodes: BTreeSet<NodeSession>,
@@ -187,16 +187,16 @@ pub(super) struct Common {
 }
 
 impl Common {
-    pub(super) fn new(allows_named: bool) -> Self {
-        Common { allows_named, ..Common::default() }
+    pub(super) fn new(allows_ephemeral: bool) -> Self {
+        Common { allows_ephemeral, ..Common::default() }
     }
 
-    pub(super) fn allow_named(&mut self) {
-        self.allows_named = true;
+    pub(super) fn allow_ephemeral(&mut self) {
+        self.allows_ephemeral = true;
     }
 
-    pub(super) fn allows_named(&self) -> bool {
-        self.allows_named
+    pub(super) fn allows_ephemeral(&self) -> bool {
+        self.allows_ephemeral
     }
 
     #[inline]
@@ -337,8 +337,8 @@ impl<'a> Bus<'a> {
     }
 
     /// The node's current session.
-    pub(super) fn life(&self) -> NodeSession {
-        self.membership().life()
+    pub(super) fn node_session(&self) -> NodeSession {
+        self.membership().node_session()
     }
 
     pub(super) fn shard(&self) -> ShardId {
@@ -376,7 +376,7 @@ impl<'a> Bus<'a> {
     }
 
     pub(super) fn addr(&self) -> ShardAddr {
-        (self.life(), self.shard())
+        (self.node_session(), self.shard())
     }
 
     pub(super) fn epoch(&self) -> u64 {
@@ -404,7 +404,7 @@ impl<'a> Bus<'a> {
     }
 
     pub(super) fn client(&self, key: Key) -> ClientId {
-        ClientId { life: self.life(), shard: self.shard(), serial: key.0 }
+        ClientId { life: self.node_session(), shard: self.shard(), serial: key.0 }
     }
 
     pub(super) fn next_client(&mut self) -> ClientId {
@@ -426,39 +426,40 @@ impl<'a> Bus<'a> {
     }
 
     /// Whether a channel may be used although it is not in the catalogue.
-    pub(super) fn is_named(&self, channel: ChannelId) -> bool {
-        channel.is_named() && self.common.allows_named
+    pub(super) fn is_ephemeral(&self, channel: ChannelId) -> bool {
+        channel.is_named() && self.common.allows_ephemeral
     }
 
     /// The channel's slot in the subscription table, which is created if necessary. `None` if there is no such channel.
     pub(super) fn slot(&mut self, channel: ChannelId) -> Option<SlotIndex> {
         match self.catalogue.get(channel) {
             Some(entry) => Some(self.router.place(self.catalogue, channel, entry)),
-            None => self.is_named(channel).then(|| self.router.table.place_named(channel)),
+            None => self.is_ephemeral(channel).then(|| self.router.table.place_named(channel)),
         }
     }
 
     /// The channel's entry in the subscription table, which is created if necessary.
-    pub(super) fn local_or_insert(&mut self, channel: ChannelId) -> Option<&mut Local> {
+    pub(super) fn entry_or_insert(&mut self, channel: ChannelId) -> Option<&mut ChannelEntry> {
         let slot = self.slot(channel)?;
         self.router.table.at(slot)
     }
 
-    pub(super) fn local(&mut self, channel: ChannelId) -> Option<&mut Local> {
+    pub(super) fn entry(&mut self, channel: ChannelId) -> Option<&mut ChannelEntry> {
         let slot = self.router.table.find(channel)?;
         self.router.table.at(slot)
     }
 
     pub(super) fn subscriber_count(&self, channel: ChannelId) -> usize {
-        self.router.table.get(channel).map_or(0, |local| local.receivers.len())
+        self.router.table.get(channel).map_or(0, |entry| entry.receivers.len())
     }
 
     /// Removes a channel from the subscription table if nobody uses it. The directory and shard 0 record the last use of a channel
     /// of the catalogue, so they keep its entry, or only that time if they have many.
     pub(super) fn remove_if_idle(&mut self, channel: ChannelId) {
-        let is_named = self.is_named(channel) && self.catalogue.get(channel).is_none();
-        let is_removed = if is_named || !self.membership().tracks_route(channel) {
-            self.router.table.get(channel).is_some_and(Local::is_unused) && self.router.table.remove(channel).is_some()
+        let is_ephemeral = self.is_ephemeral(channel) && self.catalogue.get(channel).is_none();
+        let is_removed = if is_ephemeral || !self.membership().tracks_route(channel) {
+            self.router.table.get(channel).is_some_and(ChannelEntry::is_unused)
+                && self.router.table.remove(channel).is_some()
         } else {
             self.has_many_entries() && !self.keeps_entry(channel) && self.router.table.free_if_unused(channel)
         };
@@ -469,20 +470,20 @@ impl<'a> Bus<'a> {
 
     /// Whether an entry is in use, or lingers.
     fn keeps_entry(&mut self, channel: ChannelId) -> bool {
-        if self.router.table.get(channel).is_none_or(|local| local.is_lingering || !local.is_freeable()) {
+        if self.router.table.get(channel).is_none_or(|entry| entry.is_lingering || !entry.is_freeable()) {
             return true;
         }
         let lingers = self.linger(lingering::Idle::Entry(channel));
-        if let Some(local) = self.local(channel) {
-            local.is_lingering = lingers;
+        if let Some(entry) = self.entry(channel) {
+            entry.is_lingering = lingers;
         }
         lingers
     }
 
     /// An entry has lingered for long enough.
     pub(super) fn free_entry(&mut self, channel: ChannelId) {
-        let Some(local) = self.local(channel) else { return };
-        local.is_lingering = false;
+        let Some(entry) = self.entry(channel) else { return };
+        entry.is_lingering = false;
         if self.router.table.free_if_unused(channel) {
             self.router.encoder.remove_label(channel);
         }
@@ -502,34 +503,34 @@ impl<'a> Bus<'a> {
     pub(super) fn begin_request(&mut self, channel: ChannelId, key: Key) -> Option<SlotIndex> {
         let slot = self.slot(channel)?;
         let is_tracked = self.membership().tracks_route(channel);
-        if let Some(local) = self.router.table.at(slot).filter(|local| !is_tracked || local.way == FirstHop::Kept) {
-            local.add_request(key.0);
+        if let Some(entry) = self.router.table.at(slot).filter(|entry| !is_tracked || entry.way == FirstHop::Kept) {
+            entry.add_request(key.0);
         }
         Some(slot)
     }
 
     pub(super) fn end_request(&mut self, channel: ChannelId, key: Key) {
-        if let Some(local) = self.local(channel) {
-            local.remove_request(key.0);
+        if let Some(entry) = self.entry(channel) {
+            entry.remove_request(key.0);
         }
         if self.has_many_entries() || !self.membership().tracks_route(channel) {
             self.remove_if_idle(channel);
         }
     }
 
-    pub(super) fn send_to(&mut self, peer: PeerId, mail: Mail) {
-        self.router.forward(peer, mail, None, self.out);
+    pub(super) fn send_to(&mut self, peer: PeerId, message: LinkMessage) {
+        self.router.forward(peer, message, None, self.out);
     }
 
     /// Sends a message that contains its own address.
-    pub(super) fn send(&mut self, mail: Mail) {
-        self.send_from(None, mail);
+    pub(super) fn send(&mut self, message: LinkMessage) {
+        self.send_from(None, message);
     }
 
     /// Like [`Bus::send`], and pauses the connection `source` while the peer's window is full.
-    pub(super) fn send_from(&mut self, source: Option<ConnId>, mail: Mail) {
-        let next = self.router.membership.next_hop(&mail).unwrap_or(PeerId::Shard(self.shard()));
-        self.router.forward(next, mail, source, self.out);
+    pub(super) fn send_from(&mut self, source: Option<ConnId>, message: LinkMessage) {
+        let next = self.router.membership.next_hop(&message).unwrap_or(PeerId::Shard(self.shard()));
+        self.router.forward(next, message, source, self.out);
     }
 
     /// Sends a message to a shard of this node, which may be this one.
@@ -580,7 +581,7 @@ impl<'a> Bus<'a> {
         for (peer, bytes) in credits {
             match self.router.windows.relay_shard(peer) {
                 Some(shard) => self.send_to_shard(shard, DirectoryMessage::Credit(bytes)),
-                None => self.send_to(peer, Mail::Credit { bytes }),
+                None => self.send_to(peer, LinkMessage::Credit { bytes }),
             }
         }
     }
@@ -642,33 +643,33 @@ impl<'a> Bus<'a> {
     pub(super) fn refuse(&mut self, publisher: ClientId, refusal: PublishError) {
         self.metrics().increase(Counter::MessagesRefused, 1);
         let key = Key::of(publisher);
-        let (conn, form) = match (self.common.recipients.get(&key).copied(), self.router.table.receiver(key.0)) {
+        let (conn, encoding) = match (self.common.recipients.get(&key).copied(), self.router.table.receiver(key.0)) {
             (
                 Some(Recipient { adapter, sink: Sink::Adapter(_), .. } | Recipient { adapter, added_to: Some(_), .. }),
                 _,
             ) => {
                 return self.notify(Tag { adapter, key }, Notification::Refused(refusal));
             }
-            (Some(Recipient { sink: Sink::Direct { conn, form }, .. }), _)
-            | (None, Some(&Receiver { conn, form, .. })) => (conn, form),
+            (Some(Recipient { sink: Sink::Direct { conn, encoding }, .. }), _)
+            | (None, Some(&Receiver { conn, form: encoding, .. })) => (conn, encoding),
             (None, None) => return,
         };
         self.emit(BrokerEvent::MessageRefused(conn, refusal));
         let (mut text, mut frames) = (BytesMut::with_capacity(REFUSAL_BYTES), BytesMut::with_capacity(REFUSAL_BYTES));
         envelope::error_message(&mut text, refusal.code().as_str(), refusal.reason());
         frame::encode(&mut frames, OpCode::Text, &text);
-        self.write(conn, None, form, frames.freeze());
+        self.write(conn, None, encoding, frames.freeze());
     }
 
     /// Delivers messages to a [`Recipient`], if it is still connected.
     pub(super) fn deliver(&mut self, key: Key, frames: Bytes) {
         match self.common.recipients.get(&key).copied() {
-            Some(Recipient { sink: Sink::Direct { conn, form }, added_to, .. }) => {
-                self.write(conn, added_to, form, frames)
+            Some(Recipient { sink: Sink::Direct { conn, encoding }, added_to, .. }) => {
+                self.write(conn, added_to, encoding, frames)
             }
             Some(Recipient { adapter, sink: Sink::Adapter(_), .. }) => {
                 // The router queues the recipients of a batch one after another.
-                let is_repeated = matches!(self.router.inbox.front(), Some(Message::Order(Order::Caught(_, next))) if std::ptr::eq(&next[..], &frames[..]));
+                let is_repeated = matches!(self.router.inbox.front(), Some(Message::Command(NodeCommand::Caught(_, next))) if std::ptr::eq(&next[..], &frames[..]));
                 let batch = Batch { frames, before: None, time: self.millis(), is_repeated };
                 self.notify(Tag { adapter, key }, Notification::Messages(batch));
             }
@@ -699,8 +700,8 @@ impl<'a> Bus<'a> {
         });
     }
 
-    pub(super) fn write(&mut self, conn: ConnId, channel: Option<ChannelId>, form: Form, mut bytes: Bytes) {
-        self.router.encoder.write_for(channel.as_ref(), &mut bytes, form, Place::Passing);
+    pub(super) fn write(&mut self, conn: ConnId, channel: Option<ChannelId>, encoding: Encoding, mut bytes: Bytes) {
+        self.router.encoder.write_for(channel.as_ref(), &mut bytes, encoding, Place::Passing);
         self.out.emit(Effect::Send { conn, bytes });
     }
 }

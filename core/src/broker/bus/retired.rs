@@ -5,7 +5,7 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 
 use super::{Bus, StoreTimer, Timer};
 use crate::base::id::ChannelId;
-use crate::broker::history::Copy;
+use crate::broker::history::HistoryLog;
 
 /// The bytes of a log that count as one item of a step.
 const LOG_BYTES_PER_ITEM: usize = 4 << 10;
@@ -22,7 +22,7 @@ type Items = Box<dyn Iterator<Item = usize> + Send + Sync + UnwindSafe + RefUnwi
 pub(in crate::broker) struct Retired {
     collections: VecDeque<Items>,
     /// Their timers are still set.
-    logs: VecDeque<btree_map::IntoIter<ChannelId, Copy>>,
+    logs: VecDeque<btree_map::IntoIter<ChannelId, HistoryLog>>,
 }
 
 impl Retired {
@@ -44,7 +44,7 @@ impl Retired {
         self.collections.push_back(Box::new(items.into_iter().map(move |item| 1 + entries(&item))));
     }
 
-    pub(in crate::broker) fn add_logs(&mut self, logs: BTreeMap<ChannelId, Copy>) {
+    pub(in crate::broker) fn add_logs(&mut self, logs: BTreeMap<ChannelId, HistoryLog>) {
         self.logs.push_back(logs.into_iter());
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::auth::tokens::Pass;
+use crate::auth::tokens::ScopedToken;
 use crate::base::id::ChannelId;
 use crate::broker::bus::{Bus, Deferred};
 use crate::broker::consumers::webhooks::log as webhook_log;
@@ -70,13 +70,14 @@ pub(in crate::broker) fn webhook_changes(
 }
 
 /// The same for scoped tokens.
-pub(in crate::broker) fn token_changes(catalogue: &Catalogue, wanted: Vec<(ChannelId, Pass)>) -> Vec<Command> {
-    let wanted: BTreeMap<_, _> = wanted.into_iter().map(|(channel, pass)| ((channel, pass.id), pass)).collect();
+pub(in crate::broker) fn token_changes(catalogue: &Catalogue, wanted: Vec<(ChannelId, ScopedToken)>) -> Vec<Command> {
+    let wanted: BTreeMap<_, _> = wanted.into_iter().map(|(channel, token)| ((channel, token.id), token)).collect();
     let known = catalogue.passes();
-    let removed = known.iter().filter(|(channel, pass)| wanted.get(&(*channel, pass.id)) != Some(pass));
-    let mut changes: Vec<_> = removed.map(|(channel, pass)| Command::Revoke { channel, pass: pass.id }).collect();
-    let added = wanted.into_iter().filter(|((channel, id), pass)| known.get(*channel, *id) != Some(pass));
-    changes.extend(added.map(|((channel, _), pass)| Command::Admit { channel, pass, at: 0 }));
+    let removed = known.iter().filter(|(channel, token)| wanted.get(&(*channel, token.id)) != Some(token));
+    let mut changes: Vec<_> =
+        removed.map(|(channel, token)| Command::Revoke { channel, scoped_token: token.id }).collect();
+    let added = wanted.into_iter().filter(|((channel, id), token)| known.get(*channel, *id) != Some(token));
+    changes.extend(added.map(|((channel, _), token)| Command::Admit { channel, scoped_token: token, at: 0 }));
     changes
 }
 

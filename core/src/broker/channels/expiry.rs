@@ -39,7 +39,7 @@ impl Expiries {
 
     /// Handles the timer of a channel. Returns whether its expiry starts now, in which case [`Expiries::finish`] must follow.
     pub(in crate::broker) fn on_channel_timer(&mut self, bus: &mut Bus, channel: ChannelId) -> bool {
-        if let Some(owner) = bus.router.homes.get_mut(&channel) {
+        if let Some(owner) = bus.router.owners.get_mut(&channel) {
             owner.timer = None;
         }
         if !has_timed_out(bus, channel) {
@@ -63,7 +63,7 @@ impl Expiries {
         for _ in 0..IN_PROGRESS_MAX {
             let has_room = self.has_room(bus);
             let Some(channel) = self.waiting.pop_front_if(|_| has_room) else { break };
-            if bus.router.homes.contains_key(&channel) && has_timed_out(bus, channel) {
+            if bus.router.owners.contains_key(&channel) && has_timed_out(bus, channel) {
                 self.in_progress.insert(channel, bus.now);
                 started.push(channel);
             }
@@ -91,7 +91,7 @@ impl Expiries {
 }
 
 pub(in crate::broker) fn set_timer(bus: &mut Bus, channel: ChannelId, at: Option<Time>) {
-    if let Some(owner) = bus.router.homes.get_mut(&channel) {
+    if let Some(owner) = bus.router.owners.get_mut(&channel) {
         bus.common.set_timer(&mut owner.timer, Timer::Channel(channel), at);
     }
 }
@@ -128,7 +128,7 @@ pub(in crate::broker) fn retry(bus: &mut Bus, channel: ChannelId) {
 
 /// Drops the owner's state of a channel, if this shard has it.
 pub(in crate::broker) fn disown(bus: &mut Bus, channel: ChannelId) {
-    if let Some(mut owner) = bus.router.homes.remove(&channel) {
+    if let Some(mut owner) = bus.router.owners.remove(&channel) {
         bus.set_timer(&mut owner.timer, Timer::Channel(channel), None);
     }
 }

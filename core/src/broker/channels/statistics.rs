@@ -16,10 +16,10 @@ use crate::broker::consumers::readers::{Reader, Readers};
 use crate::broker::directory::counts::is_kept_by_readers;
 use crate::broker::history::event::HistorySummary;
 use crate::broker::history::request::position_of;
-use crate::broker::router::table::{Local, Nodes};
+use crate::broker::router::table::{ChannelEntry, Nodes};
 use crate::broker::store;
 use crate::codec::end::has_end;
-use crate::peer_message::{Mail, Page, PeerId, Tally, Ticket};
+use crate::peer_message::{LinkMessage, Page, PeerId, Tally, Ticket};
 
 /// Whom a query is for.
 #[derive(Clone, Copy, Debug)]
@@ -71,13 +71,15 @@ fn is_live(bus: &Bus, node: NodeSession) -> bool {
 /// What this shard knows about a channel.
 pub(in crate::broker) fn local_count(bus: &Bus, channel: ChannelId) -> Tally {
     let has_departure = |nodes: &Nodes| nodes.interested.iter().any(|node| !is_live(bus, *node));
-    let is_in_use = |local: &Local| !local.receivers.is_empty() || local.nodes.as_deref().is_some_and(has_departure);
+    let is_in_use = |table_entry: &ChannelEntry| {
+        !table_entry.receivers.is_empty() || table_entry.nodes.as_deref().is_some_and(has_departure)
+    };
     match bus.router.table.get(channel) {
         // The countdown of a named channel stops while it has subscribers, and restarts when their node is removed from it.
-        Some(local) if is_in_use(local) && is_kept_by_readers(bus, channel) => {
-            Tally { clients: local.receivers.len() as u64, active: bus.now }
+        Some(table_entry) if is_in_use(table_entry) && is_kept_by_readers(bus, channel) => {
+            Tally { clients: table_entry.receivers.len() as u64, active: bus.now }
         }
-        Some(local) => Tally { clients: local.receivers.len() as u64, active: local.active },
+        Some(table_entry) => Tally { clients: table_entry.receivers.len() as u64, active: table_entry.active },
         None => {
             let changed = bus.catalogue.get(channel).map(|entry| entry.since);
             Tally { clients: 0, active: bus.router.table.last_use(channel).max(changed).unwrap_or(Time::ZERO) }
@@ -100,14 +102,14 @@ fn peers_to_ask(bus: &Bus, purpose: Purpose, channels: &[ChannelId]) -> BTreeMap
     let mut peers: BTreeMap<PeerId, Vec<usize>> = BTreeMap::new();
     for (index, channel) in channels.iter().enumerate() {
         let mut ask = |peer| peers.entry(peer).or_default().push(index);
-        let local = bus.router.table.get(*channel);
+        let entry = bus.router.table.get(*channel);
         let directory = bus.membership().directory(*channel);
         // The directory records the activity of shards without subscribers.
-        let shards = local.iter().flat_map(|local| &local.elsewhere).copied().filter(|shard| *shard != directory);
+        let shards = entry.iter().flat_map(|entry| &entry.elsewhere).copied().filter(|shard| *shard != directory);
         for shard in shards.chain((directory != FIRST_SHARD).then_some(directory)) {
             ask(PeerId::Shard(shard));
         }
-        if nodes && let Some(known) = local.and_then(|local| local.nodes.as_ref()) {
+        if nodes && let Some(known) = entry.and_then(|entry| entry.nodes.as_ref()) {
             for node in known.interested.iter().filter(|node| is_live(bus, **node)) {
                 ask(PeerId::Node(*node));
             }
@@ -154,7 +156,7 @@ impl Statistics {
         let ticket = bus.next_ticket();
         for (peer, indexes) in &query.missing {
             let channels = indexes.iter().filter_map(|index| query.channels.get(*index).copied()).collect();
-            bus.send_to(*peer, Mail::Survey { ticket, channels });
+            bus.send_to(*peer, LinkMessage::Survey { ticket, channels });
         }
         self.queries.insert(ticket, query);
     }
@@ -172,7 +174,7 @@ impl Statistics {
             return self.query(bus, readers, Purpose::Peer { peer, ticket }, channels);
         }
         let tallies = channels.into_iter().map(|channel| local_count(bus, channel)).collect();
-        bus.send_to(peer, Mail::Surveyed { ticket, tallies });
+        bus.send_to(peer, LinkMessage::Surveyed { ticket, tallies });
     }
 
     /// Handles `LinkMessage::Surveyed`.
@@ -225,7 +227,7 @@ impl Statistics {
                 let clients = counts.first().map_or(0, |count| count.clients);
                 bus.notify(tag, Notification::Published { cursor, clients });
             }
-            Purpose::Peer { peer, ticket } => bus.send_to(peer, Mail::Surveyed { ticket, tallies: counts }),
+            Purpose::Peer { peer, ticket } => bus.send_to(peer, LinkMessage::Surveyed { ticket, tallies: counts }),
             Purpose::Expire(asked) => {
                 for (channel, count) in channels.into_iter().zip(counts) {
                     bus.defer(Deferred::Expire { channel, asked, active: count.active });

@@ -27,7 +27,7 @@ use crate::broker::history::stream_end::{REFUSED_OFFSET, outcome_unknown};
 use crate::broker::router::table::FirstHop;
 use crate::broker::router::{BatchOptions, NewMessage, Sender};
 use crate::codec::batch_keys::BatchKeys;
-use crate::codec::encoding::Form;
+use crate::codec::encoding::Encoding;
 use crate::codec::end::END_FRAME;
 use crate::codec::frame;
 use crate::codec::message::Kind;
@@ -36,7 +36,7 @@ use crate::model::pattern::envelope::Envelope;
 use crate::model::pattern::{To, envelope};
 use crate::model::refusal::PublishError;
 use crate::model::storage::StorageError;
-use crate::peer_message::{Mail, Ticket};
+use crate::peer_message::{LinkMessage, Ticket};
 use crate::telemetry::metrics::Counter;
 
 /// A publisher without a subscription.
@@ -132,14 +132,14 @@ fn open(bus: &mut Bus, publisher: &Publisher) -> Option<(Sender, FirstHop)> {
     debug_assert!(grant.permissions().send, "the grant was not requested for publishing");
     let channel = grant.channel();
     let slot = bus.begin_request(channel, tag.key)?;
-    let way = bus.router.table.at(slot)?.way;
+    let first_hop = bus.router.table.at(slot)?.way;
     quotas::add_request(bus, tag.key.0, grant, from);
-    if !matches!(way, FirstHop::Kept | FirstHop::Plain(To::Everyone | To::Others)) {
+    if !matches!(first_hop, FirstHop::Kept | FirstHop::Plain(To::Everyone | To::Others)) {
         bus.common
             .recipients
             .insert(tag.key, Recipient { adapter: tag.adapter, sink: Sink::Adapter(None), added_to: None });
     }
-    Some((Sender { client: bus.client(tag.key), conn, channel, slot, form: Form::Frames }, way))
+    Some((Sender { client: bus.client(tag.key), conn, channel, slot, form: Encoding::Frames }, first_hop))
 }
 
 /// Publishes a request. Its replies arrive as [`Notification::Messages`].
@@ -189,7 +189,7 @@ impl Publishes {
         meta: MetaRef<'m>,
         messages: impl Iterator<Item = (Kind, &'m [u8])> + Clone,
     ) -> Option<Sent> {
-        let (sender, way) = open(bus, publisher)?;
+        let (sender, first_hop) = open(bus, publisher)?;
         if bus.router.exports.is_some()
             && exports::refuse_oversized(bus, publisher.tag, sender.channel, messages.clone())
             || !publisher.is_within_quotas(bus, messages.clone())
@@ -198,7 +198,7 @@ impl Publishes {
         }
         let messages = messages.map(|(kind, payload)| NewMessage { kind, payload, meta });
         if options.is_receipt_first
-            && way == FirstHop::Plain(To::Everyone)
+            && first_hop == FirstHop::Plain(To::Everyone)
             && bus.membership().is_directory(sender.channel)
             && Recipients::of_channel(bus, sender.channel).is_none()
         {
@@ -208,7 +208,7 @@ impl Publishes {
             bus.defer(Deferred::Publish(sender, frames, count));
             return Some(Sent { tag: publisher.tag, channel: sender.channel, cursor: None, clients: None });
         }
-        self.send(bus, publisher.tag, sender, way, options, messages)
+        self.send(bus, publisher.tag, sender, first_hop, options, messages)
     }
 
     /// Appends the last messages of a closable channel and its end in one batch.
@@ -220,16 +220,16 @@ impl Publishes {
         meta: MetaRef<'m>,
         messages: impl Iterator<Item = (Kind, &'m [u8])> + Clone,
     ) {
-        let Some((sender, way)) = open(bus, publisher) else { return };
+        let Some((sender, first_hop)) = open(bus, publisher) else { return };
         if exports::refuse_oversized(bus, publisher.tag, sender.channel, messages.clone())
             || !publisher.is_within_quotas(bus, messages.clone())
         {
             return;
         }
         // `closable` may have been turned off since the request was checked.
-        debug_assert!(way == FirstHop::Kept, "the channel has no history");
+        debug_assert!(first_hop == FirstHop::Kept, "the channel has no history");
         bus.flush();
-        let Some(pattern) = bus.router.table.at(sender.slot).map(|local| local.pattern) else { return };
+        let Some(pattern) = bus.router.table.at(sender.slot).map(|entry| entry.pattern) else { return };
         let mut frames = options.start_frames();
         for (kind, payload) in messages {
             bus.metrics().message_in(pattern, payload.len());
@@ -251,7 +251,7 @@ impl Publishes {
         meta: MetaRef<'m>,
         messages: impl Iterator<Item = (Kind, &'m [u8])> + Clone,
     ) -> Option<Sent> {
-        let way = bus.router.table.at(sender.slot)?.way;
+        let first_hop = bus.router.table.at(sender.slot)?.way;
         if let Err(error) =
             messages.clone().try_for_each(|(_, payload)| quotas::check_subscriber(bus, sender, payload.len()))
         {
@@ -261,7 +261,14 @@ impl Publishes {
         if bus.router.exports.is_some() && exports::refuse_oversized(bus, tag, sender.channel, messages.clone()) {
             return None;
         }
-        self.send(bus, tag, *sender, way, options, messages.map(|(kind, payload)| NewMessage { kind, payload, meta }))
+        self.send(
+            bus,
+            tag,
+            *sender,
+            first_hop,
+            options,
+            messages.map(|(kind, payload)| NewMessage { kind, payload, meta }),
+        )
     }
 
     fn send<'m>(
@@ -269,15 +276,15 @@ impl Publishes {
         bus: &mut Bus,
         tag: Tag,
         sender: Sender,
-        way: FirstHop,
+        first_hop: FirstHop,
         options: BatchOptions,
         messages: impl Iterator<Item = NewMessage<'m>> + Clone,
     ) -> Option<Sent> {
         let (mut origins, is_subscriber) = (BTreeSet::new(), Key::of(sender.client) != tag.key);
-        let (channel, has_envelopes) = (sender.channel, matches!(way, FirstHop::Envelopes(_)));
+        let (channel, has_envelopes) = (sender.channel, matches!(first_hop, FirstHop::Envelopes(_)));
         // The directory needs the previous use, which publishing replaces.
         let count = bus.membership().is_directory(channel).then(|| Count::request(bus, channel, tag.key));
-        if has_envelopes || is_subscriber && way != FirstHop::Kept {
+        if has_envelopes || is_subscriber && first_hop != FirstHop::Kept {
             for message in messages {
                 let result = bus.router.publish_message(bus.now, &sender, message, bus.out);
                 bus.report_in_order(sender.client, result);
@@ -288,7 +295,14 @@ impl Publishes {
             origins.remove(&bus.addr());
         } else {
             let frames_len = messages.clone().map(|message| message.meta.encoded_len(message.payload.len())).sum();
-            bus.router.post_messages(bus.now, sender, way, BatchOptions { frames_len, ..options }, messages, bus.out);
+            bus.router.post_messages(
+                bus.now,
+                sender,
+                first_hop,
+                BatchOptions { frames_len, ..options },
+                messages,
+                bus.out,
+            );
         }
         bus.flush();
         if !bus.router.published.is_empty() {
@@ -296,7 +310,7 @@ impl Publishes {
         }
         // A request to another shard follows the batch, so its response shows that the directory has passed the batch on.
         let count = count.unwrap_or_else(|| Count::request(bus, channel, tag.key));
-        let stage = match way {
+        let stage = match first_hop {
             FirstHop::Kept if is_subscriber => {
                 let number = bus.router.outgoing.last_number();
                 self.by_batch.insert(number, tag.key);
@@ -313,7 +327,7 @@ impl Publishes {
             _ if origins.is_empty() => Stage::Count(None),
             _ => {
                 for to in &origins {
-                    bus.send(Mail::Trip { to: *to, home: bus.addr(), ticket: Ticket(tag.key.0) });
+                    bus.send(LinkMessage::Trip { to: *to, home: bus.addr(), ticket: Ticket(tag.key.0) });
                 }
                 Stage::RoundTrips(origins.len())
             }
@@ -336,7 +350,7 @@ impl Publishes {
             meta.encode(&mut frames, kind.opcode(), payload);
         }
         let Some(to) = forwarding::publish(bus, matched, conn, frames.freeze()) else { return false };
-        bus.send(Mail::Trip { to, home: bus.addr(), ticket: Ticket(tag.key.0) });
+        bus.send(LinkMessage::Trip { to, home: bus.addr(), ticket: Ticket(tag.key.0) });
         let (channel, stage, count) = (ChannelId::NONE, Stage::RoundTrips(1), Count::Known(0));
         self.pending.insert(tag.key, Pending { adapter: tag.adapter, channel, stage, count });
         true

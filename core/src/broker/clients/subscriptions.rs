@@ -9,10 +9,10 @@ use std::net::IpAddr;
 
 use super::bridge::Waits;
 use crate::auth::admission::{Headcount, SerialCipher, Verdict};
-use crate::auth::answer::Scope;
+use crate::auth::backend_response::Scope;
 use crate::auth::grant::Grant;
 use crate::auth::identity::TokenError;
-use crate::auth::tokens::May;
+use crate::auth::tokens::Permissions;
 use crate::base::cursor::{Cursor, Since};
 use crate::base::id::{ChannelId, ClientId, FIRST_SHARD, ShardId};
 use crate::broker::access::quotas;
@@ -27,7 +27,7 @@ use crate::broker::router::Sender;
 use crate::broker::router::owner::needs_approval;
 use crate::broker::router::table::{Entry, FirstHop, Receiver, SlotIndex};
 use crate::model::pattern::Pattern;
-use crate::peer_message::{Handed, Mail, Order, Page, Parcel, Wanted};
+use crate::peer_message::{AssignedBatch, AssignedMessage, LinkMessage, NodeCommand, Page, Wanted};
 use crate::settings::Config;
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Limit;
@@ -108,11 +108,11 @@ fn is_decided_by_owner(bus: &Bus, channel: ChannelId, pull: bool) -> bool {
 }
 
 fn has_history(bus: &mut Bus, slot: SlotIndex) -> bool {
-    bus.router.table.at(slot).is_some_and(|local| local.reading.is_some())
+    bus.router.table.at(slot).is_some_and(|entry| entry.reading.is_some())
 }
 
 fn subscriber_count(bus: &Bus, slot: SlotIndex) -> usize {
-    bus.router.table.in_slot(slot).map_or(0, |local| local.receivers.len())
+    bus.router.table.in_slot(slot).map_or(0, |entry| entry.receivers.len())
 }
 
 impl Subscriptions {
@@ -130,7 +130,7 @@ impl Subscriptions {
     /// The id for a new client of a channel. It is unguessable if replies can be addressed to it.
     pub(in crate::broker) fn next_client(&mut self, bus: &mut Bus, slot: SlotIndex) -> ClientId {
         let mut client = bus.next_client();
-        if bus.router.table.at(slot).is_some_and(|local| matches!(local.way, FirstHop::Envelopes(_))) {
+        if bus.router.table.at(slot).is_some_and(|entry| matches!(entry.way, FirstHop::Envelopes(_))) {
             client.serial =
                 self.cipher.get_or_insert_with(|| SerialCipher::new(&mut bus.env.random)).encrypt(client.serial);
         }
@@ -188,7 +188,7 @@ impl Subscriptions {
         label: ChannelId,
         from: IpAddr,
     ) -> Key {
-        let (client, grant) = (bus.next_client(), Grant::configured(label, May::ALL));
+        let (client, grant) = (bus.next_client(), Grant::configured(label, Permissions::ALL));
         let request = Subscribe { grant, from, echo: false, pull: false, since: Since::Now, once: false };
         let key = Key::of(client);
         self.pending.insert(key, Pending::new(adapter, client, request, None, Role::Client));
@@ -206,7 +206,7 @@ impl Subscriptions {
     pub(in crate::broker) fn reject_rechecked(&mut self, bus: &mut Bus, scope: &Scope) {
         for (&key, pending) in self.pending.iter_mut().filter(|_| !mutant!(KeepsPendingSubscriptions)) {
             let grant = &pending.request.grant;
-            if grant.answer().is_some()
+            if grant.backend_rights().is_some()
                 && grant.identity().is_some_and(|identity| scope.has_user(identity.user()))
                 && bus.catalogue.name_of(grant.channel()).is_some_and(|name| scope.has_channel(name))
                 && let Some(adapter) = pending.adapter.take()
@@ -256,16 +256,17 @@ impl Subscriptions {
         if let Some(pending) = self.pending.get_mut(&key) {
             let (epoch, &Subscribe { ref grant, from, pull, .. }) = (bus.epoch(), &pending.request);
             pending.asked = Some(epoch);
-            let (client, channel, sits) = (pending.client, grant.channel(), pending.is_subscriber());
+            let (client, channel, is_subscriber) = (pending.client, grant.channel(), pending.is_subscriber());
             match pending.role {
-                Role::Client => {
-                    bus.send_to_shard(FIRST_SHARD, Order::Count { client, channel, from, pull, sits, epoch })
-                }
-                Role::Added if sits && is_decided_by_owner(bus, channel, pull) => {
-                    bus.send(Mail::Seat { client, channel, pull, epoch })
+                Role::Client => bus.send_to_shard(
+                    FIRST_SHARD,
+                    NodeCommand::Count { client, channel, from, pull, sits: is_subscriber, epoch },
+                ),
+                Role::Added if is_subscriber && is_decided_by_owner(bus, channel, pull) => {
+                    bus.send(LinkMessage::Seat { client, channel, pull, epoch })
                 }
                 Role::Added => {
-                    bus.send(Mail::Seated { client, verdict: Verdict::Seated, epoch: ANY_EPOCH, stamp: None })
+                    bus.send(LinkMessage::Seated { client, verdict: Verdict::Seated, epoch: ANY_EPOCH, stamp: None })
                 }
             }
         }
@@ -276,20 +277,20 @@ impl Subscriptions {
         let CountRequest { client, channel, from, pull, is_subscriber, epoch } = request;
         debug_assert!(self.count.is_some(), "only shard 0 counts clients");
         let counted = self.count.as_mut().map_or(Ok(()), |count| count.enter(from));
-        if client.life != bus.life() && !mutant!(HearsEarlierLives) {
+        if client.life != bus.node_session() && !mutant!(HearsEarlierLives) {
             // Its shard rejects it when it handles the node's eviction.
             return;
         }
         let verdict = match (counted, bus.catalogue.get(channel)) {
             (Err(verdict), _) => verdict,
-            (Ok(()), None) if bus.is_named(channel) || channel == ChannelId::NONE => Verdict::Seated,
+            (Ok(()), None) if bus.is_ephemeral(channel) || channel == ChannelId::NONE => Verdict::Seated,
             (Ok(()), None) => Verdict::Absent,
             (Ok(()), Some(entry)) if !(is_subscriber && needs_approval(&entry.channel, pull)) => Verdict::Seated,
             // Its shard asks the owner itself when the new epoch opens.
             (Ok(()), Some(_)) if epoch < bus.epoch() => return,
-            (Ok(()), Some(_)) => return bus.send(Mail::Seat { client, channel, pull, epoch }),
+            (Ok(()), Some(_)) => return bus.send(LinkMessage::Seat { client, channel, pull, epoch }),
         };
-        bus.send(Mail::Seated { client, verdict, epoch: ANY_EPOCH, stamp: None });
+        bus.send(LinkMessage::Seated { client, verdict, epoch: ANY_EPOCH, stamp: None });
     }
 
     pub(in crate::broker) fn uncount(&mut self, from: IpAddr) {
@@ -302,7 +303,7 @@ impl Subscriptions {
     pub(in crate::broker) fn decide(bus: &mut Bus, client: ClientId, channel: ChannelId, pull: bool, epoch: u64) {
         // Clients of a node that has left may still be connected, and count towards the limit.
         let is_uncertain = bus.members().lingering().next().is_some() && !mutant!(IgnoresLingering);
-        let (verdict, stamp) = match (bus.catalogue.get(channel), bus.router.homes.get_mut(&channel)) {
+        let (verdict, stamp) = match (bus.catalogue.get(channel), bus.router.owners.get_mut(&channel)) {
             (Some(entry), Some(_)) if entry.channel.client_limit.is_some() && is_uncertain => {
                 (Verdict::Undecided, None)
             }
@@ -312,7 +313,7 @@ impl Subscriptions {
             },
             _ => (Verdict::Absent, None),
         };
-        bus.send(Mail::Seated { client, verdict, epoch, stamp });
+        bus.send(LinkMessage::Seated { client, verdict, epoch, stamp });
     }
 
     /// Handles `LinkMessage::Seated`.
@@ -336,13 +337,14 @@ impl Subscriptions {
         &mut self,
         bus: &mut Bus,
         readers: &mut Readers,
-        parcel: &Parcel,
+        assigned: &AssignedBatch,
     ) -> bool {
-        if self.pending.is_empty() || parcel.epoch.is_none_or(|epoch| bus.is_stale(epoch)) || mutant!(TurnsSeatNobody) {
+        if self.pending.is_empty() || assigned.epoch.is_none_or(|epoch| bus.is_stale(epoch)) || mutant!(TurnsSeatNobody)
+        {
             return false;
         }
         let mut any = false;
-        for &Handed { serial, stamp, .. } in &parcel.handed {
+        for &AssignedMessage { serial, stamp, .. } in &assigned.handed {
             if self.pending.get(&Key(serial)).is_some_and(|pending| pending.asked.is_some()) {
                 self.settle(bus, readers, Key(serial), Decision { verdict: Verdict::Seated, position: Some(stamp) });
                 any = true;
@@ -396,13 +398,13 @@ impl Subscriptions {
             bus.notify(Tag { adapter, key }, Notification::Rejected(rejection));
         }
         if decision.verdict == Verdict::Seated && is_decided_by_owner(bus, channel, pending.request.pull) {
-            bus.send(Mail::Leave { client: pending.client, channel });
+            bus.send(LinkMessage::Leave { client: pending.client, channel });
         }
         if pending.role == Role::Client
             && pending.asked.is_some()
             && !matches!(decision.verdict, Verdict::NodeFull | Verdict::AddressFull)
         {
-            bus.send_to_shard(FIRST_SHARD, Order::Uncount(pending.request.from));
+            bus.send_to_shard(FIRST_SHARD, NodeCommand::Uncount(pending.request.from));
         }
         if exists && let Some(slot) = pending.slot {
             interest::release(bus, channel, slot);
@@ -455,7 +457,7 @@ impl Subscriptions {
             let (client, channel, pull) = (pending.client, pending.request.grant.channel(), pending.request.pull);
             if is_decided_by_owner(bus, channel, pull) {
                 pending.is_granted = false;
-                bus.send(Mail::Seat { client, channel, pull, epoch });
+                bus.send(LinkMessage::Seat { client, channel, pull, epoch });
             } else if bus.catalogue.get(channel).is_none() {
                 absent.push(*key);
             }
@@ -477,7 +479,7 @@ impl Subscriptions {
         match &mut self.count {
             // Messages that this shard has sent to itself must not be overtaken.
             Some(count) if bus.router.inbox.is_empty() => count.leave(from),
-            _ => bus.send_to_shard(FIRST_SHARD, Order::Uncount(from)),
+            _ => bus.send_to_shard(FIRST_SHARD, NodeCommand::Uncount(from)),
         }
         Self::unsubscribe(bus, readers, sender);
     }
@@ -503,7 +505,7 @@ impl Subscriptions {
             return;
         }
         if bus.router.table.receiver(client.serial).is_some_and(|subscriber| subscriber.seated) {
-            bus.send(Mail::Leave { client, channel });
+            bus.send(LinkMessage::Leave { client, channel });
         }
         let before = subscriber_count(bus, slot);
         let is_last = bus.router.table.leave(slot, client.serial);
@@ -535,7 +537,7 @@ impl Subscriptions {
                 bus.notify(Tag { adapter, key }, Notification::Rejected(Rejection::Unavailable));
             }
             if pending.role == Role::Client && pending.asked.is_some() {
-                bus.send_to_shard(FIRST_SHARD, Order::Uncount(pending.request.from));
+                bus.send_to_shard(FIRST_SHARD, NodeCommand::Uncount(pending.request.from));
             }
         }
     }
@@ -555,10 +557,10 @@ pub(in crate::broker) fn abandon(bus: &mut Bus, admitted: Admitted) {
     let Admitted { client, request, slot, role, .. } = admitted;
     let channel = request.grant.channel();
     if is_decided_by_owner(bus, channel, request.pull) {
-        bus.send(Mail::Leave { client, channel });
+        bus.send(LinkMessage::Leave { client, channel });
     }
     if role == Role::Client {
-        bus.send_to_shard(FIRST_SHARD, Order::Uncount(request.from));
+        bus.send_to_shard(FIRST_SHARD, NodeCommand::Uncount(request.from));
     }
     if let Some(slot) = slot {
         interest::release(bus, channel, slot);
@@ -602,8 +604,8 @@ pub(in crate::broker) fn activate(
         interest::release(bus, channel, slot);
         return (sender, None);
     }
-    let seated = is_decided_by_owner(bus, channel, request.pull);
-    let subscriber = Receiver { echo: request.echo, seated, stamp: position, ..sink.receiver() };
+    let is_admitted = is_decided_by_owner(bus, channel, request.pull);
+    let subscriber = Receiver { echo: request.echo, seated: is_admitted, stamp: position, ..sink.receiver() };
     bus.router.table.seat(slot, key.0, subscriber);
     counts::on_local_change(bus, channel, subscriber_count(bus, slot));
     (sender, page.map(|page| readers.replay(bus, channel, key, subscriber, page)))

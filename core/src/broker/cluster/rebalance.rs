@@ -50,7 +50,7 @@ fn assign(bus: &mut Bus, channel: ChannelId) {
     if !bus.membership().is_owner(channel) {
         return expiry::disown(bus, channel);
     }
-    let owner = bus.router.homes.entry(channel).or_default();
+    let owner = bus.router.owners.entry(channel).or_default();
     let timer = std::mem::take(owner).timer;
     owner.timer = timer;
     if mutant!(NeverExpires) {

@@ -77,16 +77,16 @@ impl Summaries {
         if bus.shard() != FIRST_SHARD {
             return;
         }
-        for (life, summary) in &self.others {
-            let Some(node) = bus.members().node_of(*life) else { continue };
+        for (node_session, summary) in &self.others {
+            let Some(node) = bus.members().node_of(*node_session) else { continue };
             let differences = self.own.differences(summary);
             if differences.is_empty() {
-                if self.logged.remove(life).is_some() {
+                if self.logged.remove(node_session).is_some() {
                     bus.report(Event::NodeSettingsAgree { node });
                 }
-            } else if self.logged.get(life) != Some(&differences) {
+            } else if self.logged.get(node_session) != Some(&differences) {
                 bus.report(Event::NodeSettingsDiffer { node, settings: differences.join(", ") });
-                self.logged.insert(*life, differences);
+                self.logged.insert(*node_session, differences);
             }
         }
         bus.metrics().set_gauge(Gauge::NodesWithOtherSettings, self.logged.len() as u64);

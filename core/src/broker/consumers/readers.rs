@@ -16,7 +16,7 @@ use crate::broker::bus::{Bus, Deferred, Recipient};
 use crate::broker::history::page::{StoredBatch, after, batches, shorten};
 use crate::broker::history::request;
 use crate::broker::history::stream_end::{take_end, take_end_of_batch};
-use crate::broker::history::{Apart, Reading, Standing};
+use crate::broker::history::{CatchUpState, CatchingUp, Reading};
 use crate::broker::router::Sender;
 use crate::broker::router::table::{Receiver, SlotIndex};
 use crate::broker::store;
@@ -130,8 +130,8 @@ fn needs_small_pages(bus: &Bus) -> bool {
 
 /// The read state of a channel with a history, and its number of subscribers.
 fn reading<'a>(bus: &'a mut Bus, channel: ChannelId) -> Option<(&'a mut Reading, usize)> {
-    let local = bus.local(channel)?;
-    Some((local.reading.as_deref_mut()?, local.receivers.len()))
+    let entry = bus.entry(channel)?;
+    Some((entry.reading.as_deref_mut()?, entry.receivers.len()))
 }
 
 impl Readers {
@@ -263,15 +263,15 @@ impl Readers {
     }
 
     fn resume_group(&mut self, bus: &mut Bus, slot: SlotIndex, last_old: Ticket) {
-        let Some(local) = bus.router.table.at(slot) else { return };
-        let Some(reading) = local.reading.as_deref_mut() else { return };
+        let Some(entry) = bus.router.table.at(slot) else { return };
+        let Some(reading) = entry.reading.as_deref_mut() else { return };
         reading.follows = false;
         // After a newer query the current primary sends live messages, and must be told when to stop.
         if reading.followed <= last_old {
             reading.followed = Ticket(0);
         }
-        match (local.id, reading.at) {
-            (channel, Some(at)) if !reading.is_idle(local.receivers.len()) => self.query_for_group(bus, channel, at),
+        match (entry.id, reading.at) {
+            (channel, Some(at)) if !reading.is_idle(entry.receivers.len()) => self.query_for_group(bus, channel, at),
             _ => reading.at = None,
         }
     }
@@ -285,7 +285,7 @@ impl Readers {
 
     fn query_for_subscriber(&mut self, bus: &mut Bus, channel: ChannelId, key: Key, at: Cursor) {
         if let Some((reading, _)) = reading(bus, channel) {
-            reading.apart.insert(key.0, Apart { at, standing: Standing::Asked });
+            reading.apart.insert(key.0, CatchingUp { at, standing: CatchUpState::Asked });
             let limit = if needs_small_pages(bus) { SMALL_PAGE_MESSAGES } else { CATCH_UP_MESSAGES };
             let (account, wanted) =
                 (bus.common.quotas.account(key.0), Wanted { limit, ..following(Since::Cursor(at)) });
@@ -308,7 +308,7 @@ impl Readers {
     ) -> Option<(Reader, Box<Page>, Option<Cursor>)> {
         // The reader may be gone together with the channel's entry, and the primary must still be told to stop.
         if page.follows
-            && let Some(reading) = bus.local_or_insert(channel).and_then(|local| local.reading.as_deref_mut())
+            && let Some(reading) = bus.entry_or_insert(channel).and_then(|entry| entry.reading.as_deref_mut())
         {
             reading.followed = reading.followed.max(page.ticket);
         }
@@ -327,7 +327,7 @@ impl Readers {
     pub(in crate::broker) fn on_live(&mut self, bus: &mut Bus, channel: ChannelId, mut batch: StoredBatch) {
         let (before, time) = (batch.before, batch.time);
         let Some(slot) = bus.router.table.find(channel) else { return };
-        let reading = bus.router.table.at(slot).and_then(|local| local.reading.as_deref_mut());
+        let reading = bus.router.table.at(slot).and_then(|entry| entry.reading.as_deref_mut());
         // A group at another position has a query pending, and receives these messages with its page.
         let Some(reading) = reading.filter(|reading| reading.follows && reading.at == Some(before)) else { return };
         let end = after(before, &batch.frames);
@@ -445,8 +445,8 @@ impl Readers {
             let is_first = others == 0 && reading.polls.is_empty();
             is_live = page.follows && reading.admits(end, others);
             if !is_live {
-                let standing = if page.follows { Standing::Parked } else { Standing::Slow };
-                reading.apart.insert(key.0, Apart { at: end, standing });
+                let standing = if page.follows { CatchUpState::Parked } else { CatchUpState::Slow };
+                reading.apart.insert(key.0, CatchingUp { at: end, standing });
             } else if is_first {
                 self.unpark(bus, channel);
             }
@@ -484,8 +484,9 @@ impl Readers {
     /// Repeats the queries of readers that could not join the group while it was at another cursor.
     fn unpark(&mut self, bus: &mut Bus, channel: ChannelId) {
         let Some((reading, _)) = reading(bus, channel) else { return };
-        let parked = reading.apart.iter().filter(|(_, apart)| apart.standing == Standing::Parked);
-        let subscribers: Vec<(Key, Cursor)> = parked.map(|(serial, apart)| (Key(*serial), apart.at)).collect();
+        let parked = reading.apart.iter().filter(|(_, catching_up)| catching_up.standing == CatchUpState::Parked);
+        let subscribers: Vec<(Key, Cursor)> =
+            parked.map(|(serial, catching_up)| (Key(*serial), catching_up.at)).collect();
         let reads = std::mem::take(&mut reading.parked);
         for (key, at) in subscribers {
             self.query_for_subscriber(bus, channel, key, at);
@@ -508,16 +509,16 @@ impl Readers {
         let (channel, key) = (sender.channel, Key::of(sender.client));
         let is_behind = unsent > limits.slow_above;
         let wants_page = unsent < limits.next_page_below && (unsent < SMALL_PAGE_BELOW || !needs_small_pages(bus));
-        let local = bus.local(channel).filter(|local| local.receivers.contains_key(&key.0));
-        let Some(reading) = local.and_then(|local| local.reading.as_deref_mut()) else {
+        let entry = bus.entry(channel).filter(|entry| entry.receivers.contains_key(&key.0));
+        let Some(reading) = entry.and_then(|entry| entry.reading.as_deref_mut()) else {
             return if is_behind { Backlog::TooSlow } else { Backlog::Accepted };
         };
         match (reading.apart.get(&key.0).copied(), reading.at) {
-            (Some(Apart { at, standing: Standing::Slow }), _) if wants_page => {
+            (Some(CatchingUp { at, standing: CatchUpState::Slow }), _) if wants_page => {
                 self.query_for_subscriber(bus, channel, key, at);
             }
             (None, Some(at)) if is_behind => {
-                reading.apart.insert(key.0, Apart { at, standing: Standing::Slow });
+                reading.apart.insert(key.0, CatchingUp { at, standing: CatchUpState::Slow });
                 bus.metrics().increase(Counter::FellBehind, 1);
                 self.unfollow_if_idle(bus, channel);
                 return Backlog::FellBehind;
@@ -550,16 +551,16 @@ fn new_messages(bus: &mut Bus, before: Cursor, batches: Vec<(u64, Bytes)>, close
 
 /// The subscribers that are not catching up.
 fn live_group(bus: &Bus, channel: ChannelId) -> Vec<(Key, Receiver)> {
-    let Some(local) = bus.router.table.get(channel) else { return Vec::new() };
-    let is_live = |serial: &u64| local.reading.as_ref().is_some_and(|reading| !reading.apart.contains_key(serial));
-    local.receivers.iter().filter(|(serial, _)| is_live(serial)).map(|(serial, to)| (Key(*serial), *to)).collect()
+    let Some(entry) = bus.router.table.get(channel) else { return Vec::new() };
+    let is_live = |serial: &u64| entry.reading.as_ref().is_some_and(|reading| !reading.apart.contains_key(serial));
+    entry.receivers.iter().filter(|(serial, _)| is_live(serial)).map(|(serial, to)| (Key(*serial), *to)).collect()
 }
 
 /// Stops all deliveries to a subscriber that has reached the end of a closed stream. Its adapter closes it in a task, and
 /// therefore after the pending events with its last messages.
 fn end_subscriber(bus: &mut Bus, channel: ChannelId, key: Key, subscriber: Receiver, end: Cursor) {
     if let Some((reading, _)) = reading(bus, channel) {
-        reading.apart.insert(key.0, Apart { at: end, standing: Standing::Asked });
+        reading.apart.insert(key.0, CatchingUp { at: end, standing: CatchUpState::Asked });
     }
     bus.emit(BrokerEvent::StreamEnded { conn: subscriber.conn, subscriber: key, end });
 }
@@ -597,7 +598,7 @@ fn report_gap(
         return true;
     }
     if let Some((reading, _)) = reading(bus, channel) {
-        reading.apart.insert(key.0, Apart { at, standing: Standing::Asked });
+        reading.apart.insert(key.0, CatchingUp { at, standing: CatchUpState::Asked });
     }
     bus.emit(BrokerEvent::Gap(subscriber.conn));
     false

@@ -6,7 +6,7 @@ use crate::broker::bus::interface::{Batch, Key, Notification, Tag};
 use crate::broker::bus::{Bus, Recipient};
 use crate::broker::router::table::Receiver;
 use crate::broker::router::{Missed, Sender};
-use crate::codec::encoding::Form;
+use crate::codec::encoding::Encoding;
 use crate::effect::Effect;
 use crate::model::channel::{Channel, Slow};
 
@@ -19,9 +19,9 @@ pub(in crate::broker) fn subscriber_flushed(
 ) -> Backlog {
     let channel = sender.channel;
     let serial = sender.client.serial;
-    let local = bus.router.table.get(channel);
-    let subscriber = local.and_then(|local| local.receivers.get(&serial)).copied();
-    let has_history = local.is_some_and(|local| local.reading.is_some());
+    let entry = bus.router.table.get(channel);
+    let subscriber = entry.and_then(|entry| entry.receivers.get(&serial)).copied();
+    let has_history = entry.is_some_and(|entry| entry.reading.is_some());
     // The settings do not apply to a client that only publishes.
     let settings = subscriber.and_then(|_| bus.catalogue.channel(channel));
     let limits = limits(settings, bus.config.send_buffer_bytes_max);
@@ -60,7 +60,7 @@ fn resume(bus: &mut Bus, sender: &Sender, subscriber: Receiver, Missed { lost, n
         send_gap(bus, channel, key, subscriber, Gap { lost: Some(lost), ..Gap::default() });
     }
     bus.metrics().messages_out(1, frames.len());
-    if subscriber.form != Form::Held {
+    if subscriber.form != Encoding::Held {
         bus.router.encoder.write_delayed(&channel, &mut frames, subscriber.form, time);
         bus.out.emit(Effect::Send { conn: subscriber.conn, bytes: frames });
     } else if let Some(&Recipient { adapter, .. }) = bus.common.recipients.get(&key) {

@@ -22,7 +22,7 @@ impl PublisherReports {
     /// Reports a use of a named channel, and repeats that while it has publish-only clients on this shard.
     pub(in crate::broker) fn report(&mut self, bus: &mut Bus, channel: ChannelId) {
         let mut timer = self.timers.remove(&channel).flatten();
-        let has_publishers = bus.router.table.get(channel).is_some_and(|local| local.guests.is_some());
+        let has_publishers = bus.router.table.get(channel).is_some_and(|table_entry| table_entry.guests.is_some());
         let is_due = has_publishers && bus.catalogue.name_of(channel).is_some();
         let timeout = bus.catalogue.get(channel).and_then(|entry| entry.channel.idle_timeout_ms()).filter(|_| is_due);
         let at = timeout.map(|timeout| bus.now + Duration::from_millis(timeout / 2).max(INTERVAL_MIN));

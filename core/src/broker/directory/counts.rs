@@ -10,9 +10,9 @@ use crate::base::time::{Time, earlier};
 use crate::broker::bus::interface::Key;
 use crate::broker::bus::{Bus, Timer};
 use crate::broker::router::registrations::Registrations;
-use crate::broker::router::table::{Local, Told};
+use crate::broker::router::table::{ChannelEntry, InterestState};
 use crate::peer_message::directory::{DirectoryMessage, USAGE_SINCE, Usage};
-use crate::peer_message::{Mail, Message, PeerId, Unicast};
+use crate::peer_message::{LinkMessage, Message, PeerId, Unicast};
 
 /// How long a report waits for others. The manual allows 250 ms until it has arrived.
 const REPORT_DELAY: Duration = Duration::from_millis(100);
@@ -33,16 +33,16 @@ pub(in crate::broker) fn are_reported(bus: &Bus) -> bool {
     is_alone(bus) || bus.members().iter().all(|(_, member)| member.life.is_none() || member.version >= USAGE_SINCE)
 }
 
-fn on_this_node(local: &Local) -> u64 {
-    let additional = local.registrations().map_or(0, Registrations::additional_on_shards);
-    (local.receivers.len() + local.elsewhere.len()) as u64 + additional
+fn on_this_node(entry: &ChannelEntry) -> u64 {
+    let additional = entry.registrations().map_or(0, Registrations::additional_on_shards);
+    (entry.receivers.len() + entry.elsewhere.len()) as u64 + additional
 }
 
 /// At the directory: the channel's subscribers in the whole cluster.
 pub(in crate::broker) fn total(bus: &Bus, channel: ChannelId) -> u64 {
-    let Some(local) = bus.router.table.get(channel) else { return 0 };
-    let remote = 1 + local.registrations().map_or(0, Registrations::additional_remote);
-    on_this_node(local) + if local.abroad { remote } else { 0 }
+    let Some(entry) = bus.router.table.get(channel) else { return 0 };
+    let remote = 1 + entry.registrations().map_or(0, Registrations::additional_remote);
+    on_this_node(entry) + if entry.abroad { remote } else { 0 }
 }
 
 // From the shards to the directory.
@@ -60,8 +60,8 @@ pub(in crate::broker) fn on_local_change(bus: &mut Bus, channel: ChannelId, most
 
 /// At the directory: a sibling has this many subscribers now.
 pub(in crate::broker) fn on_shard_count(bus: &mut Bus, shard: ShardId, channel: ChannelId, count: u64) {
-    if let Some(local) = bus.local(channel) {
-        local.update_registrations(|registrations| registrations.set_shard(shard, count));
+    if let Some(entry) = bus.entry(channel) {
+        entry.update_registrations(|registrations| registrations.set_shard(shard, count));
         on_node_change(bus, channel);
     }
 }
@@ -71,10 +71,10 @@ pub(in crate::broker) fn on_node_change(bus: &mut Bus, channel: ChannelId) {
     if is_alone(bus) || bus.catalogue.get(channel).is_none() {
         return;
     }
-    let Some(local) = bus.local(channel) else { return };
-    let has_several = on_this_node(local) > 1;
+    let Some(entry) = bus.entry(channel) else { return };
+    let has_several = on_this_node(entry) > 1;
     // Other nodes assume one subscriber, unless they have been told of more.
-    if std::mem::replace(&mut local.has_several, has_several) || has_several {
+    if std::mem::replace(&mut entry.has_several, has_several) || has_several {
         report(bus, channel, true, REPORT_DELAY);
     }
 }
@@ -87,9 +87,9 @@ pub(in crate::broker) fn record_use(bus: &mut Bus, channel: ChannelId, receipt: 
         on_use(bus, channel, now);
         return false;
     }
-    match bus.local(channel).filter(|local| receipt.is_none() && !local.receivers.is_empty()) {
+    match bus.entry(channel).filter(|entry| receipt.is_none() && !entry.receivers.is_empty()) {
         // A shard with subscribers is asked for its last use.
-        Some(local) => local.active = now,
+        Some(entry) => entry.active = now,
         None => bus.send_to_directory(channel, DirectoryMessage::Used(channel, now, receipt.map(|key| key.0))),
     }
     receipt.is_some()
@@ -126,9 +126,9 @@ pub(in crate::broker) fn record_read(bus: &mut Bus, channel: ChannelId) {
 pub(in crate::broker) fn on_use(bus: &mut Bus, channel: ChannelId, at: Time) {
     let Some(entry) = bus.catalogue.get(channel) else { return };
     let slot = bus.router.place(bus.catalogue, channel, entry);
-    let Some(local) = bus.router.table.at(slot) else { return };
-    let previous = local.active;
-    local.active = previous.max(at);
+    let Some(table_entry) = bus.router.table.at(slot) else { return };
+    let previous = table_entry.active;
+    table_entry.active = previous.max(at);
     if let Some(timeout) = entry.channel.idle_timeout_ms()
         && !is_alone(bus)
     {
@@ -180,13 +180,13 @@ pub(in crate::broker) fn on_timer(bus: &mut Bus) {
 pub(in crate::broker) fn on_directory_report(bus: &mut Bus, list: Vec<Usage>) {
     let (mut news, mut unwatched, now) = (Vec::new(), Vec::new(), bus.now);
     for usage in list {
-        let Some(local) = bus.local_or_insert(usage.channel) else { continue };
-        local.active = local.active.max(Time::from_nanos(usage.active));
+        let Some(entry) = bus.entry_or_insert(usage.channel) else { continue };
+        entry.active = entry.active.max(Time::from_nanos(usage.active));
         // Other nodes ask a node with subscribers for its last use.
-        let is_unwatched = local.nodes.as_ref().is_none_or(|nodes| nodes.told == Told::No);
-        unwatched.extend(is_unwatched.then_some((usage.channel, local.active)));
+        let is_unwatched = entry.nodes.as_ref().is_none_or(|nodes| nodes.told == InterestState::No);
+        unwatched.extend(is_unwatched.then_some((usage.channel, entry.active)));
         if is_unwatched || usage.clients.is_some() {
-            news.push(Usage { active: now.as_nanos().saturating_sub(local.active.as_nanos()), ..usage });
+            news.push(Usage { active: now.as_nanos().saturating_sub(entry.active.as_nanos()), ..usage });
         }
         bus.remove_if_idle(usage.channel);
     }
@@ -200,7 +200,7 @@ pub(in crate::broker) fn on_directory_report(bus: &mut Bus, list: Vec<Usage>) {
             bus.router.send_message(PeerId::Node(node), message, None, bus.out);
         } else {
             for &(channel, active) in &unwatched {
-                bus.send_to(PeerId::Node(node), Mail::Disinterest { channel, active });
+                bus.send_to(PeerId::Node(node), LinkMessage::Disinterest { channel, active });
             }
         }
     }
@@ -210,12 +210,12 @@ pub(in crate::broker) fn on_directory_report(bus: &mut Bus, list: Vec<Usage>) {
 pub(in crate::broker) fn on_node_report(bus: &mut Bus, node: NodeSession, list: Vec<Usage>) {
     let now = bus.now.as_nanos();
     for Usage { channel, clients, active } in list {
-        let Some(local) = bus.local_or_insert(channel) else { continue };
-        local.active = local.active.max(Time::from_nanos(now.saturating_sub(active)));
+        let Some(entry) = bus.entry_or_insert(channel) else { continue };
+        entry.active = entry.active.max(Time::from_nanos(now.saturating_sub(active)));
         if let Some(count) = clients {
             // The pass that removes a node visits the channels that have this record.
-            local.nodes();
-            local.update_registrations(|registrations| registrations.set_node(node, count));
+            entry.nodes();
+            entry.update_registrations(|registrations| registrations.set_node(node, count));
             update_remote(bus, channel);
         }
         bus.remove_if_idle(channel);
@@ -228,18 +228,18 @@ pub(in crate::broker) fn update_remote(bus: &mut Bus, channel: ChannelId) {
         return;
     }
     let is_directory = bus.membership().is_directory(channel);
-    let Some(local) = bus.local(channel) else { return };
+    let Some(entry) = bus.entry(channel) else { return };
     let on_node =
-        |node: &NodeSession| 1 + local.registrations().map_or(0, |registrations| registrations.additional_on(*node));
-    let count = local.nodes.iter().flat_map(|nodes| &nodes.interested).map(on_node).sum();
-    if local.update_registrations(|registrations| registrations.set_remote(count)) && !is_directory {
+        |node: &NodeSession| 1 + entry.registrations().map_or(0, |registrations| registrations.additional_on(*node));
+    let count = entry.nodes.iter().flat_map(|nodes| &nodes.interested).map(on_node).sum();
+    if entry.update_registrations(|registrations| registrations.set_remote(count)) && !is_directory {
         bus.send_to_directory(channel, DirectoryMessage::RemoteSubscribers(channel, count));
     }
 }
 
 /// Handles [`DirectoryMessage::RemoteSubscribers`].
 pub(in crate::broker) fn on_remote_count(bus: &mut Bus, channel: ChannelId, count: u64) {
-    if let Some(local) = bus.local_or_insert(channel) {
-        local.update_registrations(|registrations| registrations.set_remote(count));
+    if let Some(entry) = bus.entry_or_insert(channel) {
+        entry.update_registrations(|registrations| registrations.set_remote(count));
     }
 }

@@ -12,8 +12,8 @@ use crate::base::name::ChannelName;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::ShardAddr;
 use crate::model::members::mix;
-use crate::peer_message::wildcards::{Matched, Origin, WildcardMessage, WildcardOrder};
-use crate::peer_message::{Order, PeerId};
+use crate::peer_message::wildcards::{Matched, Origin, WildcardCommand, WildcardMessage};
+use crate::peer_message::{NodeCommand, PeerId};
 
 /// The shards of this node with a wildcard that matches a name, and shard 0 of the other nodes with one.
 pub(in crate::broker) struct Recipients(SmallVec<[ShardAddr; 4]>);
@@ -22,7 +22,7 @@ impl Recipients {
     pub(in crate::broker) fn of(bus: &Bus, name: &ChannelName) -> Option<Self> {
         let mut recipients = SmallVec::<[ShardAddr; 4]>::new();
         bus.router.wildcards.for_each_match(name, |interest| {
-            recipients.extend(interest.shards.iter().map(|shard| (bus.life(), *shard)));
+            recipients.extend(interest.shards.iter().map(|shard| (bus.node_session(), *shard)));
             recipients.extend(interest.remote.iter().map(|(node, _)| (*node, FIRST_SHARD)));
         });
         recipients.sort_unstable();
@@ -79,9 +79,9 @@ pub(in crate::broker) fn publish(
         return None;
     }
     let weight = batch.relay_weight();
-    bus.send_to_shard(shard, Order::Wildcards(WildcardOrder::Forward(Box::new(batch))));
+    bus.send_to_shard(shard, NodeCommand::Wildcards(WildcardCommand::Forward(Box::new(batch))));
     bus.router.charge(bus.router.windows.relay_peer(shard), weight, Some(conn), bus.out);
-    Some((bus.life(), shard))
+    Some((bus.node_session(), shard))
 }
 
 /// Like [`publish`], for the batches that the router has published. The result is that of the last one.
@@ -94,7 +94,7 @@ pub(in crate::broker) fn publish_pending(bus: &mut Bus) -> Option<ShardAddr> {
     last
 }
 
-/// Handles [`WildcardOrder::Forward`].
+/// Handles [`WildcardCommand::Forward`].
 pub(in crate::broker) fn on_forward(bus: &mut Bus, from: ShardId, batch: &Matched) {
     let full = Recipients::of(bus, &batch.name).and_then(|recipients| {
         recipients.send(bus, None, batch);
@@ -106,7 +106,7 @@ pub(in crate::broker) fn on_forward(bus: &mut Bus, from: ShardId, batch: &Matche
 /// On shard 0: passes a batch from another node on to the siblings. Returns one whose window is full.
 pub(in crate::broker) fn pass_to_siblings(bus: &mut Bus, batch: &Matched) -> Option<PeerId> {
     let mut recipients = Recipients::of(bus, &batch.name)?;
-    recipients.0.retain(|(node, shard)| *node == bus.life() && *shard != FIRST_SHARD);
+    recipients.0.retain(|(node, shard)| *node == bus.node_session() && *shard != FIRST_SHARD);
     recipients.send(bus, None, batch);
     recipients.full_peer(bus)
 }

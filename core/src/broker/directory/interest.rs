@@ -8,12 +8,12 @@ use super::counts;
 use crate::base::id::{ChannelId, FIRST_SHARD, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
-use crate::broker::router::table::{Local, SlotIndex, Told};
+use crate::broker::router::table::{ChannelEntry, InterestState, SlotIndex};
 use crate::peer_message::directory::{Change, DirectoryMessage};
-use crate::peer_message::{Mail, Order, PeerId};
+use crate::peer_message::{LinkMessage, NodeCommand, PeerId};
 
 fn is_routed_everywhere(bus: &Bus, channel: ChannelId) -> bool {
-    bus.router.table.get(channel).is_some_and(Local::is_routed_everywhere)
+    bus.router.table.get(channel).is_some_and(ChannelEntry::is_routed_everywhere)
 }
 
 /// Whether this shard is the channel's directory, and other shards may have copies of its route.
@@ -28,55 +28,55 @@ pub(in crate::broker) fn acknowledgements_needed(bus: &Bus, channel: ChannelId) 
         true => siblings,
         false => 1 + usize::from(!bus.is_first_shard()),
     };
-    on_this_node + usize::from(speaks_to_nodes(bus))
+    on_this_node + usize::from(notifies_nodes(bus))
 }
 
-fn speaks_to_nodes(bus: &Bus) -> bool {
+fn notifies_nodes(bus: &Bus) -> bool {
     bus.is_first_shard() && !bus.common.known_nodes.is_empty()
 }
 
-fn send_to_nodes(bus: &mut Bus, mail: impl Fn() -> Mail) {
+fn send_to_nodes(bus: &mut Bus, message: impl Fn() -> LinkMessage) {
     for node in &bus.common.known_nodes {
-        bus.router.forward(PeerId::Node(*node), mail(), None, bus.out);
+        bus.router.forward(PeerId::Node(*node), message(), None, bus.out);
     }
 }
 
 /// Tells the shards that track a channel's route whether this one has subscribers.
-fn send_to_shards(bus: &mut Bus, channel: ChannelId, has_subscribers: bool, mail: impl Fn() -> Mail) {
+fn send_to_shards(bus: &mut Bus, channel: ChannelId, has_subscribers: bool, message: impl Fn() -> LinkMessage) {
     if bus.shards() == 1 || is_routed_everywhere(bus, channel) {
-        return bus.send_to_siblings(mail);
+        return bus.send_to_siblings(message);
     }
     let (here, directory) = (bus.shard(), bus.membership().directory(channel));
     if here != FIRST_SHARD {
-        bus.send_to_shard(FIRST_SHARD, mail());
+        bus.send_to_shard(FIRST_SHARD, message());
     }
     if here == directory {
         super::publish_change(bus, channel, Change::Shard(here, has_subscribers));
     } else if directory != FIRST_SHARD {
-        bus.send_to_shard(directory, mail());
+        bus.send_to_shard(directory, message());
     }
 }
 
 /// Announces that this shard is about to have subscribers on a channel.
 pub(in crate::broker) fn announce(bus: &mut Bus, channel: ChannelId) {
-    send_to_shards(bus, channel, true, || Mail::Interest { channel });
-    if speaks_to_nodes(bus) {
+    send_to_shards(bus, channel, true, || LinkMessage::Interest { channel });
+    if notifies_nodes(bus) {
         announce_to_nodes(bus, FIRST_SHARD, channel);
     }
 }
 
 /// Announces that this shard has no subscribers on a channel any more.
 pub(in crate::broker) fn withdraw(bus: &mut Bus, channel: ChannelId) {
-    let Some(active) = bus.router.table.get(channel).map(|local| local.active) else { return };
+    let Some(active) = bus.router.table.get(channel).map(|entry| entry.active) else { return };
     let active = restart_countdown(bus, channel).unwrap_or(active);
-    send_to_shards(bus, channel, false, || Mail::Disinterest { channel, active });
+    send_to_shards(bus, channel, false, || LinkMessage::Disinterest { channel, active });
     withdraw_from_nodes(bus, channel);
     if !bus.membership().tracks_route(channel)
-        && let Some(local) = bus.local(channel).filter(|local| !local.is_routed_everywhere())
+        && let Some(entry) = bus.entry(channel).filter(|entry| !entry.is_routed_everywhere())
     {
         // The directory no longer updates this copy.
-        local.elsewhere = Default::default();
-        local.abroad = false;
+        entry.elsewhere = Default::default();
+        entry.abroad = false;
     }
     bus.remove_if_idle(channel);
 }
@@ -86,7 +86,7 @@ fn restart_countdown(bus: &mut Bus, channel: ChannelId) -> Option<Time> {
     if !counts::is_kept_by_readers(bus, channel) {
         return None;
     }
-    bus.local(channel)?.active = bus.now;
+    bus.entry(channel)?.active = bus.now;
     Some(bus.now)
 }
 
@@ -101,7 +101,7 @@ pub(in crate::broker) fn release(bus: &mut Bus, channel: ChannelId, slot: SlotIn
 pub(in crate::broker) fn on_interest(bus: &mut Bus, peer: PeerId, channel: ChannelId) {
     match peer {
         PeerId::Shard(shard) => {
-            let exists = bus.local_or_insert(channel).map(|local| local.elsewhere.insert(shard)).is_some();
+            let exists = bus.entry_or_insert(channel).map(|entry| entry.elsewhere.insert(shard)).is_some();
             if bus.membership().is_directory(channel) {
                 counts::on_node_change(bus, channel);
             }
@@ -118,48 +118,48 @@ pub(in crate::broker) fn on_interest(bus: &mut Bus, peer: PeerId, channel: Chann
         }
         PeerId::Node(node) => {
             add_node(bus, node, channel);
-            let nodes = bus.local_or_insert(channel).map(Local::nodes);
+            let nodes = bus.entry_or_insert(channel).map(ChannelEntry::nodes);
             if let Some(nodes) = nodes.filter(|nodes| nodes.siblings_left > 0 && !mutant!(NotesInterestEarly)) {
                 return nodes.to_note.push(node);
             }
         }
     }
-    bus.send_to(peer, Mail::InterestNoted { channel });
+    bus.send_to(peer, LinkMessage::InterestNoted { channel });
 }
 
 /// On shard 0: acknowledges the interest of `shard` once all other nodes know of it.
 fn announce_to_nodes(bus: &mut Bus, shard: ShardId, channel: ChannelId) {
-    let Some(local) = bus.slot(channel).and_then(|slot| bus.router.table.at(slot)) else { return };
-    let is_known = match &mut local.nodes().told {
-        Told::Yes => true,
-        Told::Under(_, waiting) => {
+    let Some(entry) = bus.slot(channel).and_then(|slot| bus.router.table.at(slot)) else { return };
+    let is_known = match &mut entry.nodes().told {
+        InterestState::Yes => true,
+        InterestState::Under(_, waiting) => {
             waiting.push(shard);
             false
         }
         // A node that joins later receives all interests at once.
-        told @ Told::No if bus.common.known_nodes.is_empty() => {
-            *told = Told::Yes;
+        state @ InterestState::No if bus.common.known_nodes.is_empty() => {
+            *state = InterestState::Yes;
             true
         }
-        told @ Told::No => {
-            *told = Told::Under(bus.common.known_nodes.clone(), vec![shard]);
-            send_to_nodes(bus, || Mail::Interest { channel });
+        state @ InterestState::No => {
+            *state = InterestState::Under(bus.common.known_nodes.clone(), vec![shard]);
+            send_to_nodes(bus, || LinkMessage::Interest { channel });
             false
         }
     };
     if is_known || mutant!(SeatsUnannounced) {
-        bus.send_to_shard(shard, Mail::InterestNoted { channel });
+        bus.send_to_shard(shard, LinkMessage::InterestNoted { channel });
     }
 }
 
 /// On shard 0: returns the channel in a slot if new nodes must know of it, and marks it so that its withdrawal is announced too.
 pub(in crate::broker) fn introduce(bus: &mut Bus, slot: SlotIndex) -> Option<ChannelId> {
-    let local = bus.router.table.at(slot).filter(|local| local.is_wanted_here())?;
-    let told = &mut local.nodes().told;
-    if *told == Told::No {
-        *told = Told::Yes;
+    let entry = bus.router.table.at(slot).filter(|entry| entry.is_wanted_here())?;
+    let state = &mut entry.nodes().told;
+    if *state == InterestState::No {
+        *state = InterestState::Yes;
     }
-    let channel = local.id;
+    let channel = entry.id;
     if bus.catalogue.get(channel).is_some() {
         bus.send_to_directory(channel, DirectoryMessage::ReportAgain(channel));
     }
@@ -168,14 +168,14 @@ pub(in crate::broker) fn introduce(bus: &mut Bus, slot: SlotIndex) -> Option<Cha
 
 /// On shard 0: a node has acknowledged this node's interest, or has left.
 pub(in crate::broker) fn on_node_acknowledged(bus: &mut Bus, node: NodeSession, channel: ChannelId) {
-    let Some(local) = bus.local(channel) else { return };
-    let Told::Under(missing, waiting) = &mut local.nodes().told else { return };
+    let Some(entry) = bus.entry(channel) else { return };
+    let InterestState::Under(missing, waiting) = &mut entry.nodes().told else { return };
     missing.remove(&node);
     if missing.is_empty() {
         let waiting = std::mem::take(waiting);
-        local.nodes().told = Told::Yes;
+        entry.nodes().told = InterestState::Yes;
         for shard in waiting {
-            bus.send_to_shard(shard, Mail::InterestNoted { channel });
+            bus.send_to_shard(shard, LinkMessage::InterestNoted { channel });
         }
         withdraw_from_nodes(bus, channel);
     }
@@ -183,11 +183,11 @@ pub(in crate::broker) fn on_node_acknowledged(bus: &mut Bus, node: NodeSession, 
 
 /// Handles `LinkMessage::Disinterest`: a peer has no subscribers any more. An older node also reports a use with it.
 pub(in crate::broker) fn on_disinterest(bus: &mut Bus, peer: PeerId, channel: ChannelId, active: Time) {
-    let Some(local) = bus.local_or_insert(channel) else { return };
-    local.active = local.active.max(active);
+    let Some(entry) = bus.entry_or_insert(channel) else { return };
+    entry.active = entry.active.max(active);
     match peer {
         PeerId::Shard(shard) => {
-            local.elsewhere.remove(&shard);
+            entry.elsewhere.remove(&shard);
             if bus.membership().is_directory(channel) {
                 counts::on_shard_count(bus, shard, channel, 0);
             }
@@ -197,8 +197,8 @@ pub(in crate::broker) fn on_disinterest(bus: &mut Bus, peer: PeerId, channel: Ch
             withdraw_from_nodes(bus, channel);
         }
         PeerId::Node(node) => {
-            local.nodes().interested.remove(&node);
-            if local.nodes().interested.is_empty() && std::mem::take(&mut local.abroad) {
+            entry.nodes().interested.remove(&node);
+            if entry.nodes().interested.is_empty() && std::mem::take(&mut entry.abroad) {
                 send_remote_interest(bus, channel, false);
             }
             counts::update_remote(bus, channel);
@@ -209,24 +209,24 @@ pub(in crate::broker) fn on_disinterest(bus: &mut Bus, peer: PeerId, channel: Ch
 
 fn withdraw_from_nodes(bus: &mut Bus, channel: ChannelId) {
     if bus.is_first_shard()
-        && let Some(local) = bus.local(channel)
-        && !local.is_wanted_here()
-        && let Some(nodes) = local.nodes.as_mut().filter(|nodes| nodes.told == Told::Yes)
+        && let Some(entry) = bus.entry(channel)
+        && !entry.is_wanted_here()
+        && let Some(nodes) = entry.nodes.as_mut().filter(|nodes| nodes.told == InterestState::Yes)
     {
-        nodes.told = Told::No;
-        let active = local.active;
-        send_to_nodes(bus, || Mail::Disinterest { channel, active });
+        nodes.told = InterestState::No;
+        let active = entry.active;
+        send_to_nodes(bus, || LinkMessage::Disinterest { channel, active });
     }
 }
 
 /// On shard 0: records that another node has subscribers on a channel.
 pub(in crate::broker) fn add_node(bus: &mut Bus, node: NodeSession, channel: ChannelId) {
-    let Some(local) = bus.local_or_insert(channel) else { return };
-    local.nodes().interested.insert(node);
-    if !std::mem::replace(&mut local.abroad, true) {
-        let told = send_remote_interest(bus, channel, true);
-        if let Some(local) = bus.local(channel) {
-            local.nodes().siblings_left += told;
+    let Some(entry) = bus.entry_or_insert(channel) else { return };
+    entry.nodes().interested.insert(node);
+    if !std::mem::replace(&mut entry.abroad, true) {
+        let notified = send_remote_interest(bus, channel, true);
+        if let Some(entry) = bus.entry(channel) {
+            entry.nodes().siblings_left += notified;
         }
     }
     counts::update_remote(bus, channel);
@@ -235,25 +235,25 @@ pub(in crate::broker) fn add_node(bus: &mut Bus, node: NodeSession, channel: Cha
 /// On shard 0: tells the shards that track a channel's route whether other nodes have subscribers. Returns how many that are.
 fn send_remote_interest(bus: &mut Bus, channel: ChannelId, is_interested: bool) -> usize {
     if bus.shards() == 1 || is_routed_everywhere(bus, channel) {
-        bus.send_to_siblings(|| Order::RemoteInterest(channel, is_interested));
+        bus.send_to_siblings(|| NodeCommand::RemoteInterest(channel, is_interested));
         return usize::from(bus.shards()) - 1;
     }
     match bus.membership().is_directory(channel) {
         true => super::publish_change(bus, channel, Change::Remote(is_interested)),
-        false => bus.send_to_directory(channel, Order::RemoteInterest(channel, is_interested)),
+        false => bus.send_to_directory(channel, NodeCommand::RemoteInterest(channel, is_interested)),
     }
     1
 }
 
 /// Shard 0 reports whether other nodes have subscribers on a channel.
 pub(in crate::broker) fn on_remote_interest(bus: &mut Bus, channel: ChannelId, is_interested: bool) {
-    if let Some(local) = bus.local_or_insert(channel) {
-        local.abroad = is_interested;
+    if let Some(entry) = bus.entry_or_insert(channel) {
+        entry.abroad = is_interested;
     }
     if updates_copies(bus, channel) {
         super::publish_change(bus, channel, Change::Remote(is_interested));
     } else if is_interested {
-        bus.send_to_shard(FIRST_SHARD, Order::RemoteInterestAcknowledged(channel));
+        bus.send_to_shard(FIRST_SHARD, NodeCommand::RemoteInterestAcknowledged(channel));
     }
     if !is_interested {
         bus.remove_if_idle(channel);
@@ -262,11 +262,11 @@ pub(in crate::broker) fn on_remote_interest(bus: &mut Bus, channel: ChannelId, i
 
 /// On shard 0: a sibling has acknowledged that report.
 pub(in crate::broker) fn on_remote_interest_acknowledged(bus: &mut Bus, channel: ChannelId) {
-    let Some(nodes) = bus.local(channel).map(Local::nodes) else { return };
+    let Some(nodes) = bus.entry(channel).map(ChannelEntry::nodes) else { return };
     nodes.siblings_left = nodes.siblings_left.saturating_sub(1);
     if nodes.siblings_left == 0 {
         for node in std::mem::take(&mut nodes.to_note) {
-            bus.send_to(PeerId::Node(node), Mail::InterestNoted { channel });
+            bus.send_to(PeerId::Node(node), LinkMessage::InterestNoted { channel });
         }
         bus.remove_if_idle(channel);
     }
@@ -274,9 +274,9 @@ pub(in crate::broker) fn on_remote_interest_acknowledged(bus: &mut Bus, channel:
 
 /// On shard 0: drops the interest of a node that has left, and stops waiting for its acknowledgement.
 pub(in crate::broker) fn remove_node(bus: &mut Bus, node: NodeSession, channel: ChannelId) {
-    let Some(local) = bus.local(channel) else { return };
-    local.update_registrations(|registrations| registrations.set_node(node, 0));
-    if local.nodes().interested.contains(&node) {
+    let Some(entry) = bus.entry(channel) else { return };
+    entry.update_registrations(|registrations| registrations.set_node(node, 0));
+    if entry.nodes().interested.contains(&node) {
         restart_countdown(bus, channel);
     }
     on_node_acknowledged(bus, node, channel);

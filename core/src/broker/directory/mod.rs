@@ -18,26 +18,26 @@ pub(super) mod relay;
 use super::bus::Bus;
 use super::bus::interface::{ShardAddr, Tag};
 use super::router::registrations::{Registrations, Waiter};
-use super::router::table::Local;
+use super::router::table::ChannelEntry;
 use crate::base::id::{ChannelId, FIRST_SHARD, ShardId};
 use crate::peer_message::directory::{Change, DirectoryMessage, Route};
-use crate::peer_message::{Mail, Order};
+use crate::peer_message::{LinkMessage, NodeCommand};
 
 /// The other shards that may have subscribers according to a route, on the nodes of version `since` or later.
 pub(super) fn shards_in(bus: &Bus, route: &Route, since: u8) -> Vec<ShardAddr> {
     let members = bus.members().iter().filter(|(_, member)| route.has_remote && member.version >= since);
     let nodes = members.filter_map(|(_, member)| Some((member.life?, member.shards.max(1))));
-    let others = nodes.filter(|(node, _)| *node != bus.life());
+    let others = nodes.filter(|(node, _)| *node != bus.node_session());
     let remote = others.flat_map(|(node, shards)| (0..shards).map(move |shard| (node, ShardId(shard))));
-    route.shards.iter().map(|shard| (bus.life(), *shard)).chain(remote).collect()
+    route.shards.iter().map(|shard| (bus.node_session(), *shard)).chain(remote).collect()
 }
 
 /// At the directory: the route for the shard `to`.
 fn route_for(bus: &Bus, channel: ChannelId, to: ShardId) -> Route {
-    let Some(local) = bus.router.table.get(channel) else { return Route::default() };
-    let own = local.is_announced().then_some(bus.shard());
-    let shards = local.elsewhere.iter().copied().chain(own).filter(|shard| *shard != to).collect();
-    Route { shards, has_remote: local.abroad }
+    let Some(entry) = bus.router.table.get(channel) else { return Route::default() };
+    let own = entry.is_announced().then_some(bus.shard());
+    let shards = entry.elsewhere.iter().copied().chain(own).filter(|shard| *shard != to).collect();
+    Route { shards, has_remote: entry.abroad }
 }
 
 /// At the directory: sends a change to the copies of the route. After an addition, `interest` has its acknowledgement once all
@@ -48,9 +48,9 @@ pub(super) fn publish_change(bus: &mut Bus, channel: ChannelId, change: Change) 
         Change::Remote(_) => Waiter::Remote,
     };
     let has_copy = |shard: &ShardId| *shard != FIRST_SHARD && Waiter::Shard(*shard) != waiter;
-    let local = bus.router.table.get(channel);
-    let copies: Vec<ShardId> = local.iter().flat_map(|local| &local.elsewhere).copied().filter(has_copy).collect();
-    let is_waiting = local.and_then(Local::registrations).is_some_and(Registrations::is_waiting);
+    let entry = bus.router.table.get(channel);
+    let copies: Vec<ShardId> = entry.iter().flat_map(|entry| &entry.elsewhere).copied().filter(has_copy).collect();
+    let is_waiting = entry.and_then(ChannelEntry::registrations).is_some_and(Registrations::is_waiting);
     for shard in &copies {
         bus.send_to_shard(*shard, DirectoryMessage::Changed(channel, change));
     }
@@ -58,8 +58,8 @@ pub(super) fn publish_change(bus: &mut Bus, channel: ChannelId, change: Change) 
         return;
     }
     let must_wait = (is_waiting || !copies.is_empty()) && !mutant!(ConfirmsBeforeRoutes);
-    if must_wait && let Some(local) = bus.local(channel) {
-        local.update_registrations(|registrations| registrations.wait(waiter, copies.len()));
+    if must_wait && let Some(entry) = bus.entry(channel) {
+        entry.update_registrations(|registrations| registrations.wait(waiter, copies.len()));
     } else {
         confirm(bus, channel, waiter);
     }
@@ -67,9 +67,9 @@ pub(super) fn publish_change(bus: &mut Bus, channel: ChannelId, change: Change) 
 
 fn confirm(bus: &mut Bus, channel: ChannelId, waiter: Waiter) {
     match waiter {
-        Waiter::Remote => bus.send_to_shard(FIRST_SHARD, Order::RemoteInterestAcknowledged(channel)),
+        Waiter::Remote => bus.send_to_shard(FIRST_SHARD, NodeCommand::RemoteInterestAcknowledged(channel)),
         Waiter::Shard(shard) if shard == FIRST_SHARD || shard == bus.shard() => {
-            bus.send_to_shard(shard, Mail::InterestNoted { channel })
+            bus.send_to_shard(shard, LinkMessage::InterestNoted { channel })
         }
         Waiter::Shard(shard) => {
             let route = route_for(bus, channel, shard);
@@ -80,8 +80,8 @@ fn confirm(bus: &mut Bus, channel: ChannelId, waiter: Waiter) {
 
 /// Handles [`DirectoryMessage::ChangeApplied`].
 pub(super) fn on_change_applied(bus: &mut Bus, channel: ChannelId) {
-    let Some(local) = bus.local(channel) else { return };
-    for waiter in local.update_registrations(Registrations::acknowledge) {
+    let Some(entry) = bus.entry(channel) else { return };
+    for waiter in entry.update_registrations(Registrations::acknowledge) {
         confirm(bus, channel, waiter);
     }
     bus.remove_if_idle(channel);
@@ -89,19 +89,19 @@ pub(super) fn on_change_applied(bus: &mut Bus, channel: ChannelId) {
 
 /// Handles [`DirectoryMessage::Registered`]. It replaces whatever changes have arrived before it.
 pub(super) fn on_registered(bus: &mut Bus, channel: ChannelId, route: Route) {
-    if let Some(local) = bus.local(channel).filter(|local| local.is_announced()) {
-        local.elsewhere = route.shards.into_iter().collect();
-        local.abroad = route.has_remote;
+    if let Some(entry) = bus.entry(channel).filter(|entry| entry.is_announced()) {
+        entry.elsewhere = route.shards.into_iter().collect();
+        entry.abroad = route.has_remote;
     }
 }
 
 /// Handles [`DirectoryMessage::Changed`]. The shard may have withdrawn its interest in the meantime.
 pub(super) fn on_changed(bus: &mut Bus, channel: ChannelId, change: Change) {
-    if let Some(local) = bus.local(channel).filter(|local| local.is_announced()) {
+    if let Some(entry) = bus.entry(channel).filter(|entry| entry.is_announced()) {
         match change {
-            Change::Shard(shard, true) => _ = local.elsewhere.insert(shard),
-            Change::Shard(shard, false) => _ = local.elsewhere.remove(&shard),
-            Change::Remote(has_subscribers) => local.abroad = has_subscribers,
+            Change::Shard(shard, true) => _ = entry.elsewhere.insert(shard),
+            Change::Shard(shard, false) => _ = entry.elsewhere.remove(&shard),
+            Change::Remote(has_subscribers) => entry.abroad = has_subscribers,
         }
     }
     if change.is_addition() {
@@ -111,10 +111,11 @@ pub(super) fn on_changed(bus: &mut Bus, channel: ChannelId, change: Change) {
 
 /// The route, if this shard knows it: it is the directory or shard 0, or its interest is acknowledged.
 pub(super) fn known_route(bus: &Bus, channel: ChannelId) -> Option<Route> {
-    let local = bus.router.table.get(channel);
-    let route = |local: &Local| Route { shards: local.elsewhere.iter().copied().collect(), has_remote: local.abroad };
-    (bus.membership().tracks_route(channel) || local.is_some_and(Local::is_acknowledged))
-        .then(|| local.map(route).unwrap_or_default())
+    let entry = bus.router.table.get(channel);
+    let route =
+        |entry: &ChannelEntry| Route { shards: entry.elsewhere.iter().copied().collect(), has_remote: entry.abroad };
+    (bus.membership().tracks_route(channel) || entry.is_some_and(ChannelEntry::is_acknowledged))
+        .then(|| entry.map(route).unwrap_or_default())
 }
 
 /// Asks the directory for the route. [`DirectoryMessage::Found`] follows.

@@ -69,11 +69,11 @@ impl Recounts {
     /// Reports the next part of a channel's subscribers.
     fn report(&mut self, bus: &mut Bus, channel: ChannelId, progress: Progress) {
         let limit = bus.list_max();
-        let (Some(owner), Some(local)) = (bus.membership().owner_address(channel), bus.local(channel)) else { return };
+        let (Some(owner), Some(entry)) = (bus.membership().owner_address(channel), bus.entry(channel)) else { return };
         let serials: Vec<u64> =
-            local.receivers.iter_after(progress.after).map(|(serial, _)| *serial).take(limit).collect();
+            entry.receivers.iter_after(progress.after).map(|(serial, _)| *serial).take(limit).collect();
         for serial in &serials {
-            if let Some(subscriber) = local.receivers.get_mut(serial) {
+            if let Some(subscriber) = entry.receivers.get_mut(serial) {
                 subscriber.seated = true;
             }
         }
@@ -92,7 +92,7 @@ impl Recounts {
 /// At the owner: counts subscribers, even beyond the limit.
 pub(in crate::broker) fn on_report(bus: &mut Bus, channel: ChannelId, epoch: u64, clients: Vec<ClientId>) {
     if epoch == bus.epoch()
-        && let Some(owner) = bus.router.homes.get_mut(&channel)
+        && let Some(owner) = bus.router.owners.get_mut(&channel)
     {
         for client in clients {
             owner.restore_next(client, None);

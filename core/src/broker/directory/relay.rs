@@ -2,11 +2,11 @@
 
 use crate::base::id::{FIRST_SHARD, ShardId};
 use crate::broker::bus::Bus;
-use crate::broker::bus::interface::{BrokerEvent, NamedEvent};
+use crate::broker::bus::interface::{BrokerEvent, EphemeralEvent};
 use crate::codec::frame;
 use crate::model::pattern::Routing;
 use crate::peer_message::directory::{Relay, Relayed};
-use crate::peer_message::{Mail, PeerId};
+use crate::peer_message::{LinkMessage, PeerId};
 
 /// Delivers a relayed message here, and forwards it. Returns a peer whose window is now full.
 pub(in crate::broker) fn forward(bus: &mut Bus, origin: ShardId, relay: Relay) -> Option<PeerId> {
@@ -20,7 +20,7 @@ pub(in crate::broker) fn forward(bus: &mut Bus, origin: ShardId, relay: Relay) -
         Relayed::Broadcast(message) => {
             bus.router.broadcast(slot, (channel, from), &message.clone().into(), None, bus.out);
             if bus.router.table.in_slot(slot).is_some_and(|entry| entry.is_announced()) {
-                bus.emit(BrokerEvent::Named(NamedEvent::Broadcast(channel, message)));
+                bus.emit(BrokerEvent::Ephemeral(EphemeralEvent::Broadcast(channel, message)));
             }
         }
         Relayed::Frames(frames) | Relayed::FramesForOthers(frames) => {
@@ -31,7 +31,7 @@ pub(in crate::broker) fn forward(bus: &mut Bus, origin: ShardId, relay: Relay) -
                 }
             }
             bus.router.fan_out(slot, &frames, frame::count(&frames), from, true, bus.out);
-            let publish = || Mail::Publish { channel, from, back: true, frames: frames.clone() };
+            let publish = || LinkMessage::Publish { channel, from, back: true, frames: frames.clone() };
             bus.router.send_out(slot, publish, None, bus.out);
         }
     }

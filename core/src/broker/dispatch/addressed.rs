@@ -3,11 +3,11 @@
 use bytes::Bytes;
 
 use super::Handled;
-use crate::auth::answer::Scope;
+use crate::auth::backend_response::Scope;
 use crate::base::id::{ChannelId, ClientId};
 use crate::broker::Broker;
 use crate::broker::access::rights::Requester;
-use crate::broker::bus::interface::{BrokerEvent, Key, NamedEvent, ShardAddr};
+use crate::broker::bus::interface::{BrokerEvent, EphemeralEvent, Key, ShardAddr};
 use crate::broker::clients::bridge;
 use crate::broker::directory::counts;
 use crate::broker::directory::recounts;
@@ -72,7 +72,7 @@ impl Broker {
                 return router.windows.is_full(next).then_some(next).into();
             }
             Some(_) => {}
-            None if to.0 != router.membership.life() && !mutant!(AnswersForTheDead) => {}
+            None if to.0 != router.membership.node_session() && !mutant!(AnswersForTheDead) => {}
             None => return self.on_unicast(cx, peer, from, body),
         }
         Handled::Done
@@ -81,7 +81,7 @@ impl Broker {
     fn on_unicast(&mut self, cx: &mut Cx, peer: PeerId, from: ShardAddr, body: Unicast) -> Handled {
         let bus = &mut self.shared.bus(cx);
         match body {
-            Unicast::Named(message) => self.named.on_unicast(bus, from, message),
+            Unicast::Named(message) => self.ephemeral.on_unicast(bus, from, message),
             Unicast::Presence(message) => self.presence.on_unicast(bus, from, message),
             Unicast::Storage(message) => self.on_storage_message(cx, from.0, message),
             Unicast::History(_)
@@ -97,10 +97,10 @@ impl Broker {
             Unicast::Wildcard(message) => {
                 return self.wildcards.on_message(bus, from, message).into();
             }
-            Unicast::TerminateUser(user) => bus.emit(BrokerEvent::Named(NamedEvent::TerminateUser(user))),
+            Unicast::TerminateUser(user) => bus.emit(BrokerEvent::Ephemeral(EphemeralEvent::TerminateUser(user))),
             Unicast::Operator(message) => bus.emit(BrokerEvent::Operator(from, message)),
 
-            Unicast::CacheMiss(miss) => bus.emit(BrokerEvent::Named(NamedEvent::CacheMiss(miss))),
+            Unicast::CacheMiss(miss) => bus.emit(BrokerEvent::Ephemeral(EphemeralEvent::CacheMiss(miss))),
             Unicast::Recheck(ticket, user, channel) => {
                 let scope = Scope { user: user.map(Into::into), channel };
                 self.rights.on_recheck(bus, &self.namespaces, Requester::Member(from, ticket), scope);
@@ -132,7 +132,7 @@ impl Broker {
         let slot = bus.router.table.find(channel);
         let full = slot.and_then(|slot| bus.router.relay_broadcast(slot, (channel, from), &body, bus.out));
         match body {
-            Broadcast::Named(message) => self.named.on_broadcast(bus, channel, from, message),
+            Broadcast::Named(message) => self.ephemeral.on_broadcast(bus, channel, from, message),
             Broadcast::Presence(message) => self.presence.on_broadcast(bus, channel, from, message),
             Broadcast::BridgeGap => bridge::report_gap_here(bus, channel),
         }

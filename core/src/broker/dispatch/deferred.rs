@@ -5,7 +5,7 @@ use crate::base::id::FIRST_SHARD;
 use crate::broker::Broker;
 use crate::broker::bus::Deferred;
 use crate::context::Cx;
-use crate::peer_message::Order;
+use crate::peer_message::NodeCommand;
 
 impl Broker {
     /// Runs one deferred step. Returns false if there is none.
@@ -13,11 +13,11 @@ impl Broker {
         let Some(step) = self.shared.common.next_deferred() else { return false };
         let bus = &mut self.shared.bus(cx);
         match step {
-            Deferred::Deliver { channel, from, to, parcel } => deliver(bus, channel, from, to, *parcel),
+            Deferred::Deliver { channel, from, to, assigned } => deliver(bus, channel, from, to, *assigned),
             Deferred::Publish(sender, frames, count) => bus.router.publish(sender, &frames, count, true, bus.out),
             Deferred::StoreEvents => self.run_store_events(cx),
             Deferred::Acknowledge(number) if self.acknowledgements.hold(number) => {}
-            Deferred::Acknowledge(number) => bus.send_to_shard(FIRST_SHARD, Order::Applied(number)),
+            Deferred::Acknowledge(number) => bus.send_to_shard(FIRST_SHARD, NodeCommand::Applied(number)),
             Deferred::AskBackend => self.rights.flush(bus),
             Deferred::Report(event) => bus.report(*event),
             Deferred::StepDone(tag, result) => self.on_step_done(cx, tag, *result),
@@ -30,8 +30,8 @@ impl Broker {
                 self.with_unused(cx, |unused, bus, parts| unused.on_described(bus, parts, id, &description))
             }
 
-            Deferred::UserJoined(user, conn) => bus.send_to_shard(FIRST_SHARD, Order::UserJoined(user, conn)),
-            Deferred::UserLeft(user, conn) => bus.send_to_shard(FIRST_SHARD, Order::UserLeft(user, conn)),
+            Deferred::UserJoined(user, conn) => bus.send_to_shard(FIRST_SHARD, NodeCommand::UserJoined(user, conn)),
+            Deferred::UserLeft(user, conn) => bus.send_to_shard(FIRST_SHARD, NodeCommand::UserLeft(user, conn)),
             Deferred::Reset(evictions) => self.reset(cx, evictions),
         }
         true

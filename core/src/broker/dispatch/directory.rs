@@ -62,7 +62,7 @@ impl Broker {
     pub(super) fn on_interest_acknowledged(&mut self, cx: &mut Cx, channel: ChannelId) {
         let bus = &mut self.shared.bus(cx);
         for key in bus.router.table.noted(channel).into_iter().map(Key) {
-            if !self.named.on_interest_known(bus, channel, key) {
+            if !self.ephemeral.on_interest_known(bus, channel, key) {
                 self.subscriptions.request_admission(bus, key);
             }
         }

@@ -5,8 +5,8 @@ mod channels;
 mod deferred;
 mod definitions;
 mod directory;
-mod mail;
-mod orders;
+mod link_message;
+mod node_command;
 mod relays;
 mod results;
 mod rows;
@@ -23,7 +23,7 @@ use crate::broker::channels::unused::{Parts, UnusedChannels};
 use crate::broker::clients::bridge;
 use crate::context::Cx;
 use crate::peer_message::field::Tagged;
-use crate::peer_message::{Mail, Message, Order, Parcel, PeerId};
+use crate::peer_message::{AssignedBatch, LinkMessage, Message, NodeCommand, PeerId};
 
 /// What became of a peer message.
 enum Handled {
@@ -66,26 +66,26 @@ impl Broker {
     }
 
     #[inline]
-    pub(crate) fn has_outgoing_mail(&self) -> bool {
+    pub(crate) fn has_outgoing_link_messages(&self) -> bool {
         !self.shared.router.outbox.is_empty()
     }
 
     /// On shard 0: the messages for other nodes.
     #[inline]
-    pub(crate) fn outbox(&mut self) -> &mut VecDeque<(NodeSession, Mail)> {
+    pub(crate) fn outbox(&mut self) -> &mut VecDeque<(NodeSession, LinkMessage)> {
         &mut self.shared.router.outbox
     }
 
-    pub(crate) fn send_order(&mut self, cx: &mut Cx, shard: ShardId, order: Order) {
-        self.shared.bus(cx).send_to_shard(shard, order);
+    pub(crate) fn send_command(&mut self, cx: &mut Cx, shard: ShardId, command: NodeCommand) {
+        self.shared.bus(cx).send_to_shard(shard, command);
     }
 
-    pub(crate) fn send_order_to_siblings(&mut self, cx: &mut Cx, order: impl FnMut() -> Order) {
-        self.shared.bus(cx).send_to_siblings(order);
+    pub(crate) fn send_command_to_siblings(&mut self, cx: &mut Cx, command: impl FnMut() -> NodeCommand) {
+        self.shared.bus(cx).send_to_siblings(command);
     }
 
-    pub(crate) fn send_order_to_all(&mut self, cx: &mut Cx, order: impl FnMut() -> Order) {
-        self.shared.bus(cx).send_to_all_shards(order);
+    pub(crate) fn send_command_to_all(&mut self, cx: &mut Cx, command: impl FnMut() -> NodeCommand) {
+        self.shared.bus(cx).send_to_all_shards(command);
     }
 
     /// Handles a message from a shard of this node.
@@ -93,7 +93,7 @@ impl Broker {
     pub(crate) fn on_message(&mut self, cx: &mut Cx, from: ShardId, message: Message) {
         let peer = PeerId::Shard(from);
         match message {
-            Message::Mail(mail) => self.on_mail(cx, peer, mail),
+            Message::Link(link_message) => self.on_link_message(cx, peer, link_message),
             Message::Unicast { to, from, body } => {
                 let weight = self.weight_from(peer, || body.weight());
                 let handled = if self.status.is_behind(peer) {
@@ -113,12 +113,14 @@ impl Broker {
                 self.give_credit(cx, peer, weight, handled);
             }
 
-            Message::Order(order) if order.ends_with_session() && self.status.is_behind(peer) => {}
-            Message::Order(order) => self.on_order(cx, from, order),
+            Message::Command(command) if command.ends_with_session() && self.status.is_behind(peer) => {}
+            Message::Command(command) => self.on_command(cx, from, command),
             Message::Directory(message) => self.on_directory_message(cx, from, message),
             Message::Bridge(message) => bridge::on_message(&mut self.shared.bus(cx), &mut self.imports, message),
             Message::Engine(message) => self.on_engine_message(cx, *message),
-            Message::Storage(message) => self.on_storage_message(cx, self.shared.router.membership.life(), message),
+            Message::Storage(message) => {
+                self.on_storage_message(cx, self.shared.router.membership.node_session(), message)
+            }
         }
     }
 
@@ -146,7 +148,7 @@ impl Broker {
     }
 }
 
-fn deliver(bus: &mut Bus, channel: ChannelId, from: ClientId, to: ShardAddr, parcel: Parcel) {
-    bus.router.deliver((channel, from), parcel.epoch, (to, parcel.handed), &parcel.frames, bus.out);
+fn deliver(bus: &mut Bus, channel: ChannelId, from: ClientId, to: ShardAddr, assigned: AssignedBatch) {
+    bus.router.deliver((channel, from), assigned.epoch, (to, assigned.handed), &assigned.frames, bus.out);
     bus.report_refusals();
 }

@@ -1,6 +1,6 @@
 //! Handles what the engine's link reports about the other relays: their leases, their requests and their responses.
 
-use crate::auth::answer::Scope;
+use crate::auth::backend_response::Scope;
 use crate::broker::Broker;
 use crate::broker::access::rights::Requester;
 use crate::broker::bus::control::Proposer;

@@ -15,10 +15,10 @@ use crate::peer_message::engine::EngineMessage;
 use crate::peer_message::storage::StorageMessage;
 use crate::redis::Content;
 use crate::telemetry::metrics::Gauge;
-use crate::webhook::{CallId, UrlAnswer};
+use crate::webhook::{CallId, UrlResponse};
 
 impl Broker {
-    pub(crate) fn on_url_response(&mut self, cx: &mut Cx, call: CallId, response: Result<UrlAnswer, String>) {
+    pub(crate) fn on_url_response(&mut self, cx: &mut Cx, call: CallId, response: Result<UrlResponse, String>) {
         if call.is_authorization() {
             return self.rights.on_response(&mut self.shared.bus(cx), &self.namespaces, call.number(), response);
         }
@@ -36,7 +36,10 @@ impl Broker {
         match message {
             EngineMessage::Revocations { entries, users } => {
                 if bus.is_first_shard() && bus.common.engine_revocations.is_loading() {
-                    bus.send_to_engine(Content::Session { session: bus.life(), delivers_webhooks: bus.config.hooks });
+                    bus.send_to_engine(Content::Session {
+                        session: bus.node_session(),
+                        delivers_webhooks: bus.config.hooks,
+                    });
                 }
                 bus.common.engine_revocations = EngineRevocations::Loaded(entries);
                 let mut has_connections = false;
@@ -56,7 +59,7 @@ impl Broker {
             }
             EngineMessage::Defined { ticket, result } => self.on_defined(cx, Ticket(ticket), result),
             EngineMessage::Backlog(feed, message) => {
-                self.store.on_marked(bus, feed, message);
+                self.store.on_backlog_message(bus, feed, message);
                 self.run_store_events(cx);
             }
             EngineMessage::Revoked { ticket, outcome } => self.control.on_engine_result(bus, Ticket(ticket), outcome),

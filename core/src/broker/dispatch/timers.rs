@@ -51,7 +51,7 @@ impl Broker {
                 self.webhooks.on_timer(bus, &mut self.store, &mut self.control, (channel, id))
             }
 
-            Timer::NamedChannels => self.named.on_timer(bus),
+            Timer::EphemeralChannels => self.ephemeral.on_timer(bus),
 
             Timer::Feeds => self.with_feeds(cx, Feeds::on_timer),
             Timer::Wildcards => self.wildcards.on_timer(bus, &mut self.store),
@@ -70,7 +70,7 @@ impl Broker {
                     }
                 }
             }
-            Timer::Occupancy => self.named.on_occupancy_timer(),
+            Timer::Occupancy => self.ephemeral.on_occupancy_timer(),
         }
     }
 }

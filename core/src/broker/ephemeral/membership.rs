@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use super::occupancy::MembershipChanges;
-use super::{NamedChannels, Task, notes};
+use super::{EphemeralChannels, Task, addressing};
 use crate::base::id::{ChannelId, NodeSession};
 use crate::broker::bus::Bus;
-use crate::broker::bus::interface::{BrokerEvent, NamedEvent};
-use crate::peer_message::named::Word;
+use crate::broker::bus::interface::{BrokerEvent, EphemeralEvent};
+use crate::peer_message::ephemeral::EphemeralUnicast;
 
 /// Channels that one task visits.
 const CHANNELS_PER_TASK: usize = 64;
@@ -46,7 +46,7 @@ impl Sweep {
     }
 }
 
-impl NamedChannels {
+impl EphemeralChannels {
     /// The set of live nodes has changed: the members on `ended` nodes are gone, and channels may have other owners.
     pub(in crate::broker) fn on_membership_changed(&mut self, bus: &mut Bus, ended: &[NodeSession]) {
         self.sweep.ended.extend(ended);
@@ -56,7 +56,7 @@ impl NamedChannels {
         self.sweep.generation = self.sweep.generation.wrapping_add(1);
         if let Some(occupancy) = &mut self.occupancy {
             occupancy.keep_moved(bus);
-            bus.emit(BrokerEvent::Named(NamedEvent::OwnersChanged));
+            bus.emit(BrokerEvent::Ephemeral(EphemeralEvent::OwnersChanged));
         }
         if self.sweep.progress.replace(Progress::Subscribed(Bound::Unbounded)).is_none() {
             self.schedule(bus, Task::Sweep);
@@ -107,28 +107,29 @@ impl NamedChannels {
     /// Applies the membership changes that a channel has not seen yet. It runs no task. Returns the work done.
     pub(super) fn apply_membership(&mut self, bus: &mut Bus, channel: ChannelId) -> usize {
         let Sweep { generation, ended, .. } = &self.sweep;
-        let Some(named) = self.channels.get_mut(&channel).filter(|named| named.generation != *generation) else {
+        let Some(ephemeral) = self.channels.get_mut(&channel).filter(|ephemeral| ephemeral.generation != *generation)
+        else {
             return 0;
         };
-        named.generation = *generation;
-        let dead = named.list.end_nodes(|node| ended.contains(&node));
-        let alive: Vec<_> = named.list.present().filter(|(client, _)| !ended.contains(&client.life)).collect();
+        ephemeral.generation = *generation;
+        let dead = ephemeral.list.end_nodes(|node| ended.contains(&node));
+        let alive: Vec<_> = ephemeral.list.present().filter(|(client, _)| !ended.contains(&client.life)).collect();
         let work = dead.len() + alive.len();
         // If the owner has died too, its successor never knew the users who were lost. One shard tells it.
         let is_oldest = alive.first().is_some_and(|(client, _)| (client.life, client.shard) == bus.addr());
         let mut lost = BTreeSet::new();
-        if is_oldest && named.owner.is_some_and(|(node, _)| ended.contains(&node)) {
+        if is_oldest && ephemeral.owner.is_some_and(|(node, _)| ended.contains(&node)) {
             lost.extend(dead.iter().map(|(_, member)| member.user.clone()));
             for (_, member) in &alive {
                 lost.remove(&member.user);
             }
         }
-        let starts_departing = named.list.departure_count() == 0 && !dead.is_empty();
+        let starts_departing = ephemeral.list.departure_count() == 0 && !dead.is_empty();
         for (client, _) in dead {
-            named.list.depart(client);
+            ephemeral.list.depart(client);
         }
-        let starts_admitting = named.complete_sync();
-        let is_reported = named.owner.is_some();
+        let starts_admitting = ephemeral.complete_sync();
+        let is_reported = ephemeral.owner.is_some();
         if starts_departing {
             self.defer(bus, Task::Depart(channel));
         }
@@ -139,29 +140,33 @@ impl NamedChannels {
             self.report_to_owner(bus, channel);
         }
         for user in lost {
-            self.send_to_owner(bus, channel, || Word::WentWithHome(channel, user));
+            self.send_to_owner(bus, channel, || EphemeralUnicast::WentWithHome(channel, user));
         }
         work
     }
 
     /// Reports this shard's subscribers to the channel's owner, unless it knows them.
     pub(super) fn report_to_owner(&mut self, bus: &mut Bus, channel: ChannelId) {
-        let Some(named) =
-            self.channels.get_mut(&channel).filter(|named| self.occupancy.is_some() && !named.is_internal())
+        let Some(ephemeral) =
+            self.channels.get_mut(&channel).filter(|ephemeral| self.occupancy.is_some() && !ephemeral.is_internal())
         else {
             return;
         };
-        let previous = std::mem::replace(&mut named.owner, notes::owner_of(bus.members(), channel));
-        let Some(owner) = named.owner.filter(|_| named.owner != previous) else { return };
+        let previous = std::mem::replace(&mut ephemeral.owner, addressing::owner_of(bus.members(), channel));
+        let Some(owner) = ephemeral.owner.filter(|_| ephemeral.owner != previous) else { return };
         let is_known = previous.is_some();
-        bus.unicast(None, owner, Word::Occupies(channel, is_known, named.namespace.to_string(), named.name.clone()));
-        for (client, member) in named.members_on(bus.addr()) {
-            bus.unicast(None, owner, Word::Came(channel, is_known, client, member.user.clone()));
+        bus.unicast(
+            None,
+            owner,
+            EphemeralUnicast::Occupies(channel, is_known, ephemeral.namespace.to_string(), ephemeral.name.clone()),
+        );
+        for (client, member) in ephemeral.members_on(bus.addr()) {
+            bus.unicast(None, owner, EphemeralUnicast::Came(channel, is_known, client, member.user.clone()));
         }
     }
 
-    pub(super) fn send_to_owner(&self, bus: &mut Bus, channel: ChannelId, message: impl FnOnce() -> Word) {
-        if let Some(owner) = self.get(channel).and_then(|named| named.owner) {
+    pub(super) fn send_to_owner(&self, bus: &mut Bus, channel: ChannelId, message: impl FnOnce() -> EphemeralUnicast) {
+        if let Some(owner) = self.get(channel).and_then(|ephemeral| ephemeral.owner) {
             bus.unicast(None, owner, message());
         }
     }

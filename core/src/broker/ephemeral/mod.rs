@@ -3,8 +3,8 @@
 //! An adapter derives a channel's id from its name, and messages are routed like those of any pub-sub channel. A subscription is
 //! confirmed once this shard's interest is acknowledged. Work that grows with subscribers or channels goes through a [`Scheduler`].
 
+mod addressing;
 mod membership;
-mod notes;
 mod occupancy;
 mod presence;
 
@@ -15,37 +15,37 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::bus::interface::{
-    AdapterId, Batch, BrokerEvent, Key, NO_CONNECTION, NamedEvent, Notification, ShardAddr, Sink, Tag,
+    AdapterId, Batch, BrokerEvent, EphemeralEvent, Key, NO_CONNECTION, Notification, ShardAddr, Sink, Tag,
 };
 use super::bus::retired::Retired;
 use super::bus::{Bus, Timer};
 use super::directory::interest;
 use super::presence::member_list::MemberList;
 use super::router::Sender;
-use super::router::table::{Entry, Local, SlotIndex};
+use super::router::table::{ChannelEntry, Entry, SlotIndex};
 use crate::base::id::{ChannelId, ClientId, ConnId};
 use crate::base::scheduler::{Queued, STEP_INTERVAL, Scheduler, TASK_WORK_MIN};
 use crate::base::time::Time;
 use crate::client_memory::{Charge, Exhausted};
-use crate::codec::encoding::Form;
+use crate::codec::encoding::Encoding;
 use crate::codec::frame;
 use crate::codec::frame::text_frame;
 use crate::codec::message::Kind;
 use crate::model::presence::{Member, PresenceSet};
 use crate::peer_message::directory::{Relay, Relayed};
-use crate::peer_message::named::{Whisper, Word};
+use crate::peer_message::ephemeral::{EphemeralBroadcast, EphemeralUnicast};
 use crate::telemetry::metrics::Counter;
 use membership::Sweep;
 use occupancy::Occupancy;
 
 pub(crate) use super::presence::member_list::MEMBERS_MAX;
-pub(super) use notes::broadcast_through_directory;
-pub(crate) use notes::{nodes, shards};
+pub(super) use addressing::broadcast_through_directory;
+pub(crate) use addressing::{nodes, shards};
 
 /// Approximate memory of a channel on a shard with subscribers, apart from its name and its members.
 const CHANNEL_BYTES: usize = 768;
 /// Approximate memory of a channel's routing entry.
-const ROUTE_BYTES: usize = size_of::<Local>() + 96;
+const ROUTE_BYTES: usize = size_of::<ChannelEntry>() + 96;
 /// The shards that have one for a channel's first subscriber: its own, the directory and shard 0.
 const ROUTES_MAX: usize = 3;
 
@@ -58,7 +58,7 @@ pub(crate) trait NamedEncoding: std::fmt::Debug + Sync + std::panic::RefUnwindSa
 }
 
 /// A request for a subscription to an ephemeral channel. The adapter has authorized it.
-pub(crate) struct SubscribeNamed<'a> {
+pub(crate) struct SubscribeEphemeral<'a> {
     pub(crate) client: ClientId,
     pub(crate) adapter: AdapterId,
     pub(crate) sink: Sink,
@@ -74,7 +74,7 @@ pub(crate) struct SubscribeNamed<'a> {
     pub(crate) bytes: usize,
 }
 
-impl<'a> SubscribeNamed<'a> {
+impl<'a> SubscribeEphemeral<'a> {
     /// A subscription to a channel that an adapter uses internally. It is never refused.
     pub(crate) fn internal(
         client: ClientId,
@@ -83,12 +83,22 @@ impl<'a> SubscribeNamed<'a> {
         channel: ChannelId,
         namespace: &'a Arc<str>,
     ) -> Self {
-        SubscribeNamed { client, adapter, sink, channel, namespace, name: "", member: None, encoding: None, bytes: 0 }
+        SubscribeEphemeral {
+            client,
+            adapter,
+            sink,
+            channel,
+            namespace,
+            name: "",
+            member: None,
+            encoding: None,
+            bytes: 0,
+        }
     }
 }
 
 /// A text message for the subscribers of an ephemeral channel.
-pub(crate) struct NamedMessage<'a> {
+pub(crate) struct EphemeralMessage<'a> {
     pub(crate) channel: ChannelId,
     /// The client that does not receive it. It must be an id of this node.
     pub(crate) from: ClientId,
@@ -110,7 +120,7 @@ struct Waiting {
 
 /// An ephemeral channel with subscribers on this shard.
 #[derive(Debug)]
-pub(crate) struct NamedChannel {
+pub(crate) struct EphemeralChannel {
     namespace: Arc<str>,
     name: String,
     encoding: Option<&'static dyn NamedEncoding>,
@@ -131,7 +141,7 @@ pub(crate) struct NamedChannel {
     owner: Option<ShardAddr>,
 }
 
-impl NamedChannel {
+impl EphemeralChannel {
     pub(crate) fn namespace(&self) -> &str {
         &self.namespace
     }
@@ -194,9 +204,9 @@ impl Queued for Task {
 
 /// The ephemeral channels of one shard.
 #[derive(Debug, Default)]
-pub(crate) struct NamedChannels {
-    channels: BTreeMap<ChannelId, NamedChannel>,
-    /// `None` unless somebody needs [`NamedEvent::Occupancy`].
+pub(crate) struct EphemeralChannels {
+    channels: BTreeMap<ChannelId, EphemeralChannel>,
+    /// `None` unless somebody needs [`EphemeralEvent::Occupancy`].
     occupancy: Option<Occupancy>,
     scheduler: Scheduler<Task>,
     timer: Option<Time>,
@@ -215,9 +225,9 @@ fn broadcast_work(bus: &Bus) -> usize {
 fn send_frames(bus: &mut Bus, to: &Waiting, frames: &Bytes) {
     bus.flush();
     match to.sink {
-        Sink::Direct { conn, form } => {
+        Sink::Direct { conn, encoding } => {
             bus.metrics().increase(Counter::BytesOut, frames.len() as u64);
-            bus.write(conn, None, form, frames.clone());
+            bus.write(conn, None, encoding, frames.clone());
         }
         Sink::Adapter(_) => {
             let batch = Batch { frames: frames.clone(), before: None, time: bus.millis(), is_repeated: false };
@@ -234,16 +244,16 @@ pub(super) fn deliver_here(bus: &mut Bus, channel: ChannelId, except: ClientId, 
     }
 }
 
-impl NamedChannels {
+impl EphemeralChannels {
     pub(super) fn new(tracks_occupancy: bool) -> Self {
-        NamedChannels { occupancy: tracks_occupancy.then(Occupancy::default), ..NamedChannels::default() }
+        EphemeralChannels { occupancy: tracks_occupancy.then(Occupancy::default), ..EphemeralChannels::default() }
     }
 
-    pub(crate) fn get(&self, channel: ChannelId) -> Option<&NamedChannel> {
+    pub(crate) fn get(&self, channel: ChannelId) -> Option<&EphemeralChannel> {
         self.channels.get(&channel)
     }
 
-    pub(crate) fn range(&self, after: Bound<ChannelId>) -> impl Iterator<Item = (ChannelId, &NamedChannel)> {
+    pub(crate) fn range(&self, after: Bound<ChannelId>) -> impl Iterator<Item = (ChannelId, &EphemeralChannel)> {
         self.channels.range((after, Bound::Unbounded)).map(|(id, channel)| (*id, channel))
     }
 
@@ -267,8 +277,8 @@ impl NamedChannels {
         }
     }
 
-    pub(super) fn subscribe(&mut self, bus: &mut Bus, request: SubscribeNamed) -> Result<(), Exhausted> {
-        let SubscribeNamed { client, adapter, sink, channel, namespace, name, member, encoding, bytes } = request;
+    pub(super) fn subscribe(&mut self, bus: &mut Bus, request: SubscribeEphemeral) -> Result<(), Exhausted> {
+        let SubscribeEphemeral { client, adapter, sink, channel, namespace, name, member, encoding, bytes } = request;
         self.scheduler.spend(bus.now, TASK_WORK_MIN);
         let routes = if bus.router.table.find(channel).is_some() { 1 } else { ROUTES_MAX.min(bus.shards().into()) };
         let base_bytes =
@@ -276,9 +286,9 @@ impl NamedChannels {
         if encoding.is_some() && !bus.env.memory.has_room_for_subscriptions(bytes + base_bytes) {
             return Err(Exhausted);
         }
-        debug_assert!(bus.is_named(channel), "ephemeral channels are disabled, or the id is not ephemeral");
+        debug_assert!(bus.is_ephemeral(channel), "ephemeral channels are disabled, or the id is not ephemeral");
         let Some(slot) = bus.slot(channel) else { return Ok(()) };
-        let named = self.channels.entry(channel).or_insert_with(|| NamedChannel {
+        let ephemeral = self.channels.entry(channel).or_insert_with(|| EphemeralChannel {
             namespace: Arc::clone(namespace),
             name: name.to_owned(),
             encoding,
@@ -292,9 +302,9 @@ impl NamedChannels {
             charge: bus.env.memory.empty_charge(),
             owner: None,
         });
-        named.update_charge();
+        ephemeral.update_charge();
         let key = Key::of(client);
-        if named.waiting.insert(key, Some(Box::new(Waiting { client, adapter, sink, member }))).is_some() {
+        if ephemeral.waiting.insert(key, Some(Box::new(Waiting { client, adapter, sink, member }))).is_some() {
             // It takes the place of its own cancelled subscription.
             return Ok(());
         }
@@ -311,14 +321,15 @@ impl NamedChannels {
 
     /// This shard's interest is acknowledged. Returns whether `key` waits for an ephemeral channel.
     pub(super) fn on_interest_known(&mut self, bus: &mut Bus, channel: ChannelId, key: Key) -> bool {
-        let Some(named) = self.channels.get_mut(&channel).filter(|named| named.waiting.contains_key(&key)) else {
+        let Some(ephemeral) = self.channels.get_mut(&channel).filter(|ephemeral| ephemeral.waiting.contains_key(&key))
+        else {
             return false;
         };
-        if !named.has_presence {
+        if !ephemeral.has_presence {
             self.confirm(bus, channel, key);
-        } else if !named.list.is_sync_started() {
+        } else if !ephemeral.list.is_sync_started() {
             self.start_sync(bus, channel);
-        } else if named.list.is_complete() && !std::mem::replace(&mut named.is_admitting, true) {
+        } else if ephemeral.list.is_complete() && !std::mem::replace(&mut ephemeral.is_admitting, true) {
             self.schedule(bus, Task::Admit(channel));
         }
         true
@@ -327,18 +338,18 @@ impl NamedChannels {
     /// Completes a subscription to a channel without presence.
     fn confirm(&mut self, bus: &mut Bus, channel: ChannelId, key: Key) {
         self.apply_membership(bus, channel);
-        let Some(named) = self.channels.get_mut(&channel) else { return };
-        let waiting = named.waiting.remove(&key).flatten();
-        if named.waiting.is_empty() {
+        let Some(ephemeral) = self.channels.get_mut(&channel) else { return };
+        let waiting = ephemeral.waiting.remove(&key).flatten();
+        if ephemeral.waiting.is_empty() {
             // An emptied map keeps its last node.
-            named.waiting = BTreeMap::new();
+            ephemeral.waiting = BTreeMap::new();
         }
         let Some(waiting) = waiting else { return self.release(bus, channel) };
         // Earlier messages are not for this subscriber.
         bus.flush();
-        bus.router.table.seat(named.slot, key.0, waiting.sink.receiver());
-        if let Some(encoding) = named.encoding {
-            send_frames(bus, &waiting, &text_frame(&encoding.subscribed(&named.name, None)));
+        bus.router.table.seat(ephemeral.slot, key.0, waiting.sink.receiver());
+        if let Some(encoding) = ephemeral.encoding {
+            send_frames(bus, &waiting, &text_frame(&encoding.subscribed(&ephemeral.name, None)));
         }
         bus.notify(Tag { adapter: waiting.adapter, key }, Notification::Subscribed(channel));
         if bus.subscriber_count(channel) == 1 {
@@ -349,19 +360,19 @@ impl NamedChannels {
     /// The client receives nothing more from now on, but notifying others may be deferred.
     pub(super) fn unsubscribe(&mut self, bus: &mut Bus, client: ClientId, channel: ChannelId) {
         let key = Key::of(client);
-        let Some(named) = self.channels.get_mut(&channel) else { return };
-        if let Some(waiting) = named.waiting.get_mut(&key) {
+        let Some(ephemeral) = self.channels.get_mut(&channel) else { return };
+        if let Some(waiting) = ephemeral.waiting.get_mut(&key) {
             *waiting = None;
             return;
         }
-        if !bus.router.table.get(channel).is_some_and(|local| local.receivers.contains_key(&key.0)) {
+        if !bus.router.table.get(channel).is_some_and(|entry| entry.receivers.contains_key(&key.0)) {
             return;
         }
-        let (slot, has_presence, is_internal) = (named.slot, named.has_presence, named.is_internal());
+        let (slot, has_presence, is_internal) = (ephemeral.slot, ephemeral.has_presence, ephemeral.is_internal());
         if has_presence && !mutant!(LeavesInSilence) {
             self.apply_membership(bus, channel);
-            self.send_to_owner(bus, channel, || Word::Went(channel, client));
-            bus.broadcast(None, channel, client, Whisper::Left);
+            self.send_to_owner(bus, channel, || EphemeralUnicast::Went(channel, client));
+            bus.broadcast(None, channel, client, EphemeralBroadcast::Left);
         }
         bus.flush();
         let is_last = bus.subscriber_count(channel) == 1;
@@ -384,19 +395,19 @@ impl NamedChannels {
     fn release(&mut self, bus: &mut Bus, channel: ChannelId) {
         if bus.subscriber_count(channel) == 0 {
             self.apply_membership(bus, channel);
-            if let Some(owner) = self.channels.get_mut(&channel).and_then(|named| named.owner.take()) {
-                bus.unicast(None, owner, Word::Vacates(channel));
+            if let Some(owner) = self.channels.get_mut(&channel).and_then(|ephemeral| ephemeral.owner.take()) {
+                bus.unicast(None, owner, EphemeralUnicast::Vacates(channel));
             }
         }
         if bus.router.table.find(channel).is_none_or(|slot| bus.router.table.refuse(slot)) {
             interest::withdraw(bus, channel);
             self.channels.remove(&channel);
-            bus.emit(BrokerEvent::Named(NamedEvent::Released(channel)));
+            bus.emit(BrokerEvent::Ephemeral(EphemeralEvent::Released(channel)));
         }
     }
 
-    pub(super) fn publish(&mut self, bus: &mut Bus, message: NamedMessage) {
-        let NamedMessage { channel, from, text, source, is_direct } = message;
+    pub(super) fn publish(&mut self, bus: &mut Bus, message: EphemeralMessage) {
+        let EphemeralMessage { channel, from, text, source, is_direct } = message;
         if !is_direct && !bus.membership().is_directory(channel) {
             // The directory also delivers to this shard, so the messages of all backends on this node keep their order.
             let relay = Relay { channel, from, payload: Relayed::Frames(text_frame(text)) };
@@ -407,45 +418,56 @@ impl NamedChannels {
         if self.batch.replace((Key::of(from), slot)) != Some((Key::of(from), slot)) {
             bus.flush();
         }
-        let sender = Sender { client: from, conn: source.unwrap_or(NO_CONNECTION), channel, slot, form: Form::Frames };
+        let sender =
+            Sender { client: from, conn: source.unwrap_or(NO_CONNECTION), channel, slot, form: Encoding::Frames };
         let result = bus.router.publish_borrowed(bus.now, &sender, Kind::Text, text, bus.out);
         debug_assert!(result.is_ok(), "pub-sub refuses nothing");
     }
 
-    pub(super) fn on_broadcast(&mut self, bus: &mut Bus, channel: ChannelId, from: ClientId, message: Whisper) {
+    pub(super) fn on_broadcast(
+        &mut self,
+        bus: &mut Bus,
+        channel: ChannelId,
+        from: ClientId,
+        message: EphemeralBroadcast,
+    ) {
         match message {
             _ if bus.router.table.find(channel).is_none() => {}
-            Whisper::Joined(member) => self.on_members_joined(bus, channel, [(from, member)]),
-            Whisper::Left => self.on_member_left(bus, channel, from),
-            Whisper::Event(..)
-            | Whisper::Terminate
-            | Whisper::Said(_)
-            | Whisper::Takes(..)
-            | Whisper::TakesNoMore(..) => {
-                bus.emit(BrokerEvent::Named(NamedEvent::Broadcast(channel, message)));
+            EphemeralBroadcast::Joined(member) => self.on_members_joined(bus, channel, [(from, member)]),
+            EphemeralBroadcast::Left => self.on_member_left(bus, channel, from),
+            EphemeralBroadcast::Event(..)
+            | EphemeralBroadcast::Terminate
+            | EphemeralBroadcast::Said(_)
+            | EphemeralBroadcast::Takes(..)
+            | EphemeralBroadcast::TakesNoMore(..) => {
+                bus.emit(BrokerEvent::Ephemeral(EphemeralEvent::Broadcast(channel, message)));
             }
         }
     }
 
-    pub(super) fn on_unicast(&mut self, bus: &mut Bus, from: ShardAddr, word: Word) {
-        match word {
-            Word::AskWho(ticket, channel) => self.send_members(bus, from, ticket, channel),
-            Word::Who(presence::SYNC_TICKET, channel, more, members) => {
+    pub(super) fn on_unicast(&mut self, bus: &mut Bus, from: ShardAddr, unicast: EphemeralUnicast) {
+        match unicast {
+            EphemeralUnicast::AskWho(ticket, channel) => self.send_members(bus, from, ticket, channel),
+            EphemeralUnicast::Who(presence::SYNC_TICKET, channel, more, members) => {
                 self.on_sync_response(bus, from, channel, more, members)
             }
-            Word::Occupies(..) | Word::Vacates(_) | Word::Came(..) | Word::Went(..) | Word::WentWithHome(..) => {
+            EphemeralUnicast::Occupies(..)
+            | EphemeralUnicast::Vacates(_)
+            | EphemeralUnicast::Came(..)
+            | EphemeralUnicast::Went(..)
+            | EphemeralUnicast::WentWithHome(..) => {
                 if let Some(occupancy) = &mut self.occupancy {
-                    occupancy.on_report(bus, self.sweep.changes(), from, word);
+                    occupancy.on_report(bus, self.sweep.changes(), from, unicast);
                 }
             }
-            Word::Who(..)
-            | Word::AskRooms(..)
-            | Word::AreRooms(..)
-            | Word::Keep(..)
-            | Word::AskKept(..)
-            | Word::Kept(..)
-            | Word::Give(..) => {
-                bus.emit(BrokerEvent::Named(NamedEvent::Unicast(from, word)));
+            EphemeralUnicast::Who(..)
+            | EphemeralUnicast::AskRooms(..)
+            | EphemeralUnicast::AreRooms(..)
+            | EphemeralUnicast::Keep(..)
+            | EphemeralUnicast::AskKept(..)
+            | EphemeralUnicast::Kept(..)
+            | EphemeralUnicast::Give(..) => {
+                bus.emit(BrokerEvent::Ephemeral(EphemeralEvent::Unicast(from, unicast)));
             }
         }
     }
@@ -458,7 +480,7 @@ impl NamedChannels {
     fn defer(&mut self, bus: &mut Bus, task: Task) {
         self.scheduler.push(task);
         if self.timer.is_none() {
-            bus.set_timer(&mut self.timer, Timer::NamedChannels, Some(bus.now + STEP_INTERVAL));
+            bus.set_timer(&mut self.timer, Timer::EphemeralChannels, Some(bus.now + STEP_INTERVAL));
         }
     }
 
@@ -471,7 +493,7 @@ impl NamedChannels {
         }
         bus.set_timer(
             &mut self.timer,
-            Timer::NamedChannels,
+            Timer::EphemeralChannels,
             (self.scheduler.len() > 0).then(|| bus.now + STEP_INTERVAL),
         );
     }

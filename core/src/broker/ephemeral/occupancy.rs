@@ -8,14 +8,14 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::notes;
+use super::addressing;
 use crate::base::id::{ChannelId, NodeSession};
 use crate::base::time::Time;
-use crate::broker::bus::interface::{BrokerEvent, NamedEvent, OccupancyChange, ShardAddr};
+use crate::broker::bus::interface::{BrokerEvent, EphemeralEvent, OccupancyChange, ShardAddr};
 use crate::broker::bus::{Bus, Timer};
 use crate::client_memory::Charge;
 use crate::model::presence::{Member, PresenceSet};
-use crate::peer_message::named::Word;
+use crate::peer_message::ephemeral::EphemeralUnicast;
 
 /// How long shards may take to turn to a channel's new owner.
 const MOVED_TIMEOUT: Duration = Duration::from_secs(10);
@@ -51,7 +51,7 @@ impl Occupied {
 
     fn report(&self, bus: &mut Bus, change: OccupancyChange) {
         let (namespace, name) = (Arc::clone(&self.namespace), self.name.clone());
-        bus.emit(BrokerEvent::Named(NamedEvent::Occupancy { namespace, name, change }));
+        bus.emit(BrokerEvent::Ephemeral(EphemeralEvent::Occupancy { namespace, name, change }));
     }
 }
 
@@ -92,17 +92,23 @@ impl Occupancy {
     }
 
     /// Handles a shard's report. What a previous owner already knew is recorded without an event.
-    pub(super) fn on_report(&mut self, bus: &mut Bus, changes: MembershipChanges, from: ShardAddr, report: Word) {
-        let (Word::Occupies(channel, ..)
-        | Word::Vacates(channel)
-        | Word::Came(channel, ..)
-        | Word::Went(channel, _)
-        | Word::WentWithHome(channel, _)) = report
+    pub(super) fn on_report(
+        &mut self,
+        bus: &mut Bus,
+        changes: MembershipChanges,
+        from: ShardAddr,
+        report: EphemeralUnicast,
+    ) {
+        let (EphemeralUnicast::Occupies(channel, ..)
+        | EphemeralUnicast::Vacates(channel)
+        | EphemeralUnicast::Came(channel, ..)
+        | EphemeralUnicast::Went(channel, _)
+        | EphemeralUnicast::WentWithHome(channel, _)) = report
         else {
             return debug_assert!(false, "{report:?} is not about occupancy");
         };
         self.apply_membership(bus, changes, channel);
-        if let Word::Occupies(_, is_known, namespace, name) = report {
+        if let EphemeralUnicast::Occupies(_, is_known, namespace, name) = report {
             if is_known && self.channels.get(&channel).is_some_and(|occupied| occupied.has_moved) {
                 // It has moved back, and its state here is outdated.
                 self.channels.remove(&channel);
@@ -125,14 +131,16 @@ impl Occupancy {
         }
         let Some(occupied) = self.channels.get_mut(&channel) else { return };
         let change = match report {
-            Word::Came(_, is_known, client, user) => {
+            EphemeralUnicast::Came(_, is_known, client, user) => {
                 let added = occupied.members.enter(client, Arc::new(Member { user, info: None }));
                 added.filter(|_| !is_known).map(|member| OccupancyChange::UserAdded(member.user.clone()))
             }
-            Word::Went(_, client) => {
+            EphemeralUnicast::Went(_, client) => {
                 occupied.members.leave(client).map(|member| OccupancyChange::UserRemoved(member.user.clone()))
             }
-            Word::WentWithHome(_, user) => (!occupied.members.has(&user)).then_some(OccupancyChange::UserRemoved(user)),
+            EphemeralUnicast::WentWithHome(_, user) => {
+                (!occupied.members.has(&user)).then_some(OccupancyChange::UserRemoved(user))
+            }
             _ => return self.remove_shards(bus, channel, |shard| shard == from),
         };
         occupied.update_charge();
@@ -157,7 +165,8 @@ impl Occupancy {
         else {
             return 0;
         };
-        if std::mem::replace(&mut occupied.has_moved, notes::owner_of(bus.members(), channel) != Some(bus.addr())) {
+        if std::mem::replace(&mut occupied.has_moved, addressing::owner_of(bus.members(), channel) != Some(bus.addr()))
+        {
             self.channels.remove(&channel);
             return 0;
         }
@@ -187,9 +196,9 @@ mod tests {
         let changes = MembershipChanges { generation: 0, ended: &[] };
         Rig::new(1).call(|broker, cx| {
             let bus = &mut broker.shared.bus(cx);
-            for (life, user, is_known) in [(NodeSession(1), "anna", false), (NodeSession(2), "ben", true)] {
-                let from = (life, ShardId(0));
-                let client = ClientId { life, shard: ShardId(0), serial: 1 };
+            for (node_session, user, is_known) in [(NodeSession(1), "anna", false), (NodeSession(2), "ben", true)] {
+                let from = (node_session, ShardId(0));
+                let client = ClientId { life: node_session, shard: ShardId(0), serial: 1 };
                 for occupied in occupancy.channels.values_mut() {
                     occupied.has_moved = true;
                 }
@@ -197,9 +206,9 @@ mod tests {
                     bus,
                     changes,
                     from,
-                    Word::Occupies(channel, is_known, "3".into(), "presence-a".into()),
+                    EphemeralUnicast::Occupies(channel, is_known, "3".into(), "presence-a".into()),
                 );
-                occupancy.on_report(bus, changes, from, Word::Came(channel, is_known, client, user.into()));
+                occupancy.on_report(bus, changes, from, EphemeralUnicast::Came(channel, is_known, client, user.into()));
             }
         });
         occupancy.drop_moved();

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 
-use super::notes::SINCE;
-use super::{NamedChannel, NamedChannels, Task, Waiting, broadcast_work, deliver_here, send_frames};
+use super::addressing::SINCE;
+use super::{EphemeralChannel, EphemeralChannels, Task, Waiting, broadcast_work, deliver_here, send_frames};
 use crate::base::id::{ChannelId, ClientId};
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{Key, Notification, ShardAddr, Tag};
@@ -18,7 +18,7 @@ use crate::broker::presence::member_list::{BATCH_BYTES_MAX, BYTES_PER_WORK, MEMB
 use crate::codec::frame;
 use crate::codec::frame::{OpCode, text_frame};
 use crate::model::presence::Member;
-use crate::peer_message::named::{Whisper, Word};
+use crate::peer_message::ephemeral::{EphemeralBroadcast, EphemeralUnicast};
 
 /// The most clients that are added in one batch.
 const ADMIT_BATCH_MAX: usize = 32;
@@ -41,7 +41,7 @@ impl Changes {
     }
 }
 
-impl NamedChannel {
+impl EphemeralChannel {
     fn add_member(&mut self, client: ClientId, member: Arc<Member>, has_subscribers: bool, changes: &mut Changes) {
         // A client that subscribes again before its departure was processed leaves first.
         if self.list.has_departed(client) {
@@ -68,26 +68,27 @@ impl NamedChannel {
     }
 }
 
-impl NamedChannels {
+impl EphemeralChannels {
     /// Asks the other shards that may have subscribers for their members.
     pub(super) fn start_sync(&mut self, bus: &mut Bus, channel: ChannelId) {
-        let Some(named) = self.channels.get_mut(&channel) else { return };
+        let Some(ephemeral) = self.channels.get_mut(&channel) else { return };
         let route = known_route(bus, channel).unwrap_or_default();
-        let others = named.list.start_sync(shards_in(bus, &route, SINCE).into_iter(), bus.addr());
+        let others = ephemeral.list.start_sync(shards_in(bus, &route, SINCE).into_iter(), bus.addr());
         self.scheduler.spend(bus.now, others.len() * broadcast_work(bus));
         for shard in others {
-            bus.unicast(None, shard, Word::AskWho(SYNC_TICKET, channel));
+            bus.unicast(None, shard, EphemeralUnicast::AskWho(SYNC_TICKET, channel));
         }
-        if named.complete_sync() {
+        if ephemeral.complete_sync() {
             self.schedule(bus, Task::Admit(channel));
         }
     }
 
     pub(super) fn send_members(&self, bus: &mut Bus, to: ShardAddr, ticket: u64, channel: ChannelId) {
-        let mut rest = self.get(channel).map(|named| named.members_on(bus.addr())).unwrap_or_default().into_iter();
+        let mut rest =
+            self.get(channel).map(|ephemeral| ephemeral.members_on(bus.addr())).unwrap_or_default().into_iter();
         loop {
             let part = rest.by_ref().take(bus.list_max()).collect();
-            bus.unicast(None, to, Word::Who(ticket, channel, rest.len() > 0, part));
+            bus.unicast(None, to, EphemeralUnicast::Who(ticket, channel, rest.len() > 0, part));
             if rest.len() == 0 {
                 return;
             }
@@ -103,9 +104,9 @@ impl NamedChannels {
         members: Vec<(ClientId, Arc<Member>)>,
     ) {
         self.on_members_joined(bus, channel, members);
-        if let Some(named) = self.channels.get_mut(&channel).filter(|_| !more) {
-            named.list.mark_synced(from);
-            if named.complete_sync() {
+        if let Some(ephemeral) = self.channels.get_mut(&channel).filter(|_| !more) {
+            ephemeral.list.mark_synced(from);
+            if ephemeral.complete_sync() {
                 self.schedule(bus, Task::Admit(channel));
             }
         }
@@ -118,34 +119,34 @@ impl NamedChannels {
         channel: ChannelId,
         members: impl IntoIterator<Item = (ClientId, Arc<Member>)>,
     ) {
-        let Some(named) = self.channels.get_mut(&channel) else { return };
+        let Some(ephemeral) = self.channels.get_mut(&channel) else { return };
         let (mut changes, has_subscribers) = (Changes::default(), bus.subscriber_count(channel) > 0);
         for (client, member) in members {
-            named.add_member(client, member, has_subscribers, &mut changes);
+            ephemeral.add_member(client, member, has_subscribers, &mut changes);
         }
-        self.scheduler.spend(bus.now, named.notify(bus, channel, changes));
+        self.scheduler.spend(bus.now, ephemeral.notify(bus, channel, changes));
     }
 
     /// A client of any shard has unsubscribed.
     pub(super) fn on_member_left(&mut self, bus: &mut Bus, channel: ChannelId, client: ClientId) {
-        let Some(named) = self.channels.get_mut(&channel) else { return };
-        if named.list.depart(client) && named.list.departure_count() == 1 {
+        let Some(ephemeral) = self.channels.get_mut(&channel) else { return };
+        if ephemeral.list.depart(client) && ephemeral.list.departure_count() == 1 {
             self.schedule(bus, Task::Depart(channel));
         }
     }
 
     /// Runs [`Task::Depart`]. Returns the work done.
     pub(super) fn remove_members(&mut self, bus: &mut Bus, channel: ChannelId) -> Option<usize> {
-        let (named, subscribers) = (self.channels.get_mut(&channel)?, bus.subscriber_count(channel));
+        let (ephemeral, subscribers) = (self.channels.get_mut(&channel)?, bus.subscriber_count(channel));
         let (mut changes, mut removed) = (Changes::default(), 0);
         while batch_has_room(removed, changes.frames.len(), subscribers)
-            && let Some(client) = named.list.next_departure()
+            && let Some(client) = ephemeral.list.next_departure()
         {
             removed += 1;
-            named.remove_member(client, &mut changes);
+            ephemeral.remove_member(client, &mut changes);
         }
-        let work = removed + named.notify(bus, channel, changes);
-        if named.list.departure_count() > 0 {
+        let work = removed + ephemeral.notify(bus, channel, changes);
+        if ephemeral.list.departure_count() > 0 {
             self.defer(bus, Task::Depart(channel));
         }
         Some(work)
@@ -154,23 +155,27 @@ impl NamedChannels {
     /// Runs [`Task::Admit`]. Returns the work done.
     pub(super) fn admit_members(&mut self, bus: &mut Bus, channel: ChannelId) -> Option<usize> {
         self.apply_membership(bus, channel);
-        let named = self.channels.get_mut(&channel).filter(|named| named.list.is_complete())?;
-        let free = MEMBERS_MAX.saturating_sub(named.list.present_count());
-        let size = (BATCH_BYTES_MAX / (named.list.members().text_bytes() + 1)).clamp(1, bus.scaled(ADMIT_BATCH_MAX));
+        let ephemeral = self.channels.get_mut(&channel).filter(|ephemeral| ephemeral.list.is_complete())?;
+        let free = MEMBERS_MAX.saturating_sub(ephemeral.list.present_count());
+        let size =
+            (BATCH_BYTES_MAX / (ephemeral.list.members().text_bytes() + 1)).clamp(1, bus.scaled(ADMIT_BATCH_MAX));
         let mut admitted = Vec::new();
         let mut released = 0;
-        for (key, waiting) in std::iter::from_fn(|| named.waiting.pop_first()).take(size) {
+        for (key, waiting) in std::iter::from_fn(|| ephemeral.waiting.pop_first()).take(size) {
             match waiting.and_then(|waiting| Some((waiting.member.clone()?, waiting))) {
                 Some(new) if admitted.len() < free => admitted.push(new),
                 Some((_, waiting)) => {
-                    bus.notify(Tag { adapter: waiting.adapter, key }, Notification::PresenceFull(named.name.clone()));
+                    bus.notify(
+                        Tag { adapter: waiting.adapter, key },
+                        Notification::PresenceFull(ephemeral.name.clone()),
+                    );
                     released += 1;
                 }
                 None => released += 1,
             }
         }
-        named.is_admitting = !named.waiting.is_empty();
-        if named.is_admitting {
+        ephemeral.is_admitting = !ephemeral.waiting.is_empty();
+        if ephemeral.is_admitting {
             self.defer(bus, Task::Admit(channel));
         }
         let work = if admitted.is_empty() { 0 } else { self.add_subscribers(bus, channel, &admitted).unwrap_or(0) };
@@ -188,21 +193,22 @@ impl NamedChannels {
         admitted: &[(Arc<Member>, Box<Waiting>)],
     ) -> Option<usize> {
         self.report_to_owner(bus, channel);
-        let named = self.channels.get_mut(&channel)?;
+        let ephemeral = self.channels.get_mut(&channel)?;
         let (mut changes, has_subscribers) = (Changes::default(), bus.subscriber_count(channel) > 0);
         for (member, waiting) in admitted {
-            named.add_member(waiting.client, Arc::clone(member), has_subscribers, &mut changes);
+            ephemeral.add_member(waiting.client, Arc::clone(member), has_subscribers, &mut changes);
         }
-        let mut work = named.notify(bus, channel, changes) + named.user_count();
-        let list =
-            named.encoding.map(|encoding| text_frame(&encoding.subscribed(&named.name, Some(named.list.members()))));
-        let slot = named.slot;
+        let mut work = ephemeral.notify(bus, channel, changes) + ephemeral.user_count();
+        let list = ephemeral
+            .encoding
+            .map(|encoding| text_frame(&encoding.subscribed(&ephemeral.name, Some(ephemeral.list.members()))));
+        let slot = ephemeral.slot;
         for (member, waiting) in admitted {
             let client = waiting.client;
             bus.flush();
             bus.router.table.seat(slot, client.serial, waiting.sink.receiver());
-            self.send_to_owner(bus, channel, || Word::Came(channel, false, client, member.user.clone()));
-            bus.broadcast(None, channel, client, Whisper::Joined(Arc::clone(member)));
+            self.send_to_owner(bus, channel, || EphemeralUnicast::Came(channel, false, client, member.user.clone()));
+            bus.broadcast(None, channel, client, EphemeralBroadcast::Joined(Arc::clone(member)));
             if let Some(list) = &list {
                 work += broadcast_work(bus) + list.len() / BYTES_PER_WORK;
                 send_frames(bus, waiting, list);

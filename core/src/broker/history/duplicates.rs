@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 use super::Place;
 use crate::base::id::{NodeSession, ShardId};
-use crate::peer_message::{MAIL_LIST_MAX, SeenAt};
+use crate::peer_message::{LINK_LIST_MAX, SeenAt};
 
 /// Sequence numbers in ascending order, each with the offset of its batch's last message.
 type Offsets = VecDeque<(u64, u64)>;
@@ -99,7 +99,7 @@ impl Senders {
     /// A transfer has room for each sender's newest offsets. An older batch is still recognized by its number.
     pub(super) fn export(&self) -> Vec<SeenAt> {
         let export = |sender: &Sender| {
-            let excess = sender.offsets().count().saturating_sub(MAIL_LIST_MAX);
+            let excess = sender.offsets().count().saturating_sub(LINK_LIST_MAX);
             SeenAt { place: sender.place(), newest: sender.newest.0, offsets: sender.offsets().skip(excess).collect() }
         };
         self.0.iter().map(export).collect()

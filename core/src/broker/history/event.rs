@@ -16,7 +16,7 @@ use crate::model::storage::StorageError;
 use crate::peer_message::engine::{Existence, OpenCaller};
 use crate::peer_message::wildcards::Value;
 use crate::peer_message::{Page, Ticket};
-use crate::webhook::{HookId, LastTry, Mark};
+use crate::webhook::{ConsumerOffset, HookId, LastTry};
 
 #[derive(Debug)]
 pub(in crate::broker) enum StoreEvent {
@@ -61,7 +61,7 @@ pub(in crate::broker) struct HistorySummary {
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::broker) struct Offset {
     /// `None` until it has stored one.
-    pub(in crate::broker) mark: Option<Mark>,
+    pub(in crate::broker) consumer_offset: Option<ConsumerOffset>,
     /// Until when its endpoint has asked it to wait, and the status of that response.
     pub(in crate::broker) wait: Option<(Time, u16)>,
 }

@@ -10,10 +10,10 @@ use wrs_storage::protocol::{KEY_AGE_MS, KEYS_MAX, NumberedKeys, PublisherRecord,
 
 use crate::base::time::{Time, earlier};
 use crate::peer_message::records::{RecordsPart, SentRecord};
-use crate::peer_message::{Key, MAIL_LIST_MAX};
+use crate::peer_message::{Key, LINK_LIST_MAX};
 
 pub(super) const KEY_AGE_MAX: Duration = Duration::from_millis(KEY_AGE_MS);
-const _: () = assert!(KEYS_MAX < MAIL_LIST_MAX, "a transfer has all keys in one list");
+const _: () = assert!(KEYS_MAX < LINK_LIST_MAX, "a transfer has all keys in one list");
 
 /// The memory that is charged for a key, for a record, and for each of a record's runs.
 const KEY_BYTES: usize = 64;

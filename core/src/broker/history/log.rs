@@ -96,7 +96,7 @@ impl Run {
 
 /// The log: one copy of a channel's history.
 #[derive(Clone, Debug)]
-pub struct Copy {
+pub struct HistoryLog {
     /// The log id.
     pub edition: LogId,
     /// The offset of the newest message, or 0 before the first.
@@ -116,10 +116,10 @@ pub struct Copy {
     pub(super) idle_in: u64,
 }
 
-impl Copy {
+impl HistoryLog {
     /// Creates an empty log.
     pub fn new(log_id: LogId) -> Self {
-        Copy {
+        HistoryLog {
             edition: log_id,
             last: 0,
             batches: VecDeque::new(),
@@ -200,7 +200,7 @@ impl Copy {
         origin.key.and_then(|key| self.keys.find(key)).or_else(by_number)
     }
 
-    /// Like [`Copy::find`], for any batch.
+    /// Like [`HistoryLog::find`], for any batch.
     #[inline]
     pub(crate) fn check(&self, origin: &Origin, keys: BatchKeys, now: Time) -> Verdict {
         if keys.is_empty() {
@@ -472,9 +472,9 @@ impl Copy {
         Self::of_piece_with(piece, Keys::default())
     }
 
-    /// Like [`Copy::of_piece`], with the records that have arrived before the chunk.
+    /// Like [`HistoryLog::of_piece`], with the records that have arrived before the chunk.
     pub(crate) fn of_piece_with(piece: &Piece, records: Keys) -> Self {
-        let mut log = Copy::new(piece.edition);
+        let mut log = HistoryLog::new(piece.edition);
         log.keys = records;
         log.last = piece.after;
         log.senders = Senders::import(&piece.seen, piece.last);
@@ -531,7 +531,7 @@ mod tests {
     }
 
     /// Appends a batch whose payloads are their own offsets.
-    fn append(log: &mut Copy, number: u64, count: u64, now: Time) -> Option<Run> {
+    fn append(log: &mut HistoryLog, number: u64, count: u64, now: Time) -> Option<Run> {
         let mut frames = BytesMut::new();
         for n in 1..=count {
             frame::encode(&mut frames, OpCode::Text, (log.last + n).to_string().as_bytes());
@@ -540,8 +540,8 @@ mod tests {
         log.append_batch(&origin, FROM, &frames, now, 0).cloned()
     }
 
-    fn log(batches: &[u64]) -> Copy {
-        let mut log = Copy::new(LogId::of_bits(5));
+    fn log(batches: &[u64]) -> HistoryLog {
+        let mut log = HistoryLog::new(LogId::of_bits(5));
         for (number, count) in (1..).zip(batches) {
             append(&mut log, number, *count, at(number * 1_000)).unwrap();
         }
@@ -648,7 +648,7 @@ mod tests {
 
     #[test]
     fn a_page_holds_at_least_one_message_however_long() {
-        let mut log = Copy::new(LogId::of_bits(5));
+        let mut log = HistoryLog::new(LogId::of_bits(5));
         for number in 1..=3 {
             let mut frames = BytesMut::new();
             frame::encode(&mut frames, OpCode::Binary, &vec![0; PAGE_BYTES]);
@@ -675,11 +675,11 @@ mod tests {
         let mut frames = BytesMut::new();
         frame::encode(&mut frames, OpCode::Text, b"x");
         log.append_batch(&origin(4, Some(99)), FROM, &frames, at(4_000), 0);
-        let elsewhere = Origin { place: (NodeSession(8), ShardId(0)), number: 77, heard: 0, key: Some(99) };
-        assert_eq!(log.find(&elsewhere), Some(9), "the same key through another node");
+        let other_node = Origin { place: (NodeSession(8), ShardId(0)), number: 77, heard: 0, key: Some(99) };
+        assert_eq!(log.find(&other_node), Some(9), "the same key through another node");
         log.expire(u64::MAX, at(4_000) + KEY_AGE_MAX, 9);
-        assert_eq!(log.find(&elsewhere), None);
-        log.forget_ended(|life| life != NodeSession(7));
+        assert_eq!(log.find(&other_node), None);
+        log.forget_ended(|node_session| node_session != NodeSession(7));
         assert_eq!(log.find(&origin(4, None)), None);
     }
 
@@ -712,7 +712,7 @@ mod tests {
             }
             whole.trim(Retention { size, ..ALL }, at(20_000), whole.last);
             let mut piece = whole.piece(None);
-            let mut other = Copy::of_piece(&piece);
+            let mut other = HistoryLog::of_piece(&piece);
             loop {
                 other.add(&piece);
                 if piece.is_last {
@@ -720,7 +720,7 @@ mod tests {
                 }
                 piece = whole.piece(Some(other.last));
             }
-            let shown = |log: &Copy| {
+            let shown = |log: &HistoryLog| {
                 let frames: Vec<u8> = log.batches.iter().flat_map(|batch| batch.frames.to_vec()).collect();
                 (log.end(), log.first(), log.payload, log.senders.clone(), log.keys.clone(), frames)
             };

@@ -35,11 +35,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 pub(crate) use budget::Budget;
 pub(crate) use keys::Keys;
-pub use log::{Copy, Origin, Run};
+pub use log::{HistoryLog, Origin, Run};
 pub(super) use outgoing::NumberedBatch;
 pub use outgoing::{Batch, Outgoing};
-pub use primary::{Keeper, Numbered, Repeat, Stage};
-pub use reading::{Apart, Reading, Standing};
+pub use primary::{Numbered, PrimaryState, Repeat, Stage};
+pub use reading::{CatchUpState, CatchingUp, Reading};
 pub(crate) use replication::{ClusterReplication, ReportedLogs, ShardReplication};
 use usage::{Footprint, Usage, Victim};
 
@@ -67,11 +67,11 @@ pub struct Move {
 #[derive(Debug)]
 pub struct Histories {
     /// The logs for which this shard is primary or replica, and former ones until their handover completes.
-    pub copies: BTreeMap<ChannelId, Copy>,
+    pub copies: BTreeMap<ChannelId, HistoryLog>,
     /// The primary's state for channels owned here, created on first use. An idle primary has none.
-    pub keepers: BTreeMap<ChannelId, Keeper>,
+    pub keepers: BTreeMap<ChannelId, PrimaryState>,
     /// Logs that are being received in chunks.
-    pub arriving: BTreeMap<ChannelId, Copy>,
+    pub arriving: BTreeMap<ChannelId, HistoryLog>,
     /// Outbound transfers, which are sent one at a time.
     pub moving: VecDeque<Move>,
     /// Channels whose primary is waiting for a subscriber's shard to process earlier messages.
@@ -106,12 +106,12 @@ impl Histories {
     }
 
     /// Iterates over all complete logs.
-    pub fn copies(&self) -> impl Iterator<Item = (ChannelId, &Copy)> {
+    pub fn copies(&self) -> impl Iterator<Item = (ChannelId, &HistoryLog)> {
         self.copies.iter().map(|(channel, log)| (*channel, log))
     }
 
     /// Returns a channel's log.
-    pub fn copy(&self, channel: ChannelId) -> Option<&Copy> {
+    pub fn copy(&self, channel: ChannelId) -> Option<&HistoryLog> {
         self.copies.get(&channel)
     }
 
@@ -119,7 +119,7 @@ impl Histories {
     /// `lingers`, that waits for [`Histories::end_lingering`].
     pub(crate) fn set_idle_unless(&mut self, channel: ChannelId, lingers: impl FnOnce() -> bool) {
         let Some(log) = self.copies.get_mut(&channel).filter(|log| log.idle_in != LINGERING) else { return };
-        if !self.keepers.get(&channel).is_some_and(Keeper::is_idle) {
+        if !self.keepers.get(&channel).is_some_and(PrimaryState::is_idle) {
             return;
         }
         if lingers() {
@@ -139,7 +139,7 @@ impl Histories {
     }
 
     /// Returns the log of an idle primary. All its messages are committed.
-    pub(crate) fn idle_log(&self, channel: ChannelId) -> Option<&Copy> {
+    pub(crate) fn idle_log(&self, channel: ChannelId) -> Option<&HistoryLog> {
         (self.idle_primaries > 0).then(|| self.copy(channel))?.filter(|log| log.idle_in == self.generation)
     }
 
@@ -149,7 +149,10 @@ impl Histories {
             log.idle_in = 0;
             self.idle_primaries -= 1;
             let (stage, released, copied) = (Stage::Open, log.last, log.last);
-            self.keepers.insert(channel, Keeper { stage, released, copied, ..Keeper::new(replica, BTreeMap::new()) });
+            self.keepers.insert(
+                channel,
+                PrimaryState { stage, released, copied, ..PrimaryState::new(replica, BTreeMap::new()) },
+            );
         }
     }
 
@@ -159,7 +162,7 @@ impl Histories {
     }
 
     /// Modifies a channel's log and updates the memory accounting.
-    pub fn change<T>(&mut self, channel: ChannelId, change: impl FnOnce(&mut Copy) -> T) -> Option<T> {
+    pub fn change<T>(&mut self, channel: ChannelId, change: impl FnOnce(&mut HistoryLog) -> T) -> Option<T> {
         let log = self.copies.get_mut(&channel)?;
         let before = log.footprint();
         let changed = change(log);
@@ -168,14 +171,14 @@ impl Histories {
     }
 
     /// Inserts a complete log, replacing any existing one.
-    pub fn insert(&mut self, channel: ChannelId, log: Copy) {
+    pub fn insert(&mut self, channel: ChannelId, log: HistoryLog) {
         self.remove(channel);
         self.usage.update(channel, Footprint::default(), log.footprint());
         self.copies.insert(channel, log);
     }
 
     /// Removes a channel's log.
-    pub fn remove(&mut self, channel: ChannelId) -> Option<Copy> {
+    pub fn remove(&mut self, channel: ChannelId) -> Option<HistoryLog> {
         let log = self.copies.remove(&channel)?;
         self.idle_primaries -= usize::from(log.idle_in == self.generation);
         self.usage.update(channel, log.footprint(), Footprint::default());
@@ -183,7 +186,7 @@ impl Histories {
     }
 
     /// Removes all logs.
-    pub(crate) fn take_logs(&mut self) -> BTreeMap<ChannelId, Copy> {
+    pub(crate) fn take_logs(&mut self) -> BTreeMap<ChannelId, HistoryLog> {
         self.usage = Usage::default();
         self.idle_primaries = 0;
         std::mem::take(&mut self.copies)
@@ -205,8 +208,10 @@ impl Histories {
         let mut evicted = 0;
         while let Some(victim) = self.usage.victim(self.bytes_max) {
             let is_known = match victim {
-                Victim::Key(channel) => self.change(channel, Copy::evict_key).map(|()| self.evicted_keys += 1),
-                Victim::Record(channel) => self.change(channel, Copy::evict_record).map(|()| self.evicted_keys += 1),
+                Victim::Key(channel) => self.change(channel, HistoryLog::evict_key).map(|()| self.evicted_keys += 1),
+                Victim::Record(channel) => {
+                    self.change(channel, HistoryLog::evict_record).map(|()| self.evicted_keys += 1)
+                }
                 Victim::Messages(channel) => self.evict_messages(channel).map(|count| evicted += count),
             };
             // `copies` is public, so a caller may have removed a log without updating the accounting.
@@ -288,7 +293,7 @@ mod tests {
         let mut histories = Histories::new(20_000);
         let channel = |n: u128| ChannelId::from_bits(n, 4);
         for (number, messages) in [(1, 3), (2, 60), (3, 5)] {
-            histories.insert(channel(number), Copy::new(LogId::of_bits(number as u64)));
+            histories.insert(channel(number), HistoryLog::new(LogId::of_bits(number as u64)));
             for count in 1..=messages {
                 let from = ClientId { life: NodeSession(1), shard: ShardId(0), serial: 1 };
                 let origin = Origin { place: (NodeSession(1), ShardId(0)), number: count, heard: count - 1, key: None };
@@ -306,7 +311,7 @@ mod tests {
             "{evicted} were evicted, {} bytes are left",
             histories.bytes()
         );
-        let first = |number| histories.copy(channel(number)).map(Copy::first);
+        let first = |number| histories.copy(channel(number)).map(HistoryLog::first);
         assert_eq!([first(1), first(2), first(3)], [Some(1), Some(evicted + 1), Some(1)]);
         let sum: usize = histories.copies().map(|(_, log)| log.bytes()).sum();
         assert_eq!(sum, histories.bytes());

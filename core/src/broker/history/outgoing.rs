@@ -261,10 +261,10 @@ mod tests {
         assert_eq!(numbers, [1, 2, 3, 4]);
         assert_eq!(outgoing.confirm(channel(1), 3).map(|from| from.serial), Some(1));
         assert_eq!(outgoing.confirm(channel(1), 3), None, "a duplicate confirmation is ignored");
-        assert_eq!(outgoing.get(channel(1), 4).map(|(_, heard)| heard), Some(0));
+        assert_eq!(outgoing.get(channel(1), 4).map(|(_, confirmed)| confirmed), Some(0));
         assert_eq!(outgoing.open(), [(channel(1), 1), (channel(1), 4), (channel(2), 2)]);
         assert!(outgoing.confirm(channel(1), 1).is_some() && outgoing.get(channel(1), 1).is_none());
-        assert_eq!(outgoing.get(channel(1), 4).map(|(_, heard)| heard), Some(3));
+        assert_eq!(outgoing.get(channel(1), 4).map(|(_, confirmed)| confirmed), Some(3));
         assert_eq!(outgoing.remove(channel(1)).len(), 1);
         assert_eq!(outgoing.open(), [(channel(2), 2)]);
         assert_eq!(outgoing.bytes(), BATCH_OVERHEAD + 1);

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::Place;
 use crate::base::cursor::Cursor;
-use crate::peer_message::{Mail, Ticket};
+use crate::peer_message::{LinkMessage, Ticket};
 
 /// The primary's progress through the handover.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -39,7 +39,7 @@ pub type Repeat = Numbered;
 
 /// The primary's state for one history in one epoch.
 #[derive(Debug)]
-pub struct Keeper {
+pub struct PrimaryState {
     /// The replica, or `None` on a single node.
     pub heir: Option<Place>,
     /// The progress of the handover.
@@ -58,13 +58,13 @@ pub struct Keeper {
     pub followers: BTreeMap<Place, Ticket>,
     /// Peer messages that arrived before the primary began serving, and batches that wait until the end of the
     /// stream is committed.
-    pub waiting: Vec<Mail>,
+    pub waiting: Vec<LinkMessage>,
 }
 
-impl Keeper {
+impl PrimaryState {
     /// Creates a primary at the start of its handover.
     pub fn new(replica: Option<Place>, copies: BTreeMap<Place, Cursor>) -> Self {
-        Keeper {
+        PrimaryState {
             heir: replica,
             stage: Stage::Fetching,
             copies,

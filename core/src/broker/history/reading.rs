@@ -11,7 +11,7 @@ use crate::peer_message::Ticket;
 
 /// What a subscriber that is catching up waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Standing {
+pub enum CatchUpState {
     /// The response to its page request.
     Asked,
     /// Its socket to drain.
@@ -22,11 +22,11 @@ pub enum Standing {
 
 /// A subscriber that is catching up.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Apart {
+pub struct CatchingUp {
     /// The cursor after the last message sent to it.
     pub at: Cursor,
     /// What it waits for.
-    pub standing: Standing,
+    pub standing: CatchUpState,
 }
 
 /// The read state of one channel on one shard.
@@ -41,7 +41,7 @@ pub struct Reading {
     /// The latest request whose response confirmed that the primary pushes messages.
     pub followed: Ticket,
     /// The subscribers that are catching up, by serial number.
-    pub apart: BTreeMap<u64, Apart>,
+    pub apart: BTreeMap<u64, CatchingUp>,
     /// Serial numbers of the long polls in the live group.
     pub polls: BTreeSet<u64>,
     /// Long polls that wait for the response to the group's page request.

@@ -58,15 +58,15 @@ impl ShardReplication {
     }
 
     /// Returns the location and end of each log of a history whose handover has not started.
-    pub(crate) fn copies(&self, channel: ChannelId) -> BTreeMap<Place, Cursor> {
+    pub(crate) fn log_ends(&self, channel: ChannelId) -> BTreeMap<Place, Cursor> {
         let logs = self.unstarted.range((channel, (NodeSession(0), ShardId(0)))..);
         logs.take_while(|((of, _), _)| *of == channel).map(|((_, place), end)| (*place, *end)).collect()
     }
 
-    /// Records that the handover of a history with `copies` logs is waiting for other shards.
-    pub(crate) fn wait_for(&mut self, channel: ChannelId, copies: usize) {
+    /// Records that the handover of a history with `log_ends` logs is waiting for other shards.
+    pub(crate) fn wait_for(&mut self, channel: ChannelId, log_ends: usize) {
         self.moving.insert(channel);
-        if copies < 2 {
+        if log_ends < 2 {
             self.single.insert(channel);
         }
     }
@@ -79,7 +79,7 @@ impl ShardReplication {
     }
 
     /// Returns how many histories are waiting for their second log.
-    pub(crate) fn single_copies(&self) -> usize {
+    pub(crate) fn unreplicated_count(&self) -> usize {
         let mut channels = self.unstarted.keys().map(|(channel, _)| *channel).peekable();
         let mut single = self.single.len();
         while let Some(channel) = channels.next() {
@@ -135,8 +135,8 @@ impl ClusterReplication {
         self.shards.insert(shard, epoch);
     }
 
-    pub(crate) fn node_reported(&mut self, life: NodeSession, epoch: u64) {
-        self.nodes.insert(life, epoch);
+    pub(crate) fn node_reported(&mut self, node_session: NodeSession, epoch: u64) {
+        self.nodes.insert(node_session, epoch);
     }
 
     /// Records that an epoch opened or that a chunk of a log passed through this node.
@@ -150,20 +150,24 @@ impl ClusterReplication {
     }
 
     /// Takes the nodes that still need this node's report. A node's version can change within an epoch.
-    pub(crate) fn take_untold(&mut self, own: NodeSession, members: &Members) -> Vec<NodeSession> {
-        self.notified.retain(|life, _| members.node_of(*life).is_some());
-        self.nodes.retain(|life, _| members.node_of(*life).is_some());
-        let reporting = versions(own, members).filter(|(_, version)| *version >= HANDOVER_SINCE).map(|(life, _)| life);
-        reporting.filter(|life| self.notified.insert(*life, members.epoch()) != Some(members.epoch())).collect()
+    pub(crate) fn take_unnotified(&mut self, own: NodeSession, members: &Members) -> Vec<NodeSession> {
+        self.notified.retain(|node_session, _| members.node_of(*node_session).is_some());
+        self.nodes.retain(|node_session, _| members.node_of(*node_session).is_some());
+        let reporting = versions(own, members)
+            .filter(|(_, version)| *version >= HANDOVER_SINCE)
+            .map(|(node_session, _)| node_session);
+        reporting
+            .filter(|node_session| self.notified.insert(*node_session, members.epoch()) != Some(members.epoch()))
+            .collect()
     }
 
     /// Returns when the other nodes count as done, or `None` while a report is missing or after
     /// [`ClusterReplication::complete`].
     pub(crate) fn others_done_at(&self, own: NodeSession, members: &Members) -> Option<Time> {
         let mut at = Time::ZERO;
-        for (life, version) in versions(own, members) {
+        for (node_session, version) in versions(own, members) {
             match version {
-                _ if self.nodes.get(&life) == Some(&members.epoch()) => {}
+                _ if self.nodes.get(&node_session) == Some(&members.epoch()) => {}
                 HANDOVER_SINCE.. => return None,
                 HISTORIES_SINCE.. => at = self.last_transfer + QUIET_PERIOD,
                 _ => {}
@@ -179,7 +183,9 @@ impl ClusterReplication {
 
 /// Iterates over the other live nodes and their protocol versions.
 fn versions(own: NodeSession, members: &Members) -> impl Iterator<Item = (NodeSession, u8)> + '_ {
-    members.iter().filter_map(move |(_, member)| Some((member.life.filter(|life| *life != own)?, member.version)))
+    members
+        .iter()
+        .filter_map(move |(_, member)| Some((member.life.filter(|node_session| *node_session != own)?, member.version)))
 }
 
 #[cfg(test)]
@@ -209,9 +215,9 @@ mod tests {
         assert_eq!(cluster.others_done_at(own, &members), None, "a report of an earlier epoch");
         cluster.node_reported(NodeSession(2), members.epoch());
         assert_eq!(cluster.others_done_at(own, &members), Some(Time::from_millis(6_000)));
-        assert_eq!(cluster.take_untold(own, &members), [NodeSession(2)]);
+        assert_eq!(cluster.take_unnotified(own, &members), [NodeSession(2)]);
         join(&mut members, 3, 4);
-        assert_eq!(cluster.take_untold(own, &members), [NodeSession(3)]);
+        assert_eq!(cluster.take_unnotified(own, &members), [NodeSession(3)]);
         assert_eq!(cluster.others_done_at(own, &members), None);
     }
 }

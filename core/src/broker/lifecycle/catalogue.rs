@@ -12,7 +12,7 @@ use crate::control_plane::State;
 use crate::model::catalogue::{Command, Outcome, Removed};
 use crate::model::channel::Channel;
 use crate::model::storage::StorageCommand;
-use crate::peer_message::Order;
+use crate::peer_message::NodeCommand;
 use crate::peer_message::catalogue::{Applied, Update};
 use crate::redis::Content;
 
@@ -39,7 +39,7 @@ impl Broker {
         let changes = self.unshared.take();
         if !changes.is_empty() {
             let update = Arc::new(Update { catalogue: self.catalogue().clone(), changes });
-            self.shared.bus(cx).send_to_siblings(|| Order::Catalogue(number, Arc::clone(&update)));
+            self.shared.bus(cx).send_to_siblings(|| NodeCommand::Catalogue(number, Arc::clone(&update)));
         }
     }
 
@@ -77,7 +77,9 @@ impl Broker {
             (Command::Hook { channel, id, .. }, Outcome::Hooked) => {
                 self.webhooks.on_changed(bus, &mut self.store, *channel, *id)
             }
-            (Command::Revoke { channel, pass }, Outcome::Noted) if self.token_users.end(bus, *channel, *pass) => {
+            (Command::Revoke { channel, scoped_token: token }, Outcome::Noted)
+                if self.token_users.end(bus, *channel, *token) =>
+            {
                 self.acknowledgements.begin_revocation();
                 bus.emit(BrokerEvent::RevocationReported);
             }
@@ -107,7 +109,7 @@ impl Broker {
             self.wildcards.on_created(bus, &mut self.store, name.namespace());
         }
         if bus.membership().is_owner(id) {
-            bus.router.homes.insert(id, Default::default());
+            bus.router.owners.insert(id, Default::default());
             expiry::start(bus, id);
         }
         if channel.name.is_some() {
@@ -119,8 +121,8 @@ impl Broker {
     fn restart_presence(&mut self, cx: &mut Cx, id: ChannelId) {
         let bus = &mut self.shared.bus(cx);
         self.presence.discard(bus, id);
-        let Some(local) = bus.local(id) else { return };
-        let conns = local.receivers.iter().map(|(_, subscriber)| subscriber.conn).filter(|conn| *conn != NO_CONNECTION);
+        let Some(entry) = bus.entry(id) else { return };
+        let conns = entry.receivers.iter().map(|(_, subscriber)| subscriber.conn).filter(|conn| *conn != NO_CONNECTION);
         let conns = conns.collect();
         bus.emit(BrokerEvent::PresenceReconfigured(conns));
     }
@@ -129,8 +131,8 @@ impl Broker {
     fn on_updated(&mut self, cx: &mut Cx, id: ChannelId) {
         let bus = &mut self.shared.bus(cx);
         let now = bus.now;
-        if let Some(local) = bus.local(id) {
-            local.active = now;
+        if let Some(entry) = bus.entry(id) {
+            entry.active = now;
         }
         expiry::set_timer(bus, id, None);
         expiry::start(bus, id);
@@ -141,7 +143,7 @@ impl Broker {
     /// The adapters have closed the connections before a [`BrokerEvent::RevocationReported`].
     pub(crate) fn end_revocation(&mut self, cx: &mut Cx) {
         if let Some(number) = self.acknowledgements.end_revocation() {
-            self.send_order(cx, FIRST_SHARD, Order::Applied(number));
+            self.send_command(cx, FIRST_SHARD, NodeCommand::Applied(number));
         }
         if self.acknowledgements.take_due_for_engine() {
             self.shared.bus(cx).send_to_engine(Content::RevocationsApplied);
@@ -162,13 +164,13 @@ impl Broker {
 
     /// On shard 0: like [`Broker::confirm`], for all shards.
     pub(crate) fn confirm_everywhere(&mut self, cx: &mut Cx, number: u64) {
-        self.shared.bus(cx).send_to_siblings(|| Order::Confirmed(number));
+        self.shared.bus(cx).send_to_siblings(|| NodeCommand::Confirmed(number));
         self.confirm(cx, number);
     }
 
     /// On shard 0: replaces the catalogue with a snapshot's, by applying the differences.
     pub(crate) fn restore(&mut self, cx: &mut Cx, state: State) {
-        let State { number, channels, hooks, passes, revocations, storage, left: _ } = state;
+        let State { number, channels, hooks, scoped_tokens: tokens, revocations, storage, left: _ } = state;
         let mut commands = changes::channel_changes(self.catalogue(), channels);
         commands.extend(changes::revocation_changes(self.catalogue(), &revocations));
         self.apply_differences(cx, number, commands);
@@ -176,7 +178,7 @@ impl Broker {
             self.apply_differences(cx, number, vec![Command::Storage(StorageCommand::Replace(storage))]);
         }
         self.apply_differences(cx, number, changes::webhook_changes(self.catalogue(), hooks));
-        self.apply_differences(cx, number, changes::token_changes(self.catalogue(), passes));
+        self.apply_differences(cx, number, changes::token_changes(self.catalogue(), tokens));
     }
 
     /// The deletions come first and get a version of their own, because the siblings must see that a replaced webhook was absent.

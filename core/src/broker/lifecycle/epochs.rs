@@ -7,7 +7,7 @@ use crate::broker::cluster::epochs;
 use crate::broker::directory::counts;
 use crate::context::Cx;
 use crate::model::members::{Members, NodeChange};
-use crate::peer_message::{Ledger, Order, Step};
+use crate::peer_message::{Ledger, NodeCommand, Step};
 
 impl Broker {
     /// Applies a committed membership change to this shard's table.
@@ -35,7 +35,7 @@ impl Broker {
         let ended: Vec<NodeSession> = before
             .iter()
             .copied()
-            .filter(|node| *node != bus.life() && bus.members().node_of(*node).is_none())
+            .filter(|node| *node != bus.node_session() && bus.members().node_of(*node).is_none())
             .collect();
         bus.router.outbox.retain(|(to, _)| !ended.contains(to));
         for node in &ended {
@@ -43,8 +43,8 @@ impl Broker {
             self.rechecks.on_node_ended(bus, *node);
         }
         self.presence.end_nodes(bus, &ended);
-        if bus.common.allows_named() {
-            self.named.on_membership_changed(bus, &ended);
+        if bus.common.allows_ephemeral() {
+            self.ephemeral.on_membership_changed(bus, &ended);
         }
         bus.router.authority.begin(bus.epoch());
         bus.router.asks.hold(true);
@@ -116,7 +116,7 @@ impl Broker {
         if self.is_serving(cx.now) && self.status.set_serving(self.shared.router.membership.shard()) {
             self.entry_updates.start(&mut self.shared.bus(cx), &mut self.control, &self.namespaces);
             self.namespace_check.start(&mut self.shared.bus(cx), &self.namespaces);
-            self.send_order(cx, FIRST_SHARD, Order::Serves);
+            self.send_command(cx, FIRST_SHARD, NodeCommand::Serves);
         }
     }
 }

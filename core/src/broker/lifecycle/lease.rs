@@ -6,7 +6,7 @@ use crate::broker::Broker;
 use crate::broker::bus::Deferred;
 use crate::broker::bus::interface::{BrokerEvent, ControlRequest};
 use crate::context::Cx;
-use crate::peer_message::{Order, PeerId};
+use crate::peer_message::{NodeCommand, PeerId};
 use crate::redis::{Content, RowsRequest};
 
 impl Broker {
@@ -52,8 +52,8 @@ impl Broker {
     /// Drops everything of the node session that has ended.
     pub(in crate::broker) fn reset(&mut self, cx: &mut Cx, evictions: u64) {
         let bus = &mut self.shared.bus(cx);
-        for (peer, mail) in std::mem::take(&mut self.postponed) {
-            if let Some(bytes) = mail.data().filter(|_| peer != PeerId::Shard(bus.shard())) {
+        for (peer, message) in std::mem::take(&mut self.postponed) {
+            if let Some(bytes) = message.data().filter(|_| peer != PeerId::Shard(bus.shard())) {
                 let credit = bus.router.windows.dealt(peer, bytes);
                 bus.give_credit(credit);
             }
@@ -67,7 +67,7 @@ impl Broker {
         self.feeds.reset(&mut self.retired);
         self.wildcards.on_epoch_ended(bus);
         self.imports.reset(bus, &mut self.retired);
-        self.named.reset(&mut self.retired);
+        self.ephemeral.reset(&mut self.retired);
         self.presence.reset(&mut self.retired);
         // Presence and feeds have dropped their row sets.
         if bus.config.engine.is_some() {
@@ -87,7 +87,7 @@ impl Broker {
         self.rebalance.start(bus, &mut self.store);
         self.statistics.forget_nodes(bus, &mut self.readers, true);
         // What this shard sends from now on belongs to the next node session.
-        bus.send_to_siblings(|| Order::Out(evictions));
+        bus.send_to_siblings(|| NodeCommand::Out(evictions));
         if !mutant!(KeepsAnswersWhenEvicted) {
             self.rights.clear(bus, &self.namespaces);
         }

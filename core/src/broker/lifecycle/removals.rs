@@ -56,22 +56,22 @@ impl Broker {
         self.webhooks.remove_channel(bus, &mut self.store, channel);
         self.presence.remove_channel(bus, channel);
         self.imports.remove(bus, channel);
-        let local = bus.router.table.remove(channel);
+        let entry = bus.router.table.remove(channel);
 
         bus.router.encoder.remove_label(channel);
         self.drop_history_queries(cx, Some(channel));
-        let (Some(local), bus) = (local, &mut self.shared.bus(cx)) else { return };
+        let (Some(entry), bus) = (entry, &mut self.shared.bus(cx)) else { return };
         // These wait for acknowledgements that no longer count.
-        for serial in local.waiting() {
+        for serial in entry.waiting() {
             self.subscriptions.settle(bus, &mut self.readers, Key(*serial), Verdict::Absent.into());
         }
-        let publishers = local.guests.iter().flat_map(|keys| keys.iter());
+        let publishers = entry.guests.iter().flat_map(|keys| keys.iter());
         let publishers = publishers.filter_map(|serial| bus.common.recipients.get(&Key(*serial))?.sink.conn());
         let subscribers =
-            local.receivers.iter().map(|(_, subscriber)| subscriber.conn).filter(|conn| *conn != NO_CONNECTION);
+            entry.receivers.iter().map(|(_, subscriber)| subscriber.conn).filter(|conn| *conn != NO_CONNECTION);
         let conns = publishers.chain(subscribers).collect();
         bus.emit(BrokerEvent::ChannelRemoved { channel, name: removed.name, why, conns });
-        for key in local.requests() {
+        for key in entry.requests() {
             self.publishes.on_channel_removed(bus, Key(key));
         }
     }

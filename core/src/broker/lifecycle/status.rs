@@ -8,9 +8,9 @@ use crate::control_plane::APPS_SINCE;
 use crate::telemetry::metrics::Gauge;
 
 impl Broker {
-    /// Adds [`Capabilities::named_channels`](crate::broker::Capabilities::named_channels). Call it before the first input.
-    pub(crate) fn enable_named_channels(&mut self) {
-        self.shared.common.allow_named();
+    /// Adds [`Capabilities::ephemeral_channels`](crate::broker::Capabilities::ephemeral_channels). Call it before the first input.
+    pub(crate) fn enable_ephemeral_channels(&mut self) {
+        self.shared.common.allow_ephemeral();
     }
 
     /// Whether the node is in a cluster and has a lease.
@@ -36,13 +36,13 @@ impl Broker {
 
     /// This node's id, while it is live.
     pub(crate) fn own_node(&self) -> Option<NodeId> {
-        self.members().node_of(self.shared.router.membership.life())
+        self.members().node_of(self.shared.router.membership.node_session())
     }
 
     /// A live node's release, and the settings in which it differs from this node. `None` if it has not reported them.
     pub(crate) fn release_and_differences(&self, node: NodeId) -> Option<(&str, Vec<&'static str>)> {
-        let (life, own) = (self.members().get(node)?.life?, self.summaries.own());
-        let summary = if life == self.addr().0 { own } else { self.summaries.of(life)? };
+        let (node_session, own) = (self.members().get(node)?.life?, self.summaries.own());
+        let summary = if node_session == self.addr().0 { own } else { self.summaries.of(node_session)? };
         Some((&summary.release, own.differences(summary)))
     }
 

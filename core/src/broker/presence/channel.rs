@@ -144,7 +144,7 @@ impl PresenceChannel {
         response: MembersResponse,
         states: Vec<(u64, State)>,
     ) {
-        self.peers.mark_heard(from);
+        self.peers.mark_synced(from);
         match response.next() {
             Some(after) => self.peers.continue_sync(bus, self.id, self.sync_id, from, after),
             None => self.users.list_mut().mark_synced(from),

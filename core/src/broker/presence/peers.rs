@@ -34,7 +34,7 @@ pub(super) enum Peers {
     /// The shards of this cluster that have subscribers.
     Shards {
         /// Those that have not responded to the sync yet. Their broadcasts are ignored, because the response is newer.
-        unheard: BTreeSet<ShardAddr>,
+        unsynced: BTreeSet<ShardAddr>,
     },
     /// The shards of all nodes that use the engine.
     Engine(RowSet),
@@ -46,7 +46,7 @@ fn send(bus: &mut Bus, request: RowsRequest) {
 
 /// Whether the session of another node of this cluster has ended.
 pub(super) fn has_left_cluster(bus: &Bus, node: NodeSession) -> bool {
-    node != bus.life() && bus.members().node_of(node).is_none()
+    node != bus.node_session() && bus.members().node_of(node).is_none()
 }
 
 /// Reads a member and its state from a row. Returns `None` for a removal.
@@ -63,7 +63,7 @@ impl Peers {
     pub(super) fn of(bus: &Bus, channel: ChannelId) -> Self {
         match store::member_rows(bus.catalogue, channel) {
             Some(set) => Peers::Engine(set),
-            None => Peers::Shards { unheard: BTreeSet::new() },
+            None => Peers::Shards { unsynced: BTreeSet::new() },
         }
     }
 
@@ -106,8 +106,8 @@ impl Peers {
     /// Asks `others` for their members. Their changes follow.
     pub(super) fn start_sync(&mut self, bus: &mut Bus, channel: ChannelId, sync_id: u64, others: Vec<ShardAddr>) {
         match self {
-            Peers::Shards { unheard } => {
-                unheard.extend(&others);
+            Peers::Shards { unsynced } => {
+                unsynced.extend(&others);
                 for shard in others {
                     self.continue_sync(bus, channel, sync_id, shard, Position::default());
                 }
@@ -122,19 +122,19 @@ impl Peers {
         self.request(bus, to, MembersRequest { id, channel, after, limit });
     }
 
-    pub(super) fn mark_heard(&mut self, shard: ShardAddr) {
-        if let Peers::Shards { unheard } = self {
-            unheard.remove(&shard);
-            if unheard.is_empty() {
+    pub(super) fn mark_synced(&mut self, shard: ShardAddr) {
+        if let Peers::Shards { unsynced } = self {
+            unsynced.remove(&shard);
+            if unsynced.is_empty() {
                 // An empty B-tree keeps its last node until it is cleared.
-                unheard.clear();
+                unsynced.clear();
             }
         }
     }
 
     /// Whether to apply a broadcast about a client.
     pub(super) fn accepts(&self, client: ClientId) -> bool {
-        matches!(self, Peers::Shards { unheard } if !unheard.contains(&(client.life, client.shard)))
+        matches!(self, Peers::Shards { unsynced } if !unsynced.contains(&(client.life, client.shard)))
     }
 
     /// Whether a node's members must be removed. The link removes the rows of ended nodes, which arrives like any other departure.

@@ -13,7 +13,7 @@ use crate::codec::frame;
 use crate::effect::{Actions, Effect};
 use crate::model::pattern::queue::Queue;
 use crate::model::refusal::PublishError;
-use crate::peer_message::{Count, Mail, Taken, Turns, Wish};
+use crate::peer_message::{AssignmentRule, Count, LinkMessage, Taken, Turns};
 use crate::telemetry::metrics::Counter;
 
 impl Router {
@@ -22,7 +22,7 @@ impl Router {
         &mut self,
         now: Time,
         sender: Sender,
-        kind: Wish,
+        kind: AssignmentRule,
         frames: Bytes,
         count: usize,
         out: &mut Actions,
@@ -53,7 +53,12 @@ impl Router {
         let Some((batch, kind, count)) = pending else { return };
         let (channel, from, epoch) = (batch.channel, batch.from, self.membership.members().epoch());
         if let Some(owner) = self.membership.owner(channel) {
-            self.forward(owner, Mail::Ask { channel, from, wish: kind, count: Count(count), number, epoch }, None, out);
+            self.forward(
+                owner,
+                LinkMessage::Ask { channel, from, wish: kind, count: Count(count), number, epoch },
+                None,
+                out,
+            );
         }
     }
 
@@ -71,7 +76,7 @@ impl Router {
     /// On the owner, assigns the next `count` messages and sends the result to the shard of `from`, which holds them.
     pub(crate) fn ask(
         &mut self,
-        (channel, kind): (ChannelId, Wish),
+        (channel, kind): (ChannelId, AssignmentRule),
         from: ClientId,
         count: usize,
         (number, epoch): (u64, u64),
@@ -80,19 +85,19 @@ impl Router {
         let turns = self.next_assignments(channel, kind, from, count, Taken::default());
         if let Some(requester) = self.membership.toward(from.life, from.shard) {
             let to = (from.life, from.shard);
-            self.forward(requester, Mail::Turns { to, number, epoch, turns }, None, out);
+            self.forward(requester, LinkMessage::Turns { to, number, epoch, turns }, None, out);
         }
     }
 
     fn next_assignments(
         &mut self,
         channel: ChannelId,
-        kind: Wish,
+        kind: AssignmentRule,
         from: ClientId,
         count: usize,
         taken: Taken,
     ) -> Turns {
-        match self.homes.get_mut(&channel) {
+        match self.owners.get_mut(&channel) {
             Some(owner) => assign_from_queue(&mut owner.queue, kind, from, count, taken),
             None => Turns::Gone,
         }
@@ -158,20 +163,20 @@ impl Router {
 }
 
 /// Assigns the next `count` messages of `from`, reusing the memory of `taken`.
-fn assign_from_queue(queue: &mut Queue, kind: Wish, from: ClientId, count: usize, mut taken: Taken) -> Turns {
+fn assign_from_queue(queue: &mut Queue, kind: AssignmentRule, from: ClientId, count: usize, mut taken: Taken) -> Turns {
     taken.clear(count);
     let (clients, mut first) = (queue.len(), None);
     while taken.turns().len() < count {
         let turn = match kind {
-            Wish::Pull => queue.choose(from),
-            Wish::Request => queue.choose_other(from),
+            AssignmentRule::Pull => queue.choose(from),
+            AssignmentRule::Request => queue.choose_other(from),
         };
         let Some(turn) = turn else {
             // A batch is assigned entirely or not at all, so requeue the one-shot subscribers already chosen.
             for (client, _) in taken.iter().filter(|(client, _)| client.is_once()) {
                 queue.to_tail(client);
             }
-            return if kind == Wish::Pull { Turns::Back } else { Turns::Nobody };
+            return if kind == AssignmentRule::Pull { Turns::Back } else { Turns::Nobody };
         };
         let before = taken.turns().len();
         taken.push(turn);
@@ -198,13 +203,13 @@ mod tests {
     use crate::base::id::{NodeSession, ShardId};
     use crate::broker::router::membership::Membership;
     use crate::broker::router::table::Receiver;
-    use crate::codec::encoding::Form;
+    use crate::codec::encoding::Encoding;
     use crate::codec::frame::OpCode;
     use crate::input::PeerMessage;
     use crate::model::channel::{Channel, Properties};
     use crate::model::pattern::Pattern;
     use crate::model::pattern::queue::Turn;
-    use crate::peer_message::Handed;
+    use crate::peer_message::AssignedMessage;
     use crate::settings::Config;
 
     fn channel() -> ChannelId {
@@ -213,14 +218,15 @@ mod tests {
 
     /// Returns a shard in epoch 3 with one push-pull subscriber at queue position 5.
     fn router() -> (Router, ClientId) {
-        let life = NodeSession(1);
-        let mut router = Router::new(Membership::new(ShardId(0), 1, life, Default::default()), &Config::default());
-        let client = ClientId { life, shard: ShardId(0), serial: 2 };
+        let node_session = NodeSession(1);
+        let mut router =
+            Router::new(Membership::new(ShardId(0), 1, node_session, Default::default()), &Config::default());
+        let client = ClientId { life: node_session, shard: ShardId(0), serial: 2 };
         let (pattern, token) = (Pattern::PushPull, TokenHash::of("t"));
         let entry = Channel::from(Properties { token, ..Properties::new(pattern) });
         let slot = router.table.find_or_insert(channel(), &entry, Time::ZERO);
         let conn = ConnId { index: 0, generation: 0 };
-        let receiver = Receiver { conn, echo: true, form: Form::Frames, seated: true, stamp: Some(5) };
+        let receiver = Receiver { conn, echo: true, form: Encoding::Frames, seated: true, stamp: Some(5) };
         router.table.seat(slot, client.serial, receiver);
         router.authority.seal(3);
         (router, client)
@@ -238,8 +244,8 @@ mod tests {
         let mut out = Actions::new();
         let from = ClientId { life: NodeSession(9), ..to };
         let frames = frames(1);
-        let handed = vec![Handed { serial: to.serial, stamp, start: 0, end: frames.len() }];
-        router.deliver((channel(), from), epoch, ((to.life, to.shard), handed), &frames, &mut out);
+        let recipients = vec![AssignedMessage { serial: to.serial, stamp, start: 0, end: frames.len() }];
+        router.deliver((channel(), from), epoch, ((to.life, to.shard), recipients), &frames, &mut out);
         let sent = out.drain_effects().filter(|action| matches!(action, Effect::Send { .. })).count();
         (sent, router.table.receiver(to.serial).and_then(|receiver| receiver.stamp))
     }
@@ -258,7 +264,7 @@ mod tests {
         let slot = router.table.find(channel()).unwrap();
         let two = ClientId { serial: 7, ..one };
         let conn = ConnId { index: 1, generation: 0 };
-        let receiver = Receiver { conn, echo: true, form: Form::Frames, seated: true, stamp: Some(6) };
+        let receiver = Receiver { conn, echo: true, form: Encoding::Frames, seated: true, stamp: Some(6) };
         router.table.seat(slot, two.serial, receiver);
         let (mut batch, mut taken) = (BytesMut::new(), Taken::default());
         for (n, client) in [two, one, two, one, two].into_iter().enumerate() {
@@ -302,7 +308,7 @@ mod tests {
         let slot = router.table.place_named(channel());
         for client in clients.iter().filter(|client| client.shard.0 == here) {
             let conn = ConnId { index: client.serial as u32, generation: 0 };
-            let receiver = Receiver { conn, echo: true, form: Form::Frames, seated: true, stamp: None };
+            let receiver = Receiver { conn, echo: true, form: Encoding::Frames, seated: true, stamp: None };
             router.table.seat(slot, client.serial, receiver);
         }
         router
@@ -320,7 +326,7 @@ mod tests {
                 for _ in 0..count {
                     expected.push(slow.choose(client(sender)).unwrap());
                 }
-                let turns = assign_from_queue(&mut queue, Wish::Pull, client(sender), count, Taken::default());
+                let turns = assign_from_queue(&mut queue, AssignmentRule::Pull, client(sender), count, Taken::default());
                 prop_assert_eq!(turns, Turns::Taken(expected));
             }
         }
@@ -330,7 +336,7 @@ mod tests {
             mut queue in queue(),
             sizes in vec(prop_oneof![6 => 1..9_usize, 1 => 500..520_usize, 1 => 4_080..4_100_usize], 1..40),
         ) {
-            let turns = assign_from_queue(&mut queue, Wish::Pull, client(3), sizes.len(), Taken::default());
+            let turns = assign_from_queue(&mut queue, AssignmentRule::Pull, client(3), sizes.len(), Taken::default());
             let Turns::Taken(taken) = turns else { panic!("{turns:?}") };
             let clients: Vec<ClientId> = taken.iter().map(|(client, _)| client).collect();
             let (mut batch, mut expected, mut got) = (BytesMut::new(), Vec::new(), Vec::new());
@@ -342,9 +348,9 @@ mod tests {
             let header = BatchHeader { channel: channel(), from: client(3), slot: first.table.find(channel()) };
             first.distribute(header, &taken, &batch.freeze(), 3, &mut out);
             for action in out.drain_effects() {
-                if let Effect::Forward { message: PeerMessage::Mail(Mail::Deliver { from, to, parcel, .. }), peer } = action {
+                if let Effect::Forward { message: PeerMessage::Mail(LinkMessage::Deliver { from, to, parcel: assigned, .. }), peer } = action {
                     let mut other = shard(peer.0, &clients);
-                    other.deliver((channel(), from), parcel.epoch, (to, parcel.handed), &parcel.frames, &mut sends);
+                    other.deliver((channel(), from), assigned.epoch, (to, assigned.handed), &assigned.frames, &mut sends);
                 } else {
                     sends.emit(action);
                 }
@@ -370,8 +376,12 @@ mod tests {
     fn assignments_are_accepted_until_all_owners_have_stopped() {
         let (mut router, client) = router();
         let ask = |router: &mut Router| {
-            let batch =
-                Run { channel: channel(), from: client, awaited: Awaited::Turns(Wish::Pull), frames: frames(1) };
+            let batch = Run {
+                channel: channel(),
+                from: client,
+                awaited: Awaited::Turns(AssignmentRule::Pull),
+                frames: frames(1),
+            };
             router.asks.add(batch, 1)
         };
         let mut out = Actions::new();

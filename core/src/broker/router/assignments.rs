@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use crate::base::id::{ChannelId, ClientId, ConnId};
-use crate::peer_message::Wish;
+use crate::peer_message::AssignmentRule;
 
 /// Memory charged per batch in addition to its frames, in bytes.
 const BATCH_OVERHEAD: usize = 128;
@@ -24,7 +24,7 @@ thread_local! {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Awaited {
     /// An assignment for each message.
-    Turns(Wish),
+    Turns(AssignmentRule),
     /// The publisher's earlier messages. The list has the recipient of each reply.
     Earlier(Vec<ClientId>),
 }
@@ -104,7 +104,7 @@ impl Assignments {
     }
 
     /// Returns a batch with its assignment kind and message count, or `None` if it is not awaiting assignment.
-    pub fn turns(&self, number: u64) -> Option<(&Run, Wish, usize)> {
+    pub fn turns(&self, number: u64) -> Option<(&Run, AssignmentRule, usize)> {
         let at = number.checked_sub(self.first).and_then(|at| usize::try_from(at).ok())?;
         let pending = self.batches.get(at)?.as_ref()?;
         match pending.batch.awaited {
@@ -240,7 +240,7 @@ mod tests {
     }
 
     fn pull(serial: u64) -> Run {
-        batch(serial, Awaited::Turns(Wish::Pull), 1, 1)
+        batch(serial, Awaited::Turns(AssignmentRule::Pull), 1, 1)
     }
 
     fn replies(serial: u64) -> Run {
@@ -284,7 +284,7 @@ mod tests {
     fn sources_pause_at_the_limit_and_resume_at_half() {
         let conn = ConnId { index: 1, generation: 0 };
         let mut asks = Assignments::new(1_000, 100);
-        let big = || batch(1, Awaited::Turns(Wish::Pull), 2, 200);
+        let big = || batch(1, Awaited::Turns(AssignmentRule::Pull), 2, 200);
         add(&mut asks, big());
         assert!(!asks.is_full());
         add(&mut asks, big());
@@ -296,7 +296,7 @@ mod tests {
         asks.take(2);
         assert_eq!(asks.resumed().into_iter().collect::<Vec<_>>(), [conn]);
         let mut asks = Assignments::new(1_000_000, 4);
-        add(&mut asks, batch(1, Awaited::Turns(Wish::Pull), 3, 1));
+        add(&mut asks, batch(1, Awaited::Turns(AssignmentRule::Pull), 3, 1));
         assert!(!asks.is_full());
         add(&mut asks, pull(1));
         assert!(asks.is_full());

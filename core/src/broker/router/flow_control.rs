@@ -69,14 +69,14 @@ impl Windows {
     fn window(&mut self, peer: PeerId) -> Option<&mut Window> {
         match peer {
             PeerId::Shard(shard) => self.shards.get_mut(usize::from(shard.0)),
-            PeerId::Node(life) => Some(self.nodes.entry(life).or_default()),
+            PeerId::Node(node_session) => Some(self.nodes.entry(node_session).or_default()),
         }
     }
 
     fn known(&self, peer: PeerId) -> Option<&Window> {
         match peer {
             PeerId::Shard(shard) => self.shards.get(usize::from(shard.0)),
-            PeerId::Node(life) => self.nodes.get(&life),
+            PeerId::Node(node_session) => self.nodes.get(&node_session),
         }
     }
 
@@ -160,8 +160,8 @@ impl Windows {
     }
 
     /// Removes the window of an ended node session. Returns the connections to resume and the credit that is now due.
-    pub fn remove_node(&mut self, life: NodeSession) -> (Vec<ConnId>, Vec<Credit>) {
-        let Some(window) = self.nodes.remove(&life) else { return Default::default() };
+    pub fn remove_node(&mut self, node_session: NodeSession) -> (Vec<ConnId>, Vec<Credit>) {
+        let Some(window) = self.nodes.remove(&node_session) else { return Default::default() };
         self.excess -= window.in_flight.saturating_sub(self.size);
         self.release(window.paused, window.withheld)
     }

@@ -13,11 +13,11 @@ use crate::broker::history::request::{StoreRequest, TaskOptions};
 use crate::broker::history::stream_end::outcome_unknown;
 use crate::broker::router::table::SlotIndex;
 use crate::codec::batch_keys::BatchKeys;
-use crate::codec::encoding::{Form, Place};
+use crate::codec::encoding::{Encoding, Place};
 use crate::codec::{frame, meta};
 use crate::effect::{Actions, Effect};
 use crate::model::channel::{APPEND_OPTIONS_SINCE, RECORDS_SINCE};
-use crate::peer_message::{Mail, Order, Put};
+use crate::peer_message::{LinkMessage, NodeCommand, Put};
 use crate::telemetry::metrics::Counter;
 
 /// The most requests for which the queue keeps memory while it is empty.
@@ -66,7 +66,7 @@ impl Router {
         let accepted = if self.exports.is_some() { self.without_oversized(&sender, frames) } else { Some(frames) };
         let (Some(frames), Sender { client: from, conn, channel, slot, .. }) = (accepted, sender) else { return };
         let batch = Batch { from, key: options.idempotency_key, frames };
-        if self.table.at(slot).is_none_or(|local| local.has_primary) {
+        if self.table.at(slot).is_none_or(|entry| entry.has_primary) {
             self.append_at_primary(channel, batch, Some(conn), out);
         } else {
             let group = options.group.map(str::to_owned);
@@ -104,7 +104,7 @@ impl Router {
     pub(in crate::broker) fn request_store(&mut self, request: StoreRequest) {
         // Earlier requests have an order in the inbox, or wait for an epoch or a lease.
         if self.store_requests.is_empty() {
-            self.inbox.push_back(Order::StoreRequests.into());
+            self.inbox.push_back(NodeCommand::StoreRequests.into());
         }
         self.store_requests.push_back(request);
     }
@@ -138,19 +138,19 @@ impl Router {
         let (epoch, primary) = (self.membership.members().epoch(), self.membership.owner(channel));
         let batch = self.outgoing.get(channel, number);
         debug_assert!(batch.is_some(), "batch {number} is not awaiting confirmation");
-        let (Some((Batch { from, key, frames }, heard)), Some(primary)) = (batch, primary) else {
+        let (Some((Batch { from, key, frames }, confirmed)), Some(primary)) = (batch, primary) else {
             return;
         };
         if BatchKeys::are_in(frames) {
             let is_strict = BatchKeys::split(frames).0.strict().is_some();
             // An older node has joined since the batch was made. An earlier primary may have stored it.
             if !self.membership.members().all_support(if is_strict { RECORDS_SINCE } else { APPEND_OPTIONS_SINCE }) {
-                let to = (self.membership.life(), self.membership.shard());
-                return self.inbox.push_back(Mail::Kept { to, channel, number, end: outcome_unknown() }.into());
+                let to = (self.membership.node_session(), self.membership.shard());
+                return self.inbox.push_back(LinkMessage::Kept { to, channel, number, end: outcome_unknown() }.into());
             }
         }
-        let put = Box::new(Put { from: *from, number, heard, key: *key, frames: frames.clone() });
-        self.forward(primary, Mail::Put { channel, epoch, put }, source, out);
+        let put = Box::new(Put { from: *from, number, heard: confirmed, key: *key, frames: frames.clone() });
+        self.forward(primary, LinkMessage::Put { channel, epoch, put }, source, out);
     }
 
     /// Resends all unconfirmed batches in order. Call this when a new epoch opens.
@@ -173,9 +173,10 @@ impl Router {
         out: &mut Actions,
     ) -> Vec<u64> {
         let mut held = Vec::new();
-        let own = (from.life == self.membership.life() && from.shard == self.membership.shard()).then_some(from.serial);
-        let Some(local) = self.table.at(slot) else { return held };
-        let Some(reading) = local.reading.as_deref() else { return held };
+        let own = (from.life == self.membership.node_session() && from.shard == self.membership.shard())
+            .then_some(from.serial);
+        let Some(entry) = self.table.at(slot) else { return held };
+        let Some(reading) = entry.reading.as_deref() else { return held };
         let stripped;
         let plain = if frame::is_annotated(frames) {
             stripped = meta::strip(frames);
@@ -184,21 +185,21 @@ impl Router {
             frames
         };
         let mut copies =
-            self.encoder.copies_for(Some(&local.id), frames, Place::Kept { before, time }, local.receivers.len());
+            self.encoder.copies_for(Some(&entry.id), frames, Place::Kept { before, time }, entry.receivers.len());
         let mut receivers = 0;
-        for (serial, receiver) in local.receivers.iter() {
+        for (serial, receiver) in entry.receivers.iter() {
             let is_unwanted = Some(*serial) == own && !receiver.echo;
             if is_unwanted || reading.apart.contains_key(serial) {
                 continue;
             }
             receivers += 1;
             let bytes = match receiver.form {
-                Form::Frames => plain.clone(),
-                Form::Held => {
+                Encoding::Frames => plain.clone(),
+                Encoding::Held => {
                     held.push(*serial);
                     continue;
                 }
-                form => copies.get(form),
+                encoding => copies.get(encoding),
             };
             out.emit(Effect::Send { conn: receiver.conn, bytes });
         }

@@ -1,9 +1,9 @@
 //! A shard's view of the cluster: its own address, the live nodes, and which shard is responsible for a channel.
 
-use super::owner::home_of;
+use super::owner::owner_shard;
 use crate::base::id::{ChannelId, FIRST_SHARD, NodeSession, ShardId};
 use crate::model::members::{Members, NodeChange};
-use crate::peer_message::{Address, Mail, PeerId};
+use crate::peer_message::{Address, LinkMessage, PeerId};
 
 /// A shard of a node in one node session.
 pub(crate) type ShardAddr = (NodeSession, ShardId);
@@ -14,13 +14,13 @@ pub(crate) struct Membership {
     here: ShardId,
     shards: u16,
     /// The node's current session.
-    life: NodeSession,
+    node_session: NodeSession,
     members: Members,
 }
 
 impl Membership {
-    pub(crate) fn new(here: ShardId, shards: u16, life: NodeSession, members: Members) -> Self {
-        Membership { here, shards: shards.max(1), life, members }
+    pub(crate) fn new(here: ShardId, shards: u16, node_session: NodeSession, members: Members) -> Self {
+        Membership { here, shards: shards.max(1), node_session, members }
     }
 
     #[inline]
@@ -34,8 +34,8 @@ impl Membership {
     }
 
     #[inline]
-    pub(crate) fn life(&self) -> NodeSession {
-        self.life
+    pub(crate) fn node_session(&self) -> NodeSession {
+        self.node_session
     }
 
     #[inline]
@@ -48,8 +48,8 @@ impl Membership {
         self.members.epoch()
     }
 
-    pub(crate) fn start_session(&mut self, life: NodeSession) {
-        self.life = life;
+    pub(crate) fn start_session(&mut self, node_session: NodeSession) {
+        self.node_session = node_session;
     }
 
     /// Returns whether the change starts a new epoch.
@@ -76,25 +76,28 @@ impl Membership {
 
     /// The next hop to a shard of a live node, or `None` if that node session has ended.
     #[inline]
-    pub(crate) fn toward(&self, life: NodeSession, shard: ShardId) -> Option<PeerId> {
-        if life == self.life {
+    pub(crate) fn toward(&self, node_session: NodeSession, shard: ShardId) -> Option<PeerId> {
+        if node_session == self.node_session {
             return (shard.0 < self.shards).then_some(PeerId::Shard(shard));
         }
-        self.members.node_of(life)?;
-        Some(if self.is_first_shard() { PeerId::Node(life) } else { PeerId::Shard(FIRST_SHARD) })
+        self.members.node_of(node_session)?;
+        Some(if self.is_first_shard() { PeerId::Node(node_session) } else { PeerId::Shard(FIRST_SHARD) })
     }
 
     /// The next hop to a channel's owner, or `None` while no node is live.
     pub(crate) fn owner(&self, channel: ChannelId) -> Option<PeerId> {
-        self.toward(self.members.home(channel)?, home_of(channel, self.shards))
+        self.toward(self.members.home(channel)?, owner_shard(channel, self.shards))
     }
 
     /// The address of a channel's owner, whose node may have another number of shards.
     pub(crate) fn owner_address(&self, channel: ChannelId) -> Option<(NodeSession, ShardId)> {
-        let life = self.members.home(channel)?;
-        let shards =
-            if life == self.life { self.shards } else { self.members.get(self.members.node_of(life)?)?.shards };
-        Some((life, home_of(channel, shards)))
+        let node_session = self.members.home(channel)?;
+        let shards = if node_session == self.node_session {
+            self.shards
+        } else {
+            self.members.get(self.members.node_of(node_session)?)?.shards
+        };
+        Some((node_session, owner_shard(channel, shards)))
     }
 
     pub(crate) fn is_owner(&self, channel: ChannelId) -> bool {
@@ -105,7 +108,7 @@ impl Membership {
     pub(crate) fn placement(&self, channel: ChannelId) -> Option<(ShardAddr, Option<ShardAddr>)> {
         let addr = |node: NodeSession| {
             let member = self.members.node_of(node).and_then(|node| self.members.get(node));
-            (node, home_of(channel, member.map_or(1, |member| member.shards)))
+            (node, owner_shard(channel, member.map_or(1, |member| member.shards)))
         };
         let (primary, replica) = self.members.pair(channel)?;
         Some((addr(primary), replica.map(addr)))
@@ -114,13 +117,15 @@ impl Membership {
     /// The next hop of a peer message to a client's shard or a channel's owner. `None` if it has arrived, or its destination no
     /// longer exists.
     #[inline]
-    pub(crate) fn next_hop(&self, message: &Mail) -> Option<PeerId> {
-        if mutant!(DropsLeave) && matches!(message, Mail::Leave { client, .. } if client.life == self.life) {
+    pub(crate) fn next_hop(&self, message: &LinkMessage) -> Option<PeerId> {
+        if mutant!(DropsLeave)
+            && matches!(message, LinkMessage::Leave { client, .. } if client.life == self.node_session)
+        {
             return None;
         }
         let hop = match message.address()? {
             Address::Home(channel) => self.owner(channel),
-            Address::Shard(life, shard) => self.toward(life, shard),
+            Address::Shard(node_session, shard) => self.toward(node_session, shard),
         };
         hop.filter(|peer| *peer != PeerId::Shard(self.here))
     }
@@ -133,7 +138,7 @@ impl Membership {
         }
         // An adapter may pair two ephemeral channels by the last bit of their ids. A message to both then wakes only one shard.
         let bits = if channel.is_named() { channel.bits() & !1 } else { channel.bits() };
-        home_of(ChannelId::from_bits(bits, ChannelId::GROUP_DIGITS_MAX), self.shards)
+        owner_shard(ChannelId::from_bits(bits, ChannelId::GROUP_DIGITS_MAX), self.shards)
     }
 
     #[inline]

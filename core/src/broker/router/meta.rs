@@ -33,13 +33,13 @@ impl Router {
         if !is_same_sender || frame::is_annotated(&self.buffer) == meta.is_empty() {
             self.flush(out);
         }
-        let Some(local) = self.table.at(sender.slot) else { return Ok(()) };
-        local.active = now;
-        let (pattern, way) = (local.pattern, local.way);
+        let Some(entry) = self.table.at(sender.slot) else { return Ok(()) };
+        entry.active = now;
+        let (pattern, first_hop) = (entry.pattern, entry.way);
         self.metrics.message_in(pattern, payload.len());
-        let route = self.route_of(sender, way, payload)?;
+        let route = self.route_of(sender, first_hop, payload)?;
         self.open_batch(now, sender, route, out);
-        let is_request = matches!(way, FirstHop::Envelopes(_)) && route != Route::Origins;
+        let is_request = matches!(first_hop, FirstHop::Envelopes(_)) && route != Route::Origins;
         meta.encode(&mut self.buffer, kind.opcode(), if is_request { &self.request } else { payload });
         self.messages += 1;
         if self.is_batch_full() {
@@ -56,16 +56,18 @@ mod tests {
     use super::*;
     use crate::base::cursor::{Cursor, LogId, Since};
     use crate::base::id::{ChannelId, ClientId, FIRST_SHARD, NodeId, NodeSession};
-    use crate::broker::history::{Copy, Origin};
+    use crate::broker::history::{HistoryLog, Origin};
     use crate::broker::router::membership::Membership;
     use crate::codec::frame::OpCode;
     use crate::control_plane::APPS_SINCE;
     use crate::model::members::{Member, NodeChange};
-    use crate::peer_message::{CopyRun, Handed, Live, Mail, Parcel, PeerId, Put, Ticket, Wanted};
+    use crate::peer_message::{
+        AssignedBatch, AssignedMessage, LinkMessage, Live, PeerId, Put, ReplicatedBatch, Ticket, Wanted,
+    };
     use crate::settings::{Config, NodeAddress};
 
     /// Every kind of peer message that carries client messages.
-    fn mail(meta: MetaRef) -> Vec<Mail> {
+    fn link_messages(meta: MetaRef) -> Vec<LinkMessage> {
         let channel = ChannelId::from_bits(1, 4);
         let to = (NodeSession(2), FIRST_SHARD);
         let epoch = 1;
@@ -78,50 +80,59 @@ mod tests {
             frames.freeze()
         };
         let frames = batch(meta);
-        let mut log = Copy::new(LogId::of_bits(1));
+        let mut log = HistoryLog::new(LogId::of_bits(1));
         for (number, frames) in (1..).zip([batch(MetaRef::default()), frames.clone()]) {
             log.append_batch(&Origin { place: to, number, heard: 0, key: None }, from, &frames, Time::ZERO, 0);
         }
         let wanted = Wanted { since: Since::All, before: None, limit: 10, newest: false, follow: false };
         let before = Cursor { offset: 0, ..log.end() };
         let put = Put { from, number: 1, heard: 0, key: None, frames: frames.clone() };
-        let handed =
-            frame::ranges(&frames).step_by(2).map(|at| Handed { serial: 1, stamp: 1, start: at.start, end: at.end });
-        let parcel = Parcel { epoch: Some(1), handed: handed.collect(), frames: frames.clone() };
+        let recipients = frame::ranges(&frames).step_by(2).map(|at| AssignedMessage {
+            serial: 1,
+            stamp: 1,
+            start: at.start,
+            end: at.end,
+        });
+        let assigned = AssignedBatch { epoch: Some(1), handed: recipients.collect(), frames: frames.clone() };
         let live =
             Live { to: NodeSession(2), shards: vec![FIRST_SHARD], before, time: 0, from, frames: frames.clone() };
-        let copy = CopyRun { home: to, before, first: 1, time: 0, born: Time::ZERO, put: put.clone() };
+        let replicated = ReplicatedBatch { home: to, before, first: 1, time: 0, born: Time::ZERO, put: put.clone() };
         vec![
-            Mail::Publish { channel, from, back: true, frames: frames.clone() },
-            Mail::Deliver { channel, from, to, parcel },
-            Mail::Put { channel, epoch, put: Box::new(put) },
-            Mail::Live { channel, epoch, live: Box::new(live) },
-            Mail::Copy { to, channel, epoch, run: Box::new(copy) },
-            Mail::Page { to, channel, epoch, page: Box::new(log.page(Ticket(1), &wanted, log.last, Time::ZERO)) },
-            Mail::Piece { to, from: to, channel, epoch, piece: Box::new(log.piece(None)) },
+            LinkMessage::Publish { channel, from, back: true, frames: frames.clone() },
+            LinkMessage::Deliver { channel, from, to, parcel: assigned },
+            LinkMessage::Put { channel, epoch, put: Box::new(put) },
+            LinkMessage::Live { channel, epoch, live: Box::new(live) },
+            LinkMessage::Copy { to, channel, epoch, run: Box::new(replicated) },
+            LinkMessage::Page {
+                to,
+                channel,
+                epoch,
+                page: Box::new(log.page(Ticket(1), &wanted, log.last, Time::ZERO)),
+            },
+            LinkMessage::Piece { to, from: to, channel, epoch, piece: Box::new(log.piece(None)) },
         ]
     }
 
     /// Returns the message as a node of this version decodes it.
-    fn send(mail: Mail, version: u8) -> Mail {
+    fn send(link_messages: LinkMessage, version: u8) -> LinkMessage {
         let mut router =
             Router::new(Membership::new(FIRST_SHARD, 1, NodeSession(1), Default::default()), &Config::default());
         let node = NodeId(2);
-        let life = NodeSession(2);
+        let node_session = NodeSession(2);
         let address = NodeAddress::parse("127.0.0.1:4000").unwrap();
         router.membership.apply(&NodeChange::Join {
             node,
             member: Member { incarnation: 1, address, shards: 1, version, life: None },
         });
-        router.membership.apply(&NodeChange::Live { node, life });
-        router.forward(PeerId::Node(life), mail, None, &mut Actions::new());
+        router.membership.apply(&NodeChange::Live { node, life: node_session });
+        router.forward(PeerId::Node(node_session), link_messages, None, &mut Actions::new());
         let sent = router.outbox.pop_front().unwrap().1;
         let mut bytes = BytesMut::new();
         let payload = sent.encode(Time::ZERO, version, &mut bytes).unwrap();
         for piece in payload.pieces() {
             bytes.extend_from_slice(piece);
         }
-        let received = Mail::decode(bytes.freeze(), Time::ZERO, version).unwrap();
+        let received = LinkMessage::decode(bytes.freeze(), Time::ZERO, version).unwrap();
         let charged = router.metrics.counter_value(crate::telemetry::metrics::Counter::PeerBytes);
         assert_eq!(received.data().map(|bytes| bytes as u64), Some(charged), "the credit must match the charge");
         received
@@ -130,7 +141,7 @@ mod tests {
     #[test]
     fn older_nodes_receive_messages_without_metadata() {
         let meta = MetaRef { user: Some("ada"), name: Some("chat") };
-        for (annotated, plain) in mail(meta).into_iter().zip(mail(MetaRef::default())) {
+        for (annotated, plain) in link_messages(meta).into_iter().zip(link_messages(MetaRef::default())) {
             assert!(send(annotated.clone(), APPS_SINCE).has_meta(), "{annotated:?}");
             assert_eq!(send(annotated, APPS_SINCE - 1), send(plain, APPS_SINCE - 1));
         }

@@ -7,7 +7,7 @@
 //! nodes passes through shard 0 of each node.
 //!
 //! Messages from one read with the same route form a batch, so a subscriber costs one reference per batch. A batch is
-//! encoded once per [`Form`]. The router sends clients no messages of its own. It returns a [`PublishError`] for an
+//! encoded once per [`Encoding`]. The router sends clients no messages of its own. It returns a [`PublishError`] for an
 //! undeliverable message, which the caller reports to the publisher.
 
 mod assign;
@@ -42,8 +42,8 @@ use crate::broker::router::authority::Authority;
 use crate::broker::router::flow_control::Windows;
 use crate::broker::router::membership::Membership;
 use crate::broker::router::owner::Owners;
-use crate::broker::router::table::{FirstHop, Local, SlotIndex, SubscriptionTable};
-use crate::codec::encoding::{Encoder, Form, Place};
+use crate::broker::router::table::{ChannelEntry, FirstHop, SlotIndex, SubscriptionTable};
+use crate::codec::encoding::{Encoder, Encoding, Place};
 use crate::codec::frame;
 use crate::codec::message::Kind;
 use crate::codec::meta::strip;
@@ -54,8 +54,8 @@ use crate::model::pattern::To;
 use crate::model::pattern::envelope::{self, Envelope};
 use crate::model::refusal::PublishError;
 use crate::model::wildcard_table::WildcardTable;
-use crate::peer_message::wildcards::WildcardOrder;
-use crate::peer_message::{Mail, Message, Order, PeerId, Taken, Wish};
+use crate::peer_message::wildcards::WildcardCommand;
+use crate::peer_message::{AssignmentRule, LinkMessage, Message, NodeCommand, PeerId, Taken};
 use crate::settings::Config;
 use crate::telemetry::metrics::{Counter, Metrics};
 
@@ -82,7 +82,7 @@ pub struct Sender {
     /// The channel's slot in the subscription table.
     pub slot: SlotIndex,
     /// The encoding of messages that are sent back to the client.
-    pub form: Form,
+    pub form: Encoding,
 }
 
 /// Addressing of a message with a single recipient.
@@ -125,7 +125,7 @@ pub(crate) struct Router {
     /// The subscription table.
     pub(crate) table: SubscriptionTable,
     /// The channels that this shard owns.
-    pub(crate) homes: Owners,
+    pub(crate) owners: Owners,
     /// Flow control windows to other shards and nodes.
     pub(crate) windows: Windows,
     /// Locally published messages that await a round-robin assignment.
@@ -135,7 +135,7 @@ pub(crate) struct Router {
     /// Peer messages that this shard has addressed to itself.
     pub(crate) inbox: VecDeque<Message>,
     /// Peer messages for other nodes. Used on shard 0 only.
-    pub(crate) outbox: VecDeque<(NodeSession, Mail)>,
+    pub(crate) outbox: VecDeque<(NodeSession, LinkMessage)>,
     /// This shard's metrics.
     pub(crate) metrics: Metrics,
     /// Encodes batches for subscribers.
@@ -185,7 +185,7 @@ impl Router {
             membership,
             authority: Authority::default(),
             table: SubscriptionTable::new(),
-            homes: Owners::new(),
+            owners: Owners::new(),
             windows: Windows::new(shards, window),
             asks: Assignments::new(window, config.asks_max),
             outgoing: Outgoing::new(window / 4),
@@ -230,13 +230,13 @@ impl Router {
         payload: &[u8],
         out: &mut Actions,
     ) -> Result<(), PublishError> {
-        let Some(local) = self.table.at(sender.slot) else { return Ok(()) };
-        local.active = now;
-        let (pattern, way) = (local.pattern, local.way);
+        let Some(entry) = self.table.at(sender.slot) else { return Ok(()) };
+        entry.active = now;
+        let (pattern, first_hop) = (entry.pattern, entry.way);
         self.metrics.message_in(pattern, payload.len());
-        let route = self.route_of(sender, way, payload)?;
+        let route = self.route_of(sender, first_hop, payload)?;
         self.open_batch(now, sender, route, out);
-        let is_request = matches!(way, FirstHop::Envelopes(_)) && route != Route::Origins;
+        let is_request = matches!(first_hop, FirstHop::Envelopes(_)) && route != Route::Origins;
         let message = if is_request { &self.request[..] } else { payload };
         frame::encode(&mut self.buffer, kind.opcode(), message);
         self.messages += 1;
@@ -247,8 +247,8 @@ impl Router {
     }
 
     #[inline(always)]
-    fn route_of(&mut self, sender: &Sender, way: FirstHop, payload: &[u8]) -> Result<Route, PublishError> {
-        Ok(match way {
+    fn route_of(&mut self, sender: &Sender, first_hop: FirstHop, payload: &[u8]) -> Result<Route, PublishError> {
+        Ok(match first_hop {
             FirstHop::Plain(to) => Route::To(to),
             FirstHop::Envelopes(requests) => self.read_envelope(sender, requests, payload)?,
             FirstHop::Kept => Route::Primary,
@@ -280,16 +280,16 @@ impl Router {
         payload: Gathered,
         out: &mut Actions,
     ) -> Result<(), PublishError> {
-        let Some(local) = self.table.at(sender.slot) else { return Ok(()) };
-        let route = match (local.way, payload.len()) {
+        let Some(entry) = self.table.at(sender.slot) else { return Ok(()) };
+        let route = match (entry.way, payload.len()) {
             (FirstHop::Envelopes(_), _) | (_, ..BUFFER) => {
                 return self.publish_borrowed(now, sender, kind, &payload, out);
             }
             (FirstHop::Plain(to), _) => Route::To(to),
             (FirstHop::Kept, _) => Route::Primary,
         };
-        local.active = now;
-        self.metrics.message_in(local.pattern, payload.len());
+        entry.active = now;
+        self.metrics.message_in(entry.pattern, payload.len());
         self.flush(out);
         self.send_frames(OpenBatch { sender: *sender, route, since: now }, payload.into_frame(kind.opcode()), 1, out);
         Ok(())
@@ -299,8 +299,8 @@ impl Router {
     /// content. May stop before `next` is exhausted. Pass the remaining messages to [`Router::publish_borrowed`].
     #[inline(never)]
     pub(crate) fn extend_run<'m>(&mut self, mut next: impl FnMut() -> Option<(Kind, &'m [u8])>, out: &mut Actions) {
-        let local = self.batch.as_ref().and_then(|batch| self.table.at(batch.sender.slot));
-        let Some(&mut Local { pattern, way: FirstHop::Plain(_) | FirstHop::Kept, .. }) = local else { return };
+        let entry = self.batch.as_ref().and_then(|batch| self.table.at(batch.sender.slot));
+        let Some(&mut ChannelEntry { pattern, way: FirstHop::Plain(_) | FirstHop::Kept, .. }) = entry else { return };
         let (before, mut bytes) = (self.messages, 0);
         while !self.is_batch_full()
             && let Some((kind, payload)) = next()
@@ -330,7 +330,7 @@ impl Router {
             }
             Ok(Envelope::Request(request)) => {
                 let here = self.membership.shard();
-                let has_others = |local: &mut Local| local.has_others(sender.client, here);
+                let has_others = |entry: &mut ChannelEntry| entry.has_others(sender.client, here);
                 if requests == To::Others && !self.table.at(sender.slot).is_some_and(has_others) {
                     return Err(PublishError::NoRecipient);
                 }
@@ -380,14 +380,16 @@ impl Router {
         match route {
             Route::Primary => self.store(sender, BatchOptions::default(), frames, out),
             Route::Origins => self.reply(sender, frames, out),
-            Route::To(To::Next) => self.assign(since, sender, Wish::Pull, frames, messages, out),
-            Route::To(To::NextOther) => self.assign(since, sender, Wish::Request, frames, messages, out),
+            Route::To(To::Next) => self.assign(since, sender, AssignmentRule::Pull, frames, messages, out),
+            Route::To(To::NextOther) => self.assign(since, sender, AssignmentRule::Request, frames, messages, out),
             Route::To(To::Sender) => {
                 self.metrics.messages_out(messages as u64, frames.len());
                 match sender.form {
-                    Form::Frames if !frame::is_annotated(&frames) => {}
-                    Form::Held => return self.inbox.push_back(Order::Caught(sender.client.serial, frames).into()),
-                    form => self.encoder.write_for(Some(&sender.channel), &mut frames, form, Place::Passing),
+                    Encoding::Frames if !frame::is_annotated(&frames) => {}
+                    Encoding::Held => {
+                        return self.inbox.push_back(NodeCommand::Caught(sender.client.serial, frames).into());
+                    }
+                    encoding => self.encoder.write_for(Some(&sender.channel), &mut frames, encoding, Place::Passing),
                 }
                 out.emit(Effect::Send { conn: sender.conn, bytes: frames });
             }
@@ -422,7 +424,7 @@ impl Router {
             return self.relay_to_others(sender, frames, out);
         }
         let (from, channel) = (sender.client, sender.channel);
-        let publish = || Mail::Publish { channel, frames: frames.clone(), from, back };
+        let publish = || LinkMessage::Publish { channel, frames: frames.clone(), from, back };
         self.send_out(sender.slot, publish, Some(sender.conn), out);
     }
 
@@ -430,7 +432,7 @@ impl Router {
     #[inline(never)]
     fn offer_to_wildcards(&mut self, sender: &Sender, frames: &Bytes) {
         if self.published.is_empty() {
-            self.inbox.push_back(Order::Wildcards(WildcardOrder::Published).into());
+            self.inbox.push_back(NodeCommand::Wildcards(WildcardCommand::Published).into());
         }
         self.published.push_back((sender.channel, sender.conn, frames.clone()));
     }
@@ -440,7 +442,7 @@ impl Router {
     pub(crate) fn send_out(
         &mut self,
         slot: SlotIndex,
-        message: impl Fn() -> Mail,
+        message: impl Fn() -> LinkMessage,
         source: Option<ConnId>,
         out: &mut Actions,
     ) {
@@ -455,17 +457,17 @@ impl Router {
         &mut self,
         slot: SlotIndex,
         to_sibling: impl Fn(&mut Router, ShardId, &mut Actions),
-        for_nodes: impl Fn() -> Mail,
+        for_nodes: impl Fn() -> LinkMessage,
         source: Option<ConnId>,
         out: &mut Actions,
     ) {
-        let Some(local) = self.table.at(slot).filter(|local| local.abroad || !local.elsewhere.is_empty()) else {
+        let Some(entry) = self.table.at(slot).filter(|entry| entry.abroad || !entry.elsewhere.is_empty()) else {
             return;
         };
-        let channel = local.id;
+        let channel = entry.id;
         // Moved out instead of cloned. Forwarding does not modify the set.
-        let siblings = std::mem::take(&mut local.elsewhere);
-        let has_remote = local.abroad;
+        let siblings = std::mem::take(&mut entry.elsewhere);
+        let has_remote = entry.abroad;
         for shard in &siblings {
             to_sibling(self, *shard, out);
         }
@@ -474,8 +476,8 @@ impl Router {
         } else if has_remote && !siblings.contains(&FIRST_SHARD) {
             to_sibling(self, FIRST_SHARD, out);
         }
-        if let Some(local) = self.table.at(slot) {
-            local.elsewhere = siblings;
+        if let Some(entry) = self.table.at(slot) {
+            entry.elsewhere = siblings;
         }
     }
 
@@ -507,8 +509,9 @@ impl Router {
         out: &mut Actions,
         mut holds_back: impl FnMut(u64, ConnId) -> bool,
     ) {
-        let own = (from.life == self.membership.life() && from.shard == self.membership.shard()).then_some(from.serial);
-        let Some(local) = self.table.at(slot) else { return };
+        let own = (from.life == self.membership.node_session() && from.shard == self.membership.shard())
+            .then_some(from.serial);
+        let Some(entry) = self.table.at(slot) else { return };
         let stripped;
         let plain = if frame::is_annotated(frames) {
             stripped = strip(frames);
@@ -516,20 +519,20 @@ impl Router {
         } else {
             frames
         };
-        let mut copies = self.encoder.copies_for(Some(&local.id), frames, Place::Passing, local.receivers.len());
+        let mut copies = self.encoder.copies_for(Some(&entry.id), frames, Place::Passing, entry.receivers.len());
         let mut receivers = 0;
-        for (serial, receiver) in local.receivers.iter() {
+        for (serial, receiver) in entry.receivers.iter() {
             if Some(*serial) == own && !(back && receiver.echo) || holds_back(*serial, receiver.conn) {
                 continue;
             }
             receivers += 1;
             let bytes = match receiver.form {
-                Form::Frames => plain.clone(),
-                Form::Held => {
-                    self.inbox.push_back(Order::Caught(*serial, frames.clone()).into());
+                Encoding::Frames => plain.clone(),
+                Encoding::Held => {
+                    self.inbox.push_back(NodeCommand::Caught(*serial, frames.clone()).into());
                     continue;
                 }
-                form => copies.get(form),
+                encoding => copies.get(encoding),
             };
             out.emit(Effect::Send { conn: receiver.conn, bytes });
         }
@@ -540,7 +543,7 @@ impl Router {
     fn forward_to_nodes(
         &mut self,
         channel: ChannelId,
-        publish: impl Fn() -> Mail,
+        publish: impl Fn() -> LinkMessage,
         source: Option<ConnId>,
         out: &mut Actions,
     ) -> Option<PeerId> {
@@ -554,13 +557,13 @@ impl Router {
             return None;
         }
         let mut full = None;
-        for life in &interested {
-            let peer = PeerId::Node(*life);
+        for node_session in &interested {
+            let peer = PeerId::Node(*node_session);
             self.forward(peer, publish(), source, out);
             full = self.windows.is_full(peer).then_some(peer).or(full);
         }
-        if let Some(local) = self.table.find(channel).and_then(|slot| self.table.at(slot)) {
-            local.nodes().interested = interested;
+        if let Some(entry) = self.table.find(channel).and_then(|slot| self.table.at(slot)) {
+            entry.nodes().interested = interested;
         }
         full
     }
@@ -578,7 +581,12 @@ impl Router {
         let slot = self.table.find(channel)?;
         let messages = frame::count(frames);
         self.fan_out(slot, frames, messages, from, back, out);
-        self.relay_to_peers(slot, from.life, || Mail::Publish { channel, frames: frames.clone(), from, back }, out)
+        self.relay_to_peers(
+            slot,
+            from.life,
+            || LinkMessage::Publish { channel, frames: frames.clone(), from, back },
+            out,
+        )
     }
 
     /// On shard 0, relays a channel's traffic from a sibling to other nodes, or from another node to the
@@ -587,33 +595,33 @@ impl Router {
         &mut self,
         slot: SlotIndex,
         from: NodeSession,
-        message: impl Fn() -> Mail,
+        message: impl Fn() -> LinkMessage,
         out: &mut Actions,
     ) -> Option<PeerId> {
         let to_sibling = |router: &mut Router, shard: ShardId, out: &mut Actions| {
             router.forward(PeerId::Shard(shard), message(), None, out)
         };
-        self.relay_at_gate(slot, from, to_sibling, &message, out)
+        self.relay_on_first_shard(slot, from, to_sibling, &message, out)
     }
 
     #[inline(always)]
-    fn relay_at_gate(
+    fn relay_on_first_shard(
         &mut self,
         slot: SlotIndex,
         from: NodeSession,
         to_sibling: impl Fn(&mut Router, ShardId, &mut Actions),
-        for_nodes: impl Fn() -> Mail,
+        for_nodes: impl Fn() -> LinkMessage,
         out: &mut Actions,
     ) -> Option<PeerId> {
         if !self.membership.is_first_shard() {
             return None;
         }
-        let local = self.table.at(slot)?;
-        if from == self.membership.life() {
-            let channel = local.id;
+        let entry = self.table.at(slot)?;
+        if from == self.membership.node_session() {
+            let channel = entry.id;
             return self.forward_to_nodes(channel, for_nodes, None, out);
         }
-        let siblings: Vec<ShardId> = local.elsewhere.iter().copied().collect();
+        let siblings: Vec<ShardId> = entry.elsewhere.iter().copied().collect();
         let mut full = None;
         for shard in siblings {
             let peer = PeerId::Shard(shard);
@@ -633,10 +641,10 @@ impl Router {
         out: &mut Actions,
     ) {
         let Addressing { slot, to, .. } = address;
-        let local = slot
-            .filter(|_| to.shard == self.membership.shard() && to.life == self.membership.life())
+        let entry = slot
+            .filter(|_| to.shard == self.membership.shard() && to.life == self.membership.node_session())
             .and_then(|slot| self.table.at(slot));
-        let receiver = local.and_then(|local| local.receivers.get_mut(&to.serial)).map(|receiver| {
+        let receiver = entry.and_then(|entry| entry.receivers.get_mut(&to.serial)).map(|receiver| {
             receiver.stamp = receiver.stamp.max(stamp);
             *receiver
         });
@@ -644,16 +652,18 @@ impl Router {
             Some(receiver) => {
                 self.metrics.messages_out(count as u64, frames.len());
                 match receiver.form {
-                    Form::Frames if !frame::is_annotated(&frames) => {}
-                    Form::Held => return self.inbox.push_back(Order::Caught(to.serial, frames).into()),
-                    form => {
-                        let channel = slot.and_then(|slot| self.table.at(slot)).map(|local| &local.id);
-                        self.encoder.write_for(channel, &mut frames, form, Place::Passing);
+                    Encoding::Frames if !frame::is_annotated(&frames) => {}
+                    Encoding::Held => return self.inbox.push_back(NodeCommand::Caught(to.serial, frames).into()),
+                    encoding => {
+                        let channel = slot.and_then(|slot| self.table.at(slot)).map(|entry| &entry.id);
+                        self.encoder.write_for(channel, &mut frames, encoding, Place::Passing);
                     }
                 }
                 out.emit(Effect::Send { conn: receiver.conn, bytes: frames });
             }
-            None if self.is_publish_only(address) => self.inbox.push_back(Order::Caught(to.serial, frames).into()),
+            None if self.is_publish_only(address) => {
+                self.inbox.push_back(NodeCommand::Caught(to.serial, frames).into())
+            }
             None => {
                 for _ in 0..count {
                     self.miss(address, out);
@@ -664,26 +674,32 @@ impl Router {
 
     /// Handles a message whose recipient has disconnected.
     pub(crate) fn miss(&mut self, address: Addressing, out: &mut Actions) {
-        let Addressing { from, tell, .. } = address;
-        match self.membership.toward(from.life, from.shard).filter(|_| tell) {
+        let Addressing { from, tell: notifies, .. } = address;
+        match self.membership.toward(from.life, from.shard).filter(|_| notifies) {
             Some(PeerId::Shard(shard)) if shard == self.membership.shard() => {
                 self.refused.push((from, PublishError::OriginGone))
             }
-            Some(peer) => self.forward(peer, Mail::OriginGone { client: from }, None, out),
+            Some(peer) => self.forward(peer, LinkMessage::OriginGone { client: from }, None, out),
             // The publisher's node is gone too.
-            None if tell => {}
+            None if notifies => {}
             None => self.metrics.increase(Counter::Undelivered, 1),
         }
     }
 
     /// Sends a message to a peer, which may be this shard. Pauses `source` if the peer's window is full.
-    pub(crate) fn forward(&mut self, peer: PeerId, mut message: Mail, source: Option<ConnId>, out: &mut Actions) {
+    pub(crate) fn forward(
+        &mut self,
+        peer: PeerId,
+        mut message: LinkMessage,
+        source: Option<ConnId>,
+        out: &mut Actions,
+    ) {
         if peer == PeerId::Shard(self.membership.shard()) {
             return self.inbox.push_back(message.into());
         }
-        if let PeerId::Node(life) = peer
+        if let PeerId::Node(node_session) = peer
             && message.has_meta()
-            && !self.reads_meta(life)
+            && !self.reads_meta(node_session)
         {
             message.strip_meta();
         }
@@ -693,7 +709,7 @@ impl Router {
         self.metrics.increase(Counter::PeerBytes, data.map_or(0, |bytes| bytes as u64));
         match peer {
             PeerId::Shard(peer) => out.emit(Effect::Forward { peer, message: message.into() }),
-            PeerId::Node(life) => self.outbox.push_back((life, message)),
+            PeerId::Node(node_session) => self.outbox.push_back((node_session, message)),
         }
         if let (true, Some(conn)) = (full, source)
             && self.windows.pause(peer, conn)
@@ -704,8 +720,9 @@ impl Router {
     }
 
     /// Returns whether a node is known to support message metadata.
-    fn reads_meta(&self, life: NodeSession) -> bool {
-        let member = self.membership.members().node_of(life).and_then(|node| self.membership.members().get(node));
+    fn reads_meta(&self, node_session: NodeSession) -> bool {
+        let member =
+            self.membership.members().node_of(node_session).and_then(|node| self.membership.members().get(node));
         member.is_some_and(|member| member.version >= APPS_SINCE)
     }
 
@@ -715,8 +732,8 @@ impl Router {
     }
 
     /// Returns whether the window of the next hop to a shard has capacity.
-    pub(crate) fn has_room_toward(&self, (life, shard): (NodeSession, ShardId)) -> bool {
-        self.membership.toward(life, shard).is_none_or(|hop| !self.windows.is_full(hop))
+    pub(crate) fn has_room_toward(&self, (node_session, shard): (NodeSession, ShardId)) -> bool {
+        self.membership.toward(node_session, shard).is_none_or(|hop| !self.windows.is_full(hop))
     }
 
     /// Returns the bytes of published messages that wait for another shard or node.

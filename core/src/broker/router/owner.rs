@@ -9,11 +9,11 @@ use crate::base::id::{ChannelId, ClientId, ShardId};
 use crate::base::time::Time;
 use crate::model::channel::Channel;
 use crate::model::pattern::queue::Queue;
-use crate::peer_message::Seat;
+use crate::peer_message::SubscriptionRequest;
 
 /// Returns which of `shards` shards owns a channel. The id is mixed with SplitMix64's finalizer so that ids with equal
 /// low digits are spread evenly.
-pub fn home_of(id: ChannelId, shards: u16) -> ShardId {
+pub fn owner_shard(id: ChannelId, shards: u16) -> ShardId {
     let bits = id.bits();
     let mut x = (bits as u64) ^ ((bits >> 64) as u64).rotate_left(32);
     x = (x ^ (x >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -34,7 +34,7 @@ pub struct Full;
 
 /// The owner's state for one channel.
 #[derive(Debug, Default)]
-pub struct Home {
+pub struct OwnerState {
     /// The clients that the owner has admitted.
     clients: BTreeSet<ClientId>,
     /// The round-robin queue.
@@ -43,7 +43,7 @@ pub struct Home {
     pub timer: Option<Time>,
 }
 
-impl Home {
+impl OwnerState {
     /// Admits a client and, if it pulls, appends it to the queue and returns its position. A client that is already
     /// admitted stays admitted. Fails with [`Full`] at the client limit.
     pub(crate) fn admit(&mut self, channel: &Channel, client: ClientId, pull: bool) -> Result<Option<u64>, Full> {
@@ -62,7 +62,7 @@ impl Home {
     }
 
     /// Replaces the state with the subscriptions that the shards report.
-    pub fn restore(&mut self, subscriptions: &[Seat]) {
+    pub fn restore(&mut self, subscriptions: &[SubscriptionRequest]) {
         self.clients = subscriptions.iter().map(|subscription| subscription.client).collect();
         self.queue = Queue::restore(
             subscriptions.iter().filter_map(|subscription| Some((subscription.stamp?, subscription.client))).collect(),
@@ -84,7 +84,7 @@ impl Home {
 }
 
 /// The channels that this shard owns.
-pub type Owners = BTreeMap<ChannelId, Home>;
+pub type Owners = BTreeMap<ChannelId, OwnerState>;
 
 #[cfg(test)]
 mod tests {
@@ -98,7 +98,7 @@ mod tests {
     fn sequential_ids_are_spread_evenly_over_shards() {
         let mut count = [0u32; 8];
         for n in 0..8_000u128 {
-            count[usize::from(home_of(ChannelId::from_bits(n << 8, 4), 8).0)] += 1;
+            count[usize::from(owner_shard(ChannelId::from_bits(n << 8, 4), 8).0)] += 1;
         }
         assert!(count.iter().all(|n| (850..1_150).contains(n)), "{count:?}");
     }
@@ -111,7 +111,7 @@ mod tests {
             ..Properties::new(Pattern::PushPull)
         });
         let client = |serial| ClientId { life: NodeSession(0), shard: ShardId(0), serial };
-        let mut owner = Home::default();
+        let mut owner = OwnerState::default();
         assert_eq!(owner.admit(&channel, client(1), true), Ok(Some(0)));
         assert_eq!(owner.admit(&channel, client(1), true), Ok(Some(1)), "an admitted client stays admitted");
         assert_eq!(owner.admit(&channel, client(2), true), Err(Full));

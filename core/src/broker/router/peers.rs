@@ -15,19 +15,19 @@ impl Router {
     #[inline]
     pub(crate) fn send_message(&mut self, peer: PeerId, message: Message, source: Option<ConnId>, out: &mut Actions) {
         match (peer, message) {
-            (_, Message::Mail(mail)) => self.forward(peer, mail, source, out),
+            (_, Message::Link(link_message)) => self.forward(peer, link_message, source, out),
             (PeerId::Shard(shard), message) => self.send_within_node(shard, message, source, out),
-            (PeerId::Node(node), message) => match message.into_mail() {
-                Some(mail) => self.forward(peer, mail, source, out),
+            (PeerId::Node(node), message) => match message.into_link_message() {
+                Some(link_message) => self.forward(peer, link_message, source, out),
                 None => self.report_unsendable(node, out),
             },
         }
     }
 
     #[cold]
-    fn report_unsendable(&mut self, life: NodeSession, out: &mut Actions) {
+    fn report_unsendable(&mut self, node_session: NodeSession, out: &mut Actions) {
         self.metrics.increase(Counter::Unmailed, 1);
-        out.log(Event::Unmailed { life });
+        out.log(Event::Unmailed { life: node_session });
     }
 
     pub(super) fn send_within_node(
@@ -73,11 +73,11 @@ impl Router {
         source: Option<ConnId>,
         out: &mut Actions,
     ) {
-        let mail = LazyCell::new(|| body.to_mail(channel, from));
+        let message = LazyCell::new(|| body.to_link_message(channel, from));
         let to_sibling = |router: &mut Router, shard: ShardId, out: &mut Actions| {
             router.send_within_node(shard, Message::Broadcast { channel, from, body: body.clone() }, source, out)
         };
-        self.send_along_route(slot, to_sibling, || (*mail).clone(), source, out);
+        self.send_along_route(slot, to_sibling, || (*message).clone(), source, out);
     }
 
     /// Like [`Router::relay_to_peers`], for a broadcast.
@@ -88,10 +88,10 @@ impl Router {
         body: &Broadcast,
         out: &mut Actions,
     ) -> Option<PeerId> {
-        let mail = LazyCell::new(|| body.to_mail(channel, from));
+        let message = LazyCell::new(|| body.to_link_message(channel, from));
         let to_sibling = |router: &mut Router, shard: ShardId, out: &mut Actions| {
             router.send_within_node(shard, Message::Broadcast { channel, from, body: body.clone() }, None, out)
         };
-        self.relay_at_gate(slot, from.life, to_sibling, || (*mail).clone(), out)
+        self.relay_on_first_shard(slot, from.life, to_sibling, || (*message).clone(), out)
     }
 }

@@ -10,39 +10,39 @@ use crate::base::time::Time;
 use crate::broker::router::table::{FirstHop, SlotIndex};
 use crate::effect::Actions;
 use crate::model::pattern::To;
-use crate::peer_message::Wish;
+use crate::peer_message::AssignmentRule;
 
 impl Router {
     /// Registers a publish-only client that waits for replies.
     pub(crate) fn admit(&mut self, slot: SlotIndex, serial: u64) {
-        if let Some(local) = self.table.at(slot) {
-            local.guests.get_or_insert_default().insert(serial);
+        if let Some(entry) = self.table.at(slot) {
+            entry.guests.get_or_insert_default().insert(serial);
         }
     }
 
     /// Unregisters a publish-only client.
     pub(crate) fn dismiss(&mut self, channel: ChannelId, serial: u64) {
-        if let Some(local) = self.table.find(channel).and_then(|slot| self.table.at(slot))
-            && let Some(publishers) = &mut local.guests
+        if let Some(entry) = self.table.find(channel).and_then(|slot| self.table.at(slot))
+            && let Some(publishers) = &mut entry.guests
         {
             publishers.remove(&serial);
             if publishers.is_empty() {
-                local.guests = None;
+                entry.guests = None;
             }
         }
     }
 
     /// Returns whether a client is registered as a publish-only client of a channel.
     pub(crate) fn is_admitted(&self, channel: ChannelId, serial: u64) -> bool {
-        let publishers = self.table.get(channel).and_then(|local| local.guests.as_ref());
+        let publishers = self.table.get(channel).and_then(|entry| entry.guests.as_ref());
         publishers.is_some_and(|publishers| publishers.contains(&serial))
     }
 
     /// Returns whether the recipient is a publish-only client of this shard.
     pub(super) fn is_publish_only(&mut self, address: Addressing) -> bool {
-        let is_here = (address.to.life, address.to.shard) == (self.membership.life(), self.membership.shard());
-        let local = address.slot.filter(|_| is_here).and_then(|slot| self.table.at(slot));
-        local.and_then(|local| local.guests.as_ref()).is_some_and(|publishers| publishers.contains(&address.to.serial))
+        let is_here = (address.to.life, address.to.shard) == (self.membership.node_session(), self.membership.shard());
+        let entry = address.slot.filter(|_| is_here).and_then(|slot| self.table.at(slot));
+        entry.and_then(|entry| entry.guests.as_ref()).is_some_and(|publishers| publishers.contains(&address.to.serial))
     }
 
     /// Publishes the messages of one request as one batch. On a round-robin channel they are assigned like requests,
@@ -51,7 +51,7 @@ impl Router {
         &mut self,
         now: Time,
         sender: Sender,
-        way: FirstHop,
+        first_hop: FirstHop,
         options: BatchOptions,
         messages: impl Iterator<Item = NewMessage<'m>>,
         out: &mut Actions,
@@ -59,9 +59,11 @@ impl Router {
         let Some((frames, count)) = self.encode_batch(now, sender.slot, &options, messages, out) else {
             return;
         };
-        match way {
+        match first_hop {
             FirstHop::Kept => self.store(sender, options, frames, out),
-            FirstHop::Plain(To::Next | To::NextOther) => self.assign(now, sender, Wish::Request, frames, count, out),
+            FirstHop::Plain(To::Next | To::NextOther) => {
+                self.assign(now, sender, AssignmentRule::Request, frames, count, out)
+            }
             FirstHop::Plain(to @ (To::Everyone | To::Others)) => {
                 self.publish(sender, &frames, count, to == To::Everyone, out)
             }
@@ -81,9 +83,9 @@ impl Router {
         out: &mut Actions,
     ) -> Option<(Bytes, usize)> {
         self.flush(out);
-        let local = self.table.at(slot)?;
-        local.active = now;
-        let pattern = local.pattern;
+        let entry = self.table.at(slot)?;
+        entry.active = now;
+        let pattern = entry.pattern;
         let mut frames = options.start_frames();
         let mut count = 0;
         for NewMessage { kind, payload, meta } in messages {

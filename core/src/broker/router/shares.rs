@@ -13,7 +13,7 @@ use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession, ShardId};
 use crate::broker::router::table::SlotIndex;
 use crate::codec::frame;
 use crate::effect::Actions;
-use crate::peer_message::{Handed, Mail, Parcel, Taken};
+use crate::peer_message::{AssignedBatch, AssignedMessage, LinkMessage, Taken};
 use crate::telemetry::metrics::Counter;
 
 /// Frames of at least this many bytes get their own share, so that sending them to another node does not copy them.
@@ -36,7 +36,7 @@ pub(super) struct BatchHeader {
 #[derive(Debug)]
 struct Share {
     to: (NodeSession, ShardId),
-    handed: Vec<Handed>,
+    recipients: Vec<AssignedMessage>,
     /// Whether more frames may be added.
     is_open: bool,
 }
@@ -47,14 +47,14 @@ pub(super) struct Shares {
     /// The byte range of each frame.
     ranges: Vec<Range<usize>>,
     /// The frames for local clients.
-    own: Vec<Handed>,
+    own: Vec<AssignedMessage>,
     others: Vec<Share>,
     coalesced: BytesMut,
 }
 
 impl Shares {
     /// Appends frames to the last share for a shard. A new share is allocated for `expected` frames.
-    fn add(&mut self, to: (NodeSession, ShardId), parts: impl Iterator<Item = Handed>, expected: usize) {
+    fn add(&mut self, to: (NodeSession, ShardId), parts: impl Iterator<Item = AssignedMessage>, expected: usize) {
         let mut last = self.others.iter_mut().rfind(|share| share.to == to);
         for part in parts {
             let is_open = part.end - part.start < LARGE;
@@ -63,20 +63,20 @@ impl Shares {
                 _ => {
                     // Few frames may follow a large one, so do not preallocate.
                     let capacity = if is_open && last.is_none() { expected } else { 1 };
-                    self.others.push_mut(Share { to, handed: Vec::with_capacity(capacity), is_open })
+                    self.others.push_mut(Share { to, recipients: Vec::with_capacity(capacity), is_open })
                 }
             };
-            share.handed.push(part);
+            share.recipients.push(part);
             last = Some(share);
         }
     }
 
     /// Returns the given frames of a batch as one buffer. Copies them unless they are contiguous.
-    fn coalesce(&mut self, parts: &[Handed], batch: &Bytes) -> Bytes {
+    fn coalesce(&mut self, parts: &[AssignedMessage], batch: &Bytes) -> Bytes {
         if let Some((first, last)) = parts.first().zip(parts.last())
             && parts.is_sorted_by(|one, next| one.end == next.start)
         {
-            return Handed { end: last.end, ..*first }.frame(batch);
+            return AssignedMessage { end: last.end, ..*first }.frame(batch);
         }
         let bytes: usize = parts.iter().map(length).sum();
         if self.coalesced.capacity() < bytes {
@@ -89,12 +89,12 @@ impl Shares {
     }
 }
 
-fn length(part: &Handed) -> usize {
+fn length(part: &AssignedMessage) -> usize {
     part.end.saturating_sub(part.start)
 }
 
 /// Returns whether two adjacent frames of a share are coalesced into one send.
-fn can_coalesce(one: &Handed, next: &Handed) -> bool {
+fn can_coalesce(one: &AssignedMessage, next: &AssignedMessage) -> bool {
     one.serial == next.serial && length(one).max(length(next)) < SMALL
 }
 
@@ -117,7 +117,7 @@ impl Router {
         for (first, (to, _)) in taken.iter().take(round).enumerate() {
             let parts = (first..).step_by(round).map_while(|at| {
                 let (&(_, serial, stamp), &Range { start, end }) = turns.get(at).zip(ranges.get(at))?;
-                Some(Handed { serial, stamp, start, end })
+                Some(AssignedMessage { serial, stamp, start, end })
             });
             self.share(to, parts, turns.len().div_ceil(taken.shards().len()));
         }
@@ -140,7 +140,7 @@ impl Router {
         let mut ranges = frame::ranges(frames);
         for same in origins.chunk_by(ClientId::eq) {
             let Some(&to) = same.first() else { continue };
-            let part = |Range { start, end }| Handed { serial: to.serial, stamp: 0, start, end };
+            let part = |Range { start, end }| AssignedMessage { serial: to.serial, stamp: 0, start, end };
             let parts = ranges.by_ref().take(same.len()).map(part);
             match self.membership.toward(to.life, to.shard) {
                 Some(_) => self.share(to, parts, same.len()),
@@ -156,8 +156,8 @@ impl Router {
 
     /// Adds frames to the share of the recipient's shard.
     #[inline]
-    fn share(&mut self, to: ClientId, parts: impl Iterator<Item = Handed>, expected: usize) {
-        if (to.life, to.shard) == (self.membership.life(), self.membership.shard()) {
+    fn share(&mut self, to: ClientId, parts: impl Iterator<Item = AssignedMessage>, expected: usize) {
+        if (to.life, to.shard) == (self.membership.node_session(), self.membership.shard()) {
             self.shares.own.extend(parts);
         } else {
             self.shares.add((to.life, to.shard), parts, expected);
@@ -174,7 +174,7 @@ impl Router {
         out: &mut Actions,
     ) {
         let mut own = std::mem::take(&mut self.shares.own);
-        let to = ClientId { life: self.membership.life(), shard: self.membership.shard(), serial: 0 };
+        let to = ClientId { life: self.membership.node_session(), shard: self.membership.shard(), serial: 0 };
         self.deliver_share(Addressing { slot, from, to, tell: epoch.is_none() }, epoch.is_some(), &own, frames, out);
         own.clear();
         self.shares.own = own;
@@ -183,13 +183,13 @@ impl Router {
         }
         let source = source.or_else(|| Some(self.table.receiver(from.serial)?.conn));
         let mut others = std::mem::take(&mut self.shares.others);
-        for Share { to, handed, .. } in others.drain(..) {
+        for Share { to, recipients, .. } in others.drain(..) {
             let Some(peer) = self.membership.toward(to.0, to.1) else {
-                self.metrics.increase(Counter::Undelivered, handed.len() as u64);
+                self.metrics.increase(Counter::Undelivered, recipients.len() as u64);
                 continue;
             };
-            let parcel = Parcel { epoch, handed, frames: frames.clone() };
-            self.forward(peer, Mail::Deliver { channel, from, to, parcel }, source, out);
+            let assigned = AssignedBatch { epoch, handed: recipients, frames: frames.clone() };
+            self.forward(peer, LinkMessage::Deliver { channel, from, to, parcel: assigned }, source, out);
         }
         self.shares.others = others;
     }
@@ -199,14 +199,14 @@ impl Router {
         &mut self,
         (channel, from): (ChannelId, ClientId),
         epoch: Option<u64>,
-        ((life, shard), handed): ((NodeSession, ShardId), Vec<Handed>),
+        ((node_session, shard), recipients): ((NodeSession, ShardId), Vec<AssignedMessage>),
         frames: &Bytes,
         out: &mut Actions,
     ) {
-        let (slot, to) = (self.table.find(channel), ClientId { life, shard, serial: 0 });
+        let (slot, to) = (self.table.find(channel), ClientId { life: node_session, shard, serial: 0 });
         // Ignore queue positions from an epoch whose state this shard has already handed over.
         let moves = epoch.is_some_and(|epoch| epoch >= self.authority.sealed());
-        self.deliver_share(Addressing { slot, from, to, tell: epoch.is_none() }, moves, &handed, frames, out);
+        self.deliver_share(Addressing { slot, from, to, tell: epoch.is_none() }, moves, &recipients, frames, out);
     }
 
     /// Delivers a share to clients of the shard in `address`. Updates their queue positions if `moves` is set.
@@ -215,13 +215,13 @@ impl Router {
         &mut self,
         mut address: Addressing,
         moves: bool,
-        handed: &[Handed],
+        recipients: &[AssignedMessage],
         batch: &Bytes,
         out: &mut Actions,
     ) {
         // Reuse the buffer if all earlier coalesced frames have been written.
         _ = self.shares.coalesced.try_reclaim(COALESCE_BUFFER);
-        for parts in handed.chunk_by(can_coalesce) {
+        for parts in recipients.chunk_by(can_coalesce) {
             let Some(last) = parts.last() else { continue };
             address.to.serial = last.serial;
             let bytes = self.shares.coalesce(parts, batch);

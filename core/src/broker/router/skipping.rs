@@ -101,7 +101,7 @@ impl Router {
         out: &mut Actions,
     ) {
         let own = (from, back);
-        let channel = self.table.at(slot).map(|local| local.id);
+        let channel = self.table.at(slot).map(|entry| entry.id);
         let Some((channel, mut slow)) = channel.and_then(|channel| self.skipping.channels.remove_entry(&channel))
         else {
             return self.fan_out_unless(slot, frames, messages, own, out, |_, _| false);

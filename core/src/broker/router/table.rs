@@ -13,7 +13,7 @@ use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::broker::history::Reading;
 use crate::broker::router::registrations::Registrations;
-use crate::codec::encoding::Form;
+use crate::codec::encoding::Encoding;
 use crate::model::channel::Channel;
 use crate::model::pattern::{Messages, Routing, To};
 
@@ -25,7 +25,7 @@ pub struct Receiver {
     /// Whether it receives its own messages on a broadcast channel.
     pub echo: bool,
     /// The encoding of its messages.
-    pub form: Form,
+    pub form: Encoding,
     /// Whether the channel's owner admitted it.
     pub seated: bool,
     /// The last queue position that the owner assigned to it, if it is in the queue.
@@ -53,12 +53,12 @@ pub struct Nodes {
     /// The nodes to acknowledge once all siblings have done so.
     pub to_note: Vec<NodeSession>,
     /// The state of this node's own announcement.
-    pub told: Told,
+    pub told: InterestState,
 }
 
 /// The state of this node's interest in a channel, as known to the other nodes.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub enum Told {
+pub enum InterestState {
     /// No interest is announced.
     #[default]
     No,
@@ -92,7 +92,7 @@ impl FirstHop {
 
 /// A channel's state on this shard.
 #[derive(Debug)]
-pub struct Local {
+pub struct ChannelEntry {
     /// The channel's id.
     pub id: ChannelId,
     /// The pattern under which its messages are counted.
@@ -145,7 +145,7 @@ impl Requests {
     }
 }
 
-impl Local {
+impl ChannelEntry {
     pub(in crate::broker) fn is_acknowledged(&self) -> bool {
         self.announced == Announced::Yes
     }
@@ -230,7 +230,7 @@ impl Local {
             nodes.interested.is_empty()
                 && nodes.siblings_left == 0
                 && nodes.to_note.is_empty()
-                && nodes.told == Told::No
+                && nodes.told == InterestState::No
         };
         let is_empty = self.receivers.is_empty() && self.pending == 0 && self.awaiting_acks.is_empty();
         is_empty && !self.is_wanted_here() && !self.abroad && self.nodes.as_deref().is_none_or(is_quiet)
@@ -260,7 +260,7 @@ pub enum Entry {
 /// The subscription table: the channels that this shard uses, or whose route it tracks.
 #[derive(Debug, Default)]
 pub struct SubscriptionTable {
-    slots: Vec<Option<Local>>,
+    slots: Vec<Option<ChannelEntry>>,
     free: Vec<SlotIndex>,
     index: BTreeMap<ChannelId, SlotIndex>,
     /// For `index`. A publish looks its channel up several times.
@@ -278,11 +278,11 @@ impl SubscriptionTable {
     }
 
     /// Returns the channel in a slot.
-    pub fn at(&mut self, slot: SlotIndex) -> Option<&mut Local> {
+    pub fn at(&mut self, slot: SlotIndex) -> Option<&mut ChannelEntry> {
         self.slots.get_mut(slot)?.as_mut()
     }
 
-    pub(crate) fn in_slot(&self, slot: SlotIndex) -> Option<&Local> {
+    pub(crate) fn in_slot(&self, slot: SlotIndex) -> Option<&ChannelEntry> {
         self.slots.get(slot)?.as_ref()
     }
 
@@ -303,12 +303,12 @@ impl SubscriptionTable {
 
     /// Returns when a channel was last used, if this shard has a record of that.
     pub(crate) fn last_use(&self, id: ChannelId) -> Option<Time> {
-        self.get(id).map(|local| local.active).or_else(|| self.last_uses.get(&id).copied())
+        self.get(id).map(|entry| entry.active).or_else(|| self.last_uses.get(&id).copied())
     }
 
     /// Reduces the entry of a history that nobody uses to the time of its last use. Returns whether it did.
     pub(crate) fn free_if_unused(&mut self, id: ChannelId) -> bool {
-        let Some(last_use) = self.get(id).filter(|local| local.is_freeable()).map(|local| local.active) else {
+        let Some(last_use) = self.get(id).filter(|entry| entry.is_freeable()).map(|entry| entry.active) else {
             return false;
         };
         self.remove(id);
@@ -320,14 +320,14 @@ impl SubscriptionTable {
     pub fn find(&self, id: ChannelId) -> Option<SlotIndex> {
         let hint = self.hints.of(self.index.len(), &id.bits().to_le_bytes());
         let recent = hint.get() as SlotIndex;
-        if self.in_slot(recent).is_some_and(|local| local.id == id) {
+        if self.in_slot(recent).is_some_and(|entry| entry.id == id) {
             return Some(recent);
         }
         self.index.get(&id).copied().inspect(|slot| hint.set(*slot as u32))
     }
 
     /// Looks up a channel by id.
-    pub fn get(&self, id: ChannelId) -> Option<&Local> {
+    pub fn get(&self, id: ChannelId) -> Option<&ChannelEntry> {
         self.slots.get(self.find(id)?)?.as_ref()
     }
 
@@ -336,8 +336,8 @@ impl SubscriptionTable {
         let has_history = channel.history.is_some();
         self.find(id).unwrap_or_else(|| {
             let slot = self.open(id, channel.pattern.routing(), FirstHop::for_channel(channel), has_history, since);
-            if let Some(local) = self.at(slot) {
-                local.has_primary = channel.has_primary();
+            if let Some(entry) = self.at(slot) {
+                entry.has_primary = channel.has_primary();
             }
             slot
         })
@@ -345,15 +345,22 @@ impl SubscriptionTable {
 
     /// Like [`SubscriptionTable::find_or_insert`], for a broadcast channel that is not in the catalogue.
     pub fn place_named(&mut self, id: ChannelId) -> SlotIndex {
-        let (pattern, way) = (Routing::PubSub, FirstHop::Plain(To::Everyone));
-        self.find(id).unwrap_or_else(|| self.open(id, pattern, way, false, Time::ZERO))
+        let (pattern, first_hop) = (Routing::PubSub, FirstHop::Plain(To::Everyone));
+        self.find(id).unwrap_or_else(|| self.open(id, pattern, first_hop, false, Time::ZERO))
     }
 
-    fn open(&mut self, id: ChannelId, pattern: Routing, way: FirstHop, has_history: bool, since: Time) -> SlotIndex {
-        let local = Local {
+    fn open(
+        &mut self,
+        id: ChannelId,
+        pattern: Routing,
+        first_hop: FirstHop,
+        has_history: bool,
+        since: Time,
+    ) -> SlotIndex {
+        let table_entry = ChannelEntry {
             id,
             pattern,
-            way,
+            way: first_hop,
             reading: has_history.then(Box::default),
             guests: None,
             receivers: DenseMap::default(),
@@ -376,22 +383,22 @@ impl SubscriptionTable {
         });
         debug_assert!(matches!(self.slots.get(slot), Some(None)), "slot {slot} is not free");
         if let Some(entry) = self.slots.get_mut(slot) {
-            *entry = Some(local);
+            *entry = Some(table_entry);
         }
         self.index.insert(id, slot);
         slot
     }
 
     /// Removes a channel and its subscribers.
-    pub fn remove(&mut self, id: ChannelId) -> Option<Local> {
+    pub fn remove(&mut self, id: ChannelId) -> Option<ChannelEntry> {
         self.last_uses.remove(&id);
         let slot = self.index.remove(&id)?;
         self.free.push(slot);
-        let local = self.slots.get_mut(slot)?.take()?;
-        for serial in local.receivers.keys() {
+        let entry = self.slots.get_mut(slot)?.take()?;
+        for serial in entry.receivers.keys() {
             self.by_client.remove(serial);
         }
-        Some(local)
+        Some(entry)
     }
 
     /// Advances a client's queue position. Earlier positions are ignored.
@@ -403,12 +410,12 @@ impl SubscriptionTable {
     }
 
     /// Iterates over all channels in the table.
-    pub fn locals(&self) -> impl Iterator<Item = &Local> {
+    pub fn locals(&self) -> impl Iterator<Item = &ChannelEntry> {
         self.slots.iter().flatten()
     }
 
     /// Iterates mutably over all channels in the table.
-    pub fn locals_mut(&mut self) -> impl Iterator<Item = &mut Local> {
+    pub fn locals_mut(&mut self) -> impl Iterator<Item = &mut ChannelEntry> {
         self.slots.iter_mut().flatten()
     }
 
@@ -420,21 +427,21 @@ impl SubscriptionTable {
 
     /// Starts a pending subscription. `others` is the number of acknowledgements that an announcement needs.
     pub fn enter(&mut self, slot: SlotIndex, serial: u64, others: usize) -> Entry {
-        let Some(local) = self.at(slot) else { return Entry::Ready };
-        local.pending += 1;
-        match local.announced {
+        let Some(entry) = self.at(slot) else { return Entry::Ready };
+        entry.pending += 1;
+        match entry.announced {
             Announced::Yes => Entry::Ready,
             Announced::No if others == 0 => {
-                local.announced = Announced::Yes;
+                entry.announced = Announced::Yes;
                 Entry::Ready
             }
             Announced::No => {
-                local.announced = Announced::Pending(others);
-                local.awaiting_acks.push(serial);
+                entry.announced = Announced::Pending(others);
+                entry.awaiting_acks.push(serial);
                 Entry::Announce
             }
             Announced::Pending(_) => {
-                local.awaiting_acks.push(serial);
+                entry.awaiting_acks.push(serial);
                 Entry::Wait
             }
         }
@@ -442,12 +449,12 @@ impl SubscriptionTable {
 
     /// Records an acknowledgement of this shard's interest. The last one returns the clients that can now proceed.
     pub fn noted(&mut self, id: ChannelId) -> Vec<u64> {
-        let Some(local) = self.find(id).and_then(|slot| self.at(slot)) else { return Vec::new() };
-        match local.announced {
-            Announced::Pending(left) if left > 1 => local.announced = Announced::Pending(left - 1),
+        let Some(entry) = self.find(id).and_then(|slot| self.at(slot)) else { return Vec::new() };
+        match entry.announced {
+            Announced::Pending(left) if left > 1 => entry.announced = Announced::Pending(left - 1),
             Announced::Pending(_) => {
-                local.announced = Announced::Yes;
-                return std::mem::take(&mut local.awaiting_acks);
+                entry.announced = Announced::Yes;
+                return std::mem::take(&mut entry.awaiting_acks);
             }
             Announced::No | Announced::Yes => {}
         }
@@ -456,9 +463,9 @@ impl SubscriptionTable {
 
     /// Activates a pending subscription.
     pub fn seat(&mut self, slot: SlotIndex, serial: u64, receiver: Receiver) {
-        if let Some(local) = self.at(slot) {
-            local.pending = local.pending.saturating_sub(1);
-            local.receivers.insert(serial, receiver);
+        if let Some(entry) = self.at(slot) {
+            entry.pending = entry.pending.saturating_sub(1);
+            entry.receivers.insert(serial, receiver);
             // A client with several subscriptions is indexed by its first.
             if !self.by_client.contains_key(&serial) {
                 self.by_client.insert(serial, slot);
@@ -468,9 +475,9 @@ impl SubscriptionTable {
 
     /// Cancels a pending subscription. Returns `true` if none is left and the caller must withdraw the interest.
     pub fn refuse(&mut self, slot: SlotIndex) -> bool {
-        let Some(local) = self.at(slot) else { return false };
-        local.pending = local.pending.saturating_sub(1);
-        local.withdraw()
+        let Some(entry) = self.at(slot) else { return false };
+        entry.pending = entry.pending.saturating_sub(1);
+        entry.withdraw()
     }
 
     /// Removes a subscriber. Returns `true` if none is left and the caller must withdraw the interest.
@@ -478,15 +485,15 @@ impl SubscriptionTable {
         if self.by_client.get(&serial) == Some(&slot) {
             self.by_client.remove(&serial);
         }
-        let Some(local) = self.at(slot) else { return false };
-        if let Some(reading) = &mut local.reading {
+        let Some(entry) = self.at(slot) else { return false };
+        if let Some(reading) = &mut entry.reading {
             reading.apart.remove(&serial);
         }
-        local.receivers.remove(&serial).is_some() && local.withdraw()
+        entry.receivers.remove(&serial).is_some() && entry.withdraw()
     }
 }
 
-impl Local {
+impl ChannelEntry {
     fn withdraw(&mut self) -> bool {
         let last = self.receivers.is_empty() && self.pending == 0 && self.announced == Announced::Yes;
         if last {
@@ -509,7 +516,7 @@ mod tests {
 
     fn receiver() -> Receiver {
         let conn = ConnId { index: 0, generation: 0 };
-        Receiver { conn, echo: true, form: Form::Frames, seated: false, stamp: None }
+        Receiver { conn, echo: true, form: Encoding::Frames, seated: false, stamp: None }
     }
 
     #[test]

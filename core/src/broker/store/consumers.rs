@@ -91,7 +91,7 @@ impl HistoryStore {
 
     /// The node has renewed its lease in Redis, so the owners of shared channels may have changed.
     pub(super) fn review_consumers(&mut self, bus: &mut Bus) {
-        let Some(is_new_term) = self.redis.review_standing(bus) else { return };
+        let Some(is_new_term) = self.redis.review_role(bus) else { return };
         let catalogue = bus.catalogue;
         let mut unserved = None;
         for channel in catalogue.hooks().channels(None).filter(|channel| Kind::of(catalogue, *channel) == Kind::Redis) {

@@ -57,7 +57,7 @@ impl HistoryStore {
         }
     }
 
-    pub(in crate::broker) fn on_marked(&mut self, bus: &mut Bus, feed: FeedKey, message: BacklogMessage) {
+    pub(in crate::broker) fn on_backlog_message(&mut self, bus: &mut Bus, feed: FeedKey, message: BacklogMessage) {
         self.redis.on_backlog(bus, feed, message);
     }
 

@@ -1,6 +1,6 @@
 //! Passes changes of the catalogue and the cluster, peer messages and timers to the stores that they concern.
 
-use super::{Disk, HistoryStore, MailOutcome};
+use super::{Disk, HistoryStore, LinkMessageOutcome};
 use crate::base::id::{ChannelId, NodeSession};
 use crate::base::time::Time;
 use crate::broker::bus::control::ControlRequests;
@@ -14,7 +14,7 @@ use crate::model::catalogue::{Removal, RemovedChannel};
 use crate::model::channel::Channel;
 use crate::peer_message::engine::HistoryMessage;
 use crate::peer_message::storage::StorageMessage;
-use crate::peer_message::{CopyAt, Mail, Ticket, Unicast};
+use crate::peer_message::{LinkMessage, LogReport, Ticket, Unicast};
 use crate::settings::Config;
 
 impl HistoryStore {
@@ -76,7 +76,7 @@ impl HistoryStore {
     }
 
     /// The logs that this shard has for the channels after `after`, for their new primaries.
-    pub(in crate::broker) fn inventory(&self, bus: &Bus, after: Option<ChannelId>) -> impl Iterator<Item = CopyAt> {
+    pub(in crate::broker) fn inventory(&self, bus: &Bus, after: Option<ChannelId>) -> impl Iterator<Item = LogReport> {
         self.memory.inventory(bus, after)
     }
 
@@ -117,13 +117,19 @@ impl HistoryStore {
 
     /// Handles a message about histories.
     #[inline]
-    pub(in crate::broker) fn on_mail(&mut self, bus: &mut Bus, mail: Mail) -> MailOutcome {
-        let Mail::Marked { channel, hook, epoch, .. } = mail else { return self.memory.on_mail(bus, mail) };
+    pub(in crate::broker) fn on_history_link_message(
+        &mut self,
+        bus: &mut Bus,
+        message: LinkMessage,
+    ) -> LinkMessageOutcome {
+        let LinkMessage::Marked { channel, hook, epoch, .. } = message else {
+            return self.memory.on_link_message(bus, message);
+        };
         // The replica's acknowledgement has no ticket.
         if let Some(ticket) = self.consumers.storing(channel, hook).filter(|_| bus.is_current(epoch)) {
             bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::OffsetStored(hook, ticket)));
         }
-        MailOutcome::default()
+        LinkMessageOutcome::default()
     }
 
     pub(in crate::broker) fn on_unicast(&mut self, bus: &mut Bus, from: ShardAddr, message: Unicast) {

@@ -59,7 +59,7 @@ pub(super) const FEED_WRITER: Key = Key(0);
 
 /// What a peer message about histories leads to.
 #[derive(Debug, Default)]
-pub(super) struct MailOutcome {
+pub(super) struct LinkMessageOutcome {
     /// A primary's response for a publisher or a reader. It bypasses the queue of events, because every message has one.
     pub(super) event: Option<StoreEvent>,
     /// A peer whose window is full, if the message was passed on.
@@ -124,7 +124,7 @@ impl HistoryStore {
     }
 
     #[cfg(test)]
-    pub(super) fn log(&self, channel: ChannelId) -> Option<&super::history::Copy> {
+    pub(super) fn log(&self, channel: ChannelId) -> Option<&super::history::HistoryLog> {
         self.memory.log(channel)
     }
 
@@ -166,7 +166,7 @@ impl HistoryStore {
 
 /// Whether this shard's readers follow a channel. A new epoch makes them forget that they did.
 fn has_readers(bus: &Bus, channel: ChannelId) -> bool {
-    let reading = bus.router.table.get(channel).and_then(|local| local.reading.as_deref());
+    let reading = bus.router.table.get(channel).and_then(|entry| entry.reading.as_deref());
     reading.is_some_and(|reading| reading.followed != Ticket(0))
 }
 

@@ -8,7 +8,7 @@ use wrs_storage::protocol::{Blob, decode, encode};
 use crate::base::cursor::{Cursor, LogId};
 use crate::broker::bus::Bus;
 use crate::broker::history::event::Offset;
-use crate::webhook::{Contents, Hook, Mark, Parcel, RETRY_AFTER_MAX};
+use crate::webhook::{ConsumerOffset, Contents, DeliveryRange, Hook, RETRY_AFTER_MAX};
 
 /// A cursor's log id and offset.
 type StoredCursor = (u64, u64);
@@ -41,8 +41,8 @@ fn load_cursor((log, offset): StoredCursor) -> Cursor {
 }
 
 pub(super) fn encode_offset(bus: &Bus, hook: &Hook, offset: Offset) -> Option<Blob> {
-    let Mark { turn, at, next, failing_since } = offset.mark?;
-    let next = next.map(|Parcel { end, what }| match what {
+    let ConsumerOffset { turn, at, next, failing_since } = offset.consumer_offset?;
+    let next = next.map(|DeliveryRange { end, what }| match what {
         Contents::Messages => (store_cursor(end), StoredContents::Messages),
         Contents::Gap(lost) => (store_cursor(end), StoredContents::Gap(lost)),
     });
@@ -54,12 +54,20 @@ pub(super) fn decode_offset(bus: &Bus, hook: Option<&Hook>, stored: &Blob) -> Op
     let position = decode::<Position>(&stored.0)?;
     let is_current = hook.is_some_and(|hook| hook.version == position.version);
     let next = position.next.map(|(end, what)| match what {
-        StoredContents::Messages => Parcel { end: load_cursor(end), what: Contents::Messages },
-        StoredContents::Gap(lost) => Parcel { end: load_cursor(end), what: Contents::Gap(lost) },
+        StoredContents::Messages => DeliveryRange { end: load_cursor(end), what: Contents::Messages },
+        StoredContents::Gap(lost) => DeliveryRange { end: load_cursor(end), what: Contents::Gap(lost) },
     });
     let failing_since = if is_current { position.failing_since } else { 0 };
     let wait = position.wait.filter(|_| is_current).and_then(|(status, until)| {
         Some((bus.now + Duration::from_millis(until.checked_sub(bus.millis())?).min(RETRY_AFTER_MAX), status))
     });
-    Some(Offset { mark: Some(Mark { turn: position.turn, at: load_cursor(position.at), next, failing_since }), wait })
+    Some(Offset {
+        consumer_offset: Some(ConsumerOffset {
+            turn: position.turn,
+            at: load_cursor(position.at),
+            next,
+            failing_since,
+        }),
+        wait,
+    })
 }

@@ -15,7 +15,7 @@ use crate::control_plane::codec::LEASE_KEY_SINCE;
 use crate::model::catalogue::Catalogue;
 use crate::model::channel::{Channel, UPDATES_SINCE};
 use crate::peer_message::engine::OpenCaller;
-use crate::peer_message::{Mail, Question, Ticket, Unicast};
+use crate::peer_message::{LinkMessage, Question, Ticket, Unicast};
 
 /// Appends a batch that has no connection to pause, and returns its number. [`StoreEvent::Stored`] follows. The batches of clients
 /// take the same path from [`Router::store`](crate::broker::router::Router::store).
@@ -33,7 +33,7 @@ pub(in crate::broker) fn read(bus: &mut Bus, read: Read, account: Option<Account
         _ if !bus.is_epoch_open() => {}
         Kind::Memory => {
             let question = Box::new(Question { from: bus.addr(), ticket, wanted });
-            bus.send(Mail::Read { channel, epoch: bus.epoch(), question });
+            bus.send(LinkMessage::Read { channel, epoch: bus.epoch(), question });
         }
         Kind::Disk | Kind::Redis => bus.router.request_store(StoreRequest::Read(read, account)),
     }
@@ -42,7 +42,9 @@ pub(in crate::broker) fn read(bus: &mut Bus, read: Read, account: Option<Account
 /// The readers no longer need a channel's live messages, unless a read after `ticket` has asked for them.
 pub(in crate::broker) fn unfollow(bus: &mut Bus, channel: ChannelId, ticket: Ticket) {
     match Kind::of(bus.catalogue, channel) {
-        Kind::Memory => bus.send(Mail::Unfollow { channel, from: bus.addr(), epoch: bus.authority().opened(), ticket }),
+        Kind::Memory => {
+            bus.send(LinkMessage::Unfollow { channel, from: bus.addr(), epoch: bus.authority().opened(), ticket })
+        }
         Kind::Disk | Kind::Redis => bus.router.request_store(StoreRequest::Unfollow(channel, ticket)),
     }
 }

@@ -16,7 +16,7 @@ fn shard_with_channel(history: Option<Retention>) -> (Rig, Grant) {
     let token = TokenHash::of("secret");
     let channel = Channel::from(Properties { token, history, ..Properties::new(Pattern::PubSub) });
     rig.apply(Command::create(id, channel));
-    (rig, Grant::configured(id, May::ALL))
+    (rig, Grant::configured(id, Permissions::ALL))
 }
 
 fn receive(rig: &mut Rig, from: ShardId, message: impl Into<Message>) -> Vec<Notification> {
@@ -25,7 +25,7 @@ fn receive(rig: &mut Rig, from: ShardId, message: impl Into<Message>) -> Vec<Not
 }
 
 fn entries(rig: &Rig) -> usize {
-    rig.broker.locals().count()
+    rig.broker.entries().count()
 }
 
 #[test]
@@ -58,14 +58,14 @@ fn the_last_subscriber_leaves_no_entry_although_others_are_subscribed() {
     let channel = grant.channel();
     let request = Subscribe { grant, from: FROM, echo: true, pull: false, since: Since::Now, once: false };
     rig.call(|broker, cx| broker.add_subscription(cx, ADAPTER, request));
-    assert!(receive(&mut rig, FIRST_SHARD, Mail::InterestNoted { channel }).is_empty());
+    assert!(receive(&mut rig, FIRST_SHARD, LinkMessage::InterestNoted { channel }).is_empty());
     let route = Route { shards: vec![ShardId(3)], has_remote: true };
     let Some(Notification::Admitted(admitted)) =
         receive(&mut rig, DIRECTORY, DirectoryMessage::Registered(channel, route)).pop()
     else {
         panic!("the subscription is not admitted");
     };
-    let sink = Sink::Direct { conn: conn(1), form: Form::TAGGED };
+    let sink = Sink::Direct { conn: conn(1), encoding: Encoding::TAGGED };
     let (sender, _) = rig.call(|broker, cx| broker.activate(cx, ADAPTER, admitted, sink));
     rig.call(|broker, cx| broker.remove_subscription(cx, &sender));
     assert_eq!(entries(&rig), 0);

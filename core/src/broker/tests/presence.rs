@@ -22,7 +22,7 @@ fn rig_with(channel: Channel) -> Rig {
 }
 
 fn anonymous() -> Grant {
-    Grant::configured(channel_id(), May::ALL)
+    Grant::configured(channel_id(), Permissions::ALL)
 }
 
 fn signed_in() -> Grant {
@@ -51,8 +51,8 @@ fn broadcast(rig: &mut Rig, serial: usize, joins: bool) {
     let message =
         if joins { PresenceBroadcast::Joined(Attendee { member, issued: 0 }) } else { PresenceBroadcast::Left };
     let from = ClientId { life: NodeSession(2), shard: ShardId(0), serial: serial as u64 };
-    let mail = crate::peer_message::Broadcast::Presence(message).to_mail(channel_id(), from);
-    rig.call(|broker, cx| broker.on_mail(cx, PeerId::Node(NodeSession(2)), mail));
+    let link_message = crate::peer_message::Broadcast::Presence(message).to_link_message(channel_id(), from);
+    rig.call(|broker, cx| broker.on_link_message(cx, PeerId::Node(NodeSession(2)), link_message));
 }
 
 /// Takes the pending updates. Returns their number of changes, and the number of writes that they cause.

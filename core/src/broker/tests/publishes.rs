@@ -18,14 +18,14 @@ fn an_assignment_looks_only_at_the_receipts_of_its_publisher() {
     let channel = Channel::from(Properties { token, ..Properties::new(pattern) });
     rig.apply(Command::create(id, channel));
     for _ in 0..PUBLISHERS {
-        assert!(rig.publish(Grant::configured(id, May::ALL), "task").is_empty());
+        assert!(rig.publish(Grant::configured(id, Permissions::ALL), "task").is_empty());
     }
 
     LOOKUPS.set(0);
     let (to, epoch) = (rig.broker.addr(), rig.broker.members().epoch());
     for number in 1..=PUBLISHERS as u64 {
-        let turns = Mail::Turns { to, number, epoch, turns: Turns::Gone };
-        rig.call(|broker, cx| broker.on_mail(cx, PeerId::Node(NodeSession(2)), turns));
+        let turns = LinkMessage::Turns { to, number, epoch, turns: Turns::Gone };
+        rig.call(|broker, cx| broker.on_link_message(cx, PeerId::Node(NodeSession(2)), turns));
         assert!(matches!(rig.notifications()[..], [Notification::Published { .. }]), "receipt {number}");
     }
     assert_eq!(LOOKUPS.get(), PUBLISHERS);

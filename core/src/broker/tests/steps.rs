@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::model::channel::Properties;
-use crate::peer_message::{Ledger, Order, Seat, Step, Ticket};
+use crate::peer_message::{Ledger, NodeCommand, Step, SubscriptionRequest, Ticket};
 
 /// The items in one step with the `list_chunk` of these tests.
 const STEP: usize = 64;
@@ -21,7 +21,7 @@ impl Rig {
         let create = |bits| {
             let id = ChannelId::from_bits(bits, 4);
             self.change(Command::create(id, channel.clone()));
-            Grant::configured(id, May::ALL)
+            Grant::configured(id, Permissions::ALL)
         };
         (1..=MANY as u128).map(create).collect()
     }
@@ -37,12 +37,12 @@ impl Rig {
         self.apply(command);
     }
 
-    fn receive(&mut self, peer: PeerId, mail: Mail) {
-        self.call(|broker, cx| broker.on_mail(cx, peer, mail));
+    fn receive(&mut self, peer: PeerId, message: LinkMessage) {
+        self.call(|broker, cx| broker.on_link_message(cx, peer, message));
     }
 
-    fn order(&mut self, order: Order) {
-        self.call(|broker, cx| broker.on_message(cx, ShardId(0), order.into()));
+    fn command(&mut self, command: NodeCommand) {
+        self.call(|broker, cx| broker.on_message(cx, ShardId(0), command.into()));
     }
 
     /// Makes a node live, and lets all other nodes pass both barriers.
@@ -51,9 +51,9 @@ impl Rig {
         self.change(Command::Node(NodeChange::Join { node, member: Member { life: None, ..member } }));
         self.change(Command::Node(NodeChange::Live { node, life: NodeSession(number) }));
         let epoch = self.broker.members().epoch();
-        for life in (2..=number).map(NodeSession) {
+        for node_session in (2..=number).map(NodeSession) {
             for step in [Step::Decide, Step::Send] {
-                self.receive(PeerId::Node(life), Mail::Held { step, life, epoch });
+                self.receive(PeerId::Node(node_session), LinkMessage::Held { step, life: node_session, epoch });
             }
         }
     }
@@ -97,8 +97,8 @@ impl Rig {
 
     /// The parts of reports that were sent to a node, and whether more follow.
     fn reports(&self, to: NodeSession) -> impl Iterator<Item = (&Ledger, bool)> {
-        self.broker.shared.router.outbox.iter().filter_map(move |(node, mail)| match mail {
-            Mail::Reported { ledger, more, .. } if *node == to => Some((&**ledger, *more)),
+        self.broker.shared.router.outbox.iter().filter_map(move |(node, message)| match message {
+            LinkMessage::Reported { ledger, more, .. } if *node == to => Some((&**ledger, *more)),
             _ => None,
         })
     }
@@ -148,8 +148,9 @@ fn logs_are_reported_in_steps() {
     }
     rig.add_node(2);
     rig.finish_in_steps(rig.owned_by_other(&grants), |rig, _| {
-        let count =
-            |(_, mail): &(NodeSession, Mail)| if let Mail::Copies { copies, .. } = mail { copies.len() } else { 0 };
+        let count = |(_, message): &(NodeSession, LinkMessage)| {
+            if let LinkMessage::Copies { copies: log_reports, .. } = message { log_reports.len() } else { 0 }
+        };
         rig.broker.shared.router.outbox.iter().map(count).sum()
     });
 }
@@ -188,16 +189,21 @@ fn an_owner_is_restored_in_steps_and_in_the_order_of_its_queue() {
     let channel =
         grants.iter().map(Grant::channel).find(|id| rig.broker.shared.router.membership.is_owner(*id)).unwrap();
     let client = |serial| ClientId { life: NodeSession(2), shard: ShardId(0), serial };
-    let seats = (1..=MANY as u64).map(|serial| Seat { client: client(serial), channel, stamp: Some(1_000 - serial) });
-    let (epoch, ledger) = (rig.broker.members().epoch(), Ledger { seats: seats.collect(), ..Ledger::default() });
-    rig.receive(OTHER, Mail::Reported { epoch, ledger: Box::new(ledger), more: false });
+    let subscriptions = (1..=MANY as u64).map(|serial| SubscriptionRequest {
+        client: client(serial),
+        channel,
+        stamp: Some(1_000 - serial),
+    });
+    let (epoch, ledger) =
+        (rig.broker.members().epoch(), Ledger { seats: subscriptions.collect(), ..Ledger::default() });
+    rig.receive(OTHER, LinkMessage::Reported { epoch, ledger: Box::new(ledger), more: false });
     rig.finish_in_steps(MANY, |rig, _| {
-        let restored = rig.broker.shared.router.homes[&channel].queue.len();
+        let restored = rig.broker.shared.router.owners[&channel].queue.len();
         assert!(restored == MANY || rig.broker.shared.router.authority.opened() < epoch, "the epoch opens early");
         restored
     });
     rig.iterations_until(|rig| rig.broker.shared.router.authority.opened() == epoch);
-    let queue = &mut rig.broker.shared.router.homes.get_mut(&channel).unwrap().queue;
+    let queue = &mut rig.broker.shared.router.owners.get_mut(&channel).unwrap().queue;
     assert_eq!(queue.choose(client(0)).unwrap().client, client(MANY as u64));
 }
 
@@ -206,14 +212,14 @@ fn the_interests_of_a_failed_node_are_dropped_in_steps_and_nothing_waits_for_it(
     let mut rig = Rig::with_small_steps(2);
     let grants = rig.create_many(Pattern::PubSub, None);
     for grant in &grants {
-        rig.receive(OTHER, Mail::Interest { channel: grant.channel() });
+        rig.receive(OTHER, LinkMessage::Interest { channel: grant.channel() });
     }
     rig.change(Command::Node(NodeChange::Gone { life: NodeSession(2), closed: true }));
     let last = grants.last().unwrap();
-    assert!(rig.broker.local(last.channel()).unwrap().abroad);
+    assert!(rig.broker.entry(last.channel()).unwrap().abroad);
     let notifications = rig.publish(last.clone(), "hi");
     assert!(matches!(notifications[..], [Notification::Published { .. }]), "{notifications:?}");
-    rig.finish_in_steps(MANY, |rig, _| rig.broker.locals().filter(|local| !local.abroad).count());
+    rig.finish_in_steps(MANY, |rig, _| rig.broker.entries().filter(|entry| !entry.abroad).count());
     assert_eq!(rig.broker.shared.router.windows.nodes().count(), 0);
     let notifications = rig.publish(last.clone(), "hi");
     assert!(matches!(notifications[..], [Notification::Published { clients: 0, .. }]), "{notifications:?}");
@@ -231,8 +237,8 @@ fn live_groups_resume_in_steps_and_miss_nothing() {
     let mut received = messages(&rig.publish(grants.last().unwrap().clone(), "hi")).len();
     rig.finish_in_steps(MANY, |rig, notifications| {
         received += messages(&notifications).len();
-        let followed = |local: &Local| local.reading.as_ref().map_or(Ticket(0), |reading| reading.followed);
-        rig.broker.locals().filter(|local| followed(local) > old).count()
+        let followed = |entry: &ChannelEntry| entry.reading.as_ref().map_or(Ticket(0), |reading| reading.followed);
+        rig.broker.entries().filter(|entry| followed(entry) > old).count()
     });
     assert_eq!(received, 1);
 }
@@ -264,7 +270,7 @@ fn an_eviction_rejects_pending_subscriptions_in_steps() {
     for _ in 0..MANY {
         rig.call(|broker, cx| broker.subscribe(cx, ADAPTER, request.clone()));
     }
-    rig.order(Order::Out(1));
+    rig.command(NodeCommand::Out(1));
     let mut rejected = 0;
     rig.finish_in_steps(MANY, |_, notifications| {
         assert!(notifications.iter().all(|one| matches!(one, Notification::Rejected(Rejection::Unavailable))));
@@ -280,9 +286,9 @@ fn an_eviction_frees_logs_and_the_subscription_table_in_steps() {
     for grant in &grants {
         drop(rig.publish(grant.clone(), "hi"));
     }
-    rig.order(Order::Out(1));
+    rig.command(NodeCommand::Out(1));
     rig.notifications();
-    assert_eq!(rig.broker.locals().count(), 0);
+    assert_eq!(rig.broker.entries().count(), 0);
     assert!(grants.iter().all(|grant| rig.broker.store.log(grant.channel()).is_none()));
     // Each channel has a log and the time of its last use. Unless it is idle, it also has a primary's state and a slot.
     let iterations = rig.iterations_until(|rig| rig.broker.retired.is_empty());
@@ -304,9 +310,9 @@ fn deleting_all_channels_runs_in_steps_and_spares_a_new_channel_with_an_old_id()
     let channel = rig.broker.catalogue().get(reused.channel()).unwrap().channel.clone();
     rig.change(Command::Reset);
     assert!(rig.broker.catalogue().len() == 0 && rig.broker.hold_acknowledgement(1));
-    assert_eq!(rig.broker.locals().count(), MANY - STEP);
+    assert_eq!(rig.broker.entries().count(), MANY - STEP);
     rig.change(Command::create(reused.channel(), channel));
     rig.subscribe_each(std::slice::from_ref(reused));
-    rig.finish_in_steps(MANY - 1, |rig, _| MANY - rig.broker.locals().count());
+    rig.finish_in_steps(MANY - 1, |rig, _| MANY - rig.broker.entries().count());
     assert_eq!(messages(&rig.publish(reused.clone(), "hi")), [b"hi"]);
 }

@@ -5,11 +5,11 @@ use crate::auth::identity::{Rights, Validity};
 use crate::control_plane::State;
 use crate::model::channel::{Properties, Storage};
 use crate::model::revocations::Revocation;
-use crate::peer_message::{Message, Order};
+use crate::peer_message::{Message, NodeCommand};
 
 /// The two shards of a node.
 struct Pair {
-    gate: Rig,
+    first_shard: Rig,
     sibling: Rig,
 }
 
@@ -43,12 +43,12 @@ fn create_durable(number: u64) -> Command {
 
 impl Pair {
     fn new() -> Self {
-        Pair { gate: Rig::of_shard(ShardId(0), 2, 1), sibling: Rig::of_shard(ShardId(1), 2, 1) }
+        Pair { first_shard: Rig::of_shard(ShardId(0), 2, 1), sibling: Rig::of_shard(ShardId(1), 2, 1) }
     }
 
     /// Applies a run of changes. Returns the number of versions that the sibling has received.
     fn change(&mut self, changes: impl IntoIterator<Item = Command>) -> usize {
-        self.gate.call(|broker, cx| {
+        self.first_shard.call(|broker, cx| {
             for change in changes {
                 broker.change_catalogue(cx, 1, change);
             }
@@ -60,16 +60,16 @@ impl Pair {
     fn restore(&mut self, numbers: std::ops::Range<u64>) -> usize {
         let channels = numbers.map(|number| (id(number), channel())).collect();
         let state = State { number: 1, channels, ..State::default() };
-        self.gate.call(|broker, cx| broker.restore(cx, state));
+        self.first_shard.call(|broker, cx| broker.restore(cx, state));
         self.forward()
     }
 
     fn forward(&mut self) -> usize {
         let mut versions = 0;
-        for action in self.gate.out.drain_effects() {
+        for action in self.first_shard.out.drain_effects() {
             if let Effect::Forward { message, .. } = action {
                 let message = Message::from(message);
-                versions += usize::from(matches!(message, Message::Order(Order::Catalogue(..))));
+                versions += usize::from(matches!(message, Message::Command(NodeCommand::Catalogue(..))));
                 self.sibling.call(|broker, cx| broker.on_message(cx, ShardId(0), message));
             }
         }
@@ -78,14 +78,14 @@ impl Pair {
 
     /// Checks that both shards read the same memory, and that each of these channels has its one owner.
     fn assert_channels(&self, numbers: impl Iterator<Item = u64>) {
-        let (gate, sibling) = (&self.gate.broker, &self.sibling.broker);
+        let (first_shard, sibling) = (&self.first_shard.broker, &self.sibling.broker);
         let expected: Vec<_> = numbers.map(id).collect();
         assert_eq!(sibling.catalogue().range(None).map(|(id, _)| id).collect::<Vec<_>>(), expected);
         for (id, entry) in sibling.catalogue().range(None) {
-            assert!(std::ptr::eq(entry, gate.catalogue().get(id).unwrap()));
+            assert!(std::ptr::eq(entry, first_shard.catalogue().get(id).unwrap()));
         }
         let mut owned: Vec<_> =
-            [gate, sibling].iter().flat_map(|one| one.shared.router.homes.keys().copied()).collect();
+            [first_shard, sibling].iter().flat_map(|one| one.shared.router.owners.keys().copied()).collect();
         owned.sort();
         assert_eq!(owned, expected);
     }
@@ -112,16 +112,16 @@ fn a_snapshot_with_a_later_revision_keeps_the_channel_and_its_data() {
     let mut pair = Pair::new();
     pair.change([create_durable(1)]);
     let channel = Channel {
-        name: pair.gate.broker.catalogue().channel(id(1)).unwrap().name.clone(),
+        name: pair.first_shard.broker.catalogue().channel(id(1)).unwrap().name.clone(),
         ..Properties {
             revision: 4,
             client_limit: Some(2),
-            ..Properties::clone(pair.gate.broker.catalogue().channel(id(1)).unwrap())
+            ..Properties::clone(pair.first_shard.broker.catalogue().channel(id(1)).unwrap())
         }
         .into()
     };
     let state = State { number: 2, channels: vec![(id(1), channel.clone())], ..State::default() };
-    pair.gate.call(|broker, cx| broker.restore(cx, state));
+    pair.first_shard.call(|broker, cx| broker.restore(cx, state));
     assert_eq!(pair.forward(), 1, "a deletion would have a version of its own");
     assert_eq!(pair.sibling.broker.catalogue().channel(id(1)), Some(&channel));
 }

@@ -27,7 +27,7 @@ pub struct Body {
     bytes: Vec<u8>,
     bytes_max: usize,
     /// The number of bytes of chunk extensions so far, or of trailers once the last chunk has been read.
-    dressing: usize,
+    overhead: usize,
 }
 
 impl fmt::Debug for Body {
@@ -81,7 +81,7 @@ impl Body {
             BodyKind::Length(length) => State::Plain(length),
             BodyKind::Chunked => State::Size { size: 0, digits: 0 },
         };
-        Ok(Body { state, bytes: Vec::new(), bytes_max: limits.body_bytes_max, dressing: 0 })
+        Ok(Body { state, bytes: Vec::new(), bytes_max: limits.body_bytes_max, overhead: 0 })
     }
 
     /// Consumes body bytes from the start of `input`. Returns how many it consumed, and whether the body is complete. Any
@@ -159,23 +159,23 @@ impl Body {
     fn after(&mut self, byte: u8) -> Result<State, HttpFault> {
         match (self.state, byte) {
             (State::Size { size, digits: 1.. }, b'\r') => Ok(State::SizeEnd(size)),
-            (State::Size { size, digits: 1.. }, b';') => self.dress(State::Extension(size)),
+            (State::Size { size, digits: 1.. }, b';') => self.count_overhead(State::Extension(size)),
             (State::Size { size, digits }, digit) => self.grow(size, digits, digit),
             (State::Extension(size), b'\r') => Ok(State::SizeEnd(size)),
-            (State::Extension(_), byte) if is_value_byte(byte) => self.dress(self.state),
+            (State::Extension(_), byte) if is_value_byte(byte) => self.count_overhead(self.state),
             (State::SizeEnd(0), b'\n') => {
-                self.dressing = 0;
+                self.overhead = 0;
                 Ok(State::Trailer)
             }
             (State::SizeEnd(size), b'\n') => Ok(State::Data(size)),
             (State::DataReturn, b'\r') => Ok(State::DataEnd),
             (State::DataEnd, b'\n') => Ok(State::Size { size: 0, digits: 0 }),
             (State::Trailer, b'\r') => Ok(State::LastEnd),
-            (State::Trailer, byte) if is_token_byte(byte) => self.dress_trailer(State::TrailerName),
-            (State::TrailerName, b':') => self.dress_trailer(State::TrailerValue),
-            (State::TrailerName, byte) if is_token_byte(byte) => self.dress_trailer(State::TrailerName),
+            (State::Trailer, byte) if is_token_byte(byte) => self.count_trailer_overhead(State::TrailerName),
+            (State::TrailerName, b':') => self.count_trailer_overhead(State::TrailerValue),
+            (State::TrailerName, byte) if is_token_byte(byte) => self.count_trailer_overhead(State::TrailerName),
             (State::TrailerValue, b'\r') => Ok(State::TrailerEnd),
-            (State::TrailerValue, byte) if is_value_byte(byte) => self.dress_trailer(State::TrailerValue),
+            (State::TrailerValue, byte) if is_value_byte(byte) => self.count_trailer_overhead(State::TrailerValue),
             (State::TrailerEnd, b'\n') => Ok(State::Trailer),
             (State::LastEnd, b'\n') => Ok(State::Done),
             _ => Err(HttpFault::Chunk),
@@ -194,14 +194,14 @@ impl Body {
         if size > room as u64 { Err(HttpFault::BodyTooLong) } else { Ok(State::Size { size, digits: digits + 1 }) }
     }
 
-    fn dress(&mut self, state: State) -> Result<State, HttpFault> {
-        self.dressing += 1;
-        if self.dressing > CHUNK_EXTENSION_BYTES_MAX { Err(HttpFault::ExtensionsTooLong) } else { Ok(state) }
+    fn count_overhead(&mut self, state: State) -> Result<State, HttpFault> {
+        self.overhead += 1;
+        if self.overhead > CHUNK_EXTENSION_BYTES_MAX { Err(HttpFault::ExtensionsTooLong) } else { Ok(state) }
     }
 
-    fn dress_trailer(&mut self, state: State) -> Result<State, HttpFault> {
-        self.dressing += 1;
-        if self.dressing > TRAILER_BYTES_MAX { Err(HttpFault::TrailersTooLong) } else { Ok(state) }
+    fn count_trailer_overhead(&mut self, state: State) -> Result<State, HttpFault> {
+        self.overhead += 1;
+        if self.overhead > TRAILER_BYTES_MAX { Err(HttpFault::TrailersTooLong) } else { Ok(state) }
     }
 
     /// The bytes read so far. They are the whole body once [`Body::read`] has reported completion.

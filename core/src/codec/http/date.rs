@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
 
-use super::Terms;
+use super::ResponseFraming;
 use crate::base::time::http_date;
 
 /// The length of `Date: Sun, 06 Nov 1994 08:49:37 GMT` plus CRLF.
@@ -41,18 +41,18 @@ impl Date {
     }
 }
 
-/// The framing and date of a response. Converting from [`Terms`] gives a response without a date.
+/// The framing and date of a response. Converting from [`ResponseFraming`] gives a response without a date.
 #[derive(Clone, Copy, Debug)]
 pub struct Dated<'d> {
     /// The framing that the request determines.
-    pub terms: Terms,
+    pub terms: ResponseFraming,
     /// The time of the response.
     pub date: &'d Date,
 }
 
-impl From<Terms> for Dated<'static> {
-    fn from(terms: Terms) -> Self {
-        Dated { terms, date: &Date::UNKNOWN }
+impl From<ResponseFraming> for Dated<'static> {
+    fn from(framing: ResponseFraming) -> Self {
+        Dated { terms: framing, date: &Date::UNKNOWN }
     }
 }
 

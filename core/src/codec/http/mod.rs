@@ -5,25 +5,25 @@
 //! unknown. The parser never blocks, and never buffers more than its [`Limits`] allow.
 //!
 //! For each request, call [`HeadScan::read`] until it returns a [`Head`], and [`Body::read`] until the body is complete. Then
-//! write a [`ResponseHead`]. The request determines the response's framing, which [`Terms`] describes.
+//! write a [`ResponseHead`]. The request determines the response's framing, which [`ResponseFraming`] describes.
 
 mod body;
 mod date;
 mod fields;
+mod framing;
 mod head;
 pub(crate) mod http2;
 mod response;
 mod target;
-mod terms;
 
 pub use body::{Body, BodyKind};
 pub use date::{Date, Dated};
 pub use fields::{FieldBlock, FieldName, Fields, ascii};
+pub use framing::ResponseFraming;
 pub use head::{Head, HeadScan, RequestHead};
 pub use response::{BodyStream, CONTINUE, LAST_CHUNK, ResponseHead, put_chunk};
 pub(crate) use response::{decimal_len, put_decimal};
 pub use target::{Query, Target};
-pub use terms::Terms;
 
 use http::StatusCode;
 

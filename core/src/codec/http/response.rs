@@ -3,7 +3,7 @@
 use bytes::{BufMut, BytesMut};
 use http::StatusCode;
 
-use super::{Dated, Terms, is_value_byte};
+use super::{Dated, ResponseFraming, is_value_byte};
 
 /// The interim response to `Expect: 100-continue` (RFC 9110 §15.2.1).
 pub const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
@@ -36,21 +36,21 @@ pub fn put_chunk(out: &mut BytesMut, write: impl FnOnce(&mut BytesMut)) {
 #[must_use = "a head that is not ended leaves half a response in the buffer"]
 pub struct ResponseHead<'a> {
     out: &'a mut BytesMut,
-    terms: Terms,
+    framing: ResponseFraming,
     status: StatusCode,
 }
 
 impl<'a> ResponseHead<'a> {
     /// Writes the status line, and the `Date` header if `framing` includes a date.
-    pub fn begin<'d>(out: &'a mut BytesMut, terms: impl Into<Dated<'d>>, status: StatusCode) -> Self {
-        let Dated { terms, date } = terms.into();
+    pub fn begin<'d>(out: &'a mut BytesMut, framing: impl Into<Dated<'d>>, status: StatusCode) -> Self {
+        let Dated { terms: framing, date } = framing.into();
         out.put_slice(b"HTTP/1.1 ");
         out.put_slice(status.as_str().as_bytes());
         out.put_u8(b' ');
         out.put_slice(status.canonical_reason().unwrap_or("").as_bytes());
         out.put_slice(b"\r\n");
         out.put_slice(date.line());
-        ResponseHead { out, terms, status }
+        ResponseHead { out, framing, status }
     }
 
     /// Writes a header. If the value contains a control character other than a tab, the header is omitted. Values may come from
@@ -75,7 +75,7 @@ impl<'a> ResponseHead<'a> {
         self.out.put_slice(b"Content-Length: ");
         put_decimal(self.out, body.len() as u64);
         self.out.put_slice(b"\r\n");
-        let Terms { keep_alive, head_only, .. } = self.terms;
+        let ResponseFraming { keep_alive, head_only, .. } = self.framing;
         let out = self.end(keep_alive);
         if !head_only {
             out.put_slice(body);
@@ -84,7 +84,7 @@ impl<'a> ResponseHead<'a> {
 
     /// Ends the head of a response whose body of `length` bytes the caller sends.
     pub(crate) fn sized(self, length: usize) {
-        let keep_alive = self.terms.keep_alive;
+        let keep_alive = self.framing.keep_alive;
         self.header("Content-Length", &length.to_string()).end(keep_alive);
     }
 
@@ -93,14 +93,14 @@ impl<'a> ResponseHead<'a> {
         if !self.bodiless() {
             self.out.put_slice(b"Content-Length: 0\r\n");
         }
-        let keep_alive = self.terms.keep_alive;
+        let keep_alive = self.framing.keep_alive;
         self.end(keep_alive);
     }
 
     /// Finishes the head of a streamed response. The body is chunked, except for an HTTP/1.0 client, which reads until the
     /// connection closes.
     pub fn stream(self) -> BodyStream {
-        let Terms { http_1_0, head_only, keep_alive } = self.terms;
+        let ResponseFraming { http_1_0, head_only, keep_alive } = self.framing;
         let silent = head_only || self.bodiless();
         let chunked = !http_1_0 && !silent;
         if chunked {
@@ -128,7 +128,7 @@ impl<'a> ResponseHead<'a> {
     /// closes it (RFC 9112 §9.3). An interim response gets no such header, because the handshake writes `Connection: Upgrade`
     /// itself.
     fn end(self, keep_alive: bool) -> &'a mut BytesMut {
-        match (keep_alive, self.terms.http_1_0) {
+        match (keep_alive, self.framing.http_1_0) {
             _ if self.status.is_informational() => {}
             (false, _) => self.out.put_slice(b"Connection: close\r\n"),
             (true, true) => self.out.put_slice(b"Connection: keep-alive\r\n"),
@@ -220,7 +220,7 @@ mod tests {
     use crate::codec::http::{Body, BodyKind, Date, Limits};
     use proptest::prelude::*;
 
-    const TERMS: Terms = Terms { http_1_0: false, head_only: false, keep_alive: true };
+    const FRAMING: ResponseFraming = ResponseFraming { http_1_0: false, head_only: false, keep_alive: true };
 
     /// Parses a response with an independent parser. Returns the status, the headers and the remaining bytes.
     fn read(bytes: &[u8]) -> (u16, Vec<(String, String)>, Vec<u8>) {
@@ -253,7 +253,7 @@ mod tests {
     #[test]
     fn a_response_round_trips() {
         let mut out = BytesMut::new();
-        ResponseHead::begin(&mut out, TERMS, StatusCode::CREATED).header("Location", "/channels/A").body(b"hello");
+        ResponseHead::begin(&mut out, FRAMING, StatusCode::CREATED).header("Location", "/channels/A").body(b"hello");
         let fields = pairs(&[("Location", "/channels/A"), ("Content-Length", "5")]);
         assert_eq!(read(&out), (201, fields, b"hello".to_vec()));
     }
@@ -262,7 +262,7 @@ mod tests {
     fn a_response_has_a_date_if_the_time_is_known() {
         let date = Date::at(std::time::Duration::from_secs(784_111_777));
         let mut out = BytesMut::new();
-        ResponseHead::begin(&mut out, Dated { terms: TERMS, date: &date }, StatusCode::OK).body(b"");
+        ResponseHead::begin(&mut out, Dated { terms: FRAMING, date: &date }, StatusCode::OK).body(b"");
         let fields = pairs(&[("Date", "Sun, 06 Nov 1994 08:49:37 GMT"), ("Content-Length", "0")]);
         assert_eq!(read(&out), (200, fields, vec![]));
     }
@@ -270,11 +270,11 @@ mod tests {
     #[test]
     fn head_gets_the_length_without_the_body() {
         let mut out = BytesMut::new();
-        let terms = Terms { head_only: true, ..TERMS };
-        ResponseHead::begin(&mut out, terms, StatusCode::OK).body(b"hello");
+        let framing = ResponseFraming { head_only: true, ..FRAMING };
+        ResponseHead::begin(&mut out, framing, StatusCode::OK).body(b"hello");
         assert_eq!(read(&out), (200, pairs(&[("Content-Length", "5")]), vec![]));
         out.clear();
-        let stream = ResponseHead::begin(&mut out, terms, StatusCode::OK).stream();
+        let stream = ResponseHead::begin(&mut out, framing, StatusCode::OK).stream();
         stream.piece(&mut out, b"hello");
         stream.end(&mut out);
         assert_eq!(read(&out), (200, vec![], vec![]));
@@ -285,34 +285,35 @@ mod tests {
     fn some_statuses_have_neither_length_nor_body() {
         for status in [StatusCode::SWITCHING_PROTOCOLS, StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED] {
             let mut out = BytesMut::new();
-            ResponseHead::begin(&mut out, TERMS, status).header("Upgrade", "websocket").body(b"hello");
+            ResponseHead::begin(&mut out, FRAMING, status).header("Upgrade", "websocket").body(b"hello");
             assert_eq!(read(&out), (status.as_u16(), pairs(&[("Upgrade", "websocket")]), vec![]));
         }
         let mut out = BytesMut::new();
-        ResponseHead::begin(&mut out, TERMS, StatusCode::OK).empty();
+        ResponseHead::begin(&mut out, FRAMING, StatusCode::OK).empty();
         assert_eq!(read(&out), (200, pairs(&[("Content-Length", "0")]), vec![]));
         assert_eq!(read(CONTINUE), (100, vec![], vec![]));
     }
 
     #[test]
     fn the_connection_header_is_sent_if_it_differs_from_the_default() {
-        for (terms, connection) in [
-            (TERMS, None),
-            (TERMS.closing(), Some("close")),
-            (Terms { http_1_0: true, ..TERMS }, Some("keep-alive")),
-            (Terms { http_1_0: true, ..TERMS }.closing(), Some("close")),
+        for (framing, connection) in [
+            (FRAMING, None),
+            (FRAMING.closing(), Some("close")),
+            (ResponseFraming { http_1_0: true, ..FRAMING }, Some("keep-alive")),
+            (ResponseFraming { http_1_0: true, ..FRAMING }.closing(), Some("close")),
         ] {
             let mut out = BytesMut::new();
-            ResponseHead::begin(&mut out, terms, StatusCode::OK).body(b"");
-            let said = read(&out).1.into_iter().find(|(name, _)| name == "Connection").map(|(_, value)| value);
-            assert_eq!(said.as_deref(), connection);
+            ResponseHead::begin(&mut out, framing, StatusCode::OK).body(b"");
+            let header = read(&out).1.into_iter().find(|(name, _)| name == "Connection").map(|(_, value)| value);
+            assert_eq!(header.as_deref(), connection);
         }
     }
 
     #[test]
     fn an_old_client_reads_a_stream_to_the_end_of_the_connection() {
         let mut out = BytesMut::new();
-        let stream = ResponseHead::begin(&mut out, Terms { http_1_0: true, ..TERMS }, StatusCode::OK).stream();
+        let stream =
+            ResponseHead::begin(&mut out, ResponseFraming { http_1_0: true, ..FRAMING }, StatusCode::OK).stream();
         stream.piece(&mut out, b"hello");
         stream.end(&mut out);
         assert!(stream.closes());
@@ -322,7 +323,7 @@ mod tests {
     #[test]
     fn a_header_value_with_a_line_break_is_omitted() {
         let mut out = BytesMut::new();
-        let head = ResponseHead::begin(&mut out, TERMS, StatusCode::OK);
+        let head = ResponseHead::begin(&mut out, FRAMING, StatusCode::OK);
         head.header("A", "b\r\nC: d").header("E", "f\0").header("G", "h\ti").body(b"");
         assert_eq!(read(&out).1, pairs(&[("G", "h\ti"), ("Content-Length", "0")]));
     }
@@ -345,7 +346,7 @@ mod tests {
             pieces in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..300), 0..6),
         ) {
             let mut out = BytesMut::new();
-            let stream = ResponseHead::begin(&mut out, TERMS, StatusCode::OK).stream();
+            let stream = ResponseHead::begin(&mut out, FRAMING, StatusCode::OK).stream();
             for piece in &pieces {
                 stream.piece(&mut out, piece);
             }

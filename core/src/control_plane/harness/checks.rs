@@ -23,13 +23,13 @@ impl Sim {
         out
     }
 
-    pub(super) fn check_lease_of(&self, life: NodeSession) {
+    pub(super) fn check_lease_of(&self, session: NodeSession) {
         for n in self.nodes.keys() {
             let peer = &self.nodes[n];
             assert!(
-                peer.cluster.life() != life || !self.has_lease(*n),
+                peer.cluster.life() != session || !self.has_lease(*n),
                 "node {n} holds a lease of {:?} and was ended",
-                peer.lease.since(self.local(*n))
+                peer.lease.since(self.local_time(*n))
             );
         }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::base::time::Time;
 
 /// Converts true time to a node's local time.
-pub(super) fn local(now: Time, drift_ppm: i64, offset: Duration) -> Time {
+pub(super) fn local_time(now: Time, drift_ppm: i64, offset: Duration) -> Time {
     let nanos = i128::from(now.as_nanos());
     let here = nanos + nanos * i128::from(drift_ppm) / 1_000_000;
     Time::from_nanos(here as u64) + offset

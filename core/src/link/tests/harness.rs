@@ -37,13 +37,13 @@ struct Wire {
 
 pub(super) struct Harness {
     pub(super) now: Time,
-    pub(super) gates: Vec<PeerLinks>,
+    pub(super) nodes: Vec<PeerLinks>,
     /// The current session of each node.
     pub(super) sessions: Vec<NodeSession>,
     /// The events of each node, except reliable messages.
-    pub(super) heard: Vec<Vec<Heard>>,
+    pub(super) reported: Vec<Vec<LinkEvent>>,
     /// Reliable messages by receiver and sender.
-    pub(super) mail: BTreeMap<(usize, NodeSession), Vec<Mail>>,
+    pub(super) messages: BTreeMap<(usize, NodeSession), Vec<LinkMessage>>,
     pub(super) events: Vec<Event>,
     /// All bytes sent, by wire and receiving end.
     pub(super) sent: BTreeMap<(u32, usize), Vec<u8>>,
@@ -78,7 +78,7 @@ pub(super) fn address(n: usize) -> NodeAddress {
     NodeAddress { host: format!("n{n}"), port: Some(4000) }
 }
 
-pub(super) fn life(n: usize) -> NodeSession {
+pub(super) fn session(n: usize) -> NodeSession {
     NodeSession(100 + n as u64)
 }
 
@@ -86,7 +86,7 @@ fn config(secret: &str) -> Arc<Config> {
     Arc::new(Config { cluster_secret: Some(Secret::new(secret)), ..Config::default() })
 }
 
-pub(super) fn gate(n: usize, secret: &str) -> PeerLinks {
+pub(super) fn links(n: usize, secret: &str) -> PeerLinks {
     let random = Random::stream([n as u8; 32], 7);
     PeerLinks::with_config(config(secret), introduction(n as u64), random)
 }
@@ -94,20 +94,20 @@ pub(super) fn gate(n: usize, secret: &str) -> PeerLinks {
 impl Harness {
     /// Creates nodes numbered from 1 to `count`.
     pub(super) fn new(count: usize, seed: u64) -> Harness {
-        let gates: Vec<PeerLinks> = (1..=count).map(|n| gate(n, "secret")).collect();
-        Harness::with(gates, seed)
+        let nodes: Vec<PeerLinks> = (1..=count).map(|n| links(n, "secret")).collect();
+        Harness::with(nodes, seed)
     }
 
-    pub(super) fn with(gates: Vec<PeerLinks>, seed: u64) -> Harness {
+    pub(super) fn with(nodes: Vec<PeerLinks>, seed: u64) -> Harness {
         let mut key = [0; 32];
         key[..8].copy_from_slice(&seed.to_le_bytes());
         Harness {
             now: Time::from_millis(1),
-            heard: gates.iter().map(|_| Vec::new()).collect(),
-            sessions: gates.iter().map(|gate| gate.introduction().life).collect(),
-            timers: gates.iter().map(|_| None).collect(),
-            gates,
-            mail: BTreeMap::new(),
+            reported: nodes.iter().map(|_| Vec::new()).collect(),
+            sessions: nodes.iter().map(|links| links.introduction().life).collect(),
+            timers: nodes.iter().map(|_| None).collect(),
+            nodes,
+            messages: BTreeMap::new(),
             events: Vec::new(),
             sent: BTreeMap::new(),
             random: Random::from_key(key),
@@ -123,16 +123,16 @@ impl Harness {
     /// Calls `act` on node `n`'s `PeerLinks`, then flushes it, performs its actions and collects its events.
     pub(super) fn at<T>(&mut self, n: usize, act: impl FnOnce(&mut PeerLinks, Time, &mut Actions) -> T) -> T {
         let (mut out, node) = (Actions::new(), n - 1);
-        let result = act(&mut self.gates[node], self.now, &mut out);
-        self.gates[node].flush(self.now, &mut out);
+        let result = act(&mut self.nodes[node], self.now, &mut out);
+        self.nodes[node].flush(self.now, &mut out);
         self.perform(node, &mut out);
-        while let Some(heard) = self.gates[node].next_heard() {
-            match heard {
-                Heard::Mail(from, message) => self.mail.entry((n, from)).or_default().push(message),
-                heard => self.heard[node].push(heard),
+        while let Some(link_event) = self.nodes[node].next_heard() {
+            match link_event {
+                LinkEvent::Mail(from, message) => self.messages.entry((n, from)).or_default().push(message),
+                link_event => self.reported[node].push(link_event),
             }
         }
-        let deadline = self.gates[node].deadline();
+        let deadline = self.nodes[node].deadline();
         if let Some(at) = deadline.filter(|at| self.timers[node].is_none_or(|timers| timers > *at)) {
             self.timers[node] = Some(at);
             self.schedule(at.max(self.now), Scheduled::Timer { node });
@@ -188,7 +188,7 @@ impl Harness {
         }
         for conn in written {
             let unsent = self.random.below(self.unsent_max + 1) as usize;
-            let more = self.gates[node].flushed(conn, unsent);
+            let more = self.nodes[node].flushed(conn, unsent);
             assert!(!more || unsent < 1 << 20);
             if unsent > 0 {
                 let at = self.now + self.delay();
@@ -276,31 +276,31 @@ impl Harness {
         match next {
             Scheduled::Timer { node } => {
                 self.timers[node] = None;
-                self.at(node + 1, |gate, now, out| gate.timeout(now, out));
+                self.at(node + 1, |links, now, out| links.timeout(now, out));
             }
             Scheduled::DialCompleted { node, dial, address } => self.complete_dial(node, dial, &address),
             Scheduled::Arrive { wire, end, bytes } => {
                 if let Some((node, conn)) = self.socket(wire, end) {
-                    self.at(node + 1, |gate, now, out| gate.received(now, conn, &bytes, out));
+                    self.at(node + 1, |links, now, out| links.received(now, conn, &bytes, out));
                 }
             }
             Scheduled::Fin { wire, end } if !self.wires[wire as usize].blackholed => {
                 if let Some((node, conn)) = self.socket(wire, end) {
-                    self.at(node + 1, |gate, now, out| gate.ended(now, conn, out));
+                    self.at(node + 1, |links, now, out| links.ended(now, conn, out));
                 }
             }
             Scheduled::Closed { wire, end } => {
                 if let Some((node, conn)) = self.socket(wire, end) {
                     self.wires[wire as usize].open[end] = false;
-                    self.at(node + 1, |gate, now, out| gate.closed(now, conn, out));
+                    self.at(node + 1, |links, now, out| links.closed(now, conn, out));
                 }
             }
             Scheduled::Fin { .. } => {}
             Scheduled::Written { wire, end } => {
                 if let Some((node, conn)) = self.socket(wire, end) {
                     let (mut out, now) = (Actions::new(), self.now);
-                    if self.gates[node].flushed(conn, 0) {
-                        self.gates[node].flush(now, &mut out);
+                    if self.nodes[node].flushed(conn, 0) {
+                        self.nodes[node].flush(now, &mut out);
                     }
                     self.perform(node, &mut out);
                 }
@@ -314,8 +314,8 @@ impl Harness {
     }
 
     fn complete_dial(&mut self, node: usize, dial: DialId, to: &NodeAddress) {
-        let Some(other) = (1..=self.gates.len()).find(|n| address(*n) == *to) else {
-            self.at(node + 1, |gate, now, _| gate.dial_failed(now, dial, "nobody is there".to_owned()));
+        let Some(other) = (1..=self.nodes.len()).find(|n| address(*n) == *to) else {
+            self.at(node + 1, |links, now, _| links.dial_failed(now, dial, "nobody is there".to_owned()));
             return;
         };
         let wire = self.wires.len() as u32;
@@ -323,7 +323,7 @@ impl Harness {
         for (end, n, dial) in [(0, node + 1, Some(dial)), (1, other, None)] {
             let conn = ConnId { index: wire, generation: end };
             let from = SocketAddr::from(([192, 0, 2, end as u8], 1));
-            self.at(n, |gate, now, out| gate.linked(now, conn, from, dial, out));
+            self.at(n, |links, now, out| links.linked(now, conn, from, dial, out));
         }
     }
 
@@ -338,24 +338,24 @@ impl Harness {
         };
         let client = ClientId { life: to, shard: ShardId(0), serial: number };
         let message = match bytes {
-            0 => Mail::OriginGone { client },
-            _ => Mail::Publish {
+            0 => LinkMessage::OriginGone { client },
+            _ => LinkMessage::Publish {
                 channel: ChannelId::from_bits(7, 4),
                 frames: Bytes::from(vec![number as u8; bytes]),
                 from: client,
                 back: true,
             },
         };
-        assert!(self.at(from, |gate, now, _| gate.mail(now, to, &message)));
+        assert!(self.at(from, |links, now, _| links.mail(now, to, &message)));
     }
 
     /// Returns the numbers that node `n` received from session `from` for session `to`. Asserts that each payload is
     /// intact.
     pub(super) fn numbers_between(&self, from: NodeSession, to: NodeSession, n: usize) -> Vec<u64> {
-        let number = |mail: &Mail| {
-            let client = match mail {
-                Mail::OriginGone { client } => *client,
-                Mail::Publish { frames, from, .. } => {
+        let number = |message: &LinkMessage| {
+            let client = match message {
+                LinkMessage::OriginGone { client } => *client,
+                LinkMessage::Publish { frames, from, .. } => {
                     assert!(frames.iter().all(|byte| *byte == from.serial as u8));
                     *from
                 }
@@ -363,27 +363,27 @@ impl Harness {
             };
             (client.life == to).then_some(client.serial)
         };
-        self.mail.get(&(n, from)).map_or(Vec::new(), |mail| mail.iter().filter_map(number).collect())
+        self.messages.get(&(n, from)).map_or(Vec::new(), |message| message.iter().filter_map(number).collect())
     }
 
     /// Returns the numbers that were delivered between the initial sessions of two nodes.
     pub(super) fn numbers(&self, from: usize, to: usize) -> Vec<u64> {
-        self.numbers_between(life(from), life(to), to)
+        self.numbers_between(session(from), session(to), to)
     }
 
     /// Returns the link events of node `n`: `true` for up and `false` for down, with the peer's session.
     pub(super) fn link_events(&self, n: usize) -> Vec<(bool, NodeSession)> {
-        let link = |heard: &Heard| match heard {
-            Heard::Up { life, .. } => Some((true, *life)),
-            Heard::Down { life } => Some((false, *life)),
+        let link = |link_event: &LinkEvent| match link_event {
+            LinkEvent::Up { life: session, .. } => Some((true, *session)),
+            LinkEvent::Down { life: session } => Some((false, *session)),
             _ => None,
         };
-        self.heard[n - 1].iter().filter_map(link).collect()
+        self.reported[n - 1].iter().filter_map(link).collect()
     }
 
     /// Makes node `n` expect the current sessions of `others`.
     pub(super) fn expect(&mut self, n: usize, others: &[usize]) {
         let expected = others.iter().map(|other| (self.sessions[*other - 1], address(*other))).collect();
-        self.at(n, |gate, now, _| gate.expect(now, expected));
+        self.at(n, |links, now, _| links.expect(now, expected));
     }
 }

@@ -4,9 +4,9 @@ use super::*;
 use crate::base::id::{ChannelId, ClientId, ShardId};
 
 /// A message whose encoding has this many bytes.
-fn mail_of(bytes: usize) -> Mail {
-    let (channel, from) = (ChannelId::from_bits(7, 4), ClientId { life: life(1), shard: ShardId(0), serial: 1 });
-    let publish = |frames| Mail::Publish { channel, from, back: true, frames };
+fn message_of(bytes: usize) -> LinkMessage {
+    let (channel, from) = (ChannelId::from_bits(7, 4), ClientId { life: session(1), shard: ShardId(0), serial: 1 });
+    let publish = |frames| LinkMessage::Publish { channel, from, back: true, frames };
     let mut head = BytesMut::new();
     publish(Bytes::new()).encode(Time::ZERO, VERSION, &mut head).unwrap();
     publish(vec![bytes as u8; bytes - head.len()].into())
@@ -14,17 +14,18 @@ fn mail_of(bytes: usize) -> Mail {
 
 /// Sends a message of each class with each length. Those that the link accepts must arrive, and it must stay up.
 fn check_lengths(seed: u64, lengths: &[usize]) {
-    let (mut harness, mut mail, mut posted) = (pair(seed), Vec::new(), Vec::new());
+    let (mut harness, mut expected, mut posted) = (pair(seed), Vec::new(), Vec::new());
     for (number, length) in (1..).zip(lengths.iter().copied()) {
-        let (message, post) = (mail_of(length), Bytes::from(vec![length as u8; length]));
-        let accepted = harness.at(1, |links, now, _| [links.mail(now, life(2), &message), links.post(life(2), &post)]);
+        let (message, post) = (message_of(length), Bytes::from(vec![length as u8; length]));
+        let accepted =
+            harness.at(1, |links, now, _| [links.mail(now, session(2), &message), links.post(session(2), &post)]);
         assert_eq!(accepted, [length < FRAME_BYTES_MIN; 2], "{length} bytes");
-        mail.extend(accepted[0].then_some(message));
+        expected.extend(accepted[0].then_some(message));
         posted.extend(accepted[1].then_some(post));
         harness.run_until(number * 10_000);
     }
-    assert!(harness.mail[&(2, life(1))] == mail && posts(&harness, 2) == posted, "{lengths:?}");
-    assert_eq!(harness.link_events(2), [(true, life(1))]);
+    assert!(harness.messages[&(2, session(1))] == expected && posts(&harness, 2) == posted, "{lengths:?}");
+    assert_eq!(harness.link_events(2), [(true, session(1))]);
 }
 
 #[test]
@@ -50,7 +51,7 @@ fn an_intact_frame_that_does_not_decode_is_reported() {
         frame::put(&mut bytes, kind, b"\x01\x02\x03");
         let conn = ConnId { index: 0, generation: 1 };
         harness.at(2, |links, now, out| links.received(now, conn, &bytes, out));
-        assert_eq!(harness.gates[1].take_undecodable(), Some(Undecodable::frame(life(1), kind, 3)));
-        assert!(!harness.gates[1].is_up(life(1)));
+        assert_eq!(harness.nodes[1].take_undecodable(), Some(Undecodable::frame(session(1), kind, 3)));
+        assert!(!harness.nodes[1].is_up(session(1)));
     }
 }

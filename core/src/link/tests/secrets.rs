@@ -1,10 +1,10 @@
 //! Rotation of the cluster secret, one node at a time.
 
-use super::harness::{Harness, address, introduction, life};
+use super::harness::{Harness, address, introduction, session};
 use super::*;
 
 /// Creates a node's `PeerLinks` with a current secret and, optionally, the previous one.
-fn gate(n: usize, secret: &str, old: Option<&str>) -> PeerLinks {
+fn links(n: usize, secret: &str, old: Option<&str>) -> PeerLinks {
     let (cluster_secret, cluster_secret_old) = (Some(Secret::new(secret)), old.map(Secret::new));
     let config = Arc::new(Config { cluster_secret, cluster_secret_old, ..Config::default() });
     PeerLinks::with_config(config, introduction(n as u64), Random::stream([n as u8; 32], 7))
@@ -12,16 +12,16 @@ fn gate(n: usize, secret: &str, old: Option<&str>) -> PeerLinks {
 
 /// Dials the second node from the first. Returns whether they linked, and the logged rejection reasons.
 fn reaches(from: (&str, Option<&str>), to: (&str, Option<&str>)) -> (bool, Vec<String>) {
-    let mut harness = Harness::with(vec![gate(1, from.0, from.1), gate(2, to.0, to.1)], 1);
-    harness.at(1, |gate, _, _| gate.meet(address(2)));
+    let mut harness = Harness::with(vec![links(1, from.0, from.1), links(2, to.0, to.1)], 1);
+    harness.at(1, |links, _, _| links.meet(address(2)));
     harness.run_until(500);
-    let met = harness.heard[0].iter().any(|heard| matches!(heard, Heard::Met { .. }));
+    let met = harness.reported[0].iter().any(|link_event| matches!(link_event, LinkEvent::Met { .. }));
     assert_eq!(
         met,
-        !harness.heard[0].iter().any(|heard| matches!(heard, Heard::Unmet { .. })),
+        !harness.reported[0].iter().any(|link_event| matches!(link_event, LinkEvent::Unmet { .. })),
         "exactly one of Met and Unmet is reported"
     );
-    assert_eq!(met, harness.gates[0].is_up(life(2)) && harness.gates[1].is_up(life(1)));
+    assert_eq!(met, harness.nodes[0].is_up(session(2)) && harness.nodes[1].is_up(session(1)));
     let refused = |event: &Event| match event {
         Event::LinkRefused { why, .. } => Some(why.clone()),
         _ => None,
@@ -54,7 +54,7 @@ fn nodes_without_a_common_secret_both_log_it() {
 #[test]
 fn an_expected_peer_links_with_either_secret() {
     for others in [("old", None), ("new", None), ("new", Some("old"))] {
-        let mut harness = Harness::with(vec![gate(1, "new", Some("old")), gate(2, others.0, others.1)], 3);
+        let mut harness = Harness::with(vec![links(1, "new", Some("old")), links(2, others.0, others.1)], 3);
         harness.expect(1, &[2]);
         harness.expect(2, &[1]);
         harness.write(1, 2, 1);

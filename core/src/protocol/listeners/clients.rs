@@ -5,7 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::handover::Handover;
 use super::rejections::Reason;
 use super::{ID, Listeners};
-use crate::api::Answer;
+use crate::api::Response;
 use crate::api::problem::Problem;
 use crate::auth::grant::Grant;
 use crate::base::id::ConnId;
@@ -191,7 +191,7 @@ impl Listeners {
             encode()
         } else {
             let key = PageKey::Listener(protocol, replay.page.before);
-            io.cached_page(replay.channel, length, key, |_| Answer::body("", encode())).0.body
+            io.cached_page(replay.channel, length, key, |_| Response::body("", encode())).0.body
         };
         let count: usize = replay.batches().map(|batch| frame::count(&batch.frames)).sum();
         io.broker.metrics_mut().messages_out(count as u64, bytes.len());

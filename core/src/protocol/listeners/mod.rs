@@ -13,7 +13,7 @@ use super::io::{AdapterTimer, Io};
 use super::request::{channel, is_queue};
 use super::tasks::Task;
 use crate::auth::grant::Grant;
-use crate::auth::tokens::May;
+use crate::auth::tokens::Permissions;
 use crate::base::allowance::is_overdue;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
@@ -126,13 +126,14 @@ impl Listeners {
         let (Some(settings), Some(from)) = (self.listeners.get(listener), io.transport.peer_address(conn)) else {
             return;
         };
-        let Listener { protocol, may, echo, pull, since, .. } = *settings;
+        let Listener { protocol, permissions, echo, pull, since, .. } = *settings;
         if let (Protocol::Axon(socket), Ok(found)) = (protocol, self::channel(io.broker, channel))
             && matches!(socket, AxonSocket::Req | AxonSocket::Rep) != found.pattern.has_requests()
         {
             return self.reject(io, conn, listener, Reason::WrongPattern);
         }
-        let mut grant = Grant::configured(channel, May { receive: may.receive, send: may.send });
+        let mut grant =
+            Grant::configured(channel, Permissions { receive: permissions.receive, send: permissions.send });
         if is_queue(io.broker, channel) {
             let Some(publishes) = grant.publish_only() else {
                 return self.reject(io, conn, listener, Reason::WorkQueue);

@@ -6,7 +6,7 @@ use ::http::StatusCode;
 
 use super::cluster::{no_node, parse_node};
 use super::{Management, Pending};
-use crate::api::Answer;
+use crate::api::Response;
 use crate::api::problem::Problem;
 use crate::base::error_code::ErrorCode;
 use crate::base::id::NodeId;
@@ -30,8 +30,9 @@ impl StopQuery {
     /// Whether a member runs, and will keep running.
     fn remains(&self, broker: &Broker, node: NodeId) -> bool {
         let members = broker.members();
-        let life = members.get(node).and_then(|member| member.life);
-        !self.nodes.contains(&node) && life.is_some_and(|life| !members.stopping().contains(&life))
+        let node_session = members.get(node).and_then(|member| member.life);
+        !self.nodes.contains(&node)
+            && node_session.is_some_and(|node_session| !members.stopping().contains(&node_session))
     }
 
     /// Whether a member remains and can vote. The cluster notices a crash only later, but the link to the node's session is down
@@ -95,14 +96,14 @@ impl StopQuery {
         }
     }
 
-    pub(super) fn response(mut self, broker: &Broker, view: &ClusterView) -> Result<Answer, Problem> {
+    pub(super) fn response(mut self, broker: &Broker, view: &ClusterView) -> Result<Response, Problem> {
         self.check_cluster(broker, view);
         if broker.has_storage() {
             self.check_storage(broker, view);
         }
         let nodes = self.nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(" and ");
         if self.reasons.is_empty() {
-            return Ok(Answer::message(&format!("Success: the cluster can do without {nodes}.")));
+            return Ok(Response::message(&format!("Success: the cluster can do without {nodes}.")));
         }
         let detail = format!("Do not stop {nodes} now: {}.", self.reasons.join("; "));
         Err(Problem::new(StatusCode::CONFLICT, detail).coded(ErrorCode::CannotStop))

@@ -8,7 +8,7 @@ use crate::api;
 use crate::api::feed::{make_feed, too_many_feeds};
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
-use crate::api::{Answer, ChannelObject, RETRY_AFTER};
+use crate::api::{ChannelObject, RETRY_AFTER, Response};
 use crate::auth::account::Account;
 use crate::auth::admission::TokenHash;
 use crate::auth::grant::{Denied, Intent};
@@ -17,7 +17,7 @@ use crate::base::id::{ChannelId, ConnId};
 use crate::broker::bus::interface::Description;
 use crate::broker::bus::outcomes::{CreateError, DefineError, DefineLimit, Defined, Report};
 use crate::broker::channels::define::Wanted;
-use crate::codec::http::{Dated, Terms};
+use crate::codec::http::{Dated, ResponseFraming};
 use crate::model::catalogue::{Command, Outcome, Removal};
 use crate::model::channel::Channel;
 use crate::model::feed::{Feed, FeedKey};
@@ -255,11 +255,11 @@ impl Management {
         id: ChannelId,
     ) -> Result<(), Problem> {
         let grant = authorize(io.broker, request.head, id, Intent::Connect)?;
-        let mut may = grant.permissions().words();
+        let mut permissions = grant.permissions().words();
         if authorize(io.broker, request.head, id, Intent::Manage).is_ok() {
-            may.push("manage");
+            permissions.push("manage");
         }
-        let tag = self.wait(request.stream, Pending::Permissions(may));
+        let tag = self.wait(request.stream, Pending::Permissions(permissions));
         io.broker.describe_for(&mut io.cx, tag, grant.account(request.from), id);
         Ok(())
     }
@@ -277,15 +277,15 @@ impl Management {
                     io.respond(stream, Err(problem));
                 }
             }
-            _ => io.respond(stream, Ok(Answer::message("Success: every channel was deleted."))),
+            _ => io.respond(stream, Ok(Response::message("Success: every channel was deleted."))),
         }
     }
 
     /// Starts a list, which continues as fast as the client reads it.
     pub(in crate::protocol) fn list(io: &mut Io, stream: StreamId, after: Option<ChannelId>, limit: Option<u32>) {
         let (mut bytes, date) = (BytesMut::new(), io.transport.date());
-        let terms = if io.cx.is_draining() { stream.terms().closing() } else { stream.terms() };
-        let body = api::begin_list(Dated { terms, date: &date }, io.transport.cors(stream.conn()), &mut bytes);
+        let framing = if io.cx.is_draining() { stream.framing().closing() } else { stream.framing() };
+        let body = api::begin_list(Dated { terms: framing, date: &date }, io.transport.cors(stream.conn()), &mut bytes);
         let left = if body.is_silent() { 0 } else { limit.map_or(u64::MAX, u64::from) };
         let listing = Listing { after, left, first: true, stream: body };
         chunk(&listing, &mut bytes, api::put_list_begin);
@@ -301,7 +301,7 @@ impl Management {
             io.broker.catalogue().range(listing.after).map(|(id, _)| id).take(count).collect();
         if !channels.is_empty() {
             // The head is sent, so the terms no longer matter.
-            let tag = self.wait(StreamId::new(conn, Terms::UNREADABLE), Pending::List);
+            let tag = self.wait(StreamId::new(conn, ResponseFraming::UNREADABLE), Pending::List);
             return io.broker.describe(&mut io.cx, tag, channels);
         }
         let mut bytes = BytesMut::new();
@@ -321,9 +321,9 @@ impl Management {
                 };
                 io.respond(stream, Ok(response));
             }
-            Pending::Permissions(may) => {
+            Pending::Permissions(permissions) => {
                 let response =
-                    single_object(io, description).map(|object| object.with_permissions(&may, self.rendering));
+                    single_object(io, description).map(|object| object.with_permissions(&permissions, self.rendering));
                 io.respond(stream, response);
             }
             Pending::Get => {
@@ -337,7 +337,7 @@ impl Management {
                     object.put_list_item(&mut body, index == 0, self.rendering);
                 }
                 api::put_list_end(&mut body);
-                io.respond(stream, Ok(Answer::json(StatusCode::OK, body)));
+                io.respond(stream, Ok(Response::json(StatusCode::OK, body)));
             }
             Pending::List => {
                 let Some(mut listing) = io.transport.list(stream.conn()) else { return };

@@ -4,7 +4,7 @@ use ::http::StatusCode;
 
 use super::{Management, Pending, storage};
 use crate::api::problem::Problem;
-use crate::api::{Answer, RETRY_AFTER};
+use crate::api::{RETRY_AFTER, Response};
 use crate::auth::grant::Denied;
 use crate::base::id::NodeId;
 use crate::broker::Broker;
@@ -27,13 +27,13 @@ pub(super) enum ClusterQuery {
 }
 
 impl ClusterQuery {
-    pub(super) fn response(self, broker: &Broker, result: Result<Box<Standing>, Refused>) -> Result<Answer, Problem> {
+    pub(super) fn response(self, broker: &Broker, result: Result<Box<Standing>, Refused>) -> Result<Response, Problem> {
         let status = result.map_err(|refused| problem(&refused))?;
         match (self, status.not_ready) {
             (ClusterQuery::Status, _) => Ok(storage::cluster_response(broker, &status.view)),
-            (ClusterQuery::Operation, _) => Ok(Answer::message(&status.done)),
+            (ClusterQuery::Operation, _) => Ok(Response::message(&status.done)),
             (ClusterQuery::Removal, _) => Ok(storage::removal_response(broker, &status.done)),
-            (ClusterQuery::Readiness, None) => Ok(Answer::message("Success: the node is ready.")),
+            (ClusterQuery::Readiness, None) => Ok(Response::message("Success: the node is ready.")),
             (ClusterQuery::Readiness, Some(why)) => {
                 Err(Problem::unavailable(format!("The node is not ready: {why}."), RETRY_AFTER))
             }

@@ -4,7 +4,7 @@ use ::http::StatusCode;
 
 use super::{Management, Pending};
 use crate::api::problem::Problem;
-use crate::api::{self, Answer, RETRY_AFTER};
+use crate::api::{self, RETRY_AFTER, Response};
 use crate::broker::bus::outcomes::{DeleteError, Report};
 use crate::broker::channels::delete::Deletion;
 use crate::model::catalogue::Outcome;
@@ -40,7 +40,7 @@ impl Management {
         let problem = match report.result {
             Ok(()) => {
                 add_warnings(io, stream.conn(), report.warnings);
-                return io.respond(stream, Ok(Answer::message("Success: the channel was deleted.")));
+                return io.respond(stream, Ok(Response::message("Success: the channel was deleted.")));
             }
             Err(DeleteError::Cluster(Outcome::NoLeader)) => return self.refuse_change(io, stream),
             Err(DeleteError::Cluster(_)) => change_unconfirmed(),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use super::{Management, Pending, too_new};
-use crate::api::Answer;
+use crate::api::Response;
 use crate::api::inspection::ChannelFilter;
 use crate::api::problem::Problem;
 use crate::base::id::ChannelId;
@@ -48,7 +48,7 @@ impl Management {
             let tag = self.wait(stream, Pending::Largest(Ranking { asked: asked.clone(), ..ranking }));
             io.broker.storage_request(&mut io.cx, tag, first, StorageRequest::Sizes(asked));
         } else if ranking.found.is_empty() {
-            io.respond(stream, Ok(Answer::data("Success: the channels.", &[(); 0])));
+            io.respond(stream, Ok(Response::data("Success: the channels.", &[(); 0])));
         } else {
             let found = ranking.found.into_iter().map(|(_, id)| id).collect();
             io.broker.describe(&mut io.cx, self.wait(stream, Pending::Found), found);

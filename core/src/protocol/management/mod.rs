@@ -25,12 +25,12 @@ use super::adapter::{Adapter, NodeEvent};
 use super::io::{AdapterTimer, Io};
 use super::request::{change_unconfirmed, check_disk, shutting_down};
 use crate::api::problem::Problem;
-use crate::api::{Answer, RETRY_AFTER, Rendering};
-use crate::auth::tokens::{Pass, PassId};
+use crate::api::{RETRY_AFTER, Rendering, Response};
+use crate::auth::tokens::{ScopedToken, ScopedTokenId};
 use crate::base::id::ChannelId;
 use crate::broker::Broker;
 use crate::broker::bus::interface::{AdapterId, Key, Notification, Tag};
-use crate::control_plane::PASSES_SINCE;
+use crate::control_plane::SCOPED_TOKENS_SINCE;
 use crate::model::catalogue::{Command, Outcome};
 use crate::model::channel::Channel;
 use crate::settings::Config;
@@ -74,10 +74,10 @@ enum Pending {
     Reset,
     CreateToken {
         channel: ChannelId,
-        token: Pass,
+        token: ScopedToken,
         secret: String,
     },
-    RevokeToken(PassId),
+    RevokeToken(ScopedTokenId),
     Revoke(Revoking),
     /// The revocation is applied, and is not in effect everywhere yet.
     Withdrawn(withdrawal::Withdrawal),
@@ -138,7 +138,7 @@ impl Management {
             (Pending::Replace(_), _) => Err(Problem::no_channel()),
             (Pending::Reset, _) => return self.continue_reset(io, stream),
             (Pending::CreateToken { .. } | Pending::RevokeToken(_), Outcome::TooNew) => {
-                Err(too_new(io.broker, PASSES_SINCE, "scoped tokens"))
+                Err(too_new(io.broker, SCOPED_TOKENS_SINCE, "scoped tokens"))
             }
             (Pending::CreateToken { channel, token, secret }, _) => {
                 tokens::created(io, channel, &token, &secret, outcome)
@@ -198,7 +198,7 @@ impl Adapter for Management {
             (Notification::Metrics(metrics), _) => {
                 let mut text = String::new();
                 metrics.write(&mut text);
-                io.respond(stream, Ok(Answer::body(CONTENT_TYPE, text.into())));
+                io.respond(stream, Ok(Response::body(CONTENT_TYPE, text.into())));
             }
             (other, pending) => debug_assert!(false, "{other:?} is not a response to {pending:?}"),
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::{Management, Pending};
-use crate::api::Answer;
+use crate::api::Response;
 use crate::api::inspection::wants_differing;
 use crate::api::operator::row_limit;
 use crate::api::problem::Problem;
@@ -41,14 +41,14 @@ impl Page {
         io.broker.namespaces().iter().skip_while(|(name, _)| *name <= self.after.as_str())
     }
 
-    fn response(&self, io: &Io, mut found: Option<BTreeMap<String, Differing>>) -> Answer {
+    fn response(&self, io: &Io, mut found: Option<BTreeMap<String, Differing>>) -> Response {
         let mut rows = self.namespaces(io).map(|(name, namespace)| {
             let differing = found.as_mut().map(|found| found.remove(name).unwrap_or_default());
             NamespaceSummary::new(name, namespace, io.broker.catalogue(), differing)
         });
         let data: Vec<_> = rows.by_ref().take(self.limit).collect();
         let next = rows.next().and(data.last()).map(NamespaceSummary::name);
-        Answer::document(&NamespaceList { message: "Success: the namespaces.", data, next })
+        Response::document(&NamespaceList { message: "Success: the namespaces.", data, next })
     }
 }
 
@@ -66,7 +66,7 @@ impl Management {
         io: &mut Io,
         stream: StreamId,
         query: Query<'_>,
-    ) -> Result<Option<Answer>, Problem> {
+    ) -> Result<Option<Response>, Problem> {
         // A name has no spaces, so a space is a `+` that was not encoded.
         let page = Page { limit: row_limit(query)?, after: query.first("after").unwrap_or_default().replace(' ', "+") };
         if !wants_differing(query)? {

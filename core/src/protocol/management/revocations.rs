@@ -9,7 +9,7 @@ use crate::api::create::check_content_type;
 use crate::api::operator::row_limit;
 use crate::api::problem::Problem;
 use crate::api::revocations::{RevocationCall, RevocationList, RevocationRow, RevokeUser, lifted_user};
-use crate::api::{Answer, RETRY_AFTER};
+use crate::api::{RETRY_AFTER, Response};
 use crate::base::error_code::ErrorCode;
 use crate::base::time::Time;
 use crate::control_plane::APPS_SINCE;
@@ -30,9 +30,9 @@ pub(super) struct Revoking {
 }
 
 impl Revoking {
-    fn response(&self) -> Answer {
+    fn response(&self) -> Response {
         let row = RevocationRow { user: &self.user, not_before: self.not_before };
-        Answer::data("Success: the user's tokens were revoked.", &row)
+        Response::data("Success: the user's tokens were revoked.", &row)
     }
 }
 
@@ -40,7 +40,7 @@ fn not_revoked() -> Problem {
     Problem::not_found("This user has no revocation.")
 }
 
-fn list(io: &Io, request: &HttpRequest) -> Result<Answer, Problem> {
+fn list(io: &Io, request: &HttpRequest) -> Result<Response, Problem> {
     let (limit, after) = (row_limit(request.query())?, request.query().first("after"));
     let Current { millis, catalogue, engine, .. } = io.broker.current();
     if engine.is_loading() {
@@ -56,7 +56,7 @@ fn list(io: &Io, request: &HttpRequest) -> Result<Answer, Problem> {
     let mut rows = merged.into_iter().map(|(user, not_before)| RevocationRow { user, not_before });
     let data: Vec<_> = rows.by_ref().take(limit).collect();
     let next = rows.next().and(data.last()).map(|row| row.user);
-    Ok(Answer::document(&RevocationList { message: "Success: the revocations.", data, next }))
+    Ok(Response::document(&RevocationList { message: "Success: the revocations.", data, next }))
 }
 
 impl Management {
@@ -66,7 +66,7 @@ impl Management {
         io: &mut Io,
         request: &HttpRequest,
         call: RevocationCall,
-    ) -> Result<Option<Answer>, Problem> {
+    ) -> Result<Option<Response>, Problem> {
         let (pending, command) = match call {
             RevocationCall::List => return list(io, request).map(Some),
             RevocationCall::Revoke => {
@@ -115,9 +115,9 @@ fn revoke(io: &Io, request: &HttpRequest) -> Result<(Revoking, Revocation), Prob
     Ok((Revoking { user, not_before, respond_at }, revocation))
 }
 
-pub(super) fn lifted(io: &Io, outcome: Outcome) -> Result<Answer, Problem> {
+pub(super) fn lifted(io: &Io, outcome: Outcome) -> Result<Response, Problem> {
     match outcome {
-        Outcome::Noted => Ok(Answer::message("Success: the revocation was lifted.")),
+        Outcome::Noted => Ok(Response::message("Success: the revocation was lifted.")),
         Outcome::TooNew => Err(too_new(io.broker, APPS_SINCE, "revocations")),
         _ => Err(not_revoked()),
     }

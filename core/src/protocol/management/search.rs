@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use super::{Management, Pending};
-use crate::api::Answer;
+use crate::api::Response;
 use crate::api::inspection::ChannelFilter;
 use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
@@ -103,7 +103,9 @@ impl Management {
     pub(super) fn continue_search(&mut self, io: &mut Io, stream: StreamId, mut search: Search) -> usize {
         match search.step(io.broker.catalogue(), io.cx.config.id_length) {
             None => io.spawn(Task::Adapter(self.wait(stream, Pending::Search(search)))),
-            Some(found) if found.is_empty() => io.respond(stream, Ok(Answer::data("Success: the channels.", &[(); 0]))),
+            Some(found) if found.is_empty() => {
+                io.respond(stream, Ok(Response::data("Success: the channels.", &[(); 0])))
+            }
             Some(found) => io.broker.describe(&mut io.cx, self.wait(stream, Pending::Found), found),
         }
         STEP_WORK

@@ -7,7 +7,7 @@ use serde::Serialize;
 use wrs_storage::protocol::Health;
 
 use super::{ID, Management, Pending};
-use crate::api::Answer;
+use crate::api::Response;
 use crate::api::parameters::switch;
 use crate::api::problem::Problem;
 use crate::base::id::NodeSession;
@@ -96,27 +96,29 @@ fn view(broker: &Broker) -> StorageView {
     }
 }
 
-pub(super) fn cluster_response(broker: &Broker, cluster: &ClusterView) -> Answer {
+pub(super) fn cluster_response(broker: &Broker, cluster: &ClusterView) -> Response {
     let settings = broker.members().iter().map(|(node, _)| {
         let (release, differs) = broker.release_and_differences(node).unzip();
         SettingsView { node: node.to_string(), release, differs }
     });
     let storage = broker.has_storage().then(|| view(broker));
-    Answer::data("Success: the cluster.", &Body { cluster, settings: settings.collect(), storage })
+    Response::data("Success: the cluster.", &Body { cluster, settings: settings.collect(), storage })
 }
 
 /// The response to a removal, which must not hide that there are now fewer replicas.
-pub(super) fn removal_response(broker: &Broker, done: &str) -> Answer {
+pub(super) fn removal_response(broker: &Broker, done: &str) -> Response {
     let replicas = broker.storage_overview().replicas(broker.members()).count();
     match replicas {
-        1..REPLICAS => Answer::message(&format!("{done} Durable channels now have {replicas} of {REPLICAS} replicas.")),
-        _ => Answer::message(done),
+        1..REPLICAS => {
+            Response::message(&format!("{done} Durable channels now have {replicas} of {REPLICAS} replicas."))
+        }
+        _ => Response::message(done),
     }
 }
 
-pub(super) fn recovered(result: Result<(), String>) -> Result<Answer, Problem> {
+pub(super) fn recovered(result: Result<(), String>) -> Result<Response, Problem> {
     result.map_err(|why| Problem::new(StatusCode::CONFLICT, format!("The storage was not recovered: {why}.")))?;
-    Ok(Answer::message("Success: the durable channels continue from this node's copy. All cursors have changed."))
+    Ok(Response::message("Success: the durable channels continue from this node's copy. All cursors have changed."))
 }
 
 impl Management {

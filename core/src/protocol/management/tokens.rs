@@ -5,10 +5,10 @@ use ::http::StatusCode;
 use super::{Management, Pending};
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
-use crate::api::{Answer, CreatePass, RETRY_AFTER};
+use crate::api::{CreateScopedToken, RETRY_AFTER, Response};
 use crate::auth::admission::{Credentials, TokenHash};
 use crate::auth::grant::Intent;
-use crate::auth::tokens::{PASSES_MAX, Pass, PassId};
+use crate::auth::tokens::{SCOPED_TOKENS_MAX, ScopedToken, ScopedTokenId};
 use crate::base::id::ChannelId;
 use crate::model::catalogue::{Command, Outcome};
 use crate::protocol::io::Io;
@@ -34,7 +34,8 @@ impl Management {
     ) -> Result<(), Problem> {
         authorize_manager(io, request, channel)?;
         io.broker.check_tokens(channel)?;
-        let CreatePass { may, ttl_ms } = CreatePass::parse(&request.head.headers, request.body)?;
+        let CreateScopedToken { may: permissions, ttl_ms } =
+            CreateScopedToken::parse(&request.head.headers, request.body)?;
         check_disk(io.broker)?;
         let at = io.broker.millis();
         if ttl_ms.is_some() && at == 0 {
@@ -43,12 +44,17 @@ impl Management {
         }
         let (secret, until) =
             (io.cx.env.random.hex(io.cx.config.token_length), ttl_ms.map(|ttl| at.saturating_add(ttl)));
-        let token = Pass { id: PassId(io.cx.env.random.bits()), token: TokenHash::of(&secret), may, until };
+        let token = ScopedToken {
+            id: ScopedTokenId(io.cx.env.random.bits()),
+            token: TokenHash::of(&secret),
+            may: permissions,
+            until,
+        };
         self.propose(
             io,
             request.stream,
             Pending::CreateToken { channel, token, secret },
-            Command::Admit { channel, pass: token, at },
+            Command::Admit { channel, scoped_token: token, at },
         )
     }
 
@@ -56,9 +62,9 @@ impl Management {
         io: &mut Io,
         request: &HttpRequest,
         channel: ChannelId,
-    ) -> Result<Answer, Problem> {
+    ) -> Result<Response, Problem> {
         authorize_manager(io, request, channel)?;
-        Ok(Answer::passes(io.broker.catalogue().passes().of(channel), io.broker.millis()))
+        Ok(Response::passes(io.broker.catalogue().passes().of(channel), io.broker.millis()))
     }
 
     pub(in crate::protocol) fn revoke_token(
@@ -66,29 +72,29 @@ impl Management {
         io: &mut Io,
         request: &HttpRequest,
         channel: ChannelId,
-        id: PassId,
+        id: ScopedTokenId,
     ) -> Result<(), Problem> {
         authorize_manager(io, request, channel)?;
         io.broker.catalogue().passes().get(channel, id).ok_or_else(|| Problem::no_token(id))?;
-        self.propose(io, request.stream, Pending::RevokeToken(id), Command::Revoke { channel, pass: id })
+        self.propose(io, request.stream, Pending::RevokeToken(id), Command::Revoke { channel, scoped_token: id })
     }
 }
 
 pub(super) fn created(
     io: &Io,
     channel: ChannelId,
-    token: &Pass,
+    token: &ScopedToken,
     secret: &str,
     outcome: Outcome,
-) -> Result<Answer, Problem> {
+) -> Result<Response, Problem> {
     match outcome {
         Outcome::Noted => {
             let location = format!("/channels/{}/tokens/{}", channel.display(io.cx.config.id_length), token.id);
-            Ok(Answer::pass_created(token, secret, location, io.broker.millis()))
+            Ok(Response::pass_created(token, secret, location, io.broker.millis()))
         }
         Outcome::Absent => Err(Problem::no_channel()),
         _ => {
-            let limits = format!("{PASSES_MAX} per channel, and WRS_MAX_CHANNELS in total");
+            let limits = format!("{SCOPED_TOKENS_MAX} per channel, and WRS_MAX_CHANNELS in total");
             Err(Problem::unavailable(
                 format!("The limit for scoped tokens is reached: {limits}. Revoke unused tokens."),
                 RETRY_AFTER,
@@ -98,9 +104,9 @@ pub(super) fn created(
     }
 }
 
-pub(super) fn revoked(id: PassId, outcome: Outcome) -> Result<Answer, Problem> {
+pub(super) fn revoked(id: ScopedTokenId, outcome: Outcome) -> Result<Response, Problem> {
     match outcome {
-        Outcome::Noted => Ok(Answer::message("Success: the token was revoked.")),
+        Outcome::Noted => Ok(Response::message("Success: the token was revoked.")),
         Outcome::Absent => Err(Problem::no_token(id)),
         _ => Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "The token could not be revoked. Retry later.")),
     }

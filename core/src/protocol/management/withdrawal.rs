@@ -8,7 +8,7 @@ use std::time::Duration;
 use ::http::StatusCode;
 
 use super::{ID, Management, Pending};
-use crate::api::Answer;
+use crate::api::Response;
 use crate::api::problem::Problem;
 use crate::base::id::NodeSession;
 use crate::base::time::Time;
@@ -21,7 +21,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A revocation that the live nodes have applied.
 #[derive(Debug)]
 pub(super) struct Withdrawal {
-    response: Answer,
+    response: Response,
     /// The evicted nodes that have missed it.
     evicted: Vec<NodeSession>,
     deadline: Time,
@@ -33,7 +33,7 @@ impl Withdrawal {
     }
 
     /// The response if it cannot wait any longer.
-    pub(super) fn into_response(self, io: &Io) -> Result<Answer, Problem> {
+    pub(super) fn into_response(self, io: &Io) -> Result<Response, Problem> {
         let detail =
             "The revocation is stored, but a node that has lost contact with the cluster may still serve its clients.";
         if self.is_in_effect(io) { Ok(self.response) } else { Err(Problem::new(StatusCode::GATEWAY_TIMEOUT, detail)) }
@@ -42,7 +42,7 @@ impl Withdrawal {
 
 impl Management {
     /// Sends `response` once no evicted node has clients left, and not before `earliest`.
-    pub(super) fn confirm_withdrawal(&mut self, io: &mut Io, stream: StreamId, response: Answer, earliest: Time) {
+    pub(super) fn confirm_withdrawal(&mut self, io: &mut Io, stream: StreamId, response: Response, earliest: Time) {
         // The cluster waits a tenth longer than a node takes to notice its eviction, and then has to agree on that.
         let deadline = io.cx.now + io.cx.config.out_after() * 13 / 10;
         let withdrawal = Withdrawal { response, evicted: io.broker.members().lingering().collect(), deadline };

@@ -9,7 +9,7 @@ use crate::api::json_message::malformed;
 use crate::api::message_key::KeyParameters;
 use crate::api::problem::Problem;
 use crate::api::route::Multiplexed;
-use crate::api::{self, Answer};
+use crate::api::{self, Response};
 use crate::codec::handshake;
 use crate::protocol::admission::Handshake;
 use crate::protocol::io::Io;
@@ -26,7 +26,7 @@ impl Multiplex {
         io: &mut Io,
         request: &HttpRequest,
         route: Multiplexed,
-    ) -> Result<Option<Answer>, Problem> {
+    ) -> Result<Option<Response>, Problem> {
         let format = formats::select(route, io.transport.response_options().translation(request.conn()));
         let (config, principal) = (io.cx.config, authenticate(io, request.head));
         let is_websocket = format.transport == TransportKind::WebSocket;
@@ -52,7 +52,7 @@ impl Multiplex {
             streaming::read_timing(io, request)?;
         }
         if request.is_head() {
-            return Ok(Some(Answer::body(format.head_content_type, Bytes::new())));
+            return Ok(Some(Response::body(format.head_content_type, Bytes::new())));
         }
         request.check_new_client(&io.cx)?;
         if let Err(problem) = &principal {

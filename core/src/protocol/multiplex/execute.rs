@@ -12,7 +12,7 @@ use crate::api;
 use crate::api::json_message::malformed;
 use crate::api::problem::Problem;
 use crate::auth::grant::{Denied, Intent};
-use crate::auth::tokens::May;
+use crate::auth::tokens::Permissions;
 use crate::base::allowance::is_overdue;
 use crate::base::id::ChannelId;
 use crate::broker::Broker;
@@ -178,19 +178,19 @@ impl Session<'_, '_> {
         let own = operation.token.as_ref().map(|token| self.client.principal.clone().with_channel_token(token));
         let principal = own.as_ref().unwrap_or(&self.client.principal);
         // A subscription's answer also counts for the messages on its channel.
-        match (intent == Intent::Publish && broker.has_holds()).then(|| self.held_answer(channel)).flatten() {
-            Some(answer) => broker.authorize_held(principal, channel, intent, answer),
+        match (intent == Intent::Publish && broker.has_holds()).then(|| self.held_backend_rights(channel)).flatten() {
+            Some(backend_rights) => broker.authorize_held(principal, channel, intent, backend_rights),
             None => broker.authorize_as(principal, channel, intent),
         }
     }
 
-    fn held_answer(&self, channel: &ChannelRef) -> Option<May> {
+    fn held_backend_rights(&self, channel: &ChannelRef) -> Option<Permissions> {
         let subscription = self.client.subscriptions.get(self.find(channel)?)?;
         self.io
             .broker
             .hold(self.client.conn(), Some(subscription.key))
             .filter(|hold| !hold.is_for_state())
-            .and_then(|hold| hold.answer)
+            .and_then(|hold| hold.response)
     }
 
     /// A JWT in the place of a channel token would be ignored without a word.
@@ -232,15 +232,15 @@ impl Session<'_, '_> {
                 self.fail_on(&reply, &channel, refusal.into());
             }
             (Stage::Keys(id, token, may_wait), Notification::VerifyToken) => self.set_token(id, token, may_wait),
-            (stage, Notification::Answered(answers)) => {
-                self.io.broker.use_answers(Some(answers));
+            (stage, Notification::BackendResponded(backend_responses)) => {
+                self.io.broker.use_responses(Some(backend_responses));
                 match stage {
                     Stage::Asking(operation, attempt) => self.start(operation, attempt),
                     Stage::Keys(id, token, may_wait) => self.set_token(id, token, may_wait),
                     other => debug_assert!(false, "{other:?} has not asked the backend"),
                 }
                 self.start_waiting(lane);
-                return self.io.broker.use_answers(None);
+                return self.io.broker.use_responses(None);
             }
             (stage, notification) => debug_assert!(false, "{notification:?} is not a response to {stage:?}"),
         }

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use super::operation::{self, ChannelOperation, Operation};
 use super::subscriptions::{Progress, Subscription, Subscriptions};
-use crate::auth::tokens::May;
+use crate::auth::tokens::Permissions;
 use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
 use crate::broker::bus::interface::Key;
-use crate::codec::events::Told;
+use crate::codec::events::DeliveredMessage;
 use crate::codec::frame::OpCode;
 use crate::codec::meta::MetaRef;
 use crate::codec::object::Message;
@@ -32,7 +32,12 @@ pub(super) fn cursor(offset: u64) -> Cursor {
 
 /// The message in the examples of `docs/connect.md`, at any offset.
 pub(super) fn message(offset: u64) -> Message<'static> {
-    let body = Told { cursor: Some(cursor(offset)), time: 1_798_190_000_123, opcode: OpCode::Text, payload: b"hi" };
+    let body = DeliveredMessage {
+        cursor: Some(cursor(offset)),
+        time: 1_798_190_000_123,
+        opcode: OpCode::Text,
+        payload: b"hi",
+    };
     Message { body, meta: MetaRef { user: Some("bob"), name: None }, source: &[] }
 }
 
@@ -51,7 +56,7 @@ pub(super) fn subscription(number: u64, progress: Progress) -> Subscription {
         key: Key(number),
         slot: 0,
         token_grant: None,
-        permissions: May::ALL,
+        permissions: Permissions::ALL,
         echo: true,
         omits_namespace: false,
         progress,

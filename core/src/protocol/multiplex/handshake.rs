@@ -76,9 +76,9 @@ impl Multiplex {
         } = options;
         let conn = stream.conn();
         let from = admitted.request().from;
-        let in_chunks = !stream.terms().http_1_0;
-        let form = format.behavior.form(in_chunks);
-        let (sender, _) = io.broker.activate(&mut io.cx, ID, admitted, Sink::Direct { conn, form });
+        let in_chunks = !stream.framing().http_1_0;
+        let encoding = format.behavior.encoding(in_chunks);
+        let (sender, _) = io.broker.activate(&mut io.cx, ID, admitted, Sink::Direct { conn, encoding });
         let info = ClientInfo { adapter: ID, sender, from };
         let (principal, rejection) = principal.map_or_else(
             |problem| (Principal::default(), Some(problem)),

@@ -52,7 +52,7 @@ use super::refusals::{TOKEN_EXPIRED, TOKEN_REVOKED};
 use super::request::{shutting_down, wall_clock};
 use super::tasks::Task;
 use super::{frames, streaming};
-use crate::api::Answer;
+use crate::api::Response;
 use crate::api::problem::Problem;
 use crate::auth::grant::Intent;
 use crate::auth::identity::Identity;
@@ -215,7 +215,7 @@ impl Multiplex {
         io.remove_request(conn);
         let problem = match ending {
             Ending::Refuse(problem) => problem,
-            Ending::NoContent => return io.respond(*stream, Ok(Answer::end_already_read())),
+            Ending::NoContent => return io.respond(*stream, Ok(Response::end_already_read())),
             Ending::Close(..) => shutting_down(),
         };
         io.count_refusal(conn, problem.status);
@@ -402,7 +402,7 @@ impl Adapter for Multiplex {
             match self.read(io, conn, &mut incoming, &allowance) {
                 Ok(Frame::Operation(parsed)) => self.with(io, conn, |session| session.submit_or_hold(parsed)),
                 Ok(Frame::Unparsed(payload, handle)) => self.with(io, conn, |session| handle(session, &payload)),
-                Err(Interrupt::Ping(payload)) => frames::answer_ping(io, conn, &payload),
+                Err(Interrupt::Ping(payload)) => frames::send_pong(io, conn, &payload),
                 Err(interrupt) => break interrupt,
             }
             if !self.clients.contains_key(&conn) {

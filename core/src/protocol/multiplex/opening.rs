@@ -147,10 +147,10 @@ impl Opening {
 mod tests {
     use super::*;
     use crate::base::id::ConnId;
-    use crate::codec::http::Terms;
+    use crate::codec::http::ResponseFraming;
 
     fn opening(channels: usize, is_partial: bool, memory: &ClientMemory) -> Opening {
-        let stream = StreamId::new(ConnId { index: 0, generation: 0 }, Terms::UNREADABLE);
+        let stream = StreamId::new(ConnId { index: 0, generation: 0 }, ResponseFraming::UNREADABLE);
         let request = StreamRequest { stream, event_source: None, heartbeat_events: false, is_partial };
         Opening::new(request, (0..channels).map(|index| format!("room:{index}")), memory)
     }

@@ -8,7 +8,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::base::cursor::Cursor;
 use crate::broker::bus::interface::Key;
-use crate::codec::encoding::Form;
+use crate::codec::encoding::Encoding;
 use crate::codec::object::Message;
 
 /// Output of at least this size is shared between readers. Anything shorter is cheaper to copy.
@@ -107,8 +107,14 @@ impl Positions {
     }
 
     /// Returns what to send for messages or gaps of the subscription `key`, or for other events, and moves its cursor.
-    pub(super) fn write(&mut self, form: Form, has_ids: bool, key: Option<Key>, pieces: &[Piece]) -> Vec<Bytes> {
-        if let ([piece], false) = (pieces, form.is_in_chunks() || has_ids) {
+    pub(super) fn write(
+        &mut self,
+        encoding: Encoding,
+        has_ids: bool,
+        key: Option<Key>,
+        pieces: &[Piece],
+    ) -> Vec<Bytes> {
+        if let ([piece], false) = (pieces, encoding.is_in_chunks() || has_ids) {
             return vec![piece.bytes.clone()];
         }
         let index = key.and_then(|key| self.index_of(key));
@@ -128,8 +134,8 @@ impl Positions {
         }
         let length = copied.len() + parts.iter().map(Bytes::len).sum::<usize>();
         if parts.is_empty() {
-            parts.push(form.piece(length + CHUNK_OVERHEAD, |out| out.put_slice(&copied)));
-        } else if form.is_in_chunks() {
+            parts.push(encoding.piece(length + CHUNK_OVERHEAD, |out| out.put_slice(&copied)));
+        } else if encoding.is_in_chunks() {
             copied.put_slice(b"\r\n");
             parts.insert(0, format!("{length:x}\r\n").into());
             parts.push(copied.freeze());
@@ -148,7 +154,7 @@ mod tests {
     use super::*;
     use crate::protocol::multiplex::fixtures::cursor;
 
-    const EVENTS: Form = Form::Events { json: false, in_chunks: false };
+    const EVENTS: Encoding = Encoding::Events { json: false, in_chunks: false };
 
     fn piece(text: &str, offset: Option<u64>) -> Piece {
         Piece { bytes: text.to_owned().into(), cursor: offset.map(cursor) }
@@ -191,7 +197,7 @@ mod tests {
     #[test]
     fn a_large_message_is_not_copied_per_reader() {
         let large = [piece(&"a".repeat(1 << 10), Some(184))];
-        let parts = positions().write(Form::Events { json: false, in_chunks: true }, true, Some(Key(1)), &large);
+        let parts = positions().write(Encoding::Events { json: false, in_chunks: true }, true, Some(Key(1)), &large);
         assert!(parts.iter().any(|part| part.as_ptr() == large[0].bytes.as_ptr()));
     }
 
@@ -200,7 +206,7 @@ mod tests {
         fn the_pieces_of_one_write_form_one_chunk(lengths in prop::collection::vec(1..2_500usize, 1..6), in_chunks in any::<bool>()) {
             let texts: Vec<String> = lengths.iter().zip('a'..).map(|(length, letter)| letter.to_string().repeat(*length)).collect();
             let pieces: Vec<Piece> = texts.iter().map(|text| piece(text, None)).collect();
-            let written = text(positions().write(Form::Lines { in_chunks }, false, Some(Key(1)), &pieces));
+            let written = text(positions().write(Encoding::Lines { in_chunks }, false, Some(Key(1)), &pieces));
             if in_chunks {
                 // RFC 9112 section 7.1.
                 let (size, rest) = written.split_once("\r\n").unwrap();

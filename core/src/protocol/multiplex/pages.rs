@@ -5,10 +5,10 @@ use bytes::Bytes;
 use super::opening::Held;
 use super::output::Positions;
 use super::session::{Format, Session};
-use crate::api::Answer;
+use crate::api::Response;
 use crate::base::cursor::Cursor;
 use crate::broker::bus::interface::{Key, Replay};
-use crate::codec::encoding::Form;
+use crate::codec::encoding::Encoding;
 use crate::codec::frame;
 use crate::effect::Effect;
 use crate::protocol::page_cache::{PageKey, SHARED_MIN};
@@ -16,7 +16,7 @@ use crate::protocol::page_cache::{PageKey, SHARED_MIN};
 /// Returns what to send for a page, and moves the reader's cursor.
 fn encode_page(
     format: &Format,
-    form: Form,
+    encoding: Encoding,
     label: &str,
     mut positions: Option<&mut Positions>,
     replay: &Replay,
@@ -26,7 +26,7 @@ fn encode_page(
         let pieces = format.encode_messages(label, batch.messages());
         match &mut positions {
             Some(positions) => {
-                parts.extend(positions.write(form, format.has_event_ids, Some(Key::of(replay.client)), &pieces))
+                parts.extend(positions.write(encoding, format.has_event_ids, Some(Key::of(replay.client)), &pieces))
             }
             None => parts.extend(pieces.into_iter().map(|piece| piece.bytes)),
         }
@@ -51,7 +51,7 @@ impl Session<'_, '_> {
     /// Returns the number of bytes.
     pub(super) fn write_page(&mut self, label: &str, replay: &Replay) -> usize {
         let format = self.client.format;
-        let form = self.client.info.sender.form;
+        let encoding = self.client.info.sender.form;
         let conn = self.client.conn();
         let key = Key::of(replay.client);
         let page = &replay.page;
@@ -61,16 +61,16 @@ impl Session<'_, '_> {
         });
         self.io.broker.metrics_mut().messages_out(count, bytes);
         let parts = if bytes < SHARED_MIN || replay.skips_any() {
-            encode_page(format, form, label, positions.as_mut(), replay)
+            encode_page(format, encoding, label, positions.as_mut(), replay)
         } else {
             let id = if format.has_event_ids {
                 positions.as_ref().and_then(|positions| positions.id_for(key))
             } else {
                 None
             };
-            let page_key = PageKey::Multiplexed { before: page.before, form, label: label.to_owned(), id };
+            let page_key = PageKey::Multiplexed { before: page.before, encoding, label: label.to_owned(), id };
             let (encoded, _) = self.io.cached_page(replay.channel, bytes, page_key, |_| {
-                Answer::body("", encode_page(format, form, label, positions.as_mut(), replay).concat().into())
+                Response::body("", encode_page(format, encoding, label, positions.as_mut(), replay).concat().into())
             });
             if let Some(positions) = positions {
                 positions.advance(key, Cursor { offset: page.before.offset + count, ..page.before });

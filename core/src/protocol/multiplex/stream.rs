@@ -169,9 +169,9 @@ impl Session<'_, '_> {
             return self.hold(Held::Pieces(key, pieces.to_vec()));
         }
         let conn = self.client.conn();
-        let form = self.client.info.sender.form;
+        let encoding = self.client.info.sender.form;
         let parts = match &mut self.client.positions {
-            Some(positions) => positions.write(form, self.client.format.has_event_ids, key, pieces),
+            Some(positions) => positions.write(encoding, self.client.format.has_event_ids, key, pieces),
             None => {
                 for piece in pieces {
                     self.io.cx.out.emit(Effect::Send { conn, bytes: piece.bytes.clone() });

@@ -143,7 +143,8 @@ impl Session<'_, '_> {
         if !has_token || has_logged_out && self.io.broker.catalogue().is(grant.channel(), |channel| channel.presence) {
             let token = |identity: Option<&Arc<Identity>>| identity.map(|identity| identity.token());
             let is_same_token = token(grant.identity()) == token(self.client.principal.identity());
-            let held = if is_same_token { grant.answer().map(|(answer, _)| answer) } else { None };
+            let held =
+                if is_same_token { grant.backend_rights().map(|(backend_rights, _)| backend_rights) } else { None };
             match if has_logged_out {
                 Err(Denied::MissingForName)
             } else {
@@ -151,7 +152,7 @@ impl Session<'_, '_> {
             } {
                 Ok(current) => {
                     permissions.send = current.permissions().send;
-                    renewed = Some(current).filter(|current| held.is_none() || current.answer().is_none());
+                    renewed = Some(current).filter(|current| held.is_none() || current.backend_rights().is_none());
                 }
                 Err(denied) => {
                     self.io.broker.abandon(&mut self.io.cx, admitted);
@@ -167,7 +168,7 @@ impl Session<'_, '_> {
         let conn = self.client.conn();
         let key = Key::of(admitted.client());
         let sink = match self.client.format.is_direct {
-            true => Sink::Direct { conn, form: self.client.info.sender.form },
+            true => Sink::Direct { conn, encoding: self.client.info.sender.form },
             false => Sink::Adapter(Some(conn)),
         };
         let (sender, replay) = self.io.broker.activate(&mut self.io.cx, ID, admitted, sink);
@@ -254,9 +255,9 @@ impl Session<'_, '_> {
         let Some(subscription) = self.client.subscriptions.by_key(key) else { return };
         let channel = subscription.channel;
         match change {
-            RightsChange::Kept(may) => {
-                subscription.permissions.send = may.send;
-                if !may.send {
+            RightsChange::Kept(permissions) => {
+                subscription.permissions.send = permissions.send;
+                if !permissions.send {
                     self.io
                         .broker
                         .clear_presence_state(&mut self.io.cx, &subscription.sender(&self.client.info.sender));

@@ -1,7 +1,7 @@
 //! The active subscriptions of one connection.
 
 use crate::auth::grant::Grant;
-use crate::auth::tokens::May;
+use crate::auth::tokens::Permissions;
 use crate::base::id::{ChannelId, ClientId};
 use crate::broker::bus::interface::Key;
 use crate::broker::router::Sender;
@@ -33,7 +33,7 @@ pub(super) struct Subscription {
     pub(super) slot: SlotIndex,
     /// Set if it was authorized by a channel token, which a refresh of the connection's JWT does not affect.
     pub(super) token_grant: Option<Box<Grant>>,
-    pub(super) permissions: May,
+    pub(super) permissions: Permissions,
     pub(super) echo: bool,
     pub(super) omits_namespace: bool,
     pub(super) progress: Progress,

@@ -11,7 +11,7 @@ use super::session::{Client, Ending, Index, MayWait, Session, Stage};
 use crate::api::problem::Problem;
 use crate::auth::grant::{Denied, Grant, Intent};
 use crate::auth::identity::{Identity, TokenError};
-use crate::auth::tokens::May;
+use crate::auth::tokens::Permissions;
 use crate::base::error_code::ErrorCode;
 use crate::broker::Broker;
 use crate::broker::access::rights::{Hold, Holder};
@@ -34,7 +34,7 @@ fn expiring_delay(expires: u64, now: Duration) -> Duration {
 }
 
 /// The right that keeps a subscription with these permissions alive.
-fn intent_of(permissions: May) -> Intent {
+fn intent_of(permissions: Permissions) -> Intent {
     if permissions.receive { Intent::Subscribe } else { Intent::Publish }
 }
 
@@ -182,7 +182,7 @@ impl Session<'_, '_> {
                 && !grant.is_ok_and(|grant| grant.permissions().includes(had))
             {
                 let subscription = Some(Tag { adapter: ID, key: subscription.key });
-                let needs = May { receive: had.receive, send: !had.receive };
+                let needs = Permissions { receive: had.receive, send: !had.receive };
                 self.io.broker.review_right(Holder { conn: self.client.conn(), subscription }, name, had, needs);
             }
         }
@@ -198,10 +198,15 @@ impl Session<'_, '_> {
 
     /// Checks whether the connection's credentials allow a subscription that had these permissions. `held` is the backend's answer,
     /// if the subscription has one for the current JWT.
-    pub(super) fn still_allowed(&self, channel: &ChannelRef, had: May, held: Option<May>) -> Result<Grant, Denied> {
+    pub(super) fn still_allowed(
+        &self,
+        channel: &ChannelRef,
+        had: Permissions,
+        held: Option<Permissions>,
+    ) -> Result<Grant, Denied> {
         let (broker, principal) = (&*self.io.broker, &self.client.principal);
         let access = match held {
-            Some(answer) => broker.authorize_held(principal, channel, intent_of(had), answer),
+            Some(backend_rights) => broker.authorize_held(principal, channel, intent_of(had), backend_rights),
             None => broker.authorize_as(principal, channel, intent_of(had)),
         };
         match access? {

@@ -14,7 +14,7 @@ use crate::api::json_message::malformed;
 use crate::api::problem::Problem;
 use crate::api::{self, RETRY_AFTER};
 use crate::auth::grant::Denied;
-use crate::auth::tokens::May;
+use crate::auth::tokens::Permissions;
 use crate::base::cursor::Since;
 use crate::base::error_code::ErrorCode;
 use crate::base::id::ChannelId;
@@ -69,7 +69,7 @@ impl Session<'_, '_> {
         };
         // A rule for all channels would leave the subscription without any message.
         RESOURCES.iter().try_for_each(|resource| self.check(&operation.channel, &Method::GET, resource))?;
-        let answer = match self.io.broker.authorize_wildcard(&self.client.principal, &pattern) {
+        let backend_rights = match self.io.broker.authorize_wildcard(&self.client.principal, &pattern) {
             Err(Denied::MissingForName) if operation.token.is_some() => Err(Denied::UncoveredWildcard),
             result => result,
         }?;
@@ -94,7 +94,7 @@ impl Session<'_, '_> {
         let subscribed = self.io.broker.subscribe_wildcard(&mut self.io.cx, ID, &pattern, snapshot);
         let key = subscribed.map_err(|refusal| self.refusal(refusal))?;
         // From now on, refreshes and rechecks apply to it.
-        self.hold_answer(key, &pattern, answer);
+        self.hold_backend_rights(key, &pattern, backend_rights);
         self.index.insert(key, self.client.conn());
         let request = self.new_tag().key;
         self.client.wildcards.reserve_exact(1);
@@ -126,12 +126,12 @@ impl Session<'_, '_> {
         Problem::unavailable(detail, RETRY_AFTER)
     }
 
-    fn hold_answer(&mut self, key: Key, pattern: &ChannelName, answer: Option<May>) {
-        let hold = self.client.principal.identity().zip(answer).map(|(identity, answer)| Hold {
+    fn hold_backend_rights(&mut self, key: Key, pattern: &ChannelName, backend_rights: Option<Permissions>) {
+        let hold = self.client.principal.identity().zip(backend_rights).map(|(identity, backend_rights)| Hold {
             identity: identity.clone(),
             channel: pattern.clone(),
-            answer: Some(answer),
-            needs: May { receive: true, send: false },
+            response: Some(backend_rights),
+            needs: Permissions { receive: true, send: false },
         });
         self.io
             .broker
@@ -142,7 +142,7 @@ impl Session<'_, '_> {
     fn remove_wildcard(&mut self, is_meant: impl Fn(&Wildcard) -> bool) -> Option<Wildcard> {
         let wildcard = self.client.wildcards.remove(self.client.wildcards.iter().position(is_meant)?);
         self.index.remove(wildcard.key);
-        self.hold_answer(wildcard.key, &wildcard.pattern, None);
+        self.hold_backend_rights(wildcard.key, &wildcard.pattern, None);
         self.io.broker.unsubscribe_wildcard(&mut self.io.cx, wildcard.key);
         Some(wildcard)
     }
@@ -182,7 +182,7 @@ impl Session<'_, '_> {
             self.client.wildcards.iter().map(|wildcard| (wildcard.key, wildcard.pattern.clone())).collect::<Vec<_>>()
         {
             match self.io.broker.authorize_wildcard(&self.client.principal, &pattern) {
-                Ok(answer) => self.hold_answer(key, &pattern, answer),
+                Ok(backend_rights) => self.hold_backend_rights(key, &pattern, backend_rights),
                 Err(denied) => self.end_wildcard(key, denied, code, reason),
             }
         }
@@ -190,7 +190,7 @@ impl Session<'_, '_> {
 
     /// See `Adapter::review_rights`.
     pub(super) fn review_wildcards(&mut self) {
-        let (conn, needs) = (self.client.conn(), May { receive: true, send: false });
+        let (conn, needs) = (self.client.conn(), Permissions { receive: true, send: false });
         for Wildcard { key, pattern, .. } in
             self.client.wildcards.iter().filter(|_| !self.client.principal.has_api_token())
         {

@@ -20,7 +20,7 @@ use super::clients::Directory;
 use super::io::{Io, Timer};
 use super::request::{HttpRequest, require_api_token, verify_api_token};
 use crate::api::operator::{
-    self, ConnectionOrder, ListParameters, OperatorCall, ROWS_MAX, RowFilter, client_number, parse_level,
+    self, ConnectionCommand, ListParameters, OperatorCall, ROWS_MAX, RowFilter, client_number, parse_level,
 };
 use crate::api::problem::Problem;
 use crate::api::{self, RETRY_AFTER, presence_state};
@@ -71,12 +71,12 @@ fn ask_nodes(
     paging: Paging,
 ) -> NewQuery {
     let (mut shards, mut missing) = (Vec::new(), BTreeSet::new());
-    let mut add = |life, count: u16, node| {
-        shards.extend((0..count.clamp(1, shards_max)).map(|shard| ((life, ShardId(shard)), node)));
+    let mut add = |node_session, count: u16, node| {
+        shards.extend((0..count.clamp(1, shards_max)).map(|shard| ((node_session, ShardId(shard)), node)));
     };
     for (node, member) in io.broker.members().iter().filter(|(node, _)| only.is_none_or(|only| only == node.0)) {
         match member.life {
-            Some(life) => add(life, member.shards, Some(node)),
+            Some(node_session) => add(node_session, member.shards, Some(node)),
             None => _ = missing.insert(node),
         }
     }
@@ -154,8 +154,8 @@ fn new_query(io: &mut Io, request: &HttpRequest, call: OperatorCall) -> Result<N
     match call {
         OperatorCall::Connections => {
             let ListParameters { filter, node, limit } = list_parameters(io, request)?;
-            let order = ConnectionOrder::read(request.query())?;
-            let paging = if order == ConnectionOrder::Unsent { Paging::Unstable } else { Paging::ById };
+            let order = ConnectionCommand::read(request.query())?;
+            let paging = if order == ConnectionCommand::Unsent { Paging::Unstable } else { Paging::ById };
             Ok(ask_nodes(io, node, u16::MAX, Operation::Connections { filter, order, limit }, Rows::new(limit), paging))
         }
         OperatorCall::Refusals => {
@@ -206,13 +206,13 @@ struct RefusalRow<'a> {
 /// This shard's recent refusals.
 fn refusal_rows(io: &Io, filter: &RowFilter, reason: Option<&str>, limit: usize) -> Rows {
     let mut rows = Rows::new(limit.min(ROWS_MAX));
-    let ((life, shard), node) = (io.broker.addr(), own_node(io));
+    let ((node_session, shard), node) = (io.broker.addr(), own_node(io));
     for Entry { incident, millis, sequence, times, .. } in io.services.refusals.log().entries() {
         let subject = &incident.subject;
         let (user, channel, address) =
             (subject.user.as_deref(), subject.channel.as_deref(), subject.address.to_canonical());
         // The number of a client id serves to make the rank unique. Both parts are inverted, so that the newest comes first.
-        let rank = (!millis, !client_number(ClientId { life, shard, serial: *sequence }));
+        let rank = (!millis, !client_number(ClientId { life: node_session, shard, serial: *sequence }));
         let wanted =
             [(filter.user.as_deref(), user), (filter.channel.as_deref(), channel), (reason, Some(incident.reason))];
         if !rows.wants(rank)
@@ -338,11 +338,11 @@ impl Operations {
     pub(super) fn on_broker(&mut self, io: &mut Io, clients: &mut dyn Directory, key: Key, notification: Notification) {
         match notification {
             Notification::Relayed(responses) => return self.queries.on_relayed(io, key.0, responses),
-            Notification::Answered(answers) => io.broker.use_answers(Some(answers)),
+            Notification::BackendResponded(backend_responses) => io.broker.use_responses(Some(backend_responses)),
             _ => {}
         }
         self.user_requests.resume(io, clients, key);
-        io.broker.use_answers(None);
+        io.broker.use_responses(None);
     }
 
     /// The node is about to stop.

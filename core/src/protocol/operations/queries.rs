@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 use super::rows::Rows;
 use super::{ID, client_not_found};
 use crate::api::problem::Problem;
-use crate::api::{Answer, RETRY_AFTER};
+use crate::api::{RETRY_AFTER, Response};
 use crate::auth::account::Account;
 use crate::base::allowance::is_overdue;
 use crate::base::error_code::ErrorCode;
@@ -124,7 +124,7 @@ impl Query {
     fn respond(self, io: &mut Io) {
         let response = match (self.failure, self.reply) {
             (Some(problem), _) => Err(problem),
-            (None, Reply::Confirmation | Reply::OfRelay(_)) => Ok(Answer::message(self.message)),
+            (None, Reply::Confirmation | Reply::OfRelay(_)) => Ok(Response::message(self.message)),
             (None, Reply::List { rows, paging, missing }) => {
                 let next = match paging {
                     Paging::None => None,
@@ -132,7 +132,7 @@ impl Query {
                     Paging::ById => Some(rows.continues_after().map(|(_, client)| format!("{client:032x}"))),
                 };
                 let missing = missing.iter().map(NodeId::to_string).collect();
-                Ok(Answer::document(&ListBody { message: self.message, data: rows.values(), next, missing }))
+                Ok(Response::document(&ListBody { message: self.message, data: rows.values(), next, missing }))
             }
         };
         io.services.refusals.set_caller(self.stream.conn(), self.caller);
@@ -183,10 +183,10 @@ impl Queries {
         let caller = io.services.refusals.caller(stream.conn()).cloned().unwrap_or_default();
         let (waiting, until) = (BTreeMap::new(), io.cx.now + WAIT_MAX);
         let mut query = Query { pool, stream, caller, reply, message, waiting, until, failure: None };
-        if let Reply::OfRelay(ClientId { life, shard, .. }) = query.reply {
+        if let Reply::OfRelay(ClientId { life: node_session, shard, .. }) = query.reply {
             let tag = Tag { adapter: ID, key: Key(self.last_request) };
             let request = RelayRequest::Connection { shard: shard.0, operation };
-            io.broker.ask_relay(&mut io.cx, tag, account, life, request);
+            io.broker.ask_relay(&mut io.cx, tag, account, node_session, request);
             self.pending.insert(self.last_request, query);
             return Ok(());
         }

@@ -16,21 +16,21 @@ use super::codec::{Signature, SigningKey, channel_event, channel_id, read_batch,
 use super::events::{Publication, stores};
 use super::pages::{ChannelPage, PresencePage};
 use super::users::user_key;
-use super::{ID, Job, Pusher, app_label, app_not_found, codec, send_word};
+use super::{ID, Job, Pusher, app_label, app_not_found, codec, send_unicast};
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
-use crate::api::{Answer, Deed};
+use crate::api::{PusherOperation, Response};
 use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession};
 use crate::base::text;
 use crate::broker::bus::interface::{Key, ShardAddr, Tag};
-use crate::broker::ephemeral::NamedChannel;
+use crate::broker::ephemeral::EphemeralChannel;
 use crate::broker::{Broker, ephemeral};
 use crate::client_memory::Charge;
 use crate::codec::frame;
 use crate::codec::http::RequestHead;
 use crate::model::presence::Member;
 use crate::peer_message::Unicast;
-use crate::peer_message::named::{RoomView, Rooms, Whisper, Word};
+use crate::peer_message::ephemeral::{EphemeralBroadcast, EphemeralUnicast, RoomView, Rooms};
 use crate::protocol::io::Io;
 use crate::protocol::request::HttpRequest;
 use crate::settings::{Config, PusherApp};
@@ -92,12 +92,12 @@ pub(super) struct Listing {
 }
 
 /// Pusher's libraries expect 200 and JSON.
-fn ok(body: &Value) -> Answer {
-    Answer::body("application/json", Bytes::from(body.to_string()))
+fn ok(body: &Value) -> Response {
+    Response::body("application/json", Bytes::from(body.to_string()))
 }
 
-fn empty_object() -> Answer {
-    Answer::body("application/json", Bytes::from_static(b"{}"))
+fn empty_object() -> Response {
+    Response::body("application/json", Bytes::from_static(b"{}"))
 }
 
 /// Whether the parameter `info` lists an attribute.
@@ -167,7 +167,7 @@ impl Query {
         attributes
     }
 
-    fn response(&self, io: &mut Io) -> Result<Answer, Problem> {
+    fn response(&self, io: &mut Io) -> Result<Response, Problem> {
         let body = match &self.shape {
             Shape::List(_) if self.charge.is_none() => return Err(io.memory_exhausted()),
             Shape::List(info) => {
@@ -184,7 +184,7 @@ impl Query {
                     }
                     body.push('}');
                 }
-                return Ok(Answer::body("application/json", Bytes::from(body + "}}")));
+                return Ok(Response::body("application/json", Bytes::from(body + "}}")));
             }
             Shape::One(name, info) => {
                 let mut attributes = self.attributes(name, info);
@@ -233,14 +233,14 @@ pub(in crate::protocol) fn is_signed_by_backend(config: &Config, broker: &Broker
 }
 
 /// What this shard reports about a channel, if it has subscribers here.
-fn view(broker: &Broker, id: ChannelId, channel: &NamedChannel) -> Option<RoomView> {
-    let clients = broker.local(id)?.receivers.len() as u64;
+fn view(broker: &Broker, id: ChannelId, channel: &EphemeralChannel) -> Option<RoomView> {
+    let clients = broker.entry(id)?.receivers.len() as u64;
     (clients > 0).then(|| RoomView { name: channel.name().to_owned(), clients, users: channel.user_count() as u64 })
 }
 
 fn views_by_name(broker: &Broker, app: &PusherApp, names: &[String]) -> Vec<RoomView> {
     let ids: BTreeSet<ChannelId> = names.iter().map(|name| channel_id(app, name)).collect();
-    ids.into_iter().filter_map(|id| view(broker, id, broker.named().get(id)?)).collect()
+    ids.into_iter().filter_map(|id| view(broker, id, broker.ephemeral().get(id)?)).collect()
 }
 
 fn other_shards(broker: &Broker) -> BTreeSet<ShardAddr> {
@@ -253,8 +253,8 @@ impl Pusher {
         io: &mut Io,
         request: &HttpRequest,
         index: usize,
-        call: Deed,
-    ) -> Result<Option<Answer>, Problem> {
+        call: PusherOperation,
+    ) -> Result<Option<Response>, Problem> {
         let keys = Arc::clone(&self.keys);
         let (app, key) = io.cx.config.pusher.get(index).zip(keys.get(index)).ok_or_else(app_not_found)?;
         if !check_signature(key, app, io.broker, request.head)?.covers(request.body) {
@@ -262,7 +262,7 @@ impl Pusher {
         }
         let info = || request.query().first("info").unwrap_or_default().into_owned();
         let (subject, shape) = match call {
-            Deed::Trigger => {
+            PusherOperation::Trigger => {
                 let event = read_event(request.body).map_err(Problem::bad_request)?;
                 self.trigger(io, request.conn(), app, key, std::slice::from_ref(&event))?;
                 if event.info.is_empty() {
@@ -270,7 +270,7 @@ impl Pusher {
                 }
                 (Subject::Channels(Rooms::Named(event.channels.clone())), Shape::Triggered(event.channels, event.info))
             }
-            Deed::TriggerAll => {
+            PusherOperation::TriggerAll => {
                 let events = read_batch(request.body).map_err(Problem::bad_request)?;
                 self.trigger(io, request.conn(), app, key, &events)?;
                 if events.iter().all(|event| event.info.is_empty()) {
@@ -285,7 +285,7 @@ impl Pusher {
                     Shape::Batch(events),
                 )
             }
-            Deed::List => {
+            PusherOperation::List => {
                 let (info, prefix) =
                     (info(), request.query().first("filter_by_prefix").unwrap_or_default().into_owned());
                 if info.contains("user_count") && !prefix.starts_with("presence-") {
@@ -295,16 +295,22 @@ impl Pusher {
                 }
                 (Subject::Channels(Rooms::From(prefix)), Shape::List(info))
             }
-            Deed::Show(name) if info().contains("user_count") && !is_presence(&name) => {
+            PusherOperation::Show(name) if info().contains("user_count") && !is_presence(&name) => {
                 return Err(Problem::bad_request("user_count is only available for presence channels."));
             }
-            Deed::Show(name) if wants(&info(), "cache") && !codec::is_cached(&name) => {
+            PusherOperation::Show(name) if wants(&info(), "cache") && !codec::is_cached(&name) => {
                 return Err(Problem::bad_request("The attribute \"cache\" is only available for cache channels."));
             }
-            Deed::Show(name) => (Subject::Channels(Rooms::Named(vec![name.clone()])), Shape::One(name, info())),
-            Deed::ListUsers(name) if is_presence(&name) => (Subject::Users(channel_id(app, &name)), Shape::Users),
-            Deed::ListUsers(_) => return Err(Problem::bad_request("Users can only be listed for presence channels.")),
-            Deed::Terminate(user) => {
+            PusherOperation::Show(name) => {
+                (Subject::Channels(Rooms::Named(vec![name.clone()])), Shape::One(name, info()))
+            }
+            PusherOperation::ListUsers(name) if is_presence(&name) => {
+                (Subject::Users(channel_id(app, &name)), Shape::Users)
+            }
+            PusherOperation::ListUsers(_) => {
+                return Err(Problem::bad_request("Users can only be listed for presence channels."));
+            }
+            PusherOperation::Terminate(user) => {
                 let user = user_key(app, &user);
                 self.terminate_everywhere(io, user);
                 // Nodes of every version answer this query, and each shard receives it after the order to terminate.
@@ -316,7 +322,7 @@ impl Pusher {
 
     fn terminate_everywhere(&mut self, io: &mut Io, user: ChannelId) {
         // Older nodes understand only this message, which reaches the subscribers of the user's channel.
-        io.broker.broadcast(&mut io.cx, None, user, &Whisper::Terminate);
+        io.broker.broadcast(&mut io.cx, None, user, &EphemeralBroadcast::Terminate);
         self.terminate_user(io, user);
         for shard in other_shards(io.broker) {
             io.broker.unicast(&mut io.cx, None, shard, Unicast::TerminateUser(user));
@@ -372,7 +378,7 @@ impl Pusher {
         index: usize,
         subject: Subject,
         shape: Shape,
-    ) -> Result<Option<Answer>, Problem> {
+    ) -> Result<Option<Response>, Problem> {
         let config = io.cx.config;
         let here = io.broker.addr();
         let key = io.broker.next_key(&mut io.cx);
@@ -395,23 +401,23 @@ impl Pusher {
             query.add_cached(time, frame);
             // Each store responds to this before it responds to the query below.
             for store in stores(io.broker, channel).into_iter().filter(|store| *store != here) {
-                send_word(io, store, Word::AskKept(key.0, channel));
+                send_unicast(io, store, EphemeralUnicast::AskKept(key.0, channel));
             }
         }
-        let word = match subject {
+        let unicast = match subject {
             Subject::Channels(wanted) => {
                 match &wanted {
                     Rooms::Named(names) => query.add_channels(views_by_name(io.broker, app, names)),
                     // A list takes several steps, so this shard responds to itself like any other.
                     Rooms::From(_) => _ = query.missing.insert(here),
                 }
-                Word::AskRooms(key.0, app.id.clone(), wanted)
+                EphemeralUnicast::AskRooms(key.0, app.id.clone(), wanted)
             }
             Subject::Users(channel) => {
                 query.add_users(
-                    &io.broker.named().get(channel).map(|channel| channel.members_on(here)).unwrap_or_default(),
+                    &io.broker.ephemeral().get(channel).map(|channel| channel.members_on(here)).unwrap_or_default(),
                 );
-                Word::AskWho(key.0, channel)
+                EphemeralUnicast::AskWho(key.0, channel)
             }
         };
         if query.missing.is_empty() {
@@ -419,7 +425,7 @@ impl Pusher {
         }
         io.defer(stream, Tag { adapter: ID, key }, app_label(config, index)?, io.cx.now + QUERY_TIMEOUT);
         for shard in &query.missing {
-            send_word(io, *shard, word.clone());
+            send_unicast(io, *shard, unicast.clone());
         }
         self.queries.insert(key, query);
         Ok(None)
@@ -437,13 +443,13 @@ impl Pusher {
             (Rooms::Named(names), Some(app)) => views_by_name(io.broker, app, &names),
             (_, None) => Vec::new(),
         };
-        send_word(io, to, Word::AreRooms(ticket, false, views));
+        send_unicast(io, to, EphemeralUnicast::AreRooms(ticket, false, views));
     }
 
     /// Runs [`Job::List`]. Returns the work done.
     pub(super) fn list_channels(&mut self, io: &mut Io, mut listing: Box<Listing>) -> usize {
-        let visited: Vec<_> = io.broker.named().range(listing.after).take(codec::LIST_MAX).collect();
-        let is_wanted = |channel: &NamedChannel| {
+        let visited: Vec<_> = io.broker.ephemeral().range(listing.after).take(codec::LIST_MAX).collect();
+        let is_wanted = |channel: &EphemeralChannel| {
             channel.namespace() == listing.app && channel.name().starts_with(&listing.prefix) && !channel.is_internal()
         };
         let views: Vec<_> = visited
@@ -454,7 +460,7 @@ impl Pusher {
         let work = visited.len() + views.len() * usize::from(io.cx.config.shards);
         let last = visited.get(codec::LIST_MAX - 1).map(|(id, _)| *id);
         if last.is_none() || !views.is_empty() {
-            send_word(io, listing.to, Word::AreRooms(listing.ticket, last.is_some(), views));
+            send_unicast(io, listing.to, EphemeralUnicast::AreRooms(listing.ticket, last.is_some(), views));
         }
         if let Some(last) = last {
             listing.after = Bound::Excluded(last);

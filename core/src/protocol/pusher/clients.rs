@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
-use super::codec::{Said, Told, USER_PREFIX, channel_id, is_signed, socket_id};
+use super::codec::{ClientEvent, ServerEvent, USER_PREFIX, channel_id, is_signed, socket_id};
 use super::events::is_cache_channel;
 use super::users::user_key;
 use super::{Closure, ID, Pusher, codec};
 use crate::base::id::{ChannelId, ClientId, ConnId};
 use crate::base::scheduler::TASK_WORK_MIN;
 use crate::broker::bus::interface::{Admitted, Key, Sink};
-use crate::broker::ephemeral::{MEMBERS_MAX, NamedEncoding, SubscribeNamed};
+use crate::broker::ephemeral::{MEMBERS_MAX, NamedEncoding, SubscribeEphemeral};
 use crate::client_memory::{Charge, ClientMemory};
-use crate::codec::encoding::Form;
+use crate::codec::encoding::Encoding;
 use crate::codec::frame::{CloseCode, Fault, text_frame};
 use crate::codec::{frame, handshake};
 use crate::model::presence::{Member, PresenceSet};
@@ -83,7 +83,7 @@ impl PusherClient {
 
     pub(super) fn sink(&self) -> Sink {
         match self.websocket {
-            Some(conn) => Sink::Direct { conn, form: Form::Frames },
+            Some(conn) => Sink::Direct { conn, encoding: Encoding::Frames },
             None => Sink::Adapter(None),
         }
     }
@@ -126,19 +126,19 @@ fn subscription_bytes(name: &str, member: Option<&Member>) -> usize {
 }
 
 #[derive(Debug)]
-struct Encoding;
+struct PresenceEncoding;
 
-impl NamedEncoding for Encoding {
+impl NamedEncoding for PresenceEncoding {
     fn subscribed(&self, name: &str, members: Option<&PresenceSet>) -> Vec<u8> {
-        members.map_or(Told::Subscribed(name), |members| Told::Joined(name, members)).write()
+        members.map_or(ServerEvent::Subscribed(name), |members| ServerEvent::Joined(name, members)).write()
     }
 
     fn user_added(&self, name: &str, user: &Member) -> Vec<u8> {
-        Told::Added(name, user).write()
+        ServerEvent::Added(name, user).write()
     }
 
     fn user_removed(&self, name: &str, user: &Member) -> Vec<u8> {
-        Told::Removed(name, user).write()
+        ServerEvent::Removed(name, user).write()
     }
 }
 
@@ -155,21 +155,22 @@ impl Pusher {
         handshake::encode_response(&mut head, accept, None, None, id);
         io.transport.date().add_to_head(&mut head);
         io.conns().send(conn, head.freeze());
-        let (sender, _) = io.broker.activate(&mut io.cx, ID, admitted, Sink::Direct { conn, form: Form::Frames });
+        let (sender, _) =
+            io.broker.activate(&mut io.cx, ID, admitted, Sink::Direct { conn, encoding: Encoding::Frames });
         let client = ClientInfo { adapter: ID, sender, from };
         io.conns().start_client(conn, client, ClientOptions { is_anonymous: true, ..Default::default() });
         match app {
             _ if io.is_too_late(conn) => self.close(io, client, CloseCode::GOING_AWAY, SHUTTING_DOWN),
             None => {
                 // The Java client reports `pusher:error`, but not a close code.
-                let error = Told::Error(Some(UNKNOWN_APP.code.0), UNKNOWN_APP.reason);
+                let error = ServerEvent::Error(Some(UNKNOWN_APP.code.0), UNKNOWN_APP.reason);
                 io.conns().send(conn, text_frame(&error.write()));
                 io.record_close(client, UNKNOWN_APP.code, UNKNOWN_APP.reason);
                 self.close(io, client, UNKNOWN_APP.code, UNKNOWN_APP.reason);
             }
             Some(app) => {
                 self.clients.insert(Key::of(id), PusherClient::new(id, app, Some(conn), &io.cx.env.memory));
-                self.send(io, Key::of(id), Told::Established(&socket_id(id)));
+                self.send(io, Key::of(id), ServerEvent::Established(&socket_id(id)));
             }
         }
     }
@@ -194,7 +195,7 @@ impl Pusher {
                         break Interrupt::End;
                     }
                 }
-                Err(Interrupt::Ping(payload)) => frames::answer_ping(io, conn, &payload),
+                Err(Interrupt::Ping(payload)) => frames::send_pong(io, conn, &payload),
                 Err(interrupt) => break interrupt,
             }
         };
@@ -206,22 +207,26 @@ impl Pusher {
 
     /// Handles a client's message. After an error the client must be closed.
     pub(super) fn on_message(&mut self, io: &mut Io, key: Key, text: &[u8]) -> Result<(), Fault> {
-        match Said::read(text) {
-            None => {
-                self.send(io, key, Told::Error(None, "Invalid message. Expected a JSON object in the Pusher protocol."))
-            }
-            Some(Said::Ping) => self.send(io, key, Told::Pong),
-            Some(Said::Subscribe(request)) => {
+        match ClientEvent::read(text) {
+            None => self.send(
+                io,
+                key,
+                ServerEvent::Error(None, "Invalid message. Expected a JSON object in the Pusher protocol."),
+            ),
+            Some(ClientEvent::Ping) => self.send(io, key, ServerEvent::Pong),
+            Some(ClientEvent::Subscribe(request)) => {
                 self.scheduler.spend(io.cx.now, TASK_WORK_MIN);
                 self.subscribe(io, key, request);
             }
-            Some(Said::Unsubscribe(name)) => {
+            Some(ClientEvent::Unsubscribe(name)) => {
                 self.scheduler.spend(io.cx.now, TASK_WORK_MIN);
                 self.unsubscribe(io, key, &name);
             }
-            Some(Said::Event { event, channel, data }) => self.publish_client_event(io, key, &channel, &event, data),
-            Some(Said::SignIn { auth, user_data, user }) => self.sign_in(io, key, &auth, &user_data, user)?,
-            Some(Said::Pong | Said::Other) => {}
+            Some(ClientEvent::Event { event, channel, data }) => {
+                self.publish_client_event(io, key, &channel, &event, data)
+            }
+            Some(ClientEvent::SignIn { auth, user_data, user }) => self.sign_in(io, key, &auth, &user_data, user)?,
+            Some(ClientEvent::Pong | ClientEvent::Other) => {}
         }
         Ok(())
     }
@@ -241,10 +246,10 @@ impl Pusher {
                 client.user = Some(user);
                 client.user_info = codec::read_user_info(user_data);
                 client.charge.resize(client.charge.bytes() + client.user_info.as_ref().map_or(0, String::len));
-                Told::SignedIn(user_data)
+                ServerEvent::SignedIn(user_data)
             }
-            Some(current) if *current == user => Told::SignedIn(user_data),
-            Some(_) => Told::Error(Some(4009), "This connection is already signed in as another user."),
+            Some(current) if *current == user => ServerEvent::SignedIn(user_data),
+            Some(_) => ServerEvent::Error(Some(4009), "This connection is already signed in as another user."),
         };
         self.send(io, key, reply);
         Ok(())
@@ -257,7 +262,7 @@ impl Pusher {
             return;
         };
         if client.subscriptions.contains_key(name) {
-            return self.send(io, key, Told::Error(None, &format!("Existing subscription to channel {name}")));
+            return self.send(io, key, ServerEvent::Error(None, &format!("Existing subscription to channel {name}")));
         }
         let member = match client.authorize(app, &request) {
             Ok(member) => member,
@@ -265,7 +270,7 @@ impl Pusher {
         };
         let (channel, bytes) = (channel_id(app, name), subscription_bytes(name, member.as_deref()));
         let (id, sink) = (client.id, client.sink());
-        let subscription = SubscribeNamed {
+        let subscription = SubscribeEphemeral {
             client: id,
             adapter: ID,
             sink,
@@ -273,12 +278,16 @@ impl Pusher {
             namespace,
             name,
             member: member.clone(),
-            encoding: Some(&Encoding),
+            encoding: Some(&PresenceEncoding),
             bytes,
         };
-        if io.broker.subscribe_named(&mut io.cx, subscription).is_err() {
+        if io.broker.subscribe_ephemeral(&mut io.cx, subscription).is_err() {
             let problem = io.memory_exhausted();
-            return self.send(io, key, Told::Refused(name, "LimitReached", &problem.detail, problem.status.as_u16()));
+            return self.send(
+                io,
+                key,
+                ServerEvent::Refused(name, "LimitReached", &problem.detail, problem.status.as_u16()),
+            );
         }
         if let Some(member) = &member {
             self.users.add(user_key(app, &member.user), key);
@@ -289,10 +298,10 @@ impl Pusher {
 
     fn reject_subscription(&mut self, io: &mut Io, key: Key, name: &str, error: SubscribeError) {
         let (kind, why, status) = error;
-        self.send(io, key, Told::Refused(name, kind, why, status));
+        self.send(io, key, ServerEvent::Refused(name, kind, why, status));
         // The Java client ignores `pusher:subscription_error`.
         if kind == "AuthError" {
-            self.send_frames(io, key, &text_frame(&Told::Error(Some(UNAUTHORIZED), why).write()));
+            self.send_frames(io, key, &text_frame(&ServerEvent::Error(Some(UNAUTHORIZED), why).write()));
         }
     }
 
@@ -309,7 +318,7 @@ impl Pusher {
     pub(super) fn on_presence_full(&mut self, io: &mut Io, key: Key, name: &str) {
         if self.unsubscribe(io, key, name) {
             let why = format!("The presence channel is full. The limit is {MEMBERS_MAX} connections.");
-            self.send(io, key, Told::Refused(name, "LimitReached", &why, 429));
+            self.send(io, key, ServerEvent::Refused(name, "LimitReached", &why, 429));
         }
     }
 
@@ -321,7 +330,7 @@ impl Pusher {
         if let (Some(member), Some(app)) = (member, io.cx.config.pusher.get(client.app)) {
             self.users.remove(user_key(app, &member.user), key);
         }
-        io.broker.unsubscribe_named(&mut io.cx, client.id, channel);
+        io.broker.unsubscribe_ephemeral(&mut io.cx, client.id, channel);
         true
     }
 
@@ -354,7 +363,7 @@ impl Pusher {
         }
     }
 
-    pub(super) fn send(&mut self, io: &mut Io, key: Key, message: Told<'_>) {
+    pub(super) fn send(&mut self, io: &mut Io, key: Key, message: ServerEvent<'_>) {
         self.record_error(io, key, None, &message);
         self.send_frames(io, key, &text_frame(&message.write()));
     }

@@ -8,17 +8,17 @@ use bytes::Bytes;
 use serde_json::json;
 
 use super::cache::{CacheLimit, time_to_live};
-use super::codec::{Told, channel_event, is_cached, socket_id};
+use super::codec::{ServerEvent, channel_event, is_cached, socket_id};
 use super::watchers::publish_to_tap;
-use super::{Pusher, codec, send_word};
+use super::{Pusher, codec, send_unicast};
 use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession};
 use crate::broker::bus::interface::{Key, ShardAddr};
-use crate::broker::ephemeral::NamedMessage;
-use crate::broker::router::owner::home_of;
+use crate::broker::ephemeral::EphemeralMessage;
+use crate::broker::router::owner::owner_shard;
 use crate::broker::{Broker, ephemeral};
 use crate::codec::frame::text_frame;
 use crate::peer_message::Unicast;
-use crate::peer_message::named::{CacheMiss, Whisper, Word};
+use crate::peer_message::ephemeral::{CacheMiss, EphemeralBroadcast, EphemeralUnicast};
 use crate::protocol::io::Io;
 
 /// Pusher's code for events that a client may not send.
@@ -47,11 +47,11 @@ pub(super) struct Publication<'a> {
 }
 
 pub(super) fn is_cache_channel(broker: &Broker, channel: ChannelId) -> bool {
-    broker.named().get(channel).is_some_and(|channel| is_cached(channel.name()))
+    broker.ephemeral().get(channel).is_some_and(|channel| is_cached(channel.name()))
 }
 
 pub(super) fn stores(broker: &Broker, channel: ChannelId) -> Vec<ShardAddr> {
-    ephemeral::nodes(broker.members()).map(|(node, shards)| (node, home_of(channel, shards))).collect()
+    ephemeral::nodes(broker.members()).map(|(node, shards)| (node, owner_shard(channel, shards))).collect()
 }
 
 impl Pusher {
@@ -66,7 +66,7 @@ impl Pusher {
                 true => "Client events require a subscription to a private or presence channel.",
                 false => "Client events are disabled (WRS_PUSHER_CLIENT_EVENTS).",
             };
-            let error = Told::Error(EVENT_REJECTED, why);
+            let error = ServerEvent::Error(EVENT_REJECTED, why);
             self.record_error(io, key, Some(name), &error);
             return self.send_frames(io, key, &text_frame(&error.write()));
         };
@@ -74,10 +74,10 @@ impl Pusher {
         self.webhooks.report(io, client.app, || json!({ "name": "client_event", "channel": name, "event": event, "data": data, "socket_id": socket_id(id), "user_id": user }));
         let text = &channel_event(event, name, data, user);
         let (channel, source) = (subscription.channel, client.sink().conn());
-        client.publishes_early |= !io.broker.local(channel).is_some_and(|local| local.receivers.contains_key(&key.0));
+        client.publishes_early |= !io.broker.entry(channel).is_some_and(|entry| entry.receivers.contains_key(&key.0));
         // This bypasses the cache of a cache channel, which holds the backend's last event.
-        let message = NamedMessage { channel, from: id, text, source, is_direct: !client.publishes_early };
-        io.broker.publish_named(&mut io.cx, message);
+        let message = EphemeralMessage { channel, from: id, text, source, is_direct: !client.publishes_early };
+        io.broker.publish_ephemeral(&mut io.cx, message);
         publish_to_tap(io, source, channel, text);
     }
 
@@ -86,18 +86,19 @@ impl Pusher {
         publish_to_tap(io, source, channel, text);
         // Other nodes take the publisher's node for the origin of a message, so a remote client cannot stand as the publisher.
         if !is_cached(name) && except.life == io.broker.addr().0 {
-            return io
-                .broker
-                .publish_named(&mut io.cx, NamedMessage { channel, from: except, text, source, is_direct: false });
+            return io.broker.publish_ephemeral(
+                &mut io.cx,
+                EphemeralMessage { channel, from: except, text, source, is_direct: false },
+            );
         }
         let frames = text_frame(text);
         if is_cached(name) {
-            let keep = Word::Keep(channel, io.broker.millis(), frames.clone());
+            let keep = EphemeralUnicast::Keep(channel, io.broker.millis(), frames.clone());
             for store in stores(io.broker, channel) {
                 io.broker.unicast(&mut io.cx, source, store, keep.clone());
             }
         }
-        if io.broker.broadcast(&mut io.cx, source, channel, &Whisper::Event(except, frames.clone())) {
+        if io.broker.broadcast(&mut io.cx, source, channel, &EphemeralBroadcast::Event(except, frames.clone())) {
             self.deliver_event(io, channel, except, &frames);
         }
     }
@@ -120,7 +121,7 @@ impl Pusher {
             let ticket = io.broker.next_key(&mut io.cx);
             let missing = stores(io.broker, channel);
             for store in &missing {
-                send_word(io, *store, Word::AskKept(ticket.0, channel));
+                send_unicast(io, *store, EphemeralUnicast::AskKept(ticket.0, channel));
             }
             CacheQuery { ticket, subscribers: BTreeSet::new(), missing, latest: None }
         });
@@ -157,7 +158,8 @@ impl Pusher {
         if !query.missing.is_empty() {
             return;
         }
-        let (Some(query), Some(named)) = (self.cache_queries.remove(&channel), io.broker.named().get(channel)) else {
+        let (Some(query), Some(named)) = (self.cache_queries.remove(&channel), io.broker.ephemeral().get(channel))
+        else {
             return;
         };
         let (name, app) = (named.name().to_owned(), self.app_index(named.namespace()));
@@ -168,18 +170,18 @@ impl Pusher {
         }
         let mut has_missed = false;
         for key in query.subscribers {
-            let is_subscribed = io.broker.local(channel).is_some_and(|local| local.receivers.contains_key(&key.0));
+            let is_subscribed = io.broker.entry(channel).is_some_and(|entry| entry.receivers.contains_key(&key.0));
             match &query.latest {
                 _ if !is_subscribed => {}
                 Some((_, frame)) => self.send_frames(io, key, frame),
                 None => {
                     has_missed = true;
-                    self.send(io, key, Told::CacheMiss(&name));
+                    self.send(io, key, ServerEvent::CacheMiss(&name));
                 }
             }
         }
         if let Some(app) = app.filter(|app| has_missed && self.webhooks.has_url(*app)) {
-            let store = (io.broker.addr().0, home_of(channel, io.cx.config.shards));
+            let store = (io.broker.addr().0, owner_shard(channel, io.cx.config.shards));
             io.broker.unicast(&mut io.cx, None, store, Unicast::CacheMiss(CacheMiss { app, channel, name }));
         }
     }

@@ -5,9 +5,9 @@
 use bytes::Bytes;
 
 use super::clients::PusherClient;
-use super::codec::{Told, socket_id};
+use super::codec::{ServerEvent, socket_id};
 use super::{Closure, Connect, ID, Job, Pusher};
-use crate::api::Answer;
+use crate::api::Response;
 use crate::api::problem::Problem;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
@@ -57,7 +57,7 @@ impl Pusher {
         parked: &mut ParkedRequests,
         request: &HttpRequest,
         inbox: ChannelId,
-    ) -> Result<Option<Answer>, Problem> {
+    ) -> Result<Option<Response>, Problem> {
         request.check_origin(io.cx.config)?;
         let messages: Vec<String> = serde_json::from_slice(request.body)
             .map_err(|error| Problem::bad_request(format!("The body must be a JSON array of strings: {error}.")))?;
@@ -88,7 +88,7 @@ impl Pusher {
     /// Requests on any shard can find the session, so the client may begin.
     pub(super) fn greet_session(&mut self, io: &mut Io, key: Key) {
         self.queue_lines(io, key, Ok(Bytes::from_static(b"o\n")));
-        self.send(io, key, Told::Established(&socket_id(io.broker.client(key))));
+        self.send(io, key, ServerEvent::Established(&socket_id(io.broker.client(key))));
     }
 
     /// Queues encoded lines for a session, or closes it if there is no room for them.

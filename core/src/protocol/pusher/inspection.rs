@@ -7,23 +7,23 @@ use super::backend::{Shape, Subject};
 use super::codec::{Kind, channel_id};
 use super::pages::{ChannelPage, PresencePage};
 use super::{Pusher, app_not_found};
-use crate::api::Answer;
+use crate::api::Response;
 use crate::api::inspection::PusherInspection;
 use crate::api::problem::Problem;
 use crate::base::error_code::ErrorCode;
 use crate::base::id::ChannelId;
 use crate::base::text;
-use crate::peer_message::named::Rooms;
+use crate::peer_message::ephemeral::Rooms;
 use crate::protocol::io::Io;
 use crate::protocol::request::HttpRequest;
 use crate::settings::Config;
 
-fn apps(config: &Config) -> Answer {
+fn apps(config: &Config) -> Response {
     #[derive(Serialize)]
     struct Row<'a> {
         id: &'a str,
     }
-    Answer::data("Success: the apps.", &config.pusher.iter().map(|app| Row { id: &app.id }).collect::<Vec<_>>())
+    Response::data("Success: the apps.", &config.pusher.iter().map(|app| Row { id: &app.id }).collect::<Vec<_>>())
 }
 
 fn find_channel(config: &Config, app: usize, name: &str) -> Result<ChannelId, Problem> {
@@ -42,7 +42,7 @@ impl Pusher {
         io: &mut Io,
         request: &HttpRequest,
         call: PusherInspection,
-    ) -> Result<Option<Answer>, Problem> {
+    ) -> Result<Option<Response>, Problem> {
         let (config, query) = (io.cx.config, request.query());
         let find_app = |id| self.app_index(id).ok_or_else(app_not_found);
         match call {

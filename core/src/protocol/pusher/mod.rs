@@ -37,14 +37,14 @@ use super::sessions::outbound::BatchEncoder;
 use super::sessions::{Sessions, requests, session};
 use super::streaming;
 use crate::api::problem::Problem;
-use crate::api::{Answer, PusherCall};
+use crate::api::{PusherCall, Response};
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::scheduler::{Queued, STEP_INTERVAL, Scheduler, TASK_WORK_MIN};
 use crate::base::time::Time;
-use crate::broker::bus::interface::{AdapterId, Admitted, Key, NamedEvent, Notification, ShardAddr};
+use crate::broker::bus::interface::{AdapterId, Admitted, EphemeralEvent, Key, Notification, ShardAddr};
 use crate::broker::router::Sender;
 use crate::codec::frame::CloseCode;
-use crate::peer_message::named::{Whisper, Word};
+use crate::peer_message::ephemeral::{EphemeralBroadcast, EphemeralUnicast};
 use crate::settings::Config;
 use crate::transport::ClientInfo;
 use backend::{Listing, Query};
@@ -141,8 +141,8 @@ fn app_label(config: &Config, app: usize) -> Result<ChannelId, Problem> {
     internal_channel(config, app, "lobby")
 }
 
-fn send_word(io: &mut Io, to: ShardAddr, word: Word) {
-    io.broker.unicast(&mut io.cx, None, to, word);
+fn send_unicast(io: &mut Io, to: ShardAddr, unicast: EphemeralUnicast) {
+    io.broker.unicast(&mut io.cx, None, to, unicast);
 }
 
 impl Pusher {
@@ -187,7 +187,7 @@ impl Pusher {
         parked: &mut ParkedRequests,
         request: &HttpRequest,
         call: PusherCall,
-    ) -> Result<Option<Answer>, Problem> {
+    ) -> Result<Option<Response>, Problem> {
         let config = io.cx.config;
         let by_key = |key: &str| config.pusher.iter().position(|app| app.key == key);
         let find_inbox = |key: &str, name: &str| {
@@ -235,57 +235,57 @@ impl Pusher {
         }
     }
 
-    pub(super) fn on_named(&mut self, io: &mut Io, event: NamedEvent) {
+    pub(super) fn on_named(&mut self, io: &mut Io, event: EphemeralEvent) {
         match event {
-            NamedEvent::Released(channel) => {
+            EphemeralEvent::Released(channel) => {
                 self.copies.remove(channel);
                 self.cache_queries.remove(&channel);
             }
-            NamedEvent::Occupancy { namespace, name, change } => {
+            EphemeralEvent::Occupancy { namespace, name, change } => {
                 if let Some(app) = self.app_index(&namespace) {
                     self.webhooks.report_occupancy(io, app, name, change);
                 }
             }
-            NamedEvent::OwnersChanged => self.webhooks.expedite(io),
-            NamedEvent::Broadcast(channel, Whisper::Event(except, frames)) => {
+            EphemeralEvent::OwnersChanged => self.webhooks.expedite(io),
+            EphemeralEvent::Broadcast(channel, EphemeralBroadcast::Event(except, frames)) => {
                 self.deliver_event(io, channel, except, &frames)
             }
-            NamedEvent::Broadcast(user, Whisper::Terminate) => self.terminate_user(io, user),
-            NamedEvent::Broadcast(inbox, message) => session::on_inbox(self, io, inbox, message),
-            NamedEvent::Unicast(from, word) => self.on_unicast(io, from, word),
-            NamedEvent::TerminateUser(user) => self.terminate_user(io, user),
-            NamedEvent::CacheMiss(miss) => self.report_cache_miss(io, miss),
+            EphemeralEvent::Broadcast(user, EphemeralBroadcast::Terminate) => self.terminate_user(io, user),
+            EphemeralEvent::Broadcast(inbox, message) => session::on_inbox(self, io, inbox, message),
+            EphemeralEvent::Unicast(from, unicast) => self.on_unicast(io, from, unicast),
+            EphemeralEvent::TerminateUser(user) => self.terminate_user(io, user),
+            EphemeralEvent::CacheMiss(miss) => self.report_cache_miss(io, miss),
         }
     }
 
-    fn on_unicast(&mut self, io: &mut Io, from: ShardAddr, word: Word) {
-        match word {
-            Word::AskRooms(ticket, app, wanted) => self.report_channels(io, from, ticket, &app, wanted),
-            Word::AreRooms(ticket, more, channels) => {
+    fn on_unicast(&mut self, io: &mut Io, from: ShardAddr, unicast: EphemeralUnicast) {
+        match unicast {
+            EphemeralUnicast::AskRooms(ticket, app, wanted) => self.report_channels(io, from, ticket, &app, wanted),
+            EphemeralUnicast::AreRooms(ticket, more, channels) => {
                 self.on_query_response(io, Key(ticket), from, more, |query| query.add_channels(channels))
             }
-            Word::Who(ticket, _, more, members) => {
+            EphemeralUnicast::Who(ticket, _, more, members) => {
                 self.on_query_response(io, Key(ticket), from, more, |query| query.add_users(&members))
             }
-            Word::Keep(channel, time, frame) => {
+            EphemeralUnicast::Keep(channel, time, frame) => {
                 self.stored.insert(io.cx.now, channel, time, &frame, CacheLimit::store(io.cx.config.shards))
             }
-            Word::AskKept(ticket, channel) => {
+            EphemeralUnicast::AskKept(ticket, channel) => {
                 let (time, frame) = self.stored.get(io.cx.now, channel).unwrap_or_default();
-                send_word(io, from, Word::Kept(ticket, channel, time, frame));
+                send_unicast(io, from, EphemeralUnicast::Kept(ticket, channel, time, frame));
             }
-            Word::Kept(ticket, channel, time, frame) => match self.queries.get_mut(&Key(ticket)) {
+            EphemeralUnicast::Kept(ticket, channel, time, frame) => match self.queries.get_mut(&Key(ticket)) {
                 Some(query) => query.add_cached(time, frame),
                 None => self.on_stored_event(io, from, Key(ticket), channel, time, frame),
             },
-            Word::Give(key, is_last, lines) => requests::on_lines(self, io, Key(key), is_last, lines),
-            Word::AskWho(..)
-            | Word::Occupies(..)
-            | Word::Vacates(_)
-            | Word::Came(..)
-            | Word::Went(..)
-            | Word::WentWithHome(..) => {
-                debug_assert!(false, "the broker handles {word:?}");
+            EphemeralUnicast::Give(key, is_last, lines) => requests::on_lines(self, io, Key(key), is_last, lines),
+            EphemeralUnicast::AskWho(..)
+            | EphemeralUnicast::Occupies(..)
+            | EphemeralUnicast::Vacates(_)
+            | EphemeralUnicast::Came(..)
+            | EphemeralUnicast::Went(..)
+            | EphemeralUnicast::WentWithHome(..) => {
+                debug_assert!(false, "the broker handles {unicast:?}");
             }
         }
     }
@@ -313,7 +313,7 @@ impl Pusher {
     /// When a client's next message may be handled, if a budget is used up. A flood of subscriptions is therefore read no faster than
     /// the cluster can process it.
     fn busy_until(&self, io: &Io) -> Option<Time> {
-        io.broker.named().busy_until(io.cx.now).or(self.scheduler.busy_until(io.cx.now))
+        io.broker.ephemeral().busy_until(io.cx.now).or(self.scheduler.busy_until(io.cx.now))
     }
 }
 
@@ -393,14 +393,14 @@ impl Adapter for Pusher {
     }
 
     fn close(&mut self, io: &mut Io, client: ClientInfo, code: CloseCode, reason: &str) {
-        let Sender { conn, form, .. } = client.sender;
+        let Sender { conn, form: encoding, .. } = client.sender;
         // Only an operator closes a fallback session in this way.
         if self.sessions.get(Key::of(client.sender.client)).is_some() {
             return session::close_unrecorded(self, io, Key::of(client.sender.client), code, CLOSED_BY_OPERATOR);
         }
-        if form.is_stream() {
+        if encoding.is_stream() {
             return match self.watchers.release(io, client, Some(code)) {
-                true => streaming::end(io, conn, form, code),
+                true => streaming::end(io, conn, encoding, code),
                 false => requests::close_stream(self, io, Key::of(client.sender.client), code, reason),
             };
         }

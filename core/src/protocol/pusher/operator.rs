@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ::http::StatusCode;
 
 use super::Pusher;
-use super::codec::{Kind, Told};
+use super::codec::{Kind, ServerEvent};
 use crate::broker::bus::interface::Key;
 use crate::codec::frame::CloseCode;
 use crate::protocol::clients::ClientDetails;
@@ -58,9 +58,9 @@ impl Pusher {
     }
 
     /// Records a message to a client if it is an error. `channel` is for an error that does not name one.
-    pub(super) fn record_error(&self, io: &mut Io, key: Key, channel: Option<&str>, message: &Told<'_>) {
+    pub(super) fn record_error(&self, io: &mut Io, key: Key, channel: Option<&str>, message: &ServerEvent<'_>) {
         let (channel, reason, status, detail) = match *message {
-            Told::Refused(channel, kind, detail, status) => {
+            ServerEvent::Refused(channel, kind, detail, status) => {
                 let reason = match (kind, status) {
                     ("InvalidChannel", _) => "bad-name",
                     ("AuthError", _) => "may-not-receive",
@@ -70,9 +70,9 @@ impl Pusher {
                 };
                 (Some(channel), reason, StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_REQUEST), detail)
             }
-            Told::Error(Some(4301), detail) => (channel, "may-not-send", StatusCode::FORBIDDEN, detail),
-            Told::Error(Some(_), detail) => (channel, "other-user", StatusCode::FORBIDDEN, detail),
-            Told::Error(None, detail) => (channel, "malformed", StatusCode::BAD_REQUEST, detail),
+            ServerEvent::Error(Some(4301), detail) => (channel, "may-not-send", StatusCode::FORBIDDEN, detail),
+            ServerEvent::Error(Some(_), detail) => (channel, "other-user", StatusCode::FORBIDDEN, detail),
+            ServerEvent::Error(None, detail) => (channel, "malformed", StatusCode::BAD_REQUEST, detail),
             _ => return,
         };
         if let Some(subject) = self.subject(io, key, channel) {

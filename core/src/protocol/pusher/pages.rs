@@ -7,14 +7,14 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use super::codec::Kind;
-use crate::api::Answer;
+use crate::api::Response;
 use crate::api::inspection::SearchText;
 use crate::api::operator::{filter_text, row_limit};
 use crate::api::problem::Problem;
 use crate::base::id::ClientId;
 use crate::codec::http::Query;
 use crate::model::presence::Member;
-use crate::peer_message::named::RoomView;
+use crate::peer_message::ephemeral::RoomView;
 
 /// The first rows after a position, by name. Shards report in any order, and only one page is kept.
 #[derive(Debug)]
@@ -41,7 +41,7 @@ impl<T> Page<T> {
         }
     }
 
-    fn response<'a, R: Serialize>(&'a self, message: &str, row: impl Fn(&'a str, &'a T) -> R) -> Answer {
+    fn response<'a, R: Serialize>(&'a self, message: &str, row: impl Fn(&'a str, &'a T) -> R) -> Response {
         #[derive(Serialize)]
         struct Document<'a, R> {
             message: &'a str,
@@ -50,7 +50,7 @@ impl<T> Page<T> {
         }
         let data = self.rows.iter().take(self.limit).map(|(name, value)| row(name, value)).collect();
         let next = self.rows.keys().take(self.limit).next_back().filter(|_| self.rows.len() > self.limit);
-        Answer::document(&Document { message, data, next })
+        Response::document(&Document { message, data, next })
     }
 }
 
@@ -81,7 +81,7 @@ impl ChannelPage {
         }
     }
 
-    pub(super) fn response(&self) -> Answer {
+    pub(super) fn response(&self) -> Response {
         #[derive(Serialize)]
         struct Row<'a> {
             name: &'a str,
@@ -118,7 +118,7 @@ impl PresencePage {
         }
     }
 
-    pub(super) fn response(&self) -> Answer {
+    pub(super) fn response(&self) -> Response {
         #[derive(Serialize)]
         struct Row<'a> {
             user: &'a str,

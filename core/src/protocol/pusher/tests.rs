@@ -57,16 +57,16 @@ impl Node {
         let (sent, buffers, calls, log) = Default::default();
         let mut node = Node { shards, sent, now: Time::ZERO, last: 0, memory, buffers, actions_max: 0, calls, log };
         for shard in 0..2 {
-            node.tell(shard, Input::Clock { since_epoch: std::time::Duration::from_secs(1_700_000_000) });
-            node.tell(shard, Input::Timeout);
+            node.handle(shard, Input::Clock { since_epoch: std::time::Duration::from_secs(1_700_000_000) });
+            node.handle(shard, Input::Timeout);
         }
         node
     }
 
     /// Passes an input to a shard, and delivers all peer messages that result from it.
-    fn tell(&mut self, shard: usize, input: Input<'_>) {
-        let mut under_way = VecDeque::new();
-        let handle = |node: &mut Node, shard: usize, input: Input<'_>, under_way: &mut VecDeque<_>| {
+    fn handle(&mut self, shard: usize, input: Input<'_>) {
+        let mut in_transit = VecDeque::new();
+        let handle = |node: &mut Node, shard: usize, input: Input<'_>, in_transit: &mut VecDeque<_>| {
             let mut actions = Actions::new();
             node.shards[shard].handle(node.now, input, &mut actions);
             node.actions_max = node.actions_max.max(actions.len());
@@ -80,25 +80,25 @@ impl Node {
                         node.log.push(event.text(4).to_string())
                     }
                     Effect::CallUrl { call, .. } => node.calls.push_back((shard, call)),
-                    Effect::Forward { peer, message } => under_way.push_back((shard, peer, message)),
+                    Effect::Forward { peer, message } => in_transit.push_back((shard, peer, message)),
                     _ => {}
                 }
             }
         };
-        handle(self, shard, input, &mut under_way);
-        while let Some((from, to, message)) = under_way.pop_front() {
+        handle(self, shard, input, &mut in_transit);
+        while let Some((from, to, message)) = in_transit.pop_front() {
             let input = Input::Peer { peer: ShardId(from as u16), message };
-            handle(self, usize::from(to.0), input, &mut under_way);
+            handle(self, usize::from(to.0), input, &mut in_transit);
         }
     }
 
     /// Advances the clock and fires every timer that becomes due.
-    fn pass(&mut self, duration: std::time::Duration) {
+    fn advance(&mut self, duration: std::time::Duration) {
         let end = self.now + duration;
         let next = |node: &Node| (0..2).filter_map(|shard| Some((node.shards[shard].deadline()?, shard))).min();
         while let Some((at, shard)) = next(self).filter(|(at, _)| *at <= end) {
             self.now = self.now.max(at);
-            self.tell(shard, Input::Timeout);
+            self.handle(shard, Input::Timeout);
         }
         self.now = end;
     }
@@ -106,17 +106,17 @@ impl Node {
     fn open(&mut self, shard: usize, request: &str) -> ConnId {
         self.last += 1;
         let conn = ConnId { index: self.last, generation: 0 };
-        self.tell(shard, Input::Opened { conn, from: IpAddr::from([192, 0, 2, 1]) });
-        self.tell(shard, Input::Received { conn, bytes: &mut request.as_bytes().to_vec() });
+        self.handle(shard, Input::Opened { conn, from: IpAddr::from([192, 0, 2, 1]) });
+        self.handle(shard, Input::Received { conn, bytes: &mut request.as_bytes().to_vec() });
         conn
     }
 
-    fn answer(&mut self, shard: usize, conn: ConnId) -> String {
+    fn response(&mut self, shard: usize, conn: ConnId) -> String {
         String::from_utf8_lossy(&self.sent.remove(&(shard, conn)).unwrap_or_default()).into_owned()
     }
 
     /// The events that a client has received since the last call.
-    fn told(&mut self, shard: usize, conn: ConnId) -> Vec<Value> {
+    fn events(&mut self, shard: usize, conn: ConnId) -> Vec<Value> {
         let mut bytes = self.sent.remove(&(shard, conn)).unwrap_or_default();
         if let Some(head) = bytes.windows(4).position(|part| part == b"\r\n\r\n") {
             bytes.drain(..head + 4);
@@ -130,22 +130,22 @@ impl Node {
             "GET /app/k?protocol=7 HTTP/1.1\r\nHost: a\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
              Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n",
         );
-        assert_eq!(self.told(shard, conn)[0]["event"], "pusher:connection_established");
+        assert_eq!(self.events(shard, conn)[0]["event"], "pusher:connection_established");
         conn
     }
 
-    fn say(&mut self, shard: usize, conn: ConnId, message: &Value) {
+    fn send_event(&mut self, shard: usize, conn: ConnId, message: &Value) {
         let text = message.to_string();
         let [high, low] = u16::try_from(text.len()).unwrap().to_be_bytes();
         let mut frame = if text.len() < 126 { vec![0x81, 0x80 | low] } else { vec![0x81, 0x80 | 126, high, low] };
         frame.extend_from_slice(&[0; 4]);
         frame.extend_from_slice(text.as_bytes());
-        self.tell(shard, Input::Received { conn, bytes: &mut frame });
+        self.handle(shard, Input::Received { conn, bytes: &mut frame });
     }
 
     fn subscribe(&mut self, shard: usize, conn: ConnId, name: &str) -> Vec<Value> {
-        self.say(shard, conn, &json!({"event": "pusher:subscribe", "data": {"channel": name}}));
-        self.told(shard, conn)
+        self.send_event(shard, conn, &json!({"event": "pusher:subscribe", "data": {"channel": name}}));
+        self.events(shard, conn)
     }
 
     /// The socket id of the client that connected to a shard last.
@@ -157,9 +157,9 @@ impl Node {
     fn leftovers(&self) -> usize {
         let count = |shard: &Shard| {
             let (Adapters { pusher, .. }, broker) = shard.layers();
-            let named = broker.locals().filter(|local| local.id.is_named()).count()
-                + broker.named().range(std::ops::Bound::Unbounded).count();
-            named + pusher.clients.len() + pusher.sessions.entries() + pusher.users.len()
+            let ephemeral = broker.entries().filter(|entry| entry.id.is_named()).count()
+                + broker.ephemeral().range(std::ops::Bound::Unbounded).count();
+            ephemeral + pusher.clients.len() + pusher.sessions.entries() + pusher.users.len()
         };
         self.shards.iter().map(count).sum()
     }
@@ -204,14 +204,14 @@ fn a_channel_leaves_no_state_after_its_last_subscriber() {
     node.subscribe(1, b, "cache-news");
     let event = json!({"name": "e", "channels": ["news"], "data": "x"}).to_string();
     let backend = node.open(1, &signed("POST", "/apps/3/events", &event));
-    assert!(node.answer(1, backend).starts_with("HTTP/1.1 200 OK\r\n"));
+    assert!(node.response(1, backend).starts_with("HTTP/1.1 200 OK\r\n"));
     for (shard, conn) in [(0, a), (1, b)] {
-        assert_eq!(node.told(shard, conn).last(), Some(&json!({"event": "e", "channel": "news", "data": "x"})));
+        assert_eq!(node.events(shard, conn).last(), Some(&json!({"event": "e", "channel": "news", "data": "x"})));
     }
-    node.say(0, a, &json!({"event": "pusher:unsubscribe", "data": {"channel": "news"}}));
+    node.send_event(0, a, &json!({"event": "pusher:unsubscribe", "data": {"channel": "news"}}));
     assert!(node.leftovers() > 0);
-    node.tell(0, Input::Closed { conn: a });
-    node.tell(1, Input::Closed { conn: b });
+    node.handle(0, Input::Closed { conn: a });
+    node.handle(1, Input::Closed { conn: b });
     assert_eq!(node.leftovers(), 0);
 }
 
@@ -222,19 +222,19 @@ fn the_last_of_several_subscribes_and_unsubscribes_applies() {
     let subscribe = json!({"event": "pusher:subscribe", "data": {"channel": "a"}});
     let unsubscribe = json!({"event": "pusher:unsubscribe", "data": {"channel": "a"}});
     for message in [&subscribe, &unsubscribe, &subscribe, &unsubscribe, &unsubscribe] {
-        node.say(1, conn, message);
+        node.send_event(1, conn, message);
     }
-    node.told(1, conn);
+    node.events(1, conn);
     let event = json!({"name": "e", "channel": "a", "data": "x"}).to_string();
     node.open(0, &signed("POST", "/apps/3/events", &event));
-    assert_eq!(node.told(1, conn), Vec::<Value>::new());
-    node.say(1, conn, &subscribe);
-    node.say(1, conn, &subscribe);
-    let told = node.told(1, conn);
+    assert_eq!(node.events(1, conn), Vec::<Value>::new());
+    node.send_event(1, conn, &subscribe);
+    node.send_event(1, conn, &subscribe);
+    let events = node.events(1, conn);
     assert_eq!(
-        (told.len(), &told[1]["event"]),
+        (events.len(), &events[1]["event"]),
         (2, &json!("pusher:error")),
-        "the second subscribe is a duplicate: {told:?}"
+        "the second subscribe is a duplicate: {events:?}"
     );
 }
 
@@ -252,8 +252,8 @@ fn invalid_backend_and_client_requests_are_refused() {
         ("POST /pusher/app/k/1/nobody/xhr_send HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\n[]".to_owned(), 404),
     ] {
         let conn = node.open(0, &request);
-        let answer = node.answer(0, conn);
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{request}: {answer}");
+        let response = node.response(0, conn);
+        assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{request}: {response}");
     }
 }
 
@@ -274,17 +274,17 @@ fn a_session_that_is_closed_between_requests_reports_the_reason_to_the_next_requ
         node.open(0, &request("xhr", ""));
         let subscribe = |name| json!({"event": "pusher:subscribe", "data": {"channel": name}});
         let forged = json!({"event": "pusher:signin", "data": {"auth": "k:00", "user_data": r#"{"id":"u"}"#}});
-        for said in [subscribe("early"), forged, subscribe("late")] {
-            node.open(1, &request("xhr_send", &json!([said.to_string()]).to_string()));
+        for event in [subscribe("early"), forged, subscribe("late")] {
+            node.open(1, &request("xhr_send", &json!([event.to_string()]).to_string()));
         }
         let backend = node.open(0, &signed("GET", "/apps/3/channels", ""));
-        assert!(node.answer(0, backend).ends_with(r#"{"channels":{}}"#), "the closed session has no subscriptions");
+        assert!(node.response(0, backend).ends_with(r#"{"channels":{}}"#), "the closed session has no subscriptions");
         if comes_back {
             let polls = [1, 0].map(|shard| (shard, node.open(shard, &request("xhr", ""))));
-            let [before, last] = polls.map(|(shard, conn)| node.answer(shard, conn));
+            let [before, last] = polls.map(|(shard, conn)| node.response(shard, conn));
             assert!(before.contains("early") && last.contains("\r\n\r\nc[4009,"), "{before}{last}");
         } else {
-            node.pass(std::time::Duration::from_secs(6));
+            node.advance(std::time::Duration::from_secs(6));
         }
         assert_eq!(node.leftovers(), 0);
     }
@@ -294,16 +294,16 @@ fn a_session_that_is_closed_between_requests_reports_the_reason_to_the_next_requ
 fn a_fallback_session_is_reachable_from_every_shard_and_ends_with_its_requests() {
     let mut node = Node::new();
     let first = node.open(0, &request("xhr", ""));
-    assert!(node.answer(0, first).ends_with("\r\n\r\no\n"));
+    assert!(node.response(0, first).ends_with("\r\n\r\no\n"));
     let subscribe = json!([json!({"event": "pusher:subscribe", "data": {"channel": "a"}}).to_string()]).to_string();
-    let said = node.open(1, &request("xhr_send", &subscribe));
-    assert!(node.answer(1, said).starts_with("HTTP/1.1 204 "));
+    let post = node.open(1, &request("xhr_send", &subscribe));
+    assert!(node.response(1, post).starts_with("HTTP/1.1 204 "));
     let second = node.open(1, &request("xhr", ""));
-    let answer = node.answer(1, second);
-    assert!(answer.contains("connection_established") && answer.contains("subscription_succeeded"), "{answer}");
+    let response = node.response(1, second);
+    assert!(response.contains("connection_established") && response.contains("subscription_succeeded"), "{response}");
     let third = node.open(1, &request("xhr", ""));
-    assert_eq!(node.answer(1, third), "", "the poll waits for an event");
-    node.tell(1, Input::Closed { conn: third });
-    node.pass(std::time::Duration::from_secs(2));
+    assert_eq!(node.response(1, third), "", "the poll waits for an event");
+    node.handle(1, Input::Closed { conn: third });
+    node.advance(std::time::Duration::from_secs(2));
     assert_eq!(node.leftovers(), 0);
 }

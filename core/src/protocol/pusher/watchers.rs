@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::{Connect, ID, Pusher};
-use crate::api::Answer;
+use crate::api::Response;
 use crate::api::problem::Problem;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::bus::interface::{Admitted, Key, Sink};
-use crate::broker::ephemeral::{NamedMessage, SubscribeNamed};
-use crate::codec::encoding::Form;
+use crate::broker::ephemeral::{EphemeralMessage, SubscribeEphemeral};
+use crate::codec::encoding::Encoding;
 use crate::codec::frame::CloseCode;
 use crate::protocol::adapter::Adapter;
 use crate::protocol::io::Io;
@@ -28,7 +28,7 @@ pub(super) struct WatchRequest {
     app: usize,
     tap: ChannelId,
     name: String,
-    form: Form,
+    encoding: Encoding,
 }
 
 #[derive(Debug)]
@@ -50,14 +50,14 @@ impl Watchers {
     /// Sends the `open` event once a subscription is confirmed, if it is a watcher's.
     pub(super) fn on_subscribed(&self, io: &mut Io, key: Key) {
         if let Some(watcher) = self.0.get(&key) {
-            streaming::send_open(io, watcher.conn, watcher.request.form, None);
+            streaming::send_open(io, watcher.conn, watcher.request.encoding, None);
         }
     }
 
     /// Removes a client here and at the broker. Returns false if it is not a watcher.
     pub(super) fn release(&mut self, io: &mut Io, client: ClientInfo, code: Option<CloseCode>) -> bool {
         let Some(watcher) = self.0.remove(&Key::of(client.sender.client)) else { return false };
-        io.broker.unsubscribe_named(&mut io.cx, client.sender.client, watcher.request.tap);
+        io.broker.unsubscribe_ephemeral(&mut io.cx, client.sender.client, watcher.request.tap);
         io.release_client(client, code);
         true
     }
@@ -71,8 +71,10 @@ fn tap_of(channel: ChannelId) -> ChannelId {
 /// Publishes an event to the watchers of a channel. Without any, the channel's directory drops it.
 pub(super) fn publish_to_tap(io: &mut Io, source: Option<ConnId>, channel: ChannelId, text: &[u8]) {
     let from = io.broker.client(Key(0));
-    io.broker
-        .publish_named(&mut io.cx, NamedMessage { channel: tap_of(channel), from, text, source, is_direct: false });
+    io.broker.publish_ephemeral(
+        &mut io.cx,
+        EphemeralMessage { channel: tap_of(channel), from, text, source, is_direct: false },
+    );
 }
 
 impl Pusher {
@@ -84,12 +86,12 @@ impl Pusher {
         app: usize,
         channel: ChannelId,
         name: &str,
-    ) -> Result<Option<Answer>, Problem> {
+    ) -> Result<Option<Response>, Problem> {
         if request.is_head() {
-            return Ok(Some(Answer::body("application/x-ndjson", Bytes::new())));
+            return Ok(Some(Response::body("application/x-ndjson", Bytes::new())));
         }
-        let form = Form::Lines { in_chunks: request.allows_chunks() };
-        let watch = WatchRequest { app, tap: tap_of(channel), name: name.to_owned(), form };
+        let encoding = Encoding::Lines { in_chunks: request.allows_chunks() };
+        let watch = WatchRequest { app, tap: tap_of(channel), name: name.to_owned(), encoding };
         self.connect(io, request, app, Connect::Watcher(watch)).map(|()| None)
     }
 
@@ -97,13 +99,13 @@ impl Pusher {
     pub(super) fn open_watcher(&mut self, io: &mut Io, stream: StreamId, request: WatchRequest, admitted: Admitted) {
         let Some(namespace) = self.namespaces.get(request.app) else { return io.broker.abandon(&mut io.cx, admitted) };
         let (id, from, conn) = (admitted.client(), admitted.request().from, stream.conn());
-        let sink = Sink::Direct { conn, form: request.form };
-        streaming::send_head(io, stream, request.form, id, None);
+        let sink = Sink::Direct { conn, encoding: request.encoding };
+        streaming::send_head(io, stream, request.encoding, id, None);
         let (sender, _) = io.broker.activate(&mut io.cx, ID, admitted, sink);
         let client = ClientInfo { adapter: ID, sender, from };
         io.conns().start_client(conn, client, ClientOptions { is_stream: true, ..Default::default() });
-        let subscription = SubscribeNamed::internal(id, ID, sink, request.tap, namespace);
-        let result = io.broker.subscribe_named(&mut io.cx, subscription);
+        let subscription = SubscribeEphemeral::internal(id, ID, sink, request.tap, namespace);
+        let result = io.broker.subscribe_ephemeral(&mut io.cx, subscription);
         debug_assert!(result.is_ok(), "internal channels are not limited");
         self.watchers.0.insert(Key::of(id), Watcher { request, conn });
         if io.is_too_late(conn) {

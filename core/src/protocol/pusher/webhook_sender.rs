@@ -16,7 +16,7 @@ use crate::protocol::io::Io;
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Counter;
 use crate::webhook::RETRY;
-use crate::webhook::{Url, UrlAnswer, UrlRequest, describe_status};
+use crate::webhook::{Url, UrlRequest, UrlResponse, describe_status};
 
 /// How often a request is tried: with the pauses in between, for about four minutes.
 const ATTEMPTS_MAX: u32 = 8;
@@ -130,14 +130,14 @@ impl WebhookSender {
         }
     }
 
-    pub(super) fn on_response(&mut self, io: &mut Io, response: Result<UrlAnswer, String>) {
+    pub(super) fn on_response(&mut self, io: &mut Io, response: Result<UrlResponse, String>) {
         let now = io.cx.now;
         // A request is pending as long as the queue has events, so every overflow is logged here at the latest.
         self.log_overflow(io, self.queue.is_empty());
         let Some(current) = &mut self.current else { return };
         let failure = match response {
-            Ok(UrlAnswer { status: 200..300, .. }) => None,
-            Ok(UrlAnswer { status, .. }) => Some(describe_status(status)),
+            Ok(UrlResponse { status: 200..300, .. }) => None,
+            Ok(UrlResponse { status, .. }) => Some(describe_status(status)),
             Err(why) => Some(why),
         };
         if let Some(reason) = failure {

@@ -15,7 +15,7 @@ use crate::base::time::Time;
 use crate::broker::bus::interface::{Key, OccupancyChange};
 use crate::protocol::io::{AdapterTimer, Io};
 use crate::settings::Config;
-use crate::webhook::{UrlAnswer, pusher_urls};
+use crate::webhook::{UrlResponse, pusher_urls};
 
 /// The most delayed events that one step reports.
 const DEPARTURES_PER_STEP: usize = 512;
@@ -45,7 +45,7 @@ impl Webhooks {
         !self.senders.is_empty()
             && (self.departures.len() > 0
                 || self.senders.values().any(WebhookSender::is_flushing)
-                || io.broker.named().has_pending_departures(io.broker.addr().0))
+                || io.broker.ephemeral().has_pending_departures(io.broker.addr().0))
     }
 
     /// Queues an event, if the app has a URL.
@@ -123,7 +123,7 @@ impl Webhooks {
         count_dropped(io, unconfirmed + std::mem::take(&mut self.departures).len() as u64, "node stopped");
     }
 
-    pub(super) fn on_response(&mut self, io: &mut Io, key: Key, response: Result<UrlAnswer, String>) {
+    pub(super) fn on_response(&mut self, io: &mut Io, key: Key, response: Result<UrlResponse, String>) {
         let Some(sender) = usize::try_from(key.0).ok().and_then(|app| self.senders.get_mut(&app)) else {
             return debug_assert!(false, "{key:?} is not an app with a webhook");
         };

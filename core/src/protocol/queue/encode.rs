@@ -6,7 +6,7 @@ use ::http::StatusCode;
 use bytes::{BufMut, BytesMut};
 use wrs_storage::protocol::{Blob, Cursor, DeadLetter, DeadReason, ListPosition, Task, TaskInfo, TaskList, TaskStatus};
 
-use crate::api::Answer;
+use crate::api::Response;
 use crate::api::queue::{LeaseText, position_text, task_cursor};
 use crate::codec::meta::MetaRef;
 use crate::codec::object;
@@ -88,20 +88,20 @@ fn list<T>(message: &str, items: &[T], put_item: impl Fn(&mut BytesMut, &T)) -> 
     out
 }
 
-pub(super) fn tasks(tasks: &[Task]) -> Answer {
+pub(super) fn tasks(tasks: &[Task]) -> Response {
     let message = if tasks.is_empty() { "Success: no task is ready." } else { "Success: the tasks are leased." };
     let mut out = list(message, tasks, put_task);
     out.put_u8(b'}');
-    Answer::json(StatusCode::OK, out)
+    Response::json(StatusCode::OK, out)
 }
 
-pub(super) fn dead_letters(letters: &[DeadLetter], more: bool) -> Answer {
+pub(super) fn dead_letters(letters: &[DeadLetter], more: bool) -> Response {
     let mut out = list("Success: the dead letters.", letters, put_dead_letter);
     match letters.last().filter(|_| more) {
         Some(last) => put(&mut out, format_args!(r#","next":"{}"}}"#, task_cursor(last.cursor))),
         None => out.put_slice(br#","next":null}"#),
     }
-    Answer::json(StatusCode::OK, out)
+    Response::json(StatusCode::OK, out)
 }
 
 /// It repeats the `group`, by which a client sees that this version applies that filter.
@@ -111,7 +111,7 @@ pub(super) fn task_list(
     tasks: &[TaskInfo],
     next: Option<ListPosition>,
     now: u64,
-) -> Answer {
+) -> Response {
     let message = if state == TaskList::Dead { "Success: the dead letters." } else { "Success: the tasks." };
     let mut out = list(message, tasks, |out, task| put_info(out, task, now));
     if let Some(group) = group {
@@ -121,14 +121,14 @@ pub(super) fn task_list(
         Some(next) => put(&mut out, format_args!(r#","next":"{}"}}"#, position_text(state, next))),
         None => out.put_slice(br#","next":null}"#),
     }
-    Answer::json(StatusCode::OK, out)
+    Response::json(StatusCode::OK, out)
 }
 
-pub(super) fn task(task: &TaskInfo, now: u64) -> Answer {
+pub(super) fn task(task: &TaskInfo, now: u64) -> Response {
     let mut out = BytesMut::from(r#"{"message":"Success: the task.","data":"#);
     put_info(&mut out, task, now);
     out.put_u8(b'}');
-    Answer::json(StatusCode::OK, out)
+    Response::json(StatusCode::OK, out)
 }
 
 /// The user and the event name that a task was added with.

@@ -9,7 +9,7 @@ use super::encode;
 use crate::api::queue::{nack, task_cursor};
 use crate::codec::frame;
 use crate::webhook::{
-    BodyFormat, Hook, RETRY_AFTER_MAX, UrlAnswer, UrlRequest, describe_status, put_head, raw_body, retry_after,
+    BodyFormat, Hook, RETRY_AFTER_MAX, UrlRequest, UrlResponse, describe_status, put_head, raw_body, retry_after,
 };
 
 /// `millis` is the time since 1970.
@@ -56,7 +56,7 @@ pub(super) struct PushResult {
 
 impl PushResult {
     /// `millis` is the time since 1970.
-    pub(super) fn of(response: Result<UrlAnswer, String>, millis: u64) -> Self {
+    pub(super) fn of(response: Result<UrlResponse, String>, millis: u64) -> Self {
         let response = match response {
             Ok(response) => response,
             Err(why) => {
@@ -70,7 +70,7 @@ impl PushResult {
             }
         };
         let status = response.status;
-        let is_dead = response.body == UrlAnswer::DEAD;
+        let is_dead = response.body == UrlResponse::DEAD;
         let endpoint = match status {
             410 if !is_dead => Endpoint::Gone,
             429 | 502..=504 if !is_dead => Endpoint::Unavailable,

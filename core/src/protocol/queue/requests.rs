@@ -7,7 +7,7 @@ use serde_json::json;
 use wrs_storage::protocol::{Operation, Refusal, TaskInfo, TaskList, Written};
 
 use super::{CONFIRM_TIMEOUT, encode, not_confirmed, record_use, supported, tag};
-use crate::api::Answer;
+use crate::api::Response;
 use crate::api::problem::Problem;
 use crate::api::queue::{QueueAction, QueueCall, QueueRequest, dead_position};
 use crate::auth::grant::Intent;
@@ -96,8 +96,8 @@ fn success(operation: &Operation) -> &'static str {
     }
 }
 
-fn counted(message: &str, count: u64) -> Answer {
-    Answer::data(message, &json!({"count": count}))
+fn counted(message: &str, count: u64) -> Response {
+    Response::data(message, &json!({"count": count}))
 }
 
 fn first_unswept() -> StorageRequest {
@@ -271,7 +271,7 @@ impl Requests {
                 false => return continue_with(io, Purpose::Sweep(count), first_unswept()),
             },
             (Purpose::Single(success), StorageResponse::Written(Written::Count(count))) => Ok(counted(success, count)),
-            (Purpose::Single(success), StorageResponse::Written(_)) => Ok(Answer::message(success)),
+            (Purpose::Single(success), StorageResponse::Written(_)) => Ok(Response::message(success)),
             (purpose, response) => return debug_assert!(false, "{response:?} is not a response for {purpose:?}"),
         };
         if let Some(conn) = conn {

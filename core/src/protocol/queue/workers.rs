@@ -141,7 +141,7 @@ impl Workers {
             match reader.next(now, &mut incoming, |message| command::parse(message.kind, &message.payload, unix_time)) {
                 Ok(Ok(command)) => worker.execute(io, &mut self.index, command),
                 Ok(Err(reason)) => break Interrupt::Fault(Fault { code: BAD_COMMAND, reason }),
-                Err(Interrupt::Ping(payload)) => frames::answer_ping(io, conn, &payload),
+                Err(Interrupt::Ping(payload)) => frames::send_pong(io, conn, &payload),
                 Err(interrupt) => break interrupt,
             }
         };

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::{admit_request, check_api_token, not_serving};
 use crate::api::problem::Problem;
 use crate::api::sockjs::{self, Resource};
-use crate::api::{self, Allow, Answer, grpc, jsonp};
+use crate::api::{self, Allow, Response, grpc, jsonp};
 use crate::codec::grpc::PROTO;
 use crate::codec::http::{HttpFault, RequestHead};
 use crate::protocol::Adapters;
@@ -18,7 +18,7 @@ use crate::transport::http1::StreamId;
 use crate::transport::session::Request;
 
 /// `None` if an adapter responds.
-type Routed = Result<Option<Answer>, Problem>;
+type Routed = Result<Option<Response>, Problem>;
 
 /// The body of a request that carries messages. `decoded` replaces it if it is compressed.
 fn body_of(
@@ -204,7 +204,7 @@ impl Adapters {
         check_api_token(io.cx.config, io.broker, head, &[])?;
         let is_proto = head.target.path() == grpc::PROTO_PATH;
         if is_proto && matches!(head.method, Method::GET | Method::HEAD) {
-            return Ok(Some(Answer::body("text/plain; charset=utf-8", Bytes::from_static(PROTO.as_bytes()))));
+            return Ok(Some(Response::body("text/plain; charset=utf-8", Bytes::from_static(PROTO.as_bytes()))));
         }
         check_method(io, stream, head, if is_proto { "GET" } else { "POST" }).unwrap_or_else(|| {
             let detail = "A call needs the content type application/grpc over HTTP/2, or application/grpc-web.";

@@ -8,15 +8,15 @@ use bytes::Bytes;
 use super::outbound::SHARED_BYTES_MIN;
 use super::session::{self, HEARTBEAT, HEARTBEAT_INTERVAL};
 use super::{Dialect, Owner, close_line};
-use crate::api::Answer;
+use crate::api::Response;
 use crate::api::problem::Problem;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
 use crate::broker::bus::interface::{Key, Sink, Tag};
-use crate::codec::encoding::Form;
+use crate::codec::encoding::Encoding;
 use crate::codec::frame::CloseCode;
 use crate::codec::sockjs::Receiver;
-use crate::peer_message::named::Whisper;
+use crate::peer_message::ephemeral::EphemeralBroadcast;
 use crate::protocol::io::{AdapterTimer, Io};
 use crate::protocol::parked::ParkedRequests;
 use crate::protocol::request::{HttpRequest, SHUTTING_DOWN, message_too_large};
@@ -35,7 +35,7 @@ pub(super) struct Attached {
     conn: ConnId,
     receiver: Receiver,
     /// The encoding, if the response is a stream.
-    stream: Option<Form>,
+    stream: Option<Encoding>,
     /// For a stream: when `SILENCE_MAX` has passed.
     timer: Option<Time>,
 }
@@ -45,12 +45,12 @@ fn no_store() -> Vec<(&'static str, std::borrow::Cow<'static, str>)> {
     vec![("Cache-Control", "no-store".into())]
 }
 
-fn poll_response(receiver: &Receiver, lines: Bytes) -> Answer {
-    let response = Answer::body("application/javascript; charset=UTF-8", receiver.encode(lines));
+fn poll_response(receiver: &Receiver, lines: Bytes) -> Response {
+    let response = Response::body("application/javascript; charset=UTF-8", receiver.encode(lines));
     if matches!(receiver, Receiver::Jsonp(_)) {
         response.as_script()
     } else {
-        Answer { fields: no_store(), ..response }
+        Response { fields: no_store(), ..response }
     }
 }
 
@@ -85,7 +85,7 @@ pub(in crate::protocol) fn send(
     parked: &mut ParkedRequests,
     request: &HttpRequest,
     Sent { inbox, messages, bytes_max }: Sent,
-) -> Result<Option<Answer>, Problem> {
+) -> Result<Option<Response>, Problem> {
     let Some(exists) = find_session(owner, io, parked, request, inbox)? else { return Ok(None) };
     if !exists {
         return Err(Problem::not_found("Session not found. It may have expired."));
@@ -96,15 +96,15 @@ pub(in crate::protocol) fn send(
     }
     for text in messages {
         // Even on the session's own shard, so that it cannot overtake the previous request's messages.
-        let message = Whisper::Said(Bytes::from(text));
+        let message = EphemeralBroadcast::Said(Bytes::from(text));
         if io.broker.broadcast(&mut io.cx, Some(request.conn()), inbox, &message) {
             session::on_inbox(owner, io, inbox, message);
         }
     }
-    Ok(Some(Answer { status: StatusCode::NO_CONTENT, content_type: None, fields: no_store(), body: Bytes::new() }))
+    Ok(Some(Response { status: StatusCode::NO_CONTENT, content_type: None, fields: no_store(), body: Bytes::new() }))
 }
 
-fn tell_session(owner: &mut impl Owner, io: &mut Io, inbox: ChannelId, message: Whisper) {
+fn notify_session(owner: &mut impl Owner, io: &mut Io, inbox: ChannelId, message: EphemeralBroadcast) {
     match owner.sessions().with_inbox(inbox) {
         Some(_) => session::on_inbox(owner, io, inbox, message),
         None => _ = io.broker.broadcast(&mut io.cx, None, inbox, &message),
@@ -119,15 +119,15 @@ pub(in crate::protocol) fn attach<O: Owner>(
     inbox: ChannelId,
     receiver: Receiver,
 ) {
-    let (conn, key, in_chunks) = (stream.conn(), io.broker.next_key(&mut io.cx), !stream.terms().http_1_0);
-    let (id, form) = (io.broker.client(key), receiver.form(in_chunks));
-    let client = form.zip(io.transport.peer_address(conn)).map(|(form, from)| ClientInfo {
+    let (conn, key, in_chunks) = (stream.conn(), io.broker.next_key(&mut io.cx), !stream.framing().http_1_0);
+    let (id, encoding) = (io.broker.client(key), receiver.form(in_chunks));
+    let client = encoding.zip(io.transport.peer_address(conn)).map(|(encoding, from)| ClientInfo {
         adapter: O::ID,
-        sender: Sink::Direct { conn, form }.detached(id, inbox),
+        sender: Sink::Direct { conn, encoding }.detached(id, inbox),
         from,
     });
     let wait = if O::DIALECT == Dialect::SockJs { SILENCE_MAX } else { HEARTBEAT_INTERVAL };
-    let mut attached = Attached { inbox, conn, receiver, stream: form, timer: None };
+    let mut attached = Attached { inbox, conn, receiver, stream: encoding, timer: None };
     if let Some(client) = client {
         streaming::send_head(io, stream, client.sender.form, id, None);
         io.conns().start_client(conn, client, ClientOptions { is_stream: true, ..Default::default() });
@@ -139,7 +139,7 @@ pub(in crate::protocol) fn attach<O: Owner>(
         io.defer(stream, Tag { adapter: O::ID, key }, inbox, io.cx.now + wait);
     }
     owner.sessions().attached.insert(key, attached);
-    tell_session(owner, io, inbox, Whisper::Takes(id, form.is_some()));
+    notify_session(owner, io, inbox, EphemeralBroadcast::Takes(id, encoding.is_some()));
     if client.is_some() && io.transport.has_ended(conn) {
         close_stream(owner, io, key, CloseCode::GOING_AWAY, SHUTTING_DOWN);
     }
@@ -153,7 +153,7 @@ fn remove<O: Owner>(owner: &mut O, io: &mut Io, key: Key) -> Option<Attached> {
 
 fn take(owner: &mut impl Owner, io: &mut Io, key: Key, is_aborted: bool) -> Option<Attached> {
     let attached = remove(owner, io, key)?;
-    tell_session(owner, io, attached.inbox, Whisper::TakesNoMore(io.broker.client(key), is_aborted));
+    notify_session(owner, io, attached.inbox, EphemeralBroadcast::TakesNoMore(io.broker.client(key), is_aborted));
     Some(attached)
 }
 
@@ -165,7 +165,7 @@ pub(in crate::protocol) fn on_aborted(owner: &mut impl Owner, io: &mut Io, key: 
 /// A request has waited long enough. The client sends another.
 pub(in crate::protocol) fn time_out(owner: &mut impl Owner, io: &mut Io, key: Key) {
     match take(owner, io, key, false) {
-        Some(Attached { conn, stream: Some(form), .. }) => streaming::end_body(io, conn, form),
+        Some(Attached { conn, stream: Some(encoding), .. }) => streaming::end_body(io, conn, encoding),
         Some(Attached { conn, receiver, .. }) => io.complete(conn, Ok(poll_response(&receiver, HEARTBEAT))),
         None => {}
     }
@@ -173,26 +173,29 @@ pub(in crate::protocol) fn time_out(owner: &mut impl Owner, io: &mut Io, key: Ke
 
 /// Ends a streaming response for a reason of this node.
 pub(in crate::protocol) fn close_stream(owner: &mut impl Owner, io: &mut Io, key: Key, code: CloseCode, reason: &str) {
-    let Some(Attached { conn, receiver, stream: Some(form), .. }) = take(owner, io, key, true) else { return };
+    let Some(Attached { conn, receiver, stream: Some(encoding), .. }) = take(owner, io, key, true) else { return };
     if code == CloseCode::TOO_SLOW {
         if let Some(client) = io.transport.client(conn) {
             io.record_close(client, code, reason);
         }
         return io.conns().abort_stream(conn);
     }
-    send_part(io, conn, form, receiver.encode(close_line(code, "")));
-    streaming::end_body(io, conn, form);
+    send_part(io, conn, encoding, receiver.encode(close_line(code, "")));
+    streaming::end_body(io, conn, encoding);
 }
 
-fn send_part(io: &mut Io, conn: ConnId, form: Form, bytes: Bytes) {
-    if bytes.len() >= SHARED_BYTES_MIN && form.is_in_chunks() {
+fn send_part(io: &mut Io, conn: ConnId, encoding: Encoding, bytes: Bytes) {
+    if bytes.len() >= SHARED_BYTES_MIN && encoding.is_in_chunks() {
         // The chunk's framing is sent separately, so that the bytes are not copied.
         for part in [Bytes::from(format!("{:x}\r\n", bytes.len())), bytes, Bytes::from_static(b"\r\n")] {
             io.conns().send(conn, part);
         }
     } else if !bytes.is_empty() {
-        let bytes =
-            if form.is_in_chunks() { form.piece(bytes.len(), |out| out.extend_from_slice(&bytes)) } else { bytes };
+        let bytes = if encoding.is_in_chunks() {
+            encoding.piece(bytes.len(), |out| out.extend_from_slice(&bytes))
+        } else {
+            bytes
+        };
         io.conns().send(conn, bytes);
     }
 }
@@ -201,16 +204,16 @@ fn send_part(io: &mut Io, conn: ConnId, form: Form, bytes: Bytes) {
 pub(in crate::protocol) fn on_lines<O: Owner>(owner: &mut O, io: &mut Io, key: Key, is_last: bool, lines: Bytes) {
     let sessions = owner.sessions();
     let Some(Attached { conn, receiver, stream, timer, .. }) = sessions.attached.get_mut(&key) else { return };
-    let (conn, Some(form)) = (*conn, *stream) else {
+    let (conn, Some(encoding)) = (*conn, *stream) else {
         let (conn, mut response) = (*conn, poll_response(receiver, lines));
         response.body = sessions.bodies.share(response.body);
         remove(owner, io, key);
         return io.complete(conn, Ok(response));
     };
-    send_part(io, conn, form, sessions.bodies.share(receiver.encode(lines)));
+    send_part(io, conn, encoding, sessions.bodies.share(receiver.encode(lines)));
     if is_last {
         remove(owner, io, key);
-        streaming::end_body(io, conn, form);
+        streaming::end_body(io, conn, encoding);
     } else if timer.is_some() {
         io.set_timer(timer, O::ID, AdapterTimer::Client(key), Some(io.cx.now + SILENCE_MAX));
     }

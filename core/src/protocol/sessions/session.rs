@@ -12,11 +12,11 @@ use crate::base::allowance::is_overdue;
 use crate::base::id::{ChannelId, ClientId, NodeSession};
 use crate::base::time::{Time, earlier};
 use crate::broker::bus::interface::{Key, Sink, Tag};
-use crate::broker::ephemeral::SubscribeNamed;
+use crate::broker::ephemeral::SubscribeEphemeral;
 use crate::client_memory::Exhausted;
 use crate::codec::frame::{CloseCode, Fault};
 use crate::codec::sockjs::burst_bytes_max;
-use crate::peer_message::named::{Whisper, Word};
+use crate::peer_message::ephemeral::{EphemeralBroadcast, EphemeralUnicast};
 use crate::protocol::io::{AdapterTimer, Io};
 use crate::protocol::tasks::Task;
 use crate::telemetry::metrics::Counter;
@@ -115,7 +115,12 @@ impl Session {
 }
 
 fn send_lines(io: &mut Io, request: ClientId, is_last: bool, lines: Bytes) {
-    io.broker.unicast(&mut io.cx, None, (request.life, request.shard), Word::Give(request.serial, is_last, lines));
+    io.broker.unicast(
+        &mut io.cx,
+        None,
+        (request.life, request.shard),
+        EphemeralUnicast::Give(request.serial, is_last, lines),
+    );
 }
 
 fn unclosed(owner: &mut impl Owner, key: Key) -> Option<&mut Session> {
@@ -141,8 +146,8 @@ pub(in crate::protocol) fn open<O: Owner>(
     namespace: &Arc<str>,
     client: ClientInfo,
 ) {
-    let subscription = SubscribeNamed::internal(client.sender.client, O::ID, Sink::Adapter(None), inbox, namespace);
-    let result = io.broker.subscribe_named(&mut io.cx, subscription);
+    let subscription = SubscribeEphemeral::internal(client.sender.client, O::ID, Sink::Adapter(None), inbox, namespace);
+    let result = io.broker.subscribe_ephemeral(&mut io.cx, subscription);
     debug_assert!(result.is_ok(), "internal channels are not limited");
     let (memory, key) = (&io.cx.env.memory, Key::of(client.sender.client));
     let session = Session {
@@ -165,21 +170,26 @@ pub(in crate::protocol) fn open<O: Owner>(
 }
 
 /// Handles what a request's shard has sent to an inbox.
-pub(in crate::protocol) fn on_inbox<O: Owner>(owner: &mut O, io: &mut Io, inbox: ChannelId, message: Whisper) {
+pub(in crate::protocol) fn on_inbox<O: Owner>(
+    owner: &mut O,
+    io: &mut Io,
+    inbox: ChannelId,
+    message: EphemeralBroadcast,
+) {
     let Some(key) = owner.sessions().with_inbox(inbox) else { return };
     let Some(session) = owner.sessions().get_mut(key) else { return };
     match message {
-        Whisper::Said(_) if session.closed.is_some() => {}
-        Whisper::Said(text) => match session.inbound.push(&text, burst_max::<O>(io), &io.cx.env.memory) {
+        EphemeralBroadcast::Said(_) if session.closed.is_some() => {}
+        EphemeralBroadcast::Said(text) => match session.inbound.push(&text, burst_max::<O>(io), &io.cx.env.memory) {
             Ok(true) if session.resume.is_none() => process_inbound(owner, io, key),
             Ok(true) => {}
             Ok(false) => close(owner, io, key, retry_code::<O>(), "client is sending too fast"),
             Err(Exhausted) => close_for_memory(owner, io, key),
         },
-        Whisper::Takes(request, _) if O::DIALECT == Dialect::SockJs && session.reader.is_some() => {
+        EphemeralBroadcast::Takes(request, _) if O::DIALECT == Dialect::SockJs && session.reader.is_some() => {
             send_lines(io, request, true, close_line(SECOND_RECEIVER, "Another connection still open"));
         }
-        Whisper::Takes(request, is_stream) => {
+        EphemeralBroadcast::Takes(request, is_stream) => {
             let previous = session.reader.replace(Reader { request, is_stream, sent: 0 });
             session.expires = None;
             session.is_extended = false;
@@ -191,7 +201,7 @@ pub(in crate::protocol) fn on_inbox<O: Owner>(owner: &mut O, io: &mut Io, inbox:
             }
             start_delivering(owner, io, key);
         }
-        Whisper::TakesNoMore(request, is_aborted) => {
+        EphemeralBroadcast::TakesNoMore(request, is_aborted) => {
             let Some(reader) = session.reader.as_ref().filter(|reader| reader.request == request) else { return };
             let is_interrupted = is_aborted && !(reader.is_stream && reader.sent > STREAM_CHARS);
             let is_expected = !is_interrupted || O::DIALECT == Dialect::SockJs;
@@ -202,7 +212,10 @@ pub(in crate::protocol) fn on_inbox<O: Owner>(owner: &mut O, io: &mut Io, inbox:
                 close_unrecorded(owner, io, key, CloseCode::PROTOCOL, "Connection interrupted");
             }
         }
-        Whisper::Joined(_) | Whisper::Left | Whisper::Event(..) | Whisper::Terminate => {
+        EphemeralBroadcast::Joined(_)
+        | EphemeralBroadcast::Left
+        | EphemeralBroadcast::Event(..)
+        | EphemeralBroadcast::Terminate => {
             debug_assert!(false, "{message:?} is not for a session")
         }
     }
@@ -310,7 +323,7 @@ pub(in crate::protocol) fn forget_requests_on<O: Owner>(owner: &mut O, io: &mut 
         Some((session.inbox, session.reader.as_ref()?.request)).filter(|(_, request)| request.life == node)
     };
     for (inbox, request) in owner.sessions().sessions.values().filter_map(|session| lost(session)).collect::<Vec<_>>() {
-        on_inbox(owner, io, inbox, Whisper::TakesNoMore(request, O::DIALECT == Dialect::SockJs));
+        on_inbox(owner, io, inbox, EphemeralBroadcast::TakesNoMore(request, O::DIALECT == Dialect::SockJs));
     }
 }
 
@@ -368,7 +381,7 @@ pub(in crate::protocol) fn end(owner: &mut impl Owner, io: &mut Io, key: Key) {
     if let Some(reader) = session.reader.take() {
         send_lines(io, reader.request, true, line);
     }
-    io.broker.unsubscribe_named(&mut io.cx, session.client.sender.client, session.inbox);
+    io.broker.unsubscribe_ephemeral(&mut io.cx, session.client.sender.client, session.inbox);
     owner.sessions().inboxes.remove(&session.inbox);
     owner.on_session_ended(io, session.client, code);
 }

@@ -17,14 +17,14 @@ use super::request::HttpRequest;
 use super::sessions::requests::{self, Sent};
 use super::sessions::{Dialect, Owner, Sessions, session};
 use super::tasks::Task;
-use crate::api::Answer;
+use crate::api::Response;
 use crate::api::problem::Problem;
 use crate::api::sockjs::{self, Resource, Route};
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
-use crate::broker::bus::interface::{AdapterId, Key, NamedEvent, Notification, Sink, Tag};
+use crate::broker::bus::interface::{AdapterId, EphemeralEvent, Key, Notification, Sink, Tag};
 use crate::codec::frame::{CloseCode, Fault};
-use crate::peer_message::named::Word;
+use crate::peer_message::ephemeral::EphemeralUnicast;
 use crate::transport::ClientInfo;
 use links::Link;
 
@@ -48,7 +48,7 @@ impl SockJs {
         parked: &mut ParkedRequests,
         request: &HttpRequest,
         route: Route,
-    ) -> Result<Option<Answer>, Problem> {
+    ) -> Result<Option<Response>, Problem> {
         if matches!(route.resource, Resource::XhrSend | Resource::JsonpSend) {
             request.check_origin(io.cx.config)?;
             let messages = route.messages(request.head, request.body, io.cx.config)?;
@@ -80,12 +80,14 @@ impl SockJs {
     }
 
     /// Returns the event if it is not for one of its sessions or requests.
-    pub(super) fn on_named(&mut self, io: &mut Io, event: NamedEvent) -> Option<NamedEvent> {
+    pub(super) fn on_named(&mut self, io: &mut Io, event: EphemeralEvent) -> Option<EphemeralEvent> {
         match event {
-            NamedEvent::Broadcast(inbox, message) if self.sessions.with_inbox(inbox).is_some() => {
+            EphemeralEvent::Broadcast(inbox, message) if self.sessions.with_inbox(inbox).is_some() => {
                 session::on_inbox(self, io, inbox, message)
             }
-            NamedEvent::Unicast(_, Word::Give(key, is_last, lines)) if self.sessions.is_attached(Key(key)) => {
+            EphemeralEvent::Unicast(_, EphemeralUnicast::Give(key, is_last, lines))
+                if self.sessions.is_attached(Key(key)) =>
+            {
                 requests::on_lines(self, io, Key(key), is_last, lines)
             }
             other => return Some(other),

@@ -7,7 +7,7 @@ use crate::api::problem::Problem;
 use crate::api::sockjs::Route;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::bus::interface::{Key, Sink};
-use crate::codec::encoding::Form;
+use crate::codec::encoding::Encoding;
 use crate::codec::frame::{CloseCode, Fault, text_frame};
 use crate::codec::handshake;
 use crate::codec::sockjs::{BadFrame, parse_messages};
@@ -33,7 +33,7 @@ impl SockJs {
     pub(super) fn open_websocket(&mut self, io: &mut Io, request: &HttpRequest, route: Route) -> Result<(), Problem> {
         let (conn, accept) = (request.conn(), request.upgrade(io.cx.config)?.accept);
         let key = self.add_link(io, request, route, Some(conn))?;
-        let sender = Sink::Direct { conn, form: Form::Frames }.detached(io.broker.client(key), ChannelId::NONE);
+        let sender = Sink::Direct { conn, encoding: Encoding::Frames }.detached(io.broker.client(key), ChannelId::NONE);
         let mut head = BytesMut::new();
         handshake::encode_response(&mut head, &accept, None, None, sender.client);
         io.transport.date().add_to_head(&mut head);
@@ -70,7 +70,7 @@ impl SockJs {
                 },
                 Ok(Err(BadFrame::NotAList)) => break Interrupt::Fault(NOT_A_LIST),
                 Ok(Err(BadFrame::TooManyMessages)) => break Interrupt::Fault(Fault::TOO_BIG),
-                Err(Interrupt::Ping(payload)) => frames::answer_ping(io, conn, &payload),
+                Err(Interrupt::Ping(payload)) => frames::send_pong(io, conn, &payload),
                 Err(interrupt) => break interrupt,
             }
         };

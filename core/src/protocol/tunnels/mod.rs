@@ -16,7 +16,7 @@ use super::io::Io;
 use super::request::shutting_down;
 use crate::auth::grant::Intent;
 use crate::auth::identity::Identity;
-use crate::auth::tokens::May;
+use crate::auth::tokens::Permissions;
 use crate::base::id::ConnId;
 use crate::broker::bus::interface::{AdapterId, Key, Notification};
 use crate::codec::frame::{self, CloseCode, OpCode};
@@ -82,7 +82,7 @@ impl Tunnels {
             let Some(mut reader) = io.transport.reader(io.cx.config, conn) else { return incoming.length() };
             match reader.next(io.cx.now, &mut incoming, |message| data.extend_from_slice(&message.payload)) {
                 Ok(()) => {}
-                Err(Interrupt::Ping(payload)) => frames::answer_ping(io, conn, &payload),
+                Err(Interrupt::Ping(payload)) => frames::send_pong(io, conn, &payload),
                 Err(interrupt) => break interrupt,
             }
         };
@@ -186,14 +186,14 @@ impl Adapter for Tunnels {
 
     fn review_rights(&mut self, io: &mut Io, client: ClientInfo) {
         if let Some((name, _)) = self.rights_in_use(io, client).pop() {
-            io.broker.review_right(client.sender.conn.into(), &name, May::ALL, May::ALL);
+            io.broker.review_right(client.sender.conn.into(), &name, Permissions::ALL, Permissions::ALL);
         }
     }
 
     fn on_refresh(&mut self, io: &mut Io, client: ClientInfo, identity: &Arc<Identity>) -> bool {
         let right = self.rights_in_use(io, client).pop();
         right.is_none_or(|right| {
-            io.broker.refresh_rights(client.sender.conn, identity, right, May::ALL) == Some(May::ALL)
+            io.broker.refresh_rights(client.sender.conn, identity, right, Permissions::ALL) == Some(Permissions::ALL)
         })
     }
 

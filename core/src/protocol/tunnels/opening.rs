@@ -15,7 +15,7 @@ use crate::api::problem::Problem;
 use crate::api::reason::Reason;
 use crate::auth::grant::{Denied, Intent};
 use crate::auth::identity::Identity;
-use crate::auth::tokens::May;
+use crate::auth::tokens::Permissions;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::access::rights::Hold;
 use crate::broker::bus::interface::{Admitted, Key, Notification, Sink, Subscribing, Tag};
@@ -69,10 +69,14 @@ impl Tunnels {
                 Err(Denied::Unanswered) => return parked.ask_backend(io, request, right),
                 decision => decision?,
             };
-            is_allowed = decision.may == May::ALL;
-            let held = identity.clone().zip(decision.answer);
-            hold =
-                held.map(|(identity, answer)| Hold { identity, channel: right, answer: Some(answer), needs: May::ALL });
+            is_allowed = decision.permissions == Permissions::ALL;
+            let held = identity.clone().zip(decision.backend_rights);
+            hold = held.map(|(identity, backend_rights)| Hold {
+                identity,
+                channel: right,
+                response: Some(backend_rights),
+                needs: Permissions::ALL,
+            });
         }
         if !is_allowed {
             return Err(match identity {

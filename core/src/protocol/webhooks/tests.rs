@@ -13,9 +13,9 @@ use crate::broker::consumers::webhooks::RECHECK_AFTER;
 use crate::compat::config::Config;
 use crate::effect::{Actions, Effect};
 use crate::input::Input;
-use crate::peer_message::{Mail, Order};
+use crate::peer_message::{LinkMessage, NodeCommand};
 use crate::shard::Shard;
-use crate::webhook::UrlAnswer;
+use crate::webhook::UrlResponse;
 
 struct Node {
     shard: Shard,
@@ -32,12 +32,12 @@ impl Node {
         let boot = Boot::new(Arc::new(config), [7; 32], 8080, None);
         let shard = Shard::new(ShardId(0), boot);
         let mut node = Node { shard, now: Time::ZERO, sent: BTreeMap::new(), calls: Vec::new(), last: 0 };
-        node.tell(Input::Clock { since_epoch: Duration::from_secs(1_700_000_000) });
-        node.tell(Input::Timeout);
+        node.handle(Input::Clock { since_epoch: Duration::from_secs(1_700_000_000) });
+        node.handle(Input::Timeout);
         node
     }
 
-    fn tell(&mut self, input: Input<'_>) {
+    fn handle(&mut self, input: Input<'_>) {
         let mut actions = Actions::new();
         self.shard.handle(self.now, input, &mut actions);
         for action in actions.drain_effects() {
@@ -54,7 +54,7 @@ impl Node {
         let until = self.now + Duration::from_millis(millis);
         while let Some(at) = self.shard.deadline().filter(|at| *at <= until) {
             self.now = at.max(self.now);
-            self.tell(Input::Timeout);
+            self.handle(Input::Timeout);
         }
         self.now = until;
     }
@@ -63,29 +63,29 @@ impl Node {
     fn begin(&mut self, line: &str, token: &str, body: &str) -> ConnId {
         self.last += 1;
         let conn = ConnId { index: self.last, generation: 0 };
-        self.tell(Input::Opened { conn, from: IpAddr::from([192, 0, 2, 1]) });
+        self.handle(Input::Opened { conn, from: IpAddr::from([192, 0, 2, 1]) });
         let length = body.len();
         let head =
             format!("{line} HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer {token}\r\nContent-Length: {length}\r\n");
-        self.tell(Input::Received { conn, bytes: format!("{head}\r\n{body}").into_bytes().as_mut_slice() });
+        self.handle(Input::Received { conn, bytes: format!("{head}\r\n{body}").into_bytes().as_mut_slice() });
         conn
     }
 
-    fn answer(&mut self, conn: ConnId) -> (u16, Value) {
-        let answer = String::from_utf8(self.sent.remove(&conn).unwrap_or_default()).unwrap();
-        let (head, body) = answer.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no response: {answer}"));
+    fn response(&mut self, conn: ConnId) -> (u16, Value) {
+        let response = String::from_utf8(self.sent.remove(&conn).unwrap_or_default()).unwrap();
+        let (head, body) = response.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no response: {response}"));
         (head[9..12].parse().unwrap(), serde_json::from_str(body).unwrap_or_default())
     }
 
-    fn ask(&mut self, line: &str, token: &str, body: &str) -> (u16, Value) {
+    fn request(&mut self, line: &str, token: &str, body: &str) -> (u16, Value) {
         let conn = self.begin(line, token, body);
-        self.answer(conn)
+        self.response(conn)
     }
 
     /// Creates a channel with this `history` setting, and returns its id and token.
     fn channel(&mut self, history: &Value) -> (String, String) {
         let (status, channel) =
-            self.ask("POST /channels", "", &json!({"pattern": "pub-sub", "history": history}).to_string());
+            self.request("POST /channels", "", &json!({"pattern": "pub-sub", "history": history}).to_string());
         assert_eq!(status, 201, "{channel}");
         (channel["data"]["id"].as_str().unwrap().to_owned(), channel["token"].as_str().unwrap().to_owned())
     }
@@ -94,21 +94,21 @@ impl Node {
     fn confirm(&mut self) {
         let (call, request) = self.calls.pop().unwrap();
         let head = String::from_utf8(request.bytes[0].to_vec()).unwrap();
-        let word = head.split_once("challenge=").unwrap().1.split(' ').next().unwrap();
-        let answer = Ok(UrlAnswer { status: 200, retry_after: None, body: format!("{word}\n").into_bytes() });
-        self.tell(Input::UrlAnswered { call, answer });
+        let challenge = head.split_once("challenge=").unwrap().1.split(' ').next().unwrap();
+        let response = Ok(UrlResponse { status: 200, retry_after: None, body: format!("{challenge}\n").into_bytes() });
+        self.handle(Input::UrlAnswered { call, answer: response });
     }
 
     fn hook(&mut self, id: &str, token: &str, body: &Value) -> Value {
         let conn = self.begin(&format!("POST /channels/{id}/hooks"), token, &body.to_string());
         self.confirm();
-        let (status, hook) = self.answer(conn);
+        let (status, hook) = self.response(conn);
         assert_eq!(status, 201, "{hook}");
         hook
     }
 
     fn post(&mut self, id: &str, token: &str, message: &str) {
-        assert_eq!(self.ask(&format!("POST /channels/{id}/messages"), token, message).0, 200);
+        assert_eq!(self.request(&format!("POST /channels/{id}/messages"), token, message).0, 200);
     }
 }
 
@@ -122,7 +122,7 @@ fn a_late_acknowledgement_of_the_replica_neither_ends_a_request_nor_prolongs_it(
     let (channel, hook, _) = broker.catalogue().hooks().all().next().unwrap();
     let (to, epoch) = (broker.addr(), broker.members().epoch());
     for lease in [node.now, Time::MAX] {
-        for message in [Order::Lease(lease).into(), Mail::Marked { to, channel, epoch, hook }.into()] {
+        for message in [NodeCommand::Lease(lease).into(), LinkMessage::Marked { to, channel, epoch, hook }.into()] {
             node.shard.handle(node.now, Input::Peer { peer: to.1, message }, &mut Actions::new());
         }
         node.wait(2 * RECHECK_AFTER.as_millis() as u64);

@@ -6,7 +6,7 @@ use bytes::Buf;
 use wrs_storage::protocol::Cursor;
 
 use crate::base::name::ChannelName;
-use crate::peer_message::engine::MarkedMessages;
+use crate::peer_message::engine::BacklogMessages;
 use crate::redis::scripts::{Call, Reply, Script, decode_generations, decode_rows};
 
 /// Makes `history.lua` a function, because these scripts open many histories. It returns `nil` for one that does not exist.
@@ -45,7 +45,7 @@ pub(in crate::redis) struct Position {
 /// What a read has found for a source with a mark.
 #[derive(Debug)]
 pub(super) struct Found {
-    pub(super) messages: MarkedMessages,
+    pub(super) messages: BacklogMessages,
     pub(super) end: Position,
     /// All messages after the mark.
     pub(super) lag: u64,
@@ -80,7 +80,7 @@ fn first_rows(rows: &[u8], count: u64) -> &[u8] {
 /// Decodes what follows a mark. It takes the messages of one generation, so that each record has its message's first cursor.
 fn decode_found(source: &Source, mark: Cursor, history: &[Reply]) -> Option<Found> {
     let mut found = Found {
-        messages: MarkedMessages { source: name_of(source)?, lost: None, before: mark, batches: Vec::new() },
+        messages: BacklogMessages { source: name_of(source)?, lost: None, before: mark, batches: Vec::new() },
         end: Position { source: source.clone(), read_log: None, end: mark },
         lag: 1,
         bytes: source.len(),
@@ -93,7 +93,7 @@ fn decode_found(source: &Source, mark: Cursor, history: &[Reply]) -> Option<Foun
     let next = decode_generations(earlier, end)?.continue_after(mark, before.number()? + 1);
     let rows = first_rows(rows.bytes()?, next.count);
     let (batches, count) = decode_rows(rows)?;
-    found.messages = MarkedMessages { lost: next.lost, before: next.before, batches, ..found.messages };
+    found.messages = BacklogMessages { lost: next.lost, before: next.before, batches, ..found.messages };
     found.end.read_log = Some(end.log);
     found.end.end = Cursor { offset: next.before.offset + count, ..next.before };
     found.lag = next.lost.unwrap_or(1) + end.offset.saturating_sub(next.before.offset);

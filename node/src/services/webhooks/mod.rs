@@ -27,10 +27,10 @@ use smol::{Async, LocalExecutor, Task, Timer};
 use wrs_client::Stream;
 use wrs_core::access::AUTHORIZE_BYTES_MAX;
 use wrs_core::config::{AddressBlock, Proxy};
-use wrs_core::host::{CallId, UrlAnswer, UrlRequest};
+use wrs_core::host::{CallId, UrlRequest, UrlResponse};
 use wrs_core::id::ShardId;
 use wrs_core::input::Input;
-use wrs_core::unstable::webhook::{ANSWER_BYTES_MAX, Callable, Url};
+use wrs_core::unstable::webhook::{Callable, RESPONSE_BYTES_MAX, Url};
 
 use self::response::Response;
 pub(crate) use self::tls::trust_warnings;
@@ -80,7 +80,7 @@ impl WebhookSender {
         let run = move || {
             let roots = roots();
             let for_rights = Client::new(callable.clone(), roots.clone(), AUTHORIZE_BYTES_MAX + 1);
-            let client = Client::new(callable, roots, ANSWER_BYTES_MAX);
+            let client = Client::new(callable, roots, RESPONSE_BYTES_MAX);
             smol::block_on(serve(&receiver, &Rc::new(client), &Rc::new(for_rights)));
         };
         thread::Builder::new().name("hooks".to_owned()).spawn(run)?;
@@ -115,9 +115,11 @@ pub(crate) fn download(url: &str, body_max: usize, timeout: Duration) -> Result<
         Err(format!("no response within {} s", timeout.as_secs()))
     };
     match smol::block_on(or(client.call(&request, Filter::Strict), timed_out))? {
-        UrlAnswer { status: 200, body, .. } => Ok(body),
-        UrlAnswer { status: status @ 300..400, .. } => Err(format!("HTTP status {status}; redirects are not followed")),
-        UrlAnswer { status, .. } => Err(format!("HTTP status {status}")),
+        UrlResponse { status: 200, body, .. } => Ok(body),
+        UrlResponse { status: status @ 300..400, .. } => {
+            Err(format!("HTTP status {status}; redirects are not followed"))
+        }
+        UrlResponse { status, .. } => Err(format!("HTTP status {status}")),
     }
 }
 
@@ -139,11 +141,11 @@ async fn serve(commands: &Receiver<Command>, client: &Rc<Client>, for_rights: &R
                             Err(format!("no response within {} s", call.timeout().as_secs()))
                         };
                         let filter = if call.is_configured() { Filter::Configured } else { Filter::Strict };
-                        let answer = or(client.call(&request, filter), timed_out).await;
+                        let response = or(client.call(&request, filter), timed_out).await;
                         if let Some(task) = others.borrow_mut().remove(&(from, call)) {
                             task.detach();
                         }
-                        notifier.notify_input(Input::UrlAnswered { call, answer });
+                        notifier.notify_input(Input::UrlAnswered { call, answer: response });
                     });
                     tasks.borrow_mut().insert((from, call), task);
                 }
@@ -196,11 +198,11 @@ impl Client {
         }
     }
 
-    async fn call(&self, request: &UrlRequest, filter: Filter) -> Result<UrlAnswer, String> {
+    async fn call(&self, request: &UrlRequest, filter: Filter) -> Result<UrlResponse, String> {
         // The server may have closed a pooled connection just as the request was sent. The request is then retried.
         while let Some(stream) = self.take_idle(request, filter) {
-            if let Ok(answer) = self.exchange(request, filter, stream).await? {
-                return Ok(answer);
+            if let Ok(response) = self.exchange(request, filter, stream).await? {
+                return Ok(response);
             }
         }
         let stream = self.connect(request, filter).await?;
@@ -213,7 +215,7 @@ impl Client {
         request: &UrlRequest,
         filter: Filter,
         mut stream: Stream,
-    ) -> Result<Result<UrlAnswer, String>, String> {
+    ) -> Result<Result<UrlResponse, String>, String> {
         let send = async {
             for bytes in &request.bytes {
                 stream.write_all(bytes).await?;
@@ -224,7 +226,7 @@ impl Client {
         if let Err(error) = send.await {
             // A receiver may refuse a large body with 413, and close the connection before it has read all of it.
             let _ = or(receive(&mut stream, &mut response, Response::has_head), drain_timeout()).await;
-            let refusal = Some(response.into_head()).filter(|answer| answer.status == 413);
+            let refusal = Some(response.into_head()).filter(|head| head.status == 413);
             return Ok(refusal.ok_or_else(|| describe_io_error(&error)));
         }
         if let Err(why) = receive(&mut stream, &mut response, Response::has_head).await {
@@ -471,26 +473,26 @@ mod tests {
         start_sender(Vec::new(), "127.0.0.1", RootCertStore::empty())
     }
 
-    fn next(completions: &mpsc::Receiver<Completion>) -> (CallId, Result<UrlAnswer, String>) {
+    fn next(completions: &mpsc::Receiver<Completion>) -> (CallId, Result<UrlResponse, String>) {
         match completions.recv_timeout(WITHIN).unwrap() {
-            Completion::Fact(Input::UrlAnswered { call, answer }) => (call, answer),
+            Completion::Fact(Input::UrlAnswered { call, answer: response }) => (call, response),
             other => panic!("{other:?}"),
         }
     }
 
     /// Starts a server that sends the next response on each connection. Its thread returns the requests.
-    fn receiver(answers: Vec<&'static str>) -> (u16, thread::JoinHandle<Vec<String>>) {
+    fn receiver(responses: Vec<&'static str>) -> (u16, thread::JoinHandle<Vec<String>>) {
         let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
         let port = listener.local_addr().unwrap().port();
         let run = move || {
-            let respond = |answer: &str| {
+            let respond = |response: &str| {
                 let (mut stream, _) = listener.accept().unwrap();
                 let mut bytes = vec![0; 4_096];
                 let length = stream.read(&mut bytes).unwrap();
-                stream.write_all(answer.as_bytes()).unwrap();
+                stream.write_all(response.as_bytes()).unwrap();
                 String::from_utf8(bytes[..length].to_vec()).unwrap()
             };
-            answers.into_iter().map(respond).collect()
+            responses.into_iter().map(respond).collect()
         };
         (port, thread::spawn(run))
     }
@@ -511,11 +513,11 @@ mod tests {
         let (webhooks, notifier, completions) = on_loopback();
         for (number, status) in [(1, 200), (2, 200), (3, 200), (4, 302)] {
             webhooks.send(ShardId(0), CallId(number), challenge(port), notifier.clone());
-            let (call, answer) = next(&completions);
-            let answer = answer.unwrap();
-            assert_eq!((call, answer.status), (CallId(number), status));
-            assert_eq!(&answer.body[..], if status == 200 { &b"word"[..] } else { b"" });
-            assert_eq!(answer.retry_after.as_deref(), (status == 302).then_some("7"));
+            let (call, response) = next(&completions);
+            let response = response.unwrap();
+            assert_eq!((call, response.status), (CallId(number), status));
+            assert_eq!(&response.body[..], if status == 200 { &b"word"[..] } else { b"" });
+            assert_eq!(response.retry_after.as_deref(), (status == 302).then_some("7"));
         }
         webhooks.send(ShardId(0), CallId(5), challenge(port), notifier);
         assert!(next(&completions).1.unwrap_err().contains("not valid HTTP"));
@@ -575,8 +577,8 @@ mod tests {
                 UrlRequest { wants_body: false, ..challenge(port) },
                 notifier.clone(),
             );
-            let answer = next(&completions).1.unwrap();
-            assert_eq!((answer.status, answer.retry_after.as_deref()), (429, Some("7")), "request {number}");
+            let received = next(&completions).1.unwrap();
+            assert_eq!((received.status, received.retry_after.as_deref()), (429, Some("7")), "request {number}");
         }
         join(serve);
     }
@@ -707,8 +709,8 @@ mod tests {
             let (webhooks, notifier, completions) = start_sender(Vec::new(), "127.0.0.1", roots);
             let url = Url::parse(&format!("https://{host}:{port}/")).unwrap();
             webhooks.send(ShardId(0), CallId(1), UrlRequest::challenge(&url, "word"), notifier);
-            let (_, answer) = next(&completions);
-            let text = answer.map_or_else(|why| why, |answer| String::from_utf8(answer.body).unwrap());
+            let (_, response) = next(&completions);
+            let text = response.map_or_else(|why| why, |response| String::from_utf8(response.body).unwrap());
             assert!(text.starts_with(wanted), "{host}: {text}");
         }
         assert!(!trusted().is_empty());

@@ -4,8 +4,8 @@ use ureq_proto::client::state::{RecvBody, RecvResponse};
 use ureq_proto::client::{Call, MAX_RESPONSE_HEADERS, RecvBodyResult, RecvResponseResult, SendRequestResult};
 use ureq_proto::http::{Request, header};
 use ureq_proto::{BodyMode, Error};
-use wrs_core::host::UrlAnswer;
-use wrs_core::unstable::webhook::ANSWER_BYTES_MAX;
+use wrs_core::host::UrlResponse;
+use wrs_core::unstable::webhook::RESPONSE_BYTES_MAX;
 
 /// The most bytes that are read for one request, including informational responses, chunk framing and trailers.
 const RECEIVED_BYTES_MAX: usize = 128 << 10;
@@ -17,8 +17,8 @@ pub(super) struct Response {
     input: Vec<u8>,
     received: usize,
     body_max: usize,
-    decoded: UrlAnswer,
-    /// Whether it has the header [`UrlAnswer::DEAD`].
+    decoded: UrlResponse,
+    /// Whether it has the header [`UrlResponse::DEAD`].
     is_dead: bool,
 }
 
@@ -39,7 +39,7 @@ impl Response {
             input: Vec::new(),
             received: 0,
             body_max,
-            decoded: UrlAnswer::default(),
+            decoded: UrlResponse::default(),
             is_dead: false,
         })
     }
@@ -47,7 +47,7 @@ impl Response {
     /// Decodes the next bytes of the connection.
     pub(super) fn push(&mut self, bytes: &[u8]) -> Result<(), String> {
         self.received += bytes.len();
-        if self.received > RECEIVED_BYTES_MAX + self.body_max.saturating_sub(ANSWER_BYTES_MAX) {
+        if self.received > RECEIVED_BYTES_MAX + self.body_max.saturating_sub(RESPONSE_BYTES_MAX) {
             return Err(format!("the response headers exceed {} KiB", RECEIVED_BYTES_MAX >> 10));
         }
         self.input.extend_from_slice(bytes);
@@ -85,8 +85,9 @@ impl Response {
     }
 
     fn decode_body(&mut self, mut call: Call<RecvBody>) -> Result<(usize, State), Error> {
-        let mut output = [0; ANSWER_BYTES_MAX];
-        let room = output.get_mut(..ANSWER_BYTES_MAX.min(self.body_max - self.decoded.body.len())).unwrap_or_default();
+        let mut output = [0; RESPONSE_BYTES_MAX];
+        let room =
+            output.get_mut(..RESPONSE_BYTES_MAX.min(self.body_max - self.decoded.body.len())).unwrap_or_default();
         let (used, written) = call.read(&self.input, room)?;
         self.decoded.body.extend(room.iter().take(written));
         let has_ended = call.can_proceed() && call.body_mode() != BodyMode::CloseDelimited;
@@ -138,11 +139,11 @@ impl Response {
     }
 
     /// The response to a request that does not want the body.
-    pub(super) fn into_head(self) -> UrlAnswer {
-        UrlAnswer { body: if self.is_dead { UrlAnswer::DEAD.to_vec() } else { Vec::new() }, ..self.decoded }
+    pub(super) fn into_head(self) -> UrlResponse {
+        UrlResponse { body: if self.is_dead { UrlResponse::DEAD.to_vec() } else { Vec::new() }, ..self.decoded }
     }
 
-    pub(super) fn into_response(self) -> UrlAnswer {
+    pub(super) fn into_response(self) -> UrlResponse {
         self.decoded
     }
 }
@@ -189,7 +190,7 @@ mod tests {
     use super::*;
 
     fn decode(text: &str, step: usize) -> Result<Response, String> {
-        let mut response = Response::new(ANSWER_BYTES_MAX)?;
+        let mut response = Response::new(RESPONSE_BYTES_MAX)?;
         text.as_bytes().chunks(step).try_for_each(|bytes| response.push(bytes))?;
         Ok(response)
     }
@@ -228,7 +229,7 @@ mod tests {
             for step in 1..head.len() {
                 let response = decode(&format!("{head} a\r\n "), step).unwrap();
                 assert!(response.is_reusable(), "{head:?} in steps of {step}");
-                let UrlAnswer { status, retry_after, body, .. } = response.into_response();
+                let UrlResponse { status, retry_after, body, .. } = response.into_response();
                 assert_eq!((status, retry_after.as_deref(), &body[..]), (200, Some("7"), &b" a\r\n "[..]));
             }
         }
@@ -248,7 +249,7 @@ mod tests {
         let text = format!("HTTP/1.1 200 OK\r\nContent-Length: 9000\r\n\r\n{}", "x".repeat(5_000));
         let response = decode(&text, 1_000).unwrap();
         assert!(response.is_done() && !response.is_reusable());
-        assert_eq!(response.into_response().body.len(), ANSWER_BYTES_MAX);
+        assert_eq!(response.into_response().body.len(), RESPONSE_BYTES_MAX);
     }
 
     proptest! {

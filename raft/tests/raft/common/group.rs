@@ -60,7 +60,7 @@ pub struct Node {
 pub struct Group {
     pub now: Time,
     pub nodes: BTreeMap<NodeId, Node>,
-    pub mail: VecDeque<Message>,
+    pub outbox: VecDeque<Message>,
     /// Directed links that drop all messages.
     pub cut: BTreeSet<(NodeId, NodeId)>,
     /// The dropped messages in order, which a test may deliver late.
@@ -86,8 +86,8 @@ impl Group {
     }
 
     pub fn with(count: u64, settings: impl Fn(Config) -> Config) -> Group {
-        let (nodes, mail) = (BTreeMap::new(), VecDeque::new());
-        let mut group = Group { now: Time::ZERO, nodes, mail, cut: BTreeSet::new(), lost: Vec::new() };
+        let (nodes, outbox) = (BTreeMap::new(), VecDeque::new());
+        let mut group = Group { now: Time::ZERO, nodes, outbox, cut: BTreeSet::new(), lost: Vec::new() };
         for number in 1..=count {
             group.add(settings(config(number)), Boot::found(ids(1..=count)));
         }
@@ -156,11 +156,11 @@ impl Group {
             }
             for action in out {
                 match action {
-                    Action::Send(message) => self.mail.push_back(message),
+                    Action::Send(message) => self.outbox.push_back(message),
                     Action::SendSnapshot { to, message } => {
                         let delivered = node.snapshots_arrive;
                         if delivered {
-                            self.mail.push_back(message.clone());
+                            self.outbox.push_back(message.clone());
                         }
                         node.events.push(Action::SendSnapshot { to, message });
                         let _ = node.raft.step(now, Input::SnapshotSent { to, delivered });
@@ -216,14 +216,14 @@ impl Group {
     /// Delivers messages until none are in flight.
     pub fn settle(&mut self) {
         for _ in 0..100_000 {
-            let Some(message) = self.mail.pop_front() else { return };
+            let Some(message) = self.outbox.pop_front() else { return };
             let _ = self.deliver(message);
         }
         panic!("the messages never end");
     }
 
     /// Advances the clock, and fires each node's timers when they are due.
-    pub fn pass(&mut self, span: Duration) {
+    pub fn advance(&mut self, span: Duration) {
         let end = self.now + span;
         loop {
             self.settle();
@@ -311,7 +311,7 @@ impl Group {
 
     /// Removes and returns the first message in flight that matches `wanted`.
     pub fn take(&mut self, wanted: impl Fn(&Message) -> bool) -> Option<Message> {
-        let at = self.mail.iter().position(wanted)?;
-        self.mail.remove(at)
+        let at = self.outbox.iter().position(wanted)?;
+        self.outbox.remove(at)
     }
 }

@@ -63,30 +63,30 @@ enum Effect {
 }
 
 #[derive(Clone)]
-enum Mail {
+enum Delivery {
     Peer(Message),
     Own { to: usize, kind: &'static str, line: String, effect: Effect },
 }
 
-impl Mail {
+impl Delivery {
     fn to(&self) -> usize {
         match self {
-            Mail::Peer(message) => message.to.0 as usize,
-            Mail::Own { to, .. } => *to,
+            Delivery::Peer(message) => message.to.0 as usize,
+            Delivery::Own { to, .. } => *to,
         }
     }
 
     fn kind(&self) -> &'static str {
         match self {
-            Mail::Peer(message) => message.body.name(),
-            Mail::Own { kind, .. } => kind,
+            Delivery::Peer(message) => message.body.name(),
+            Delivery::Own { kind, .. } => kind,
         }
     }
 
     fn line(&self) -> String {
         match self {
-            Mail::Peer(message) => describe(message),
-            Mail::Own { line, .. } => line.clone(),
+            Delivery::Peer(message) => describe(message),
+            Delivery::Own { line, .. } => line.clone(),
         }
     }
 }
@@ -94,13 +94,13 @@ impl Mail {
 struct AppendWork {
     line: String,
     record: Option<Record>,
-    answers: Vec<Mail>,
+    responses: Vec<Delivery>,
 }
 
 struct ApplyWork {
     line: String,
     entries: Entries,
-    answer: Mail,
+    response: Delivery,
 }
 
 /// A node's durable state, as far as it is needed to print its log.
@@ -219,7 +219,7 @@ fn is_promise(message: &Message) -> bool {
 #[derive(Default)]
 pub struct World {
     nodes: Vec<Node>,
-    mail: Vec<Mail>,
+    outbox: Vec<Delivery>,
     out: Vec<String>,
     quiet: bool,
 }
@@ -387,25 +387,25 @@ impl World {
     }
 
     fn deliver_to(&mut self, id: usize, kind: Option<&str>, drop: bool) -> usize {
-        let chosen = |mail: &Mail| {
-            let own = matches!(mail, Mail::Own { .. });
-            mail.to() == id && !(drop && own) && kind.is_none_or(|kind| mail.kind() == kind)
+        let chosen = |delivery: &Delivery| {
+            let own = matches!(delivery, Delivery::Own { .. });
+            delivery.to() == id && !(drop && own) && kind.is_none_or(|kind| delivery.kind() == kind)
         };
-        let (mine, rest): (Vec<Mail>, Vec<Mail>) = self.mail.drain(..).partition(chosen);
-        self.mail = rest;
+        let (mine, rest): (Vec<Delivery>, Vec<Delivery>) = self.outbox.drain(..).partition(chosen);
+        self.outbox = rest;
         let count = mine.len();
-        for mail in mine {
+        for delivery in mine {
             let prefix = if drop { "dropped: " } else { "" };
-            self.say(&format!("{prefix}{}", mail.line()));
+            self.say(&format!("{prefix}{}", delivery.line()));
             if drop {
                 continue;
             }
-            match mail {
-                Mail::Peer(message) => {
+            match delivery {
+                Delivery::Peer(message) => {
                     let result = self.node(id).step(Input::Receive(message));
                     self.refusal(result);
                 }
-                Mail::Own { effect, .. } => match effect {
+                Delivery::Own { effect, .. } => match effect {
                     Effect::Nothing => {}
                     Effect::Persisted(record) => self.node(id).step(Input::Persisted { record }).unwrap(),
                     Effect::Applied(index) => self.node(id).applied(index),
@@ -463,18 +463,18 @@ impl World {
             let _ = writeln!(text, "CommittedEntries:\n{}", describe_all(&ready.applies));
         }
         let others = ready.after.iter().filter(|message| message.to != message.from).cloned();
-        let mut mail: Vec<Mail> = ready.messages.iter().cloned().map(Mail::Peer).collect();
+        let mut outgoing: Vec<Delivery> = ready.messages.iter().cloned().map(Delivery::Peer).collect();
         if !asynchronous {
-            mail.extend(others.clone().map(Mail::Peer));
+            outgoing.extend(others.clone().map(Delivery::Peer));
         }
-        let mut lines: Vec<String> = mail.iter().map(Mail::line).collect();
+        let mut lines: Vec<String> = outgoing.iter().map(Delivery::line).collect();
         for append in &work {
-            let answers: Vec<String> = append.answers.iter().map(Mail::line).collect();
-            lines.push(with_responses(&append.line, &answers));
+            let responses: Vec<String> = append.responses.iter().map(Delivery::line).collect();
+            lines.push(with_responses(&append.line, &responses));
         }
         if asynchronous && !ready.applies.is_empty() {
             let apply = apply_work(id, ready.applies.clone());
-            lines.push(with_responses(&apply.line, &[apply.answer.line()]));
+            lines.push(with_responses(&apply.line, &[apply.response.line()]));
             node.applies.push_back(apply);
         }
         if !lines.is_empty() {
@@ -500,7 +500,7 @@ impl World {
                 node.applied(newest.index);
             }
         }
-        self.mail.extend(mail);
+        self.outbox.extend(outgoing);
         self.say(&text);
     }
 
@@ -509,17 +509,21 @@ impl World {
         let Some(work) = node.appends.pop_front() else { return self.say("no append work to perform") };
         if let Some(record) = &work.record {
             node.disk.write(record);
-            if !work.answers.iter().any(|mail| matches!(mail, Mail::Own { effect: Effect::Persisted(_), .. })) {
+            if !work
+                .responses
+                .iter()
+                .any(|delivery| matches!(delivery, Delivery::Own { effect: Effect::Persisted(_), .. }))
+            {
                 node.step(Input::Persisted { record: record.id }).unwrap();
             }
         }
         self.say("Processing:");
         self.say(&work.line);
         self.say("Responses:");
-        for answer in &work.answers {
-            self.say(&answer.line());
+        for response in &work.responses {
+            self.say(&response.line());
         }
-        self.mail.extend(work.answers);
+        self.outbox.extend(work.responses);
     }
 
     fn process_apply(&mut self, id: usize) {
@@ -529,8 +533,8 @@ impl World {
         self.say("Processing:");
         self.say(&work.line);
         self.say("Responses:");
-        self.say(&work.answer.line());
-        self.mail.push(work.answer);
+        self.say(&work.response.line());
+        self.outbox.push(work.response);
     }
 
     fn stabilize(&mut self, ids: &[usize]) {
@@ -544,7 +548,7 @@ impl World {
                 }
             }
             for id in ids {
-                if self.mail.iter().any(|mail| mail.to() == *id) {
+                if self.outbox.iter().any(|delivery| delivery.to() == *id) {
                     done = false;
                     self.say(&format!("> {id} receiving messages"));
                     self.indented(|world| {
@@ -632,7 +636,7 @@ impl World {
             body: Body::Snapshot { meta },
         };
         self.say(&describe(&message));
-        self.mail.push(Mail::Peer(message));
+        self.outbox.push(Delivery::Peer(message));
     }
 
     fn propose_conf(&mut self, command: &Command) {
@@ -668,37 +672,37 @@ fn append_work(id: usize, ready: &Ready, status: &Status) -> AppendWork {
     let mut effect = record.as_ref().map_or(Effect::Nothing, |record| Effect::Persisted(record.id));
     let mut own = |kind, line| {
         let effect = std::mem::replace(&mut effect, Effect::Nothing);
-        Mail::Own { to: id, kind, line, effect }
+        Delivery::Own { to: id, kind, line, effect }
     };
-    let mut answers: Vec<Mail> = Vec::new();
+    let mut responses: Vec<Delivery> = Vec::new();
     for message in &ready.after {
-        answers.push(if message.to == message.from {
+        responses.push(if message.to == message.from {
             own(message.body.name(), describe(message))
         } else {
-            Mail::Peer(message.clone())
+            Delivery::Peer(message.clone())
         });
     }
     if status.stable < status.last_index {
         let (term, last_term, last) = (status.term, status.last_term, status.last_index);
         let line = format!("AppendThread->{id} MsgStorageAppendResp Term:{term} Log:{last_term}/{last}");
-        answers.push(own("MsgStorageAppendResp", line));
+        responses.push(own("MsgStorageAppendResp", line));
     }
-    AppendWork { line, record, answers }
+    AppendWork { line, record, responses }
 }
 
 fn apply_work(id: usize, entries: Entries) -> ApplyWork {
     let text = describe_entries(&entries);
     let line = format!("ApplyThread->{id} MsgStorageApplyResp Term:0 Log:0/0{text}");
     let effect = Effect::Applied(entries.last().unwrap().index);
-    let answer = Mail::Own { to: id, kind: "MsgStorageApplyResp", line, effect };
-    ApplyWork { line: format!("{id}->ApplyThread MsgStorageApply Term:0 Log:0/0{text}"), entries, answer }
+    let response = Delivery::Own { to: id, kind: "MsgStorageApplyResp", line, effect };
+    ApplyWork { line: format!("{id}->ApplyThread MsgStorageApply Term:0 Log:0/0{text}"), entries, response }
 }
 
-fn with_responses(line: &str, answers: &[String]) -> String {
-    if answers.is_empty() {
+fn with_responses(line: &str, responses: &[String]) -> String {
+    if responses.is_empty() {
         return line.to_owned();
     }
-    let answers: Vec<String> =
-        answers.iter().flat_map(|answer| answer.lines()).map(|line| format!("  {line}")).collect();
-    format!("{line} Responses:[\n{}\n]", answers.join("\n"))
+    let responses: Vec<String> =
+        responses.iter().flat_map(|response| response.lines()).map(|line| format!("  {line}")).collect();
+    format!("{line} Responses:[\n{}\n]", responses.join("\n"))
 }

@@ -444,9 +444,9 @@ fn a_cancel_that_is_repeated_after_a_recovery_spares_a_newer_task() {
 
 #[test]
 fn the_model_catches_mutants() {
-    let elsewhere =
+    let excluded =
         [Mutant::IgnoresChecksums, Mutant::IgnoresMissingRows, Mutant::ReadsWithoutIndex, Mutant::StampsOwnClock];
-    for mutant in Mutant::MACHINE.into_iter().filter(|mutant| !elsewhere.contains(mutant)) {
+    for mutant in Mutant::MACHINE.into_iter().filter(|mutant| !excluded.contains(mutant)) {
         let (mut runner, steps) = (TestRunner::deterministic(), steps());
         let mut runs = std::iter::repeat_with(|| steps.new_tree(&mut runner).unwrap().current()).take(256);
         assert!(runs.any(|steps| fails_with(mutant, || run(steps))), "{mutant:?}");

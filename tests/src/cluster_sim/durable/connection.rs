@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::cluster_sim::flow::Reading;
+use crate::cluster_sim::flow::ReadSpeed;
 use crate::cluster_sim::world::World;
 use crate::kit::client::{Piece, frame, upgrade};
 use crate::sim::{MILLI, SECOND};
@@ -18,7 +18,7 @@ pub(super) type Target = (usize, usize);
 #[derive(Debug)]
 pub(super) struct Connection {
     /// `None` if it was refused or is closed.
-    number: Option<usize>,
+    client_index: Option<usize>,
     opened_at: u64,
     has_response: bool,
 }
@@ -51,16 +51,16 @@ pub(super) enum SocketEvent {
 
 impl Connection {
     fn open(world: &mut World, (slot, shard): Target, request: String) -> Connection {
-        let number = world.connect_at(slot, shard, true);
-        Connection::start(world, number, request)
+        let client_index = world.connect_at(slot, shard, true);
+        Connection::start(world, client_index, request)
     }
 
-    fn start(world: &mut World, number: Option<usize>, request: String) -> Connection {
-        if let Some(number) = number {
-            world.state.recorded.insert(number, Vec::new());
-            world.state.program_sends(number, request.into_bytes());
+    fn start(world: &mut World, client_index: Option<usize>, request: String) -> Connection {
+        if let Some(client_index) = client_index {
+            world.state.recorded.insert(client_index, Vec::new());
+            world.state.client_sends(client_index, request.into_bytes());
         }
-        Connection { number, opened_at: world.state.now(), has_response: false }
+        Connection { client_index, opened_at: world.state.now(), has_response: false }
     }
 
     /// `line` is the method and the path, and `headers` are complete lines.
@@ -76,8 +76,8 @@ impl Connection {
 
     /// A WebSocket whose client reads slowly, through a small window.
     pub(super) fn slow_websocket(world: &mut World, (slot, shard): Target, path: &str) -> Connection {
-        let number = world.connect_from([172, 18, 0, 1].into(), slot, shard, Reading::Slow, 1_000);
-        Connection::start(world, number, upgrade(path, ""))
+        let client_index = world.connect_from([172, 18, 0, 1].into(), slot, shard, ReadSpeed::Slow, 1_000);
+        Connection::start(world, client_index, upgrade(path, ""))
     }
 
     pub(super) fn opened_at(&self) -> u64 {
@@ -86,29 +86,32 @@ impl Connection {
 
     /// Whether the WebSocket is open.
     pub(super) fn can_send(&self, world: &World) -> bool {
-        self.has_response && self.number.is_some_and(|number| world.state.model.clients[number].lasts())
+        self.has_response
+            && self.client_index.is_some_and(|client_index| world.state.model.clients[client_index].is_connected())
     }
 
     pub(super) fn send(&self, world: &mut World, messages: &[String]) {
-        if let Some(number) = self.number.filter(|_| self.can_send(world)) {
+        if let Some(client_index) = self.client_index.filter(|_| self.can_send(world)) {
             let mut bytes = Vec::new();
             for text in messages {
                 frame(&mut bytes, 0x81, text.as_bytes(), [1, 2, 3, 4]);
             }
-            world.state.program_sends(number, bytes);
+            world.state.client_sends(client_index, bytes);
         }
     }
 
     pub(super) fn close(&mut self, world: &mut World) {
-        if let Some(number) = self.number.take().filter(|number| world.state.model.clients[*number].lasts()) {
-            world.state.hang_up(number);
+        if let Some(client_index) =
+            self.client_index.take().filter(|client_index| world.state.model.clients[*client_index].is_connected())
+        {
+            world.state.disconnect(client_index);
         }
     }
 
     fn next_piece(&mut self, world: &mut World) -> Option<Piece> {
-        let (state, number) = (&mut world.state, self.number?);
-        let stream = &mut state.model.clients[number].stream;
-        stream.feed(&std::mem::take(state.recorded.get_mut(&number)?));
+        let (state, client_index) = (&mut world.state, self.client_index?);
+        let stream = &mut state.model.clients[client_index].stream;
+        stream.feed(&std::mem::take(state.recorded.get_mut(&client_index)?));
         stream.next(&mut state.inflate).expect("the node sends valid HTTP and WebSocket")
     }
 
@@ -116,13 +119,16 @@ impl Connection {
         let now = world.state.now();
         let clients = &world.state.model.clients;
         let is_late = !self.has_response && now > self.opened_at + RESPONSE_TIMEOUT;
-        is_late || self.number.is_none_or(|number| clients[number].ended.is_some_and(|(at, _)| now > at.time + LINGER))
+        is_late
+            || self
+                .client_index
+                .is_none_or(|client_index| clients[client_index].ended.is_some_and(|(at, _)| now > at.time + LINGER))
     }
 
     /// Returns the outcome of a request once there is one, and closes the connection.
     pub(super) fn reply(&mut self, world: &mut World) -> Option<Reply> {
         let reply = match self.next_piece(world) {
-            Some(Piece::Answer(response)) => {
+            Some(Piece::Response(response)) => {
                 Reply { status: response.status, body: serde_json::from_slice(&response.body).unwrap_or_default() }
             }
             _ if self.has_ended(world) => Reply::default(),
@@ -135,7 +141,7 @@ impl Connection {
     pub(super) fn next_event(&mut self, world: &mut World) -> Result<Option<SocketEvent>, String> {
         let code = loop {
             match self.next_piece(world) {
-                Some(Piece::Answer(response)) => match response.status {
+                Some(Piece::Response(response)) => match response.status {
                     101 => self.has_response = true,
                     503 | 504 => break None,
                     status => return Err(format!("a handshake got {status}: {}", response.body.escape_ascii())),

@@ -23,7 +23,7 @@ const NODES: usize = 3;
 /// More than a step of a shard's work and a page of `/occupancy`, and more than a list of a peer message for each pair of nodes.
 const DEVICES: usize = 2_100;
 /// More users than a page of a presence sync, a batch of changes and a part of a client's list.
-const HALL: &str = "hall:a";
+const PRESENCE_CHANNEL: &str = "hall:a";
 const USERS: usize = 520;
 /// More than a list of a peer message. Each matches one device.
 const PATTERNS: usize = 300;
@@ -43,7 +43,7 @@ fn device(number: usize) -> String {
 struct Client {
     connection: Connection,
     unsent: Vec<String>,
-    unanswered: usize,
+    pending: usize,
     /// The messages of each channel.
     messages: BTreeMap<String, Vec<String>>,
     is_synced: bool,
@@ -55,7 +55,7 @@ impl Client {
         let connection = Connection::websocket(&mut cx.world, target, &format!("/connect?{AUTH}"), "");
         let unsent: Vec<_> = operations.into_iter().map(|operation| operation.to_string()).collect();
         let (messages, users) = Default::default();
-        Client { connection, unanswered: unsent.len(), unsent, messages, is_synced: false, users }
+        Client { connection, pending: unsent.len(), unsent, messages, is_synced: false, users }
     }
 
     fn poll(&mut self, cx: &mut Context) -> Result<(), String> {
@@ -65,7 +65,7 @@ impl Client {
             match frame["event"].as_str() {
                 None => self.messages.entry(text(&frame["channel"])).or_default().push(text(&frame["data"])),
                 Some("hello") => self.connection.send(&mut cx.world, &std::mem::take(&mut self.unsent)),
-                Some("open" | "ok") => self.unanswered -= 1,
+                Some("open" | "ok") => self.pending -= 1,
                 Some("synced") => self.is_synced = true,
                 Some("gap") => {
                     self.messages.clear();
@@ -90,7 +90,7 @@ impl Client {
 struct Run {
     driver: Driver,
     /// The shard that all subscribers connect to.
-    home: Target,
+    subscriber_shard: Target,
     /// The clients with wildcard subscriptions, in the order of their devices.
     watchers: Vec<Client>,
     /// The client that subscribes to a snapshot of all devices.
@@ -121,7 +121,7 @@ impl Run {
     }
 
     /// Connects to a random shard, sends `operations`, and waits until `is_done` holds.
-    fn visit(&mut self, operations: Vec<Value>, is_done: impl Fn(&Client) -> bool) -> Result<Client, String> {
+    fn run_client(&mut self, operations: Vec<Value>, is_done: impl Fn(&Client) -> bool) -> Result<Client, String> {
         let target = self.driver.cx.target();
         let mut client = Client::connect(&mut self.driver.cx, target, operations);
         let mut failure = Ok(());
@@ -140,17 +140,17 @@ impl Run {
             operations.push(json!({"op": "publish", "id": 1, "channel": channel, "data": data}));
             self.published.insert((channel, data));
         }
-        self.visit(operations, |client| client.unanswered == 0).map(drop)
+        self.run_client(operations, |client| client.pending == 0).map(drop)
     }
 
     fn subscribe(&mut self) -> Result<(), String> {
         let cx = &mut self.driver.cx;
-        let home = self.home;
+        let subscriber_shard = self.subscriber_shard;
         let mut connect = |channels: Vec<String>, per_connection: usize, since: Value| {
             let subscribe = |channel| json!({"op": "subscribe", "channel": channel, "since": since});
             channels
                 .chunks(per_connection)
-                .map(|chunk| Client::connect(cx, home, chunk.iter().map(subscribe)))
+                .map(|chunk| Client::connect(cx, subscriber_shard, chunk.iter().map(subscribe)))
                 .collect()
         };
         let patterns = (0..PATTERNS).map(|number| format!("device:{number}:*")).collect();
@@ -159,8 +159,8 @@ impl Run {
         self.subscribers = connect((0..DEVICES).map(device).collect(), SUBSCRIPTIONS_PER_CONNECTION, "now".into());
         self.eventually(|run| {
             let clients = run.watchers.iter().chain(&run.dashboard).chain(&run.subscribers);
-            let unanswered: usize = clients.map(|client| client.unanswered).sum();
-            ensure!(unanswered == 0, "{unanswered} subscriptions do not open");
+            let pending: usize = clients.map(|client| client.pending).sum();
+            ensure!(pending == 0, "{pending} subscriptions do not open");
             Ok(())
         })
     }
@@ -230,32 +230,32 @@ impl Run {
         })
     }
 
-    fn fail_and_return(&mut self, victim: usize) -> Result<(), String> {
+    fn fail_and_restart(&mut self, victim: usize) -> Result<(), String> {
         let cx = &mut self.driver.cx;
         let fault = cx.pick(&[Fault::Kill, Fault::Drain]);
-        let starts = cx.world.state.nodes[victim].run;
+        let starts = cx.world.state.nodes[victim].pid;
         fault.inject(&mut cx.world, victim, 0);
         self.driver.step(5 * SECOND)?;
         faults::heal(&mut self.driver.cx.world);
         self.eventually(|run| {
-            ensure!(run.driver.cx.world.state.nodes[victim].run > starts, "node {victim} did not restart");
+            ensure!(run.driver.cx.world.state.nodes[victim].pid > starts, "node {victim} did not restart");
             Ok(())
         })?;
-        self.driver.cx.world.become_whole(90 * SECOND)
+        self.driver.cx.world.wait_until_healthy(90 * SECOND)
     }
 
     /// A client of another node must see all users of a full room, and then see them leave together.
     fn check_presence(&mut self, observer: Target) -> Result<(), String> {
         let world = &mut self.driver.cx.world;
-        let home = self.home;
+        let subscriber_shard = self.subscriber_shard;
         let join = |user: usize| {
             let claims = json!({"sub": user.to_string(), "iat": UNIX_START, "exp": UNIX_START + 86_400});
-            let path = format!("/channels/{HALL}/connect?token={}", jwt::sign(JWT_SECRET, &claims));
-            Connection::websocket(world, home, &path, "")
+            let path = format!("/channels/{PRESENCE_CHANNEL}/connect?token={}", jwt::sign(JWT_SECRET, &claims));
+            Connection::websocket(world, subscriber_shard, &path, "")
         };
         let mut users: Vec<_> = (0..USERS).map(join).collect();
         self.driver.step(2 * SECOND)?;
-        let subscribe = json!({"op": "subscribe", "channel": HALL});
+        let subscribe = json!({"op": "subscribe", "channel": PRESENCE_CHANNEL});
         self.subscribers = vec![Client::connect(&mut self.driver.cx, observer, [subscribe])];
         for count in [USERS, 0] {
             self.eventually(|run| {
@@ -270,7 +270,7 @@ impl Run {
         Ok(())
     }
 
-    fn play(&mut self) -> Result<usize, String> {
+    fn simulate(&mut self) -> Result<usize, String> {
         let feed = json!({"channels": ["device:*", "log:*"], "events": ["message", "occupancy"]});
         let settings = json!({"pattern": "pub-sub", "durable": true, "history": {"size": 100_000}, "feed": feed});
         self.request(None, "PUT /channels/feed:app?", &settings.to_string())?;
@@ -285,14 +285,14 @@ impl Run {
         self.check_snapshot(&first)?;
         self.check_occupancy(DEVICES)?;
 
-        let victim = (self.home.0 + 1 + self.driver.cx.below(2) as usize) % NODES;
-        self.fail_and_return(victim)?;
+        let victim = (self.subscriber_shard.0 + 1 + self.driver.cx.below(2) as usize) % NODES;
+        self.fail_and_restart(victim)?;
         self.driver.step(SECOND)?;
         self.check_snapshot(&first)?;
         self.check_delivery(&second)?;
         self.check_occupancy(DEVICES)?;
         let replay = vec![json!({"op": "subscribe", "channel": LOG, "since": "all"})];
-        let reader = self.visit(replay, |client| client.latest(LOG) == log.last())?;
+        let reader = self.run_client(replay, |client| client.latest(LOG) == log.last())?;
         ensure!(reader.messages[LOG] == log, "the replay of a long history differs");
 
         for mut subscriber in self.subscribers.drain(..) {
@@ -309,7 +309,8 @@ impl Run {
 fn options() -> Result<Options, String> {
     let history = json!({"size": 2_000, "ttl": "1h"});
     let namespace = json!({"pattern": "pub-sub", "history": history, "timeout": "1h", "wildcards": true});
-    let hall = json!({"pattern": "pub-sub", "presence": true, "allow": [{"channels": HALL, "may": ["receive"]}]});
+    let hall =
+        json!({"pattern": "pub-sub", "presence": true, "allow": [{"channels": PRESENCE_CHANNEL, "may": ["receive"]}]});
     let variables = [
         ("WRS_AUTH", "true"),
         ("WRS_AUTH_TOKEN", AUTH.trim_start_matches("auth=")),
@@ -346,11 +347,11 @@ pub fn run(seed: u64) -> Result<usize, String> {
     plan.config = Config { cluster_secret, bind, startup_delay_max, ..config };
     plan.options = Some(options()?);
     plan.link_window = 1 << 20;
-    let home = (random.below(NODES as u64) as usize, random.below(shards.into()) as usize);
-    let mut world = World::of(plan, &root);
-    world.form();
+    let subscriber_shard = (random.below(NODES as u64) as usize, random.below(shards.into()) as usize);
+    let mut world = World::with_plan(plan, &root);
+    world.form_cluster();
     let driver = Driver::new(Context::new(world));
     let (watchers, dashboard, subscribers, records, published) = Default::default();
-    let mut run = Run { driver, home, watchers, dashboard, subscribers, records, published };
-    run.play().map_err(|why| format!("seed {seed} at {:.3} s: {why}", run.driver.cx.now() as f64 / 1e9))
+    let mut run = Run { driver, subscriber_shard, watchers, dashboard, subscribers, records, published };
+    run.simulate().map_err(|reason| format!("seed {seed} at {:.3} s: {reason}", run.driver.cx.now() as f64 / 1e9))
 }

@@ -14,7 +14,7 @@ const TICK: u64 = 20 * MILLI;
 /// A new client arrives once in this many ticks, on average.
 const TICKS_PER_CLIENT: u64 = 8;
 /// How long a healed cluster may take to satisfy a condition.
-const PATIENCE: u64 = 60 * SECOND;
+const TIMEOUT: u64 = 60 * SECOND;
 const RETRY_DELAY: u64 = 300 * MILLI;
 
 pub(super) struct Driver {
@@ -50,8 +50,8 @@ impl Driver {
                 self.clients.push(client);
             }
         }
-        self.cx.world.pass(span);
-        self.cx.world.state.model.broken.clone().map_or(Ok(()), Err)
+        self.cx.world.run_for(span);
+        self.cx.world.state.model.violation.clone().map_or(Ok(()), Err)
     }
 
     fn tick(&mut self) -> Result<(), String> {
@@ -62,7 +62,7 @@ impl Driver {
         self.step(TICK)
     }
 
-    pub(super) fn pass(&mut self, span: u64) -> Result<(), String> {
+    pub(super) fn run_for(&mut self, span: u64) -> Result<(), String> {
         (0..span / TICK).try_for_each(|_| self.tick())
     }
 
@@ -71,10 +71,10 @@ impl Driver {
         &mut self,
         mut check: impl FnMut(&mut Driver) -> Result<Result<T, String>, String>,
     ) -> Result<T, String> {
-        let deadline = self.cx.now() + PATIENCE;
+        let deadline = self.cx.now() + TIMEOUT;
         loop {
             match check(self)? {
-                Err(_) if self.cx.now() < deadline => self.pass(RETRY_DELAY)?,
+                Err(_) if self.cx.now() < deadline => self.run_for(RETRY_DELAY)?,
                 result => return result,
             }
         }
@@ -94,13 +94,13 @@ impl Driver {
     pub(super) fn check_recovery(&mut self) -> Result<(), String> {
         let line = format!("POST {}", self.cx.path(Kind::Complete, "/messages"));
         let mut offset = 0;
-        for slot in self.cx.world.state.up() {
+        for slot in self.cx.world.state.running_slots() {
             for shard in 0..usize::from(self.cx.world.state.plan.shards[slot]) {
                 let message = self.cx.new_message().replace(' ', "-");
                 let receipt = self.request(Some((slot, shard)), &line, &message)?;
                 let ledger = self.cx.ledger(Kind::Complete);
                 offset = ledger.offset(&text(&receipt["data"]["cursor"]))?;
-                ledger.see(offset, &message)?;
+                ledger.record(offset, &message)?;
             }
         }
         self.eventually(|driver| {
@@ -127,12 +127,12 @@ impl Driver {
         self.eventually(|driver| {
             let target = target.unwrap_or_else(|| driver.cx.target());
             let reply = driver.reply(target, line, body)?;
-            let complaint = format!("{line} on {target:?} got {reply:?}");
+            let error = format!("{line} on {target:?} got {reply:?}");
             match reply.status {
                 200 | 201 => Ok(Ok(reply.body)),
                 404 if line.starts_with("DELETE") => Ok(Ok(reply.body)),
-                _ if reply.is_temporary() => Ok(Err(complaint)),
-                _ => Err(complaint),
+                _ if reply.is_temporary() => Ok(Err(error)),
+                _ => Err(error),
             }
         })
     }

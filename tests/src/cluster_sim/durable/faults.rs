@@ -7,7 +7,7 @@ use wrs_core::input::Input;
 use super::context::Context;
 use crate::cluster_sim::nemesis;
 use crate::cluster_sim::plan::UNIX_START;
-use crate::cluster_sim::state::{Event, Life};
+use crate::cluster_sim::state::{Event, NodeStatus};
 use crate::cluster_sim::world::World;
 use crate::sim::{Partition, SECOND};
 
@@ -45,16 +45,16 @@ impl Fault {
     pub(super) fn inject(self, world: &mut World, victim: usize, span: u64) {
         let until = world.state.now() + span;
         let state = &mut world.state;
-        state.say(|| format!("{self:?} of node {victim} for {span} ns"));
+        state.print_trace(|| format!("{self:?} of node {victim} for {span} ns"));
         match self {
             Fault::KillAll | Fault::KillAllWithTombstone => {
-                for slot in state.up() {
+                for slot in state.running_slots() {
                     world.kill(slot);
                 }
             }
             Fault::Others => {
                 for _ in 0..3 {
-                    nemesis::fault(world);
+                    nemesis::inject_fault(world);
                 }
             }
             _ if !state.is_up(victim) || state.nodes[victim].draining => {}
@@ -80,10 +80,10 @@ pub(super) fn choose_victim(cx: &mut Context) -> usize {
 
 /// Restores the network, and starts the nodes that are down or are about to be.
 pub(super) fn heal(world: &mut World) {
-    world.state.network.mend();
-    world.state.release();
+    world.state.network.heal();
+    world.state.resume_stalled_connections();
     for slot in 0..world.state.plan.slots {
-        if world.state.nodes[slot].life != Life::Never {
+        if world.state.nodes[slot].status != NodeStatus::NeverStarted {
             world.state.agenda.after(0, Event::Start { slot });
         }
     }
@@ -91,11 +91,11 @@ pub(super) fn heal(world: &mut World) {
 
 /// Sets each node's wall clock to the true time, or to a year before or after it.
 pub(super) fn move_wall_clocks(world: &mut World) {
-    for slot in world.state.up() {
+    for slot in world.state.running_slots() {
         let shifted = UNIX_START - YEAR_SECONDS + world.state.random.below(3) * YEAR_SECONDS;
         let since_epoch = Duration::from_secs(shifted + world.state.now() / SECOND);
-        for shard in 0..world.state.nodes[slot].desks.len() {
-            world.tell(slot, shard, Input::Clock { since_epoch });
+        for shard in 0..world.state.nodes[slot].workers.len() {
+            world.handle_input(slot, shard, Input::Clock { since_epoch });
         }
     }
 }

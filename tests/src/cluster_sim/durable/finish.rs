@@ -9,13 +9,13 @@ use super::driver::Driver;
 use super::faults;
 use super::readers::Position;
 use super::tasks::ATTEMPTS;
-use super::updates::Updated;
+use super::updates::UpdatedHistory;
 use crate::sim::SECOND;
 
 const HEALING_TIMEOUT: u64 = 90 * SECOND;
 
 /// Runs the final checks, and returns the number of dead letters. `temporary` are the channels that must be deleted.
-pub(super) fn finish(driver: &mut Driver, updated: &Updated, temporary: &[Channel]) -> Result<usize, String> {
+pub(super) fn finish(driver: &mut Driver, updated: &UpdatedHistory, temporary: &[Channel]) -> Result<usize, String> {
     driver.cx.phase = Phase::Settling;
     driver.eventually(|driver| {
         faults::heal(&mut driver.cx.world);
@@ -23,7 +23,7 @@ pub(super) fn finish(driver: &mut Driver, updated: &Updated, temporary: &[Channe
         Ok(if is_draining { Err("a draining node did not exit".to_owned()) } else { Ok(()) })
     })?;
     driver.step(0)?;
-    driver.cx.world.become_whole(HEALING_TIMEOUT)?;
+    driver.cx.world.wait_until_healthy(HEALING_TIMEOUT)?;
     driver.wait_for_clients()?;
     // A shard's writes complete in order, so no earlier one is pending afterwards.
     driver.check_recovery()?;
@@ -35,10 +35,10 @@ pub(super) fn finish(driver: &mut Driver, updated: &Updated, temporary: &[Channe
     let receipt = driver.request(None, &line, "")?;
     let ledger = driver.cx.ledger(Kind::Closable);
     let end = ledger.offset(&text(&receipt["data"]["cursor"]))?;
-    ledger.see_end(end)?;
+    ledger.record_end(end)?;
 
     let dead = empty_queue(driver)?;
-    for slot in driver.cx.world.state.up() {
+    for slot in driver.cx.world.state.running_slots() {
         Kind::HISTORIES.into_iter().try_for_each(|kind| read_all(driver, slot, kind))?;
     }
     driver.cx.phase = Phase::Ending;
@@ -70,7 +70,7 @@ fn empty_queue(driver: &mut Driver) -> Result<BTreeSet<String>, String> {
         ensure!(letter["attempts"] == ATTEMPTS, "{letter} is dead before its last attempt");
         let ledger = driver.cx.ledger(Kind::Queue);
         let offset = ledger.offset(&text(&letter["cursor"]))?;
-        ledger.see(offset, &text(&letter["data"]))?;
+        ledger.record(offset, &text(&letter["data"]))?;
         dead.insert(text(&letter["data"]));
     }
     ensure!(dead.len() as u64 == count, "the queue counts {count} dead letters, but lists {dead:?}");
@@ -101,7 +101,7 @@ fn check_replicas(driver: &Driver) -> Result<(), String> {
     let state = &driver.cx.world.state;
     let ready = state.storage.iter().map(|thread| thread.status()).filter(|status| status.health == Health::Ready);
     let counts: Vec<u64> = ready.map(|status| status.channels).collect();
-    let expected = vec![Kind::ALL.len() as u64; state.up().len().min(3)];
+    let expected = vec![Kind::ALL.len() as u64; state.running_slots().len().min(3)];
     ensure!(counts == expected, "the replicas have data of {counts:?} channels instead of {expected:?}");
     Ok(())
 }

@@ -41,7 +41,7 @@ impl Ledger {
     }
 
     /// Records a receipt or a delivery. Invariant: an offset always names the same message, and a message is stored only once.
-    pub(super) fn see(&mut self, offset: u64, text: &str) -> Result<(), String> {
+    pub(super) fn record(&mut self, offset: u64, text: &str) -> Result<(), String> {
         let known = self.texts.entry(offset).or_insert_with(|| text.to_owned());
         ensure!(known == text, "offset {offset} names both {known:?} and {text:?}");
         let known = *self.offsets.entry(text.to_owned()).or_insert(offset);
@@ -49,7 +49,7 @@ impl Ledger {
         Ok(())
     }
 
-    pub(super) fn see_end(&mut self, offset: u64) -> Result<(), String> {
+    pub(super) fn record_end(&mut self, offset: u64) -> Result<(), String> {
         let known = *self.end.get_or_insert(offset);
         ensure!(known == offset, "the stream ends at both {known} and {offset}");
         Ok(())

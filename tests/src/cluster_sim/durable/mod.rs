@@ -36,17 +36,17 @@ mod faults;
 pub mod feeds;
 mod finish;
 mod ledger;
-pub mod narrow;
 mod publishers;
-pub mod pushed;
+pub mod push_queue;
 mod readers;
 pub mod restart;
+pub mod saturation;
 mod setup;
-pub mod spread;
 mod tasks;
 mod updates;
 pub mod wildcards;
 mod workers;
+pub mod write_batches;
 
 use serde_json::{Value, json};
 
@@ -58,7 +58,7 @@ use faults::Fault;
 use publishers::{Post, SocketPublisher};
 use readers::Subscriber;
 use setup::{SNAPSHOT_LENGTH, plan};
-use updates::Updated;
+use updates::UpdatedHistory;
 use workers::SocketWorker;
 
 const ROUNDS: u64 = 4;
@@ -131,14 +131,14 @@ fn delete_before_snapshot(driver: &mut Driver, channel: &Channel) -> Result<(), 
 /// Injects one fault among racing clients, and heals it. Returns the channel that the round has tried to delete.
 fn round(
     driver: &mut Driver,
-    updated: &Updated,
+    updated: &UpdatedHistory,
     fault: Fault,
     closes: bool,
     moves_clocks: bool,
 ) -> Result<Channel, String> {
     let kind = driver.cx.pick(&[Kind::Complete, Kind::Queue]);
     let temporary = create(driver, kind)?;
-    driver.pass(300 * MILLI)?;
+    driver.run_for(300 * MILLI)?;
     if fault == Fault::KillAllWithTombstone {
         delete_before_snapshot(driver, &temporary)?;
     }
@@ -175,15 +175,15 @@ fn round(
         driver.step(pause)?;
     }
     driver.cx.victim = None;
-    driver.pass(span)?;
+    driver.run_for(span)?;
     faults::heal(&mut driver.cx.world);
     driver.check_recovery()?;
     Ok(temporary)
 }
 
-fn play(driver: &mut Driver) -> Result<Report, String> {
+fn simulate(driver: &mut Driver) -> Result<Report, String> {
     start_clients(driver)?;
-    let updated = Updated::create(driver)?;
+    let updated = UpdatedHistory::create(driver)?;
     let closes_in = 1 + driver.cx.below(ROUNDS - 1);
     let moves_clocks = driver.cx.below(2) == 0;
     let mut temporary = Vec::new();
@@ -211,8 +211,8 @@ fn play(driver: &mut Driver) -> Result<Report, String> {
 /// Describes the first invariant that was violated.
 pub fn run(seed: u64) -> Result<Report, String> {
     let root = Random::new(seed);
-    let mut world = World::of(plan(seed, &root), &root);
-    world.form();
+    let mut world = World::with_plan(plan(seed, &root), &root);
+    world.form_cluster();
     let mut driver = Driver::new(Context::new(world));
-    play(&mut driver).map_err(|why| format!("seed {seed} at {:.3} s: {why}", driver.cx.now() as f64 / 1e9))
+    simulate(&mut driver).map_err(|reason| format!("seed {seed} at {:.3} s: {reason}", driver.cx.now() as f64 / 1e9))
 }

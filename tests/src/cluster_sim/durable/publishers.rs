@@ -46,11 +46,11 @@ impl Post {
         let ledger = cx.ledger(self.kind);
         let mut offset = ledger.offset(cursor)?;
         if self.closes {
-            ledger.see_end(offset)?;
+            ledger.record_end(offset)?;
             offset -= 1;
         }
         ensure!(offset > self.after, "{:?} is stored at {offset}, before the older {}", self.message, self.after);
-        ledger.see(offset, &self.message)
+        ledger.record(offset, &self.message)
     }
 }
 
@@ -162,7 +162,7 @@ impl Pipeline {
         }
         let ledger = cx.ledger(self.kind);
         let offset = ledger.offset(&text(&frame["cursor"]))?;
-        ledger.see(offset, &self.messages[self.confirmed])?;
+        ledger.record(offset, &self.messages[self.confirmed])?;
         self.confirmed += 1;
         Ok(self.confirmed < self.messages.len())
     }

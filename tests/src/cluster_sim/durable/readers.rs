@@ -54,7 +54,7 @@ impl Position {
         let offset = cx.ledger(self.kind).offset(cursor)?;
         self.expect(offset - 1)?;
         self.offset = Some(offset);
-        cx.ledger(self.kind).see(offset, message)
+        cx.ledger(self.kind).record(offset, message)
     }
 
     /// Handles the response to a poll. `newest` was the newest offset that any client had seen when the poll began.
@@ -67,7 +67,7 @@ impl Position {
         let offset = ledger.offset(&text(&page["cursor"]))?;
         let is_closed = page["closed"] == true;
         if is_closed {
-            ledger.see_end(offset)?;
+            ledger.record_end(offset)?;
         }
         ensure!(page["more"] == true || offset >= newest, "a poll ends before offset {newest}: {page}");
         self.expect(offset - u64::from(is_closed))
@@ -152,7 +152,7 @@ impl Client for Subscriber {
             match event {
                 SocketEvent::Text(frame) => self.on_frame(cx, &frame)?,
                 SocketEvent::Ended(Some(STREAM_CLOSED)) if kind == Kind::Closable => {
-                    return cx.ledger(kind).see_end(self.position.offset() + 1).map(|()| true);
+                    return cx.ledger(kind).record_end(self.position.offset() + 1).map(|()| true);
                 }
                 SocketEvent::Ended(code) => {
                     ensure!(code.is_none_or(|code| code < 4400), "{self:?} is closed with {code:?}");

@@ -3,7 +3,7 @@
 use super::connection::Connection;
 use super::context::{Channel, Context};
 use super::driver::Driver;
-use super::narrow;
+use super::saturation;
 use crate::sim::{MILLI, SECOND};
 
 fn can_stop(driver: &mut Driver, slot: usize) -> Result<bool, String> {
@@ -31,7 +31,7 @@ fn await_permission(driver: &mut Driver, slot: usize) -> Result<(), String> {
 /// # Errors
 /// A node may stop before that replica is open, or still may not afterwards.
 pub fn run(seed: u64) -> Result<(), String> {
-    let mut driver = Driver::new(Context::new(narrow::world(seed, wrs_core::unstable::settings::PROTOCOL)));
+    let mut driver = Driver::new(Context::new(saturation::world(seed, wrs_core::unstable::settings::PROTOCOL)));
     let channel =
         Channel::from_response(&driver.request(None, "POST /channels", r#"{"pattern":"pub-sub","durable":true}"#)?);
     driver.request(None, &format!("POST {}", channel.path("/messages")), "first")?;
@@ -39,8 +39,8 @@ pub fn run(seed: u64) -> Result<(), String> {
     let leader =
         threads.iter().position(|thread| thread.status().leadership.is_some()).ok_or("the storage has no leader")?;
     let restarted = (leader + 1) % 3;
-    let asked = if seed % 4 < 2 { leader } else { (leader + 2) % 3 };
-    await_permission(&mut driver, asked)?;
+    let queried = if seed % 4 < 2 { leader } else { (leader + 2) % 3 };
+    await_permission(&mut driver, queried)?;
 
     let world = &mut driver.cx.world;
     let opens_at = world.state.now() + 3 * SECOND;
@@ -51,9 +51,9 @@ pub fn run(seed: u64) -> Result<(), String> {
         world.state.storage[leader].hang_until(opens_at - 1_500 * MILLI);
     }
     // The other nodes see the old connections close.
-    driver.pass(100 * MILLI)?;
+    driver.run_for(100 * MILLI)?;
     while driver.cx.world.state.now() < opens_at - 100 * MILLI {
-        ensure!(!can_stop(&mut driver, asked)?, "can-stop allowed a second of three nodes to stop");
+        ensure!(!can_stop(&mut driver, queried)?, "can-stop allowed a second of three nodes to stop");
     }
-    await_permission(&mut driver, asked)
+    await_permission(&mut driver, queried)
 }

@@ -17,7 +17,7 @@ fn at_least(seconds: u64) -> u64 {
 struct Attempt {
     received_at: u64,
     /// No later attempt may begin before this.
-    lasts_until: u64,
+    valid_until: u64,
 }
 
 #[derive(Debug, Default)]
@@ -53,20 +53,20 @@ impl Tasks {
 
     /// Records a lease that began between `requested_at` and `now`. Invariant: each attempt goes to one worker, after the task's
     /// delay, within the queue's attempts, and never after a confirmed ack.
-    pub(super) fn on_lease(&mut self, lease: &Lease, asked_at: u64, now: u64) -> Result<(), String> {
+    pub(super) fn on_lease(&mut self, lease: &Lease, requested_at: u64, now: u64) -> Result<(), String> {
         let task = self.task(&lease.text);
-        ensure!(task.acked_at.is_none_or(|at| asked_at < at), "{lease:?} follows a confirmed ack");
+        ensure!(task.acked_at.is_none_or(|at| requested_at < at), "{lease:?} follows a confirmed ack");
         ensure!(now >= task.ready_at, "{lease:?} comes before the task's delay has passed");
         ensure!((1..=ATTEMPTS).contains(&lease.attempt), "{lease:?} exceeds the queue's attempts");
-        let attempt = Attempt { received_at: now, lasts_until: asked_at + at_least(LEASE_SECONDS) };
+        let attempt = Attempt { received_at: now, valid_until: requested_at + at_least(LEASE_SECONDS) };
         ensure!(task.attempts.insert(lease.attempt, attempt).is_none(), "two workers got {lease:?}");
         Ok(())
     }
 
     /// Records that a lease may end early, because its worker has sent a nack or has a WebSocket that may close.
-    pub(super) fn on_may_end(&mut self, lease: &Lease, now: u64) {
+    pub(super) fn on_possible_release(&mut self, lease: &Lease, now: u64) {
         let attempt = self.task(&lease.text).attempts.get_mut(&lease.attempt).expect("the lease was recorded");
-        attempt.lasts_until = attempt.lasts_until.min(now);
+        attempt.valid_until = attempt.valid_until.min(now);
     }
 
     pub(super) fn on_ack_sent(&mut self, lease: &Lease) {
@@ -91,7 +91,7 @@ impl Tasks {
                 false => ensure!(task.acks > 0, "{text:?} left the queue without an ack"),
             }
             for (earlier, later) in task.attempts.values().zip(task.attempts.values().skip(1)) {
-                ensure!(later.received_at >= earlier.lasts_until, "a lease of {text:?} has ended early: {task:?}");
+                ensure!(later.received_at >= earlier.valid_until, "a lease of {text:?} has ended early: {task:?}");
             }
         }
         Ok(())

@@ -11,18 +11,18 @@ fn is_closable(size: u64) -> bool {
     size % 2 == 1
 }
 
-pub(super) struct Updated {
+pub(super) struct UpdatedHistory {
     pub(super) channel: Channel,
     /// The cursor of its first message.
     first: String,
 }
 
-impl Updated {
+impl UpdatedHistory {
     pub(super) fn create(driver: &mut Driver) -> Result<Self, String> {
         let settings = format!(r#"{{"pattern":"pub-sub","durable":true,"history":{{"size":{SIZE_MAX}}}}}"#);
         let channel = Channel::from_response(&driver.request(None, "POST /channels", &settings)?);
         let receipt = driver.request(None, &format!("POST {}", channel.path("/messages")), "first")?;
-        Ok(Updated { channel, first: text(&receipt["data"]["cursor"]) })
+        Ok(UpdatedHistory { channel, first: text(&receipt["data"]["cursor"]) })
     }
 
     pub(super) fn change(&self, driver: &mut Driver) {
@@ -46,14 +46,14 @@ impl Updated {
             }
             let page = driver.request(None, &format!("GET {}&since=all", self.channel.path("/messages")), "")?;
             let count = page["data"].as_array().map_or(0, Vec::len);
-            for slot in driver.cx.world.state.up() {
-                let shown = &driver.request(Some((slot, 0)), &format!("GET {}", self.channel.path("")), "")?["data"];
+            for slot in driver.cx.world.state.running_slots() {
+                let info = &driver.request(Some((slot, 0)), &format!("GET {}", self.channel.path("")), "")?["data"];
                 let log = |cursor: &str| cursor.rsplit_once('-').map(|(log, _)| log.to_owned());
-                ensure!(log(&text(&shown["cursor"])) == log(&self.first), "{shown} is not the log of {}", self.first);
-                let size = shown["history"]["size"].as_u64().unwrap_or_default();
-                ensure!((shown["closable"] == true) == is_closable(size), "{shown} mixes two changes");
-                if shown["history"]["size"] != count {
-                    return Ok(Err(format!("the history has {count} messages, and node {slot} shows {shown}")));
+                ensure!(log(&text(&info["cursor"])) == log(&self.first), "{info} is not the log of {}", self.first);
+                let size = info["history"]["size"].as_u64().unwrap_or_default();
+                ensure!((info["closable"] == true) == is_closable(size), "{info} mixes two changes");
+                if info["history"]["size"] != count {
+                    return Ok(Err(format!("the history has {count} messages, and node {slot} shows {info}")));
                 }
             }
             Ok(Ok(()))

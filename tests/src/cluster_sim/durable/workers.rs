@@ -10,14 +10,14 @@ use super::tasks::Lease;
 use crate::sim::SECOND;
 
 /// Records a task object that a worker requested at `requested_at`.
-fn receive(cx: &mut Context, task: &Value, asked_at: u64) -> Result<Lease, String> {
+fn receive(cx: &mut Context, task: &Value, requested_at: u64) -> Result<Lease, String> {
     let attempt = task["attempt"].as_u64().ok_or_else(|| format!("a worker got {task}"))?;
     let lease = Lease { id: text(&task["lease"]), text: text(&task["data"]), attempt };
     let now = cx.now();
     let ledger = cx.ledger(Kind::Queue);
     let offset = ledger.offset(&text(&task["cursor"]))?;
-    ledger.see(offset, &lease.text)?;
-    cx.tasks.on_lease(&lease, asked_at, now)?;
+    ledger.record(offset, &lease.text)?;
+    cx.tasks.on_lease(&lease, requested_at, now)?;
     Ok(lease)
 }
 
@@ -33,7 +33,7 @@ impl Command {
     fn decide(cx: &mut Context, lease: Lease) -> Command {
         let now = cx.now();
         if lease.text.ends_with('7') || cx.phase == Phase::Faults && cx.below(4) == 0 {
-            cx.tasks.on_may_end(&lease, now);
+            cx.tasks.on_possible_release(&lease, now);
             return Command { name: "nack", lease };
         }
         cx.tasks.on_ack_sent(&lease);
@@ -56,7 +56,7 @@ impl Command {
 /// One `POST /leases`, and a request for each of its tasks.
 #[derive(Debug)]
 pub(super) struct HttpWorker {
-    take: Option<Connection>,
+    lease_request: Option<Connection>,
     commands: Vec<(Command, Connection)>,
 }
 
@@ -64,16 +64,18 @@ impl HttpWorker {
     pub(super) fn new(cx: &mut Context) -> HttpWorker {
         let query = cx.pick(&["", "&limit=3", "&limit=3&wait=2s"]);
         let line = format!("POST {}{query}", cx.path(Kind::Queue, "/leases"));
-        HttpWorker { take: Some(cx.request(&line, "", "")), commands: Vec::new() }
+        HttpWorker { lease_request: Some(cx.request(&line, "", "")), commands: Vec::new() }
     }
 
-    fn poll_take(&mut self, cx: &mut Context) -> Result<(), String> {
-        let Some(take) = &mut self.take else { return Ok(()) };
-        let (asked_at, Some(reply)) = (take.opened_at(), take.reply(&mut cx.world)) else { return Ok(()) };
-        self.take = None;
+    fn poll_lease_request(&mut self, cx: &mut Context) -> Result<(), String> {
+        let Some(lease_request) = &mut self.lease_request else { return Ok(()) };
+        let (requested_at, Some(reply)) = (lease_request.opened_at(), lease_request.reply(&mut cx.world)) else {
+            return Ok(());
+        };
+        self.lease_request = None;
         ensure!(reply.status == 200 || reply.is_temporary(), "a request for tasks got {reply:?}");
         for task in reply.body["data"].as_array().into_iter().flatten() {
-            let lease = receive(cx, task, asked_at)?;
+            let lease = receive(cx, task, requested_at)?;
             if cx.phase == Phase::Faults && cx.below(3) == 0 {
                 continue;
             }
@@ -87,7 +89,7 @@ impl HttpWorker {
 
 impl Client for HttpWorker {
     fn poll(&mut self, cx: &mut Context) -> Result<bool, String> {
-        self.poll_take(cx)?;
+        self.poll_lease_request(cx)?;
         for (command, mut connection) in std::mem::take(&mut self.commands) {
             match connection.reply(&mut cx.world) {
                 None => self.commands.push((command, connection)),
@@ -97,7 +99,7 @@ impl Client for HttpWorker {
                 Some(reply) => command.on_result(cx, Some(&text(&reply.body["code"])))?,
             }
         }
-        Ok(self.take.is_none() && self.commands.is_empty())
+        Ok(self.lease_request.is_none() && self.commands.is_empty())
     }
 }
 
@@ -106,7 +108,7 @@ impl Client for HttpWorker {
 pub(super) struct SocketWorker {
     connection: Option<Connection>,
     /// When its slot became free.
-    asked_at: u64,
+    requested_at: u64,
     task: Option<Lease>,
     /// When it connects, or finishes its task.
     acts_at: u64,
@@ -120,8 +122,8 @@ impl SocketWorker {
             let command = self.unconfirmed.pop_front().ok_or_else(|| format!("{frame} confirms no command"))?;
             return command.on_result(cx, object["code"].as_str());
         }
-        let lease = receive(cx, &object, self.asked_at)?;
-        cx.tasks.on_may_end(&lease, self.asked_at);
+        let lease = receive(cx, &object, self.requested_at)?;
+        cx.tasks.on_possible_release(&lease, self.requested_at);
         ensure!(self.task.replace(lease).is_none(), "a worker with prefetch=1 got a second task: {frame}");
         self.acts_at = cx.now() + if cx.phase == Phase::Faults { cx.below(SECOND) } else { 0 };
         Ok(())
@@ -136,7 +138,7 @@ impl Client for SocketWorker {
     fn poll(&mut self, cx: &mut Context) -> Result<bool, String> {
         if self.connection.is_none() && cx.now() >= self.acts_at {
             self.connection = Some(cx.websocket(Kind::Queue, "&confirm=true", ""));
-            self.asked_at = cx.now();
+            self.requested_at = cx.now();
         }
         while let Some(connection) = &mut self.connection
             && let Some(event) = connection.next_event(&mut cx.world)?
@@ -156,7 +158,7 @@ impl Client for SocketWorker {
             let command = Command::decide(cx, lease);
             connection.send(&mut cx.world, &[json!({command.name: command.lease.id}).to_string()]);
             self.unconfirmed.push_back(command);
-            self.asked_at = cx.now();
+            self.requested_at = cx.now();
         }
         Ok(cx.phase == Phase::Ending)
     }

@@ -17,13 +17,13 @@ fn fill(load: &mut Workload) -> Result<(), String> {
     }
     load.world.state.bandwidth = Some(pick(&mut load.world.state.random, &BANDWIDTHS));
     let phase = load.world.state.random.below(2 * SECOND);
-    load.pass(phase);
+    load.run_for(phase);
     Ok(())
 }
 
 fn crash(load: &mut Workload, slot: usize) {
     let is_silent = load.world.state.random.coin();
-    load.world.trouble(&[slot]);
+    load.world.record_fault(&[slot]);
     load.world.stop(slot, is_silent, is_silent);
 }
 
@@ -35,19 +35,19 @@ pub(super) fn pause(load: &mut Workload) -> Result<usize, String> {
     // Half of the pauses are near the length of a lease and of an election timeout.
     let span =
         if state.random.coin() { state.random.below(10 * SECOND) } else { SECOND + state.random.below(2 * SECOND) };
-    let shard = state.random.below(state.nodes[slot].desks.len() as u64) as usize;
+    let shard = state.random.below(state.nodes[slot].workers.len() as u64) as usize;
     let until = state.now() + span;
     let kind = pick(&mut state.random, &["process", "process", "shard", "network"]);
-    load.world.trouble(&[slot]);
+    load.world.record_fault(&[slot]);
     match kind {
         "process" => load.world.pause_for(slot, span),
         "shard" => load.world.hang_until(slot, shard, until),
         _ => load.world.state.network.partition(&Partition::Isolate(slot)),
     }
-    load.pass(span);
-    load.world.state.network.mend();
-    load.world.state.release();
-    load.pass(4 * SECOND);
+    load.run_for(span);
+    load.world.state.network.heal();
+    load.world.state.resume_stalled_connections();
+    load.run_for(4 * SECOND);
     load.wait_until_ready()?;
     let nodes = &load.world.state.nodes;
     if let Some(other) = (0..nodes.len()).find(|other| *other != slot && nodes[*other].evictions > 0) {
@@ -60,9 +60,9 @@ pub(super) fn scale_down(load: &mut Workload) -> Result<usize, String> {
     fill(load)?;
     let first = load.any_node();
     load.terminate(first);
-    let most = pick(&mut load.world.state.random, &[1, 50 * MILLI, SECOND]);
-    let apart = load.world.state.random.below(most);
-    load.pass(apart);
+    let max = pick(&mut load.world.state.random, &[1, 50 * MILLI, SECOND]);
+    let interval = load.world.state.random.below(max);
+    load.run_for(interval);
     let second = load.any_node();
     load.terminate(second);
     load.wait_for_exit(first)?;
@@ -89,7 +89,7 @@ pub(super) fn crash_during_stop(load: &mut Workload) -> Result<usize, String> {
         load.wait_for_exit(stopping)?;
     } else {
         let span = load.world.state.random.below(SECOND);
-        load.pass(span);
+        load.run_for(span);
     }
     let other = load.any_node();
     crash(load, other);

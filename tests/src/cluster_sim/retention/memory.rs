@@ -11,7 +11,7 @@ const KEY_BYTES: u64 = 64;
 /// Invariant: a node's histories fit into the limit once its shards have exchanged their usage. An eighth more is allowed for
 /// sender counters, which are not evicted (`docs/limits.md`, "Bookkeeping"). Returns the usage.
 fn check_limit(load: &mut Workload) -> Result<u64, String> {
-    load.world.pass(SECOND);
+    load.world.run_for(SECOND);
     let used = load.metric("wrs_history_bytes");
     if used <= LIMIT + LIMIT / 8 {
         Ok(used)
@@ -36,7 +36,7 @@ pub(super) fn many_keys(load: &mut Workload) -> Result<usize, String> {
     {
         return Err("the newest idempotency key was evicted".to_owned());
     }
-    load.world.pass(310 * SECOND);
+    load.world.run_for(310 * SECOND);
     // Twelve histories are left with one short message each, or two at a replica.
     match check_limit(load)? {
         0..=4_100 => Ok(verified),
@@ -55,7 +55,7 @@ pub(super) fn large_history(load: &mut Workload) -> Result<usize, String> {
         load.publish(large, 900)?;
     }
     let verified = load.verify()?;
-    load.world.pass(SECOND);
+    load.world.run_for(SECOND);
     // After a failure, two of three nodes would have to hold one and a half times as much.
     if (load.metric("wrs_history_headroom_low") > 0) != (load.serving().len() > 1) {
         return Err("the warning of low headroom is wrong at three quarters of the limit".to_owned());

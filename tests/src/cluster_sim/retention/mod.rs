@@ -60,8 +60,8 @@ impl Scenario {
 pub fn run(seed: u64) -> Result<usize, String> {
     let root = Random::new(seed);
     let scenario = Scenario::of(seed);
-    let mut world = World::of(plan(seed, scenario, &root), &root);
-    world.form();
+    let mut world = World::with_plan(plan(seed, scenario, &root), &root);
+    world.form_cluster();
     let mut load = Workload::new(world);
     let result = match scenario {
         Scenario::Pause => faults::pause(&mut load),
@@ -73,8 +73,8 @@ pub fn run(seed: u64) -> Result<usize, String> {
         Scenario::LargeHistory => memory::large_history(&mut load),
     };
     let state = &load.world.state;
-    let result = state.model.broken.clone().map_or(result, Err);
-    result.map_err(|why| format!("seed {seed} ({scenario:?}) at {:.3} s: {why}", state.now() as f64 / 1e9))
+    let result = state.model.violation.clone().map_or(result, Err);
+    result.map_err(|reason| format!("seed {seed} ({scenario:?}) at {:.3} s: {reason}", state.now() as f64 / 1e9))
 }
 
 fn plan(seed: u64, scenario: Scenario, root: &Random) -> Plan {

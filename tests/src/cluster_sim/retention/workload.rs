@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::cluster_sim::model::Want;
+use crate::cluster_sim::model::RequestKind;
 use crate::cluster_sim::plan::pick;
-use crate::cluster_sim::state::Fact;
+use crate::cluster_sim::state::HostInput;
 use crate::cluster_sim::world::World;
 use crate::kit::client::Response;
 use crate::sim::{MILLI, SECOND};
 
 /// How long the cluster may take for anything that the operator waits for.
-const PATIENCE: u64 = 60 * SECOND;
+const TIMEOUT: u64 = 60 * SECOND;
 /// The interval at which the operator polls.
 const POLL: u64 = 40 * MILLI;
 
@@ -45,8 +45,8 @@ impl Workload {
     /// The nodes that run and are not stopping or paused.
     pub(super) fn serving(&self) -> Vec<usize> {
         let state = &self.world.state;
-        let serves = |slot: &usize| !state.nodes[*slot].draining && state.nodes[*slot].paused.is_none();
-        state.up().into_iter().filter(serves).collect()
+        let serves = |slot: &usize| !state.nodes[*slot].draining && state.nodes[*slot].paused_until.is_none();
+        state.running_slots().into_iter().filter(serves).collect()
     }
 
     pub(super) fn any_node(&mut self) -> usize {
@@ -57,21 +57,21 @@ impl Workload {
     fn send(&mut self, request: String) -> Option<usize> {
         let slot = self.any_node();
         let conn = self.world.connect(slot, true)?;
-        self.world.state.ask(conn, request.into_bytes(), Want::Anything);
+        self.world.state.send_http_request(conn, request.into_bytes(), RequestKind::Unchecked);
         Some(conn)
     }
 
     /// Sends a request to any node until it succeeds.
     fn request(&mut self, head: &str, body: &str) -> Result<Response, String> {
-        let until = self.world.state.now() + PATIENCE;
+        let until = self.world.state.now() + TIMEOUT;
         loop {
             let conn = self.send(format!("{head}\r\nHost: a\r\nContent-Length: {}\r\n\r\n{body}", body.len()));
             let conn = conn.ok_or("no node is listening")?;
-            self.world.pass_until(PATIENCE, |world| world.state.model.clients[conn].answer.is_some());
-            self.world.state.hang_up(conn);
-            match self.world.state.model.clients[conn].answer.take() {
+            self.world.run_until(TIMEOUT, |world| world.state.model.clients[conn].response.is_some());
+            self.world.state.disconnect(conn);
+            match self.world.state.model.clients[conn].response.take() {
                 Some(response) if response.status < 300 => return Ok(response),
-                Some(response) if response.status == 503 && self.world.state.now() < until => self.world.pass(POLL),
+                Some(response) if response.status == 503 && self.world.state.now() < until => self.world.run_for(POLL),
                 response => return Err(format!("{head} got {:?}", response.map(|response| response.head))),
             }
         }
@@ -117,9 +117,9 @@ impl Workload {
     }
 
     /// Runs the simulation for `span` while clients publish at random.
-    pub(super) fn pass(&mut self, span: u64) {
+    pub(super) fn run_for(&mut self, span: u64) {
         let until = self.world.state.now() + span;
-        while !self.world.is_broken() && self.world.state.now() < until {
+        while !self.world.has_violation() && self.world.state.now() < until {
             if self.world.state.random.below(3) == 0 {
                 let channel = self.world.state.random.below(self.channels.len() as u64) as usize;
                 let head = self.publish_head(channel);
@@ -127,7 +127,7 @@ impl Workload {
                 let conn = self.send(format!("{head}\r\nHost: a\r\nContent-Length: {}\r\n\r\n{text}", text.len()));
                 self.pending.extend(conn.map(|conn| Pending { conn, channel, text }));
             }
-            self.world.pass(POLL.min(until - self.world.state.now()));
+            self.world.run_for(POLL.min(until - self.world.state.now()));
             self.collect_receipts();
         }
     }
@@ -135,31 +135,33 @@ impl Workload {
     fn collect_receipts(&mut self) {
         let state = &mut self.world.state;
         self.pending.retain(|Pending { conn, channel, text }| {
-            let Some(response) = state.model.clients[*conn].answer.take() else { return true };
+            let Some(response) = state.model.clients[*conn].response.take() else { return true };
             if let Some(cursor) = response.text("cursor").filter(|_| response.status == 200) {
                 self.channels[*channel].acknowledged.insert(cursor, text.clone());
             }
-            if state.model.clients[*conn].lasts() {
-                state.hang_up(*conn);
+            if state.model.clients[*conn].is_connected() {
+                state.disconnect(*conn);
             }
             false
         });
     }
 
     /// Polls until `done` while users publish.
-    pub(super) fn wait(&mut self, what: &str, mut done: impl FnMut(&mut Self) -> bool) -> Result<(), String> {
-        let until = self.world.state.now() + PATIENCE;
+    pub(super) fn wait(&mut self, description: &str, mut done: impl FnMut(&mut Self) -> bool) -> Result<(), String> {
+        let until = self.world.state.now() + TIMEOUT;
         while !done(self) {
-            if self.world.is_broken() || self.world.state.now() > until {
-                return Err(format!("timed out waiting for {what}"));
+            if self.world.has_violation() || self.world.state.now() > until {
+                return Err(format!("timed out waiting for {description}"));
             }
-            self.pass(POLL);
+            self.run_for(POLL);
         }
         Ok(())
     }
 
     pub(super) fn is_ready(&mut self, slot: usize) -> bool {
-        self.world.ask_node(slot, "GET", "/readyz", Want::Anything).is_some_and(|response| response.status == 200)
+        self.world
+            .request_node(slot, "GET", "/readyz", RequestKind::Unchecked)
+            .is_some_and(|response| response.status == 200)
     }
 
     pub(super) fn wait_until_ready(&mut self) -> Result<(), String> {
@@ -173,10 +175,11 @@ impl Workload {
             text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
         };
         let serving = self.serving();
-        let values = serving.into_iter().map(|slot| self.world.ask_node(slot, "GET", "/metrics", Want::Anything));
+        let values =
+            serving.into_iter().map(|slot| self.world.request_node(slot, "GET", "/metrics", RequestKind::Unchecked));
         let largest = values.filter_map(|response| value(response?)).max();
         largest.unwrap_or_else(|| {
-            self.world.state.model.break_off(format!("no node reports {name}"));
+            self.world.state.model.record_violation(format!("no node reports {name}"));
             0
         })
     }
@@ -184,17 +187,17 @@ impl Workload {
     pub(super) fn leader(&mut self) -> Result<usize, String> {
         let leads = |response: Response| response.text("role").as_deref() == Some("leader");
         let mut serving = self.serving().into_iter();
-        let leader =
-            serving.find(|slot| self.world.ask_node(*slot, "GET", "/cluster", Want::Anything).is_some_and(leads));
+        let leader = serving
+            .find(|slot| self.world.request_node(*slot, "GET", "/cluster", RequestKind::Unchecked).is_some_and(leads));
         leader.ok_or_else(|| "there is no leader".to_owned())
     }
 
     /// Sends SIGTERM, and schedules no restart.
     pub(super) fn terminate(&mut self, slot: usize) {
-        self.world.trouble(&[slot]);
+        self.world.record_fault(&[slot]);
         self.world.state.nodes[slot].draining = true;
-        for shard in 0..self.world.state.nodes[slot].desks.len() {
-            self.world.state.fact(slot, shard, Fact::Drain);
+        for shard in 0..self.world.state.nodes[slot].workers.len() {
+            self.world.state.queue_input(slot, shard, HostInput::Drain);
         }
     }
 
@@ -209,7 +212,8 @@ impl Workload {
         for at in 0..self.channels.len() {
             let Channel { id, token, .. } = &self.channels[at];
             let head = format!("GET /channels/{id}/messages?since=all&limit=1000&token={token} HTTP/1.1");
-            let page: Value = serde_json::from_slice(&self.request(&head, "")?.body).map_err(|why| why.to_string())?;
+            let page: Value =
+                serde_json::from_slice(&self.request(&head, "")?.body).map_err(|reason| reason.to_string())?;
             let messages = page["data"].as_array().ok_or("a page without data")?;
             let has = |cursor: &str, text: &str| {
                 messages.iter().any(|message| message["cursor"] == cursor && message["data"] == text)

@@ -4,21 +4,21 @@ use bytes::Bytes;
 use wrs_raft::Role;
 
 use super::NODES;
-use super::place::{FOUNDED, Place};
+use super::node::{BOOTSTRAP_INDEX, NodeState};
 
 /// The leader of a term.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Leader {
     pub(super) term: u64,
     pub(super) node: usize,
-    pub(super) life: u8,
+    pub(super) boot: u8,
     /// The terms of the entries in its log when it was elected, starting with the bootstrap entry.
     pub(super) log: Vec<u64>,
 }
 
 /// A committed entry.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Commitment {
+pub(super) struct CommittedEntry {
     pub(super) term: u64,
     pub(super) payload: Bytes,
     /// The term of the first node that considered the entry committed.
@@ -31,13 +31,13 @@ pub(super) struct Facts {
     /// Sorted by term.
     pub(super) leaders: Vec<Leader>,
     /// In log order, starting with the bootstrap entry.
-    pub(super) committed: Vec<Commitment>,
+    pub(super) committed: Vec<CommittedEntry>,
 }
 
 impl Facts {
     /// The facts of a newly bootstrapped cluster.
-    pub(super) fn founded() -> Facts {
-        let committed = vec![Commitment { term: 1, payload: Bytes::new(), since: 1 }];
+    pub(super) fn bootstrapped() -> Facts {
+        let committed = vec![CommittedEntry { term: 1, payload: Bytes::new(), since: 1 }];
         Facts { leaders: Vec::new(), committed }
     }
 
@@ -65,40 +65,42 @@ impl Facts {
     ///
     /// Checks State Machine Safety, Election Safety and Leader Completeness, and that a new commit is durable on a
     /// quorum.
-    pub(super) fn with(&self, place: &Place, places: [&Place; NODES]) -> Result<(Facts, bool), String> {
-        let (machine, mut facts, who) = (&place.machine, self.clone(), place.id + 1);
+    pub(super) fn extended_by(&self, node: &NodeState, nodes: [&NodeState; NODES]) -> Result<(Facts, bool), String> {
+        let (machine, mut facts, node_id) = (&node.machine, self.clone(), node.id + 1);
         let mut commits = false;
-        for index in FOUNDED..=machine.log().committed() {
-            let Some((term, payload)) = place.entry(index) else {
-                return Err(format!("node {who} commits {index} without having that entry"));
+        for index in BOOTSTRAP_INDEX..=machine.log().committed() {
+            let Some((term, payload)) = node.entry(index) else {
+                return Err(format!("node {node_id} commits {index} without having that entry"));
             };
             match facts.committed.get(index as usize - 1) {
                 Some(known) if known.term != term || known.payload != payload => {
-                    return Err(format!("node {who} commits a different entry at {index}"));
+                    return Err(format!("node {node_id} commits a different entry at {index}"));
                 }
                 Some(_) => {}
                 None => {
-                    let has = |other: &&Place| {
+                    let has = |other: &&NodeState| {
                         let mut entries = other.durable.iter();
-                        entries.any(|there| there.index == index && there.term == term)
+                        entries.any(|entry| entry.index == index && entry.term == term)
                     };
-                    if places.into_iter().filter(has).count() * 2 <= NODES {
-                        return Err(format!("node {who} commits {index} without a quorum"));
+                    if nodes.into_iter().filter(has).count() * 2 <= NODES {
+                        return Err(format!("node {node_id} commits {index} without a quorum"));
                     }
-                    facts.committed.push(Commitment { term, payload, since: machine.term() });
+                    facts.committed.push(CommittedEntry { term, payload, since: machine.term() });
                     commits = true;
                 }
             }
         }
         if machine.role() == Role::Leader {
             match facts.leaders.iter().find(|known| known.term == machine.term()) {
-                Some(known) if (known.node, known.life) != (place.id, place.life) => {
+                Some(known) if (known.node, known.boot) != (node.id, node.boot) => {
                     return Err(format!("two leaders in term {}", machine.term()));
                 }
                 Some(_) => {}
                 None => {
-                    let log = (FOUNDED..=machine.log().last_index()).filter_map(|at| machine.log().term(at)).collect();
-                    facts.leaders.push(Leader { term: machine.term(), node: place.id, life: place.life, log });
+                    let log = (BOOTSTRAP_INDEX..=machine.log().last_index())
+                        .filter_map(|at| machine.log().term(at))
+                        .collect();
+                    facts.leaders.push(Leader { term: machine.term(), node: node.id, boot: node.boot, log });
                     facts.leaders.sort_unstable();
                 }
             }

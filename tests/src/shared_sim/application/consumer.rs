@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
-use super::attendance::{ANYBODY, Attendance, ROOMS, Users, parse_user};
 use super::names::{FEED, parse_room};
-use super::publishers::{Backlog, Message, Order, parse_number};
+use super::presence::{ANYBODY, ExpectedPresence, ROOMS, Users, parse_user};
+use super::publishers::{Backlog, Message, OrderCheck, parse_number};
 use super::stage::{Check, Stage, ensure};
 use crate::shared_sim::connection::{Connection, parse_cursor};
 
@@ -20,7 +20,7 @@ pub struct Consumer {
     /// The messages whose relay may not have known the feed yet, and when the last gap of each source has arrived.
     unmarked: BTreeSet<u64>,
     gaps: BTreeMap<String, u64>,
-    order: Order,
+    order_check: OrderCheck,
     /// The `source.cursor` and the time of each message's first record.
     copies: BTreeMap<u64, (Value, u64)>,
     /// The time and the message of each record.
@@ -61,7 +61,7 @@ impl Consumer {
         self.started = stage.now();
     }
 
-    pub fn step(&mut self, stage: &mut Stage, attendance: &Attendance) -> Check {
+    pub fn step(&mut self, stage: &mut Stage, presence: &ExpectedPresence) -> Check {
         let Some(connection) = &mut self.connection else {
             self.reconnect(stage);
             return Ok(());
@@ -78,7 +78,7 @@ impl Consumer {
                 Some("open") if object["resume"] != "gap" => {}
                 Some("open" | "gap") if stage.has_reset() => self.rooms = [0; ROOMS],
                 Some(_) => return Err(format!("an unexpected event: {object}")),
-                None => self.apply(stage, attendance, relay, &object).map_err(|why| format!("{why}: {object}"))?,
+                None => self.apply(stage, presence, relay, &object).map_err(|why| format!("{why}: {object}"))?,
             }
             self.cursor = object.get("cursor").cloned().or(self.cursor.take());
         }
@@ -88,13 +88,13 @@ impl Consumer {
             self.forget_unmarked(stage);
             self.backlog.check(stage, stage.due.deliveries)?;
             for (room, users) in self.rooms.iter().enumerate() {
-                attendance.check_list(stage, room, *users, Users::MAX)?;
+                presence.check_list(stage, room, *users, Users::MAX)?;
             }
         }
         Ok(())
     }
 
-    fn apply(&mut self, stage: &mut Stage, attendance: &Attendance, relay: usize, record: &Value) -> Check {
+    fn apply(&mut self, stage: &mut Stage, presence: &ExpectedPresence, relay: usize, record: &Value) -> Check {
         let time = record["time"].as_u64().unwrap();
         let is_new = time > self.newest_time || time == self.newest_time && !stage.has_reset();
         self.newest_time = self.newest_time.max(time);
@@ -109,7 +109,7 @@ impl Consumer {
             stage.count(if is_first { "copied messages" } else { "repeated copies" });
             // The feed may have lost records that its sources count as copied.
             let may_skip = stage.has_reset() && stage.lost_at.is_some();
-            return self.order.check(
+            return self.order_check.check(
                 may_skip,
                 source["channel"].as_str().unwrap(),
                 parse_cursor(&source["cursor"]),
@@ -132,9 +132,9 @@ impl Consumer {
             "occupied" | "vacated" | "join" | "leave" => {
                 let (room, user) = (parse_room(&record["source"]["channel"]), parse_user(&record["user"]));
                 let arrives = matches!(name, "occupied" | "join");
-                let is_excused = !arrives && attendance.has_closed_around_reset(stage, room, user);
+                let is_excused = !arrives && presence.has_closed_around_reset(stage, room, user);
                 if is_new && !is_excused && stage.is_overdue(self.started, 0) {
-                    attendance.check_change(stage, relay, room, user, arrives)?;
+                    presence.check_change(stage, relay, room, user, arrives)?;
                     stage.count(if arrives { "arrivals in the feed" } else { "departures in the feed" });
                 }
                 match (arrives, user) {

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use wrs_core::host::UrlAnswer;
+use wrs_core::host::UrlResponse;
 
-use super::publishers::{Backlog, Message, Order, parse_number};
+use super::publishers::{Backlog, Message, OrderCheck, parse_number};
 use super::stage::{Check, STEP, Stage, ensure};
 use crate::kit::node::Call;
 use crate::shared_sim::connection::parse_cursor;
@@ -14,7 +14,7 @@ use crate::shared_sim::connection::parse_cursor;
 pub struct Exchange {
     pub relay: usize,
     pub call: Call,
-    pub response: UrlAnswer,
+    pub response: UrlResponse,
     pub due: u64,
 }
 
@@ -22,7 +22,7 @@ pub struct Endpoint {
     pub host: &'static str,
     pub channel: &'static str,
     backlog: Backlog,
-    order: Order,
+    order_check: OrderCheck,
     /// The `webhook-id` of each request, by its first and its last cursor.
     ids: BTreeMap<String, String>,
     /// The first cursor of each message and when it has arrived, by its offset, its time and its number.
@@ -33,8 +33,8 @@ pub struct Endpoint {
 
 impl Endpoint {
     pub fn new(host: &'static str, channel: &'static str) -> Self {
-        let (backlog, order, ids, deliveries, busy) = Default::default();
-        Endpoint { host, channel, backlog, order, ids, deliveries, busy }
+        let (backlog, order_check, ids, deliveries, busy) = Default::default();
+        Endpoint { host, channel, backlog, order_check, ids, deliveries, busy }
     }
 
     pub fn expect(&mut self, stage: &Stage, message: &Message) {
@@ -57,7 +57,7 @@ impl Endpoint {
         self.apply(stage, id, &body).map_err(|why| format!("{why}: {body}"))?;
         let due = now + if stage.random.chance(100_000) { STEP } else { 0 };
         self.busy = Some((relay, due));
-        Ok(Exchange { relay, call, response: UrlAnswer { status, ..UrlAnswer::default() }, due })
+        Ok(Exchange { relay, call, response: UrlResponse { status, ..UrlResponse::default() }, due })
     }
 
     fn apply(&mut self, stage: &mut Stage, id: &str, body: &Value) -> Check {
@@ -84,7 +84,7 @@ impl Endpoint {
                 self.deliveries.entry((offset, message["time"].as_u64().unwrap(), number)).or_insert(first);
             ensure!(*cursor == message["cursor"], "a message had the cursor {cursor} before");
             ensure!(stage.may_repeat(*received), "the history is replayed");
-            self.order.check(false, self.channel, (log, offset), number)?;
+            self.order_check.check(false, self.channel, (log, offset), number)?;
             self.backlog.receive(stage, number);
         }
         stage.count("webhook requests");

@@ -1,7 +1,7 @@
 //! The rows of the manual's table of failures, and what each promises.
 
-use super::attendance::{EVICTION, LINGER, ROOMS};
 use super::names::{self, FEED, PRIVATE};
+use super::presence::{EVICTION, LINGER, ROOMS};
 use super::stage::{Check, Due, HANDOVER, LAG, OPEN, STEP, TAKEOVER, ensure};
 use super::world::World;
 use crate::shared_sim::redis::Kind;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::attendance::{ANYBODY, Attendance, LINGER, USERS, Users, Visit, parse_user, user_name};
 use super::names;
+use super::presence::{ANYBODY, ExpectedPresence, LINGER, USERS, Users, Visit, parse_user, user_name};
 use super::stage::{Check, LAG, Stage, ensure};
 use crate::shared_sim::connection::Connection;
 
@@ -54,7 +54,7 @@ impl Members {
     }
 
     /// Lets one member arrive, leave, reload the page or set a state.
-    pub fn act(&mut self, stage: &mut Stage, attendance: &mut Attendance) {
+    pub fn act(&mut self, stage: &mut Stage, presence: &mut ExpectedPresence) {
         let (now, member) = (stage.now(), &mut self.members[stage.random.below(MEMBERS as u64) as usize]);
         match &member.session {
             None => _ = member.reconnects_at.get_or_insert(now),
@@ -64,78 +64,74 @@ impl Members {
                 let state = [session.visit, self.serial];
                 let operation = json!({"op": "state", "channel": names::room(member.room), "state": state});
                 session.connection.send(stage.relays(), &operation);
-                attendance.visits.get_mut(&session.visit).unwrap().state = Some((self.serial, now));
+                presence.visits.get_mut(&session.visit).unwrap().state = Some((self.serial, now));
             }
-            Some(_) => member.leave(stage, attendance),
+            Some(_) => member.leave(stage, presence),
         }
     }
 
     /// Reads what has arrived. That is checked after the truth has been updated.
-    pub fn step(&mut self, stage: &mut Stage, attendance: &mut Attendance) -> Check {
+    pub fn step(&mut self, stage: &mut Stage, presence: &mut ExpectedPresence) -> Check {
         for member in &mut self.members {
             if member.reconnects_at.take_if(|at| *at <= stage.now()).is_some() {
                 self.serial += 1;
-                member.enter(stage, attendance, self.serial);
+                member.enter(stage, presence, self.serial);
             }
         }
-        attendance.update(stage);
+        presence.update(stage);
         for member in &mut self.members {
             let Some(relay) = member.session.as_ref().map(|session| session.connection.relay) else { continue };
             let user = member.user;
-            member.step(stage, attendance).map_err(|why| format!("user {user} on relay {relay}: {why}"))?;
+            member.step(stage, presence).map_err(|why| format!("user {user} on relay {relay}: {why}"))?;
         }
         Ok(())
     }
 }
 
 impl Member {
-    fn enter(&mut self, stage: &mut Stage, attendance: &mut Attendance, id: u64) {
+    fn enter(&mut self, stage: &mut Stage, presence: &mut ExpectedPresence, id: u64) {
         let rights = json!({"receive": ["room:*"], "send": ["room:*"]});
         let (now, connection) = (stage.now(), stage.connect_user(&user_name(self.user), rights));
         let state = stage.random.coin().then_some([id, id]);
         connection.send(stage.relays(), &json!({"op": "subscribe", "channel": names::room(self.room), "state": state}));
         let (room, user, relay, state) = (self.room, self.user, connection.relay, state.map(|_| (id, now)));
-        attendance.visits.insert(id, Visit { room, user, relay, opened: None, is_known: false, ends: None, state });
+        presence.visits.insert(id, Visit { room, user, relay, opened: None, is_known: false, ends: None, state });
         self.session = Some(Session { connection, visit: id, started: now, view: View::default() });
     }
 
-    fn leave(&mut self, stage: &mut Stage, attendance: &mut Attendance) {
+    fn leave(&mut self, stage: &mut Stage, presence: &mut ExpectedPresence) {
         let (now, session) = (stage.now(), self.session.take().unwrap());
         session.connection.close(stage.relays());
-        attendance.visits.get_mut(&session.visit).unwrap().ends = Some((now + LAG, now + LINGER + LAG));
+        presence.visits.get_mut(&session.visit).unwrap().ends = Some((now + LAG, now + LINGER + LAG));
         self.reconnects_at = stage.random.chance(650_000).then(|| now + stage.random.below(2_000));
     }
 
-    fn step(&mut self, stage: &mut Stage, attendance: &mut Attendance) -> Check {
+    fn step(&mut self, stage: &mut Stage, presence: &mut ExpectedPresence) -> Check {
         let session = self.session.as_mut().unwrap();
         let (relay, mut is_refused) = (session.connection.relay, false);
         for object in session.connection.receive(stage.relays()) {
             match object["event"].as_str() {
-                Some("open") => attendance.visits.get_mut(&session.visit).unwrap().opened = Some(stage.now()),
+                Some("open") => presence.visits.get_mut(&session.visit).unwrap().opened = Some(stage.now()),
                 Some("error") if is_refused || object["status"] == 503 && stage.may_refuse(relay) => is_refused = true,
                 None | Some("hello" | "gap") => {}
                 Some(_) => session
                     .view
-                    .apply(stage, attendance, relay, self.room, &object)
+                    .apply(stage, presence, relay, self.room, &object)
                     .map_err(|why| format!("{why}: {object}"))?,
             }
         }
         if is_refused || stage.has_ended(&session.connection)? {
-            self.leave(stage, attendance);
+            self.leave(stage, presence);
         } else if !stage.is_isolated(relay) {
-            let visit = &attendance.visits[&session.visit];
+            let visit = &presence.visits[&session.visit];
             let is_waiting = visit.opened.is_none() || session.view.users.is_none();
             ensure!(
                 !is_waiting || !stage.is_overdue(session.started + RENEWAL, stage.due.arrivals),
                 "there is no list"
             );
             if let Some(users) = session.view.users.filter(|_| visit.is_known) {
-                attendance.check_list(stage, self.room, users, !(1 << ANYBODY))?;
-                attendance.check_states(
-                    stage,
-                    self.room,
-                    &session.view.states.values().copied().collect::<Vec<_>>(),
-                )?;
+                presence.check_list(stage, self.room, users, !(1 << ANYBODY))?;
+                presence.check_states(stage, self.room, &session.view.states.values().copied().collect::<Vec<_>>())?;
             }
         }
         Ok(())
@@ -143,7 +139,14 @@ impl Member {
 }
 
 impl View {
-    fn apply(&mut self, stage: &mut Stage, attendance: &Attendance, relay: usize, room: usize, event: &Value) -> Check {
+    fn apply(
+        &mut self,
+        stage: &mut Stage,
+        presence: &ExpectedPresence,
+        relay: usize,
+        room: usize,
+        event: &Value,
+    ) -> Check {
         let user = parse_user(&event["user"]);
         let is_listed = self.users.is_some_and(|users| users >> user & 1 == 1);
         match event["event"].as_str().unwrap() {
@@ -158,7 +161,7 @@ impl View {
             }
             name @ ("join" | "leave") => {
                 ensure!(self.users.is_some() && is_listed == (name == "leave"), "the event changes nothing");
-                attendance.check_change(stage, relay, room, user, name == "join")?;
+                presence.check_change(stage, relay, room, user, name == "join")?;
                 self.users = self.users.map(|users| users ^ 1 << user);
                 stage.count(if name == "join" { "joins" } else { "leaves" });
             }

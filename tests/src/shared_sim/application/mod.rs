@@ -8,7 +8,6 @@
 //! - They get nothing again that they had before the failure, and a repeat has the same cursor and id.
 //! - No message that is published after a recheck reaches the user whom it has refused.
 
-mod attendance;
 mod consumer;
 mod endpoint;
 mod failures;
@@ -16,6 +15,7 @@ mod guests;
 mod members;
 mod mirror;
 mod names;
+mod presence;
 mod publishers;
 mod stage;
 mod world;

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use super::attendance::ROOMS;
+use super::presence::ROOMS;
 use crate::shared_sim::redis::slot_of;
 use crate::shared_sim::relay::SLOT_STRIDE;
 

@@ -124,12 +124,12 @@ impl Backlog {
 
 /// Checks that the messages of each history arrive in order, with repeats but without omissions.
 #[derive(Default)]
-pub struct Order {
+pub struct OrderCheck {
     /// The messages of each channel and log, by their offset.
     logs: BTreeMap<(String, String), BTreeMap<u64, u64>>,
 }
 
-impl Order {
+impl OrderCheck {
     pub fn check(&mut self, may_skip: bool, channel: &str, (log, offset): (String, u64), number: u64) -> Check {
         let messages = self.logs.entry((channel.to_owned(), log)).or_default();
         if let Some((last, _)) = messages.last_key_value().filter(|_| !may_skip) {

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use wrs_core::shared::Reply;
 
-use super::attendance::{ANYBODY, Attendance, LINGER, ROOMS, Users, parse_user};
 use super::consumer::Consumer;
 use super::endpoint::{Endpoint, Exchange};
 use super::guests::Guests;
 use super::members::Members;
 use super::mirror::Mirror;
 use super::names::{self, DEVICES, FEED, PRIVATE, parse_room};
+use super::presence::{ANYBODY, ExpectedPresence, LINGER, ROOMS, Users, parse_user};
 use super::publishers::{Publishers, parse_number};
 use super::stage::{Check, Due, LAG, Request, STEP, Stage, TAKEOVER, ensure};
 use crate::backend::AUTHORIZE_SECRET;
@@ -32,7 +32,7 @@ pub struct World {
     pub publishers: Publishers,
     pub consumer: Consumer,
     pub guests: Guests,
-    attendance: Attendance,
+    presence: ExpectedPresence,
     members: Members,
     mirrors: [Mirror; 2],
     endpoints: Vec<Endpoint>,
@@ -78,7 +78,7 @@ impl World {
             has_partial_loss: false,
             counts,
         };
-        let (starting, publishers, consumer, guests, attendance, mirrors, endpoints, exchanges) = Default::default();
+        let (starting, publishers, consumer, guests, presence, mirrors, endpoints, exchanges) = Default::default();
         let (members, erasure, is_set_up) = (Members::new(), None, false);
         World {
             stage,
@@ -86,7 +86,7 @@ impl World {
             publishers,
             consumer,
             guests,
-            attendance,
+            presence,
             members,
             mirrors,
             endpoints,
@@ -179,7 +179,7 @@ impl World {
             }
             2 => self.publishers.publish(stage, relay, &device),
             3 => self.publishers.publish(stage, relay, PRIVATE),
-            4 => self.members.act(stage, &mut self.attendance),
+            4 => self.members.act(stage, &mut self.presence),
             5 => self.consumer.reconnect(stage),
             6 => self.mirrors[0].reconnect(stage),
             7 => _ = self.erasure.get_or_insert((device, None)),
@@ -218,9 +218,9 @@ impl World {
                 }
             }
         }
-        self.members.step(stage, &mut self.attendance)?;
+        self.members.step(stage, &mut self.presence)?;
         self.guests.step(stage, self.publishers.last_number)?;
-        self.consumer.step(stage, &self.attendance).map_err(|why| format!("the feed: {why}"))?;
+        self.consumer.step(stage, &self.presence).map_err(|why| format!("the feed: {why}"))?;
         for mirror in &mut self.mirrors {
             mirror.step(stage).map_err(|why| format!("a wildcard: {why}"))?;
         }
@@ -300,7 +300,7 @@ impl World {
             let rows = self.list(&format!("{}/presence", names::room(room)))?;
             let users = rows.iter().fold(0, |users, row| users | 1 << parse_user(&row["user"]));
             // The pages are of different times, and this list lacks those who have just left.
-            self.attendance
+            self.presence
                 .check_list(&self.stage, room, users, !(1 << ANYBODY))
                 .map_err(|why| format!("/presence: {why}"))?;
         }
@@ -309,7 +309,7 @@ impl World {
             rooms[parse_room(&row["channel"])] |= 1 << parse_user(&row["user"]);
         }
         for (room, users) in rooms.into_iter().enumerate() {
-            self.attendance
+            self.presence
                 .check_list(&self.stage, room, users, Users::MAX)
                 .map_err(|why| format!("/occupancy: {why}"))?;
         }

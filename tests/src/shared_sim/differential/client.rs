@@ -93,7 +93,7 @@ impl Client {
                 let mut inflate = Inflate::new();
                 while let Some(piece) = stream.next(&mut inflate).unwrap() {
                     match piece {
-                        Piece::Answer(response) => values.push(parse_head(&response.head)),
+                        Piece::Response(response) => values.push(parse_head(&response.head)),
                         Piece::Frame(0x89, _) => {}
                         Piece::Frame(0x88, payload) => {
                             let code = payload.first_chunk().copied().map(u16::from_be_bytes);
@@ -137,7 +137,7 @@ impl Client {
         }
         let mut stream = Stream::default();
         stream.feed(&buffer);
-        let Some(Piece::Answer(complete)) = stream.next(&mut Inflate::new()).unwrap() else {
+        let Some(Piece::Response(complete)) = stream.next(&mut Inflate::new()).unwrap() else {
             self.state = State::Waiting(buffer);
             return;
         };

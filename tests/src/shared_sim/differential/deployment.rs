@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use wrs_core::host::{UrlAnswer, UrlRequest};
+use wrs_core::host::{UrlRequest, UrlResponse};
 
 use super::action::{Action, RELAYS, Request};
 use super::aliases::Aliases;
@@ -56,7 +56,7 @@ impl Deployment {
         let variables: Vec<&str> = variables.iter().map(String::as_str).collect();
         let identity = Identity { shards: 1, key: [7; 32], started: Duration::ZERO };
         let mut node = Node::start_as(&variables, identity, |_| ());
-        node.answers_pings = true;
+        node.responds_to_pings = true;
         Deployment::new(Servers::Node(Box::new(node)))
     }
 
@@ -200,7 +200,7 @@ impl Deployment {
         has_responded
     }
 
-    fn receive_webhook(&mut self, request: &UrlRequest) -> UrlAnswer {
+    fn receive_webhook(&mut self, request: &UrlRequest) -> UrlResponse {
         let body = parse_text(&request.bytes[1]);
         let values = match body["type"].as_str() {
             // How many messages a batch has depends on when they arrive.
@@ -215,6 +215,6 @@ impl Deployment {
         for value in values {
             self.observations.add(Receiver::Webhook(request.host.clone()), "", value);
         }
-        UrlAnswer { status: if request.host.starts_with(GONE) { 410 } else { 200 }, ..UrlAnswer::default() }
+        UrlResponse { status: if request.host.starts_with(GONE) { 410 } else { 200 }, ..UrlResponse::default() }
     }
 }

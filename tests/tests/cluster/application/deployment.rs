@@ -57,10 +57,10 @@ impl Endpoints {
         let deadline = Instant::now() + STALL_MAX;
         loop {
             match attempt(self.next(), method, &format!("{path}auth={API_TOKEN}"), body) {
-                Some(answer) if answer.status < 300 => return answer.json(),
-                answer => {
-                    let may_retry = answer.as_ref().is_none_or(|answer| is_temporary(answer.status));
-                    assert!(may_retry && Instant::now() < deadline, "{method} {path} got {answer:?}");
+                Some(response) if response.status < 300 => return response.json(),
+                response => {
+                    let may_retry = response.as_ref().is_none_or(|response| is_temporary(response.status));
+                    assert!(may_retry && Instant::now() < deadline, "{method} {path} got {response:?}");
                 }
             }
             thread::sleep(RECONNECT_DELAY);

@@ -51,8 +51,8 @@ impl Socket {
         let mut values = Vec::new();
         while let Some(piece) = self.input.next(inflate).unwrap() {
             match piece {
-                Piece::Answer(response) if response.status == 101 => self.is_open = true,
-                Piece::Answer(response) => {
+                Piece::Response(response) if response.status == 101 => self.is_open = true,
+                Piece::Response(response) => {
                     assert!(is_temporary(response.status), "a handshake got {}", response.body.escape_ascii());
                     self.has_ended = true;
                 }

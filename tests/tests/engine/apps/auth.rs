@@ -344,10 +344,10 @@ fn a_token_that_expires_during_the_handshake_gets_no_message() {
     // Shard 0 has to wait only if shard 1 has a subscriber.
     app.send("GET", "/channels/room:1/events", API_TOKEN, "", "");
     let token = app.jwt("ada", &json!({"exp": app.node.seconds() + 1, "wrs": all_rights()["wrs"]}));
-    app.node.holds_mail = true;
+    app.node.holds_messages = true;
     let conns = [(); 2].map(|()| app.send("GET", "/channels/room:1/events?since=all", &token, "", ""));
     app.wait(SECOND);
-    app.node.holds_mail = false;
+    app.node.holds_messages = false;
     app.node.advance(Duration::ZERO);
     for conn in conns {
         assert_has(&summary(&app, conn), &["401 token-expired"]);

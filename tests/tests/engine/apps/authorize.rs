@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use wrs_core::access::Reload;
 use wrs_core::config::{Config, HostFacts, Options};
-use wrs_core::host::UrlAnswer;
+use wrs_core::host::UrlResponse;
 use wrs_tests::backend::{AUTHORIZE_SECRET, BOTH, Memberships};
 use wrs_tests::kit::client::Response;
 use wrs_tests::kit::node::{Call, Conn};
@@ -40,12 +40,12 @@ pub fn channels_of(call: &Call) -> Value {
 /// The event, channel and code of each frame, apart from presence. A message has only its channel.
 pub fn summary(frames: Vec<Value>) -> Vec<String> {
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    let words = |frame: &Value| {
+    let fields = |frame: &Value| {
         ["event", "channel", "code"].iter().filter_map(|name| frame.get(name)).map(text).collect::<Vec<_>>()
     };
     frames
         .iter()
-        .map(|frame| words(frame).join(" "))
+        .map(|frame| fields(frame).join(" "))
         .filter(|line| !["presence", "join", "leave"].iter().any(|event| line.starts_with(event)))
         .collect()
 }
@@ -67,7 +67,7 @@ impl Rig {
     }
 
     /// Responds until no request is left, and returns the channels of each.
-    pub fn answer(&mut self) -> Vec<Value> {
+    pub fn respond(&mut self) -> Vec<Value> {
         let mut asked = Vec::new();
         self.app.node.advance(Duration::from_millis(10));
         while let Some(call) = self.app.node.calls.pop_front() {
@@ -89,14 +89,14 @@ impl Rig {
     /// Returns the status, and the number of requests that the backend got.
     pub fn publish(&mut self, token: &str, channel: &str) -> (u16, usize) {
         let conn = self.post(token, channel);
-        let requests = self.answer().len();
+        let requests = self.respond().len();
         (self.response(conn).status, requests)
     }
 
     /// A connection on `/connect` that is subscribed to these channels.
     pub fn subscribed(&mut self, token: &str, channels: &[&str]) -> Socket {
         let mut socket = self.app.socket(&format!("/connect?channels={}", channels.join(",")), token);
-        self.answer();
+        self.respond();
         let events = self.events(&mut socket);
         assert!(channels.iter().all(|channel| events.contains(&format!("open {channel}"))), "{events:?}");
         socket
@@ -109,7 +109,7 @@ impl Rig {
     /// Sends an operation and lets the backend respond. Returns the events, and the number of requests.
     pub fn call(&mut self, socket: &mut Socket, operation: &Value) -> (Vec<String>, usize) {
         self.app.node.write_text(socket.conn, &operation.to_string());
-        let requests = self.answer().len();
+        let requests = self.respond().len();
         (self.events(socket), requests)
     }
 }
@@ -136,7 +136,7 @@ fn the_backend_is_asked_only_for_what_nothing_else_grants() {
     assert!(rig.app.node.text(stream).starts_with("HTTP/1.1 200"));
     assert_eq!(rig.app.request("GET", "/channels/news:1", &ada, "", "").status, 200);
     let socket = rig.app.socket("/channels/news:1/connect", &ada);
-    assert_eq!(rig.answer(), [json!(["news:1"])]);
+    assert_eq!(rig.respond(), [json!(["news:1"])]);
     assert_eq!((rig.response(socket.conn).status, rig.response(socket.conn).field("WRS-May")), (101, None));
 
     rig.app.manage("POST", "/revocations", r#"{"user":"ada"}"#);
@@ -148,13 +148,13 @@ fn a_refused_user_creates_no_channel_and_an_id_is_asked_for_by_its_name() {
     let mut rig = Rig::start(&["room:1"], &[]);
     let (ada, eve) = (rig.jwt("ada"), rig.jwt("eve"));
     let refused = rig.app.socket("/channels/room:1/connect", &eve);
-    rig.answer();
+    rig.respond();
     assert_eq!(body(&rig.response(refused.conn))["code"], "may-not-receive");
     assert_eq!(rig.app.manage("GET", "/channels", ""), json!([]));
 
     let id = rig.app.manage("PUT", "/channels/room:1", "{}")["id"].take();
     let listing = rig.app.send("GET", &format!("/channels/{}/presence", id.as_str().unwrap()), &ada, "", "");
-    assert_eq!(rig.answer(), [json!(["room:1"])]);
+    assert_eq!(rig.respond(), [json!(["room:1"])]);
     rig.app.wait(SECOND);
     assert_eq!(rig.response(listing).status, 200);
 }
@@ -189,7 +189,7 @@ fn a_reload_empties_the_cache_and_restarts_the_requests() {
     assert!(!reload.clone().for_authorize(false).is_ok());
     rig.app.node.reload(&reload.for_authorize(true));
     assert_eq!(rig.app.node.calls.iter().map(|call| &call.request.host).collect::<Vec<_>>(), ["moved"]);
-    rig.answer();
+    rig.respond();
     assert_eq!(rig.response(waiting).status, 200);
     rig.backend.set("ada", "room:1", &[]);
     assert_eq!([(); 2].map(|()| rig.publish(&ada, "room:1")), [(403, 1), (403, 0)]);
@@ -200,7 +200,7 @@ fn lookups_share_requests_of_up_to_100_channels_per_url() {
     let mut rig = Rig::start(&["room:1", "other:1"], &["WRS_MAX_SUBSCRIPTIONS=200"]);
     let ada = rig.jwt("ada");
     let conns = [(); 4].map(|()| rig.post(&ada, "room:1"));
-    assert_eq!(rig.answer(), [json!(["room:1"])]);
+    assert_eq!(rig.respond(), [json!(["room:1"])]);
     assert_eq!(conns.map(|conn| rig.response(conn).status), [200; 4]);
 
     let rooms: Vec<String> = (100..220).map(|number| format!("room:{number}")).collect();
@@ -209,13 +209,13 @@ fn lookups_share_requests_of_up_to_100_channels_per_url() {
     }
     let messages = json!({"messages": [{"channels": rooms, "data": "a"}, {"channels": ["other:1", "other:2", "open:1"], "data": "b"}]});
     let batch = rig.app.send("POST", "/messages", &ada, "", &messages.to_string());
-    let sizes: Vec<usize> = rig.answer().iter().map(|channels| channels.as_array().unwrap().len()).collect();
+    let sizes: Vec<usize> = rig.respond().iter().map(|channels| channels.as_array().unwrap().len()).collect();
     assert_eq!(sizes, [100, 20, 2]);
     let results = body(&rig.response(batch)).to_string();
     assert_eq!((results.matches("may-not-send").count(), results.matches("clients").count()), (1, 122), "{results}");
 
     let stream = rig.app.send("GET", "/events?channels=room:7,room:8,room:1", &ada, "", "");
-    assert_eq!(rig.answer(), [json!(["room:7", "room:8"])]);
+    assert_eq!(rig.respond(), [json!(["room:7", "room:8"])]);
     assert_eq!(rig.app.node.text(stream).matches("may-not-receive").count(), 2);
 }
 
@@ -231,7 +231,7 @@ fn operations_keep_their_order_while_other_channels_continue() {
         assert_eq!(rig.app.call(&mut socket, &operation), [Value::Null; 0]);
     }
     assert_eq!(rig.app.call(&mut socket, &publish("open:1", "c"))[0]["data"], "c");
-    assert_eq!(rig.answer().len(), 1);
+    assert_eq!(rig.respond().len(), 1);
     let frames = rig.app.frames(&mut socket);
     assert_eq!([&frames[0]["event"], &frames[1]["data"], &frames[2]["data"]], ["open", "a", "b"]);
 
@@ -245,7 +245,7 @@ fn operations_keep_their_order_while_other_channels_continue() {
 fn a_large_message_is_accepted_before_the_backend_is_asked() {
     let mut rig = Rig::start(&["room:1"], &["WRS_MAX_MESSAGE_SIZE=1MiB"]);
     let conn = rig.app.send("POST", "/channels/room:1/messages", &rig.jwt("ada"), "", &"a".repeat(200 << 10));
-    rig.answer();
+    rig.respond();
     assert_eq!(rig.response(conn).status, 200);
 }
 
@@ -253,7 +253,7 @@ fn a_large_message_is_accepted_before_the_backend_is_asked() {
 fn every_failure_is_a_503_that_is_neither_retried_nor_cached() {
     let mut rig = Rig::start(&["room:1"], &[]);
     let ada = rig.jwt("ada");
-    let response = |status, text: &str| Some(Ok(UrlAnswer { status, retry_after: None, body: text.into() }));
+    let response = |status, text: &str| Some(Ok(UrlResponse { status, retry_after: None, body: text.into() }));
     let granted = r#"{"may":{"room:1":["send"]}}"#;
     for (outcome, reason) in [
         (response(500, granted), "HTTP status 500"),
@@ -305,11 +305,11 @@ fn every_failure_is_a_503_that_is_neither_retried_nor_cached() {
 #[test]
 fn any_2xx_status_and_a_byte_order_mark_are_accepted() {
     let mut rig = Rig::start(&["room:1"], &[]);
-    for (status, mark) in [(201, ""), (202, ""), (200, "\u{FEFF}")] {
+    for (status, bom) in [(201, ""), (202, ""), (200, "\u{FEFF}")] {
         let conn = rig.post(&rig.jwt(&format!("user{status}")), "room:1");
         let (call, body) =
-            (rig.app.node.calls.pop_front().unwrap(), format!(r#"{mark}{{"may":{{"room:1":["send"]}}}}"#));
-        rig.app.node.respond(&call, Ok(UrlAnswer { status, retry_after: None, body: body.into() }));
+            (rig.app.node.calls.pop_front().unwrap(), format!(r#"{bom}{{"may":{{"room:1":["send"]}}}}"#));
+        rig.app.node.respond(&call, Ok(UrlResponse { status, retry_after: None, body: body.into() }));
         rig.app.wait(SECOND);
         assert_eq!(rig.response(conn).status, 200, "{status}");
     }
@@ -318,12 +318,13 @@ fn any_2xx_status_and_a_byte_order_mark_are_accepted() {
 #[test]
 fn keys_are_compared_as_text_and_others_are_ignored() {
     let mut rig = Rig::start(&[], &[]);
-    for (number, may) in [json!({"room:*": ["send"], "room:9": 7}), json!({"room:1": []}), json!([])].iter().enumerate()
+    for (number, permissions) in
+        [json!({"room:*": ["send"], "room:9": 7}), json!({"room:1": []}), json!([])].iter().enumerate()
     {
         let conn = rig.post(&rig.jwt(&format!("user{number}")), "room:1");
-        let (call, body) = (rig.app.node.calls.pop_front().unwrap(), json!({"may": may}).to_string().into());
-        rig.app.node.respond(&call, Ok(UrlAnswer { status: 200, retry_after: None, body }));
-        assert_eq!(rig.response(conn).status, 403, "{may}");
+        let (call, body) = (rig.app.node.calls.pop_front().unwrap(), json!({"may": permissions}).to_string().into());
+        rig.app.node.respond(&call, Ok(UrlResponse { status: 200, retry_after: None, body }));
+        assert_eq!(rig.response(conn).status, 403, "{permissions}");
     }
 }
 
@@ -337,7 +338,7 @@ fn a_user_causes_30_requests_at_once_and_10_per_second() {
             rig.post(&rig.app.jwt(user, &json!({"jti": serial})), "room:1")
         };
         let conns: Vec<Conn> = (0..count).map(&mut post).collect();
-        let requests = rig.answer().len();
+        let requests = rig.respond().len();
         assert_eq!(conns.iter().filter(|conn| rig.response(**conn).status == 429).count(), count - requests);
         requests
     };
@@ -355,7 +356,7 @@ fn subscriptions_in_quick_succession_are_gathered_and_do_not_reach_the_rate() {
             .node
             .write_text(socket.conn, &json!({"op": "subscribe", "channel": format!("room:{number}")}).to_string());
     }
-    assert_eq!(rig.answer().len(), 5);
+    assert_eq!(rig.respond().len(), 5);
     assert_eq!(rig.events(&mut socket).iter().filter(|event| event.ends_with("may-not-receive")).count(), 90);
 }
 
@@ -369,7 +370,7 @@ fn a_url_has_64_requests_in_flight_and_others_wait_for_three_seconds() {
     assert_eq!(rig.app.node.calls.len(), 64);
     rig.app.wait(3 * SECOND);
     assert!(body(&rig.response(conns[65]))["detail"].as_str().unwrap().contains("could not start within 3 s"));
-    rig.answer();
+    rig.respond();
     assert!(conns[..65].iter().all(|conn| rig.response(*conn).status == 403));
 }
 
@@ -436,7 +437,7 @@ fn a_refresh_asks_again_and_changes_nothing_if_that_fails() {
         assert_eq!(rig.call(&mut socket, &publish("room:1")), (vec!["room:1".to_owned()], 0));
 
         let refreshed = refresh(&mut rig, &socket);
-        assert_eq!(rig.answer(), [json!(["fresh:1", "room:1", "room:2"])]);
+        assert_eq!(rig.respond(), [json!(["fresh:1", "room:1", "room:2"])]);
         assert_eq!(rig.events(&mut socket)[0], "unsubscribed room:1 4403");
         assert!(!is_by_put || rig.response(refreshed).status == 200);
         assert_eq!(rig.call(&mut socket, &publish("room:2")), (vec!["error room:2 may-not-send".to_owned()], 0));
@@ -448,12 +449,12 @@ fn a_refresh_asks_again_and_changes_nothing_if_that_fails() {
 fn a_refresh_checks_the_client_of_a_single_channel() {
     let mut rig = Rig::start(&["room:1"], &[]);
     let mut socket = rig.app.socket("/channels/room:1/connect", &rig.jwt("ada"));
-    rig.answer();
+    rig.respond();
     let path = format!("/connections/{}/token", rig.response(socket.conn).field("WRS-Client-Id").unwrap());
     for (rights, expected) in [(&["receive"][..], "may-not-send"), (BOTH, "hello"), (&["send"], "")] {
         rig.backend.set("ada", "room:1", rights);
         let refresh = rig.app.send("PUT", &path, &rig.app.jwt("ada", &json!({"jti": expected})), "", "");
-        assert_eq!((rig.answer().len(), rig.response(refresh).status), (1, 200));
+        assert_eq!((rig.respond().len(), rig.response(refresh).status), (1, 200));
         rig.app.node.write_text(socket.conn, "hello");
         assert!(rig.app.texts(&mut socket).concat().contains(expected));
     }

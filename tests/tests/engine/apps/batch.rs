@@ -211,7 +211,7 @@ fn each_pair_counts_towards_the_rate_limit_and_a_delayed_batch_needs_a_valid_tok
 fn a_timeout_distinguishes_unconfirmed_pairs_from_unsent_ones() {
     let mut app = start(&[]);
     app.manage("PUT", "/channels/log:a", "{}");
-    app.node.holds_mail = true;
+    app.node.holds_messages = true;
     let text = json!({"messages": [{"channels": ["log:a", "log:new", "user:offline"], "data": "x"}]}).to_string();
     // One of the two is not on the shard that has the history.
     let conns = [0, 1].map(|_| app.send("POST", "/messages", API_TOKEN, "", &text));

@@ -158,10 +158,10 @@ fn a_slow_reader_gets_every_message_before_the_end() {
 fn a_reader_has_time_to_read_the_last_page() {
     let mut app = start(&[]);
     write(&mut app, A, "close", "last");
-    app.node.holds_mail = true;
+    app.node.holds_messages = true;
     let socket = app.socket(&format!("{A}/connect?since=all"), API_TOKEN);
     app.node.stall(socket.conn);
-    app.node.holds_mail = false;
+    app.node.holds_messages = false;
     let connections = |app: &mut App| {
         let metrics = String::from_utf8(app.request("GET", "/metrics", API_TOKEN, "Connection: close\r\n", "").body);
         metrics.unwrap().lines().find_map(|line| line.strip_prefix("wrs_connections ")?.parse::<u64>().ok()).unwrap()

@@ -108,7 +108,7 @@ fn operations_on_a_channel_keep_their_order_while_it_is_created() {
     let mut app = start(&[]);
     let _other_shard = login(&mut app, "bob");
     let mut ada = login(&mut app, "ada");
-    app.node.holds_mail = true;
+    app.node.holds_messages = true;
     for operation in [
         json!({"op": "subscribe", "id": 1, "channel": "live:new"}),
         json!({"op": "publish", "channel": "live:new", "data": "one"}),
@@ -119,7 +119,7 @@ fn operations_on_a_channel_keep_their_order_while_it_is_created() {
         assert_eq!(app.call(&mut ada, &operation), [] as [Value; 0]);
     }
     assert_eq!(app.call(&mut ada, &json!({"op": "ping", "id": 3})).len(), 1, "other operations do not wait");
-    app.node.holds_mail = false;
+    app.node.holds_messages = false;
     app.wait(Duration::from_millis(100));
     let frames = app.frames(&mut ada);
     let order: Vec<&Value> = frames.iter().map(|frame| frame.get("event").unwrap_or(&frame["data"])).collect();
@@ -131,13 +131,13 @@ fn reading_pauses_at_256_pending_operations_and_none_is_lost() {
     let mut app = start(&[]);
     let _other_shard = login(&mut app, "bob");
     let mut ada = login(&mut app, "ada");
-    app.node.holds_mail = true;
+    app.node.holds_messages = true;
     app.call(&mut ada, &json!({"op": "subscribe", "channel": "room:1"}));
     for n in 1..=300 {
         assert_eq!(app.node.is_paused(ada.conn), n > 256, "{n}");
         app.node.write_text(ada.conn, &json!({"op": "publish", "channel": "room:1", "data": n}).to_string());
     }
-    app.node.holds_mail = false;
+    app.node.holds_messages = false;
     app.wait(Duration::from_millis(300));
     let expected: Vec<String> = (1..=300).map(|n| n.to_string()).collect();
     assert_eq!(data(&app.frames(&mut ada)), expected);
@@ -275,11 +275,11 @@ fn a_subscription_that_is_pending_during_a_refresh_needs_the_new_rights() {
     let mut app = start(&[]);
     app.manage("PUT", "/channels/live:1", "{}");
     let mut ada = login(&mut app, "ada");
-    app.node.holds_mail = true;
+    app.node.holds_messages = true;
     subscribe(&mut app, &mut ada, "live:1", json!({}));
     let token = app.jwt("ada", &json!({"wrs": {"receive": []}}));
     assert_eq!(app.call(&mut ada, &json!({"op": "token", "token": token})), [] as [Value; 0]);
-    app.node.holds_mail = false;
+    app.node.holds_messages = false;
     app.wait(Duration::from_millis(100));
     assert_eq!(error(&app.frames(&mut ada)), (403, "may-not-receive"));
 }
@@ -386,10 +386,10 @@ fn a_receipt_has_the_cursor_of_its_own_message() {
     let mut app = start(&[]);
     // One of the two is not on the primary's shard.
     for mut ada in [(); 2].map(|()| joined(&mut app, "ada", "room:1", json!({"echo": false}))) {
-        app.node.holds_mail = true;
+        app.node.holds_messages = true;
         app.node.write_text(ada.conn, &json!({"op": "publish", "channel": "room:1", "data": "first"}).to_string());
         app.node.write_text(ada.conn, &publish("room:1", json!("second")).to_string());
-        app.node.holds_mail = false;
+        app.node.holds_messages = false;
         app.wait(Duration::from_millis(100));
         let last = app.manage("GET", "/channels/room:1/messages?since=-1", "").as_array().unwrap()[0].clone();
         assert_eq!(
@@ -474,11 +474,11 @@ fn a_client_that_reads_no_responses_is_not_read() {
     for id in 0..300 {
         app.node.write_text(ada.conn, &json!({"op": "ping", "id": id}).to_string());
     }
-    let answered = app.frames(&mut ada).len();
-    assert!(app.node.is_paused(ada.conn) && answered < 200, "{answered}");
+    let responses = app.frames(&mut ada).len();
+    assert!(app.node.is_paused(ada.conn) && responses < 200, "{responses}");
     app.node.resume_reading(ada.conn);
     app.wait(Duration::from_millis(100));
-    assert_eq!(answered + app.frames(&mut ada).len(), 300);
+    assert_eq!(responses + app.frames(&mut ada).len(), 300);
 }
 
 #[test]

@@ -165,7 +165,7 @@ fn a_silent_shard_makes_its_node_missing_after_two_seconds() {
     let mut app = start(&[]);
     let node = app.manage("GET", "/cluster", "")["id"].take();
     let clients = [(); 2].map(|()| join(&mut app, "ada", "room:1").1);
-    app.node.holds_mail = true;
+    app.node.holds_messages = true;
     let list = app.send("GET", "/connections", API_TOKEN, "", "");
     // Connections alternate between the shards, so this client is on the other one.
     let close = app.send("DELETE", &format!("/connections/{}", clients[0]), API_TOKEN, "", "");
@@ -180,11 +180,11 @@ fn a_silent_shard_makes_its_node_missing_after_two_seconds() {
 #[test]
 fn lists_that_wait_are_limited() {
     let mut app = start(&[]);
-    app.node.holds_mail = true;
+    app.node.holds_messages = true;
     let conns = [(); 34].map(|()| app.send("GET", "/refusals", API_TOKEN, "", ""));
     let statuses = conns.map(|conn| app.node.response(conn).map(|response| response.status));
     assert_eq!((statuses[31], statuses[32], statuses[33]), (None, Some(503), Some(503)));
-    app.node.holds_mail = false;
+    app.node.holds_messages = false;
     app.wait(Duration::from_millis(100));
     assert_eq!(app.request("GET", "/refusals", API_TOKEN, "", "").status, 200);
 }

@@ -163,7 +163,7 @@ fn a_channel_reports_what_a_token_may_do() {
     let [_, scoped] = create("POST", &format!("/channels/{id}/tokens"), r#"{"may":["send"]}"#);
     let reader = app.jwt("ada", &json!({"wrs": {"receive": ["room:*"]}}));
     let stranger = app.jwt("bob", &json!({}));
-    for (channel, token, status, may) in [
+    for (channel, token, status, permissions) in [
         ("room:1", API_TOKEN, 200, json!(["receive", "send", "manage"])),
         ("room:1", reader.as_str(), 200, json!(["receive"])),
         ("room:1", stranger.as_str(), 403, Value::Null),
@@ -172,7 +172,7 @@ fn a_channel_reports_what_a_token_may_do() {
         (id.as_str(), "wrong", 401, Value::Null),
     ] {
         let response = app.request("GET", &format!("/channels/{channel}?may=true"), token, "", "");
-        assert_eq!((response.status, &body(&response)["may"]), (status, &may), "{channel} {token}");
+        assert_eq!((response.status, &body(&response)["may"]), (status, &permissions), "{channel} {token}");
     }
     assert_eq!(body(&app.request("GET", "/channels/room:1", &reader, "", "")).get("may"), None);
 }

@@ -158,7 +158,7 @@ fn messages_wait_until_every_channel_is_open() {
     let _keeps_interest = [(); 2].map(|()| open(&mut app, "/events?channels=live:1", ""));
     app.manage("PUT", "/channels/live:2", "{}");
     let _on_shard_1 = open(&mut app, "/events?channels=live:2", "");
-    app.node.holds_mail = true;
+    app.node.holds_messages = true;
     // These three are on shard 0, which admits clients itself and waits for the other shard on the second channel.
     let [conn, gone, _] = [(); 3].map(|()| {
         let conn = open(&mut app, "/events?channels=live:1,live:2", "");
@@ -168,7 +168,7 @@ fn messages_wait_until_every_channel_is_open() {
     app.send("POST", "/channels/live:1/messages", API_TOKEN, "", "early");
     app.node.disconnect(gone);
     assert_eq!(app.node.text(conn), "");
-    app.node.holds_mail = false;
+    app.node.holds_messages = false;
     app.wait(Duration::from_millis(100));
     let seen = events(&app, conn);
     assert_eq!((&*seen[0].name, &seen[1].data["data"]), ("wrs.open", &json!("early")));

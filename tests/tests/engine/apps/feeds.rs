@@ -333,10 +333,10 @@ fn a_message_that_is_confirmed_as_its_source_expires_is_copied_and_not_counted_a
         app.manage("PUT", &format!("/channels/{source}"), "");
         app.node.advance(SECOND);
         // It first asks shard 0 about the last use, which asks it in turn.
-        app.node.holds_mail_to = Some(1);
+        app.node.holds_messages_to = Some(1);
         app.wait(SECOND + MOMENT);
         for shard in [0, 1, 0] {
-            app.node.holds_mail_to = Some(shard);
+            app.node.holds_messages_to = Some(shard);
             app.node.advance(Duration::ZERO);
         }
         let posts = ["a", "b"]
@@ -344,7 +344,7 @@ fn a_message_that_is_confirmed_as_its_source_expires_is_copied_and_not_counted_a
         app.wait(MOMENT);
         let is_early =
             posts.iter().any(|(_, post)| app.node.response(*post).is_some_and(|response| response.status == 200));
-        app.node.holds_mail_to = None;
+        app.node.holds_messages_to = None;
         app.wait(MOMENT);
         let stored = posts.iter().filter(|(_, post)| app.node.response(*post).unwrap().status == 200);
         confirmed.extend(stored.map(|(text, _)| format!("{source} {text}")));
@@ -484,13 +484,13 @@ fn subscriptions_to_more_new_channels_than_a_busy_node_creates_in_ten_seconds_al
     let is_on_sibling = |socket: &Socket| socket.conn.shard() == 1;
     let mut sockets: Vec<_> = sockets.into_iter().filter(is_on_sibling).collect();
     app.wait(MOMENT);
-    app.node.holds_mail = true;
+    app.node.holds_messages = true;
     for room in 0..ROOMS {
         let subscribe = json!({"op": "subscribe", "channel": format!("room:{room}")});
         app.node.write_text(sockets[room / 250].conn, &subscribe.to_string());
         app.node.advance(Duration::from_micros(1));
     }
-    app.node.holds_mail = false;
+    app.node.holds_messages = false;
     // An iteration creates about 1,000 channels, and takes 4 seconds here. Other requests do not wait behind them.
     let urgent = loop {
         let conn = app.send("GET", "/channels/room:urgent/events", &token, "", "");
@@ -519,7 +519,7 @@ fn a_subscription_to_a_new_channel_is_refused_after_ten_seconds_without_progress
     let token = app.jwt("ada", &json!({}));
     let sockets = [(); 2].map(|()| app.socket("/connect", &token));
     let mut socket = sockets.into_iter().find(|socket| socket.conn.shard() == 1).unwrap();
-    app.node.holds_mail = true;
+    app.node.holds_messages = true;
     app.call(&mut socket, &json!({"op": "subscribe", "channel": "room:a"}));
     app.wait(11 * SECOND);
     assert_eq!(app.frames(&mut socket)[0]["status"], 503);

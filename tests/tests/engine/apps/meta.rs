@@ -164,7 +164,7 @@ fn requests_and_replies_keep_their_senders() {
         let (ada, bob) = (user(&app, "ada"), user(&app, "bob"));
         let mut worker = app.socket(&format!("/connect?channels={channel}"), &bob);
         app.frames(&mut worker);
-        let mut answer = |app: &mut App, name: Option<&str>| {
+        let mut respond = |app: &mut App, name: Option<&str>| {
             let [request] = &app.frames(&mut worker)[..] else { panic!("{channel}: not one request") };
             assert_eq!((&request["user"], &request["name"]), (&json!("ada"), &json!(name)), "{channel}");
             let origin = &serde_json::from_str::<Value>(request["data"].as_str().unwrap()).unwrap()["origin"];
@@ -174,18 +174,18 @@ fn requests_and_replies_keep_their_senders() {
         };
 
         let asked = app.send("POST", &format!("/channels/{channel}/requests"), &ada, "WRS-Name: ask\r\n", "{}");
-        let reply = answer(&mut app, Some("ask"));
+        let reply = respond(&mut app, Some("ask"));
         assert_eq!(app.node.response(asked).unwrap().body, reply.as_bytes());
 
         let mut raw = app.socket(&format!("/channels/{channel}/connect?pull=false"), &ada);
         app.node.write_text(raw.conn, r#"{"type":"request"}"#);
-        let reply = answer(&mut app, None);
+        let reply = respond(&mut app, None);
         assert_eq!(app.texts(&mut raw), [reply]);
         app.node.disconnect(raw.conn);
 
         let mut multiplexed = app.socket(&format!("/connect?channels={channel}"), &ada);
         app.call(&mut multiplexed, &json!({"op": "publish", "channel": channel, "data": {"type": "request"}}));
-        let reply = answer(&mut app, None);
+        let reply = respond(&mut app, None);
         assert_eq!(summary(&app.frames(&mut multiplexed)), json!([{"data": reply, "user": "bob", "name": "done"}]));
     }
 }

@@ -61,7 +61,7 @@ fn channel_count(app: &mut App) -> usize {
 
 /// Lets the shards exchange the messages that were held back, and returns the statuses.
 fn release(app: &mut App, conns: &[Conn]) -> Vec<u16> {
-    app.node.holds_mail = false;
+    app.node.holds_messages = false;
     app.wait(SECOND);
     conns.iter().map(|conn| app.node.response(*conn).unwrap().status).collect()
 }
@@ -93,7 +93,7 @@ fn put_creates_once_and_then_compares_the_settings() {
 #[test]
 fn exactly_one_of_concurrent_puts_creates() {
     let mut app = start(&[]);
-    app.node.holds_mail = true;
+    app.node.holds_messages = true;
     let conns: Vec<Conn> = (0..8).map(|_| app.send("PUT", "/channels/game:1", API_TOKEN, "", PUB_SUB)).collect();
     let mut statuses = release(&mut app, &conns);
     statuses.sort_unstable();
@@ -298,7 +298,7 @@ fn other_requests_create_nothing() {
 fn concurrent_first_uses_count_as_one_creation() {
     let mut app = start(&["WRS_MAX_CREATE_RATE=1"]);
     let ada = app.jwt("ada", &json!({}));
-    app.node.holds_mail = true;
+    app.node.holds_messages = true;
     let conns: Vec<Conn> = (0..50).map(|_| app.socket("/channels/room:1/connect", &ada).conn).collect();
     assert!(
         conns.iter().all(|conn| app.node.response(*conn).is_none()),
@@ -345,7 +345,7 @@ fn an_absent_channel_is_explained_by_its_namespace() {
 #[test]
 fn more_names_than_one_shard_proposes_at_once_are_all_created() {
     let mut app = start(&[]);
-    app.node.holds_mail = true;
+    app.node.holds_messages = true;
     let read = |room| app.send("GET", &format!("/channels/room:{room}/messages"), API_TOKEN, "", "");
     let conns: Vec<Conn> = (0..600).map(read).collect();
     assert_eq!(release(&mut app, &conns), [200; 600]);
@@ -354,7 +354,7 @@ fn more_names_than_one_shard_proposes_at_once_are_all_created() {
 #[test]
 fn a_request_waits_for_its_channel_for_a_limited_time() {
     let mut app = start(&[]);
-    app.node.holds_mail = true;
+    app.node.holds_messages = true;
     let conns = [0, 1].map(|_| app.send("GET", "/channels/room:1/messages", API_TOKEN, "", ""));
     app.wait(11 * SECOND);
     assert_eq!(conns.map(|conn| app.node.response(conn).map(|response| response.status)), [Some(503); 2]);
@@ -381,16 +381,19 @@ fn creation_respects_the_limits() {
 fn the_countdown_stops_while_a_client_is_connected() {
     let mut app = start(&[]);
     // Connections alternate between the shards, and ids select the owner at random.
-    for (index, may) in ["receive", "send"].repeat(4).into_iter().enumerate() {
+    for (index, permission) in ["receive", "send"].repeat(4).into_iter().enumerate() {
         let name = format!("short:{index}");
-        let token = app.jwt("ada", &json!({"wrs": {may: [name]}}));
+        let token = app.jwt("ada", &json!({"wrs": {permission: [name]}}));
         for _ in 0..index / 2 {
             exists(&mut app, &name);
         }
         let socket = connect(&mut app, &name, &token);
         app.wait(11 * SECOND);
         let countdown = app.manage("GET", &format!("/channels/{name}"), "")["countdown"].as_u64().unwrap();
-        assert!(app.close_code(&socket).is_none() && countdown >= if may == "send" { 2_000 } else { 4_000 }, "{name}");
+        assert!(
+            app.close_code(&socket).is_none() && countdown >= if permission == "send" { 2_000 } else { 4_000 },
+            "{name}"
+        );
         app.node.disconnect(socket.conn);
         app.wait(Duration::from_millis(3_900));
         assert!(exists(&mut app, &name), "{name} has its whole timeout after its last client");

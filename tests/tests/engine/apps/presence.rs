@@ -109,9 +109,9 @@ fn the_route_checks_rights_the_setting_and_its_parameters() {
 fn a_silent_shard_makes_the_route_time_out() {
     let mut app = start(&[]);
     let _on_each_shard = [join(&mut app, "ada", &json!({})), join(&mut app, "ada", &json!({}))];
-    app.node.holds_mail = true;
+    app.node.holds_messages = true;
     assert_eq!(app.request("GET", "/channels/room:1/presence", "", "", "").status, 503);
-    app.node.holds_mail = false;
+    app.node.holds_messages = false;
     assert_eq!(listed(&mut app), json!([entry("ada", 2)]));
 }
 

@@ -410,16 +410,16 @@ fn a_state_that_the_backend_allows_survives_a_refresh_and_ends_with_a_recheck() 
         let is_socket = target.starts_with("/connect");
         let conn =
             if is_socket { rig.app.socket(target, &token).conn } else { rig.app.send("GET", target, &token, "", "") };
-        rig.answer();
+        rig.respond();
         let path = format!("/connections/{}", client_id(&rig.app, conn));
         let mut call = |rig: &mut Rig, method: &str, target: &str, token: &str, text: &str| {
             let conn = rig.app.send(method, target, token, "", text);
-            rig.answer();
+            rig.respond();
             (rig.response(conn).status, states(&mut rig.app, &mut watcher))
         };
         if is_socket {
             rig.app.node.write_text(conn, &operation(channel, &json!(1)).to_string());
-            rig.answer();
+            rig.respond();
         }
         let (route, text) = (format!("{path}/state"), request(channel, &json!(1)));
         assert_eq!(call(&mut rig, "PUT", &route, &token, &text), (200, vec![json!(1)]), "{target}");

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use wrs_core::host::UrlAnswer;
+use wrs_core::host::UrlResponse;
 use wrs_tests::kit::node::Call;
 
 use super::app::{API_TOKEN, body};
@@ -36,7 +36,7 @@ impl Jobs {
     }
 
     #[track_caller]
-    fn respond(&mut self, response: Result<UrlAnswer, String>) -> Call {
+    fn respond(&mut self, response: Result<UrlResponse, String>) -> Call {
         assert_eq!(self.app.node.calls.len(), 1);
         let call = self.calls().remove(0);
         self.app.node.respond(&call, response);
@@ -91,14 +91,14 @@ fn a_failure_is_a_nack_and_the_endpoint_can_set_the_delay_or_give_up() {
     let mut jobs = Jobs::new(json!({}));
     let hook = jobs.hook(json!({}));
     jobs.add(&["bad"]);
-    jobs.respond(Ok(UrlAnswer { status: 500, retry_after: Some("30".into()), body: Vec::new() }));
+    jobs.respond(Ok(UrlResponse { status: 500, retry_after: Some("30".into()), body: Vec::new() }));
     jobs.add(&["good"]);
     jobs.respond(status(200));
     jobs.app.wait(29 * SECOND);
     assert!(jobs.calls().is_empty());
     jobs.app.wait(2 * SECOND);
     assert_eq!(
-        task(&jobs.respond(Ok(UrlAnswer { status: 410, retry_after: None, body: UrlAnswer::DEAD.to_vec() })))["attempt"],
+        task(&jobs.respond(Ok(UrlResponse { status: 410, retry_after: None, body: UrlResponse::DEAD.to_vec() })))["attempt"],
         2
     );
     assert_eq!(jobs.dead()[0]["error"], "the endpoint responded with 410");
@@ -148,7 +148,7 @@ fn a_webhook_is_disabled_after_a_day_of_pauses_until_it_is_changed() {
     let hook = jobs.hook(json!({}));
     jobs.add(&["task"]);
     for _ in 0..3 {
-        jobs.respond(Ok(UrlAnswer { status: 429, retry_after: Some("43200".into()), body: Vec::new() }));
+        jobs.respond(Ok(UrlResponse { status: 429, retry_after: Some("43200".into()), body: Vec::new() }));
         for _ in 0..4_321 {
             jobs.app.node.advance(10 * SECOND);
         }

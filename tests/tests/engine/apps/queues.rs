@@ -93,8 +93,9 @@ impl Jobs {
         self.ok("GET", "/dead", "")["data"].as_array().unwrap().clone()
     }
 
-    pub fn scoped(&mut self, may: &str) -> String {
-        let (_, created) = self.call_as(&self.token.clone(), "POST", "/tokens", &json!({"may": [may]}).to_string());
+    pub fn scoped(&mut self, permission: &str) -> String {
+        let (_, created) =
+            self.call_as(&self.token.clone(), "POST", "/tokens", &json!({"may": [permission]}).to_string());
         created["token"].as_str().unwrap().to_owned()
     }
 
@@ -360,12 +361,12 @@ fn no_message_of_a_pipeline_overtakes_one_that_failed_temporarily() {
     jobs.app.frames(&mut socket);
     let mut publish = |jobs: &mut Jobs, pipeline: u32, data: &[&str]| -> Vec<String> {
         // The store gets nothing before all of them have arrived.
-        jobs.app.node.holds_mail = true;
+        jobs.app.node.holds_messages = true;
         for data in data {
             let operation = json!({"op": "publish", "id": data, "channel": channel, "data": data, "pipeline": pipeline, "token": jobs.token});
             jobs.app.node.write_text(socket.conn, &operation.to_string());
         }
-        jobs.app.node.holds_mail = false;
+        jobs.app.node.holds_messages = false;
         jobs.app.wait(SECOND);
         jobs.app.frames(&mut socket).iter().map(|frame| frame["code"].as_str().unwrap_or("ok").to_owned()).collect()
     };
@@ -649,7 +650,8 @@ fn multiplexed_connections_and_batches_add_tasks_but_cannot_subscribe() {
 
 #[test]
 fn a_listener_adds_tasks_but_receives_none() {
-    let listeners = ["send,receive", "receive"].map(|may| format!("lines://127.0.0.1:0/jobs:mail?may={may}"));
+    let listeners =
+        ["send,receive", "receive"].map(|permission| format!("lines://127.0.0.1:0/jobs:mail?may={permission}"));
     let mut app = start(&[&format!("WRS_LISTEN={}", listeners.join(" "))]);
     let [producer, reader] = [0, 1].map(|listener| app.node.accept(listener, [127, 0, 0, 1].into(), false));
     app.wait(SECOND);

@@ -17,7 +17,7 @@ impl Rig {
     /// Returns how many subscriptions were checked and ended.
     fn recheck(&mut self, scope: &Value) -> [u64; 2] {
         let conn = self.begin_recheck(scope);
-        self.answer();
+        self.respond();
         ["checked", "ended"].map(|count| body(&self.response(conn))["data"][count].as_u64().unwrap())
     }
 }
@@ -54,12 +54,15 @@ fn a_recheck_ends_only_what_it_names_and_the_backend_refuses() {
 }
 
 /// Reloads the namespaces, with a rule that lets every user do this in `fresh`, which asks the backend, and in `open`, which does not.
-fn allow(rig: &mut Rig, may: &[&str]) {
+fn allow(rig: &mut Rig, permissions: &[&str]) {
     let mut all = namespaces();
     for name in ["fresh", "open"] {
         all[name]["wildcards"] = true.into();
-        all[name]["allow"] =
-            if may.is_empty() { json!([]) } else { json!({"channels": format!("{name}:*"), "may": may}) };
+        all[name]["allow"] = if permissions.is_empty() {
+            json!([])
+        } else {
+            json!({"channels": format!("{name}:*"), "may": permissions})
+        };
     }
     let reload = Reload::namespaces(Ok(all.to_string().as_bytes()), &Config::default()).for_authorize(true);
     assert!(reload.is_ok());
@@ -129,7 +132,7 @@ fn a_client_that_only_publishes_ends_with_that_right() {
     let mut rig = Rig::start(&[], &[]);
     rig.backend.set("ada", "room:1", &["send"]);
     let socket = rig.app.socket("/channels/room:1/connect", &rig.jwt("ada"));
-    rig.answer();
+    rig.respond();
     assert_eq!(rig.recheck(&json!({"user": "ada"})), [1, 0]);
     rig.backend.set("ada", "room:1", &["receive"]);
     assert_eq!((rig.recheck(&json!({"user": "ada"})), rig.app.close_code(&socket)), ([1, 1], Some(4403)));
@@ -166,7 +169,7 @@ fn a_positive_response_that_is_delayed_past_a_recheck_grants_nothing() {
     assert_eq!(rig.response(recheck).status, 200);
     rig.app.node.respond(&delayed, Ok(positive));
     assert_eq!(rig.events(&mut many), ["hello", "open room:2"]);
-    assert_eq!(rig.answer(), [json!(["room:1"])]);
+    assert_eq!(rig.respond(), [json!(["room:1"])]);
     assert_eq!(rig.events(&mut many), ["error room:1 may-not-receive"]);
     assert_eq!((rig.response(single.conn).status, rig.publish(&ada, "room:1")), (403, (403, 0)));
 }
@@ -223,7 +226,7 @@ fn a_tunnel_is_allowed_refused_and_ended() {
     let mut rig = Rig::start(&["tunnel:cache"], &["WRS_TUNNELS=cache=cache.example:6379"]);
     rig.backend.set("bob", "tunnel:cache", &["receive"]);
     let [allowed, refused] = ["ada", "bob"].map(|user| rig.app.socket("/tunnels/cache", &rig.jwt(user)));
-    rig.answer();
+    rig.respond();
     let dial = rig.app.node.dials.pop_front().unwrap();
     let target = rig.app.node.accept_dial(&dial);
     assert_eq!([allowed.conn, refused.conn].map(|conn| rig.response(conn).status), [101, 403]);

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use wrs_core::host::UrlAnswer;
+use wrs_core::host::UrlResponse;
 use wrs_core::shared::Reply;
 use wrs_tests::kit::client::{Piece, Response, UPGRADE, frame};
 use wrs_tests::kit::node::{Call, Conn, Node, START};
@@ -204,7 +204,7 @@ impl Relays {
 
     pub fn respond(&mut self, relay: usize, call: &Call, status: u16, body: &str) {
         if self.fleet.relays[relay].is_running() {
-            self.node(relay).respond(call, Ok(UrlAnswer { status, retry_after: None, body: body.into() }));
+            self.node(relay).respond(call, Ok(UrlResponse { status, retry_after: None, body: body.into() }));
         }
         self.settle();
     }

@@ -250,11 +250,11 @@ fn a_relay_rechecks_if_a_failover_has_undone_its_eviction() {
 fn a_relay_without_a_lease_delivers_nothing_that_needs_authorize() {
     let mut rig = Rig::start(Kind::Cluster, 2);
     let engine = rig.relays.engine();
-    let elsewhere = |namespace: &str| {
+    let remote_channel = |namespace: &str| {
         let mut names = (1..).map(|number| format!("{namespace}:{number}"));
         names.find(|name| engine.primary_of(&format!("wrs:{{{name}}}")) != engine.primary_of(NODES)).unwrap()
     };
-    let (room, open) = (elsewhere("room"), elsewhere("open"));
+    let (room, open) = (remote_channel("room"), remote_channel("open"));
     rig.backend.set("ada", &room, BOTH);
     let (mut socket, _) = rig.subscribe(1, "ada", &format!("{room},{open}"));
     rig.relays.engine().denied.insert("hscan".to_owned());

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use wrs_core::host::UrlAnswer;
+use wrs_core::host::UrlResponse;
 use wrs_tests::kit::node::Call;
 
 use super::app::{API_TOKEN, body};
@@ -154,8 +154,8 @@ fn a_wait_that_the_endpoint_has_asked_for_survives_the_relay() {
     let (mut relays, _, owner, other) = start_delivering(Kind::Single);
     post(&mut relays, other, "2");
     let first = next(&mut relays, Duration::ZERO);
-    let answer = UrlAnswer { status: 429, retry_after: Some("20".into()), ..UrlAnswer::default() };
-    relays.node(owner).respond(&first.call, Ok(answer));
+    let response = UrlResponse { status: 429, retry_after: Some("20".into()), ..UrlResponse::default() };
+    relays.node(owner).respond(&first.call, Ok(response));
     relays.settle();
     relays.kill(owner);
     assert_silence(&mut relays, 19 * SECOND);

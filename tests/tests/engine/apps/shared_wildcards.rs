@@ -47,8 +47,8 @@ fn frames(relays: &mut Relays, socket: &mut Socket) -> Vec<Value> {
 
 fn line(frame: &Value) -> String {
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    let words = ["event", "channel", "code", "data", "truncated"].iter().filter_map(|name| frame.get(name));
-    words.map(text).collect::<Vec<_>>().join(" ")
+    let fields = ["event", "channel", "code", "data", "truncated"].iter().filter_map(|name| frame.get(name));
+    fields.map(text).collect::<Vec<_>>().join(" ")
 }
 
 fn lines(relays: &mut Relays, socket: &mut Socket) -> Vec<String> {

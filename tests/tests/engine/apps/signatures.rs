@@ -78,10 +78,10 @@ fn token_operations_take_turns_and_keep_their_order() {
 #[test]
 fn requests_that_have_waited_for_their_channel_take_turns_again_with_a_new_key_set() {
     let (mut app, tokens, keys) = start("ES384", &signature::ECDSA_P384_SHA384_FIXED_SIGNING, 60);
-    app.node.holds_mail = true;
+    app.node.holds_messages = true;
     let conns: Vec<_> = tokens.iter().map(|token| app.socket("/channels/room:1/connect", token).conn).collect();
     app.wait(Duration::from_secs(1));
     app.node.reload(&Reload::keys(Ok(keys.as_bytes()), false));
-    app.node.holds_mail = false;
+    app.node.holds_messages = false;
     assert!(most_per_iteration(&mut app, &conns, "HTTP/1.1 101") <= 18);
 }

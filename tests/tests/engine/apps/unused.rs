@@ -61,10 +61,10 @@ fn concurrent_creations_evict_as_many_of_the_least_recently_used_as_they_need() 
         assert_eq!(read(&mut app, &format!("room:eve:{number}")), 200);
         app.wait(SECOND);
     }
-    app.node.holds_mail = true;
+    app.node.holds_messages = true;
     let get = |number| app.send("GET", &format!("/channels/room:ada:{number}/messages?wait=0"), API_TOKEN, "", "");
     let conns: Vec<_> = (0..8).map(get).collect();
-    app.node.holds_mail = false;
+    app.node.holds_messages = false;
     app.wait(SECOND / 2);
     assert!(conns.iter().all(|conn| app.node.response(*conn).is_some_and(|response| response.status == 200)));
     assert_eq!(names(&mut app)[8..], ["room:eve:0", "room:eve:1"]);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
-use wrs_core::host::UrlAnswer;
+use wrs_core::host::UrlResponse;
 use wrs_core::unstable::webhook::signature;
 use wrs_tests::kit::node::Call;
 
@@ -30,8 +30,8 @@ pub fn header(call: &Call, name: &str) -> Option<String> {
     value
 }
 
-pub fn status(status: u16) -> Result<UrlAnswer, String> {
-    Ok(UrlAnswer { status, ..UrlAnswer::default() })
+pub fn status(status: u16) -> Result<UrlResponse, String> {
+    Ok(UrlResponse { status, ..UrlResponse::default() })
 }
 
 fn message_count(call: &Call) -> usize {
@@ -131,7 +131,7 @@ fn headers_and_basic_auth_are_sent_but_never_shown() {
     assert_eq!(sent(&challenge), wanted);
     let head = String::from_utf8(challenge.request.bytes[0].to_vec()).unwrap();
     let text = head.split_once("challenge=").unwrap().1.split(' ').next().unwrap();
-    rig.app.node.respond(&challenge, Ok(UrlAnswer { status: 200, retry_after: None, body: text.into() }));
+    rig.app.node.respond(&challenge, Ok(UrlResponse { status: 200, retry_after: None, body: text.into() }));
     let created = body(&rig.app.node.response(conn).unwrap());
     let hook = format!("/hooks/{}", created["id"].as_str().unwrap());
 

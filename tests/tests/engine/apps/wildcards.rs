@@ -48,10 +48,10 @@ fn post(app: &mut App, name: &str, text: &str) -> Value {
 fn lines(app: &mut App, socket: &mut Socket) -> Vec<String> {
     run(app, 40);
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    let words = |frame: &Value| -> Vec<_> {
+    let fields = |frame: &Value| -> Vec<_> {
         ["event", "channel", "code", "data", "truncated"].iter().filter_map(|name| frame.get(name)).map(text).collect()
     };
-    app.frames(socket).iter().map(|frame| words(frame).join(" ")).filter(|line| line != "hello").collect()
+    app.frames(socket).iter().map(|frame| fields(frame).join(" ")).filter(|line| line != "hello").collect()
 }
 
 fn call(app: &mut App, socket: &mut Socket, operation: &Value) -> Vec<String> {
@@ -393,10 +393,10 @@ fn settings_are_checked_and_a_reload_keeps_subscriptions() {
 fn a_subscription_that_is_not_confirmed_in_time_leaves_nothing() {
     let mut app = start(&[]);
     let mut socket = app.socket("/connect", API_TOKEN);
-    app.node.holds_mail = true;
+    app.node.holds_messages = true;
     assert_eq!(call(&mut app, &mut socket, &json!({"op": "subscribe", "channel": "live:*"})), [""; 0]);
     app.wait(Config::default().seat_timeout + Duration::from_secs(1));
-    app.node.holds_mail = false;
+    app.node.holds_messages = false;
     assert_eq!(lines(&mut app, &mut socket), ["error live:* unavailable"]);
     assert_eq!(app.metric("wrs_wildcard_subscriptions"), 0);
     assert_eq!(call(&mut app, &mut socket, &json!({"op": "subscribe", "channel": "live:*"})), ["open live:*"]);
@@ -469,7 +469,7 @@ fn the_backend_grants_a_pattern_until_a_recheck_or_a_refresh() {
         let mut rig = Rig { app, backend: Memberships::default() };
         rig.backend.set("ada", "room:*", &["receive"]);
         let mut socket = rig.app.socket("/connect?channels=room:*", &rig.jwt("ada"));
-        assert_eq!(rig.answer(), [json!(["room:*"])]);
+        assert_eq!(rig.respond(), [json!(["room:*"])]);
         assert_eq!(lines(&mut rig.app, &mut socket), ["open room:*"]);
         rig.backend.set("ada", "room:*", &[]);
         if scope.is_null() {
@@ -478,7 +478,7 @@ fn the_backend_grants_a_pattern_until_a_recheck_or_a_refresh() {
         } else {
             rig.app.send("POST", "/rechecks", API_TOKEN, "", &scope.to_string());
         }
-        rig.answer();
+        rig.respond();
         assert_eq!(lines(&mut rig.app, &mut socket), ["unsubscribed room:* 4403"], "{scope}");
         let (events, _) = rig.call(&mut socket, &json!({"op": "subscribe", "channel": "room:*"}));
         assert_eq!(events, ["error room:* may-not-receive"], "{scope}");

@@ -11,7 +11,7 @@ const SUBSCRIPTION_STEP: usize = STEP / 5 + 2;
 
 /// Returns the channel with a scoped token in the place of its own, and the request that revokes that token.
 fn scoped(node: &mut Node, channel: &Channel) -> (Channel, bytes::Bytes) {
-    let response = node.ask(request("POST", &channel.path("/tokens", ""), br#"{"may":["send","receive"]}"#));
+    let response = node.request(request("POST", &channel.path("/tokens", ""), br#"{"may":["send","receive"]}"#));
     let created: Value = serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap();
     let field = |name: &str| created.pointer(name).and_then(Value::as_str).expect(&response).to_owned();
     let revocation = request("DELETE", &channel.path(&format!("/tokens/{}", field("/data/id")), ""), b"");
@@ -77,7 +77,7 @@ fn a_deleted_channel_ends_multiplexed_subscriptions_in_steps() {
     let mut node = Node::with(|config| config.shards = 1);
     let channel = node.create(PUB_SUB);
     let conns: Vec<usize> = (0..2_000).map(|_| subscribe_multiplexed(&mut node, &channel)).collect();
-    assert!(node.ask(request("DELETE", &channel.path("", ""), b"")).starts_with("HTTP/1.1 200 "));
+    assert!(node.request(request("DELETE", &channel.path("", ""), b"")).starts_with("HTTP/1.1 200 "));
     let (next, last) = (node.create(PUB_SUB), conns[1_999]);
     let subscriber = node.join(0, &next, "");
     assert!(!node.text(last).contains("unsubscribed"));

@@ -68,9 +68,9 @@ fn at_the_limit_uploads_get_503_and_small_requests_still_succeed() {
     let refused = node.count(&conns, "HTTP/1.1 503 ");
     assert!((100..300).contains(&refused), "{refused}");
     assert_eq!((node.count(&conns, LIMIT_NAME), node.count(&conns, "Retry-After")), (refused, refused));
-    assert!(node.ask(request("GET", "/healthz", b"")).starts_with(OK));
-    assert!(node.ask(upload(&channel, 100 * KIB)).starts_with(OK));
-    let metrics = node.ask(request("GET", "/metrics", b""));
+    assert!(node.request(request("GET", "/healthz", b"")).starts_with(OK));
+    assert!(node.request(upload(&channel, 100 * KIB)).starts_with(OK));
+    let metrics = node.request(request("GET", "/metrics", b""));
     assert!(metrics.contains(&format!("wrs_limits_reached_total{{limit=\"WRS_CLIENT_MEMORY\"}} {refused}\n")));
     assert!(metrics.contains(&format!("\nwrs_client_memory_bytes {}\n", node.memory.used())));
     node.run(20_000);
@@ -154,7 +154,7 @@ fn incomplete_heads_pipelined_bytes_and_host_buffers_are_charged() {
         node.iterate(1);
         let ended = conns.iter().filter(|conn| node.conns[**conn].is_ended).count();
         assert!((100..900).contains(&ended) && node.memory.used() > LIMIT / 2, "{ended}");
-        assert!(node.ask(request("GET", "/healthz", b"")).starts_with(OK));
+        assert!(node.request(request("GET", "/healthz", b"")).starts_with(OK));
         for conn in &conns {
             node.disconnect(*conn);
         }

@@ -7,7 +7,7 @@ const HISTORY: &str = r#"{"pattern":"pub-sub","history":{"size":10000,"bytes":"8
 pub const STEP: usize = 2 * 2_048;
 
 fn publish(node: &mut Node, channel: &Channel, bytes: usize) {
-    let response = node.ask(request("POST", &channel.path("/messages", ""), &vec![b'x'; bytes]));
+    let response = node.request(request("POST", &channel.path("/messages", ""), &vec![b'x'; bytes]));
     assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
 }
 
@@ -57,7 +57,7 @@ fn requests_that_take_one_message_share_it() {
     let channel = node.create(r#"{"pattern":"req-repl"}"#);
     let conns: Vec<usize> = (0..100).map(|_| node.open(get(&channel, "/messages", "&wait=60s"))).collect();
     node.run(20);
-    node.ask(request("POST", &channel.path("/requests", ""), &vec![b'x'; 500 * KIB]));
+    node.request(request("POST", &channel.path("/requests", ""), &vec![b'x'; 500 * KIB]));
     assert!(conns.iter().all(|conn| node.bytes_sent(*conn) > 500 * KIB));
     assert!(node.distinct_bytes(&conns) < MIB + 100 * KIB);
 }
@@ -135,7 +135,7 @@ fn a_deleted_channel_closes_its_clients_in_steps() {
     let mut node = Node::with(|config| config.shards = 1);
     let channel = node.create(r#"{"pattern":"pub-sub"}"#);
     let conns: Vec<usize> = (0..10_000).map(|_| node.join(0, &channel, "")).collect();
-    assert!(node.ask(request("DELETE", &channel.path("", ""), b"")).starts_with("HTTP/1.1 200 "));
+    assert!(node.request(request("DELETE", &channel.path("", ""), b"")).starts_with("HTTP/1.1 200 "));
     let (next, last) = (node.create(r#"{"pattern":"pub-sub"}"#), conns[9_999]);
     let subscriber = node.join(0, &next, "");
     assert!(!node.conns[last].is_ended);

@@ -94,7 +94,7 @@ impl Node {
         Node { shards, memory, conns: Vec::new(), is_stalled: false, peak: 0, now: Time::from_millis(1) }
     }
 
-    fn tell(&mut self, shard: usize, input: Input<'_>) {
+    fn handle(&mut self, shard: usize, input: Input<'_>) {
         let actions = self.shards.handle(shard, self.now, input);
         self.perform(shard, actions);
     }
@@ -114,11 +114,11 @@ impl Node {
         }
     }
 
-    fn deliver_parcels(&mut self) {
+    fn deliver_messages(&mut self) {
         while !self.is_stalled
             && let Some((shard, input)) = self.shards.next_message()
         {
-            self.tell(shard, input);
+            self.handle(shard, input);
         }
     }
 
@@ -130,7 +130,7 @@ impl Node {
     pub fn open_on(&mut self, shard: usize, unread: Bytes) -> usize {
         let conn = self.conns.len();
         self.conns.push(Conn { shard, unread, ..Conn::default() });
-        self.tell(shard, Input::Opened { conn: id(conn), from: IpAddr::from([192, 0, 2, 1]) });
+        self.handle(shard, Input::Opened { conn: id(conn), from: IpAddr::from([192, 0, 2, 1]) });
         conn
     }
 
@@ -139,8 +139,8 @@ impl Node {
         let Conn { shard, unread, is_paused, .. } = &mut self.conns[conn];
         if !*is_paused && !unread.is_empty() {
             let (shard, mut bytes) = (*shard, unread.split_to(unread.len().min(READ)).to_vec());
-            self.tell(shard, Input::Received { conn: id(conn), bytes: &mut bytes });
-            self.deliver_parcels();
+            self.handle(shard, Input::Received { conn: id(conn), bytes: &mut bytes });
+            self.deliver_messages();
         }
     }
 
@@ -153,16 +153,16 @@ impl Node {
     /// One iteration of the event loop, `millis` after the last: reads each connection once and handles the timers.
     pub fn iterate(&mut self, millis: u64) {
         self.now = self.now + Duration::from_millis(millis);
-        self.deliver_parcels();
+        self.deliver_messages();
         for conn in 0..self.conns.len() {
             self.read(conn);
         }
         for shard in 0..self.shards.len() {
             if self.shards[shard].deadline().is_some_and(|at| at <= self.now) {
-                self.tell(shard, Input::Timeout);
+                self.handle(shard, Input::Timeout);
             }
         }
-        self.deliver_parcels();
+        self.deliver_messages();
     }
 
     /// Iterates every 10 ms for this long.
@@ -174,13 +174,13 @@ impl Node {
 
     /// Notifies the node that a client has read everything that was sent.
     pub fn flush(&mut self, conn: usize) {
-        self.tell(self.conns[conn].shard, Input::Flushed { conn: id(conn), unsent: 0 });
-        self.deliver_parcels();
+        self.handle(self.conns[conn].shard, Input::Flushed { conn: id(conn), unsent: 0 });
+        self.deliver_messages();
     }
 
     pub fn disconnect(&mut self, conn: usize) {
-        self.tell(self.conns[conn].shard, Input::Closed { conn: id(conn) });
-        self.deliver_parcels();
+        self.handle(self.conns[conn].shard, Input::Closed { conn: id(conn) });
+        self.deliver_messages();
     }
 
     /// Notifies the node that its host holds input of a connection.
@@ -192,17 +192,17 @@ impl Node {
 
     /// Notifies a shard that the cluster has evicted the node.
     pub fn evict(&mut self, shard: usize) {
-        self.tell(shard, Input::Peer { peer: ShardId(0), message: Order::Out(1).into() });
+        self.handle(shard, Input::Peer { peer: ShardId(0), message: Order::Out(1).into() });
     }
 
     pub fn drain(&mut self) {
         for shard in 0..self.shards.len() {
-            self.tell(shard, Input::Drain);
+            self.handle(shard, Input::Drain);
         }
     }
 
     /// Sends a request on a new connection and returns the response.
-    pub fn ask(&mut self, request: Bytes) -> String {
+    pub fn request(&mut self, request: Bytes) -> String {
         let conn = self.open(request);
         self.now = self.now + Duration::from_millis(1);
         while !self.conns[conn].unread.is_empty() && !self.conns[conn].is_paused {
@@ -212,7 +212,7 @@ impl Node {
     }
 
     pub fn create(&mut self, body: &str) -> Channel {
-        let created = self.ask(request("POST", "/channels", body.as_bytes()));
+        let created = self.request(request("POST", "/channels", body.as_bytes()));
         let field = |name: &str| created.split(&format!("\"{name}\":\"")).nth(1)?.split('"').next().map(str::to_owned);
         Channel { id: field("id").expect(&created), token: field("token").expect(&created) }
     }

@@ -64,17 +64,18 @@ pub fn check(guard: Guard, via: Via, sign: Sign) {
 
 #[track_caller]
 fn assert_sign(world: &World, client: Client, sign: Sign) {
-    let (told, codes) = (world.told(client), world.codes(client));
+    let (received, codes) = (world.received(client), world.codes(client));
     let is_shown = match sign {
         Sign::Code(code) => codes.contains(&world.via.translate(code)),
-        Sign::Error(text) => told.contains(text),
-        Sign::Hidden => !codes.is_empty() && !told.contains("Access-Control-Allow-Origin"),
+        Sign::Error(text) => received.contains(text),
+        Sign::Hidden => !codes.is_empty() && !received.contains("Access-Control-Allow-Origin"),
         Sign::Disconnected => world.node.has_ended(world.conn(client)),
         Sign::Silent => codes.iter().all(|code| *code < 300),
     };
-    assert!(is_shown, "expected {sign:?}, but the client got {codes:?}:\n{told}");
+    assert!(is_shown, "expected {sign:?}, but the client got {codes:?}:\n{received}");
     // A request that the drain ends with an ordinary response is not refused.
-    let is_served = matches!(sign, Sign::Disconnected) && codes.last() == Some(&200) && told.contains("Content-Length");
+    let is_served =
+        matches!(sign, Sign::Disconnected) && codes.last() == Some(&200) && received.contains("Content-Length");
     if !matches!(sign, Sign::Hidden | Sign::Silent) && !is_served {
         assert!(
             world.is_logged(client),
@@ -92,13 +93,13 @@ fn admitted(world: &mut World, identity: &Identity) -> Client {
         // Its first operations count towards the message rate.
         world.wait(SECOND);
     }
-    assert!(!world.directions(client).contains(&false), "a permitted client is blocked:\n{}", world.told(client));
+    assert!(!world.directions(client).contains(&false), "a permitted client is blocked:\n{}", world.received(client));
     client
 }
 
 #[track_caller]
 fn assert_blocked(world: &mut World, client: Client) {
-    assert!(!world.directions(client).contains(&true), "a message got past the guard:\n{}", world.told(client));
+    assert!(!world.directions(client).contains(&true), "a message got past the guard:\n{}", world.received(client));
 }
 
 /// No intruder gets a message through, and the permitted client, by default one that may do everything, does.
@@ -119,7 +120,7 @@ fn admission(mut world: World, permitted: Option<Identity>, intruders: &[Identit
     }
     let permitted = permitted.unwrap_or(world.identity());
     let client = admitted(&mut world, &permitted);
-    assert!(!matches!(sign, Sign::Hidden) || world.told(client).contains("Access-Control-Allow-Origin"));
+    assert!(!matches!(sign, Sign::Hidden) || world.received(client).contains("Access-Control-Allow-Origin"));
 }
 
 fn token(via: Via, sign: Sign) {
@@ -144,7 +145,7 @@ fn permission(via: Via, right: &str, sign: Sign) {
     for (identity, is_allowed) in [(without, false), (with, true)] {
         let client = world.connect(&identity);
         let delivered = if right == "send" { world.delivers(client, OWNER) } else { world.delivers(OWNER, client) };
-        assert_eq!(delivered, is_allowed, "{}", world.told(client));
+        assert_eq!(delivered, is_allowed, "{}", world.received(client));
         assert_sign(&world, client, if is_allowed { Sign::Silent } else { sign });
     }
 }
@@ -153,11 +154,11 @@ fn permission(via: Via, right: &str, sign: Sign) {
 fn feed(via: Via, sign: Sign) {
     let mut world = World::with_feed(via);
     let client = world.connect(&world.identity());
-    assert!(!world.delivers(client, OWNER), "{}", world.told(client));
+    assert!(!world.delivers(client, OWNER), "{}", world.received(client));
     assert_sign(&world, client, sign);
     world.manage("POST", "/channels/source:1/messages", "from a source");
     world.wait(SECOND);
-    assert!(world.told(OWNER).contains("from a source"));
+    assert!(world.received(OWNER).contains("from a source"));
 }
 
 /// The rate in worlds that use [`leave_waiting`].
@@ -210,7 +211,7 @@ fn token_end(via: Via, sign: Sign, end: impl Fn(&mut World, &str)) {
     let has_statuses = via.gateway != Some(Gateway::SocketCluster);
     assert_sign(&world, returning, if has_statuses { Sign::Code(401) } else { Sign::Error(r#""name":"token-"#) });
     world.wait(35 * SECOND);
-    assert!(delayed.is_none_or(|text| !world.told(OWNER).contains(&text)), "the delayed message was published");
+    assert!(delayed.is_none_or(|text| !world.received(OWNER).contains(&text)), "the delayed message was published");
 }
 
 fn recheck(via: Via, sign: Sign) {
@@ -220,7 +221,7 @@ fn recheck(via: Via, sign: Sign) {
     let scope = json!({"user": "ada", "channel": world.id()}).to_string();
     world.manage("POST", "/rechecks", &scope);
     world.wait(2 * SECOND);
-    assert!(!world.directions(client).contains(&false), "a member is blocked:\n{}", world.told(client));
+    assert!(!world.directions(client).contains(&false), "a member is blocked:\n{}", world.received(client));
 
     let delayed = leave_waiting(&mut world, client);
     world.user("ada", &[]);
@@ -231,7 +232,7 @@ fn recheck(via: Via, sign: Sign) {
     let returning = world.connect(&identity);
     assert_blocked(&mut world, returning);
     world.wait(35 * SECOND);
-    assert!(delayed.is_none_or(|text| !world.told(OWNER).contains(&text)), "the delayed message was published");
+    assert!(delayed.is_none_or(|text| !world.received(OWNER).contains(&text)), "the delayed message was published");
 }
 
 fn origins(via: Via, setting: &str, sign: Sign) {
@@ -247,10 +248,10 @@ fn client_limit(mut world: World, sign: Sign) {
     admitted(&mut world, &identity);
     let excess = world.connect(&identity);
     if world.transport == Transport::Connect
-        && ["\"event\":\"hello\"", "pingTimeout"].iter().any(|greeting| world.told(excess).contains(greeting))
+        && ["\"event\":\"hello\"", "pingTimeout"].iter().any(|greeting| world.received(excess).contains(greeting))
     {
         // Only its subscription was refused. It may still publish, like a POST.
-        assert!(!world.delivers(OWNER, excess), "a message got past the guard:\n{}", world.told(excess));
+        assert!(!world.delivers(OWNER, excess), "a message got past the guard:\n{}", world.received(excess));
     } else {
         assert_blocked(&mut world, excess);
     }
@@ -265,7 +266,7 @@ fn message_rate(via: Via, sign: Sign) {
         world.publish(client, "<flood>");
     }
     for expected in [5, 10, 15, 20] {
-        assert_eq!(world.told(OWNER).matches("<flood>").count(), expected);
+        assert_eq!(world.received(OWNER).matches("<flood>").count(), expected);
         world.wait(SECOND);
     }
     assert_sign(&world, client, sign);
@@ -280,7 +281,7 @@ fn message_size(via: Via, sign: Sign) {
     for (text, fits) in [(largest, true), ("b".repeat(1025), false)] {
         world.publish(client, &text);
         world.wait(SECOND);
-        assert_eq!(world.told(OWNER).contains(&text), fits, "a message of {} bytes", text.len());
+        assert_eq!(world.received(OWNER).contains(&text), fits, "a message of {} bytes", text.len());
         assert_sign(&world, client, if fits { Sign::Silent } else { sign });
     }
 }

@@ -179,8 +179,8 @@ impl World {
 }
 
 /// The gRPC statuses other than `OK` in what a client was sent.
-pub fn grpc_codes(via: Via, told: &str) -> Vec<u16> {
-    let statuses = told.split("grpc-status:").skip(1).filter(|_| via.gateway.is_some_and(Gateway::is_grpc));
+pub fn grpc_codes(via: Via, received: &str) -> Vec<u16> {
+    let statuses = received.split("grpc-status:").skip(1).filter(|_| via.gateway.is_some_and(Gateway::is_grpc));
     let statuses = statuses.map(|rest| rest.trim_start().split('\r').next().unwrap().parse::<u16>().unwrap());
     statuses.filter(|status| *status != 0).map(|status| GRPC_STATUS + status).collect()
 }

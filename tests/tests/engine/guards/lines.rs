@@ -12,7 +12,7 @@ fn an_idle_client_gets_no_heartbeat_and_stays_connected() {
     world.node.write(world.conn(clients[0]), b"unfin");
     world.wait(Duration::from_secs(300));
     world.publish(clients[0], "ished");
-    assert_eq!(clients.map(|client| world.told(client)), ["", "unfinished\n"]);
+    assert_eq!(clients.map(|client| world.received(client)), ["", "unfinished\n"]);
 }
 
 #[test]
@@ -29,7 +29,7 @@ fn unfinished_lines_count_towards_client_memory() {
     }
     assert!(used(&mut world) >= before + 500_000);
     world.publish(client, "<end>");
-    assert!(world.told(OWNER).contains("a<end>"));
+    assert!(world.received(OWNER).contains("a<end>"));
     assert_eq!(used(&mut world), before);
 }
 

@@ -47,12 +47,12 @@ fn every_client_is_listed_and_can_be_disconnected() {
                 rows(&mut world, "/connections").iter().all(|other| other["client"] != row["client"]),
                 "{transport:?}"
             );
-            let is_told = match transport {
+            let is_notified = match transport {
                 Lines => world.node.has_ended(world.conn(client)),
                 HistoryPoll | QueuePoll => world.codes(client).contains(&status),
                 _ => world.codes(client).contains(&code),
             };
-            assert!(is_told, "{transport:?}: {}", world.told(client));
+            assert!(is_notified, "{transport:?}: {}", world.received(client));
             let [closed] = &rows(&mut world, "/refusals?reason=disconnected")[..] else { panic!("{transport:?}") };
             let found = [&closed["client"], &closed["channel"], &closed["closeCode"], &closed["times"]];
             assert_eq!(found, [&row["client"], &json!(channel), &json!(code), &json!(1)], "{transport:?}");

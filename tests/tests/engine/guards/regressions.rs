@@ -13,7 +13,7 @@ const MOMENT: Duration = Duration::from_millis(100);
 /// The origins of all requests that the owner has received.
 fn origins(world: &World) -> Vec<u128> {
     let origin = |rest: &str| u128::from_str_radix(&rest[..32], 16).unwrap();
-    world.told(OWNER).split("{\"origin\":\"").skip(1).map(origin).collect()
+    world.received(OWNER).split("{\"origin\":\"").skip(1).map(origin).collect()
 }
 
 fn reply(origin: u128, text: &str) -> String {
@@ -46,8 +46,8 @@ fn an_origin_cannot_be_derived_from_other_origins() {
             world.publish(intruder, &reply(guess, "forged"));
         }
     }
-    assert!(clients[8..].iter().all(|client| !world.told(*client).contains("forged")));
-    assert!(world.told(intruder).contains("origin-gone"));
+    assert!(clients[8..].iter().all(|client| !world.received(*client).contains("forged")));
+    assert!(world.received(intruder).contains("origin-gone"));
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn a_worker_can_receive_with_one_token_and_reply_with_another() {
         for by_socket in [true, true, false, false] {
             let (client, text) = (ask(&mut world, by_socket), world.fresh());
             world.publish(worker, &reply(*origins(&world).last().unwrap(), &text));
-            assert!(world.told(client).contains(&text), "{transport:?} to {}", world.told(client));
+            assert!(world.received(client).contains(&text), "{transport:?} to {}", world.received(client));
         }
     }
 }
@@ -81,7 +81,7 @@ fn an_idempotency_key_belongs_to_its_token() {
             assert!(cursor.ends_with(&format!("-{}", number + 1)), "{attempt} of token {number}: {cursor}");
         }
     }
-    assert_eq!(["first", "retry"].map(|text| world.told(OWNER).matches(text).count()), [3, 0]);
+    assert_eq!(["first", "retry"].map(|text| world.received(OWNER).matches(text).count()), [3, 0]);
 }
 
 #[test]
@@ -90,10 +90,10 @@ fn a_token_that_ends_during_the_handshake_is_rejected() {
         let mut world = World::new(HistoryPoll, &[]);
         let (identity, _) = world.scoped(&json!({"may": ["receive"], "ttl": "1s"}));
         let client = world.add(transport, identity);
-        world.node.holds_mail = true;
+        world.node.holds_messages = true;
         world.subscribe(client);
         world.wait(15 * MOMENT);
-        world.node.holds_mail = false;
+        world.node.holds_messages = false;
         world.wait(MOMENT);
         assert_eq!(world.codes(client), [401], "{transport:?}");
         assert_eq!(world.manage("GET", &world.channel.clone(), "").number("clients"), Some(1));
@@ -106,12 +106,12 @@ fn a_published_message_gets_its_receipt_even_if_the_token_ends_meanwhile() {
     let (identity, _) = world.scoped(&json!({"may": ["send"], "ttl": "2s"}));
     let client = world.connect(&identity);
     world.publish(client, "at once");
-    world.node.holds_mail = true;
+    world.node.holds_messages = true;
     world.publish(client, "after a second");
     world.wait(30 * MOMENT);
-    world.node.holds_mail = false;
+    world.node.holds_messages = false;
     world.wait(MOMENT);
-    assert!(world.told(OWNER).contains("after a second"));
+    assert!(world.received(OWNER).contains("after a second"));
     assert_eq!(world.codes(client), [200, 200]);
 }
 
@@ -121,7 +121,7 @@ fn head_takes_no_job() {
     for resource in ["messages?wait=30s", "events?", "stream?"] {
         let probe = world.add(Post, world.identity());
         world.node.write(world.conn(probe), &world.native(probe, "HEAD", resource, "", ""));
-        assert!(world.told(probe).starts_with("HTTP/1.1 200 "), "{resource}");
+        assert!(world.received(probe).starts_with("HTTP/1.1 200 "), "{resource}");
     }
     assert_eq!(world.manage("GET", &world.channel.clone(), "").number("clients"), Some(1));
 }
@@ -133,7 +133,7 @@ fn head_neither_creates_nor_deletes_a_channel() {
     for target in ["/channels/create?pattern=echo".to_owned(), format!("{}/delete", world.channel)] {
         let probe = world.add(Post, world.identity());
         world.node.write(world.conn(probe), &request("HEAD", &target, "", ""));
-        assert!(world.told(probe).starts_with("HTTP/1.1 405 "), "{target}");
+        assert!(world.received(probe).starts_with("HTTP/1.1 405 "), "{target}");
     }
     assert_eq!(world.manage("GET", "/channels", "").body, before);
 }

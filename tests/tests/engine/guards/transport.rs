@@ -1,6 +1,6 @@
 //! The transports, and a check that none is missing.
 
-use wrs_core::unstable::api::{Deed, PusherCall, ROUTES};
+use wrs_core::unstable::api::{PusherCall, PusherOperation, ROUTES};
 
 use super::world::World;
 
@@ -191,6 +191,12 @@ fn every_route_of_the_openapi_document_exists() {
 const _: fn(PusherCall) -> &'static [Transport] = |call| match call {
     PusherCall::Connect(_) => &[PusherSocket],
     PusherCall::Receive(..) | PusherCall::Send(..) => &[PusherStreaming, PusherPolling],
-    PusherCall::Backend(_, Deed::Trigger | Deed::TriggerAll) => &[PusherBackend],
-    PusherCall::Backend(_, Deed::List | Deed::Show(_) | Deed::ListUsers(_) | Deed::Terminate(_)) => &[],
+    PusherCall::Backend(_, PusherOperation::Trigger | PusherOperation::TriggerAll) => &[PusherBackend],
+    PusherCall::Backend(
+        _,
+        PusherOperation::List
+        | PusherOperation::Show(_)
+        | PusherOperation::ListUsers(_)
+        | PusherOperation::Terminate(_),
+    ) => &[],
 };

@@ -58,7 +58,7 @@ fn subscribe(world: &mut World, identity: &Identity, pattern: &'static str) -> C
 /// Publishes to three channels and deletes them. Returns the ones about which the client has heard anything.
 fn seen(world: &mut World, client: Client) -> Vec<&'static str> {
     const NAMES: [&str; 3] = ["room:acme:7", "room:acme:secret", "room:other:7"];
-    let (before, writer) = (world.told(client).len(), user(world, &json!({"sub": "writer"})));
+    let (before, writer) = (world.received(client).len(), user(world, &json!({"sub": "writer"})));
     for name in NAMES {
         let target = format!("/channels/{name}/messages?token={}&auth={API_TOKEN}", writer.token);
         let target = if world.has_api_token { &target } else { target.split("&auth").next().unwrap() };
@@ -67,9 +67,12 @@ fn seen(world: &mut World, client: Client) -> Vec<&'static str> {
         world.manage("DELETE", &format!("/channels/{name}"), "");
     }
     world.wait(STEP);
-    let told = world.told(client).split_off(before);
-    let seen: Vec<_> = NAMES.into_iter().filter(|name| told.contains(name)).collect();
-    assert!(seen.iter().all(|name| told.contains(&format!("from {name}")) && told.contains("removed")), "{told}");
+    let received = world.received(client).split_off(before);
+    let seen: Vec<_> = NAMES.into_iter().filter(|name| received.contains(name)).collect();
+    assert!(
+        seen.iter().all(|name| received.contains(&format!("from {name}")) && received.contains("removed")),
+        "{received}"
+    );
     seen
 }
 
@@ -89,8 +92,8 @@ fn a_right_must_cover_the_whole_pattern() {
         ] {
             let client = subscribe(world, &user(world, &claims), pattern);
             assert_eq!(seen(world, client), expected, "{pattern} with {claims} on {via:?}");
-            let is_refused = world.told(client).contains("may-not-receive");
-            assert_eq!(is_refused, expected.is_empty(), "{via:?}: {}", world.told(client));
+            let is_refused = world.received(client).contains("may-not-receive");
+            assert_eq!(is_refused, expected.is_empty(), "{via:?}: {}", world.received(client));
             world.disconnect(client);
         }
     }
@@ -103,7 +106,7 @@ fn a_channel_token_covers_nothing() {
         let identity = Identity { api_token: "", ..world.identity() };
         let client = subscribe(world, &identity, "room:*");
         assert_eq!(seen(world, client), [""; 0], "{via:?}");
-        assert!(world.told(client).contains("may-not-receive"), "{via:?}: {}", world.told(client));
+        assert!(world.received(client).contains("may-not-receive"), "{via:?}: {}", world.received(client));
     }
 }
 

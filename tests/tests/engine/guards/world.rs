@@ -86,13 +86,13 @@ pub fn request(method: &str, target: &str, fields: &str, body: &str) -> Vec<u8> 
 /// `WRS_LISTEN` for the channel that a world with these settings creates. Its id is the same each time, because the node's key is.
 fn listeners(via: Via, settings: &[&str], limit: i64) -> String {
     let id = World::with_client_limit(WebSocket, settings, limit).channel.replace("/channels/", "");
-    let url = |may| match via.gateway {
+    let url = |permissions| match via.gateway {
         Some(Gateway::Json) => "json://0.0.0.0:0?".to_owned(),
         Some(Gateway::AxonPub) => format!("axon-pub://0.0.0.0:0/{id}?"),
         Some(Gateway::AxonSub) => format!("axon-sub://0.0.0.0:0/{id}?"),
-        _ => format!("lines://0.0.0.0:0/{id}?may={may}&"),
+        _ => format!("lines://0.0.0.0:0/{id}?may={permissions}&"),
     };
-    format!("WRS_LISTEN={}", LISTENERS.map(|may| url(may) + "from=192.0.2.0/24").join(" "))
+    format!("WRS_LISTEN={}", LISTENERS.map(|permissions| url(permissions) + "from=192.0.2.0/24").join(" "))
 }
 
 impl World {
@@ -125,7 +125,7 @@ impl World {
         Identity { token, api_token: "", ..self.identity() }
     }
 
-    fn answer_for_backend(&mut self) {
+    fn respond_for_backend(&mut self) {
         while let Some(call) = self.node.calls.pop_front_if(|call| call.id.is_authorization()) {
             self.node.respond(&call, Ok(self.backend.respond(&call.request)));
         }
@@ -181,7 +181,7 @@ impl World {
         self.node.write(conn, &request(method, &target, "Connection: close\r\n", body));
         // The first work queue has to wait for the store to open.
         for _ in 0..100 {
-            self.answer_for_backend();
+            self.respond_for_backend();
             if self.node.response(conn).is_none() {
                 self.node.advance(STEP);
             }
@@ -201,7 +201,7 @@ impl World {
     /// the same permissions.
     pub fn scoped(&mut self, wanted: &Value) -> (Identity, String) {
         let created = self.manage("POST", &format!("{}/tokens", self.channel), &wanted.to_string());
-        let listener = LISTENERS.iter().position(|may| wanted["may"] == json!([may])).unwrap_or(0);
+        let listener = LISTENERS.iter().position(|permissions| wanted["may"] == json!([permissions])).unwrap_or(0);
         let identity = Identity { token: created.text("token").unwrap(), listener, ..self.identity() };
         (identity, created.field("Location").unwrap().to_owned())
     }
@@ -302,8 +302,8 @@ impl World {
     pub fn subscribe(&mut self, client: Client) {
         self.receive(client);
         self.react();
-        let told = self.told(client).replace('\\', "");
-        if let Some((_, rest)) = told.split_once("\"socket_id\":\"") {
+        let received = self.received(client).replace('\\', "");
+        if let Some((_, rest)) = received.split_once("\"socket_id\":\"") {
             let (app, socket) = (self.app(client), rest.split('"').next().unwrap());
             let auth = format!("{}:{}", app.key, sign(&app, &[socket, ":", ROOM]));
             self.command(client, &json!({"event": "pusher:subscribe", "data": {"channel": ROOM, "auth": auth}}));
@@ -423,15 +423,15 @@ impl World {
 
     /// Lets clients do what they do on their own: poll again after a successful poll, and reply to requests.
     pub fn react(&mut self) {
-        self.answer_for_backend();
+        self.respond_for_backend();
         for client in (0..self.clients.len()).map(Client) {
             while self.should_poll(client) {
                 self.receive(client);
             }
         }
         while self.transport == Request && self.owner_replies {
-            let told = self.told(OWNER);
-            let Some(rest) = told.split("{\"origin\":\"").nth(self.clients[OWNER.0].replies + 1) else { break };
+            let received = self.received(OWNER);
+            let Some(rest) = received.split("{\"origin\":\"").nth(self.clients[OWNER.0].replies + 1) else { break };
             self.clients[OWNER.0].replies += 1;
             self.node.write_text(self.conn(OWNER), &json!({"type": "reply", "origin": rest[..32]}).to_string());
         }
@@ -440,7 +440,7 @@ impl World {
     fn should_poll(&self, client: Client) -> bool {
         let State { transport, gateway, conn, polls, is_stalled, .. } = self.clients[client.0];
         let responses = || match gateway {
-            Some(Gateway::SockJsStreaming) => self.told(client).matches("\r\n0\r\n\r\n").count(),
+            Some(Gateway::SockJsStreaming) => self.received(client).matches("\r\n0\r\n\r\n").count(),
             _ => self.node.pieces(conn).len(),
         };
         (matches!(transport, HistoryPoll | QueuePoll | Lease | PusherPolling) || matches!(gateway, Some(Gateway::SockJsPolling | Gateway::SockJsStreaming)))
@@ -449,7 +449,7 @@ impl World {
             && responses() == polls
             && (!self.node.has_ended(conn) || gateway == Some(Gateway::SockJsStreaming))
             // A rejected subscription is reported with error 4009, but only a close frame ends the session.
-            && self.codes(client).iter().all(|code| *code < 300 || (*code == 4009 && !self.told(client).contains("c[4009")))
+            && self.codes(client).iter().all(|code| *code < 300 || (*code == 4009 && !self.received(client).contains("c[4009")))
     }
 
     pub fn wait(&mut self, time: Duration) {
@@ -460,7 +460,7 @@ impl World {
     }
 
     /// Everything that the node has sent to a client.
-    pub fn told(&self, client: Client) -> String {
+    pub fn received(&self, client: Client) -> String {
         let State { conn, senders, .. } = &self.clients[client.0];
         [conn].into_iter().chain(senders).map(|conn| self.node.text(*conn)).collect()
     }
@@ -470,8 +470,8 @@ impl World {
         if self.clients[client.0].transport == Lines {
             return Vec::new();
         }
-        let told = self.told(client).replace('\\', "");
-        let after = |prefix| told.split(prefix).skip(1);
+        let received = self.received(client).replace('\\', "");
+        let after = |prefix| received.split(prefix).skip(1);
         let number = |text: &str| text.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok();
         let via = self.via_of(client);
         let is_http1 = !via.is_listener() && !via.gateway.is_some_and(Gateway::is_http2);
@@ -488,7 +488,7 @@ impl World {
             .chain(after("c["))
             .filter_map(number)
             .chain(closes)
-            .chain(grpc_codes(via, &told))
+            .chain(grpc_codes(via, &received))
             .collect()
     }
 
@@ -506,7 +506,7 @@ impl World {
         let text = self.fresh();
         self.publish(from, &text);
         self.wait(STEP);
-        self.told(to).contains(&text)
+        self.received(to).contains(&text)
     }
 
     /// For each direction that the transport has, whether a message gets through.

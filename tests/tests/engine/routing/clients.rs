@@ -3,7 +3,7 @@
 use md5::{Digest, Md5};
 use serde_json::{Value, json};
 use wrs_core::unstable::id::ChannelId;
-use wrs_core::unstable::owner::home_of;
+use wrs_core::unstable::owner::owner_shard;
 use wrs_core::unstable::pusher::sign;
 use wrs_tests::kit::cluster::{At, Cluster, Conn, pusher_app};
 use wrs_tests::kit::node::START;
@@ -30,7 +30,7 @@ impl Channel {
         let shards = cluster.shards().last().unwrap().1 as u16 + 1;
         let directory = |channel: &Channel| {
             let bits = u128::from_str_radix(&channel.id.replace('-', ""), 16).unwrap();
-            usize::from(home_of(ChannelId::from_bits(bits, ChannelId::GROUP_DIGITS_MAX), shards).0)
+            usize::from(owner_shard(ChannelId::from_bits(bits, ChannelId::GROUP_DIGITS_MAX), shards).0)
         };
         std::iter::repeat_with(|| Self::create(cluster, settings)).find(|channel| directory(channel) == wanted).unwrap()
     }

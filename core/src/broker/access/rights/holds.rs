@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::auth::grant::Grant;
 use crate::auth::identity::Identity;
-use crate::auth::tokens::May;
+use crate::auth::tokens::Permissions;
 use crate::base::id::ConnId;
 use crate::broker::bus::interface::{AdapterId, Key, Tag};
 use crate::model::catalogue::Catalogue;
@@ -34,15 +34,15 @@ pub(crate) struct Hold {
     pub(crate) identity: Arc<Identity>,
     pub(crate) channel: ChannelName,
     /// `None` if a rule has admitted the holder and was removed since. The next recheck asks for an answer.
-    pub(crate) answer: Option<May>,
+    pub(crate) response: Option<Permissions>,
     /// Its holder ends when it loses one of these rights.
-    pub(crate) needs: May,
+    pub(crate) needs: Permissions,
 }
 
 impl Hold {
     /// For a subscription that needs the answer only for its presence state. It makes rechecks ask, and authorizes nothing.
-    pub(crate) fn for_state(identity: Arc<Identity>, channel: ChannelName, answer: May) -> Hold {
-        Hold { identity, channel, answer: Some(answer), needs: May { receive: false, send: false } }
+    pub(crate) fn for_state(identity: Arc<Identity>, channel: ChannelName, response: Permissions) -> Hold {
+        Hold { identity, channel, response: Some(response), needs: Permissions { receive: false, send: false } }
     }
 
     pub(crate) fn is_for_state(&self) -> bool {
@@ -52,9 +52,9 @@ impl Hold {
     /// Returns `None` if the backend had no part in the grant.
     #[inline]
     pub(crate) fn of(grant: &Grant, catalogue: &Catalogue) -> Option<Hold> {
-        let (answer, needs) = grant.answer()?;
+        let (response, needs) = grant.backend_rights()?;
         let (identity, channel) = (grant.identity()?.clone(), catalogue.name_of(grant.channel())?.clone());
-        Some(Hold { identity, channel, answer: Some(answer), needs })
+        Some(Hold { identity, channel, response: Some(response), needs })
     }
 }
 

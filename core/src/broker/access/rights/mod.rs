@@ -19,20 +19,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::users::UserConnections;
-use crate::auth::answer::{Answer, Answers, BackendError, Scope};
+use crate::auth::backend_response::{BackendError, BackendResponse, BackendResponses, Scope};
 use crate::auth::identity::Identity;
-use crate::auth::tokens::May;
+use crate::auth::tokens::Permissions;
 use crate::base::allowance::next_iteration;
 use crate::base::id::ShardId;
 use crate::base::time::{Time, earlier};
 use crate::broker::bus::interface::{Notification, Tag};
 use crate::broker::bus::{Bus, Timer};
 use crate::model::name::ChannelName;
-use crate::peer_message::Order;
+use crate::peer_message::NodeCommand;
 use crate::peer_message::rights::RightsMessage;
-use crate::users::answer_cache::AnswerCache;
 use crate::users::namespaces::Namespaces;
-use crate::webhook::UrlAnswer;
+use crate::users::rights_cache::RightsCache;
+use crate::webhook::UrlResponse;
 use holds::Holds;
 pub(crate) use holds::{Hold, Holder};
 use questions::{Asker, Question, Questions};
@@ -51,7 +51,7 @@ const SWEEP_MAX: usize = 4_096;
 const RETRY_AFTER_MAX: u64 = 5;
 
 fn send(bus: &mut Bus, shard: ShardId, message: RightsMessage) {
-    bus.send_to_shard(shard, Order::Rights(Box::new(message)));
+    bus.send_to_shard(shard, NodeCommand::Rights(Box::new(message)));
 }
 
 /// Each client gets another delay, so that they do not all return at once.
@@ -59,18 +59,24 @@ fn unavailable(bus: &mut Bus, reason: &Arc<str>) -> BackendError {
     BackendError::Unavailable { reason: reason.clone(), retry_after: 1 + bus.env.random.below(RETRY_AFTER_MAX) as u8 }
 }
 
-fn cache_answer(bus: &Bus, cache: &mut AnswerCache, identity: &Identity, channel: &ChannelName, answer: (May, Time)) {
+fn cache_response(
+    bus: &Bus,
+    cache: &mut RightsCache,
+    identity: &Identity,
+    channel: &ChannelName,
+    response: (Permissions, Time),
+) {
     let (memory, siblings) = (&bus.env.memory, usize::from(bus.shards() - 1).max(1));
     let bytes_max = memory.limit() / if bus.is_first_shard() { CACHE_SHARE } else { COPIES_SHARE * siblings };
-    if answer.1 > bus.now {
-        cache.insert((memory, bytes_max), identity, channel, answer);
+    if response.1 > bus.now {
+        cache.insert((memory, bytes_max), identity, channel, response);
     }
 }
 
 /// The state of one shard.
 #[derive(Debug, Default)]
 pub(in crate::broker) struct BackendRights {
-    cache: AnswerCache,
+    cache: RightsCache,
     holds: Holds,
     questions: Questions,
     runs: Runs,
@@ -81,12 +87,12 @@ pub(in crate::broker) struct BackendRights {
 
 impl BackendRights {
     #[inline]
-    pub(in crate::broker) fn cache(&self) -> &AnswerCache {
+    pub(in crate::broker) fn cache(&self) -> &RightsCache {
         &self.cache
     }
 
-    pub(in crate::broker) fn use_answers(&mut self, answers: Option<Arc<Answers>>) {
-        self.cache.set_current(answers);
+    pub(in crate::broker) fn use_responses(&mut self, responses: Option<Arc<BackendResponses>>) {
+        self.cache.set_current(responses);
     }
 
     #[inline]
@@ -109,7 +115,7 @@ impl BackendRights {
         let (mut known, mut missing) = (BTreeMap::new(), Vec::new());
         for channel in channels {
             match self.cache.get(bus.now, identity, &channel) {
-                Some(answer) => _ = known.insert(channel, answer),
+                Some(response) => _ = known.insert(channel, response),
                 None => missing.push(channel),
             }
         }
@@ -118,9 +124,10 @@ impl BackendRights {
         }
     }
 
-    fn notify(&self, bus: &mut Bus, tag: Tag, Question { identity, answers, .. }: Question) {
-        let answers = Answers { token: identity.token(), generation: self.cache.generation(), by_channel: answers };
-        bus.notify(tag, Notification::Answered(Arc::new(answers)));
+    fn notify(&self, bus: &mut Bus, tag: Tag, Question { identity, responses, .. }: Question) {
+        let responses =
+            BackendResponses { token: identity.token(), generation: self.cache.generation(), by_channel: responses };
+        bus.notify(tag, Notification::BackendResponded(Arc::new(responses)));
     }
 
     /// Sends the questions of the current input to shard 0.
@@ -136,7 +143,7 @@ impl BackendRights {
         from: ShardId,
         message: RightsMessage,
     ) -> Option<Scope> {
-        let mut void = None;
+        let mut withdrawn = None;
         match message {
             RightsMessage::Ask(queries) => {
                 for query in queries {
@@ -144,39 +151,41 @@ impl BackendRights {
                 }
                 self.requests.start_queued(bus);
             }
-            RightsMessage::Answer { question, channel, answer, until } => {
-                self.on_answer(bus, namespaces, question, channel, (answer, until));
+            RightsMessage::Response { question, channel, response, until } => {
+                self.on_backend_response(bus, namespaces, question, channel, (response, until));
             }
             RightsMessage::Forget => self.forget(bus, &Scope::default()),
             RightsMessage::Recheck(number, scope) => {
                 self.forget(bus, &scope);
                 self.runs.start(number, scope.clone(), scope.user.as_ref().map(|user| users.of(user).collect()));
                 self.runs.advance(bus, &self.holds, &mut self.questions);
-                void = Some(scope);
+                withdrawn = Some(scope);
             }
             RightsMessage::Rechecked(number, counts) => self.reports.on_shard_finished(bus, number, counts),
         }
         self.schedule(bus);
-        void
+        withdrawn
     }
 
-    fn on_answer(
+    fn on_backend_response(
         &mut self,
         bus: &mut Bus,
         namespaces: &Namespaces,
         question: u64,
         channel: ChannelName,
-        (answer, until): (Answer, Time),
+        (response, until): (BackendResponse, Time),
     ) {
         // On shard 0, a recheck may have removed the answer from the cache since it was sent.
-        if let (Ok(may), Some(identity), false) = (&answer, self.questions.identity(question), bus.is_first_shard()) {
-            cache_answer(bus, &mut self.cache, identity, &channel, (*may, until));
+        if let (Ok(permissions), Some(identity), false) =
+            (&response, self.questions.identity(question), bus.is_first_shard())
+        {
+            cache_response(bus, &mut self.cache, identity, &channel, (*permissions, until));
         }
-        let Some(question) = self.questions.on_answer(question, channel, answer) else { return };
+        let Some(question) = self.questions.on_backend_response(question, channel, response) else { return };
         match question.asker {
             Asker::Adapter(tag) => self.notify(bus, tag, question),
             Asker::Recheck(number, conn) => {
-                self.runs.on_answered(bus, namespaces, &mut self.holds, (number, conn), &question);
+                self.runs.on_question_complete(bus, namespaces, &mut self.holds, (number, conn), &question);
                 self.runs.advance(bus, &self.holds, &mut self.questions);
             }
         }
@@ -199,7 +208,7 @@ impl BackendRights {
     ) {
         let Some(number) = self.reports.begin(bus, requester) else { return };
         self.cache.forget(&scope);
-        bus.send_to_all_shards(|| Order::Rights(Box::new(RightsMessage::Recheck(number, scope.clone()))));
+        bus.send_to_all_shards(|| NodeCommand::Rights(Box::new(RightsMessage::Recheck(number, scope.clone()))));
         if !mutant!(KeepsAnswersInFlight) {
             self.requests.discard_in_flight(bus, namespaces, &scope);
         }
@@ -212,7 +221,7 @@ impl BackendRights {
         self.forget(bus, &Scope::default());
         // Answers may be on their way to the siblings.
         if bus.is_first_shard() && self.requests.was_used() {
-            bus.send_to_all_shards(|| Order::Rights(Box::new(RightsMessage::Forget)));
+            bus.send_to_all_shards(|| NodeCommand::Rights(Box::new(RightsMessage::Forget)));
             self.requests.restart(bus, namespaces);
             self.requests.start_queued(bus);
             self.schedule(bus);
@@ -230,7 +239,7 @@ impl BackendRights {
         bus: &mut Bus,
         namespaces: &Namespaces,
         number: u64,
-        response: Result<UrlAnswer, String>,
+        response: Result<UrlResponse, String>,
     ) {
         self.requests.on_response(bus, namespaces, &mut self.cache, number, response);
         self.requests.start_queued(bus);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{send, unavailable};
-use crate::auth::answer::{Answer, Scope};
+use crate::auth::backend_response::{BackendResponse, Scope};
 use crate::auth::identity::Identity;
 use crate::base::id::{ConnId, FIRST_SHARD};
 use crate::base::time::Time;
@@ -37,7 +37,7 @@ pub(super) enum Asker {
 pub(super) struct Question {
     pub(super) asker: Asker,
     pub(super) identity: Arc<Identity>,
-    pub(super) answers: BTreeMap<ChannelName, Answer>,
+    pub(super) responses: BTreeMap<ChannelName, BackendResponse>,
     /// The number of channels without an answer.
     missing: usize,
     deadline: Option<Time>,
@@ -91,18 +91,19 @@ impl Questions {
         bus: &mut Bus,
         asker: Asker,
         identity: Arc<Identity>,
-        answers: BTreeMap<ChannelName, Answer>,
+        responses: BTreeMap<ChannelName, BackendResponse>,
         missing: Vec<ChannelName>,
     ) -> Option<Question> {
-        let mut question = Question { asker, identity, answers, missing: missing.len(), deadline: None, charge: None };
+        let mut question =
+            Question { asker, identity, responses, missing: missing.len(), deadline: None, charge: None };
         let Some(first) = missing.first() else { return Some(question) };
         // A recheck limits the number of its questions itself.
         if let Asker::Adapter(_) = asker {
-            let bytes = question.identity.bytes() + (question.answers.len() + missing.len()) * CHANNEL_BYTES;
+            let bytes = question.identity.bytes() + (question.responses.len() + missing.len()) * CHANNEL_BYTES;
             let Some(charge) = self.budget.try_charge(bus, first, bytes) else {
                 bus.limit_reached(Limit::ClientMemory);
                 let error = unavailable(bus, &"too many clients wait for it (WRS_CLIENT_MEMORY)".into());
-                question.answers.extend(missing.into_iter().map(|channel| (channel, Err(error.clone()))));
+                question.responses.extend(missing.into_iter().map(|channel| (channel, Err(error.clone()))));
                 return Some(question);
             };
             question.deadline = Some(bus.now + WAIT_MAX);
@@ -125,9 +126,14 @@ impl Questions {
     }
 
     /// Returns the question if this was its last answer.
-    pub(super) fn on_answer(&mut self, number: u64, channel: ChannelName, answer: Answer) -> Option<Question> {
+    pub(super) fn on_backend_response(
+        &mut self,
+        number: u64,
+        channel: ChannelName,
+        response: BackendResponse,
+    ) -> Option<Question> {
         let question = self.pending.get_mut(&number)?;
-        question.answers.insert(channel, answer);
+        question.responses.insert(channel, response);
         question.missing -= 1;
         if question.missing > 0 {
             return None;
@@ -144,9 +150,10 @@ impl Questions {
         for (number, question) in
             self.pending.iter_mut().filter(|(_, question)| scope.has_user(question.identity.user()))
         {
-            let void: Vec<_> = question.answers.extract_if(.., |channel, _| scope.has_channel(channel)).collect();
-            question.missing += void.len();
-            for (channel, _) in void {
+            let withdrawn: Vec<_> =
+                question.responses.extract_if(.., |channel, _| scope.has_channel(channel)).collect();
+            question.missing += withdrawn.len();
+            for (channel, _) in withdrawn {
                 push(&mut self.unsent, bus, (*number, question), channel);
             }
         }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::holds::{Hold, Holds};
 use super::questions::{Asker, Question, Questions};
 use super::send;
-use crate::auth::answer::Scope;
+use crate::auth::backend_response::Scope;
 use crate::base::allowance::Allowance;
 use crate::base::id::{ConnId, FIRST_SHARD};
 use crate::broker::bus::Bus;
@@ -128,7 +128,7 @@ impl Runs {
     }
 
     /// Applies the answers about a connection. A hold that has a newer token by now was checked by its refresh.
-    pub(super) fn on_answered(
+    pub(super) fn on_question_complete(
         &mut self,
         bus: &mut Bus,
         namespaces: &Namespaces,
@@ -140,12 +140,12 @@ impl Runs {
         let current: Vec<_> = current.map(|(holder, hold)| (holder, hold.clone())).collect();
         let mut ended = 0;
         for (holder, hold) in current {
-            let Some(answer) = question.answers.get(&hold.channel) else { continue };
+            let Some(response) = question.responses.get(&hold.channel) else { continue };
             let by_rules = permissions(namespaces, Some(&hold.identity), &hold.channel);
-            let change = match answer.clone() {
-                Ok(answer) if union(by_rules, answer).includes(hold.needs) => {
-                    holds.insert(holder, Hold { answer: Some(answer), ..hold });
-                    RightsChange::Kept(union(by_rules, answer))
+            let change = match response.clone() {
+                Ok(response) if union(by_rules, response).includes(hold.needs) => {
+                    holds.insert(holder, Hold { response: Some(response), ..hold });
+                    RightsChange::Kept(union(by_rules, response))
                 }
                 Ok(_) => RightsChange::Lost { is_receiver: hold.needs.receive },
                 Err(error) => RightsChange::Unknown(error),

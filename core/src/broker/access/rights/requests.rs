@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use super::limits::{Backend, Pace, UserRates};
 use super::questions::WAIT_MAX;
-use super::{cache_answer, send, unavailable};
-use crate::auth::answer::{Answer, BackendError, Scope};
+use super::{cache_response, send, unavailable};
+use crate::auth::backend_response::{BackendError, BackendResponse, Scope};
 use crate::auth::identity::{Identity, Rights, TokenId};
-use crate::auth::tokens::May;
+use crate::auth::tokens::Permissions;
 use crate::base::id::ShardId;
 use crate::base::time::Time;
 use crate::base::timers::Timers;
@@ -18,10 +18,10 @@ use crate::effect::Effect;
 use crate::model::name::ChannelName;
 use crate::peer_message::rights::{Query, RightsMessage};
 use crate::telemetry::metrics::Counter;
-use crate::users::answer_cache::AnswerCache;
 use crate::users::namespaces::Namespaces;
+use crate::users::rights_cache::RightsCache;
 use crate::users::{NOTHING, backend};
-use crate::webhook::{CallId, Url, UrlAnswer};
+use crate::webhook::{CallId, Url, UrlResponse};
 
 /// The most channels in one request.
 const CHANNELS_MAX: usize = 100;
@@ -36,8 +36,8 @@ struct Waiter {
 }
 
 impl Waiter {
-    fn respond(self, bus: &mut Bus, channel: &ChannelName, answer: Answer, until: Time) {
-        let message = RightsMessage::Answer { question: self.question, channel: channel.clone(), answer, until };
+    fn respond(self, bus: &mut Bus, channel: &ChannelName, response: BackendResponse, until: Time) {
+        let message = RightsMessage::Response { question: self.question, channel: channel.clone(), response, until };
         send(bus, self.shard, message);
     }
 }
@@ -99,13 +99,13 @@ impl Requests {
         &mut self,
         bus: &mut Bus,
         namespaces: &Namespaces,
-        cache: &AnswerCache,
+        cache: &RightsCache,
         from: ShardId,
         Query { question, identity, channel, deadline }: Query,
     ) {
         let waiter = Waiter { shard: from, question, deadline };
         match cache.cached(bus.now, &identity, &channel) {
-            Some((may, until)) => waiter.respond(bus, &channel, Ok(may), until),
+            Some((permissions, until)) => waiter.respond(bus, &channel, Ok(permissions), until),
             None => self.add(bus, namespaces, (&identity, channel), waiter, deadline.is_some()),
         }
     }
@@ -217,9 +217,9 @@ impl Requests {
         &mut self,
         bus: &mut Bus,
         namespaces: &Namespaces,
-        cache: &mut AnswerCache,
+        cache: &mut RightsCache,
         number: u64,
-        response: Result<UrlAnswer, String>,
+        response: Result<UrlResponse, String>,
     ) {
         let Some(request) = self.remove(number) else { return };
         let rights = response.and_then(|response| backend::read_response(&response, request.channels.keys()));
@@ -302,14 +302,20 @@ fn not_started() -> Arc<str> {
     format!("the request could not start within {} s", WAIT_MAX.as_secs()).into()
 }
 
-fn succeed(bus: &mut Bus, namespaces: &Namespaces, cache: &mut AnswerCache, request: Request, rights: Vec<May>) {
+fn succeed(
+    bus: &mut Bus,
+    namespaces: &Namespaces,
+    cache: &mut RightsCache,
+    request: Request,
+    rights: Vec<Permissions>,
+) {
     let token_left = Duration::from_millis(request.identity.ends_at().saturating_sub(bus.millis()));
-    for ((channel, waiters), may) in request.channels.into_iter().zip(rights) {
-        let time = namespaces.endpoint(&channel).map_or(Duration::ZERO, |endpoint| endpoint.cache_time(may));
+    for ((channel, waiters), permissions) in request.channels.into_iter().zip(rights) {
+        let time = namespaces.endpoint(&channel).map_or(Duration::ZERO, |endpoint| endpoint.cache_time(permissions));
         let until = bus.now + time.min(token_left);
-        cache_answer(bus, cache, &request.identity, &channel, (may, until));
+        cache_response(bus, cache, &request.identity, &channel, (permissions, until));
         for waiter in waiters {
-            waiter.respond(bus, &channel, Ok(may), until);
+            waiter.respond(bus, &channel, Ok(permissions), until);
         }
     }
 }

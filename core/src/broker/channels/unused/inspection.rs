@@ -47,7 +47,7 @@ pub(super) fn is_candidate(bus: &Bus, namespaces: &Namespaces, channel: ChannelI
     let catalogue = bus.catalogue;
     let namespace = || namespaces.get(catalogue.name_of(channel)?.namespace());
     catalogue.get(channel).is_some_and(|entry| entry.channel.is_created_on_use())
-        && !bus.router.table.get(channel).is_some_and(|local| local.is_wanted_here() || local.abroad)
+        && !bus.router.table.get(channel).is_some_and(|table_entry| table_entry.is_wanted_here() || table_entry.abroad)
         && bus.now.since(local_count(bus, channel).active) >= idle_min
         && catalogue.is_confirmed(channel)
         && namespace().is_some_and(|namespace| namespace.settings.pattern.is_some())

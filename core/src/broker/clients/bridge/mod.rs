@@ -42,7 +42,7 @@ pub(in crate::broker) fn on_message(bus: &mut Bus, imports: &mut Imports, messag
 
 /// Tells this shard's subscribers that messages may be missing. Those whose encoding cannot say so stay connected.
 pub(in crate::broker) fn report_gap_here(bus: &mut Bus, channel: ChannelId) {
-    let subscribers = bus.router.table.get(channel).into_iter().flat_map(|local| local.receivers.iter());
+    let subscribers = bus.router.table.get(channel).into_iter().flat_map(|entry| entry.receivers.iter());
     for (key, subscriber) in subscribers.map(|(serial, subscriber)| (Key(*serial), *subscriber)).collect::<Vec<_>>() {
         send_gap(bus, channel, key, subscriber, Gap::default());
     }

@@ -12,7 +12,7 @@ use crate::base::time::Time;
 use crate::broker::bus::interface::Key;
 use crate::broker::bus::{Bus, Timer};
 use crate::broker::ephemeral;
-use crate::broker::router::owner::home_of;
+use crate::broker::router::owner::owner_shard;
 use crate::peer_message::Unicast;
 
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(2);
@@ -43,7 +43,7 @@ impl Waits {
         let members = bus.members();
         let owner = ephemeral::nodes(members).find(|(node, _)| Some(*node) == members.home(channel));
         if let Some((node, shards)) = owner {
-            bus.unicast(None, (node, home_of(channel, shards)), Unicast::BridgeQuery(name.clone()));
+            bus.unicast(None, (node, owner_shard(channel, shards)), Unicast::BridgeQuery(name.clone()));
         }
     }
 

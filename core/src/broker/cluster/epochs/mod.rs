@@ -20,10 +20,10 @@ use crate::base::id::{ChannelId, FIRST_SHARD, NodeSession, ShardId};
 use crate::broker::bus::Bus;
 use crate::broker::directory::interest;
 use crate::broker::history::ReportedLogs;
-use crate::broker::router::owner::home_of;
+use crate::broker::router::owner::owner_shard;
 use crate::broker::store::HistoryStore;
 use crate::peer_message::directory::DirectoryMessage;
-use crate::peer_message::{CopyAt, Ledger, Mail, Order, PeerId, Step};
+use crate::peer_message::{Ledger, LinkMessage, LogReport, NodeCommand, PeerId, Step};
 use opening::Opening;
 use reporting::Reporting;
 use sealing::Sealing;
@@ -39,7 +39,7 @@ struct Reports {
 
 impl Reports {
     fn add(&mut self, bus: &Bus, ledger: Ledger) {
-        for (shard, part) in by_owner(ledger, |channel| home_of(channel, bus.shards())) {
+        for (shard, part) in by_owner(ledger, |channel| owner_shard(channel, bus.shards())) {
             append(self.by_shard.entry(shard).or_default(), part);
         }
     }
@@ -88,13 +88,13 @@ fn by_owner<K: Ord>(ledger: Ledger, owner: impl Fn(ChannelId) -> K) -> BTreeMap<
 }
 
 fn position(bus: &Bus) -> Position {
-    Position { node: bus.life(), epoch: bus.epoch() }
+    Position { node: bus.node_session(), epoch: bus.epoch() }
 }
 
 /// Announces that this shard has reached a barrier.
 pub(in crate::broker) fn announce(bus: &mut Bus, step: Step) {
-    let Position { node: life, epoch } = position(bus);
-    bus.send_to_all_shards(|| Mail::Held { step, life, epoch });
+    let Position { node: node_session, epoch } = position(bus);
+    bus.send_to_all_shards(|| LinkMessage::Held { step, life: node_session, epoch });
 }
 
 impl Epochs {
@@ -124,7 +124,7 @@ impl Epochs {
     pub(in crate::broker) fn continue_sealing(&mut self, bus: &mut Bus, store: &HistoryStore) {
         if let Some(ledger) = self.sealing.as_mut().and_then(|sealing| sealing.step(bus, store)) {
             self.sealing = None;
-            bus.send_to_shard(FIRST_SHARD, Order::Sealed(bus.epoch(), Box::new(ledger)));
+            bus.send_to_shard(FIRST_SHARD, NodeCommand::Sealed(bus.epoch(), Box::new(ledger)));
         }
     }
 
@@ -152,11 +152,11 @@ impl Epochs {
         }
         if barrier.take_node_report(own, bus.shards()) {
             for node in bus.members().lives().filter(|node| *node != own.node).collect::<Vec<_>>() {
-                bus.send_to(PeerId::Node(node), Mail::Held { step, life: own.node, epoch: own.epoch });
+                bus.send_to(PeerId::Node(node), LinkMessage::Held { step, life: own.node, epoch: own.epoch });
             }
         }
         if barrier.take_cluster_report(own, bus.members()) {
-            bus.send_to_all_shards(|| Order::RemoteHeld(step, own.node, own.epoch));
+            bus.send_to_all_shards(|| NodeCommand::RemoteHeld(step, own.node, own.epoch));
         }
     }
 
@@ -190,7 +190,7 @@ impl Epochs {
         }
         self.newcomers.retain(|node| bus.members().node_of(*node).is_some());
         let membership = &bus.router.membership;
-        for node in membership.members().lives().filter(|node| *node != membership.life()) {
+        for node in membership.members().lives().filter(|node| *node != membership.node_session()) {
             if bus.common.known_nodes.insert(node) && !mutant!(HidesInterestFromNewcomers) {
                 self.newcomers.insert(node);
             }
@@ -210,7 +210,7 @@ impl Epochs {
             if self.newcomers.contains(&node) {
                 part.interests.clone_from(&interests);
             }
-            if node == bus.life() {
+            if node == bus.node_session() {
                 let reports = self.reports.entry(bus.epoch()).or_default();
                 reports.add(bus, part);
                 reports.complete.extend((!more).then_some(node));
@@ -260,7 +260,7 @@ impl Epochs {
     }
 
     /// On shard 0: handles `LinkMessage::Copies`, which precedes a report.
-    pub(in crate::broker) fn on_logs_reported(&mut self, bus: &Bus, epoch: u64, logs: Vec<CopyAt>) {
+    pub(in crate::broker) fn on_logs_reported(&mut self, bus: &Bus, epoch: u64, logs: Vec<LogReport>) {
         if epoch >= bus.epoch() {
             self.reports.entry(epoch).or_default().add(bus, Ledger { copies: logs, ..Ledger::default() });
         }
@@ -278,7 +278,10 @@ impl Epochs {
             && let Some(Reports { by_shard: mut parts, .. }) = self.reports.remove(&epoch)
         {
             for shard in (0..bus.shards()).map(ShardId) {
-                bus.send_to_shard(shard, Order::Opened(epoch, Box::new(parts.remove(&shard).unwrap_or_default())));
+                bus.send_to_shard(
+                    shard,
+                    NodeCommand::Opened(epoch, Box::new(parts.remove(&shard).unwrap_or_default())),
+                );
             }
         }
     }
@@ -288,11 +291,11 @@ impl Epochs {
 fn report(bus: &mut Bus, node: NodeSession, mut rest: Ledger, more: bool) {
     loop {
         let mut ledger = Box::new(take_part(&mut rest));
-        let (epoch, copies) = (bus.epoch(), std::mem::take(&mut ledger.copies));
-        if !copies.is_empty() {
-            bus.send_to(PeerId::Node(node), Mail::Copies { epoch, copies });
+        let (epoch, log_reports) = (bus.epoch(), std::mem::take(&mut ledger.copies));
+        if !log_reports.is_empty() {
+            bus.send_to(PeerId::Node(node), LinkMessage::Copies { epoch, copies: log_reports });
         }
-        bus.send_to(PeerId::Node(node), Mail::Reported { epoch, ledger, more: more || !rest.is_empty() });
+        bus.send_to(PeerId::Node(node), LinkMessage::Reported { epoch, ledger, more: more || !rest.is_empty() });
         if rest.is_empty() {
             return;
         }

@@ -28,7 +28,7 @@ impl Opening {
             } else if let Some(subscription) = self.unsorted.seats.pop() {
                 self.subscriptions.insert((subscription.channel, subscription.stamp, subscription.client));
             } else if let Some((channel, position, client)) = self.subscriptions.pop_first() {
-                if let Some(owner) = bus.router.homes.get_mut(&channel) {
+                if let Some(owner) = bus.router.owners.get_mut(&channel) {
                     owner.restore_next(client, position);
                 }
             } else {

@@ -6,12 +6,12 @@ use std::vec::IntoIter;
 use crate::broker::bus::Bus;
 use crate::broker::directory::interest;
 use crate::broker::router::table::SlotIndex;
-use crate::peer_message::{CopyAt, Ledger, Seat};
+use crate::peer_message::{Ledger, LogReport, SubscriptionRequest};
 
 #[derive(Debug)]
 pub(super) struct Reporting {
-    subscriptions: Flatten<IntoIter<Vec<Seat>>>,
-    logs: Flatten<IntoIter<Vec<CopyAt>>>,
+    subscriptions: Flatten<IntoIter<Vec<SubscriptionRequest>>>,
+    logs: Flatten<IntoIter<Vec<LogReport>>>,
     /// The next channel to introduce to new nodes.
     slot: SlotIndex,
 }

@@ -7,7 +7,7 @@ use crate::broker::bus::Bus;
 use crate::broker::bus::interface::Key;
 use crate::broker::router::table::SlotIndex;
 use crate::broker::store::HistoryStore;
-use crate::peer_message::{Ledger, Seat};
+use crate::peer_message::{Ledger, SubscriptionRequest};
 
 #[derive(Debug, Default)]
 pub(super) struct Sealing {
@@ -29,8 +29,8 @@ impl Sealing {
         let table = &bus.router.table;
         let mut left = bus.step_size();
         while self.slot < table.slot_count() && !mutant!(ForgetsSeats) {
-            if let Some(local) = table.in_slot(self.slot) {
-                for (serial, subscriber) in local.receivers.iter_after(self.last_subscriber) {
+            if let Some(entry) = table.in_slot(self.slot) {
+                for (serial, subscriber) in entry.receivers.iter_after(self.last_subscriber) {
                     if left == 0 {
                         return false;
                     }
@@ -38,7 +38,11 @@ impl Sealing {
                     self.last_subscriber = Some(*serial);
                     if subscriber.seated {
                         let stamp = if mutant!(ForgetsStamps) { None } else { subscriber.stamp };
-                        self.ledger.seats.push(Seat { client: bus.client(Key(*serial)), channel: local.id, stamp });
+                        self.ledger.seats.push(SubscriptionRequest {
+                            client: bus.client(Key(*serial)),
+                            channel: entry.id,
+                            stamp,
+                        });
                     }
                 }
             }

@@ -141,7 +141,7 @@ impl Collector {
 
     fn start_round(&mut self, bus: &mut Bus, is_primary: bool) {
         let nodes = bus.members().iter().filter_map(|(_, member)| Some((member.life?, member.shards)));
-        let nodes = nodes.map(|(node, shards)| (node, if node == bus.life() { bus.shards() } else { shards }));
+        let nodes = nodes.map(|(node, shards)| (node, if node == bus.node_session() { bus.shards() } else { shards }));
         self.incomplete =
             nodes.flat_map(|(node, shards)| (0..shards).map(move |shard| (node, ShardId(shard)))).collect();
         self.unsettled = self.incomplete.clone();

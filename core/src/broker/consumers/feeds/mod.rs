@@ -208,8 +208,8 @@ impl Feeds {
 
     /// A client has started, or has a new token. Polls and publishers do not count.
     pub(in crate::broker) fn add_subscriber(&mut self, bus: &mut Bus, sender: &Sender, identity: Option<&Identity>) {
-        let local = bus.router.table.get(sender.channel);
-        if sender.client.is_once() || !local.is_some_and(|local| local.receivers.contains_key(&sender.client.serial)) {
+        let entry = bus.router.table.get(sender.channel);
+        if sender.client.is_once() || !entry.is_some_and(|entry| entry.receivers.contains_key(&sender.client.serial)) {
             return;
         }
         let catalogue = bus.catalogue;

@@ -90,8 +90,8 @@ impl Reporter {
             let slots = bus.next_slots(&mut next);
             self.scan = Some(next).filter(|next| *next < bus.router.table.slot_count());
             let channels = slots.filter_map(|slot| bus.router.table.in_slot(slot));
-            for local in channels {
-                self.add_existing(bus, presence, local.id);
+            for entry in channels {
+                self.add_existing(bus, presence, entry.id);
             }
         }
         let pending =
@@ -118,7 +118,7 @@ impl Reporter {
         let Some((source, _)) = bus.catalogue.feeds_of(channel).find(|(_, feed)| feed.key == self.feed.key) else {
             return;
         };
-        let receivers = bus.router.table.get(channel).into_iter().flat_map(|local| local.receivers.iter());
+        let receivers = bus.router.table.get(channel).into_iter().flat_map(|entry| entry.receivers.iter());
         for key in receivers.map(|(serial, _)| Key(*serial)).filter(|key| !bus.client(*key).is_once()) {
             let (row, occupant) =
                 row_of(source, presence.own_member(channel, key).filter(|_| self.feed.events.presence));

@@ -25,11 +25,11 @@ use crate::codec::end::is_end;
 use crate::codec::frame;
 use crate::effect::Effect;
 use crate::model::catalogue::Command;
-use crate::peer_message::{HookState, Mail, Page, REASON_BYTES_MAX, Ticket, Wanted};
+use crate::peer_message::{HookState, LinkMessage, Page, REASON_BYTES_MAX, Ticket, Wanted};
 use crate::telemetry::metrics::{Counter, Gauge};
 use crate::webhook::{
-    Ahead, Answered, BodyFormat, CALL_TIMEOUT, CallId, Contents, Delivery, Hook, HookChange, HookId, Mark, Parcel,
-    Step, UrlAnswer, UrlRequest, put_closed, put_gap, put_messages, raw_body, retry_after,
+    Ahead, BodyFormat, CALL_TIMEOUT, CallId, ConsumerOffset, Contents, Delivery, DeliveryRange, Hook, HookChange,
+    HookId, RequestOutcome, Step, UrlRequest, UrlResponse, put_closed, put_gap, put_messages, raw_body, retry_after,
 };
 use log::{DeliveryEvent, WebhookLog};
 
@@ -77,32 +77,32 @@ fn status_of(delivery: &Delivery) -> Status {
 
 fn send_query(bus: &mut Bus, channel: ChannelId, ticket: Ticket) {
     if bus.is_epoch_open() {
-        bus.send(Mail::AskHooks { channel, epoch: bus.epoch(), from: bus.addr(), ticket });
+        bus.send(LinkMessage::AskHooks { channel, epoch: bus.epoch(), from: bus.addr(), ticket });
     }
 }
 
 /// The signed request for some messages or a gap. Returns `None` if the webhook's format has no request for it.
-fn build_request(hook: &Hook, name: String, parcel: &Parcel, page: &Page, millis: u64) -> Option<UrlRequest> {
-    let raw = match (hook.options.format, parcel.what) {
+fn build_request(hook: &Hook, name: String, range: &DeliveryRange, page: &Page, millis: u64) -> Option<UrlRequest> {
+    let raw = match (hook.options.format, range.what) {
         (BodyFormat::Json, _) => None,
         (BodyFormat::Raw, Contents::Messages) if !is_end(&page.frames) => Some(frame::annotated(&page.frames).next()?),
         (BodyFormat::Raw, _) => return None,
     };
-    let body = match (raw, parcel.what) {
+    let body = match (raw, range.what) {
         (Some((annotations, _, payload)), _) => raw_body(annotations, payload),
         (None, Contents::Messages) if is_end(&page.frames) => {
-            put_closed(parcel.end, page.runs.first().map_or(0, |end| end.time))
+            put_closed(range.end, page.runs.first().map_or(0, |end| end.time))
         }
         (None, Contents::Messages) => {
             let batches: Vec<_> = batches(page).map(|batch| (batch.time, batch.frames)).collect();
             put_messages(page.before, &batches, hook.batch.is_some())
         }
-        (None, Contents::Gap(lost)) => put_gap(parcel.end, lost, millis),
+        (None, Contents::Gap(lost)) => put_gap(range.end, lost, millis),
     };
     let mut request = hook.signed_request(name, body, millis);
     if let Some((annotations, opcode, payload)) = raw {
         request.describe_raw_body(annotations, opcode, payload);
-        request.set_header("WRS-Cursor", &parcel.end.to_string());
+        request.set_header("WRS-Cursor", &range.end.to_string());
     }
     Some(hook.options.apply_to(request))
 }
@@ -161,8 +161,8 @@ impl Webhooks {
         match event {
             ConsumerEvent::Offsets(_, offsets) => {
                 for (id, hook) in bus.catalogue.hooks().of(channel) {
-                    let Offset { mark, wait } = offsets.get(&id).copied().unwrap_or_default();
-                    let mut delivery = Delivery::resume(hook, mark);
+                    let Offset { consumer_offset, wait } = offsets.get(&id).copied().unwrap_or_default();
+                    let mut delivery = Delivery::resume(hook, consumer_offset);
                     if let Some((until, status)) = wait {
                         delivery.resume_wait(until, status);
                     }
@@ -188,7 +188,7 @@ impl Webhooks {
             }
             ConsumerEvent::Extent(to, ticket, extent) => {
                 let states = extent.map(|extent| self.states(bus, channel, extent)).unwrap_or_default();
-                bus.send(Mail::HookStates { to, ticket, states });
+                bus.send(LinkMessage::HookStates { to, ticket, states });
             }
         }
     }
@@ -219,7 +219,7 @@ impl Webhooks {
         if store.may_deliver(bus, channel) && self.open(bus, store, channel) {
             let old = self.deliveries.get(&(channel, id));
             // After a change, the webhook may fail for another day.
-            let offset = old.map(|old| Mark { failing_since: 0, ..old.mark });
+            let offset = old.map(|old| ConsumerOffset { failing_since: 0, ..old.mark });
             let mut delivery = Delivery::resume(hook, offset);
             // A disabled webhook still shows why its requests failed.
             delivery.last = old.filter(|_| hook.is_disabled).map(|old| old.last.clone()).unwrap_or_default();
@@ -306,15 +306,17 @@ impl Webhooks {
             Ahead { resume: page.resume, before: page.before, end: after(page.before, &page.frames), more: page.more };
         let until = match delivery.next_step(now, hook, &ahead) {
             Step::Rest(until) => until,
-            Step::Mark => return store.set_offset(bus, channel, id, Offset { mark: Some(delivery.mark), wait: None }),
+            Step::Mark => {
+                return store.set_offset(bus, channel, id, Offset { consumer_offset: Some(delivery.mark), wait: None });
+            }
             Step::Call(_) if !self.calls.has_room(delivery.is_failing()) => {
                 delivery.postpone(now + RECHECK_AFTER);
                 Some(now + RECHECK_AFTER)
             }
-            Step::Call(parcel) => {
-                let name = delivery.mark.name(id, &parcel);
-                let Some(request) = build_request(hook, name, &parcel, &page, bus.millis()) else {
-                    if let Contents::Gap(lost) = parcel.what {
+            Step::Call(range) => {
+                let name = delivery.mark.name(id, &range);
+                let Some(request) = build_request(hook, name, &range, &page, bus.millis()) else {
+                    if let Contents::Gap(lost) = range.what {
                         self.log.record(bus, channel, id, DeliveryEvent::Gap(lost));
                     }
                     delivery.skip();
@@ -336,7 +338,7 @@ impl Webhooks {
         store: &mut HistoryStore,
         control: &mut ControlRequests,
         call: CallId,
-        response: Result<UrlAnswer, String>,
+        response: Result<UrlResponse, String>,
     ) {
         let (channel, id) = match self.calls.finish(call) {
             Some(Caller::Webhook(channel, id)) => (channel, id),
@@ -347,14 +349,15 @@ impl Webhooks {
         };
         let (millis, jitter) = (bus.millis(), bus.env.random.bits());
         let result = match response {
-            Ok(response) => {
-                Answered::Status(response.status, response.retry_after.and_then(|text| retry_after(&text, millis)))
-            }
-            Err(why) => Answered::Nothing(why),
+            Ok(response) => RequestOutcome::Status(
+                response.status,
+                response.retry_after.and_then(|text| retry_after(&text, millis)),
+            ),
+            Err(why) => RequestOutcome::Nothing(why),
         };
         let Some(delivery) = self.deliveries.get_mut(&(channel, id)) else { return };
         delivery.call = None;
-        let (has_retry_after, previous) = (matches!(result, Answered::Status(_, Some(_))), delivery.last.clone());
+        let (has_retry_after, previous) = (matches!(result, RequestOutcome::Status(_, Some(_))), delivery.last.clone());
         let step = delivery.answered(bus.now, millis, result, jitter);
         if delivery.last != previous || delivery.is_failing() {
             store.set_status(bus, channel, id, status_of(delivery));
@@ -367,7 +370,7 @@ impl Webhooks {
         let version = bus.catalogue.hooks().get(channel, id).map_or(0, |hook| hook.version);
         if has_retry_after {
             let wait = delivery.next_try().zip(delivery.last.status);
-            store.set_offset(bus, channel, id, Offset { mark: Some(delivery.mark), wait });
+            store.set_offset(bus, channel, id, Offset { consumer_offset: Some(delivery.mark), wait });
         }
         let change = match step {
             Step::Delete => HookChange::Gone(version),
@@ -447,7 +450,7 @@ impl Webhooks {
             self.open(bus, store, channel);
             store.query_extent(bus, channel, to, ticket);
         } else {
-            bus.send(Mail::HookStates { to, ticket, states: Vec::new() });
+            bus.send(LinkMessage::HookStates { to, ticket, states: Vec::new() });
         }
     }
 

@@ -19,8 +19,8 @@ use crate::broker::bus::interface::{
     Key, MatchedBatch, MatchedContent, MatchedItem, Notification, Publication, Tag, WildcardEvent,
 };
 use crate::codec::frame;
-use crate::peer_message::Order;
-use crate::peer_message::wildcards::WildcardOrder;
+use crate::peer_message::NodeCommand;
+use crate::peer_message::wildcards::WildcardCommand;
 use crate::telemetry::metrics::Counter;
 
 /// The work of one write to a subscriber, measured in bytes.
@@ -108,7 +108,7 @@ impl Wildcards {
             if bus.router.inbox.is_empty() {
                 return self.emit_matched(bus, pattern, Arc::new([item.clone()]));
             }
-            bus.router.inbox.push_back(Order::Wildcards(WildcardOrder::Flush).into());
+            bus.router.inbox.push_back(NodeCommand::Wildcards(WildcardCommand::Flush).into());
         }
         self.gathered.items.entry(pattern).or_default().push(item.clone());
         self.gathered.count += 1;
@@ -155,11 +155,11 @@ impl Wildcards {
                     self.work.spend(bus.now, WRITE_COST + bytes);
                     let Some(subscriber) = self.subscribers.get(&key) else { continue };
                     // The adapter has reported a gap since, which the snapshot does not cover.
-                    let is_void = restarts != subscriber.restarts && matches!(event, WildcardEvent::Synced { .. });
+                    let is_stale = restarts != subscriber.restarts && matches!(event, WildcardEvent::Synced { .. });
                     if let Some((pattern, items)) = joined.remove_entry(&subscriber.pattern) {
                         self.emit_matched(bus, pattern, items.into());
                     }
-                    if !is_void {
+                    if !is_stale {
                         self.emit_event(bus, key, event);
                     }
                 }

@@ -38,8 +38,8 @@ use crate::broker::history::stream_end::take_end_of_batch;
 use crate::broker::store::HistoryStore;
 use crate::client_memory::Charge;
 use crate::model::wildcard_table::{WILDCARDS_SINCE, WildcardTable};
-use crate::peer_message::wildcards::{Matched, Origin, WildcardMessage, WildcardOrder};
-use crate::peer_message::{Order, PeerId};
+use crate::peer_message::wildcards::{Matched, Origin, WildcardCommand, WildcardMessage};
+use crate::peer_message::{NodeCommand, PeerId};
 use backlog::Backlog;
 use delivery::Work;
 use patterns::Patterns;
@@ -309,7 +309,7 @@ impl Wildcards {
     ) -> Option<PeerId> {
         match message {
             WildcardMessage::Batch(batch) => {
-                let full = (from.0 != bus.life()).then(|| forwarding::pass_to_siblings(bus, &batch)).flatten();
+                let full = (from.0 != bus.node_session()).then(|| forwarding::pass_to_siblings(bus, &batch)).flatten();
                 self.on_batch(bus, *batch);
                 return full.or_else(|| backlog::full_window(bus));
             }
@@ -323,17 +323,17 @@ impl Wildcards {
         None
     }
 
-    pub(in crate::broker) fn on_order(&mut self, bus: &mut Bus, from: ShardId, order: WildcardOrder) {
-        match order {
-            WildcardOrder::Table(epoch, _) | WildcardOrder::Applied(epoch) if epoch != bus.epoch() => {}
-            WildcardOrder::Table(epoch, table) => {
+    pub(in crate::broker) fn on_command(&mut self, bus: &mut Bus, from: ShardId, command: WildcardCommand) {
+        match command {
+            WildcardCommand::Table(epoch, _) | WildcardCommand::Applied(epoch) if epoch != bus.epoch() => {}
+            WildcardCommand::Table(epoch, table) => {
                 bus.router.wildcards = table;
-                bus.send_to_shard(FIRST_SHARD, Order::Wildcards(WildcardOrder::Applied(epoch)));
+                bus.send_to_shard(FIRST_SHARD, NodeCommand::Wildcards(WildcardCommand::Applied(epoch)));
             }
-            WildcardOrder::Applied(_) => self.versions.on_applied(bus),
-            WildcardOrder::Forward(batch) => forwarding::on_forward(bus, from, &batch),
-            WildcardOrder::Flush => self.flush(bus),
-            WildcardOrder::Published => _ = forwarding::publish_pending(bus),
+            WildcardCommand::Applied(_) => self.versions.on_applied(bus),
+            WildcardCommand::Forward(batch) => forwarding::on_forward(bus, from, &batch),
+            WildcardCommand::Flush => self.flush(bus),
+            WildcardCommand::Published => _ = forwarding::publish_pending(bus),
         }
     }
 

@@ -6,8 +6,8 @@
 use crate::base::name::ChannelName;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::ShardAddr;
-use crate::peer_message::Order;
-use crate::peer_message::wildcards::{WildcardMessage, WildcardOrder};
+use crate::peer_message::NodeCommand;
+use crate::peer_message::wildcards::{WildcardCommand, WildcardMessage};
 
 /// The state in one epoch. Each shard of the cluster has at most one announcement here.
 #[derive(Debug, Default)]
@@ -21,7 +21,7 @@ pub(super) struct Versions {
 
 impl Versions {
     pub(super) fn on_announce(&mut self, bus: &mut Bus, from: ShardAddr, ticket: u64, changes: &[(ChannelName, bool)]) {
-        let here = bus.life();
+        let here = bus.node_session();
         for (pattern, is_interested) in changes {
             bus.router.wildcards.set(here, from, pattern, *is_interested);
         }
@@ -41,7 +41,7 @@ impl Versions {
             }
             if !self.in_flight.is_empty() {
                 let (epoch, table) = (bus.epoch(), bus.router.wildcards.clone());
-                bus.send_to_siblings(|| Order::Wildcards(WildcardOrder::Table(epoch, table.clone())));
+                bus.send_to_siblings(|| NodeCommand::Wildcards(WildcardCommand::Table(epoch, table.clone())));
                 self.missing = if mutant!(OpensBeforeSiblingsKnow) { 0 } else { bus.shards() - 1 };
             }
         }

@@ -17,7 +17,7 @@ pub(in crate::broker) struct Backups {
 }
 
 fn command(bus: &mut Bus, ticket: u64, command: BackupCommand) {
-    messages::send_input(bus, bus.life(), Input::Backup { ticket, command });
+    messages::send_input(bus, bus.node_session(), Input::Backup { ticket, command });
 }
 
 impl Backups {
@@ -25,7 +25,7 @@ impl Backups {
         debug_assert!(self.own.is_none());
         let ticket = messages::shard_ticket(bus.shard(), bus.next_ticket().0);
         self.own = Some((ticket, tag));
-        messages::send_notice(bus, (bus.life(), FIRST_SHARD), StorageNotice::StartBackup(ticket));
+        messages::send_notice(bus, (bus.node_session(), FIRST_SHARD), StorageNotice::StartBackup(ticket));
     }
 
     pub(in crate::broker) fn request_rows(&self, bus: &mut Bus) {
@@ -36,7 +36,7 @@ impl Backups {
 
     pub(in crate::broker) fn end(&mut self, bus: &mut Bus) {
         if let Some((ticket, _)) = self.own.take() {
-            messages::send_notice(bus, (bus.life(), FIRST_SHARD), StorageNotice::EndBackup(ticket));
+            messages::send_notice(bus, (bus.node_session(), FIRST_SHARD), StorageNotice::EndBackup(ticket));
         }
     }
 
@@ -60,7 +60,7 @@ impl Backups {
             BackupEvent::Started { bytes: None }
         };
         let output = StorageMessage::Output(Ok(Box::new(Output::Backup { ticket, event })));
-        messages::send(bus, (bus.life(), messages::shard_of(ticket)), output);
+        messages::send(bus, (bus.node_session(), messages::shard_of(ticket)), output);
     }
 
     /// On shard 0.

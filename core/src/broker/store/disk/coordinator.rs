@@ -43,16 +43,16 @@ pub(super) struct Coordinator {
 }
 
 fn own_node(bus: &Bus) -> Option<u64> {
-    bus.members().node_of(bus.life()).map(|node| node.0)
+    bus.members().node_of(bus.node_session()).map(|node| node.0)
 }
 
 fn other_nodes(bus: &Bus) -> Vec<NodeSession> {
-    bus.members().lives().filter(|node| *node != bus.life()).collect()
+    bus.members().lives().filter(|node| *node != bus.node_session()).collect()
 }
 
 /// Makes every node mark a member as leaving, so that any leader takes it out of the partition.
 pub(super) fn announce_removal(bus: &mut Bus, node: u64) {
-    for to in other_nodes(bus).into_iter().chain([bus.life()]) {
+    for to in other_nodes(bus).into_iter().chain([bus.node_session()]) {
         messages::send_notice(bus, (to, FIRST_SHARD), StorageNotice::Removing(node));
     }
 }
@@ -104,7 +104,7 @@ impl Coordinator {
 
     /// Gives the thread the current view, which starts it if necessary.
     pub(super) fn update_view(&mut self, bus: &mut Bus, bytes_max: u64) {
-        let (now, members, session) = (bus.now, bus.members(), bus.life());
+        let (now, members, session) = (bus.now, bus.members(), bus.node_session());
         let own = own_node(bus);
         // Before this node is live, its catalogue may be outdated. A node that joins another cluster gets a new id.
         let previous = self.view.as_ref().map(|view| view.node).filter(|node| members.get(NodeId(*node)).is_some());
@@ -116,8 +116,8 @@ impl Coordinator {
         let listed = members.iter().filter(|(_, member)| member.has_data_dir());
         let listed = listed.map(|(id, member)| Member {
             node: id.0,
-            session: member.life.map(|life| life.0),
-            is_stopping: member.life.is_some_and(|life| members.stopping().contains(&life)),
+            session: member.life.map(|node_session| node_session.0),
+            is_stopping: member.life.is_some_and(|node_session| members.stopping().contains(&node_session)),
             is_leaving: self.removing.contains_key(&id.0),
         });
         let is_serving = own.is_some() && now < bus.authority().lease() && bus.env.phase == Phase::Serving;
@@ -205,7 +205,7 @@ impl Coordinator {
     /// Updates the siblings and the metrics.
     fn publish(&self, bus: &mut Bus, bytes_max: u64) {
         for shard in bus.membership().siblings() {
-            messages::send_notice(bus, (bus.life(), shard), StorageNotice::Overview(self.overview.clone()));
+            messages::send_notice(bus, (bus.node_session(), shard), StorageNotice::Overview(self.overview.clone()));
         }
         monitor::update_gauges(bus, &self.overview, bytes_max);
     }

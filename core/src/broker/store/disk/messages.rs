@@ -10,7 +10,7 @@ use crate::peer_message::{Message, Unicast};
 
 /// Passes an input to the storage thread of a node.
 pub(super) fn send_input(bus: &mut Bus, to: NodeSession, input: Input) {
-    match to == bus.life() {
+    match to == bus.node_session() {
         true => bus.out.pass_to_storage(input),
         false => send(bus, (to, FIRST_SHARD), StorageMessage::Input(stored::encode(&input))),
     }
@@ -20,10 +20,10 @@ pub(super) fn send_input(bus: &mut Bus, to: NodeSession, input: Input) {
 pub(super) fn send_input_urgently(bus: &mut Bus, to: NodeSession, input: &Input) {
     // The message has no list, so it can always be encoded.
     if bus.members().node_of(to).is_some()
-        && let Some(mail) =
-            Unicast::Storage(StorageMessage::Input(stored::encode(input))).to_mail((to, FIRST_SHARD), bus.addr())
+        && let Some(message) = Unicast::Storage(StorageMessage::Input(stored::encode(input)))
+            .to_link_message((to, FIRST_SHARD), bus.addr())
     {
-        bus.request_control(ControlRequest::SendUrgently(to, Box::new(mail)));
+        bus.request_control(ControlRequest::SendUrgently(to, Box::new(message)));
     }
 }
 
@@ -33,7 +33,7 @@ pub(super) fn send_notice(bus: &mut Bus, to: (NodeSession, ShardId), notice: Sto
 
 /// Within the node, the message is outside flow control and outlives the node's session.
 pub(super) fn send(bus: &mut Bus, to: (NodeSession, ShardId), message: StorageMessage) {
-    if to.0 == bus.life() {
+    if to.0 == bus.node_session() {
         bus.send_to_shard(to.1, Message::Storage(message));
     } else if bus.membership().toward(to.0, to.1).is_some() {
         bus.unicast(None, to, message);

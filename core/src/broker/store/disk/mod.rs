@@ -399,12 +399,12 @@ impl Disk {
                 self.responses.extend(responses.into_iter().map(|response| (leadership, response)))
             }
             Output::Peer { session, message } => {
-                messages::send_input(bus, NodeSession(session), Input::Peer { session: bus.life().0, message })
+                messages::send_input(bus, NodeSession(session), Input::Peer { session: bus.node_session().0, message })
             }
             Output::UrgentPeer { session, message } => messages::send_input_urgently(
                 bus,
                 NodeSession(session),
-                &Input::Peer { session: bus.life().0, message },
+                &Input::Peer { session: bus.node_session().0, message },
             ),
             Output::Undecodable(reason) => self.drop_undecodable(bus, reason),
             Output::Founded(founding) => {

@@ -202,7 +202,7 @@ impl Disk {
     pub(in crate::broker) fn recover(&mut self, bus: &mut Bus, tag: Tag, discards_data: bool) {
         let ticket = messages::shard_ticket(bus.shard(), bus.next_ticket().0);
         self.recoveries.insert(ticket, tag);
-        messages::send_input(bus, bus.life(), Input::Recover { ticket, discards_data });
+        messages::send_input(bus, bus.node_session(), Input::Recover { ticket, discards_data });
     }
 
     pub(in crate::broker) fn remove_replica(&self, bus: &mut Bus, node: u64) {

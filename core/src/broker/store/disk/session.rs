@@ -90,7 +90,7 @@ impl<W, Q> Default for Session<W, Q> {
 }
 
 fn own_address(bus: &Bus) -> ShardAddr {
-    ShardAddr { session: bus.life().0, shard: bus.shard().0 }
+    ShardAddr { session: bus.node_session().0, shard: bus.shard().0 }
 }
 
 /// Call [`Session::flush`] first, unless the request may overtake appends.

@@ -15,10 +15,10 @@ use crate::broker::bus::interface::ShardAddr;
 use crate::broker::history::event::{ConsumerEvent, Extent, Offset, StoreEvent};
 use crate::broker::history::page::StoredBatch;
 use crate::model::feed::FeedKey;
-use crate::peer_message::{Mail, MarkAt};
+use crate::peer_message::{LinkMessage, WebhookOffset};
 use crate::peer_message::{Ticket, Wanted};
 use crate::webhook::Hook;
-use crate::webhook::{HookId, Mark};
+use crate::webhook::{ConsumerOffset, HookId};
 
 fn of_channel(channel: ChannelId) -> RangeInclusive<(ChannelId, HookId)> {
     (channel, HookId(0))..=(channel, HookId(u64::MAX))
@@ -40,7 +40,7 @@ impl Memory {
             let wait =
                 self.retry_afters.get(channel, id).filter(|wait| wait.version == hook.version && wait.until > bus.now);
             let wait = wait.map(|wait| (wait.until, wait.status));
-            (id, Offset { mark: self.offsets.get(&(channel, id)).copied(), wait })
+            (id, Offset { consumer_offset: self.offsets.get(&(channel, id)).copied(), wait })
         };
         let offsets = bus.catalogue.hooks().of(channel).map(offset).collect();
         bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::Offsets(ticket, offsets)));
@@ -72,19 +72,23 @@ impl Memory {
             let version = bus.catalogue.hooks().get(channel, hook).map_or(0, |hook| hook.version);
             self.retry_afters.set(bus, replica, channel, hook, RetryAfter { version, until, status });
         }
-        self.offsets.extend(offset.mark.map(|mark| ((channel, hook), mark)));
-        match replica.zip(offset.mark).filter(|_| !mutant!(CallsUnmarked)) {
-            Some((to, mark)) => {
-                bus.send(Mail::Mark { to, home: bus.addr(), channel, epoch: bus.epoch(), mark: MarkAt { hook, mark } })
-            }
+        self.offsets.extend(offset.consumer_offset.map(|consumer_offset| ((channel, hook), consumer_offset)));
+        match replica.zip(offset.consumer_offset).filter(|_| !mutant!(CallsUnmarked)) {
+            Some((to, consumer_offset)) => bus.send(LinkMessage::Mark {
+                to,
+                home: bus.addr(),
+                channel,
+                epoch: bus.epoch(),
+                mark: WebhookOffset { hook, mark: consumer_offset },
+            }),
             None => bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::OffsetStored(hook, ticket))),
         }
     }
 
     /// After a change, a webhook may fail for another day. The primary and the replica both apply this.
     pub(in crate::broker::store) fn forget_failures(&mut self, channel: ChannelId, consumer: HookId) {
-        if let Some(mark) = self.offsets.get_mut(&(channel, consumer)) {
-            mark.failing_since = 0;
+        if let Some(consumer_offset) = self.offsets.get_mut(&(channel, consumer)) {
+            consumer_offset.failing_since = 0;
         }
     }
 
@@ -97,7 +101,7 @@ impl Memory {
     ) {
         let epoch = bus.epoch();
         if let Some(queue) = self.request_queue(bus, channel) {
-            return queue.push(Mail::AskHooks { channel, epoch, from: to, ticket });
+            return queue.push(LinkMessage::AskHooks { channel, epoch, from: to, ticket });
         }
         let extent = self.log(channel).map(|log| (log.first(), log.at(self.committed(channel).unwrap_or(0))));
         bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::Extent(to, ticket, extent.map(Extent::new))));
@@ -121,18 +125,23 @@ impl Memory {
     }
 
     /// Handles `LinkMessage::Marks`, which precedes a log.
-    pub(in crate::broker::store) fn replace_offsets(&mut self, channel: ChannelId, offsets: Vec<MarkAt>) {
+    pub(in crate::broker::store) fn replace_offsets(&mut self, channel: ChannelId, offsets: Vec<WebhookOffset>) {
         self.remove_offsets(channel);
-        self.offsets.extend(offsets.into_iter().map(|MarkAt { hook, mark }| ((channel, hook), mark)));
+        self.offsets.extend(
+            offsets.into_iter().map(|WebhookOffset { hook, mark: consumer_offset }| ((channel, hook), consumer_offset)),
+        );
     }
 
     /// The offsets to send with a log. `None` if the history has no consumers.
-    pub(super) fn offsets_to_send(&self, bus: &Bus, channel: ChannelId) -> Option<Vec<MarkAt>> {
+    pub(super) fn offsets_to_send(&self, bus: &Bus, channel: ChannelId) -> Option<Vec<WebhookOffset>> {
         let hooks = bus.catalogue.hooks();
         let feeds = bus.catalogue.feeds();
-        let offsets =
-            self.offsets.range(of_channel(channel)).map(|((_, hook), mark)| MarkAt { hook: *hook, mark: *mark });
-        let exists = |entry: &MarkAt| hooks.get(channel, entry.hook).is_some() || feeds.has(FeedKey(entry.hook.0));
+        let offsets = self
+            .offsets
+            .range(of_channel(channel))
+            .map(|((_, hook), consumer_offset)| WebhookOffset { hook: *hook, mark: *consumer_offset });
+        let exists =
+            |entry: &WebhookOffset| hooks.get(channel, entry.hook).is_some() || feeds.has(FeedKey(entry.hook.0));
         has_consumers(bus, channel).then(|| offsets.filter(exists).filter(|_| !mutant!(ForgetsMarks)).collect())
     }
 
@@ -192,13 +201,20 @@ impl Memory {
     pub(super) fn start_feeds(&mut self, bus: &mut Bus, channel: ChannelId, end: Cursor) {
         let catalogue = bus.catalogue;
         for (_, feed) in catalogue.feeds_of(channel).filter(|(_, feed)| feed.events.message) {
-            let (hook, mark) = (consumer(feed.key), Mark { turn: 0, at: end, next: None, failing_since: 0 });
+            let (hook, consumer_offset) =
+                (consumer(feed.key), ConsumerOffset { turn: 0, at: end, next: None, failing_since: 0 });
             if self.offsets.contains_key(&(channel, hook)) {
                 continue;
             }
-            self.offsets.insert((channel, hook), mark);
+            self.offsets.insert((channel, hook), consumer_offset);
             if let Some(to) = self.replica(bus, channel).filter(|_| !mutant!(KeepsPositionFromReplica)) {
-                bus.send(Mail::Mark { to, home: bus.addr(), channel, epoch: bus.epoch(), mark: MarkAt { hook, mark } });
+                bus.send(LinkMessage::Mark {
+                    to,
+                    home: bus.addr(),
+                    channel,
+                    epoch: bus.epoch(),
+                    mark: WebhookOffset { hook, mark: consumer_offset },
+                });
             }
         }
     }

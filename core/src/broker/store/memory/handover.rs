@@ -9,11 +9,11 @@ use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::ShardAddr;
 use crate::broker::history::event::StoreEvent;
-use crate::broker::history::{Copy, Keeper, Keys, Move, Stage};
+use crate::broker::history::{HistoryLog, Keys, Move, PrimaryState, Stage};
 use crate::codec::frame;
 use crate::model::channel::RECORDS_SINCE;
 use crate::peer_message::records::RecordsPart;
-use crate::peer_message::{Mail, Piece, Unicast};
+use crate::peer_message::{LinkMessage, Piece, Unicast};
 
 /// Sends what a released [`Piece`] has no field for. It precedes the first piece.
 fn send_records(bus: &mut Bus, to: ShardAddr, channel: ChannelId, keys: &Keys) {
@@ -39,17 +39,17 @@ impl Memory {
         let Some((_, replica)) = bus.membership().placement(channel).filter(|(primary, _)| *primary == here) else {
             return;
         };
-        let logs = self.shard.copies(channel);
+        let logs = self.shard.log_ends(channel);
         let count = logs.len();
         let source = logs.keys().next().copied();
         let has_log = logs.contains_key(&here) && self.log(channel).is_some();
-        self.histories.keepers.insert(channel, Keeper::new(replica, logs));
+        self.histories.keepers.insert(channel, PrimaryState::new(replica, logs));
         match source {
-            Some(to) if !has_log => bus.send(Mail::Fetch { to, home: here, channel, epoch: bus.epoch() }),
+            Some(to) if !has_log => bus.send(LinkMessage::Fetch { to, home: here, channel, epoch: bus.epoch() }),
             Some(_) => self.replicate(bus, channel),
             None => {
                 let id = if mutant!(BeginsUnderTheOldName) { 0 } else { bus.env.random.bits() };
-                self.insert_log(bus, channel, Copy::new(LogId::of_bits(id)));
+                self.insert_log(bus, channel, HistoryLog::new(LogId::of_bits(id)));
                 self.replicate(bus, channel);
             }
         }
@@ -60,7 +60,7 @@ impl Memory {
 
     /// The primary has a log, and any log contains all committed messages. The replica gets the same one.
     fn replicate(&mut self, bus: &mut Bus, channel: ChannelId) {
-        let end = self.log(channel).map(Copy::end);
+        let end = self.log(channel).map(HistoryLog::end);
         let (Some(end), Some(primary)) = (end, self.histories.keepers.get_mut(&channel)) else { return };
         if primary.heir_has(end) {
             return self.drop_other_logs(bus, channel);
@@ -79,7 +79,7 @@ impl Memory {
         let Some(primary) = self.histories.keepers.get_mut(&channel) else { return };
         let others = if mutant!(LeavesOldCopies) { BTreeSet::new() } else { primary.others(bus.addr()) };
         for to in &others {
-            bus.send(Mail::Drop { to: *to, home: bus.addr(), channel, epoch: bus.epoch() });
+            bus.send(LinkMessage::Drop { to: *to, home: bus.addr(), channel, epoch: bus.epoch() });
         }
         let is_done = others.is_empty();
         primary.stage = Stage::Dropping(others);
@@ -99,12 +99,12 @@ impl Memory {
         self.remove_log(bus, channel);
         self.remove_offsets(channel);
         self.retry_afters.remove_channel(channel);
-        bus.send(Mail::Dropped { to: primary, from: bus.addr(), channel, epoch });
+        bus.send(LinkMessage::Dropped { to: primary, from: bus.addr(), channel, epoch });
     }
 
     /// Handles `LinkMessage::Dropped`.
     pub(in crate::broker::store) fn on_dropped(&mut self, bus: &mut Bus, from: ShardAddr, channel: ChannelId) {
-        if let Some(Keeper { stage: Stage::Dropping(others), .. }) = self.histories.keepers.get_mut(&channel) {
+        if let Some(PrimaryState { stage: Stage::Dropping(others), .. }) = self.histories.keepers.get_mut(&channel) {
             others.remove(&from);
             if others.is_empty() {
                 self.serve(bus, channel);
@@ -127,10 +127,10 @@ impl Memory {
         }
         for request in requests {
             match request {
-                Mail::Put { epoch, put, .. } => self.append(bus, channel, epoch, put),
-                Mail::Read { epoch, question, .. } => self.request_page(bus, channel, epoch, question),
+                LinkMessage::Put { epoch, put, .. } => self.append(bus, channel, epoch, put),
+                LinkMessage::Read { epoch, question, .. } => self.request_page(bus, channel, epoch, question),
                 // It arrives again once the deliveries have started.
-                Mail::AskHooks { .. } => bus.send(request),
+                LinkMessage::AskHooks { .. } => bus.send(request),
                 other => debug_assert!(false, "{other:?} is not a request to a primary"),
             }
         }
@@ -157,9 +157,9 @@ impl Memory {
                 send_records(bus, to, channel, log.keys());
             }
             if sent.is_none()
-                && let Some(marks) = self.offsets_to_send(bus, channel)
+                && let Some(offsets) = self.offsets_to_send(bus, channel)
             {
-                bus.send(Mail::Marks { to, channel, epoch, marks });
+                bus.send(LinkMessage::Marks { to, channel, epoch, marks: offsets });
                 self.retry_afters.send_all(bus, to, channel);
             }
             if piece.is_last {
@@ -167,7 +167,7 @@ impl Memory {
             } else if let Some(front) = self.histories.moving.front_mut() {
                 front.sent = Some(piece.after + frame::count(&piece.frames) as u64);
             }
-            bus.send_to(hop, Mail::Piece { to, from: bus.addr(), channel, epoch, piece });
+            bus.send_to(hop, LinkMessage::Piece { to, from: bus.addr(), channel, epoch, piece });
         }
     }
 
@@ -191,7 +191,7 @@ impl Memory {
             return;
         }
         let started = if piece.is_first {
-            Some(Copy::of_piece_with(piece, self.arriving_records.remove(&channel).unwrap_or_default()))
+            Some(HistoryLog::of_piece_with(piece, self.arriving_records.remove(&channel).unwrap_or_default()))
         } else {
             self.histories.arriving.remove(&channel)
         };
@@ -206,7 +206,7 @@ impl Memory {
         self.evict(bus);
         match self.histories.keepers.get(&channel) {
             Some(primary) if primary.stage == Stage::Fetching => self.replicate(bus, channel),
-            _ => bus.send(Mail::Copied { to: from, channel, epoch, end }),
+            _ => bus.send(LinkMessage::Copied { to: from, channel, epoch, end }),
         }
     }
 }

@@ -43,7 +43,7 @@ impl Memory {
                 continue;
             }
             // A history that has no log anywhere is not started.
-            if !self.histories.keepers.contains_key(&channel) && !self.shard.copies(channel).is_empty() {
+            if !self.histories.keepers.contains_key(&channel) && !self.shard.log_ends(channel).is_empty() {
                 self.start(bus, channel);
             }
             match self.committed(channel) {

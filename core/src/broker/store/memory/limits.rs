@@ -118,7 +118,7 @@ impl Memory {
     pub(in crate::broker::store) fn update_gauges(&self, router: &mut Router) {
         let has_no_replica =
             router.membership.members().owners().count() < 2 && router.membership.members().iter().count() > 1;
-        let single = if has_no_replica { self.histories.primaries() } else { self.shard.single_copies() };
+        let single = if has_no_replica { self.histories.primaries() } else { self.shard.unreplicated_count() };
         router.metrics.set_gauge(Gauge::HistoriesSingleCopy, single as u64);
         let is_replicating =
             router.membership.is_first_shard() && !self.cluster.is_complete(router.membership.members().epoch());

@@ -9,23 +9,23 @@ use crate::broker::bus::interface::ShardAddr;
 use crate::broker::history::NumberedBatch;
 use crate::broker::history::event::{StoreEvent, WatchEvent};
 use crate::broker::history::page::StoredBatch;
-use crate::broker::store::{MailOutcome, refusal_by_feed, stored};
+use crate::broker::store::{LinkMessageOutcome, refusal_by_feed, stored};
 use crate::peer_message::feeds::FeedMessage;
 use crate::peer_message::wildcards::WildcardMessage;
-use crate::peer_message::{Live, Mail, MarkAt, PeerId, Ticket, Unicast};
+use crate::peer_message::{LinkMessage, Live, PeerId, Ticket, Unicast, WebhookOffset};
 
 /// Shard 0 passes a batch on to its siblings.
 #[inline]
-fn on_live(bus: &mut Bus, channel: ChannelId, epoch: u64, live: Live) -> MailOutcome {
+fn on_live(bus: &mut Bus, channel: ChannelId, epoch: u64, live: Live) -> LinkMessageOutcome {
     let (here, mut full) = (bus.shard(), None);
     for shard in live.shards.iter().copied().filter(|shard| *shard != here) {
         let (peer, live) = (PeerId::Shard(shard), Box::new(Live { shards: vec![shard], ..live.clone() }));
-        bus.send_to(peer, Mail::Live { channel, epoch, live });
+        bus.send_to(peer, LinkMessage::Live { channel, epoch, live });
         full = bus.router.windows.is_full(peer).then_some(peer).or(full);
     }
     let is_for_readers = live.shards.contains(&here) && epoch == bus.authority().opened();
     let Live { before, time, from, frames, .. } = live;
-    MailOutcome {
+    LinkMessageOutcome {
         event: is_for_readers.then(|| StoreEvent::Live(channel, StoredBatch { before, time, from, frames })),
         full,
     }
@@ -33,55 +33,68 @@ fn on_live(bus: &mut Bus, channel: ChannelId, epoch: u64, live: Live) -> MailOut
 
 impl Memory {
     #[inline]
-    pub(in crate::broker::store) fn on_mail(&mut self, bus: &mut Bus, mail: Mail) -> MailOutcome {
-        match mail {
-            Mail::Put { channel, epoch, put } => match refusal_by_feed(bus, channel, put.from) {
-                Some(end) => {
-                    bus.send(Mail::Kept { to: (put.from.life, put.from.shard), channel, number: put.number, end })
-                }
+    pub(in crate::broker::store) fn on_link_message(
+        &mut self,
+        bus: &mut Bus,
+        message: LinkMessage,
+    ) -> LinkMessageOutcome {
+        match message {
+            LinkMessage::Put { channel, epoch, put } => match refusal_by_feed(bus, channel, put.from) {
+                Some(end) => bus.send(LinkMessage::Kept {
+                    to: (put.from.life, put.from.shard),
+                    channel,
+                    number: put.number,
+                    end,
+                }),
                 None => self.append(bus, channel, epoch, put),
             },
-            Mail::Kept { channel, number, end, .. } => {
+            LinkMessage::Kept { channel, number, end, .. } => {
                 // A batch that was sent again can be confirmed twice.
                 let batch = bus.router.outgoing.take(channel, number);
                 let event = batch.map(|batch| stored(bus, NumberedBatch { channel, number, batch }, Ok(end)));
-                return MailOutcome { event, full: None };
+                return LinkMessageOutcome { event, full: None };
             }
-            Mail::Read { channel, epoch, question } => self.request_page(bus, channel, epoch, question),
+            LinkMessage::Read { channel, epoch, question } => self.request_page(bus, channel, epoch, question),
             // The read is repeated in the new epoch.
-            Mail::Page { epoch, .. } if epoch != bus.authority().opened() => {}
-            Mail::Page { channel, page, .. } => {
-                return MailOutcome { event: Some(StoreEvent::Page(channel, page, None)), full: None };
+            LinkMessage::Page { epoch, .. } if epoch != bus.authority().opened() => {}
+            LinkMessage::Page { channel, page, .. } => {
+                return LinkMessageOutcome { event: Some(StoreEvent::Page(channel, page, None)), full: None };
             }
-            Mail::Live { channel, epoch, live } => return on_live(bus, channel, epoch, *live),
-            Mail::Unfollow { channel, from, ticket, .. } => self.on_unfollow(channel, from, ticket),
+            LinkMessage::Live { channel, epoch, live } => return on_live(bus, channel, epoch, *live),
+            LinkMessage::Unfollow { channel, from, ticket, .. } => self.on_unfollow(channel, from, ticket),
 
             // A command from before the last seal is void, and so is a response from another epoch.
-            Mail::Fetch { epoch, .. }
-            | Mail::Piece { epoch, .. }
-            | Mail::Copy { epoch, .. }
-            | Mail::Drop { epoch, .. }
-            | Mail::Marks { epoch, .. }
-            | Mail::Mark { epoch, .. }
+            LinkMessage::Fetch { epoch, .. }
+            | LinkMessage::Piece { epoch, .. }
+            | LinkMessage::Copy { epoch, .. }
+            | LinkMessage::Drop { epoch, .. }
+            | LinkMessage::Marks { epoch, .. }
+            | LinkMessage::Mark { epoch, .. }
                 if bus.is_stale(epoch) => {}
-            Mail::Copied { epoch, .. } | Mail::Dropped { epoch, .. } if !bus.is_current(epoch) => {}
+            LinkMessage::Copied { epoch, .. } | LinkMessage::Dropped { epoch, .. } if !bus.is_current(epoch) => {}
 
-            Mail::Fetch { home, channel, .. } => self.send_log(bus, home, channel),
-            Mail::Piece { from, channel, epoch, piece, .. } => self.on_piece(bus, from, channel, epoch, &piece),
-            Mail::Copy { channel, epoch, run, .. } => self.append_to_replica(bus, channel, epoch, &run),
-            Mail::Copied { channel, end, .. } => self.on_replicated(bus, channel, end),
-            Mail::Drop { home, channel, epoch, .. } => self.on_drop(bus, home, channel, epoch),
-            Mail::Dropped { from, channel, .. } => self.on_dropped(bus, from, channel),
-            Mail::Marks { channel, marks, .. } => self.replace_offsets(channel, marks),
-            Mail::Mark { home, channel, epoch, mark: MarkAt { hook, mark }, .. } => {
+            LinkMessage::Fetch { home: primary, channel, .. } => self.send_log(bus, primary, channel),
+            LinkMessage::Piece { from, channel, epoch, piece, .. } => self.on_piece(bus, from, channel, epoch, &piece),
+            LinkMessage::Copy { channel, epoch, run, .. } => self.append_to_replica(bus, channel, epoch, &run),
+            LinkMessage::Copied { channel, end, .. } => self.on_replicated(bus, channel, end),
+            LinkMessage::Drop { home: primary, channel, epoch, .. } => self.on_drop(bus, primary, channel, epoch),
+            LinkMessage::Dropped { from, channel, .. } => self.on_dropped(bus, from, channel),
+            LinkMessage::Marks { channel, marks: offsets, .. } => self.replace_offsets(channel, offsets),
+            LinkMessage::Mark {
+                home: primary,
+                channel,
+                epoch,
+                mark: WebhookOffset { hook, mark: consumer_offset },
+                ..
+            } => {
                 if bus.retention(channel).is_some() {
-                    self.offsets.insert((channel, hook), mark);
+                    self.offsets.insert((channel, hook), consumer_offset);
                 }
-                bus.send(Mail::Marked { to: home, channel, epoch, hook });
+                bus.send(LinkMessage::Marked { to: primary, channel, epoch, hook });
             }
             other => debug_assert!(false, "{other:?} is not about histories"),
         }
-        MailOutcome::default()
+        LinkMessageOutcome::default()
     }
 
     pub(in crate::broker::store) fn on_unicast(&mut self, bus: &mut Bus, from: ShardAddr, message: Unicast) {

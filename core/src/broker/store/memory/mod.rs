@@ -30,18 +30,18 @@ use crate::broker::bus::interface::ControlRequest;
 use crate::broker::bus::lingering::Idle;
 use crate::broker::bus::retired::Retired;
 use crate::broker::bus::{Bus, StoreTimer, Timer};
-use crate::broker::history::{Budget, ClusterReplication, Copy, Histories, Keys, Place, ShardReplication};
+use crate::broker::history::{Budget, ClusterReplication, Histories, HistoryLog, Keys, Place, ShardReplication};
 use crate::model::feed::FeedKey;
-use crate::peer_message::{CopyAt, Mail};
+use crate::peer_message::{LinkMessage, LogReport};
 use crate::settings::Config;
-use crate::webhook::{HookId, Mark};
+use crate::webhook::{ConsumerOffset, HookId};
 
 /// The logs of one shard, and the state of their replication.
 #[derive(Debug)]
 pub(in crate::broker::store) struct Memory {
     histories: Histories,
     /// The offsets of consumers, which are stored and moved with each log.
-    offsets: BTreeMap<(ChannelId, HookId), Mark>,
+    offsets: BTreeMap<(ChannelId, HookId), ConsumerOffset>,
     retry_afters: RetryAfters,
     /// The records of the logs whose first piece is still to come.
     arriving_records: BTreeMap<ChannelId, Keys>,
@@ -78,7 +78,7 @@ impl Memory {
         }
     }
 
-    pub(super) fn log(&self, channel: ChannelId) -> Option<&Copy> {
+    pub(super) fn log(&self, channel: ChannelId) -> Option<&HistoryLog> {
         self.histories.copy(channel)
     }
 
@@ -115,16 +115,16 @@ impl Memory {
         &self,
         bus: &Bus,
         after: Option<ChannelId>,
-    ) -> impl Iterator<Item = CopyAt> {
+    ) -> impl Iterator<Item = LogReport> {
         let (start, place) = (after.map_or(Bound::Unbounded, Bound::Excluded), bus.addr());
         let logs = self.histories.copies.range((start, Bound::Unbounded));
-        logs.map(move |(channel, log)| CopyAt { channel: *channel, place, end: log.end() })
+        logs.map(move |(channel, log)| LogReport { channel: *channel, place, end: log.end() })
     }
 
     /// Starts a history if necessary. Returns the queue for its requests while it is not served yet.
     ///
     /// Queued requests are credited at once, because the log may have to come the other way. Their senders have their own limits.
-    fn request_queue(&mut self, bus: &mut Bus, channel: ChannelId) -> Option<&mut Vec<Mail>> {
+    fn request_queue(&mut self, bus: &mut Bus, channel: ChannelId) -> Option<&mut Vec<LinkMessage>> {
         self.start(bus, channel);
         if self.histories.idle_log(channel).is_some() {
             self.histories.wake(channel, self.replica(bus, channel));
@@ -133,7 +133,7 @@ impl Memory {
         (!primary.is_open()).then_some(&mut primary.waiting)
     }
 
-    fn insert_log(&mut self, bus: &mut Bus, channel: ChannelId, mut log: Copy) {
+    fn insert_log(&mut self, bus: &mut Bus, channel: ChannelId, mut log: HistoryLog) {
         self.remove_log(bus, channel);
         log.keep_senders(bus.now);
         self.histories.insert(channel, log);

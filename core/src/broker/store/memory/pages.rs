@@ -16,7 +16,7 @@ use crate::base::time::{Time, earlier};
 use crate::broker::bus::interface::ShardAddr;
 use crate::broker::bus::{Bus, StoreTimer, Timer};
 use crate::broker::history::stream_end::wanted_when_closed;
-use crate::peer_message::{Mail, Question, Ticket};
+use crate::peer_message::{LinkMessage, Question, Ticket};
 
 /// How often blocked requests are checked when no credit arrives. The lease may be back, or their reader's node may have left.
 const BLOCKED_INTERVAL: Duration = Duration::from_millis(100);
@@ -102,7 +102,7 @@ impl Memory {
     /// Returns the size of the page.
     fn serve_page(&mut self, bus: &mut Bus, channel: ChannelId, epoch: u64, question: Box<Question>) -> usize {
         if let Some(queue) = self.request_queue(bus, channel) {
-            queue.push(Mail::Read { channel, epoch, question });
+            queue.push(LinkMessage::Read { channel, epoch, question });
             return 0;
         }
         let Question { from, ticket, wanted } = *question;
@@ -122,7 +122,7 @@ impl Memory {
             *newest = ticket.max(*newest);
         }
         let bytes = page.frames.len();
-        bus.send(Mail::Page { to: from, channel, epoch, page });
+        bus.send(LinkMessage::Page { to: from, channel, epoch, page });
         self.free_if_idle(bus, channel);
         bytes
     }

@@ -13,14 +13,14 @@ use crate::broker::bus::Bus;
 use crate::broker::bus::interface::ShardAddr;
 use crate::broker::directory::forwarding::Recipients;
 use crate::broker::history::stream_end::{confirmation_after_end, outcome_unknown, refusal};
-use crate::broker::history::{Copy, Histories, Numbered, Origin, Stage};
+use crate::broker::history::{Histories, HistoryLog, Numbered, Origin, Stage};
 use crate::codec::batch_keys::BatchKeys;
-use crate::peer_message::{CopyRun, Live, Mail, Put, Ticket};
+use crate::peer_message::{LinkMessage, Live, Put, ReplicatedBatch, Ticket};
 
 /// Confirms a stored batch to its publisher's shard.
 fn confirm(bus: &mut Bus, histories: &Histories, channel: ChannelId, batch: Numbered) {
     if let Some(end) = histories.copy(channel).map(|log| log.at(batch.last)) {
-        bus.send(Mail::Kept { to: batch.place, channel, number: batch.number, end });
+        bus.send(LinkMessage::Kept { to: batch.place, channel, number: batch.number, end });
     }
 }
 
@@ -32,7 +32,7 @@ impl Memory {
     /// Handles `LinkMessage::Put`.
     pub(in crate::broker::store) fn append(&mut self, bus: &mut Bus, channel: ChannelId, epoch: u64, put: Box<Put>) {
         if let Some(queue) = self.request_queue(bus, channel) {
-            return queue.push(Mail::Put { channel, epoch, put });
+            return queue.push(LinkMessage::Put { channel, epoch, put });
         }
         let origin = origin_of(&put);
         let (keys, messages) = BatchKeys::split(&put.frames);
@@ -42,7 +42,7 @@ impl Memory {
         else {
             return;
         };
-        let reply = |end| Mail::Kept { to: origin.place, channel, number: origin.number, end };
+        let reply = |end| LinkMessage::Kept { to: origin.place, channel, number: origin.number, end };
         let numbered = |last| Numbered { last, place: origin.place, number: origin.number };
         match verdict {
             // A batch that is sent again gets its original offsets.
@@ -55,7 +55,7 @@ impl Memory {
             Verdict::New if !is_closed || mutant!(AppendsAfterEnd) => {}
             // The end can still be lost in a failover, and the stream is then open.
             Verdict::New if primary.released < before.offset && !mutant!(RefusesBeforeEndIsCommitted) => {
-                return primary.waiting.push(Mail::Put { channel, epoch, put });
+                return primary.waiting.push(LinkMessage::Put { channel, epoch, put });
             }
             Verdict::New => return bus.send(reply(confirmation_after_end(messages, before))),
         }
@@ -63,8 +63,9 @@ impl Memory {
             self.start_feeds(bus, channel, before);
         }
         let (born, time) = (bus.now, bus.millis());
-        let append =
-            |log: &mut Copy| Some((log.append_batch(&origin, put.from, &put.frames, born, time)?.last, log.first()));
+        let append = |log: &mut HistoryLog| {
+            Some((log.append_batch(&origin, put.from, &put.frames, born, time)?.last, log.first()))
+        };
         let appended = self.histories.change(channel, append).flatten();
         let (Some((last, first)), Some(primary)) = (appended, self.histories.keepers.get_mut(&channel)) else {
             return;
@@ -78,8 +79,8 @@ impl Memory {
             confirm(bus, &self.histories, channel, numbered(last));
         }
         if let Some(to) = replica {
-            let run = Box::new(CopyRun { home: bus.addr(), before, first, time, born, put: *put });
-            bus.send(Mail::Copy { to, channel, epoch: bus.epoch(), run });
+            let run = Box::new(ReplicatedBatch { home: bus.addr(), before, first, time, born, put: *put });
+            bus.send(LinkMessage::Copy { to, channel, epoch: bus.epoch(), run });
         }
         self.commit(bus, channel);
         self.arm_expiry(bus, channel, Time::ZERO);
@@ -91,11 +92,11 @@ impl Memory {
         bus: &mut Bus,
         channel: ChannelId,
         epoch: u64,
-        batch: &CopyRun,
+        batch: &ReplicatedBatch,
     ) {
-        let CopyRun { home, before, first, time, born, put } = batch;
+        let ReplicatedBatch { home: reply_to, before, first, time, born, put } = batch;
         // Without a log the channel is deleted here, and will be at the primary.
-        let Some(end) = self.log(channel).map(Copy::end) else { return };
+        let Some(end) = self.log(channel).map(HistoryLog::end) else { return };
         debug_assert!(end == *before || mutation::is_any_on(), "a log has a hole: {end}, then {before}");
         if end != *before {
             return;
@@ -108,7 +109,7 @@ impl Memory {
         self.evict(bus);
         self.arm_expiry(bus, channel, Time::ZERO);
         if let Some(end) = end {
-            bus.send(Mail::Copied { to: *home, channel, epoch, end });
+            bus.send(LinkMessage::Copied { to: *reply_to, channel, epoch, end });
         }
     }
 
@@ -156,9 +157,9 @@ impl Memory {
             for duplicate in primary.released_repeats() {
                 confirm(bus, &self.histories, channel, duplicate);
             }
-            for mail in after_end {
-                match mail {
-                    Mail::Put { epoch, put, .. } => self.append(bus, channel, epoch, put),
+            for message in after_end {
+                match message {
+                    LinkMessage::Put { epoch, put, .. } => self.append(bus, channel, epoch, put),
                     other => debug_assert!(false, "{other:?} does not wait for the end of a stream"),
                 }
             }
@@ -179,10 +180,10 @@ impl Memory {
             nodes.entry(*node).or_default().push(*shard);
         }
         for (to, shards) in nodes {
-            for shards in shards.chunks(if to == bus.life() { 1 } else { shards.len().max(1) }) {
+            for shards in shards.chunks(if to == bus.node_session() { 1 } else { shards.len().max(1) }) {
                 let (shards, before, frames) = (shards.to_vec(), log.at(before), batch.frames.clone());
                 let live = Box::new(Live { to, shards, before, time: batch.time, from: batch.from, frames });
-                bus.send(Mail::Live { channel, epoch: bus.epoch(), live });
+                bus.send(LinkMessage::Live { channel, epoch: bus.epoch(), live });
             }
         }
     }

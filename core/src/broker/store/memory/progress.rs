@@ -39,12 +39,12 @@ impl Memory {
         self.timer = None;
         self.start_next(bus);
         self.continue_removing_positions(bus);
-        let gate = (bus.life(), FIRST_SHARD);
+        let first_shard = (bus.node_session(), FIRST_SHARD);
         if let Some(epoch) = self.shard.take_report() {
-            bus.unicast(None, gate, HistoryNotice::ShardReplicated(epoch));
+            bus.unicast(None, first_shard, HistoryNotice::ShardReplicated(epoch));
         }
         if let Some(bytes) = self.budget.report(self.histories.bytes()) {
-            bus.unicast(None, gate, HistoryNotice::Usage(bytes));
+            bus.unicast(None, first_shard, HistoryNotice::Usage(bytes));
         }
         self.check_cluster(bus);
     }
@@ -82,7 +82,7 @@ impl Memory {
         let (node, shard) = from;
         match notice {
             HistoryNotice::NodeReplicated(epoch) => self.cluster.node_reported(node, epoch),
-            _ if node != bus.life() => return,
+            _ if node != bus.node_session() => return,
             HistoryNotice::ShardReplicated(epoch) => self.cluster.shard_reported(shard, epoch),
             HistoryNotice::Limit(bytes) => return self.set_limit(bus, bytes),
             HistoryNotice::Usage(bytes) => {
@@ -99,13 +99,13 @@ impl Memory {
 
     /// On shard 0: reports to the other nodes when this one is done, and to the control plane when all are.
     pub(in crate::broker::store) fn check_cluster(&mut self, bus: &mut Bus) {
-        let (own, epoch) = (bus.life(), bus.epoch());
+        let (own, epoch) = (bus.node_session(), bus.epoch());
         if !bus.is_first_shard() || !self.cluster.is_node_done(epoch, bus.shards()) {
             return;
         }
         let mut done_at = Some(bus.now);
         if bus.config.protocol >= HANDOVER_SINCE {
-            for node in self.cluster.take_untold(own, bus.members()) {
+            for node in self.cluster.take_unnotified(own, bus.members()) {
                 bus.unicast(None, (node, FIRST_SHARD), HistoryNotice::NodeReplicated(epoch));
             }
             done_at = self.cluster.others_done_at(own, bus.members());

@@ -12,7 +12,7 @@ use crate::broker::history::page::Waiting;
 use crate::broker::store::convert;
 use crate::codec::frame;
 use crate::model::feed::FeedKey;
-use crate::peer_message::engine::{BacklogMessage, MarkedMessages};
+use crate::peer_message::engine::{BacklogMessage, BacklogMessages};
 use crate::redis::{BacklogRequest, Content};
 
 #[derive(Debug, Default)]
@@ -28,7 +28,7 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
-    fn add(&mut self, MarkedMessages { source, lost, before, batches }: MarkedMessages) {
+    fn add(&mut self, BacklogMessages { source, lost, before, batches }: BacklogMessages) {
         let messages = batches.iter().map(|batch| frame::count(&batch.frames.0) as u64).sum::<u64>();
         self.records += messages + u64::from(lost != Some(0));
         let (name, before) = (source.to_string(), convert::cursor(before));

@@ -43,7 +43,7 @@ struct StoredStatus {
 
 /// What decides which channels this node delivers.
 #[derive(Default, PartialEq, Eq, Debug)]
-struct Standing {
+struct DeliveryRole {
     /// See [`Leases::term`](crate::model::leases::Leases::term).
     term: u64,
     nodes: Vec<NodeSession>,
@@ -52,7 +52,7 @@ struct Standing {
 
 #[derive(Debug, Default)]
 pub(super) struct Consumers {
-    standing: Standing,
+    role: DeliveryRole,
     /// When the current term began.
     joined: Time,
     /// Whether a claim was lost since the last renewal of the lease.
@@ -79,12 +79,14 @@ fn decode_progress(bus: &Bus, channel: ChannelId, fields: &Fields) -> BTreeMap<H
     let progress = |(id, hook): (HookId, &Hook)| {
         let offset =
             fields.get(&Field::Position(id)).and_then(|bytes| decode_offset(bus, Some(hook), &Blob(bytes.clone())));
-        let mark = offset.and_then(|offset| offset.mark).filter(|mark| mark.turn == hook.turn);
+        let consumer_offset = offset
+            .and_then(|offset| offset.consumer_offset)
+            .filter(|consumer_offset| consumer_offset.turn == hook.turn);
         let status = fields.get(&Field::Status(id)).and_then(|stored| decode_status(bus, hook, stored));
         (
             id,
             Progress {
-                at: mark.map_or(hook.start, |mark| mark.at),
+                at: consumer_offset.map_or(hook.start, |consumer_offset| consumer_offset.at),
                 translated: None,
                 status: status.unwrap_or_default(),
             },
@@ -111,7 +113,7 @@ impl Redis {
     /// Whether this shard runs a channel's consumers. Each delivery also needs the lease.
     pub(in crate::broker::store) fn may_deliver(&self, bus: &Bus, channel: ChannelId) -> bool {
         let (leases, name) = (bus.leases(), bus.catalogue.name_of(channel));
-        self.consumers.standing.may_deliver
+        self.consumers.role.may_deliver
             && bus.membership().is_directory(channel)
             && (name.is_some_and(|name| leases.webhook_owner(name.as_str()) == leases.own())
                 || mutant!(EveryRelayDelivers))
@@ -119,19 +121,19 @@ impl Redis {
 
     /// The lease was renewed. If this shard may have gained or lost channels, it returns whether another node may have run all
     /// of them meanwhile.
-    pub(in crate::broker::store) fn review_standing(&mut self, bus: &Bus) -> Option<bool> {
+    pub(in crate::broker::store) fn review_role(&mut self, bus: &Bus) -> Option<bool> {
         let (consumers, leases) = (&mut self.consumers, bus.leases());
         let term = leases.term();
-        let is_new_term = term != consumers.standing.term;
+        let is_new_term = term != consumers.role.term;
         if is_new_term {
             consumers.joined = bus.now;
         }
         let has_waited = bus.now >= consumers.joined + JOIN_WAIT || mutant!(TakesOverWebhooksAtOnce);
-        let is_settled = has_waited || leases.nodes().len() == 1 || consumers.standing.may_deliver && !is_new_term;
+        let is_settled = has_waited || leases.nodes().len() == 1 || consumers.role.may_deliver && !is_new_term;
         let may_deliver = leases.own().is_some() && is_settled && !bus.common.lacks_definitions;
-        let standing = Standing { term, nodes: leases.nodes().to_vec(), may_deliver };
-        let has_changed = standing != consumers.standing;
-        consumers.standing = standing;
+        let role = DeliveryRole { term, nodes: leases.nodes().to_vec(), may_deliver };
+        let has_changed = role != consumers.role;
+        consumers.role = role;
         (std::mem::take(&mut consumers.has_lost_claim) || has_changed).then_some(is_new_term)
     }
 

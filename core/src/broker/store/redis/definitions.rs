@@ -12,7 +12,7 @@ use crate::broker::bus::{Bus, Timer};
 use crate::model::catalogue::{Command, Outcome, Removal, Removed};
 use crate::model::definition::{Definition, Definitions};
 use crate::model::name::ChannelName;
-use crate::peer_message::Order;
+use crate::peer_message::NodeCommand;
 use crate::peer_message::catalogue::Applied;
 use crate::peer_message::relay::{RelayResponse, RequestId};
 use crate::redis::Content;
@@ -230,7 +230,7 @@ impl AppliedDefinitions {
         }
         if !self.has_caught_up && self.wanted.is_some() && self.is_settled() {
             self.has_caught_up = true;
-            bus.send_to_all_shards(|| Order::DefinitionsApplied);
+            bus.send_to_all_shards(|| NodeCommand::DefinitionsApplied);
         }
         self.set_timer(bus);
     }

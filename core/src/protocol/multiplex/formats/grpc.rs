@@ -8,7 +8,7 @@ use crate::api::grpc::{Method, missing_data};
 use crate::api::json_message::{JsonMessage, malformed};
 use crate::api::problem::Problem;
 use crate::base::error_code::ErrorCode;
-use crate::codec::encoding::Form;
+use crate::codec::encoding::Encoding;
 use crate::codec::frame::{CloseCode, Fault};
 use crate::codec::grpc::{self, Variant, messages};
 use crate::codec::object::{Label, Message};
@@ -47,8 +47,8 @@ struct Grpc {
 }
 
 impl Behavior for Grpc {
-    fn form(&self, in_chunks: bool) -> Form {
-        Form::grpc(self.variant, in_chunks && !self.is_join)
+    fn encoding(&self, in_chunks: bool) -> Encoding {
+        Encoding::grpc(self.variant, in_chunks && !self.is_join)
     }
 
     fn put_event(&self, out: &mut BytesMut, event: &Event) {

@@ -2,7 +2,7 @@
 
 use bytes::BytesMut;
 
-use crate::codec::encoding::Form;
+use crate::codec::encoding::Encoding;
 use crate::codec::frame::CloseCode;
 use crate::protocol::io::Io;
 use crate::protocol::multiplex::event::{Event, put_parts};
@@ -15,8 +15,8 @@ pub(super) static FORMAT: Format = Format::new(TransportKind::Response, &Ndjson)
 struct Ndjson;
 
 impl Behavior for Ndjson {
-    fn form(&self, in_chunks: bool) -> Form {
-        Form::Lines { in_chunks }
+    fn encoding(&self, in_chunks: bool) -> Encoding {
+        Encoding::Lines { in_chunks }
     }
 
     fn put_event(&self, out: &mut BytesMut, event: &Event) {

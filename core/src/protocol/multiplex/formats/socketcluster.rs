@@ -15,7 +15,7 @@ use crate::auth::identity::Identity;
 use crate::base::cursor::Since;
 use crate::base::error_code::ErrorCode;
 use crate::base::id::ChannelId;
-use crate::codec::encoding::Form;
+use crate::codec::encoding::Encoding;
 use crate::codec::frame::{self, CloseCode, OpCode, text_frame};
 use crate::codec::message::Kind;
 use crate::codec::object::{Label, Message};
@@ -75,8 +75,8 @@ impl Multiplex {
 struct SocketCluster;
 
 impl Behavior for SocketCluster {
-    fn form(&self, _: bool) -> Form {
-        Form::Frames
+    fn encoding(&self, _: bool) -> Encoding {
+        Encoding::Frames
     }
 
     fn put_event(&self, out: &mut BytesMut, event: &Event) {

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, BytesMut};
 
-use crate::codec::encoding::Form;
+use crate::codec::encoding::Encoding;
 use crate::codec::frame::CloseCode;
 use crate::codec::object::{Label, Message};
 use crate::model::name::ChannelName;
@@ -23,8 +23,8 @@ pub(super) static FORMAT: Format = Format {
 struct Sse;
 
 impl Behavior for Sse {
-    fn form(&self, in_chunks: bool) -> Form {
-        Form::Events { json: false, in_chunks }
+    fn encoding(&self, in_chunks: bool) -> Encoding {
+        Encoding::Events { json: false, in_chunks }
     }
 
     fn put_event(&self, out: &mut BytesMut, event: &Event) {

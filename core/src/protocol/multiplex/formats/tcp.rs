@@ -5,9 +5,9 @@ use std::time::Duration;
 use bytes::BytesMut;
 
 use crate::base::id::ConnId;
-use crate::codec::encoding::Form;
+use crate::codec::encoding::Encoding;
 use crate::codec::frame::{CloseCode, Fault};
-use crate::codec::http::Terms;
+use crate::codec::http::ResponseFraming;
 use crate::codec::lines::{Splitter, Violation};
 use crate::codec::message::document_bytes_max;
 use crate::protocol::admission::Handshake;
@@ -35,7 +35,7 @@ impl Multiplex {
     /// Asks for the admission of a connection on a port with `json://`. It starts without credentials.
     pub(in crate::protocol) fn connect_tcp(&mut self, io: &mut Io, conn: ConnId) {
         let Some(from) = io.transport.peer_address(conn) else { return };
-        let stream = StreamId::new(conn, Terms::UNREADABLE);
+        let stream = StreamId::new(conn, ResponseFraming::UNREADABLE);
         io.transport.response_options().set_translation(conn, Translation::JsonLines);
         if !io.broker.is_serving(io.cx.now) {
             return io.respond(stream, Err(not_serving(io.broker)));
@@ -49,8 +49,8 @@ impl Multiplex {
 struct Tcp;
 
 impl Behavior for Tcp {
-    fn form(&self, _: bool) -> Form {
-        Form::Lines { in_chunks: false }
+    fn encoding(&self, _: bool) -> Encoding {
+        Encoding::Lines { in_chunks: false }
     }
 
     fn put_event(&self, out: &mut BytesMut, event: &Event) {

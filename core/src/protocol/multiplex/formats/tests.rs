@@ -138,7 +138,7 @@ fn formats_that_share_a_cache_key_encode_alike() {
     for (index, a) in all.iter().enumerate() {
         for b in &all[..index] {
             assert_ne!(a, b);
-            if a.behavior.form(false) == b.behavior.form(false) {
+            if a.behavior.encoding(false) == b.behavior.encoding(false) {
                 assert_eq!((one_message(a), a.encode_event(&EXPIRING)), (one_message(b), b.encode_event(&EXPIRING)));
             }
         }

@@ -3,7 +3,7 @@
 use bytes::{BufMut, BytesMut};
 
 use crate::base::cursor::Cursor;
-use crate::codec::encoding::Form;
+use crate::codec::encoding::Encoding;
 use crate::codec::events::{cursor_len, put_cursor};
 use crate::codec::frame::{self, CloseCode, OpCode};
 use crate::codec::http::{decimal_len, put_decimal};
@@ -40,8 +40,8 @@ fn put_receipt(out: &mut BytesMut, id: &str, cursor: Option<Cursor>, clients: u6
 }
 
 impl Behavior for WebSocket {
-    fn form(&self, _: bool) -> Form {
-        Form::TAGGED
+    fn encoding(&self, _: bool) -> Encoding {
+        Encoding::TAGGED
     }
 
     fn put_event(&self, out: &mut BytesMut, event: &Event) {

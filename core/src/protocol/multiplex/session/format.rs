@@ -11,7 +11,7 @@ use super::{Client, Session};
 use crate::api::json_message::malformed;
 use crate::api::problem::Problem;
 use crate::auth::identity::Identity;
-use crate::codec::encoding::Form;
+use crate::codec::encoding::Encoding;
 use crate::codec::frame::CloseCode;
 use crate::codec::message::Kind;
 use crate::codec::object::{Label, Message};
@@ -111,7 +111,7 @@ pub(in super::super) enum Frame {
 /// The code that differs between formats. The defaults are the protocol of `docs/connect.md`.
 pub(in super::super) trait Behavior: Debug + Sync + RefUnwindSafe {
     /// The encoding of heartbeats and of chunks. Caches share output between formats with the same value.
-    fn form(&self, in_chunks: bool) -> Form;
+    fn encoding(&self, in_chunks: bool) -> Encoding;
 
     /// Appends an event, or nothing if the protocol has no such event.
     fn put_event(&self, out: &mut BytesMut, event: &Event);

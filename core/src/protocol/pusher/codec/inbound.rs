@@ -23,7 +23,7 @@ pub struct Subscribe {
 
 /// A message from a client.
 #[derive(Debug)]
-pub enum Said<'a> {
+pub enum ClientEvent<'a> {
     /// A heartbeat request.
     Ping,
     /// A heartbeat response.
@@ -76,24 +76,24 @@ struct User<'a> {
     id: &'a RawValue,
 }
 
-impl Said<'_> {
+impl ClientEvent<'_> {
     /// Parses a message. Returns `None` if it is not a valid Pusher message.
-    pub fn read(text: &[u8]) -> Option<Said<'_>> {
+    pub fn read(text: &[u8]) -> Option<ClientEvent<'_>> {
         let Message { event, channel, data } = serde_json::from_slice(text).ok()?;
         let data = data.map_or("null", RawValue::get);
         Some(match &*event {
-            "pusher:ping" => Said::Ping,
-            "pusher:pong" => Said::Pong,
-            "pusher:subscribe" => Said::Subscribe(read_data(data)?),
-            "pusher:unsubscribe" => Said::Unsubscribe(read_data::<Subscribe>(data)?.channel),
+            "pusher:ping" => ClientEvent::Ping,
+            "pusher:pong" => ClientEvent::Pong,
+            "pusher:subscribe" => ClientEvent::Subscribe(read_data(data)?),
+            "pusher:unsubscribe" => ClientEvent::Unsubscribe(read_data::<Subscribe>(data)?.channel),
             "pusher:signin" => {
                 let SignIn { auth, user_data } = read_data(data)?;
                 let User { id } = serde_json::from_str(&user_data).ok()?;
                 let user = read_id(id)?;
-                Said::SignIn { auth, user_data, user }
+                ClientEvent::SignIn { auth, user_data, user }
             }
-            name if name.starts_with("client-") => Said::Event { event, channel: channel?, data },
-            _ => Said::Other,
+            name if name.starts_with("client-") => ClientEvent::Event { event, channel: channel?, data },
+            _ => ClientEvent::Other,
         })
     }
 }
@@ -113,21 +113,21 @@ mod tests {
 
     #[test]
     fn parses_messages_from_client_libraries() {
-        let read = |text: &'static str| Said::read(text.as_bytes());
-        assert!(matches!(read(r#"{"event":"pusher:ping","data":{}}"#), Some(Said::Ping)));
-        assert!(matches!(read(r#"{"event":"pusher:ping"}"#), Some(Said::Ping)));
+        let read = |text: &'static str| ClientEvent::read(text.as_bytes());
+        assert!(matches!(read(r#"{"event":"pusher:ping","data":{}}"#), Some(ClientEvent::Ping)));
+        assert!(matches!(read(r#"{"event":"pusher:ping"}"#), Some(ClientEvent::Ping)));
         let subscribe = r#"{"event":"pusher:subscribe","data":{"auth":"k:s","channel":"private-a"}}"#;
-        let Some(Said::Subscribe(Subscribe { channel, auth, channel_data })) = read(subscribe) else { panic!() };
+        let Some(ClientEvent::Subscribe(Subscribe { channel, auth, channel_data })) = read(subscribe) else { panic!() };
         assert_eq!((&*channel, auth.as_deref(), channel_data), ("private-a", Some("k:s"), None));
         let nested = r#"{"event":"pusher:unsubscribe","data":"{\"channel\":\"a\"}"}"#;
-        assert!(matches!(read(nested), Some(Said::Unsubscribe(channel)) if channel == "a"));
+        assert!(matches!(read(nested), Some(ClientEvent::Unsubscribe(channel)) if channel == "a"));
         let event = r#"{"event":"client-\u0061","channel":"private-a","data":{"a": [1]}}"#;
         assert!(
-            matches!(read(event), Some(Said::Event { event, channel, data }) if event == "client-a" && channel == "private-a" && data == r#"{"a": [1]}"#)
+            matches!(read(event), Some(ClientEvent::Event { event, channel, data }) if event == "client-a" && channel == "private-a" && data == r#"{"a": [1]}"#)
         );
         let sign_in = r#"{"event":"pusher:signin","data":{"auth":"k:s","user_data":"{\"id\":\"7\"}"}}"#;
-        assert!(matches!(read(sign_in), Some(Said::SignIn { user, .. }) if user == "7"));
-        assert!(matches!(read(r#"{"event":"pusher:new"}"#), Some(Said::Other)));
+        assert!(matches!(read(sign_in), Some(ClientEvent::SignIn { user, .. }) if user == "7"));
+        assert!(matches!(read(r#"{"event":"pusher:new"}"#), Some(ClientEvent::Other)));
         for bad in ["", "[]", "{}", r#"{"event":"client-a","data":1}"#, r#"{"event":"pusher:subscribe"}"#, "\u{feff}{}"]
         {
             assert!(read(bad).is_none(), "{bad}");

@@ -11,14 +11,14 @@ mod name;
 mod outbound;
 
 pub use crate::model::presence::{Member, PresenceSet};
-pub use crate::peer_message::named::{LIST_MAX, RoomView, Rooms, Whisper, Word};
+pub use crate::peer_message::ephemeral::{EphemeralBroadcast, EphemeralUnicast, LIST_MAX, RoomView, Rooms};
 pub(crate) use app::SigningKey;
 pub use app::{channel_id, is_signed, sign};
 pub use backend::{BATCH_MAX, CHANNELS_MAX, Event, Signature, read_batch, read_event};
-pub use inbound::{Said, Subscribe};
+pub use inbound::{ClientEvent, Subscribe};
 pub(crate) use member::read_user_info;
 pub use name::{Kind, NAME_BYTES_MAX, USER_PREFIX, is_cached};
-pub use outbound::{Told, channel_event};
+pub use outbound::{ServerEvent, channel_event};
 
 use crate::base::id::{ClientId, NodeSession, ShardId};
 

@@ -8,7 +8,7 @@ const ACTIVITY_TIMEOUT_SECS: u64 = 120;
 
 /// A message to a client.
 #[derive(Clone, Copy, Debug)]
-pub enum Told<'a> {
+pub enum ServerEvent<'a> {
     /// The first message on a connection, with its socket id.
     Established(&'a str),
     /// A heartbeat response.
@@ -31,37 +31,39 @@ pub enum Told<'a> {
     Error(Option<u16>, &'a str),
 }
 
-impl Told<'_> {
+impl ServerEvent<'_> {
     /// Encodes the message.
     pub fn write(self) -> Vec<u8> {
         match self {
-            Told::Established(id) => {
+            ServerEvent::Established(id) => {
                 let data = format!(r#"{{"socket_id":{},"activity_timeout":{ACTIVITY_TIMEOUT_SECS}}}"#, text(id));
                 event("pusher:connection_established", None, &text(&data))
             }
-            Told::Pong => event("pusher:pong", None, "{}"),
-            Told::Subscribed(channel) => event("pusher_internal:subscription_succeeded", Some(channel), r#""{}""#),
-            Told::Joined(channel, members) => {
+            ServerEvent::Pong => event("pusher:pong", None, "{}"),
+            ServerEvent::Subscribed(channel) => {
+                event("pusher_internal:subscription_succeeded", Some(channel), r#""{}""#)
+            }
+            ServerEvent::Joined(channel, members) => {
                 event("pusher_internal:subscription_succeeded", Some(channel), &text(&presence(members)))
             }
-            Told::Refused(channel, kind, why, status) => {
+            ServerEvent::Refused(channel, kind, why, status) => {
                 let data = format!(r#"{{"type":{},"error":{},"status":{status}}}"#, text(kind), text(why));
                 event("pusher:subscription_error", Some(channel), &data)
             }
-            Told::Added(channel, Member { user, info }) => {
+            ServerEvent::Added(channel, Member { user, info }) => {
                 let info = info.as_deref().unwrap_or("{}");
                 let data = format!(r#"{{"user_id":{},"user_info":{info}}}"#, text(user));
                 event("pusher_internal:member_added", Some(channel), &text(&data))
             }
-            Told::Removed(channel, Member { user, .. }) => {
+            ServerEvent::Removed(channel, Member { user, .. }) => {
                 let data = format!(r#"{{"user_id":{}}}"#, text(user));
                 event("pusher_internal:member_removed", Some(channel), &text(&data))
             }
-            Told::SignedIn(user_data) => {
+            ServerEvent::SignedIn(user_data) => {
                 event("pusher:signin_success", None, &format!(r#"{{"user_data":{}}}"#, text(user_data)))
             }
-            Told::CacheMiss(channel) => event("pusher:cache_miss", Some(channel), "{}"),
-            Told::Error(code, why) => {
+            ServerEvent::CacheMiss(channel) => event("pusher:cache_miss", Some(channel), "{}"),
+            ServerEvent::Error(code, why) => {
                 let code = code.map_or("null".to_owned(), |code| code.to_string());
                 event("pusher:error", None, &format!(r#"{{"code":{code},"message":{}}}"#, text(why)))
             }
@@ -126,16 +128,16 @@ mod tests {
         serde_json::from_slice(&text).unwrap()
     }
 
-    fn data(message: Told<'_>) -> Value {
+    fn data(message: ServerEvent<'_>) -> Value {
         serde_json::from_str(read(message.write())["data"].as_str().unwrap()).unwrap()
     }
 
     #[test]
     fn data_is_a_string_where_clients_expect_one() {
-        assert_eq!(data(Told::Established("1.2")), json!({"socket_id": "1.2", "activity_timeout": 120}));
+        assert_eq!(data(ServerEvent::Established("1.2")), json!({"socket_id": "1.2", "activity_timeout": 120}));
         let member = Member { user: "a\"b".into(), info: Some(r#"{"n":1}"#.into()) };
-        assert_eq!(data(Told::Added("presence-a", &member)), json!({"user_id": "a\"b", "user_info": {"n": 1}}));
-        assert_eq!(data(Told::Removed("presence-a", &member)), json!({"user_id": "a\"b"}));
+        assert_eq!(data(ServerEvent::Added("presence-a", &member)), json!({"user_id": "a\"b", "user_info": {"n": 1}}));
+        assert_eq!(data(ServerEvent::Removed("presence-a", &member)), json!({"user_id": "a\"b"}));
         let mut members = PresenceSet::default();
         members.enter(ClientId { life: NodeSession(1), shard: ShardId(0), serial: 1 }, Arc::new(member));
         members.enter(
@@ -143,8 +145,8 @@ mod tests {
             Arc::new(Member { user: "c".into(), info: None }),
         );
         let wanted = json!({"presence": {"ids": ["a\"b", "c"], "hash": {"a\"b": {"n": 1}, "c": {}}, "count": 2}});
-        assert_eq!(data(Told::Joined("presence-a", &members)), wanted);
-        assert_eq!(data(Told::Subscribed("a")), json!({}));
+        assert_eq!(data(ServerEvent::Joined("presence-a", &members)), wanted);
+        assert_eq!(data(ServerEvent::Subscribed("a")), json!({}));
     }
 
     #[test]
@@ -162,8 +164,8 @@ mod tests {
 
     #[test]
     fn errors_include_their_reason() {
-        let refused = read(Told::Refused("private-a", "AuthError", "no", 401).write());
+        let refused = read(ServerEvent::Refused("private-a", "AuthError", "no", 401).write());
         assert_eq!(refused["data"], json!({"type": "AuthError", "error": "no", "status": 401}));
-        assert_eq!(read(Told::Error(None, "x").write())["data"], json!({"code": null, "message": "x"}));
+        assert_eq!(read(ServerEvent::Error(None, "x").write())["data"], json!({"code": null, "message": "x"}));
     }
 }

@@ -11,7 +11,7 @@ const TERMINATE: &str = "/apps/3/users/anna/terminate_connections";
 impl Node {
     fn status(&mut self, shard: usize, request: &str) -> u16 {
         let conn = self.open(shard, request);
-        self.answer(shard, conn)[9..12].parse().unwrap()
+        self.response(shard, conn)[9..12].parse().unwrap()
     }
 
     fn was_terminated(&mut self, shard: usize, conn: ConnId) -> bool {
@@ -60,16 +60,16 @@ fn terminate_closes_exactly_the_connections_of_the_user_on_every_shard() {
         {
             let conn = node.connect(shard);
             for message in &messages(&node.last_socket_id(shard)) {
-                node.say(shard, conn, message);
+                node.send_event(shard, conn, message);
             }
             clients.push((shard, conn, case, *expected));
         }
         assert_eq!(node.status(backend, &signed("POST", TERMINATE, "{}")), 200);
         for (shard, conn, case, expected) in clients {
             assert_eq!(node.was_terminated(shard, conn), expected, "case {case} on shard {shard}");
-            node.tell(shard, Input::Closed { conn });
+            node.handle(shard, Input::Closed { conn });
         }
-        node.pass(Duration::from_secs(1));
+        node.advance(Duration::from_secs(1));
         assert_eq!(node.leftovers(), 0);
     }
 }
@@ -80,7 +80,7 @@ fn terminate_closes_a_fallback_session() {
     let stream = node.open(1, &request("xhr_streaming", ""));
     assert_eq!(node.send(0, &[sign_in(&node.last_socket_id(1), "anna")]), 204);
     assert_eq!(node.status(0, &signed("POST", TERMINATE, "{}")), 200);
-    assert!(node.answer(1, stream).contains("c[4009,"));
+    assert!(node.response(1, stream).contains("c[4009,"));
     assert_eq!((node.leftovers(), node.clients()), (0, 0));
 }
 
@@ -90,9 +90,9 @@ fn a_connection_cannot_sign_in_as_a_second_user() {
     let conn = node.connect(0);
     let id = node.last_socket_id(0);
     for user in ["anna", "ben", "anna"] {
-        node.say(0, conn, &sign_in(&id, user));
+        node.send_event(0, conn, &sign_in(&id, user));
     }
-    let replies = node.told(0, conn);
+    let replies = node.events(0, conn);
     let events: Vec<_> = replies.iter().map(|reply| &reply["event"]).collect();
     assert_eq!(events, ["pusher:signin_success", "pusher:error", "pusher:signin_success"]);
     assert_eq!(replies[1]["data"]["code"], 4009);
@@ -124,13 +124,13 @@ fn a_fallback_session_counts_as_one_client_until_it_ends() {
         node.connect(0);
         // The later requests of a session are served at the limit, on any shard.
         let requests = [1, 0, 1].map(|shard| (shard, node.open(shard, &request(what, ""))));
-        assert!(node.answer(0, requests[1].1).starts_with("HTTP/1.1 200 "), "{what}");
+        assert!(node.response(0, requests[1].1).starts_with("HTTP/1.1 200 "), "{what}");
         for (shard, conn) in requests {
-            node.tell(shard, Input::Closed { conn });
+            node.handle(shard, Input::Closed { conn });
             assert_eq!(node.status(shard, &session_request("second", what, "")), *refusal, "{what}");
         }
         assert_eq!(node.clients(), 2);
-        node.pass(Duration::from_secs(6));
+        node.advance(Duration::from_secs(6));
         assert_eq!(node.clients(), 1);
         assert_eq!(node.status(0, &session_request("second", what, "")), 200);
         assert_eq!(node.status(1, &session_request("third", what, "")), *refusal);
@@ -141,18 +141,18 @@ fn a_fallback_session_counts_as_one_client_until_it_ends() {
 fn the_rate_limit_delays_the_messages_of_a_fallback_session_on_whatever_connection_they_arrive() {
     let mut node = Node::with(Config { message_rate_max: 5, ..Config::default() });
     let listener = node.connect(0);
-    node.say(0, listener, &subscription(&node.last_socket_id(0), "private-a", ""));
+    node.send_event(0, listener, &subscription(&node.last_socket_id(0), "private-a", ""));
     node.open(1, &request("xhr_streaming", ""));
     node.send(1, &[subscription(&node.last_socket_id(1), "private-a", "")]);
-    node.pass(Duration::from_secs(1));
-    node.told(0, listener);
+    node.advance(Duration::from_secs(1));
+    node.events(0, listener);
     for n in 0..20 {
         assert_eq!(node.send(n % 2, &[json!({"event": "client-n", "channel": "private-a", "data": n})]), 204);
     }
     for second in 0..4 {
-        let numbers: Vec<_> = node.told(0, listener).iter().map(|event| event["data"].as_u64().unwrap()).collect();
+        let numbers: Vec<_> = node.events(0, listener).iter().map(|event| event["data"].as_u64().unwrap()).collect();
         assert_eq!(numbers, (5 * second..5 * second + 5).collect::<Vec<_>>());
-        node.pass(Duration::from_secs(1));
+        node.advance(Duration::from_secs(1));
     }
 }
 
@@ -163,7 +163,7 @@ fn a_fallback_session_that_keeps_sending_too_fast_is_closed() {
     let ping = [json!({"event": "pusher:ping", "data": "x".repeat(32 << 10)})];
     let accepted = (0..20).take_while(|_| node.send(1, &ping) == 204).count();
     assert_eq!(accepted, 10, "one is processed, eight wait, and one overflows the queue");
-    assert!(node.answer(0, stream).contains("c[4100,"));
+    assert!(node.response(0, stream).contains("c[4100,"));
     assert_eq!(node.leftovers(), 0);
 }
 
@@ -174,11 +174,11 @@ fn a_drain_ends_fallback_polls_and_sessions() {
         node.open(0, &request("xhr", ""));
     }
     let poll = node.open(1, &request("xhr", ""));
-    assert_eq!(node.answer(1, poll), "");
+    assert_eq!(node.response(1, poll), "");
     for shard in [1, 0] {
-        node.tell(shard, Input::Drain);
+        node.handle(shard, Input::Drain);
     }
-    assert!(node.answer(1, poll).contains("\r\n\r\nc[1001,"));
+    assert!(node.response(1, poll).contains("\r\n\r\nc[1001,"));
     assert_eq!((node.leftovers(), node.clients()), (0, 0));
 }
 
@@ -187,9 +187,9 @@ fn a_fallback_session_outlives_a_stall_of_its_node() {
     let mut node = Node::new();
     node.open(0, &request("xhr", ""));
     node.now = node.now + Duration::from_secs(8);
-    node.tell(0, Input::Timeout);
+    node.handle(0, Input::Timeout);
     assert_eq!(node.clients(), 1);
-    node.pass(Duration::from_secs(6));
+    node.advance(Duration::from_secs(6));
     assert_eq!(node.clients(), 0);
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::*;
 use crate::base::id::{ClientId, NodeSession};
 use crate::model::presence::Member;
-use crate::peer_message::Mail;
+use crate::peer_message::LinkMessage;
 
 const ROOM: &str = "presence-room";
 const SECOND: Duration = Duration::from_secs(1);
@@ -19,15 +19,15 @@ impl Node {
     fn trigger(&mut self, channel: &str, data: &str) {
         let body = json!({"name": "e", "channel": channel, "data": data}).to_string();
         let conn = self.open(0, &signed("POST", "/apps/3/events", &body));
-        assert!(self.answer(0, conn).starts_with("HTTP/1.1 200 "));
-        self.pass(Duration::from_millis(100));
+        assert!(self.response(0, conn).starts_with("HTTP/1.1 200 "));
+        self.advance(Duration::from_millis(100));
     }
 
     /// Opens a fallback session with a request of the kind `what`, and subscribes it to a channel.
     fn open_session(&mut self, shard: usize, name: &str, what: &str, channel: &str) -> ConnId {
         let conn = self.open(shard, &session_request(name, what, ""));
         self.open(shard, &session_request(name, "xhr_send", &json!([subscribe(channel).to_string()]).to_string()));
-        self.pass(Duration::from_millis(1));
+        self.advance(Duration::from_millis(1));
         conn
     }
 
@@ -35,21 +35,21 @@ impl Node {
     fn subscribe_to_many(&mut self, shard: usize, count: usize) -> ConnId {
         let conn = self.connect(shard);
         for n in 0..count {
-            self.say(shard, conn, &subscribe(&format!("c{}-{n}", conn.index)));
+            self.send_event(shard, conn, &subscribe(&format!("c{}-{n}", conn.index)));
         }
-        self.pass(Duration::from_millis(10));
+        self.advance(Duration::from_millis(10));
         conn
     }
 
     fn join(&mut self, shard: usize, user: &str) -> ConnId {
         let conn = self.connect(shard);
-        self.say(shard, conn, &subscription(&self.last_socket_id(shard), ROOM, user));
+        self.send_event(shard, conn, &subscription(&self.last_socket_id(shard), ROOM, user));
         conn
     }
 
     /// Applies the events that a client has received to its member list. Every notification must fit the list.
     fn update_members(&mut self, shard: usize, conn: ConnId, members: &mut BTreeSet<String>) {
-        for event in self.told(shard, conn) {
+        for event in self.events(shard, conn) {
             let data: Value = serde_json::from_str(event["data"].as_str().unwrap()).unwrap();
             let user = || data["user_id"].as_str().unwrap().to_owned();
             match event["event"].as_str().unwrap() {
@@ -88,9 +88,9 @@ fn abandoned_fallback_sessions_share_their_events() {
     let held = node.memory.used() - before;
     assert!((600_000..620_000).contains(&held), "one copy per shard is expected, not {held} bytes");
     let poll = node.open(1, &session_request("s0", "xhr", ""));
-    let lines = node.answer(1, poll);
+    let lines = node.response(1, poll);
     assert!(["a", "b", "c"].iter().all(|letter| lines.contains(&letter.repeat(100_000))));
-    node.pass(100 * SECOND);
+    node.advance(100 * SECOND);
     assert_eq!((node.leftovers(), node.memory.used()), (0, 0));
 }
 
@@ -106,7 +106,7 @@ fn fallback_streams_share_a_large_event_on_any_shard() {
     node.trigger("news", &data);
     let line = format!("a[{}]\n", json!(format!(r#"{{"event":"e","channel":"news","data":"{data}"}}"#)));
     let chunk = format!("{:x}\r\n{line}\r\n", line.len());
-    assert!(streams.into_iter().all(|(shard, conn)| node.answer(shard, conn).ends_with(&chunk)));
+    assert!(streams.into_iter().all(|(shard, conn)| node.response(shard, conn).ends_with(&chunk)));
     assert_eq!(node.large_buffers(data.len()), 2, "one per shard");
 }
 
@@ -122,7 +122,7 @@ fn a_fallback_session_is_closed_when_the_node_has_no_memory_for_its_events() {
     }
     assert!(node.memory.used() <= 4 << 20);
     let poll = node.open(0, &session_request("s9", "xhr", ""));
-    let response = node.answer(0, poll);
+    let response = node.response(0, poll);
     assert!(response.contains("c[4100,") && response.contains("WRS_CLIENT_MEMORY"), "{response}");
 }
 
@@ -130,14 +130,14 @@ fn a_fallback_session_is_closed_when_the_node_has_no_memory_for_its_events() {
 fn subscriptions_are_refused_at_the_memory_limit_and_leave_room_for_requests() {
     let mut node = Node::with_memory(Config::default(), 8 << 20);
     let conn = node.subscribe_to_many(0, 4_000);
-    let replies = node.told(0, conn);
+    let replies = node.events(0, conn);
     let accepted = replies.iter().take_while(|reply| reply["event"] != "pusher:subscription_error").count();
     assert!((1_000..3_000).contains(&accepted) && replies.len() == 4_000, "{accepted} of {}", replies.len());
     let refusal = &replies[accepted]["data"];
     assert!(refusal["status"] == 503 && refusal["error"].as_str().unwrap().contains("WRS_CLIENT_MEMORY"));
     assert!(node.memory.try_charge(1 << 20).is_ok());
-    node.tell(0, Input::Closed { conn });
-    node.pass(100 * SECOND);
+    node.handle(0, Input::Closed { conn });
+    node.advance(100 * SECOND);
     assert_eq!((node.leftovers(), node.memory.used()), (0, 0));
 }
 
@@ -147,19 +147,19 @@ fn many_subscriptions_end_in_bounded_steps_and_deliver_nothing_meanwhile() {
     let clients: Vec<ConnId> = (0..4).map(|_| node.subscribe_to_many(1, 1_000)).collect();
     node.actions_max = 0;
     for conn in &clients {
-        node.tell(1, Input::Closed { conn: *conn });
+        node.handle(1, Input::Closed { conn: *conn });
         node.sent.remove(&(1, *conn));
     }
-    assert!(node.shards[1].layers().1.named().deferred_tasks() > 3_000);
+    assert!(node.shards[1].layers().1.ephemeral().deferred_tasks() > 3_000);
     let name = format!("c{}-999", clients[3].index);
     let successor = node.connect(1);
     assert_eq!(node.subscribe(1, successor, &name).len(), 1, "a channel can be used before its release");
     node.trigger(&name, "during");
-    node.pass(SECOND);
+    node.advance(SECOND);
     node.trigger(&name, "after");
-    assert_eq!((node.told(1, successor).len(), node.told(1, clients[3]).len()), (2, 0));
+    assert_eq!((node.events(1, successor).len(), node.events(1, clients[3]).len()), (2, 0));
     assert!(node.actions_max <= 128, "{} actions in one step", node.actions_max);
-    node.tell(1, Input::Closed { conn: successor });
+    node.handle(1, Input::Closed { conn: successor });
     assert_eq!(node.leftovers(), 0);
 }
 
@@ -171,9 +171,9 @@ fn a_flood_of_subscriptions_is_read_in_bounded_steps() {
         let text = subscribe(&format!("c{n}")).to_string();
         [&[0x81, 0x80 | text.len() as u8, 0, 0, 0, 0], text.as_bytes()].concat()
     };
-    node.tell(1, Input::Received { conn, bytes: &mut (0..1_000).flat_map(masked).collect::<Vec<u8>>() });
-    node.pass(SECOND);
-    assert_eq!(node.told(1, conn).len(), 1_000);
+    node.handle(1, Input::Received { conn, bytes: &mut (0..1_000).flat_map(masked).collect::<Vec<u8>>() });
+    node.advance(SECOND);
+    assert_eq!(node.events(1, conn).len(), 1_000);
     assert!(node.actions_max <= 128, "{} actions in one step", node.actions_max);
 }
 
@@ -181,7 +181,7 @@ fn a_flood_of_subscriptions_is_read_in_bounded_steps() {
 fn a_wave_of_presence_changes_is_sent_in_batches() {
     let mut node = Node::new();
     let mut clients: Vec<_> = (0..300).map(|n| (n % 2, node.join(n % 2, &format!("u{n}")), BTreeSet::new())).collect();
-    node.pass(SECOND);
+    node.advance(SECOND);
     for (shard, conn, members) in &mut clients {
         node.update_members(*shard, *conn, members);
         assert_eq!(members.len(), 300);
@@ -189,10 +189,10 @@ fn a_wave_of_presence_changes_is_sent_in_batches() {
     assert!(node.large_buffers(2_000) < 60, "clients that join together share a member list");
     node.buffers.clear();
     for (shard, conn, _) in clients.split_off(100) {
-        node.tell(shard, Input::Closed { conn });
+        node.handle(shard, Input::Closed { conn });
     }
     clients.push((0, node.join(0, "u299"), BTreeSet::new()));
-    node.pass(SECOND);
+    node.advance(SECOND);
     assert!(node.buffers.len() < 200 * 100 / 2, "{} sends for 200 departures and 100 subscribers", node.buffers.len());
     let expected: BTreeSet<String> = (0..100).chain([299]).map(|n| format!("u{n}")).collect();
     for (shard, conn, members) in &mut clients {
@@ -205,7 +205,7 @@ fn a_wave_of_presence_changes_is_sent_in_batches() {
 fn the_members_of_a_dead_node_are_removed_in_bounded_steps() {
     let mut node = Node::new();
     let mut clients: Vec<_> = (0..20).map(|n| (node.join(0, &format!("u{n}")), BTreeSet::new())).collect();
-    node.pass(SECOND);
+    node.advance(SECOND);
     let (dead, out) = (NodeSession(99), &mut Actions::new());
     let member = |serial| {
         let client = ClientId { life: dead, shard: ShardId(0), serial };
@@ -214,8 +214,8 @@ fn the_members_of_a_dead_node_are_removed_in_bounded_steps() {
     // Ten of its users are on the surviving node too.
     let members: Vec<_> = (10..2_520).map(member).collect();
     for part in members.chunks(codec::LIST_MAX) {
-        let note = Word::Who(0, channel_id(&app(), ROOM), true, part.to_vec()).encode();
-        let message = Mail::Word { to: node.shards[0].layers().1.addr(), from: (dead, ShardId(0)), note }.into();
+        let note = EphemeralUnicast::Who(0, channel_id(&app(), ROOM), true, part.to_vec()).encode();
+        let message = LinkMessage::Word { to: node.shards[0].layers().1.addr(), from: (dead, ShardId(0)), note }.into();
         node.shards[0].handle(node.now, Input::Peer { peer: ShardId(0), message }, &mut Actions::new());
     }
     for (conn, members) in &mut clients {
@@ -226,7 +226,7 @@ fn the_members_of_a_dead_node_are_removed_in_bounded_steps() {
     assert!(out.is_empty());
     node.actions_max = 0;
     node.buffers = Vec::new();
-    node.pass(SECOND);
+    node.advance(SECOND);
     assert!(node.buffers.len() <= 20 * 10 && node.actions_max <= 20 * 8, "{} sends", node.buffers.len());
     for (conn, members) in &mut clients {
         node.update_members(0, *conn, members);
@@ -243,8 +243,8 @@ fn the_list_of_channels_is_complete_when_it_takes_several_steps() {
     node.join(0, "anna");
     for (path, count) in [("/apps/3/channels", 1_025), ("/apps/3/channels/presence-room", 0)] {
         let conn = node.open(1, &signed("GET", path, ""));
-        node.pass(SECOND);
-        let body: Value = serde_json::from_str(node.answer(1, conn).split_once("\r\n\r\n").unwrap().1).unwrap();
+        node.advance(SECOND);
+        let body: Value = serde_json::from_str(node.response(1, conn).split_once("\r\n\r\n").unwrap().1).unwrap();
         assert_eq!(body["channels"].as_object().map_or(0, serde_json::Map::len), count);
         assert!(count > 0 || body["occupied"] == true);
     }
@@ -265,18 +265,18 @@ fn subscribers_of_a_cache_channel_share_its_last_event() {
 fn every_dropped_webhook_event_is_counted_and_logged() {
     let mut node = Node::with(Config { pusher_hook: Some("http://backend.example/hook".into()), ..Config::default() });
     let conn = node.connect(0);
-    node.say(0, conn, &subscription(&node.last_socket_id(0), "private-a", ""));
+    node.send_event(0, conn, &subscription(&node.last_socket_id(0), "private-a", ""));
     let event = json!({"event": "client-a", "channel": "private-a", "data": "x".repeat(60_000)});
     for _ in 0..200 {
-        node.say(0, conn, &event);
+        node.send_event(0, conn, &event);
     }
     let overflowed = node.dropped_webhook_events();
     assert!((55..65).contains(&overflowed), "client events get 8 MiB here, and {overflowed} were dropped");
     assert_eq!(node.log.len(), 1, "the log is throttled");
-    node.tell(0, Input::Closed { conn });
+    node.handle(0, Input::Closed { conn });
     while let Some((shard, call)) = node.calls.pop_front() {
-        node.tell(shard, Input::UrlAnswered { call, answer: Err("connection refused".into()) });
-        node.pass(200 * SECOND);
+        node.handle(shard, Input::UrlAnswered { call, answer: Err("connection refused".into()) });
+        node.advance(200 * SECOND);
     }
     let count = |line: &String| line.split("count=").nth(1)?.split(' ').next()?.parse::<u64>().ok();
     let logged: u64 = node.log.iter().filter_map(count).sum();

@@ -74,7 +74,7 @@ impl Messages {
     pub(super) fn keep_only(&mut self, source: &str, stored: &Value) {
         let is_stored =
             |cursor: &str| stored.as_array().into_iter().flatten().any(|message| message["cursor"] == cursor);
-        self.confirmed.retain(|(of, cursor), _| of != source || is_stored(cursor));
+        self.confirmed.retain(|(channel, cursor), _| channel != source || is_stored(cursor));
     }
 
     /// Invariant: every confirmed message has a copy, and the first copies of each log are contiguous and in order. Copies may

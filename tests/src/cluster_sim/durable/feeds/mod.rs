@@ -33,9 +33,9 @@ const AUTH: &str = "auth=0123456789abcdef0123456789abcdef";
 const ROUNDS: u64 = 3;
 const TICK: u64 = 20 * MILLI;
 /// How long a healed cluster may take to satisfy a condition.
-const PATIENCE: u64 = 60 * SECOND;
+const TIMEOUT: u64 = 60 * SECOND;
 /// Longer than the delay before a subscriber's departure is recorded.
-const LINGERED: u64 = 4 * SECOND;
+const DEPARTURE_DELAY: u64 = 4 * SECOND;
 /// The timeout of the sources in the namespace `idle`.
 const IDLE_TIMEOUT: u64 = 250 * MILLI;
 const FAULTS: [Fault; 10] = [
@@ -90,7 +90,7 @@ impl Run {
         if cx.below(2) == 0 { self.messages.publish_any(cx) } else { self.subscribers.change_any(cx) }
     }
 
-    fn pass(&mut self, span: u64, is_busy: bool) -> Result<(), String> {
+    fn run_for(&mut self, span: u64, is_busy: bool) -> Result<(), String> {
         for _ in 0..span / TICK {
             if is_busy && self.driver.cx.below(8) == 0 {
                 self.act();
@@ -101,7 +101,7 @@ impl Run {
     }
 
     fn eventually(&mut self, check: impl Fn(&Run) -> Result<(), String>) -> Result<(), String> {
-        let deadline = self.driver.cx.now() + PATIENCE;
+        let deadline = self.driver.cx.now() + TIMEOUT;
         while check(self).is_err() && self.driver.cx.now() < deadline {
             self.tick(5 * TICK)?;
         }
@@ -115,10 +115,10 @@ impl Run {
     fn converge(&mut self) -> Result<(), String> {
         self.eventually(|run| {
             let known = run.consumer.occupancy();
-            let truth = run.subscribers.truth();
+            let expected = run.subscribers.expected_occupancy();
             ensure!(
-                known.is_some() && known == truth.as_ref(),
-                "the consumer's occupancy is {known:?} instead of {truth:?}"
+                known.is_some() && known == expected.as_ref(),
+                "the consumer's occupancy is {known:?} instead of {expected:?}"
             );
             Ok(())
         })
@@ -131,13 +131,13 @@ impl Run {
             Ok(if is_draining { Err("a draining node did not exit".to_owned()) } else { Ok(()) })
         })?;
         self.driver.step(0)?;
-        self.driver.cx.world.become_whole(90 * SECOND)
+        self.driver.cx.world.wait_until_healthy(90 * SECOND)
     }
 
     /// The total number of evictions and starts of all nodes other than `except`.
     fn disturbances(&self, except: Option<usize>) -> u64 {
         let nodes = self.driver.cx.world.state.nodes.iter().enumerate();
-        nodes.filter(|(slot, _)| Some(*slot) != except).map(|(_, node)| node.evictions + node.run).sum()
+        nodes.filter(|(slot, _)| Some(*slot) != except).map(|(_, node)| node.evictions + node.pid).sum()
     }
 
     fn round(&mut self, number: u64, fault: Fault) -> Result<(), String> {
@@ -146,13 +146,14 @@ impl Run {
         let receipt = self.request(&format!("POST /channels/{name}/messages"), &message)?;
         self.messages.confirm(&name, &text(&receipt["data"]["cursor"]), &message);
         let victim = faults::choose_victim(&mut self.driver.cx);
-        let lone = format!("room:lone{number}");
-        self.subscribers.add(&mut self.driver.cx, &lone, Some(victim));
-        self.pass(SECOND, true)?;
+        let single_subscriber_room = format!("room:lone{number}");
+        self.subscribers.add(&mut self.driver.cx, &single_subscriber_room, Some(victim));
+        self.run_for(SECOND, true)?;
         self.converge()?;
-        self.pass(100 * MILLI, false)?;
-        let is_watched =
-            fault == Fault::Kill && self.driver.cx.world.state.up().len() >= 3 && self.subscribers.has(&lone);
+        self.run_for(100 * MILLI, false)?;
+        let is_watched = fault == Fault::Kill
+            && self.driver.cx.world.state.running_slots().len() >= 3
+            && self.subscribers.has(&single_subscriber_room);
         let others = self.disturbances(Some(victim));
         let records = self.consumer.records().len();
 
@@ -170,18 +171,20 @@ impl Run {
             self.tick(pause)?;
         }
         self.driver.cx.victim = None;
-        self.pass(span, true)?;
+        self.run_for(span, true)?;
         self.heal()?;
-        self.pass(SECOND, true)?;
-        self.pass(LINGERED, false)?;
+        self.run_for(SECOND, true)?;
+        self.run_for(DEPARTURE_DELAY, false)?;
         self.converge()?;
         if is_watched && others == self.disturbances(Some(victim)) {
             self.vacated_by_failure += 1;
-            for (name, source) in [("wrs.feed.resync", Value::Null), ("wrs.feed.vacated", lone.into())] {
+            for (name, source) in
+                [("wrs.feed.resync", Value::Null), ("wrs.feed.vacated", single_subscriber_room.into())]
+            {
                 self.eventually(|run| {
                     let mut new = run.consumer.records().iter().skip(records);
-                    let is_there = new.any(|record| record["name"] == name && record["source"]["channel"] == source);
-                    ensure!(is_there, "the feed has no {name} for {source} after node {victim} was killed");
+                    let is_present = new.any(|record| record["name"] == name && record["source"]["channel"] == source);
+                    ensure!(is_present, "the feed has no {name} for {source} after node {victim} was killed");
                     Ok(())
                 })?;
             }
@@ -192,40 +195,40 @@ impl Run {
     /// Invariant: a subscriber that reconnects to any node within three seconds causes no record.
     fn check_reconnect(&mut self) -> Result<(), String> {
         const ROOM: &str = "room:reconnects";
-        self.pass(LINGERED, false)?;
+        self.run_for(DEPARTURE_DELAY, false)?;
         let disturbances = self.disturbances(None);
         self.subscribers.add(&mut self.driver.cx, ROOM, None);
         self.converge()?;
         let records = self.consumer.records().len();
-        let was_there = self.subscribers.has(ROOM);
+        let was_subscribed = self.subscribers.has(ROOM);
         self.subscribers.remove(&mut self.driver.cx, ROOM);
-        self.pass(SECOND, false)?;
+        self.run_for(SECOND, false)?;
         self.subscribers.add(&mut self.driver.cx, ROOM, None);
-        self.pass(LINGERED, false)?;
+        self.run_for(DEPARTURE_DELAY, false)?;
         let record = self.consumer.records().iter().skip(records).find(|record| record["source"]["channel"] == ROOM);
-        let is_calm = was_there && self.subscribers.has(ROOM) && disturbances == self.disturbances(None);
-        ensure!(record.is_none() || !is_calm, "a reconnect has caused {record:?}");
+        let is_undisturbed = was_subscribed && self.subscribers.has(ROOM) && disturbances == self.disturbances(None);
+        ensure!(record.is_none() || !is_undisturbed, "a reconnect has caused {record:?}");
         Ok(())
     }
 
     /// Restarts each node as soon as the previous one is back. Invariant: the feed records the departure of all their
     /// subscribers, without relying on `resync`.
     fn check_rolling_restart(&mut self) -> Result<(), String> {
-        let slots = self.driver.cx.world.state.up();
+        let slots = self.driver.cx.world.state.running_slots();
         let rooms: Vec<_> = slots.iter().map(|slot| format!("room:restarted{slot}")).collect();
         for (slot, room) in slots.iter().zip(&rooms) {
             self.subscribers.add(&mut self.driver.cx, room, Some(*slot));
         }
-        self.pass(SECOND, false)?;
+        self.run_for(SECOND, false)?;
         self.converge()?;
         let evictions = |run: &Run| run.driver.cx.world.state.nodes.iter().map(|node| node.evictions).sum::<u64>();
         let before = evictions(self);
-        let were_there = rooms.iter().all(|room| self.subscribers.has(room));
+        let were_subscribed = rooms.iter().all(|room| self.subscribers.has(room));
         for slot in &slots {
             self.driver.cx.world.drain(*slot);
             self.heal()?;
         }
-        if slots.len() < 3 || !were_there || evictions(self) != before {
+        if slots.len() < 3 || !were_subscribed || evictions(self) != before {
             return Ok(());
         }
         self.restarts += 1;
@@ -234,8 +237,8 @@ impl Run {
                 rooms.iter().flat_map(|room| ["wrs.feed.leave", "wrs.feed.vacated"].map(|name| (room, name)))
             {
                 let mut records = run.consumer.records().iter();
-                let is_there = records.any(|record| record["name"] == name && record["source"]["channel"] == **room);
-                ensure!(is_there, "the feed has no {name} for {room} after a rolling restart");
+                let is_present = records.any(|record| record["name"] == name && record["source"]["channel"] == **room);
+                ensure!(is_present, "the feed has no {name} for {room} after a rolling restart");
             }
             Ok(())
         })
@@ -245,7 +248,7 @@ impl Run {
     /// subscribers.
     fn check_resize(&mut self) -> Result<(), String> {
         let cx = &mut self.driver.cx;
-        let slots = cx.world.state.up();
+        let slots = cx.world.state.running_slots();
         Fault::KillAll.inject(&mut cx.world, 0, 0);
         for slot in slots {
             cx.world.state.plan.shards[slot] = cx.pick(&[1, 2, 3]);
@@ -297,23 +300,23 @@ impl Run {
 
     /// Works on the queue until it has had a copy of every message. Returns the number of messages.
     fn empty_queue(&mut self) -> Result<usize, String> {
-        let mut deadline = self.driver.cx.now() + PATIENCE;
+        let mut deadline = self.driver.cx.now() + TIMEOUT;
         loop {
             let leased = self.request("POST /channels/feed:queue/leases?limit=8&wait=1s", "")?;
             for task in leased["data"].as_array().into_iter().flatten() {
                 self.tasks.insert(messages::offset(&text(&task["cursor"]))?, task.clone());
                 // An ack to a node that is down would be lost, and the task's backoff could grow beyond the timeout.
-                let running = self.driver.cx.world.state.up();
+                let running = self.driver.cx.world.state.running_slots();
                 let target = (self.driver.cx.pick(&running), 0);
                 let ack = format!("POST /channels/feed:queue/leases/{}/ack?{AUTH}", text(&task["lease"]));
                 let ack = Connection::request(&mut self.driver.cx.world, target, &ack, "", "");
                 self.driver.add(ack);
-                deadline = self.driver.cx.now() + PATIENCE;
+                deadline = self.driver.cx.now() + TIMEOUT;
             }
             let records: Vec<_> = self.tasks.values().cloned().collect();
             match self.messages.check(&records) {
                 Err(_) if self.driver.cx.now() < deadline => {}
-                result => return result.map_err(|why| format!("in the queue, {why}")),
+                result => return result.map_err(|reason| format!("in the queue, {reason}")),
             }
         }
     }
@@ -329,10 +332,10 @@ impl Run {
         self.empty_queue()
     }
 
-    fn play(&mut self) -> Result<Report, String> {
+    fn simulate(&mut self) -> Result<Report, String> {
         // This client subscribes before the feed exists.
         self.subscribers.add(&mut self.driver.cx, "room:early", None);
-        self.driver.pass(SECOND)?;
+        self.driver.run_for(SECOND)?;
         let feed = json!({"channels": ["memory:*", "disk:*", "brief:*", "room:*", "idle:*"], "events": ["message", "occupancy", "presence"]});
         self.request(
             "PUT /channels/feed:log",
@@ -347,7 +350,7 @@ impl Run {
         for _ in 0..12 {
             self.messages.publish_any(&mut self.driver.cx);
         }
-        self.pass(SECOND, false)?;
+        self.run_for(SECOND, false)?;
         for number in 0..ROUNDS {
             let fault = self.driver.cx.pick(&FAULTS);
             self.round(number, fault)?;
@@ -401,8 +404,8 @@ pub fn run(seed: u64) -> Result<Report, String> {
     let rules = Rules::parse("DELETE:/reset").map_err(|error| error.to_string())?;
     plan.config.auth = Some(Auth { token: Secret::new(AUTH.trim_start_matches("auth=")), rules });
     plan.options = Some(options()?);
-    let mut world = World::of(plan, &root);
-    world.form();
+    let mut world = World::with_plan(plan, &root);
+    world.form_cluster();
     let (messages, subscribers, consumer) = Default::default();
     let mut run = Run {
         driver: Driver::new(Context::new(world)),
@@ -413,5 +416,5 @@ pub fn run(seed: u64) -> Result<Report, String> {
         vacated_by_failure: 0,
         restarts: 0,
     };
-    run.play().map_err(|why| format!("seed {seed} at {:.3} s: {why}", run.driver.cx.now() as f64 / 1e9))
+    run.simulate().map_err(|reason| format!("seed {seed} at {:.3} s: {reason}", run.driver.cx.now() as f64 / 1e9))
 }

@@ -85,11 +85,11 @@ impl Subscribers {
     }
 
     /// The expected occupancy, or `None` while a connection is opening or closing.
-    pub(super) fn truth(&self) -> Option<Occupancy> {
-        let mut truth = Occupancy::new();
+    pub(super) fn expected_occupancy(&self) -> Option<Occupancy> {
+        let mut expected = Occupancy::new();
         for Subscriber { room, user, .. } in &self.all {
-            truth.entry(room.clone()).or_default().extend(user.clone());
+            expected.entry(room.clone()).or_default().extend(user.clone());
         }
-        self.all.iter().all(|subscriber| subscriber.is_open).then_some(truth)
+        self.all.iter().all(|subscriber| subscriber.is_open).then_some(expected)
     }
 }

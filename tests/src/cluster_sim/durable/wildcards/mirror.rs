@@ -82,7 +82,7 @@ impl Mirror {
                 break;
             };
             let frame: Value = serde_json::from_str(&frame).map_err(|_| format!("{frame} is not JSON"))?;
-            self.on_frame(cx, publishers, &frame).map_err(|why| format!("{}: {why}", self.describe()))?;
+            self.on_frame(cx, publishers, &frame).map_err(|reason| format!("{}: {reason}", self.describe()))?;
         }
         Ok(())
     }
@@ -116,7 +116,7 @@ impl Mirror {
                 publishers.check_snapshot(self.namespace, subscribed_at, &self.values)?;
             }
             Some("removed") => {
-                session.removed_logs.extend(session.offsets.keys().filter(|(of, _)| *of == name).cloned());
+                session.removed_logs.extend(session.offsets.keys().filter(|(channel, _)| *channel == name).cloned());
                 self.values.remove(&name);
                 session.removed_at.insert(name, cx.now());
                 self.removals += 1;
@@ -139,7 +139,7 @@ impl Mirror {
             ensure!(last < Some(number), "{message} arrives after number {last:?}");
         }
         let Some(position) = Position::parse(&frame["cursor"]) else { return Ok(()) };
-        publishers.see(&name, &position, &message)?;
+        publishers.record(&name, &position, &message)?;
         let log = (name.clone(), position.log.clone());
         ensure!(!session.removed_logs.contains(&log), "{frame} arrives after its channel was removed");
         let last = session.offsets.insert(log, position.offset);
@@ -152,27 +152,31 @@ impl Mirror {
     /// Invariant: every message that was published after `open` has arrived, unless a gap or the removal of its channel has
     /// followed (`docs/wildcards.md`, "Order and delivery").
     pub(super) fn check_delivery(&self, publishers: &Publishers) -> Result<(), String> {
-        let (session, who) = (&self.session, self.describe());
-        let opened_at = session.opened_at.ok_or_else(|| format!("{who} is not open"))?;
+        let (session, description) = (&self.session, self.describe());
+        let opened_at = session.opened_at.ok_or_else(|| format!("{description} is not open"))?;
         for sent in publishers.confirmed(self.namespace).filter(|sent| sent.at >= opened_at) {
             let (removed_at, deletion) =
                 (session.removed_at.get(&sent.name).copied(), publishers.concurrent_deletion(sent));
             // A subscriber that opens during a deletion may never have known the channel.
             let is_removed = removed_at >= Some(sent.at)
                 || deletion.is_some_and(|start| removed_at.max(Some(opened_at)) >= Some(start));
-            let is_there =
+            let is_present =
                 session.messages.contains(&sent.message) || session.last_gap_at >= Some(sent.at) || is_removed;
-            ensure!(is_there, "{who} has neither {} of {} nor a gap", sent.message, sent.name);
+            ensure!(is_present, "{description} has neither {} of {} nor a gap", sent.message, sent.name);
         }
         Ok(())
     }
 
     /// Invariant: a mirror with snapshots is synced, and has exactly the `latest` cursors of the histories.
     pub(super) fn check_values(&self, latest: &BTreeMap<String, Position>) -> Result<(), String> {
-        let (who, mut expected) = (self.describe(), latest.clone());
+        let (description, mut expected) = (self.describe(), latest.clone());
         expected.retain(|name, _| name.starts_with(self.namespace));
-        ensure!(!self.has_snapshots || self.session.is_synced, "{who} is not synced");
-        ensure!(!self.has_snapshots || self.values == expected, "{who} has {:?} instead of {expected:?}", self.values);
+        ensure!(!self.has_snapshots || self.session.is_synced, "{description} is not synced");
+        ensure!(
+            !self.has_snapshots || self.values == expected,
+            "{description} has {:?} instead of {expected:?}",
+            self.values
+        );
         Ok(())
     }
 }

@@ -28,7 +28,7 @@ use publishers::{AUTH, CHANNELS, Position, Publishers, channel};
 const ROUNDS: u64 = 2;
 const TICK: u64 = 20 * MILLI;
 /// How long a healed cluster may take to satisfy a condition.
-const PATIENCE: u64 = 90 * SECOND;
+const TIMEOUT: u64 = 90 * SECOND;
 /// Too short for a node to lose its lease.
 const HANG: u64 = 40 * MILLI;
 const FAULTS: [Fault; 10] = [
@@ -104,7 +104,7 @@ impl Run {
         }
     }
 
-    fn pass(&mut self, span: u64) -> Result<(), String> {
+    fn run_for(&mut self, span: u64) -> Result<(), String> {
         for _ in 0..span / TICK {
             if self.driver.cx.below(6) == 0 {
                 self.act();
@@ -115,7 +115,7 @@ impl Run {
     }
 
     /// Performs a burst of client actions within a few milliseconds.
-    fn rush(&mut self, clients: u64) -> Result<(), String> {
+    fn burst(&mut self, clients: u64) -> Result<(), String> {
         let spread = self.driver.cx.pick(&[MILLI / 4, MILLI, 5 * MILLI]);
         for _ in 0..clients {
             self.act();
@@ -126,7 +126,7 @@ impl Run {
     }
 
     fn eventually(&mut self, check: impl Fn(&mut Run) -> Result<(), String>) -> Result<(), String> {
-        let deadline = self.driver.cx.now() + PATIENCE;
+        let deadline = self.driver.cx.now() + TIMEOUT;
         while check(self).is_err() && self.driver.cx.now() < deadline {
             (0..5).try_for_each(|_| self.tick(5 * TICK))?;
         }
@@ -168,7 +168,7 @@ impl Run {
         self.mirrors[index].connect(&mut self.driver.cx, target, true);
         self.wait_until_open(index)?;
         ensure!(self.driver.cx.now() >= until, "a wildcard is open before {hanging:?} knows its pattern");
-        for slot in self.driver.cx.world.state.up() {
+        for slot in self.driver.cx.world.state.running_slots() {
             for shard in 0..usize::from(self.driver.cx.world.state.plan.shards[slot]) {
                 self.publishers.publish(&mut self.driver.cx, (slot, shard), channel("fresh", shard as u64));
             }
@@ -214,7 +214,7 @@ impl Run {
     fn converge(&mut self) -> Result<(), String> {
         self.settle()?;
         // A publish without a receipt can still be stored, so the histories are read again after a mismatch.
-        let deadline = self.driver.cx.now() + PATIENCE;
+        let deadline = self.driver.cx.now() + TIMEOUT;
         loop {
             let latest = self.latest()?;
             let check = |run: &Run| run.mirrors.iter().try_for_each(|mirror| mirror.check_values(&latest));
@@ -233,41 +233,41 @@ impl Run {
 
     fn round(&mut self, number: u64) -> Result<(), String> {
         self.publish(channel("brief", number));
-        self.rush(20)?;
-        self.pass(SECOND / 2)?;
+        self.burst(20)?;
+        self.run_for(SECOND / 2)?;
         let cx = &mut self.driver.cx;
         let fault = cx.pick(&FAULTS);
         let victim = faults::choose_victim(cx);
         let span = cx.pick(&[300, 2_500, 4_000, 7_000]) * MILLI;
         cx.victim = Some(victim);
         // One snapshot is interrupted by the fault, and another starts while the histories move.
-        self.rush(10)?;
+        self.burst(10)?;
         let target = self.driver.cx.target();
         self.mirrors[0].connect(&mut self.driver.cx, target, false);
         self.wait_until_open(0)?;
         fault.inject(&mut self.driver.cx.world, victim, span);
         let target = self.driver.cx.target();
         self.mirrors[1].connect(&mut self.driver.cx, target, false);
-        self.rush(10)?;
+        self.burst(10)?;
         self.driver.cx.victim = None;
-        self.pass(span)?;
+        self.run_for(span)?;
         faults::heal(&mut self.driver.cx.world);
-        self.pass(SECOND)?;
+        self.run_for(SECOND)?;
         self.driver.eventually(|driver| {
             faults::heal(&mut driver.cx.world);
             let is_draining = driver.cx.world.state.nodes.iter().any(|node| node.draining);
             Ok(if is_draining { Err("a draining node did not exit".to_owned()) } else { Ok(()) })
         })?;
         self.driver.step(0)?;
-        self.driver.cx.world.become_whole(90 * SECOND)?;
+        self.driver.cx.world.wait_until_healthy(90 * SECOND)?;
         self.converge()?;
         // The cluster is healthy from here on, so no gap from a fault can hide a lost message.
-        self.rush(30)?;
+        self.burst(30)?;
         self.race_with_hanging_shards()?;
         self.converge()
     }
 
-    fn play(&mut self) -> Result<Report, String> {
+    fn simulate(&mut self) -> Result<Report, String> {
         self.request(&format!("PUT /channels/{}?", channel("live", 0)))?;
         for namespace in ["memory", "memory", "disk", "brief", "live"] {
             self.mirrors.push(Mirror::new(namespace, namespace != "live", false));
@@ -322,9 +322,9 @@ pub fn run(seed: u64) -> Result<Report, String> {
     plan.config.message_bytes_max = 1_000;
     plan.config.send_buffer_bytes_max = 64_000;
     plan.options = Some(options()?);
-    let mut world = World::of(plan, &root);
-    world.form();
+    let mut world = World::with_plan(plan, &root);
+    world.form_cluster();
     let mut run =
         Run { driver: Driver::new(Context::new(world)), publishers: Publishers::default(), mirrors: Vec::new() };
-    run.play().map_err(|why| format!("seed {seed} at {:.3} s: {why}", run.driver.cx.now() as f64 / 1e9))
+    run.simulate().map_err(|reason| format!("seed {seed} at {:.3} s: {reason}", run.driver.cx.now() as f64 / 1e9))
 }

@@ -51,7 +51,7 @@ struct Sequence {
 struct Deletion {
     name: String,
     connection: Connection,
-    is_answered: bool,
+    is_complete: bool,
     /// When every shard was known to have applied it, if it took effect. A 504 does not show that.
     ended_at: Option<u64>,
 }
@@ -69,12 +69,12 @@ pub(super) struct Publishers {
 }
 
 impl Publishers {
-    fn send(&mut self, cx: &mut Context, target: Target, name: String, message: String, then: Option<Sequence>) {
+    fn send(&mut self, cx: &mut Context, target: Target, name: String, message: String, rest: Option<Sequence>) {
         // The padding fills the send buffer of a slow subscriber.
         let line = format!("POST /channels/{name}/messages?{AUTH}");
         let body = format!("{message:400}");
         let connection = Connection::request(&mut cx.world, target, &line, "", &body);
-        self.pending.push((connection, Sent { name, message, at: cx.now(), receipt: None }, then));
+        self.pending.push((connection, Sent { name, message, at: cx.now(), receipt: None }, rest));
     }
 
     pub(super) fn publish(&mut self, cx: &mut Context, target: Target, name: String) {
@@ -85,7 +85,7 @@ impl Publishers {
     pub(super) fn delete_any(&mut self, cx: &mut Context) -> String {
         let name = channel(cx.pick(&["memory", "disk"]), cx.below(DELETED_CHANNELS));
         let connection = cx.request(&format!("DELETE /channels/{name}?{AUTH}"), "", "");
-        self.deletions.push(Deletion { name: name.clone(), connection, is_answered: false, ended_at: None });
+        self.deletions.push(Deletion { name: name.clone(), connection, is_complete: false, ended_at: None });
         name
     }
 
@@ -104,22 +104,22 @@ impl Publishers {
     }
 
     pub(super) fn poll(&mut self, cx: &mut Context) -> Result<(), String> {
-        for deletion in self.deletions.iter_mut().filter(|deletion| !deletion.is_answered) {
+        for deletion in self.deletions.iter_mut().filter(|deletion| !deletion.is_complete) {
             let Some(reply) = deletion.connection.reply(&mut cx.world) else { continue };
             ensure!(reply.is_temporary() || matches!(reply.status, 200 | 404), "a deletion got {reply:?}");
-            deletion.is_answered = true;
+            deletion.is_complete = true;
             deletion.ended_at = (!reply.is_temporary()).then(|| cx.now());
         }
-        for (mut connection, mut sent, then) in std::mem::take(&mut self.pending) {
+        for (mut connection, mut sent, rest) in std::mem::take(&mut self.pending) {
             match connection.reply(&mut cx.world) {
-                None => self.pending.push((connection, sent, then)),
+                None => self.pending.push((connection, sent, rest)),
                 Some(reply) if reply.status == 200 => {
                     if let Some(position) = Position::parse(&reply.body["data"]["cursor"]) {
-                        self.see(&sent.name, &position, &sent.message)?;
+                        self.record(&sent.name, &position, &sent.message)?;
                         sent.receipt = Some((cx.now(), position));
                     }
                     self.confirmed.push(sent);
-                    if let Some(sequence) = then {
+                    if let Some(sequence) = rest {
                         self.continue_sequence(cx, sequence);
                     }
                 }
@@ -130,7 +130,7 @@ impl Publishers {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.pending.is_empty() && self.deletions.iter().all(|deletion| deletion.is_answered)
+        self.pending.is_empty() && self.deletions.iter().all(|deletion| deletion.is_complete)
     }
 
     /// Ends the deletions with an unknown outcome. The cluster must be healthy and idle.
@@ -157,7 +157,7 @@ impl Publishers {
     }
 
     /// Invariant: a cursor always names the same message. This catches a message that was delivered before its commit.
-    pub(super) fn see(&mut self, name: &str, position: &Position, message: &str) -> Result<(), String> {
+    pub(super) fn record(&mut self, name: &str, position: &Position, message: &str) -> Result<(), String> {
         let known = self.stored.entry((name.to_owned(), position.clone())).or_insert_with(|| message.to_owned());
         ensure!(known == message, "{name} has both {known} and {message} at {position:?}");
         Ok(())

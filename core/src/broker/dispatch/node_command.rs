@@ -1,0 +1,134 @@
+//! Handles the commands between the shards of a node.
+
+use crate::base::id::ShardId;
+use crate::broker::Broker;
+use crate::broker::access::quotas;
+use crate::broker::bus::control::{Proposal, Proposer};
+use crate::broker::bus::interface::{ControlRequest, Key, Notification};
+use crate::broker::channels::expiry;
+use crate::broker::clients::subscriptions::CountRequest;
+use crate::broker::cluster::barrier::Position;
+use crate::broker::directory::interest;
+use crate::context::Cx;
+use crate::model::catalogue::Outcome;
+use crate::peer_message::relay::RelayResponse;
+use crate::peer_message::{NodeCommand, Ticket};
+use crate::redis::Content;
+use crate::telemetry::metrics::Metrics;
+
+impl Broker {
+    /// A shard or the host has reported metrics.
+    pub(crate) fn on_measured(&mut self, cx: &mut Cx, ticket: Ticket, metrics: &Metrics) {
+        self.control.on_measured(&mut self.shared.bus(cx), ticket, metrics);
+    }
+
+    pub(super) fn on_command(&mut self, cx: &mut Cx, from: ShardId, node_command: NodeCommand) {
+        let bus = &mut self.shared.bus(cx);
+        match node_command {
+            NodeCommand::Propose(ticket, command, address) => {
+                self.submit(cx, Proposal { from, ticket, command, address })
+            }
+            NodeCommand::Apply(number, change) => {
+                self.change_members(cx, &change);
+                self.acknowledge(cx, number);
+            }
+            NodeCommand::Catalogue(number, update) => {
+                self.on_update(cx, &update);
+                self.acknowledge(cx, number);
+            }
+            NodeCommand::Confirmed(number) => self.confirm(cx, number),
+            NodeCommand::Members(number, members) => {
+                self.set_members(cx, *members, false);
+                self.acknowledge(cx, number);
+            }
+            NodeCommand::Applied(number) => bus.request_control(ControlRequest::Applied(from, number)),
+            NodeCommand::Settled(ticket, outcome) => match (self.control.take_proposer(ticket), outcome) {
+                (Some(Proposer::Adapter(tag)), _) => bus.notify(tag, Notification::Changed(outcome)),
+                (Some(Proposer::Shared(name)), _) => self.control.on_shared_settled(bus, &name, outcome),
+                (Some(Proposer::FirstUse(name, from)), _) => {
+                    self.openings.on_settled(bus, &name, from, outcome);
+                    self.openings.advance(bus, &mut self.control, &self.namespaces);
+                }
+                (Some(Proposer::EntryUpdate), _) => self.entry_updates.on_settled(bus, outcome),
+                (Some(Proposer::Inspection(id)), _) => {
+                    let is_deleted = matches!(outcome, Outcome::Deleted | Outcome::Absent);
+                    self.with_unused(cx, |unused, bus, parts| unused.on_settled(bus, parts, id, is_deleted));
+                }
+                (Some(Proposer::Relay(id)), _) => {
+                    let response = match outcome {
+                        Outcome::Deleted => RelayResponse::Done,
+                        Outcome::Absent => RelayResponse::Absent,
+                        _ => RelayResponse::Refused,
+                    };
+                    bus.send_to_engine(Content::Respond(id, response));
+                }
+                (Some(Proposer::Definition(name)), _) => {
+                    self.with_definitions(cx, |definitions, bus| definitions.on_settled(bus, name, outcome))
+                }
+                (Some(Proposer::Storage), _) => self.store.partition_mut().on_settled(bus, outcome == Outcome::Noted),
+                (Some(Proposer::LeaseKey), Outcome::Noted) => {}
+                (Some(Proposer::LeaseKey), _) => self.store.partition_mut().on_lease_key_unrecorded(bus),
+                (Some(Proposer::Expiry(channel)), _) => {
+                    self.expiries.finish(bus, channel);
+                    if matches!(outcome, Outcome::NoLeader | Outcome::Unknown) {
+                        expiry::retry(bus, channel);
+                    }
+                }
+                (None, _) | (Some(Proposer::Webhook(..)), Outcome::Hooked) => {}
+                (Some(Proposer::Webhook(channel, id)), _) => self.webhooks.retry(bus, channel, id),
+            },
+            NodeCommand::Count { client, channel, from, pull, sits, epoch } => {
+                self.subscriptions.count(bus, CountRequest { client, channel, from, pull, is_subscriber: sits, epoch });
+            }
+            NodeCommand::UserJoined(user, conn) => quotas::on_user_joined(bus, from, user, conn),
+            NodeCommand::UserLeft(user, conn) => bus.common.quotas.leave(&user, (from, conn)),
+            NodeCommand::UserRefused(user, conn) => quotas::on_user_refused(bus, &user, conn),
+            NodeCommand::RateUsed(used) => quotas::on_rate_used(bus, &used),
+            NodeCommand::Rights(message) => {
+                if let Some(scope) = self.rights.on_message(bus, (&self.namespaces, &self.users), from, *message) {
+                    self.subscriptions.reject_rechecked(bus, &scope);
+                }
+            }
+            NodeCommand::Wildcards(node_command) => self.wildcards.on_command(bus, from, node_command),
+            NodeCommand::Uncount(address) => self.subscriptions.uncount(address),
+            NodeCommand::RemoteInterest(channel, is_interested) => {
+                interest::on_remote_interest(bus, channel, is_interested)
+            }
+            NodeCommand::RemoteInterestAcknowledged(channel) => interest::on_remote_interest_acknowledged(bus, channel),
+            NodeCommand::Lease(until) => self.on_lease(cx, until),
+            NodeCommand::Out(evictions) => self.on_evicted(cx, from, evictions),
+            NodeCommand::Life(node_session) => {
+                bus.router.membership.start_session(node_session);
+                if bus.is_first_shard() && bus.config.engine.is_some() {
+                    bus.send_to_engine(Content::Session { session: node_session, delivers_webhooks: bus.config.hooks });
+                }
+            }
+            NodeCommand::Disk(trouble) => self.status.set_disk_trouble(trouble),
+            NodeCommand::Serves => _ = self.status.set_serving(from),
+            NodeCommand::Drained => bus.request_control(ControlRequest::SiblingDrained),
+            NodeCommand::Fail => bus.request_control(ControlRequest::Fail),
+            NodeCommand::Operate(ticket, operation) => {
+                bus.request_control(ControlRequest::Operate { from, ticket, operation })
+            }
+            NodeCommand::Operated(ticket, result) => self.control.on_operated(bus, ticket, result),
+            NodeCommand::RemoteHeld(step, node, epoch) => {
+                self.epochs.on_others_held(step, Position { node, epoch });
+                self.seal_if_ready(cx);
+            }
+            NodeCommand::Sealed(epoch, ledger) => {
+                self.epochs.on_sealed(bus, from, epoch, *ledger);
+                self.schedule_steps(cx);
+            }
+            NodeCommand::Opened(epoch, ledger) => self.open_epoch(cx, epoch, *ledger),
+            NodeCommand::StoreRequests => self.store.run_requests(bus),
+            NodeCommand::DefinitionsApplied => bus.common.lacks_definitions = false,
+            NodeCommand::Caught(serial, frames) => bus.deliver(Key(serial), frames),
+            NodeCommand::Measure(ticket) => bus.request_control(ControlRequest::Measure { from, ticket }),
+            NodeCommand::Measured(ticket, metrics) => self.control.on_measured(bus, ticket, &metrics),
+        }
+    }
+
+    pub(super) fn submit(&mut self, cx: &mut Cx, proposal: Proposal) {
+        self.with_unused(cx, |unused, bus, parts| unused.submit(bus, parts, proposal));
+    }
+}

@@ -1,0 +1,45 @@
+//! Finds the shards that messages about ephemeral channels go to.
+
+use crate::base::id::{ChannelId, ConnId, NodeSession, ShardId};
+use crate::broker::bus::Bus;
+use crate::broker::bus::interface::{Key, ShardAddr};
+use crate::broker::router::owner::owner_shard;
+use crate::model::members::Members;
+use crate::peer_message::directory::{Relay, Relayed};
+use crate::peer_message::ephemeral::EphemeralBroadcast;
+
+/// The first protocol version with these messages.
+pub(super) const SINCE: u8 = 3;
+
+/// Every live node that supports ephemeral channels, and its number of shards.
+pub(crate) fn nodes(members: &Members) -> impl Iterator<Item = (NodeSession, u16)> {
+    let members = members.iter().filter(|(_, member)| member.version >= SINCE);
+    members.filter_map(|(_, member)| Some((member.life?, member.shards.max(1))))
+}
+
+/// Every shard of those nodes.
+pub(crate) fn shards(members: &Members) -> impl Iterator<Item = ShardAddr> {
+    nodes(members).flat_map(|(node, shards)| (0..shards).map(move |shard| (node, ShardId(shard))))
+}
+
+pub(super) fn owner_of(members: &Members, channel: ChannelId) -> Option<ShardAddr> {
+    let owner = members.home(channel)?;
+    nodes(members).find(|(node, _)| *node == owner).map(|(node, shards)| (node, owner_shard(channel, shards)))
+}
+
+/// Sends a message to the shards with subscribers on a channel. Returns true if this shard is the directory, and is left out.
+pub(in crate::broker) fn broadcast_through_directory(
+    bus: &mut Bus,
+    source: Option<ConnId>,
+    channel: ChannelId,
+    message: &EphemeralBroadcast,
+) -> bool {
+    let (from, is_directory) = (bus.client(Key(0)), bus.membership().is_directory(channel));
+    if is_directory {
+        bus.broadcast(source, channel, from, message.clone());
+    } else {
+        let relay = Relay { channel, from, payload: Relayed::Broadcast(message.clone()) };
+        bus.router.relay(relay, source, bus.out);
+    }
+    is_directory
+}

@@ -1,0 +1,203 @@
+//! Peer messages about ephemeral channels, and those of the adapters that use them.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+pub use super::field::LIST_MAX;
+use super::field::{Field, Sink, struct_fields};
+use crate::base::id::{ChannelId, ClientId};
+use crate::codec::compact::Reader;
+use crate::model::presence::Member;
+
+/// A broadcast to every shard with subscribers on a channel.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum EphemeralBroadcast {
+    /// A client has joined a presence channel as this user.
+    Joined(Arc<Member>),
+    /// A client has left a presence channel.
+    Left,
+    /// An event, as complete server frames, for all subscribers except the given client.
+    Event(ClientId, Bytes),
+    /// On a user's own channel: close the user's connections.
+    Terminate,
+    /// To the session of a client without a WebSocket: a message from that client.
+    Said(Bytes),
+    /// To such a session: this polling request receives its output. `true` if the request is a stream.
+    Takes(ClientId, bool),
+    /// To such a session: this polling request has ended. `true` if the client aborted it.
+    TakesNoMore(ClientId, bool),
+}
+
+/// One shard's view of an occupied channel.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RoomView {
+    /// The channel's name.
+    pub name: String,
+    /// The number of subscribers on the shard.
+    pub clients: u64,
+    /// The number of users in the whole cluster, or 0 if the channel has no presence set.
+    pub users: u64,
+}
+
+/// Selects the channels of a query.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Rooms {
+    /// All of an app's channels with this name prefix.
+    From(String),
+    /// The channels with these names.
+    Named(Vec<String>),
+}
+
+/// A unicast message to one shard. In requests and responses, the first field is the request id.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum EphemeralUnicast {
+    /// Requests the shard's members of a presence channel.
+    AskWho(u64, ChannelId),
+    /// The response to `AskWho`. `true` if more parts follow.
+    Who(u64, ChannelId, bool, Vec<(ClientId, Arc<Member>)>),
+    /// Asks which of the selected channels of an app, given by its id, have subscribers on the shard.
+    AskRooms(u64, String, Rooms),
+    /// The response to `AskRooms`. `true` if more parts follow.
+    AreRooms(u64, bool, Vec<RoomView>),
+    /// Caches a channel's last event: its Unix time in milliseconds and its frame.
+    Keep(ChannelId, u64, Bytes),
+    /// Requests a channel's cached event.
+    AskKept(u64, ChannelId),
+    /// The response to `AskKept`: the event's time and its frame, which is empty if there is none.
+    Kept(u64, ChannelId, u64, Bytes),
+    /// Output for the polling request with this serial number. `true` if these lines are the last.
+    Give(u64, bool, Bytes),
+    /// To a channel's owner: this shard has subscribers. `true` if a previous owner already knew. The strings are the
+    /// app id and the channel name.
+    Occupies(ChannelId, bool, String, String),
+    /// To a channel's owner: this shard no longer has subscribers.
+    Vacates(ChannelId),
+    /// To a presence channel's owner: a client has joined as this user. `true` if a previous owner already knew.
+    Came(ChannelId, bool, ClientId, String),
+    /// To a presence channel's owner: a client has left.
+    Went(ChannelId, ClientId),
+    /// To a presence channel's owner: this user was lost with the previous owner's node.
+    WentWithHome(ChannelId, String),
+}
+
+/// From a shard with new subscribers on a cache channel without an event. It never leaves the node, so the app's index is valid
+/// at its destination.
+#[derive(Clone, Debug)]
+pub(crate) struct CacheMiss {
+    pub(crate) app: usize,
+    pub(crate) channel: ChannelId,
+    pub(crate) name: String,
+}
+
+struct_fields! {
+    RoomView { name, clients, users }
+    CacheMiss { app, channel, name }
+}
+
+impl Field for Rooms {
+    fn write(&self, out: &mut impl Sink) {
+        matches!(self, Rooms::Named(_)).write(out);
+        match self {
+            Rooms::From(prefix) => prefix.write(out),
+            Rooms::Named(names) => names.write(out),
+        }
+    }
+
+    fn read(reader: &mut Reader) -> Option<Self> {
+        if reader.flag()? { Field::read(reader).map(Rooms::Named) } else { Field::read(reader).map(Rooms::From) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::base::id::{NodeSession, ShardId};
+
+    fn client() -> impl Strategy<Value = ClientId> {
+        (any::<u64>(), any::<u16>(), 0u64..1 << 47).prop_map(|(node_session, shard, serial)| ClientId {
+            life: NodeSession(node_session),
+            shard: ShardId(shard),
+            serial,
+        })
+    }
+
+    fn channel() -> impl Strategy<Value = ChannelId> {
+        any::<[u8; 12]>().prop_map(ChannelId::named)
+    }
+
+    fn member() -> impl Strategy<Value = Arc<Member>> {
+        (".{1,9}", proptest::option::of(".{1,9}")).prop_map(|(user, info)| Arc::new(Member { user, info }))
+    }
+
+    fn bytes() -> impl Strategy<Value = Bytes> {
+        proptest::collection::vec(any::<u8>(), 0..20).prop_map(Bytes::from)
+    }
+
+    fn broadcast() -> impl Strategy<Value = EphemeralBroadcast> {
+        prop_oneof![
+            member().prop_map(EphemeralBroadcast::Joined),
+            Just(EphemeralBroadcast::Left),
+            (client(), bytes()).prop_map(|(client, frames)| EphemeralBroadcast::Event(client, frames)),
+            Just(EphemeralBroadcast::Terminate),
+            bytes().prop_map(EphemeralBroadcast::Said),
+            (client(), any::<bool>()).prop_map(|(client, streams)| EphemeralBroadcast::Takes(client, streams)),
+            (client(), any::<bool>()).prop_map(|(client, aborted)| EphemeralBroadcast::TakesNoMore(client, aborted)),
+        ]
+    }
+
+    fn unicast() -> impl Strategy<Value = EphemeralUnicast> {
+        let members = proptest::collection::vec((client(), member()), 0..3);
+        let view = ("a{0,9}", any::<u64>(), any::<u64>());
+        let channels =
+            proptest::collection::vec(view.prop_map(|(name, clients, users)| RoomView { name, clients, users }), 0..3);
+        let wanted = prop_oneof![
+            ".{0,9}".prop_map(Rooms::From),
+            proptest::collection::vec(".{0,9}", 0..3).prop_map(Rooms::Named)
+        ];
+        prop_oneof![
+            (any::<u64>(), channel()).prop_map(|(request_id, channel)| EphemeralUnicast::AskWho(request_id, channel)),
+            (any::<u64>(), channel(), any::<bool>(), members)
+                .prop_map(|(t, c, more, list)| EphemeralUnicast::Who(t, c, more, list)),
+            (any::<u64>(), "[a-z]{1,9}", wanted)
+                .prop_map(|(request_id, app, channels)| EphemeralUnicast::AskRooms(request_id, app, channels)),
+            (any::<u64>(), any::<bool>(), channels)
+                .prop_map(|(request_id, more, channels)| EphemeralUnicast::AreRooms(request_id, more, channels)),
+            (channel(), any::<u64>(), bytes())
+                .prop_map(|(channel, time, frame)| EphemeralUnicast::Keep(channel, time, frame)),
+            (any::<u64>(), channel()).prop_map(|(request_id, channel)| EphemeralUnicast::AskKept(request_id, channel)),
+            (any::<u64>(), channel(), any::<u64>(), bytes())
+                .prop_map(|(t, c, time, frame)| EphemeralUnicast::Kept(t, c, time, frame)),
+            (any::<u64>(), any::<bool>(), bytes())
+                .prop_map(|(serial, last, lines)| EphemeralUnicast::Give(serial, last, lines)),
+            (channel(), any::<bool>(), "[a-z]{1,9}", ".{1,9}")
+                .prop_map(|(c, again, app, name)| EphemeralUnicast::Occupies(c, again, app, name)),
+            channel().prop_map(EphemeralUnicast::Vacates),
+            (channel(), any::<bool>(), client(), ".{1,9}")
+                .prop_map(|(channel, again, client, user)| EphemeralUnicast::Came(channel, again, client, user)),
+            (channel(), client()).prop_map(|(channel, client)| EphemeralUnicast::Went(channel, client)),
+            (channel(), ".{1,9}").prop_map(|(channel, user)| EphemeralUnicast::WentWithHome(channel, user)),
+        ]
+    }
+
+    proptest! {
+        #[test]
+        fn messages_round_trip(broadcast in broadcast(), unicast in unicast()) {
+            prop_assert_eq!(EphemeralBroadcast::decode(broadcast.encode()), Some(broadcast));
+            prop_assert_eq!(EphemeralUnicast::decode(unicast.encode()), Some(unicast));
+        }
+
+        #[test]
+        fn arbitrary_bytes_are_rejected_or_round_trip(kind in 0..20u8, rest in bytes()) {
+            let bytes = Bytes::from([&[kind], &rest[..]].concat());
+            if let Some(broadcast) = EphemeralBroadcast::decode(bytes.clone()) {
+                prop_assert_eq!(EphemeralBroadcast::decode(broadcast.encode()), Some(broadcast));
+            }
+            if let Some(unicast) = EphemeralUnicast::decode(bytes) {
+                prop_assert_eq!(EphemeralUnicast::decode(unicast.encode()), Some(unicast));
+            }
+        }
+    }
+}

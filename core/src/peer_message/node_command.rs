@@ -1,0 +1,136 @@
+//! Commands between the shards of one node.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::catalogue::Update;
+use super::rights::RightsMessage;
+use super::wildcards::WildcardCommand;
+use super::{Ledger, Step, Ticket};
+use crate::auth::account::Account;
+use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession};
+use crate::base::time::Time;
+use crate::model::catalogue::{Command, Outcome};
+use crate::model::members::{Members, NodeChange};
+use crate::model::operator::{DiskTrouble, Operation, Refused, Standing};
+use crate::telemetry::metrics::Metrics;
+
+/// The part of its message rate that an account has used on one shard.
+#[derive(Debug)]
+pub(crate) struct RateUse {
+    pub(crate) namespace: Arc<str>,
+    pub(crate) account: Account,
+    /// How long the account takes to earn it back.
+    pub(crate) cost: Duration,
+}
+
+/// A command within one node. Shard 0 has the control plane and the links to other nodes.
+#[derive(Clone, Debug)]
+pub(crate) enum NodeCommand {
+    /// To shard 0: proposes a change for a client address. `Settled` follows once every shard has applied it.
+    Propose(Ticket, Box<Command>, Option<IpAddr>),
+    /// From shard 0: applies the membership change with this index.
+    Apply(u64, NodeChange),
+    /// From shard 0: a new version of the catalogue. The shard acknowledges it with this number.
+    Catalogue(u64, Arc<Update>),
+    /// From shard 0: every live node has applied the changes up to this number.
+    Confirmed(u64),
+    /// To shard 0: the shard has applied all changes up to this index.
+    Applied(u64),
+    /// From shard 0: the outcome of a proposal.
+    Settled(Ticket, Outcome),
+
+    /// To shard 0: counts a client towards the node's limits, then requests admission from the channel's owner.
+    Count {
+        /// The new client.
+        client: ClientId,
+        /// The channel it joins.
+        channel: ChannelId,
+        /// The client's address.
+        from: IpAddr,
+        /// Whether it joins the round-robin queue.
+        pull: bool,
+        /// Whether it counts towards the channel's client limit. Publish-only clients do not.
+        sits: bool,
+        /// The epoch of the client's shard, which repeats the request in a later epoch.
+        epoch: u64,
+    },
+    /// To shard 0: a counted client with this address has disconnected or was rejected.
+    Uncount(IpAddr),
+    /// To shard 0: counts a connection towards `WRS_MAX_CLIENTS_PER_USER`. `UserRefused` follows if it exceeds that.
+    UserJoined(Arc<str>, ConnId),
+    UserLeft(Arc<str>, ConnId),
+    UserRefused(Arc<str>, ConnId),
+    /// To the siblings: messages that count towards a namespace's `maxMessageRate`.
+    RateUsed(Arc<RateUse>),
+    /// Between shard 0 and each shard: rights from the backend.
+    Rights(Box<RightsMessage>),
+    Wildcards(WildcardCommand),
+    /// From shard 0, to a channel's directory, or on a req-repl channel to every shard: whether remote nodes have subscribers.
+    /// If so, the shard sends `RemoteInterestAcknowledged`.
+    RemoteInterest(ChannelId, bool),
+    /// To shard 0: acknowledges the remote interest.
+    RemoteInterestAcknowledged(ChannelId),
+
+    /// From shard 0: when this node's lease expires.
+    Lease(Time),
+    /// From shard 0, and from each shard to its siblings: the node has now been evicted this many times, and its
+    /// clients are closed. Later messages from the sender belong to the next node session.
+    Out(u64),
+    /// From shard 0: the node's new session.
+    Life(NodeSession),
+    /// From shard 0: the disk problem that prevents storing changes, if any.
+    Disk(Option<DiskTrouble>),
+    /// From shard 0: the membership table from the snapshot at this index.
+    Members(u64, Box<Members>),
+    /// To shard 0: this shard is serving clients in the current node session.
+    Serves,
+    /// To shard 0: this shard has no connections left and accepts no new ones.
+    Drained,
+    /// From shard 0: the node has failed and cannot continue.
+    Fail,
+
+    /// To shard 0: a request from an operator or a status page.
+    Operate(Ticket, Operation),
+    /// The response to `Operate`.
+    Operated(Ticket, Result<Box<Standing>, Refused>),
+
+    /// From shard 0: in this node session, all other nodes have stopped this step for epochs before the given one.
+    /// `LinkMessage::Held` reports the same for one node.
+    RemoteHeld(Step, NodeSession, u64),
+    /// To shard 0: this shard has sealed the epoch before this one, with this state.
+    Sealed(u64, Box<Ledger>),
+    /// From shard 0: all nodes have reported, so owners may serve. Carries the state for this shard's channels.
+    Opened(u64, Box<Ledger>),
+
+    /// To the same shard: messages for the client with this serial number, whose adapter encodes them.
+    Caught(u64, Bytes),
+    /// To the same shard: requests wait for its history store.
+    StoreRequests,
+    /// To all shards: the catalogue has the feeds and webhooks that the engine had when the node started.
+    DefinitionsApplied,
+
+    /// Requests the shard's metrics.
+    Measure(Ticket),
+    /// The response to `Measure`.
+    Measured(Ticket, Box<Metrics>),
+}
+
+impl NodeCommand {
+    /// Returns whether the command is void once the node's session ends.
+    pub(crate) fn ends_with_session(&self) -> bool {
+        matches!(
+            self,
+            NodeCommand::RemoteInterest(..)
+                | NodeCommand::RemoteInterestAcknowledged(_)
+                | NodeCommand::Serves
+                | NodeCommand::RemoteHeld(..)
+                | NodeCommand::Sealed(..)
+                | NodeCommand::Opened(..)
+                | NodeCommand::Wildcards(WildcardCommand::Table(..) | WildcardCommand::Applied(_))
+        )
+    }
+}
