@@ -77,12 +77,13 @@ impl<'a> Store<'a> {
 
 /// Reads the first `channels` histories from their start, and returns the number of messages.
 fn read_histories(address: SocketAddr, channels: usize) -> io::Result<usize> {
-    let mut stream = driver::connect(address)?;
     let mut messages = 0;
     for channel in 0..channels {
         let mut cursor = "all".to_owned();
         loop {
             let path = format!("/channels/{LOG}:{channel}/messages?since={cursor}&limit=1000&auth={API_TOKEN}");
+            // `call` ends its connection.
+            let mut stream = driver::connect(address)?;
             let page: Value = serde_json::from_str(&call(&mut stream, address, "GET", &path, "")?)?;
             messages += page.get("data").and_then(Value::as_array).map_or(0, Vec::len);
             match (page.get("more"), page.get("cursor")) {
