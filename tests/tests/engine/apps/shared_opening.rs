@@ -167,7 +167,7 @@ fn an_entry_does_not_outlive_its_history() {
     assert_eq!(list_webhooks(&mut relays), [200, 200]);
     relays.wait(6 * MINUTE);
     // The entries are gone, and the engine still has the channel.
-    assert_eq!(relays.manage(0, "GET", "/channels", "")["data"], json!([]));
+    assert_eq!(relays.manage(0, "GET", "/channels", ""), json!([]));
     assert_eq!(relays.manage(0, "GET", "/channels/room:1", "")["name"], "room:1");
     relays.wait(6 * MINUTE);
     assert_eq!(list_webhooks(&mut relays), [404, 404]);
