@@ -225,8 +225,9 @@ impl Connections<'_> {
                 parent.owes_from(now);
                 parent.answered(now);
             });
+            // The client may still acknowledge frames. On a closed socket that would cause a reset, which can overtake the response.
             if self.cx.is_draining() {
-                self.close_if_idle(conn);
+                self.finish(conn);
             }
         }
     }

@@ -108,6 +108,31 @@ fn only_sockjs_allows_credentials_to_the_null_origin_and_only_if_that_is_allowed
 }
 
 #[test]
+fn a_draining_node_lets_an_http2_client_close_after_its_last_stream() {
+    for client_closes in [true, false] {
+        let namespaces = json!({"room": {"pattern": "pub-sub"}});
+        let mut app = App::start(&namespaces, &["WRS_HTTP2=true"]);
+        let conn = app.node.open([192, 0, 2, 1].into(), false);
+        app.node.start_http2(conn);
+        let request = http::Request::get(format!("http://a/channels/room:1/stream?token={API_TOKEN}"));
+        let stream = app.node.open_stream(conn, &request.body(()).unwrap().into_parts().0, false);
+        app.wait(Duration::from_millis(200));
+        app.node.drain();
+        app.wait(Duration::from_millis(200));
+        assert!(app.node.text(stream).contains("1001") && app.node.has_ended(conn), "{}", app.node.text(stream));
+        app.node.disconnect(stream);
+        app.wait(Duration::from_millis(200));
+        // Closing the socket now would answer the client's next frame with a reset.
+        assert!(!app.node.log.contains(&"drained"));
+        if client_closes {
+            app.node.end_input(conn);
+        }
+        app.wait(Duration::from_millis(if client_closes { 200 } else { 2_000 }));
+        assert!(app.node.log.contains(&"drained") && !app.node.log.contains(&"drain-timed-out"), "{:?}", app.node.log);
+    }
+}
+
+#[test]
 fn the_cookies_of_an_http2_request_are_one_header() {
     let (mut app, mut socket) = start(&[]);
     let post = |app: &mut App, field| http2(app, "/channels/room:1/messages", &[field; 180], b"hi");
