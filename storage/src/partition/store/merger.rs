@@ -134,9 +134,12 @@ impl Merger {
 
     fn plan_rewrites(&mut self, cx: &Context<'_>, version: &Version, mut survey: Vec<Garbage>) {
         let percent = garbage_percent(cx, version);
-        // While the disk has room, a little garbage waits for the next merge.
+        survey.retain(|garbage| garbage.percent >= percent);
+        // While the disk has room, a little garbage waits for the next merge. Rewrites leave many small tables, so the sum counts.
         let bytes_min = if spare_bytes(cx, version) == 0 { 0 } else { cx.sizes.table / 16 };
-        survey.retain(|garbage| garbage.percent >= percent && garbage.table_bytes >= bytes_min);
+        if survey.iter().map(|garbage| garbage.table_bytes).sum::<u64>() < bytes_min {
+            survey.clear();
+        }
         survey.sort_by_key(|garbage| (garbage.percent, garbage.table_bytes));
         self.rewrites = survey;
     }
