@@ -114,14 +114,15 @@ fn a_draining_node_lets_an_http2_client_close_after_its_last_stream() {
         let mut app = App::start(&namespaces, &["WRS_HTTP2=true"]);
         let conn = app.node.open([192, 0, 2, 1].into(), false);
         app.node.start_http2(conn);
-        let request = http::Request::get(format!("http://a/channels/room:1/stream?token={API_TOKEN}"));
+        let request = http::Request::get("http://a/channels/room:1/stream");
+        let request = request.header("authorization", format!("Bearer {API_TOKEN}"));
         let stream = app.node.open_stream(conn, &request.body(()).unwrap().into_parts().0, false);
         app.wait(Duration::from_millis(200));
+        // Otherwise the client would close at the first GOAWAY.
+        app.node.stall(conn);
         app.node.drain();
         app.wait(Duration::from_millis(200));
         assert!(app.node.text(stream).contains("1001") && app.node.has_ended(conn), "{}", app.node.text(stream));
-        app.node.disconnect(stream);
-        app.wait(Duration::from_millis(200));
         // Closing the socket now would answer the client's next frame with a reset.
         assert!(!app.node.log.contains(&"drained"));
         if client_closes {
