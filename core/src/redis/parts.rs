@@ -4,7 +4,7 @@ use super::definitions::DefinitionSync;
 use super::erasures::Erasures;
 use super::feed_renewals::FeedRenewals;
 use super::leases::Renewal;
-use super::marks::Marks;
+use super::marks::FeedCopiers;
 use super::openings::Openings;
 use super::part::AnyPart;
 use super::positions::Positions;
@@ -41,7 +41,7 @@ parts! {
     wildcards: Wildcards,
     rows: Rows,
     definitions: DefinitionSync,
-    marks: Marks,
+    marks: FeedCopiers,
     feed_renewals: FeedRenewals,
     positions: Positions,
 }

@@ -45,7 +45,7 @@ pub(super) struct Job {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Marks {
+pub(super) struct FeedCopiers {
     port: Port<Job>,
     /// The feeds that a shard can write, each with its name and that shard.
     writers: BTreeMap<FeedKey, (ChannelName, ShardId)>,
@@ -54,7 +54,7 @@ pub(super) struct Marks {
     leased_since: Option<Time>,
 }
 
-impl Marks {
+impl FeedCopiers {
     pub(super) fn push(&mut self, cx: &mut Context, shard: ShardId, feed: FeedKey, request: BacklogRequest) {
         match request {
             BacklogRequest::Attach(name) => {
@@ -83,7 +83,7 @@ impl Marks {
     }
 }
 
-impl Part for Marks {
+impl Part for FeedCopiers {
     type Job = Job;
 
     fn port(&mut self) -> &mut Port<Job> {

@@ -6,7 +6,7 @@ use std::ops::Bound;
 use super::calls::Source;
 
 #[derive(Debug)]
-struct Mark {
+struct SourceBacklog {
     /// How many messages wait, as far as is known.
     lag: u64,
     /// Whether it was announced since it was last read. That can be a new mark, whose notification has overtaken the reply
@@ -17,7 +17,7 @@ struct Mark {
 /// The sources that may have a mark. They are read round-robin.
 #[derive(Debug, Default)]
 pub(super) struct Sources {
-    marks: BTreeMap<Source, Mark>,
+    marks: BTreeMap<Source, SourceBacklog>,
     /// The source that was read last.
     after: Option<Source>,
 }
@@ -37,7 +37,7 @@ impl Sources {
 
     /// A notification or a scan has shown a mark.
     pub(super) fn announce(&mut self, source: &str) {
-        self.marks.entry(source.into()).or_insert(Mark { lag: 1, is_announced: true }).is_announced = true;
+        self.marks.entry(source.into()).or_insert(SourceBacklog { lag: 1, is_announced: true }).is_announced = true;
     }
 
     /// The sources whose turn is next.
