@@ -128,17 +128,21 @@ impl Observations {
     }
 
     /// Removes the presence events that race with the end of their subscription, as they do between the shards of one node: the
-    /// member list of a closed stream, and the cleared states of members that are disconnected in the same step.
+    /// member list of a closed stream with its states, and the cleared states of members that are disconnected in the same step.
     pub fn remove_presence_of_ended_subscriptions(&mut self) {
         let ends = self.values().filter(|(_, value)| matches!(value["code"].as_u64(), Some(4000..)));
-        let ends: Vec<Sequence> = ends.map(|(sequence, _)| sequence.clone()).collect();
+        let ends: Vec<(Sequence, bool)> =
+            ends.map(|(sequence, value)| (sequence.clone(), value["code"] == 4410)).collect();
         self.0.retain(|sequence, _| {
-            let can_race = sequence.topic == "presence" || sequence.topic.starts_with("state null ");
+            let can_race = |is_closed_stream: bool| {
+                let state_prefix = if is_closed_stream { "state " } else { "state null " };
+                sequence.topic == "presence" || sequence.topic.starts_with(state_prefix)
+            };
             // The end of a whole connection names no channel.
             let is_ended_by = |end: &Sequence| {
                 end.receiver == sequence.receiver && (end.channel.is_empty() || end.channel == sequence.channel)
             };
-            !(can_race && ends.iter().any(is_ended_by))
+            !ends.iter().any(|(end, is_closed_stream)| is_ended_by(end) && can_race(*is_closed_stream))
         });
     }
 
