@@ -280,7 +280,7 @@ impl World {
         {
             return;
         }
-        self.state.print_trace(|| format!("node {slot} goes on"));
+        self.state.print_trace(|| format!("node {slot} resumes"));
         self.state.nodes[slot].paused_until = None;
         self.state.nodes[slot].last_fault_at = self.state.now();
         for shard in 0..self.state.nodes[slot].workers.len() {

@@ -76,7 +76,7 @@ pub fn clients_per_node_are_limited(runtime: &Runtime) {
         refused.problem(503);
         assert!(refused.header("Retry-After").is_some());
     }
-    assert_eq!(server.get("/channels").status, 200, "REST goes on");
+    assert_eq!(server.get("/channels").status, 200, "REST still works");
     assert_eq!(clients.pop().unwrap().leave(1000), 1000);
     assert_eq!(server.join(&one).leave(1000), 1000);
 }
