@@ -186,6 +186,7 @@ faults! {
         ServesBeforeScan, "a relay that has reconnected serves its clients before it has scanned the revocations";
         TrustsReconnectedPrimary, "only the revocations' own primary waits for the scan";
         WithholdsAllPrimaries, "the outage of the revocations' primary stops the reads on the other primaries";
+        RescansWithoutSubscription, "a refused subscription to the revocations is not repeated while they cannot be written back";
         IgnoresStall, "a relay delivers its backlog after a stall before it has read that of the revocations";
         DeliversBeforeApplying, "deliveries overtake the ban before them on their way to the shards";
         AcknowledgesBanEarly, "a shard acknowledges a ban before it has closed the connections";

@@ -45,6 +45,8 @@ struct Session {
     has_scanned: bool,
     /// The fence that follows the notifications from before the last stall.
     awaited_fence: u64,
+    /// Whether the subscription was refused and a call has failed. The session is then replaced after the pause.
+    must_resubscribe: bool,
 }
 
 #[derive(Debug)]
@@ -146,6 +148,10 @@ impl Revocations {
         {
             self.start_scan(is_subscribed);
         }
+        // The periodic check repeats a refused subscription, but it is never reached while lost entries cannot be written back.
+        if let Some(Session { copy: Some(copy), must_resubscribe, .. }) = &mut self.session {
+            *must_resubscribe = !copy.is_subscribed() && !mutant!(RescansWithoutSubscription);
+        }
         self.paused_until = cx.now + delay;
     }
 
@@ -202,6 +208,7 @@ impl Revocations {
         if cx.now < self.paused_until {
             return Vec::new();
         }
+        self.session.take_if(|session| session.must_resubscribe);
         if self.session.is_none() && owner(cx) == Some(address) {
             let serial = cx.subscribe(address, TAG);
             let key = cx.scripts.key(TAG);
@@ -212,6 +219,7 @@ impl Revocations {
                 copy: None,
                 has_scanned: false,
                 awaited_fence: 0,
+                must_resubscribe: false,
             });
         }
         let Some(Session { serial, key, copy: Some(copy), .. }) =

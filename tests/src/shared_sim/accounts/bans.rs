@@ -182,6 +182,32 @@ pub fn without_their_primary(world: &mut World) -> Check {
     world.eventually(|world| ban(world, &user))
 }
 
+/// A relay whose subscription to the revocations was refused serves reads again, even while it cannot write lost bans back.
+pub fn on_a_read_only_primary(world: &mut World) -> Check {
+    let user = world.new_name("eve");
+    world.eventually(|world| ban(world, &user))?;
+    let room = world.room_on_each_primary().remove(world.fleet.engine.primary_of(REVOCATIONS));
+    world.publish(&room, "news")?;
+    world.wait(100);
+
+    world.fleet.engine.refuses_writes = true;
+    world.fleet.engine.command(&["DEL", REVOCATIONS]);
+    world.fleet.engine.denied.insert("ssubscribe".to_owned());
+    world.faults().is_cut_off = true;
+    world.wait(100);
+    world.faults().is_cut_off = false;
+    let millis = world.random.between(2_000, 4_000);
+    world.wait(millis);
+    world.fleet.engine.denied.clear();
+
+    for (reader, status) in [("ada", 200), (&user, 401)] {
+        let read = world.request(USERS, &format!("GET /channels/{room}/messages"), &world.jwt(reader), "");
+        world.expect(read, status)?;
+    }
+    world.fleet.engine.refuses_writes = false;
+    Ok(())
+}
+
 pub fn of_a_crowd(world: &mut World) -> Check {
     /// A shard closes 2,048 connections in an iteration, and the relay has two shards.
     const CONNECTIONS: usize = 4_200;

@@ -37,6 +37,8 @@ pub fn run(seed: u64) -> Result<Report, String> {
         rounds.push(("the revocations' primary is down", bans::without_their_primary));
     }
     world.random.shuffle(&mut rounds);
+    // This round is last, because the relays cannot renew their leases during it.
+    rounds.push(("the engine is read-only", bans::on_a_read_only_primary));
     for (name, round) in rounds {
         world.count(name);
         let result = round(&mut world).and_then(|()| world.end_round());
