@@ -25,8 +25,8 @@ local function advance(key, read_log, log, offset)
   if read_log ~= (history and history.log or -1) or offset < mark.offset then
     return 1
   end
-  -- At the end of an earlier generation, the feed still needs its gap.
-  if history and (offset < history.last or log ~= history.log) then
+  -- At the end of an earlier generation, the feed still needs its gap, unless it has the end of a stream.
+  if history and (offset < history.last or log ~= history.log and not history.is_closed) then
     mark.offset, mark.log = offset, log
     store_mark(marks, key, mark)
     return math.max(1, history.last - offset)

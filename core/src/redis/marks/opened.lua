@@ -5,6 +5,7 @@ end
 locate()
 local history = {creation = creation, log = log, last = last, list_start = list_start, key = key, join = join}
 history.generations = string.sub(lineage, GENERATIONS_AT)
+history.is_closed = closed == 1
 
 -- One mark less needs this deleted history.
 function history.release()

@@ -19,7 +19,7 @@ const PLAIN_HEADER_BYTES: usize = 81;
 
 fn start(kind: Kind) -> Relays {
     let namespaces = json!({
-        "room": {"pattern": "pub-sub", "shared": true, "history": {"size": 5, "ttl": "1h"}},
+        "room": {"pattern": "pub-sub", "shared": true, "history": {"size": 5, "ttl": "1h"}, "closable": true},
         "device": {"pattern": "pub-sub", "shared": true, "wildcards": true},
     });
     let mut relays = Relays::start(kind, 2, &namespaces, &["WRS_HOOKS=true"]);
@@ -213,6 +213,55 @@ fn a_feed_gets_the_surviving_messages_under_their_cursors_and_a_gap_between_the_
         let gap = json!([r#"{"lost":null}"#, new.replace("-4", "-3")]);
         assert_eq!(json!(copies), json!([["copied", copied], ["a", waiting[0]], ["b", waiting[1]], gap, ["c", new]]));
         assert_eq!(records.as_array().unwrap().len(), copies.len() + 1);
+        assert!(relays.keys().iter().all(|key| !key.contains(":marks:")));
+    });
+}
+
+#[test]
+fn a_webhook_gets_no_gap_after_the_end_of_a_stream() {
+    on_each_engine(|kind| {
+        let mut relays = start(kind);
+        add_webhook(&mut relays);
+        publish(&mut relays, "a");
+        relays.manage(0, "POST", &format!("{ROOM}/close"), "");
+        serve(&mut relays, 500);
+        fail_over(&mut relays);
+        assert_eq!(serve(&mut relays, 200).0, ["a", "closed"]);
+        fail_over(&mut relays);
+        assert_eq!(serve(&mut relays, 200).0, [""; 0]);
+    });
+}
+
+#[test]
+fn a_webhook_gets_a_gap_if_a_failover_has_replaced_the_end_of_a_stream() {
+    let mut relays = start(Kind::Single);
+    add_webhook(&mut relays);
+    publish(&mut relays, "a");
+    assert_eq!(serve(&mut relays, 200).0, ["a"]);
+    relays.pause_replication();
+    publish(&mut relays, "lost");
+    fail_over(&mut relays);
+    relays.manage(0, "POST", &format!("{ROOM}/close"), "");
+    let (texts, _) = serve(&mut relays, 200);
+    assert_eq!(texts[texts.len() - 2..], ["gap", "closed"]);
+}
+
+#[test]
+fn a_feed_gets_no_gap_after_the_end_of_a_stream() {
+    on_each_engine(|kind| {
+        let mut relays = start(kind);
+        let feed = json!({"pattern": "pub-sub", "history": true, "feed": {"channels": "room:*"}});
+        relays.manage(0, "PUT", "/channels/feed:app", &feed.to_string());
+        relays.wait(3 * SECOND);
+        relays.engine().denied_keys.insert("wrs:{feed:app}".to_owned());
+        publish(&mut relays, "a");
+        relays.manage(0, "POST", &format!("{ROOM}/close"), "");
+        fail_over(&mut relays);
+        relays.engine().denied_keys.clear();
+        relays.wait(10 * SECOND);
+        let records = relays.manage(1, "GET", "/channels/feed:app/messages?since=all", "");
+        let names: Vec<_> = records.as_array().unwrap().iter().filter_map(|record| record["name"].as_str()).collect();
+        assert!(!names.is_empty() && names.iter().all(|name| *name == "wrs.feed.closed"), "{records}");
         assert!(relays.keys().iter().all(|key| !key.contains(":marks:")));
     });
 }

@@ -94,6 +94,16 @@ impl Ancestry {
         let SharedPage { contents: page, generations } = page;
         self.add(channel, &generations);
         let Some(cursor) = reset_cursor(wanted.since, &page) else { return Next::Page(page) };
+        // Nothing can follow the end of a stream, so a failover has lost nothing for a webhook that has it.
+        if page.is_closed && generations.translate(cursor) == Some(page.end.offset) {
+            return Next::Page(Page {
+                resume: Resume::Exact,
+                before: cursor,
+                batches: Vec::new(),
+                more: false,
+                ..page
+            });
+        }
         let surviving = self.surviving(channel, cursor, &generations).unwrap_or(cursor);
         let Continuation { before, count, lost } = generations.continue_after(surviving, page.first);
         let lost = if surviving == cursor { lost } else { None };
