@@ -249,6 +249,7 @@ faults! {
         NeverRenewsRows, "the rows of idle members expire";
         ListsBeforeOwnRows, "a request for a list overtakes the node's own changes";
         ListsLostRowsAsEmpty, "a request for a list does not wait for the nodes to restore a lost set";
+        ListsHalfRestoredRows, "a request for a list waits only for the first node that restores a lost set";
         ShowsPresenceWithoutLease, "a relay that may have missed a recheck sends presence events";
         OmitsEarlierSubscribers, "a new shared feed lacks the subscribers from before its creation";
         TakesOverWithoutSweep, "a feed's new owner does not look for the rows of ended nodes";

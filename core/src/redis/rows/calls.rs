@@ -146,6 +146,8 @@ pub(super) struct Page {
     pub(super) age: Option<Duration>,
     /// Whether it is missing although nodes are subscribed to it, which may have rows.
     pub(super) may_return: bool,
+    /// Whether the set has replaced an invalid one, whose rows the nodes write again.
+    pub(super) is_replacement: bool,
     pub(super) rows: Vec<StoredRow>,
     pub(super) more: bool,
 }
@@ -161,10 +163,16 @@ pub(super) fn decode_page(reply: &Reply) -> Option<Page> {
     if let Some(subscribers) = reply.number() {
         return Some(Page { may_return: subscribers > 0, ..Page::default() });
     }
-    let [age, more, rows] = reply.items()? else { return None };
+    let [age, more, rows, is_replacement] = reply.items()? else { return None };
     let row = |row: &Reply| StoredRow::decode(Bytes::copy_from_slice(row.bytes()?)).filter(|row| row.value().is_some());
     let rows = rows.items()?.iter().map(row).collect::<Option<_>>()?;
-    Some(Page { age: Some(Duration::from_millis(age.number()?)), may_return: false, rows, more: more.number()? == 1 })
+    Some(Page {
+        age: Some(Duration::from_millis(age.number()?)),
+        may_return: false,
+        is_replacement: is_replacement.number()? == 1,
+        rows,
+        more: more.number()? == 1,
+    })
 }
 
 #[derive(Debug)]

@@ -7,8 +7,8 @@ local function open_rows(rows, node)
   if is_reset then
     -- Redis does not roll back, so the command that may be forbidden on this key comes first.
     redis.call('SPUBLISH', rows, 'R' .. node)
-    redis.call('UNLINK', rows)
-    redis.call('ZADD', rows, '0', '\0' .. replication_id .. string.format(' %.0f', read_clock()))
+    local fraction = redis.call('UNLINK', rows) > 0 and '.5' or ''
+    redis.call('ZADD', rows, '0', '\0' .. replication_id .. string.format(' %.0f', read_clock()) .. fraction)
   end
   redis.call('PEXPIRE', rows, EXPIRY_MS)
   return is_reset

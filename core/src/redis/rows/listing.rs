@@ -17,6 +17,8 @@ use crate::redis::queue::REQUEST_WAIT;
 
 /// The pause before a missing set is read again, in which the nodes can write their rows.
 pub(super) const REPEAT_DELAY: Duration = Duration::from_millis(250);
+/// How long the nodes get to write their rows into a set that replaces a lost one. Until then, a list could lack members.
+const RESTORE_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(in crate::redis) struct Listing {
@@ -37,8 +39,13 @@ impl Listing {
 
     /// Whether to read again. A feed always has a set, and a channel has none unless it has had members recently.
     pub(super) fn needs_repeat(&self, page: &Page) -> bool {
+        if let Some(age) = page.age {
+            // A repeated read has found the set missing, so this one is a replacement too.
+            let is_replacement = page.is_replacement || self.is_repeated && !self.set.is_occupancy();
+            return is_replacement && age < RESTORE_TIME && !mutant!(ListsHalfRestoredRows);
+        }
         let may_return = self.set.is_occupancy() || page.may_return && !self.is_repeated;
-        page.age.is_none() && may_return && !mutant!(ListsLostRowsAsEmpty)
+        may_return && !mutant!(ListsLostRowsAsEmpty)
     }
 
     pub(super) fn respond(&self, cx: &mut Context, page: Option<RowPage>) {

@@ -402,6 +402,26 @@ fn relays_restore_what_an_emptied_engine_has_lost() {
 }
 
 #[test]
+fn a_list_waits_until_a_slower_relay_has_restored_its_rows() {
+    let faults: [fn(&mut Relays); 3] = [
+        |relays| relays.engine().back_up(0),
+        |relays| _ = relays.command(&["DEL", ROWS]),
+        // A write replaces the set before the request reads it.
+        |relays| {
+            relays.engine().back_up(0);
+            Client::join(relays, 0, "ada");
+        },
+    ];
+    for (index, fault) in faults.into_iter().enumerate() {
+        let relays = &mut start(Kind::Single, 2);
+        let _members = ada_and_bob(relays);
+        relays.faults(1).push_delay = 600;
+        fault(relays);
+        assert_eq!(listed(relays), ["ada", "bob"], "fault {index}");
+    }
+}
+
+#[test]
 fn a_moved_slot_causes_no_event_and_loses_no_change() {
     let relays = &mut start(Kind::Cluster, 2);
     let cy = Client::join(relays, 1, "cy");
@@ -697,6 +717,7 @@ fn these_tests_notice_each_mutant() {
             DropsUnconfirmedRemoval => departures_wait_while_the_engine_refuses_writes,
             RemovesNoRowsWhenFull => departures_continue_on_a_full_engine_and_arrivals_wait,
             NeverRenewsRows => a_change_costs_one_script_and_an_idle_set_one_per_relay_in_200_seconds,
+            ListsHalfRestoredRows => a_list_waits_until_a_slower_relay_has_restored_its_rows,
             ListsBeforeOwnRows => a_list_includes_the_earlier_changes_on_its_relay,
             IgnoresReturningMember => a_relay_that_returns_just_after_its_rows_were_removed_causes_no_leave,
             ShowsPresenceWithoutLease => a_relay_without_a_lease_shows_nothing_that_needs_authorize,
