@@ -188,6 +188,8 @@ mod switch {
         NeverMerges,
         /// Tables are never rewritten for their garbage.
         NeverReclaims,
+        /// Small tables are never rewritten, however many there are.
+        KeepsSmallTables,
         /// Every scan steps over the same removed spans again.
         KeepsRemovedSpans,
         /// The file of an earlier version is not verified.

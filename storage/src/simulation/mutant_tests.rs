@@ -96,6 +96,7 @@ caught! {
     merging_to_the_top: MergesToTop by store_tests::the_store_behaves_like_a_map;
     never_merging: NeverMerges by store_tests::merges_keep_the_runs_few_and_write_a_row_once_per_tier;
     never_reclaiming: NeverReclaims by store_tests::a_removal_reads_nothing_and_its_space_returns_even_on_a_nearly_full_disk;
+    keeping_small_tables: KeepsSmallTables by store_tests::the_space_of_many_small_tables_returns;
     keeping_removed_spans: KeepsRemovedSpans by store_tests::a_scan_steps_over_removed_rows_only_once;
     not_checking_the_old_file: SkipsLegacyCheck by store_tests::a_damaged_old_file_is_refused_and_left_as_it_is;
     renaming_the_old_file_first: RenamesLegacyFileFirst by store_tests::a_migration_loses_power_at_each_write;

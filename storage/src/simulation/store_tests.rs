@@ -348,6 +348,27 @@ pub(super) fn a_removal_reads_nothing_and_its_space_returns_even_on_a_nearly_ful
 }
 
 #[test]
+pub(super) fn the_space_of_many_small_tables_returns() {
+    let disk = SimulatedDisk::new();
+    let mut store = TestStore::create(&disk, Sizes { block: 1 << 10, table: 128 << 10, cache: 0, ..SMALL });
+    put(&mut store.rows(), 0..2_000, 1, 1_000);
+    store.set_stored_bytes(2_000_000);
+    store.checkpoint(0);
+    // Each table is rewritten to less than a sixteenth of its size, which alone is not worth another rewrite.
+    for first in (0..2_000).step_by(25) {
+        store.rows().remove_range(&key(first + 1), &key(first + 25)).unwrap();
+    }
+    store.set_stored_bytes(80_000);
+    store.checkpoint(0);
+    let used = disk.used_bytes();
+    store.rows().remove_range(&key(1), &key(2_000)).unwrap();
+    store.set_stored_bytes(1_000);
+    store.checkpoint(0);
+    assert!(disk.used_bytes() < used / 2, "{} of {used} bytes are left", disk.used_bytes());
+    assert_eq!(contents(&mut store).len(), 1);
+}
+
+#[test]
 pub(super) fn removed_rows_stay_removed_when_a_newer_run_is_merged_or_rewritten() {
     let disk = SimulatedDisk::new();
     let mut store = TestStore::create(&disk, Sizes { table: 8 << 10, ..SMALL });

@@ -137,6 +137,9 @@ impl Merger {
         survey.retain(|garbage| garbage.percent >= percent);
         // While the disk has room, a little garbage waits for the next merge. Rewrites leave many small tables, so the sum counts.
         let bytes_min = if spare_bytes(cx, version) == 0 { 0 } else { cx.sizes.table / 16 };
+        if mutant!(KeepsSmallTables) {
+            survey.retain(|garbage| garbage.table_bytes >= bytes_min);
+        }
         if survey.iter().map(|garbage| garbage.table_bytes).sum::<u64>() < bytes_min {
             survey.clear();
         }
