@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::base::id::{ChannelId, ClientId, ShardId};
+use crate::link::frame::{ACK, INTRODUCTION, URGENT};
 
 /// A message whose encoding has this many bytes.
 fn message_of(bytes: usize) -> LinkMessage {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 
+use super::frame::PING;
 use super::*;
 use crate::settings::PROTOCOL;
 use crate::telemetry::event::LogEvent;

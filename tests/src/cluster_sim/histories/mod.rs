@@ -6,6 +6,8 @@
 //! On even seeds with at least three nodes and enough history memory, one node fails at a time, and no message within the
 //! channel's retention may be missed. Other runs may lose messages (`docs/durability.md`, "Histories in memory").
 
+mod checks;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
@@ -166,26 +168,7 @@ pub(super) fn parse_cursor(text: &str) -> Option<Cursor> {
     Some((log_id.to_owned(), offset.parse().ok()?))
 }
 
-/// Parses the message number in a payload.
-fn parse_message_number(text: &str) -> Option<u64> {
-    text.strip_prefix('#')?.split_once('#')?.0.parse().ok()
-}
-
 impl HistoryRun {
-    /// Records a message's cursor, from a receipt or a delivery. Invariant: a cursor always names the same message, and a log
-    /// stores each message once.
-    fn record_cursor(&mut self, cursor: &Cursor, message: u64) -> Result<(), String> {
-        let known = *self.message_at.entry(cursor.clone()).or_insert(message);
-        if known != message {
-            return Err(format!("cursor {}-{} names both message {known} and message {message}", cursor.0, cursor.1));
-        }
-        let offset = *self.offsets.entry((cursor.0.clone(), message)).or_insert(cursor.1);
-        if offset != cursor.1 {
-            return Err(format!("message {message} is stored twice in log {}, at {offset} and {}", cursor.0, cursor.1));
-        }
-        Ok(())
-    }
-
     /// Returns the key for an attempt at a message, and the value of `resent` if it is a retry.
     fn attempt(&mut self, message: u64, now: u64) -> (String, Option<u64>) {
         let is_retry = self.first_sent.contains_key(&message);
@@ -201,18 +184,6 @@ impl HistoryRun {
         (key, (is_retry && sends_resent).then_some(age / MILLI))
     }
 
-    /// Handles a retry that was refused with `outcome-unknown`. Invariant: that happens only if keys are evicted
-    /// (`docs/publish.md`, "Retry safely").
-    fn on_unknown(&mut self, message: u64) -> Result<(), String> {
-        self.unknown_outcomes += 1;
-        self.unconfirmed_posts.retain(|open| *open != message);
-        if self.evicts_keys {
-            Ok(())
-        } else {
-            Err(format!("message {message} got outcome-unknown although no keys are evicted"))
-        }
-    }
-
     /// Whether a client retries a message while there are faults. A store never refuses a first attempt, not even one that arrives
     /// after its retry was stored and evicted. So where keys are evicted, the first attempt must have ended.
     fn may_retry(&self, message: u64) -> bool {
@@ -221,124 +192,6 @@ impl HistoryRun {
 
     fn keys_parameter(&self) -> &'static str {
         if self.has_strict_keys { "&keys=strict" } else { "" }
-    }
-
-    /// The messages that readers must get: those of connected senders, if the run allows no loss.
-    fn required_messages(&self) -> Vec<u64> {
-        let senders = self.conns.values().filter(|conn| matches!(conn.role, Role::Sender | Role::Publisher));
-        senders.flat_map(|conn| conn.sent.iter().copied()).filter(|_| self.forbids_loss && self.gaps == 0).collect()
-    }
-
-    /// Records a delivery. Invariant: a message directly follows the reader's cursor, or the gap that was reported.
-    fn check_delivery(&mut self, reader: usize, cursor: Cursor, text: &str) -> Result<(), String> {
-        let message =
-            parse_message_number(text).ok_or_else(|| format!("reader {reader} received an unknown payload: {text}"))?;
-        self.record_cursor(&cursor, message)?;
-        self.deliveries += 1;
-        let subscriber = &mut self.readers[reader];
-        let previous = subscriber.cursor.replace(cursor.clone());
-        let follows = match (&previous, subscriber.gap.take()) {
-            (None, _) => true,
-            (Some(_), Some(None)) => true,
-            (Some((log_id, offset)), Some(Some(lost))) => *log_id == cursor.0 && offset + lost + 1 == cursor.1,
-            (Some((log_id, offset)), None) => *log_id == cursor.0 && offset + 1 == cursor.1,
-        };
-        if follows {
-            Ok(())
-        } else {
-            Err(format!(
-                "reader {reader} at {previous:?} received {}-{}, which is not the next message",
-                cursor.0, cursor.1
-            ))
-        }
-    }
-
-    /// Checks the start of a subscription at `cursor`. Invariant: `exact` resumes at the reader's own cursor, and `new`
-    /// occurs only if it had none.
-    fn check_resume(&mut self, reader: usize, cursor: Cursor, resume: &str, lost: Option<u64>) -> Result<(), String> {
-        let subscriber = &mut self.readers[reader];
-        let previous = subscriber.cursor.replace(cursor.clone());
-        subscriber.gap = None;
-        match (previous, resume) {
-            // A gap may open while a poll without a cursor waits.
-            (None, "new" | "gap") => Ok(()),
-            (Some(previous), "exact") if previous == cursor => Ok(()),
-            (Some(previous), "gap") => self.check_gap(reader, &previous, lost, Some(&cursor)),
-            (previous, _) => Err(format!("reader {reader} was at {previous:?}, but resumed at {cursor:?} as {resume}")),
-        }
-    }
-
-    /// Invariant: a gap's size matches its cursors, and a gap of unknown size leads to a new log. If the run permits no loss,
-    /// only messages beyond the history's size may be missed (`docs/history.md`, "Retention").
-    pub(super) fn check_gap(
-        &mut self,
-        reader: usize,
-        previous: &Cursor,
-        lost: Option<u64>,
-        cursor: Option<&Cursor>,
-    ) -> Result<(), String> {
-        self.gaps += 1;
-        let Some(lost) = lost else {
-            let is_new_log = cursor.is_none_or(|cursor| cursor.0 != previous.0);
-            return match self.forbids_loss || !is_new_log {
-                true => Err(format!(
-                    "reader {reader} at {previous:?} got an unjustified gap of unknown size, to {cursor:?}"
-                )),
-                false => Ok(()),
-            };
-        };
-        if cursor.is_some_and(|cursor| cursor.0 != previous.0 || cursor.1 != previous.1 + lost) {
-            return Err(format!(
-                "reader {reader} got a gap of {lost} messages, which does not lead from {previous:?} to {cursor:?}"
-            ));
-        }
-        // The log has at most `sent` messages, so the last one missed is among the newest `size`, which must be retained.
-        if self.forbids_loss && self.sent - (previous.1 + lost).min(self.sent) < self.size {
-            return Err(format!(
-                "reader {reader} missed {lost} messages after {previous:?}, of which some must be retained ({} sent)",
-                self.sent
-            ));
-        }
-        Ok(())
-    }
-
-    /// Handles an event other than a message.
-    fn on_event(&mut self, reader: usize, event: &str, json: &Value) -> Result<(), String> {
-        let lost = json["lost"].as_u64();
-        match event {
-            "open" => {
-                let cursor =
-                    json["cursor"].as_str().and_then(parse_cursor).ok_or("the cursor is missing or invalid")?;
-                self.check_resume(reader, cursor, json["resume"].as_str().unwrap_or_default(), lost)
-            }
-            "gap" => {
-                let previous =
-                    self.readers[reader].cursor.clone().ok_or("a gap arrived before the subscription opened")?;
-                // Consecutive gaps add up.
-                let before = self.readers[reader].gap.unwrap_or(Some(0));
-                let lost = before.zip(lost).map(|(before, lost)| before + lost);
-                self.readers[reader].gap = Some(lost);
-                self.check_gap(reader, &previous, lost, None)
-            }
-            "beat" | "close" => Ok(()),
-            other => Err(format!("reader {reader} received the unexpected event {other}")),
-        }
-    }
-
-    pub(super) fn on_json(&mut self, reader: usize, json: &Value) -> Result<(), String> {
-        if let Some(event) = json["event"].as_str() {
-            return self.on_event(reader, event, json);
-        }
-        let cursor = json["cursor"].as_str().and_then(parse_cursor).ok_or("a message without a cursor")?;
-        let text = json["data"].as_str().unwrap_or_default();
-        let published =
-            parse_message_number(text).and_then(|message| self.meta.get(&message)).cloned().unwrap_or_default();
-        let received = ["user", "name"].map(|field| json.get(field).cloned());
-        if received != published.clone().map(|value| value.map(Value::from)) {
-            return Err(format!("reader {reader} received {json}, but its user and name were {published:?}"));
-        }
-        self.deliveries_with_meta += u64::from(received != [None, None]);
-        self.check_delivery(reader, cursor, text)
     }
 
     /// Handles bytes that a client has received. Returns whether the client is done with the connection.
