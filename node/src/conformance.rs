@@ -498,7 +498,7 @@ pub fn plaintext_link_is_rejected_if_links_use_tls(serve: Serve) {
     let mut one = TestNode::open(serve, config());
     let mut two = TestNode::open(serve, Config { node_tls: Some(scratch.certificate()), ..config() });
     let (conn_one, conn_two) = link(&mut one, &mut two);
-    one.send(conn_one, "not a word of TLS");
+    one.send(conn_one, "this is not TLS");
     two.expect_exactly(Observed::Broken { conn: conn_two });
     one.expect_closed(conn_one);
 }
@@ -522,8 +522,8 @@ pub fn reloaded_certificate_applies_only_to_new_links(serve: Serve) {
     let accepted_renewed = two.linked();
     one.send(renewed, "after");
     assert_eq!(two.read_bytes(accepted_renewed, 5), b"after");
-    two.send(conn_two, "the old one goes on");
-    assert_eq!(one.read_bytes(conn_one, 19), b"the old one goes on");
+    two.send(conn_two, "the old one is open");
+    assert_eq!(one.read_bytes(conn_one, 19), b"the old one is open");
 }
 
 #[allow(missing_docs, reason = "the name describes the test")]

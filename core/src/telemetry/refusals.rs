@@ -19,7 +19,7 @@ const REPEAT_DISTANCE: usize = 32;
 /// The most log lines per reason in one [`LIMIT_SILENCE`].
 const LINES_MAX: u32 = 10;
 
-/// What the client was told.
+/// The refusal that the client has received.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Signal {
     /// An operation was refused with this HTTP status, or with an error that is equivalent to it.

@@ -260,8 +260,8 @@ pub fn a_half_closed_client_is_removed_and_its_messages_are_delivered(runtime: &
         until("the client slot is free", || (server.clients(&channel) == 1).then_some(()));
         assert_eq!(ended.recv(), Received::Lost, "there is no close frame, because the client sent none");
         let mut next = server.join(&channel);
-        next.send("in its seat");
-        assert_eq!(witness.text(), "in its seat");
+        next.send("in its place");
+        assert_eq!(witness.text(), "in its place");
     }
 }
 

@@ -228,8 +228,8 @@ pub fn an_unread_log_does_not_block_the_node(runtime: &Runtime) {
         for _ in 0..AT_ONCE {
             assert_eq!(http.read().status, 404, "each request logs one line");
         }
-        client.send("messages go on");
-        assert_eq!(client.text(), "messages go on");
+        client.send("messages still flow");
+        assert_eq!(client.text(), "messages still flow");
         assert_eq!(server.get("/healthz").status, 200);
     }
     server.leave_log(false);

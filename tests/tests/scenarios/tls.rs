@@ -45,8 +45,8 @@ pub fn certificates_are_read_again_on_sighup(runtime: &Runtime) {
         (0..runtime.shards).all(|_| Stream::encrypted(server.port, certificate.client()).is_ok()).then_some(())
     });
     assert_eq!(server.get("/channels").status, 200);
-    old.send("the connection from before goes on");
-    assert_eq!(old.text(), "the connection from before goes on");
+    old.send("the earlier connection still works");
+    assert_eq!(old.text(), "the earlier connection still works");
 }
 
 #[cfg(unix)]

@@ -49,7 +49,7 @@ pub(in crate::broker) struct Webhooks {
     calls: Calls,
     log: WebhookLog,
 
-    /// The work queues whose webhooks an adapter of this shard was told to deliver.
+    /// The work queues whose webhooks an adapter of this shard delivers.
     queues: BTreeSet<ChannelId>,
     /// Adapters' queries for the state of a channel's webhooks.
     queries: BTreeMap<Ticket, (Tag, ChannelId)>,
