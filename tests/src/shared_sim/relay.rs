@@ -63,6 +63,10 @@ impl Relay {
         self.uplink.faults()
     }
 
+    pub fn has_delayed_packets(&self) -> bool {
+        self.uplink.has_delayed_packets()
+    }
+
     pub fn is_running(&self) -> bool {
         self.state == State::Running
     }

@@ -44,6 +44,10 @@ impl<T> Wire<T> {
         self.0.front().is_some_and(|(at, _)| *at <= now)
     }
 
+    fn has_delayed(&self, now: u64) -> bool {
+        self.0.iter().any(|(at, _)| *at > now)
+    }
+
     fn take(&mut self, now: u64) -> Option<T> {
         self.0.pop_front_if(|(at, _)| *at <= now).map(|(_, packet)| packet)
     }
@@ -114,6 +118,17 @@ impl Uplink {
     pub fn faults(&mut self) -> &mut Faults {
         self.idle_at = None;
         &mut self.network.faults
+    }
+
+    /// Whether a packet is still on its way because a fault has delayed it.
+    pub fn has_delayed_packets(&self) -> bool {
+        let now = self.network.now;
+        self.sessions.values().any(|session| {
+            session.calls.has_delayed(now)
+                || session.replies.has_delayed(now)
+                || session.changes.has_delayed(now)
+                || session.pushes.has_delayed(now)
+        })
     }
 
     /// Breaks the connections of a random session.

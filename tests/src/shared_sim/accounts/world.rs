@@ -119,13 +119,17 @@ impl World {
         for client in std::mem::take(&mut self.clients) {
             self.disconnect(client);
         }
+        // A late packet can make the link reconnect, which must not happen during the next round.
+        self.eventually(|world| {
+            ensure(!world.fleet.relays[USERS].has_delayed_packets(), || "a packet is late".into())
+        })?;
         for channel in self.room_on_each_primary() {
             self.eventually(|world| {
                 let read = world.request(USERS, &format!("GET /channels/{channel}/messages"), API_TOKEN, "");
                 world.expect(read, 200)
             })?;
         }
-        // Packets that the faults have delayed arrive meanwhile.
+        // The relay renews its lease and its subscriptions meanwhile.
         self.wait(3_000);
         Ok(())
     }
