@@ -28,6 +28,8 @@ pub struct Consumer {
     rooms: [Users; ROOMS],
     /// The engine's time of the newest record. Older ones are repeated after a gap.
     newest_time: u64,
+    /// When the feed itself last had a gap.
+    reset_at: Option<u64>,
     /// When the last new `resync` has arrived.
     pub resynced_at: Option<u64>,
 }
@@ -76,7 +78,10 @@ impl Consumer {
                     must_reconnect = true
                 }
                 Some("open") if object["resume"] != "gap" => {}
-                Some("open" | "gap") if stage.has_reset() => self.rooms = [0; ROOMS],
+                Some("open" | "gap") if stage.has_reset() => {
+                    self.rooms = [0; ROOMS];
+                    self.reset_at = Some(stage.now());
+                }
                 Some(_) => return Err(format!("an unexpected event: {object}")),
                 None => self.apply(stage, presence, relay, &object).map_err(|why| format!("{why}: {object}"))?,
             }
@@ -107,8 +112,9 @@ impl Consumer {
             let is_repeat = self.records.insert((time, number)) && !is_first;
             ensure!(!is_repeat || stage.may_repeat(*copied - stage.unix_time_of(0)), "the source is replayed");
             stage.count(if is_first { "copied messages" } else { "repeated copies" });
-            // The feed may have lost records that its sources count as copied.
-            let may_skip = stage.has_reset() && stage.lost_at.is_some();
+            // The feed may have lost records that its sources count as copied ("When relays or the engine fail" in the manual).
+            // Its reader must have got a gap for that.
+            let may_skip = stage.has_reset() && stage.lost_at.is_some() && self.reset_at >= Some(stage.failed_at);
             return self.order_check.check(
                 may_skip,
                 source["channel"].as_str().unwrap(),

@@ -249,6 +249,8 @@ impl World {
         self.stage.due = Due::all(OPEN);
         self.stage.is_storm = true;
         self.stage.reset_at = Some(self.stage.now());
+        // Whatever the old primary accepts from now on is lost, and a reader of the new one can see that at once.
+        self.stage.lost_at = self.stage.reset_at;
         let fleet = &mut self.stage.fleet;
         fleet.engine.split(primary);
         fleet.relays[relay].break_connection(&mut fleet.engine);
