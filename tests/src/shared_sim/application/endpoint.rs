@@ -25,8 +25,8 @@ pub struct Endpoint {
     order_check: OrderCheck,
     /// The `webhook-id` of each request, by its first and its last cursor.
     ids: BTreeMap<String, String>,
-    /// The first cursor of each message and when it has arrived, by its offset, its time and its number.
-    deliveries: BTreeMap<(u64, u64, u64), (Value, u64)>,
+    /// The first cursor of each message and when it has arrived, by its offset and its other fields.
+    deliveries: BTreeMap<(u64, String), (Value, u64)>,
     /// The relay of the last request, and when it gets its response.
     busy: Option<(usize, u64)>,
 }
@@ -80,8 +80,10 @@ impl Endpoint {
             let number = if message["name"].is_null() { parse_number(&message["data"]) } else { 0 };
             let (log, offset) = parse_cursor(&message["cursor"]);
             let first = (message["cursor"].clone(), stage.now());
-            let (cursor, received) =
-                self.deliveries.entry((offset, message["time"].as_u64().unwrap(), number)).or_insert(first);
+            // After a loss, another record can have the same offset and time.
+            let mut fields = message.clone();
+            fields["cursor"].take();
+            let (cursor, received) = self.deliveries.entry((offset, fields.to_string())).or_insert(first);
             ensure!(*cursor == message["cursor"], "a message had the cursor {cursor} before");
             ensure!(stage.may_repeat(*received), "the history is replayed");
             self.order_check.check(false, self.channel, (log, offset), number)?;
