@@ -31,7 +31,13 @@ fn mutants() -> Vec<Mutant> {
     ]
     .concat();
     // Many of these need a staged test, which `tests/engine/apps/shared_*.rs` has. So they run here only when they are named.
-    application_mutants.retain(|(mutation, _)| std::env::args().any(|argument| argument == format!("{mutation:?}")));
+    let is_named = |mutation: &Mutation| std::env::args().any(|argument| argument == format!("{mutation:?}"));
+    application_mutants.retain(|(mutation, _)| is_named(mutation));
+    // So do these two.
+    let mut feed_mutants = mutation::OF_FEEDS.to_vec();
+    feed_mutants.retain(|(mutation, _)| {
+        is_named(mutation) || !matches!(mutation, Mutation::ExpiresAwaitedSource | Mutation::PurgesAwaitedSource)
+    });
     type Run = fn(u64) -> Option<String>;
     let lists: [(&[(Mutation, &str)], Run); _] = [
         (mutation::OF_CLUSTER, |seed| cluster_sim::run(seed).err()),
@@ -40,7 +46,7 @@ fn mutants() -> Vec<Mutant> {
         (mutation::OF_PRESENCE, |seed| pusher_presence::run(seed).err()),
         (mutation::OF_DIRECTORY, |seed| cluster_sim::run(seed).err()),
         (mutation::OF_DURABLE, |seed| durable::run(seed).err()),
-        (mutation::OF_FEEDS, |seed| durable::feeds::run(seed).err()),
+        (&feed_mutants, |seed| durable::feeds::run(seed).err()),
         (mutation::OF_WILDCARDS, |seed| durable::wildcards::run(seed).err()),
         (mutation::OF_LISTS, |seed| durable::crowd::run(seed).err()),
         (mutation::OF_SHARED, |seed| histories::run(seed).err()),
