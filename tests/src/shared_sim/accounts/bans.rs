@@ -200,10 +200,13 @@ pub fn on_a_read_only_primary(world: &mut World) -> Check {
     world.wait(millis);
     world.fleet.engine.denied.clear();
 
-    for (reader, status) in [("ada", 200), (&user, 401)] {
-        let read = world.request(USERS, &format!("GET /channels/{room}/messages"), &world.jwt(reader), "");
-        world.expect(read, status)?;
-    }
+    let read = |world: &mut World, reader: &str, status: u16| {
+        let request = world.request(USERS, &format!("GET /channels/{room}/messages"), &world.jwt(reader), "");
+        world.expect(request, status)
+    };
+    // After earlier failures, the relay may still be waiting to reconnect.
+    world.eventually(|world| read(world, "ada", 200))?;
+    read(world, &user, 401)?;
     world.fleet.engine.refuses_writes = false;
     Ok(())
 }
