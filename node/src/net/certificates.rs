@@ -46,13 +46,20 @@ impl Certificates {
 
     /// Reads the files again and logs the result. Returns `None` if none are configured or one is invalid.
     pub fn reload(config: &Config, log: &Log) -> Option<Self> {
+        Certificates::reload_with(config, log, |certificates| certificates)
+    }
+
+    /// Like [`Certificates::reload`], but logs the success only after `apply` has returned. So a connection that is
+    /// opened after the log line uses the new certificates.
+    pub(crate) fn reload_with<T>(config: &Config, log: &Log, apply: impl FnOnce(Self) -> T) -> Option<T> {
         if config.tls.is_none() && config.node_tls.is_none() {
             return None;
         }
         match Certificates::read(config) {
             Ok(certificates) => {
+                let applied = apply(certificates);
                 log.write(&Event::CertificatesRead);
-                Some(certificates)
+                Some(applied)
             }
             Err(why) => {
                 log.write(&Event::CertificatesRefused { why });

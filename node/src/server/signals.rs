@@ -40,8 +40,8 @@ impl SignalHandler {
         if let Some(reloader) = self.mesh.reloader() {
             reloader.reload_all();
         }
-        if let Some(certificates) = Certificates::reload(&self.config, &self.log) {
+        Certificates::reload_with(&self.config, &self.log, |certificates| {
             self.mesh.broadcast(|| Envelope::Certificates(certificates.clone()));
-        }
+        });
     }
 }

@@ -187,8 +187,11 @@ impl Mesh {
     }
 
     /// Sends an envelope to every shard.
+    ///
+    /// Shard 0 gets it last, because it acts for the whole node: it logs the drain and stops listening. By then every
+    /// sibling has the envelope in its inbox, and handles it before any reaction of a client.
     pub fn broadcast(&self, envelope: impl Fn() -> Envelope) {
-        for queue in self.0.iter() {
+        for queue in self.0.iter().rev() {
             queue.send(envelope());
         }
     }
@@ -201,5 +204,28 @@ impl Mesh {
                 queue.send(Envelope::News(completion));
             }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct NoWaker;
+
+    impl ShardWaker for NoWaker {
+        fn ring(&self) {}
+    }
+
+    #[test]
+    fn a_broadcast_reaches_the_first_shard_last() {
+        let (mesh, inboxes) = Mesh::new((0..4).map(|_| Arc::new(NoWaker) as Arc<dyn ShardWaker>));
+        mesh.broadcast(|| {
+            assert!(inboxes[0].try_recv().is_err(), "shard 0 has the envelope before one of its siblings");
+            Envelope::Drain
+        });
+        for inbox in &inboxes {
+            assert!(matches!(inbox.try_iter().collect::<Vec<_>>()[..], [Envelope::Drain]));
+        }
     }
 }

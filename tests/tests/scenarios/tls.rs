@@ -41,10 +41,11 @@ pub fn certificates_are_read_again_on_sighup(runtime: &Runtime) {
     server.signal("HUP");
     server.logged("certificates-read");
     let server = server.trusting(&certificate);
-    until("every shard has the new certificate", || {
-        (0..runtime.shards).all(|_| Stream::encrypted(server.port, certificate.client()).is_ok()).then_some(())
-    });
-    assert_eq!(server.get("/channels").status, 200);
+    // The connections stay open, so that they are spread over the shards.
+    let mut connections: Vec<_> = (0..2 * runtime.shards).map(|_| server.http()).collect();
+    for http in &mut connections {
+        assert_eq!(http.call("GET", "/channels", "").status, 200);
+    }
     old.send("the earlier connection still works");
     assert_eq!(old.text(), "the earlier connection still works");
 }
