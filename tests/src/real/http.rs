@@ -74,6 +74,21 @@ impl Http {
         self.stream.flush().unwrap();
     }
 
+    /// Sends the start of a request, or all of it, and waits until the server has read that.
+    ///
+    /// The text follows another request in the same packet, so the response to that request is the proof.
+    #[track_caller]
+    pub fn write_until_read(&mut self, text: &str) {
+        self.write(format!("GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n{text}"));
+        assert_eq!(self.read().status, 200);
+    }
+
+    /// Sends a long poll, and waits until the server has read it.
+    #[track_caller]
+    pub fn start_poll(&mut self, path: &str) {
+        self.write_until_read(&format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n"));
+    }
+
     /// Sends a request. Adds `Host` if it is missing, and `Content-Length` if there is a body.
     #[track_caller]
     pub fn send(&mut self, method: &str, path: &str, headers: &[(&str, &str)], body: &str) {

@@ -95,10 +95,7 @@ pub fn idle_connections_close_immediately_and_none_is_accepted(runtime: &Runtime
 pub fn a_request_in_progress_completes(runtime: &Runtime) {
     let mut server = runtime.start(&[]);
     let mut http = server.http();
-    assert_eq!(http.call("GET", "/healthz", "").status, 200);
-    http.write("GET /channels HTTP/1.1\r\nHost: a\r\n");
-    // A round trip on another connection gives the server time to read the partial request.
-    assert_eq!(server.get("/healthz").status, 200);
+    http.write_until_read("GET /channels HTTP/1.1\r\nHost: a\r\n");
     server.signal("TERM");
     server.logged("draining");
     http.write("\r\n");

@@ -394,14 +394,7 @@ pub fn a_long_poll_respects_its_limit_and_order(runtime: &Runtime) {
     for (order, wanted, next) in [("oldest", ["1", "2"], 2), ("newest", ["5", "4"], 5)] {
         let since = server.channel_data(&channel).unwrap()["cursor"].as_str().unwrap().to_owned();
         let mut http = server.http();
-        http.send(
-            "GET",
-            &channel.below("messages", &format!("&since={since}&limit=2&wait=60s&order={order}")),
-            &[],
-            "",
-        );
-        // Give the poll time to start waiting. If it is late, it reads the history and returns the same response.
-        thread::sleep(Duration::from_millis(100));
+        http.start_poll(&channel.below("messages", &format!("&since={since}&limit=2&wait=60s&order={order}")));
         let headers = [("Content-Type", "application/x-ndjson")];
         server.send("POST", &channel.below("messages", ""), &headers, "1\n2\n3\n4\n5\n");
         let body = http.read().json();

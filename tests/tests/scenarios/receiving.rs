@@ -391,15 +391,15 @@ pub fn streams_end_cleanly_when_their_node_stops(runtime: &Runtime) {
     let (channel, work) = (server.create(r#"{"pattern":"pub-sub","history":true}"#), server.channel("push-pull"));
     let (mut events, mut objects) = listeners(&server, &channel);
     let (mut poll, mut taker) = (server.http(), server.http());
-    poll.send("GET", &channel.below("messages", "&since=now&wait=60s"), &[], "");
+    poll.start_poll(&channel.below("messages", "&since=now&wait=60s"));
     taker.send("GET", &work.below("messages", "&wait=60s"), &[], "");
     until("the poll is queued", || (server.clients(&work) == 1).then_some(()));
     server.publish(&channel, "the last word");
     assert_eq!((events.text(), &objects.object()["data"]), ("the last word".to_owned(), &json!("the last word")));
     assert_eq!(poll.read().json()["data"][0]["data"], "the last word");
-    poll.send("GET", &channel.below("messages", "&since=now&wait=60s"), &[], "");
-    // Give the poll time to reach the server before the signal.
-    thread::sleep(std::time::Duration::from_secs(1));
+    poll.start_poll(&channel.below("messages", "&since=now&wait=60s"));
+    // The history's shard responds in order, so the poll has its position once a later read is complete.
+    assert_eq!(server.get(&channel.below("messages", "")).status, 200);
     server.signal("TERM");
     sees_a_close(events);
     assert_eq!((objects.object(), objects.try_next()), (json!({"event": "close", "code": 1001}), None));
@@ -416,8 +416,7 @@ pub fn a_browser_that_connects_during_a_drain_is_asked_to_retry(runtime: &Runtim
     let channel = server.create(r#"{"pattern":"pub-sub","history":true}"#);
     let mut holding = server.join(&channel);
     let mut half_sent = server.http();
-    half_sent.write(format!("GET {} HTTP/1.1\r\nHost: ", channel.below("events", "")));
-    thread::sleep(std::time::Duration::from_secs(1));
+    half_sent.write_until_read(&format!("GET {} HTTP/1.1\r\nHost: ", channel.below("events", "")));
     server.signal("TERM");
     server.logged("draining");
     half_sent.write("localhost\r\n\r\n");

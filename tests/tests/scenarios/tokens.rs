@@ -115,7 +115,7 @@ pub fn revoking_a_token_disconnects_its_clients(runtime: &Runtime) {
     let mut stays = server.join(&other);
     let mut holders = [server.join(&listens), server.join(&listens), server.join(&listens)];
     let mut poll = server.http();
-    poll.send("GET", &at(&listens, "messages").replace('?', "?since=now&wait=30s&"), &[], "");
+    poll.start_poll(&at(&listens, "messages").replace('?', "?since=now&wait=30s&"));
     let mut senders = [server.join(&sends), server.join(&sends)];
     for id in [&listener, &sender] {
         assert_eq!(own(&server, &channel, "DELETE", &format!("/{id}"), "").status, 200);
