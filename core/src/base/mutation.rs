@@ -297,6 +297,7 @@ faults! {
         TranslatesToEndOfGeneration, "a translated cursor skips the surviving messages after it";
         RenamesOldMessages, "webhooks and feeds get surviving messages under the cursors of the newest generation";
         ForgetsLostGeneration, "a webhook starts over if the engine has lost the generation of its position";
+        IgnoresStoredAncestry, "a new owner starts a webhook over if the engine has lost the generation of its position";
         IgnoresSameProcess, "a backup ends the connections to a primary and starts a generation";
     }
 

@@ -7,12 +7,14 @@ use bytes::Bytes;
 use crate::base::id::ChannelId;
 use crate::webhook::HookId;
 
-/// What is stored about a webhook.
+/// What is stored about the webhooks of a channel.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Field {
     Position(HookId),
     /// The result of its last request.
     Status(HookId),
+    /// The generations that the positions can be in, each with the end of the one before it.
+    Ancestry,
 }
 
 pub(crate) type Fields = BTreeMap<Field, Bytes>;
@@ -28,8 +30,10 @@ pub(crate) struct Claim {
 #[derive(Debug)]
 pub(crate) enum PositionRequest {
     Claim(Claim),
-    /// An empty value removes the field. A position with a ticket is confirmed.
-    Set(Claim, Field, Bytes, Option<u64>),
+    /// Changes the fields in one call. An empty value removes its field. A position with a ticket is confirmed.
+    Set(Claim, Fields, Option<u64>),
+    /// Removes the fields of a deleted webhook.
+    Remove(Claim, HookId),
     /// Removes all fields, and ends the claim.
     Clear(Claim),
     /// Reads the fields without a claim.

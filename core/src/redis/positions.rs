@@ -21,6 +21,7 @@ use crate::webhook::HookId;
 static CHANGE: Script = Script::new(concat!("#!lua flags=allow-oom\n", include_str!("positions.lua")));
 static READ: Script = Script::new("#!lua flags=no-writes\nreturn redis.call('HGETALL', KEYS[1])");
 const STATUS_SUFFIX: &str = ":status";
+const ANCESTRY: &str = "ancestry";
 
 /// Each value with the ticket that confirms it.
 type Changes = BTreeMap<Field, (Bytes, Option<u64>)>;
@@ -67,6 +68,7 @@ fn encode_field(field: Field) -> String {
     match field {
         Field::Position(id) => id.to_string(),
         Field::Status(id) => format!("{id}{STATUS_SUFFIX}"),
+        Field::Ancestry => ANCESTRY.to_owned(),
     }
 }
 
@@ -76,6 +78,7 @@ fn decode_fields(reply: &Reply) -> Option<Fields> {
         let (name, value) = (pair.first()?.text()?, pair.last()?.bytes()?.clone());
         match name.strip_suffix(STATUS_SUFFIX) {
             Some(id) => Some((Field::Status(HookId::parse(id)?), value)),
+            None if name == ANCESTRY => Some((Field::Ancestry, value)),
             None => Some((Field::Position(HookId::parse(name)?), value)),
         }
     };
@@ -89,22 +92,20 @@ fn send(cx: &mut Context, shard: ShardId, message: PositionMessage) {
 impl Positions {
     pub(super) fn push(&mut self, cx: &Context, shard: ShardId, name: ChannelName, request: PositionRequest) {
         let (id, tag) = ((name.clone(), shard), cx.scripts.history_tag(&name));
-        let (claim, operation, change) = match request {
+        let (claim, operation, fields, ticket) = match request {
             PositionRequest::Query(ticket) => return self.port.call(cx, tag, Job::Query(id, ticket)),
             // A relay that catches up with a changed webhook deletes its own copy first.
-            PositionRequest::Set(_, Field::Position(hook) | Field::Status(hook), value, None)
-                if value.is_empty() && cx.definitions.hooks(&name).any(|known| known == hook) =>
-            {
-                return;
-            }
+            PositionRequest::Remove(_, hook) if cx.definitions.hooks(&name).any(|known| known == hook) => return,
             PositionRequest::Clear(_) if cx.definitions.hooks(&name).next().is_some() => {
                 return;
             }
-            PositionRequest::Claim(claim) => (claim, Operation::Claim, None),
-            PositionRequest::Set(claim, field, value, ticket) => {
-                (claim, Operation::Set, Some((field, (value, ticket))))
+            PositionRequest::Claim(claim) => (claim, Operation::Claim, Fields::new(), None),
+            PositionRequest::Set(claim, fields, ticket) => (claim, Operation::Set, fields, ticket),
+            PositionRequest::Remove(claim, hook) => {
+                let fields = [Field::Position(hook), Field::Status(hook)].map(|field| (field, Bytes::new()));
+                (claim, Operation::Set, fields.into(), None)
             }
-            PositionRequest::Clear(claim) => (claim, Operation::Clear, None),
+            PositionRequest::Clear(claim) => (claim, Operation::Clear, Fields::new(), None),
         };
         let mut writer = Writer { claim, operation, changes: Changes::new() };
         match self.writers.remove(&id) {
@@ -112,7 +113,8 @@ impl Positions {
             Some(_) => {}
             None => self.port.call(cx, tag, Job::Write(id.clone(), None)),
         }
-        writer.changes.extend(change);
+        // Every field gets the ticket, so that one with an unchanged value is sent again together with the others.
+        writer.changes.extend(fields.into_iter().map(|(field, value)| (field, (value, ticket))));
         self.writers.insert(id, writer);
     }
 

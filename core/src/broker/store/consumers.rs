@@ -181,7 +181,7 @@ impl HistoryStore {
             Kind::Memory => self.memory.store_offset(bus, (channel, consumer), ticket, offset),
             Kind::Disk => self.disk.store_offset(bus, (channel, consumer), ticket, Some(offset)),
             Kind::Redis => {
-                Redis::store_offset(bus, Claim { channel, ticket: consumed.since.0 }, consumer, ticket, offset)
+                self.redis.store_offset(bus, Claim { channel, ticket: consumed.since.0 }, consumer, ticket, offset)
             }
         }
     }

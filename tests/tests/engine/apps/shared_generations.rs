@@ -187,6 +187,28 @@ fn a_webhook_continues_after_the_engine_has_lost_its_generation() {
     assert_eq!(serve(&mut relays, 200).0, ["gap", "b"]);
 }
 
+/// A full engine does not store the generation that a read starts, but it stores the webhook's position in that generation.
+#[test]
+fn a_new_owner_continues_a_webhook_whose_generation_is_lost() {
+    on_each_engine(|kind| {
+        let mut relays = start(kind);
+        add_webhook(&mut relays);
+        publish(&mut relays, "a");
+        assert_eq!(serve(&mut relays, 200).0, ["a"]);
+        relays.fill(true);
+        fail_over(&mut relays);
+        assert_eq!(serve(&mut relays, 200).0, ["gap"]);
+        relays.kill(0);
+        relays.kill(1);
+        relays.fail_over(KEY);
+        relays.fill(false);
+        let relay = relays.add_relay();
+        relays.wait(12 * SECOND);
+        relays.manage(relay, "POST", &format!("{ROOM}/messages"), "b");
+        assert_eq!(serve(&mut relays, 200).0, ["gap", "b"]);
+    });
+}
+
 #[test]
 fn a_feed_gets_the_surviving_messages_under_their_cursors_and_a_gap_between_the_generations() {
     on_each_engine(|kind| {
@@ -337,6 +359,7 @@ fn these_tests_notice_each_mutant() {
         let scenario: fn() = match fault {
             RenamesOldMessages => a_webhook_gets_the_surviving_messages_under_their_ids_and_then_one_gap,
             ForgetsLostGeneration => a_webhook_continues_after_the_engine_has_lost_its_generation,
+            IgnoresStoredAncestry => a_new_owner_continues_a_webhook_whose_generation_is_lost,
             IgnoresSameProcess => a_backup_causes_no_gap,
             _ => a_cursor_is_translated_to_the_smaller_of_its_offset_and_the_end_of_its_generation,
         };

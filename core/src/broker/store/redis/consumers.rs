@@ -160,6 +160,7 @@ impl Redis {
     }
 
     pub(in crate::broker::store) fn store_offset(
+        &self,
         bus: &mut Bus,
         claim: Claim,
         consumer: HookId,
@@ -168,23 +169,26 @@ impl Redis {
     ) {
         let hook = bus.catalogue.hooks().get(claim.channel, consumer);
         let stored = hook.and_then(|hook| encode_offset(bus, hook, offset)).map(|blob| blob.0).unwrap_or_default();
-        send(bus, claim.channel, PositionRequest::Set(claim, Field::Position(consumer), stored, Some(ticket)));
+        let mut fields = Fields::from([(Field::Position(consumer), stored)]);
+        // A failover can lose any earlier write, so each position is written together with the ancestry.
+        if let Some(ancestry) = self.ancestry.encode(claim.channel) {
+            fields.insert(Field::Ancestry, ancestry);
+        }
+        send(bus, claim.channel, PositionRequest::Set(claim, fields, Some(ticket)));
     }
 
     pub(in crate::broker::store) fn store_status(bus: &mut Bus, claim: Claim, consumer: HookId, status: Status) {
         let Some(&Hook { version, .. }) = bus.catalogue.hooks().get(claim.channel, consumer) else { return };
         let next_try = status.next_try.map(|at| bus.millis() + at.since(bus.now).as_millis() as u64);
         let stored = encode(&StoredStatus { version, status: status.last.status, error: status.last.error, next_try });
-        send(bus, claim.channel, PositionRequest::Set(claim, Field::Status(consumer), stored, None));
+        send(bus, claim.channel, PositionRequest::Set(claim, Fields::from([(Field::Status(consumer), stored)]), None));
     }
 
     pub(in crate::broker::store) fn remove_offset(bus: &mut Bus, claim: Claim, consumer: HookId) {
         if bus.catalogue.hooks().of(claim.channel).next().is_none() {
             return send(bus, claim.channel, PositionRequest::Clear(claim));
         }
-        for field in [Field::Position(consumer), Field::Status(consumer)] {
-            send(bus, claim.channel, PositionRequest::Set(claim, field, Bytes::new(), None));
-        }
+        send(bus, claim.channel, PositionRequest::Remove(claim, consumer));
     }
 
     /// The end is read after the positions, so that none is beyond it.
@@ -202,10 +206,25 @@ impl Redis {
         }
     }
 
+    /// Learns the generations that the previous owner has seen.
+    fn restore_ancestry(&mut self, bus: &mut Bus, channel: ChannelId, fields: &Fields) {
+        // The channel may have been released since the claim was sent.
+        let is_owned = self.may_deliver(bus, channel) && bus.catalogue.hooks().of(channel).next().is_some();
+        if let Some(stored) = fields.get(&Field::Ancestry)
+            && is_owned
+            && !mutant!(IgnoresStoredAncestry)
+            && self.ancestry.restore(channel, stored).is_none()
+        {
+            let reason = "the stored generations of a channel's webhooks are malformed, and are ignored".to_owned();
+            bus.report(Event::EngineError { reason, times: 1 });
+        }
+    }
+
     pub(super) fn on_positions(&mut self, bus: &mut Bus, message: PositionMessage) {
         let (channel, event) = match message {
             PositionMessage::Claimed(Claim { channel, ticket }, fields) => {
                 let fields = if mutant!(ForgetsSharedPosition) { Fields::new() } else { fields };
+                self.restore_ancestry(bus, channel, &fields);
                 (channel, ConsumerEvent::Offsets(Ticket(ticket), decode_offsets(bus, channel, fields)))
             }
             PositionMessage::Stored(channel, consumer, ticket) => {

@@ -5,7 +5,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use wrs_storage::protocol::{Cursor, Page, Resume};
+use bytes::Bytes;
+use wrs_storage::protocol::{Cursor, Page, Resume, decode, encode};
 
 use crate::base::cursor::Since;
 use crate::base::id::ChannelId;
@@ -52,10 +53,13 @@ pub(super) fn rename(wanted: Wanted, log: u64, mut page: Page) -> Next {
     Next::Page(page)
 }
 
+/// A generation's log id, and the log id and last offset of the one before it. A list of these, newest first, is a stored format.
+type StoredParent = (u64, u64, u64);
+
 /// The generations that the webhooks on this shard have seen, each with the end of the one before it.
 ///
 /// A second failover or an older file can lose a whole generation, which the engine then no longer lists. A webhook in it continues
-/// where that generation had started.
+/// where that generation had started. The ancestry is stored beside the positions, so that the next owner can do the same.
 #[derive(Debug, Default)]
 pub(super) struct Ancestry {
     parents: BTreeMap<ChannelId, VecDeque<(u64, Cursor)>>,
@@ -66,8 +70,23 @@ impl Ancestry {
         self.parents.remove(&channel);
     }
 
-    fn add(&mut self, channel: ChannelId, generations: &Generations) {
-        for parent in generations.parents() {
+    /// Returns `None` for a history that has had only one generation.
+    pub(super) fn encode(&self, channel: ChannelId) -> Option<Bytes> {
+        let parents = self.parents.get(&channel)?;
+        let stored: Vec<StoredParent> = parents.iter().map(|(log, end)| (*log, end.log, end.offset)).collect();
+        Some(encode(&stored))
+    }
+
+    /// Adds what [`Ancestry::encode`] has returned on any relay. Returns `None` if it is malformed.
+    pub(super) fn restore(&mut self, channel: ChannelId, stored: &[u8]) -> Option<()> {
+        let stored: Vec<StoredParent> = decode(stored)?;
+        self.add(channel, stored.into_iter().rev().map(|(child, log, offset)| (child, Cursor { log, offset })));
+        Some(())
+    }
+
+    /// `oldest_first` has each generation's log id, with the end of the one before it.
+    fn add(&mut self, channel: ChannelId, oldest_first: impl Iterator<Item = (u64, Cursor)>) {
+        for parent in oldest_first {
             let parents = self.parents.entry(channel).or_default();
             if !parents.contains(&parent) {
                 parents.push_front(parent);
@@ -92,7 +111,7 @@ impl Ancestry {
     /// Handles the page that a webhook has got for `wanted`.
     pub(super) fn continue_webhook(&mut self, channel: ChannelId, wanted: Wanted, page: SharedPage) -> Next {
         let SharedPage { contents: page, generations } = page;
-        self.add(channel, &generations);
+        self.add(channel, generations.parents());
         let Some(cursor) = reset_cursor(wanted.since, &page) else { return Next::Page(page) };
         // Nothing can follow the end of a stream, so a failover has lost nothing for a webhook that has it.
         if page.is_closed && generations.translate(cursor) == Some(page.end.offset) {
