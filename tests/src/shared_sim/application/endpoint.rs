@@ -6,7 +6,7 @@ use serde_json::Value;
 use wrs_core::host::UrlResponse;
 
 use super::publishers::{Backlog, Message, OrderCheck, parse_number};
-use super::stage::{Check, STEP, Stage, ensure};
+use super::stage::{Check, LAG, STEP, Stage, ensure};
 use crate::kit::node::Call;
 use crate::shared_sim::connection::parse_cursor;
 
@@ -29,12 +29,15 @@ pub struct Endpoint {
     deliveries: BTreeMap<(u64, String), (Value, u64)>,
     /// The relay of the last request, and when it gets its response.
     busy: Option<(usize, u64)>,
+    /// How many requests in a row this endpoint has failed, and by when the last one must be repeated.
+    failures: u32,
+    retry_due: u64,
 }
 
 impl Endpoint {
     pub fn new(host: &'static str, channel: &'static str) -> Self {
         let (backlog, order_check, ids, deliveries, busy) = Default::default();
-        Endpoint { host, channel, backlog, order_check, ids, deliveries, busy }
+        Endpoint { host, channel, backlog, order_check, ids, deliveries, busy, failures: 0, retry_due: 0 }
     }
 
     pub fn expect(&mut self, stage: &Stage, message: &Message) {
@@ -42,7 +45,7 @@ impl Endpoint {
     }
 
     pub fn check(&mut self, stage: &Stage) -> Check {
-        self.backlog.check(stage, stage.due.deliveries)
+        self.backlog.check(stage, stage.due.deliveries.max(self.retry_due))
     }
 
     pub fn receive(&mut self, stage: &mut Stage, relay: usize, call: Call) -> Result<Exchange, String> {
@@ -54,6 +57,13 @@ impl Endpoint {
             ensure!(other != relay && now <= stage.due.deliveries, "relays {other} and {relay} deliver at once");
         }
         let status = if stage.is_storm && now <= stage.due.last() && stage.random.chance(20_000) { 500 } else { 200 };
+        if status == 200 {
+            self.failures = 0;
+        } else {
+            // The manual's retry delay starts at about a second, and doubles with each failure.
+            self.retry_due = now + (LAG << self.failures);
+            self.failures += 1;
+        }
         self.apply(stage, id, &body).map_err(|why| format!("{why}: {body}"))?;
         let due = now + if stage.random.chance(100_000) { STEP } else { 0 };
         self.busy = Some((relay, due));
