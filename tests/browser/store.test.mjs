@@ -56,8 +56,10 @@ function logged(client, channel, options) {
   return Object.assign(view, { log });
 }
 
-async function gateOf(t) {
-  const gate = await openGate(node);
+// Only one transport gets through. Otherwise an outage that ends just after a refused WebSocket opens the event stream, which a WebSocket
+// then replaces. Without a history, each of the two is a gap.
+async function gateOf(t, transport = 'websocket') {
+  const gate = await openGate(node, transport === 'websocket' ? { events: 'refuse' } : { socket: 'refuse' });
   t.after(gate.close);
   // Runs `action` while the client is disconnected.
   gate.outage = async (client, action) => {
@@ -237,7 +239,7 @@ for (const [transport, WebSocket] of [['websocket', Socket], ['sse', undefined]]
     });
 
     test('without a history, a pause and a reconnect are gaps that keep the messages', async (t) => {
-      const gate = await gateOf(t);
+      const gate = await gateOf(t, transport);
       const [client, [live]] = [clientOf(t, { url: gate.origin }), unique('live:')];
       const view = watch(t, logged(client, live, { since: -50 }));
       await isOpen(view);
@@ -401,7 +403,7 @@ for (const [transport, WebSocket] of [['websocket', Socket], ['sse', undefined]]
 
     for (const [cause, prefix] of [['a gap', 'short:'], ['a reconnect without a history', 'live:']]) {
       test(`live: ${cause} aborts the running load, and loads again`, async (t) => {
-        const gate = await gateOf(t);
+        const gate = await gateOf(t, transport);
         const [client, [channel]] = [clientOf(t, { url: gate.origin }), unique(prefix)];
         await isOpen(watch(t, client.channel(channel)));
         const { view, load, shows } = manualLive(t, client, channel, (data) => data);
