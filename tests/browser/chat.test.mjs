@@ -10,11 +10,12 @@ import { setTimeout as pause } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
 import { eventually, noSidewaysScroll, startBrowser, withoutChromium } from './browser.mjs';
 import { ON_RELAYS, assertOnlyStorageDiffers, startExample } from './example.mjs';
+import { freePorts } from './ports.mjs';
 import { PATIENCE_MS } from './users.mjs';
 
 const root = fileURLToPath(new URL('../../', import.meta.url));
-// Ports of its own for each process that runs this, below those that systems give to connections: two for one node and six for the relays.
-const PORT = 10000 + process.pid % 250 * 8;
+// The backend, the load balancer, three relays and Redis.
+const PORT_COUNT = 6;
 // The manual promises that the users of a killed relay leave within this time.
 const LEAVE_MS = 15_000;
 const MESSAGES_BEFORE_KILL = 10;
@@ -24,7 +25,8 @@ const read = (path) => readFileSync(join(root, path), 'utf8');
 const chatGuide = () => read('docs/examples.md').split(/^## /m).find((part) => part.startsWith('A team chat\n'));
 const blocks = (markdown) => [...markdown.matchAll(/^```(\w+)\n([^]*?)^```/gm)].map(([, language, text]) => ({ language, text }));
 
-async function startChat(t, browser, heading, port, env = {}) {
+async function startChat(t, browser, heading, env = {}) {
+  const port = await freePorts(PORT_COUNT);
   const folder = mkdtempSync(join(tmpdir(), 'wrs-chat-'));
   const printed = startExample(t, heading, { CHAT_PORT: String(port), TMPDIR: folder, ...env });
   t.after(() => rmSync(folder, { recursive: true }));
@@ -190,12 +192,12 @@ describe('applications with users', { skip: withoutChromium }, () => {
   });
 
   test('the chat has login, private rooms, stored messages, last seen, an inbox and bans', async (t) => {
-    await useEveryFeature(await startChat(t, browser, 'A team chat', PORT));
+    await useEveryFeature(await startChat(t, browser, 'A team chat'));
   });
 
   test('the same chat runs on three relays behind a load balancer', async (t) => {
     assertOnlyStorageDiffers('chat');
-    const chat = await startChat(t, browser, ON_RELAYS, PORT + 2, { WRS_SHARDS: '2' });
+    const chat = await startChat(t, browser, ON_RELAYS, { WRS_SHARDS: '2' });
     await t.test('it has every feature', () => useEveryFeature(chat));
     await t.test('while relays are killed in turn, members are right and the archive has every confirmed message', () => killRelaysInTurn(chat));
   });

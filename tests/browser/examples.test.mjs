@@ -11,10 +11,11 @@ import { after, before, describe, test } from 'node:test';
 import { fileURLToPath } from 'node:url';
 import { eventually, startBrowser, withoutChromium } from './browser.mjs';
 import { BINARY, startNode } from './node_of_wrs.mjs';
+import { freePort, freePortsAt } from './ports.mjs';
 
 const root = fileURLToPath(new URL('../../', import.meta.url));
-// Ports of its own for each process that runs this, below those that systems give to connections.
-const TICKER_PORT = 20000 + process.pid % 1000 * 10;
+// The ticker's client ports, and its cluster ports.
+const TICKER_OFFSETS = [0, 1, 2, 1000, 1001, 1002];
 
 // The code blocks of a file, or of the section with this heading.
 function snippets(file, heading) {
@@ -99,7 +100,7 @@ describe('examples', () => {
   test('the README leads to a user in a named room, as printed', { skip: withoutChromium }, async (t) => {
     const blocks = snippets('README.md', 'Get started');
     assert.deepEqual(snippets('README.md').map(({ language }) => language), ['sh', 'json', 'js', 'python', 'python'], 'every block is tested');
-    const port = String(TICKER_PORT + 7);
+    const port = String(await freePort());
     const [stream, job] = blocks.filter(({ language }) => language === 'python').map(({ text }) => text.replace(':8080', `:${port}`));
     const program = `${stream}${stream}${job}`;
     const python = `${root}examples/run-python '' -u - <<'END'\n${program}END\n`;
@@ -116,7 +117,7 @@ describe('examples', () => {
 
   test('the quick start leads to a user in a named room, as printed', { skip: withoutChromium }, async (t) => {
     const blocks = ['Start the server', 'Publish as a user', 'Subscribe'].flatMap((heading) => snippets('docs/quickstart.md', heading));
-    const port = String(TICKER_PORT + 8);
+    const port = String(await freePort());
     const terminal = shell(inLanguage('sh', blocks), { WRS_API_PORT: port, WRS_NODE_PORT: '0' });
     t.after(() => terminal.stop());
     await printedBy(terminal, /"data":"hello","user":"ada"/);
@@ -139,7 +140,7 @@ describe('examples', () => {
 
   test('the news ticker goes on when its node is killed', { skip: withoutChromium }, async () => {
     const [{ text }] = snippets('docs/examples.md', 'A news ticker that survives a node failure');
-    const ticker = shell(text, { TICKER_PORT: String(TICKER_PORT) });
+    const ticker = shell(text, { TICKER_PORT: String(await freePortsAt(TICKER_OFFSETS)) });
     const browser = await startBrowser();
     try {
       await eventually(() => ticker.heard.err || ticker.heard.out.includes('Then publish again'), true, 40000);

@@ -7,12 +7,13 @@ import { setTimeout as pause } from 'node:timers/promises';
 import { eventually, noSidewaysScroll, startBrowser, withoutChromium } from './browser.mjs';
 import { ON_RELAYS, assertOnlyStorageDiffers, startExample } from './example.mjs';
 import { openGate } from './gate.mjs';
+import { freePorts } from './ports.mjs';
 import { PATIENCE_MS } from './users.mjs';
 
 const DEVICES = Number(process.env.WRS_FLEET_DEVICES ?? 64);
 const OFFLINE_MS = Number(process.env.WRS_OFFLINE_SECONDS ?? 2) * 1000;
-// Ports of its own for each process that runs this, below those that systems give to connections: seven for the cluster and six for the relays.
-const PORT = 12000 + process.pid % 500 * 13;
+// The backend, and two for each of three nodes.
+const PORT_COUNT = 7;
 const soon = (read, wanted) => eventually(read, wanted, PATIENCE_MS);
 const settings = (port) => ({ FLEET_PORT: String(port), FLEET_DEVICES: String(DEVICES), WRS_SHARDS: '2' });
 
@@ -75,10 +76,10 @@ async function checkDashboard(t, printed) {
 }
 
 test('the fleet dashboard equals the last readings after a killed node and after being offline', { skip: withoutChromium }, async (t) => {
-  await checkDashboard(t, startExample(t, 'A fleet dashboard', settings(PORT)));
+  await checkDashboard(t, startExample(t, 'A fleet dashboard', settings(await freePorts(PORT_COUNT))));
 });
 
 test('it does the same on three relays behind a load balancer', { skip: withoutChromium }, async (t) => {
   assertOnlyStorageDiffers('fleet');
-  await checkDashboard(t, startExample(t, ON_RELAYS, settings(PORT + 7), 1));
+  await checkDashboard(t, startExample(t, ON_RELAYS, settings(await freePorts(PORT_COUNT)), 1));
 });

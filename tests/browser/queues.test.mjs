@@ -10,12 +10,11 @@ import { after, before, describe, test } from 'node:test';
 import { fileURLToPath } from 'node:url';
 import { eventually, noSidewaysScroll, startBrowser, visit, withoutChromium } from './browser.mjs';
 import { BINARY, startNode } from './node_of_wrs.mjs';
+import { freePort } from './ports.mjs';
 import { PATIENCE_MS } from './users.mjs';
 
 const API_TOKEN = '0123456789abcdef0123456789abcdef';
 const MARKUP = '<img src=x onerror="document.title=1"><b>&amp;</b>';
-// Two ports of its own for each process that runs this, below those that systems give to connections.
-const PORT = 16000 + process.pid % 1000 * 2;
 
 const example = (path) => fileURLToPath(new URL(`../../examples/${path}`, import.meta.url));
 const soon = (read, wanted) => eventually(read, wanted, PATIENCE_MS);
@@ -29,12 +28,13 @@ describe('work queues and durable channels', { concurrency: true }, () => {
   after(async () => { await browser?.close(); });
 
   test('the agent example survives a crash and a reload, and its answers are retried, stopped and given up', { skip: withoutChromium }, async (t) => {
-    const child = spawn(example('token-stream/start'), { env: environment({ STREAM_PORT: String(PORT), STREAM_TOKEN_SECONDS: '0.02' }) });
+    const port = await freePort();
+    const child = spawn(example('token-stream/start'), { env: environment({ STREAM_PORT: String(port), STREAM_TOKEN_SECONDS: '0.02' }) });
     const closed = once(child, 'close');
     t.after(async () => { child.kill(); await closed; });
     let output = '';
     for (const stream of [child.stdout, child.stderr]) stream.on('data', (chunk) => { output += chunk; });
-    await soon(() => fetch(`http://127.0.0.1:${PORT}/`).then(({ ok }) => ok, () => output), true);
+    await soon(() => fetch(`http://127.0.0.1:${port}/`).then(({ ok }) => ok, () => output), true);
 
     const page = await browser.newPage();
     page.setDefaultTimeout(PATIENCE_MS);
@@ -46,7 +46,7 @@ describe('work queues and durable channels', { concurrency: true }, () => {
       await page.getByRole('heading', { name: prompt }).waitFor();
     };
     const shown = () => Promise.all(['.answer', '.state'].map((part) => page.locator(part).first().textContent()));
-    await page.goto(`http://127.0.0.1:${PORT}/`);
+    await page.goto(`http://127.0.0.1:${port}/`);
     await ask('Why?');
     await page.locator('.answer:not(:empty)').waitFor();
     await page.reload();

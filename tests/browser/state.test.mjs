@@ -6,10 +6,9 @@ import { eventually, noSidewaysScroll, startBrowser, withoutChromium } from './b
 import { startExample } from './example.mjs';
 import { openGate } from './gate.mjs';
 import { startNode } from './node_of_wrs.mjs';
+import { freePorts } from './ports.mjs';
 import { PATIENCE_MS, SETTINGS, openClient, openHost, sign } from './users.mjs';
 
-// Two ports of its own for each process that runs this, below those that systems give to connections.
-const PORT = 8100 + process.pid % 900 * 2;
 const soon = (read, wanted) => eventually(read, wanted, PATIENCE_MS);
 const namespace = (channels, presenceState) => ({ pattern: 'pub-sub', presence: true, presenceState, allow: [{ channels, may: ['receive', 'send'] }] });
 const NAMESPACES = { board: namespace('board:*', true), room: namespace('room:*', false) };
@@ -92,7 +91,7 @@ describe('presence state', { skip: withoutChromium, concurrency: true }, () => {
   }
 
   test('the example shows the cursors of others until they leave', async (t) => {
-    const [, address] = await startExample(t, 'Shared cursors', { CURSORS_PORT: String(PORT), WRS_SHARDS: '2' })(/Open the board at (\S+)/);
+    const [, address] = await startExample(t, 'Shared cursors', { CURSORS_PORT: String(await freePorts(2)), WRS_SHARDS: '2' })(/Open the board at (\S+)/);
     const uncaught = [];
     async function visit(width, hasWebSocket) {
       const page = await browser.newPage({ viewport: { width, height: 700 } });
