@@ -11,6 +11,8 @@ import pytest
 import trustme
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
+# Debian installs some servers in sbin, which is only in root's PATH.
+os.environ["PATH"] += os.pathsep + "/usr/sbin" + os.pathsep + "/sbin"
 
 
 @pytest.hookimpl(wrapper=True)

@@ -21,7 +21,7 @@ DROPPED = re.compile(r"\b(message-(undecodable|unknown|unsendable)|storage-undec
 
 
 def installed(program: str) -> str:
-    path = shutil.which(program, path=os.environ["PATH"] + ":/usr/sbin")
+    path = shutil.which(program)
     if path is None:
         pytest.skip(f"{program} is not installed")
     return path

@@ -17,11 +17,9 @@ import pytest
 import websockets.sync.client
 import yaml
 from conftest import ROOT
-from processes import Broker, eventually
+from processes import Broker, eventually, reserve_port
 
 PATIENCE = 20
-# Debian has some of these where only root's PATH leads.
-os.environ["PATH"] += os.pathsep + "/usr/sbin" + os.pathsep + "/sbin"
 
 
 def needs(*programs):
@@ -29,19 +27,13 @@ def needs(*programs):
     return pytest.mark.skipif(bool(missing), reason=f"there is no {', '.join(missing)}")
 
 
-def free_port():
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
-
-
 @pytest.fixture
-def haproxy(tmp_path):
+def haproxy(stack, tmp_path):
     """Runs deploy/haproxy.cfg in front of servers here instead of compose.yml's."""
     running = []
 
     def run(*servers):
-        port = free_port()
+        port = int(reserve_port(stack))
         given = (ROOT / "deploy" / "haproxy.cfg").read_text()
         given = given.replace("bind :8080", f"bind 127.0.0.1:{port}").replace(" resolvers compose init-addr none", "")
         lines = [line for line in given.splitlines() if not line.strip().startswith("server ")]

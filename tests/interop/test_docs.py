@@ -17,6 +17,7 @@ import pytest
 import requests
 import trustme
 from gateways import API_TOKEN, BEARER, SECRET, user_token
+from processes import reserve_port
 from tls_client import sync_client_context
 from websockets.sync.client import connect
 
@@ -150,17 +151,12 @@ def test_a_client_resumes_from_its_cursor_until_it_is_closed_for_good(start, run
     assert (client.wait(SOON), client.stdout.read()) == (0, "")
 
 
-def free_port():
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
-
-
 class Site:
     """Certificates for relay.example and example.com in a folder, and a port for a proxy to listen on."""
 
-    def __init__(self, folder):
-        self.folder, self.port = folder, free_port()
+    def __init__(self, stack, folder):
+        self.folder = folder
+        self.port = int(reserve_port(stack))
         authority = trustme.CA()
         issued = authority.issue_cert("relay.example", "example.com", "localhost")
         issued.private_key_pem.write_to_path(folder / "relay.key")
@@ -172,8 +168,8 @@ class Site:
 
 
 @pytest.fixture
-def site(tmp_path):
-    return Site(tmp_path)
+def site(stack, tmp_path):
+    return Site(stack, tmp_path)
 
 
 def nginx(site, server, below, grpc=False):

@@ -20,7 +20,7 @@ HOST = "relay.example"
 
 @pytest.mark.parametrize("proxy", [nginx, caddy, haproxy])
 def test_every_kind_of_call_and_a_websocket_share_one_port(each_binary, stack, tmp_path, proxy):
-    node, site = Node(stack, each_binary, WRS_TRUSTED_PROXIES="127.0.0.1"), Site(tmp_path)
+    node, site = Node(stack, each_binary, WRS_TRUSTED_PROXIES="127.0.0.1"), Site(stack, tmp_path)
     pb, services = generate_stubs(node, tmp_path)
     program, *arguments = proxy(site, SimpleNamespace(port=node.address.split(":")[1]), below=0, grpc=True)
     home = dict.fromkeys(["HOME", "XDG_DATA_HOME", "XDG_CONFIG_HOME"], str(tmp_path))

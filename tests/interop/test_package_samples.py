@@ -5,17 +5,19 @@ Only the ports and the location of wrs.js are replaced.
 
 import contextlib
 import json
+import pathlib
 import re
 import signal
 import sqlite3
 import subprocess
 import sys
+import tempfile
 
 import pytest
 import requests
 from gateways import HERE
-from processes import PATIENCE, Process, eventually
-from test_docs import Line, examples, free_port
+from processes import PATIENCE, Process, eventually, reserve_port
+from test_docs import Line, examples
 from websockets.sync.client import connect
 
 CLIENTS = HERE.parents[1] / "clients"
@@ -46,9 +48,11 @@ class Reader:
     """Follows the manual in a folder of its own, starting with the server of backend.md, or with that of its tenants."""
 
     def __init__(self, stack, binary, project, has_tenants=False):
-        self.stack, self.project, self.relay, self.backend = stack, project, free_port(), free_port()
-        self.folder = project / str(self.relay)
-        self.folder.mkdir()
+        self.stack = stack
+        self.project = project
+        self.relay = int(reserve_port(stack))
+        self.backend = int(reserve_port(stack))
+        self.folder = pathlib.Path(tempfile.mkdtemp(dir=project))
         (self.folder / "wrs").symlink_to(binary)
         script = "".join(self.sample(page, "Start the server", "sh") for page in ("quickstart.md", "backend.md"))
         if has_tenants:

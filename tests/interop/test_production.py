@@ -5,8 +5,8 @@ import sys
 
 import requests
 import trustme
-from processes import PATIENCE, Process, eventually
-from test_docs import DOCS, HERE, examples, free_port
+from processes import PATIENCE, Process, eventually, reserve_port
+from test_docs import DOCS, HERE, examples
 
 HOSTS = {"one.example": "127.0.0.2", "two.example": "127.0.0.3", "three.example": "127.0.0.4"}
 
@@ -41,10 +41,10 @@ def test_the_production_page_leads_to_a_cluster_that_is_backed_up_and_upgraded(b
     issued.cert_chain_pems[0].write_to_path(tmp_path / "fullchain.pem")
     issued.private_key_pem.write_to_path(tmp_path / "privkey.pem")
 
-    port, node_port = free_port(), free_port()
+    port, node_port = reserve_port(stack), reserve_port(stack)
     replaced = HOSTS | {"relay.example": HOSTS["one.example"], ":8443": f":{port}", ":4000": f":{node_port}"}
     script = re.sub("|".join(map(re.escape, replaced)), lambda found: replaced[found[0]], commands())
-    settings = {"WRS_API_PORT": str(port), "WRS_NODE_PORT": str(node_port), "CURL_CA_BUNDLE": ca, "SSL_CERT_FILE": ca}
+    settings = {"WRS_API_PORT": port, "WRS_NODE_PORT": node_port, "CURL_CA_BUNDLE": ca, "SSL_CERT_FILE": ca}
     # The shell outlives the script, because the nodes end with its process group.
     script = f'cd "{tmp_path}"; PATH=$PWD/bin:$PATH\n(set -euo pipefail\n{script})\necho "exit code $?"; sleep infinity'
     terminal = Process(stack, ["bash", "--norc", "-c", script], settings)

@@ -14,7 +14,7 @@ import httpx
 import httpx_sse
 import pytest
 import requests
-from test_deploy import free_port
+from processes import reserve_port
 from websockets.sync.client import connect
 
 SOON = 20
@@ -216,8 +216,8 @@ backend back
 class Proxy:
     """A proxy that can be stopped and started again on its port."""
 
-    def __init__(self, name, folder, to):
-        self.port = free_port()
+    def __init__(self, stack, name, folder, to):
+        self.port = int(reserve_port(stack))
         file = folder / f"{name}.conf"
         text = {"nginx": NGINX, "haproxy": HAPROXY}[name]
         file.write_text(text.format(folder=folder, port=self.port, to=to))
@@ -244,10 +244,10 @@ class Proxy:
 
 
 @pytest.fixture(params=["nginx", "haproxy"])
-def proxy(request, server, tmp_path):
+def proxy(request, server, stack, tmp_path):
     if not shutil.which(request.param):
         pytest.skip(f"there is no {request.param}")
-    proxy = Proxy(request.param, tmp_path, server.port)
+    proxy = Proxy(stack, request.param, tmp_path, server.port)
     proxy.start()
     yield proxy
     proxy.stop()
