@@ -459,6 +459,7 @@ impl Node {
         let known_lines = self.lines.len();
         for event in actions.drain_log() {
             self.key_requests += usize::from(event.name() == "jwt-keys-requested");
+            self.log.push(event.name());
             if event.level() > Level::Debug {
                 self.lines.push(event.text(4).to_string());
             }
