@@ -13,6 +13,7 @@ use super::webhook_options::header;
 
 const SECOND: Duration = Duration::from_secs(1);
 const KEY: &str = "wrs:{room:1}";
+const POSITIONS: &str = "wrs:{room:1}:positions";
 const ROOM: &str = "/channels/room:1";
 /// The length of a stored header up to the end of its replication id.
 const PLAIN_HEADER_BYTES: usize = 81;
@@ -206,6 +207,24 @@ fn a_new_owner_continues_a_webhook_whose_generation_is_lost() {
         relays.wait(12 * SECOND);
         relays.manage(relay, "POST", &format!("{ROOM}/messages"), "b");
         assert_eq!(serve(&mut relays, 200).0, ["gap", "b"]);
+    });
+}
+
+#[test]
+fn a_malformed_ancestry_is_logged_and_the_position_is_kept() {
+    on_each_engine(|kind| {
+        let mut relays = start(kind);
+        add_webhook(&mut relays);
+        publish(&mut relays, "a");
+        assert_eq!(serve(&mut relays, 200).0, ["a"]);
+        relays.kill(0);
+        relays.kill(1);
+        relays.command(&["HSET", POSITIONS, "ancestry", "malformed"]);
+        let relay = relays.add_relay();
+        relays.wait(12 * SECOND);
+        relays.manage(relay, "POST", &format!("{ROOM}/messages"), "b");
+        assert_eq!(serve(&mut relays, 200).0, ["b"]);
+        assert!(relays.node(relay).log.contains(&"engine-error"));
     });
 }
 

@@ -133,3 +133,64 @@ impl Ancestry {
         Next::Read(Wanted { since, limit: wanted.limit.min(count), ..wanted }, Some(before.log))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CHANNEL: ChannelId = ChannelId::NONE;
+
+    /// The generations from 1 to `newest`. Each has ended at 100 times its log id.
+    fn ancestry_up_to(newest: u64) -> Ancestry {
+        let mut ancestry = Ancestry::default();
+        ancestry.add(CHANNEL, (1..newest).map(|log| (log + 1, Cursor { log, offset: 100 * log })));
+        ancestry
+    }
+
+    #[test]
+    fn the_stored_format_is_stable() {
+        let stored = [2, 3, 2, 0xC8, 0x01, 2, 1, 100];
+        assert_eq!(ancestry_up_to(3).encode(CHANNEL).unwrap(), stored[..]);
+        assert_eq!(ancestry_up_to(1).encode(CHANNEL), None);
+
+        let mut restored = Ancestry::default();
+        restored.restore(CHANNEL, &stored).unwrap();
+        assert_eq!(restored.parents, ancestry_up_to(3).parents);
+    }
+
+    #[test]
+    fn a_malformed_value_changes_nothing() {
+        let stored = ancestry_up_to(3).encode(CHANNEL).unwrap();
+        let truncated = (0..stored.len()).map(|length| stored[..length].to_vec());
+        let extended = [&stored[..], &[0]].concat();
+        let huge_count = encode(&u64::MAX).to_vec();
+        for malformed in truncated.chain([extended, huge_count]) {
+            let mut ancestry = ancestry_up_to(2);
+            assert_eq!(ancestry.restore(CHANNEL, &malformed), None, "{malformed:?}");
+            assert_eq!(ancestry.parents, ancestry_up_to(2).parents, "{malformed:?}");
+        }
+    }
+
+    #[test]
+    fn the_next_owner_finds_an_ancestor_up_to_the_limit() {
+        let first_end = Cursor { log: 1, offset: 100 };
+        let only_the_first = Generations::new(vec![first_end], Cursor { log: 99, offset: 100 });
+        for (lost, expected) in [(PARENTS_MAX as u64, Some(first_end)), (PARENTS_MAX as u64 + 1, None)] {
+            let newest = 1 + lost;
+            let mut ancestry = Ancestry::default();
+            ancestry.restore(CHANNEL, &ancestry_up_to(newest).encode(CHANNEL).unwrap()).unwrap();
+            assert_eq!(ancestry.parents[&CHANNEL].len(), PARENTS_MAX);
+            let position = Cursor { log: newest, offset: 100 * newest };
+            assert_eq!(ancestry.surviving(CHANNEL, position, &only_the_first), expected);
+        }
+    }
+
+    #[test]
+    fn a_stored_cycle_ends_the_search() {
+        let mut ancestry = Ancestry::default();
+        let cycle: Vec<StoredParent> = vec![(1, 2, 5), (2, 1, 5)];
+        ancestry.restore(CHANNEL, &encode(&cycle)).unwrap();
+        let unrelated = Generations::new(Vec::new(), Cursor { log: 99, offset: 5 });
+        assert_eq!(ancestry.surviving(CHANNEL, Cursor { log: 1, offset: 5 }, &unrelated), None);
+    }
+}
