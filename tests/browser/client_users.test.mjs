@@ -65,6 +65,8 @@ describe('test client with users', { skip: withoutChromium }, () => {
     assert.deepEqual([await page.textContent('#channel-id'), await page.textContent('#channel-token')], [room, 'zoë']);
     for (const [letter, way] of [['B', 'events'], ['C', 'polls']]) {
       await page.getByRole('button', { name: 'Add client' }).click();
+      // Chromium warns if a WebSocket is closed while it connects.
+      await eventually(() => card(page, letter).getAttribute('data-state'), 'open');
       await card(page, letter).locator('.by').selectOption(way);
     }
     await connected(page, 3);
