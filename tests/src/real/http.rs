@@ -1,6 +1,6 @@
 //! A minimal HTTP/1.1 client that lets a test control every byte of a request and see every byte of a response.
 
-use std::io::{ErrorKind, Read, Write};
+use std::io::{Read, Write};
 
 use serde_json::Value;
 
@@ -244,13 +244,7 @@ impl Http {
     #[track_caller]
     fn fill(&mut self) -> bool {
         let mut piece = [0; 16 << 10];
-        let read = loop {
-            match self.stream.read(&mut piece) {
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                read => break read,
-            }
-        };
-        match read {
+        match self.stream.read(&mut piece) {
             Ok(count) => {
                 self.buffer.extend_from_slice(&piece[..count]);
                 count > 0

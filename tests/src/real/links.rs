@@ -11,6 +11,7 @@ use std::sync::{Arc, LazyLock, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::stream::retry_interrupted;
 use crate::sim::random::Random;
 
 /// The polling interval of a proxy that is waiting.
@@ -170,7 +171,7 @@ impl Links {
         let start = Instant::now();
         let mut hello = [0; 1024];
         while start.elapsed() < HELLO {
-            let count = incoming.peek(&mut hello).ok().filter(|count| *count > 0)?;
+            let count = retry_interrupted(|| incoming.peek(&mut hello)).ok().filter(|count| *count > 0)?;
             let found =
                 relays.iter().position(|relay| hello[..count].windows(relay.len()).any(|at| at == relay.as_bytes()));
             if found.is_some() {

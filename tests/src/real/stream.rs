@@ -42,6 +42,11 @@ impl Stream {
         }
     }
 
+    /// Waits for bytes from the server, and leaves them unread. Returns `false` if the connection has closed instead.
+    pub fn wait_for_bytes(&self) -> io::Result<bool> {
+        retry_interrupted(|| self.socket().peek(&mut [0])).map(|count| count > 0)
+    }
+
     /// Shuts down the sending side of the socket.
     pub fn finish(&self) {
         self.socket().shutdown(Shutdown::Write).unwrap();
@@ -56,21 +61,31 @@ fn tcp(port: u16) -> TcpStream {
     socket
 }
 
+/// Linux does not restart a call on a socket with a timeout after a signal, such as the `SIGCHLD` of another test's server.
+pub(super) fn retry_interrupted<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    loop {
+        match call() {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            result => return result,
+        }
+    }
+}
+
 impl Read for Stream {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        match self {
+        retry_interrupted(|| match self {
             Stream::Plain(socket) => socket.read(buffer),
             Stream::Encrypted(stream) => stream.read(buffer),
-        }
+        })
     }
 }
 
 impl Write for Stream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        match self {
+        retry_interrupted(|| match self {
             Stream::Plain(socket) => socket.write(bytes),
             Stream::Encrypted(stream) => stream.write(bytes),
-        }
+        })
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -116,7 +116,6 @@ impl Ws {
                 Err(Error::Io(error)) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
                     panic!("nothing arrived in time")
                 }
-                Err(Error::Io(error)) if error.kind() == ErrorKind::Interrupted => {}
                 Err(Error::Io(error)) if is_end(&error) => return Received::Lost,
                 Err(Error::ConnectionClosed | Error::AlreadyClosed | Error::Protocol(_)) => return Received::Lost,
                 Err(error) => panic!("{error}"),

@@ -258,7 +258,7 @@ pub fn resets_do_not_affect_later_connections(runtime: &Runtime) {
         for http in &mut resetting {
             // Closing a socket with an unread response sends a reset.
             http.write("GET /healthz HTTP/1.1\r\nHost: a\r\n\r\n");
-            assert!(http.stream.socket().peek(&mut [0]).unwrap() > 0);
+            assert!(http.stream.wait_for_bytes().unwrap());
         }
         drop(resetting);
         assert_eq!(server.get("/healthz").status, 200);
