@@ -150,6 +150,7 @@ describe('test client with users', { skip: withoutChromium }, () => {
     await page.getByRole('link', { name: 'Home', exact: true }).click();
     await page.getByRole('heading', { name: 'Sign in to the console' }).waitFor();
     await page.getByRole('link', { name: 'Test client', exact: true }).click();
+    await page.waitForURL('**/client');
     await signIn(page);
     await page.getByRole('link', { name: 'Home', exact: true }).click();
     await page.locator('#tabs').waitFor();

@@ -17,7 +17,7 @@ describe('home page', { skip: withoutChromium }, () => {
     const anchors = await page.$$eval('#home a[href^="readme#"]', (links) => links.map(({ hash }) => hash.slice(1)));
     assert.ok(anchors.includes('quickstart'));
     await page.getByRole('link', { name: 'Manual', exact: true }).click();
-    await page.locator('#quickstart').waitFor();
+    await page.waitForURL('**/readme');
     assert.deepEqual(await page.evaluate((ids) => ids.filter((id) => !document.getElementById(id)), anchors), []);
     await leave();
   });
