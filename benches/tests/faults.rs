@@ -6,7 +6,7 @@
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
-use std::thread;
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use wrs_benches::cell::{Outcome, Timing, Work, echo::Echo, fanout::Fanout, latency::Latency};
 use wrs_benches::load::service::Service;
@@ -17,6 +17,8 @@ use wrs_tests::real::until;
 const SIZE: usize = 64;
 /// The fault affects one in this many messages.
 const EVERY: u64 = 50;
+/// On a busy machine, the short run can end before it has sent that many messages. Only then is the long one needed.
+const LENGTHS: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(3)];
 
 #[derive(Clone, Copy, PartialEq)]
 enum Fault {
@@ -85,52 +87,54 @@ fn client(mut socket: TcpStream, fault: Fault, audience: &Mutex<Vec<TcpStream>>)
     }
 }
 
-/// Runs all workloads concurrently, so that their timeouts for lost messages overlap.
-fn run_all(fault: Fault) -> Vec<(Work, Outcome)> {
+/// Runs all workloads concurrently, so that their timeouts for lost messages overlap. Each must give the expected outcome.
+fn run_all(fault: Fault, is_expected: fn(&Outcome) -> bool) {
     let works = [
         Work::Fanout(Fanout::plain(3, SIZE, 16)),
         Work::Echo(Echo { clients: 3, size: SIZE, window: 16, wire: Wire::Plain }),
         Work::Latency(Latency { subscribers: 3, size: SIZE, rate: 2000, stalled: 0 }),
     ];
-    let timing = Timing { warm_up: Duration::from_millis(50), length: Duration::from_millis(200) };
     let start = |work: Work| {
-        let run = thread::spawn(move || work.run(Service::Peer(serve(fault)), None, timing).unwrap());
-        (work, run)
+        thread::spawn(move || {
+            let found = LENGTHS.into_iter().any(|length| is_expected(&run(work, fault, length)));
+            assert!(found, "{work:?}");
+        })
     };
     let runs = works.map(start);
-    until("the loads have ended", || runs.iter().all(|(_, run)| run.is_finished()).then_some(()));
-    runs.into_iter().map(|(work, run)| (work, run.join().unwrap())).collect()
+    until("the loads have ended", || runs.iter().all(JoinHandle::is_finished).then_some(()));
+    for run in runs {
+        run.join().unwrap();
+    }
+}
+
+fn run(work: Work, fault: Fault, length: Duration) -> Outcome {
+    let timing = Timing { warm_up: Duration::from_millis(50), length };
+    work.run(Service::Peer(serve(fault)), None, timing).unwrap()
 }
 
 #[test]
 #[ignore = "long: scripts/test-long"]
 fn a_correct_server_loses_nothing_and_gets_a_result() {
-    for (work, outcome) in run_all(Fault::None) {
-        assert_eq!(outcome.lost, 0, "{work:?}");
-        assert!(outcome.score > 0.0 && outcome.times.total() > 0, "{work:?}");
-    }
+    run_all(Fault::None, |outcome| {
+        assert_eq!(outcome.lost, 0);
+        outcome.score > 0.0 && outcome.times.total() > 0
+    });
 }
 
 #[test]
 #[ignore = "long: scripts/test-long"]
 fn a_missing_message_counts_as_lost() {
-    for (work, outcome) in run_all(Fault::Drop) {
-        assert!(outcome.lost > 0, "{work:?}");
-    }
+    run_all(Fault::Drop, |outcome| outcome.lost > 0);
 }
 
 #[test]
 #[ignore = "long: scripts/test-long"]
 fn a_duplicate_message_is_detected() {
-    for (work, outcome) in run_all(Fault::Double) {
-        assert!(outcome.lost > 0, "{work:?}");
-    }
+    run_all(Fault::Double, |outcome| outcome.lost > 0);
 }
 
 #[test]
 #[ignore = "long: scripts/test-long"]
 fn a_reordered_message_is_detected() {
-    for (work, outcome) in run_all(Fault::Swap) {
-        assert!(outcome.lost > 0, "{work:?}");
-    }
+    run_all(Fault::Swap, |outcome| outcome.lost > 0);
 }
