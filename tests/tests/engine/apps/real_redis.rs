@@ -3,14 +3,14 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 use std::rc::Rc;
 
 use redis::{Parser, PushKind, Value};
 use wrs_core::shared::{Call, Reply};
 use wrs_tests::kit::node::{Node, START};
-use wrs_tests::real::{PATIENCE, Scratch, SimulatedClock, process, until};
+use wrs_tests::real::{Scratch, SimulatedClock, Stream, process, until};
 use wrs_tests::shared_sim::relay::start_with_engine;
 use wrs_tests::shared_sim::server::{ConnectionId, Pushed, Server};
 
@@ -45,17 +45,14 @@ pub fn start_node(settings: &[&str]) -> Option<Node> {
 }
 
 struct Connection {
-    stream: TcpStream,
+    stream: Stream,
     parser: Parser,
     pushes: Vec<Pushed>,
 }
 
 impl Connection {
     fn open(port: u16) -> Self {
-        let stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        stream.set_nodelay(true).unwrap();
-        let mut connection = Connection { stream, parser: Parser::new(), pushes: Vec::new() };
+        let mut connection = Connection { stream: Stream::plain(port), parser: Parser::new(), pushes: Vec::new() };
         connection.command("HELLO 3");
         connection
     }
@@ -80,7 +77,7 @@ impl Connection {
     /// Returns the next reply, and keeps the pushes before it.
     fn read(&mut self) -> Value {
         loop {
-            let (kind, data) = match self.parser.parse_value(&self.stream).unwrap() {
+            let (kind, data) = match self.parser.parse_value(&mut self.stream).unwrap() {
                 Value::Push { kind, data } => (kind, data),
                 reply => return reply,
             };
