@@ -250,14 +250,16 @@ describe('the JavaScript client', { skip: withoutChromium }, () => {
   });
 
   test('a line that has died unnoticed is left once the relay has been silent for long', async () => {
-    const lively = await another({ WRS_PING_INTERVAL: '300' });
+    // The server disconnects a browser that needs longer than this for a pong.
+    const pingMs = 2000;
+    const lively = await another({ WRS_PING_INTERVAL: String(pingMs) });
     const channel = await lively.create('pub-sub', HISTORY);
     const gate = await gateTo(lively);
     const context = await browser.newContext();
     await context.clock.install();
     const { heard, told } = await visit(addressOf(gate.origin, channel), {}, context);
     await eventually(told, ['open']);
-    await pause(1000);
+    await pause(pingMs + 500);
     gate.freeze();
     await post(lively, channel, 'into the void');
     await context.clock.fastForward(70000);
