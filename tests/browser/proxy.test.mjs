@@ -52,7 +52,7 @@ describe('pages behind nginx', { skip: withoutChromium || withoutNginx }, () => 
 
       test('the test client creates a channel, talks on it, links to it and deletes it', async () => {
         // The page polls its channel, and a poll can overlap the deletion.
-        const allowed = new RegExp(`status of 404 .* at ${service}/channels/[0-9A-F-]+$`);
+        const allowed = new RegExp(`status of 404 .* at ${service}/channels/[0-9A-F-]+(\\?.*)?$`);
         const { page, leave } = await open('/client', { allowed, permissions: ['clipboard-read', 'clipboard-write'] });
         await page.selectOption('#pattern', 'pub-sub');
         await page.getByRole('button', { name: 'Create channel' }).click();
