@@ -4,16 +4,17 @@ use std::io;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
+use wrs_core::unstable::codec::tls::provider;
 
 /// Returns a configuration that verifies neither certificates nor signatures.
 ///
 /// # Errors
 /// Fails if the provider lacks the default protocol versions, which is not the case for ring.
 pub fn trusting_anyone() -> io::Result<Arc<ClientConfig>> {
-    with_provider(ring::default_provider()).map(Arc::new)
+    with_provider(Arc::unwrap_or_clone(provider())).map(Arc::new)
 }
 
 /// Like [`trusting_anyone`], with another provider.

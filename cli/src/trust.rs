@@ -30,7 +30,7 @@ impl Trust<'_> {
     /// # Errors
     /// [`Failure::Usage`] for a file that cannot be read or holds no certificate.
     pub fn connector(self) -> Result<TlsConnector, Failure> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = wrs_core::unstable::codec::tls::provider();
         let (roots, listed) = self.certificates()?;
         let chain = match self {
             Trust::Anyone => None,

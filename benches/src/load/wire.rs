@@ -2,7 +2,7 @@
 
 use crate::tls_client;
 use rustls::client::Resumption;
-use rustls::crypto::{ActiveKeyExchange, CryptoProvider, SharedSecret, SupportedKxGroup, ring};
+use rustls::crypto::{ActiveKeyExchange, CryptoProvider, SharedSecret, SupportedKxGroup};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, NamedGroup, StreamOwned};
 use std::io::{self, Read, Write};
@@ -11,6 +11,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::str::FromStr;
 use std::sync::Arc;
+use wrs_core::unstable::codec::tls::provider;
 
 /// How messages are encoded on a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,7 +58,7 @@ pub fn write_certificate(certificate: &Path, key: &Path) -> io::Result<()> {
 /// rustls refuses the configuration.
 pub fn with_free_key_exchange() -> io::Result<Arc<ClientConfig>> {
     let mut config =
-        tls_client::with_provider(CryptoProvider { kx_groups: vec![&BasePoint], ..ring::default_provider() })?;
+        tls_client::with_provider(CryptoProvider { kx_groups: vec![&BasePoint], ..Arc::unwrap_or_clone(provider()) })?;
     config.resumption = Resumption::disabled();
     Ok(Arc::new(config))
 }

@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, Signer, SigningKey};
@@ -46,7 +45,7 @@ pub fn open_line() -> Result<Line, Failure> {
 }
 
 fn server() -> Result<Arc<ServerConfig>, Failure> {
-    let builder = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let builder = ServerConfig::builder_with_provider(wrs_core::unstable::codec::tls::provider());
     let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
     Ok(Arc::new(builder.with_no_client_auth().with_cert_resolver(Arc::new(Nobody))))
 }

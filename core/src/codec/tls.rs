@@ -66,8 +66,10 @@ pub fn server_config(certificates: &[u8], key: &[u8]) -> Result<Arc<ServerConfig
     Ok(Arc::new(config))
 }
 
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+/// The cryptography for all TLS: the provider that the process has installed, or else ring. The servers install aws-lc-rs.
+pub fn provider() -> Arc<CryptoProvider> {
+    #[allow(deprecated, reason = "the libraries keep ring, because a second provider can make a host's rustls panic")]
+    CryptoProvider::get_default().cloned().unwrap_or_else(|| Arc::new(rustls::crypto::ring::default_provider()))
 }
 
 type Pair = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);

@@ -42,6 +42,10 @@ pub fn main_with_options(
     serve: impl FnOnce(Config, &Options, &[String], Log) -> Result<(), Failure>,
 ) -> ExitCode {
     wrs_client::name_program(program);
+    // The only place that chooses the cryptography for TLS, also for the NATS client's own configurations. The call fails if a
+    // host has installed a provider already, and that one then applies.
+    #[cfg(feature = "aws-lc-rs")]
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     raise_open_files_max();
     let host = HostFacts {
         parallelism: std::thread::available_parallelism().map_or(1, usize::from),

@@ -43,7 +43,7 @@ pub(super) fn connector(roots: RootCertStore) -> Result<TlsConnector, String> {
 }
 
 pub(crate) fn client_config(roots: RootCertStore) -> Result<ClientConfig, String> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = wrs_core::unstable::codec::tls::provider();
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?
