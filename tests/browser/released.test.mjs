@@ -9,7 +9,7 @@ import { eventually, startBrowser, withoutChromium } from './browser.mjs';
 import { openGate } from './gate.mjs';
 import { startNode } from './node_of_wrs.mjs';
 
-const RELEASES = ['12afee6', '09994aa', 'c2d0500', '81942de'];
+const RELEASES = ['6f57215', '12afee6', '09994aa', 'c2d0500', '81942de'];
 const TRANSPORTS = ['socket', 'events', 'polls'];
 // Covers the client's reconnect backoff on a busy machine.
 const RECONNECT_MS_MAX = 30000;

@@ -27,9 +27,9 @@ def installed(program: str) -> str:
     return path
 
 
-def released(script: str) -> str:
-    """Runs `build-released` or `extract-released`, and returns the path of the last release's server or source."""
-    done = subprocess.run([ROOT / "scripts" / script], stdout=subprocess.PIPE, text=True, check=False)
+def released(script: str, commit: str = "") -> str:
+    """Runs `build-released` or `extract-released`, and returns the path of a release's server or source (default: the last)."""
+    done = subprocess.run([ROOT / "scripts" / script, commit], stdout=subprocess.PIPE, text=True, check=False)
     if done.returncode == 3:
         pytest.skip("This clone does not have the released commit.")
     done.check_returncode()

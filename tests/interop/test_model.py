@@ -16,7 +16,7 @@ DRIVER_SECONDS_MAX = 900
 # The remainder by 3 selects the store. A seed mostly waits, so each list runs in a driver of its own.
 # The last seed of each list exhausts the records, on Redis, on disk and in memory.
 SEEDS = [["0..7", "170"], ["7..14", "43"], ["14..21", "156"]]
-RELEASED_SEEDS = ["30..36"]
+RELEASED_SEEDS = ["30..33"]
 # The seeds that each mutant fails. There are several, because on a busy machine a fault can miss its moment.
 MUTANTS = {
     "record-lookup": ["475", "251", "544", "598"],
@@ -56,9 +56,14 @@ def test_the_guarantees_reach_the_application(stack: ExitStack, binary: str) -> 
 
 
 def test_each_side_keeps_the_released_guarantees_with_the_released_other_side(stack: ExitStack, binary: str) -> None:
-    old_clients = ["--released", "clients", "--clients", f"{released('extract-released')}/clients", "--server", binary]
-    old_server = ["--released", "server", "--server", released("build-released")]
-    require_passed(run_drivers(stack, [old_clients + RELEASED_SEEDS, old_server + RELEASED_SEEDS]))
+    pairs = [
+        ["--clients", f"{released('extract-released')}/clients", "--server", binary],
+        ["--server", released("build-released")],
+        # This release promises less than the later ones.
+        ["--released", "clients", "--clients", f"{released('extract-released', '12afee6')}/clients", "--server", binary],
+        ["--released", "server", "--server", released("build-released", "12afee6")],
+    ]
+    require_passed(run_drivers(stack, [pair + RELEASED_SEEDS for pair in pairs]))
 
 
 def test_each_mutant_fails_a_seed(stack: ExitStack, binary: str) -> None:

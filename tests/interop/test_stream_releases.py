@@ -1,4 +1,4 @@
-"""Every stream writer with every reader, from this checkout and from the last release, on both servers."""
+"""Every stream writer with every reader, from this checkout and from the last two releases, on their servers."""
 
 import contextlib
 import json
@@ -10,6 +10,7 @@ from durable_node import API_TOKEN, DurableNode
 from processes import PATIENCE, Process, released
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
+RELEASES = ["6f57215", "12afee6"]
 STREAMS = {"stream": {"pattern": "pub-sub", "durable": True, "closable": True}}
 
 # Both writers fail in their first run, and finish in a second one that has the same attempt, as after a `Release`.
@@ -59,10 +60,10 @@ def run(stack: contextlib.ExitStack, command: list[str], **settings: str) -> Pro
     return process
 
 
-@pytest.mark.parametrize("server", ["current", "released"])
+@pytest.mark.parametrize("server", ["current", *RELEASES])
 def test_released_and_current_packages_read_each_others_streams(stack: contextlib.ExitStack, binary: str, tmp_path: pathlib.Path, server: str) -> None:
-    versions = {"current": f"{ROOT}/clients", "released": f"{released('extract-released')}/clients"}
-    node = DurableNode(stack, binary if server == "current" else released("build-released"), tmp_path, STREAMS)
+    versions = {"current": f"{ROOT}/clients"} | {commit: f"{released('extract-released', commit)}/clients" for commit in RELEASES}
+    node = DurableNode(stack, binary if server == "current" else released("build-released", server), tmp_path, STREAMS)
     node_js = ["node", "--input-type=module", "-e"]
     for version, clients in versions.items():
         run(stack, [sys.executable, "-Bc", PYTHON_WRITER, node.url, API_TOKEN, f"stream:{version}:python"], PYTHONPATH=f"{clients}/python")
@@ -77,5 +78,6 @@ def test_released_and_current_packages_read_each_others_streams(stack: contextli
         for channel in written:
             view = views[channel]
             assert (view["status"], view["text"], view["result"]) == ("done", "Hello world", 1), (version, channel)
-            if version == "current":
-                assert view["events"] == ([{"position": 6, "data": {"tool": "search"}}] if "current" in channel else [])
+            # That release has no events.
+            if version != "12afee6":
+                assert view["events"] == ([{"position": 6, "data": {"tool": "search"}}] if "12afee6" not in channel else [])

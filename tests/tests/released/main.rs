@@ -27,6 +27,9 @@ mod embed_09994aa;
 #[path = "../../released/12afee6/embed.rs"]
 #[rustfmt::skip]
 mod embed_12afee6;
+#[path = "../../released/6f57215/embed.rs"]
+#[rustfmt::skip]
+mod embed_6f57215;
 #[path = "../../released/81942de/embed.rs"]
 #[expect(deprecated, reason = "a released program may get deprecation warnings")]
 #[rustfmt::skip]
@@ -38,6 +41,7 @@ mod embed_c2d0500;
 #[path = "../../released/d8e5f08/embed.rs"]
 #[expect(deprecated, reason = "a released program may get deprecation warnings")]
 mod embed_d8e5f08;
+mod format_9;
 mod multiplexed;
 mod release;
 
@@ -53,6 +57,8 @@ const SETTINGS: [&str; 1] = ["WRS_HOOKS=true"];
 release::release_tests!(data_09994aa, folder: "09994aa", namespaces: "jobs, room, user");
 // Keyed batches, feed records that were appended with their messages, changes by group, and feeds, webhooks and presence in Redis.
 release::release_tests!(data_12afee6, folder: "12afee6", namespaces: "jobs, room, stream, user");
+// Tables and their manifest, an interrupted merge and migration, numbered keys, and generations in Redis.
+release::release_tests!(data_6f57215, folder: "6f57215", namespaces: "jobs, room, stream, user");
 
 #[test]
 fn a_program_written_against_d8e5f08_builds_and_runs() {
@@ -80,6 +86,11 @@ fn a_program_written_against_12afee6_builds_and_runs() {
 }
 
 #[test]
+fn a_program_written_against_6f57215_builds_and_runs() {
+    embed_6f57215::main();
+}
+
+#[test]
 fn released_data_directories_open_with_smol() {
     every_folder_opens(Kind::Smol);
 }
@@ -98,6 +109,7 @@ fn every_folder_opens(kind: Kind) {
             backup::FOLDER,
             data_09994aa::FOLDER,
             data_12afee6::FOLDER,
+            data_6f57215::FOLDER,
             data_81942de::FOLDER,
             data_c2d0500::FOLDER,
             data_names::FOLDER,

@@ -5,15 +5,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::process::Command;
 use std::sync::PoisonError;
 
 use serde_json::{Value, json};
-use wrs_tests::real::{API_TOKEN, Call, Channel, Kind, Redis, Runtime, Scratch, Server, exit_of, until};
+use wrs_tests::real::{API_TOKEN, Call, Channel, Kind, Redis, Runtime, Scratch, Server, exit_of, process, until};
 
 use crate::data_81942de::{self as earlier, PORTS, calls_to, is_signed, items, reset_calls};
 use crate::data_c2d0500::{Node, check_messages, check_position, check_retry, now, offset, settings_of};
 use crate::data_durable::{assert_contains, contains};
 use crate::duplicates::Duplicates;
+use crate::format_9::{check_bulk, check_generations, check_numbered_keys};
 use crate::multiplexed::{check_batch_keys, check_presence, check_wildcard};
 use crate::{released, start_copy, text};
 
@@ -33,14 +35,15 @@ macro_rules! release_tests {
             #[test]
             #[ignore = "long: scripts/test-long"]
             fn opens_with_smol() {
-                Release(FOLDER).check_data_directories(Kind::Smol, &["one", "killed", "three"]);
+                let release = Release(FOLDER);
+                release.check_data_directories(Kind::Smol, &release.data_directories());
             }
 
             #[test]
             #[ignore = "needs io_uring: scripts/test-long"]
             fn opens_with_glommio() {
                 // Both servers read the files with the same code.
-                Release(FOLDER).check_data_directories(Kind::Glommio, &["killed"]);
+                Release(FOLDER).check_data_directories(Kind::Glommio, &["killed".to_owned()]);
             }
 
             #[test]
@@ -72,12 +75,32 @@ impl Release {
         released().join(self.0).join(name)
     }
 
-    /// What was recorded about one store.
-    fn recorded(&self, name: &str) -> Value {
-        serde_json::from_slice::<Value>(&std::fs::read(self.file("channels.json")).unwrap()).unwrap()[name].take()
+    fn stores(&self) -> BTreeMap<String, Value> {
+        serde_json::from_slice(&std::fs::read(self.file("channels.json")).unwrap()).unwrap()
     }
 
-    pub fn check_data_directories(&self, kind: Kind, names: &[&str]) {
+    /// What was recorded about one store.
+    fn recorded(&self, name: &str) -> Value {
+        self.stores().remove(name).unwrap()
+    }
+
+    /// The names of the stores that consist of data directories.
+    pub fn data_directories(&self) -> Vec<String> {
+        self.stores().into_keys().filter(|name| name != "backup" && name != "redis").collect()
+    }
+
+    /// Returns the folder with a store's directories. An archive is unpacked into `scratch`.
+    fn unpack(&self, name: &str, scratch: &Scratch) -> PathBuf {
+        let archive = self.file(&format!("data/{name}.tar.gz"));
+        if !archive.exists() {
+            return self.file("data");
+        }
+        let output = process::output(Command::new("tar").arg("-xzf").arg(archive).current_dir(scratch.path())).unwrap();
+        assert!(output.status.success(), "{output:?}");
+        scratch.path().to_owned()
+    }
+
+    pub fn check_data_directories(&self, kind: Kind, names: &[String]) {
         let _receiver = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
         for name in names {
             println!("{name}");
@@ -86,7 +109,7 @@ impl Release {
             let settings: Vec<&str> = settings.iter().map(String::as_str).collect();
             reset_calls(Duplicates::of(&store));
             let (_directories, mut cluster) =
-                start_copy(Runtime { kind, shards: 2 }, &self.file("data"), &store, &settings);
+                start_copy(Runtime { kind, shards: 2 }, &self.unpack(name, &Scratch::new()), &store, &settings);
             check_store(&cluster.running().collect::<Vec<_>>(), &store);
 
             // What this version has added to the files must open too.
@@ -144,6 +167,8 @@ impl Release {
                 Channel { id: text(&wanted["name"]), token: node.jwt(&json!("reader"), &wanted["name"], now()) };
             until("the channel exists", || (server.get(&channel.below("messages", "")).status == 200).then_some(()));
             let wanted = &with_new_cursors(&server, &channel, wanted);
+            check_generations(&server, &channel, wanted);
+            check_numbered_keys(&server, &channel, wanted);
             check_retry(&server, &channel, wanted);
             check_batch_keys(&node, wanted);
             check_presence(&node, wanted);
@@ -185,11 +210,14 @@ fn check_store(servers: &[&Server], store: &Value) {
         let wanted =
             &if is_restored && is_durable { with_new_cursors(server, &channel, wanted) } else { wanted.clone() };
         let stored = Stored { server, channel: &channel, wanted, is_restored, duplicates: Duplicates::of(store) };
+        check_numbered_keys(server, &channel, wanted);
         check_retry(server, &channel, wanted);
         check_batch_keys(&node(number), wanted);
         check_presence(&node(number), wanted);
         if wanted.get("queue").is_some() {
             stored.check_queue(store);
+        } else if let Some(bulk) = wanted.get("bulk") {
+            check_bulk(server, &channel, bulk);
         } else if is_durable {
             stored.check_durable_history();
         } else if wanted.get("feed").is_some() {
@@ -245,7 +273,8 @@ fn with_new_cursors(server: &Server, channel: &Channel, wanted: &Value) -> Value
     } else if let Some(lists) = wanted.get("lists") {
         (text(&first_task(lists).unwrap()), text(&first_task(&tasks_by_state(server, channel)).unwrap()))
     } else {
-        let old = text(wanted.get("cursor").unwrap_or(&wanted["records"][0]["cursor"]));
+        let old =
+            text(wanted.get("cursor").unwrap_or(&items(&wanted["records"]).last().unwrap_or(&Value::Null)["cursor"]));
         let page = server.get(&channel.below("messages", &format!("&since={old}"))).json();
         assert_eq!(page["resume"], "gap", "{page}");
         (old, text(&page["cursor"]))
@@ -253,9 +282,11 @@ fn with_new_cursors(server: &Server, channel: &Channel, wanted: &Value) -> Value
     let [old, new] = [old, new].map(|cursor| format!("\"{}-", cursor.rsplit_once('-').unwrap().0));
     assert_ne!(old, new);
     let mut renewed: Value = serde_json::from_str(&wanted.to_string().replace(&old, &new)).unwrap();
-    // Keep the original lease ids, which the server must now refuse.
-    if let Some(leases) = wanted.get("leases") {
-        renewed["leases"] = leases.clone();
+    // Keep the original lease ids, which the server must now refuse, and the cursors that it must translate.
+    for field in ["leases", "earlier"] {
+        if let Some(original) = wanted.get(field) {
+            renewed[field] = original.clone();
+        }
     }
     renewed
 }
