@@ -333,9 +333,13 @@ const LIMITS: &[Variable] = &[
         "Maximum size of the request line and headers, 1KiB to 1MiB.",
         |d, t| put(&mut d.config.header_bytes_max, v::size(t, KIB, MIB)),
     ),
-    value("WRS_MAX_CHANNELS", "COUNT", "1000000", "Maximum number of channels in the cluster.", |d, t| {
-        put(&mut d.config.channels_max, v::whole(t, 1, COUNT_MAX))
-    }),
+    value(
+        "WRS_MAX_CHANNELS",
+        "COUNT",
+        "1000000",
+        "Maximum number of channels in the cluster. Simultaneous creations on several nodes can exceed it.",
+        |d, t| put(&mut d.config.channels_max, v::whole(t, 1, COUNT_MAX)),
+    ),
     value("WRS_MAX_CLIENTS", "COUNT", "derived from ulimit -n", "Maximum number of clients on this node.", |d, t| {
         put(&mut d.clients_max, v::whole(t, 1, COUNT_MAX).map(Some))
     }),

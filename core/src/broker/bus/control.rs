@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::Bus;
 use super::interface::{ControlRequest, Notification, Tag};
+use super::reservations::{Reservations, Resource};
 use crate::auth::admission::CreateRates;
 use crate::base::id::{ChannelId, FIRST_SHARD, ShardId};
 use crate::effect::Effect;
@@ -42,6 +43,8 @@ pub(in crate::broker) enum Proposer {
     EntryUpdate,
     /// On shard 0: one proposal for all shards that create this name.
     Shared(ChannelName),
+    /// On shard 0: a shard's creation of a token or of a channel without a name.
+    Reserving(Resource, ShardId, Ticket),
     /// On shard 0: this inspection has found an empty and unused channel.
     Inspection(Ticket),
     /// On shard 0: a relay has deleted the channel everywhere.
@@ -80,6 +83,8 @@ pub(in crate::broker) struct ControlRequests {
     create_rates: CreateRates,
     /// On shard 0: the proposals that wait for each [`Proposer::Shared`]. The first is the one that was passed on.
     shared: BTreeMap<ChannelName, Vec<(ShardId, Ticket)>>,
+    channel_reservations: Reservations<Proposal>,
+    token_reservations: Reservations<Proposal>,
 }
 
 impl ControlRequests {
@@ -93,6 +98,8 @@ impl ControlRequests {
             metrics,
             create_rates: CreateRates::new(config.create_rate_max, config.addresses_max),
             shared: BTreeMap::new(),
+            channel_reservations: Reservations::new(),
+            token_reservations: Reservations::new(),
         }
     }
 
@@ -137,6 +144,16 @@ impl ControlRequests {
         if let Some(waiting) = name.and_then(|name| self.shared.get_mut(name)) {
             return waiting.push((from, ticket));
         }
+        let resource = Resource::of(&command);
+        if let Some(resource) = resource
+            && self.reservations(resource).is_undecided(resource.room(bus.catalogue, bus.config.channels_max))
+        {
+            if self.reservations(resource).wait(Proposal { from, ticket, command, address }).is_some() {
+                bus.limit_reached(Limit::Channels);
+                bus.send_to_shard(from, NodeCommand::Settled(ticket, Outcome::Full));
+            }
+            return;
+        }
         let refusal = match (&*command, name) {
             (_, Some(name)) if bus.catalogue.find(name.as_str()).is_some() => Some(Outcome::Taken),
             (Command::Create { limits, .. }, Some(name))
@@ -146,7 +163,7 @@ impl ControlRequests {
             }
             (Command::Create { channel, .. }, _) if !bus.catalogue.feeds().has_room_for(channel) => Some(Outcome::Full),
             (Command::Create { .. }, _) => self.check_creation(bus, address),
-            (Command::Admit { .. }, _) if bus.catalogue.passes().count() as u64 >= bus.config.channels_max => {
+            (Command::Admit { .. }, _) if Resource::Token.room(bus.catalogue, bus.config.channels_max) == 0 => {
                 Some(Outcome::Full)
             }
             _ => None,
@@ -154,13 +171,45 @@ impl ControlRequests {
         if let Some(refusal) = refusal {
             return bus.send_to_shard(from, NodeCommand::Settled(ticket, refusal));
         }
-        if let Some(name) = name {
-            self.shared.insert(name.clone(), vec![(from, ticket)]);
+        if let Some(resource) = resource {
+            // The outcome must pass this shard, which releases the reservation.
+            self.reservations(resource).reserve();
+            let proposer = match name {
+                Some(name) => {
+                    self.shared.insert(name.clone(), vec![(from, ticket)]);
+                    Proposer::Shared(name.clone())
+                }
+                None => Proposer::Reserving(resource, from, ticket),
+            };
             from = FIRST_SHARD;
             ticket = bus.next_ticket();
-            self.proposals.insert(ticket, Proposer::Shared(name.clone()));
+            self.proposals.insert(ticket, proposer);
         }
         bus.request_control(ControlRequest::Propose { from, ticket, command });
+    }
+
+    fn reservations(&mut self, resource: Resource) -> &mut Reservations<Proposal> {
+        match resource {
+            Resource::Channel => &mut self.channel_reservations,
+            Resource::Token => &mut self.token_reservations,
+        }
+    }
+
+    /// Ends the reservation of a creation that has its outcome.
+    pub(in crate::broker) fn release(&mut self, bus: &mut Bus, resource: Resource, outcome: Outcome) {
+        let reservations = self.reservations(resource);
+        reservations.release();
+        // Without a leader, the waiting proposals would time out one after another.
+        if matches!(outcome, Outcome::NoLeader | Outcome::Unknown) {
+            for Proposal { from, ticket, .. } in reservations.take_waiting() {
+                bus.send_to_shard(from, NodeCommand::Settled(ticket, Outcome::NoLeader));
+            }
+        }
+    }
+
+    /// Takes a proposal that no longer has to wait for creations in flight. The caller submits it again.
+    pub(in crate::broker) fn next_decided(&mut self, bus: &Bus, resource: Resource) -> Option<Proposal> {
+        self.reservations(resource).next_decided(resource.room(bus.catalogue, bus.config.channels_max))
     }
 
     /// Returns the refusal if a new channel exceeds a limit of the node.

@@ -7,6 +7,7 @@ pub(super) mod lingering;
 pub(crate) mod outcomes;
 pub(super) mod quota_state;
 pub(super) mod relays;
+pub(super) mod reservations;
 pub(super) mod retired;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -177,13 +177,13 @@ fn per_user_limit(bus: &Bus, namespaces: &Namespaces, name: &ChannelName) -> Opt
     namespaces.get(name.namespace())?.limits.channels_per_user.filter(|_| bus.all_support(UPDATES_SINCE))
 }
 
-/// Whether no quota or limit is expected to refuse a creation.
-fn creates_freely(bus: &Bus, namespaces: &Namespaces, name: &ChannelName, opener: &Opener) -> bool {
+/// Whether no quota or limit is expected to refuse a creation, even if all `pending` names of this shard are created.
+fn creates_freely(bus: &Bus, namespaces: &Namespaces, name: &ChannelName, opener: &Opener, pending: u64) -> bool {
     let has_quota = opener.address.is_some() && bus.config.create_rate_max > 0
         || opener.account.is_some() && per_user_limit(bus, namespaces, name).is_some();
     let namespace_max = namespaces.get(name.namespace()).map_or(0, |namespace| namespace.max_channels);
-    let has_room = bus.catalogue.namespace_len(name.namespace()) < namespace_max
-        && (bus.catalogue.len() as u64) < bus.config.channels_max;
+    let has_room = bus.catalogue.namespace_len(name.namespace()) + pending <= namespace_max
+        && bus.catalogue.len() as u64 + pending <= bus.config.channels_max;
     opener.may_create && !has_quota && has_room
 }
 
@@ -324,7 +324,8 @@ impl Openings {
             InStore::Admitted => self.ask_store(bus, name, |_, _| true),
             _ if self.follow_catalogue(bus.catalogue, &name) => {}
             InStore::Unknown if store::decides_existence(namespaces, &name) => {
-                self.ask_store(bus, name.clone(), |bus, opener| creates_freely(bus, namespaces, &name, opener))
+                let pending = self.pending.len() as u64;
+                self.ask_store(bus, name.clone(), |bus, opener| creates_freely(bus, namespaces, &name, opener, pending))
             }
             InStore::Unknown | InStore::Absent => self.propose(bus, control, namespaces, name, true),
             InStore::Settled { .. } => self.propose(bus, control, namespaces, name, false),

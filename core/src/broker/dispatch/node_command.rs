@@ -5,6 +5,7 @@ use crate::broker::Broker;
 use crate::broker::access::quotas;
 use crate::broker::bus::control::{Proposal, Proposer};
 use crate::broker::bus::interface::{ControlRequest, Key, Notification};
+use crate::broker::bus::reservations::Resource;
 use crate::broker::channels::expiry;
 use crate::broker::clients::subscriptions::CountRequest;
 use crate::broker::cluster::barrier::Position;
@@ -20,6 +21,14 @@ impl Broker {
     /// A shard or the host has reported metrics.
     pub(crate) fn on_measured(&mut self, cx: &mut Cx, ticket: Ticket, metrics: &Metrics) {
         self.control.on_measured(&mut self.shared.bus(cx), ticket, metrics);
+    }
+
+    /// A creation has its outcome, so the proposals that have waited for it continue.
+    fn end_reservation(&mut self, cx: &mut Cx, resource: Resource, outcome: Outcome) {
+        self.control.release(&mut self.shared.bus(cx), resource, outcome);
+        while let Some(proposal) = self.control.next_decided(&self.shared.bus(cx), resource) {
+            self.submit(cx, proposal);
+        }
     }
 
     pub(super) fn on_command(&mut self, cx: &mut Cx, from: ShardId, node_command: NodeCommand) {
@@ -44,7 +53,14 @@ impl Broker {
             NodeCommand::Applied(number) => bus.request_control(ControlRequest::Applied(from, number)),
             NodeCommand::Settled(ticket, outcome) => match (self.control.take_proposer(ticket), outcome) {
                 (Some(Proposer::Adapter(tag)), _) => bus.notify(tag, Notification::Changed(outcome)),
-                (Some(Proposer::Shared(name)), _) => self.control.on_shared_settled(bus, &name, outcome),
+                (Some(Proposer::Shared(name)), _) => {
+                    self.control.on_shared_settled(bus, &name, outcome);
+                    self.end_reservation(cx, Resource::Channel, outcome);
+                }
+                (Some(Proposer::Reserving(resource, shard, ticket)), _) => {
+                    bus.send_to_shard(shard, NodeCommand::Settled(ticket, outcome));
+                    self.end_reservation(cx, resource, outcome);
+                }
                 (Some(Proposer::FirstUse(name, from)), _) => {
                     self.openings.on_settled(bus, &name, from, outcome);
                     self.openings.advance(bus, &mut self.control, &self.namespaces);

@@ -378,6 +378,28 @@ fn creation_respects_the_limits() {
 }
 
 #[test]
+fn one_request_creates_no_more_channels_than_the_limit() {
+    let mut app = start(&["WRS_MAX_CHANNELS=20"]);
+    let channels: Vec<_> = (0..300).map(|number| format!("room:{number}")).collect();
+    let batch = json!({"messages": [{"channels": channels, "data": "kept"}]}).to_string();
+    let conn = app.send("POST", "/messages", API_TOKEN, "", &batch);
+    app.wait(5 * SECOND);
+    assert_eq!(channel_count(&mut app), 20);
+    assert_eq!(app.node.text(conn).matches("WRS_MAX_CHANNELS").count(), 280);
+}
+
+#[test]
+fn concurrent_requests_create_exactly_as_many_channels_and_tokens_as_the_limit() {
+    let mut app = start(&["WRS_MAX_CHANNELS=20"]);
+    assert_eq!(put(&mut app, "room:1", "").status, 201);
+    for (target, text, room) in [("/channels", PUB_SUB, 19), ("/channels/room:1/tokens", r#"{"may":["send"]}"#, 20)] {
+        app.node.holds_messages = true;
+        let conns: Vec<Conn> = (0..100).map(|_| app.send("POST", target, API_TOKEN, "", text)).collect();
+        assert_eq!(release(&mut app, &conns).iter().filter(|status| **status == 201).count(), room, "{target}");
+    }
+}
+
+#[test]
 fn the_countdown_stops_while_a_client_is_connected() {
     let mut app = start(&[]);
     // Connections alternate between the shards, and ids select the owner at random.
