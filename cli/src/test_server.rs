@@ -10,12 +10,12 @@ use crate::stdio::Output;
 pub const GRAMMAR: Grammar = Grammar {
     usage: "test-server [--config FILE] [--dir DIR] [--port-api PORT]",
     about: "Starts a server for tests, on loopback and with new secrets and a temporary directory. It takes only the \
-            namespaces from FILE, and no setting from the environment. When it is ready, it prints one line of JSON \
-            with url, apiToken, jwtSecret, authorizeSecret and dir. The log goes to standard error.\n\n\
+            namespaces and size limits from FILE, and no setting from the environment. When it is ready, it prints one \
+            line of JSON with url, apiToken, jwtSecret, authorizeSecret and dir. The log goes to standard error.\n\n\
             When standard input closes, it exits and deletes the directory. After a signal, the directory remains, \
-            and --dir restarts the server with the same port, secrets, namespaces and data.",
+            and --dir restarts the server with the same port, secrets, settings and data.",
     flags: &[
-        flag("--config", "FILE", "file with the namespaces (default: those of init)"),
+        flag("--config", "FILE", "file with namespaces and limits (default: those of init)"),
         flag("--dir", "DIR", "the dir that an earlier test server has printed"),
         flag("--port-api", "PORT", "port for clients (default: 0, which is a free one)"),
     ],

@@ -23,7 +23,7 @@ pub fn explain(options: &Options, message: &str) -> String {
     options.sources().explain(message)
 }
 
-/// Like [`Options::load`], for `wrs test-server`. It takes only the namespaces from the configuration file, and no setting from `env`.
+/// Like [`Options::load`], for `wrs test-server`. It takes only the namespaces and size limits from the file, and no setting from `env`.
 ///
 /// # Errors
 /// A flag is invalid, or the file is unreadable or invalid.
@@ -39,6 +39,11 @@ pub fn load_test_server(
 /// Returns whether the options came from [`load_test_server`].
 pub fn is_test_server(options: &Options) -> bool {
     options.engine_config().is_test_server
+}
+
+/// Returns the size limits that are set, as lines of a configuration file.
+pub fn size_limits_toml(options: &Options) -> String {
+    options.sources().size_limits_toml()
 }
 
 /// Returns the namespaces as JSON, once [`prepare`](crate::access::prepare) has loaded them.

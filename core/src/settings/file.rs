@@ -25,8 +25,8 @@ const SYNONYMS: [(&str, &str); 5] =
 pub(super) enum Scope {
     #[default]
     All,
-    /// For `wrs test-server`. The other values are not expanded or checked, so their variables and files need not exist.
-    Namespaces,
+    /// The namespaces and size limits. The other values are not expanded or checked, so their variables and files need not exist.
+    TestServer,
 }
 
 /// One setting in the file.
@@ -47,6 +47,7 @@ pub(super) fn parse(
     content: &str,
     scope: Scope,
     expansion: &mut Expansion<'_>,
+    warnings: &mut Vec<String>,
 ) -> Result<Vec<Entry>, String> {
     let (file, index) = (path.display().to_string(), LineIndex::new(content));
     let mut root = DeTable::parse(content).map_err(|error| {
@@ -65,7 +66,7 @@ pub(super) fn parse(
         if row.name == table::CONFIG {
             return Err(format!("{file}:{line}: a configuration file cannot include another one"));
         }
-        if scope == Scope::Namespaces && row.name != table::NAMESPACES {
+        if scope == Scope::TestServer && row.name != table::NAMESPACES && !table::is_size_limit(row) {
             continue;
         }
         let setting = |row: &Variable| row.file_of.unwrap_or(row.name);
@@ -73,7 +74,15 @@ pub(super) fn parse(
             return Err(format!("{file}:{line}: {key} repeats the setting in line {}; remove one of them", first.line));
         }
         let (written, written_lines) = text_of(row, value, &file, &index).unwrap_or_default();
-        expansion.expand(value).map_err(|(offset, why)| format!("{file}:{}: {key}: {why}", index.line(offset)))?;
+        if let Err((offset, why)) = expansion.expand(value) {
+            let error = format!("{file}:{}: {key}: {why}", index.line(offset));
+            // The variable may be set only in production.
+            if scope == Scope::TestServer && table::is_size_limit(row) {
+                warnings.push(format!("{error}. The test server uses the default limit."));
+                continue;
+            }
+            return Err(error);
+        }
         let (mut text, lines) =
             text_of(row, value, &file, &index).map_err(|(line, why)| format!("{file}:{line}: {key}: {why}"))?;
         if text.is_empty() {

@@ -93,8 +93,8 @@ pub(crate) fn load(
     Ok(Invocation { mode, config, sources, warnings })
 }
 
-/// Like [`load`], for `wrs test-server`. All settings come from `flags`, except for the namespaces of the configuration file. The
-/// environment is used only to expand those.
+/// Like [`load`], for `wrs test-server`. All settings come from `flags`, except for the namespaces and size limits of the
+/// configuration file. The environment is used only to expand those.
 pub(crate) fn load_test_server(
     flags: Vec<String>,
     env: impl IntoIterator<Item = (OsString, OsString)>,
@@ -105,7 +105,7 @@ pub(crate) fn load_test_server(
     let mode = read_args(flags, &mut texts)?;
     let mut warnings = Vec::new();
     let environment = Arc::new(env.into_iter().collect());
-    let sources = Sources::read(texts, Texts::new(), environment, *host, Scope::Namespaces, read, &mut warnings)?;
+    let sources = Sources::read(texts, Texts::new(), environment, *host, Scope::TestServer, read, &mut warnings)?;
     let config = sources.config(&mut warnings)?;
     Ok(Invocation { mode, config, sources, warnings })
 }

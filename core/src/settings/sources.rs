@@ -89,10 +89,11 @@ impl Sources {
     ) -> Result<Self, ConfigError> {
         let file = flags.get(table::CONFIG).or(variables.get(table::CONFIG)).map(|path| text::value(path).into());
         let mut sources = Sources { file, scope, environment, host, ..Sources::default() };
-        sources.add_file(read).map_err(ConfigError::Conflict)?;
-        if sources.is_file_empty {
-            let missing = if scope == Scope::Namespaces { "namespaces" } else { "settings" };
-            warnings.push(format!("{} contains no {missing}", sources.file_name()));
+        sources.add_file(read, warnings).map_err(ConfigError::Conflict)?;
+        if scope == Scope::TestServer && !sources.given.contains_key(table::NAMESPACES) {
+            warnings.push(format!("{} contains no namespaces", sources.file_name()));
+        } else if sources.is_file_empty {
+            warnings.push(format!("{} contains no settings", sources.file_name()));
         }
         sources.add(&variables, Source::Variable, warnings);
         sources.add(&flags, Source::Flag, warnings);
@@ -126,11 +127,11 @@ impl Sources {
         self.expanded.iter().map(String::as_str)
     }
 
-    fn add_file(&mut self, read: ReadFile<'_>) -> Result<(), String> {
+    fn add_file(&mut self, read: ReadFile<'_>, warnings: &mut Vec<String>) -> Result<(), String> {
         let Some(path) = &self.file else { return Ok(()) };
         let content = read_text(path, CONFIG_BYTES_MAX, read).map_err(|why| format!("{}: {why}", self.file_name()))?;
         let mut expansion = Expansion::new(&self.environment);
-        let entries = file::parse(path, &content, self.scope, &mut expansion)?;
+        let entries = file::parse(path, &content, self.scope, &mut expansion, warnings)?;
         self.is_file_empty = entries.is_empty();
         self.expanded = expansion.into_used();
         for file::Entry { row, text, written, line, lines } in entries {
@@ -226,7 +227,7 @@ impl Sources {
             (row.set)(&mut draft, text).map_err(|allowed| self.value_error(row, given, text, allowed))?;
         }
         draft.config.namespaces.lines = self.given.get(table::NAMESPACES).and_then(|given| given.lines.clone());
-        draft.config.is_test_server = self.scope == Scope::Namespaces;
+        draft.config.is_test_server = self.scope == Scope::TestServer;
         let mut more = Vec::new();
         let config = draft.finish(&self.host, &mut more);
         warnings.extend(more.iter().map(|warning| self.explain(warning)));
@@ -292,6 +293,12 @@ impl Sources {
     pub(crate) fn needing_restart(&self, newer: &Sources) -> Vec<String> {
         let is_changed = |row: &&Variable| self.text(row) != newer.text(row);
         table::rows().filter(|row| row.name != table::NAMESPACES).filter(is_changed).map(Variable::key).collect()
+    }
+
+    /// The size limits that are set, as lines of a configuration file.
+    pub(crate) fn size_limits_toml(&self) -> String {
+        let line = |row: &Variable| Some(format!("{} = '{}'\n", row.key(), self.text(row)?));
+        table::rows().filter(|row| table::is_size_limit(row)).filter_map(line).collect()
     }
 
     /// The value of a setting as it was written. It may be a secret.

@@ -13,6 +13,12 @@ pub(super) const CONFIG: &str = "WRS_CONFIG";
 /// The variable with the namespaces, which is the only one that a running node can change.
 pub(super) const NAMESPACES: &str = "WRS_NAMESPACES";
 
+/// Whether a row limits a size or the subscriptions of a connection. A test server takes these, to accept what production accepts.
+pub(super) fn is_size_limit(row: &Variable) -> bool {
+    let is_size = row.placeholder == "BYTES" || row.name == "WRS_MAX_SUBSCRIPTIONS";
+    is_size && LIMITS.iter().any(|limit| limit.name == row.name)
+}
+
 /// Flags that are still accepted for the flag beside them, because names are compared without case and hyphens.
 pub(super) const FLAG_ALIASES: [(&str, &str); 2] = [("--portAPI", "--port-api"), ("--portNode", "--port-node")];
 

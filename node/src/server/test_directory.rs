@@ -1,4 +1,4 @@
-//! The directory of `wrs test-server`, which holds everything that a restart needs: the port, secrets, namespaces and data.
+//! The directory of `wrs test-server`, which holds everything that a restart needs: the port, secrets, settings and data.
 //!
 //! A test server deletes its directory, so it opens only one whose state file names that same directory.
 
@@ -87,10 +87,10 @@ impl TestDirectory {
         }
     }
 
-    /// Saves what a restart needs. With this copy of the namespaces, it depends on neither the original file nor its variables.
-    pub(super) fn save(&self, port: u16, namespaces_json: &str) -> io::Result<()> {
+    /// Saves what a restart needs. With this copy of the settings, it depends on neither the original file nor its variables.
+    pub(super) fn save(&self, port: u16, namespaces_json: &str, limits_toml: &str) -> io::Result<()> {
         self.replace(NAMESPACES_FILE, namespaces_json.as_bytes())?;
-        self.replace(CONFIG_FILE, format!("namespaces = \"{NAMESPACES_FILE}\"\n").as_bytes())?;
+        self.replace(CONFIG_FILE, format!("namespaces = \"{NAMESPACES_FILE}\"\n{limits_toml}").as_bytes())?;
         self.replace(STATE_FILE, &serde_json::to_vec(&TestDirectory { port, ..self.clone() })?)
     }
 

@@ -12,9 +12,10 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use wrs_client::TestServerRequest;
 use wrs_core::config::{HostFacts, Options, Parsed};
-use wrs_core::unstable::settings::{load_test_server, namespaces_json};
+use wrs_core::unstable::settings::{load_test_server, namespaces_json, size_limits_toml};
 
 use crate::process::failure::Failure;
+use crate::process::output;
 use crate::server::observer;
 use crate::server::test_directory::{Secrets, TestDirectory};
 use crate::services::reload::read_file;
@@ -89,12 +90,13 @@ impl<'a> TestServer<'a> {
     /// Arranges for the threads to start with the node. Until then, another process may own the directory.
     pub(super) fn supervise(&self, options: &Options) {
         let namespaces = namespaces_json(options).unwrap_or("{}").to_owned();
+        let limits = size_limits_toml(options);
         let directory = self.directory.clone();
         let reporter = self.reporter.clone();
         observer::register(move |port, mesh| {
             let supervisor =
                 Supervisor { directory: directory.clone(), mesh: mesh.clone(), reporter: reporter.clone() };
-            if let Err(failure) = supervisor.start(port, &namespaces) {
+            if let Err(failure) = supervisor.start(port, &namespaces, &limits) {
                 supervisor.stop(Progress::Failed(failure));
             }
         });
@@ -110,6 +112,12 @@ impl<'a> TestServer<'a> {
                 Progress::InputClosed => is_input_closed = true,
                 Progress::Failed(failure) => served = served.and(Err(failure)),
             }
+        }
+        if is_input_closed {
+            output::write_error(format!(
+                "{}: test-server has stopped because its standard input was closed. To keep it running, give it an open pipe or a terminal.",
+                wrs_client::program()
+            ));
         }
         if parent_knows_directory && !is_input_closed {
             return served;
@@ -127,9 +135,9 @@ struct Supervisor {
 }
 
 impl Supervisor {
-    fn start(&self, port: u16, namespaces: &str) -> Result<(), Failure> {
+    fn start(&self, port: u16, namespaces: &str, limits: &str) -> Result<(), Failure> {
         let path = self.directory.path().display();
-        self.directory.save(port, namespaces).map_err(Failure::cannot(format!("cannot write to {path}")))?;
+        self.directory.save(port, namespaces, limits).map_err(Failure::cannot(format!("cannot write to {path}")))?;
         self.spawn("test-input", |supervisor| {
             // A read error also means that the parent is gone.
             let _ = io::copy(&mut io::stdin(), &mut io::sink());

@@ -314,7 +314,8 @@ scenarios! {
     }
     test_server {
         #[cfg(unix)]
-        it_takes_only_namespaces_and_restarts_from_its_directory
+        it_says_why_it_stops_without_input
+        it_takes_only_namespaces_and_size_limits_and_restarts_from_its_directory
         #[cfg(unix)]
         it_refuses_foreign_directories_and_leaves_nothing_after_an_error
         #[cfg(unix)]

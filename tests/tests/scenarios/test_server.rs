@@ -8,10 +8,12 @@ use std::process::{Child, Command, Stdio};
 use serde_json::{Value, json};
 use wrs_tests::real::{API_TOKEN, Http, Response, Runtime, Scratch, Stream, process, until};
 
-/// A production configuration. The settings outside the namespaces would prevent a start if they were used.
+/// A production configuration. The first three settings would prevent a start if they were used.
 const PRODUCTION: &str = r#"
 auth-token-file = "missing"
 engine = "${UNSET_ENGINE}"
+max-storage = "${UNSET_STORAGE}"
+max-message-size = "${WRS_LOG_SIZE}MiB"
 
 [namespaces]
 chat = { pattern = "pub-sub", shared = true }
@@ -71,7 +73,7 @@ impl TestServer {
     }
 }
 
-pub fn it_takes_only_namespaces_and_restarts_from_its_directory(runtime: &Runtime) {
+pub fn it_takes_only_namespaces_and_size_limits_and_restarts_from_its_directory(runtime: &Runtime) {
     let project = Scratch::new();
     let temporary = Scratch::new();
     let config = project.path().join("wrs.toml");
@@ -85,6 +87,8 @@ pub fn it_takes_only_namespaces_and_restarts_from_its_directory(runtime: &Runtim
         }
     }
     assert_eq!(first.history("chat:1"), json!(["a", "b", "c"]));
+    let large = "x".repeat(3 << 19);
+    assert!(first.request("POST", "/channels/news:1/messages", &large).status < 300);
 
     let directory = first.field("dir").to_owned();
     let second = process::output(&mut command(runtime, &temporary, &["--dir", &directory])).unwrap();
@@ -94,14 +98,23 @@ pub fn it_takes_only_namespaces_and_restarts_from_its_directory(runtime: &Runtim
     first.child.kill().unwrap();
     let log = String::from_utf8(process::finish(&mut first.child).stderr).unwrap();
     assert!(!log.contains("bridge") && !log.contains("WRS_SHARDS"), "{log}");
+    assert!(log.contains("UNSET_STORAGE"), "{log}");
     fs::remove_file(config).unwrap();
     let restarted = TestServer::start(&mut command(runtime, &temporary, &["--dir", &directory]));
     assert_eq!(restarted.printed, first.printed);
     assert_eq!(restarted.history("log:1"), json!(["b", "c"]));
     assert!(restarted.request("POST", "/channels/chat:2/messages", "a").status < 300);
+    assert!(restarted.request("POST", "/channels/news:1/messages", &large).status < 300);
 
     assert!(restarted.close().contains("listening on"));
     assert!(is_empty(&temporary));
+}
+
+pub fn it_says_why_it_stops_without_input(runtime: &Runtime) {
+    let temporary = Scratch::new();
+    let output = process::output(command(runtime, &temporary, &[]).stdin(Stdio::null())).unwrap();
+    assert!(String::from_utf8_lossy(&output.stderr).contains("standard input was closed"), "{output:?}");
+    assert!(output.status.success() && is_empty(&temporary), "{output:?}");
 }
 
 pub fn it_refuses_foreign_directories_and_leaves_nothing_after_an_error(runtime: &Runtime) {
