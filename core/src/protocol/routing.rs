@@ -101,12 +101,19 @@ fn refuse_body(io: &mut Io, head: &RequestHead, route: &Route, fault: HttpFault)
 
 /// Likewise for a body that could not be decompressed.
 #[cold]
-fn refuse_encoding(io: &mut Io, head: &RequestHead, route: &Route, checks: Checks, problem: Problem) -> Problem {
+fn refuse_encoding(
+    io: &mut Io,
+    head: &RequestHead,
+    route: &Route,
+    checks: Checks,
+    limit: Limit,
+    problem: Problem,
+) -> Problem {
     if let Some(Err(denied)) = route.publishes_to().map(|channel| check_publisher(io.broker, head, channel)) {
         return denied;
     }
     if checks.meters_body && problem.status == StatusCode::PAYLOAD_TOO_LARGE {
-        io.limit_reached(Limit::BodySize);
+        io.limit_reached(limit);
     }
     problem
 }
@@ -125,9 +132,10 @@ fn is_translated(io: &mut Io, head: &RequestHead, conn: ConnId) -> bool {
         || api::sockjs::Route::parse(head.target.path(), true).is_some()
 }
 
-fn count_fault(io: &mut Io, conn: ConnId, fault: HttpFault) {
+/// `body_limit` is the limit that applied to the request's body.
+fn count_fault(io: &mut Io, conn: ConnId, fault: HttpFault, body_limit: Limit) {
     match fault.status() {
-        StatusCode::PAYLOAD_TOO_LARGE => io.limit_reached(Limit::BodySize),
+        StatusCode::PAYLOAD_TOO_LARGE => io.limit_reached(body_limit),
         StatusCode::URI_TOO_LONG | StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE => io.limit_reached(Limit::HeaderSize),
         _ => {}
     }
@@ -188,7 +196,7 @@ impl Adapters {
             }
             Step::Request(request) => self.on_request(io, conn, &request),
             Step::Refused(fault) => {
-                count_fault(io, conn, fault);
+                count_fault(io, conn, fault, Limit::BodySize);
                 io.services.refusals.set_caller(conn, Caller::default());
                 io.transport.set_cors(conn, Cors::Silent);
                 io.respond(
@@ -202,7 +210,8 @@ impl Adapters {
     fn on_request(&mut self, io: &mut Io, conn: ConnId, request: &Request<RequestHead>) {
         io.services.refusals.set_caller(conn, Caller::default());
         if let Err(fault) = request.body {
-            count_fault(io, conn, fault);
+            let limit = self.limit_of_body(io.cx.config, io.broker, &request.head);
+            count_fault(io, conn, fault, limit);
         }
         let limit = || body_max(io.cx.config, io.broker, self.routes, &request.head);
         let decoded = request.body.as_ref().ok().and_then(|body| api::decode_body(&request.head, body, limit));
@@ -334,7 +343,10 @@ impl Adapters {
         if let (Route::Options(allow), false) = (&route, checks.meters_body) {
             return Ok(Some(api::options(*allow, head, io.transport.cors(conn))));
         }
-        let decoded = decoded.transpose().map_err(|problem| refuse_encoding(io, head, &route, checks, problem))?;
+        let decoded = decoded.transpose().map_err(|problem| {
+            let limit = self.limit_of_body(config, io.broker, head);
+            refuse_encoding(io, head, &route, checks, limit, problem)
+        })?;
         let body = request.body.as_ref().map_err(|fault| refuse_body(io, head, &route, *fault))?;
         let body = decoded.as_ref().unwrap_or(body);
         if io.transport.is_overflow(conn) && checks.needs != Needs::Nothing {

@@ -12,6 +12,7 @@ use crate::protocol::first_use::check_publisher;
 use crate::protocol::request::deferred_cost;
 use crate::protocol::{Adapters, pusher};
 use crate::settings::Config;
+use crate::telemetry::metrics::Limit;
 use crate::transport::SMALL_MESSAGE;
 
 /// Whether the body is a message for one channel or app, which its client may publish.
@@ -52,6 +53,17 @@ fn is_verified(now: Time, broker: &mut Broker, head: &RequestHead, is_message: b
 }
 
 impl Adapters {
+    /// The setting that an operator must raise if this request's body is too large.
+    #[cold]
+    pub(super) fn limit_of_body(&self, config: &Config, broker: &mut Broker, head: &RequestHead) -> Limit {
+        let holds_messages = match self.gateway_body_max(config, head) {
+            // A gateway adds room for its framing to the limit of a message.
+            Some(bytes) => bytes > config.message_bytes_max && bytes != config.body_bytes_max,
+            None => head.target.path() == BATCH_PATH || is_allowed_message(config, broker, self.routes, head),
+        };
+        if holds_messages { Limit::MessageSize } else { Limit::BodySize }
+    }
+
     /// The limit for a body as it is sent, and the trust in its sender. A small body within every limit does not wait for
     /// memory, so it needs no second routing and check of its credentials.
     pub(in crate::protocol) fn transfer_max(

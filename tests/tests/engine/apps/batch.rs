@@ -219,3 +219,18 @@ fn a_timeout_distinguishes_unconfirmed_pairs_from_unsent_ones() {
     let statuses = conns.map(|conn| column(&body(&app.node.response(conn).unwrap())["data"], "status"));
     assert!(statuses.contains(&json!([504, 503, 200])), "{statuses:?}");
 }
+
+#[test]
+fn an_oversized_body_counts_towards_the_limit_that_refused_it() {
+    let settings = ["WRS_MAX_BODY_SIZE=1024", "WRS_MAX_MESSAGE_SIZE=4096", "WRS_SOCKJS=true"];
+    let mut app = App::start(&json!({"room": {"pattern": "pub-sub"}}), &settings);
+    for (target, limit, count) in [
+        ("/channels/room:1/messages", "WRS_MAX_MESSAGE_SIZE", 1),
+        ("/messages", "WRS_MAX_MESSAGE_SIZE", 2),
+        ("/sockjs/000/session/xhr_send", "WRS_MAX_MESSAGE_SIZE", 3),
+        ("/channels", "WRS_MAX_BODY_SIZE", 1),
+    ] {
+        app.request("POST", target, API_TOKEN, "", &"x".repeat(5 << 20));
+        assert_eq!(app.metric(&format!("wrs_limits_reached_total{{limit=\"{limit}\"}}")), count, "{target}");
+    }
+}
