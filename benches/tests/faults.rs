@@ -5,6 +5,7 @@
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -17,8 +18,6 @@ use wrs_tests::real::until;
 const SIZE: usize = 64;
 /// The fault affects one in this many messages.
 const EVERY: u64 = 50;
-/// On a busy machine, the short run can end before it has sent that many messages. Only then is the long one needed.
-const LENGTHS: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(3)];
 
 #[derive(Clone, Copy, PartialEq)]
 enum Fault {
@@ -32,20 +31,21 @@ enum Fault {
 }
 
 /// Starts a server for `/echo` and `/pub`. The fault affects every echo client, and the first client of `/pub`.
-fn serve(fault: Fault) -> SocketAddr {
+/// The server sets `has_occurred` before it affects a message.
+fn serve(fault: Fault, has_occurred: Arc<AtomicBool>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let audience = Arc::new(Mutex::new(Vec::new()));
     thread::spawn(move || {
         for socket in listener.incoming() {
-            let (socket, audience) = (socket.unwrap(), audience.clone());
-            thread::spawn(move || client(socket, fault, &audience));
+            let (socket, audience, has_occurred) = (socket.unwrap(), audience.clone(), has_occurred.clone());
+            thread::spawn(move || client(socket, fault, &audience, &has_occurred));
         }
     });
     address
 }
 
-fn client(mut socket: TcpStream, fault: Fault, audience: &Mutex<Vec<TcpStream>>) {
+fn client(mut socket: TcpStream, fault: Fault, audience: &Mutex<Vec<TcpStream>>, has_occurred: &AtomicBool) {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         let mut byte = [0];
@@ -66,6 +66,7 @@ fn client(mut socket: TcpStream, fault: Fault, audience: &Mutex<Vec<TcpStream>>)
         let payload = frame[6..].iter().zip(key.iter().cycle()).map(|(byte, key)| byte ^ key);
         let echoed: Vec<u8> = [0x81, SIZE as u8].into_iter().chain(payload).collect();
         count += 1;
+        has_occurred.fetch_or(count == EVERY, Ordering::SeqCst);
         let wrong = match fault {
             _ if count % EVERY != 0 => vec![std::mem::take(&mut late), echoed.clone()],
             Fault::None => vec![echoed.clone()],
@@ -96,8 +97,9 @@ fn run_all(fault: Fault, is_expected: fn(&Outcome) -> bool) {
     ];
     let start = |work: Work| {
         thread::spawn(move || {
-            let found = LENGTHS.into_iter().any(|length| is_expected(&run(work, fault, length)));
-            assert!(found, "{work:?}");
+            // On a busy machine, a run can end before its fault. The first run that reaches it decides.
+            let outcome = until("a run has reached its fault", || run(work, fault));
+            assert!(is_expected(&outcome), "{work:?}: {} lost", outcome.lost);
         })
     };
     let runs = works.map(start);
@@ -107,18 +109,22 @@ fn run_all(fault: Fault, is_expected: fn(&Outcome) -> bool) {
     }
 }
 
-fn run(work: Work, fault: Fault, length: Duration) -> Outcome {
-    let timing = Timing { warm_up: Duration::from_millis(50), length };
-    work.run(Service::Peer(serve(fault)), None, timing).unwrap()
+/// Returns `None` if the run has ended too early to prove anything.
+fn run(work: Work, fault: Fault) -> Option<Outcome> {
+    let timing = Timing { warm_up: Duration::from_millis(50), length: Duration::from_millis(200) };
+    let has_occurred = Arc::new(AtomicBool::new(false));
+    let outcome = work.run(Service::Peer(serve(fault, has_occurred.clone())), None, timing).unwrap();
+    let is_conclusive = match fault {
+        Fault::None => outcome.lost > 0 || outcome.score > 0.0 && outcome.times.total() > 0,
+        _ => has_occurred.load(Ordering::SeqCst),
+    };
+    is_conclusive.then_some(outcome)
 }
 
 #[test]
 #[ignore = "long: scripts/test-long"]
 fn a_correct_server_loses_nothing_and_gets_a_result() {
-    run_all(Fault::None, |outcome| {
-        assert_eq!(outcome.lost, 0);
-        outcome.score > 0.0 && outcome.times.total() > 0
-    });
+    run_all(Fault::None, |outcome| outcome.lost == 0);
 }
 
 #[test]
