@@ -58,12 +58,17 @@ impl Drop for Pushes {
 }
 
 pub(crate) async fn connect(server: &BridgeServer) -> Result<(MultiplexedConnection, Pushes), String> {
-    let password = server.password().map(|password| String::from_utf8_lossy(password.expose()).into_owned());
-    let username = server.user().map(str::to_owned);
-    let info = RedisConnectionInfo { db: 0, username, password, protocol: ProtocolVersion::RESP3 };
+    // `CLIENT SETINFO` would be refused at each connection of a user with only the necessary permissions.
+    let mut info = RedisConnectionInfo::default().set_protocol(ProtocolVersion::RESP3).set_skip_set_lib_name();
+    if let Some(user) = server.user() {
+        info = info.set_username(user);
+    }
+    if let Some(password) = server.password() {
+        info = info.set_password(String::from_utf8_lossy(password.expose()));
+    }
     // The library reads at most 128 times before the driver empties this queue.
     let (sender, receiver) = mpsc::unbounded_channel();
-    let config = AsyncConnectionConfig::new().set_push_sender(sender).set_response_timeout(RESPONSE_TIMEOUT);
+    let config = AsyncConnectionConfig::new().set_push_sender(sender).set_response_timeout(Some(RESPONSE_TIMEOUT));
     let connected = MultiplexedConnection::new_with_config(&info, open(server).await?, config).await;
     let (connection, io) = connected.map_err(describe)?;
     Ok((connection, Pushes { receiver, io: tokio::spawn(io).abort_handle() }))
@@ -109,7 +114,7 @@ fn hello() -> Cmd {
 fn is_replica(response: &Value) -> bool {
     let has = |name: &str, value: &str| {
         let is =
-            |field: &Value, text: &str| redis::from_redis_value::<String>(field).is_ok_and(|actual| actual == text);
+            |field: &Value, text: &str| redis::from_redis_value_ref::<String>(field).is_ok_and(|actual| actual == text);
         response.as_map_iter().is_some_and(|mut fields| fields.any(|field| is(field.0, name) && is(field.1, value)))
     };
     has("role", "replica") && !has("mode", "cluster")
@@ -123,7 +128,7 @@ async fn check_role(driver: &Driver, connection: &mut MultiplexedConnection) -> 
     Ok(())
 }
 
-pub(crate) async fn send(connection: &mut MultiplexedConnection, commands: &Pipeline) -> Result<Vec<Value>, String> {
+async fn send(connection: &mut MultiplexedConnection, commands: &Pipeline) -> Result<Vec<Value>, String> {
     connection.send_packed_commands(commands, 0, commands.len()).await.map_err(describe)
 }
 

@@ -20,7 +20,7 @@ use wrs_core::time::Time;
 
 use crate::process::clock::now;
 use crate::services::bridge::driver::{connecting, until};
-use crate::services::bridge::redis::{Pushes, connect, send};
+use crate::services::bridge::redis::{Pushes, connect};
 
 /// How often the link's timers run if nothing else happens.
 const TICK: Duration = Duration::from_millis(100);
@@ -104,14 +104,18 @@ impl Session<'_> {
     ) -> Result<(), String> {
         loop {
             let mut pipeline = Pipeline::new();
+            let mut expected = 0;
             for call in until(|| take(&mut self.link.borrow_mut(), now(), &self.id)).await {
                 let mut command = redis::Cmd::new();
                 for argument in call.arguments() {
                     command.arg(&argument[..]);
                 }
                 pipeline.add_command(command);
+                // The library passes this confirmation on only as a push. Waiting for a reply would end in a timeout.
+                expected += usize::from(call.arguments().first().is_some_and(|name| name[..] != *b"SUNSUBSCRIBE"));
             }
-            let replies = send(&mut connection, &pipeline).await?.into_iter().map(reply).collect();
+            let values = connection.send_packed_commands(&pipeline, 0, expected).await;
+            let replies = values.map_err(|error| error.to_string())?.into_iter().map(reply).collect();
             report(&mut self.link.borrow_mut(), now(), &self.id, replies);
             self.waker.wake();
         }

@@ -81,7 +81,7 @@ impl Connection {
                 Value::Push { kind, data } => (kind, data),
                 reply => return reply,
             };
-            let bytes = |index: usize| redis::from_redis_value::<Vec<u8>>(&data[index]).unwrap();
+            let bytes = |index: usize| redis::from_redis_value_ref::<Vec<u8>>(&data[index]).unwrap();
             let topic = || String::from_utf8(bytes(0)).unwrap();
             self.pushes.push(match kind {
                 PushKind::SMessage => Pushed::Message(topic(), bytes(1)),
@@ -163,7 +163,7 @@ impl Servers {
         let processes = (0..primaries).map(start).collect::<Option<_>>().expect("Redis ends at once");
         let servers = Servers { processes, clock, clients: Cell::new(0) };
         let time = Connection::open(servers.processes[0].port).command("TIME");
-        assert_eq!(redis::from_redis_value::<(u64, u64)>(&time).unwrap().0, START, "{binary} has another clock");
+        assert_eq!(redis::from_redis_value_ref::<(u64, u64)>(&time).unwrap().0, START, "{binary} has another clock");
         if primaries > 1 {
             servers.form_cluster();
         }
@@ -187,7 +187,7 @@ impl Servers {
             self.clock.set(millis);
             let mut infos = connections.iter_mut().map(|connection| connection.command("CLUSTER INFO"));
             infos
-                .all(|info| redis::from_redis_value::<String>(&info).unwrap().contains("cluster_state:ok"))
+                .all(|info| redis::from_redis_value_ref::<String>(&info).unwrap().contains("cluster_state:ok"))
                 .then_some(())
         });
     }
