@@ -22,9 +22,12 @@ env:
   REPOSITORY_URL: ${{ github.server_url }}/${{ github.repository }}
 
 jobs:
-  test:
+  checks:
+    uses: ./.github/workflows/checks.yml
+
+  versions:
     runs-on: ubuntu-24.04
-    timeout-minutes: 45
+    timeout-minutes: 5
     outputs:
       version: ${{ steps.versions.outputs.version }}
       rust: ${{ steps.versions.outputs.rust }}
@@ -47,14 +50,9 @@ jobs:
           fi
           echo "version=$version" >>"$GITHUB_OUTPUT"
           echo "rust=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)" >>"$GITHUB_OUTPUT"
-      - name: Install Rust
-        env:
-          RUST: ${{ steps.versions.outputs.rust }}
-        run: rustup toolchain install "$RUST" --profile minimal --no-self-update && rustup default "$RUST"
-      - run: cargo test --workspace --locked
 
   server:
-    needs: test
+    needs: [checks, versions]
     strategy:
       fail-fast: false
       matrix:
@@ -79,7 +77,7 @@ jobs:
           persist-credentials: false
       - name: Install Rust
         env:
-          RUST: ${{ needs.test.outputs.rust }}
+          RUST: ${{ needs.versions.outputs.rust }}
         run: rustup toolchain install "$RUST" --profile minimal --no-self-update && rustup default "$RUST"
       - name: Build the server
         env:
@@ -108,7 +106,7 @@ jobs:
       - name: Build the image
         if: runner.os == 'Linux'
         env:
-          VERSION: ${{ needs.test.outputs.version }}
+          VERSION: ${{ needs.versions.outputs.version }}
         run: |
           sudo apt-get update -qq
           sudo apt-get install -y -qq buildah libcap2-bin
@@ -120,7 +118,7 @@ jobs:
           if-no-files-found: error
 
   npm:
-    needs: test
+    needs: [checks, versions]
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     steps:
@@ -161,15 +159,15 @@ jobs:
 
   publish:
     if: github.event_name == 'push'
-    needs: [test, checksums]
+    needs: [versions, checksums]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     permissions:
       contents: write
       packages: write
     env:
-      VERSION: ${{ needs.test.outputs.version }}
-      PRERELEASE: ${{ contains(needs.test.outputs.version, '-') }}
+      VERSION: ${{ needs.versions.outputs.version }}
+      PRERELEASE: ${{ contains(needs.versions.outputs.version, '-') }}
     steps:
       - uses: actions/download-artifact@v7
         with:

@@ -1,0 +1,23 @@
+name: Set up
+description: Installs the versions of Rust, Python and Node.js that .ci/run needs.
+runs:
+  using: composite
+  steps:
+    - uses: actions/setup-python@v6
+      with:
+        python-version: "3.11"
+    - uses: actions/setup-node@v6
+      with:
+        node-version: 20
+    - name: Install Rust
+      shell: bash
+      run: |
+        version=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
+        rustup toolchain install "$version" --profile minimal --component clippy,rustfmt --no-self-update
+        rustup default "$version"
+    # Ubuntu has Chromium only as a snap, and restricts the namespaces that the tests and the browser's sandbox use.
+    - name: Adapt the runner
+      shell: bash
+      run: |
+        echo "CHROMIUM=$(command -v google-chrome)" >>"$GITHUB_ENV"
+        sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0

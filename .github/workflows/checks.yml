@@ -1,0 +1,38 @@
+# Runs the steps of .ci/run as parallel jobs, on pull requests and before a release.
+name: Checks
+
+on:
+  pull_request:
+  workflow_call:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: checks-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  check:
+    name: ${{ matrix.steps }}
+    strategy:
+      fail-fast: false
+      matrix:
+        steps:
+          - formatting script_lints workflows dependencies lints documentation api
+          - build quick_tests portable_poller cluster_demo packaging
+          - integration
+          - upgrades
+          - servers browser
+          - servers interop
+          - instructions installation
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          # The tests build released commits.
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: ./.github/actions/setup
+      - run: .ci/run tools ${{ matrix.steps }}

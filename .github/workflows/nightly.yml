@@ -1,0 +1,33 @@
+# Runs the checks that rarely find anything, and those whose result can change without a commit.
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 3 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  check:
+    name: ${{ matrix.step }}
+    strategy:
+      fail-fast: false
+      matrix:
+        step: [advisories, all_integration, all_upgrades, simulations, new_seeds, fuzzing]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          # The tests build released commits.
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: ./.github/actions/setup
+      - run: .ci/run tools ${{ matrix.step }}
+      - if: failure() && matrix.step == 'fuzzing'
+        uses: actions/upload-artifact@v6
+        with:
+          name: failing-inputs
+          path: fuzz/artifacts
