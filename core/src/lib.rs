@@ -100,6 +100,7 @@
 //! assert!(host.shard.deadline().is_some_and(|at| at <= Time::from_millis(30_010)));
 //! ```
 #![forbid(unsafe_code)]
+#![allow(clippy::disallowed_fields, reason = "the list applies only to the broker and the adapters")]
 
 #[macro_use]
 mod base;
@@ -120,6 +121,7 @@ mod api;
 mod auth;
 mod backup;
 pub mod bridge;
+#[warn(clippy::disallowed_fields)]
 mod broker;
 pub mod client_memory;
 mod codec;
@@ -130,6 +132,7 @@ pub mod input;
 mod link;
 mod model;
 mod peer_message;
+#[warn(clippy::disallowed_fields)]
 mod protocol;
 mod record;
 mod redis;

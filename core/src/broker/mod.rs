@@ -18,6 +18,7 @@ pub(crate) mod history;
 mod lifecycle;
 pub(crate) mod presence;
 pub(crate) mod router;
+#[expect(clippy::disallowed_fields, clippy::disallowed_methods, reason = "the store decides where a channel is kept")]
 pub(crate) mod store;
 #[cfg(test)]
 mod tests;

@@ -4,4 +4,3 @@ mod circles;
 mod docs;
 mod layers;
 mod manual;
-mod sharing;
