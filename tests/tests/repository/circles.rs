@@ -46,8 +46,12 @@ impl Sources {
     fn read(&mut self, folder: &Path, name: &str) {
         for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
             let stem = path.file_stem().unwrap().to_str().unwrap();
-            let inner =
-                if matches!(stem, "lib" | "main" | "mod") { name.to_owned() } else { format!("{name}::{stem}") };
+            let inner = match (stem, name.strip_suffix("::bin")) {
+                ("lib" | "main" | "mod", _) => name.to_owned(),
+                // Each binary is a crate of its own.
+                (_, Some(package)) => format!("{package}/{stem}"),
+                _ => format!("{name}::{stem}"),
+            };
             if path.is_dir() {
                 self.read(&path, &inner);
             } else if path.extension().is_some_and(|extension| extension == "rs") {

@@ -11,7 +11,7 @@ use wrs_benches::load::server::Server;
 pub use wrs_benches::load::tokens::{API_TOKEN, AUTH, jwt};
 
 use crate::client::Client;
-use crate::loads::Setup;
+use crate::setup::Setup;
 use crate::transport::Transport;
 
 /// How long [`wait_until`] waits.

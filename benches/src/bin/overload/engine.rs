@@ -10,8 +10,8 @@ use wrs_benches::load::shipped;
 
 use crate::app::{API_TOKEN, AUTH, Scratch, jwt, wait_until};
 use crate::client::{Client, frame};
-use crate::loads::{Outcome, Setup};
 use crate::probe::measure_with_token;
+use crate::setup::{Outcome, Setup};
 
 const CHANNELS: usize = 100_000;
 /// Less than a connection's limit. The last channel of each connection is in the sample.

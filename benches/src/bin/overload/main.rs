@@ -29,6 +29,8 @@ mod probe;
 #[cfg(target_os = "linux")]
 mod pusher;
 #[cfg(target_os = "linux")]
+mod setup;
+#[cfg(target_os = "linux")]
 mod slow_link;
 #[cfg(target_os = "linux")]
 mod states;
@@ -65,7 +67,7 @@ fn run() -> Result<bool, String> {
 
     let arguments =
         wrs_benches::arguments::Arguments::parse(std::env::args().skip(1), &["server", "loads", "shards", "percent"])?;
-    let setup = loads::Setup {
+    let setup = setup::Setup {
         command: arguments.get_or("server", "target/release/wrs".to_owned())?,
         shards: arguments.get_or("shards", 2)?,
         percent: arguments.get_or("percent", 100)?,

@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 
 use crate::app::{API_TOKEN, AUTH, App, jwt, metric, send_all, wait_until};
 use crate::client::{Client, request};
-use crate::loads::{Outcome, Setup};
 use crate::probe::{Measurement, measure_with_token};
+use crate::setup::{Outcome, Setup};
 use crate::transport::Transport;
 
 const USERS: usize = 9_000;

@@ -13,8 +13,8 @@ use wrs_core::unstable::pusher::sign;
 
 use crate::app::send_all;
 use crate::client::{Client, discard, frame};
-use crate::loads::{FAILOVER, Outcome, SECOND, Setup};
 use crate::probe::measure;
+use crate::setup::{FAILOVER, Outcome, SECOND, Setup};
 use crate::storms::{JOINING_USERS, all_of};
 
 const PRIVATE: &str = "private-room";

@@ -13,8 +13,8 @@ use wrs_benches::payload;
 
 use crate::app::{API_TOKEN, AUTH, Scratch, jwt, wait_until};
 use crate::client::{Client, request};
-use crate::loads::{Outcome, Setup};
 use crate::probe::measure_with_token;
+use crate::setup::{Outcome, Setup};
 use crate::throttle::Throttle;
 
 const NODES: usize = 3;

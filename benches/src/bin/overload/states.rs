@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 
 use crate::app::{API_TOKEN, AUTH, jwt, send_all};
 use crate::client::{Client, discard, frame};
-use crate::loads::{Outcome, SECOND, Setup};
 use crate::probe::measure_with_token;
+use crate::setup::{Outcome, SECOND, Setup};
 use crate::storms::all_of;
 
 const MEMBERS: usize = 1_000;

@@ -11,8 +11,8 @@ use wrs_benches::load::tokens::Es256;
 
 use crate::app::{API_TOKEN, AUTH, App, Scratch, jwt, metric, send_all, wait_until};
 use crate::client::{Client, connect_narrow, discard, frame, request};
-use crate::loads::{Outcome, SECOND, Setup};
 use crate::probe::measure_with_token;
+use crate::setup::{Outcome, SECOND, Setup};
 use crate::transport::Transport;
 
 pub const JOINING_USERS: usize = 4_000;

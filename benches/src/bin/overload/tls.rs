@@ -16,8 +16,8 @@ use wrs_benches::load::wire::{self, Wire};
 
 use crate::app::{API_TOKEN, AUTH, Scratch, wait_until};
 use crate::client::Client;
-use crate::loads::{Outcome, Setup};
 use crate::probe::measure_over;
+use crate::setup::{Outcome, Setup};
 use crate::storms::{ES256_USERS, ROOM};
 use crate::transport::Transport;
 

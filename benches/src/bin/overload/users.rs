@@ -9,8 +9,8 @@ use wrs_benches::load::server::Server;
 
 use crate::app::{API_TOKEN, AUTH, jwt};
 use crate::client::{Client, discard, upgrade};
-use crate::loads::{Outcome, SECOND, Setup};
 use crate::probe::measure_with_token;
+use crate::setup::{Outcome, SECOND, Setup};
 
 const USERS: usize = 9_000;
 /// A user is in 19 of these rooms, and has a feed of their own.

@@ -10,8 +10,8 @@ use wrs_benches::load::server::Server;
 
 use crate::app::{API_TOKEN, AUTH, metric, wait_until};
 use crate::client::{Client, discard};
-use crate::loads::{Outcome, Setup};
 use crate::probe::measure_with_pings;
+use crate::setup::{Outcome, Setup};
 use crate::wildcards::{publish_to_all, wildcard_path};
 
 const CHANNELS: usize = 4_000;

@@ -14,9 +14,9 @@ use wrs_benches::report::{short, summary, two_decimals};
 
 use crate::app::{API_TOKEN, AUTH, jwt, metric, wait_until};
 use crate::client::{Client, connect_narrow, frame, upgrade};
-use crate::loads::{Outcome, SECOND, Setup};
 use crate::nats::{self, Nats};
 use crate::probe::measure_with_token;
+use crate::setup::{Outcome, SECOND, Setup};
 
 const CHANNELS: usize = 10_000;
 const SUBSCRIBERS: usize = 10;
