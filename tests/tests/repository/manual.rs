@@ -79,6 +79,7 @@ fn every_link_and_every_released_anchor_has_exactly_one_target() {
         include_str!("../../released/c2d0500/anchors.txt"),
         include_str!("../../released/09994aa/anchors.txt"),
         include_str!("../../released/12afee6/anchors.txt"),
+        include_str!("../../released/6f57215/anchors.txt"),
     ];
     let released = released.into_iter().flat_map(str::lines);
     let moved = include_str!("../../../docs/moved.txt").lines().filter(|line| !line.starts_with('#'));
