@@ -61,3 +61,15 @@ def test_a_namespace_that_is_not_shared_gets_a_warning(stack: ExitStack, binary:
     result = check(binary, engine.url, namespaces)
     assert (result.returncode, (result.stdout + result.stderr).count('is not "shared"')) == (0, 1)
     assert any("local" in line and "other relays do not see" in line for line in Relay(stack, binary, engine.url).lines)
+
+
+def test_a_relay_keeps_its_connection_when_it_unsubscribes(stack: ExitStack, binary: str) -> None:
+    """The client library counts no reply for `SUNSUBSCRIBE`, and waiting for one would end in a timeout."""
+    engine = Broker(stack, "redis")
+    relay = Relay(stack, binary, engine.url)
+    relay.subscribe("room:1").socket.close()
+    eventually(lambda: "cmdstat_sunsubscribe" in cli(engine, "INFO", "commandstats"), lambda: relay.lines)
+    subscriber = relay.subscribe("room:2")
+    relay.publish("room:2", "after")
+    assert subscriber.frame()["data"] == "after"
+    assert "".join(relay.lines).count("engine-connected") == 1
