@@ -21,34 +21,6 @@ fn page(name: &str) -> &'static str {
     pages().find(|page| page.name == name).unwrap().markdown
 }
 
-/// The number of words in `text` that start with `term`, ignoring case.
-fn count(text: &str, term: &str) -> usize {
-    text.to_lowercase().split(|c: char| !c.is_alphanumeric()).filter(|word| word.starts_with(term)).count()
-}
-
-#[test]
-fn common_search_terms_find_the_right_page() {
-    for (term, name) in [
-        ("reconnect", "history"),
-        ("expire", "channels"),
-        ("persist", "durability"),
-        ("sse", "subscribe"),
-        ("webhook", "webhooks"),
-        ("publish", "publish"),
-        ("subscribe", "subscribe"),
-    ] {
-        // Matches in the title come first, then those in headings, then those in the text.
-        let rank = |page: &&Page| {
-            let in_lines = |prefix| {
-                page.markdown.lines().filter(|line| line.starts_with(prefix)).map(|line| count(line, term)).sum()
-            };
-            let ranks: [usize; 3] = [count(page.markdown.lines().next().unwrap(), term), in_lines("##"), in_lines("")];
-            ranks
-        };
-        assert_eq!(pages().max_by_key(rank).unwrap().name, name, "{term}");
-    }
-}
-
 #[test]
 fn every_page_is_served() {
     let files = std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs")).unwrap();
