@@ -89,8 +89,8 @@ describe('the manual', { skip: withoutChromium }, () => {
       await eventually(() => shown(page), [name]);
       assert.ok(!await page.isVisible('#outline'), 'the menu closes');
       assert.ok(await noSidewaysScroll(page), name);
-      const wide = await page.$$eval(`#${name} .scroll`, (all) => all
-        .filter((table) => table.scrollWidth > table.clientWidth).map((table) => table.textContent.slice(0, 60)));
+      const wide = await page.$$eval(`#${name} :is(.scroll, .diagram)`, (all) => all
+        .filter((block) => block.scrollWidth > block.clientWidth).map((block) => block.textContent.slice(0, 60)));
       assert.deepEqual(wide, [], name);
       const isCovered = await page.$$eval(`#${name} .holder`, (all) => all.map((holder) => {
         const lines = document.createRange();
