@@ -78,6 +78,7 @@ function printedBy({ heard }, pattern) {
 }
 
 // Runs a script as in the developer console of the server's test client, and waits until it has logged these lines in any order.
+// Returns a function that waits for further lines.
 async function expectInBrowser(t, origin, script, lines) {
   const browser = await startBrowser();
   t.after(() => browser.close());
@@ -86,7 +87,9 @@ async function expectInBrowser(t, origin, script, lines) {
   page.on('console', (message) => logged.add(message.text()));
   await page.goto(`${origin}/client`);
   await page.evaluate(`(async () => { ${script.replaceAll('127.0.0.1:8080', new URL(origin).host)} })()`);
-  await eventually(() => lines.filter((line) => logged.has(line)), lines, 20000);
+  const expectLines = (wanted) => eventually(() => wanted.filter((line) => logged.has(line)), wanted, 20000);
+  await expectLines(lines);
+  return expectLines;
 }
 
 const inLanguage = (wanted, blocks) => blocks.filter(({ language }) => language === wanted).map(({ text }) => text).join('');
@@ -97,22 +100,28 @@ describe('examples', () => {
   before(async () => { node = await startNode(); });
   after(async () => { await node?.stop(); });
 
-  test('the README leads to a user in a named room, as printed', { skip: withoutChromium }, async (t) => {
+  test('the README leads to a chat, and to a job that shows its progress and stops, as printed', { skip: withoutChromium }, async (t) => {
     const blocks = snippets('README.md', 'Get started');
-    assert.deepEqual(snippets('README.md').map(({ language }) => language), ['sh', 'json', 'js', 'python', 'python'], 'every block is tested');
+    assert.deepEqual(snippets('README.md').map(({ language }) => language), ['sh', 'json', 'js', 'python', 'js', 'sh'], 'every block is tested');
     const port = String(await freePort());
-    const [stream, job] = blocks.filter(({ language }) => language === 'python').map(({ text }) => text.replace(':8080', `:${port}`));
-    const program = `${stream}${stream}${job}`;
-    const python = `${root}examples/run-python '' -u - <<'END'\n${program}END\n`;
-    const terminal = shell(`${inLanguage('sh', blocks)}${python}`, { WRS_API_PORT: port, WRS_NODE_PORT: '0' });
+    const [start, stop] = blocks.filter(({ language }) => language === 'sh').map(({ text }) => text);
+    const worker = `${root}examples/run-python '' -u - <<'END' &\n${inLanguage('python', blocks).replace(':8080', `:${port}`)}END\n`;
+    // The last command stands in for the second terminal.
+    const terminal = shell(`${start}${worker}bash --norc -eu`, { WRS_API_PORT: port, WRS_NODE_PORT: '0' });
     t.after(() => terminal.stop());
     // Only the cursor and the time differ from run to run.
     const message = inLanguage('json', blocks).trim().replace(/[{}]/g, '\\$&').replace(/"\w+-1"/, '"[^"]+-1"').replace(/\d{13}/, '\\d+');
     await printedBy(terminal, new RegExp(message));
     const [token] = await printedBy(terminal, /eyJ\S+/);
-    await expectInBrowser(t, `http://127.0.0.1:${port}`, inLanguage('js', blocks).replace('JWT', token), ['ada: hello', 'ada: hello from the browser']);
-    await printedBy(terminal, /(An answer, word by word\.\n){2}/);
-    await printedBy(terminal, /Sending to ada$/m);
+    const [stream] = await printedBy(terminal, /stream:ada:[\w-]{36}/);
+    // The writer may skip a value, so the page must show one that the stream really has.
+    terminal.type(`wrs --config wrs.toml sub ${stream} --since all &\n`);
+    const [, progress] = await printedBy(terminal, /"progress": ?(\d+)\D/);
+    const script = inLanguage('js', blocks).replace('STREAM', stream).replace('JWT', token);
+    const expectLines = await expectInBrowser(t, `http://127.0.0.1:${port}`, script, ['ada: hello', 'ada: hello from the browser', `${progress}%`]);
+    terminal.type(stop.replace('STREAM', stream));
+    await printedBy(terminal, /^Stopped/m);
+    await expectLines(['The job has ended']);
   });
 
   test('the quick start leads to a user in a named room, as printed', { skip: withoutChromium }, async (t) => {
