@@ -45,7 +45,10 @@ impl Multiplex {
             api::switches(request.query(), ["beat", "partial"])?.map(|on| on == Some(true));
         let wants_strict_keys = KeyParameters::read(request.query())?.is_strict;
         let channels = query::read(request.head, config, limit, wall_clock(io))?;
-        if channels.is_empty() && upgrade.is_none() {
+        // A user's stream needs no channel, like a WebSocket: it names the user, and ends with the token.
+        let has_user = principal.as_ref().is_ok_and(|principal| principal.identity().is_some());
+        let may_be_empty = upgrade.is_some() || (is_partial && has_user && !format.is_duplex);
+        if channels.is_empty() && !may_be_empty {
             return Err(malformed("The parameter \"channels\" is required, such as channels=room:42,user:ada."));
         }
         if upgrade.is_none() {

@@ -85,8 +85,9 @@ impl Opening {
         self.is_publish_only = true;
     }
 
-    pub(super) fn is_publish_only(&self) -> bool {
-        self.is_publish_only
+    /// Whether the response ends if it has no subscription. Otherwise its client only publishes, or has listed no channel.
+    pub(super) fn needs_subscription(&self) -> bool {
+        !self.is_publish_only && !self.outcomes.is_empty()
     }
 
     pub(super) fn is_settled(&self) -> bool {

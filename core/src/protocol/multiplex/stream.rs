@@ -120,7 +120,7 @@ impl Session<'_, '_> {
         }
         if self.client.subscription_count() == 0 && opening.has_ended() {
             self.end(Ending::Close(CloseCode::STREAM_CLOSED, STREAM_CLOSED));
-        } else if self.client.subscription_count() == 0 && !opening.is_publish_only() || self.io.is_too_late(conn) {
+        } else if self.client.subscription_count() == 0 && opening.needs_subscription() || self.io.is_too_late(conn) {
             self.end(Ending::Close(CloseCode::GOING_AWAY, ""));
         }
         self.arm_timer();

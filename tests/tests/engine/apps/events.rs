@@ -207,6 +207,23 @@ fn a_stream_is_refreshed_by_put_and_ends_with_its_last_channel() {
 }
 
 #[test]
+fn a_partial_stream_of_a_user_needs_no_channel_and_ends_with_its_token() {
+    let mut app = start(&[]);
+    let token = app.jwt("ada", &json!({}));
+    for (target, token) in [("/events", &*token), ("/events?partial=true", ""), ("/events?partial=true", API_TOKEN)] {
+        assert_eq!(app.request("GET", target, token, "", "").status, 400, "{target} {token}");
+    }
+    let conn = open(&mut app, "/events?channels=&partial=true", "");
+    let lines = open(&mut app, "/stream?channels=&partial=true", "");
+    app.wait(Duration::from_secs(2));
+    let [opened] = &events(&app, conn)[..] else { panic!("{}", received(&app, conn)) };
+    assert_eq!((&opened.data["user"], &opened.data["channels"]), (&json!("ada"), &json!([])));
+    assert_eq!(serde_json::from_str::<Value>(&received(&app, lines)).unwrap()["user"], "ada");
+    app.manage("POST", "/revocations", r#"{"user":"ada"}"#);
+    assert_eq!(events(&app, conn)[1].data, json!({"code": 4401}));
+}
+
+#[test]
 fn stream_writes_the_frames_of_connect_as_lines() {
     let mut app = start(&[]);
     let conn = open(&mut app, "/stream?channels=lobby:1,user:bob", "");
