@@ -119,5 +119,6 @@ export function useLive(channel, options) {
   return useOwnView(channel, (client) => client.live(channel, {
     load: (context) => latest.current.load(context),
     get apply() { return latest.current.apply; },
+    get interval() { return latest.current.interval; },
   }));
 }

@@ -3,6 +3,7 @@
 // Invariant: if the backend publishes after each commit, `data` converges on its database. A load that starts while the subscription is
 // open sees every commit whose message has already arrived, and each later message is applied to its result or causes another load.
 import { STREAM_CLOSED } from '../src/errors.js';
+import { RETRY_MS_MAX, retryDelay } from './backoff.js';
 import { CLOSED_BY_CLIENT } from './health.js';
 import { toMessage } from './messages.js';
 
@@ -17,24 +18,31 @@ const OPEN_WAIT_MS = 2_000;
 const LOAD_TIMEOUT_MS = 60_000;
 // At most this many changes wait for a load.
 const BUFFER_MAX = 10_000;
-// The longest delay after a failed load starts at RETRY_MS and doubles with each failure, up to RETRY_MS_MAX.
-const RETRY_MS = 1_000;
-const RETRY_MS_MAX = 30_000;
+// A successful load does not show that `apply` works again, so its backoff is reset only after this time without an exception.
+const APPLY_RECOVERY_MS = 2 * RETRY_MS_MAX;
+// A longer interval is most likely meant in milliseconds.
+const INTERVAL_SECONDS_MAX = 300;
 
 /** @implements {Projection} */
 export class LiveProjection {
   since = 'now';
   /** @type {unknown} */
   #data;
-  /** Whether `#data` has every change that has arrived. If not, a load is running or due. */
+  /** Whether `#data` has every change that has arrived, apart from `#hasNewMessage`. If not, a load is running or due. */
   #isCurrent = false;
-  /** The exception of the last load. @type {unknown} */
+  /** Whether a message that needs a load has arrived since the last load started. */
+  #hasNewMessage = false;
+  /** The exception of the last load, or a repeated one of a change. @type {unknown} */
   #error = null;
   #isActive = false;
   #loadsAtOpen = true;
   /** The running load, and the changes that have arrived during it. @type {{ controller: AbortController, changes: Change[], isOutdated: boolean } | null} */
   #load = null;
-  #failures = 0;
+  #loadFailures = 0;
+  #applyFailures = 0;
+  #applyFailedAt = -Infinity;
+  /** Runs while messages may not cause another load. @type {ReturnType<typeof setTimeout> | undefined} */
+  #intervalTimer;
   /** Starts the next load, or ends the running one. @type {ReturnType<typeof setTimeout> | undefined} */
   #loadTimer;
   /** @type {ReturnType<typeof setTimeout> | undefined} */
@@ -45,6 +53,8 @@ export class LiveProjection {
   /** @param {ProjectionHost} host @param {LiveOptions<any, any>} options */
   constructor(host, options) {
     if (typeof options?.load !== 'function') throw new TypeError('A live view needs the option `load`, which is a function.');
+    const interval = options.interval ?? 0;
+    if (!(interval >= 0 && interval <= INTERVAL_SECONDS_MAX)) throw new RangeError(`The option \`interval\` is in seconds, from 0 to ${INTERVAL_SECONDS_MAX}.`);
     this.#host = host;
     this.#options = options;
   }
@@ -78,7 +88,7 @@ export class LiveProjection {
 
   /** @param {Health} health */
   snapshot({ status, error }) {
-    const isStale = !this.#isCurrent || status !== 'open';
+    const isStale = !this.#isCurrent || this.#hasNewMessage || status !== 'open';
     return { data: this.#data, isStale, status, error: this.#error ?? error, reload: this.#reload, update: this.#update };
   }
 
@@ -100,8 +110,22 @@ export class LiveProjection {
   #onMessage(event) {
     const { apply } = this.#options;
     const message = toMessage(event);
-    if (apply) this.#change((data) => apply(data, message));
-    else this.#loadAgain();
+    if (apply) return this.#change((data) => apply(data, message));
+    this.#hasNewMessage = true;
+    this.#host.invalidate();
+    this.#loadForMessages();
+  }
+
+  /** Starts the load that messages wait for, unless the interval or another load comes first. */
+  #loadForMessages() {
+    if (!this.#hasNewMessage || !this.#isCurrent || this.#intervalTimer) return;
+    this.#reload();
+    const { interval } = this.#options;
+    if (!interval) return;
+    this.#intervalTimer = setTimeout(() => {
+      this.#intervalTimer = undefined;
+      this.#loadForMessages();
+    }, interval * 1000);
   }
 
   /** @param {number} code */
@@ -119,8 +143,10 @@ export class LiveProjection {
   /** Cancels all loads until the next `open`. */
   #stop() {
     clearTimeout(this.#openTimer);
+    clearTimeout(this.#intervalTimer);
+    this.#intervalTimer = undefined;
     this.#abort();
-    this.#loadsAtOpen ||= !this.#isCurrent;
+    this.#loadsAtOpen ||= !this.#isCurrent || this.#hasNewMessage;
   }
 
   /** @param {Change} change */
@@ -141,15 +167,25 @@ export class LiveProjection {
     // Otherwise a load is due. It starts after the commit that caused this change, so its result includes it.
   }
 
-  /** Shows `data` with all changes. @param {unknown} data @param {Change[]} changes */
+  /** Shows `data` with all changes, or without them if one throws. @param {unknown} data @param {Change[]} changes */
   #commit(data, changes) {
     try {
       this.#data = changes.reduce((before, change) => change(before), data);
       this.#host.invalidate();
     } catch (error) {
-      console.error('wrs: a live view could not apply a change, and loads again.', error);
-      this.#reload();
+      this.#data = data;
+      this.#onApplyFailure(error);
     }
+  }
+
+  /** One exception is repaired by a load. Further ones are shown, and back off. @param {unknown} error */
+  #onApplyFailure(error) {
+    console.error('wrs: a live view could not apply a change, and loads again.', error);
+    const now = performance.now();
+    this.#applyFailures = now - this.#applyFailedAt < APPLY_RECOVERY_MS ? this.#applyFailures + 1 : 0;
+    this.#applyFailedAt = now;
+    if (this.#applyFailures && this.#isActive) this.#onFailure(error, this.#applyFailures - 1);
+    else this.#reload();
   }
 
   /** Loads after the running load, unless one is already due. */
@@ -181,9 +217,10 @@ export class LiveProjection {
     await null;
     if (load !== this.#load) return;
     load.isOutdated = false;
+    this.#hasNewMessage = false;
     let data;
     try {
-      data = await this.#options.load({ signal: load.controller.signal });
+      data = await this.#options.load({ signal: load.controller.signal, previous: this.#data });
     } catch (error) {
       if (load === this.#load) this.#onFailure(error);
       return;
@@ -195,20 +232,20 @@ export class LiveProjection {
   #onLoaded(data, { changes, isOutdated }) {
     clearTimeout(this.#loadTimer);
     this.#load = null;
-    this.#failures = 0;
+    this.#loadFailures = 0;
     this.#error = null;
     this.#isCurrent = true;
     this.#commit(data, changes);
     if (isOutdated) this.#reload();
+    else this.#loadForMessages();
   }
 
-  /** @param {unknown} error */
-  #onFailure(error) {
+  /** Shows the error, and loads again after a delay. @param {unknown} error */
+  #onFailure(error, earlierFailures = this.#loadFailures++) {
     this.#abort();
+    this.#isCurrent = false;
     this.#error = error instanceof Error ? error : new Error(String(error), { cause: error });
     this.#host.invalidate();
-    // The delay is random, so that the pages of a failed backend do not all return at once.
-    const limit = Math.min(RETRY_MS_MAX, RETRY_MS * 2 ** this.#failures++);
-    this.#loadTimer = setTimeout(this.#reload, limit * (1 + Math.random()) / 2);
+    this.#loadTimer = setTimeout(this.#reload, retryDelay(earlierFailures));
   }
 }

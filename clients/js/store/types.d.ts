@@ -87,13 +87,18 @@ export interface PresenceState<Info = unknown, State = unknown> extends Health, 
 export interface StreamState<Result = unknown, Progress = unknown, Data = unknown> extends StreamView<Result, Progress, Data>, Retry {}
 
 export interface LiveOptions<Data, Change = any> {
-  /** Gets the current data from the backend. It must throw if that fails. `signal` fires when the result is no longer needed. */
-  load: (context: { signal: AbortSignal }) => Data | Promise<Data>;
+  /**
+   * Gets the current data from the backend. It must throw if that fails. `signal` fires when the result is no longer needed.
+   * `previous` is the view's `data`, or `undefined`. Its type is `any`, because TypeScript could otherwise not infer `Data` from the result.
+   */
+  load: (context: { signal: AbortSignal; previous: any }) => Data | Promise<Data>;
   /**
    * Returns `data` with a message's change, without modifying it. `data` can already contain that change or a newer one, so compare
    * versions. Without `apply`, every message causes a reload.
    */
   apply?: (data: Data, message: Message<Change>) => Data;
+  /** The shortest time between two loads that messages cause, in seconds, up to 300. The default is 0. */
+  interval?: number;
 }
 
 export interface LiveState<Data = unknown> extends Retry {
@@ -103,7 +108,7 @@ export interface LiveState<Data = unknown> extends Retry {
   readonly isStale: boolean;
   /** The status of the subscription. */
   readonly status: Health['status'];
-  /** The exception of the last load, or else the subscription's error. */
+  /** The exception of the last load or of an `apply` that keeps throwing, or else the subscription's error. */
   readonly error: (Error & { readonly code?: number }) | null;
   /** Loads now, and aborts a running load. */
   readonly reload: () => void;
