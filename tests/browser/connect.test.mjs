@@ -261,7 +261,6 @@ describe('connect()', { skip: withoutChromium, concurrency: 8 }, () => {
       for (const [next, reason] of [[sign('bob'), 'other-user'], [null, 'logged-out']]) {
         const [user, room] = unique('ada', 'room:');
         let token = sign(user);
-        // Without a subscription there is no event stream, so only the token shows the user.
         const tab = await open(t, () => token);
         await tab.publish(room, 'first');
         await tab.page.evaluate(() => { globalThis.relay.onclose = ({ code, reason }) => { globalThis.ended = [code, reason]; }; });

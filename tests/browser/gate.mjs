@@ -46,6 +46,8 @@ export async function openGate(node, blocked = {}) {
       }
       answer.writeHead(given.statusCode, given.headers);
       answer.flushHeaders();
+      // A pipe does not pass on that the node has died in the middle of a response.
+      given.on('error', () => answer.destroy());
       if (way === 'events') track(given);
       // What has no body is over, and the browser uses its line again.
       if (block !== 'hold' || asked.method === 'OPTIONS') given.pipe(answer);

@@ -15,7 +15,7 @@ function evaluateModule(version) {
   function Probe({ name, hook, channel, options, publishOnMount }) {
     const onMessage = ({ data }) => globalThis.received.push(`${name}@${version} ${data}`);
     const onGap = ({ lost }) => globalThis.received.push(`${name}@${version} lost ${lost}`);
-    const load = () => `${options.label} ${++globalThis.loads}`;
+    const load = ({ previous }) => `${previous ? `${previous}, ` : ''}${options.label} ${++globalThis.loads}`;
     const result = hooks[hook](hook === 'useView' ? globalThis.view : channel, { ...options, onMessage, onGap, load });
     useEffect(() => {
       globalThis.results[name] = result;

@@ -4,13 +4,14 @@ import assert from 'node:assert/strict';
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { after, before, describe, test } from 'node:test';
+import { after, before, test } from 'node:test';
 import { setTimeout as pause } from 'node:timers/promises';
 import { Relay } from '../../clients/js/backend/index.js';
 import { eventually, startBrowser, withoutChromium } from './browser.mjs';
 import { openGate } from './gate.mjs';
 import { ROOT, createProject } from './installed.mjs';
 import { startNode } from './node_of_wrs.mjs';
+import { describeOnTransports, useTransport } from './transports.mjs';
 import { PATIENCE_MS, SETTINGS, manage, sign, startSite } from './users.mjs';
 
 const soon = (read, wanted) => eventually(read, wanted, PATIENCE_MS);
@@ -22,27 +23,29 @@ const namespaces = (durable) => JSON.stringify({
   stream: { pattern: 'pub-sub', durable, history: { size: 1000 }, closable: true, allow: open('stream:*') },
 });
 
-describe('wrs-client/react', { skip: withoutChromium, concurrency: 4 }, () => {
-  let project;
-  let node;
-  let browser;
-  let site;
-  before(async () => {
-    project = createProject();
-    node = await startNode({ ...SETTINGS, WRS_NAMESPACES: namespaces(false) });
-    // Fast Refresh must be in place before React loads.
-    project.write('refresh.js', "require('react-refresh/runtime').injectIntoGlobalHook(globalThis);");
-    const script = await project.bundle(`import './refresh.js';\n${read('tests/browser/hooks_page.jsx')}`);
-    site = await startSite({ '/': () => ['text/html', '<body><script type="module" src="/app.js"></script>'], '/app.js': () => ['text/javascript', script] });
-    browser = await startBrowser();
-  });
-  after(async () => {
-    project?.remove();
-    site?.close();
-    await Promise.all([browser?.close(), node?.stop()]);
-  });
+let project;
+let node;
+let browser;
+let site;
+before(async () => {
+  if (withoutChromium) return;
+  project = createProject();
+  node = await startNode({ ...SETTINGS, WRS_NAMESPACES: namespaces(false) });
+  // Fast Refresh must be in place before React loads.
+  project.write('refresh.js', "require('react-refresh/runtime').injectIntoGlobalHook(globalThis);");
+  const script = await project.bundle(`import './refresh.js';\n${read('tests/browser/hooks_page.jsx')}`);
+  site = await startSite({ '/': () => ['text/html', '<body><script type="module" src="/app.js"></script>'], '/app.js': () => ['text/javascript', script] });
+  browser = await startBrowser();
+});
+after(async () => {
+  project?.remove();
+  site?.close();
+  await Promise.all([browser?.close(), node?.stop()]);
+});
 
-  let names = 0;
+let names = 0;
+
+describeOnTransports('wrs-client/react', { skip: withoutChromium, concurrency: 4 }, (transport) => {
   const unique = (...prefixes) => prefixes.map((prefix) => `${prefix}${names++}`);
   const post = (channel, body, server = node) => manage(server, 'POST', `/channels/${channel}/messages`, body);
   const connectionsOf = async (user) => (await manage(node, 'GET', `/connections?user=${user}`)).map(({ client }) => client);
@@ -60,6 +63,7 @@ describe('wrs-client/react', { skip: withoutChromium, concurrency: 4 }, () => {
     page.on('pageerror', (error) => problems.push(error.stack));
     page.on('console', (message) => message.type() === 'error' && !/WebSocket connection|Failed to load/.test(message.text()) && problems.push(message.text()));
     t.after(() => page.close().then(() => assert.deepEqual(problems, [])));
+    await useTransport(page, transport);
     await page.goto(origin);
     return page;
   }
@@ -69,6 +73,10 @@ describe('wrs-client/react', { skip: withoutChromium, concurrency: 4 }, () => {
     const provider = { url: node.origin, user, token: sign(user), ...changes };
     const operations = [];
     page.on('websocket', (socket) => socket.on('framesent', ({ payload }) => operations.push(JSON.parse(payload))));
+    page.on('response', (response) => {
+      const query = new URL(response.url()).searchParams;
+      if (query.get('channels')) operations.push({ op: 'subscribe', since: query.get('since') });
+    });
     const tab = {
       page,
       subscribed: () => operations.filter(({ op }) => op === 'subscribe').map(({ since }) => since),
@@ -159,14 +167,15 @@ describe('wrs-client/react', { skip: withoutChromium, concurrency: 4 }, () => {
     const tab = await mount(t, user, { room: messagesOf(room, { since: 'all' }), online: presenceOf(room) });
     await post(room, 'hello');
     await tab.shows('room', { messages: ['hello'] });
-    assert.equal((await tab.global('tokenCalls')).length, 1);
+    // A fallback also asks for a token whenever it tries a WebSocket.
+    if (transport === 'websocket') assert.equal((await tab.global('tokenCalls')).length, 1);
     for (let version = 1; version <= 25; version += 1) {
       await tab.page.evaluate((version) => globalThis.hotReload(version), version);
       await soon(() => tab.global('version'), version);
       await tab.shows('room', { messages: ['hello'], status: 'open' });
     }
     // Every second reload has remounted the provider.
-    assert.equal((await tab.global('tokenCalls')).length, 13);
+    if (transport === 'websocket') assert.equal((await tab.global('tokenCalls')).length, 13);
     await soon(() => countOf(user), 1);
     await post(room, 'last');
     await soon(async () => (await tab.global('received')).filter((line) => line.endsWith('last')), ['room@25 last']);
@@ -210,7 +219,7 @@ describe('wrs-client/react', { skip: withoutChromium, concurrency: 4 }, () => {
     assert.deepEqual([tab.subscribed(), await clientsOf(room)], [['-3', 'all'], 1]);
     await tab.render({});
     await soon(() => clientsOf(room), 0);
-    assert.equal(await countOf(user), 1);
+    await soon(() => countOf(user), 1);
   });
 
   test('useChannel decides where to start, also after usePresence', async (t) => {
@@ -295,11 +304,16 @@ describe('wrs-client/react', { skip: withoutChromium, concurrency: 4 }, () => {
     await tab.shows('denied', { error: 4403 });
     await tab.call('room', 'publish', 'one');
     await tab.shows('replayed', { messages: ['one'] });
-    const connections = await connectionsOf(ada);
+    // An event stream is replaced for each new subscription, so this counts how often the client has connected.
+    await tab.page.evaluate(() => {
+      const { relay } = globalThis.results.relay;
+      globalThis.reconnects = 0;
+      relay.onopen = relay.onclose = () => { globalThis.reconnects += 1; };
+    });
     await tab.render(probes, { token: sign(ada) });
     await tab.shows('denied', { status: 'open', error: null });
     await tab.shows('room', { messages: ['one'], hasGap: false });
-    assert.deepEqual([await connectionsOf(ada), (await tab.global('received')).sort()], [connections, ['replayed@0 one', 'room@0 one']]);
+    assert.deepEqual([await tab.global('reconnects'), (await tab.global('received')).sort()], [0, ['replayed@0 one', 'room@0 one']]);
 
     await tab.render(probes, { token: sign(bob) });
     await tab.shows('relay', { user: bob });
@@ -340,17 +354,21 @@ describe('wrs-client/react', { skip: withoutChromium, concurrency: 4 }, () => {
     await tab.shows('online', { status: 'open' });
   });
 
-  test('useLive reloads for a message with its latest function, and not for a new function', async (t) => {
+  test('useLive reloads for a message with its latest function and interval, and not for a new function', async (t) => {
     const [user, room] = unique('ada', 'room:');
-    const probesOf = (label) => ({ online: presenceOf(room), live: { hook: 'useLive', channel: room, options: { label } } });
+    const probesOf = (label, interval) => ({ online: presenceOf(room), live: { hook: 'useLive', channel: room, options: { label, interval } } });
     const tab = await mount(t, user, { online: presenceOf(room) });
     await tab.shows('online', { status: 'open' });
     await tab.render(probesOf('old'));
     await tab.shows('live', { data: 'old 1', isStale: false });
-    await tab.render({ ...probesOf('new'), relay: RELAY });
+    await tab.render({ ...probesOf('new', 300), relay: RELAY });
     await tab.shows('relay', { status: 'open' });
     await post(room, 'changed');
-    await tab.shows('live', { data: 'new 2', isStale: false });
+    await tab.shows('live', { data: 'old 1, new 2', isStale: false });
+    await post(room, 'changed again');
+    await tab.shows('live', { data: 'old 1, new 2', isStale: true });
+    await tab.call('live', 'reload');
+    await tab.shows('live', { data: 'old 1, new 2, new 3', isStale: false });
   });
 
   test('each gap clears the messages, and is reported', async (t) => {

@@ -33,5 +33,8 @@ export function urlOf({ base, query }, path, parameters = {}) {
 export function openSocket(url, token, emit, ...protocols) {
   // The constructor throws for such a subprotocol, and the next transport starts.
   if (/[^\w!#$%&'*+.^`|~-]/.test(token ?? '')) emit('warning', { message: 'The token has a character that a WebSocket cannot send.', code: 0 });
-  return new WebSocket(url.replace(/^http/, 'ws'), token ? [...protocols, `wrs.token.${token}`] : protocols);
+  const socket = new WebSocket(url.replace(/^http/, 'ws'), token ? [...protocols, `wrs.token.${token}`] : protocols);
+  // The package `ws` throws an error that has no listener, which would end the process. The `close` event reports the failure.
+  socket.onerror = () => {};
+  return socket;
 }

@@ -9,6 +9,8 @@ export interface Projection {
   readonly since: string | number | null | undefined;
   /** Whether it needs no further events. */
   readonly hasEnded?: boolean;
+  /** Whether the deletion of the channel closes the view. Other views subscribe again. */
+  readonly endsWithChannel?: boolean;
   /** Gets `open`, `gap`, `close`, `presence` and `state`, and each message after its start once. */
   handle(event: Fields, subscription: Subscription): void;
   /** The view's values and methods. Unchanged values keep their identity. */

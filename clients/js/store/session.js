@@ -5,6 +5,7 @@ import { toPayload } from '../src/payload.js';
 import { CLOSED_BY_CLIENT, CONNECTING_HEALTH, healthAfter, statusError } from './health.js';
 import { SharedSubscription } from './shared-subscription.js';
 
+/** @import { Connection as Internals } from '../src/connect/connection.js' */
 /** @import { Fields } from '../src/internal.js' */
 /** @import { ConnectOptions, Connection, PublishOptions } from '../wrs.js' */
 /** @import { CloseReason } from './internal.js' */
@@ -23,7 +24,7 @@ const USER_CHANGED = ['other-user', 'logged-out'];
 const CLOSED = 'The client is closed, or its provider is unmounted.';
 
 export class Session {
-  /** @type {Connection | null} */
+  /** @type {Connection & Internals | null} */
   #relay = null;
   #health = CONNECTING_HEALTH;
   /** @type {CloseReason | null} */
@@ -75,11 +76,6 @@ export class Session {
     this.#retryRefused();
   }
 
-  /** A connection has no event for a login, so subscriptions report when they open. */
-  onSubscribed() {
-    this.#owner.invalidate();
-  }
-
   /** Applies the current token. */
   async refresh() {
     if (this.#closeReason) return this.reconnect();
@@ -118,13 +114,14 @@ export class Session {
   }
 
   #open() {
-    const user = this.#relay?.user ?? null;
     this.#closeReason = null;
     this.#health = CONNECTING_HEALTH;
     try {
-      const relay = connect(this.#owner.url, { token: this.#tokenSource() });
+      const relay = /** @type {Connection & Internals} */ (connect(this.#owner.url, { token: this.#tokenSource() }));
       // The new connection continues the views of the old one, so it must close for any other user.
-      this.#relay = Object.assign(relay, { user });
+      if (this.#relay) relay.inheritUser(this.#relay);
+      this.#relay = relay;
+      relay.addEventListener('user', this.#owner.invalidate);
       for (const type of ['open', 'error', 'close']) relay.addEventListener(type, (event) => this.#onEvent(event, relay));
     } catch (error) {
       // The URL is invalid.
@@ -158,6 +155,7 @@ export class Session {
     this.#setHealth(healthAfter(event, relay));
     // A subscription has no event for a lost connection.
     if (this.#health.status === 'connecting') for (const shared of this.#subscriptions.values()) shared.onConnectionLost();
+    if (event.type === 'close') for (const shared of this.#subscriptions.values()) shared.endBackoff();
     if (event.type === 'close' && USER_CHANGED.includes(event.reason)) this.#owner.onUserChanged();
   }
 

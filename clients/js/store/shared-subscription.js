@@ -6,6 +6,7 @@
 import { asCursor, distance } from '../src/cursor.js';
 import { STREAM_CLOSED, messageOf } from '../src/errors.js';
 import { OPEN } from '../src/events.js';
+import { retryDelay } from './backoff.js';
 
 /** @import { Fields } from '../src/internal.js' */
 /** @import { Subscription } from '../wrs.js' */
@@ -15,6 +16,7 @@ import { OPEN } from '../src/events.js';
 
 const EVENTS = ['open', 'error', 'close', 'message', 'gap', 'presence', 'state'];
 const INVALID = 4400;
+const DELETED = 4404;
 // The close codes that one view's `since` can cause.
 const INVALID_START = [INVALID, 4409];
 
@@ -38,6 +40,10 @@ export class SharedSubscription {
   #error = null;
   /** The presence state of this connection. @type {unknown} */
   #state;
+  /** Delays the next subscription after the channel was deleted. @type {ReturnType<typeof setTimeout> | undefined} */
+  #backoffTimer;
+  /** How often the channel was missing since the last `open`. */
+  #failures = 0;
   #isSyncScheduled = false;
   #session;
   #channel;
@@ -69,6 +75,12 @@ export class SharedSubscription {
     for (const subscriber of this.#subscribers) {
       if (!INVALID_START.includes(subscriber.closeCode ?? 0)) subscriber.reopen();
     }
+    this.endBackoff();
+  }
+
+  /** Stops waiting for a deleted channel: the views subscribe now, or learn that the connection has closed. */
+  endBackoff() {
+    this.#cancelBackoff();
     this.#scheduleSync();
   }
 
@@ -80,6 +92,11 @@ export class SharedSubscription {
 
   onConnectionLost() {
     for (const subscriber of this.#subscribers) subscriber.onConnectionLost();
+  }
+
+  #cancelBackoff() {
+    clearTimeout(this.#backoffTimer);
+    this.#backoffTimer = undefined;
   }
 
   /** Waits for a microtask, so that views which start together subscribe once, and a listener that leaves and returns at once changes nothing. */
@@ -104,7 +121,7 @@ export class SharedSubscription {
       if (this.#subscription.readyState !== OPEN) return;
       this.#admit(this.#subscription, null);
     }
-    if (this.#waiting().length) this.#subscribe(this.#nextStart());
+    if (this.#waiting().length && !this.#backoffTimer) this.#subscribe(this.#nextStart());
   }
 
   /** Additions come first, so that a view can copy the messages of the one that it replaces. */
@@ -175,6 +192,7 @@ export class SharedSubscription {
     this.#hasOpened = false;
     this.#error = null;
     this.#following.clear();
+    this.#cancelBackoff();
     subscription?.close();
   }
 
@@ -207,7 +225,7 @@ export class SharedSubscription {
   #onOpen(event, subscription) {
     const isFirst = !this.#hasOpened;
     const hasResumed = this.#position && subscription.cursor;
-    this.#session.onSubscribed();
+    this.#failures = 0;
     this.#hasOpened = true;
     this.#error = null;
     if (!hasResumed) this.#position = subscription.cursor;
@@ -266,7 +284,13 @@ export class SharedSubscription {
   #onClose(reason) {
     const affected = this.#active().filter((subscriber) => this.#isAffected(subscriber, reason.code));
     this.#unsubscribe();
-    this.#close(affected, reason);
+    // A name can be created again, whereas an id never returns.
+    const mayReturn = reason.code === DELETED && this.#channel.includes(':');
+    if (mayReturn) this.#backoffTimer = setTimeout(() => this.endBackoff(), retryDelay(this.#failures++));
+    for (const subscriber of affected) {
+      if (mayReturn) subscriber.onChannelMissing(reason);
+      else subscriber.close(reason);
+    }
     this.#scheduleSync();
   }
 

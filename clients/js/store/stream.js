@@ -9,6 +9,7 @@ import { CLOSED_BY_CLIENT } from './health.js';
 /** @implements {Projection} */
 export class StreamProjection {
   since = 'all';
+  endsWithChannel = true;
   #reader;
   /** Whether the reader has ended because of a refusal or `close()`, which says nothing about the stream. */
   #wasCutOff = false;

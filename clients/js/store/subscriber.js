@@ -4,7 +4,7 @@
 import { asCursor, distance } from '../src/cursor.js';
 import { STREAM_CLOSED } from '../src/errors.js';
 import { ENDED } from '../src/events.js';
-import { CONNECTING_HEALTH, healthAfter } from './health.js';
+import { CONNECTING_HEALTH, healthAfter, statusError } from './health.js';
 import { MessagesProjection } from './messages.js';
 
 /** @import { Fields } from '../src/internal.js' */
@@ -161,6 +161,12 @@ export class Subscriber {
 
   onConnectionLost() {
     if (this.#health.status === 'open') this.#setHealth(CONNECTING_HEALTH);
+  }
+
+  /** A view that was open waits for its channel to return, and then gets a gap. For any other, this is a refusal. @param {CloseReason} reason */
+  onChannelMissing(reason) {
+    if (!this.#hasStarted || this.#projection.endsWithChannel) this.close(reason);
+    else this.#setHealth({ status: 'connecting', error: statusError('The channel was deleted.', reason.code) });
   }
 
   /** @param {CloseReason} reason */

@@ -6,7 +6,7 @@ import { pathToFileURL } from 'node:url';
 import { WebSocket } from 'ws';
 import { createClientOn } from './released_store.mjs';
 
-// Node.js 20 has no WebSocket. Unlike a browser's, this one would throw an error that has no listener.
+// Node.js 20 has no WebSocket. This one would throw an error that has no listener, and the released clients add none.
 globalThis.WebSocket = class extends WebSocket {
   constructor(url, protocols) {
     super(url, protocols);

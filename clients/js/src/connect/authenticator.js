@@ -12,19 +12,21 @@ import { decode } from '../payload.js';
 /** @import { Fields } from '../internal.js' */
 /** @import { Session } from './session.js' */
 
-/** The `sub` claim of a JWT, or `''` if there is none. @param {string | null} token */
+/** The `sub` claim of a JWT, `''` if it has none, or `null` for any other token. @param {string | null} token */
 function subjectOf(token) {
   try {
     const data = /** @type {string} */ (token).split('.')[1].replace(/-/g, '+').replace(/_/g, '/');
     return `${JSON.parse(new TextDecoder().decode(decode({ type: 'binary', data }).data)).sub ?? ''}`;
   } catch {
-    return '';
+    return null;
   }
 }
 
 export class Authenticator {
   /** The `sub` of the first token that had one. */
   #subject = '';
+  /** Whether any token was a JWT. The server may not have been reachable to name its user. */
+  #hadJwt = false;
   /** @type {string | null} */
   #token = null;
   /** @type {Promise<boolean> | null} */
@@ -55,16 +57,23 @@ export class Authenticator {
     return status === 401 && this.canRenew && !token;
   }
 
+  /** @param {Authenticator} earlier */
+  inheritUser(earlier) {
+    this.#subject = earlier.#subject;
+    this.#hadJwt = earlier.#hadJwt;
+  }
+
   async fetchToken() {
     const source = this.#source;
-    const hadUser = this.#subject || this.#session.target.user;
+    const hadUser = this.#hadJwt || this.#session.target.user;
     const token = cleanToken(await (typeof source === 'function' ? source() : source));
     const subject = subjectOf(token);
-    this.#subject ||= subject;
+    this.#subject ||= subject ?? '';
+    this.#hadJwt ||= subject !== null;
     if (subject && subject !== this.#subject) this.#end('other-user');
     else if (!token && hadUser) this.#end('logged-out');
     // A call from before the login can return after a later one.
-    else if (token || !this.#subject) this.#token = token;
+    else if (token || !this.#hadJwt) this.#token = token;
   }
 
   /** Checks the user that the server has reported, and returns whether the connection continues. @param {Fields} report */
@@ -73,6 +82,8 @@ export class Authenticator {
     const { code, user = target.user } = report;
     if (code === 'other-user' || (target.user && user !== target.user)) return this.#end('other-user');
     target.user = user;
+    // The store needs this event, because a connection that is already open can get its user.
+    fireUnlessClosed(target, 'user');
     return true;
   }
 
@@ -85,8 +96,10 @@ export class Authenticator {
   async refresh() {
     const { link, transport } = this.#session;
     const deadline = Date.now() + RETRY_MS_MAX;
+    let hasToken = false;
     for (let failures = 0; ; await link.pause(failures++)) {
-      const hasToken = transport() && await this.#tryFetch();
+      // The first token is fetched even without a transport, because a logout must not wait for the server.
+      if (transport() || (!hasToken && !link.hasEnded)) hasToken = await this.#tryFetch();
       if (link.hasEnded || Date.now() > deadline) throw errorOf({ message: link.hasEnded ? CLOSED : NO_RECEIPT });
       const current = transport();
       if (!current || !hasToken) continue;
@@ -107,8 +120,8 @@ export class Authenticator {
   async #logIn() {
     if (!await this.#tryFetch()) return false;
     const transport = this.#session.transport();
-    // Each HTTP request has the latest token.
-    if (!transport || transport.isHttp || !this.#token || this.#token === transport.token) return true;
+    // Each HTTP request has the latest token, so an event stream needs it only to get a user.
+    if (!transport || (transport.isHttp && transport.user) || !this.#token || this.#token === transport.token) return true;
     const { message, status } = await this.#apply(transport);
     if (status) fireUnlessClosed(this.#session.target, 'error', { message, code: status });
     return !message;
@@ -126,18 +139,22 @@ export class Authenticator {
     const token = this.#token;
     const session = this.#session;
     // An anonymous event stream cannot get a user.
-    if (token && transport.isHttp && transport.user === null) {
-      session.reopen();
-      await session.link.wait(CONNECT_TIMEOUT_MS);
-      return session.transport() ? {} : { message: LOST };
-    }
+    if (transport.isHttp && !transport.user) return this.#reopen();
     /** @type {Fields} */
     const result = await new Promise((onResult) => transport.send({ op: 'token', token }, onResult));
     // The event stream is gone, or belongs to another user. A new one reports the user of this token.
-    if (result.status === 404 && transport === session.transport()) session.reopen();
+    if (result.status === 404) return transport === session.transport() ? this.#reopen() : { message: LOST };
     if (!this.acceptUser(result) || isFailure(result)) return result;
     transport.token = token;
     this.#onApplied();
     return result;
+  }
+
+  /** Applies the latest token by opening another event stream. @returns {Promise<Fields>} */
+  async #reopen() {
+    const { link, reopen, transport } = this.#session;
+    reopen(true);
+    await link.wait(CONNECT_TIMEOUT_MS);
+    return transport() ? {} : { message: LOST };
   }
 }

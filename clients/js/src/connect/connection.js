@@ -32,6 +32,7 @@ export class Connection extends Emitter {
   #subscriptions;
   /** @type {Producer} */
   #producer;
+  #keepsToken = false;
 
   /** @param {Urls} urls @param {ConnectOptions} options */
   constructor(urls, { token }) {
@@ -42,14 +43,14 @@ export class Connection extends Emitter {
       target: this,
       endpoints,
       transports,
-      context: () => ({ auth: this.#auth, subscriptions }),
+      context: () => ({ auth: this.#auth, subscriptions, keepsToken: this.#keepsToken }),
       onEvent: (name, fields) => this.#handle(name, fields),
       // A new token may be accepted where the last one was not. Without a token, 4401 only means that there were no subscriptions.
       isFinal: (code) => code >= 4400 && (code !== 4401 || (!this.#auth.canRenew && this.#auth.token)),
       mayUpgrade: () => true,
       isIdle: () => this.#producer.isIdle,
     });
-    this.#session = { target: this, link: this.#link, transport: () => this.#transport, reopen: () => this.#reopen() };
+    this.#session = { target: this, link: this.#link, transport: () => this.#transport, reopen: this.#reopen.bind(this) };
     // The previous token may not have allowed a state.
     const resendStates = () => subscriptions().forEach((subscription) => subscription.resendState());
     this.#auth = new Authenticator(this.#session, token ?? endpoints[0].token, resendStates);
@@ -86,10 +87,19 @@ export class Connection extends Emitter {
     this.#link.end();
   }
 
-  /** The old stream is stopped first, so that channels without cursors get no duplicates. */
-  #reopen() {
+  /** Makes this connection close for any user but that of an earlier one. Only the store calls this. @param {Connection} earlier */
+  inheritUser(earlier) {
+    this.user = earlier.user;
+    this.#auth.inheritUser(earlier.#auth);
+  }
+
+  /** The old stream is stopped first, so that channels without cursors get no duplicates. @param {boolean} keepsToken */
+  #reopen(keepsToken) {
     this.#transport = null;
+    // Only the first attempt, which starts within this call, keeps the token.
+    this.#keepsToken = keepsToken;
     this.#link.restart(EVENT_STREAM);
+    this.#keepsToken = false;
   }
 
   /** @param {string} name @param {Fields} fields */

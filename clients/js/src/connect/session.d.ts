@@ -8,6 +8,6 @@ export interface Session {
   readonly link: Link<Context>;
   /** The open transport, if there is one. */
   transport(): Multiplexer | null;
-  /** Replaces the event stream, whose channels and user are fixed. */
-  reopen(): void;
+  /** Replaces the event stream, whose channels and user are fixed. Without `keepsToken`, the application is asked for a token. */
+  reopen(keepsToken: boolean): void;
 }

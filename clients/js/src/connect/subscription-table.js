@@ -52,14 +52,27 @@ export class SubscriptionTable {
     this.#synchronize();
     onReady();
     transport.channels?.forEach((result, index) => this.#onResult(transport, requested[index], result));
+    if (transport.requested.size < requested.length) this.#replaceEndedStream(transport);
   }
 
   /** Passes an event to the subscription of its channel. @param {string} name @param {Fields} fields */
   route(name, fields) {
     const subscription = this.#routes.get(fields.match ?? fields.channel);
     if (subscription?.readyState !== OPEN) return;
-    if (name === 'unsubscribed') this.#onDropped(subscription, fields.code, fields.code >= 4400, fields.reason);
-    else subscription.handle(name, fields);
+    if (name !== 'unsubscribed') return subscription.handle(name, fields);
+    const isFinal = fields.code >= 4400;
+    this.#onDropped(subscription, fields.code, isFinal, fields.reason);
+    if (isFinal) this.#replaceEndedStream(this.#session.transport());
+  }
+
+  /**
+   * The server ends an event stream with the close code of its last channel, which must not end the connection. The next stream keeps the
+   * token, because the store retries refused channels for each new one.
+   * @param {Multiplexer | null} transport
+   */
+  #replaceEndedStream(transport) {
+    if (!transport?.isHttp || transport !== this.#session.transport()) return;
+    if (![...transport.requested].some(({ readyState }) => readyState === OPEN)) this.#session.reopen(true);
   }
 
   #synchronize() {
@@ -80,7 +93,8 @@ export class SubscriptionTable {
         send({ op: 'subscribe', channel, since: subscription.since(), token, echo }, (result) => this.#onResult(transport, subscription, result));
       }
     } else if (removed.length || added.length) {
-      this.#session.reopen();
+      // A user's stream announces the expiry of its token, so that token is still valid.
+      this.#session.reopen(Boolean(transport.user));
     } else {
       for (const subscription of wanted.slice(STREAM_CHANNELS_MAX)) {
         subscription.readyState = CONNECTING;
@@ -121,8 +135,8 @@ export class SubscriptionTable {
     subscription.readyState = CONNECTING;
     fire(subscription, 'error', { message, code });
     await this.#session.link.pause(failures);
-    // An event stream is reopened, and gets a new token anyway.
-    if (code === 401 && isCurrent() && !transport.isHttp && subscription.readyState < CLOSING) await this.#auth.logIn();
+    // An anonymous event stream is reopened, and gets a new token anyway.
+    if (code === 401 && isCurrent() && (!transport.isHttp || transport.user) && subscription.readyState < CLOSING) await this.#auth.logIn();
     if (isCurrent() && transport.requested.delete(subscription)) this.#synchronize();
   }
 }

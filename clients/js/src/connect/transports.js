@@ -1,6 +1,6 @@
 // The transports of `connect`: a WebSocket, or one event stream with HTTP requests. Each emits `open` with a `Multiplexer`.
 import { openSocket, urlOf } from '../endpoint.js';
-import { LOST, STREAM_CLOSED, closeEventOf, isRefusal, messageOf } from '../errors.js';
+import { LOST, closeEventOf, isRefusal, messageOf } from '../errors.js';
 import { readEvents, request, responseTimeout } from '../http.js';
 
 /** @import { Emit, Endpoint, Failure, Fields, Publisher, Transport } from '../internal.js' */
@@ -10,15 +10,16 @@ import { readEvents, request, responseTimeout } from '../http.js';
  * @typedef {object} Context What the transports need from a connection.
  * @property {import('./authenticator.js').Authenticator} auth
  * @property {() => Subscription[]} subscriptions
+ * @property {boolean} keepsToken Whether to start with the latest token, instead of asking the application for one.
  */
 
 /**
  * @typedef {object} Operations
  * @property {(operation: Fields, onResult: (result: Fields) => void) => void} send Over HTTP, only `token` and `state` are available.
  * @property {Set<Subscription>} requested The subscriptions that the server has been asked for.
- * @property {Fields[]} [channels] Only on an event stream: the result for each of `requested`.
+ * @property {Fields[]} [channels] Only on an event stream: the results for `requested`, or only for the first if all were refused.
  * @property {string | null} [user]
- * @property {string | null} [token] Only on a WebSocket: the token that the server has accepted.
+ * @property {string | null} [token] The token with which the transport has opened, or which it has applied since.
  */
 
 /** @typedef {Operations & Publisher<Fields>} Multiplexer An open transport. */
@@ -27,6 +28,8 @@ import { readEvents, request, responseTimeout } from '../http.js';
 export const STREAM_CHANNELS_MAX = 32;
 // At most this many messages of one channel await their receipts.
 const IN_FLIGHT_MAX = 64;
+// A proxy can hold an event stream back. After this time, a client without subscriptions opens anyway, so that it can publish.
+const EMPTY_STREAM_WAIT_MS = 5_000;
 // Error codes that concern the user's token, and not one channel.
 const TOKEN_ERRORS = ['token-invalid', 'token-expired', 'token-revoked'];
 
@@ -34,20 +37,20 @@ const TOKEN_ERRORS = ['token-invalid', 'token-expired', 'token-revoked'];
 const maxInFlight = (isRetrying) => (isRetrying ? 1 : IN_FLIGHT_MAX);
 
 /**
- * Builds a transport that starts with a new token. `run` resolves to the close code and reason, or to nothing if it stays open.
+ * Builds a transport that gets its token first. `run` resolves to the close code and reason, or to nothing if it stays open.
  * @param {(endpoint: Endpoint, context: Context, emit: Emit, signal: AbortSignal) => Promise<Fields | void>} run @returns {Transport<Context>}
  */
-const withNewToken = (run) => (endpoint, context, emit) => {
+const withToken = (run) => (endpoint, context, emit) => {
   const controller = new AbortController();
   const start = () => (controller.signal.aborted ? {} : run(endpoint, context, emit, controller.signal));
-  context.auth.fetchToken().then(start, (error) => ({ code: 0, reason: messageOf(error) })).then(
+  Promise.resolve(context.keepsToken || context.auth.fetchToken()).then(start, (error) => ({ code: 0, reason: messageOf(error) })).then(
     (closeEvent) => closeEvent && emit('close', closeEvent),
     (error) => emit('close', closeEventOf(error)),
   );
   return { stop: () => controller.abort() };
 };
 
-const webSocket = withNewToken((endpoint, { auth: { token } }, emit, signal) => new Promise((resolve) => {
+const webSocket = withToken((endpoint, { auth: { token } }, emit, signal) => new Promise((resolve) => {
   const socket = openSocket(urlOf(endpoint, 'connect', { beat: 'true', keys: 'strict' }), token, emit);
   /** The callbacks of pending operations, by id. @type {Map<number, (result: Fields) => void>} */
   const pending = new Map();
@@ -118,38 +121,52 @@ const httpOperations = (endpoint, auth, emit, client) => ({
   },
 });
 
-const eventStream = withNewToken(async (endpoint, { auth, subscriptions }, emit, signal) => {
+const eventStream = withToken(async (endpoint, { auth, subscriptions }, emit, signal) => {
   const requested = subscriptions().slice(0, STREAM_CHANNELS_MAX);
+  const { token } = auth;
+  let hasStream = false;
   /** @param {Fields} fields Without `client` there is no stream. */
   const open = (fields) => emit('open', {
-    ...fields, ...httpOperations(endpoint, auth, emit, fields.client), isHttp: true, isPassive: !fields.client, maxInFlight, requested: new Set(requested),
+    ...fields, ...httpOperations(endpoint, auth, emit, fields.client), isHttp: true, isPassive: !fields.client, maxInFlight, token, requested: new Set(requested),
   });
-  // A stream needs at least one channel.
-  if (!requested.length) return request(urlOf(endpoint, 'healthz'), null, { signal }).then(() => open({ channels: [] }));
+  const openWithoutStream = async () => {
+    await request(urlOf(endpoint, 'healthz'), null, { signal });
+    if (!hasStream) open({});
+  };
+  // Only a user can have a stream without channels. It reports who the user is, and when the token expires or is revoked.
+  if (!requested.length && !token) return openWithoutStream();
+  // If this request fails too, the link's own timeout reports that.
+  const timer = setTimeout(() => requested.length || hasStream || openWithoutStream().catch(() => {}), EMPTY_STREAM_WAIT_MS);
   const url = urlOf(endpoint, 'events', {
     channels: requested.map(({ channel }) => channel).join(),
     since: requested.map((subscription) => subscription.since()).join(),
     beat: 'true',
     // One channel that is full or unavailable must not keep the others from opening.
     partial: 'true',
-    token: [...new Set(requested.flatMap(({ token }) => token ?? []))],
+    token: [...new Set(requested.flatMap((subscription) => subscription.token ?? []))],
   });
   /** @type {Fields} */
   let closeEvent = {};
   try {
-    await readEvents(await request(url, auth.token, { signal }), (name, fields) => {
+    await readEvents(await request(url, token, { signal }), (name, fields) => {
+      hasStream = true;
       if (name === 'open') open(fields);
       else if (name === 'close') closeEvent = fields;
       else emit(name, fields);
     });
   } catch (error) {
-    const { isFinal, status, code } = /** @type {Failure} */ (error);
-    // Unless the user's token is at fault, the server has refused every channel. With 409, a namespace does not allow a wildcard.
-    if (!(isFinal || status === 409) || TOKEN_ERRORS.includes(code ?? '')) throw error;
-    return open({ channels: requested.map(() => error) });
+    const { isFinal, status = 0, code = '' } = /** @type {Failure} */ (error);
+    if (TOKEN_ERRORS.includes(code)) throw error;
+    // The token is not a JWT, the server is older, or a proxy blocks event streams.
+    if (!requested.length && isRefusal(status)) return openWithoutStream();
+    // With 409, a namespace does not allow a wildcard.
+    if (!isFinal && status !== 409) throw error;
+    // The server has refused every channel, and reports only the first reason. Unless that is a missing login, the others ask again.
+    return open({ channels: status === 401 ? requested.map(() => error) : [error] });
+  } finally {
+    clearTimeout(timer);
   }
-  // The stream has ended with its last channel, and the connection stays open for new subscriptions.
-  return closeEvent.code === STREAM_CLOSED ? open({ channels: [] }) : closeEvent;
+  return closeEvent;
 });
 
 export const transports = [webSocket, eventStream];
