@@ -9,7 +9,7 @@ import { CLIENT } from './users.mjs';
 
 const ORIGIN = 'http://127.0.0.1:1';
 const NUMBERED = /^~([\w-]{22})\.(0|[1-9]\d*)\.(0|[1-9]\d*)$/;
-const STREAM_OPEN = 'event: wrs.open\ndata: {"client":"c","channels":[{"channel":"a","cursor":"a-0"}]}\n\n';
+const streamOpen = (url) => `event: wrs.open\ndata: {"client":"c","channels":[${url.includes('channels=a') ? '{"channel":"a","cursor":"a-0"}' : ''}]}\n\n`;
 const LOSE = { isLost: true };
 
 let copies = 0;
@@ -46,7 +46,7 @@ async function network(t, transport, script, { isStrict = true } = {}) {
     }
   };
   t.mock.method(globalThis, 'fetch', async (url, { method, body, headers }) => {
-    if (url.includes('/events')) return new Response(new ReadableStream({ start: (stream) => stream.enqueue(Buffer.from(STREAM_OPEN)) }));
+    if (url.includes('/events')) return new Response(new ReadableStream({ start: (stream) => stream.enqueue(Buffer.from(streamOpen(url))) }));
     if (method !== 'POST') return new Response();
     const resent = new URL(url).searchParams.get('resent');
     const steps = (transport === 'join' ? [{ key: headers.get('Idempotency-Key'), resent: resent === null ? undefined : Number(resent) }] : JSON.parse(body).messages).map(respond);
@@ -89,6 +89,7 @@ test('the same user in another spelling, a late result from before the login, an
   for (const [first, second] of [['{"sub":"josé???>>>"}', '{"sub":"jos\\u00e9???>>>"}'], ['{"sub":42}', '{"sub":"42"}']]) {
     let token = null;
     const relay = client.connect(ORIGIN, { token: () => token });
+    t.after(() => relay.close());
     const refreshWith = (next) => {
       token = next;
       return relay.refresh();

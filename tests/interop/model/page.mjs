@@ -103,7 +103,7 @@ export class Page {
     return this.#toldUser === (this.#isLoggedOut ? null : this.#user);
   }
 
-  /** Without a WebSocket and without channels, the server has no occasion to name the user. */
+  /** Without a WebSocket and without channels, a released client or server does not name the user. */
   get isConnectedAsUser() {
     return this.knowsUser && this.isOpen && [null, `user${this.#user}`].includes(this.#client.get().user);
   }
