@@ -6,7 +6,7 @@ import { eventually, startBrowser, withoutChromium } from './browser.mjs';
 import { openGate } from './gate.mjs';
 import { createProject } from './installed.mjs';
 import { startNode } from './node_of_wrs.mjs';
-import { PATIENCE_MS, SETTINGS, manage, sign, startSite } from './users.mjs';
+import { PATIENCE_MS, SETTINGS, call, manage, sign, startSite } from './users.mjs';
 
 const soon = (read, wanted) => eventually(read, wanted, PATIENCE_MS);
 const streams = (name, size) => ({ pattern: 'pub-sub', history: { size }, closable: true, allow: [{ channels: `${name}:*`, may: ['receive'] }] });
@@ -68,6 +68,21 @@ describe('readStream', { skip: withoutChromium, concurrency: 4 }, () => {
       await reader.shows(final);
       assert.deepEqual(await reader.statuses(), ['waiting', 'streaming', 'streaming', 'streaming', 'done']);
       await (await read(t, channel, blocked)).shows(final);
+    });
+
+    test(`${transport}: incomplete if the stream has expired while the reader was disconnected`, async (t) => {
+      const channel = `stream:expired-${transport}`;
+      await write(channel, { attempt: 1, writer: 'w', index: 0, text: 'a' });
+      const reader = await read(t, channel, blocked);
+      await reader.shows({ text: 'a', status: 'streaming' });
+      reader.gate.isDown = true;
+      reader.gate.cut();
+      await manage(node, 'PATCH', `/channels/${channel}`, JSON.stringify({ timeout: 250 }));
+      await soon(async () => (await call(node, 'GET', `/channels/${channel}`)).status, 404);
+      reader.gate.isDown = false;
+      await hasClients(channel, 1);
+      await reader.page.clock.fastForward(31000);
+      await reader.shows({ text: 'a', status: 'incomplete' });
     });
   }
 

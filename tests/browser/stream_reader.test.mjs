@@ -105,3 +105,15 @@ test('after an outage or a pause, missed messages can arrive before a stall is r
   receive({ type: 'open' });
   assert.equal(pass(1), 'stalled');
 });
+
+test('a stream that stays empty after a reset is incomplete, until a replay or another attempt arrives', (t) => {
+  const { receive, pass } = openReader(t);
+  receive(RESET);
+  assert.equal(pass(30), 'stalled', 'its task may still be queued');
+  receive(first(0, 'a'), { type: 'open' }, RESET);
+  assert.deepEqual([pass(29), pass(1)], ['streaming', 'incomplete']);
+  assert.equal(receive(first(0, 'a')).status, 'stalled');
+  receive(RESET);
+  assert.deepEqual([pass(0.5), pass(0.5)], ['stalled', 'incomplete']);
+  assert.deepEqual(summary(receive(third(0, 'b'), third(1, DONE))), ['done', 'b', 3]);
+});

@@ -52,6 +52,11 @@ export class StreamReader {
   #hasUnreadableMessage = false;
   /** Whether messages were lost after the last one that arrived. One of them may have been the end. */
   #mayLackEnd = false;
+  /**
+   * Whether the history was reset after some output, and no message has followed. That is all that a reader sees of an expiry or a deletion
+   * while it was disconnected, because subscribing creates the channel again.
+   */
+  #hasVanished = false;
   /** The time of the last new message, or else of the first `open`. @type {number | null} */
   #silentSince = null;
   /** @type {ReturnType<typeof setTimeout> | undefined} */
@@ -89,26 +94,37 @@ export class StreamReader {
     if (this.#hasEnded) return;
     if (event.type === 'open') this.#onOpen(event, subscription);
     else if (event.type === 'message') this.#onMessage(parse(event), subscription);
-    else if (event.type === 'gap') this.#onLoss(event.lost === null);
+    else if (event.type === 'gap') this.#onGap(event.lost === null, subscription);
     else if (event.type === 'close') this.#onClose(event);
   }
 
   /** @param {Fields} event @param {{ readyState: number }} subscription */
   #onOpen({ evicted }, subscription) {
-    this.#silentSince ??= performance.now();
-    this.#expectMessage(Math.max(this.#silentSince + STALL_MS - performance.now(), CATCH_UP_MS), subscription);
+    this.#expectMessage(subscription);
     if (evicted) this.#onLoss(false);
   }
 
-  /** @param {number} milliseconds @param {{ readyState: number }} subscription */
-  #expectMessage(milliseconds, subscription) {
+  /** @param {boolean} isReset @param {{ readyState: number }} subscription */
+  #onGap(isReset, subscription) {
+    if (isReset && this.#shown) {
+      this.#hasVanished = true;
+      // A reset can come without an `open`, after the timer has run.
+      this.#expectMessage(subscription);
+    }
+    this.#onLoss(isReset);
+  }
+
+  /** @param {{ readyState: number }} subscription */
+  #expectMessage(subscription) {
+    this.#silentSince ??= performance.now();
     clearTimeout(this.#stallTimer);
     this.#stallTimer = setTimeout(() => {
       // Silence says nothing about the writer while the client reconnects. The next `open` checks again.
       if (subscription.readyState !== OPEN) return;
-      this.#phase = 'stalled';
+      // A vanished stream is not final, because a restart can lose a history in memory, and a job then runs again.
+      this.#phase = this.#hasVanished ? 'incomplete' : 'stalled';
       this.#update();
-    }, milliseconds);
+    }, Math.max(this.#silentSince + STALL_MS - performance.now(), CATCH_UP_MS));
   }
 
   /** @param {ParsedMessage | null} message @param {{ readyState: number }} subscription */
@@ -118,11 +134,13 @@ export class StreamReader {
       return this.#update({ error: UNREADABLE });
     }
     this.#mayLackEnd = false;
+    this.#hasVanished = false;
+    if (this.#phase === 'incomplete') this.#phase = 'stalled';
     const output = message.isFromOutside ? this.#shown : this.#outputs.append(message);
-    if (output === null) return;
+    if (output === null) return this.#update();
     if (message.end) return this.#end(message.end, { result: message.result, error: message.error ?? this.#view.error }, output);
     this.#silentSince = performance.now();
-    this.#expectMessage(STALL_MS, subscription);
+    this.#expectMessage(subscription);
     this.#phase = 'streaming';
     this.#update({}, this.#outputs.latest);
   }

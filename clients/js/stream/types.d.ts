@@ -3,10 +3,12 @@ import type { Connection } from '../wrs.js';
 
 /**
  * - `waiting`, `streaming`: before and after the first message.
- * - `stalled`: connected, but no message for 30 s. The task is queued, the writer has died, or the stream has expired. It can continue.
+ * - `stalled`: connected, but no message for 30 s. The task is queued, the writer has died, or the stream has expired
+ *   before this reader got a message. It can continue.
  * - `done`, `failed`: as the writer's last message says. A refused subscription is `failed`.
  * - `stopped`: the stream was closed or deleted without such a message.
- * - `incomplete`: a part of the output is missing, or a message was unreadable. Such an output is never `done`.
+ * - `incomplete`: a part of the output is missing, a message was unreadable, or the stream has expired while this reader was disconnected.
+ *   Such an output is never `done`.
  */
 export type StreamStatus = 'waiting' | 'streaming' | 'stalled' | 'done' | 'failed' | 'stopped' | 'incomplete';
 
