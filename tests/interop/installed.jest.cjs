@@ -1,4 +1,5 @@
 // Runs under Jest in a project that has installed wrs-client and wrs-server-OS-CPU from their files. See test_npm_package.py.
+/* global jest */
 const { Relay, RelayError, Release } = require('wrs-client/backend');
 const { startServer } = require('wrs-client/testing');
 
@@ -7,7 +8,8 @@ beforeAll(async () => { server = await startServer(); });
 afterEach(() => server.reset());
 afterAll(() => server.stop());
 
-test('a worker writes a stream that its user reads', async () => {
+test.each(['useFakeTimers', 'useRealTimers'])('a worker writes a stream that its user reads, after %s', async (timers) => {
+  jest[timers]();
   const { relay } = server;
   const stop = new AbortController();
   const events = await new Relay(server.url, server.token('ada')).follow('stream:ada:1').open();

@@ -1,12 +1,16 @@
 // The keys and retries of `wrs-client/backend`, against a server that follows a script. test_package_retries.py has the same cases for Python.
 
 import assert from 'node:assert/strict';
+import crypto from 'node:crypto';
 import { once } from 'node:events';
+import fs from 'node:fs';
 import http from 'node:http';
+import { syncBuiltinESMExports } from 'node:module';
 import { json } from 'node:stream/consumers';
 import { test } from 'node:test';
 import { setImmediate } from 'node:timers/promises';
 import { Relay } from '../../clients/js/backend/index.js';
+import { PATIENCE_MS } from './package_helpers.mjs';
 
 const NUMBERED = /^~([\w-]{22})\.(0|[1-9]\d*)\.(0|[1-9]\d*)$/;
 
@@ -16,20 +20,44 @@ const page = (status) => (response) => response.writeHead(status).end('<html>');
 const results = (result, fields = { keys: 'strict' }) => (response, messages) => response.end(JSON.stringify({ message: 'No.', ...fields, data: messages.flatMap(({ channels }) => channels.map(() => result)) }));
 const store = results({ status: 200, cursor: 'a-1' });
 
+async function listen(t, handler) {
+  const server = http.createServer(handler);
+  await once(server.listen(0, '127.0.0.1'), 'listening');
+  t.after(() => server.close().closeAllConnections());
+  return `http://127.0.0.1:${server.address().port}`;
+}
+
 /** Responds with each of `script`, and then stores everything. */
 async function scripted(t, script, options) {
   const requests = [];
-  const server = http.createServer(async (request, response) => {
+  const url = await listen(t, async (request, response) => {
     const { messages } = await json(request);
     requests.push({ query: Object.fromEntries(new URL(request.url, 'http://localhost').searchParams), keys: messages.map(({ key }) => key) });
     (script.shift() ?? store)(response, messages);
   });
-  await once(server.listen(0, '127.0.0.1'), 'listening');
-  t.after(() => server.close().closeAllConnections());
-  return { relay: new Relay(`http://127.0.0.1:${server.address().port}`, 'token', options), requests };
+  return { relay: new Relay(url, 'token', options), requests };
+}
+
+const publishersOf = (requests) => requests.flatMap(({ keys }) => keys.map((key) => NUMBERED.exec(key)[1]));
+
+/** Stops the wall clock, and returns a function that moves it by some seconds. */
+function stopWallClock(t) {
+  let time = Date.now();
+  t.mock.method(Date, 'now', () => time);
+  return (seconds) => { time += seconds * 1000; };
+}
+
+function mockBuiltin(t, module, name, replacement) {
+  const { mock } = t.mock.method(module, name, replacement);
+  syncBuiltinESMExports();
+  t.after(() => {
+    mock.restore();
+    syncBuiltinESMExports();
+  });
 }
 
 test('calls that follow each other share a publisher, and concurrent batches do not', async (t) => {
+  stopWallClock(t);
   const { relay, requests } = await scripted(t, []);
   await relay.publish('a', 'first');
   await relay.publish('b', 'own', { key: 'invoice-1' });
@@ -38,6 +66,71 @@ test('calls that follow each other share a publisher, and concurrent batches do 
   assert.deepEqual(requests, [`~${publisher}.0.0`, 'invoice-1', `~${publisher}.1.1`].map((key) => ({ query: { keys: 'strict' }, keys: [key] })));
   await Promise.all([relay.publish('a', 'third'), relay.publish('b', 'third')]);
   assert.equal(new Set(requests.flatMap(({ keys }) => keys).map((key) => NUMBERED.exec(key)?.[1]).filter(Boolean)).size, 2);
+});
+
+test('all idle publishers are discarded when the wall clock has moved by over five seconds', async (t) => {
+  const move = stopWallClock(t);
+  const { relay, requests } = await scripted(t, []);
+  const counts = [];
+  for (const seconds of [0, 5, 5, 6, -6]) {
+    move(seconds);
+    await Promise.all([relay.publish('a', ''), relay.publish('b', '')]);
+    counts.push(new Set(publishersOf(requests)).size);
+  }
+  assert.deepEqual(counts, [2, 2, 2, 4, 6]);
+});
+
+test('a publisher that was borrowed during a snapshot serves only the retries of its call', async (t) => {
+  const move = stopWallClock(t);
+  const { relay, requests } = await scripted(t, [(response) => { move(6); lose(response); }]);
+  for (const text of ['during', 'after']) await relay.publish('a', text);
+  const [first, retry, next] = publishersOf(requests);
+  assert.deepEqual([retry === first, next === first], [true, false]);
+});
+
+test('processes whose generators have the same state draw different publishers and writers', async (t) => {
+  mockBuiltin(t, crypto, 'randomBytes', (size) => Buffer.alloc(size));
+  const [publishers, writers] = [new Set(), new Set()];
+  let cursor = 0;
+  const url = await listen(t, async (request, response) => {
+    if (request.method === 'GET') return refuse(403)(response);
+    publishers.add(NUMBERED.exec(request.headers['idempotency-key'])[1]);
+    writers.add((await json(request)).writer);
+    return response.end(JSON.stringify({ data: { cursor: `q8Zt1LmC-${cursor += 2}` } }));
+  });
+  for (const relay of [new Relay(url), new Relay(url)]) await relay.stream('stream:1', () => {});
+  assert.deepEqual([publishers.size, writers.size], [2, 2]);
+});
+
+test('publishers are still random without the device of the kernel', async (t) => {
+  const { relay, requests } = await scripted(t, []);
+  mockBuiltin(t, fs, 'openSync', () => { throw new Error('no such file'); });
+  await Promise.all([relay.publish('a', ''), relay.publish('b', '')]);
+  assert.equal(new Set(publishersOf(requests)).size, 2);
+});
+
+for (const [name, calls] of [['namespace', ['news:1', 'room:1']], ['namespace in a list', [['news:1', 'room:1']]], ['id', ['slow-id', 'healthy-id']]]) {
+  test(`a slow ${name} holds up no other`, { timeout: PATIENCE_MS }, async (t) => {
+    const [slow, healthy] = calls.flat();
+    let recover;
+    const recovered = new Promise((resolve) => { recover = resolve; });
+    const respond = async (response, messages) => {
+      if (messages.some(({ channels }) => channels.includes(slow))) await recovered;
+      store(response, messages);
+    };
+    const { relay, requests } = await scripted(t, Array(3).fill(respond), { retryFor: 0 });
+    await Promise.all([...calls.map((channels) => relay.publish(channels, 'one')), setImmediate().then(() => relay.publish(healthy, 'two')).then(recover)]);
+    assert.equal(new Set(requests.flatMap(({ keys }) => keys)).size, 3);
+  });
+}
+
+test('many ids take a limited number of requests, and a mixed list keeps the order of its receipts', async (t) => {
+  const echo = (response, messages) => response.end(JSON.stringify({ data: messages.flatMap(({ channels }) => channels.map((cursor) => ({ status: 200, cursor }))) }));
+  const { relay, requests } = await scripted(t, Array(100).fill(echo));
+  await Promise.all(Array.from({ length: 50 }, (_, index) => relay.publish(`id${index}`, '')));
+  assert.equal(requests.splice(0).length, 33);
+  const list = ['room:1', 'id1', 'user:1', 'room:2', 'id2'];
+  assert.deepEqual([(await relay.publish(list, new Blob(['text']))).map(({ cursor }) => cursor), requests.length], [list, 3]);
 });
 
 test('channels share requests of at most 16 KiB, and each call gets its own receipt', async (t) => {
@@ -57,15 +150,15 @@ test('a channel that is retried holds up no other channel of its request, and ke
   const stored = [];
   let isFull = true;
   const respond = (response, messages) => {
-    const accepts = ({ channels }) => !(isFull && channels[0] === 'full');
+    const accepts = ({ channels }) => !(isFull && channels[0] === 'jobs:full');
     stored.push(...messages.filter(accepts).map(({ data }) => data));
     response.end(JSON.stringify({ data: messages.map((message) => (accepts(message) ? { status: 200 } : { status: 429, code: 'queue-full' })) }));
   };
   const { relay, requests } = await scripted(t, Array(1000).fill(respond), { retryFor: 600 });
-  const first = relay.publish('full', 'first');
-  await relay.publish('other', 'a');
-  const second = relay.publish('full', 'second');
-  await relay.publish('other', 'b');
+  const first = relay.publish('jobs:full', 'first');
+  await relay.publish('jobs:other', 'a');
+  const second = relay.publish('jobs:full', 'second');
+  await relay.publish('jobs:other', 'b');
   isFull = false;
   await Promise.all([first, second]);
   assert.deepEqual([requests[0].keys.length, stored], [2, ['a', 'b', 'first', 'second']]);
@@ -78,9 +171,9 @@ test('after a shared request is lost, each channel resends its own key, apart fr
     store(response, messages);
   };
   const { relay, requests } = await scripted(t, [lose, ...Array(100_000).fill(noteRetry)]);
-  const lost = Promise.all([relay.publish('a', 'lost'), relay.publish('b', 'lost')]);
+  const lost = Promise.all([relay.publish('room:a', 'lost'), relay.publish('room:b', 'lost')]);
   while (!requests.length) await setImmediate();
-  while (!hasRetried) await relay.publish('c', 'new');
+  while (!hasRetried) await relay.publish('room:c', 'new');
   await lost;
   const [first, ...later] = requests;
   const resent = later.filter(({ query }) => query.resent);
@@ -88,6 +181,7 @@ test('after a shared request is lost, each channel resends its own key, apart fr
 });
 
 test('a burst never gets more than 255 above its floor', async (t) => {
+  stopWallClock(t);
   const { relay, requests } = await scripted(t, []);
   await Promise.all(Array.from({ length: 700 }, () => relay.publish('a', '')));
   const numbers = requests.flatMap(({ keys }) => keys.map((key) => NUMBERED.exec(key).slice(2).map(Number)));

@@ -102,7 +102,13 @@ def test_jest_requires_the_package_and_finds_the_installed_server(project: pathl
     (project / "manual.test.js").write_text(sample)
     shutil.copy(HERE / "installed.jest.cjs", project / "installed.test.js")
     output = run(project, "node", HERE / "node_modules/jest/bin/jest.js", "--no-cache", "--runInBand", f"--testTimeout={PATIENCE * 1000}")
-    assert "4 passed, 4 total" in output and "did not exit" not in output
+    assert "5 passed, 5 total" in output and "did not exit" not in output
+
+
+@pytest.mark.parametrize(("loader", "mocked"), [("require", "before"), ("require", "after"), ("import", "before")])
+def test_the_package_works_under_the_mock_timers_of_node(project: pathlib.Path, loader: str, mocked: str) -> None:
+    shutil.copy(HERE / "mock_timers.mjs", project)
+    assert "finished" in run(project, "node", "mock_timers.mjs", loader, mocked)
 
 
 @pytest.mark.parametrize("crashes", [False, True])

@@ -89,12 +89,21 @@ def publish(request: pytest.FixtureRequest, server: Scripted) -> Iterator[Callab
         yield lambda *arguments, **options: asyncio.run(client.publish(*arguments, **options))
 
 
+@pytest.fixture
+def move_clock(monkeypatch: pytest.MonkeyPatch) -> Callable[[int], None]:
+    """Stops the wall clock, and returns a function that moves it by some seconds."""
+    steps = [int(time.time())]
+    monkeypatch.setattr(time, "time", lambda: float(sum(steps)))
+    return steps.append
+
+
 def publisher_of(key: str) -> str:
     match = NUMBERED.fullmatch(key)
     assert match, key
     return match[1]
 
 
+@pytest.mark.usefixtures("move_clock")
 def test_calls_that_follow_each_other_share_a_publisher(server: Scripted, publish: Callable[..., Any]) -> None:
     publish("a", "first")
     publish("b", "own", key="invoice-1")
@@ -103,6 +112,7 @@ def test_calls_that_follow_each_other_share_a_publisher(server: Scripted, publis
     assert (server.keys, server.queries) == ([f"~{publisher}.0.0", "invoice-1", f"~{publisher}.1.1"], [{"keys": "strict"}] * 3)
 
 
+@pytest.mark.usefixtures("move_clock")
 def test_concurrent_calls_have_their_own_publishers(server: Scripted) -> None:
     async def burst() -> None:
         async with AsyncRelay(server.url) as relay:
@@ -114,6 +124,7 @@ def test_concurrent_calls_have_their_own_publishers(server: Scripted) -> None:
 
 
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+@pytest.mark.usefixtures("move_clock")
 def test_a_forked_child_does_not_use_the_publishers_of_its_parent(server: Scripted, publish: Callable[..., Any]) -> None:
     publish("a", "parent")
     if (child := os.fork()) == 0:
@@ -124,6 +135,26 @@ def test_a_forked_child_does_not_use_the_publishers_of_its_parent(server: Script
     publish("a", "parent")
     before, in_child, after = map(publisher_of, server.keys)
     assert before == after != in_child
+
+
+def test_all_idle_publishers_are_discarded_when_the_wall_clock_has_moved_by_over_five_seconds(server: Scripted, move_clock: Callable[[int], None]) -> None:
+    async def count_publishers(seconds: int) -> int:
+        move_clock(seconds)
+        await asyncio.gather(relay.publish("a", ""), relay.publish("b", ""))
+        return len(set(map(publisher_of, server.keys)))
+
+    relay = AsyncRelay(server.url)
+    assert [asyncio.run(count_publishers(seconds)) for seconds in (0, 5, 5, 6, -6)] == [2, 2, 2, 4, 6]
+
+
+def test_a_publisher_that_was_borrowed_during_a_snapshot_serves_only_the_retries_of_its_call(
+    server: Scripted, publish: Callable[..., Any], move_clock: Callable[[int], None]
+) -> None:
+    server.script = [lambda _: move_clock(6)]
+    publish("a", "during")
+    publish("a", "after")
+    first, retry, following = map(publisher_of, server.keys)
+    assert first == retry != following
 
 
 @pytest.mark.parametrize("key", [None, "own"])

@@ -2,8 +2,8 @@
 //
 // A channel has one request in flight. Messages that wait for it share the next request, so concurrent callers need few round trips.
 // The batches of different channels that start together share a request too. Each keeps its own publisher and its own retries, so a
-// channel that fails holds up no other.
-import { setImmediate as endOfIteration } from 'node:timers/promises';
+// channel that fails holds up no other. A response waits for the slowest store of its request, so namespaces never share one.
+import { endOfIteration, now } from './clock.js';
 import { Delivery, relayError, retryPending, sendAttempt } from './delivery.js';
 import { RelayError, warn } from './http.js';
 import { KEY_LENGTH_MAX, UNSETTLED_MAX } from './keys.js';
@@ -21,6 +21,11 @@ const DELIVERIES_MAX = 1000;
 const COPIES_MAX = 16;
 // What the JSON of a message grows by when it gets its key.
 const KEY_FIELD_BYTES = KEY_LENGTH_MAX + ',"key":""'.length;
+// A channel's id does not show its store, so it gets a request of its own. Beyond this many in one iteration, ids share to save sockets.
+const SEPARATE_REQUESTS_MAX = 32;
+
+/** The start of a channel's name up to its first colon, or `''` for an id. @param {string} channel */
+const namespaceOf = (channel) => /^[^:]*:/.exec(channel)?.[0] ?? '';
 
 /** @extends {Delivery<Receipt>} */
 class ChannelDelivery extends Delivery {
@@ -36,8 +41,8 @@ export class Batcher {
   #http;
   /** The newest unfinished batch of each channel. @type {Map<string, Batch>} */
   #newest = new Map();
-  /** The request that further batches can still join. @type {SharedRequest | undefined} */
-  #open;
+  /** The requests that further batches can still join, by namespace or id. @type {Map<string, SharedRequest>} */
+  #open = new Map();
 
   /** @param {Http} http */
   constructor(http) {
@@ -46,15 +51,9 @@ export class Batcher {
 
   /** Returns a receipt or an error for each channel. @param {string[]} channels @param {Message | Promise<Message>} message */
   async publish(channels, message) {
-    const size = 'then' in message || channels.length !== 1 ? Infinity : Buffer.byteLength(JSON.stringify({ ...message, channels })) + KEY_FIELD_BYTES + 1;
-    const newest = this.#newest.get(channels[0]);
-    const batch = newest && size <= newest.room && newest.deliveries.length < UNSETTLED_MAX ? newest : this.#enqueue(channels, message);
-    batch.room -= size;
-    const ready = 'then' in message ? await message : message;
-    const deliveries = channels.map((channel) => new ChannelDelivery(ready, channel));
-    for (const delivery of deliveries) batch.deliveries.push(delivery);
-    await batch.done;
-    return deliveries.map(({ outcome }) => /** @type {Receipt | RelayError} */ (outcome));
+    const deliveries = await Promise.all(groupByNamespace(channels).map((group) => this.#publishInNamespace(group, message)));
+    const outcomes = new Map(deliveries.flat().map(({ channel, outcome }) => [channel, outcome]));
+    return channels.map((channel) => /** @type {Receipt | RelayError} */ (outcomes.get(channel)));
   }
 
   /** Resolves when the earlier publishes to `channel` have ended. @param {string} channel */
@@ -62,9 +61,23 @@ export class Batcher {
     await this.#newest.get(channel)?.done.catch(() => {});
   }
 
+  /** Returns the finished deliveries. @param {string[]} channels @param {Message | Promise<Message>} message */
+  async #publishInNamespace(channels, message) {
+    const size = 'then' in message || channels.length !== 1 ? Infinity : Buffer.byteLength(JSON.stringify({ ...message, channels })) + KEY_FIELD_BYTES + 1;
+    const newest = this.#newest.get(channels[0]);
+    const batch = newest && size <= newest.room && newest.deliveries.length < UNSETTLED_MAX ? newest : this.#enqueue(channels, message);
+    batch.room -= size;
+    // Each namespace needs a copy, which gets its key from the publisher of its own batch.
+    const ready = { ...('then' in message ? await message : message) };
+    const deliveries = channels.map((channel) => new ChannelDelivery(ready, channel));
+    for (const delivery of deliveries) batch.deliveries.push(delivery);
+    await batch.done;
+    return deliveries;
+  }
+
   /** @param {string[]} channels @param {unknown} firstMessage */
   #enqueue(channels, firstMessage) {
-    const queued = performance.now();
+    const queued = now();
     const earlier = [...new Set(channels.flatMap((channel) => this.#newest.get(channel) ?? []))];
     /** @type {Batch} */
     const batch = {
@@ -75,7 +88,7 @@ export class Batcher {
         const size = BATCH_BYTES_MAX - batch.room;
         batch.room = 0;
         // During an outage, the time in the queue counts as time spent retrying.
-        const since = earlier.some(({ isFailing }) => isFailing) ? queued : performance.now();
+        const since = earlier.some(({ isFailing }) => isFailing) ? queued : now();
         earlier.length = 0;
         try {
           await this.#deliver(batch.deliveries, size, since);
@@ -106,21 +119,25 @@ export class Batcher {
 
   /** Makes the first attempt at a batch, with the others that start in this iteration of the event loop. @param {ChannelDelivery[]} deliveries @param {number} size */
   #share(deliveries, size) {
-    if (!this.#open || size > this.#open.room) {
+    const [{ channel }] = deliveries;
+    const scope = namespaceOf(channel) || (this.#open.size < SEPARATE_REQUESTS_MAX ? channel : '');
+    let open = this.#open.get(scope);
+    if (!open || size > open.room) {
       /** @type {SharedRequest} */
       const request = {
         batches: [],
         room: BATCH_BYTES_MAX,
         done: endOfIteration().then(() => {
-          if (this.#open === request) this.#open = undefined;
+          if (this.#open.get(scope) === request) this.#open.delete(scope);
           return this.#send(request.batches);
         }),
       };
-      this.#open = request;
+      this.#open.set(scope, request);
+      open = request;
     }
-    this.#open.batches.push(deliveries);
-    this.#open.room -= size;
-    return this.#open.done;
+    open.batches.push(deliveries);
+    open.room -= size;
+    return open.done;
   }
 
   /** Makes one attempt, in one request. @param {ChannelDelivery[][]} batches */
@@ -153,6 +170,19 @@ function readResult({ channel, message: { group } }, result, explanation) {
   if (status >= 300) return new RelayError(explanation ?? `The message for ${channel} was refused with ${status} ${code ?? ''}`.trim(), status, code, retryAfter);
   if ((group || group === 0) && result.group !== String(group)) warn(`${channel} has ignored the group. It is not a work queue, or the server has no groups.`);
   return { cursor, clients };
+}
+
+/** @param {string[]} channels */
+function groupByNamespace(channels) {
+  /** @type {Map<string, string[]>} */
+  const groups = new Map();
+  for (const channel of channels) {
+    const namespace = namespaceOf(channel);
+    const group = groups.get(namespace) ?? [];
+    group.push(channel);
+    groups.set(namespace, group);
+  }
+  return [...groups.values()];
 }
 
 /** Divides deliveries into requests that the server accepts. @param {ChannelDelivery[]} deliveries */

@@ -1,4 +1,5 @@
 // Resends a message so that a history or a queue stores it once, or the caller learns that its outcome is unknown.
+import { now } from './clock.js';
 import { RelayError, warn } from './http.js';
 
 /** @import { Http } from './http.js' */
@@ -11,12 +12,12 @@ const RESEND_MS_MAX = 4 * 60_000;
 const warned = new WeakSet();
 
 /** Both clocks, because the monotonic one stops while the machine sleeps, and the other can be set back. */
-const readClocks = () => ({ monotonic: performance.now(), wall: Date.now() });
+const readClocks = () => ({ monotonic: now(), wall: Date.now() });
 
 /** @typedef {ReturnType<typeof readClocks>} Instant */
 
 /** @param {Instant} instant */
-const millisecondsSince = ({ monotonic, wall }) => Math.ceil(Math.max(performance.now() - monotonic, Date.now() - wall));
+const millisecondsSince = ({ monotonic, wall }) => Math.ceil(Math.max(now() - monotonic, Date.now() - wall));
 
 /** The attempts to publish one message to one channel. @template Result */
 export class Delivery {

@@ -1,6 +1,7 @@
 // Follows a channel or a wildcard across lost connections, and keeps the occupancy of a feed current.
+import { now, sleep } from './clock.js';
 import { createEvent, parseEvent } from './events.js';
-import { Backoff, RelayError, channelPath, sleep, temporary, warn } from './http.js';
+import { Backoff, RelayError, channelPath, temporary, warn } from './http.js';
 
 /** @import { Http } from './http.js' */
 /** @import { Event, History, Occupancy } from './types.js' */
@@ -50,7 +51,7 @@ export function follow(http, channel, options) {
   const end = events.return.bind(events);
   const subscription = Object.assign(events, {
     open: async () => {
-      openBy = performance.now() + http.retryFor * 1000;
+      openBy = now() + http.retryFor * 1000;
       await start().catch((error) => {
         ending.end();
         throw error;
@@ -120,7 +121,7 @@ async function* receive(http, channel, { since, stop, resync }, openBy) {
       const error = temporary(caught);
       if (stop?.aborted) return;
       const delay = backoff.after(error);
-      if (!hasOpened && performance.now() + delay * 1000 > openBy()) throw error;
+      if (!hasOpened && now() + delay * 1000 > openBy()) throw error;
       warn(`Reconnecting to ${channel}: ${error.message}`);
       await sleep(delay, stop);
     }

@@ -1,5 +1,5 @@
 // Requests to the nodes of a cluster, and the rules for retrying them.
-import { setTimeout as timer } from 'node:timers/promises';
+import { now, sleep, startTimer } from './clock.js';
 import { fetchDirectly, mustAvoidProxy } from './direct.js';
 import { PublisherPool } from './keys.js';
 
@@ -14,8 +14,6 @@ const OWN_PARAMETER_WARNING = /^The parameter "(keys|resent)" is unknown/;
 export const warn = (/** @type {unknown[]} */ ...parts) => console.warn('wrs-client:', ...parts);
 export const channelPath = (/** @type {string[]} */ ...segments) => (
   `/channels/${segments.map((segment) => encodeURIComponent(segment).replaceAll('%3A', ':')).join('/')}`);
-/** Ends early if `signal` is aborted. @param {number} seconds @param {AbortSignal} [signal] */
-export const sleep = (seconds, signal) => timer(seconds * 1000, undefined, { signal }).catch(() => {});
 
 /** @param {number | undefined} seconds */
 export function duration(seconds) {
@@ -110,7 +108,7 @@ export class Http {
    * Repeats `attempt` after temporary failures. After an unknown outcome, it must be `repeatable`. The time limit counts from `since`.
    * @template T @param {() => Promise<T>} attempt @param {{ repeatable?: boolean, since?: number, stop?: AbortSignal }} [options]
    */
-  async retry(attempt, { repeatable = true, since = performance.now(), stop } = {}) {
+  async retry(attempt, { repeatable = true, since = now(), stop } = {}) {
     const deadline = since + this.#retryFor * 1000;
     const backoff = new Backoff();
     let uncertain;
@@ -122,7 +120,7 @@ export class Http {
         if (error.isUncertain) uncertain = error;
         const delay = backoff.after(error);
         // A later 503 must not hide that an earlier attempt may have taken effect.
-        if ((uncertain && !repeatable) || performance.now() + delay * 1000 > deadline) throw uncertain ?? error;
+        if ((uncertain && !repeatable) || now() + delay * 1000 > deadline) throw uncertain ?? error;
         await sleep(delay, stop);
         if (stop?.aborted) throw uncertain ?? error;
       }
@@ -149,7 +147,7 @@ export class Http {
     // Only the time spent waiting for the server counts, so a slow consumer causes no timeout.
     /** @template T @param {Promise<T>} operation */
     const timed = async (operation) => {
-      const timeout = setTimeout(() => controller.abort(new Error('timed out')), Math.min(seconds, RESPONSE_SECONDS) * 1000);
+      const cancelTimeout = startTimer(Math.min(seconds, RESPONSE_SECONDS), () => controller.abort(new Error('timed out')));
       try {
         return await operation;
       } catch (error) {
@@ -157,7 +155,7 @@ export class Http {
         if (NOT_SENT.includes(code)) throw new RelayError(`Cannot connect to ${url}: ${code}`, 0, 'unreachable');
         throw new RelayError(`No response from ${url}: ${message}`, 0, 'no-response');
       } finally {
-        clearTimeout(timeout);
+        cancelTimeout();
       }
     };
     stop?.addEventListener('abort', abort);

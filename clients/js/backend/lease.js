@@ -1,5 +1,6 @@
 // Keeps the lease of one task, and notices when it is lost.
-import { channelPath, duration, sleep, warn } from './http.js';
+import { now, sleep, startTimer } from './clock.js';
+import { channelPath, duration, warn } from './http.js';
 
 /** @import { Http, RelayError } from './http.js' */
 
@@ -15,8 +16,7 @@ export class Lease {
   #deadline = 0;
   #lost = new AbortController();
   #ended = new AbortController();
-  /** @type {NodeJS.Timeout | undefined} */
-  #expiry;
+  #cancelExpiry = () => {};
 
   /**
    * Starts to extend the lease. `interval` returns the time between two extensions.
@@ -52,7 +52,7 @@ export class Lease {
       await sleep(this.#interval(), stop);
       if (stop.aborted) return;
       // A silent node must leave time to ask another one.
-      const timeout = Math.max((this.#deadline - performance.now()) / 2000, CONFIRM_SECONDS_MIN);
+      const timeout = Math.max((this.#deadline - now()) / 2000, CONFIRM_SECONDS_MIN);
       try {
         await this.#http.send('POST', this.#path('extend'), { for: duration(this.#seconds) }, { stop, timeout });
         if (!stop.aborted) this.#restartExpiry();
@@ -60,7 +60,7 @@ export class Lease {
       } catch (error) {
         const { message, code, status } = /** @type {RelayError} */ (error);
         if (stop.aborted) return;
-        if (code === 'lease-lost' && performance.now() < this.#deadline) this.#lose(`Task ${this.#cursor} was cancelled.`);
+        if (code === 'lease-lost' && now() < this.#deadline) this.#lose(`Task ${this.#cursor} was cancelled.`);
         else if (code === 'lease-lost' || status === 404) this.#lose(`The lease of task ${this.#cursor} is lost, and its handler is cancelled: ${message}`);
         else if (!hasWarned) warn(`Cannot extend the lease of task ${this.#cursor}: ${message}`);
         hasWarned = true;
@@ -70,10 +70,10 @@ export class Lease {
 
   /** A worker that cannot reach the server has only its own clock. */
   #restartExpiry() {
-    clearTimeout(this.#expiry);
-    this.#deadline = performance.now() + this.#seconds * 1000;
+    this.#cancelExpiry();
+    this.#deadline = now() + this.#seconds * 1000;
     const why = `The lease of task ${this.#cursor} has expired, because it could not be extended. Its handler is cancelled.`;
-    this.#expiry = setTimeout(() => this.#lose(why), this.#seconds * 1000);
+    this.#cancelExpiry = startTimer(this.#seconds, () => this.#lose(why));
   }
 
   /** @param {string} why */
@@ -84,7 +84,7 @@ export class Lease {
   }
 
   #end() {
-    clearTimeout(this.#expiry);
+    this.#cancelExpiry();
     this.#ended.abort();
   }
 

@@ -1,9 +1,9 @@
 // The requests of one stream writer. It numbers the writer's messages, and finds out why a stream accepts no more.
-import { randomBytes } from 'node:crypto';
 import { splitCursor } from '../src/cursor.js';
 import { publishOnce, relayError } from './delivery.js';
 import { RelayError, channelPath } from './http.js';
 import { toJson } from './payload.js';
+import { randomId } from './random-id.js';
 
 /** @import { Http } from './http.js' */
 /** @import { StreamClosedReason } from './types.js' */
@@ -53,7 +53,7 @@ export class StreamChannel {
   #name;
   #stop;
   #publisher;
-  #writer = randomBytes(WRITER_ID_BYTES).toString('base64url');
+  #writer = randomId(WRITER_ID_BYTES);
   #attempt = 1;
   #nextIndex = 0;
   #mayRead = true;

@@ -1,4 +1,5 @@
 // Sends a stream's outbox while its block runs, watches the stream meanwhile, and interrupts the block when it must end.
+import { now, sleep } from './clock.js';
 import { warn } from './http.js';
 import { StreamClosed } from './stream-channel.js';
 import { StreamOutbox } from './stream-outbox.js';
@@ -88,8 +89,8 @@ export class StreamSender {
 
   async #run() {
     while (this.#isActive && (!this.#isDraining || this.#outbox.hasOutput || this.#outbox.hasProgress)) {
-      const untilMessage = this.#sentAt + 1000 * this.#interval - performance.now();
-      const untilCheck = this.#requestedAt + 1000 * CHECK_SECONDS - performance.now();
+      const untilMessage = this.#sentAt + 1000 * this.#interval - now();
+      const untilCheck = this.#requestedAt + 1000 * CHECK_SECONDS - now();
       if (untilMessage <= 0) await this.#send(this.#outbox.take());
       else if (untilCheck <= 0) await this.#request(() => this.#channel.check());
       else await this.#pause(Math.min(untilMessage, untilCheck));
@@ -98,22 +99,21 @@ export class StreamSender {
 
   /** Ends early at `#wake`. @param {number} milliseconds */
   #pause(milliseconds) {
-    return new Promise((resolve) => {
-      const timer = setTimeout(resolve, Math.ceil(milliseconds));
-      this.#wake = () => resolve(clearTimeout(timer));
-    });
+    const woken = new AbortController();
+    this.#wake = () => woken.abort();
+    return sleep(milliseconds / 1000, woken.signal);
   }
 
   /** @param {object} content */
   #send(content) {
-    this.#sentAt = performance.now();
+    this.#sentAt = now();
     return this.#request(() => this.#channel.append(content));
   }
 
   /** Turns an error of `request` into an interruption, unless a job can continue without its stream. @param {() => Promise<void>} request */
   async #request(request) {
     if (!this.#isActive) return;
-    this.#requestedAt = performance.now();
+    this.#requestedAt = now();
     try {
       await request();
     } catch (error) {

@@ -1,7 +1,8 @@
 // Leases tasks, runs their handlers, and reports the results.
 import { inspect, types } from 'node:util';
+import { sleep } from './clock.js';
 import { parseTask } from './events.js';
-import { Backoff, channelPath, duration, sleep, temporary, warn } from './http.js';
+import { Backoff, channelPath, duration, temporary, warn } from './http.js';
 import { Lease } from './lease.js';
 
 /** @import { Http } from './http.js' */

@@ -6,6 +6,7 @@ import { basename, resolve } from 'node:path';
 import { createInterface } from 'node:readline';
 import { fileURLToPath } from 'node:url';
 import { promisify } from 'node:util';
+import { startTimer } from '../backend/clock.js';
 import { Relay, signToken } from '../backend/index.js';
 
 /** @import { Server, ServerOptions } from './types.js' */
@@ -69,18 +70,18 @@ class ServerProcess {
 
   /** Waits until the server is ready, and kills it if that fails. @returns {Promise<Announcement>} */
   async ready() {
-    let timer;
+    let cancelTimeout = () => {};
     try {
       return JSON.parse(await new Promise((done, fail) => {
         createInterface(this.#child.stdout).once('line', done);
         this.#ended.then(fail);
-        timer = setTimeout(() => fail(new Error(`wrs is not ready after ${START_TIMEOUT_MS / 1000} seconds:\n${this.#log}`)), START_TIMEOUT_MS);
+        cancelTimeout = startTimer(START_TIMEOUT_MS / 1000, () => fail(new Error(`wrs is not ready after ${START_TIMEOUT_MS / 1000} seconds:\n${this.#log}`)));
       }));
     } catch (error) {
       await this.kill();
       throw await checkVersion(this.#binary) ?? error;
     } finally {
-      clearTimeout(timer);
+      cancelTimeout();
     }
   }
 

@@ -7,8 +7,13 @@ import contextlib
 import itertools
 import os
 import secrets
+import time
 import weakref
 from collections.abc import Iterator
+
+# Copies of a memory snapshot have the same process id and run no fork handler, so they would repeat each other's keys. Only the wall
+# clock shows that a process was restored, so a publisher is reused for no longer than this after it was last borrowed.
+REUSE_SECONDS_MAX = 5
 
 
 class Publisher:
@@ -17,6 +22,16 @@ class Publisher:
     def __init__(self) -> None:
         self._id = secrets.token_urlsafe(16)
         self._sequences = itertools.count()
+        # Not the time of its return, because a call that runs during a snapshot returns its publisher in every copy.
+        self._borrowed_at = time.time()
+
+    def renew(self) -> bool:
+        """Prepares for the next borrower. Returns false if this publisher must be discarded instead."""
+        now = time.time()
+        if abs(now - self._borrowed_at) > REUSE_SECONDS_MAX:
+            return False
+        self._borrowed_at = now
+        return True
 
     def next_key(self) -> str:
         """The key for a new message. It also tells the server that no earlier message will be sent again."""
@@ -38,6 +53,8 @@ class PublisherPool:
         idle = self._idle.setdefault(os.getpid(), [])
         try:
             publisher = idle.pop()
+            while not publisher.renew():
+                publisher = idle.pop()
         except IndexError:
             publisher = Publisher()
         try:

@@ -109,6 +109,8 @@ timerPromises.setTimeout = (delay, value, { signal } = {}) => new Promise((resol
   signal?.addEventListener('abort', abort, { once: true });
 });
 syncBuiltinESMExports();
+// The source of the timers in clients/js/backend/clock.js.
+Object.getPrototypeOf(timerPromises.scheduler).wait = (delay, options) => timerPromises.setTimeout(delay, undefined, options);
 
 /** Waits for seconds of the clients' time. */
 export const sleep = (seconds, signal) => timerPromises.setTimeout(seconds * 1000, undefined, { signal });
