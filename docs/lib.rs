@@ -48,6 +48,7 @@ pub static SECTIONS: &[Section] = &[
             page!("guide-job", starts_server: true),
             page!("guide-notify", starts_server: true),
             page!("guide-live", starts_server: true),
+            page!("recipes", starts_server: true),
             page!("testing", starts_server: true),
             page!("backend", starts_server: true),
             page!("examples", starts_server: true),

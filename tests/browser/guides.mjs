@@ -6,7 +6,7 @@ import { dirname, join } from 'node:path';
 import { ROOT } from './installed.mjs';
 
 // A block that is a file starts with a comment such as `# main.py` or `# Add to main.py`.
-const FILE = /^(?:#|\/\/) (Add to )?([\w/.]+\.\w+)\n/;
+export const FILE = /^(?:#|\/\/) (Add to )?([\w/.]+\.\w+)\n/;
 const COMPONENTS = ['Answer', 'Export', 'Inbox'];
 
 export function blocks(page, wanted) {
