@@ -6,6 +6,7 @@ import os
 import pathlib
 import re
 import secrets
+import sys
 import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -36,13 +37,21 @@ class Refusal(Exception):
         self.status = status
 
 
+def publish_notice(channel: str, text: str) -> None:
+    """A notice follows a change that is already saved, so its failure must neither fail that request nor end the feed's loop."""
+    try:
+        relay.publish(channel, text)
+    except RelayError as error:
+        print(f"Cannot notify {channel}: {error}", file=sys.stderr)
+
+
 def notify(user: str, text: str) -> None:
-    relay.publish(f"user:{user}", text)
+    publish_notice(f"user:{user}", text)
 
 
 def announce_change() -> None:
     """Tells all pages to load their rooms and members again."""
-    relay.publish("changes:members", "changed")
+    publish_notice("changes:members", "changed")
 
 
 def valid_name(name: str) -> str:

@@ -1,6 +1,6 @@
 // Rooms, presence and the inbox. All of them share the provider's connection.
 import { use, useState, type ReactNode } from 'react';
-import { useChannel, usePresence, useRelay } from 'wrs-client/react';
+import { useChannel, useLive, usePresence, useRelay } from 'wrs-client/react';
 import { AccountContext, ErrorContext, TextForm, call, useBackend } from './common.tsx';
 
 type Member = { user: string; online: number | null; lastSeen: number | null };
@@ -8,14 +8,15 @@ type Room = { name: string; members: Member[] };
 type Message = { cursor: string | null; user?: string | null; data: unknown; time: number };
 
 const LOBBY = 'general';
+const MESSAGES_MAX = 200;
 
 const clock = (time: number) => new Date(time).toLocaleTimeString([], { timeStyle: 'short' });
 
 export function Chat({ onLogOut }: { onLogOut: () => void }) {
   const { user, session } = use(AccountContext);
   const { status } = useRelay();
-  const changes = useChannel('changes:members', { keep: 1 });
-  const rooms = useBackend<{ rooms: Room[] }>('/rooms', [], [changes.status, changes.messages])?.rooms ?? [];
+  const { data, error, reload } = useLive('changes:members', { load: () => call<{ rooms: Room[] }>(session, '/rooms'), interval: 1 });
+  const rooms = data?.rooms ?? [];
   const [chosen, setChosen] = useState(sessionStorage.getItem('room'));
   const [unread, setUnread] = useState<Record<string, boolean>>({});
   const current = rooms.find(({ name }) => name === chosen) ?? rooms.find(({ name }) => name === LOBBY);
@@ -38,7 +39,8 @@ export function Chat({ onLogOut }: { onLogOut: () => void }) {
             </li>
           ))}
         </ul>
-        <TextForm label="Create a room" onSubmit={(name) => call(session, '/create', name).then(() => enter(name))} />
+        <TextForm label="Create a room" onSubmit={(name) => call(session, '/create', name).then(() => enter(name)).then(reload)} />
+        {error && <p>{error.message}</p>}
         <p id="status" role="status">{{ connecting: 'Connecting…', open: `Connected as ${user}`, closed: 'You were disconnected.' }[status]}</p>
         <button onClick={onLogOut}>Log out</button>
       </nav>
@@ -57,14 +59,17 @@ export function Chat({ onLogOut }: { onLogOut: () => void }) {
 
 /** Shows a room's stored messages, and subscribes after the last of them. A hidden room stays subscribed. */
 function RoomMessages({ name, isVisible, onUnread }: { name: string; isVisible: boolean; onUnread: () => void }) {
-  const stored = useBackend<{ messages: Message[] }>('/messages', [name])?.messages;
+  const archive = useBackend<{ messages: Message[] }>('/messages', [name]);
+  const stored = archive.data?.messages;
   const { messages, hasGap, error } = useChannel(stored && `room:${name}`, {
     since: stored?.at(-1)?.cursor ?? 'all',
+    keep: MESSAGES_MAX,
     onMessage: () => isVisible || onUnread(),
   });
   if (!isVisible) return null;
-  const notice = error?.message ?? (hasGap && 'Some messages are missing. Reload the page to see them.');
-  return <MessageList id="messages" messages={[...stored ?? [], ...messages]} notice={notice} />;
+  const notice = (archive.error ?? error)?.message ?? (hasGap && 'Some messages are missing. Reload the page to see them.');
+  // The stored messages must go before the view drops its oldest, or the list would have a hole.
+  return <MessageList id="messages" messages={[...stored ?? [], ...messages].slice(-MESSAGES_MAX)} notice={notice} />;
 }
 
 /** This subscription also tells the backend that the user is online. */
@@ -88,16 +93,17 @@ function MessageList({ id, messages, notice }: { id: string; messages: readonly 
 }
 
 function Composer({ room }: { room: string }) {
-  const { user } = use(AccountContext);
+  const [{ user }, showError] = [use(AccountContext), use(ErrorContext)];
   const { relay } = useRelay();
   const { others, setState } = usePresence<unknown, { typing: boolean }>(`room:${room}`);
-  const typists = [...new Set(others.filter(({ state }) => state.typing === true).map(({ user }) => user))];
+  const typists = [...new Set(others.filter((other) => other.state.typing === true && other.user !== user).map(({ user }) => user))];
 
   async function send(text: string) {
     const [, recipient, message] = /^@([a-z0-9_-]+) (.+)/.exec(text) ?? [];
     if (!recipient) return relay?.publish(`room:${room}`, text);
     await relay?.publish(`user:${recipient}`, message);
-    return relay?.publish(`user:${user}`, `to ${recipient}: ${message}`);
+    // The form must not offer the text again, because the recipient has it.
+    return relay?.publish(`user:${user}`, `to ${recipient}: ${message}`).catch(() => showError('The message was sent, but your inbox has no copy.'));
   }
 
   return (

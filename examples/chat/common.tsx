@@ -3,6 +3,8 @@ import { createContext, use, useEffect, useState, type SubmitEvent } from 'react
 
 export type Account = { session: string; user: string; moderator: boolean; relay: string };
 
+const RETRY_MS = 2000;
+
 export const AccountContext = createContext<Account>(null!);
 /** Shows an error at the top of the page. */
 export const ErrorContext = createContext((_message: string) => {});
@@ -15,16 +17,23 @@ export async function call<Result>(session: string, path: string, ...names: stri
   return result;
 }
 
-/** Loads data from the backend, and again when a value in `reloadOn` changes. */
-export function useBackend<Result>(path: string, names: string[], reloadOn: unknown[] = []) {
-  const [{ session }, showError] = [use(AccountContext), use(ErrorContext)];
-  const [result, setResult] = useState<Result>();
+/** Loads data from the backend once, and retries until that succeeds. */
+export function useBackend<Result>(path: string, names: string[]) {
+  const { session } = use(AccountContext);
+  const [state, setState] = useState<{ data?: Result; error?: Error }>({});
   useEffect(() => {
     let isCurrent = true;
-    call<Result>(session, path, ...names).then((result) => isCurrent && setResult(result), ({ message }) => isCurrent && showError(message));
+    function load() {
+      if (!isCurrent) return;
+      call<Result>(session, path, ...names).then((data) => isCurrent && setState({ data }), (error) => {
+        if (isCurrent) setState({ error });
+        setTimeout(load, RETRY_MS);
+      });
+    }
+    load();
     return () => { isCurrent = false; };
-  }, [session, path, ...names, ...reloadOn]);
-  return result;
+  }, [session, path, ...names]);
+  return state;
 }
 
 type TextFormProps = { label: string; hint?: string; button?: string; onSubmit: (text: string) => Promise<unknown>; onChange?: (text: string) => void };

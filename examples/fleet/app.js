@@ -49,15 +49,27 @@ function siteCard(name) {
   return card;
 }
 
+/** One faulty device must not keep the others from being drawn. @param {string} channel */
+function readingOf(channel) {
+  const message = fleet.latest.get(channel);
+  if (!message) return null;
+  try {
+    const { celsius, number } = JSON.parse(String(message.data));
+    if (Number.isFinite(celsius) && Number.isFinite(number)) return { celsius, number };
+  } catch { /* Reported below. */ }
+  console.warn(`${channel} has sent an invalid reading.`);
+  return null;
+}
+
 /** @param {string} channel */
 function drawDevice(channel) {
-  const [message, known] = [fleet.latest.get(channel), devices.get(channel)];
-  if (!message) {
+  const [reading, known] = [readingOf(channel), devices.get(channel)];
+  if (!reading) {
     known?.tile.remove();
     devices.delete(channel);
     return;
   }
-  const { celsius, number } = JSON.parse(String(message.data));
+  const { celsius, number } = reading;
   const [site, tile] = [channel.split(':')[1], known?.tile ?? document.createElement('li')];
   tile.title = `${channel}: ${degrees(celsius)}, reading ${number}`;
   tile.style.cssText = `--tint: var(${celsius < MILD ? '--cold' : '--hot'}); --amount: ${100 * Math.min(1, Math.abs(celsius - MILD) / RANGE)}%`;

@@ -3,17 +3,19 @@
 import asyncio
 import contextlib
 import json
+import logging
 import secrets
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Annotated
 from uuid import UUID, uuid4
 
 from fastapi import Body, Cookie, Depends, FastAPI, Response
 from generator import generate
-from wrs_client import AsyncRelay, Task, sign_token
+from wrs_client import AsyncRelay, RelayError, Task, sign_token
 
 PROMPTS = "jobs:prompts"
 FAILURES = "jobs:failures"
+RESTART_SECONDS = 5
 
 
 def current_user(response: Response, user: Annotated[str | None, Cookie(pattern="^[0-9a-f]{32}$")] = None) -> str:
@@ -37,16 +39,29 @@ def create_app(url: str, api_token: str, jwt_secret: str) -> FastAPI:
 
     async def fail_answer(report: Task) -> None:
         """Ends the stream of a dead letter, in case its last attempt has crashed. Without `error`, closing it would mean Stop."""
-        task = (await relay.request("GET", f"/channels/{PROMPTS}/tasks/{report.json()['cursor']}"))["data"]
-        await relay.close_stream(json.loads(task["data"])["channel"], error="The answer was interrupted.")
+        try:
+            task = (await relay.request("GET", f"/channels/{PROMPTS}/tasks/{report.json()['cursor']}"))["data"]
+        except RelayError as error:
+            if error.status == 404:
+                return
+            raise
+        # Someone may have retried the dead letter since this report.
+        if task["state"] == "dead":
+            await relay.close_stream(json.loads(task["data"])["channel"], error="The answer was interrupted.")
+
+    async def keep_working(queue: str, handler: Callable[[Task], Awaitable[None]]) -> None:
+        """`work` raises if wrs refuses the worker. In a background task, nobody would see that, and prompts would wait for ever."""
+        while True:
+            try:
+                await relay.work(queue, handler, concurrency=8, lease=10, stop=asyncio.Event())
+            except RelayError:
+                logging.getLogger(__name__).exception("The worker of %s was refused, and will start again.", queue)
+                await asyncio.sleep(RESTART_SECONDS)
 
     @contextlib.asynccontextmanager
     async def lifespan(_: FastAPI) -> AsyncIterator[None]:
         # The workers can also be a process of their own. Cancelling them gives their tasks back.
-        workers = [
-            asyncio.create_task(relay.work(PROMPTS, answer, concurrency=8, lease=10, stop=asyncio.Event())),
-            asyncio.create_task(relay.work(FAILURES, fail_answer, stop=asyncio.Event())),
-        ]
+        workers = [asyncio.create_task(keep_working(PROMPTS, answer)), asyncio.create_task(keep_working(FAILURES, fail_answer))]
         yield
         for worker in workers:
             worker.cancel()

@@ -1,7 +1,7 @@
 // Runs examples/chat as its guide says, on one node and on three relays.
 
 import assert from 'node:assert/strict';
-import { execFileSync } from 'node:child_process';
+import { execFileSync, spawnSync } from 'node:child_process';
 import { mkdtempSync, readFileSync, readdirSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -10,6 +10,7 @@ import { setTimeout as pause } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
 import { eventually, noSidewaysScroll, startBrowser, withoutChromium } from './browser.mjs';
 import { ON_RELAYS, assertOnlyStorageDiffers, startExample } from './example.mjs';
+import { startNode } from './node_of_wrs.mjs';
 import { freePorts } from './ports.mjs';
 import { PATIENCE_MS } from './users.mjs';
 
@@ -122,6 +123,23 @@ async function useEveryFeature({ address, port, uncaught, logIn }) {
   await Promise.all([admin, bob].map(({ page }) => page.close()));
 }
 
+async function recoverAndOverflow({ address, port, uncaught, logIn, archive }) {
+  const ada = await logIn('ada');
+  await ada.shows('messages', archive());
+  for (const path of ['rooms', 'messages']) await ada.page.route(address + path, (route) => route.abort(), { times: 1 });
+  await ada.page.reload();
+  await ada.shows('messages', archive());
+
+  // One more message than the page keeps.
+  const texts = Array.from({ length: 201 }, (_, index) => String(index));
+  const { session } = await ada.page.evaluate(() => JSON.parse(sessionStorage.getItem('account')));
+  const { token } = await (await fetch(`${address}token`, { method: 'POST', headers: { Session: session } })).json();
+  const headers = { 'Content-Type': 'application/x-ndjson' };
+  await fetch(`http://127.0.0.1:${port + 1}/channels/room:general/messages?token=${token}`, { method: 'POST', headers, body: texts.join('\n') });
+  await ada.shows('messages', texts.slice(1).map((text) => `ada: ${text}`));
+  assert.deepEqual(uncaught, []);
+}
+
 async function killRelaysInTurn({ address, port, printed, uncaught, logIn, archive }) {
   const pages = await Promise.all([logIn('ada'), logIn('cleo', { withoutWebSocket: true })]);
   const [ada, cleo] = pages;
@@ -192,7 +210,19 @@ describe('applications with users', { skip: withoutChromium }, () => {
   });
 
   test('the chat has login, private rooms, stored messages, last seen, an inbox and bans', async (t) => {
-    await useEveryFeature(await startChat(t, browser, 'A team chat'));
+    const chat = await startChat(t, browser, 'A team chat');
+    await useEveryFeature(chat);
+    await t.test('the chat has no empty room after a failed load, and no hole in a long one', () => recoverAndOverflow(chat));
+  });
+
+  test('the backend of the chat survives a notice that it cannot publish', async (t) => {
+    // This node has no namespaces, so it refuses every name.
+    const node = await startNode();
+    t.after(() => node.stop());
+    const env = { ...process.env, CHAT_PORT: '0', CHAT_RELAY: node.origin, WRS_AUTH_TOKEN: '' };
+    const program = 'import backend; backend.announce_change(); backend.notify("ada", "hello")';
+    const { status, stderr } = spawnSync('../run-python', ['', '-c', program], { cwd: join(root, 'examples/chat'), env, encoding: 'utf8' });
+    assert.deepEqual([status, stderr.match(/Cannot notify/g)?.length], [0, 2], stderr);
   });
 
   test('the same chat runs on three relays behind a load balancer', async (t) => {

@@ -2,13 +2,17 @@
 // For the full size: WRS_FLEET_DEVICES=1000 WRS_OFFLINE_SECONDS=60 node --test fleet.test.mjs
 
 import assert from 'node:assert/strict';
+import { readFileSync } from 'node:fs';
 import { test } from 'node:test';
 import { setTimeout as pause } from 'node:timers/promises';
+import { Relay } from '../../clients/js/backend/index.js';
 import { eventually, noSidewaysScroll, startBrowser, withoutChromium } from './browser.mjs';
 import { ON_RELAYS, assertOnlyStorageDiffers, startExample } from './example.mjs';
 import { openGate } from './gate.mjs';
+import { ROOT } from './installed.mjs';
+import { startNode } from './node_of_wrs.mjs';
 import { freePorts } from './ports.mjs';
-import { PATIENCE_MS } from './users.mjs';
+import { PATIENCE_MS, startSite } from './users.mjs';
 
 const DEVICES = Number(process.env.WRS_FLEET_DEVICES ?? 64);
 const OFFLINE_MS = Number(process.env.WRS_OFFLINE_SECONDS ?? 2) * 1000;
@@ -82,4 +86,20 @@ test('the fleet dashboard equals the last readings after a killed node and after
 test('it does the same on three relays behind a load balancer', { skip: withoutChromium }, async (t) => {
   assertOnlyStorageDiffers('fleet');
   await checkDashboard(t, startExample(t, ON_RELAYS, settings(await freePorts(PORT_COUNT)), 1));
+});
+
+test('a faulty device does not stop the dashboard', { skip: withoutChromium }, async (t) => {
+  const [folder, token] = [`${ROOT}examples/fleet`, crypto.randomUUID()];
+  const [node, browser] = await Promise.all([startNode({ WRS_CONFIG: `${folder}/wrs.toml`, WRS_AUTH_TOKEN: token }), startBrowser()]);
+  const site = await startSite({
+    '/': () => ['text/html', readFileSync(`${folder}/index.html`)],
+    '/app.js': () => ['text/javascript', readFileSync(`${folder}/app.js`)],
+    '/nodes': () => ['application/json', JSON.stringify([node.origin])],
+  });
+  t.after(() => browser.close().then(site.close).then(node.stop));
+  const relay = new Relay(node.origin, token);
+  for (const [index, data] of ['booting', 'null', { celsius: 'hot' }, { celsius: 20, number: 1 }].entries()) await relay.publish(`device:oslo:${index}`, data);
+  const page = await browser.newPage();
+  await page.goto(site.origin);
+  await soon(() => page.textContent('#average'), '20.0 °C');
 });
