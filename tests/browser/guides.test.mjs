@@ -140,8 +140,9 @@ describe('the guides', { skip: withoutChromium }, () => {
     await relay.request('DELETE', '/reset');
     const shows = (page, text) => page.getByText(text).waitFor();
     const submit = (page, field, text) => page.getByPlaceholder(field).fill(text).then(() => page.keyboard.press('Enter'));
-    // The notifications are sent while nobody is online.
-    assert.equal(await run(`source env.sh; ${notify}`), '');
+    // The notifications are sent while nobody is online. A second run, as after a crash, adds none.
+    assert.equal(await run(`source env.sh; ${notify}; ${notify}`), '');
+    for (const channel of ['user:bob', 'news:all']) assert.equal((await relay.history(channel)).length, 1);
     const [ada, bob] = await Promise.all([open(t, origin, 'ada'), open(t, origin, 'bob')]);
     for (const text of ['Grace has posted a photo.', 'Maintenance starts at noon.', /Online: (ada, bob|bob, ada)/]) await shows(bob, text);
     // Notifications of another form must not blank the page.
@@ -175,11 +176,20 @@ describe('the guides', { skip: withoutChromium }, () => {
   // A task that becomes a dead letter without its worker's help, as after a crash in the last attempt.
   async function reportCrash(t, reporter) {
     await relay.request('DELETE', '/reset');
+    // These reports are outdated: one task waits for another attempt, and the other is gone.
+    for (const isGone of [false, true]) {
+      const { cursor } = await relay.publish('jobs:exports', { channel: 'stream:bob:retried' }, { delay: 3600 });
+      if (isGone) await relay.cancel('jobs:exports', cursor);
+      await relay.publish('jobs:failures', { queue: 'jobs:exports', cursor });
+    }
     await relay.publish('jobs:exports', { channel: 'stream:bob:crashed' });
     const { data: [{ lease }] } = await relay.request('POST', '/channels/jobs:exports/leases', { wait: '30s' });
     await relay.request('POST', `/channels/jobs:exports/leases/${lease}/nack`, { dead: true });
     t.after(terminal(`source env.sh; ${reporter}`).stop);
     await soon(async () => (await relay.history('stream:bob:crashed')).map((event) => event.json()), [{ end: 'failed', error: 'The export has failed.' }]);
+    const countReports = ({ data: queue }) => queue.ready + queue.delayed + queue.leased + queue.dead;
+    await soon(() => relay.request('GET', '/channels/jobs:failures').then(countReports), 0);
+    assert.equal((await relay.history('stream:bob:retried')).isClosed, false);
   }
 
   test('fail the stream of a crashed job in Python', (t) => reportCrash(t, 'python failures.py'));
@@ -249,6 +259,18 @@ describe('the guides', { skip: withoutChromium }, () => {
     assert.equal((await new Relay(process.env.RELAY_URL, token).history(channel)).length, 0);
     const { data } = await relay.request('GET', '/channels/jobs:exports/tasks?state=ready');
     assert.deepEqual(data.map((task) => [task.group, JSON.parse(task.data)]), [['1', { channel }]]);
+  });
+
+  test('have a chat that names a typist with two tabs once, and keeps a refused message', async (t) => {
+    const origin = await startSite(t, await buildRoutes('token'));
+    const tabs = await Promise.all(['ada', 'ada', 'bob'].map((user) => open(t, origin, user)));
+    for (const tab of tabs) await tab.getByPlaceholder('Message').fill('hello');
+    await soon(() => Promise.all(tabs.map((tab) => tab.getByText('is typing').allTextContents())), [['bob is typing'], ['bob is typing'], ['ada is typing']]);
+    // Each of these characters has three bytes, so the text exceeds the room's `maxMessageSize`.
+    const [field, text] = [tabs[0].getByPlaceholder('Message'), '€'.repeat(30_000)];
+    await field.fill(text);
+    await Promise.all([tabs[0].waitForEvent('dialog').then((dialog) => dialog.dismiss()), field.press('Enter')]);
+    await soon(async () => (await field.inputValue()).length, text.length);
   });
 
   test('have the right types', () => run(`${ROOT}clients/js/node_modules/.bin/tsc -p web`));

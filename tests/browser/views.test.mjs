@@ -137,6 +137,35 @@ describe('the samples of views', { skip: withoutChromium }, () => {
     await shows(bob, ['Anvils: won']);
   });
 
+  test('a large row and a refused tenant keep no other change from being republished', async (t) => {
+    const eve = await open(t, `${origin}/?user=eve`);
+    await shows(eve, []);
+    const sql = (statement) => JSON.parse(project.run('php', '-r', 'require "database.php"; echo json_encode(query($argv[1]));', statement));
+    // The large row is deleted, which spares the browser its layout. A row that is never published shows that the page has loaded again.
+    sql(`INSERT INTO deals (tenant, id, name, stage, published) VALUES ('not!valid', 'refused', 'Refused', 'open', 0),
+      ('globex', 'large', hex(zeroblob(1100000)), 'deleted', 0), ('globex', 'loaded', 'Loaded', 'open', 1), ('acme', 'last', 'Last', 'deleted', 0)`);
+    assert.deepEqual([await republish(), sql('SELECT id FROM deals WHERE published < version')], [1, [{ id: 'refused' }]]);
+    await shows(eve, ['Loaded: open']);
+    sql('DELETE FROM deals');
+  });
+
+  test('neither a repeated form nor an outdated tab changes a deal', async (t) => {
+    const eve = await open(t, `${origin}/?user=eve`);
+    await shows(eve, []);
+    const alerts = [];
+    eve.removeAllListeners('dialog').on('dialog', (dialog) => alerts.push(dialog.message()) && dialog.dismiss());
+    await eve.getByPlaceholder('New deal').fill('Magnets');
+    await eve.locator('form').evaluate((form) => { form.requestSubmit(); form.requestSubmit(); });
+    await soon(() => alerts.length, 1);
+    await shows(eve, ['Magnets: open']);
+    const outdated = await eve.getByRole('button', { name: 'Win' }).elementHandle();
+    await press(eve, 'Magnets', 'Delete');
+    await shows(eve, []);
+    await outdated.evaluate((button) => button.onclick());
+    assert.deepEqual(alerts, Array(2).fill('Error: A newer version of this deal is already saved.'));
+    await shows(eve, []);
+  });
+
   test('the Vue and Svelte components share a room, and unsubscribe when they unmount', async (t) => {
     const samples = Object.fromEntries(filesOf('views'));
     project.write('RoomVue.js', compileScript(parseVue(samples['Room.vue']).descriptor, { id: 'room', inlineTemplate: true }).content);

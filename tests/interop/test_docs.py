@@ -136,7 +136,8 @@ def test_a_client_resumes_from_its_cursor_until_it_is_closed_for_good(start, run
         requests.request(method, server.http + path, data=body, headers=BEARER, timeout=SOON).raise_for_status()
 
     line = Line(server.port)
-    client = run(*prepare(tmp_path, language, line.port, user_token()), stdout=subprocess.PIPE, text=True)
+    command = prepare(tmp_path, language, line.port, user_token())
+    client = run(*command, stdout=subprocess.PIPE, text=True)
     assert client.stdout.readline() == "hello\n"
     line.cut()
     # Longer than the read buffer of any example.
@@ -149,6 +150,8 @@ def test_a_client_resumes_from_its_cursor_until_it_is_closed_for_good(start, run
     else:
         call("DELETE", "/channels/room:lobby")
     assert (client.wait(SOON), client.stdout.read()) == (0, "")
+    if end == "revoked" and language != "csharp":
+        assert "401" in run(*command, stderr=subprocess.PIPE, text=True).communicate(timeout=SOON)[1], "a refused handshake ends the client too"
 
 
 class Site:

@@ -128,7 +128,7 @@ def test_the_reference(stack, binary, project, language):
     headings = ["Send and follow messages", "Run a worker", "Sign tokens"]
     follower, worker, signer = (reader.run(language, reader.sample("packages.md", heading, language)) for heading in headings)
     follower.logged("ada hello\n")
-    reader.call("POST", reader.relay, f"/channels/room:lobby/messages?token={reader.output(signer)}", json={"text": "again"})
+    reader.call("POST", reader.relay, f"/channels/room:lobby/messages?token={reader.output(signer)}", data="again")
     follower.logged("ada again\n")
 
     api = {"Authorization": f"Bearer {(reader.folder / 'secrets/api-token').read_text().strip()}"}
@@ -199,6 +199,12 @@ def test_the_multi_tenant_backend(stack, binary, project, language):
     assert ask(bob, op="publish", channel=ROOM, data="three")["code"] == "may-not-send"
     eventually(lambda: online() == [["ada", "bob"], []], online)
 
+    if language == "python":
+        backend.stop()
+        reader.start_backend(language, program)
+        reader.output(reader.terminal("wrs --config wrs.toml recheck --user bob"))
+        assert reader.user("bob", "acme", ROOM)[1] == ["may-not-receive"], "a restart does not bring back a removed member"
+
 
 def test_validated_messages(stack, binary, project):
     assert [len(examples("backend.md", language)) for language in ("python", "js")] == [5, 2], "every sample is run"
@@ -208,7 +214,8 @@ def test_validated_messages(stack, binary, project):
     reader.start_backend("python", program.replace("if __name__", f"{route}if __name__"))
     ada, _ = reader.user("ada", "acme", ROOM)
     assert ask(ada, op="publish", channel=ROOM, data="direct")["code"] == "may-not-send"
-    attempts = [("eve", "hello"), ("bob", "see http://example.com"), ("bob", "hello")]
-    assert [reader.call("POST", reader.backend, f"/say/{ROOM}?user={user}", json={"text": text}).status_code for user, text in attempts] == [403, 422, 200]
+    attempts = [("eve", "hello"), ("bob", "see http://example.com"), ("bob", "hello"), ("bob", "hello"), ("ada", "hi")]
+    statuses = [reader.call("POST", reader.backend, f"/say/{ROOM}?user={user}", json={"id": 1, "text": text}).status_code for user, text in attempts]
+    assert statuses == [403, 422, 200, 200, 200]
     assert [value for key, value in receive(ada).items() if key in ("data", "user")] == ["hello", "bob"]
-    eventually(lambda: reader.archived() == [f"{ROOM} bob hello"], reader.archived)
+    eventually(lambda: reader.archived() == [f"{ROOM} bob hello", f"{ROOM} ada hi"], reader.archived)

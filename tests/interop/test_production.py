@@ -1,8 +1,10 @@
 """Follows docs/production.md as printed. Host names become loopback addresses, and machines.py stands in for ssh, scp and systemd."""
 
 import re
+import subprocess
 import sys
 
+import pytest
 import requests
 import trustme
 from processes import PATIENCE, Process, eventually, reserve_port
@@ -24,6 +26,15 @@ def commands():
             assert language == "sh"
             script += text
     return script
+
+
+@pytest.mark.parametrize(("failing", "restarts"), [("nothing", 2), ("wrs check", 0), ("scp wrs", 0), ("scp -rp", 0), ("ssh root@one", 1)])
+def test_an_upgrade_ends_at_the_first_error(failing, restarts):
+    """The reader's shell has no `set -e`."""
+    stand_ins = "".join(f'{name}() {{ echo {name}; [ "{name} $1" != "{failing}" ]; }}\n' for name in ("wrs", "scp", "ssh", "on"))
+    [upgrade] = examples("production.md", "sh", "Upgrade")
+    done = subprocess.run(["bash", "--norc", "-c", f"{stand_ins}nodes='one two'\n{upgrade}"], capture_output=True, text=True, timeout=PATIENCE, check=False)
+    assert done.stdout.split().count("ssh") == restarts
 
 
 def test_the_production_page_leads_to_a_cluster_that_is_backed_up_and_upgraded(binary, stack, start, tmp_path):
