@@ -17,7 +17,7 @@ const USAGE = `usage: node tests/interop/model/main.mjs [OPTION...] SEED|FIRST..
 
   --server FILE      the server (default: WRS_BIN, or target/debug/wrs)
   --clients DIR      the packages (default: clients)
-  --released SIDE    "clients" or "server" is the last release, so check only what that guarantees
+  --released SIDE    "clients" or "server" is the release 12afee6, so check only what that guarantees
   --features LIST    check these features instead, separated by commas (see sides.mjs)
   --mutant NAME      break the product first: ${Object.keys(MUTANTS).join(', ')}
   --plan FILE        run the plan that a failure has printed, instead of seeds

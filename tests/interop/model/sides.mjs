@@ -15,7 +15,7 @@ globalThis.WebSocket = class extends WebSocket {
 };
 
 /**
- * The last release makes no promise about these features:
+ * The release 12afee6 makes no promise about these features:
  * - `views`: a view resumes from its cursor, and is independent of other views.
  * - `users`: nothing passes from one user to another.
  * - `reruns`: a stream has several writers, loses messages, or belongs to a retried dead letter.
@@ -24,7 +24,7 @@ globalThis.WebSocket = class extends WebSocket {
  */
 const CLIENT_FEATURES = ['views', 'users', 'reruns', 'events', 'live'];
 
-/** @param {'clients' | 'server' | undefined} released The side that is the last release. */
+/** @param {'clients' | 'server' | undefined} released The side that is that release. */
 export function featuresOf(released) {
   if (released === 'clients') return new Set();
   return new Set(released === 'server' ? CLIENT_FEATURES : [...CLIENT_FEATURES, 'records']);
