@@ -100,7 +100,7 @@ impl Site {
     /// Follows a procedure for the node `target`. Its `wrs` commands address the node `asked`.
     fn follow(&mut self, heading: &str, target: usize, asked: usize) {
         let id = self.id(target);
-        for line in procedure(heading) {
+        for line in procedure(heading).into_iter().flat_map(|line| line.split(" && ")) {
             match line.trim_start_matches("ssh \"$HOST\" ") {
                 "systemctl stop wrs" => {
                     let mut stopped = self.cluster.take(target);
