@@ -200,6 +200,14 @@ mod switch {
         MigratesToTop,
         /// The old file is given up after the first step of its migration.
         EndsMigrationEarly,
+        /// A node starts although its disk has no room for the migration.
+        MigratesWithoutRoom,
+        /// During a migration, appends need their whole reserve beside its room.
+        MigrationAddsToReserve,
+        /// A directory that cannot be opened counts as a failed sync.
+        OpensDirectoryInSync,
+        /// A history's limits are raised before the messages that they hide are deleted.
+        RaisesLimitsAtOnce,
     }
 
     impl Mutant {

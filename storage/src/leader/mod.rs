@@ -7,6 +7,7 @@ mod followers;
 mod log_time;
 mod outbox;
 mod proposals;
+mod raises;
 mod reads;
 mod service;
 mod sessions;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Serialize, Serializer};
 
 use crate::machine::{Command, Entry};
-use crate::protocol::{self, Append, AppendOptions, GroupRun, Lease, Operation, Write};
+use crate::protocol::{self, Append, AppendOptions, GroupRun, Kind, Lease, Operation, Settings, Write};
 
 /// The most bytes in an entry, unless its first command alone is larger.
 const ENTRY_BYTES: usize = 256 << 10;
@@ -26,8 +26,12 @@ pub(super) struct Proposals {
     bytes: usize,
     /// How many commands have been added since the last call of [`Proposals::new_writes`].
     new_commands: usize,
-    /// Whether an entry is needed even without commands.
-    needs_entry: bool,
+    /// How many of the queued commands change a history's settings.
+    settings: usize,
+    /// The index of the first command that must not be offered yet.
+    held: Option<usize>,
+    /// How many entries are needed even without commands.
+    needed_entries: usize,
     /// The number of commands and bytes in the entry that was offered last.
     offered: (usize, usize),
     /// Its time and its limit for the stored bytes.
@@ -39,6 +43,11 @@ pub(super) struct Proposals {
 
 fn bytes(command: &Command) -> usize {
     if let Command::Write { write, .. } = command { write_bytes(write) } else { COMMAND_BYTES }
+}
+
+fn configures_history(command: &Command) -> bool {
+    let Command::Write { write, .. } = command else { return false };
+    matches!(write.operation, Operation::Configure { settings: Settings { kind: Kind::History { .. }, .. }, .. })
 }
 
 pub(super) fn write_bytes(write: &Write) -> usize {
@@ -85,7 +94,45 @@ impl Proposals {
     pub(super) fn push(&mut self, command: Command) {
         self.bytes += bytes(&command);
         self.new_commands += 1;
+        self.settings += usize::from(configures_history(&command));
         self.queue.push_back(command);
+    }
+
+    /// Puts commands before all that wait, including the held ones.
+    pub(super) fn prepend(&mut self, commands: Vec<Command>) {
+        self.held = self.held.map(|index| index + commands.len());
+        for command in commands.into_iter().rev() {
+            self.bytes += bytes(&command);
+            self.settings += usize::from(configures_history(&command));
+            self.queue.push_front(command);
+        }
+    }
+
+    pub(super) fn queued(&self) -> impl Iterator<Item = &Command> {
+        self.queue.iter()
+    }
+
+    /// Returns the commands that Raft has taken and that are not applied yet.
+    pub(super) fn in_flight(&self) -> impl Iterator<Item = &Command> {
+        self.in_flight.iter().flat_map(|(entry, _)| match entry {
+            Entry::Commands { commands, .. } => commands.as_slice(),
+            Entry::Generation(_) => &[],
+        })
+    }
+
+    /// Returns whether a change of a history's settings is queued.
+    pub(super) fn has_settings(&self) -> bool {
+        self.settings > 0
+    }
+
+    /// Keeps the queued commands from `index` on out of the log, until the next call.
+    pub(super) fn hold_from(&mut self, index: Option<usize>) {
+        self.held = index;
+    }
+
+    /// Returns whether everything before a held command has been applied.
+    pub(super) fn is_blocked(&self) -> bool {
+        self.held == Some(0) && self.needed_entries == 0 && self.in_flight.is_empty()
     }
 
     /// Returns the writes that have been added since the last call. Changes must not affect their size.
@@ -100,18 +147,18 @@ impl Proposals {
 
     /// Returns whether no entry waits for Raft or for its commit.
     pub(super) fn is_idle(&self) -> bool {
-        self.queue.is_empty() && !self.needs_entry && self.in_flight.is_empty()
+        self.queue.is_empty() && self.needed_entries == 0 && self.in_flight.is_empty()
     }
 
-    pub(super) fn require_entry(&mut self) {
-        self.needs_entry = true;
+    pub(super) fn require_entries(&mut self, count: usize) {
+        self.needed_entries = self.needed_entries.max(count);
     }
 
     /// Returns the next entry. Each offer has the current time, so that waiting for Raft shortens no lease or delay.
     pub(super) fn offer(&mut self, time: u64, bytes_max: u64) -> Option<Bytes> {
         let mut count = 0;
         let mut total = 0;
-        for size in self.queue.iter().map(bytes) {
+        for size in self.queue.iter().take(self.held.unwrap_or(usize::MAX)).map(bytes) {
             if count > 0 && total + size > ENTRY_BYTES {
                 break;
             }
@@ -124,14 +171,18 @@ impl Proposals {
         self.offered = (count, total);
         self.offered_with = (time, bytes_max);
         let entry = Entry::Commands { time, bytes_max, commands: Head(&self.queue, count) };
-        (count > 0 || self.needs_entry).then(|| protocol::encode(&entry))
+        (count > 0 || self.needed_entries > 0).then(|| protocol::encode(&entry))
     }
 
     pub(super) fn on_proposed(&mut self) {
         let (count, bytes) = std::mem::take(&mut self.offered);
+        if self.has_settings() {
+            self.settings -= self.queue.range(..count).filter(|command| configures_history(command)).count();
+            self.held = self.held.map(|index| index - count);
+        }
         let ((time, bytes_max), commands) = (self.offered_with, self.queue.drain(..count).collect());
         self.bytes -= bytes;
-        self.needs_entry = false;
+        self.needed_entries = self.needed_entries.saturating_sub(1);
         self.in_flight.push_back((Entry::Commands { time, bytes_max, commands }, bytes));
         self.in_flight_bytes += bytes;
     }

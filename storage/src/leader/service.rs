@@ -7,6 +7,7 @@ use super::followers::{Followers, join_frames};
 use super::log_time::LogTime;
 use super::outbox::Outbox;
 use super::proposals::Proposals;
+use super::raises::Raises;
 use super::reads::{Query, Read, Reads};
 use super::sessions::Sessions;
 use super::takes::{Take, Takes};
@@ -24,6 +25,7 @@ pub(crate) struct Leader {
     log_time: LogTime,
     admission: Admission,
     proposals: Proposals,
+    raises: Raises,
     reads: Reads,
     takes: Takes,
     followers: Followers,
@@ -44,6 +46,7 @@ impl Leader {
             log_time: LogTime::new(now, machine),
             admission: Admission::default(),
             proposals: Proposals::default(),
+            raises: Raises::default(),
             reads: Reads::default(),
             takes: Takes::default(),
             followers: Followers::default(),
@@ -204,8 +207,11 @@ impl Leader {
                 self.serve(machine, map, time, shard, read)?;
             }
         }
+        if self.proposals.has_settings() && !mutant!(RaisesLimitsAtOnce) {
+            self.raises.review(time, machine, map, &mut self.proposals)?;
+        }
         if self.time_entry_deadline().is_some_and(|deadline| deadline <= now) {
-            self.proposals.require_entry();
+            self.proposals.require_entries(1);
         }
         Ok(())
     }
@@ -311,6 +317,7 @@ impl Leader {
     /// Returns when to poll if nothing else happens. It may be in the past.
     pub(crate) fn deadline(&self) -> Option<u64> {
         let has_work = self.takes.has_woken()
+            || self.proposals.is_blocked()
             || self.admission.has_turn(self.proposals.unapplied_bytes())
             || self.reads.confirmed_shards().any(|shard| self.outbox.has_room(shard));
         if has_work { Some(0) } else { self.time_entry_deadline() }

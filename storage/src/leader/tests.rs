@@ -40,8 +40,21 @@ impl Node {
     }
 
     fn append(&mut self, append: Append) {
+        self.write(Operation::Append(append));
+    }
+
+    fn configure(&mut self, settings: Settings) {
+        self.write(Operation::Configure { revision: self.number as u32 + 1, settings });
+    }
+
+    /// The offset of the oldest message that a reader gets.
+    fn first(&self) -> u64 {
+        self.machine.page(&self.rows, CHANNEL, &wanted(Start::Now), 0).unwrap().first
+    }
+
+    fn write(&mut self, operation: Operation) {
         self.number += 1;
-        let write = Write { number: self.number, confirmed: 0, channel: CHANNEL, operation: Operation::Append(append) };
+        let write = Write { number: self.number, confirmed: 0, channel: CHANNEL, operation };
         self.leader.on_request(WRITER, Request::Write(write));
     }
 
@@ -399,4 +412,63 @@ fn no_entry_is_encoded_while_16_mib_are_unapplied() {
     assert_eq!(node.propose().len(), 0);
     node.apply(&entries[..1]);
     assert_eq!(node.propose().len(), 1);
+}
+
+/// Limits that each keep 3 messages of 10 bytes, if the others are 100 ms old.
+const LOW_LIMITS: [Settings; 3] = [
+    Settings { size: 3, ..HISTORY },
+    Settings { bytes: 30, ..HISTORY },
+    Settings { kind: Kind::History { ttl_ms: 99 }, ..HISTORY },
+];
+
+#[test]
+fn a_limit_that_is_lowered_and_raised_at_once_brings_no_message_back() {
+    // The deletion takes more than one round.
+    const COUNT: u64 = 20_000;
+    for low in LOW_LIMITS {
+        let mut node = Node::new();
+        node.append(messages(HISTORY, COUNT as usize, 10));
+        node.settle();
+        node.now += 100;
+        node.append(messages(HISTORY, 3, 10));
+        node.configure(low);
+        node.configure(HISTORY);
+        node.append(messages(HISTORY, 5, 10));
+        assert_eq!(node.settle().len(), 4, "each write has one result");
+        assert_eq!(node.first(), COUNT + 1, "{low:?}");
+    }
+}
+
+#[test]
+fn a_raised_limit_does_not_show_the_rows_that_wait_for_their_deletion() {
+    for (low, is_in_flight) in LOW_LIMITS.into_iter().flat_map(|low| [(low, false), (low, true)]) {
+        let mut node = Node::new();
+        node.append(messages(low, 3, 10));
+        node.settle();
+        node.now += 100;
+        node.append(messages(low, 3, 10));
+        let mut entries = if is_in_flight { node.propose() } else { Vec::new() };
+        node.configure(HISTORY);
+        entries.extend(node.propose());
+        node.apply(&entries);
+        node.settle();
+        assert_eq!(node.first(), 4, "{low:?}");
+    }
+}
+
+#[test]
+fn a_raised_ttl_does_not_wait_for_messages_that_expire_after_it_has_arrived() {
+    let mut node = Node::new();
+    for _ in 0..150 {
+        node.append(messages(LOW_LIMITS[2], 1, 10));
+        node.settle();
+        node.now += 1;
+    }
+    node.configure(HISTORY);
+    for _ in 0..2 {
+        let entries = node.propose();
+        node.now += 5;
+        node.apply(&entries);
+    }
+    assert_eq!((node.leader.take_responses().len(), node.first()), (1, 52));
 }

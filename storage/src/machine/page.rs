@@ -62,7 +62,7 @@ impl Reader<'_> {
     }
 
     /// Returns the offset of the oldest retained message, or the next offset if there is none.
-    fn first(&self) -> Result<u64> {
+    pub(super) fn first(&self) -> Result<u64> {
         if mutant!(ShowsTrimmed) {
             return Ok(self.history.trimmed + 1);
         }

@@ -24,6 +24,7 @@ use crate::protocol::{
 };
 
 mod records;
+mod trims;
 
 /// The version of the storage format.
 const FORMAT: u32 = 3;
@@ -370,6 +371,11 @@ impl Machine {
 
     pub(crate) fn totals(&self) -> Totals {
         self.totals
+    }
+
+    /// Returns the number of a shard's last applied write.
+    pub(crate) fn newest_write(&self, shard: ShardAddr) -> u64 {
+        self.sessions.newest(shard)
     }
 
     pub(crate) fn has_lease_key(&self) -> bool {

@@ -19,6 +19,10 @@ pub trait Disk: Send + Sync {
     fn remove(&self, name: &str) -> io::Result<()>;
     /// A subdirectory is listed by its name, or by the paths of its files.
     fn list(&self) -> io::Result<Vec<String>>;
+    /// Opens what [`Disk::sync_directory`] needs, and keeps it open. Unlike a failed sync, a failure here loses nothing.
+    fn open_directory(&self) -> io::Result<()> {
+        Ok(())
+    }
     fn sync_directory(&self) -> io::Result<()>;
     fn free_bytes(&self) -> io::Result<u64>;
     /// The time that all syncs have taken.
@@ -51,14 +55,17 @@ pub trait File: Send + Sync {
     fn sync(&self) -> io::Result<()>;
 }
 
+/// The system's codes for data that a device cannot read: `ERROR_CRC`, `ERROR_FILE_CORRUPT` and `ERROR_DISK_CORRUPT` on Windows, and
+/// `EIO` elsewhere. On Windows, the number of `EIO` means that access is denied.
+const DAMAGE_CODES: &[i32] = if cfg!(windows) { &[23, 1392, 1393] } else { &[5] };
+
 /// Distinguishes damage from errors that may pass, such as a full disk or a lack of file descriptors.
 pub(super) fn classify(name: &str, error: &io::Error) -> StoreError {
-    const EIO: i32 = 5;
     let message = format!("{name}: {error}");
     match error.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge => StoreError::OutOfSpace,
         ErrorKind::NotFound | ErrorKind::UnexpectedEof | ErrorKind::InvalidData => StoreError::Damaged(message),
-        _ if error.raw_os_error() == Some(EIO) => StoreError::Damaged(message),
+        _ if error.raw_os_error().is_some_and(|code| DAMAGE_CODES.contains(&code)) => StoreError::Damaged(message),
         _ => StoreError::Io(message),
     }
 }
@@ -125,6 +132,9 @@ impl Directory {
     }
 
     pub(super) fn sync(&self) -> Result<(), StoreError> {
+        if !mutant!(OpensDirectoryInSync) {
+            self.disk.open_directory().map_err(|error| classify("the directory", &error))?;
+        }
         self.syncs
             .run("the directory", || self.disk.sync_directory())
             .map_err(|error| StoreError::Io(error.to_string()))
@@ -194,5 +204,19 @@ impl File for OpenFile {
 
     fn sync(&self) -> io::Result<()> {
         self.syncs.run("a file of the partition", || self.file.sync())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_error_of_the_device_is_damage() {
+        let is_damage =
+            |code| matches!(classify("a file", &io::Error::from_raw_os_error(code)), StoreError::Damaged(_));
+        // A failed read, denied access, and too many open files.
+        let codes = if cfg!(windows) { [23, 5, 4] } else { [5, 13, 23] };
+        assert_eq!(codes.map(is_damage), [true, false, false]);
     }
 }

@@ -20,6 +20,8 @@ pub(crate) struct Inspection {
     /// The index of the last checkpoint.
     pub(crate) saved: u64,
     pub(crate) is_checked: bool,
+    /// The size of the tables that the store uses.
+    pub(crate) table_bytes: u64,
 }
 
 impl Partition {
@@ -35,6 +37,7 @@ impl Partition {
             applied: replica.applied(),
             saved: checkpoint.position.index,
             is_checked: replica.is_checked(),
+            table_bytes: replica.table_bytes(),
         })
     }
 
@@ -62,6 +65,11 @@ impl Partition {
             }
             start = Start::After(Cursor { offset: page.before.offset + PAGE_MESSAGES, ..page.before });
         }
+    }
+
+    /// How many messages of a history are stored although its limits hide them.
+    pub(crate) fn hidden_messages(&mut self, channel: ChannelKey) -> u64 {
+        self.lifecycle.replica().unwrap().hidden_messages(channel).unwrap()
     }
 
     /// The keys and values of the state machine.

@@ -52,6 +52,8 @@ pub(super) struct Lifecycle {
     files_group: Option<Founding>,
     readiness: Readiness,
     incoming: Option<IncomingCopy>,
+    /// Whether the files of an abandoned copy could not be deleted yet.
+    has_stray_copy: bool,
     recovery: Option<Recovery>,
     reopen_delay: u64,
     suspended_at: Option<u64>,
@@ -64,6 +66,7 @@ impl Lifecycle {
             files_group: None,
             readiness: Readiness::default(),
             incoming: None,
+            has_stray_copy: false,
             recovery: None,
             reopen_delay: REOPEN_DELAY_MIN_MS,
             suspended_at: None,
@@ -282,8 +285,7 @@ impl Lifecycle {
 
     fn abandon_copy(&mut self, cx: &Context<'_>) {
         self.incoming = None;
-        // Files that remain are deleted before the next copy.
-        let _ = store::remove_incoming(cx.directory);
+        self.has_stray_copy = store::remove_incoming(cx.directory).is_err();
     }
 
     /// Whether [`Lifecycle::open`] is due.
@@ -353,7 +355,7 @@ impl Lifecycle {
 
     /// Does what is due apart from the replica's own work.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
-        if self.incoming.as_ref().is_some_and(|incoming| incoming.has_stalled(cx.now)) {
+        if self.incoming.as_ref().map_or(self.has_stray_copy, |incoming| incoming.has_stalled(cx.now)) {
             self.abandon_copy(cx);
         }
         self.poll_recovery(cx);

@@ -57,6 +57,7 @@ use lifecycle::Lifecycle;
 use reporter::Reporter;
 pub use restore::{Restore, Restored};
 pub(crate) use sizes::Sizes;
+pub use store::MigrationRoom;
 
 use crate::machine::StoreError;
 use crate::protocol::{BackupCommand, BackupError, BackupEvent, DiskStatus, Input, Output, View};
@@ -87,6 +88,8 @@ pub struct Partition {
 impl Partition {
     /// The disk space that a leader leaves free.
     pub const DISK_RESERVE: u64 = Sizes::DEFAULT.low_disk;
+    /// The most files that the partition has open at once. The node keeps that many descriptors from its clients.
+    pub const OPEN_FILES_MAX: u64 = Sizes::DEFAULT.open_files_max() as u64;
 
     /// Touches no file before the first [`Input::View`]. The seed must be different at every start.
     pub fn new(disk: impl Disk + 'static, seed: u64) -> Partition {

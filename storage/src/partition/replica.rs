@@ -399,7 +399,7 @@ impl Replica {
 
     /// The most stored bytes that leave `reserve` of the disk, beside what the store needs for its own work.
     fn capacity(&self, cx: &Context<'_>, reserve: u64) -> u64 {
-        let reserve = reserve + space::merge_room(self.store.table_bytes()) + self.store.migration_bytes();
+        let reserve = self.store.migration_reserve().unwrap_or(reserve + space::merge_room(self.store.table_bytes()));
         space::capacity(cx.sizes, self.stored_bytes, self.available_bytes(cx), reserve)
     }
 
@@ -678,14 +678,16 @@ impl Replica {
 
     /// Keeps the older segments that another replica may need.
     fn prune_log(&mut self, cx: &Context<'_>) -> Result<(), StoreError> {
-        let limit = if cx.is_disk_low() { 0 } else { cx.sizes.retained_log };
+        let reserved = self.store.migration_reserve().unwrap_or(0);
+        let limit = if cx.free_bytes.saturating_sub(reserved) < cx.sizes.low_disk { 0 } else { cx.sizes.retained_log };
         let members = &self.checkpoint.position.members;
         let (index, bytes_max) = match &self.supervisor {
             _ if members.len() == 1 => (u64::MAX, 0),
             // Producers are slowed meanwhile, so the higher limit is rarely reached.
-            Some((_, supervisor)) if supervisor.is_catching_up() => {
-                (supervisor.replicated_index(&self.raft), (4 * cx.sizes.retained_log).min(self.available_bytes(cx) / 2))
-            }
+            Some((_, supervisor)) if supervisor.is_catching_up() => (
+                supervisor.replicated_index(&self.raft),
+                (4 * cx.sizes.retained_log).min(self.available_bytes(cx).saturating_sub(reserved) / 2),
+            ),
             Some((_, supervisor)) => (supervisor.replicated_index(&self.raft), limit),
             // A follower may become the leader, but does not know how far the others are.
             None if members.iter().any(|member| !member.is_voter || cx.session_of(member.node).is_none()) => (0, limit),
@@ -720,6 +722,16 @@ impl Replica {
 
     pub(super) fn is_checked(&self) -> bool {
         self.store.is_checked() && self.scrub.has_passed()
+    }
+
+    pub(super) fn table_bytes(&self) -> u64 {
+        self.store.table_bytes()
+    }
+
+    pub(super) fn hidden_messages(&mut self, channel: protocol::ChannelKey) -> Result<u64, StoreError> {
+        let rows = self.store.rows();
+        let page = self.machine.page(&rows, channel, &machine::tests::wanted(protocol::Start::Now), 0)?;
+        Ok(self.machine.size(&rows, channel)?.messages - (page.end.offset + 1 - page.first))
     }
 
     pub(super) fn voters(&self) -> Vec<u64> {

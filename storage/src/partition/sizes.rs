@@ -68,4 +68,10 @@ impl Sizes {
         log_room: 16 << 20,
         reopen: 8 << 20,
     };
+
+    /// The most files that are open at once. Beside the tables, these are the directory, the log, the file of version 0.4 and a
+    /// table of an incoming copy. Each of the four threads also reads one file and writes another.
+    pub(crate) const fn open_files_max(&self) -> usize {
+        self.open_tables + 4 + 4 * 2
+    }
 }

@@ -6,6 +6,8 @@ use bytes::{Buf, BufMut, Bytes};
 
 use crate::protocol::{Batch, ChannelKey, Cursor, Kind, Leadership, Lease, Page, Resume, Settings, Task};
 
+/// A history whose limits change.
+pub(super) const RESIZED: ChannelKey = ChannelKey(1 << 50);
 /// A history that keeps everything.
 pub(super) const ARCHIVE: ChannelKey = ChannelKey(1);
 pub(super) const QUEUE: ChannelKey = ChannelKey(2);
@@ -48,6 +50,8 @@ pub(super) struct ReadContext {
     pub(super) after: Option<Cursor>,
     /// The newest cursor that any client had seen.
     pub(super) newest: Option<Cursor>,
+    /// The offset up to which any client had seen the messages of [`RESIZED`] removed.
+    removed: u64,
 }
 
 struct Granted {
@@ -75,6 +79,8 @@ pub(super) struct Checker {
     finished: BTreeSet<u64>,
     ended_leaderships: BTreeSet<Leadership>,
     leaders: BTreeMap<(u64, u64), u64>,
+    /// See [`ReadContext::removed`].
+    removed: u64,
     pub(super) confirmed: u64,
     pub(super) refused: u64,
     pub(super) pages: u64,
@@ -154,7 +160,7 @@ impl Checker {
             let range = (channel, Cursor { log, offset: 0 })..=(channel, Cursor { log, offset: u64::MAX });
             self.messages.range(range).next_back().map(|((_, cursor), _)| *cursor)
         });
-        ReadContext { channel, after, newest }
+        ReadContext { channel, after, newest, removed: self.removed }
     }
 
     /// Returns the cursor after the page.
@@ -162,7 +168,13 @@ impl Checker {
         self.pages += 1;
         self.on_log(generation, read.channel, page.end.log);
         assert!(read.newest.is_none_or(|newest| newest <= page.end), "{page:?} lacks {:?}", read.newest);
-        let kept_from = page.end.offset.saturating_sub(settings(read.channel).size);
+        let kept_from = if read.channel == RESIZED {
+            assert!(page.first > read.removed, "the removed message {} has returned", page.first);
+            self.removed = self.removed.max(page.first - 1);
+            page.first - 1
+        } else {
+            page.end.offset.saturating_sub(settings(read.channel).size)
+        };
         let expected = match read.after {
             None => (Resume::New, kept_from),
             Some(after) if after.log != page.end.log => (Resume::Gap(None), kept_from),

@@ -1,4 +1,4 @@
-//! A disk in memory that can lose power, fill up, hang and corrupt files.
+//! A disk in memory that can lose power, fill up, run out of file descriptors, hang and corrupt files.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -131,6 +131,12 @@ struct State {
     capacity: u64,
     /// Whether files cannot be opened, as with a wrong owner.
     is_denied: bool,
+    /// Each open file holds a clone.
+    descriptors: Arc<()>,
+    /// The descriptor of the directory, while the process keeps it open.
+    directory: Option<Arc<()>>,
+    open_files_max: Option<usize>,
+    open_files_peak: usize,
     writes: u64,
     traffic: Traffic,
     countdown: Option<(u64, Trip)>,
@@ -144,6 +150,19 @@ impl State {
             Some(Trip::Kill | Trip::PowerLoss) => Err(io::Error::other("the process has ended")),
             _ => Ok(()),
         }
+    }
+
+    fn open_files(&self) -> usize {
+        Arc::strong_count(&self.descriptors) - 1
+    }
+
+    fn take_descriptor(&mut self) -> io::Result<Arc<()>> {
+        self.check_alive()?;
+        if self.open_files_max.is_some_and(|limit| self.open_files() >= limit) {
+            return Err(io::Error::other("too many open files"));
+        }
+        self.open_files_peak = self.open_files_peak.max(self.open_files() + 1);
+        Ok(Arc::clone(&self.descriptors))
     }
 
     /// Precedes every call that changes something.
@@ -190,9 +209,22 @@ impl SimulatedDisk {
         self.0.lock().unwrap()
     }
 
-    /// The clones of this disk, of which each open file has one.
-    pub(super) fn handles(&self) -> usize {
-        Arc::strong_count(&self.0)
+    pub(super) fn open_files(&self) -> usize {
+        self.state().open_files()
+    }
+
+    /// The most files that have been open at once.
+    pub(super) fn open_files_peak(&self) -> usize {
+        self.state().open_files_peak
+    }
+
+    /// Sets how many file descriptors the rest of the process leaves. Files that are open stay open.
+    pub(super) fn set_open_files_max(&self, limit: Option<usize>) {
+        self.state().open_files_max = limit;
+    }
+
+    pub(super) fn close_directory(&self) {
+        self.state().directory = None;
     }
 
     /// A copy of the current files, as a backup would make it.
@@ -325,18 +357,19 @@ impl Disk for SimulatedDisk {
         if let Ok(file) = self.open(name) {
             return file.set_size(0).map(|()| file);
         }
+        let _descriptor = self.state().take_descriptor()?;
         let inode = self.state().change_name(None, Some(name))?;
-        Ok(Box::new(SimulatedFile { disk: self.clone(), inode }))
+        Ok(Box::new(SimulatedFile { disk: self.clone(), inode, _descriptor }))
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn File>> {
-        let state = self.state();
-        state.check_alive()?;
+        let mut state = self.state();
+        let _descriptor = state.take_descriptor()?;
         if state.is_denied {
             return Err(ErrorKind::PermissionDenied.into());
         }
         let inode = state.names.get(name).cloned().ok_or(ErrorKind::NotFound)?;
-        Ok(Box::new(SimulatedFile { disk: self.clone(), inode }))
+        Ok(Box::new(SimulatedFile { disk: self.clone(), inode, _descriptor }))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -348,12 +381,23 @@ impl Disk for SimulatedDisk {
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
-        let state = self.state();
-        state.check_alive().map(|()| state.names.keys().cloned().collect())
+        let mut state = self.state();
+        state.take_descriptor().map(|_| state.names.keys().cloned().collect())
+    }
+
+    fn open_directory(&self) -> io::Result<()> {
+        let mut state = self.state();
+        if state.directory.is_none() {
+            state.directory = Some(state.take_descriptor()?);
+        }
+        Ok(())
     }
 
     fn sync_directory(&self) -> io::Result<()> {
         let mut state = self.state();
+        if state.directory.is_none() {
+            state.take_descriptor()?;
+        }
         state.count_write()?;
         state.unsynced_names.clear();
         state.durable_names = state.names.clone();
@@ -374,6 +418,7 @@ impl Disk for SimulatedDisk {
 struct SimulatedFile {
     disk: SimulatedDisk,
     inode: SharedInode,
+    _descriptor: Arc<()>,
 }
 
 impl File for SimulatedFile {

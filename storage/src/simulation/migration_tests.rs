@@ -6,8 +6,8 @@ use super::disk::Trip;
 use super::power_tests::at_each_write;
 use super::shard::Load;
 use super::world::World;
-use crate::partition::Disk;
 use crate::partition::store::tests::downgrade;
+use crate::partition::{Disk, MigrationRoom};
 use crate::protocol::Health;
 
 impl World {
@@ -20,6 +20,16 @@ impl World {
         }
         self.note(&format!("downgrade {id}"));
         downgrade(&self.node(id).disk, has_crashed);
+    }
+
+    /// Checks the room as a starting node does, which must not write anything.
+    pub(super) fn migration_room(&self, id: u64) -> Option<MigrationRoom> {
+        let disk = &self.nodes[&id].disk;
+        disk.trip_after(0, Trip::Kill);
+        let room = MigrationRoom::with_sizes(Box::new(disk.clone()), &self.sizes).unwrap();
+        assert_eq!(disk.tripped(), None, "the check has written");
+        disk.reset_trip();
+        room
     }
 
     fn is_migrated(&self, id: u64) -> bool {
@@ -98,4 +108,31 @@ fn a_disk_that_fills_up_during_a_migration_loses_nothing() {
         world.run_until("the store is migrated", 40_000, |world| world.is_migrated(1));
         world.verify();
     }
+}
+
+/// Migrates a store under load, with this much free space. Returns how many appends were refused.
+fn migrate_under_load(free: fn(MigrationRoom) -> u64) -> u64 {
+    let mut world = World::new(4, 1);
+    world.clients.load = Load::Short(200);
+    world.run_for(15_000);
+    world.downgrade(1, false);
+    world.sizes.table = 32 << 10;
+    let disk = world.node(1).disk.clone();
+    disk.set_capacity(disk.used_bytes() + free(world.migration_room(1).unwrap()));
+    world.start(1);
+    world.run_until("the store is migrated", 30_000, |world| world.is_migrated(1));
+    world.run_for(2_000);
+    world.wait_for_write(1_000);
+    assert_eq!(world.count_log("waits for") + world.count_log("is closed until"), 0);
+    world.clients.checker.refused
+}
+
+#[test]
+pub(super) fn no_append_is_refused_with_the_recommended_room() {
+    assert_eq!(migrate_under_load(|room| room.recommended), 0);
+}
+
+#[test]
+fn appends_give_way_to_a_migration_that_has_only_the_required_room() {
+    assert!(migrate_under_load(|room| room.required) > 0);
 }

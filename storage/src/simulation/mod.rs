@@ -7,6 +7,7 @@ mod checker;
 mod checkpoint_tests;
 mod damage_tests;
 mod disk;
+mod exhaustion;
 mod group_tests;
 mod migration_tests;
 mod mutant_tests;

@@ -3,8 +3,8 @@
 use std::panic::catch_unwind;
 
 use super::{
-    backup_tests, check_tests, checkpoint_tests, damage_tests, group_tests, operator, operator_tests, power_tests,
-    random, space_tests, store_tests, task_groups,
+    backup_tests, check_tests, checkpoint_tests, damage_tests, exhaustion, group_tests, migration_tests, operator,
+    operator_tests, power_tests, random, space_tests, store_tests, task_groups,
 };
 use crate::mutants::{self, Mutant};
 
@@ -19,6 +19,13 @@ fn random_faults() {
 fn operator_commands() {
     for seed in 0..4 * operator::SEEDS {
         operator::run(seed);
+    }
+}
+
+/// Runs the seeds of a long run, up to the first that fails.
+fn shortages() {
+    for seed in 0..4 * exhaustion::SEEDS {
+        exhaustion::run(seed);
     }
 }
 
@@ -101,5 +108,9 @@ caught! {
     not_checking_the_old_file: SkipsLegacyCheck by store_tests::a_damaged_old_file_is_refused_and_left_as_it_is;
     renaming_the_old_file_first: RenamesLegacyFileFirst by store_tests::a_migration_loses_power_at_each_write;
     migrating_to_the_top: MigratesToTop by store_tests::changes_during_a_migration_stay_on_top;
+    migrating_without_room: MigratesWithoutRoom by shortages;
+    adding_a_migration_to_the_reserve: MigrationAddsToReserve by migration_tests::no_append_is_refused_with_the_recommended_room;
+    opening_the_directory_in_a_sync: OpensDirectoryInSync by shortages;
+    raising_limits_at_once: RaisesLimitsAtOnce by shortages;
     ending_a_migration_early: EndsMigrationEarly by store_tests::changes_during_a_migration_stay_on_top;
 }

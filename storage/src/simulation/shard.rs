@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::Rng;
-use super::checker::{self, ARCHIVE, Checker, QUEUE, ReadContext, SHORT};
+use super::checker::{self, ARCHIVE, Checker, QUEUE, RESIZED, ReadContext, SHORT};
 use super::task_groups::{GROUPED, GroupChecker};
 use crate::protocol::{
     Append, AppendOptions, Blob, ChannelKey, Cursor, Leadership, Message, NumberedKeys, Operation, QueueCounts,
-    Refusal, Request, Response, ShardAddr, Start, StrictKeys, Wanted, Write, Written,
+    Refusal, Request, Response, Settings, ShardAddr, Start, StrictKeys, Wanted, Write, Written,
 };
 
 const UNCONFIRMED_MAX: usize = 32;
@@ -79,6 +79,8 @@ pub(super) struct Clients {
     /// Whether channels keep only a few keys and records. A retry then waits until its first attempt has ended, because a store
     /// never refuses a first attempt, not even one that arrives after its retry was stored and evicted.
     pub(super) evicts_keys: bool,
+    /// Whether [`Load::Mixed`] also uses [`RESIZED`], and changes its limits.
+    pub(super) resizes: bool,
     /// The time of the last tick, and the earliest time of the next retry.
     pub(super) now: u64,
     pub(super) retries_at: u64,
@@ -279,6 +281,9 @@ impl Shard {
         {
             self.retry(clients, rng, publish);
         }
+        if clients.resizes && clients.load == Load::Mixed {
+            self.use_resized(clients, rng);
+        }
         match (clients.load, rng.below(10)) {
             (Load::Idle, _) => {}
             (Load::Short(channels), _) => {
@@ -312,6 +317,16 @@ impl Shard {
             (Load::Grouped { .. }, _) => {}
             (Load::Drain, _) => self.drain(now, clients),
         }
+    }
+
+    fn use_resized(&mut self, clients: &mut Clients, rng: &mut Rng) {
+        self.publish_new(clients, rng, RESIZED);
+        while self.unconfirmed.len() < UNCONFIRMED_MAX && rng.chance(15) {
+            let (size, bytes) = (*rng.pick(&[1, 5, 100]), *rng.pick(&[3_000, 1 << 20]));
+            let settings = Settings { size, bytes, ..checker::settings(RESIZED) };
+            self.write(RESIZED, Operation::Configure { revision: clients.checker.new_id() as u32, settings }, None);
+        }
+        self.read(clients, RESIZED, false);
     }
 
     fn drain(&mut self, now: u64, clients: &Clients) {
@@ -445,7 +460,8 @@ impl Shard {
             }
             (_, Some(_), Err(Refusal::StorageFull | Refusal::Deleted)) => checker.refused += 1,
             (Operation::Ack(lease), _, Ok(_)) => checker.on_ack_confirmed(now, lease),
-            (Operation::Nack { .. }, _, Ok(_) | Err(Refusal::LeaseLost)) | (Operation::Delete, _, Ok(_)) => {}
+            (Operation::Nack { .. }, _, Ok(_) | Err(Refusal::LeaseLost))
+            | (Operation::Delete | Operation::Configure { .. }, _, Ok(_)) => {}
             // A recovery has ended the lease.
             (Operation::Ack(_) | Operation::Nack { .. }, _, Err(_)) if generation > 1 => {}
             (operation, _, result) => panic!("{operation:?} has the result {result:?}"),

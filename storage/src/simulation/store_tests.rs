@@ -294,20 +294,20 @@ fn a_store_that_an_earlier_version_has_created_since_takes_precedence() {
 fn a_store_of_many_tables_keeps_few_of_them_open() {
     let disk = SimulatedDisk::new();
     let mut store = TestStore::create(&disk, SMALL);
-    let handles_when_empty = disk.handles();
+    let open_when_empty = disk.open_files();
     put(&mut store.rows(), 0..200, 1, 500);
     store.set_stored_bytes(100_000);
     store.checkpoint(0);
     assert_eq!(contents(&mut store).len(), 200);
     assert!(disk.list().unwrap().len() > 10 * SMALL.open_tables);
-    assert_eq!(disk.handles() - handles_when_empty, SMALL.open_tables);
+    assert_eq!(disk.open_files() - open_when_empty, SMALL.open_tables);
 
     store.rows().remove_range(&key(0), &key(200)).unwrap();
     store.set_stored_bytes(0);
     store.checkpoint(0);
     let tables = disk.list().unwrap().iter().filter(|name| name.starts_with("table-")).count();
     assert!(tables < SMALL.open_tables);
-    assert!(disk.handles() - handles_when_empty <= tables, "a deleted table is still open");
+    assert!(disk.open_files() - open_when_empty <= tables, "a deleted table is still open");
 }
 
 #[test]

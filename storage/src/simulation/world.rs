@@ -100,6 +100,7 @@ impl World {
                 load: Load::Mixed,
                 retries: Vec::new(),
                 evicts_keys: false,
+                resizes: false,
                 now: 0,
                 retries_at: 0,
             },
@@ -268,6 +269,7 @@ impl World {
         let disk = self.node(id).disk.clone();
         disk.trip_now(trip);
         drop(self.end_process(id));
+        disk.close_directory();
         if trip == Trip::PowerLoss {
             disk.lose_power(&mut self.rng);
         }

@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use super::migration::Reservation;
 use super::policy::{self, RUNS_MAX};
 use super::run::Run;
 use super::shared::Shared;
@@ -61,9 +62,7 @@ pub(super) struct Merger {
     surveyed_time: u64,
     /// What the state machine charges for its rows.
     stored_bytes: u64,
-    /// The disk space that is set aside for the migration.
-    migration_bytes: u64,
-    has_warned_of_space: bool,
+    reservation: Reservation,
     progress: Arc<Progress>,
 }
 
@@ -81,8 +80,7 @@ impl Merger {
             surveyed_at: 0,
             surveyed_time: 0,
             stored_bytes: 0,
-            migration_bytes: 0,
-            has_warned_of_space: false,
+            reservation: Reservation::new(&shared.latest()),
             progress: Arc::default(),
         }
     }
@@ -99,8 +97,8 @@ impl Merger {
         self.plan_at = 0;
     }
 
-    pub(super) fn migration_bytes(&self) -> u64 {
-        self.migration_bytes
+    pub(super) fn migration_reserve(&self) -> Option<u64> {
+        self.reservation.bytes()
     }
 
     /// The bytes that all merges have written.
@@ -171,6 +169,7 @@ impl Merger {
 
     fn next_task(&mut self, cx: &mut Context<'_>, shared: &Shared, version: &Version) -> Option<Task> {
         self.remove_finished_jobs(cx, version);
+        self.reservation.update(cx, version, self.stored_bytes);
         while let Some(merge) = self.new_merge(shared, version) {
             self.jobs.push_front(Job::Merge(merge));
         }
@@ -179,10 +178,14 @@ impl Merger {
             self.jobs.rotate_left(1);
             let task = match job {
                 Job::Merge(merge) => {
-                    let bytes = merge.inputs_in(version).map(Run::bytes).sum::<u64>().min(shared.table_bytes(version));
+                    let bytes = merge
+                        .inputs_in(version)
+                        .map(Run::bytes)
+                        .sum::<u64>()
+                        .min(version.new_table_bytes(&shared.sizes));
                     (has_room(cx, bytes) && !mutant!(NeverMerges)).then_some(Task::Merge(merge))
                 }
-                Job::Migration(output) => self.can_migrate(cx, shared, version).then_some(Task::Migrate(output)),
+                Job::Migration(output) => self.reservation.bytes().is_some().then_some(Task::Migrate(output)),
                 Job::Reclamation => self.next_reclamation(cx, version),
             };
             if task.is_some() {
@@ -197,7 +200,6 @@ impl Merger {
             Job::Merge(merge) => merge.inputs_in(version).next().is_some(),
             Job::Migration(_) if version.legacy.is_none() => {
                 cx.inform("the store is migrated to the new format".to_owned());
-                self.migration_bytes = 0;
                 false
             }
             Job::Migration(_) | Job::Reclamation => true,
@@ -225,22 +227,6 @@ impl Merger {
             inputs: version.runs.get(chosen)?.iter().map(|run| run.id).collect(),
             output: shared.draw_number(),
         })
-    }
-
-    /// The old file frees no space before the end, so a migration continues only while the disk can hold the rest of it.
-    fn can_migrate(&mut self, cx: &mut Context<'_>, shared: &Shared, version: &Version) -> bool {
-        let file_bytes = version.legacy.as_ref().map_or(0, |legacy| legacy.file().bytes());
-        let rest = self.stored_bytes.saturating_sub(version.table_bytes()).min(file_bytes);
-        let needed = rest + shared.table_bytes(version) + cx.sizes.log_room;
-        let has_room = cx.free_bytes >= needed;
-        self.migration_bytes = if has_room { rest } else { 0 };
-        if !has_room && !std::mem::replace(&mut self.has_warned_of_space, true) {
-            cx.warn(format!(
-                "the migration of the store waits for {} MiB of free disk space; until it ends, deleting older data frees none",
-                needed.div_ceil(1 << 20)
-            ));
-        }
-        has_room
     }
 
     fn next_reclamation(&mut self, cx: &Context<'_>, version: &Version) -> Option<Task> {

@@ -16,6 +16,7 @@ mod filter;
 mod layers;
 mod legacy;
 mod merger;
+mod migration;
 mod names;
 mod open_tables;
 mod opening;
@@ -37,6 +38,7 @@ use std::sync::{Arc, Weak};
 use cache::Cache;
 use changes::Changes;
 use merger::Merger;
+pub use migration::MigrationRoom;
 pub(super) use names::{LEGACY_FILE, MANIFEST_FILE, data_files, root_file};
 pub(super) use opening::{Check, remove_incoming, remove_unlisted};
 use rows::Rows;
@@ -267,9 +269,9 @@ impl Store {
         self.version.files().map(|file| file.bytes()).sum()
     }
 
-    /// The free disk space that the rest of the migration needs.
-    pub(super) fn migration_bytes(&self) -> u64 {
-        self.merger.migration_bytes()
+    /// The free disk space that appends must leave while a migration runs.
+    pub(super) fn migration_reserve(&self) -> Option<u64> {
+        self.merger.migration_reserve()
     }
 }
 

@@ -1,13 +1,12 @@
 //! Limits the file descriptors of a store.
 //!
-//! A store has hundreds of tables. If each kept a descriptor, a checkpoint would fail whenever connections have taken the rest.
+//! A store has hundreds of tables. A node reserves descriptors for only a few of them, and clients may take all others.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::names::TableName;
 use crate::machine::StoreError;
-use crate::partition::Sizes;
 use crate::partition::disk::{Directory, OpenFile};
 
 /// The tables that were read last. All threads of a store share them.
@@ -19,8 +18,8 @@ pub(super) struct OpenTables {
 }
 
 impl OpenTables {
-    pub(super) fn new(directory: &Directory, sizes: &Sizes) -> Arc<OpenTables> {
-        Arc::new(OpenTables { directory: directory.clone(), count_max: sizes.open_tables, files: Mutex::default() })
+    pub(super) fn new(directory: &Directory, count_max: usize) -> Arc<OpenTables> {
+        Arc::new(OpenTables { directory: directory.clone(), count_max, files: Mutex::default() })
     }
 
     fn files(&self) -> MutexGuard<'_, VecDeque<(TableName, OpenFile)>> {

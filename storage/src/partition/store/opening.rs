@@ -46,7 +46,8 @@ pub(super) fn create(cx: &Context<'_>) -> Result<Shared, StoreError> {
     let store = unused_store_number(&cx.directory.list()?).max(existing.wrapping_add(1));
     cx.directory.create(&names::incoming_file(store))?;
     cx.directory.sync()?;
-    Ok(Shared::new(cx, OpenTables::new(cx.directory, cx.sizes), store, Root::None, Version::default()))
+    // The new store is written in order, and the existing one may still use its own descriptors.
+    Ok(Shared::new(cx, OpenTables::new(cx.directory, 1), store, Root::None, Version::default()))
 }
 
 pub(super) fn open(cx: &Context<'_>, check: Check) -> Result<Opened, StoreError> {
@@ -59,7 +60,7 @@ pub(super) fn open(cx: &Context<'_>, check: Check) -> Result<Opened, StoreError>
             cx.view.members.len() > 1 || is_first(file.allocated().map_err(|error| classify(name, &error))?);
         Legacy::open(file, start, cx.sizes.cache / 2, has_verified_legacy)
     };
-    let open_tables = OpenTables::new(cx.directory, cx.sizes);
+    let open_tables = OpenTables::new(cx.directory, cx.sizes.open_tables);
     let (store, root, version) = if names::root_file(&cx.directory.list()?) == Some(LEGACY_FILE) {
         let legacy = open_legacy(LEGACY_FILE, FIRST_ROW)?;
         let checkpoint = Blob(legacy.checkpoint()?.unwrap_or_default().into());

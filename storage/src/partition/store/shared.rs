@@ -15,9 +15,6 @@ use crate::partition::background::Cancellation;
 use crate::partition::context::Context;
 use crate::partition::disk::{Directory, File, classify};
 
-/// Tables grow with the store, so that it has a few hundred files at most.
-const TABLES_PER_STORE: u64 = 128;
-
 /// What makes a store the one that the directory has.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Root {
@@ -76,12 +73,6 @@ impl Shared {
 
     pub(super) fn draw_number(&self) -> u64 {
         self.next_number.fetch_add(1, Ordering::Relaxed)
-    }
-
-    /// The size at which a new table of this version ends.
-    pub(super) fn table_bytes(&self, version: &Version) -> u64 {
-        let legacy_bytes = version.legacy.as_ref().map_or(0, |legacy| legacy.file().bytes());
-        self.sizes.table.max(version.table_bytes().max(legacy_bytes / 2) / TABLES_PER_STORE)
     }
 
     pub(super) fn create_table(&self) -> Result<TableWriter<'_>, StoreError> {

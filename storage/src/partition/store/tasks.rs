@@ -115,7 +115,7 @@ pub(super) fn write_changes(
 ) -> Result<(), StoreError> {
     let (bytes_max, keeps_removals) = {
         let version = shared.latest();
-        (shared.table_bytes(&version), version.files().next().is_some())
+        (version.new_table_bytes(&shared.sizes), version.files().next().is_some())
     };
     let mut layers = Layers::new(Cursor::of_changes(changes), &[], END, Direction::Forward);
     let mut output = Output::new(shared, progress, keeps_removals, 0);
@@ -178,7 +178,7 @@ pub(super) fn merge(shared: &Shared, version: &Version, merge: &Merge, progress:
     let cursors = merge.inputs_in(version).map(|run| Cursor::Run(run.cursor(&cache)));
     let mut layers = Layers::new(cursors, &[], END, Direction::Forward);
     let mut output = Output::new(shared, progress, !is_oldest && !mutant!(MergeDropsRemovals), version.time);
-    let is_complete = output.fill(&mut layers, shared.table_bytes(version))?;
+    let is_complete = output.fill(&mut layers, version.new_table_bytes(&shared.sizes))?;
     let table = output.finish()?;
     let position = if is_complete { END } else { layers.position() };
     shared.commit(table.as_slice(), |version| {
@@ -268,7 +268,7 @@ pub(super) fn migrate(shared: &Shared, version: &Version, output_id: u64) -> Res
     // redb does not verify what it reads, and the table would give a damaged row a correct checksum.
     let verify = |span: Span<'_>| verify_row(LEGACY_FILE, span.key, span.value.unwrap_or_default());
     let mut mask = Mask::new(&version.runs, &cache, legacy.start(), END);
-    let is_complete = mask.copy_visible(&mut layers, shared.table_bytes(version), &mut output, verify)?;
+    let is_complete = mask.copy_visible(&mut layers, version.new_table_bytes(&shared.sizes), &mut output, verify)?;
     let table = output.finish()?;
     shared.commit(table.as_slice(), |version| {
         let index = if mutant!(MigratesToTop) { 0 } else { version.runs.len() };

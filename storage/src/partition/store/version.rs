@@ -15,12 +15,14 @@ use super::open_tables::OpenTables;
 use super::run::Run;
 use super::table::{Table, TableInfo};
 use crate::machine::{KeyBytes, StoreError};
-use crate::partition::checkpoint;
 use crate::partition::disk::{Directory, File, classify};
+use crate::partition::{Sizes, checkpoint};
 use crate::protocol::{self, Blob};
 
 /// It covers the manifest and the tables.
 const FORMAT: u8 = 1;
+/// Tables grow with the store, so that it has a few hundred files at most.
+const TABLES_PER_STORE: u64 = 128;
 
 /// It never changes. Its files stay on the disk for as long as it is held.
 #[derive(Clone, Default)]
@@ -105,6 +107,12 @@ impl Version {
     /// The size of the tables.
     pub(super) fn table_bytes(&self) -> u64 {
         self.runs.iter().map(Run::bytes).sum()
+    }
+
+    /// The size at which a new table ends.
+    pub(super) fn new_table_bytes(&self, sizes: &Sizes) -> u64 {
+        let legacy_bytes = self.legacy.as_ref().map_or(0, |legacy| legacy.file().bytes());
+        sizes.table.max(self.table_bytes().max(legacy_bytes / 2) / TABLES_PER_STORE)
     }
 
     /// All layers, newest first.
