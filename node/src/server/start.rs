@@ -26,7 +26,7 @@ use crate::server::test_server::TestServer;
 use crate::services::disk::Directory;
 use crate::services::engine;
 use crate::services::reload::read_file;
-use crate::services::storage::capacity_warning;
+use crate::services::storage::{capacity_warning, check_migration};
 use crate::services::usage::Meter;
 use crate::services::webhooks::{WebhookSender, trust_warnings};
 
@@ -106,6 +106,8 @@ fn print_check(config: &Config, mut options: Options, warnings: Vec<String>) -> 
     let checked = check_data_directory(config).and_then(|()| check(config));
     let checked = checked.map_err(|why| Failure::bad_configuration(explain(&options, &why)))?;
     warnings.extend(checked.warnings.iter().map(|warning| explain(&options, warning)));
+    let migration = config.data_dir.as_deref().and_then(|path| check_migration(path).unwrap_or_else(Some));
+    warnings.extend(migration.map(|warning| explain(&options, &warning)));
     let note = if config_file(&options).is_some() { "" } else { " No configuration file was given with --config." };
     print_line(&format!("{}\n\nThe settings are valid.{note}", describe(&options, config)))?;
     let engine = options.engine().map(|settings| engine::check(settings, config.message_bytes_max)).transpose();
@@ -184,7 +186,7 @@ impl Node {
     /// Reads the configured files, opens the ports and logs the warnings.
     ///
     /// # Errors
-    /// A file is invalid, a port is in use, or another process has locked the data directory.
+    /// A file is invalid, a port is in use, or the data directory is locked by another process or has no room for its upgrade.
     pub fn prepare(config: Config, warnings: &[String], log: Log) -> Result<Self, Failure> {
         let config = Arc::new(config);
         let Checked { certificates, readme, warnings: mut startup_warnings } =
@@ -206,6 +208,8 @@ impl Node {
             // Log the path first, because a hung disk blocks the startup here.
             let path = std::path::absolute(path).unwrap_or_else(|_| path.clone());
             log.write(&Event::DataDirectory { path: path.display().to_string() });
+            // This precedes every write, so that the earlier version can still use a directory that is refused.
+            startup_warnings.extend(check_migration(&path).map_err(Failure::cannot_run)?);
             let opened = Directory::open(&path).map_err(Failure::cannot_run)?;
             directory = Some(opened.directory);
             boot.stored = Some(opened.stored);

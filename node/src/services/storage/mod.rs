@@ -1,6 +1,7 @@
 //! The thread that runs this node's part of the partition, where durable channels are stored.
 
 mod files;
+mod room;
 
 use crate::services::thread::Running;
 use std::io;
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 pub(super) use files::PartitionDirectory;
+pub(crate) use room::{capacity_warning, check_migration};
 use wrs_storage::partition::Partition;
 use wrs_storage::protocol::{self, Input, Output};
 
@@ -104,19 +106,6 @@ impl Drop for StorageThread {
     fn drop(&mut self) {
         self.stop();
     }
-}
-
-/// A warning if the disk of the data directory cannot hold `bytes_max` of durable channels.
-pub(crate) fn capacity_warning(data_directory: &Path, bytes_max: u64) -> Option<String> {
-    let capacity = PartitionDirectory::new(&std::path::absolute(data_directory).ok()?).capacity().ok()?;
-    (capacity < bytes_max.saturating_add(Partition::DISK_RESERVE)).then(|| {
-        format!(
-            "WRS_MAX_STORAGE is {} MiB, but the disk of WRS_DATA_DIR has only {} MiB for durable channels; lower the \
-             limit, or provide three times as much space, or five times in a cluster",
-            bytes_max >> 20,
-            capacity >> 20
-        )
-    })
 }
 
 fn now_ms() -> u64 {
