@@ -122,8 +122,8 @@ pub mod settings {
     pub use crate::settings::help::settings_help;
     pub use crate::settings::listing::aliases;
     pub use crate::settings::{
-        FIRST_MESSAGE, OPEN_FILES_FOR_VISITORS, PROTOCOL, PROTOCOL_MIN, VERSION, clients_max_by_open_files, help_of,
-        settings,
+        FIRST_MESSAGE, OPEN_FILES_FOR_VISITORS, PROTOCOL, PROTOCOL_MIN, ReservedFiles, VERSION,
+        clients_max_by_open_files, help_of, settings,
     };
 }
 

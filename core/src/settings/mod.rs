@@ -19,6 +19,7 @@ pub(crate) mod help;
 mod jwt;
 mod listener;
 pub(crate) mod listing;
+mod open_files;
 mod parse;
 mod proxy;
 mod pusher_app;
@@ -49,6 +50,7 @@ pub(crate) use jwt::{JWT_SECRET_BYTES_MIN, JwtSettings, NamespaceSource};
 pub use listener::Listener;
 pub(crate) use listener::{AxonSocket, Protocol};
 pub use listing::{Setting, settings};
+pub use open_files::{OPEN_FILES_FOR_VISITORS, ReservedFiles, clients_max_by_open_files};
 pub(crate) use parse::{Invocation, Mode, load, load_test_server, parse};
 pub use proxy::Proxy;
 pub use pusher_app::PusherApp;
@@ -68,17 +70,6 @@ pub const PROTOCOL: u8 = 9;
 pub const PROTOCOL_MIN: u8 = 1;
 /// The most shards of a node.
 pub const SHARDS_MAX: u16 = 1_024;
-/// File descriptors that a node needs for itself: standard streams, log, snapshot, signals and links.
-pub const OPEN_FILES_OF_NODE: u64 = 32;
-/// File descriptors that a shard needs for itself: listener, poller, waker and timer.
-pub const OPEN_FILES_OF_SHARD: u64 = 8;
-/// One file descriptor in this many is reserved for REST requests, handshakes and refusals.
-pub const OPEN_FILES_SHARE_OF_REST: u64 = 16;
-/// The last file descriptors are for connections that get one response, such as health checks and refusals, and for files that
-/// the node opens itself.
-pub const OPEN_FILES_FOR_VISITORS: u64 = 16;
-/// Clients per node where the machine sets no limit on open files.
-pub const CLIENTS_MAX_UNLIMITED: u64 = 1_000_000;
 
 /// The facts about the machine on which defaults depend.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -121,14 +112,4 @@ pub enum LogFormat {
     Text,
     /// One JSON object a line.
     Json,
-}
-
-/// The default of `WRS_MAX_CLIENTS`: the limit on open files less what the node ([`OPEN_FILES_OF_NODE`]) and its shards
-/// ([`OPEN_FILES_OF_SHARD`] each) need and less a sixteenth ([`OPEN_FILES_SHARE_OF_REST`]) for connections that are not
-/// clients, so that REST and refusals still work when the node is full. 1 at least; [`CLIENTS_MAX_UNLIMITED`] without a
-/// limit.
-pub fn clients_max_by_open_files(open_files_limit: Option<u64>, shards: u16) -> u64 {
-    let Some(limit) = open_files_limit else { return CLIENTS_MAX_UNLIMITED };
-    let own = OPEN_FILES_OF_NODE + OPEN_FILES_OF_SHARD * u64::from(shards);
-    limit.saturating_sub(own).saturating_sub(limit / OPEN_FILES_SHARE_OF_REST).max(1)
 }

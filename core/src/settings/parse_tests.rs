@@ -36,7 +36,7 @@ fn an_empty_configuration_has_the_documented_defaults_and_no_warning() {
     assert!(config.bind.is_loopback() && config.auth.is_none() && config.tls.is_none() && !config.is_open());
     assert_eq!((config.token_length, config.id_length), (16, 4));
     assert_eq!(config.shards, 4);
-    assert_eq!(config.clients_max, 10_000 - 32 - 4 * 8 - 625);
+    assert_eq!(config.clients_max, 10_000 - 32 - 4 * 8 - (32 + 3 * 156) - 625);
     assert_eq!((config.message_bytes_max, config.send_buffer_bytes_max), (1 << 20, 4 << 20));
     assert_eq!(config.ping_interval, Some(Duration::from_secs(30)));
 }
@@ -478,8 +478,8 @@ fn no_error_or_warning_shows_a_token() {
 
 #[test]
 fn the_client_limit_leaves_files_for_the_node() {
-    use crate::settings::{CLIENTS_MAX_UNLIMITED, clients_max_by_open_files};
-    assert_eq!(clients_max_by_open_files(Some(1024), 2), 1024 - 48 - 64);
+    use crate::settings::open_files::{CLIENTS_MAX_UNLIMITED, clients_max_by_open_files};
+    assert_eq!(clients_max_by_open_files(Some(1024), 2), 1024 - 48 - (32 + 3 * 16) - 64);
     assert_eq!(clients_max_by_open_files(Some(0), 1024), 1, "never none");
     assert_eq!(clients_max_by_open_files(None, 2), CLIENTS_MAX_UNLIMITED);
     assert!(clients_max_by_open_files(Some(u64::MAX), 2) < u64::MAX);

@@ -28,7 +28,7 @@ const ALWAYS_ACCEPTED: usize = 1 << 10;
 const DOUBLINGS_MAX: u32 = 30;
 /// Unsent output counts as a large backlog from this fraction of `WRS_MAX_UNSENT`.
 const LARGE_BACKLOG_SHARE: usize = 8;
-/// The most overflow connections. The other reserved files are for those that arrive meanwhile, and for the node's own use.
+/// The most overflow connections. The other reserved files are for those that arrive meanwhile.
 const OVERFLOW_MAX: usize = OPEN_FILES_FOR_VISITORS as usize / 2;
 
 #[derive(Debug, Default)]

@@ -5,9 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use socket2::{Domain, Protocol, Socket, Type};
-#[cfg(unix)]
-use wrs_core::unstable::settings::OPEN_FILES_FOR_VISITORS;
 
+use crate::net::descriptors::{self, Purpose};
 use crate::net::privilege;
 use crate::net::socket_stats;
 use crate::net::tcp;
@@ -56,6 +55,11 @@ pub struct AcceptedSocket {
 
 /// Accepts the pending connections of a listening socket, up to the limit per iteration.
 pub fn accept(socket: &Socket) -> Accepted {
+    accept_for(socket, Purpose::Client)
+}
+
+/// Does what [`accept`] does. A connection for which no descriptor is left is closed, and reported as [`Accepted::exhausted`].
+pub(super) fn accept_for(socket: &Socket, purpose: Purpose) -> Accepted {
     let mut accepted = Accepted::default();
     let files = open_files_max();
     let mut overflow = 0;
@@ -69,9 +73,8 @@ pub fn accept(socket: &Socket) -> Accepted {
         if overflow == OVERFLOW_ACCEPTS_PER_ITERATION {
             break;
         }
-        match tcp::accept(socket) {
-            Ok((socket, from)) => {
-                let is_visitor = files.is_some_and(|files| uses_overflow_descriptor(&socket, files));
+        match tcp::accept(socket).and_then(|(socket, from)| Ok((descriptors::place(socket, purpose, files)?, from))) {
+            Ok(((socket, is_visitor), from)) => {
                 overflow += usize::from(is_visitor);
                 accepted.connections.push(AcceptedSocket { socket, from, is_visitor });
             }
@@ -141,19 +144,6 @@ pub fn prepare_dialed(socket: &Socket, peer: &socket2::SockAddr) -> io::Result<S
     socket.set_tcp_nodelay(true)?;
     let peer = peer.as_socket().ok_or(io::ErrorKind::AddrNotAvailable)?;
     Ok(SocketAddr::new(peer.ip().to_canonical(), peer.port()))
-}
-
-/// Whether a new socket uses one of the last file descriptors. The system always assigns the lowest free number.
-#[cfg(unix)]
-fn uses_overflow_descriptor(socket: &Socket, files: u64) -> bool {
-    use std::os::fd::AsRawFd;
-    u64::try_from(socket.as_raw_fd()).is_ok_and(|number| number.saturating_add(OPEN_FILES_FOR_VISITORS) >= files)
-}
-
-/// Only Unix has this limit.
-#[cfg(not(unix))]
-fn uses_overflow_descriptor(_: &Socket, _: u64) -> bool {
-    false
 }
 
 /// Whether the error affects only the connection that was being accepted.

@@ -7,7 +7,8 @@
 
 use wrs_core::time::Time;
 
-use crate::net::listen::{Accepted, PAUSE, Port, accept};
+use crate::net::descriptors::Purpose;
+use crate::net::listen::{Accepted, PAUSE, Port, accept_for};
 use crate::net::watch::Watched;
 
 /// A shard's listening sockets. Only shard 0 has any.
@@ -26,8 +27,8 @@ struct Listener<W> {
 }
 
 impl<W: Watched> Listener<W> {
-    fn accept(&mut self, now: Time) -> Accepted {
-        let accepted = accept(self.watched.socket());
+    fn accept(&mut self, now: Time, purpose: Purpose) -> Accepted {
+        let accepted = accept_for(self.watched.socket(), purpose);
         let can_continue = accepted.exhausted.is_none();
         self.paused_until = (!can_continue).then_some(now + PAUSE);
         self.watched.want(can_continue, false);
@@ -55,18 +56,18 @@ impl<W: Watched> Listeners<W> {
     /// Accepts pending connections on a port, up to the limit per iteration. If the system is out of resources, the
     /// port is paused for [`PAUSE`].
     pub fn accept(&mut self, now: Time, port: Port) -> Accepted {
-        let listener = match port {
-            Port::Clients => &mut self.clients,
-            Port::Links => &mut self.links,
+        let (listener, purpose) = match port {
+            Port::Clients => (&mut self.clients, Purpose::Client),
+            Port::Links => (&mut self.links, Purpose::Link),
         };
         // The event is for a listener that has since been closed.
         let Some(listener) = listener else { return Accepted::default() };
-        listener.accept(now)
+        listener.accept(now, purpose)
     }
 
     /// Does what [`Listeners::accept`] does, on a socket of `WRS_LISTEN`.
     pub(crate) fn accept_on(&mut self, now: Time, index: usize) -> Accepted {
-        self.extra.get_mut(index).map(|listener| listener.accept(now)).unwrap_or_default()
+        self.extra.get_mut(index).map(|listener| listener.accept(now, Purpose::Client)).unwrap_or_default()
     }
 
     /// Closes all listening sockets except the cluster port.

@@ -3,6 +3,7 @@
 //! A runtime implements the traits in [`watch`] to report when a socket is ready.
 
 pub mod certificates;
+pub(crate) mod descriptors;
 pub(crate) mod handoff;
 pub(crate) mod http2;
 pub mod listen;

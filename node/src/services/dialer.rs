@@ -13,12 +13,13 @@ use std::sync::mpsc::channel;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use socket2::{Domain, Protocol, SockAddr, Socket, Type};
+use socket2::{SockAddr, Socket};
 use wrs_core::action::Over;
 use wrs_core::config::NodeAddress;
 use wrs_core::id::DialId;
 use wrs_core::input::Input;
 
+use crate::net::descriptors::{Purpose, outgoing_socket};
 use crate::net::listen;
 use crate::services::completion::{Completion, Connected, Notifier};
 
@@ -70,7 +71,7 @@ impl Dialer {
         let (notifier, resolver) = (self.notifier.clone(), self.resolver.clone());
         let run = move || {
             let deadline = Instant::now() + timeout;
-            match connect(&address, deadline, &resolver) {
+            match connect(&address, Purpose::Link, deadline, &resolver) {
                 Ok((socket, from)) => {
                     notifier.notify(Completion::Connected(Connected { dial, socket, from, host: address.host, over }));
                 }
@@ -82,7 +83,7 @@ impl Dialer {
         }
     }
 
-    /// Like [`Dialer::dial`], and passes the result to `report` instead of shard 0. Fails if no attempt can be started.
+    /// Dials a tunnel's target, and passes the result to `report` instead of shard 0. Fails if no attempt can be started.
     pub(crate) fn connect(
         &self,
         address: NodeAddress,
@@ -90,7 +91,7 @@ impl Dialer {
         report: impl FnOnce(Result<(Socket, SocketAddr), String>) + Send + 'static,
     ) -> Result<(), String> {
         let resolver = self.resolver.clone();
-        self.resolver.spawn(move || report(connect(&address, Instant::now() + timeout, &resolver)))
+        self.resolver.spawn(move || report(connect(&address, Purpose::Tunnel, Instant::now() + timeout, &resolver)))
     }
 
     /// Looks up the addresses of a name.
@@ -141,7 +142,12 @@ fn system_lookup(name: &str) -> io::Result<Vec<IpAddr>> {
     Ok((name, 0).to_socket_addrs()?.take(ADDRESSES_MAX).map(|found| found.ip()).collect())
 }
 
-fn connect(address: &NodeAddress, deadline: Instant, resolver: &Resolver) -> Result<(Socket, SocketAddr), String> {
+fn connect(
+    address: &NodeAddress,
+    purpose: Purpose,
+    deadline: Instant,
+    resolver: &Resolver,
+) -> Result<(Socket, SocketAddr), String> {
     let port = address.port.ok_or("the address has no port")?;
     let mut addresses = resolver.resolve(&address.host, deadline).map_err(|why| format!("{}: {why}", address.host))?;
     addresses.truncate(DIALED_MAX);
@@ -151,7 +157,7 @@ fn connect(address: &NodeAddress, deadline: Instant, resolver: &Resolver) -> Res
         let left = (addresses.len() - index) as u32;
         let share = deadline.saturating_duration_since(Instant::now()) / left;
         let to = SocketAddr::new(*ip, port);
-        match connect_to(to, share) {
+        match connect_to(to, purpose, share) {
             Ok(connected) => return Ok(connected),
             Err(error) => why = format!("{to}: {error}"),
         }
@@ -159,12 +165,12 @@ fn connect(address: &NodeAddress, deadline: Instant, resolver: &Resolver) -> Res
     Err(why)
 }
 
-fn connect_to(to: SocketAddr, timeout: Duration) -> io::Result<(Socket, SocketAddr)> {
+fn connect_to(to: SocketAddr, purpose: Purpose, timeout: Duration) -> io::Result<(Socket, SocketAddr)> {
     if timeout.is_zero() {
         return Err(io::ErrorKind::TimedOut.into());
     }
     let peer = SockAddr::from(to);
-    let socket = Socket::new(Domain::for_address(to), Type::STREAM, Some(Protocol::TCP))?;
+    let socket = outgoing_socket(to, purpose)?;
     socket.connect_timeout(&peer, timeout)?;
     if socket.local_addr()? == peer {
         // Nothing listens on the port, and the system has chosen the same port as the source. TCP then connects the
@@ -200,6 +206,8 @@ mod tests {
     /// Returns a port whose accept queue is full, so that connections are neither accepted nor refused.
     #[cfg(target_os = "linux")]
     fn unresponsive_port(ip: [u8; 4]) -> (Vec<Socket>, u16) {
+        use socket2::{Domain, Type};
+
         let listening = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         listening.bind(&SocketAddr::from((ip, 0)).into()).unwrap();
         listening.listen(0).unwrap();

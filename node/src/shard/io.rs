@@ -174,10 +174,15 @@ impl<W: Watched> ShardIo<W> {
     /// Reserves a slot for a connection that was not assigned by [`ShardIo::choose`], and counts it towards this
     /// shard's load.
     pub fn reserve(&mut self) -> ConnId {
+        self.count_connection();
+        self.conns.reserve()
+    }
+
+    /// Counts a connection towards this shard's load.
+    pub(crate) fn count_connection(&self) {
         if let Some(queue) = self.mesh.queue(self.here) {
             queue.load().add();
         }
-        self.conns.reserve()
     }
 
     /// Returns free memory to the operating system if usage has dropped enough.

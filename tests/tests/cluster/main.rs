@@ -74,6 +74,10 @@ scenarios! {
     settings {
         nodes_with_other_namespaces_or_jwt_settings_are_reported [quick]
     }
+    shortages {
+        a_crowd_leaves_descriptors_for_files_links_and_webhooks
+        #[cfg(target_os = "linux")] an_upgrade_without_room_stops_and_leaves_the_directory_unchanged [needs_namespaces]
+    }
     disks {
         #[cfg(target_os = "linux")] a_full_disk_deposes_the_leader_and_affects_no_other_node
         #[cfg(target_os = "linux")] a_follower_with_a_full_disk_is_evicted_until_it_has_space

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use wrs_core::action::FileName;
 
 use super::files::{Files, options, write_all};
+use super::handle::DirectoryHandle;
 use super::plan::Step;
 use super::reserve::{Reserve, is_full};
 
@@ -28,7 +29,7 @@ const SYNCED_MAX: usize = 1 << 20;
 /// The data directory, locked by this process.
 #[derive(Debug)]
 pub struct Directory {
-    pub(super) path: PathBuf,
+    pub(super) handle: DirectoryHandle,
     /// The lock lasts as long as this file is open.
     pub(super) _lock: File,
     /// The file of the most recent append.
@@ -87,7 +88,7 @@ impl Directory {
                 Step::Replace { file, bytes } => (self.path_of(*file), self.replace(*file, bytes, on_progress)),
                 Step::Truncate { file, length } => (self.path_of(*file), self.truncate(*file, *length)),
                 Step::Remove(file) => (self.path_of(*file), self.remove(*file)),
-                Step::SyncDirectory => (self.path.clone(), self.sync_directory()),
+                Step::SyncDirectory => (self.handle.path().to_owned(), self.sync_directory()),
                 Step::Acknowledge(_) => return Ok(()),
             };
             let (cause, error) = match result {
@@ -105,7 +106,7 @@ impl Directory {
 
     /// Tries to refill the reserve. Returns the reason if the disk is still full.
     pub(super) fn refill_reserve(&mut self) -> Option<String> {
-        self.reserve.fill(&mut *self.files, &self.path);
+        self.reserve.fill(&mut *self.files, self.handle.path());
         self.shortage()
     }
 
@@ -115,7 +116,7 @@ impl Directory {
     }
 
     fn path_of(&self, file: FileName) -> PathBuf {
-        self.path.join(file.to_string())
+        self.handle.path().join(file.to_string())
     }
 
     fn append(&mut self, name: FileName, pieces: &[Bytes], on_progress: &mut dyn FnMut()) -> Result<(), Fault> {
@@ -197,7 +198,7 @@ impl Directory {
     fn replace(&mut self, name: FileName, bytes: &Bytes, on_progress: &mut dyn FnMut()) -> Result<(), Fault> {
         self.close(name);
         let whole = self.path_of(name);
-        let temporary = self.path.join(format!("{name}{TEMP_SUFFIX}"));
+        let temporary = self.handle.path().join(format!("{name}{TEMP_SUFFIX}"));
         let mut out = self.files.open(options().create(true).write(true).truncate(true), &temporary)?;
         if let Err(fault) = self.write_pieces(&mut out, std::slice::from_ref(bytes), on_progress) {
             if let Fault::Retryable(_) = fault {
@@ -235,7 +236,11 @@ impl Directory {
     }
 
     fn sync_directory(&mut self) -> Result<(), Fault> {
-        if self.can_sync_directory { self.files.sync_directory(&self.path).map_err(Fault::SyncFailed) } else { Ok(()) }
+        if self.can_sync_directory {
+            self.files.sync_directory(&self.handle).map_err(Fault::SyncFailed)
+        } else {
+            Ok(())
+        }
     }
 }
 

@@ -8,6 +8,8 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Seek, SeekFrom, Write};
 use std::path::Path;
 
+use super::handle::DirectoryHandle;
+
 /// File system calls. Each returns the system's result and is not retried.
 pub(super) trait Files: Debug + Send {
     /// Opens a file.
@@ -28,9 +30,8 @@ pub(super) trait Files: Debug + Send {
     fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()>;
     /// Deletes a file.
     fn remove(&mut self, path: &Path) -> io::Result<()>;
-    /// Syncs a directory's entries. It does nothing on systems that cannot open a directory, which persist them by
-    /// themselves.
-    fn sync_directory(&mut self, directory: &Path) -> io::Result<()>;
+    /// Syncs a directory's entries.
+    fn sync_directory(&mut self, directory: &DirectoryHandle) -> io::Result<()>;
 }
 
 /// The real file system.
@@ -71,8 +72,8 @@ impl Files for System {
         fs::remove_file(path)
     }
 
-    fn sync_directory(&mut self, directory: &Path) -> io::Result<()> {
-        if cfg!(unix) { File::open(directory)?.sync_all() } else { Ok(()) }
+    fn sync_directory(&mut self, directory: &DirectoryHandle) -> io::Result<()> {
+        directory.sync()
     }
 }
 
@@ -228,7 +229,7 @@ pub(super) mod tests {
             System.remove(path)
         }
 
-        fn sync_directory(&mut self, directory: &Path) -> io::Result<()> {
+        fn sync_directory(&mut self, directory: &DirectoryHandle) -> io::Result<()> {
             self.record(Call::SyncDirectory)?;
             System.sync_directory(directory)
         }
@@ -295,7 +296,7 @@ pub(super) mod tests {
             System.remove(path)
         }
 
-        fn sync_directory(&mut self, directory: &Path) -> io::Result<()> {
+        fn sync_directory(&mut self, directory: &DirectoryHandle) -> io::Result<()> {
             System.sync_directory(directory)
         }
     }

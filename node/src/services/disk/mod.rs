@@ -11,6 +11,7 @@
 
 mod directory;
 mod files;
+mod handle;
 mod offline;
 mod opening;
 mod plan;
@@ -28,6 +29,7 @@ use wrs_core::input::Input;
 
 use directory::Cause;
 pub use directory::Directory;
+pub(super) use handle::DirectoryHandle;
 pub(crate) use offline::{NewDirectory, StoppedDirectory};
 pub(crate) use opening::PARTITION_DIRECTORY;
 pub use opening::{Opened, STORED_BYTES_MAX};

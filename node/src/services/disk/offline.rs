@@ -81,7 +81,7 @@ impl Drop for NewDirectory {
         if self.is_finished {
             return;
         }
-        let path = &self.directory.path;
+        let path = self.directory.handle.path();
         let _ = fs::remove_dir_all(path.join(PARTITION_DIRECTORY));
         for entry in fs::read_dir(path).into_iter().flatten().flatten() {
             if entry.file_name().to_str().is_some_and(|name| name == LOCK || FileName::parse(name).is_some()) {

@@ -12,6 +12,7 @@ use wrs_core::action::FileName;
 
 use super::directory::{Directory, TEMP_SUFFIX};
 use super::files::{Files, System, options};
+use super::handle::DirectoryHandle;
 use super::reserve::{RESERVE, Reserve};
 
 /// The most bytes that are read from the directory at startup. A million channels need a tenth of this.
@@ -61,15 +62,10 @@ impl Directory {
             }
             Err(TryLockError::Error(error)) => return Err(describe(&lock_path, error)),
         }
-        let can_sync_directory = sync_directory(path, &mut *files).map_err(|error| describe(path, error))?;
-        let directory = Directory {
-            path: path.to_owned(),
-            _lock: lock,
-            open: None,
-            reserve: Reserve::default(),
-            can_sync_directory,
-            files,
-        };
+        let handle = DirectoryHandle::open(path).map_err(|error| describe(path, error))?;
+        let can_sync_directory = sync_directory(&handle, &mut *files).map_err(|error| describe(path, error))?;
+        let directory =
+            Directory { handle, _lock: lock, open: None, reserve: Reserve::default(), can_sync_directory, files };
         let mut opened = Opened { directory, stored: Vec::new(), warnings: Vec::new() };
         if !can_sync_directory {
             let place = path.display();
@@ -87,7 +83,7 @@ impl Opened {
     fn read(&mut self) -> io::Result<()> {
         let mut unknown = 0_usize;
         let mut left = STORED_BYTES_MAX;
-        for (index, entry) in fs::read_dir(&self.directory.path)?.enumerate() {
+        for (index, entry) in fs::read_dir(self.directory.handle.path())?.enumerate() {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
             let is_file = entry.file_type()?.is_file();
@@ -154,14 +150,14 @@ fn create(path: &Path, files: &mut dyn Files) -> io::Result<()> {
     builder.create(path)?;
     for made in missing.iter().rev() {
         let parent = made.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        sync_directory(parent, files)?;
+        sync_directory(&DirectoryHandle::open(parent)?, files)?;
     }
     Ok(())
 }
 
 /// Syncs a directory. Returns false if its file system does not support that.
-fn sync_directory(path: &Path, files: &mut dyn Files) -> io::Result<bool> {
-    match files.sync_directory(path) {
+fn sync_directory(directory: &DirectoryHandle, files: &mut dyn Files) -> io::Result<bool> {
+    match files.sync_directory(directory) {
         Ok(()) => Ok(true),
         Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported) => Ok(false),
         Err(error) => Err(error),
@@ -308,8 +304,8 @@ mod tests {
             System.remove(path)
         }
 
-        fn sync_directory(&mut self, directory: &Path) -> io::Result<()> {
-            self.synced_paths.lock().unwrap().push(directory.to_owned());
+        fn sync_directory(&mut self, directory: &DirectoryHandle) -> io::Result<()> {
+            self.synced_paths.lock().unwrap().push(directory.path().to_owned());
             self.fails.map_or(Ok(()), |kind| Err(kind.into()))
         }
     }

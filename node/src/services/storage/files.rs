@@ -3,16 +3,20 @@
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use wrs_storage::partition::{Disk, File};
+
+use crate::services::disk::{DirectoryHandle, PARTITION_DIRECTORY};
 
 /// The directory is created with its first file.
 pub(in crate::services) struct PartitionDirectory {
     parent: PathBuf,
     path: PathBuf,
+    /// The directory once it exists, and its parent, which holds the directory's own name.
+    handles: Mutex<[Option<Arc<DirectoryHandle>>; 2]>,
     sync_time: SyncTime,
     is_writable: bool,
 }
@@ -41,7 +45,8 @@ impl PartitionDirectory {
     pub(in crate::services) fn new(data_directory: &Path) -> PartitionDirectory {
         PartitionDirectory {
             parent: data_directory.to_owned(),
-            path: data_directory.join(crate::services::disk::PARTITION_DIRECTORY),
+            path: data_directory.join(PARTITION_DIRECTORY),
+            handles: Mutex::default(),
             sync_time: SyncTime::default(),
             is_writable: true,
         }
@@ -78,22 +83,12 @@ fn allocated(file: &fs::Metadata) -> u64 {
     file.len()
 }
 
-/// Succeeds if the directory does not exist, or if its file system cannot sync directories. The node warns of that when it starts.
-#[cfg(unix)]
-fn sync_directory(path: &Path) -> io::Result<()> {
-    match fs::File::open(path).and_then(|directory| directory.sync_all()) {
-        Err(error)
-            if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidInput | ErrorKind::Unsupported) =>
-        {
-            Ok(())
-        }
+/// Succeeds if the file system cannot sync directories. The node warns of that when it starts.
+fn sync_directory(directory: &DirectoryHandle) -> io::Result<()> {
+    match directory.sync() {
+        Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported) => Ok(()),
         result => result,
     }
-}
-
-#[cfg(not(unix))]
-fn sync_directory(_: &Path) -> io::Result<()> {
-    Ok(())
 }
 
 impl Disk for PartitionDirectory {
@@ -109,8 +104,9 @@ impl Disk for PartitionDirectory {
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let subdirectory = to.split_once('/').map(|(name, _)| self.path.join(name));
         subdirectory.as_deref().map(create_directory).transpose()?;
+        let subdirectory = subdirectory.as_deref().map(DirectoryHandle::open).transpose()?;
         fs::rename(self.path.join(from), self.path.join(to))?;
-        subdirectory.as_deref().map_or(Ok(()), sync_directory)
+        subdirectory.as_ref().map_or(Ok(()), sync_directory)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
@@ -125,9 +121,23 @@ impl Disk for PartitionDirectory {
         }
     }
 
-    /// Also syncs the parent, which holds the directory's own name.
+    fn open_directory(&self) -> io::Result<()> {
+        let mut handles = self.handles.lock().unwrap_or_else(PoisonError::into_inner);
+        for (handle, path) in handles.iter_mut().zip([&self.path, &self.parent]) {
+            if !handle.as_deref().is_some_and(DirectoryHandle::is_current) {
+                *handle = match DirectoryHandle::open(path) {
+                    Err(error) if error.kind() == ErrorKind::NotFound => None,
+                    opened => Some(Arc::new(opened?)),
+                };
+            }
+        }
+        Ok(())
+    }
+
     fn sync_directory(&self) -> io::Result<()> {
-        self.sync_time.measure(|| sync_directory(&self.path).and_then(|()| sync_directory(&self.parent)))
+        // The lock is released first, so that the log does not wait for the sync of a checkpoint.
+        let handles = self.handles.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        self.sync_time.measure(|| handles.iter().flatten().try_for_each(|handle| sync_directory(handle)))
     }
 
     fn sync_micros(&self) -> u64 {
@@ -156,7 +166,7 @@ struct PartitionFile(fs::File, SyncTime);
 
 /// Keeps another thread from moving a file's position between a seek and the read or write after it.
 #[cfg(not(unix))]
-static POSITION: std::sync::Mutex<()> = std::sync::Mutex::new(());
+static POSITION: Mutex<()> = Mutex::new(());
 
 impl File for PartitionFile {
     fn size(&self) -> io::Result<u64> {

@@ -98,3 +98,10 @@ fn an_undecodable_input_is_reported() {
     let reason = node.wait_for(|output| if let Output::Undecodable(reason) = output { Some(reason) } else { None });
     assert_eq!(reason, "an input of 3 bytes is malformed");
 }
+
+#[test]
+fn the_lowest_documented_file_limit_reserves_enough_for_the_data_directory() {
+    // The partition's parent directory, and the control plane's log, snapshot and reserve.
+    const OTHER_FILES: u64 = 4;
+    assert!(wrs_core::unstable::settings::ReservedFiles::for_limit(256).own > Partition::OPEN_FILES_MAX + OTHER_FILES);
+}

@@ -35,6 +35,7 @@ use wrs_core::unstable::webhook::{Callable, RESPONSE_BYTES_MAX, Url};
 use self::response::Response;
 pub(crate) use self::tls::trust_warnings;
 use self::tls::{connector, trusted};
+use crate::net::descriptors::{Purpose, outgoing_socket};
 use crate::services::completion::Notifier;
 
 /// How many addresses of a host are tried, and the timeout for each.
@@ -390,12 +391,27 @@ fn pool_key(request: &UrlRequest, filter: Filter) -> PoolKey {
     (request.is_tls, request.host.clone(), request.port, filter)
 }
 
+/// Does what `Async::connect` does, but on a socket that leaves the node its own file descriptors.
+async fn connect_tcp(to: SocketAddr) -> io::Result<Async<TcpStream>> {
+    let socket = outgoing_socket(to, Purpose::Request)?;
+    socket.set_nonblocking(true)?;
+    match socket.connect(&to.into()) {
+        #[cfg(unix)]
+        Err(error) if rustix::io::Errno::from_io_error(&error) == Some(rustix::io::Errno::INPROGRESS) => {}
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+        result => result?,
+    }
+    let tcp = Async::new_nonblocking(TcpStream::from(socket))?;
+    tcp.writable().await?;
+    tcp.get_ref().take_error()?.map_or(Ok(tcp), Err)
+}
+
 async fn open_tcp(to: SocketAddr) -> io::Result<Async<TcpStream>> {
     let timed_out = async {
         Timer::after(CONNECT_TIMEOUT).await;
         Err(io::ErrorKind::TimedOut.into())
     };
-    let tcp = or(Async::<TcpStream>::connect(to), timed_out).await?;
+    let tcp = or(connect_tcp(to), timed_out).await?;
     // The head and the body are separate writes. If this fails, the body is only delayed briefly.
     let _ = tcp.get_ref().set_nodelay(true);
     Ok(tcp)

@@ -296,7 +296,13 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             self.handle(now, Input::AcceptPaused { why: error.to_string() });
         }
         for arrival in accepted.connections {
-            let shard = self.choose_shard();
+            // An overflow connection is refused here. In the queue of a busy shard, it would keep health checks out.
+            let shard = if arrival.is_visitor {
+                self.hands.count_connection();
+                0
+            } else {
+                self.choose_shard()
+            };
             match &self.handoffs {
                 Some(handoffs) if shard != 0 => {
                     handoffs.send(shard, Handoff { arrival, listener });
