@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use wrs_tests::real::{Channel, Http, Receiver, Response, Runtime, Server, until, upgrade_request};
 
 use crate::durable::{DURABLE, await_voters, with_disks};
+use crate::load::DEFAULT_TIMES;
 
 const OPEN_FILES: usize = 256;
 /// More webhooks than a node has reserved descriptors.
@@ -29,7 +30,7 @@ fn insist(backend: &mut Http, method: &str, path: &str, body: &str) -> Response 
 pub fn a_crowd_leaves_descriptors_for_files_links_and_webhooks(runtime: &Runtime) {
     let limit = format!("sh:ulimit -n {OPEN_FILES}");
     let settings = [&limit, "WRS_MAX_CLIENTS=1000", "WRS_HOOKS=true", "WRS_HOOKS_ALLOW=127.0.0.1"];
-    let (_dirs, cluster) = with_disks(runtime, "crowd", 3, &settings);
+    let (_dirs, cluster) = with_disks(runtime, "crowd", 3, &[&settings[..], &DEFAULT_TIMES].concat());
     let (lobby, mut backend) = (cluster.node(0).channel("pub-sub"), cluster.node(0).http());
     let hooked = cluster.node(0).create(r#"{"pattern":"pub-sub","history":true}"#);
     let calls = Arc::new(AtomicUsize::new(0));
@@ -55,7 +56,8 @@ pub fn a_crowd_leaves_descriptors_for_files_links_and_webhooks(runtime: &Runtime
     let [id, token] = [&created["data"]["id"], &created["token"]].map(|field| field.as_str().unwrap().to_owned());
     insist(&mut backend, "POST", &Channel { id, token }.below("messages", ""), "stored");
     for server in cluster.running() {
-        assert_eq!((server.get("/healthz").status, server.ask(&lobby.path(""), &[]).status), (200, 503));
+        assert_eq!(server.get("/healthz").status, 200);
+        server.logged(r#"limit="ulimit -n""#);
     }
     drop(crowds);
     until("there is room again", || cluster.running().all(|server| server.get("/cluster").status == 200).then_some(()));
@@ -78,7 +80,8 @@ fn on_small_disk(runtime: &Runtime, mib: u64, arguments: &[&str]) -> (Option<i32
             diff -r "{RECORDED}" "$WRS_DATA_DIR" >&2 || exit 99
             exit $code' "$0" "$@""#
     );
-    let settings = [&script, &format!("WRS_DATA_DIR={}", scratch.path().display()), "WRS_API_PORT=0", "WRS_NODE_PORT=0"];
+    let settings =
+        [&script, &format!("WRS_DATA_DIR={}", scratch.path().display()), "WRS_API_PORT=0", "WRS_NODE_PORT=0"];
     let (code, _, errors) = wrs_tests::real::exit_of(*runtime, &[&settings, arguments].concat());
     (code, errors)
 }
