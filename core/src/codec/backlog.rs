@@ -219,7 +219,8 @@ impl Waiting {
         } else {
             self.drop_tail();
             self.blocks.truncate(usize::from(end > 0));
-            self.end = Some(end);
+            // Without a block, the limit would apply to the next one that is pushed.
+            self.end = (end > 0).then_some(end);
         }
     }
 }
