@@ -128,6 +128,11 @@ pub trait Machine {
     fn secured(&mut self, now: Time, conn: ConnId, out: &mut Actions) {
         let _ = (now, conn, out);
     }
+    /// Reports that a client has sent plain HTTP to a TLS port, before any of its input. The shard responds with a 400 that names
+    /// the cause. Without this call, the 400 says only that the request is malformed.
+    fn unencrypted(&mut self, now: Time, conn: ConnId, out: &mut Actions) {
+        let _ = (now, conn, out);
+    }
     /// Reports the result of [`Host::connect`]: the new socket and its peer, or why there is none. All other inputs and actions
     /// apply to the socket as usual. The default closes it.
     fn connected(&mut self, now: Time, attempt: u64, result: Result<(ConnId, IpAddr), String>, out: &mut Actions) {
@@ -203,6 +208,10 @@ impl Machine for Shard {
 
     fn secured(&mut self, now: Time, conn: ConnId, out: &mut Actions) {
         self.call_adapters(now, out, |adapters, io| adapters.on_secured(io, conn));
+    }
+
+    fn unencrypted(&mut self, now: Time, conn: ConnId, out: &mut Actions) {
+        self.call_adapters(now, out, |adapters, io| adapters.on_unencrypted(io, conn));
     }
 
     fn connected(&mut self, now: Time, attempt: u64, result: Result<(ConnId, IpAddr), String>, out: &mut Actions) {

@@ -138,6 +138,9 @@ impl Line {
     }
 
     /// Decrypts received bytes, and appends the plaintext to `plain`. Without TLS, it copies them.
+    ///
+    /// If a client starts with plain HTTP, the queue stops encrypting and replaces the request with a malformed one. Report that
+    /// change of [`Line::is_encrypted`] with [`Machine::unencrypted`](crate::host::Machine::unencrypted).
     pub fn received(&mut self, cipher: &[u8], plain: &mut Vec<u8>) -> Incoming {
         let Some(encrypted) = &mut self.encrypted else {
             plain.extend_from_slice(cipher);

@@ -178,6 +178,13 @@ impl Adapters {
         self.on_http(io, stream, step);
     }
 
+    /// Refuses a client that has sent plain HTTP to a TLS port.
+    pub(crate) fn on_unencrypted(&mut self, io: &mut Io, conn: ConnId) {
+        if io.transport.awaits_request(conn) {
+            self.on_http(io, conn, Step::Refused(HttpFault::Plain));
+        }
+    }
+
     /// Handles what the HTTP parser has found.
     pub(super) fn on_http(&mut self, io: &mut Io, conn: ConnId, step: Step<RequestHead>) {
         match step {

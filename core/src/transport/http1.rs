@@ -36,6 +36,11 @@ impl StreamId {
 }
 
 impl Transport {
+    /// Whether a connection is a client's, and its next input would be read as the head of a request.
+    pub(crate) fn awaits_request(&self, conn: ConnId) -> bool {
+        self.sessions.get(conn).is_some_and(|session| matches!(session.phase, Phase::Head { .. }))
+    }
+
     /// The CORS headers for the response to a connection's current request.
     pub(crate) fn cors(&self, conn: ConnId) -> &Cors {
         self.sessions.get(conn).map_or(&Cors::Silent, |session| &session.cors)

@@ -6,9 +6,7 @@ use http::{HeaderMap, Method, Version};
 
 use super::fields::{FieldBlock, FieldName, Fields, ascii};
 use super::target::{Target, is_host};
-use super::{
-    BodyKind, HttpFault, LEADING_EMPTY_LINES_MAX, Limits, METHOD_BYTES_MAX, PLAIN, TLS_HANDSHAKE, is_token_byte,
-};
+use super::{BodyKind, HttpFault, LEADING_EMPTY_LINES_MAX, Limits, METHOD_BYTES_MAX, TLS_HANDSHAKE, is_token_byte};
 use crate::base::text::position;
 
 /// The head of a request.
@@ -153,10 +151,8 @@ impl HeadScan {
     /// Rejects an invalid method without waiting for the end of the line, because a TLS `ClientHello` may contain no line feed.
     fn check_method(&self, bytes: &[u8]) -> Result<(), HttpFault> {
         let line = bytes.get(self.start as usize..).unwrap_or_default();
-        match line {
-            [TLS_HANDSHAKE, ..] => return Err(HttpFault::Encrypted),
-            _ if line.starts_with(PLAIN) => return Err(HttpFault::Plain),
-            _ => {}
+        if line.first() == Some(&TLS_HANDSHAKE) {
+            return Err(HttpFault::Encrypted);
         }
         let first = line.get(..METHOD_BYTES_MAX + 1).unwrap_or(line);
         let method = first.split(|&b| b == b' ').next().unwrap_or_default();
@@ -422,7 +418,7 @@ mod tests {
             assert_eq!(parse(garbage).err().map(HttpFault::status), Some(StatusCode::BAD_REQUEST), "{garbage:?}");
         }
         assert_eq!(parse(b"\x16").err(), Some(HttpFault::Encrypted));
-        assert_eq!(parse(PLAIN).err(), Some(HttpFault::Plain));
+        assert_eq!(parse(crate::codec::http::PLAIN).err(), Some(HttpFault::RequestLine));
         assert_eq!(parse(&[b'A'; METHOD_BYTES_MAX + 1]).err(), Some(HttpFault::RequestLine));
         assert_eq!(parse(b"GET /\r\n").err(), Some(HttpFault::RequestLine), "HTTP/0.9 waits for nothing more");
     }

@@ -42,7 +42,7 @@ pub const CHUNK_EXTENSION_BYTES_MAX: usize = 4096;
 /// The maximum size of the trailers after a chunked body. They are validated and discarded.
 pub const TRAILER_BYTES_MAX: usize = 4096;
 
-/// A marker that replaces a plaintext request on a TLS port. No valid request starts with these bytes.
+/// The malformed request that replaces plaintext on a TLS port, so that no host can serve it. The parser gives it no special meaning.
 pub const PLAIN: &[u8] = b"\0plain";
 /// The first byte of a TLS connection: the content type of a handshake record (RFC 8446 section 5.1).
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -70,7 +70,7 @@ pub enum HttpFault {
     RequestLine,
     /// The client sent TLS to a plaintext port.
     Encrypted,
-    /// The client sent plaintext to a TLS port, and [`PLAIN`] has replaced it.
+    /// The client sent plaintext to a TLS port. Only the host knows that, so the parser never returns this fault.
     Plain,
     /// The target has none of the forms of RFC 9112 §3.2, or does not decode to a valid path.
     Target,

@@ -423,12 +423,16 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
         let buffered = conn.line.buffered_input();
         let incoming = conn.line.received(bytes, &mut self.plain);
         let has_changed = conn.line.buffered_input() != buffered;
+        let is_unencrypted = !conn.line.is_encrypted();
         let is_established =
             conn.reports_handshake && !matches!(incoming, Incoming::Broken(_)) && !conn.line.is_handshaking();
         conn.reports_handshake &= !is_established;
         conn.new_reads = conn.new_reads.saturating_sub((is_request && !self.plain.is_empty()).into());
         self.hands.schedule_write(id);
-        if is_established {
+        if is_unencrypted {
+            self.machine.unencrypted(now, id, &mut self.actions);
+            perform(&mut self.actions, &mut self.hands);
+        } else if is_established {
             self.machine.secured(now, id, &mut self.actions);
             perform(&mut self.actions, &mut self.hands);
         }
