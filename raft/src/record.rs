@@ -54,6 +54,7 @@ use crate::codec::{
     CRC_START, ENTRY_HEAD_BYTES, Reader, crc32c, entries_bytes, put_entries, put_entry_head, put_len, put_meta,
 };
 use crate::entry::Entries;
+use crate::id::NUMBER_MAX;
 use crate::message::SnapshotMeta;
 use crate::{ClusterId, Incarnation, NodeId, RecordId};
 
@@ -444,6 +445,10 @@ fn latest_reported_durable(headers: &[Segment], segments: &[Bytes], broken_at: u
 /// Applies a record to the state recovered so far.
 fn replay(boot: &mut Boot, record: Record) -> Result<(), RecoverError> {
     let inconsistent = RecoverError::Inconsistent { record: record.id };
+    // No log reaches these numbers, and counting on from them could overflow.
+    if record.id.0 >= NUMBER_MAX || record.snapshot.as_ref().is_some_and(|meta| meta.index >= NUMBER_MAX) {
+        return Err(inconsistent);
+    }
     boot.record = record.id;
     if let Some(hard) = record.hard {
         boot.hard = hard;

@@ -28,6 +28,12 @@ pub(super) struct Handle {
     pub(super) checksum: u32,
 }
 
+impl Handle {
+    fn end(self) -> u64 {
+        self.offset.saturating_add(self.length)
+    }
+}
+
 /// The value of a span in the root.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Group {
@@ -81,11 +87,22 @@ pub(super) fn child<T: DeserializeOwned>(span: Span<'_>) -> Result<T, StoreError
 /// Reads the blocks of one table, and closes its file when it is dropped.
 struct Reader {
     name: TableName,
+    file_bytes: u64,
     open_tables: Arc<OpenTables>,
 }
 
 impl Reader {
+    fn open(open_tables: &Arc<OpenTables>, name: TableName) -> Result<Reader, StoreError> {
+        let mut reader = Reader { name, file_bytes: 0, open_tables: Arc::clone(open_tables) };
+        reader.file_bytes = open_tables.get(name)?.size().map_err(|error| classify(&name.to_string(), &error))?;
+        Ok(reader)
+    }
+
     fn read(&self, handle: Handle) -> Result<Block, StoreError> {
+        // The read would fail too, but an allocation that is too large ends the process.
+        if handle.end() > self.file_bytes {
+            return Err(StoreError::Damaged(format!("{}: the block at {} exceeds the file", self.name, handle.offset)));
+        }
         let mut bytes = vec![0; usize::try_from(handle.length).map_err(|_| malformed())?];
         let file = self.open_tables.get(self.name)?;
         file.read(handle.offset, &mut bytes).map_err(|error| classify(&self.name.to_string(), &error))?;
@@ -107,8 +124,8 @@ impl Drop for Reader {
 
 impl Table {
     pub(super) fn open(open_tables: &Arc<OpenTables>, info: TableInfo) -> Result<Table, StoreError> {
-        let reader = Reader { name: info.name, open_tables: Arc::clone(open_tables) };
-        let file = StoreFile::new(info.name.to_string(), info.root.offset + info.root.length);
+        let reader = Reader::open(open_tables, info.name)?;
+        let file = StoreFile::new(info.name.to_string(), info.root.end());
         let root = reader.read(info.root)?;
         let key = KeyBytes::from_slice(root.span(0)?.key);
         let end = KeyBytes::from_slice(root.span(root.count() - 1)?.end);
@@ -190,7 +207,7 @@ impl Table {
         for group in 0..self.root.count() {
             let group: Group = child(self.root.span(group)?)?;
             // A group's index is written after its other blocks.
-            let group_end = group.index.offset + group.index.length;
+            let group_end = group.index.end();
             if offsets.peek().is_none_or(|offset| *offset >= group_end) {
                 continue;
             }
@@ -198,8 +215,7 @@ impl Table {
             for number in 0..index.count() {
                 let span = index.span(number)?;
                 let block: DataBlock = child(span)?;
-                let end =
-                    if number + 1 == index.count() { group_end } else { block.handle.offset + block.handle.length };
+                let end = if number + 1 == index.count() { group_end } else { block.handle.end() };
                 let weight = std::iter::from_fn(|| offsets.next_if(|offset| *offset < end)).count() as u64;
                 if weight > 0 {
                     samples.push(Sample { weight, key: KeyBytes::from_slice(span.key), expiry: block.first_expiry });
