@@ -78,6 +78,12 @@ pub mod errors {
     pub use crate::base::error_code::{ERROR_CODES, ErrorDescription};
 }
 
+#[cfg(feature = "mutants")]
+pub mod fuzzing {
+    pub use crate::peer_message::fuzzing::check_tagged;
+    pub use crate::redis::fuzzing::check_reply;
+}
+
 pub mod invariants {
     use crate::base::id::ConnId;
     use crate::shard::Shard;

@@ -11,6 +11,7 @@ use wrs_core::config::{Config, NodeAddress, Secret};
 use wrs_core::id::{ConnId, DialId};
 use wrs_core::time::Time;
 use wrs_core::unstable::codec::compact::put_number;
+use wrs_core::unstable::fuzzing::check_tagged;
 use wrs_core::unstable::id::{ChannelId, NodeId, NodeSession};
 use wrs_core::unstable::link::{Introduction, LinkEvent, PeerLinks, VERSION};
 use wrs_core::unstable::peer_message::LinkMessage;
@@ -20,6 +21,8 @@ use wrs_core::unstable::random::Random;
 const PREFACE: &[u8] = b"wrs-link";
 const CONN: ConnId = ConnId { index: 1, generation: 2 };
 const NOW: Time = Time::from_millis(1_000);
+/// The latest time that a clock can show. `Time::MAX` means "never", and absorbs an age of one nanosecond.
+const LATEST: Time = Time::from_nanos(u64::MAX - 2);
 /// The most that an unauthenticated peer may receive: a hello and the reason for its rejection.
 const HELLO_BYTES_MAX: usize = 200;
 
@@ -127,10 +130,14 @@ fn listen(stream: &[u8], step: usize) -> (Vec<String>, bool) {
 /// Checks that the encoding is canonical: whatever decodes is encoded to the same bytes again.
 fn message(bytes: &[u8]) {
     let bytes = Bytes::copy_from_slice(bytes);
-    // Use the latest possible time. An age that reaches back before time zero would saturate, and so not round-trip.
-    if let Some(message) = LinkMessage::decode(bytes.clone(), Time::MAX, VERSION) {
+    check_tagged(&bytes);
+    if bytes.windows(10).any(|number| matches!(number, [0xFE | 0xFF, middle @ .., 1] if middle == [0xFF; 8])) {
+        // The two largest ages reach back before time zero even from `LATEST`, so they saturate.
+        return drop(LinkMessage::decode(bytes, LATEST, VERSION));
+    }
+    if let Some(message) = LinkMessage::decode(bytes.clone(), LATEST, VERSION) {
         let mut again = BytesMut::new();
-        let payload = message.encode(Time::MAX, VERSION, &mut again).expect("a decoded message can be encoded");
+        let payload = message.encode(LATEST, VERSION, &mut again).expect("a decoded message can be encoded");
         for piece in payload.pieces() {
             again.extend_from_slice(piece);
         }

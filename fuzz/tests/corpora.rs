@@ -5,31 +5,7 @@
 
 use std::path::Path;
 
-/// What takes any bytes.
-type Target = fn(&[u8]);
-
-/// Each target and its name.
-const TARGETS: [(&str, Target); 19] = [
-    ("access", wrs_fuzz::access::run),
-    ("axon", wrs_fuzz::axon::run),
-    ("batch", wrs_fuzz::batch::run),
-    ("bridge", wrs_fuzz::bridge::run),
-    ("frame", wrs_fuzz::frame::run),
-    ("grpc", wrs_fuzz::grpc::run),
-    ("http", wrs_fuzz::http::run),
-    ("json_lines", wrs_fuzz::json_lines::run),
-    ("line", wrs_fuzz::line::run),
-    ("lines", wrs_fuzz::lines::run),
-    ("link", wrs_fuzz::link::run),
-    ("multiplex", wrs_fuzz::multiplex::run),
-    ("queue", wrs_fuzz::queue::run),
-    ("raft", wrs_fuzz::raft::run),
-    ("reach", wrs_fuzz::reach::run),
-    ("session", wrs_fuzz::session::run),
-    ("shard", wrs_fuzz::shard::run),
-    ("socketcluster", wrs_fuzz::socketcluster::run),
-    ("sockjs", wrs_fuzz::sockjs::run),
-];
+use wrs_fuzz::{TARGETS, Target};
 
 fn replay(name: &str, target: Target) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(name);
@@ -48,15 +24,19 @@ fn replay(name: &str, target: Target) {
 
 #[test]
 fn every_seed_of_every_target_passes() {
-    for (name, target) in TARGETS {
+    for &(name, target) in TARGETS {
         replay(name, target);
     }
 }
 
 #[test]
-fn every_target_has_a_fuzzer_entry_point() {
-    for (name, _) in TARGETS {
-        let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz_targets").join(format!("{name}.rs"));
-        assert!(std::fs::read_to_string(file).unwrap().contains(&format!("wrs_fuzz::{name}::run")));
-    }
+fn the_corpus_and_the_readme_list_exactly_the_targets() {
+    let names: Vec<&str> = TARGETS.iter().map(|(name, _)| *name).collect();
+    // scripts/fuzz takes its targets from these folders.
+    let folders = std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus")).unwrap();
+    let mut folders: Vec<_> = folders.map(|entry| entry.unwrap().file_name()).collect();
+    folders.sort();
+    assert_eq!(folders, names);
+    let rows = include_str!("../README.md").lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
+    assert_eq!(rows.collect::<Vec<_>>(), names);
 }

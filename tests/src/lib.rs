@@ -6,7 +6,7 @@ pub mod backend;
 pub mod cluster_sim;
 pub mod dropped;
 pub mod kit;
-mod memory_disk;
+pub mod memory_disk;
 pub mod patterns;
 pub mod raft_sim;
 pub mod real;

@@ -51,7 +51,7 @@ impl File for MemoryFile {
 
 /// Clones share their files.
 #[derive(Clone, Default)]
-pub(crate) struct MemoryDisk(Arc<Mutex<BTreeMap<String, MemoryFile>>>);
+pub struct MemoryDisk(Arc<Mutex<BTreeMap<String, MemoryFile>>>);
 
 impl Disk for MemoryDisk {
     fn create(&self, name: &str) -> io::Result<Box<dyn File>> {

@@ -22,6 +22,8 @@ pub(crate) mod engine;
 pub(crate) mod ephemeral;
 pub(crate) mod feeds;
 pub(crate) mod field;
+#[cfg(feature = "mutants")]
+pub(crate) mod fuzzing;
 mod history;
 mod history_codec;
 #[cfg(test)]

@@ -32,6 +32,8 @@ mod deletion_fences;
 mod dialer;
 mod erasures;
 mod feed_renewals;
+#[cfg(feature = "mutants")]
+pub(crate) mod fuzzing;
 mod hash_copy;
 mod held_rows;
 mod late_feeds;

@@ -23,6 +23,8 @@ mod checkpoint;
 mod context;
 mod disk;
 mod files;
+#[cfg(feature = "mutants")]
+pub mod fuzzing;
 mod incoming;
 #[cfg(test)]
 mod inspect;

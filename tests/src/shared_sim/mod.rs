@@ -11,7 +11,7 @@
 
 pub mod accounts;
 pub mod application;
-mod connection;
+pub mod connection;
 pub mod differential;
 pub mod histories;
 pub mod redis;

@@ -13,6 +13,8 @@ mod block;
 mod cache;
 mod changes;
 mod filter;
+#[cfg(feature = "mutants")]
+pub(super) mod fuzzing;
 mod layers;
 mod legacy;
 mod merger;

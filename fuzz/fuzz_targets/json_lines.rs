@@ -1,6 +1,0 @@
-//! libFuzzer's entry to [`wrs_fuzz::json_lines::run`].
-#![no_main]
-// The entry point that libFuzzer calls is exported by name.
-#![allow(unsafe_code)]
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| wrs_fuzz::json_lines::run(data));
