@@ -30,6 +30,7 @@ use crate::broker::bus::outcomes::{DefineError, DefineLimit, Defined, Report};
 use crate::broker::channels::define::Wanted;
 use crate::broker::history::request::position_of;
 use crate::model::catalogue::Outcome;
+use crate::model::storage::StorageResponse;
 use crate::peer_message::HookState;
 use crate::webhook;
 use crate::webhook::{
@@ -273,6 +274,9 @@ impl Pending {
             (Notification::Page(page, _), Stage::Position) => {
                 io.broker.end_read(&mut io.cx, self.tag.key);
                 self.commit(io, Some(page.before));
+            }
+            (Notification::Storage(StorageResponse::Failed(error)), Stage::Position) => {
+                return Some(Err(Problem::storage(error)));
             }
             (Notification::Defined(report), _) => return self.on_defined(io, *report),
             (Notification::Webhooks(states), _) => return Some(self.response(io, &states)),
