@@ -196,6 +196,6 @@ mod tests {
         let found = statuses(&[0].into_iter().chain(steps).collect::<Vec<u8>>());
         assert!(found.len() == REQUESTS.len() && found.iter().all(|status| *status < 300), "{found:?}");
         let found = statuses(&[0, 0, 0, 0, 0, 0, 0, 0, 0, 2, 0, 7]);
-        assert!(matches!(found[..], [..300, 500..]), "{found:?}");
+        assert!(matches!(found[..], [200..=299, 500..=599]), "{found:?}");
     }
 }
