@@ -317,6 +317,24 @@ def test_the_documented_permissions_cause_no_refusal(stack: ExitStack, binary: s
     assert re.findall(r"errorstat_(\S+)", cli(engine, "INFO", "errorstats")) == ["ERR:count=1"]
 
 
+def test_a_full_engine_is_trimmed_with_the_documented_permissions(stack: ExitStack, binary: str) -> None:
+    engine = Broker(stack, "redis")
+    cli(engine, "ACL", "SETUSER", *(ROOT / "docs/shared.md").read_text().split("ACL SETUSER ")[1].split("```")[0].split())
+    url = engine.url.replace("//", "//wrs:PASSWORD@")
+    brief = {"room": {"pattern": "pub-sub", "shared": True, "history": {"ttl": "1s"}}}
+    relay = Relay(stack, binary, url, WRS_NAMESPACES=json.dumps(brief))
+    feed = json.dumps({"pattern": "pub-sub", "durable": True, "feed": {"channels": "room:source"}})
+    eventually(lambda: relay.request("PUT", "feed:app", feed)[0] < 300, lambda: relay.lines)
+    cli(engine, "CONFIG", "SET", "maxmemory", "64mb")
+    relay.logged("feed-exceeds-engine.*feed:app")
+    assert "the feed feed:app may retain 268435456 bytes, and maxmemory is 67108864" in check(binary, url).stderr
+
+    relay.publish("room:1", "nobody reads this")
+    cli(engine, "CONFIG", "SET", "maxmemory", "1")
+    # Only the header stays.
+    eventually(lambda: cli(engine, "LLEN", "wrs:{room:1}").strip() == "1", lambda: relay.lines)
+
+
 def test_check_names_what_an_engine_lacks(stack: ExitStack, binary: str) -> None:
     engine = Broker(stack, "redis")
     cases = {"info": "master_replid", "ssubscribe": "may not run SSUBSCRIBE", "evalsha": "publish a message: NOPERM"}

@@ -165,7 +165,7 @@ def test_check_names_each_missing_permission(stack: ExitStack, binary: str) -> N
     manual = (pathlib.Path(__file__).resolve().parents[2] / "docs/shared.md").read_text()
     # Without these, no script runs. The last two are for a cluster.
     commands = set(re.findall(r"\+(\S+)", manual.split("ACL SETUSER ")[1].split("```")[0])) - {"eval", "evalsha", "script|load", "info"}
-    further = {"hsetnx", "hgetall", "unlink", "rename", "zadd", "zrange", "zrem", "zremrangebylex", "pubsub|shardnumsub"}
+    further = {"hsetnx", "hgetall", "unlink", "rename", "zadd", "zrange", "zrem", "zremrangebylex", "pubsub|shardnumsub", "scan"}
     assert further < commands
     commands -= {"cluster|slots", "asking"} | further
     cli(engine, "ACL", "SETUSER", "wrs", "on", ">secret", "~*", "&*", "+@all", *(f"-{command}" for command in commands))

@@ -197,6 +197,16 @@ faults! {
         LimitsRequestsPerShard, "an account has eight requests for other relays on each shard";
     }
 
+    /// Faults that leave data in the engine beyond its limits, with their descriptions.
+    OF_CAPACITY {
+        KeepsCopiedRows, "rows stay held after their feed has copied them";
+        TrimsNothingAfterRead, "a read that finds rows beyond the retention causes no trim";
+        ScansFirstKeysOnly, "a scan of the engine's keys ends after its first step";
+        ForgetsLoweredLimits, "limits that are lowered and raised at once remove nothing";
+        KeepsBacklogWhenFull, "a feed's backlog stays although it leaves no room for the feed's records";
+        KeepsMarksOfDeletedFeed, "the marks of a deleted feed stay until a scan finds them";
+    }
+
     /// Faults of the relays' leases and of their requests to each other, with their descriptions.
     OF_RELAYS {
         TrustsLeaseAfterFailover, "a relay does not notice an eviction that a failover has undone";

@@ -240,6 +240,7 @@ impl Broker {
             self.rights.review(&mut self.shared.bus(cx), &self.users);
             self.warn_about_feed_sources(cx);
             self.store.on_namespaces_reloaded(&mut self.shared.bus(cx), &self.namespaces);
+            store::announce_retentions(&mut self.shared.bus(cx), &self.namespaces);
             self.entry_updates.start(&mut self.shared.bus(cx), &mut self.control, &self.namespaces);
             self.namespace_check.start(&mut self.shared.bus(cx), &self.namespaces);
         }

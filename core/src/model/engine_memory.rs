@@ -13,12 +13,26 @@ impl EngineMemory {
         (max > 0).then_some(EngineMemory { used, max })
     }
 
+    pub(crate) fn max(self) -> u64 {
+        self.max
+    }
+
+    /// Whether the last quarter is in use, which operators are told to keep free.
+    pub(crate) fn is_short(self) -> bool {
+        self.is_above(3, 4)
+    }
+
+    /// Whether the last eighth is in use. Publishers need that more than a feed that is behind does.
+    pub(crate) fn is_nearly_full(self) -> bool {
+        self.is_above(7, 8)
+    }
+
     pub(crate) fn free(self) -> u64 {
         self.max.saturating_sub(self.used)
     }
 
     /// Whether more than this fraction of `maxmemory` is in use.
-    pub(crate) fn is_above(self, numerator: u64, denominator: u64) -> bool {
+    fn is_above(self, numerator: u64, denominator: u64) -> bool {
         u128::from(self.used) * u128::from(denominator) > u128::from(self.max) * u128::from(numerator)
     }
 }

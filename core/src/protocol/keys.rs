@@ -9,7 +9,7 @@ use crate::api::message_key::{KeyName, MessageKey, NumberedKey, scope_key};
 use crate::auth::grant::Grant;
 use crate::broker::router::BatchOptions;
 
-/// Whether numbered keys use records, for a client that may have asked for that with `keys=strict`.
+/// Whether a client that may have asked for `keys=strict` is told that all nodes and relays use records.
 #[inline]
 pub(super) fn applies_strict_keys(io: &Io, is_requested: bool) -> bool {
     is_requested && io.broker.supports_strict_keys(&io.cx)
@@ -57,7 +57,8 @@ impl StoredKeys {
         let digest = |name: KeyName| scope_key(first.separate(name.digest()), grant);
         let resent_ms = first.resent_ms;
         if let KeyName::Numbered(key) = first.name
-            && applies_strict_keys(io, is_strict)
+            && is_strict
+            && io.broker.stores_strict_keys()
         {
             // A publisher is not scoped to a user or a token. It is too random to guess, and outlives a token.
             let publisher = first.separate(key.publisher());
@@ -70,7 +71,8 @@ impl StoredKeys {
                 }
             }
             let strict = StrictKeys { numbered: Some(numbered), resent_ms };
-            let needs_digest = strict.needs_key_lookup() || io.broker.has_exports() && !strict.is_per_message();
+            let is_used_elsewhere = || io.broker.has_exports() || io.broker.needs_ordinary_keys(grant.channel());
+            let needs_digest = strict.needs_key_lookup() || !strict.is_per_message() && is_used_elsewhere();
             let digest = needs_digest.then(|| digest(first.name));
             return StoredKeys { digest, message_digests: Vec::new(), strict: Some(strict) };
         }
@@ -79,7 +81,8 @@ impl StoredKeys {
             let message_digests = std::iter::once(first.name).chain(later).map(digest).collect();
             return StoredKeys { digest: None, message_digests, strict: None };
         }
-        let strict = applies_strict_keys(io, resent_ms.is_some()).then_some(StrictKeys { numbered: None, resent_ms });
+        let is_checked = resent_ms.is_some() && io.broker.stores_strict_keys();
+        let strict = is_checked.then_some(StrictKeys { numbered: None, resent_ms });
         StoredKeys { digest: Some(digest(first.name)), message_digests: Vec::new(), strict }
     }
 

@@ -71,11 +71,7 @@ end
 local is_next_second = not stored_header or has_crossed(time_before, now, 1000)
 if is_next_second or has_crossed(before, last, size_max / 8) or has_crossed(bytes_before, bytes, bytes_max / 8) then
   locate(length)
-  local kept, kept_bytes = first_kept()
-  kept = kept > list_start and first_held(kept, kept_bytes) or list_start
-  if kept > list_start then
-    redis.call('LTRIM', key, kept - list_start, '-1')
-  end
+  trim()
 end
 -- The key must outlast its newest message.
 if is_next_second or ttl + 1000 > tonumber(expiry) then

@@ -6,6 +6,7 @@ use bytes::BytesMut;
 use wrs_storage::protocol::{Publisher, ShardAddr, Start, Wanted};
 
 use super::link::Link;
+use super::oversized_feeds::OversizedFeed;
 use super::primary::Primary;
 use super::request::{Append, Content, History, Read, Request, Revoke};
 use crate::base::id::{ChannelId, FIRST_SHARD};
@@ -185,13 +186,18 @@ fn findings(link: &Link, message_bytes_max: Option<u64>) -> Findings {
     });
     let denials = owners().filter_map(|primary| {
         let (url, commands) = (primary.dialer().url(), primary.further_denial()?);
-        Some(format!("{url}: the user may not run {commands}, which presence, feeds, webhooks and wildcards need."))
+        Some(format!("{url}: the user may not run {commands}, which presence, feeds, webhooks, wildcards or the cleanup of unused channels need."))
     });
     let unlimited = owners().filter(|primary| primary.memory().is_none()).map(|primary| {
         let url = primary.dialer().url();
         format!("{url} has no maxmemory, so one user can fill its machine. Set it, with maxmemory-policy noeviction.")
     });
     let buffers = owners().filter_map(|primary| buffer_warning(primary, message_bytes_max?));
-    let warnings = warnings.chain(denials).chain(unlimited).chain(buffers);
+    let feeds = link.oversized_feeds().into_iter().map(|OversizedFeed { name, bytes, maxmemory }| {
+        format!(
+            "the feed {name} may retain {bytes} bytes, and maxmemory is {maxmemory}. Lower the bytes of its history."
+        )
+    });
+    let warnings = warnings.chain(denials).chain(unlimited).chain(buffers).chain(feeds);
     Findings { primaries: owners().map(|primary| primary.dialer().url()).collect(), warnings: warnings.collect() }
 }

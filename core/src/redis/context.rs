@@ -1,5 +1,6 @@
 //! What all parts of the link share.
 
+use super::cleanup_queue::CleanupQueue;
 use super::definition_list::DefinitionList;
 use super::late_feeds::LateFeeds;
 use super::outbox::Outbox;
@@ -20,6 +21,7 @@ pub(super) struct Context {
     pub(super) reports: Reports,
     pub(super) definitions: DefinitionList,
     pub(super) late_feeds: LateFeeds,
+    pub(super) cleanup: CleanupQueue,
     pub(super) shards: u16,
     pub(super) leases: Leases,
     /// Whether the shards have ended.
@@ -41,6 +43,7 @@ impl Context {
             reports,
             definitions: DefinitionList::default(),
             late_feeds: LateFeeds::default(),
+            cleanup: CleanupQueue::default(),
             shards: shards.max(1),
             leases: Leases::default(),
             is_stopping: false,

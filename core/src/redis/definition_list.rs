@@ -43,6 +43,8 @@ pub(super) struct DefinitionList {
     /// The sources of the feeds that collect messages.
     sources: PatternSet<FeedKey>,
     is_loaded: bool,
+    is_current: bool,
+    has_malformed: bool,
 }
 
 impl DefinitionList {
@@ -52,6 +54,26 @@ impl DefinitionList {
 
     pub(super) fn set_loaded(&mut self) {
         self.is_loaded = true;
+    }
+
+    /// Whether the definitions have been scanned since their notifications were last lost.
+    pub(super) fn is_current(&self) -> bool {
+        self.is_current
+    }
+
+    pub(super) fn set_current(&mut self, is_current: bool) {
+        self.is_current = is_current;
+    }
+
+    /// The engine has a definition that this node cannot read.
+    pub(super) fn on_malformed(&mut self) {
+        self.has_malformed = true;
+    }
+
+    /// Whether the engine has no feed with this key, as far as this node can tell.
+    pub(super) fn lacks(&self, key: FeedKey) -> bool {
+        let mut feeds = self.feeds().filter_map(|(_, channel)| channel.feed.as_deref());
+        !self.has_malformed && !feeds.any(|feed| feed.key == key)
     }
 
     pub(super) fn entries(&self) -> &Definitions {

@@ -6,11 +6,13 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, VecDeque};
 
+use super::cleanup_queue::Task;
 use super::context::Context;
 use super::definition_list as list;
 use super::hash_copy::{self, HashCopy, Step};
 use super::listeners::TopicEvent;
 use super::marks;
+use super::oversized_feeds::OversizedFeeds;
 use super::part::Part;
 use super::port::{Failure, Port, RETRY_DELAY};
 use super::queue::{Queued, REDIRECT_WAIT};
@@ -45,8 +47,6 @@ pub(super) enum Job {
     Count(u64, usize),
     /// With the outcome if it is written, and the feed that it deletes.
     Change(Queued<Define>, Call, Outcome, Option<FeedKey>),
-    /// Deletes the marks of a deleted feed under a hash tag. These calls run beside the others.
-    DeleteMarks(String),
 }
 
 #[derive(Debug, Default)]
@@ -61,6 +61,7 @@ pub(super) struct DefinitionSync {
     changes: VecDeque<Queued<Define>>,
     /// The entries that shard 0 has not been told about.
     changed: BTreeSet<ChannelName>,
+    oversized_feeds: OversizedFeeds,
 }
 
 fn key(cx: &Context) -> String {
@@ -104,6 +105,29 @@ fn prepare(cx: &Context, Define { name, edit, .. }: &Define) -> Result<(Call, Ou
     Ok((call, outcome, known.feed_key().filter(|_| new.feed.is_none())))
 }
 
+/// Queues the removal of a deleted feed's marks. That is delayed, because other nodes set marks until they have heard of the deletion.
+fn remove_marks(cx: &mut Context, feed: FeedKey) {
+    for tag in marks::tags(cx).into_iter().filter(|_| !mutant!(KeepsMarksOfDeletedFeed)) {
+        cx.cleanup.add_later(cx.now, Task::CountMarks(feed, tag));
+    }
+}
+
+/// Queues the removal of what a new definition makes obsolete. The previous one has the feed `known`.
+fn clean_up_after(cx: &mut Context, name: &ChannelName, known: Option<FeedKey>, definition: &Definition) {
+    if let Some(deleted) = known.filter(|_| known != definition.feed_key()) {
+        cx.scripts.retentions_mut().remove_feed(name);
+        // The node that has deleted the feed does this too, but it may not have got the reply.
+        if cx.leases.owns(name.as_str(), cx.now) {
+            remove_marks(cx, deleted);
+        }
+    }
+    if let Some(limits) = definition.feed.as_ref().and_then(|(_, channel)| channel.history)
+        && cx.scripts.retentions_mut().set_feed(name, limits, definition.revision)
+    {
+        cx.cleanup.add(Task::Trim(name.clone()));
+    }
+}
+
 impl DefinitionSync {
     pub(super) fn push(&mut self, cx: &mut Context, change: Queued<Define>) {
         self.changes.push_back(change);
@@ -126,6 +150,7 @@ impl DefinitionSync {
         let name = name.and_then(|name| ChannelName::parse(name).ok());
         let entry = name.zip(value).and_then(|(name, value)| Some((list::decode(&name, value)?, name)));
         let Some((definition, name)): Option<(Definition, _)> = entry else {
+            cx.definitions.on_malformed();
             return cx.reports.add_error("a definition of a feed or a webhook is malformed");
         };
         let age = definition.revision.cmp(&cx.definitions.revision(&name));
@@ -133,6 +158,7 @@ impl DefinitionSync {
             let deletions_max = deletions_max(cx);
             let known = cx.definitions.entries().get(&name).and_then(|known| known.feed_key());
             cx.late_feeds.on_definition(&name, known, &definition, &mut cx.reports);
+            clean_up_after(cx, &name, known, &definition);
             cx.definitions.insert(&name, definition, deletions_max);
             self.changed.insert(name.clone());
         }
@@ -194,6 +220,7 @@ impl DefinitionSync {
                     self.merge(cx, name.text(), value.bytes().map(AsRef::as_ref));
                 }
                 let is_complete = self.copy.as_mut()?.on_scanned(cx.now, cursor, cx.definitions.entries().len());
+                cx.definitions.set_current(is_complete || cx.definitions.is_current());
                 if is_complete && !cx.definitions.is_loaded() {
                     cx.definitions.set_loaded();
                     self.notify_shard(cx);
@@ -224,9 +251,8 @@ impl DefinitionSync {
         }
         let result = match (items.first().and_then(Reply::number), reply) {
             (Some(WRITTEN), _) => {
-                // The other nodes set marks until they have heard of the deletion.
-                for (tag, key) in deleted.into_iter().flat_map(|feed| marks::hashes(cx, feed)) {
-                    self.port.call_after(cx, RETRY_DELAY, tag, Job::DeleteMarks(key));
+                if let Some(feed) = deleted {
+                    remove_marks(cx, feed);
                 }
                 Ok(outcome)
             }
@@ -260,7 +286,6 @@ impl Part for DefinitionSync {
         Some(match job {
             Job::Scan(_, call) | Job::Change(_, call, ..) => call.clone(),
             Job::Count(..) => hash_copy::count(&key(cx)),
-            Job::DeleteMarks(key) => Call::of(&["UNLINK", key]),
             Job::Restore(_, names) => {
                 let mut call = start_call(cx, "restore");
                 for (name, definition) in
@@ -276,7 +301,6 @@ impl Part for DefinitionSync {
 
     fn on_reply(&mut self, cx: &mut Context, job: Job, reply: Result<&Reply, Failure>) {
         match job {
-            Job::DeleteMarks(_) => return,
             Job::Change(change, _, outcome, deleted) => self.on_changed(cx, (change, outcome, deleted), reply),
             Job::Scan(serial, _) | Job::Restore(serial, _) | Job::Count(serial, _) => {
                 let is_current = serial == self.serial && self.copy.is_some();
@@ -295,6 +319,7 @@ impl Part for DefinitionSync {
             TopicEvent::Confirmed => self.start_scan(cx, true),
             TopicEvent::Refused if self.copy.is_none() => self.start_scan(cx, false),
             TopicEvent::Lost => {
+                cx.definitions.set_current(false);
                 self.copy = None;
                 self.paused_until = Time::ZERO;
             }
@@ -309,6 +334,7 @@ impl Part for DefinitionSync {
 
     fn tick(&mut self, cx: &mut Context) {
         self.port.listen(cx, &key(cx));
+        self.oversized_feeds.review(cx);
         let now = cx.now;
         let is_down = cx.is_down(TAG);
         while let Some(change) = self.changes.pop_front_if(|change| is_down || now.since(change.since) >= REDIRECT_WAIT)

@@ -53,7 +53,7 @@ impl Part for Erasures {
             .chain(cx.scripts.wildcard_keys(name))
             .collect();
         let mut call = ERASE.call(&keys.iter().map(String::as_str).collect::<Vec<_>>());
-        cx.scripts.add_limits(&mut call, NO_LIMITS);
+        cx.scripts.add_limits(&mut call, name, NO_LIMITS);
         Some(call)
     }
 

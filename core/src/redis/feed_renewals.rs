@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::context::Context;
 use super::part::Part;
 use super::port::{Failure, Port};
-use super::reads::renewal;
+use super::reads::{renewal, trim_after_read};
 use super::request::History;
 use super::scripts::{Call, Reply};
 use crate::base::id::ChannelId;
@@ -37,7 +37,9 @@ impl Part for FeedRenewals {
         Some(renewal(cx, &History { channel: ChannelId::NONE, name: name.clone(), limits }))
     }
 
-    fn on_reply(&mut self, _cx: &mut Context, _name: ChannelName, _reply: Result<&Reply, Failure>) {}
+    fn on_reply(&mut self, cx: &mut Context, name: ChannelName, reply: Result<&Reply, Failure>) {
+        trim_after_read(cx, &name, reply.ok());
+    }
 
     fn tick(&mut self, cx: &mut Context) {
         if cx.now < *self.due.get_or_insert(cx.now + INTERVAL) || mutant!(NeverRenewsFeed) {

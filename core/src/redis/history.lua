@@ -3,9 +3,9 @@
 local ROW = '>dd'
 local key = KEYS[1]
 local size_max, bytes_max, ttl = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3])
--- `context` has a random id, the bytes that marks may hold, and the primary's process at the relay's last probe. Most calls need none
--- of them, so it is parsed on demand.
-local expiry, context, CONTEXT = ARGV[4], ARGV[5], '^(%d+) (%d+) (%x*)$'
+-- `context` has a random id, the bytes that marks may hold, the primary's process at the relay's last probe, and any lowered limits
+-- (`retentions.rs`). Most calls need none of them, so it is parsed on demand.
+local expiry, context, CONTEXT = ARGV[4], ARGV[5], '^(%d+) (%d+) (%x*)'
 
 local creation, log, last, bytes, last_time, closed, lineage, is_outdated = 0, 0, 0, 0, 0, 0, '', false
 local stored_header = redis.call('LINDEX', key, '-1')
@@ -44,15 +44,28 @@ local function search(low, high, matches)
   return low
 end
 
--- Returns the first offset that the retention keeps, and the sizes of all messages before it. It never removes the end of a stream.
--- The list can have older rows, which readers skip.
-local function first_kept()
-  local removable_end, bytes_removed = last + 1 - closed, bytes
-  local first = search(math.max(list_start, removable_end - size_max), removable_end, function(time, bytes_before)
-    local is_kept = bytes - bytes_before <= bytes_max and now < time + ttl
+-- Applies limits to the messages from `low` and before `high`. `total` has the sizes of all messages before `high`.
+-- Returns the first offset that stays, and the sizes of all messages before it.
+local function first_within(low, high, total, size_limit, bytes_limit, expired_until)
+  local bytes_removed = total
+  local first = search(math.max(low, high - size_limit), high, function(time, bytes_before)
+    local is_kept = total - bytes_before <= bytes_limit and time > expired_until
     bytes_removed = is_kept and bytes_before or bytes_removed
     return is_kept
   end)
+  return first, bytes_removed
+end
+
+-- Returns the first offset that the retention keeps, and the sizes of all messages before it. It never removes the end of a stream.
+-- The list can have older rows, which readers skip.
+local function first_kept()
+  local removable_end = last + 1 - closed
+  local first, bytes_removed = first_within(list_start, removable_end, bytes, size_max, bytes_max, now - ttl)
+  -- Lowered limits apply to the history as it was at their time.
+  for at, low_size, low_bytes, low_ttl in string.gmatch(context, ';(%d+) (%d+) (%d+) (%d+)') do
+    local later, total = first_within(first, removable_end, bytes, last, bytes, tonumber(at))
+    first, bytes_removed = first_within(first, later, total, tonumber(low_size), tonumber(low_bytes), tonumber(at) - tonumber(low_ttl))
+  end
   return first, bytes_removed
 end
 

@@ -12,16 +12,18 @@ local ENTRY, ENTRY_BYTES, RUN, LISTING = '>dddd', 32, '>ddd', '>dd'
 -- What this call has changed, by name and in order.
 local new_offsets, new_keys, records, changed_records = {}, {}, {}, {}
 
--- The strict keys of a batch are empty, or doubles: the age of the first attempt or -1, and for numbered keys the floor and the
--- sequences. The names in KEYS are the record, if any, and then the ordinary keys that must be looked up.
+-- The strict keys of a batch are empty, or doubles: the age of the first attempt or -1, and for numbered keys the use of their
+-- ordinary key, the floor and the sequences. The names in KEYS are the record, if any, and then the ordinary keys.
+local UNUSED, STORED = 0, 2
 local function read_keys(index, count, strict)
   local keys = {first = index, last = index + count - 1, age = #strict > 0 and struct.unpack('>d', strict) or -1}
   if #strict > 8 then
-    keys.record, keys.floor, keys.sequences = KEYS[index], struct.unpack('>d', strict, 9), {}
-    for at = 17, #strict, 8 do
+    keys.record, keys.sequences = KEYS[index], {}
+    keys.ordinary, keys.floor = struct.unpack('>dd', strict, 9)
+    for at = 25, #strict, 8 do
       keys.sequences[#keys.sequences + 1] = struct.unpack('>d', strict, at)
     end
-    keys.first, keys.last = index + 1, keys.age >= 0 and index + 1 or index
+    keys.first, keys.last = index + 1, keys.ordinary == UNUSED and index or index + 1
   end
   return keys
 end
@@ -112,7 +114,9 @@ local function add_keys(keys)
     if not record.is_changed then
       record.is_changed, changed_records[#changed_records + 1] = true, keys.record
     end
-    return
+    if keys.ordinary ~= STORED then
+      return
+    end
   end
   for index = keys.first, keys.last do
     new_offsets[KEYS[index]], new_keys[#new_keys + 1] = last - keys.last + index, KEYS[index]

@@ -1,13 +1,14 @@
 -- Renews or removes a node's lease, and evicts the nodes that have not renewed theirs.
--- A node's field is "RENEWED vVERSION [nohooks] JOINED", or the negative time of its stop. Version 8 has only the two times, and
--- ignores what is between them. Times are the engine's, in milliseconds.
+-- A node's field is "RENEWED vVERSION [nohooks] [rDIGEST] JOINED", or the negative time of its stop. Version 8 has only the two times, and
+-- ignores what is between them. Times are the engine's, in milliseconds. The digest is that of the node's retention limits.
 -- The empty field is "SINCE REPLICATION_ID": absence counts once a whole lease has passed since then.
 -- Returns when the node has joined, whether absence counts, the number of connected nodes without leases (0.4.0), the replication
 -- id, and the live and the stopped nodes, each as one string, the lowest protocol version of the live nodes, and those of
--- them that deliver no webhooks.
+-- them that deliver no webhooks. Then follow whether all live nodes have the same digest, and the time.
 local key, revocations, all_nodes = KEYS[1], KEYS[2], KEYS[3]
 local node, lease, stops, version = ARGV[1], tonumber(ARGV[2]), ARGV[3] == 'stop', ARGV[4]
 local own_flags = ARGV[5] == '1' and '' or ' nohooks'
+local digest = ' r' .. ARGV[6] .. ' '
 local clock = redis.call('TIME')
 local now = clock[1] * 1000 + math.floor(clock[2] / 1000)
 if stops then
@@ -16,6 +17,7 @@ end
 
 local nodes, times, joined, since, last, cursor = {}, {}, now, now, 0, '0'
 local versions, lowest_version, lacks_hooks = {}, tonumber(version), {}
+local has_digest, have_same_digest = {}, true
 repeat
   local page = redis.call('HSCAN', key, cursor, 'COUNT', 1000)
   local fields = page[2]
@@ -31,6 +33,7 @@ repeat
       last = math.max(last, times[name])
       versions[name] = tonumber(string.match(value, ' v(%d+) ') or 8)
       lacks_hooks[name] = string.find(value, ' nohooks ', 1, true)
+      has_digest[name] = string.find(value, digest, 1, true)
     end
   end
 until cursor == '0'
@@ -49,12 +52,13 @@ for _, name in ipairs(nodes) do
     local list = time < 0 and stopped or live
     list[#list + 1] = name
     lowest_version = time < 0 and lowest_version or math.min(lowest_version, versions[name])
+    have_same_digest = have_same_digest and (time < 0 or has_digest[name])
     if lacks_hooks[name] then
       without_hooks[#without_hooks + 1] = name
     end
   end
 end
-local own_field = string.format('%.0f v%s%s %.0f', now, version, own_flags, joined)
+local own_field = string.format('%.0f v%s%s%s%.0f', now, version, own_flags, digest, joined)
 redis.call('HSET', key, node, own_field, '', string.format('%.0f %s', since, replication_id))
 
 local old_nodes = 0
@@ -65,5 +69,5 @@ if is_known and is_allowed then
 end
 return {
   joined, counts_absence and 1 or 0, old_nodes, replication_id, table.concat(live), table.concat(stopped), lowest_version,
-  table.concat(without_hooks),
+  table.concat(without_hooks), have_same_digest and 1 or 0, now,
 }

@@ -34,6 +34,8 @@ pub(super) fn topic_for_all(cx: &Context) -> String {
 pub(super) struct Sent {
     at: Time,
     serial: u64,
+    /// The digest of the retention limits at that time.
+    digest: u64,
 }
 
 #[derive(Debug)]
@@ -54,6 +56,8 @@ pub(super) struct Renewal {
     /// When the lease was created, and under which replication id it was last renewed.
     joined: u64,
     replication_id: Bytes,
+    /// The arrival of the last renewal's reply, and the engine's time in it.
+    clock: Option<(Time, u64)>,
     is_new: bool,
     delivers_webhooks: bool,
     old_relays: OldRelays,
@@ -85,6 +89,11 @@ impl Renewal {
         self.tick(cx);
     }
 
+    /// A lower bound for the engine's Unix time. It is unknown before the first renewal.
+    pub(super) fn engine_millis(&self, now: Time) -> Option<u64> {
+        self.clock.map(|(arrival, millis)| millis.saturating_add(now.since(arrival).as_millis() as u64))
+    }
+
     /// Whether the node has no lease, or its removal has ended.
     pub(super) fn is_released(&self) -> bool {
         self.session.is_none() && !self.has_job
@@ -103,8 +112,18 @@ impl Renewal {
     }
 
     fn on_renewed(&mut self, cx: &mut Context, own: NodeSession, sent: Sent, reply: &Reply) -> Option<()> {
-        let [joined, counts_absence, old_nodes, replication_id, live, stopped, version, without_webhooks] =
-            reply.items()?
+        let [
+            joined,
+            counts_absence,
+            old_nodes,
+            replication_id,
+            live,
+            stopped,
+            version,
+            without_webhooks,
+            agree,
+            millis,
+        ] = reply.items()?
         else {
             return None;
         };
@@ -127,7 +146,11 @@ impl Renewal {
         if reading.was_evicted {
             cx.reports.add(Event::EngineLeaseLost);
         }
+        self.clock = Some((cx.now, millis.number()?));
+        let (listed, do_listed_agree) = (reading.live.len(), agree.number()? == 1);
         cx.leases = cx.leases.next(reading);
+        let are_all_listed = cx.leases.nodes().len() == listed && !cx.leases.has_old_nodes();
+        cx.scripts.retentions_mut().set_agreed((are_all_listed && do_listed_agree).then_some(sent.digest));
         cx.late_feeds.on_joined(joined);
         self.old_relays.review(cx);
         self.joined = joined;
@@ -152,9 +175,10 @@ impl Part for Renewal {
     }
 
     fn build(&mut self, cx: &mut Context, job: &mut Job) -> Option<Call> {
+        let digest = cx.scripts.retentions().digest();
         let (session, operation) = match job {
             Job::Renew(session, sent) => {
-                *sent = Sent { at: cx.now, serial: cx.next_serial() };
+                *sent = Sent { at: cx.now, serial: cx.next_serial(), digest };
                 self.due = cx.now + RENEWAL_INTERVAL;
                 (session, "renew")
             }
@@ -164,6 +188,7 @@ impl Part for Renewal {
         let mut call = LEASES.call(&[&format!("{revocations}:nodes"), &revocations, &topic_for_all(cx)]);
         call.add([session.to_string(), LEASE.as_millis().to_string(), operation.to_owned(), PROTOCOL.to_string()]);
         call.add([u8::from(self.delivers_webhooks)]);
+        call.add([format!("{digest:x}")]);
         Some(call)
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::context::Context;
+use super::oversized_feeds::{self, OversizedFeed};
 use super::parts::Parts;
 use super::queue::Queued;
 use super::reads::{self, Reads, SentRead};
@@ -211,6 +212,11 @@ impl Link {
                 self.parts.leases.set_delivers_webhooks(delivers_webhooks);
                 self.parts.leases.set_session(cx, Some(session));
             }
+            Content::Retentions(limits) => {
+                if cx.scripts.retentions_mut().set_namespaces(limits, self.parts.leases.engine_millis(now)) {
+                    self.parts.leases.renew_now(cx);
+                }
+            }
             Content::Rechecked(term) => self.parts.leases.on_rechecked(cx, term),
             Content::Ask(ask) => {
                 // Users can cause requests for one node, so those wait for the regular renewal.
@@ -256,6 +262,10 @@ impl Link {
 
     pub(super) fn topology(&self) -> &Topology {
         &self.cx.topology
+    }
+
+    pub(super) fn oversized_feeds(&self) -> Vec<OversizedFeed> {
+        oversized_feeds::find(&self.cx)
     }
 
     /// Returns the events to log.

@@ -34,3 +34,12 @@ local function first_held(kept, kept_bytes)
   end)
   return first, held_bytes
 end
+
+-- Removes the rows beyond the retention that no mark holds. Call `locate` first.
+local function trim()
+  local kept, kept_bytes = first_kept()
+  kept = kept > list_start and first_held(kept, kept_bytes) or list_start
+  if kept > list_start then
+    redis.call('LTRIM', key, kept - list_start, '-1')
+  end
+end

@@ -42,7 +42,7 @@ impl MemoryShares {
         memory: EngineMemory,
         relays: usize,
     ) -> bool {
-        let is_short = memory.is_above(3, 4);
+        let is_short = memory.is_short();
         if !is_short && mutant!(CountsOnlyWhenFull) {
             return true;
         }

@@ -20,11 +20,15 @@
 //! | `hash_copy` | how revocations and definitions are loaded and written back |
 //! | `marks` | the messages that wait for the shared feeds |
 //! | `feed_renewals` | keeps the histories of idle feeds |
+//! | `cleanup`, `cleanup_queue`, `retentions` | the removal of what is stored beyond the limits, and those limits |
+//! | `oversized_feeds` | warnings about feeds that can fill the engine |
 //! | `positions` | how far webhooks have got |
 //! | `scripts` | the calls and their replies |
 
 mod channel;
 mod check;
+mod cleanup;
+mod cleanup_queue;
 mod context;
 mod definition_list;
 mod definitions;
@@ -45,6 +49,7 @@ mod memory_shares;
 mod old_relays;
 mod openings;
 mod outbox;
+mod oversized_feeds;
 mod part;
 mod parts;
 mod port;
@@ -55,6 +60,7 @@ mod reads;
 mod reports;
 mod request;
 mod requests;
+mod retentions;
 mod revocation_list;
 mod revocations;
 mod rows;

@@ -101,7 +101,7 @@ impl Part for Openings {
     fn build(&mut self, cx: &mut Context, job: &mut Self::Job) -> Option<Call> {
         let Open { name, limits, creates, .. } = &job.request;
         let mut call = OPEN.call(&[&cx.scripts.history_key(name)]);
-        cx.scripts.add_limits(&mut call, *limits);
+        cx.scripts.add_limits(&mut call, name, *limits);
         // A channel with a definition needs a history to have a cursor.
         call.add([u8::from(*creates || is_defined(cx, name))]);
         Some(call)

@@ -1,5 +1,6 @@
 //! The table of the link's parts.
 
+use super::cleanup::{Cleanup, KeyScans};
 use super::definitions::DefinitionSync;
 use super::erasures::Erasures;
 use super::feed_renewals::FeedRenewals;
@@ -44,4 +45,6 @@ parts! {
     marks: FeedCopiers,
     feed_renewals: FeedRenewals,
     positions: Positions,
+    key_scans: KeyScans,
+    cleanup: Cleanup,
 }

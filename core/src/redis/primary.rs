@@ -100,7 +100,7 @@ pub(super) struct Primary {
     eviction: Option<String>,
     /// Names the necessary commands that the user may not run.
     denial: Option<String>,
-    /// The same for the commands that only presence, feeds, webhooks and wildcards need.
+    /// Names the denied commands that only presence, feeds, webhooks, wildcards and the cleanup need.
     further_denial: Option<String>,
 }
 

@@ -23,7 +23,7 @@ local calls = {
 }
 local further_calls = {
   {'HSETNX', key, '', ''}, {'HGETALL', key}, {'UNLINK', key}, {'ZADD', key, '0', ''}, {'ZRANGE', key, '0', '0'}, {'ZREM', key, ''},
-  {'ZREMRANGEBYLEX', key, '-', '+'}, {'PUBSUB', 'SHARDNUMSUB', key}, {'RENAME', key, key},
+  {'ZREMRANGEBYLEX', key, '-', '+'}, {'PUBSUB', 'SHARDNUMSUB', key}, {'RENAME', key, key}, {'SCAN', '0'},
 }
 local function denied(list)
   local names = {}

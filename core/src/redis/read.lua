@@ -13,13 +13,7 @@ if stored_header then
   if is_outdated then
     try_write('LSET', key, -1, header())
   end
-  local kept_bytes
-  first, kept_bytes = first_kept()
-  -- Only a renewal trims, because it knows the marks.
-  local held = kind == 'renew' and first > list_start and first_held(first, kept_bytes) or list_start
-  if held > list_start and try_write('LTRIM', key, held - list_start, -1) then
-    list_start = held
-  end
+  first = first_kept()
   if last > 0 or has_room_for_empty() then
     -- This relay may not have been reloaded with a longer retention yet.
     try_write('PEXPIRE', key, last > 0 and expiry or EMPTY_EXPIRY, 'GT')
@@ -36,7 +30,7 @@ if kind == 'after' and start_log == log and number <= last then
   start = number + lost
 elseif kind == 'after' then
   lost = -2
-elseif kind == 'last' or kind == 'renew' then
+elseif kind == 'last' then
   start = math.max(first - 1, last - number)
 elseif kind == 'age' then
   start = search(first, last + 1, function(time) return now - time <= number end) - 1
@@ -70,4 +64,9 @@ if newest then
   end
 end
 local before, has_more = newest and upto - #rows or start, held + #rows < upto - start
-return {log, first, last, closed, lost, before, has_more and 1 or 0, join(rows), held, string.sub(lineage, GENERATIONS_AT)}
+-- A trim needs the keys of the marks, with which a read would fail while its slot moves. So the relay sends another call for that,
+-- unless the history is so busy that its appends trim it.
+local needs_trim = first > list_start and now >= last_time + 1000
+return {
+  log, first, last, closed, lost, before, has_more and 1 or 0, join(rows), held, string.sub(lineage, GENERATIONS_AT), needs_trim and 1 or 0,
+}

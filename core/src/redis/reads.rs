@@ -7,13 +7,13 @@ use std::time::Duration;
 use wrs_storage::protocol::{Start, Wanted};
 
 use super::channel::Reader;
+use super::cleanup_queue::Task;
 use super::context::Context;
 use super::held_rows::{HeldRows, RowCache};
-use super::marks;
 use super::primary::Pipeline;
 use super::queue::{Queue, Queued, REDIRECT_DELAY, REQUEST_WAIT, Route};
 use super::request::{History, Read};
-use super::scripts::{Call, Reply, decode_page};
+use super::scripts::{Call, Reply, decode_page, needs_trim};
 use super::slots::{Address, Redirect};
 use super::subscriptions::{Subscriptions, WaitingRead};
 use crate::base::id::ShardId;
@@ -57,12 +57,14 @@ fn is_same((route, read): &WaitingRead, (other_route, other): &WaitingRead) -> b
 
 /// The call that renews a history. Its reply is a page for [`CHECK`].
 pub(super) fn renewal(cx: &mut Context, history: &History) -> Call {
-    // A trim needs the marks of all feeds.
-    if !cx.definitions.is_loaded() {
-        return cx.scripts.read(history, &CHECK, None);
+    cx.scripts.read(history, &CHECK, None)
+}
+
+/// Queues a trim if a read has found rows beyond the retention.
+pub(super) fn trim_after_read(cx: &mut Context, name: &ChannelName, reply: Option<&Reply>) {
+    if reply.is_some_and(needs_trim) && !mutant!(TrimsNothingAfterRead) {
+        cx.cleanup.add(Task::Trim(name.clone()));
     }
-    let mark_hashes = marks::hashes_of_source(cx, &history.name);
-    cx.scripts.renew(history, mark_hashes)
 }
 
 impl Reads {
@@ -168,6 +170,7 @@ impl Reads {
     ) {
         let (reads, held, reply) = match (sent, reply) {
             (SentRead::Check(name, serial), _) => {
+                trim_after_read(cx, &name, reply);
                 return match reply.and_then(|reply| decode_page(reply, &CHECK, None)) {
                     Some((page, ..)) => subscriptions.end_read(cx, &name, serial, Some((None, page))),
                     None if subscriptions.is_current(&name, serial) => {
@@ -189,6 +192,7 @@ impl Reads {
             }
         };
         let Some(((_, first), _)) = reads.first() else { return };
+        trim_after_read(cx, &first.request.history.name, Some(reply));
         let decoded = decode_page(reply, &first.request.wanted, held.as_deref());
         // The cache would have to copy the rows that a read still refers to.
         drop(held);

@@ -1,5 +1,6 @@
 //! What a shard asks of the link.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -163,6 +164,8 @@ pub(crate) enum Content {
     },
     /// From shard 0: all subscriptions have been rechecked since this term of the lease began.
     Rechecked(u64),
+    /// From shard 0: the limits of each shared namespace, at the start and after a reload.
+    Retentions(BTreeMap<String, Retention>),
     Ask(Ask),
     Respond(RequestId, RelayResponse),
     Erase(Erase),

@@ -93,8 +93,7 @@ impl Revocations {
             return false;
         };
         // A full Redis 8 refuses every subscription. Scans at intervals must do then, or no client could read.
-        let is_notified =
-            copy.is_subscribed() || cx.topology.memory(address).is_some_and(|memory| memory.is_above(3, 4));
+        let is_notified = copy.is_subscribed() || cx.topology.memory(address).is_some_and(|memory| memory.is_short());
         let now = cx.now;
         is_notified
             && owner(cx) == Some(address)

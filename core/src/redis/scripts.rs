@@ -12,6 +12,7 @@ use wrs_storage::protocol::{
 use super::held_rows::{HeldRows, ROW_BYTES};
 use super::layout::Layout;
 use super::request::{Append, History, Revoke};
+use super::retentions::Retentions;
 use crate::base::name::ChannelName;
 use crate::base::random::Random;
 use crate::codec::batch_keys::BatchKeys;
@@ -42,7 +43,6 @@ const READ: &str = concat!(
     include_str!("replication.lua"),
     include_str!("header.lua"),
     include_str!("history.lua"),
-    include_str!("marks.lua"),
     include_str!("empty.lua"),
     include_str!("read.lua")
 );
@@ -210,8 +210,9 @@ pub(super) struct Scripts {
     read: String,
     random: Random,
     layout: Layout,
-    /// What marks may hold on the primary whose calls are being built.
-    held_bytes_max: u64,
+    retentions: Retentions,
+    /// Whether marks may hold rows on the primary whose calls are being built.
+    has_room_for_backlog: bool,
     /// The process of that primary, from which new histories derive their log ids.
     process: String,
 }
@@ -224,16 +225,15 @@ impl Scripts {
             read: hash(READ),
             random,
             layout: Layout::default(),
-            held_bytes_max: 0,
+            retentions: Retentions::default(),
+            has_room_for_backlog: false,
             process: String::new(),
         }
     }
 
     /// The following calls go to the primary with this memory and process id.
     pub(super) fn prepare_for(&mut self, memory: Option<EngineMemory>, process: &str) {
-        // Publishers need the last eighth more than a feed that is behind does.
-        let is_nearly_full = memory.is_some_and(|memory| memory.is_above(7, 8));
-        self.held_bytes_max = if is_nearly_full || mutant!(TrimsMarkedRows) { 0 } else { HELD_BYTES_MAX };
+        self.has_room_for_backlog = !(memory.is_some_and(EngineMemory::is_nearly_full) || mutant!(TrimsMarkedRows));
         process.clone_into(&mut self.process);
     }
 
@@ -254,6 +254,11 @@ impl Scripts {
     /// The key with a hash tag, such as a channel's name. It is also the channel of the key's notifications.
     pub(super) fn key(&self, tag: &str) -> String {
         format!("{}:{{{tag}}}", self.prefix)
+    }
+
+    /// What all keys start with.
+    pub(super) fn key_prefix(&self) -> String {
+        format!("{}:{{", self.prefix)
     }
 
     /// For the key of a history, it returns the channel's name.
@@ -309,26 +314,57 @@ impl Scripts {
         self.revocations("revoke", [user.to_string(), known].into_iter().chain(times))
     }
 
+    pub(super) fn retentions(&self) -> &Retentions {
+        &self.retentions
+    }
+
+    pub(super) fn retentions_mut(&mut self) -> &mut Retentions {
+        &mut self.retentions
+    }
+
+    /// Whether marks may hold rows on the primary whose calls are being built.
+    pub(super) fn has_room_for_backlog(&self) -> bool {
+        self.has_room_for_backlog
+    }
+
     /// Adds the arguments of `history.lua`.
-    pub(super) fn add_limits(&mut self, call: &mut Call, limits: Retention) {
+    pub(super) fn add_limits(&mut self, call: &mut Call, name: &ChannelName, limits: Retention) {
+        self.add_trim_limits(call, name, limits, self.has_room_for_backlog);
+    }
+
+    /// Like [`Scripts::add_limits`], but the caller decides whether the rows that marks hold stay.
+    pub(super) fn add_trim_limits(
+        &mut self,
+        call: &mut Call,
+        name: &ChannelName,
+        limits: Retention,
+        keeps_backlog: bool,
+    ) {
         let numbers = [limits.size, limits.bytes, limits.ttl_ms, limits.ttl_ms.max(EXPIRY_MS_MIN)];
         call.add(numbers.map(|number| number.min(NUMBER_MAX)));
-        call.add_bytes(format!("{} {} {}", self.random.below(LOG_IDS), self.held_bytes_max, self.process));
+        let held_bytes_max = if keeps_backlog { HELD_BYTES_MAX } else { 0 };
+        let mut context = format!("{} {held_bytes_max} {}", self.random.below(LOG_IDS), self.process).into_bytes();
+        for (at, low) in self.retentions.lowered(name, limits) {
+            let [size, bytes, ttl] = [low.size, low.bytes, low.ttl_ms].map(|number| number.min(NUMBER_MAX));
+            _ = write!(context, ";{at} {size} {bytes} {ttl}");
+        }
+        call.add_bytes(context);
     }
 
     /// Adds the batches of one history to a call. `further` are the hashes in which it gets a mark, and then its
-    /// [`Scripts::wildcard_keys`].
+    /// [`Scripts::wildcard_keys`]. With `has_old_relays`, numbered keys are also stored in the form that those relays look up.
     pub(super) fn add_appends<'a>(
         &mut self,
         AppendCall { keys, arguments }: &mut AppendCall,
         history: &History,
         further: Vec<String>,
+        has_old_relays: bool,
         appends: impl Iterator<Item = &'a Append>,
     ) {
         let (key, first_key, counts_at) = (self.history_key(&history.name), keys.len(), arguments.0.len());
         keys.push(key.clone());
         arguments.add([0, 0]);
-        self.add_limits(arguments, history.limits);
+        self.add_limits(arguments, &history.name, history.limits);
         let (mut has_keys, mut has_records) = (false, false);
         for append in appends {
             let (batch_keys, frames) = BatchKeys::split(&append.frames);
@@ -339,13 +375,20 @@ impl Scripts {
                 has_records = true;
             }
             let records_end = keys.len();
-            let digest = append.key.filter(|_| strict.as_ref().is_none_or(StrictKeys::needs_key_lookup));
+            let ordinary = match strict.as_ref().filter(|strict| strict.numbered.is_some()) {
+                _ if append.key.is_none() => OrdinaryKey::Unused,
+                None => OrdinaryKey::Stored,
+                Some(_) if has_old_relays => OrdinaryKey::Stored,
+                Some(strict) if strict.needs_key_lookup() => OrdinaryKey::LookedUp,
+                Some(_) => OrdinaryKey::Unused,
+            };
+            let digest = append.key.filter(|_| ordinary != OrdinaryKey::Unused);
             keys.extend(digest.into_iter().chain(batch_keys.digests()).map(|digest| format!("{key}:{digest:032x}")));
             has_keys |= keys.len() > records_end;
             let key_index = if keys.len() > keys_before { keys_before - first_key + 1 } else { 0 };
             let kind = if batch_keys.are_per_message() { KEYED } else { has_end(frames).into() };
             arguments.add([key_index, kind, frame::count(frames)]);
-            arguments.add_bytes(strict.as_ref().map(encode_strict_keys).unwrap_or_default());
+            arguments.add_bytes(strict.as_ref().map(|strict| encode_strict_keys(strict, ordinary)).unwrap_or_default());
             let messages = frame::ranges(frames).filter_map(|range| Some((range.start == 0, frames.get(range)?)));
             arguments
                 .0
@@ -380,7 +423,7 @@ impl Scripts {
             Start::Age(millis) => ("age", 0, millis),
         };
         let mut call = Call::of(&["EVALSHA", &self.read, "1", &self.history_key(&history.name)]);
-        self.add_limits(&mut call, history.limits);
+        self.add_limits(&mut call, &history.name, history.limits);
         call.add([kind]);
         call.add([log, number.min(NUMBER_MAX)]);
         match wanted.before {
@@ -391,24 +434,23 @@ impl Scripts {
         call.add(held.into_iter().flat_map(HeldRows::extent));
         call
     }
-
-    /// Extends a history's expiry, and removes the expired messages that no mark in these hashes holds. Its reply is an empty page at
-    /// the end. The other limits are left to the appends, because this relay may not have been reloaded with larger ones yet.
-    pub(super) fn renew(&mut self, history: &History, mark_hashes: Vec<String>) -> Call {
-        let key_count = (1 + mark_hashes.len()).to_string();
-        let mut call = Call::of(&["EVALSHA", &self.read, &key_count, &self.history_key(&history.name)]);
-        call.add(mark_hashes);
-        self.add_limits(&mut call, Retention { size: u64::MAX, bytes: u64::MAX, ..history.limits });
-        call.add(["renew", "0", "0", "", "", "0", "0"]);
-        call
-    }
 }
 
-/// Encodes the age of the first attempt or -1, and then the floor and the sequences of numbered keys (`keys.lua`).
-fn encode_strict_keys(keys: &StrictKeys) -> Vec<u8> {
+/// What an append does with the digest of its key (`keys.lua`).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum OrdinaryKey {
+    Unused = 0,
+    LookedUp = 1,
+    /// The key is looked up and stored.
+    Stored = 2,
+}
+
+/// Encodes the age of the first attempt or -1. For numbered keys, `ordinary`, the floor and the sequences follow (`keys.lua`).
+fn encode_strict_keys(keys: &StrictKeys, ordinary: OrdinaryKey) -> Vec<u8> {
     let mut out = Vec::new();
     out.put_f64(keys.first_attempt_age_ms().map_or(-1.0, |age| age as f64));
     if let Some(numbered) = &keys.numbered {
+        out.put_f64(f64::from(ordinary as u8));
         out.put_f64(numbered.floor as f64);
         for sequence in &numbered.sequences {
             out.put_f64(*sequence as f64);
@@ -500,6 +542,11 @@ pub(super) fn decode_generations(earlier: &Reply, end: Cursor) -> Option<Generat
     Some(Generations::new(earlier, end))
 }
 
+/// Whether the reply to a read says that its history has rows beyond the retention.
+pub(super) fn needs_trim(reply: &Reply) -> bool {
+    matches!(reply.items(), Some([.., Reply::Integer(1)]))
+}
+
 /// Also returns the rows that the engine has sent, and the cursor before them.
 pub(super) fn decode_page(
     reply: &Reply,
@@ -507,7 +554,7 @@ pub(super) fn decode_page(
     held: Option<&HeldRows>,
 ) -> Option<(SharedPage, Cursor, Bytes)> {
     let Reply::Array(items) = reply else { return None };
-    let [log, first, last, closed, Reply::Integer(lost), before, more, Reply::Bytes(rows), omitted, earlier] =
+    let [log, first, last, closed, Reply::Integer(lost), before, more, Reply::Bytes(rows), omitted, earlier, _] =
         &items[..]
     else {
         return None;

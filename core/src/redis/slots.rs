@@ -95,6 +95,12 @@ impl SlotMap {
         self.moved.get(&slot).or_else(|| range().map(|(_, address)| address))
     }
 
+    /// Returns one slot of each primary.
+    pub(super) fn one_slot_each(&self) -> BTreeMap<&Address, u16> {
+        let ends = self.ranges.iter().flat_map(|(first, (last, _))| [*first, *last]);
+        self.moved.keys().copied().chain(ends).filter_map(|slot| Some((self.owner(slot)?, slot))).collect()
+    }
+
     /// Iterates over the primaries, with repeats.
     pub(super) fn owners(&self) -> impl Iterator<Item = &Address> {
         self.ranges.values().map(|(_, address)| address).chain(self.moved.values())

@@ -72,6 +72,11 @@ impl Topology {
         self.slots.owner(slot)
     }
 
+    /// Returns one slot of each primary.
+    pub(super) fn one_slot_each(&self) -> BTreeMap<&Address, u16> {
+        self.slots.one_slot_each()
+    }
+
     /// The number of `MOVED` redirects that have changed a slot's primary.
     pub(super) fn moves(&self) -> u64 {
         self.moves

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use wrs_storage::protocol::Cursor;
 
+use super::cleanup_queue::Task;
 use super::context::Context;
 use super::marks;
 use super::memory_shares::{self, MemoryShares};
@@ -18,6 +19,7 @@ use super::subscriptions::Subscriptions;
 use crate::base::name::ChannelName;
 use crate::codec::batch_keys::BatchKeys;
 use crate::codec::frame;
+use crate::model::channel::RECORDS_SINCE;
 use crate::model::storage::StorageError;
 use crate::peer_message::engine::HistoryMessage;
 use crate::telemetry::event::Event;
@@ -145,6 +147,7 @@ impl Writes {
                 &mut call,
                 &newest.request.history,
                 keys,
+                !cx.leases.all_support(RECORDS_SINCE),
                 appends.iter().map(|append| &append.request),
             );
             let asks = route.asks();
@@ -215,6 +218,10 @@ impl Writes {
                 cx.reports.add_error(reply.complaint());
             }
             let error = reply.map_or(StorageError::Unconfirmed, Reply::write_error);
+            if error == StorageError::EngineFull {
+                // The append would have trimmed the history.
+                cx.cleanup.add(Task::Trim(name.clone()));
+            }
             vec![Err(if was_redirected { StorageError::EngineUnavailable } else { error }); appends.len()]
         });
         if let Some(end) = results.iter().flatten().max() {

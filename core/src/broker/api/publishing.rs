@@ -144,8 +144,18 @@ impl Broker {
 
     /// Whether every node or relay keeps the records of publishers, and notes the keys that it evicts.
     pub(crate) fn supports_strict_keys(&self, cx: &Cx) -> bool {
+        self.stores_strict_keys() && (cx.config.engine.is_none() || self.leases().all_support(RECORDS_SINCE))
+    }
+
+    /// Whether this node's stores accept strict keys. That must not depend on the other relays, whose versions are only an
+    /// estimate: a retry has to find its record even while that estimate is wrong.
+    pub(crate) fn stores_strict_keys(&self) -> bool {
         self.members().all_support(RECORDS_SINCE)
-            && (cx.config.engine.is_none() || self.leases().all_support(RECORDS_SINCE))
+    }
+
+    /// Whether a retry on this channel may reach a relay without records, so that a numbered key is also stored as an ordinary one.
+    pub(crate) fn needs_ordinary_keys(&self, id: ChannelId) -> bool {
+        store::is_used_by_relays(&self.shared.catalogue, id) && !self.leases().all_support(RECORDS_SINCE)
     }
 
     /// Whether the bridge may export a batch, with the digest of its key.

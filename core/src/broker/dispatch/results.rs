@@ -8,6 +8,7 @@ use crate::broker::channels::statistics::Purpose;
 use crate::broker::clients::publishes::Sent;
 use crate::broker::consumers::readers::Reader;
 use crate::broker::directory::counts;
+use crate::broker::store::announce_retentions;
 use crate::context::Cx;
 use crate::model::revocations::EngineRevocations;
 use crate::peer_message::Ticket;
@@ -36,6 +37,7 @@ impl Broker {
         match message {
             EngineMessage::Revocations { entries, users } => {
                 if bus.is_first_shard() && bus.common.engine_revocations.is_loading() {
+                    announce_retentions(bus, &self.namespaces);
                     bus.send_to_engine(Content::Session {
                         session: bus.node_session(),
                         delivers_webhooks: bus.config.hooks,

@@ -36,7 +36,7 @@ pub(super) use feeds::{SourceId, occupancy};
 use memory::Memory;
 use redis::Redis;
 pub(super) use redis::definitions::AppliedDefinitions;
-pub(super) use redis::entries::EntryUpdates;
+pub(super) use redis::entries::{EntryUpdates, announce_retentions};
 pub(super) use redis::occupancy::StoredOccupancy;
 pub(super) use requests::*;
 

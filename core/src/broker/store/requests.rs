@@ -126,6 +126,11 @@ pub(in crate::broker) fn prefers_batches(catalogue: &Catalogue, channel: Channel
     }
 }
 
+/// Whether other relays write to a channel's history too.
+pub(in crate::broker) fn is_used_by_relays(catalogue: &Catalogue, channel: ChannelId) -> bool {
+    Kind::of(catalogue, channel) == Kind::Redis
+}
+
 /// Whether [`prefers_batches`] can hold for any channel.
 #[inline]
 pub(in crate::broker) fn may_prefer_batches(catalogue: &Catalogue) -> bool {

@@ -1,15 +1,21 @@
 //! The calls that read the messages after marks and advance the marks, and their replies.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Buf;
 use wrs_storage::protocol::Cursor;
 
+use super::hashes;
 use crate::base::name::ChannelName;
+use crate::model::channel::Retention;
+use crate::model::feed::FeedKey;
 use crate::peer_message::engine::BacklogMessages;
+use crate::redis::context::Context;
 use crate::redis::scripts::{Call, Reply, Script, decode_generations, decode_rows};
 
 /// Makes `history.lua` a function, because these scripts open many histories. It returns `nil` for one that does not exist.
+/// Only a trim needs the limits and the hashes of marks.
 macro_rules! script {
     ($flags:literal, $file:literal) => {
         Script::new(concat!(
@@ -17,8 +23,10 @@ macro_rules! script {
             include_str!("../replication.lua"),
             include_str!("../header.lua"),
             include_str!("mark.lua"),
-            "local function open_history(name)\nlocal KEYS, ARGV = {name}, {0, 0, 0, 0, '0 0 0'}\n",
+            "local function open_history(name, limits, hashes)\n",
+            "local KEYS, ARGV = {name, unpack(hashes or {})}, limits or {0, 0, 0, 0, '0 0 0'}\n",
             include_str!("../history.lua"),
+            include_str!("../marks.lua"),
             include_str!("opened.lua"),
             "end\n",
             include_str!("marked.lua"),
@@ -29,6 +37,9 @@ macro_rules! script {
 
 static WAITING: Script = script!("no-writes", "waiting.lua");
 static COPIED: Script = script!("allow-oom", "copied.lua");
+static REMOVE: Script = script!("allow-oom", "remove.lua");
+/// The limits of a source whose namespace this relay does not share.
+const UNLIMITED: Retention = Retention { size: u64::MAX, bytes: u64::MAX, ttl_ms: u64::MAX };
 
 /// The key of a source's history, which is the field of its mark.
 pub(super) type Source = Arc<str>;
@@ -53,7 +64,7 @@ pub(super) struct Found {
 }
 
 /// The channel's name is the last part in braces.
-pub(super) fn name_of(source: &str) -> Option<ChannelName> {
+pub(in crate::redis) fn name_of(source: &str) -> Option<ChannelName> {
     ChannelName::parse(source.strip_suffix('}')?.rsplit_once('{')?.1).ok()
 }
 
@@ -112,12 +123,29 @@ pub(super) fn decode_read(reply: &Reply, sources: &[Source]) -> Option<Vec<Optio
     reply.items().filter(|items| !items.is_empty())?.iter().zip(sources).map(decode).collect()
 }
 
-pub(super) fn advance(hash: &str, positions: &[Position]) -> Call {
-    let mut call = start(&COPIED, hash, positions.iter().map(|position| &position.source));
-    for Position { read_log, end, .. } in positions {
+/// The call also trims the sources, which finishes the work that the marks have kept their appends from doing.
+pub(super) fn advance(cx: &mut Context, feed: FeedKey, tag: &str, positions: &[Position]) -> Call {
+    let name = |position: &Position| name_of(&position.source).unwrap_or_else(ChannelName::lowest);
+    let names: Vec<_> = positions.iter().map(name).collect();
+    let mut other_feeds: BTreeSet<_> = names.iter().flat_map(|name| cx.definitions.feeds_of(name)).collect();
+    other_feeds.remove(&feed);
+    let other_hashes: Vec<Arc<str>> = other_feeds.into_iter().map(|other| hashes::key(cx, other, tag).into()).collect();
+    let keys = positions.iter().map(|position| &position.source).chain(&other_hashes);
+    let mut call = start(&COPIED, &hashes::key(cx, feed, tag), keys);
+    for (Position { read_log, end, .. }, name) in positions.iter().zip(&names) {
         call.add([read_log.map_or("-1".to_owned(), |log| log.to_string())]);
         call.add([end.log, end.offset]);
+        let limits = cx.scripts.retentions().of(name).filter(|_| !mutant!(KeepsCopiedRows));
+        // A feed that makes progress keeps the rest of its backlog, however full the engine is.
+        cx.scripts.add_trim_limits(&mut call, name, limits.unwrap_or(UNLIMITED), true);
     }
+    call
+}
+
+/// Removes up to `count` marks of a deleted feed. The reply lists the keys of their sources.
+pub(in crate::redis) fn remove(hash: &str, count: usize) -> Call {
+    let mut call = REMOVE.call(&[hash]);
+    call.add([count]);
     call
 }
 

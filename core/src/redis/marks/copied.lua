@@ -1,7 +1,10 @@
--- Advances the marks of the histories in KEYS[2..], and removes those that reach the end. Each has three arguments: the history's log id
--- when it was read or -1 if it was gone, and the log id and offset up to which the feed has it. Returns how many messages of each still
--- wait, as far as that is known.
-local marks, results = KEYS[1], {}
+-- Advances the marks in the hash KEYS[1], removes those that reach the end, and trims the rows that they have held. The histories follow
+-- in KEYS, and then the hashes of their other feeds. The arguments of each history are its log id when it was read or -1 if it was gone,
+-- the log id and offset up to which the feed has it, and those of `history.lua`.
+-- Returns how many messages of each still wait, as far as that is known.
+local ARGUMENTS = 8
+local marks, count, results = KEYS[1], #ARGV / ARGUMENTS, {}
+local hashes = {marks, unpack(KEYS, count + 2)}
 
 -- Moves a mark to the start of the next history with this name. Returns false if there is none with a message.
 local function enter_next(key, mark)
@@ -15,12 +18,7 @@ local function enter_next(key, mark)
   return true
 end
 
-local function advance(key, read_log, log, offset)
-  local mark = load_mark(marks, key)
-  if not mark then
-    return 0
-  end
-  local history, is_deleted = open_marked(key, mark)
+local function advance(key, mark, history, is_deleted, read_log, log, offset)
   -- A failover since the read may have lost the records too, so they are copied again. A former owner must not move the mark back.
   if read_log ~= (history and history.log or -1) or offset < mark.offset then
     return 1
@@ -45,8 +43,16 @@ local function advance(key, read_log, log, offset)
   return 0
 end
 
-for index = 2, #KEYS do
-  local at = 3 * (index - 2)
-  results[index - 1] = advance(KEYS[index], tonumber(ARGV[at + 1]), tonumber(ARGV[at + 2]), tonumber(ARGV[at + 3]))
+for index = 1, count do
+  local key, at = KEYS[index + 1], ARGUMENTS * (index - 1)
+  local mark = load_mark(marks, key)
+  results[index] = 0
+  if mark then
+    local history, is_deleted = open_marked(key, mark, {unpack(ARGV, at + 4, at + ARGUMENTS)}, hashes)
+    results[index] = advance(key, mark, history, is_deleted, tonumber(ARGV[at + 1]), tonumber(ARGV[at + 2]), tonumber(ARGV[at + 3]))
+    if history and not is_deleted then
+      history.trim()
+    end
+  end
 end
 return results

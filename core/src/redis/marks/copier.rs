@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::calls::{self, Position, Source};
+use super::hashes;
 use super::sources::Sources;
 use crate::base::id::ShardId;
 use crate::base::time::Time;
@@ -57,12 +58,13 @@ pub(in crate::redis) enum Task {
 }
 
 impl Task {
-    pub(super) fn call(&self, cx: &Context, hash: &str) -> Call {
+    pub(super) fn call(&self, cx: &mut Context, feed: FeedKey, tag: Tag) -> Call {
+        let hash = &hashes::key(cx, feed, tag);
         match self {
             Task::Scan(cursor) => Call::of(&["HSCAN", hash, cursor, "COUNT", &limits(cx).step_sources.to_string()]),
             Task::Read(sources, bytes) => calls::read(hash, sources, *bytes),
             Task::Measure(sources) => calls::read(hash, sources, 0),
-            Task::Advance(positions) => calls::advance(hash, positions),
+            Task::Advance(positions) => calls::advance(cx, feed, tag, positions),
         }
     }
 }

@@ -24,12 +24,17 @@ fn text(tag: &[u8; 4]) -> &str {
     str::from_utf8(tag).unwrap_or_default()
 }
 
-/// The tag of the hash that a script can reach together with the keys of this tag.
-fn tag_beside(cx: &Context, tag: &str) -> &'static str {
-    if cx.topology.is_cluster() { TAGS.get(usize::from(slot_of(tag))).map_or("", text) } else { REVOCATIONS_TAG }
+/// A hash tag in this slot. Without a cluster, all slots have the same one.
+pub(in crate::redis) fn tag_in_slot(cx: &Context, slot: u16) -> &'static str {
+    if cx.topology.is_cluster() { TAGS.get(usize::from(slot)).map_or("", text) } else { REVOCATIONS_TAG }
 }
 
-pub(super) fn key(cx: &Context, feed: FeedKey, tag: &str) -> String {
+/// The tag of the hash that a script can reach together with the keys of this tag.
+fn tag_beside(cx: &Context, tag: &str) -> &'static str {
+    tag_in_slot(cx, slot_of(tag))
+}
+
+pub(in crate::redis) fn key(cx: &Context, feed: FeedKey, tag: &str) -> String {
     format!("{}:marks:{:016x}", cx.scripts.key(tag), feed.0)
 }
 
@@ -39,15 +44,14 @@ pub(in crate::redis) fn hashes_of_source(cx: &Context, name: &ChannelName) -> Ve
     feeds.map(|feed| key(cx, feed, tag_beside(cx, cx.scripts.history_tag(name)))).collect()
 }
 
-/// The tags and keys of all hashes of a feed.
-pub(in crate::redis) fn hashes(cx: &Context, feed: FeedKey) -> Vec<(&'static str, String)> {
+/// The tags of all hashes of a feed.
+pub(in crate::redis) fn tags(cx: &Context) -> Vec<&'static str> {
     let slots = || TAGS.iter().step_by(cx.slot_stride.into());
-    let tags = if cx.topology.is_cluster() { slots().map(text).collect() } else { vec![REVOCATIONS_TAG] };
-    tags.into_iter().map(|tag| (tag, key(cx, feed, tag))).collect()
+    if cx.topology.is_cluster() { slots().map(text).collect() } else { vec![REVOCATIONS_TAG] }
 }
 
 /// The feed and the tag of a hash.
-pub(super) fn parse(cx: &Context, key: &str) -> Option<(FeedKey, &'static str)> {
+pub(in crate::redis) fn parse(cx: &Context, key: &str) -> Option<(FeedKey, &'static str)> {
     let (tagged, feed) = key.rsplit_once(":marks:")?;
     Some((FeedKey(u64::from_str_radix(feed, 16).ok()?), tag_beside(cx, cx.scripts.tag_in(tagged)?)))
 }

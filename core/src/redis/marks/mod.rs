@@ -30,8 +30,9 @@ use crate::base::id::ShardId;
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::model::feed::FeedKey;
+pub(super) use calls::{name_of, remove};
 use copier::{Copier, Tag, Task};
-pub(super) use hashes::{hashes, hashes_of_source};
+pub(super) use hashes::{hashes_of_source, key as hash_key, parse as parse_hash, tag_in_slot, tags};
 
 /// The other nodes learn of a new lease with their next renewal. Copying beside them until then would repeat every message.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(1);
@@ -93,7 +94,7 @@ impl Part for FeedCopiers {
     fn build(&mut self, cx: &mut Context, job: &mut Job) -> Option<Call> {
         // Advancing the marks saves the next owner duplicates.
         let is_needed = self.is_current(job) || matches!(job.task, Task::Advance(_));
-        is_needed.then(|| job.task.call(cx, &hashes::key(cx, job.feed, job.tag)))
+        is_needed.then(|| job.task.call(cx, job.feed, job.tag))
     }
 
     fn on_reply(&mut self, cx: &mut Context, job: Job, reply: Result<&Reply, Failure>) {
@@ -131,13 +132,15 @@ impl Part for FeedCopiers {
             .collect();
         for (feed, mut copier) in self.owned.extract_if(.., |feed, copier| wanted.get(feed) != Some(&copier.shard)) {
             copier.report_lag(cx, 0);
-            for (_, key) in hashes(cx, feed) {
+            for tag in tags(cx) {
+                let key = hash_key(cx, feed, tag);
                 self.port.unlisten(cx, &key);
             }
         }
         for (feed, shard) in wanted {
             self.owned.entry(feed).or_insert_with(|| {
-                for (_, key) in hashes(cx, feed) {
+                for tag in tags(cx) {
+                    let key = hash_key(cx, feed, tag);
                     self.port.listen(cx, &key);
                 }
                 Copier::new(feed, shard, cx.next_serial())

@@ -3,7 +3,7 @@ if not stored_header then
   return nil
 end
 locate()
-local history = {creation = creation, log = log, last = last, list_start = list_start, key = key, join = join}
+local history = {creation = creation, log = log, last = last, list_start = list_start, key = key, join = join, trim = trim}
 history.generations = string.sub(lineage, GENERATIONS_AT)
 history.is_closed = closed == 1
 

@@ -120,7 +120,7 @@ pub(super) fn write_occupants(
     let keys = [vec![cx.scripts.history_key(set.name()), key(cx, set)], cx.scripts.wildcard_keys(set.name())].concat();
     let keys: Vec<_> = keys.iter().map(String::as_str).collect();
     let mut call = changes.script(&ADD_OCCUPANTS, &REMOVE_OCCUPANTS).call(&keys);
-    cx.scripts.add_limits(&mut call, feed.history.limits);
+    cx.scripts.add_limits(&mut call, set.name(), feed.history.limits);
     call.add_bytes(node.0.to_be_bytes());
     call.add([announces, feed.shows_sources].map(u8::from));
     changes.add_to(&mut call);

@@ -219,6 +219,8 @@ events! {
     Warn "engine-old-relay" EngineOldRelay
     /// Messages of its sources may not have reached this shared feed.
     Warn "feed-bypassed" FeedBypassed { channel: String, reason: &'static str }
+    /// This shared feed may retain more `bytes` than its primary's `maxmemory`, so it can fill the engine.
+    Warn "feed-exceeds-engine" FeedExceedsEngine { channel: String, bytes: u64, maxmemory: u64 }
     /// This node cannot apply the shared feed or the webhooks of a channel. While it owns them, they wait.
     Warn "definition-blocked" DefinitionBlocked { channel: String, reason: String }
     /// This node did not run for `ms` milliseconds.

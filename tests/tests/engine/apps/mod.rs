@@ -39,6 +39,7 @@ mod rechecks;
 mod relays;
 mod revocations;
 mod shared_accounts;
+mod shared_cleanup;
 mod shared_feed_outages;
 mod shared_feeds;
 mod shared_generations;

@@ -498,15 +498,15 @@ fn a_mark_holds_its_messages_beyond_the_retention_where_readers_do_not_see_them(
             assert_eq!((read.as_array().unwrap().len(), stored_rows(relays, "short:1")), (3, 8));
         });
         assert_eq!(copies["short:1"], ["0", "1", "2", "3", "4", "5", "6", "7"]);
-        publish(&mut relays, 0, "short:1", "the next append trims");
         assert_eq!(stored_rows(&mut relays, "short:1"), 3);
     });
 }
 
 #[test]
-fn a_renewal_removes_the_expired_messages_that_no_mark_holds_and_a_read_removes_none() {
+fn a_renewal_removes_the_expired_messages_that_no_mark_holds() {
     let brief = json!({"pattern": "pub-sub", "shared": true, "history": {"ttl": "10s"}});
     let mut relays = with_feed(Relays::start(Kind::Single, 1, &json!({"room": brief, "short": brief}), &[]));
+    relays.engine().denied.insert("scan".to_owned());
     publish_numbers(&mut relays, 0, "room:1", 0..2);
     relays.wait(SECOND);
     let _subscriber = relays.socket(0, "/channels/room:1/connect", API_TOKEN);
@@ -514,7 +514,6 @@ fn a_renewal_removes_the_expired_messages_that_no_mark_holds_and_a_read_removes_
     relays.engine().denied_keys.insert("wrs:{feed:app}".to_owned());
     publish(&mut relays, 0, "room:1", "waits");
     relays.wait(11 * SECOND);
-    assert_eq!(relays.manage(0, "GET", "/channels/room:1/messages?since=all", ""), json!([]));
     assert_eq!(stored_rows(&mut relays, "room:1"), 3);
     relays.wait(190 * SECOND);
     assert_eq!(stored_rows(&mut relays, "room:1"), 1);

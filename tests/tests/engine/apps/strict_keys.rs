@@ -267,7 +267,7 @@ fn strict_keys_are_opt_in_and_wrong_values_are_refused() {
 }
 
 #[test]
-fn keys_are_ordinary_while_an_older_relay_holds_a_lease() {
+fn keys_are_not_announced_as_strict_while_an_older_relay_holds_a_lease() {
     const LEASES: &str = "wrs:{revocations}:nodes";
     const OLD_RELAY: &str = "00000000000000aa";
     let mut relays = Relays::start(Kind::Single, 2, &json!({"log": {"pattern": "pub-sub", "shared": true}}), &[]);
@@ -285,4 +285,38 @@ fn keys_are_ordinary_while_an_older_relay_holds_a_lease() {
     relays.command(&["HSET", LEASES, OLD_RELAY, &format!("-{now}")]);
     relays.wait(Duration::from_secs(2));
     assert_eq!(post(&mut relays, 1, "&resent=2000"), ("1".to_owned(), true));
+}
+
+#[test]
+fn a_retry_finds_its_record_while_an_older_relay_seems_to_be_connected() {
+    let namespaces =
+        json!({"log": {"pattern": "pub-sub", "shared": true}, "local": {"pattern": "pub-sub", "history": true}});
+    let mut relays = Relays::start(Kind::Single, 1, &namespaces, &[]);
+    let mut socket = relays.socket(0, "/connect?keys=strict", API_TOKEN);
+    relays.wait(Duration::from_secs(2));
+    relays.frames(&mut socket);
+    let post = |relays: &mut Relays, channel: &str, sequence, query: &str| {
+        let headers = format!("Idempotency-Key: {}\r\n", key(1, sequence, 0));
+        let target = format!("/channels/{channel}/messages{query}");
+        outcome(&body(&relays.request(0, "POST", &target, API_TOKEN, &headers, "x"))["data"])
+    };
+    let channels = ["log:a", "local:a"];
+    assert_eq!(channels.map(|channel| post(&mut relays, channel, 0, "?keys=strict")), ["1"; 2]);
+
+    // A relay looks like this while it subscribes again after a slot has moved.
+    relays.engine().add_subscriber("wrs:{revocations}");
+    relays.wait(Duration::from_secs(2));
+    // The second request is a first attempt that arrives after its retry.
+    for query in ["?keys=strict&resent=2000", "?keys=strict"] {
+        assert_eq!(channels.map(|channel| post(&mut relays, channel, 0, query)), ["1"; 2], "{query}");
+    }
+    let mut bytes = Vec::new();
+    for sequence in 1..4 {
+        frame(&mut bytes, 0x81, publish(&key(1, sequence, 0)).to_string().as_bytes(), [1, 2, 3, 4]);
+    }
+    relays.node(0).write(socket.conn, &bytes);
+    relays.wait(Duration::from_secs(1));
+    assert_eq!(relays.frames(&mut socket).iter().map(outcome).collect::<Vec<_>>(), ["2", "3", "4"]);
+    // An older relay looks up only the ordinary keys, as a request without `keys=strict` does.
+    assert_eq!([1, 2, 3].map(|sequence| post(&mut relays, "log:a", sequence, "")), ["2", "3", "4"]);
 }

@@ -14,6 +14,7 @@ use crate::broker::bus::{Bus, Timer};
 use crate::model::catalogue::{Command, Outcome};
 use crate::model::channel::Channel;
 use crate::model::settings::PartialSettings;
+use crate::redis::Content;
 use crate::users::namespaces::Namespaces;
 
 /// The most entries that one iteration compares, and the most updates of a pass that await their outcome.
@@ -38,6 +39,18 @@ fn updated(namespaces: &Namespaces, old: &Channel) -> Option<Channel> {
     }
     let new = PartialSettings::default().update(old, Some(settings)).ok()?;
     (!new.differences(old, usize::MAX).is_empty()).then_some(new)
+}
+
+/// Tells the link the limits of the shared namespaces, because it also trims histories that have no entry.
+pub(in crate::broker) fn announce_retentions(bus: &mut Bus, namespaces: &Namespaces) {
+    if !bus.is_first_shard() || bus.config.engine.is_none() {
+        return;
+    }
+    let shared = namespaces.iter().filter(|(_, namespace)| namespace.settings.shared);
+    let limits = shared.filter_map(|(name, namespace)| {
+        Some((name.to_owned(), PartialSettings::default().complete(Some(&namespace.settings)).ok()?.history?))
+    });
+    bus.send_to_engine(Content::Retentions(limits.collect()));
 }
 
 impl EntryUpdates {

@@ -1,0 +1,119 @@
+//! Runs the tasks of the cleanup. Their scripts only free memory, so a full engine accepts them.
+
+use super::policy::{is_any_primary, limits, may_trim};
+use crate::base::name::ChannelName;
+use crate::base::time::Time;
+use crate::model::engine_memory::EngineMemory;
+use crate::redis::cleanup_queue::{Attempt, Task};
+use crate::redis::context::Context;
+use crate::redis::marks;
+use crate::redis::part::Part;
+use crate::redis::port::{Failure, Port};
+use crate::redis::scripts::{Call, Reply, Script};
+
+static TRIM: Script = Script::new(concat!(
+    "#!lua flags=allow-oom\n",
+    include_str!("../replication.lua"),
+    include_str!("../header.lua"),
+    include_str!("../history.lua"),
+    include_str!("../marks.lua"),
+    include_str!("trim.lua")
+));
+static REMOVE_DELETED: Script =
+    Script::new(concat!("#!lua flags=allow-oom\n", include_str!("../marks/mark.lua"), include_str!("deleted.lua")));
+
+#[derive(Debug, Default)]
+pub(in crate::redis) struct Cleanup {
+    port: Port<Attempt>,
+    in_flight: usize,
+    nearly_full_since: Option<Time>,
+}
+
+impl Cleanup {
+    fn start_tasks(&mut self, cx: &mut Context) {
+        let may_trim = may_trim(cx);
+        while self.in_flight < limits(cx).tasks
+            && let Some(attempt) = cx.cleanup.pop(cx.now, may_trim)
+        {
+            let tag = match &attempt.task {
+                Task::Trim(name) | Task::RemoveDeleted(name, _) => cx.scripts.history_tag(name).to_owned(),
+                Task::CountMarks(_, tag) | Task::RemoveMarks(_, tag) => (*tag).to_owned(),
+            };
+            self.in_flight += 1;
+            self.port.call(cx, &tag, attempt);
+        }
+    }
+
+    /// Starts a call on a key, followed by the hashes whose marks protect its rows.
+    ///
+    /// A backlog that has filled the engine would stay forever, because its feed has no room for the records. So the marks are
+    /// eventually ignored, and the feed gets a gap.
+    fn start_call(&self, cx: &Context, script: &'static Script, key: &str, name: &ChannelName) -> Call {
+        let is_overdue = self.nearly_full_since.is_some_and(|since| cx.now.since(since) >= limits(cx).backlog_grace);
+        let keeps_backlog = !is_overdue || cx.scripts.has_room_for_backlog() || mutant!(KeepsBacklogWhenFull);
+        let hashes = if keeps_backlog { marks::hashes_of_source(cx, name) } else { Vec::new() };
+        script.call(&[key].into_iter().chain(hashes.iter().map(String::as_str)).collect::<Vec<_>>())
+    }
+
+    fn call_for(&self, cx: &mut Context, task: &Task) -> Option<Call> {
+        match task {
+            // The call may have waited for a connection, and missed a reload or a feed meanwhile.
+            Task::Trim(_) | Task::RemoveDeleted(..) if !may_trim(cx) => {
+                cx.cleanup.add(task.clone());
+                None
+            }
+            Task::Trim(name) => {
+                let retention = cx.scripts.retentions().of(name)?;
+                let mut call = self.start_call(cx, &TRIM, &cx.scripts.history_key(name), name);
+                cx.scripts.add_trim_limits(&mut call, name, retention, true);
+                Some(call)
+            }
+            Task::RemoveDeleted(name, creation) => {
+                let key = cx.scripts.history_key(name);
+                let mut call = self.start_call(cx, &REMOVE_DELETED, &format!("{key}:deleted:{creation}"), name);
+                call.add([key]);
+                Some(call)
+            }
+            Task::CountMarks(feed, tag) => Some(Call::of(&["HLEN", &marks::hash_key(cx, *feed, tag)])),
+            Task::RemoveMarks(feed, tag) => {
+                Some(marks::remove(&marks::hash_key(cx, *feed, tag), limits(cx).step_marks))
+            }
+        }
+    }
+}
+
+impl Part for Cleanup {
+    type Job = Attempt;
+
+    fn port(&mut self) -> &mut Port<Attempt> {
+        &mut self.port
+    }
+
+    fn build(&mut self, cx: &mut Context, attempt: &mut Attempt) -> Option<Call> {
+        let call = self.call_for(cx, &attempt.task);
+        self.in_flight -= usize::from(call.is_none());
+        call
+    }
+
+    fn on_reply(&mut self, cx: &mut Context, attempt: Attempt, reply: Result<&Reply, Failure>) {
+        self.in_flight -= 1;
+        match (&attempt.task, reply) {
+            (_, Err(_)) => cx.cleanup.retry(cx.now, attempt),
+            (&Task::CountMarks(feed, tag), Ok(Reply::Integer(1..))) => cx.cleanup.add(Task::RemoveMarks(feed, tag)),
+            (&Task::RemoveMarks(feed, tag), Ok(Reply::Array(sources))) => {
+                for name in sources.iter().filter_map(|source| marks::name_of(source.text()?)) {
+                    cx.cleanup.add(Task::Trim(name));
+                }
+                cx.cleanup.add(Task::CountMarks(feed, tag));
+            }
+            _ => {}
+        }
+        self.start_tasks(cx);
+    }
+
+    fn tick(&mut self, cx: &mut Context) {
+        let is_nearly_full = is_any_primary(cx, EngineMemory::is_nearly_full);
+        self.nearly_full_since = is_nearly_full.then(|| self.nearly_full_since.unwrap_or(cx.now));
+        self.start_tasks(cx);
+    }
+}

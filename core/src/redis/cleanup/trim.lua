@@ -1,0 +1,6 @@
+-- Trims a history without renewing its expiry.
+if stored_header then
+  locate()
+  trim()
+end
+return 1
