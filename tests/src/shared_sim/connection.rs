@@ -42,7 +42,19 @@ impl Connection {
 
     /// `target` starts with the method.
     pub fn request(relays: &mut [Relay], relay: usize, target: &str, token: &str, body: &str) -> Self {
-        let head = format!("Host: a\r\nAuthorization: Bearer {token}\r\nContent-Length: {}", body.len());
+        Connection::request_with(relays, relay, target, token, "", body)
+    }
+
+    /// Like [`Connection::request`], with further headers. Each ends with CRLF.
+    pub fn request_with(
+        relays: &mut [Relay],
+        relay: usize,
+        target: &str,
+        token: &str,
+        headers: &str,
+        body: &str,
+    ) -> Self {
+        let head = format!("Host: a\r\n{headers}Authorization: Bearer {token}\r\nContent-Length: {}", body.len());
         Connection::open(relays, relay, &format!("{target} HTTP/1.1\r\n{head}\r\n\r\n{body}"))
     }
 

@@ -5,12 +5,14 @@
 //! | `histories` | The simulation of histories and revocations |
 //! | `application` | The simulation of presence, rechecks, feeds, webhooks and wildcards |
 //! | `accounts` | The simulation of missed bans and greedy users |
+//! | `capacity` | The simulation of an engine that reaches `maxmemory` |
 //! | `differential` | The comparison of relays with one node |
 //! | `redis`, `server`, `stored` | The model, its interface, and what the scripts store in it |
 //! | `relay`, `uplink`, `connection` | A relay's process, its network to the engine, and a client's connection to it |
 
 pub mod accounts;
 pub mod application;
+pub mod capacity;
 mod connection;
 pub mod differential;
 pub mod histories;

@@ -35,6 +35,15 @@ pub fn newest(engine: &mut Engine, key: &str) -> Option<(u64, String)> {
     Some(((&header[16..]).get_f64() as u64, payload(row)))
 }
 
+/// The Unix time in milliseconds and the size of each row of a history, including those that readers skip.
+pub fn rows(engine: &mut Engine, key: &str) -> Vec<(u64, u64)> {
+    let items = items(engine.command(&["LRANGE", key, "0", "-1"]));
+    let Some((header, rows)) = items.split_last() else { return Vec::new() };
+    let number = |item: &[u8], index: usize| (&item[8 * index..]).get_f64() as u64;
+    let totals = rows.iter().skip(1).map(|row| number(row, 1)).chain([number(header, 3)]);
+    rows.iter().zip(totals).map(|(row, total)| (number(row, 0), total - number(row, 1))).collect()
+}
+
 /// The texts of the messages that were appended since the last call, in order.
 pub fn take_appended(engine: &mut Engine) -> Vec<String> {
     let mut texts = Vec::new();

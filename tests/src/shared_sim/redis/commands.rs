@@ -22,7 +22,7 @@ enum Effect {
 fn classify<'a>(name: &str, arguments: &'a [Vec<u8>]) -> (Effect, &'a [Vec<u8>]) {
     let first = arguments.get(..1).unwrap_or_default();
     match name {
-        "TIME" | "INFO" | "PUBSUB" | "PING" => (Effect::Reads, &[]),
+        "TIME" | "INFO" | "PUBSUB" | "PING" | "SCAN" => (Effect::Reads, &[]),
         "EXISTS" => (Effect::Reads, arguments),
         "DEL" | "UNLINK" | "RENAME" => (Effect::Writes, arguments),
         "SPUBLISH" => (Effect::Publishes, first),
@@ -132,15 +132,15 @@ impl Engine {
             _ => {
                 let (effect, keys) = classify(&name, arguments);
                 let primary = self.route(caller, keys, effect == Effect::Publishes)?;
-                self.check_write(effect)?;
+                self.check_write(primary, effect)?;
                 self.apply(primary, &name, arguments)
             }
         }
     }
 
-    fn check_write(&self, effect: Effect) -> Outcome<()> {
+    fn check_write(&self, primary: usize, effect: Effect) -> Outcome<()> {
         match effect {
-            Effect::Allocates if self.is_full => Err(OUT_OF_MEMORY.to_owned()),
+            Effect::Allocates if self.is_out_of_memory(primary) => Err(OUT_OF_MEMORY.to_owned()),
             Effect::Allocates | Effect::Writes if self.refuses_writes => Err(NO_REPLICAS.to_owned()),
             _ => Ok(()),
         }
@@ -150,7 +150,10 @@ impl Engine {
         let script = execution.script;
         // A script with flags is refused as a whole, or not at all.
         if script.declares_flags() && !script.has_flag("no-writes") {
-            self.check_write(if script.has_flag("allow-oom") { Effect::Writes } else { Effect::Allocates })?;
+            self.check_write(
+                execution.primary,
+                if script.has_flag("allow-oom") { Effect::Writes } else { Effect::Allocates },
+            )?;
         }
         self.script_calls += 1;
         let reply = script.run(keys, arguments, &mut |request| match request {
@@ -172,11 +175,10 @@ impl Engine {
             return Err("ERR Write commands are not allowed from read-only scripts.".to_owned());
         }
         if !script.declares_flags() {
-            self.check_write(if effect == Effect::Allocates && execution.has_written {
-                Effect::Writes
-            } else {
-                effect
-            })?;
+            self.check_write(
+                execution.primary,
+                if effect == Effect::Allocates && execution.has_written { Effect::Writes } else { effect },
+            )?;
         }
         if let Some(key) = keys.first().filter(|_| self.kind == Kind::Cluster) {
             if self.route(execution.caller, keys, effect == Effect::Publishes).is_err() {
@@ -213,6 +215,9 @@ impl Engine {
                 let applies = |key: &&Vec<u8>| matches!(keyspace.run(name, key, &[], now, 0), Ok(Value::Integer(1)));
                 Value::count(arguments.iter().filter(applies).count())
             }
+            ("SCAN", [cursor, option, count]) if upper(option) == "COUNT" => {
+                keyspace.scan(integer(cursor)? as u64, scan_max.min(integer(count)? as usize), now)
+            }
             ("RENAME", [from, to]) => {
                 let is_live = keyspace.contains(from, now);
                 let entry = keyspace.remove(from).filter(|_| is_live).ok_or("ERR no such key")?;
@@ -235,7 +240,7 @@ impl Engine {
             "STATS" => format!("# Stats\r\ntotal_net_repl_input_bytes:{replicated_bytes}\r\n"),
             "MEMORY" => {
                 let max = self.max_memory;
-                let used = if self.is_full { max } else { self.used_memory };
+                let used = self.memory_of(primary);
                 format!("# Memory\r\nused_memory:{used}\r\nmaxmemory:{max}\r\nmaxmemory_policy:noeviction\r\n")
             }
             "CLUSTER" => format!("# Cluster\r\ncluster_enabled:{}\r\n", u8::from(self.kind == Kind::Cluster)),

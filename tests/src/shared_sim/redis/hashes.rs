@@ -7,7 +7,7 @@ use super::value::{Outcome, Value, integer, unknown, upper};
 /// Each field comes after a hash of its name. That is the order of a scan, and its cursor.
 pub type Hash = BTreeMap<(u64, Vec<u8>), Vec<u8>>;
 
-fn place(field: &[u8]) -> (u64, Vec<u8>) {
+pub fn place(field: &[u8]) -> (u64, Vec<u8>) {
     let mix = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(29);
     (field.iter().fold(1, mix) >> 16 | 1, field.to_vec())
 }

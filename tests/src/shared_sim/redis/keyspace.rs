@@ -10,6 +10,8 @@ use super::value::{Outcome, Value, integer, unknown, upper};
 use super::{hashes, lists, sorted_sets};
 
 const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
+/// What a key, and each item of its value, takes in addition to its bytes.
+const OVERHEAD_BYTES: usize = 16;
 
 #[derive(Clone)]
 enum Data {
@@ -30,6 +32,15 @@ pub struct Entry {
 pub struct Keyspace(BTreeMap<Vec<u8>, Entry>);
 
 impl Entry {
+    fn bytes(&self) -> usize {
+        match &*self.data {
+            Data::String(bytes) => bytes.len(),
+            Data::List(list) => list.iter().map(|item| item.len() + OVERHEAD_BYTES).sum(),
+            Data::Hash(hash) => hash.iter().map(|((_, field), value)| field.len() + value.len() + OVERHEAD_BYTES).sum(),
+            Data::SortedSet(set) => set.keys().map(|member| member.len() + OVERHEAD_BYTES).sum(),
+        }
+    }
+
     fn is_live(&self, now: u64) -> bool {
         self.expires.is_none_or(|at| now as i64 <= at)
     }
@@ -42,6 +53,20 @@ impl Keyspace {
 
     pub fn keys(&self, now: u64) -> impl Iterator<Item = &Vec<u8>> {
         self.0.iter().filter(move |(_, entry)| entry.is_live(now)).map(|(key, _)| key)
+    }
+
+    /// The memory of all keys that have not expired.
+    pub fn bytes(&self, now: u64) -> u64 {
+        let live = self.0.iter().filter(|(_, entry)| entry.is_live(now));
+        live.map(|(key, entry)| (key.len() + entry.bytes() + OVERHEAD_BYTES) as u64).sum()
+    }
+
+    /// `SCAN`, with the order and the cursors of `HSCAN`.
+    pub fn scan(&self, cursor: u64, count: usize, now: u64) -> Value {
+        let mut rest: Vec<_> = self.keys(now).map(|key| hashes::place(key)).filter(|(at, _)| *at >= cursor).collect();
+        rest.sort_unstable();
+        let next = rest.get(count).map_or(0, |(at, _)| *at);
+        Value::Array(vec![Value::text(next), Value::list(rest.iter().take(count).map(|(_, key)| key))])
     }
 
     pub fn remove(&mut self, key: &[u8]) -> Option<Entry> {

@@ -69,9 +69,11 @@ pub struct Engine {
     millis: u64,
     /// Like Redis 8 at `maxmemory`, it also refuses subscriptions.
     pub is_full: bool,
-    /// What each primary reports, in bytes. Only `is_full` makes it refuse anything.
+    /// What each primary reports, in bytes. Only `is_full` and `counts_memory` make it refuse anything.
     pub used_memory: u64,
     pub max_memory: u64,
+    /// Whether a primary reports the size of its keys instead of `used_memory`, and is full while that exceeds `max_memory`.
+    pub counts_memory: bool,
     /// As with `min-replicas-to-write`.
     pub refuses_writes: bool,
     /// The commands that the user may not run, as an ACL names them: `zadd`, `pubsub|shardnumsub`.
@@ -116,6 +118,7 @@ impl Engine {
             is_full: false,
             used_memory: 1 << 20,
             max_memory: 1 << 30,
+            counts_memory: false,
             refuses_writes: false,
             denied: BTreeSet::new(),
             denied_keys: BTreeSet::new(),
@@ -146,6 +149,19 @@ impl Engine {
     pub fn keys(&self) -> Vec<String> {
         let keys = self.primaries.iter().flat_map(|primary| primary.keys.keys(self.millis));
         keys.map(|key| text(key)).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// The `used_memory` that a primary reports.
+    pub fn memory_of(&self, primary: usize) -> u64 {
+        match (self.is_full, self.counts_memory) {
+            (true, _) => self.max_memory,
+            (false, true) => self.primaries[primary].keys.bytes(self.millis),
+            (false, false) => self.used_memory,
+        }
+    }
+
+    fn is_out_of_memory(&self, primary: usize) -> bool {
+        self.is_full || self.counts_memory && self.memory_of(primary) > self.max_memory
     }
 
     pub fn subscribers(&self, topic: &str) -> usize {
@@ -183,7 +199,7 @@ impl Engine {
                 self.route(caller, topics, true).map(|_| Pushed::Unsubscribed(text(topic)))
             }
             ("SSUBSCRIBE", topics @ [topic]) => match self.route(caller, topics, true)? {
-                _ if self.is_full => Err(OUT_OF_MEMORY.to_owned()),
+                primary if self.is_out_of_memory(primary) => Err(OUT_OF_MEMORY.to_owned()),
                 _ => Ok(Pushed::Subscribed(text(topic))),
             },
             (_, arguments) => unknown(&name, arguments),
