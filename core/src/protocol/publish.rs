@@ -122,7 +122,7 @@ impl Publishers {
         let posted = Posted::read_for(closes, &request.head.headers, request.body.clone())?;
         let parameters = KeyParameters::read(request.query())?;
         let key = posted.message_key(parameters.resent_ms)?;
-        let has_strict_keys = applies_strict_keys(io, parameters.is_strict);
+        let has_strict_keys = parameters.is_strict && io.broker.stores_strict_keys();
         match FirstHop::for_channel(channel(io.broker, id)?) {
             FirstHop::Plain(To::Sender) => {
                 io.broker.record_use(&mut io.cx, &grant);
@@ -214,11 +214,12 @@ impl Publishers {
     fn send_receipt(&mut self, io: &mut Io, key: Key, cursor: Option<Cursor>, clients: u64) {
         let Some(pending) = self.remove(io, key) else { return };
         let Some(stream) = io.remove_request(pending.publisher.conn) else { return };
+        let is_strict = applies_strict_keys(io, pending.has_strict_keys);
         match pending.task.as_deref() {
             Some(TaskOptions { group: Some(group), .. }) => {
-                io.conns().respond(stream, &Response::grouped_receipt(cursor, clients, group, pending.has_strict_keys))
+                io.conns().respond(stream, &Response::grouped_receipt(cursor, clients, group, is_strict))
             }
-            _ => io.conns().respond(stream, self.receipts.next(cursor, clients, pending.has_strict_keys)),
+            _ => io.conns().respond(stream, self.receipts.next(cursor, clients, is_strict)),
         }
     }
 
