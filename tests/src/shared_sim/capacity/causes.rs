@@ -87,7 +87,7 @@ fn lower_feed(world: &mut World) -> Check {
         if world.fleet.engine.memory_of(primary) > MAX_MEMORY || !world.publish(room, 4)? {
             break;
         }
-        world.step();
+        world.copy_pages(4);
     }
     world.feed_limits = Limits { size: world.random.between(1, 4), ..Limits::HIGH };
     let change = json!({"history": world.feed_limits.to_json()});
@@ -101,6 +101,7 @@ fn upload_batches(world: &mut World) -> Check {
     world.create_feed(LATEST_ONLY)?;
     for room in ROOMS.iter() {
         world.publish(room, BATCH)?;
+        world.copy_pages(BATCH);
         world.eventually(has_no_backlog)?;
     }
     // One gap would replace several records.

@@ -190,6 +190,14 @@ impl World {
         self.fleet.settle();
     }
 
+    /// Lets a feed copy so many pages. It gathers each for a moment, and whole steps for that would make a seed expensive.
+    pub fn copy_pages(&mut self, pages: u64) {
+        for _ in 0..pages {
+            self.fleet.advance(5);
+            self.fleet.settle();
+        }
+    }
+
     /// Waits until all messages have expired, if these limits have a short `ttl`.
     pub fn await_expiry(&mut self, limits: Limits) {
         let newest = self.confirmed.values().flatten().map(|(time, _)| *time).max().unwrap_or(0);

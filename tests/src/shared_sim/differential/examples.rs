@@ -58,10 +58,11 @@ fn examples() -> Vec<Example> {
     let local_deletion = [publish(), operator(0, "DELETE /channels/room:1", ""), get()];
     let no_history = [edit("room", "history", json!(null)), publish()];
     let reload = [publish(), edit("room", "history", json!({"size": 2})), get()];
+    // The message expires between two scans.
     let raise = [
-        publish(),
         edit("room", "history", json!({"ttl": "1s"})),
-        operator(0, "PATCH /channels/room:1", r#"{"inherit":true}"#),
+        Action::Wait { seconds: 3 },
+        publish(),
         Action::Wait { seconds: 3 },
         edit("room", "history", json!({"ttl": "1h"})),
         operator(0, "PATCH /channels/room:1", r#"{"inherit":true}"#),
