@@ -1,6 +1,7 @@
 """Shared channels on real Sentinels and a real Redis Cluster."""
 
 import pathlib
+import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -50,6 +51,49 @@ def test_sentinels_lead_to_the_new_primary(stack: ExitStack, binary: str, tmp_pa
     relay.publish("room:1", "third")
     assert (client.frame()["data"], cli(new, "LLEN", "wrs:{room:1}").strip()) == ("third", "4")
     Relay(stack, binary, f"{sentinel.url}?sentinel=main").await_status("ada", 401)
+
+
+def test_the_documented_sentinel_failover_keeps_every_confirmed_message(stack: ExitStack, binary: str, tmp_path: pathlib.Path) -> None:
+    manual = (pathlib.Path(__file__).resolve().parents[2] / "docs/shared.md").read_text()
+    steps = re.findall(r"^\d\. .*?`(.+?)`", manual.split("### Planned failovers")[1].split("\n#")[0], re.MULTILINE)
+    pause, role, fail_over, locate, demote, unpause = (step.replace(" NAME", " main") for step in steps)
+    old, new = (start_server(stack, tmp_path / name) for name in "ab")
+    cli(new, "REPLICAOF", "127.0.0.1", old.port)
+    await_reply(new, "INFO replication", "master_link_status:up")
+    (config := tmp_path / "sentinel.conf").write_text(f"sentinel monitor main 127.0.0.1 {old.port} 1\n")
+    sentinel = Broker(stack, "redis", "--sentinel", config=config)
+    await_reply(sentinel, "SENTINEL REPLICAS main", "master-link-status\nok")
+    relay = Relay(stack, binary, f"{sentinel.url}?sentinel=main")
+    confirmed, is_done = list[str](), threading.Event()
+
+    def publish() -> None:
+        while not is_done.wait(0.02):
+            relay.publish("room:1", str(len(confirmed)))
+            confirmed.append(str(len(confirmed)))
+
+    def await_publishes() -> None:
+        count = len(confirmed)
+        eventually(lambda: len(confirmed) > count + 3, lambda: relay.lines)
+
+    def has_caught_up() -> bool:
+        _role, own_offset, _host, _port, replica_offset = cli(old, role).split()
+        return own_offset == replica_offset
+
+    with ThreadPoolExecutor(1) as pool:
+        publisher = pool.submit(publish)
+        try:
+            await_publishes()
+            await_reply(old, pause, "OK")
+            eventually(has_caught_up, lambda: old.server.lines)
+            await_reply(sentinel, fail_over, "OK")
+            await_reply(sentinel, locate, new.port)
+            await_reply(old, demote.replace("HOST PORT", f"127.0.0.1 {new.port}"), "OK")
+            await_reply(old, unpause, "OK")
+            await_publishes()
+        finally:
+            is_done.set()
+        publisher.result()
+    assert relay.stored("room:1") == confirmed
 
 
 class Cluster:
