@@ -155,7 +155,7 @@ impl Broker {
 
     /// Whether a retry on this channel may reach a relay without records, so that a numbered key is also stored as an ordinary one.
     pub(crate) fn needs_ordinary_keys(&self, id: ChannelId) -> bool {
-        store::is_used_by_relays(&self.shared.catalogue, id) && !self.leases().all_support(RECORDS_SINCE)
+        store::needs_ordinary_keys(&self.shared.catalogue, self.leases(), id)
     }
 
     /// Whether the bridge may export a batch, with the digest of its key.

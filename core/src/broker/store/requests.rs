@@ -13,7 +13,8 @@ use crate::broker::history::event::StoreEvent;
 use crate::broker::history::request::{Read, StoreRequest, TaskOptions};
 use crate::control_plane::codec::LEASE_KEY_SINCE;
 use crate::model::catalogue::Catalogue;
-use crate::model::channel::{Channel, UPDATES_SINCE};
+use crate::model::channel::{Channel, RECORDS_SINCE, UPDATES_SINCE};
+use crate::model::leases::Leases;
 use crate::peer_message::engine::OpenCaller;
 use crate::peer_message::{LinkMessage, Question, Ticket, Unicast};
 
@@ -126,9 +127,12 @@ pub(in crate::broker) fn prefers_batches(catalogue: &Catalogue, channel: Channel
     }
 }
 
-/// Whether other relays write to a channel's history too.
-pub(in crate::broker) fn is_used_by_relays(catalogue: &Catalogue, channel: ChannelId) -> bool {
-    Kind::of(catalogue, channel) == Kind::Redis
+/// Whether a writer outside this cluster may use a channel's history without knowing the records of publishers.
+pub(in crate::broker) fn needs_ordinary_keys(catalogue: &Catalogue, leases: &Leases, channel: ChannelId) -> bool {
+    match Kind::of(catalogue, channel) {
+        Kind::Memory | Kind::Disk => false,
+        Kind::Redis => !leases.all_support(RECORDS_SINCE),
+    }
 }
 
 /// Whether [`prefers_batches`] can hold for any channel.
