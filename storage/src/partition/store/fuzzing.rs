@@ -122,7 +122,7 @@ struct Files {
 impl Files {
     fn new(disk: impl Disk + 'static) -> Files {
         let directory = Directory::new(Box::new(disk));
-        Files { open_tables: OpenTables::new(&directory, &SIZES), directory }
+        Files { open_tables: OpenTables::new(&directory, SIZES.open_tables), directory }
     }
 
     fn write(&self, name: &str, bytes: &[u8]) {
