@@ -14,6 +14,7 @@ const REACT_NATIVE = 'react-native@0.86.3';
 const ENTRY_POINTS = {
   'wrs-client': 'connect',
   'wrs-client/ai': 'chatTransport',
+  'wrs-client/ai/server': 'chatRoute',
   'wrs-client/backend': 'signToken',
   'wrs-client/react': 'useChannel',
   'wrs-client/store': 'createClient',
@@ -57,8 +58,8 @@ describe('the installed npm package', () => {
   });
 
   test('every entry point has types in ES modules and in CommonJS', () => {
-    // This project lacks the package `ai`, whose types only that entry point may need. ai.test.mjs checks it.
-    const code = Object.entries(ENTRY_POINTS).filter(([path]) => path !== 'wrs-client/ai').map(([path, name]) => (
+    // This project lacks the package `ai`, whose types only its two entry points may need. ai.test.mjs checks them.
+    const code = Object.entries(ENTRY_POINTS).filter(([path]) => !path.startsWith('wrs-client/ai')).map(([path, name]) => (
       `import { ${name} } from '${path}';\n// @ts-expect-error: the export has a type.\n${name} satisfies number;\n`)).join('');
     for (const name of ['types.mts', 'types.cts']) project.write(name, code);
     project.run(join(ROOT, 'clients/js/node_modules/.bin/tsc'), '--module', 'node16', '--strict', '--noEmit', '--types', 'node', 'types.mts', 'types.cts');

@@ -1,15 +1,25 @@
 // Turns the events of an answer's stream into the chunk streams that the SDK reads. A chunk stream carries one attempt, from its start.
+import { joinDeltas } from './chunks.js';
 
 /** @import { UIMessageChunk } from 'ai' */
 /** @import { Client } from '../store/types.js' */
 /** @import { StreamView } from '../stream/types.js' */
 
+/**
+ * @typedef {object} ReadListener
+ * @property {(toolCallId: string) => void} onToolCall The SDK is about to pass this call to the page.
+ * @property {(hasReachedEnd: boolean) => void} onEnd Called once, however the chunk stream ends.
+ */
+
+// The SDK renders after each chunk, and React throws after 50 renders in a row whose effects set state.
+const BURST_CHUNKS_MAX = 16;
+const BURST_MS_MAX = 16;
 const INCOMPLETE = 'A part of the answer is missing.';
 const FAILED = 'The answer has failed.';
 
 // The SDK ends a response without an error when it reads this. If the chunk stream were closed instead, the response would count as
 // finished, and `sendAutomaticallyWhen` could start another answer after Stop.
-const interruption = (/** @type {string} */ message) => Object.assign(new Error(message), { name: 'AbortError' });
+export const interruption = (/** @type {string} */ message) => Object.assign(new Error(message), { name: 'AbortError' });
 
 /** Why the chunk stream ends after its last event: `null` for success, or `undefined` if it continues. @param {StreamView} view */
 function outcomeOf({ status, error }) {
@@ -22,12 +32,49 @@ function outcomeOf({ status, error }) {
   return undefined;
 }
 
+/** Returns the chunk at `index` with the deltas that continue it, and the index after them. @param {StreamView['events']} events @param {number} index */
+function chunkAt(events, index) {
+  let chunk = /** @type {UIMessageChunk} */ (events[index].data);
+  let next = index + 1;
+  for (; next < events.length; next++) {
+    const joined = joinDeltas(chunk, /** @type {UIMessageChunk} */ (events[next].data));
+    if (!joined) break;
+    chunk = joined;
+  }
+  // The SDK changes some chunks in place, and the view's events are read again at a replay.
+  return { chunk: structuredClone(chunk), next };
+}
+
+/** The chunks that the SDK has read since the page last had control. */
+class Burst {
+  #chunks = 0;
+  #startedAt = performance.now();
+
+  reset() {
+    this.#chunks = 0;
+    this.#startedAt = performance.now();
+  }
+
+  async yieldIfLong() {
+    if (++this.#chunks < BURST_CHUNKS_MAX && performance.now() - this.#startedAt < BURST_MS_MAX) return;
+    await new Promise((resolve) => { setTimeout(resolve); });
+    this.reset();
+  }
+}
+
 export class Answer {
   #channel;
   // One view serves all chunk streams. A new view would replay the replaced attempts first, and so end each chunk stream again.
   #view;
   /** The last attempt that the SDK has read to its end, or to an error. @type {number | null} */
   #finishedAttempt = null;
+  /** For each chunk stream, a function that ends its wait. @type {Set<() => void>} */
+  #readers = new Set();
+  /** @type {{ error: Error, ms: number } | null} */
+  #waitLimit = null;
+  #isClosed = false;
+  /** @type {Error | null} */
+  #error = null;
 
   /** @param {Client} client @param {string} channel */
   constructor(client, channel) {
@@ -37,6 +84,11 @@ export class Answer {
 
   get channel() {
     return this.#channel;
+  }
+
+  /** The error with which the last chunk stream has ended. */
+  get error() {
+    return this.#error;
   }
 
   /** Whether another chunk stream would only repeat the last one. */
@@ -55,52 +107,79 @@ export class Answer {
   }
 
   /**
-   * `signal` stops the reading, and not the answer. `onEnd` is called once, however the chunk stream ends.
-   * @param {AbortSignal | undefined} signal @param {() => void} onEnd @returns {ReadableStream<UIMessageChunk>}
+   * The route does not expect the stream to continue, so chunk streams end with `error` once they have waited `ms` for more.
+   * @param {{ error: Error, ms: number } | null} limit `null` withdraws it.
    */
-  read(signal, onEnd) {
+  limitWait(limit) {
+    if (limit?.ms === this.#waitLimit?.ms) return;
+    this.#waitLimit = limit;
+    for (const wake of this.#readers) wake();
+  }
+
+  /** Ends all chunk streams. The SDK's `stop` reaches only the latest one. */
+  close() {
+    this.#isClosed = true;
+    for (const wake of this.#readers) wake();
+  }
+
+  /** `signal` stops the reading, and not the answer. @param {AbortSignal | undefined} signal @param {ReadListener} listener @returns {ReadableStream<UIMessageChunk>} */
+  read(signal, { onToolCall, onEnd }) {
     let attempt = 0;
     let delivered = 0;
     let hasEnded = false;
     let wake = () => {};
     const notify = () => wake();
     const unsubscribe = this.#view.subscribe(notify);
+    const burst = new Burst();
     signal?.addEventListener('abort', notify);
+    this.#readers.add(notify);
 
-    const end = () => {
+    const end = (hasReachedEnd = false) => {
       if (hasEnded) return;
       hasEnded = true;
       if (!signal?.aborted) this.#finishedAttempt = attempt;
       signal?.removeEventListener('abort', notify);
+      this.#readers.delete(notify);
       unsubscribe();
       wake();
-      onEnd();
+      onEnd(hasReachedEnd);
     };
+
+    /** Resolves to an error if the wait has reached its limit. @returns {Promise<Error | void>} */
+    const nextChange = () => new Promise((resolve) => {
+      const limit = this.#waitLimit;
+      const timer = limit ? setTimeout(() => resolve(limit.error), limit.ms) : undefined;
+      wake = () => resolve(clearTimeout(timer));
+    });
 
     /** @param {ReadableStreamDefaultController<UIMessageChunk>} controller */
     const pull = async (controller) => {
+      await burst.yieldIfLong();
       while (!hasEnded) {
         const view = this.#view.get();
         if (delivered === 0) attempt = view.attempt;
-        const isInterrupted = signal?.aborted || view.attempt !== attempt;
+        const isInterrupted = signal?.aborted || this.#isClosed || view.attempt !== attempt;
         // The events after a hole would not fit the chunks before it.
-        if (!isInterrupted && view.status !== 'incomplete' && delivered < view.events.length) {
-          // The SDK changes some chunks in place, and the view's events are read again at a replay.
-          controller.enqueue(structuredClone(/** @type {UIMessageChunk} */ (view.events[delivered++].data)));
+        const isReadable = !isInterrupted && view.status !== 'incomplete';
+        if (isReadable && delivered < view.events.length) {
+          const { chunk, next } = chunkAt(view.events, delivered);
+          delivered = next;
+          if (chunk.type === 'tool-input-available') onToolCall(chunk.toolCallId);
+          controller.enqueue(chunk);
           return;
         }
         const outcome = isInterrupted ? interruption('The answer is no longer read.') : outcomeOf(view);
-        if (outcome === undefined) {
-          await new Promise((resolve) => { wake = () => resolve(undefined); });
-        } else {
-          if (outcome) controller.error(outcome);
-          else controller.close();
-          end();
-        }
+        const error = outcome === undefined ? await nextChange() : outcome;
+        burst.reset();
+        if (error === undefined) continue;
+        this.#error = error;
+        if (error) controller.error(error);
+        else controller.close();
+        end(isReadable && outcome !== undefined && delivered > 0);
       }
     };
 
     // Without a queue, an error cannot discard chunks that the SDK has not read yet.
-    return new ReadableStream({ pull, cancel: end }, { highWaterMark: 0 });
+    return new ReadableStream({ pull, cancel: () => end() }, { highWaterMark: 0 });
   }
 }

@@ -1,17 +1,22 @@
 // The entry point `wrs-client/ai`, a transport for the chats of the npm package `ai`. It uses only the types of that package.
-import { Answer } from './answer.js';
+import { Answer, interruption } from './answer.js';
 import { Route } from './route.js';
 import { ChatSync } from './sync.js';
+import { hasSameProgress, withResponses } from './tool-calls.js';
 
 /** @import { Client } from '../store/types.js' */
+/** @import { TabState } from './internal.js' */
 /** @import { ChatTransportOptions, RelayChatTransport } from './types.js' */
+/** @typedef {Parameters<RelayChatTransport['sendMessages']>[0]} SendRequest */
+
+const SUPERSEDED = 'The conversation has continued without this request.';
 
 /** @param {Client} client @param {ChatTransportOptions} [options] @returns {RelayChatTransport} */
 export function chatTransport(client, options = {}) {
   const route = new Route(options);
   /** @type {Set<ChatSync>} */
   const syncs = new Set();
-  /** The prompts whose requests are in flight. @type {Set<{ chatId: string, request: Promise<string> }>} */
+  /** The prompts whose requests are in flight. @type {Set<{ chatId: string, request: Promise<unknown> }>} */
   const prompts = new Set();
 
   const syncsOf = (/** @type {string} */ chatId) => [...syncs].filter((sync) => sync.chatId === chatId);
@@ -21,22 +26,41 @@ export function chatTransport(client, options = {}) {
     return syncsOf(chatId).map((sync) => sync.takeHandover()).find(Boolean);
   }
 
-  /** @param {string} chatId */
-  function onRequestEnd(chatId) {
-    for (const sync of syncsOf(chatId)) sync.onRequestEnd();
+  /** An application's own route may replace the saved messages with an outdated response, so the tab checks first. @param {SendRequest} request */
+  async function assertResponseIsCurrent({ chatId, messages, headers, abortSignal }) {
+    const conversation = await route.load(chatId, { headers, signal: abortSignal });
+    const saved = conversation.messages.at(-1);
+    const copy = messages[messages.length - 1];
+    if (route.checksRequests || hasSameProgress(withResponses(saved, copy) ?? saved, copy)) return;
+    throw Object.assign(new Error(SUPERSEDED), { code: 'superseded' });
   }
 
-  /** The request ignores the SDK's abort signal, so that a prompt is not lost at an unmount. @param {Parameters<RelayChatTransport['sendMessages']>[0]} request */
-  async function start({ chatId, messages, trigger, messageId, body, headers }) {
-    const prompt = { chatId, request: route.start({ ...body, id: chatId, messages, trigger, messageId }, headers) };
+  /** The POST ignores the SDK's abort signal, so that a prompt is not lost at an unmount. @param {SendRequest} request @param {TabState} wrs */
+  async function post(request, wrs) {
+    const { chatId, messages, trigger, messageId, body, headers } = request;
+    if (isResponse(request) && !route.checksRequests) await assertResponseIsCurrent(request);
+    return route.start({ ...body, id: chatId, messages: route.checksRequests ? messages.slice(-1) : messages, trigger, messageId, wrs }, headers);
+  }
+
+  /** @param {SendRequest} request */
+  async function start(request) {
+    const { chatId, abortSignal } = request;
+    // Several chats can have the same id. A sync can also be replaced during the request.
+    const chat = syncsOf(chatId).find((sync) => sync.chat.messages === request.messages)?.chat;
+    const sender = () => syncsOf(chatId).find((sync) => (chat ? sync.chat === chat : sync.chat.status === 'submitted'));
+    const prompt = { chatId, request: post(request, sender()?.tabState ?? { user: client.user }) };
     prompts.add(prompt);
     try {
-      const answer = new Answer(client, await prompt.request);
-      for (const sync of syncsOf(chatId)) sync.onAnswerStart(answer);
+      const { stream, revision } = await prompt.request;
+      const answer = new Answer(client, stream);
+      if (!abortSignal?.aborted) sender()?.onAnswerStart(answer, revision);
       return answer;
     } catch (error) {
-      onRequestEnd(chatId);
-      throw error;
+      const { status, code } = Object(error);
+      const hasLostRace = code === 'superseded' || (status === 409 && isResponse(request));
+      sender()?.onRefusal(hasLostRace ? 'superseded' : code);
+      for (const sync of syncsOf(chatId)) sync.reload();
+      throw hasLostRace ? interruption(SUPERSEDED) : error;
     } finally {
       prompts.delete(prompt);
     }
@@ -44,15 +68,19 @@ export function chatTransport(client, options = {}) {
 
   /** @param {Parameters<RelayChatTransport['reconnectToStream']>[0] & { abortSignal?: AbortSignal }} request */
   async function findRunning({ chatId, headers, abortSignal }) {
-    const { messages, stream } = await route.load(chatId, { headers, signal: abortSignal });
-    if (!stream) return null;
-    for (const sync of syncsOf(chatId)) sync.onResume(messages);
-    return new Answer(client, stream);
+    const conversation = await route.load(chatId, { headers, signal: abortSignal });
+    if (!conversation.stream || abortSignal?.aborted) return null;
+    const answer = new Answer(client, conversation.stream);
+    for (const sync of syncsOf(chatId)) sync.onResume(answer, conversation);
+    return answer;
   }
 
   /** @param {Answer} answer @param {{ chatId: string, abortSignal?: AbortSignal }} request */
   function read(answer, { chatId, abortSignal }) {
-    return answer.read(abortSignal, () => onRequestEnd(chatId));
+    return answer.read(abortSignal, {
+      onToolCall: (toolCallId) => syncsOf(chatId).forEach((sync) => sync.onToolCall(toolCallId)),
+      onEnd: (hasReachedEnd) => syncsOf(chatId).forEach((sync) => sync.onReadEnd(answer, hasReachedEnd)),
+    });
   }
 
   return {
@@ -67,8 +95,8 @@ export function chatTransport(client, options = {}) {
       return answer && read(answer, request);
     },
 
-    sync(chat, channel) {
-      const sync = new ChatSync(client, route, chat, channel);
+    sync(chat, syncOptions = {}) {
+      const sync = new ChatSync(client, route, chat, typeof syncOptions === 'string' ? { channel: syncOptions } : syncOptions);
       syncs.add(sync);
       return () => {
         syncs.delete(sync);
@@ -77,9 +105,15 @@ export function chatTransport(client, options = {}) {
     },
 
     async stop(chatId) {
+      const user = syncsOf(chatId)[0]?.tabState.user ?? client.user;
       // A Stop that overtook its prompt would find nothing to end.
       await Promise.allSettled([...prompts].filter((prompt) => prompt.chatId === chatId).map(({ request }) => request));
-      await route.stop(chatId);
+      await route.stop(chatId, user).finally(() => syncsOf(chatId).forEach((sync) => sync.reload()));
     },
   };
+}
+
+/** Whether the request continues an answer, as after a tool's result or an approval. @param {SendRequest} request */
+function isResponse({ messages, trigger }) {
+  return trigger === 'submit-message' && messages.at(-1)?.role === 'assistant';
 }

@@ -2,7 +2,8 @@
 
 /** @import { ChatRequestOptions, UIMessage } from 'ai' */
 /** @import { ChatTransportOptions } from './types.js' */
-/** @typedef {{ messages: UIMessage[], stream?: string | null }} Conversation */
+/** @import { LoadDetails } from './internal.js' */
+/** @typedef {{ messages: UIMessage[], stream: string | null } & Partial<LoadDetails>} Conversation */
 
 // The route responds before the model does. A request that never ended would keep the chat from following the conversation.
 const REQUEST_MS_MAX = 60_000;
@@ -10,6 +11,7 @@ const REQUEST_MS_MAX = 60_000;
 export class Route {
   #api;
   #fetch;
+  #checksRequests = false;
 
   /** @param {ChatTransportOptions} options */
   constructor({ api = '/api/chat', fetch: send = (url, init) => fetch(url, init) }) {
@@ -18,27 +20,36 @@ export class Route {
     this.#fetch = (/** @type {string} */ url, /** @type {RequestInit} */ init) => send(url, init);
   }
 
-  /** Starts an answer, and returns the name of its stream. @param {object} body @param {ChatRequestOptions['headers']} extraHeaders */
+  /** Whether the last load came from `chatRoute`, which refuses outdated requests. An application's own route may not. */
+  get checksRequests() {
+    return this.#checksRequests;
+  }
+
+  /**
+   * Starts an answer. The result has a `revision` if the tab has shown everything before that answer.
+   * @param {object} body @param {ChatRequestOptions['headers']} extraHeaders @returns {Promise<{ stream: string, revision?: string }>}
+   */
   async start(body, extraHeaders) {
     const headers = new Headers(extraHeaders);
     headers.set('Content-Type', 'application/json');
-    const { stream } = parse(await this.#request(this.#api, { method: 'POST', headers, body: JSON.stringify(body) }));
+    const { stream, wrs } = parse(await this.#request(this.#api, { method: 'POST', headers, body: JSON.stringify(body) }));
     if (typeof stream !== 'string') throw new Error(`POST ${this.#api} must respond with the JSON object { stream }.`);
-    return stream;
+    return { stream, revision: wrs?.revision };
   }
 
-  /** @param {string} chatId @param {RequestInit} init @returns {Promise<Conversation>} */
-  async load(chatId, init) {
-    const { messages, stream = null } = parse(await this.#request(this.#urlOf(chatId), { ...init, method: 'GET', cache: 'no-store' }));
+  /** @param {string} chatId @param {RequestInit} init @param {number} [headersMs] @returns {Promise<Conversation>} */
+  async load(chatId, init, headersMs) {
+    const { messages, stream = null, wrs } = parse(await this.#request(this.#urlOf(chatId), { ...init, method: 'GET', cache: 'no-store' }, headersMs));
     if (!Array.isArray(messages) || (stream !== null && typeof stream !== 'string')) {
       throw new Error(`GET ${this.#api} must respond with the JSON object { messages, stream }.`);
     }
-    return { messages, stream };
+    this.#checksRequests = Boolean(wrs);
+    return { ...wrs, messages, stream };
   }
 
-  /** @param {string} chatId */
-  async stop(chatId) {
-    await this.#request(this.#urlOf(chatId), { method: 'DELETE' });
+  /** @param {string} chatId @param {string | null} user */
+  async stop(chatId, user) {
+    await this.#request(this.#urlOf(chatId) + (user ? `&wrs-user=${encodeURIComponent(user)}` : ''), { method: 'DELETE' });
   }
 
   /** @param {string} chatId */
@@ -46,28 +57,33 @@ export class Route {
     return `${this.#api}${this.#api.includes('?') ? '&' : '?'}id=${encodeURIComponent(chatId)}`;
   }
 
-  /** Returns the body of a successful response. @param {string} url @param {RequestInit} init */
-  async #request(url, { signal, headers, ...init }) {
+  /** Returns the body of a successful response, which must start within `headersMs`. @param {string} url @param {RequestInit} init */
+  async #request(url, { signal, headers, ...init }, headersMs = REQUEST_MS_MAX) {
     signal?.throwIfAborted();
     const controller = new AbortController();
     const abort = () => controller.abort(signal?.reason);
-    const timer = setTimeout(() => controller.abort(new Error(`${init.method} ${this.#api} has timed out.`)), REQUEST_MS_MAX);
+    const expire = () => controller.abort(new Error(`${init.method} ${this.#api} has timed out.`));
+    const timer = setTimeout(expire, REQUEST_MS_MAX);
+    const headersTimer = setTimeout(expire, headersMs);
     signal?.addEventListener('abort', abort);
     try {
       // A plain object, so that a wrapper of `fetch` can spread it.
       const response = await this.#fetch(url, { ...init, headers: Object.fromEntries(new Headers(headers)), signal: controller.signal });
+      clearTimeout(headersTimer);
       const text = await response.text();
       if (response.ok) return text;
       const { status } = response;
-      throw Object.assign(new Error(text || `${init.method} ${this.#api} responded with ${status}.`), { status });
+      const { message = text, code } = parse(text).wrs ?? {};
+      throw Object.assign(new Error(message || `${init.method} ${this.#api} responded with ${status}.`), { status, code });
     } finally {
       clearTimeout(timer);
+      clearTimeout(headersTimer);
       signal?.removeEventListener('abort', abort);
     }
   }
 }
 
-/** The callers say what is wrong with a body that is not a JSON object. @param {string} text @returns {Record<string, unknown>} */
+/** The callers say what is wrong with a body that is not a JSON object. @param {string} text @returns {Record<string, any>} */
 function parse(text) {
   try {
     return JSON.parse(text) ?? {};

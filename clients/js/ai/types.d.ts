@@ -1,5 +1,5 @@
 // Types of `wrs-client/ai`, a transport for `useChat` of the npm package `ai` 6 and 7.
-import type { AbstractChat, ChatTransport, UIMessage } from 'ai';
+import type { AbstractChat, ChatOnToolCallCallback, ChatTransport, UIMessage } from 'ai';
 import type { Client } from '../store/types.js';
 
 export interface ChatTransportOptions {
@@ -11,16 +11,27 @@ export interface ChatTransportOptions {
 
 /** The members of the SDK's `Chat` that `sync` uses. */
 export type SyncedChat<Message extends UIMessage = UIMessage> =
-  Pick<AbstractChat<Message>, 'id' | 'status' | 'messages' | 'sendMessage' | 'resumeStream' | 'stop'>;
+  Pick<AbstractChat<Message>, 'id' | 'status' | 'messages' | 'sendMessage' | 'resumeStream' | 'stop'>
+  & Partial<Pick<AbstractChat<Message>, 'error' | 'clearError'>>;
+
+export interface SyncOptions<Message extends UIMessage = UIMessage> {
+  /** The channel on which the route announces changes. `chatRoute` names it by itself. */
+  channel?: string;
+  /**
+   * Called for a saved tool call that waits for a page, and that this chat's `onToolCall` has not received, as after a reload.
+   * The tool may already have run, or may be running in another tab.
+   */
+  onPendingToolCall?: ChatOnToolCallCallback<Message>;
+}
 
 export interface RelayChatTransport<Message extends UIMessage = UIMessage> extends ChatTransport<Message> {
   readonly resumeStreamIsReplay: true;
   /**
    * Shows the saved conversation and its running answer in `chat`, which must use this transport. It loads the conversation again after each
-   * message on `channel`, and clears it when the user changes.
+   * change, and clears it when the user changes. A string is short for `{ channel }`.
    * @returns A function that ends this.
    */
-  sync(chat: SyncedChat<Message>, channel: string): () => void;
+  sync(chat: SyncedChat<Message>, options?: string | SyncOptions<Message>): () => void;
   /** Ends the running answer in every tab. Rejects if the request fails. The SDK's own `stop` does not end the answer. */
   stop(chatId: string): Promise<void>;
 }

@@ -1,0 +1,66 @@
+// What the transport and `chatRoute` exchange in the field `wrs`, and what the route saves. Version 0.5 neither sends nor reads that field.
+import type { UIMessage } from 'ai';
+
+/** What a tab says about itself in a POST. */
+export interface TabState {
+  /** The user whose conversation the tab shows. */
+  user?: string | null;
+  /** The latest revision up to which the tab has shown everything. A chat without `sync` does not know it. */
+  seen?: string;
+}
+
+/** What a GET returns beside the messages and the stream. */
+export interface LoadDetails {
+  user: string;
+  /** The channel on which changes are announced. */
+  channel: string;
+  revision: string;
+  /** Why the last turn has failed. */
+  error: string | null;
+  /** Whether the running turn could not be checked. */
+  isRelayDown: boolean;
+}
+
+export interface Post {
+  id: string;
+  /** The tab's last message. The others may be outdated. */
+  message: UIMessage;
+  isRegeneration: boolean;
+  messageId: unknown;
+  tab: TabState | undefined;
+  body: Record<string, unknown>;
+}
+
+export interface Turn {
+  id: string;
+  /** The first of the turns that retry each other. */
+  firstId: string;
+  attempt: number;
+  body: Record<string, unknown>;
+  /** When the turn was created or, later, claimed, in Unix milliseconds. */
+  since: number;
+  isClaimed: boolean;
+  task?: { queue: string; cursor: string };
+}
+
+export interface Ending {
+  isComplete: boolean;
+  /** A turn that is incomplete without an error was stopped. */
+  error: string | null;
+}
+
+export interface State {
+  messages: UIMessage[];
+  /** The stream of the running turn. */
+  stream: string | null;
+  turn: Turn | null;
+  /** Changes when a turn starts, and when a late writer adds its message. Unlike the store's version, it stays when a turn ends. */
+  revision: string;
+  ending: Ending | null;
+  /** The turns that were ended without their writers, which may still complete them. `lastId` is the last message of a turn's input. */
+  rebuilt: { stream: string; lastId: string | undefined }[];
+  /** The prompts that edits have removed, so that a repeated request does not bring one back. */
+  removedIds: string[];
+  /** Only the route of version 0.5 sets this. */
+  isStopped?: boolean;
+}

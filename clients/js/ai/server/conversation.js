@@ -1,0 +1,170 @@
+// What one request or task does with a conversation.
+//
+// A turn is saved, claimed by one writer, and ended. Its writer saves the answer and then closes the stream. Anyone else closes the stream
+// first, which stops the writer, and then saves what the stream holds. A later request completes what a crash has left half done.
+import { warn } from '../../backend/http.js';
+import { closeAs, healthOf, rebuild } from './inspect.js';
+import { Refusal } from './refusal.js';
+import { Row } from './row.js';
+import { INTERRUPTED, STOPPED, accept, endTurn, mayRetry, saveRebuilt, startTurn } from './state.js';
+import { Writer } from './writer.js';
+
+/** @import { Ending, LoadDetails, Post, State, Turn } from '../internal.js' */
+/** @import { Background } from './background.js' */
+/** @import { Settings } from './settings.js' */
+/** @typedef {State & { stream: string, turn: Turn }} Running */
+
+// How long a response waits for wrs if it can do without it, and if it cannot.
+const OPTIONAL_MS_MAX = 2_000;
+const REQUIRED_MS_MAX = 10_000;
+
+/** @param {State | null} state @returns {state is Running} */
+const isRunning = (state) => Boolean(state?.turn);
+
+export class Conversation {
+  #settings;
+  #background;
+  #user;
+  #id;
+  #channel;
+  #row;
+
+  /** @param {Settings} settings @param {Background} background @param {string} user @param {string} id */
+  constructor(settings, background, user, id) {
+    this.#settings = settings;
+    this.#background = background;
+    this.#user = user;
+    this.#id = id;
+    this.#channel = `${settings.namespaces.conversations}:${user}`;
+    this.#row = new Row(settings.store, user, id, () => background.add(`notify ${this.#channel}`, settings.relay.publish(this.#channel, id)));
+  }
+
+  async load() {
+    const { state: { messages, stream, revision, ending }, isChecked } = await this.#loadChecked(OPTIONAL_MS_MAX);
+    /** @type {LoadDetails} */
+    const wrs = { user: this.#user, channel: this.#channel, revision, error: ending?.error ?? null, isRelayDown: !isChecked };
+    return { messages, stream, wrs };
+  }
+
+  /** Saves a tab's message, and starts its turn. @param {Post} post */
+  async start(post) {
+    if (!(await this.#loadChecked(REQUIRED_MS_MAX)).isChecked) throw new Refusal('unavailable');
+    let isTabCurrent = false;
+    const started = /** @type {Running} */ (await this.#row.update((state) => {
+      isTabCurrent = post.tab?.seen === state.revision;
+      const next = this.#withTurn(accept(state, post), { body: post.body });
+      if (Buffer.byteLength(JSON.stringify(next)) > this.#settings.maxBytes) throw new Refusal('too-large');
+      return next;
+    }));
+    await this.#dispatch(started);
+    return { stream: started.stream, wrs: { revision: isTabCurrent ? started.revision : undefined } };
+  }
+
+  /** Returns an empty, stopped stream. Nothing else makes the transport of version 0.5 load without showing an error. */
+  async dismiss() {
+    const stream = this.#streamOf(crypto.randomUUID());
+    await this.#require(`close ${stream}`, closeAs(this.#settings.relay, stream, STOPPED));
+    return { stream };
+  }
+
+  async stop() {
+    let state = await this.#row.load();
+    const firstId = state.turn?.firstId;
+    // The turn can be claimed or retried meanwhile. Both happen a limited number of times.
+    while (isRunning(state) && state.turn.firstId === firstId) {
+      await this.#require(`stop ${state.stream}`, this.#end(state, STOPPED));
+      state = await this.#row.load();
+    }
+  }
+
+  /** Runs a turn, unless it has ended or has had a writer. @param {string} turnId */
+  async run(turnId) {
+    const claimed = await this.#updateUnclaimed(turnId, (state) => ({ ...state, turn: { ...state.turn, isClaimed: true, since: Date.now() } }));
+    if (isRunning(claimed)) {
+      const input = { messages: claimed.messages, user: this.#user, id: this.#id, body: claimed.turn.body };
+      return new Writer(this.#settings, this.#row, claimed.stream, input).write();
+    }
+    const state = await this.#row.load();
+    if (isRunning(state) && state.turn.id === turnId) await this.#check(state, { hasLostLease: true });
+  }
+
+  /** @param {string} turnId */
+  #streamOf(turnId) {
+    return `${this.#settings.namespaces.stream}:${this.#user}:${turnId}`;
+  }
+
+  /** @param {State} state @param {Pick<Turn, 'body'> & Partial<Turn>} previous The turn to retry, or only the body of a new one. */
+  #withTurn(state, { body, firstId, attempt = 0 }) {
+    const id = crypto.randomUUID();
+    return startTurn(state, this.#streamOf(id), { id, firstId: firstId ?? id, attempt: attempt + 1, body, since: Date.now(), isClaimed: false });
+  }
+
+  /** @param {string} turnId @param {(state: Running) => State} change */
+  #updateUnclaimed(turnId, change) {
+    return this.#row.update((state) => (isRunning(state) && state.turn.id === turnId && !state.turn.isClaimed ? change(state) : null));
+  }
+
+  /** @param {string} purpose @param {Promise<unknown>} work */
+  async #require(purpose, work) {
+    if (!await this.#background.within(REQUIRED_MS_MAX, purpose, work)) throw new Refusal('unavailable');
+  }
+
+  /** @param {Running} state */
+  async #dispatch(state) {
+    const { queue } = this.#settings;
+    if (queue) await this.#background.within(OPTIONAL_MS_MAX, `add a task to ${queue}`, this.#enqueue(state, queue));
+    else this.#background.add(`write ${state.stream}`, this.run(state.turn.id));
+  }
+
+  /** @param {Running} started @param {string} queue */
+  async #enqueue(started, queue) {
+    const { cursor } = await this.#settings.relay.publish(queue, { user: this.#user, id: this.#id, turn: started.turn.id }).catch(async (error) => {
+      await this.#end(started, INTERRUPTED);
+      throw error;
+    });
+    if (!cursor) throw new Error(`${queue} is not a work queue.`);
+    await this.#updateUnclaimed(started.turn.id, (state) => ({ ...state, turn: { ...state.turn, task: { queue, cursor } } }));
+  }
+
+  /** Loads the conversation, after ending its turn if no writer will. @param {number} ms */
+  async #loadChecked(ms) {
+    const before = await this.#row.load();
+    if (!isRunning(before)) return { state: before, isChecked: true };
+    const check = this.#check(before);
+    const isChecked = await this.#background.within(ms, `check ${before.stream}`, check);
+    const state = isChecked && await check === 'alive' ? before : await this.#row.load();
+    return { state, isChecked: isChecked || !state.turn };
+  }
+
+  /** @param {Running} state */
+  async #check(state, { hasLostLease = false } = {}) {
+    const health = state.isStopped ? 'closed' : await healthOf(this.#settings.relay, state.stream, state.turn);
+    if (health === 'closed') {
+      await this.#end(state, STOPPED);
+    } else if (health === 'dead' || hasLostLease) {
+      warn(`The answer in ${state.stream} has no writer.`);
+      await (this.#settings.retry && mayRetry(state) ? this.#retry(state) : this.#end(state, INTERRUPTED));
+    }
+    return health;
+  }
+
+  /** @param {Running} dead */
+  async #retry({ stream, turn }) {
+    const next = await this.#row.update((state) => (state.stream === stream && state.turn?.isClaimed === turn.isClaimed ? this.#withTurn(state, turn) : null));
+    if (!isRunning(next)) return;
+    this.#background.add(`close ${stream}`, closeAs(this.#settings.relay, stream, STOPPED));
+    await this.#dispatch(next);
+  }
+
+  /** Ends a turn without its writer. A turn that was claimed after this state was loaded continues. @param {Running} state @param {Ending} wanted */
+  async #end({ stream, turn, messages }, wanted) {
+    const { relay } = this.#settings;
+    if (turn.isClaimed) {
+      await closeAs(relay, stream, wanted);
+      const { answer, ending } = await rebuild(relay, stream, messages);
+      await this.#row.update((state) => saveRebuilt(state, stream, answer, ending));
+    } else if (await this.#updateUnclaimed(turn.id, (state) => endTurn(state, undefined, wanted))) {
+      this.#background.add(`close ${stream}`, closeAs(relay, stream, wanted));
+    }
+  }
+}

@@ -1,0 +1,68 @@
+// Asks wrs about a turn that another process runs: whether it is alive, and what it has written.
+import { setTimeout as sleep } from 'node:timers/promises';
+import { channelPath, warn } from '../../backend/http.js';
+import { Draft } from './message.js';
+import { COMPLETE, STOPPED, failure } from './state.js';
+
+/** @import { UIMessage } from 'ai' */
+/** @import { Relay } from '../../backend/types.js' */
+/** @import { Ending, Turn } from '../internal.js' */
+
+// A writer publishes at least every 10 seconds, even while a tool runs.
+const SILENCE_MS_MAX = 30_000;
+// A node can lag behind the one that has closed the stream.
+const READS_MAX = 5;
+const READ_PAUSE_MS = 200;
+
+/** @param {any} error */
+function nullIfMissing(error) {
+  // A proxy's 404 has no code, and says nothing about the turn.
+  if (error.status === 404 && error.code) return null;
+  throw error;
+}
+
+/** @param {Relay} relay @param {string} stream @param {Turn} turn @returns {Promise<'alive' | 'dead' | 'closed'>} */
+export async function healthOf(relay, stream, { isClaimed, task, since }) {
+  // The time is taken first, so that a slow response does not count as silence.
+  const oldestAlive = Date.now() - SILENCE_MS_MAX;
+  if (isClaimed) {
+    const tail = await relay.request('GET', `${channelPath(stream, 'messages')}?order=newest&limit=1`).catch(nullIfMissing);
+    if (tail?.closed) return 'closed';
+    return Math.max(since, tail?.data[0]?.time ?? 0) < oldestAlive ? 'dead' : 'alive';
+  }
+  if (!task) return since < oldestAlive ? 'dead' : 'alive';
+  const found = await relay.request('GET', channelPath(task.queue, 'tasks', task.cursor)).catch(nullIfMissing);
+  return !found || found.data.state === 'dead' ? 'dead' : 'alive';
+}
+
+/** @param {Relay} relay @param {string} stream @param {Ending} ending */
+export function closeAs(relay, stream, { error }) {
+  return relay.closeStream(stream, error === null ? {} : { error }).catch(nullIfMissing);
+}
+
+/** @param {Relay} relay @param {string} stream */
+async function readClosed(relay, stream) {
+  for (let reads = 0; reads < READS_MAX; reads++) {
+    const history = await relay.history(stream).catch(nullIfMissing);
+    if (!history || history.isClosed) return history?.map((event) => event.json()) ?? [];
+    await sleep(READ_PAUSE_MS);
+  }
+  throw new Error(`The stream ${stream} is still open.`);
+}
+
+/** Returns the answer in a closed stream, and how it has ended. @param {Relay} relay @param {string} stream @param {UIMessage[]} input */
+export async function rebuild(relay, stream, input) {
+  const messages = await readClosed(relay, stream);
+  // A job of version 0.5 can have written several attempts.
+  const lastWriter = messages.findLast(({ writer }) => writer)?.writer;
+  const written = messages.filter(({ writer }) => writer && writer === lastWriter);
+  const usable = written.filter(({ index }, position) => index === position);
+  const isWhole = usable.length === written.length;
+  if (!isWhole) warn(`The history of ${stream} lacks a part of the answer. Increase its size.`);
+  const draft = new Draft(input);
+  for (const chunk of usable.flatMap(({ events = [] }) => events)) draft.add(chunk);
+  const answer = await draft.toMessage();
+  const { end, error } = messages.at(-1) ?? {};
+  if (end === 'failed') return { answer, ending: failure(typeof error === 'string' ? error : undefined) };
+  return { answer, ending: end === 'done' && isWhole ? COMPLETE : STOPPED };
+}

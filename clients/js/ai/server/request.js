@@ -1,0 +1,46 @@
+// Reads and validates what a tab sends.
+import { Refusal } from './refusal.js';
+
+/** @import { Post } from '../internal.js' */
+
+const ID_LENGTH_MAX = 200;
+
+const isObject = (/** @type {unknown} */ value) => typeof value === 'object' && value !== null && !Array.isArray(value);
+
+/** @param {unknown} id */
+export function checkId(id) {
+  if (typeof id === 'string' && id && id.length <= ID_LENGTH_MAX) return id;
+  throw new Refusal('invalid', `An id must have 1 to ${ID_LENGTH_MAX} characters.`);
+}
+
+/** @param {Request} request @param {number} bytesMax */
+async function readJson(request, bytesMax) {
+  const pieces = [];
+  let bytes = 0;
+  for await (const piece of request.body ?? []) {
+    bytes += piece.length;
+    if (bytes > bytesMax) throw new Refusal('too-large');
+    pieces.push(piece);
+  }
+  try {
+    return JSON.parse(Buffer.concat(pieces).toString()) ?? {};
+  } catch {
+    throw new Refusal('invalid', 'The body is not JSON.');
+  }
+}
+
+/** A prompt is saved as it is, so a malformed one would fail every later turn. Only responses are taken from an answer. @param {any} message */
+async function isValid(message) {
+  if (message?.role === 'assistant') return Array.isArray(message.parts) && message.parts.every(isObject);
+  const { safeValidateUIMessages } = await import('ai');
+  return message?.role === 'user' && (await safeValidateUIMessages({ messages: [message] })).success;
+}
+
+/** @param {Request} request @param {number} bytesMax @returns {Promise<Post>} */
+export async function readPost(request, bytesMax) {
+  const { id, messages, trigger, messageId, wrs, ...body } = await readJson(request, bytesMax);
+  const message = Array.isArray(messages) ? messages.at(-1) : undefined;
+  if (!await isValid(message)) throw new Refusal('invalid', 'The last of the messages must be a valid message of the user or the assistant.');
+  checkId(message.id);
+  return { id: checkId(id), message, isRegeneration: trigger === 'regenerate-message', messageId, tab: isObject(wrs) ? wrs : undefined, body };
+}

@@ -1,0 +1,117 @@
+// The rules for changing a saved conversation. These functions do no I/O, so they can run again after a conflicting save.
+import { isDeepStrictEqual } from 'node:util';
+import { hasSameProgress, isOpen, isToolCall, withResponses } from '../tool-calls.js';
+import { closeParts } from './message.js';
+import { Refusal } from './refusal.js';
+
+/** @import { UIMessage } from 'ai' */
+/** @import { Ending, Post, State, Turn } from '../internal.js' */
+
+const ATTEMPTS_MAX = 3;
+const REBUILT_MAX = 8;
+const REMOVED_IDS_MAX = 100;
+
+export const COMPLETE = { isComplete: true, error: null };
+export const STOPPED = { isComplete: false, error: null };
+export const failure = (error = 'The answer has failed.') => ({ isComplete: false, error });
+export const INTERRUPTED = failure('The answer was interrupted.');
+
+/** Completes a stored value. A row of version 0.5 has only `messages` and `stream`. @param {Partial<State>} value @returns {State} */
+export function toState(value = {}) {
+  const { messages = [], stream = null } = value;
+  const last = messages.at(-1);
+  const turn = stream ? { id: stream, firstId: stream, attempt: ATTEMPTS_MAX, body: {}, since: 0, isClaimed: true } : null;
+  return { revision: last ? `${last.id}/${last.parts.length}` : '', turn, ending: null, rebuilt: [], removedIds: [], ...value, messages, stream };
+}
+
+/** Returns the conversation with a tab's message, ready for a turn. Throws a `Refusal` otherwise. @param {State} state @param {Post} post @returns {State} */
+export function accept(state, post) {
+  const { message, messageId, isRegeneration } = post;
+  if (message.role === 'assistant' && !isRegeneration) return acceptResponse(state, post);
+  const editedId = !isRegeneration && state.messages.some(({ id, role }) => id === messageId && role === 'user') ? messageId : message.id;
+  const index = state.messages.findIndex(({ id }) => id === editedId);
+  const wasRemoved = state.removedIds.includes(message.id);
+  const isEdit = isRegeneration || messageId === editedId;
+  if (!isEdit && (index >= 0 || wasRemoved)) throw new Refusal('superseded');
+  if (state.turn) throw new Refusal('running');
+  if (index >= 0) return acceptEdit(state, post, index);
+  if (message.role !== 'user' || (wasRemoved && isOutdated(state, post))) throw new Refusal('outdated');
+  return { ...state, messages: [...state.messages.map(closeParts), message] };
+}
+
+/** A tab that does not say what it has seen is trusted, as in version 0.5. @param {State} state @param {Post} post */
+function isOutdated({ revision }, { tab }) {
+  return tab?.seen !== undefined && tab.seen !== revision;
+}
+
+/** @param {State} state @param {Post} post @param {number} index @returns {State} */
+function acceptEdit(state, post, index) {
+  const replaced = state.messages.slice(index);
+  const losesNothing = isDeepStrictEqual(replaced, [post.message]);
+  if (isOutdated(state, post) && !losesNothing) throw new Refusal('outdated');
+  const message = post.message.role === 'user' && replaced[0].role === 'user' ? post.message : replaced[0];
+  const kept = state.messages.slice(0, index);
+  const removedIds = replaced.filter(({ id, role }) => role === 'user' && id !== message.id).map(({ id }) => id);
+  return {
+    ...state,
+    messages: [...kept, message].map(closeParts),
+    rebuilt: state.rebuilt.filter(({ lastId }) => message.role === 'user' && kept.some(({ id }) => id === lastId)),
+    removedIds: [...state.removedIds, ...removedIds].slice(-REMOVED_IDS_MAX),
+  };
+}
+
+/** @param {State} state @param {Post} post @returns {State} */
+function acceptResponse(state, post) {
+  const last = state.messages.at(-1);
+  const message = withResponses(last, post.message) ?? (mayContinue(state, post) ? last : null);
+  if (state.turn || !message) throw new Refusal('superseded');
+  // The message now belongs to the new turn, so its earlier writers may no longer change it.
+  const rebuilt = state.rebuilt.filter(({ lastId }) => !state.messages.slice(-2).some(({ id }) => id === lastId));
+  return { ...state, messages: [...state.messages.slice(0, -1), message], rebuilt };
+}
+
+/** A tab can ask for the next step without a response, as `sendAutomaticallyWhen` does after a tool on the server. @param {State} state @param {Post} post */
+function mayContinue(state, post) {
+  const last = state.messages.at(-1);
+  if (!hasSameProgress(last, post.message) || last?.parts.filter(isToolCall).some(isOpen)) return false;
+  // After an incomplete turn, only `seen` tells this request from a repetition of the one that started that turn.
+  return state.ending?.isComplete !== false || post.tab?.seen === state.revision;
+}
+
+/** @param {State} state @param {string} stream @param {Turn} turn @returns {State} */
+export function startTurn(state, stream, turn) {
+  return { ...state, stream, turn, revision: turn.id, ending: null, ...(state.isStopped && { isStopped: false }) };
+}
+
+/** An approval is for one run of its tool. A task that was cancelled or is a dead letter must stay so. @param {State} state */
+export function mayRetry({ turn, messages }) {
+  const hasApproval = messages.at(-1)?.parts.filter(isToolCall).some(({ state }) => state === 'approval-responded');
+  return turn !== null && turn.attempt < ATTEMPTS_MAX && !hasApproval && (turn.isClaimed || !turn.task);
+}
+
+/** @param {State} state @param {UIMessage | undefined} answer @param {Ending} ending @returns {State} */
+export function endTurn(state, answer, ending) {
+  const messages = answer ? [...state.messages.filter(({ id }) => id !== answer.id), answer] : state.messages;
+  return { ...state, messages: ending.isComplete ? messages : messages.map(closeParts), stream: null, turn: null, ending };
+}
+
+/** Ends a turn with the answer from its stream. @param {State} state @param {string} stream @param {UIMessage | undefined} answer @param {Ending} ending */
+export function saveRebuilt(state, stream, answer, ending) {
+  if (state.stream !== stream) return null;
+  return { ...endTurn(state, answer, ending), rebuilt: [...state.rebuilt, { stream, lastId: state.messages.at(-1)?.id }].slice(-REBUILT_MAX) };
+}
+
+/**
+ * Ends a turn with its writer's answer. A writer that is late replaces only the rebuilt answer, which can lack large and unsent chunks.
+ * @param {State} state @param {string} stream @param {UIMessage | undefined} answer @param {Ending} ending @returns {State | null}
+ */
+export function saveWritten(state, stream, answer, ending) {
+  if (state.stream === stream) return endTurn(state, answer, ending);
+  const entry = state.rebuilt.find((each) => each.stream === stream);
+  if (!entry || !answer) return null;
+  const closed = closeParts(answer);
+  const saved = state.messages.find(({ id }) => id === answer.id);
+  if (saved) return isDeepStrictEqual(saved, closed) ? null : { ...state, messages: state.messages.map((each) => (each === saved ? closed : each)) };
+  // No tab may have shown this message, so all are outdated now.
+  return { ...state, messages: state.messages.flatMap((each) => (each.id === entry.lastId ? [each, closed] : each)), revision: `${answer.id}/late` };
+}
