@@ -1,5 +1,5 @@
-// `wrs-client/ai` with the real `Chat` of both major versions of the AI SDK, a real server, and the SDK's mock model. Each tab is a chat with
-// its own client and transport. guides.test.mjs runs `useChat` in a browser.
+// `wrs-client/ai` against an application's own route, with both major versions of the AI SDK and its mock model.
+// ai_route.test.mjs covers `chatRoute`, and guide_agent.test.mjs runs `useChat` in a browser.
 
 import assert from 'node:assert/strict';
 import { execFile, spawn } from 'node:child_process';
@@ -7,166 +7,19 @@ import { once } from 'node:events';
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { after, before, describe, test } from 'node:test';
+import { test } from 'node:test';
 import { setTimeout as pause } from 'node:timers/promises';
 import { promisify } from 'node:util';
-import { chatTransport } from '../../clients/js/ai/index.js';
-import { Relay } from '../../clients/js/backend/index.js';
-import { createClient } from '../../clients/js/store/index.js';
 import { PACKAGES, writeAnswer } from './agent.mjs';
-import { eventually } from './browser.mjs';
+import { ANSWERED, Application, DURING_TOOL, asJson, deferred, lines, node, relay, show, soon } from './ai_application.mjs';
 import { ROOT } from './installed.mjs';
-import { startNode } from './node_of_wrs.mjs';
-import { PATIENCE_MS, SETTINGS, sign } from './users.mjs';
+import { describeOnTransports } from './transports.mjs';
+import { SETTINGS, sign } from './users.mjs';
 
 const { Response } = globalThis;
-const soon = (read, wanted) => eventually(read, wanted, PATIENCE_MS);
-const asJson = (value) => JSON.parse(JSON.stringify(value));
-const NAMESPACES = {
-  user: { pattern: 'pub-sub', allow: [{ channels: 'user:{sub}', may: ['receive'] }] },
-  stream: { pattern: 'pub-sub', history: { size: 1000 }, closable: true, allow: [{ channels: 'stream:{sub}:*', may: ['receive'] }] },
-  jobs: { pattern: 'work-queue' },
-};
-
-const DURING_TOOL = ['weather Oslo', 'Let me check. [input-available]'];
-const ANSWERED = ['weather Oslo', 'Let me check. [output-available] That is all.'];
-
-let node;
-let relay;
-let dataDir;
-let users = 0;
-
-before(async () => {
-  dataDir = mkdtempSync(join(tmpdir(), 'wrs-ai-'));
-  node = await startNode({ ...SETTINGS, WRS_NAMESPACES: JSON.stringify(NAMESPACES), WRS_DATA_DIR: dataDir });
-  relay = new Relay(node.origin, SETTINGS.WRS_AUTH_TOKEN);
-});
-after(async () => {
-  await node?.stop();
-  rmSync(dataDir, { recursive: true });
-});
-
-function deferred() {
-  let resolve;
-  const promise = new Promise((settle) => { resolve = settle; });
-  return { promise, resolve };
-}
-
-// One line per message, with its text and the states of its tool calls.
-function lines(messages) {
-  const describePart = (part) => part.text ?? (part.toolCallId ? `[${part.state}]` : []);
-  return messages.map(({ parts }) => parts.flatMap(describePart).join(' '));
-}
-
-/** The backend of one user's conversation, and that user's tabs. */
-class Application {
-  user = `user${++users}`;
-  conversation = { messages: [], stream: null };
-  /** The method and status of each request. */
-  requests = [];
-  tool = deferred();
-  /** Runs before each request. A response replaces the route's. */
-  intercept = () => {};
-  startAnswer = (job) => { this.#answers.push(this.answer(job)); };
-  #answers = [];
-  #t;
-  #version;
-
-  constructor(t, version) {
-    this.#t = t;
-    this.#version = version;
-    t.after(() => {
-      this.tool.resolve('sunny');
-      return Promise.all(this.#answers);
-    });
-  }
-
-  count(request) {
-    return this.requests.filter((each) => each === request).length;
-  }
-
-  async save(conversation) {
-    this.conversation = conversation;
-    await relay.publish(`user:${this.user}`, 'changed');
-  }
-
-  answer({ stream, messages }, options) {
-    return relay.stream(stream, async (out) => {
-      const answered = await writeAnswer(this.#version, out, messages, { toolResult: this.tool.promise });
-      if (this.conversation.stream === stream) await this.save({ messages: answered, stream: null });
-    }, options);
-  }
-
-  async #handle({ method, body }) {
-    const { messages, stream, isStopped } = this.conversation;
-    if (method === 'GET') return Response.json({ messages, stream });
-    if (method === 'DELETE') {
-      if (stream) {
-        this.conversation.isStopped = true;
-        await relay.closeStream(stream);
-      }
-      return new Response();
-    }
-    if (stream && !isStopped) return new Response('An answer is running.', { status: 409 });
-    const job = { messages: JSON.parse(body).messages, stream: `stream:${this.user}:${crypto.randomUUID()}` };
-    await this.save({ ...job });
-    await this.startAnswer(job);
-    return Response.json({ stream: job.stream });
-  }
-
-  async openTab({ isSynced = true, token = sign(this.user), ...options } = {}) {
-    const { Chat } = await import(PACKAGES[this.#version].react);
-    const client = createClient({ url: node.origin, token });
-    const fetch = async (url, init) => {
-      const response = await this.intercept(init, url) ?? await this.#handle(init);
-      this.requests.push(`${init.method} ${response.status}`);
-      return response;
-    };
-    const transport = chatTransport(client, { fetch });
-    const errors = [];
-    const finishes = [];
-    const chat = new Chat({ id: 'a chat', transport, onError: ({ message }) => errors.push(message), onFinish: (end) => finishes.push(end), ...options });
-    const tab = { chat, client, transport, errors, finishes, unsync: () => {} };
-    tab.sync = () => { tab.unsync = transport.sync(chat, `user:${this.user}`); };
-    tab.close = async () => {
-      tab.unsync();
-      await chat.stop();
-      client.close();
-    };
-    this.#t.after(tab.close);
-    if (isSynced) tab.sync();
-    return tab;
-  }
-
-  // Waits until the tabs have loaded the conversation.
-  async openTabs(count, options) {
-    const tabs = await Promise.all(Array.from({ length: count }, () => this.openTab({ ...options, messages: [{ id: 'old', role: 'user', parts: [] }] })));
-    await show(tabs, 'ready', lines(this.conversation.messages));
-    return tabs;
-  }
-
-  // Waits until every tab has exactly the saved messages.
-  async agree(tabs, wanted) {
-    await soon(() => [this.conversation.stream, lines(this.conversation.messages)], [null, wanted]);
-    await soon(() => tabs.map(({ chat }) => [chat.status, asJson(chat.messages)]), tabs.map(() => ['ready', asJson(this.conversation.messages)]));
-  }
-
-  // Causes two loads, one after the other.
-  async reloaded() {
-    for (let round = 0; round < 2; round++) {
-      const loads = this.count('GET 200');
-      await relay.publish(`user:${this.user}`, 'something else');
-      await soon(() => this.count('GET 200') > loads, true);
-    }
-  }
-}
-
-function show(tabs, status, wanted) {
-  return soon(() => tabs.map(({ chat }) => [chat.status, lines(chat.messages)]), tabs.map(() => [status, wanted]));
-}
 
 for (const version of Object.keys(PACKAGES)) {
-  describe(`ai ${version}`, { concurrency: 4 }, () => {
+  describeOnTransports(`ai ${version}`, { concurrency: 4 }, () => {
     test('three tabs agree after a late join and a reload', async (t) => {
       const app = new Application(t, version);
       const [sender, watcher] = await app.openTabs(2);
@@ -344,7 +197,7 @@ for (const version of Object.keys(PACKAGES)) {
       await tab.chat.regenerate({ headers: { 'X-Model': 'small' }, body: { effort: 1 } });
       await app.agree([tab], ANSWERED);
       const headers = { 'content-type': 'application/json', 'x-model': 'small' };
-      assert.deepEqual(request, { url: '/api/chat', headers, body: { id: 'a chat', messages, trigger: 'regenerate-message', effort: 1 } });
+      assert.deepEqual(request, { url: '/api/chat', headers, body: { id: 'a chat', messages, trigger: 'regenerate-message', effort: 1, wrs: { user: app.user, seen: '' } } });
     });
 
     test('a load that is older than the answer is ignored', async (t) => {
@@ -408,28 +261,34 @@ for (const version of Object.keys(PACKAGES)) {
       tab.client.refresh();
       await show([tab], 'ready', []);
     });
+  });
 
-    test('has the types of this version', async (t) => {
-      const folder = mkdtempSync(join(tmpdir(), 'wrs-ai-types-'));
-      t.after(() => rmSync(folder, { recursive: true }));
-      const types = (name) => [join(ROOT, 'tests/browser/node_modules', name, 'dist/index.d.ts')];
-      const compilerOptions = {
-        target: 'es2022', module: 'esnext', moduleResolution: 'bundler', lib: ['es2024', 'dom', 'dom.iterable'], types: [],
-        allowJs: true, checkJs: true, strict: true, noEmit: true, skipLibCheck: true,
-        paths: { ai: types(PACKAGES[version].ai), '@ai-sdk/react': types(PACKAGES[version].react), 'wrs-client/*': [join(ROOT, 'clients/js/*/types.d.ts')] },
-      };
-      writeFileSync(join(folder, 'tsconfig.json'), JSON.stringify({ compilerOptions, files: ['page.ts', join(ROOT, 'clients/js/ai/index.js')] }));
-      writeFileSync(join(folder, 'page.ts'), `
-        import { Chat } from '@ai-sdk/react';
-        import type { UIMessage } from 'ai';
-        import { chatTransport } from 'wrs-client/ai';
-        import { createClient } from 'wrs-client/store';
-        type Message = UIMessage<{ model: string }>;
-        const transport = chatTransport<Message>(createClient({ url: '', token: '' }), { api: '/api/agent', fetch });
-        const unsync: () => void = transport.sync(new Chat<Message>({ id: 'a chat', transport }), 'user:ada');
-        // @ts-expect-error
-        transport.sync({ id: 'a chat' }, 'user:ada');`);
-      await promisify(execFile)(join(ROOT, 'clients/js/node_modules/.bin/tsc'), ['-p', folder]).catch(({ stdout, message }) => assert.fail(stdout || message));
-    });
+  test(`has the types of ai ${version}`, async (t) => {
+    const folder = mkdtempSync(join(tmpdir(), 'wrs-ai-types-'));
+    t.after(() => rmSync(folder, { recursive: true }));
+    const types = (name) => [join(ROOT, 'tests/browser/node_modules', name, 'dist/index.d.ts')];
+    const compilerOptions = {
+      target: 'es2022', module: 'esnext', moduleResolution: 'bundler', lib: ['es2024', 'dom', 'dom.iterable', 'dom.asynciterable'],
+      types: ['node'], typeRoots: [join(ROOT, 'clients/js/node_modules/@types')],
+      allowJs: true, checkJs: true, strict: true, noEmit: true, skipLibCheck: true,
+      paths: { ai: types(PACKAGES[version].ai), '@ai-sdk/react': types(PACKAGES[version].react), 'wrs-client/*': [join(ROOT, 'clients/js/*/types.d.ts')] },
+    };
+    writeFileSync(join(folder, 'tsconfig.json'), JSON.stringify({ compilerOptions, files: ['page.ts', join(ROOT, 'clients/js/ai/index.js'), join(ROOT, 'clients/js/ai/server/index.js')] }));
+    writeFileSync(join(folder, 'page.ts'), `
+      import { Chat } from '@ai-sdk/react';
+      import { streamText, type UIMessage } from 'ai';
+      import { chatRoute, memoryStore } from 'wrs-client/ai/server';
+      import { Relay } from 'wrs-client/backend';
+      import { chatTransport } from 'wrs-client/ai';
+      import { createClient } from 'wrs-client/store';
+      type Message = UIMessage<{ model: string }>;
+      const transport = chatTransport<Message>(createClient({ url: '', token: '' }), { api: '/api/agent', fetch });
+      const unsync: () => void = transport.sync(new Chat<Message>({ id: 'a chat', transport }), 'user:ada');
+      const options = { relay: new Relay(''), store: memoryStore(), user: () => null };
+      chatRoute<Message>({ ...options, run: ({ messages }) => streamText({ model: messages[0].metadata!.model, prompt: '' }) });
+      chatRoute({ ...options, run: async () => streamText({ model: '', prompt: '' }).toUIMessageStream() });
+      // @ts-expect-error
+      transport.sync({ id: 'a chat' }, 'user:ada');`);
+    await promisify(execFile)(join(ROOT, 'clients/js/node_modules/.bin/tsc'), ['-p', folder]).catch(({ stdout, message }) => assert.fail(stdout || message));
   });
 }

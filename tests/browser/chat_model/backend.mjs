@@ -1,0 +1,138 @@
+// One backend process, which can freeze or crash at any of its requests, and the scripted agent that it runs.
+
+import { Relay } from '../../../clients/js/backend/index.js';
+import { SETTINGS } from '../users.mjs';
+import { sleep } from './clock.mjs';
+import { Line } from './line.mjs';
+
+// The slow tool takes longer than a writer may be silent.
+const TOOL_SECONDS = { mail: 0.4, draw: 0.2, slow: 38 };
+const IMAGE = 'x'.repeat(2000);
+
+export class Backend {
+  #world;
+  #relay;
+  /** Resolves when the process continues. */
+  #thaw = null;
+  #wake = () => {};
+  #trap = null;
+  #onCrash;
+  #crashed = new Promise((resolve) => { this.#onCrash = resolve; });
+  hasCrashed = false;
+
+  constructor(world) {
+    this.#world = world;
+    this.line = new Line(world.origin, { exchange: (...request) => this.#io(() => world.server.exchange(...request)) });
+    this.#relay = new Relay(this.line.url, SETTINGS.WRS_AUTH_TOKEN);
+    if (world.options.queue) this.#route({}).work({ stop: new AbortController().signal });
+  }
+
+  get isFrozen() {
+    return this.#thaw !== null;
+  }
+
+  /** Calls `fault` after this many further steps, each of which is the start or the end of a request. */
+  setTrap(steps, fault) {
+    this.#trap = { steps, fault };
+  }
+
+  freeze(seconds) {
+    this.#thaw ??= new Promise((resolve) => { this.#wake = resolve; });
+    sleep(seconds).then(() => this.heal());
+  }
+
+  crash() {
+    this.hasCrashed = true;
+    this.#thaw = new Promise(() => {});
+    this.#onCrash({ status: 502, text: '' });
+  }
+
+  heal() {
+    this.#trap = null;
+    if (this.hasCrashed) return;
+    this.#thaw = null;
+    this.#wake();
+  }
+
+  /** `cause` has the request's user, and what the checks need to know about it. */
+  handle(url, method, cause) {
+    const request = { url: `http://localhost${url}`, body: [Buffer.from(JSON.stringify(cause.post ?? ''))], json: async () => cause.post };
+    const respond = async () => {
+      const response = await this.#route(cause)[method](request);
+      return { status: response.status, text: await response.text() };
+    };
+    return Promise.race([this.#crashed, this.#io(respond).catch((error) => {
+      if (!this.#world.product.releasedRoute) this.#world.checks.fail('no-exception', error.stack);
+      return { status: 500, text: '' };
+    })]);
+  }
+
+  async #step() {
+    if (this.#trap && this.#trap.steps-- === 0) this.#trap.fault();
+    while (this.#thaw) await this.#thaw;
+  }
+
+  async #io(operation) {
+    await this.#step();
+    const result = await operation();
+    await this.#step();
+    return result;
+  }
+
+  /** A route has no state, so each request gets its own, whose store knows the cause of each save. */
+  #route(cause) {
+    const { product, store, checks, options, random } = this.#world;
+    const save = (user, id, value, version) => {
+      const before = store.load(user, id)?.value;
+      const isSaved = store.save(user, id, value, version);
+      if (isSaved) checks.onSave(user, before ?? { messages: [] }, store.load(user, id).value, cause);
+      return isSaved;
+    };
+    if (product.releasedRoute) return this.#releasedRoute(cause, save);
+    const slowly = (operation) => (...args) => this.#io(async () => {
+      await sleep(random.pick([0.002, 0.002, 0.02, 0.1]));
+      return operation(...args);
+    });
+    const run = (turn) => this.#answer(turn);
+    return product.chatRoute({ ...options, relay: this.#relay, user: () => cause.user, store: { load: slowly(store.load), save: slowly(save) }, run });
+  }
+
+  #releasedRoute({ user, post }, save) {
+    const { product: { releasedRoute, ai }, store } = this.#world;
+    const table = { get: () => store.load(user, 'main')?.value, set: (key, value) => save(user, 'main', value, store.load(user, 'main')?.version ?? null) };
+    const runAgent = (messages, signal, onFinish) => ai.createUIMessageStream({
+      originalMessages: messages,
+      onFinish,
+      execute: ({ writer }) => writer.merge(globalThis.ReadableStream.from(this.#answer({ messages, signal, user, body: post }))),
+    });
+    return releasedRoute({ relay: this.#relay, currentUser: () => user, runAgent, table });
+  }
+
+  /** Yields the chunks of `streamText`, which is too slow for this test. A prompt names its tool, and the tools ignore their signal. */
+  async* #answer({ messages, signal, user, body }) {
+    const { checks } = this.#world;
+    const pause = (seconds) => sleep(seconds).then(() => this.#step());
+    const { role, parts } = messages.at(-1);
+    checks.onRun(body.request, messages);
+    yield { type: 'start' };
+    for (const { toolCallId, approval } of parts.filter(({ state }) => state === 'approval-responded')) {
+      if (approval.approved) checks.onApprovedTool(toolCallId);
+      await pause(0.4);
+      yield approval.approved ? { type: 'tool-output-available', toolCallId, output: 'booked' } : { type: 'tool-output-denied', toolCallId };
+    }
+    yield* [{ type: 'start-step' }, { type: 'text-start', id: 'text' }, { type: 'text-delta', id: 'text', delta: `${user} ` }];
+    await pause(0.5);
+    if (signal.aborted) return;
+    yield* [{ type: 'text-delta', id: 'text', delta: `answer${body.request}.` }, { type: 'text-end', id: 'text' }];
+    const toolName = role === 'user' ? parts[0].text.split(' ')[1] : 'talk';
+    const toolCallId = crypto.randomUUID();
+    if (toolName === 'throw') throw new Error('The model has failed.');
+    if (toolName !== 'talk') yield { type: 'tool-input-available', toolCallId, toolName, input: {} };
+    if (toolName === 'book') yield { type: 'tool-approval-request', toolCallId, approvalId: `for-${toolCallId}` };
+    if (toolName in TOOL_SECONDS) {
+      await pause(TOOL_SECONDS[toolName]);
+      yield { type: 'tool-output-available', toolCallId, output: toolName === 'draw' ? IMAGE : 'done' };
+    }
+    yield { type: 'finish' };
+  }
+}

@@ -1,0 +1,110 @@
+// The invariants that must hold at every save, run and render. They know only the messages and the stream of a saved value.
+
+import { isDeepStrictEqual } from 'node:util';
+
+const RETRIED_RUNS_MAX = 3;
+
+const textOf = (message) => message?.parts.map(({ text }) => text ?? '').join('') ?? '';
+const callsOf = (message) => message?.parts.filter(({ toolCallId }) => toolCallId) ?? [];
+const isOpen = ({ state }) => !state.startsWith('output-');
+const count = (counts, key) => counts.set(key, (counts.get(key) ?? 0) + 1).get(key);
+
+/** Prompts and answers start with the name of their user. */
+export const ownersOf = (messages) => [...new Set(messages.flatMap((message) => textOf(message).match(/^(ada|bob)\S+/g) ?? []))];
+export const describe = (messages) => messages.map((message) => `${textOf(message)}${callsOf(message).map(({ state }) => `[${state}]`)}`).join(' | ');
+
+export class Checks {
+  violations = [];
+  /** Whether a fault may have interrupted a writer. */
+  mayInterrupt = false;
+  #log;
+  #retries;
+  #runs = new Map();
+  #approvedRuns = new Map();
+  #everSaved = new Set();
+  /** The chunks that the server has confirmed, by stream. */
+  #streamed = new Map();
+  #expired = new Set();
+
+  constructor(log, retries) {
+    this.#log = log;
+    this.#retries = retries;
+  }
+
+  fail(rule, detail) {
+    this.#log(`VIOLATION ${rule}`);
+    this.violations.push({ rule, detail });
+  }
+
+  #expect(isSo, rule, detail) {
+    if (!isSo) this.fail(rule, detail);
+  }
+
+  onAppend(stream, chunks) {
+    this.#streamed.set(stream, [...this.#streamed.get(stream) ?? [], ...chunks]);
+  }
+
+  onExpiry(stream) {
+    this.#expired.add(stream);
+  }
+
+  onRun(request, messages) {
+    const runsMax = this.#retries && !callsOf(messages.at(-1)).some(({ state }) => state === 'approval-responded') ? RETRIED_RUNS_MAX : 1;
+    this.#expect(count(this.#runs, request) <= (this.mayInterrupt ? runsMax : 1), 'run-once', `request ${request} has run too often`);
+  }
+
+  onApprovedTool(toolCallId) {
+    this.#expect(count(this.#approvedRuns, toolCallId) === 1, 'response-once', 'an approved tool has run twice');
+  }
+
+  onShow({ name, chat }) {
+    this.#expect(ownersOf([...chat.messages, ...chat.experimental_queuedMessages ?? []]).length <= 1, 'same-user', `${name} shows two users`);
+  }
+
+  onTabError({ name, lastPost }, { status, message }) {
+    this.#log(`${name} error: ${message}`);
+    const isResponse = lastPost?.trigger === 'submit-message' && lastPost.messages.at(-1)?.role === 'assistant';
+    this.#expect(status !== 409 || !isResponse, 'response-once', `${name} shows a lost race as an error`);
+    this.#expect(this.mayInterrupt || !/interrupted|reached/.test(message), 'alive-is-not-dead', `${name}: ${message}`);
+  }
+
+  onSave(user, before, after, cause) {
+    this.#log(`saved ${user} ${after.stream?.slice(-4) ?? 'idle'}: ${describe(after.messages)}`);
+    this.#expect(ownersOf(after.messages).every((owner) => owner === user), 'same-user', `a message of another user was saved for ${user}`);
+    this.#expect(new Set(after.messages.map(({ id }) => id)).size === after.messages.length, 'prompt-once', 'a message is saved twice');
+    this.#expect(!after.messages.slice(0, -1).flatMap(callsOf).some(isOpen), 'calls-are-closed', 'a prompt follows an open call');
+    const post = after.stream && !before.stream ? cause.post : undefined;
+    const isEdit = post && (post.trigger === 'regenerate-message' || (post.messageId && post.messages.at(-1).role === 'user'));
+    for (const old of before.messages) {
+      const kept = after.messages.find(({ id }) => id === old.id);
+      if (kept && textOf(kept).startsWith(textOf(old))) this.#checkCalls(old, kept);
+      else this.#expect(isEdit && (cause.isReleased || cause.shown.has(old.id)), 'nothing-lost', `"${textOf(old)}" was removed`);
+    }
+    if (post && !isEdit) this.#checkStart(before.messages.at(-1), post.messages.at(-1));
+    for (const { id } of after.messages) this.#everSaved.add(id);
+    if (before.stream && !after.stream && !this.#expired.has(before.stream)) this.#checkEnd(before.stream, after.messages.at(-1));
+  }
+
+  #checkCalls(old, kept) {
+    callsOf(old).forEach((call, index) => {
+      const now = callsOf(kept)[index];
+      const hasKeptResult = call.type !== 'tool-locate' || isOpen(call) || isDeepStrictEqual(call, now);
+      const hasKeptApproval = call.approval?.approved === undefined || call.approval.approved === now?.approval?.approved;
+      this.#expect(now && hasKeptResult && hasKeptApproval && (isOpen(call) || !isOpen(now)), 'response-once', `the response to ${call.type} has changed`);
+    });
+  }
+
+  #checkStart(last, posted) {
+    if (posted.role === 'user') this.#expect(!this.#everSaved.has(posted.id), 'prompt-once', `"${textOf(posted)}" has started a second turn`);
+    else this.#expect(last.id === posted.id && textOf(last) === textOf(posted), 'response-once', 'an outdated response has started a turn');
+  }
+
+  #checkEnd(stream, last) {
+    const chunks = this.#streamed.get(stream) ?? [];
+    const hasCall = ({ toolCallId }) => !toolCallId || callsOf(last).some((call) => call.toolCallId === toolCallId);
+    const text = chunks.map(({ delta }) => delta ?? '').join('');
+    this.#expect(!text || (last.role === 'assistant' && textOf(last).includes(text) && chunks.every(hasCall)), 'partial-is-kept', `"${text}" was not saved`);
+    const waitsForPage = ({ type, state }) => type === 'tool-locate' || state === 'approval-requested';
+    this.#expect(callsOf(last).filter(isOpen).every(waitsForPage), 'calls-are-closed', "a server's tool is open after its turn");
+  }
+}

@@ -1,0 +1,47 @@
+// Copies of the npm package for the chat's tests. The route imports `ai`, so each copy is placed beside one version of that SDK.
+
+import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
+import { cpSync, mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { pathToFileURL } from 'node:url';
+import { transform } from 'esbuild';
+import { PACKAGES } from './agent.mjs';
+import { ROOT } from './installed.mjs';
+
+// The release whose guide had a route to copy.
+const RELEASE = '6f57215';
+
+const parent = mkdtempSync(join(tmpdir(), 'wrs-chat-'));
+process.on('exit', () => rmSync(parent, { recursive: true }));
+const git = (...args) => execFileSync('git', args, { cwd: ROOT });
+
+/** Imports `wrs-client/ai/server`. Each edit has a file, its text, and the replacement. */
+export function importServer(version, edits = []) {
+  const folder = mkdtempSync(join(parent, 'server-'));
+  for (const name of ['ai', 'package.json']) cpSync(join(ROOT, 'clients/js', name), join(folder, name), { recursive: true });
+  symlinkSync(join(ROOT, 'clients/js/backend'), join(folder, 'backend'));
+  mkdirSync(join(folder, 'node_modules'));
+  symlinkSync(join(ROOT, 'tests/browser/node_modules', PACKAGES[version].ai), join(folder, 'node_modules/ai'));
+  for (const [file, text, replacement] of edits) {
+    const path = join(folder, 'ai/server', file);
+    const pieces = readFileSync(path, 'utf8').split(text);
+    assert.equal(pieces.length, 2, `${file} must have this text once: ${text}`);
+    writeFileSync(path, pieces.join(replacement));
+  }
+  return import(pathToFileURL(join(folder, 'ai/server/index.js')));
+}
+
+export async function importReleasedTransport() {
+  const folder = mkdtempSync(join(parent, 'released-'));
+  execFileSync('tar', ['-x', '-C', folder], { input: git('archive', `${RELEASE}:clients/js`, 'ai', 'package.json') });
+  return (await import(pathToFileURL(join(folder, 'ai/index.js')))).chatTransport;
+}
+
+/** Returns a function that creates the route of the released guide from `{ relay, currentUser, runAgent, table }`. */
+export async function importReleasedRoute() {
+  const [, sample] = /api\/chat\/route\.ts\n([^]*?)```/.exec(git('show', `${RELEASE}:docs/guide-stream.md`).toString());
+  const { code } = await transform(sample.replace(/^(import|const table) .*|^export /gm, ''), { loader: 'ts' });
+  return new Function('{ relay, currentUser, runAgent, table }', `${code}\nreturn { GET, POST, DELETE };`);
+}
