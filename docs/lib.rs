@@ -76,6 +76,7 @@ pub static SECTIONS: &[Section] = &[
             page!("javascript"),
             page!("views"),
             page!("react"),
+            page!("conversations", starts_server: true),
             page!("packages", starts_server: true),
             page!("clients"),
             page!("commands"),

@@ -9,6 +9,17 @@ import { ROOT } from './installed.mjs';
 const FILE = /^(?:#|\/\/) (Add to )?([\w/.]+\.\w+)\n/;
 const COMPONENTS = ['Answer', 'Export', 'Inbox'];
 
+// guide_agent.test.mjs runs these files, which need further packages.
+const AGENT_FILE = /^web\/src\/(agent\.ts|store\.ts|worker\.ts|app\/agent\/|app\/api\/chat\/)/;
+
+export const TSCONFIG = {
+  compilerOptions: {
+    target: 'es2022', module: 'esnext', moduleResolution: 'bundler', jsx: 'react-jsx', types: ['node'],
+    strict: true, noEmit: true, skipLibCheck: true, paths: { '@/*': ['./src/*'] },
+  },
+  include: ['src'],
+};
+
 export function blocks(page, wanted) {
   const found = readFileSync(join(ROOT, `docs/${page}.md`), 'utf8').matchAll(/^```(\w+)\n([^]*?)^```/gm);
   return [...found].filter(([, language]) => wanted.test(language)).map(([, , text]) => text);
@@ -27,7 +38,7 @@ export function writeFiles(folder, adapt) {
     for (const block of blocks(page, /./).filter((text) => FILE.test(text))) {
       const [, isAddition, name] = FILE.exec(block);
       const text = adapt(name, block);
-      if (text === null) continue;
+      if (text === null || AGENT_FILE.test(name)) continue;
       mkdirSync(dirname(join(folder, name)), { recursive: true });
       (isAddition ? appendFileSync : writeFileSync)(join(folder, name), text);
     }

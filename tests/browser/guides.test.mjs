@@ -12,9 +12,8 @@ import { after, before, describe, test } from 'node:test';
 import { pathToFileURL } from 'node:url';
 import { build } from 'esbuild';
 import { Relay } from '../../clients/js/backend/index.js';
-import { createModel } from './agent.mjs';
 import { eventually, startBrowser, withoutChromium } from './browser.mjs';
-import { blocks, editConfiguration, writeFiles } from './guides.mjs';
+import { TSCONFIG, blocks, editConfiguration, writeFiles } from './guides.mjs';
 import { ROOT, createProject } from './installed.mjs';
 import { BINARY } from './node_of_wrs.mjs';
 import { freePort } from './ports.mjs';
@@ -26,19 +25,6 @@ const command = (page, pattern) => blocks(page, /sh/).find((text) => pattern.tes
 const PAGE = `import { createRoot } from 'react-dom/client';
   import App from './web/src/App';
   createRoot(document.getElementById('root')).render(<App />);`;
-
-const AGENT_PAGE = `import { StrictMode } from 'react';
-  import { createRoot } from 'react-dom/client';
-  import Agent from './web/src/app/agent/page';
-  createRoot(document.getElementById('root')).render(<StrictMode><Agent /></StrictMode>);`;
-
-const TSCONFIG = {
-  compilerOptions: {
-    target: 'es2022', module: 'esnext', moduleResolution: 'bundler', jsx: 'react-jsx', types: ['node'],
-    strict: true, noEmit: true, skipLibCheck: true, paths: { '@/*': ['./src/*'] },
-  },
-  include: ['src'],
-};
 
 const DJANGO_REQUESTS = `
 from django.contrib.auth.models import User
@@ -83,7 +69,7 @@ describe('the guides', { skip: withoutChromium }, () => {
   }
 
   before(async () => {
-    project = createProject(['@ai-sdk/react', 'ai', 'zod']);
+    project = createProject();
     relayPort = String(await freePort());
     const url = `http://127.0.0.1:${relayPort}`;
     const bin = join(project.folder, 'bin');
@@ -92,8 +78,7 @@ describe('the guides', { skip: withoutChromium }, () => {
     // `python` has the package of this checkout, so the virtual environment of the guides can be empty.
     writeFileSync(join(bin, 'python'), `#!/bin/sh\nexec "${ROOT}examples/run-python" 'django fastapi pytest uvicorn' "$@"\n`, { mode: 0o755 });
     await run('mkdir -p .venv/bin; touch .venv/bin/activate; wrs init; python -m django startproject mysite .');
-    writeFiles(project.folder, (name, text) => text.replaceAll('http://127.0.0.1:8080', url).replace('sleep(0.3)', 'sleep(0.02)').replace('sleep(300', 'sleep(20')
-      .replace('sleep(5000,', `sleep(city === 'Oslo' ? ${4 * PATIENCE_MS} : 0,`));
+    writeFiles(project.folder, (name, text) => text.replaceAll('http://127.0.0.1:8080', url).replace('sleep(0.3)', 'sleep(0.02)').replace('sleep(300', 'sleep(20'));
     project.write('web/tsconfig.json', JSON.stringify(TSCONFIG));
     editConfiguration(project.folder);
     terminal('wrs --config wrs.toml');
@@ -112,10 +97,10 @@ describe('the guides', { skip: withoutChromium }, () => {
   });
 
   // Serves the page, and passes the requests for /api to `backend`.
-  async function startSite(t, backend, pageScript = script) {
+  async function startSite(t, backend) {
     const server = createServer(async (incoming, outgoing) => {
       const { url, method, headers } = incoming;
-      if (url === '/app.js') return outgoing.setHeader('Content-Type', 'text/javascript').end(pageScript);
+      if (url === '/app.js') return outgoing.setHeader('Content-Type', 'text/javascript').end(script);
       if (!url.startsWith('/api/')) return outgoing.setHeader('Content-Type', 'text/html').end('<div id="root"></div><script type="module" src="/app.js"></script>');
       const response = await backend(url, { method, headers, body: method === 'POST' ? await buffer(incoming) : undefined });
       return outgoing.writeHead(response.status).end(await response.text());
@@ -200,7 +185,7 @@ describe('the guides', { skip: withoutChromium }, () => {
     const outbase = join(project.folder, 'web/src/app/api');
     const outdir = join(project.folder, 'routes');
     const entryPoints = names.map((name) => join(outbase, name, 'route.ts'));
-    await build({ entryPoints, outbase, outdir, bundle: true, platform: 'node', format: 'esm', external: ['wrs-client', 'ai', 'zod'], outExtension: { '.js': '.mjs' } });
+    await build({ entryPoints, outbase, outdir, bundle: true, platform: 'node', format: 'esm', external: ['wrs-client'], outExtension: { '.js': '.mjs' } });
     // `next build` imports every route, without the variables of env.sh.
     await run(`unset RELAY_URL; for name in ${names.join(' ')}; do node routes/$name/route.mjs; done`);
     return async (path, options) => {
@@ -212,34 +197,6 @@ describe('the guides', { skip: withoutChromium }, () => {
   test('work with the route handlers of Next.js', async (t) => {
     const origin = await startSite(t, await buildRoutes('token', 'answers', 'exports'));
     await useEveryGuide(t, origin, /worker\.mjs/, 'node web/notify.mjs');
-  });
-
-  test('have an agent whose tabs agree', async (t) => {
-    // The SDK resolves the name of the guide's model with this provider.
-    const model = await createModel(7);
-    globalThis.AI_SDK_DEFAULT_PROVIDER = { specificationVersion: 'v4', languageModel: () => model };
-    const origin = await startSite(t, await buildRoutes('token', 'chat'), await project.bundle(AGENT_PAGE));
-    const ask = (page, text) => page.getByPlaceholder('Ask about').fill(text).then(() => page.keyboard.press('Enter'));
-    const read = async (page) => [await page.locator('p').allInnerTexts(), await page.getByRole('button', { name: 'Stop' }).isVisible()];
-    const agree = (pages, lines, isRunning) => soon(() => Promise.all(pages.map(read)), pages.map(() => [lines, isRunning]));
-    const isSaved = async () => (await (await fetch(`${origin}/api/chat?id=main`)).json()).stream === null;
-    const rome = ['user: weather Rome', 'assistant: Let me check. [weather: output-available] That is all.'];
-    const oslo = ['user: weather Oslo', 'assistant: Let me check. [weather: input-available]'];
-
-    const tabs = await Promise.all([open(t, origin, 'ada'), open(t, origin, 'ada')]);
-    await ask(tabs[0], 'weather Rome');
-    await agree(tabs, rome, false);
-    // The tool for Oslo runs until it is stopped.
-    await ask(tabs[1], 'weather Oslo');
-    await agree(tabs, [...rome, ...oslo], true);
-    await tabs[1].reload();
-    tabs.push(await open(t, origin, 'ada'));
-    await agree(tabs, [...rome, ...oslo], true);
-    await tabs[2].getByRole('button', { name: 'Stop' }).click();
-    await soon(isSaved, true);
-    await agree(tabs, [...rome, ...oslo], false);
-    await ask(tabs[2], 'weather Rome');
-    await agree(tabs, [...rome, ...oslo, ...rome], false);
   });
 
   test('work with Django', async () => {
