@@ -38,8 +38,8 @@ export class ChatSync {
   #isTurnRunning = false;
   /** Whether the client has lost its user or its right. The backend's session can outlast that, so loads wait for the next user or subscription. */
   #isSuspended = false;
-  /** @type {string | null} */
-  #clientUser = null;
+  /** @type {Pick<Client, 'user' | 'relay'>} */
+  #login = { user: null, relay: null };
   /** @type {string | undefined} */
   #channel;
   /** The conversation that the chat was last given, as JSON, unless it has read an answer since. @type {string | null} */
@@ -58,7 +58,7 @@ export class ChatSync {
     this.#options = options;
     this.#contents = contentsOf.get(chat) ?? noContents();
     contentsOf.set(chat, this.#contents);
-    this.#unwatchClient = client.subscribe(({ user }) => this.#onClientUser(user));
+    this.#unwatchClient = client.subscribe((login) => this.#onLogin(login));
     if (options.channel) this.#watch(options.channel);
     else this.reload();
   }
@@ -130,11 +130,13 @@ export class ChatSync {
     this.reload();
   }
 
-  /** @param {string | null} user */
-  #onClientUser(user) {
-    if (user === this.#clientUser) return;
-    this.#clientUser = user;
-    if (!user) return this.#suspend();
+  /** @param {Pick<Client, 'user' | 'relay'>} login */
+  #onLogin({ user, relay }) {
+    const before = this.#login;
+    this.#login = { user, relay };
+    // The client drops its connection when the user changes. While wrs is down, that is the only sign, because `user` is not verified.
+    if (before.relay && !relay) this.#suspend();
+    if (!user || user === before.user) return;
     this.#isSuspended = false;
     if (user === this.#contents.user) return;
     this.#setUser(user);

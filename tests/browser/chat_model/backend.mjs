@@ -83,9 +83,8 @@ export class Backend {
   #route(cause) {
     const { product, store, checks, options, random } = this.#world;
     const save = (user, id, value, version) => {
-      const before = store.load(user, id)?.value;
       const isSaved = store.save(user, id, value, version);
-      if (isSaved) checks.onSave(user, before ?? { messages: [] }, store.load(user, id).value, cause);
+      if (isSaved) checks.onSave(user, store.load(user, id).value, cause);
       return isSaved;
     };
     if (product.releasedRoute) return this.#releasedRoute(cause, save);

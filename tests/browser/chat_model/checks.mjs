@@ -25,6 +25,7 @@ export class Checks {
   /** The chunks that the server has confirmed, by stream. */
   #streamed = new Map();
   #expired = new Set();
+  #values = new Map();
 
   constructor(log, retries) {
     this.#log = log;
@@ -68,7 +69,13 @@ export class Checks {
     this.#expect(this.mayInterrupt || !/interrupted|reached/.test(message), 'alive-is-not-dead', `${name}: ${message}`);
   }
 
-  onSave(user, before, after, cause) {
+  savedOf(user) {
+    return this.#values.get(user) ?? { messages: [], stream: null };
+  }
+
+  onSave(user, after, cause) {
+    const before = this.savedOf(user);
+    this.#values.set(user, after);
     this.#log(`saved ${user} ${after.stream?.slice(-4) ?? 'idle'}: ${describe(after.messages)}`);
     this.#expect(ownersOf(after.messages).every((owner) => owner === user), 'same-user', `a message of another user was saved for ${user}`);
     this.#expect(new Set(after.messages.map(({ id }) => id)).size === after.messages.length, 'prompt-once', 'a message is saved twice');

@@ -1,4 +1,4 @@
-// The network between one tab or backend and the real server. Importing this module replaces `fetch` and `WebSocket`.
+// The network between one tab or backend and the real server. Importing this module replaces `fetch`, its classes and `WebSocket`.
 
 import http from 'node:http';
 import { Readable } from 'node:stream';
@@ -96,6 +96,9 @@ function resolve(url) {
 globalThis.Request = function Request(url, init) {
   return { url, ...init };
 };
+globalThis.Response = Object.assign(function Response(text = '', { status = 200 } = {}) {
+  return { status, text: async () => text };
+}, { json: (value, init) => new globalThis.Response(JSON.stringify(value), init) });
 globalThis.fetch = async (request, init) => {
   const [line, url] = resolve(request.url ?? request);
   return line.fetch(url, request.url ? { ...request, ...init } : init);

@@ -37,6 +37,8 @@ const releasedRoute = await importReleasedRoute();
 const { simulate } = await import('./clock.mjs');
 const { World } = await import('./world.mjs');
 setMaxListeners(0);
+// Every request creates an `AbortError`, whose stack trace is slow to build.
+if (!trace) Error.stackTraceLimit = 0;
 
 const loadProducts = (mutant) => Promise.all(Object.entries(PACKAGES).map(async ([version, names]) => ({
   ...await importServer(version, MUTANTS[mutant]?.edits),

@@ -133,7 +133,7 @@ export class World {
       sleep(random.pick([1, 5, 60])).then(() => this.#setRelayUp(true));
     },
     expire: (tab) => {
-      const { stream } = this.#saved(tab.user);
+      const { stream } = this.checks.savedOf(tab.user);
       this.checks.onExpiry(stream);
       if (stream) this.server.manage('DELETE', `/channels/${stream}`);
     },
@@ -166,17 +166,13 @@ export class World {
     for (const { line, reachesBackend = true } of [...this.#backends, ...this.#tabs]) line.setUp(isUp && reachesBackend);
   }
 
-  #saved(user) {
-    return this.store.load(user, 'main')?.value ?? { messages: [], stream: null };
-  }
-
   /** A tab that reaches a backend may be busy for a limited time after the last message or the start of a turn. */
   async #watchWaits() {
     const waits = new Map();
     while (!this.#hasEnded) {
       const now = performance.now();
       for (const tab of this.#tabs.filter(({ isReleased }) => !isReleased)) {
-        const { stream } = this.#saved(tab.user);
+        const { stream } = this.checks.savedOf(tab.user);
         const isExcused = !tab.isBusy || !tab.reachesBackend || tab.isPosting || this.#backends.every(({ isFrozen }) => isFrozen);
         if (isExcused || !waits.has(tab) || (stream && stream !== waits.get(tab).stream)) waits.set(tab, { since: now, stream });
         const since = Math.max(waits.get(tab).since, this.#excusedAt.get(tab.user) ?? 0);
@@ -210,7 +206,7 @@ export class World {
       if (await within(HEALING_SECONDS_MAX, condition)) return;
       this.checks.fail(rule, tabs.map(({ name, chat }) => `${name} is ${chat.status}: ${describe(chat.messages)}`).join('\n'));
     };
-    const isIdle = () => !this.#saved(user).stream && !tabs.some(({ isBusy }) => isBusy);
+    const isIdle = () => !this.checks.savedOf(user).stream && !tabs.some(({ isBusy }) => isBusy);
     // A backend that has crashed right after a save has told no tab.
     if (this.checks.mayInterrupt) await this.server.manage('POST', `/channels/conversations:${user}/messages`, 'main');
     // A page's tool can start another turn, and a connection can still be backing off.
@@ -222,7 +218,7 @@ export class World {
     // The SDK's queue would hold the prompt back while a tool waits.
     tabs[0].chat.queueEnabled = false;
     const text = tabs[0].ask('talk');
-    await expect('can-send', () => isIdle() && this.#saved(user).messages.at(-2)?.parts[0].text === text);
-    await expect('tabs-agree', () => tabs.every(({ chat }) => isDeepStrictEqual(JSON.parse(JSON.stringify(chat.messages)), this.#saved(user).messages)));
+    await expect('can-send', () => isIdle() && this.checks.savedOf(user).messages.at(-2)?.parts[0].text === text);
+    await expect('tabs-agree', () => tabs.every(({ chat }) => isDeepStrictEqual(JSON.parse(JSON.stringify(chat.messages)), this.checks.savedOf(user).messages)));
   }
 }

@@ -1,0 +1,18 @@
+// Fixed seeds of the model test of conversations, and its mutants. It runs in a process of its own, because it replaces the timers.
+
+import assert from 'node:assert/strict';
+import { execFile } from 'node:child_process';
+import { test } from 'node:test';
+import { fileURLToPath } from 'node:url';
+import { promisify } from 'node:util';
+
+const MAIN = fileURLToPath(new URL('chat_model/main.mjs', import.meta.url));
+const RUN_MS_MAX = 15 * 60_000;
+// The first seed that notices each mutant. The server's timing can change a run, so later seeds are tried if that one does not.
+const MUTANTS = { 'released-route': 0 };
+const SEEDS_PER_MUTANT = 200;
+
+test('conversations keep their invariants under faults, and each mutant breaks one', async () => {
+  const mutants = Object.entries(MUTANTS).map(([name, seed]) => `${name}=${seed}..${seed + SEEDS_PER_MUTANT}`);
+  await promisify(execFile)(process.execPath, [MAIN, '0..12', ...mutants], { timeout: RUN_MS_MAX }).catch(({ stdout, message }) => assert.fail(stdout + message));
+});
