@@ -9,7 +9,7 @@ import { promisify } from 'node:util';
 const MAIN = fileURLToPath(new URL('chat_model/main.mjs', import.meta.url));
 const RUN_MS_MAX = 15 * 60_000;
 // The first seed that notices each mutant. The server's timing can change a run, so later seeds are tried if that one does not.
-const MUTANTS = { 'released-route': 0 };
+const MUTANTS = { 'released-route': 0, 'no-version-check': 0, 'no-claim': 2, 'no-seen-check': 1, 'no-user-check': 19, 'no-deadline': 13, 'no-rebuild': 1 };
 const SEEDS_PER_MUTANT = 200;
 
 test('conversations keep their invariants under faults, and each mutant breaks one', async () => {

@@ -75,6 +75,7 @@ export class World {
       this.#steps[kind](this.#tabs[index], new Random(this.#plan.integer(0, 1e9)));
       await sleep(this.#plan.chance(0.04) ? WAIT_SECONDS_MAX + 5 : this.#plan.pick(PAUSES));
     }
+    if (this.checks.mayInterrupt && this.#plan.chance(0.4)) await this.#abandonTurn();
     if (!this.checks.violations.length) await this.#heal();
     this.#hasEnded = true;
     for (const tab of this.#tabs) tab.close();
@@ -142,6 +143,14 @@ export class World {
       sleep(random.pick([0.1, 0.3, 0.6])).then(() => this.server.expireLeases());
     },
   };
+
+  /** Among the random steps, a Stop or a second delivery usually ends a dead turn before its deadline can. */
+  async #abandonTurn() {
+    this.log('STEP abandon');
+    this.#steps.race(null, this.random);
+    await sleep(this.#plan.pick([0.03, 0.12, 0.3, 0.5]));
+    for (const backend of this.#backends) backend.crash();
+  }
 
   #setTrap(tab, random, fault) {
     const backend = random.pick(this.#backends);
