@@ -30,4 +30,8 @@ jobs:
         uses: actions/upload-artifact@v6
         with:
           name: failing-inputs
-          path: fuzz/artifacts
+          path: |
+            target/fuzz/*/fuzz.log
+            target/fuzz/*/crash-*
+            target/fuzz/*/timeout-*
+            target/fuzz/*/oom-*
