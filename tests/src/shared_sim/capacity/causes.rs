@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::invariants::{has_no_backlog, retains_exactly};
 use super::world::{Check, FEED, Limits, MAX_MEMORY, ROOMS, World};
-use crate::shared_sim::stored::{key_of, newest};
+use crate::shared_sim::stored::{key_of, newest, rows};
 
 type Cause = fn(&mut World) -> Check;
 
@@ -103,6 +103,10 @@ fn upload_batches(world: &mut World) -> Check {
         world.publish(room, BATCH)?;
         world.copy_pages(BATCH);
         world.eventually(has_no_backlog)?;
+        // A scan would free these rows too, but too late for a real fleet of devices.
+        if rows(&mut world.fleet.engine, &key_of(room)).len() > 1 {
+            return Err(format!("{room} still holds rows that the feed has copied"));
+        }
     }
     // One gap would replace several records.
     let records = newest(&mut world.fleet.engine, &key_of(FEED)).map_or(0, |(offset, _)| offset);
