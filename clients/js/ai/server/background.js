@@ -1,4 +1,5 @@
 // The work of one request or task that may continue after its response.
+import { startTimer } from '../../backend/clock.js';
 import { warn } from '../../backend/http.js';
 
 export class Background {
@@ -14,8 +15,8 @@ export class Background {
   within(ms, purpose, work) {
     this.add(purpose, work);
     return new Promise((resolve) => {
-      const timer = setTimeout(resolve, ms, false);
-      work.then(() => resolve(true), () => resolve(false)).then(() => clearTimeout(timer));
+      const cancelTimer = startTimer(ms / 1000, () => resolve(false));
+      work.then(() => resolve(true), () => resolve(false)).then(cancelTimer);
     });
   }
 

@@ -3,6 +3,7 @@
 // A turn is saved, claimed by one writer, and ended. Its writer saves the answer and then closes the stream. Anyone else closes the stream
 // first, which stops the writer, and then saves what the stream holds. A later request completes what a crash has left half done.
 import { warn } from '../../backend/http.js';
+import { randomId } from '../../backend/random-id.js';
 import { closeAs, healthOf, rebuild } from './inspect.js';
 import { Refusal } from './refusal.js';
 import { Row } from './row.js';
@@ -62,7 +63,7 @@ export class Conversation {
 
   /** Returns an empty, stopped stream. Nothing else makes the transport of version 0.5 load without showing an error. */
   async dismiss() {
-    const stream = this.#streamOf(crypto.randomUUID());
+    const stream = this.#streamOf(randomId(16));
     await this.#require(`close ${stream}`, closeAs(this.#settings.relay, stream, STOPPED));
     return { stream };
   }
@@ -95,7 +96,7 @@ export class Conversation {
 
   /** @param {State} state @param {Pick<Turn, 'body'> & Partial<Turn>} previous The turn to retry, or only the body of a new one. */
   #withTurn(state, { body, firstId, attempt = 0 }) {
-    const id = crypto.randomUUID();
+    const id = randomId(16);
     return startTurn(state, this.#streamOf(id), { id, firstId: firstId ?? id, attempt: attempt + 1, body, since: Date.now(), isClaimed: false });
   }
 

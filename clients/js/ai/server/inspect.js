@@ -1,5 +1,5 @@
 // Asks wrs about a turn that another process runs: whether it is alive, and what it has written.
-import { setTimeout as sleep } from 'node:timers/promises';
+import { sleep } from '../../backend/clock.js';
 import { channelPath, warn } from '../../backend/http.js';
 import { Draft } from './message.js';
 import { COMPLETE, STOPPED, failure } from './state.js';
@@ -45,7 +45,7 @@ async function readClosed(relay, stream) {
   for (let reads = 0; reads < READS_MAX; reads++) {
     const history = await relay.history(stream).catch(nullIfMissing);
     if (!history || history.isClosed) return history?.map((event) => event.json()) ?? [];
-    await sleep(READ_PAUSE_MS);
+    await sleep(READ_PAUSE_MS / 1000);
   }
   throw new Error(`The stream ${stream} is still open.`);
 }

@@ -1,5 +1,6 @@
 // Runs a claimed turn: passes the model's chunks to the stream, and saves the answer before the stream ends.
 import { warn } from '../../backend/http.js';
+import { randomId } from '../../backend/random-id.js';
 import { Draft } from './message.js';
 import { placeholderOf } from './placeholder.js';
 import { COMPLETE, INTERRUPTED, STOPPED, failure, saveWritten } from './state.js';
@@ -30,7 +31,7 @@ export class Writer {
     this.#stream = stream;
     this.#input = input;
     this.#draft = new Draft(input.messages);
-    this.#messageId = this.#draft.continuedId ?? crypto.randomUUID();
+    this.#messageId = this.#draft.continuedId ?? randomId(16);
   }
 
   async write() {
