@@ -27,7 +27,7 @@ const NOT_FOR_WILDCARDS: &str = "CHANNEL is a wildcard, which only the command s
 /// A channel and the token that grants access to it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Channel {
-    /// Its id or its name.
+    /// The channel's id or name.
     pub id: String,
     /// The token, which is a valid HTTP header value. It may be empty for a named channel.
     pub token: String,

@@ -32,9 +32,9 @@ pub type Socket = WebSocketStream<Stream>;
 /// A client's role on a channel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Part {
-    /// It sends and receives, subject to the channel's connection options.
+    /// The client sends and receives, subject to the channel's connection options.
     Whole,
-    /// It receives neither its own messages nor work from other clients.
+    /// The client receives neither its own messages nor work from other clients.
     Sender,
 }
 

@@ -13,9 +13,9 @@ use crate::telemetry::undecodable::{Undecodable, UndecodableLog};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Phase {
     Serving,
-    /// It still serves, but reports that it is not ready (`WRS_DRAIN_DELAY`).
+    /// The shard still serves, but reports that it is not ready (`WRS_DRAIN_DELAY`).
     Stopping,
-    /// It accepts nothing new.
+    /// The shard accepts nothing new.
     Draining,
 }
 

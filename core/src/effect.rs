@@ -159,7 +159,7 @@ pub enum Store {
     Truncate {
         /// The file.
         file: FileName,
-        /// Its new length in bytes.
+        /// The file's new length in bytes.
         length: u64,
     },
     /// Delete a file if it exists.

@@ -97,7 +97,7 @@ pub enum Input<'a> {
     },
     /// A message from another shard of the node.
     Peer {
-        /// Its id.
+        /// The sending shard's id.
         peer: ShardId,
         /// The message.
         message: PeerMessage,
@@ -114,7 +114,7 @@ pub enum Input<'a> {
     },
     /// A dial has failed.
     DialFailed {
-        /// Its id.
+        /// The dial's id.
         dial: DialId,
         /// The error.
         why: String,
@@ -123,7 +123,7 @@ pub enum Input<'a> {
     Resolved {
         /// The name.
         host: String,
-        /// Its addresses, or why there are none.
+        /// The host's addresses, or why there are none.
         addresses: Result<Vec<IpAddr>, String>,
     },
     /// The result of [`Effect::CallUrl`](crate::effect::Effect::CallUrl).

@@ -36,7 +36,7 @@ pub struct EntryId {
 pub struct Entry {
     /// The term of the leader that created it.
     pub term: Term,
-    /// Its index in the log.
+    /// The entry's index in the log.
     pub index: Index,
     /// What the payload is.
     pub kind: EntryKind,

@@ -232,7 +232,7 @@ impl Body {
 pub struct SnapshotMeta {
     /// The index of the last included entry.
     pub index: Index,
-    /// That entry's term.
+    /// The term of the entry at `index`.
     pub term: Term,
     /// The configuration as of that entry, never a later one.
     pub conf: Conf,

@@ -62,7 +62,7 @@ use crate::{ClusterId, Incarnation, NodeId, RecordId};
 /// their term or from the commit index that they arrived with.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Record {
-    /// Its sequence number. Records must become durable in this order.
+    /// The record's sequence number. Records must become durable in this order.
     pub id: RecordId,
     /// Whether anything waits for this record. If not, it may be synced together with a later one, and
     /// [`Input::Persisted`](crate::Input::Persisted) may be delayed until then.

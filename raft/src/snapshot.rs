@@ -50,9 +50,9 @@ use crate::{Index, Term, Time};
 pub struct SnapshotId {
     /// The index of the last included entry.
     pub index: Index,
-    /// That entry's term.
+    /// The term of the entry at `index`.
     pub term: Term,
-    /// Its length in bytes.
+    /// The snapshot's length in bytes.
     pub bytes: u64,
     /// The CRC-32C of the whole snapshot.
     pub checksum: u32,

@@ -130,9 +130,9 @@ pub struct Write<'a> {
 enum Enter {
     /// Nothing.
     Submit,
-    /// It collects the available completions.
+    /// The system call collects the available completions.
     Collect,
-    /// It waits for the first completion.
+    /// The system call waits for the first completion.
     Wait,
 }
 
@@ -397,11 +397,11 @@ enum ReceiveState {
 /// The state of a socket in the epoll instance.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum EpollState {
-    /// It has not been added.
+    /// The socket has not been added to epoll.
     Unregistered,
-    /// Its one-shot event has been delivered.
+    /// The socket's one-shot event has been delivered.
     Fired,
-    /// It reports one event: an error, a hangup, or writability if that is requested.
+    /// The registration reports one event: an error, a hangup, or writability if that is requested.
     Armed {
         /// Whether writability is requested.
         writable: bool,

@@ -194,7 +194,7 @@ mod switch {
         KeepsRemovedSpans,
         /// The file of an earlier version is not verified.
         SkipsLegacyCheck,
-        /// That file can be renamed before the manifest that lists it is durable.
+        /// The legacy file can be renamed before the manifest that lists it is durable.
         RenamesLegacyFileFirst,
         /// Migrated rows hide the changes that were made to them since.
         MigratesToTop,

@@ -29,11 +29,11 @@ pub struct Candidate {
 /// What happens to a message that has no eligible recipient.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fallback {
-    /// It is dropped without an error.
+    /// The message is dropped without an error.
     Nothing,
-    /// It is delivered to its sender.
+    /// The message is delivered to its sender.
     ReturnToSender,
-    /// Its sender receives an error.
+    /// The message's sender receives an error.
     Error,
 }
 
@@ -106,11 +106,11 @@ pub enum MessageKind {
 /// The expected outcome of a message.
 #[derive(Clone, Copy, Debug)]
 pub enum Expected {
-    /// It is delivered as the pattern guarantees.
+    /// The message is delivered as the pattern guarantees.
     Guaranteed(Guarantee),
-    /// It is delivered to this client, or its sender receives `origin-gone`.
+    /// The message is delivered to this client, or its sender receives `origin-gone`.
     Reply(Option<usize>),
-    /// It is not delivered, and its sender receives `malformed`.
+    /// The message is not delivered, and its sender receives `malformed`.
     Malformed,
 }
 

@@ -12,7 +12,7 @@ const API_TOKEN: &str = "the-api-token-of-the-bridge-benchmark";
 pub enum Carrier {
     /// The nodes form a cluster.
     Cluster,
-    /// They are independent, and bridge both directions over `nats-server`.
+    /// The nodes are independent, and bridge both directions over `nats-server`.
     Nats,
     /// The first publishes to `redis-server`, and the others subscribe.
     Redis,
@@ -24,7 +24,7 @@ impl Carrier {
         [Carrier::Nats, Carrier::Redis].into_iter().find(|carrier| carrier.name() == name)
     }
 
-    /// Its name in tables, and the URL scheme of a broker.
+    /// The carrier's name in tables, and the URL scheme of a broker.
     pub fn name(self) -> &'static str {
         match self {
             Carrier::Cluster => "cluster",

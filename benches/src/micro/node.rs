@@ -53,7 +53,7 @@ pub struct Channel {
 /// A client of a channel.
 #[derive(Clone, Debug)]
 pub struct Client {
-    /// Its connection.
+    /// The client's connection.
     pub conn: Conn,
     /// The client id from the handshake response.
     pub id: String,

@@ -64,7 +64,7 @@ pub(crate) struct JsonMessage {
     pub(crate) kind: Kind,
     pub(crate) payload: Vec<u8>,
     pub(crate) name: Option<Arc<str>>,
-    /// The same value as for an `Idempotency-Key` header with this text.
+    /// The idempotency key. Equal text in an `Idempotency-Key` header gives an equal value.
     pub(crate) key: Option<KeyName>,
     pub(crate) resent_ms: Option<u32>,
     /// How long a task waits before it is ready.

@@ -95,7 +95,7 @@ impl Posted {
         MessageKey::new(self.numbered.map(KeyName::Numbered).or(self.key.map(KeyName::Own)), resent_ms)
     }
 
-    /// Its messages, in order.
+    /// The request's messages, in order.
     pub fn messages(&self) -> impl Iterator<Item = (Kind, &[u8])> + Clone {
         let unmarked = self.body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&self.body);
         let (whole, lines) = match self.layout {

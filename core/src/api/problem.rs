@@ -78,7 +78,7 @@ impl Problem {
         Problem { code: Some(code), ..self }
     }
 
-    /// The same explanation as a plain 404.
+    /// Turns this problem into a plain 404, and keeps its explanation.
     pub(crate) fn without_route(self) -> Self {
         Problem { status: StatusCode::NOT_FOUND, code: None, ..self }
     }

@@ -21,9 +21,9 @@ pub(super) const MEMBERS: [&str; 3] = ["may", "ttl", "auth"];
 /// The requested settings of a scoped token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CreateScopedToken {
-    /// Its permissions.
+    /// The token's permissions.
     pub may: Permissions,
-    /// Its lifetime in milliseconds, at least 1. With `None` it lasts as long as the channel.
+    /// The token's lifetime in milliseconds, at least 1. With `None` it lasts as long as the channel.
     pub ttl_ms: Option<u64>,
 }
 

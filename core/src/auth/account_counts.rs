@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::account::Account;
 
-/// It has an entry only while an account has something, so the limit on those things bounds it. `None` is never counted.
+/// A count for each account that holds something, so the limit on those things bounds the map. `None` is never counted.
 #[derive(Debug, Default)]
 pub(crate) struct AccountCounts {
     counts: BTreeMap<Account, usize>,

@@ -37,9 +37,9 @@ pub(crate) enum Denied {
 
     // On named channels.
     NoNamedChannel,
-    /// The same, for a name whose namespace is not configured.
+    /// No channel has this name, and its namespace is not configured.
     NoNamespace,
-    /// The same, for a name whose namespace creates no channels on first use.
+    /// No channel has this name, and its namespace creates no channels on first use.
     NoPattern,
     /// The name is absent, but may be a shared feed that the node has not loaded yet.
     DefinitionsUnknown,
@@ -141,7 +141,7 @@ impl Grant {
         Grant { identity, ..self }
     }
 
-    /// The same grant without the permission to receive, or `None` if it does not allow publishing.
+    /// Returns this grant without the permission to receive, or `None` if it does not allow publishing.
     pub(crate) fn publish_only(self) -> Option<Self> {
         self.permissions.send.then_some(Grant { permissions: Permissions { receive: false, send: true }, ..self })
     }

@@ -13,7 +13,7 @@ use super::pattern_set::PatternSet;
 pub(crate) enum TokenError {
     /// The check that failed, as a sentence.
     Invalid(&'static str),
-    /// The same for a token that is correctly signed and names this user.
+    /// A check has failed for a token that is correctly signed and names this user.
     InvalidFor(Arc<str>, &'static str),
     Expired(Arc<str>),
     Revoked(Arc<str>),

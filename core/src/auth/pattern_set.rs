@@ -43,7 +43,7 @@ fn narrow<'e, T>(entries: &'e [(ChannelPattern, T)], depth: usize, token: Token)
 
 /// The patterns of a collection that agree in their first segments. There is at least one.
 pub(super) trait Prefix<'a, T: 'a>: Copy {
-    /// Those whose segment at `depth` is `token`.
+    /// Returns the patterns whose segment at `depth` is `token`.
     fn narrow(self, depth: usize, token: Token) -> Option<Self>;
 
     /// The values of those that have `depth` segments.

@@ -85,7 +85,7 @@ pub struct ScopedToken {
     pub id: ScopedTokenId,
     /// The SHA-256 hash of the token.
     pub token: TokenHash,
-    /// Its permissions, of which there is at least one.
+    /// The token's permissions, of which there is at least one.
     pub may: Permissions,
     /// The Unix time in milliseconds at which it expires, or `None` if it lasts as long as the channel. Wall clock time
     /// ensures that neither a restart nor a newly joined node extends it.

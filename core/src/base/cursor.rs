@@ -117,7 +117,7 @@ impl Resume {
 pub(crate) struct Gap {
     /// Delivery continues after this cursor, if the channel has a history.
     pub(crate) cursor: Option<Cursor>,
-    /// Their number, if it is known.
+    /// The number of lost messages, if it is known.
     pub(crate) lost: Option<u64>,
     /// After a reset of a shared history: the cursor up to which the subscriber already has the messages that follow.
     pub(crate) translated: Option<Cursor>,

@@ -11,7 +11,7 @@ const LARGE_MAP_LEN: usize = 8 << 10;
 const TABLE_BITS: u32 = 15;
 const MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
 
-/// It is atomic so that a lookup can set it.
+/// The position at which a lookup last found its key. It is atomic so that a lookup can set it.
 #[derive(Debug, Default)]
 pub(crate) struct Hint(AtomicU32);
 

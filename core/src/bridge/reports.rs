@@ -18,7 +18,7 @@ const REASON_CHARS_MAX: usize = 300;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum DropReason {
     QueueFull,
-    /// It was being written when the connection ended, or the broker has refused it.
+    /// The message was being written when the connection ended, or the broker has refused it.
     NotSent,
     TooLarge,
     Malformed,

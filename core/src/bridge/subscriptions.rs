@@ -21,7 +21,7 @@ enum State {
     Unsent,
     Sent,
     Confirmed,
-    /// It is sent again at this time.
+    /// The broker has refused the subscription, which is sent again at this time.
     Refused(Time),
 }
 
@@ -57,11 +57,11 @@ pub struct Changes {
     /// Call [`Link::on_subscribed`](super::Link::on_subscribed) for each once the broker has accepted it, or else
     /// [`Link::on_refused`](super::Link::on_refused).
     pub subscribe: Vec<Arc<str>>,
-    /// These need no confirmation.
+    /// The subscriptions to end. They need no confirmation.
     pub unsubscribe: Vec<Arc<str>>,
 }
 
-/// It has one entry per channel that this node owns, and those that the broker has yet to be told about.
+/// The bridge's subscriptions: one per channel that this node owns, and those that the broker has yet to be told about.
 #[derive(Debug, Default)]
 pub(super) struct Subscriptions {
     by_subject: BTreeMap<Arc<str>, Subscription>,

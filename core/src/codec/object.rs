@@ -38,7 +38,7 @@ impl Label {
 /// A message as subscribers see it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Message<'m> {
-    /// Its cursor, time, type and payload.
+    /// The message's cursor, time, type and payload.
     pub(crate) body: DeliveredMessage<'m>,
     pub(crate) meta: MetaRef<'m>,
     /// The encoded [`Source`] of a feed's record, and otherwise empty.

@@ -34,7 +34,7 @@ pub enum PemFault {
     },
     /// A block has a related but wrong kind, such as a certificate request.
     Other {
-        /// Its label.
+        /// The block's label.
         label: String,
     },
     /// A private key that needs a passphrase.

@@ -169,7 +169,7 @@ pub fn probe_config() -> Result<Arc<ClientConfig>, TlsError> {
 /// A verifier for pinned certificates. The peer must always prove that it holds the certificate's key.
 #[derive(Debug)]
 struct Trusted {
-    /// These certificates, or `None` for any.
+    /// The trusted certificates, or `None` for any.
     only: Option<Vec<CertificateDer<'static>>>,
     provider: Arc<CryptoProvider>,
 }

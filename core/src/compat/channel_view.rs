@@ -55,7 +55,7 @@ impl CreateChannel {
 /// The fields of a channel object.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ChannelView {
-    /// Its id.
+    /// The channel's id.
     pub id: ChannelId,
     /// The messaging pattern.
     pub pattern: Routing,

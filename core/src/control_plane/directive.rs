@@ -190,21 +190,21 @@ impl Part {
 /// Why a node is not ready to take traffic.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NotReady {
-    /// It is in no cluster yet.
+    /// The node is in no cluster yet.
     Forming,
-    /// It cannot reach a leader.
+    /// The node cannot reach a leader.
     NoLeader,
-    /// It has not caught up yet, and does not count as live.
+    /// The node has not caught up yet, and does not count as live.
     CatchingUp,
-    /// It is waiting to be promoted to a voter.
+    /// The node is waiting to be promoted to a voter.
     NotVoting,
     /// Some of its shards are not serving yet.
     Opening,
-    /// It is leaving the cluster.
+    /// The node is leaving the cluster.
     Leaving,
-    /// Its data directory has failed.
+    /// The node's data directory has failed.
     Failed,
-    /// Its disk is failing, so the other nodes continue without it.
+    /// The node's disk is failing, so the other nodes continue without it.
     Disk(DiskTrouble),
 }
 

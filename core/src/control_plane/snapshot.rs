@@ -269,7 +269,7 @@ fn put_trailer(out: &mut BytesMut, members: &Members, seen: &BTreeMap<NodeSessio
 pub(super) struct Decoded {
     /// The protocol version required to read the log up to this snapshot.
     pub(super) log_version: u8,
-    /// Its number is not set.
+    /// The decoded state, whose number is not set.
     pub(super) state: State,
     pub(super) members: Members,
     pub(super) seen: BTreeMap<NodeSession, u64>,

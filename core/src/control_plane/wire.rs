@@ -32,9 +32,9 @@ pub struct JoinRequest {
     pub node: NodeId,
     /// Identifies the run of its process, or the lifetime of its data directory.
     pub incarnation: u64,
-    /// Its advertised address. With `None`, the address that the member sees is used, with `port`.
+    /// The node's advertised address. With `None`, the address that the member sees is used, with `port`.
     pub address: Option<NodeAddress>,
-    /// Its cluster port.
+    /// The node's cluster port.
     pub port: u16,
     /// How many shards it has.
     pub shards: u16,
@@ -102,7 +102,7 @@ pub enum ControlMessage {
     Propose(Vec<(u64, Bytes)>),
     /// From the leader: these changes were not appended.
     Refused {
-        /// Their sequence numbers.
+        /// The changes' sequence numbers.
         changes: Vec<u64>,
         /// The reason.
         why: Refusal,
@@ -124,7 +124,7 @@ pub enum ControlMessage {
     Joined {
         /// The session of the joining node.
         asker: NodeSession,
-        /// Its node id.
+        /// The id of the joining node.
         node: NodeId,
         /// The cluster id.
         cluster: u64,

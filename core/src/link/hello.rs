@@ -32,9 +32,9 @@ const LABEL: &[u8] = b"wrs link proof";
 /// The information that a node advertises to its peers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Introduction {
-    /// Its node id.
+    /// The node's id.
     pub node: NodeId,
-    /// Its current node session.
+    /// The node's current node session.
     pub life: NodeSession,
     /// Identifies its data directory, or its process if it has none.
     pub incarnation: u64,
@@ -44,9 +44,9 @@ pub struct Introduction {
     pub id_length: u8,
     /// How many shards it has, 1 to 1,024.
     pub shards: u16,
-    /// Its advertised address. If `None`, peers dial the source address of its connections, at `port`.
+    /// The node's advertised address. If `None`, peers dial the source address of its connections, at `port`.
     pub address: Option<NodeAddress>,
-    /// Its cluster port.
+    /// The node's cluster port.
     pub port: u16,
     /// Whether it holds any channel.
     pub channels: bool,

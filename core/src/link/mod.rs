@@ -106,9 +106,9 @@ pub enum LinkEvent {
         dial: DialId,
         /// The node session that was found.
         life: NodeSession,
-        /// Its node information.
+        /// The information that the node advertises.
         introduction: Introduction,
-        /// Its socket address.
+        /// The node's socket address.
         from: SocketAddr,
     },
     /// [`PeerLinks::meet`] could not establish a link.
@@ -125,7 +125,7 @@ pub enum LinkEvent {
         life: NodeSession,
         /// The node that was found instead.
         introduction: Introduction,
-        /// Its socket address.
+        /// The node's socket address.
         from: SocketAddr,
     },
 }

@@ -213,7 +213,7 @@ impl Link {
 /// The state for one remote node session.
 #[derive(Debug, Default)]
 pub(super) struct Peer {
-    /// Its node information. `None` if it has never been linked.
+    /// The information that the peer advertises. `None` if it has never been linked.
     pub(super) introduction: Option<Introduction>,
     pub(super) link: Option<Link>,
     /// The protocol version of its most recent link.

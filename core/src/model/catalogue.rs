@@ -87,7 +87,7 @@ pub(crate) enum Command {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CreationLimits {
     pub(crate) total: u64,
-    /// Those with the same creator.
+    /// The limit for channels with the same creator.
     pub(crate) per_creator: u64,
 }
 
@@ -138,9 +138,9 @@ pub(crate) enum Removed {
 /// Why a channel was removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Removal {
-    /// It was deleted explicitly.
+    /// The channel was deleted explicitly.
     Deleted,
-    /// Its idle timeout expired.
+    /// The channel's idle timeout expired.
     TimedOut,
 }
 

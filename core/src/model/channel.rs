@@ -48,7 +48,7 @@ const SHARED_IDLE_MS_MAX: u64 = 300_000;
 /// What happens to a subscriber that exceeds the channel's send buffer.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) enum Slow {
-    /// It continues from the history, or is closed if there is none.
+    /// The subscriber continues from the history, or is closed if there is none.
     #[default]
     Close,
     /// Only the newest message is held for it.
@@ -312,7 +312,7 @@ impl Channel {
         self.shared || self.feed.is_some()
     }
 
-    /// Its name, if wildcards can match it.
+    /// The channel's name, if wildcards can match it.
     pub(crate) fn name_for_wildcards(&self) -> Option<&ChannelName> {
         self.name.as_ref().filter(|_| self.pattern == Pattern::PubSub && self.feed.is_none() && !self.shared)
     }

@@ -47,7 +47,7 @@ pub(crate) enum Edit {
 pub(crate) enum DefinitionError {
     /// Nothing was written.
     Unavailable,
-    /// It may have been written, or a node has not applied it in time.
+    /// The definition may have been written, or a node has not applied it in time.
     Unconfirmed,
     /// A node is connected that would not mark its messages for a new feed.
     OldNode,

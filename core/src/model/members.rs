@@ -16,11 +16,11 @@ pub struct Member {
     pub incarnation: u64,
     /// The address of its cluster port.
     pub address: NodeAddress,
-    /// Its number of shards, from 1 to 1,024.
+    /// The node's number of shards, from 1 to 1,024.
     pub shards: u16,
     /// The newest cluster protocol version that it supports.
     pub version: u8,
-    /// Its current session, or `None` while it is not live.
+    /// The node's current session, or `None` while it is not live.
     pub life: Option<NodeSession>,
 }
 

@@ -13,7 +13,7 @@ pub(super) struct Names {
     ids: SharedMap<ChannelName, ChannelId>,
     /// The number of channels in each namespace.
     counts: SharedMap<Arc<str>, u64>,
-    /// The same for each creator.
+    /// The number of channels in each namespace, for each creator.
     created: SharedMap<(NonZeroU64, Arc<str>), u64>,
 }
 

@@ -78,9 +78,9 @@ pub struct ClusterView {
 pub struct NodeView {
     /// The node's id.
     pub id: String,
-    /// Its advertised address, if known.
+    /// The node's advertised address, if known.
     pub address: Option<String>,
-    /// Its Raft role.
+    /// The node's Raft role.
     pub role: &'static str,
     /// Whether it is live.
     pub live: bool,
@@ -209,9 +209,9 @@ impl fmt::Display for DiskTrouble {
 /// Why a node may not join a cluster. This is reported to the operator who requested the join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JoinRefusal {
-    /// Its `WRS_ID_LENGTH` differs from the cluster's.
+    /// The node's `WRS_ID_LENGTH` differs from the cluster's.
     IdLength,
-    /// It has no protocol version in common with the cluster.
+    /// The node has no protocol version in common with the cluster.
     Version,
     /// Without `WRS_CLUSTER_SECRET` only loopback addresses may join.
     NotLoopback,

@@ -71,7 +71,7 @@ pub(crate) struct PartialQueue {
 }
 
 impl PartialQueue {
-    /// The same with the default `groupLimit` if it has none.
+    /// Returns these settings with the default `groupLimit` if they have none.
     pub(super) fn with_group_limit(self) -> Self {
         PartialQueue { group_limit: self.group_limit.or(Some(QUEUE_DEFAULT.features.group_limit)), ..self }
     }

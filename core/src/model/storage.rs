@@ -23,9 +23,9 @@ pub(crate) enum StorageCommand {
     Purged(Vec<u64>),
     /// The partition may have a lease key. It changes no state, but versions that cannot read the key cannot read this either.
     LeaseKeyOffered,
-    /// Likewise, the partition's log may have operations that need protocol version 8.
+    /// The partition's log may have operations that need protocol version 8. Like `LeaseKeyOffered`, this changes no state.
     Version8Used,
-    /// The same for version 9.
+    /// The partition's log may have operations that need protocol version 9. Like `LeaseKeyOffered`, this changes no state.
     Version9Used,
     /// Replaces the state with a snapshot's. It is never in the log.
     Replace(StorageState),

@@ -13,7 +13,7 @@ pub(crate) const WILDCARDS_SINCE: u8 = 7;
 #[derive(Clone)]
 pub(crate) struct Interest {
     pub(crate) pattern: ChannelName,
-    /// Those of this node.
+    /// The shards of this node.
     pub(crate) shards: Vec<ShardId>,
     pub(crate) remote: Vec<(NodeSession, ShardId)>,
 }

@@ -60,7 +60,7 @@ pub(crate) struct Relay {
 }
 
 impl Relay {
-    /// Its cost in a flow control window: the payload and a fixed queue overhead.
+    /// The message's cost in a flow control window: the payload and a fixed queue overhead.
     pub(crate) fn weight(&self) -> usize {
         match &self.payload {
             Relayed::Frames(frames) | Relayed::FramesForOthers(frames) => QUEUE_OVERHEAD + frames.len(),

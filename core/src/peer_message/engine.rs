@@ -126,7 +126,7 @@ pub(crate) struct HistoryState {
 /// A page of a shared history.
 #[derive(Clone, Debug)]
 pub(crate) struct SharedPage {
-    /// Its cursors are those of the newest generation.
+    /// The page's cursors are those of the newest generation.
     pub(crate) contents: Page,
     pub(crate) generations: Generations,
 }

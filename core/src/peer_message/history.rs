@@ -38,7 +38,7 @@ pub struct Put {
     pub from: ClientId,
     /// The batch's sequence number on that shard.
     pub number: u64,
-    /// That shard has the confirmations of all batches up to this number.
+    /// The publisher's shard has the confirmations of all batches up to this number.
     pub heard: u64,
     /// The digest of the idempotency key, if any.
     pub key: Option<u128>,
@@ -57,7 +57,7 @@ pub struct ReplicatedBatch {
     pub first: u64,
     /// When the primary received the batch, in Unix milliseconds.
     pub time: u64,
-    /// The same on this node's clock. Encoded as an age between nodes.
+    /// When the primary received the batch, on this node's clock. Encoded as an age between nodes.
     pub born: Time,
     /// The batch.
     pub put: Put,
@@ -68,7 +68,7 @@ pub struct ReplicatedBatch {
 pub struct Live {
     /// The destination node.
     pub to: NodeSession,
-    /// Its shards with live subscribers.
+    /// The destination's shards with live subscribers.
     pub shards: Vec<ShardId>,
     /// The cursor before the first message.
     pub before: Cursor,
@@ -113,7 +113,7 @@ pub struct PageRun {
     pub from: ClientId,
     /// When the primary received it, in Unix milliseconds.
     pub time: u64,
-    /// The same on this node's clock. Encoded as an age between nodes.
+    /// When the primary received the batch, on this node's clock. Encoded as an age between nodes.
     pub born: Time,
     /// The total length of its frames.
     pub bytes: usize,
@@ -136,7 +136,7 @@ pub struct Page {
     pub follows: bool,
     /// The batches.
     pub runs: Vec<PageRun>,
-    /// Their frames, concatenated.
+    /// The batches' frames, concatenated.
     pub frames: Bytes,
 }
 
@@ -154,7 +154,7 @@ pub struct SeenAt {
 /// An idempotency key that a log remembers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Key {
-    /// Its digest.
+    /// The key's digest.
     pub key: u128,
     /// The offset of the last message that was published with it.
     pub offset: u64,
@@ -181,6 +181,6 @@ pub struct Piece {
     pub keys: Vec<Key>,
     /// The batches.
     pub runs: Vec<PageRun>,
-    /// Their frames, concatenated.
+    /// The batches' frames, concatenated.
     pub frames: Bytes,
 }

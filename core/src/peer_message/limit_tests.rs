@@ -132,7 +132,7 @@ fn unicasts(v: Values, n: usize) -> Vec<Unicast> {
     ]
 }
 
-/// The same for `LinkMessage`. `Ask` and `Deliver` need at least one entry.
+/// Every `LinkMessage` that has lists, with `n` entries in a list. `Ask` and `Deliver` need at least one entry.
 fn link_message(v: Values, n: usize) -> Vec<LinkMessage> {
     let (to, from, channel, epoch, ticket, end) =
         (v.address(), v.client(), v.channel(), v.number, Ticket(v.number), v.cursor());

@@ -57,11 +57,11 @@ pub struct SubscriptionRequest {
 /// The state that a shard or node reports at the end of an epoch. Each entry goes only to the peers that need it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ledger {
-    /// Its subscriptions, for the channels' new owners.
+    /// The sender's subscriptions, for the channels' new owners.
     pub seats: Vec<SubscriptionRequest>,
     /// The channels on which it has subscribers, for nodes that have just become live.
     pub interests: Vec<ChannelId>,
-    /// Its logs, for the new primaries. Between nodes they are sent separately, in `LinkMessage::Copies`.
+    /// The sender's logs, for the new primaries. Between nodes they are sent separately, in `LinkMessage::Copies`.
     pub copies: Vec<LogReport>,
 }
 

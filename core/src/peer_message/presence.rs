@@ -23,10 +23,10 @@ pub(crate) struct Position {
 /// A broadcast about the client that it comes from.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum PresenceBroadcast {
-    /// It has subscribed, or has refreshed its token.
+    /// The client has subscribed, or has refreshed its token.
     Joined(Attendee),
     Left,
-    /// Its state has changed.
+    /// The client's state has changed.
     State(State),
 }
 

@@ -23,7 +23,7 @@ pub(crate) struct SentRecord {
     pub(crate) record: PublisherRecord,
 }
 
-/// It has no length prefix, so it must be the last field.
+/// A `RecordsPart` has no length prefix, so it must be the last field.
 impl Field for RecordsPart {
     fn write(&self, out: &mut impl Sink) {
         out.postcard(self);

@@ -49,7 +49,8 @@ pub(crate) enum RightsMessage {
     },
     /// From shard 0: the answers that it has sent before this message are void.
     Forget,
-    /// The same for one scope. The shard asks again for its subscriptions, and then sends `Rechecked` with this number.
+    /// The earlier answers for one scope are void. The shard asks again for its subscriptions, and then sends `Rechecked`
+    /// with this number.
     Recheck(u64, Scope),
     Rechecked(u64, RecheckCounts),
 }

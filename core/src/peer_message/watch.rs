@@ -38,7 +38,7 @@ pub(crate) struct NamedValue {
 pub(crate) enum WatchMessage {
     /// The shard gets every further change in the namespace.
     Started(Arc<str>, u64),
-    /// It gets none until it starts again.
+    /// The shard gets no changes of the namespace until the watch starts again.
     Interrupted(Arc<str>, u64),
     Appended {
         name: ChannelName,

@@ -19,7 +19,7 @@ pub const REASON_BYTES_MAX: usize = 200;
 pub struct WebhookOffset {
     /// The webhook.
     pub hook: HookId,
-    /// Its consumer offset.
+    /// The webhook's consumer offset.
     pub mark: ConsumerOffset,
 }
 

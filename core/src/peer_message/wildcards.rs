@@ -29,7 +29,7 @@ pub(crate) struct Matched {
 }
 
 impl Matched {
-    /// Its cost in the flow control window of a relay.
+    /// The match's cost in the flow control window of a relay.
     pub(crate) fn relay_weight(&self) -> usize {
         QUEUE_OVERHEAD + self.frames.len()
     }

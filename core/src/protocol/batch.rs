@@ -54,7 +54,7 @@ const NOBODY: Receipt = Receipt { cursor: None, clients: 0, group: None };
 #[derive(Debug)]
 enum State {
     Unsent,
-    /// It waits for its receipt.
+    /// The publish waits for its receipt.
     Sent(Publisher),
     Done(Result<Receipt, Problem>),
 }
@@ -74,7 +74,7 @@ enum Started {
     /// With its group, if it is a task.
     Sent(Publisher, Option<Arc<str>>),
     Done(Receipt),
-    /// Its channel does not exist yet.
+    /// The pair's channel does not exist yet.
     Absent(ChannelName),
 }
 
@@ -103,7 +103,7 @@ struct Batch {
     states: SmallVec<[State; 1]>,
     /// The indices of the pairs that have not had a turn.
     unstarted: Range<usize>,
-    /// Those of the pairs that start before them, because they have waited for their channel.
+    /// The indices of the pairs that start before `unstarted`, because they have waited for their channel.
     resumed: VecDeque<usize>,
     /// The pairs that wait for each channel that is being created, or the failure to create it.
     absent: BTreeMap<ChannelName, Result<Vec<usize>, Problem>>,

@@ -107,7 +107,7 @@ pub(crate) struct Adapters {
     polls: Polls,
     publishers: Publishers,
     management: Management,
-    /// It is not in the adapter table, because it reads the clients of the others.
+    /// `Operations` is not in the adapter table, because it reads the clients of the others.
     operations: Operations,
     webhooks: WebhookApi,
     pusher: Pusher,

@@ -28,7 +28,7 @@ pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) enum PageKey {
     /// The messages after a cursor, for a stream or a WebSocket.
     Stream(Cursor, Encoding),
-    /// The same for a multiplexed connection whose adapter encodes its messages. An event stream has the index of the channel
+    /// A page for a multiplexed connection whose adapter encodes its messages. An event stream has the index of the channel
     /// and its `id` before the page, because it repeats the cursors of all its channels with each message.
     Multiplexed { before: Cursor, encoding: Encoding, label: String, id: Option<(usize, Bytes)> },
     /// A part of a presence list. Equal users are mostly the same allocation, so comparing them is fast.
@@ -37,7 +37,7 @@ pub(super) enum PageKey {
     Listener(Protocol, Cursor),
     /// A JSON response with messages of a history, and its field `evicted`.
     Json(Excerpt, u64),
-    /// The same with the end of a closed stream.
+    /// A JSON response like `Json`, with the end of a closed stream.
     ClosedJson(Excerpt, u64),
     /// A JSON response with these frames of a channel without a history, received at this time.
     Live(u64, Bytes),

@@ -32,7 +32,7 @@ const TOO_MANY: Fault = Fault { code: CloseCode::TOO_BIG, reason: "too many refl
 struct Call {
     conn: ConnId,
     requests: usize,
-    /// It ends after `WRS_KEEPALIVE_TIMEOUT`. Tools start another when they need it.
+    /// The call ends after `WRS_KEEPALIVE_TIMEOUT`. Tools start another when they need it.
     timer: Option<Time>,
     _charge: Charge,
 }

@@ -99,7 +99,7 @@ fn refuse_body(io: &mut Io, head: &RequestHead, route: &Route, fault: HttpFault)
     }
 }
 
-/// Likewise for a body that could not be decompressed.
+/// The error for a body that could not be decompressed. A publisher must be authorized before it learns why.
 #[cold]
 fn refuse_encoding(
     io: &mut Io,

@@ -66,7 +66,7 @@ struct Pending {
     hook: Option<Box<Hook>>,
     /// Whether the request changes its options.
     sets_options: bool,
-    /// Its new start position.
+    /// The webhook's new start position.
     since: Option<Since>,
     /// Whether its secret is new, and therefore shown.
     is_secret_new: bool,

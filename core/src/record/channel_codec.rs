@@ -164,7 +164,7 @@ const HAS_STORAGE_SETTINGS: u8 = 1;
 const HAS_FEED: u8 = 2;
 /// The bit is the whole setting.
 const HAS_PRESENCE_STATE: u8 = 4;
-/// Likewise.
+/// Set for a shared channel. The bit is the whole setting.
 const IS_SHARED: u8 = 8;
 
 /// Writes all parts, for entries that only version 7 can read.

@@ -43,7 +43,7 @@ pub(super) enum Job {
     /// Each of these three has the serial of its [`HashCopy`].
     Scan(u64, Call),
     Restore(u64, Vec<ChannelName>),
-    /// Also with the size of the list when it was sent.
+    /// A count of the hash, with the size of the list when the call was sent.
     Count(u64, usize),
     /// With the outcome if it is written, and the feed that it deletes.
     Change(Queued<Define>, Call, Outcome, Option<FeedKey>),

@@ -47,7 +47,7 @@ pub(super) struct HashCopy<K> {
     outdated: BTreeSet<K>,
 }
 
-/// Its reply is the size of the hash, and the engine's Unix time in seconds.
+/// A call whose reply is the size of the hash, and the engine's Unix time in seconds.
 pub(super) fn count(key: &str) -> Call {
     COUNT.call(&[key])
 }

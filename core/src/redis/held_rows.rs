@@ -14,7 +14,7 @@ use crate::base::time::Time;
 
 /// The bytes of a row before its frame.
 pub(super) const ROW_BYTES: usize = 35;
-/// The same as in `read.lua`.
+/// The size limit of a page. It must equal the one in `read.lua`.
 const PAGE_BYTES: usize = 256 << 10;
 /// The rows of a smaller page are held only if they continue others.
 const FIRST_PAGE_BYTES_MIN: usize = 1 << 10;

@@ -18,7 +18,7 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Why a call has no result.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Failure {
-    /// It has not run, because its primary is down or its slot is being moved.
+    /// The call has not run, because its primary is down or its slot is being moved.
     Unavailable,
     /// The connection has ended. It may have run.
     Unconfirmed,
@@ -38,7 +38,7 @@ pub(super) struct Waiting<J> {
     since: Time,
 }
 
-/// Its part limits the number of jobs and topics.
+/// The calls and topics of one part, which limits their number.
 #[derive(Debug)]
 pub(super) struct Port<J> {
     queue: Queue<Waiting<J>>,

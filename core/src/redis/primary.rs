@@ -94,9 +94,9 @@ pub(super) struct Primary {
     unavailable_since: Option<Time>,
     /// From the last probe. `None` before the first, and without `maxmemory`.
     memory: Option<EngineMemory>,
-    /// Its `client-output-buffer-limit`, if the link has asked for that and may read it.
+    /// The primary's `client-output-buffer-limit`, if the link has asked for that and may read it.
     buffer_limits: Option<String>,
-    /// Its `maxmemory-policy`, if that is in effect and removes keys.
+    /// The primary's `maxmemory-policy`, if that is in effect and removes keys.
     eviction: Option<String>,
     /// Names the necessary commands that the user may not run.
     denial: Option<String>,

@@ -8,7 +8,7 @@ use crate::telemetry::event::{Event, LogEvent};
 
 #[derive(Debug)]
 pub(super) struct Reports {
-    /// Their passwords are removed from errors.
+    /// The configured servers, whose passwords are removed from errors.
     servers: Vec<BridgeServer>,
     errors: Unlogged<String>,
     events: Vec<LogEvent>,

@@ -35,7 +35,7 @@ pub(crate) struct Append {
     pub(crate) publisher: Publisher,
     /// The digest of its idempotency key.
     pub(crate) key: Option<u128>,
-    /// They share their memory with the router's batch, which counts towards `WRS_CLIENT_MEMORY`.
+    /// The frames share their memory with the router's batch, which counts towards `WRS_CLIENT_MEMORY`.
     pub(crate) frames: Bytes,
     /// Whose share of the engine's memory it uses. `None` for the API token and for feeds.
     pub(crate) account: Option<Account>,

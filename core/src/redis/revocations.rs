@@ -28,7 +28,7 @@ pub(super) enum SentRevocation {
     /// Each with the serial of its session.
     Scan(u64),
     Restore(u64),
-    /// Also with the size of the list when it was sent.
+    /// A count of the hash, with the size of the list when the call was sent.
     Count(u64, usize),
     Change(Queued<Revoke>),
 }

@@ -237,7 +237,7 @@ impl Scripts {
         process.clone_into(&mut self.process);
     }
 
-    /// Its reply starts with the replication id. A replica refuses it.
+    /// A call that probes a primary. Its reply starts with the replication id. A replica refuses it.
     pub(super) fn probe(&self, is_cluster: bool, is_first: bool, needs_key: bool) -> Call {
         let (mut call, key) = (Call::of(&["EVAL", PROBE]), self.key(REVOCATIONS_TAG));
         call.add([u8::from(needs_key)]);
@@ -298,7 +298,7 @@ impl Scripts {
         self.layout.namespace_tag(name).map(|tag| self.sets_of(tag).into()).unwrap_or_default()
     }
 
-    /// These calls are rare, so they carry their script.
+    /// A call on the revocations. Such calls are rare, so they carry their script.
     pub(super) fn revocations(&self, operation: &str, arguments: impl IntoIterator<Item = String>) -> Call {
         let mut call = Call::of(&["EVAL", REVOKE, "1", &self.key(REVOCATIONS_TAG), operation]);
         call.add([REVOCATIONS_MAX.to_string()].into_iter().chain(arguments));
@@ -405,7 +405,7 @@ impl Scripts {
         }
     }
 
-    /// Its reply has an item for each history. See [`results_of`].
+    /// A call that appends. Its reply has an item for each history. See [`results_of`].
     pub(super) fn append(&self, AppendCall { keys, arguments }: AppendCall) -> Call {
         let mut call = Call::of(&["EVALSHA", &self.append, &keys.len().to_string()]);
         call.0.extend(keys.into_iter().map(String::into_bytes).chain(arguments.0));
@@ -547,7 +547,7 @@ pub(super) fn needs_trim(reply: &Reply) -> bool {
     matches!(reply.items(), Some([.., Reply::Integer(1)]))
 }
 
-/// Also returns the rows that the engine has sent, and the cursor before them.
+/// Decodes a page. Also returns the rows that the engine has sent, and the cursor before them.
 pub(super) fn decode_page(
     reply: &Reply,
     wanted: &Wanted,

@@ -37,7 +37,7 @@ pub(super) type WaitingRead = (Route, Queued<Read>);
 struct Subscription {
     history: History,
     address: Address,
-    /// That of its history when it was requested.
+    /// The key of the history when the read was requested.
     key: String,
     serial: u64,
     /// The reads that wait for the confirmation. `None` once that has arrived.

@@ -12,7 +12,7 @@ use crate::auth::account_counts::AccountCounts;
 /// The most calls of one account in a pipeline.
 const CALLS_PER_ACCOUNT: usize = 4;
 
-/// It has no entry for an account without items, so the limit on the items bounds it.
+/// A round-robin queue of items by account. An account without items has no entry, so the limit on the items bounds it.
 #[derive(Debug)]
 pub(super) struct Turns<T> {
     unlimited: VecDeque<T>,

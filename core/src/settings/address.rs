@@ -115,7 +115,7 @@ pub(crate) fn is_host_name(text: &str) -> bool {
 pub enum Origins {
     /// Every origin (`*`).
     Any,
-    /// These alone; an empty list lets no origin in.
+    /// Only the listed origins. An empty list allows none.
     List(Vec<Origin>),
 }
 

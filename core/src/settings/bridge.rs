@@ -30,7 +30,7 @@ struct Credentials {
 }
 
 impl Credentials {
-    /// Both are percent-encoded, and absent if they are empty.
+    /// The user and the password are percent-encoded, and absent if they are empty.
     fn read(user: &str, password: &str) -> Option<Self> {
         let decode = |text| percent_decode_str(text).decode_utf8().ok().map(String::from);
         let user = Some(decode(user)?).filter(|user| !user.is_empty());

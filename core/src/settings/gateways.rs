@@ -14,7 +14,7 @@ const TUNNELS_MAX: usize = 256;
 #[derive(Clone, Debug)]
 pub(crate) struct Tunnel {
     pub(crate) name: String,
-    /// It has a port.
+    /// The tunnel's destination, which always has a port.
     pub(crate) target: NodeAddress,
 }
 

@@ -6,7 +6,7 @@ use super::variable::derived_flag;
 /// The description of a setting.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Setting {
-    /// Its section, such as `Limits`.
+    /// The setting's section, such as `Limits`.
     pub heading: &'static str,
     /// The environment variable. Its misspelled aliases are not listed.
     pub variables: Vec<&'static str>,
@@ -16,7 +16,7 @@ pub struct Setting {
     pub placeholder: &'static str,
     /// The default, in words where it depends on the machine or on another setting.
     pub default: &'static str,
-    /// Its purpose and unit.
+    /// The setting's purpose and unit.
     pub meaning: &'static str,
 }
 

@@ -84,7 +84,7 @@ fn convert(value: &Spanned<DeValue<'_>>, index: &LineIndex) -> Result<(Value, Li
 pub(super) struct KeyLines {
     file: String,
     root: Lines,
-    /// The same value before its variables were expanded.
+    /// The lines of the value before its variables were expanded.
     written: Lines,
     /// Whether a key is that of a setting.
     is_setting: fn(&str) -> bool,

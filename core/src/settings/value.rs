@@ -53,7 +53,7 @@ pub(super) fn millis(text: &str, min: u64, max: u64) -> Read<Duration> {
         .ok_or_else(|| format!("must be from {min} to {max} ms, as a number or with a unit (500ms, 10s, 5m, 2h, 1d)"))
 }
 
-/// The same, 0 for none.
+/// A duration from `min` to `max` ms, or 0 for none.
 pub(super) fn millis_or_none(text: &str, min: u64, max: u64) -> Read<Option<Duration>> {
     if text::duration(text, Duration::from_millis(1)) == Some(Duration::ZERO) {
         return Ok(None);

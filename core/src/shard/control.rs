@@ -37,7 +37,7 @@ pub(super) struct Control {
     operators: Operators,
     /// The number of the last change that each sibling has applied.
     applied: Vec<u64>,
-    /// The same for this shard.
+    /// The number of the last change that this shard has applied.
     applied_here: u64,
     /// The control plane's ids for the dials of the links.
     dials: BTreeMap<DialId, DialId>,
@@ -56,9 +56,9 @@ pub(super) struct Control {
     wants_batching: bool,
     /// Whether something does wait.
     has_batch: bool,
-    /// Their next deadline, which is cached because hosts ask for it in every iteration.
+    /// The next deadline of the control plane and the links. It is cached because hosts ask for it in every iteration.
     due: Option<Time>,
-    /// The same for the control plane alone.
+    /// The next deadline of the control plane alone.
     cluster_due: Option<Time>,
 }
 

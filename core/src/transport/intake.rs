@@ -49,16 +49,16 @@ pub(super) enum Verdict {
 enum Stage {
     /// The connection is charged for what it has buffered.
     Unreserved,
-    /// It has been in the queue since then.
+    /// The connection has been in the queue since this time.
     Waiting(Time),
-    /// It is charged for its whole message. The value is the number of bytes that had arrived at the last review, if there was one.
+    /// The connection is charged for its whole message. The value is the number of bytes that had arrived at the last review, if there was one.
     Reserved(Option<usize>),
 }
 
 #[derive(Debug)]
 struct Entry {
     stage: Stage,
-    /// It changes only while the entry is unreserved.
+    /// The trust level changes only while the entry is unreserved.
     trust: Trust,
     buffered: Buffered,
     /// When the message began, moved forward by the time for which the node did not read it.

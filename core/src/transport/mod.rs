@@ -75,7 +75,7 @@ pub(crate) enum TransportEvent {
     ListWritable(ConnId),
     /// The client's adapter must close it.
     Close(ConnId, CloseCode, &'static str),
-    /// The same for a client that reads too slowly.
+    /// The client reads too slowly, so its adapter must close it.
     TooSlow(ConnId),
     /// The transport has responded to an incomplete request with this error.
     Refused(ConnId, Box<Problem>),
@@ -109,7 +109,7 @@ pub(crate) struct Transport {
     steady_unsent_max: usize,
     /// The `Date` of responses.
     date: Date,
-    /// The same in seconds since 1970.
+    /// The time of `date`, in seconds since 1970.
     seconds: u32,
     /// The connection whose input is being handled. Its deadline is armed when that ends.
     reading: Option<ConnId>,

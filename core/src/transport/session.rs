@@ -131,7 +131,7 @@ pub struct Client {
     pub reader: Reader,
     /// Whether its messages may be compressed.
     pub inflates: bool,
-    /// Its restriction, if any. Stored in one byte to save memory per client.
+    /// The client's restriction, if any. Stored in one byte to save memory per client.
     pub only: Option<Only>,
     /// On an HTTP stream, whether heartbeats are sent as events.
     pub beats: bool,
@@ -143,7 +143,7 @@ pub struct Client {
     pub taken: u32,
     /// Whether it has shown no activity since then.
     pub silent: bool,
-    /// Its rate limiter for `WRS_MAX_MESSAGE_RATE`.
+    /// The client's rate limiter for `WRS_MAX_MESSAGE_RATE`.
     pub rate: MessageRate,
     /// When reading resumes, while it is paused by the rate limit.
     pub resume: Option<Time>,
@@ -237,7 +237,7 @@ impl Framing {
         self.0 & Self::RAW != 0
     }
 
-    /// That of the current request or of the client.
+    /// The trust level of the current request or of the client.
     pub(crate) fn trust(self) -> Trust {
         Trust::of(self.0 & Self::VERIFIED != 0)
     }

@@ -185,7 +185,7 @@ mod tests {
         NOW, after, assert_invalid, jwk, key_set, revoke, signed, token, vectors, with_keys, with_secret,
     };
 
-    /// It has dots, like a JWT.
+    /// An API token that has dots, like a JWT.
     const API_TOKEN: &str = "api.token.1";
 
     fn authenticator() -> Authenticator {

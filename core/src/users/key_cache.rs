@@ -42,7 +42,7 @@ pub(super) struct KeyCache {
     request: Option<Request>,
     /// The hashes of the tokens that have asked for the next load.
     asking: BTreeSet<[u8; 32]>,
-    /// The same for the last load, if it has succeeded.
+    /// The hashes of the tokens that had asked for the last load, if it has succeeded.
     served: BTreeSet<[u8; 32]>,
     /// The ids of the keys that were removed last.
     removed: Vec<String>,

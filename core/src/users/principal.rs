@@ -41,7 +41,7 @@ impl Principal {
         Principal { has_many_channels: true, ..self }
     }
 
-    /// The same client after it has presented a JWT.
+    /// Returns this client after it has presented a JWT.
     pub(crate) fn with_identity(self, identity: Arc<Identity>) -> Self {
         Principal { identity: Some(identity), ..self }
     }
@@ -50,12 +50,12 @@ impl Principal {
         Principal { identity: None, ..self }
     }
 
-    /// The same client after it has presented the API token.
+    /// Returns this client after it has presented the API token.
     pub(crate) fn with_api_token(self) -> Self {
         Principal { has_api_token: true, ..self }
     }
 
-    /// The same client with one more channel token, which is meant for the channel that is authorized next.
+    /// Returns this client with one more channel token, which is meant for the channel that is authorized next.
     pub(crate) fn with_channel_token(mut self, token: &str) -> Self {
         self.channel_tokens.push(TokenHash::of(token));
         Principal { has_many_channels: false, ..self }

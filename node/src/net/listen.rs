@@ -45,7 +45,7 @@ pub struct Accepted {
 /// A newly accepted connection.
 #[derive(Debug)]
 pub struct AcceptedSocket {
-    /// Its socket.
+    /// The connection's socket.
     pub socket: Socket,
     /// The peer's address.
     pub from: SocketAddr,

@@ -22,7 +22,7 @@ pub struct Conn<W> {
     pub watched: W,
     /// The output queue and the TLS state.
     pub line: Line,
-    /// Its state in the outbox.
+    /// The connection's state in the outbox.
     pub waiting: PendingWrite,
     /// Whether the peer is another node.
     pub is_link: bool,
@@ -37,7 +37,7 @@ pub struct Conn<W> {
     pub(crate) new_reads: u8,
     /// Whether the shard must be notified when the TLS handshake completes.
     pub(crate) reports_handshake: bool,
-    /// Its state in the queue of deferred writes.
+    /// The connection's state in the queue of deferred writes.
     pub(crate) defer_state: DeferState,
     pub(crate) protocol: Protocol,
 }

@@ -57,7 +57,7 @@ pub struct ShardIo<W> {
     mesh: Mesh,
     /// The shards to wake at the end of this iteration.
     needs_wake: Vec<bool>,
-    /// It is dropped before `services`, which holds the lock on the data directory.
+    /// The storage handle is dropped before `services`, which holds the lock on the data directory.
     storage: Handle<LazyStorage>,
     bridge: Handle<BridgeThread>,
     engine: Handle<EngineThread>,

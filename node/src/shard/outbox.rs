@@ -17,7 +17,7 @@ const COALESCE_ITERATIONS: u32 = 4;
 const COALESCE_INPUTS: usize = 256;
 /// A client with this much output is written early, while the bytes are still in the CPU cache.
 const CLIENT_FULL_BYTES: u32 = 16 << 10;
-/// The same for a link. It is the size of one write to a link.
+/// A link with this much output is written early. This is the size of one write to a link.
 const LINK_FULL_BYTES: u32 = 64 << 10;
 
 /// A socket's state in the outbox.

@@ -46,22 +46,22 @@ pub enum Action {
     Accepted {
         /// The caller's id for the proposal.
         ticket: Ticket,
-        /// Its term.
+        /// The proposal's term.
         term: Term,
-        /// Its first entry.
+        /// The proposal's first entry.
         first: Index,
-        /// Its last entry.
+        /// The proposal's last entry.
         last: Index,
     },
     /// A proposal is committed. Its entries were in a preceding [`Action::Apply`].
     Committed {
         /// The caller's id for the proposal.
         ticket: Ticket,
-        /// Its term.
+        /// The proposal's term.
         term: Term,
-        /// Its first entry.
+        /// The proposal's first entry.
         first: Index,
-        /// Its last entry.
+        /// The proposal's last entry.
         last: Index,
     },
     /// A proposal failed or is no longer tracked. This is the last action for its ticket.

@@ -13,11 +13,11 @@ pub struct Status {
     pub id: NodeId,
     /// The incarnation of its disk.
     pub incarnation: Incarnation,
-    /// Its term.
+    /// The node's term.
     pub term: Term,
     /// The candidate that it voted for in this term.
     pub vote: Option<NodeId>,
-    /// Its role.
+    /// The node's role.
     pub role: Role,
     /// The leader, if known.
     pub leader: Option<NodeId>,

@@ -34,7 +34,7 @@ pub(super) struct Proposals {
     needed_entries: usize,
     /// The number of commands and bytes in the entry that was offered last.
     offered: (usize, usize),
-    /// Its time and its limit for the stored bytes.
+    /// The time of the entry that was offered last, and its limit for the stored bytes.
     offered_with: (u64, u64),
     /// The entries that Raft has taken and that are not applied yet, each with its size, and the sum of those.
     in_flight: VecDeque<(Entry, usize)>,

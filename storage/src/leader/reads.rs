@@ -43,7 +43,7 @@ pub(super) enum Query {
     IsAwaited(Vec<ChannelKey>),
     /// Ends a take that does not wait, unless it has been served.
     EndTake,
-    /// It reads nothing, but must not overtake the read that it undoes.
+    /// An unfollow reads nothing, but must not overtake the read that it undoes.
     Unfollow,
 }
 

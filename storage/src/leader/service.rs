@@ -32,7 +32,7 @@ pub(crate) struct Leader {
     outbox: Outbox,
     /// Whether the machine has a lease key, or will have before any later command.
     has_lease_key: bool,
-    /// The same for format 3.
+    /// Whether the machine uses storage format 3, or will before any later command.
     has_format_3: bool,
     is_overloaded: bool,
 }

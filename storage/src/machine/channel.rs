@@ -19,7 +19,7 @@ use crate::protocol::{
 
 /// How long writes to a deleted channel are refused. By then, no shard has any left.
 pub(super) const DELETED_MS: u64 = 3_600_000;
-/// The same for an empty channel that is about to be deleted. If that fails, the channel works again afterwards.
+/// How long writes are refused to an empty channel that is about to be deleted. If that fails, the channel works again afterwards.
 pub(super) const CLOSED_MS: u64 = 300_000;
 
 /// What a write needs to know beyond its channel.

@@ -85,7 +85,7 @@ pub(super) struct Queue {
     pub(super) sequence: u64,
     /// The dead letters of earlier epochs have been retried or discarded, although their rows may remain.
     pub(super) dead_epoch: u64,
-    /// It is stored after the header, unless it has its default value.
+    /// Further state of the queue. It is stored after the header, unless it has its default value.
     #[serde(skip)]
     pub(super) extra: QueueExtra,
 }

@@ -14,7 +14,7 @@ use super::map::{Direction, Map, Result};
 use super::rows;
 use crate::protocol::ChannelKey;
 
-/// These two are part of the storage format.
+/// The number of keys in a block. This and `PAGE_KEYS` are part of the storage format.
 const BLOCK_KEYS: u64 = 8;
 const PAGE_KEYS: u64 = 64;
 /// The keys that expire within one such period are removed together, which needs no read.

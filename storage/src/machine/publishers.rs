@@ -31,7 +31,7 @@ struct RecordRow {
     record: PublisherRecord,
 }
 
-/// It expires with its newest record, so a publisher without this row has no record.
+/// A publisher's row expires with its newest record, so a publisher without this row has no record.
 #[derive(Serialize, Deserialize)]
 struct PublisherRow {
     latest: RecordRow,

@@ -39,9 +39,9 @@ enum State {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Files {
     None,
-    /// They start a group that this node has asked the control log to record.
+    /// The files start a group that this node has asked the control log to record.
     Proposed,
-    /// They belong to another group, or to this node before it had its present id.
+    /// The files belong to another group, or to this node before it had its present id.
     Foreign,
     Damaged,
 }

@@ -15,7 +15,7 @@ use crate::protocol::Member;
 const VOTERS: usize = 3;
 /// After this long without a replica, a voter is replaced if a spare node exists.
 const VOTER_ABSENCE_MS: u64 = 600_000;
-/// The same for a learner, which has nothing that is worth waiting for.
+/// After this long without a replica, a learner is replaced. It has nothing that is worth waiting for.
 const LEARNER_ABSENCE_MS: u64 = 60_000;
 /// A report is ignored once it is this old.
 const REPORT_AGE_MAX_MS: u64 = 5_000;

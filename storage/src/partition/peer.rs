@@ -45,16 +45,16 @@ pub(super) enum PeerMessage {
 /// What a node could contribute to a recovery.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) enum Inventory {
-    /// It has no files with data.
+    /// The node has no files with data.
     Empty,
-    /// Its files cannot be opened at the moment.
+    /// The node's files cannot be opened at the moment.
     Unknown,
-    /// Its store is unreadable, or belongs to another group.
+    /// The node's store is unreadable, or belongs to another group.
     Unusable,
     /// `last` is the term and index of its last readable entry. `open` is the incarnation of a replica that can take part in
     /// an election.
     Data { last: (u64, u64), open: Option<u64> },
-    /// It leads the group.
+    /// The node leads the group.
     Leading,
 }
 
@@ -69,9 +69,9 @@ pub(super) struct Report {
 /// What a node has of the group's data.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) enum Holding {
-    /// Its files cannot be opened at the moment.
+    /// The node's files cannot be opened at the moment.
     Unknown,
-    /// It has no usable files, and would create new ones with this incarnation.
+    /// The node has no usable files, and would create new ones with this incarnation.
     Nothing { incarnation: u64 },
     /// `last` is the term and index of its last entry.
     Replica { incarnation: u64, committed: u64, last: (u64, u64) },
@@ -93,7 +93,7 @@ pub(super) struct Chunk {
     pub(super) transfer: u64,
     /// From 0.
     pub(super) sequence: u64,
-    /// That of the recipient.
+    /// The recipient's incarnation.
     pub(super) incarnation: u64,
     pub(super) rows: Vec<(Blob, Blob)>,
     /// Present in the last chunk.

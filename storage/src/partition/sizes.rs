@@ -37,7 +37,7 @@ pub(crate) struct Sizes {
     pub(crate) cache: usize,
     /// The disk space that appends leave free on the leader. A node with less hands over, gets no new replica and keeps a short log.
     pub(crate) low_disk: u64,
-    /// The same for the followers that make up its majority. It lets them commit leases, acks and deletes.
+    /// The disk space that appends leave free on the followers in the leader's majority. It lets them commit leases, acks and deletes.
     pub(crate) follower_reserve: u64,
     /// The disk space that the short log needs. A replica with less accepts no appends.
     pub(crate) log_room: u64,

@@ -20,7 +20,7 @@ const FAST_PROBE_INTERVAL_MS: u64 = 100;
 /// Writes wait during a handover, so one that has failed is not repeated at once.
 const HANDOVER_INTERVAL_MS: u64 = 10_000;
 
-/// It lives for one term.
+/// A supervisor lives for one term.
 #[derive(Default)]
 pub(super) struct Supervisor {
     membership: Membership,

@@ -14,7 +14,7 @@ pub(super) struct Throttle {
 }
 
 impl Throttle {
-    /// It stays engaged until the catch-up ends. Otherwise the replica would stay behind by a constant distance.
+    /// The throttle stays engaged until the catch-up ends. Otherwise the replica would stay behind by a constant distance.
     pub(super) fn engage(&mut self) {
         self.is_engaged = true;
     }

@@ -9,7 +9,7 @@ use super::{Blob, Leadership, QueueCounts, Request, Response, ShardAddr, Write};
 pub enum Input {
     /// The first input, and repeated whenever it changes.
     View(View),
-    /// It is dropped unless this node has that leadership.
+    /// A shard's request, which is dropped unless this node has that leadership.
     Request { from: ShardAddr, leadership: Leadership, request: Request },
     /// Another node's [`Output::Peer`]. These arrive in order, and are lost when either session ends.
     Peer { session: u64, message: Blob },
@@ -18,7 +18,7 @@ pub enum Input {
     Recover { ticket: u64, discards_data: bool },
     /// A step of the backup with this ticket. It concerns only this node.
     Backup { ticket: u64, command: BackupCommand },
-    /// The same as a [`Request::Write`] for each, in this order. The leader needs protocol version 9.
+    /// Equivalent to a [`Request::Write`] for each of `writes`, in order. The leader needs protocol version 9.
     Writes { from: ShardAddr, leadership: Leadership, writes: Vec<Write> },
 }
 
@@ -104,7 +104,7 @@ pub struct Founding {
     /// Random.
     pub group: u64,
     pub node: u64,
-    /// That of the founder's files.
+    /// The incarnation of the founder's files.
     pub incarnation: u64,
 }
 
@@ -137,7 +137,7 @@ pub enum Health {
     /// The node has no replica.
     #[default]
     Absent,
-    /// Its files are being checked, or are being copied from the leader.
+    /// The replica's files are being checked, or are being copied from the leader.
     Opening,
     Ready,
     OutOfSpace,

@@ -213,7 +213,7 @@ pub struct Batch {
     pub publisher: Publisher,
     /// Milliseconds since 1970.
     pub time: u64,
-    /// Their frames, concatenated.
+    /// The messages' frames, concatenated.
     pub frames: Blob,
 }
 

@@ -39,9 +39,9 @@ pub struct NumberedKeys {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
     New,
-    /// It is stored already, and ends at this offset.
+    /// The append is stored already, and ends at this offset.
     Stored(u64),
-    /// It has a key for each message, and not all are new. The messages must be published one by one.
+    /// The append has a key for each message, and not all are new. The messages must be published one by one.
     PartlyKnown,
     /// An earlier attempt may have been stored.
     Unknown,

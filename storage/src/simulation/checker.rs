@@ -102,7 +102,7 @@ impl Checker {
         self.seen.range((ARCHIVE, 0)..=(ARCHIVE, u64::MAX)).map(|(_, id)| *id).collect()
     }
 
-    /// Those that the archive must still have.
+    /// The messages that the archive must still have.
     pub(super) fn expected(&self) -> BTreeSet<u64> {
         &self.archived() - &self.left_behind
     }

@@ -12,7 +12,7 @@ pub(super) enum Payload {
     Leadership(Leadership),
 }
 
-/// Its ends are sessions.
+/// A message in transit between two node sessions.
 pub(super) struct Packet {
     pub(super) from: u64,
     pub(super) to: u64,

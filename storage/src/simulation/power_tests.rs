@@ -34,7 +34,7 @@ fn with_short_segments(seed: u64, nodes: u64) -> World {
     world
 }
 
-/// It covers the founding, appends, checkpoints and the reuse of segments.
+/// This scenario covers the founding, appends, checkpoints and the reuse of segments.
 #[test]
 pub(super) fn one_node_loses_power_at_each_write() {
     let crash_while_opening = |world: &mut World, id| {

@@ -42,7 +42,7 @@ enum Keys {
     Batch,
     /// One for each message, so that a retry can be batched differently.
     Each,
-    /// The same with the numbered keys of this publisher.
+    /// One for each message, from the numbered keys of this publisher.
     Numbered(u64),
 }
 
@@ -50,15 +50,15 @@ enum Keys {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Load {
     Idle,
-    /// They use all channels, and some workers fail.
+    /// The clients use all channels, and some workers fail.
     Mixed,
-    /// They publish to this many short histories.
+    /// The clients publish to this many short histories.
     Short(u64),
-    /// They work on the queue with groups, and possibly add and cancel tasks.
+    /// The clients work on the queue with groups, and possibly add and cancel tasks.
     Grouped {
         adds: bool,
     },
-    /// They read the archive to its end, and finish every task.
+    /// The clients read the archive to its end, and finish every task.
     Drain,
 }
 

@@ -32,7 +32,7 @@ pub(super) const SIZES: Sizes = Sizes {
     log_room: 64 << 10,
     reopen: 128 << 10,
 };
-/// That of a healthy disk. See [`World::background_percent`].
+/// The value for a healthy disk. See [`World::background_percent`].
 pub(super) const BACKGROUND_PERCENT: u64 = 10;
 const CLIENT_INTERVAL_MS: u64 = 100;
 

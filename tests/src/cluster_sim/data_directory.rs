@@ -27,13 +27,13 @@ pub enum DiskEvent {
 /// The health of a disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DiskHealth {
-    /// It works normally.
+    /// The disk works normally.
     Works,
-    /// It neither completes operations nor reports an error.
+    /// The disk neither completes operations nor reports an error.
     Hangs,
-    /// It is full, with a reserve of this many bytes.
+    /// The disk is full, with a reserve of this many bytes.
     Full(usize),
-    /// It fails the next write.
+    /// The disk fails the next write.
     Breaks,
 }
 

@@ -14,12 +14,12 @@ use crate::sim::Digest;
 /// How a client reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum ReadSpeed {
-    /// It reads everything immediately.
+    /// The client reads everything immediately.
     #[default]
     Prompt,
-    /// It reads only after random delays.
+    /// The client reads only after random delays.
     Slow,
-    /// It reads nothing.
+    /// The client reads nothing.
     Never,
 }
 

@@ -57,7 +57,7 @@ pub struct Channel {
     pub last_active_at: u64,
     /// The earliest true time at which it may expire.
     pub earliest_expiry: u64,
-    /// Its messages, in the order in which they were accepted.
+    /// The channel's messages, in the order in which they were accepted.
     pub messages: Vec<usize>,
     /// The peak number of clients.
     pub peak_clients: u64,
@@ -77,7 +77,7 @@ pub struct Message {
     pub sender: usize,
     /// The index of the channel.
     pub channel: usize,
-    /// Its sequence number among the sender's messages, starting at 1.
+    /// The message's sequence number among the sender's messages, starting at 1.
     pub sequence: u64,
     /// The WebSocket opcode: 1 for text, 2 for binary.
     pub opcode: u8,
@@ -163,7 +163,7 @@ pub struct Client {
     pub slot: usize,
     /// The process in that slot that it connected to.
     pub pid: u64,
-    /// Its IP address.
+    /// The client's IP address.
     pub address: IpAddr,
     /// The index of the channel that it joins, if any.
     pub channel: Option<usize>,
@@ -185,7 +185,7 @@ pub struct Client {
     pub admitted_at: Option<Timestamp>,
     /// When and why it ended.
     pub ended: Option<(Timestamp, EndReason)>,
-    /// Its client id, once it is admitted.
+    /// The client's client id, once it is admitted.
     pub id: String,
     /// The number of messages that it has sent.
     pub sequence: u64,
@@ -205,7 +205,7 @@ pub struct Client {
     pub stream: Stream,
     /// What has passed through its socket.
     pub flow: Flow,
-    /// Its behavior, if it is a random client of a single-node run.
+    /// The client's behavior, if it is a random client of a single-node run.
     pub behavior: Behavior,
     /// When its node last read from it, in true time.
     pub last_read_at: u64,
@@ -217,7 +217,7 @@ pub struct Client {
     pub has_stopped_sending: bool,
     /// Whether it has shut down its side of the connection.
     pub has_sent_fin: bool,
-    /// Its shard is stalled until this true time. In a long stall, another client may take its place before it is closed.
+    /// The client's shard is stalled until this true time. In a long stall, another client may take its place before it is closed.
     pub stalled_until: u64,
 }
 
@@ -237,7 +237,7 @@ impl Client {
         self.ended.is_none()
     }
 
-    /// Its role in the routing of a message.
+    /// The client's role in the routing of a message.
     pub fn role(&self, is_sender: bool) -> Candidate {
         Candidate { own: is_sender, echo: self.echo, pull: self.pull }
     }

@@ -74,7 +74,7 @@ struct Client {
     node: (usize, u64),
     stream: Stream,
     is_open: bool,
-    /// Its `WRS-Client-Id`.
+    /// The client's `WRS-Client-Id`.
     id: String,
     states: ClientStates,
     lists: BTreeMap<String, List>,

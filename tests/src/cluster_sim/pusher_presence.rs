@@ -43,9 +43,9 @@ struct Conn {
     /// The number of public channels that it subscribes to.
     public_channels: u64,
     stream: Stream,
-    /// Its socket id, once it has received one.
+    /// The connection's socket id, once it has received one.
     socket: String,
-    /// Its member list, or `None` until its subscription succeeds.
+    /// The connection's member list, or `None` until its subscription succeeds.
     users: Option<BTreeSet<String>>,
     /// The numbers of the client events that it has received.
     events: Vec<u64>,

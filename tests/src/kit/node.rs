@@ -92,7 +92,7 @@ pub struct Dial {
 #[derive(Debug)]
 pub struct Call {
     shard: usize,
-    /// Its id on its shard.
+    /// The call's id on its shard.
     pub id: CallId,
     /// The request as the host would send it.
     pub request: UrlRequest,
@@ -106,7 +106,7 @@ pub struct Node {
     paused: BTreeSet<usize>,
     /// Whether messages between the shards are held back.
     pub holds_messages: bool,
-    /// The same for the messages to one shard.
+    /// The shard whose incoming messages are held back, if any.
     pub holds_messages_to: Option<usize>,
     /// Whether clients stop before the last byte of each write, and never end their input.
     pub truncates_writes: bool,

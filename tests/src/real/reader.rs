@@ -19,7 +19,7 @@ pub struct Event {
 }
 
 impl Event {
-    /// Its data as JSON.
+    /// The event's data as JSON.
     #[track_caller]
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.data).unwrap_or_else(|error| panic!("{error}: {self:?}"))

@@ -17,11 +17,11 @@ const FILL_BATCH: usize = 100;
 pub enum Work {
     /// Each client has one publish of the packages in flight.
     Post,
-    /// The same without a key, to the route of the channel.
+    /// Each client has one publish without a key in flight, to the route of the channel.
     PlainPost,
     /// Each `wrs.js` client keeps this many messages in flight.
     Js(usize),
-    /// The same without keys, which shows what they cost.
+    /// Like `Js`, but without keys, which shows what they cost.
     UnkeyedJs(usize),
     /// Each client has a channel with one subscriber.
     Streams,

@@ -53,7 +53,7 @@ impl Direction {
 /// The addresses of one node.
 #[derive(Clone, Copy)]
 pub struct Endpoint {
-    /// Its proxy, for `WRS_NODE_ADDRESS`.
+    /// The node's proxy, for `WRS_NODE_ADDRESS`.
     pub public: SocketAddr,
     /// Where it must listen, for `WRS_NODE_PORT`.
     pub private: SocketAddr,

@@ -15,11 +15,11 @@ const DEFERRED_MAX: usize = 65_536;
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct KeyWaiters {
-    /// Those that wait for a load.
+    /// The requests that wait for the keys to load.
     waiting: BTreeSet<Tag>,
     /// When they stop waiting.
     deadline: Option<Time>,
-    /// Those that are resumed in the next iterations, each with the work of its verification.
+    /// The requests that are resumed in the next iterations, each with the work of its verification.
     ready: VecDeque<(Tag, usize)>,
     timer: Option<Time>,
 }

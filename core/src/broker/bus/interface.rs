@@ -132,7 +132,7 @@ pub(crate) struct Admitted {
     pub(in crate::broker) request: Subscribe,
     /// `None` for a client without a channel.
     pub(in crate::broker) slot: Option<SlotIndex>,
-    /// Its position in the round-robin queue.
+    /// The subscriber's position in the round-robin queue.
     pub(in crate::broker) position: Option<u64>,
     pub(in crate::broker) page: Option<Box<Page>>,
     pub(in crate::broker) translated: Option<Cursor>,
@@ -182,9 +182,9 @@ pub(crate) enum Rejection {
     /// `WRS_CLIENT_MEMORY` has no room for its presence.
     MemoryExhausted,
     NoChannel,
-    /// Its token expired or was revoked while it waited.
+    /// The client's token expired or was revoked while it waited.
     TokenEnded,
-    /// The same for its JWT.
+    /// The client's JWT expired while it waited.
     JwtExpired,
     JwtRevoked,
     /// The cluster cannot decide now.
@@ -354,9 +354,9 @@ pub(crate) const VIA_ENGINE: ShardId = ShardId(u16::MAX);
 /// What a recheck has found for one client, subscription or pending request.
 #[derive(Debug)]
 pub(crate) enum RightsChange {
-    /// It continues with these rights.
+    /// The holder continues with these rights.
     Kept(Permissions),
-    /// It has lost the right to receive, or else to publish, and must end.
+    /// The holder has lost the right to receive, or else to publish, and must end.
     Lost { is_receiver: bool },
     /// The backend has not answered, so it must end and try again.
     Unknown(BackendError),
@@ -383,7 +383,8 @@ pub(crate) enum Notification {
         cursor: Option<Cursor>,
         clients: u64,
     },
-    /// It may contain the end of a closed stream. See `stream_end::take_end`. The cursor is [`Gap::translated`].
+    /// A page of a history, which may contain the end of a closed stream. See `stream_end::take_end`.
+    /// The cursor is [`Gap::translated`].
     Page(Box<Page>, Option<Cursor>),
     NewMessages(Arc<NewMessages>, Resume),
     /// A proposed change is applied on every shard, or has failed.
@@ -527,7 +528,7 @@ pub(crate) enum BrokerEvent {
     },
     /// The scoped token that a connection uses has expired or was revoked.
     TokenEnded(ConnId),
-    /// The same for its JWT.
+    /// The JWT that a connection uses has expired or was revoked.
     IdentityEnded(ConnId, TokenError),
     /// A connection's own client or pending request was rechecked.
     RightsChanged(ConnId, RightsChange),
@@ -557,9 +558,9 @@ pub(crate) enum BrokerEvent {
 /// Work that a queue has for this shard.
 #[derive(Debug)]
 pub(crate) enum QueueEvent {
-    /// It has dead letters that have not been reported. This is repeated until they are.
+    /// The queue has dead letters that have not been reported. This is repeated until they are.
     Unreported,
-    /// Its webhooks or its owner may have changed, or it was deleted.
+    /// The queue's webhooks or its owner may have changed, or it was deleted.
     Webhooks,
     /// A shard asks for the state of its webhooks. Respond with `Broker::report_webhooks`.
     WebhookQuery(ShardAddr, crate::peer_message::Ticket),

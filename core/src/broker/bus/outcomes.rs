@@ -47,7 +47,7 @@ pub(crate) struct Opened {
 /// Why a named channel was not opened or created.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum CreateError {
-    /// It does not exist, and the request or the namespace does not create it.
+    /// The channel does not exist, and the request or the namespace does not create it.
     NoChannel,
     NamespaceFull,
     /// The user has reached the namespace's `maxChannelsPerUser`.

@@ -32,7 +32,7 @@ pub(in crate::broker) struct Quotas {
     limits_messages: bool,
     /// By serial number: the subscriptions in namespaces with a message rate, and on a relay all subscriptions, publishers and lists.
     accounts: BTreeMap<u64, Account>,
-    /// Those of them that have left while a batch of theirs may still wait for the store.
+    /// The entries of `accounts` whose clients have left while a batch of theirs may still wait for the store.
     departed: BTreeSet<u64>,
     meters: BTreeMap<(Arc<str>, Account), Meter>,
     /// The meter after which the removal of idle ones continues.

@@ -21,7 +21,7 @@ type Items = Box<dyn Iterator<Item = usize> + Send + Sync + UnwindSafe + RefUnwi
 #[derive(Default)]
 pub(in crate::broker) struct Retired {
     collections: VecDeque<Items>,
-    /// Their timers are still set.
+    /// Retired logs, whose timers are still set.
     logs: VecDeque<btree_map::IntoIter<ChannelId, HistoryLog>>,
 }
 

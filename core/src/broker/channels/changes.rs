@@ -29,7 +29,7 @@ pub(in crate::broker) fn channel_changes(catalogue: &Catalogue, wanted: Vec<(Cha
     changes
 }
 
-/// The same for revocations.
+/// The changes that turn the catalogue's revocations into `wanted`.
 pub(in crate::broker) fn revocation_changes(
     catalogue: &Catalogue,
     wanted: &BTreeMap<Arc<str>, Revocation>,
@@ -50,7 +50,7 @@ pub(in crate::broker) fn revocation_changes(
     changes
 }
 
-/// The same for webhooks, once their channels exist.
+/// The changes that turn the catalogue's webhooks into `wanted`, once their channels exist.
 pub(in crate::broker) fn webhook_changes(
     catalogue: &Catalogue,
     wanted: Vec<(ChannelId, HookId, Hook)>,
@@ -69,7 +69,7 @@ pub(in crate::broker) fn webhook_changes(
     changes
 }
 
-/// The same for scoped tokens.
+/// The changes that turn the catalogue's scoped tokens into `wanted`.
 pub(in crate::broker) fn token_changes(catalogue: &Catalogue, wanted: Vec<(ChannelId, ScopedToken)>) -> Vec<Command> {
     let wanted: BTreeMap<_, _> = wanted.into_iter().map(|(channel, token)| ((channel, token.id), token)).collect();
     let known = catalogue.passes();

@@ -102,7 +102,7 @@ enum Stage {
 enum InStore {
     Unknown,
     Absent,
-    /// It was absent, and the catalogue has accepted its entry since.
+    /// The channel was absent, and the catalogue has accepted its entry since.
     Admitted,
     /// Only its entry is left to do. A store without room for empty channels creates it with its first message.
     Settled {
@@ -119,7 +119,7 @@ struct Waiter {
 #[derive(Debug)]
 struct Pending {
     waiters: Vec<Waiter>,
-    /// Those that have arrived after the store was asked. The channel may have been created in between, so they start again after
+    /// The requests that have arrived after the store was asked. The channel may have been created in between, so they start again after
     /// a refusal.
     late: Vec<Waiter>,
     stage: Stage,

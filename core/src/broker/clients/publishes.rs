@@ -42,7 +42,7 @@ use crate::telemetry::metrics::Counter;
 /// A publisher without a subscription.
 #[derive(Clone, Debug)]
 pub(crate) struct Publisher {
-    /// Its key comes from `Broker::next_key` or `Broker::next_requester`.
+    /// The tag's key comes from `Broker::next_key` or `Broker::next_requester`.
     pub(crate) tag: Tag,
     pub(crate) grant: Grant,
     /// The connection to pause while peers cannot keep up.
@@ -72,7 +72,7 @@ fn refuse(bus: &mut Bus, tag: Tag, error: PublishError) {
 enum Stage {
     /// The store's confirmation.
     Storage,
-    /// The same for the batch with this number, which a subscriber has published.
+    /// The store's confirmation for the batch with this number, which a subscriber has published.
     SubscriberStorage(u64),
     /// The owner's assignment of recipients to the messages of this client.
     Assignment(Key),

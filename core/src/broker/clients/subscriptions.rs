@@ -94,7 +94,7 @@ pub(in crate::broker) struct CountRequest {
 #[derive(Debug)]
 pub(in crate::broker) struct Subscriptions {
     pending: BTreeMap<Key, Pending>,
-    /// Those of a node session that has ended, until it is their turn to be rejected.
+    /// The subscriptions of a node session that has ended, until it is their turn to be rejected.
     evicted: BTreeMap<Key, Pending>,
     /// On shard 0: the clients of the whole node.
     count: Option<Headcount>,

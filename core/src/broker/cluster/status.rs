@@ -12,7 +12,7 @@ pub(in crate::broker) struct Status {
     serving: BTreeSet<ShardId>,
     /// The number of evictions that this shard has handled.
     evictions: u64,
-    /// The same for each sibling. Shards do not learn of an eviction at the same moment.
+    /// The number of evictions that each sibling has handled. Shards do not learn of an eviction at the same moment.
     siblings: BTreeMap<ShardId, u64>,
     /// Why the node cannot store changes now.
     disk_trouble: Option<DiskTrouble>,

@@ -85,11 +85,11 @@ impl Read {
 pub(crate) enum Backlog {
     /// The subscriber is within its send buffer, or is catching up at its own pace.
     Accepted,
-    /// It gets no live messages for now. It continues from the history, or with the newest message.
+    /// The subscriber gets no live messages for now. It continues from the history, or with the newest message.
     FellBehind,
     /// Messages were skipped for it, and it gets live messages again.
     CaughtUp,
-    /// It has exceeded its send buffer, and there is no history to fall back on.
+    /// The subscriber has exceeded its send buffer, and there is no history to fall back on.
     TooSlow,
 }
 

@@ -28,9 +28,9 @@ use crate::peer_message::{AssignedBatch, LinkMessage, Message, NodeCommand, Peer
 /// What became of a peer message.
 enum Handled {
     Done,
-    /// It was passed on to a peer whose window is now full, so its credit is withheld.
+    /// The message was passed on to a peer whose window is now full, so its credit is withheld.
     Full(PeerId),
-    /// It waits until owners may decide, and so does its credit.
+    /// The message waits until owners may decide, and so does its credit.
     Postponed,
 }
 

@@ -134,7 +134,7 @@ pub(crate) struct EphemeralChannel {
     list: MemberList,
     /// The last change of the cluster's membership that was applied to it.
     generation: u32,
-    /// Its memory without the members.
+    /// The channel's memory without the members.
     base_bytes: usize,
     charge: Charge,
     /// The owner that knows of this shard's subscribers, if occupancy is tracked.

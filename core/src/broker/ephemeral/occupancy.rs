@@ -36,7 +36,7 @@ struct Occupied {
     /// The shards with subscribers.
     shards: BTreeSet<ShardAddr>,
     members: PresenceSet,
-    /// It has another owner now, but shards that do not know yet may still report here.
+    /// The channel has another owner now, but shards that do not know yet may still report here.
     has_moved: bool,
     /// The last change of the cluster's membership that was applied to it.
     generation: u32,

@@ -75,9 +75,9 @@ pub(in crate::broker) struct Status {
 
 #[derive(Debug)]
 pub(in crate::broker) struct Progress {
-    /// It has finished the messages up to this cursor.
+    /// The consumer has finished the messages up to this cursor.
     pub(in crate::broker) at: Cursor,
-    /// That cursor's offset in the current log, if the store has translated it.
+    /// The offset of `at` in the current log, if the store has translated it.
     pub(in crate::broker) translated: Option<u64>,
     pub(in crate::broker) status: Status,
 }
@@ -93,7 +93,7 @@ pub(in crate::broker) struct Extent {
 }
 
 impl Extent {
-    /// That of a history whose consumers run on this shard.
+    /// The extent of a history whose consumers run on this shard.
     pub(in crate::broker) fn new((first, end): (u64, Cursor)) -> Self {
         Extent { first, end, consumers: BTreeMap::new() }
     }
@@ -103,7 +103,7 @@ impl Extent {
 #[derive(Debug)]
 pub(in crate::broker) enum ConsumerEvent {
     Offsets(Ticket, BTreeMap<HookId, Offset>),
-    /// They must stop and be released, because they may run elsewhere.
+    /// The consumers must stop and be released, because they may run elsewhere.
     Revoked(Ticket),
     Page(HookId, Box<Page>),
     OffsetStored(HookId, Ticket),

@@ -31,7 +31,7 @@ impl HistoryRef {
         }
     }
 
-    /// Its approximate memory.
+    /// The reference's approximate memory.
     pub(in crate::broker) fn bytes(&self) -> usize {
         size_of::<Self>() + if let HistoryRef::Name(name) = self { name.as_str().len() } else { 0 }
     }

@@ -47,7 +47,7 @@ pub struct Origin {
     pub place: Place,
     /// The batch's sequence number on that shard. Later batches have higher numbers.
     pub number: u64,
-    /// That shard has received confirmations for all batches up to this number.
+    /// The publisher's shard has received confirmations for all batches up to this number.
     pub heard: u64,
     /// The digest of the publisher's idempotency key, if any.
     pub key: Option<u128>,
@@ -64,7 +64,7 @@ pub struct Run {
     pub from: ClientId,
     /// When the primary received the batch, in milliseconds since the Unix epoch. Shown to subscribers.
     pub time: u64,
-    /// The same instant on this node's monotonic clock. Used for expiry.
+    /// When the primary received the batch, on this node's monotonic clock. Used for expiry.
     pub born: Time,
     /// Complete server frames, concatenated.
     pub frames: Bytes,

@@ -51,7 +51,7 @@ pub struct Outgoing {
     backlogs: BTreeMap<ChannelId, Backlog>,
     /// Connections paused until their channel's backlog shrinks.
     paused: BTreeMap<ConnId, ChannelId>,
-    /// The same by channel, so that a confirmation does not visit the connections of other channels.
+    /// The paused connections by channel, so that a confirmation does not visit the connections of other channels.
     paused_by_channel: BTreeMap<ChannelId, BTreeSet<ConnId>>,
     backlog_bytes_max: usize,
     /// The total size of all backlogs.

@@ -30,7 +30,7 @@ pub struct Numbered {
     pub last: u64,
     /// The publisher's shard.
     pub place: Place,
-    /// Its sequence number on that shard.
+    /// The batch's sequence number on that shard.
     pub number: u64,
 }
 

@@ -14,7 +14,7 @@ use crate::peer_message::Ticket;
 pub enum CatchUpState {
     /// The response to its page request.
     Asked,
-    /// Its socket to drain.
+    /// Room in the subscriber's socket.
     Slow,
     /// The response to the live group's page request.
     Parked,

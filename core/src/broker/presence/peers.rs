@@ -33,7 +33,7 @@ pub(super) struct OwnMember<'a> {
 pub(super) enum Peers {
     /// The shards of this cluster that have subscribers.
     Shards {
-        /// Those that have not responded to the sync yet. Their broadcasts are ignored, because the response is newer.
+        /// The shards that have not responded to the sync yet. Their broadcasts are ignored, because the response is newer.
         unsynced: BTreeSet<ShardAddr>,
     },
     /// The shards of all nodes that use the engine.

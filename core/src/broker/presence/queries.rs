@@ -19,7 +19,7 @@ struct User {
     /// The connection with the newest token.
     newest: (ClientId, Attendee),
     connections: usize,
-    /// Those with the lowest member ids, so that every node lists the same.
+    /// The states with the lowest member ids, so that every node lists the same.
     states: Vec<State>,
 }
 

@@ -112,7 +112,7 @@ impl Reader {
 /// The watchers of one channel, by the keys of their subscriptions.
 #[derive(Debug, Default)]
 pub(super) struct Watchers {
-    /// Those that wait for the list to be complete.
+    /// The watchers that wait for the list to be complete.
     waiting: DenseMap<Key, Tag>,
     reading: BTreeMap<Key, Reader>,
     live: DenseMap<Key, Tag>,

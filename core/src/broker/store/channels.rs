@@ -29,11 +29,11 @@ use crate::users::namespaces::Namespaces;
 /// How a new channel comes to exist.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::broker) enum Placement {
-    /// It is proposed, or compared with the entry that has its name.
+    /// The channel is proposed, or compared with the entry that has its name.
     Catalogue,
-    /// It is opened, and has the settings of its namespace.
+    /// The channel is opened, and has the settings of its namespace.
     Namespace,
-    /// It is proposed, and replaces any entry with its name. The store may have to confirm first that the name is free.
+    /// The channel is proposed, and replaces any entry with its name. The store may have to confirm first that the name is free.
     Definition { may_have_history: bool },
 }
 

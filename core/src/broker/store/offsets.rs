@@ -22,7 +22,7 @@ enum StoredContents {
 /// A webhook's position. This is a stored format.
 #[derive(Serialize, Deserialize)]
 struct Position {
-    /// That of the webhook. Failures and waits of another version no longer count.
+    /// The webhook's version. Failures and waits of another version no longer count.
     version: u64,
     turn: u64,
     at: StoredCursor,

@@ -29,7 +29,7 @@ impl ResponseFraming {
         }
     }
 
-    /// The same framing, but the connection is closed after the response.
+    /// Returns this framing, but the connection is closed after the response.
     #[must_use]
     pub fn closing(self) -> ResponseFraming {
         ResponseFraming { keep_alive: false, ..self }

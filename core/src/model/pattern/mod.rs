@@ -226,7 +226,7 @@ mod tests {
         assert!(Pattern::ALL.iter().all(|pattern| (1..=PROTOCOL).contains(&pattern.rules().since)));
     }
 
-    /// These codes are stored in the logs and snapshots of every release.
+    /// The patterns' codes are stored in the logs and snapshots of every release.
     #[test]
     fn codes_of_released_patterns_are_stable() {
         let released = ["echo", "pub-sub", "push-pull", "req-repl", "fan-in-out"];

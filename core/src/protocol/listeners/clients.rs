@@ -37,7 +37,7 @@ pub(super) struct Client {
     listener: usize,
     pub(super) protocol: Protocol,
     splitter: Splitter,
-    /// Its input is not read while this is set.
+    /// The client's input is not read while this is set.
     pub(super) handover: Option<Box<Handover>>,
     /// Set when its input has ended. It is closed with this code when `timer` fires.
     closing: Option<CloseCode>,

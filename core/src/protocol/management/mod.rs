@@ -50,7 +50,7 @@ enum Pending {
     /// The channel exists, and the end of its history is being looked up.
     Created(CreatedChannel),
     Get,
-    /// The same for a request that asks for its permissions, which are these.
+    /// Like `Get`, for a request that also asks for its permissions, which this lists.
     Permissions(Vec<&'static str>),
     /// The next chunk of a list.
     List,

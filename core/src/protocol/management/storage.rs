@@ -44,7 +44,7 @@ struct ReplicaView {
 #[derive(Serialize)]
 struct StorageView {
     leader: Option<String>,
-    /// That of this node's replica.
+    /// The state of this node's replica.
     state: &'static str,
     bytes: u64,
     replicas: Vec<ReplicaView>,

@@ -39,7 +39,7 @@ fn plain_message(operation: &ChannelOperation) -> Option<&JsonMessage> {
 pub(super) struct Joined(Vec<ChannelOperation>);
 
 impl Joined {
-    /// Those after the first.
+    /// The messages after the first.
     pub(super) fn later_messages(&self) -> impl Iterator<Item = (Kind, &[u8])> + Clone {
         self.0.iter().skip(1).filter_map(plain_message).map(|message| (message.kind, &message.payload[..]))
     }

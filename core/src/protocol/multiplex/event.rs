@@ -165,7 +165,7 @@ pub(super) enum Event<'a> {
         #[serde(flatten)]
         failure: Failure<'a>,
     },
-    /// It has no `id`, because clients take any frame with one for the response.
+    /// A warning has no `id`, because clients take any frame with one for the response.
     Warning {
         message: &'a str,
     },

@@ -40,7 +40,7 @@ pub(super) fn work_since(io: &Io, actions: usize) -> usize {
 /// What has become of an operation that did not fail.
 pub(super) enum Started {
     Done,
-    /// Its channel must be opened first.
+    /// The operation's channel must be opened first.
     Absent(ChannelName),
 }
 

@@ -18,7 +18,7 @@ struct View {
     format: &'static Format,
     /// Whether it lacks the API token, which `WRS_AUTH_RESOURCES` may require for some of the channels.
     is_restricted: bool,
-    /// Its connection, if that has published some of the messages and wants no echo.
+    /// The subscriber's connection, if that has published some of the messages and wants no echo.
     excluded: Option<ConnId>,
 }
 

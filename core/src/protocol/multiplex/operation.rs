@@ -48,7 +48,7 @@ pub(super) enum Reply {
     Frame(OperationId),
     /// A frame for each publish of a batch. They stay charged to the connection's queue.
     Batch(Vec<ChannelOperation>),
-    /// It is part of the first event of a streaming response, at this position of `channels`.
+    /// The result is part of the first event of a streaming response, at this position of `channels`.
     Position(usize),
     /// The client is not told the result.
     None,

@@ -10,7 +10,7 @@ use crate::model::name::ChannelRef;
 
 /// Reading pauses at this many operations.
 const PENDING_MAX: usize = 256;
-/// It also pauses while the operations that wait take more memory than this.
+/// Reading also pauses while the operations that wait take more memory than this.
 const WAITING_BYTES_MAX: usize = 1 << 20;
 
 /// A channel on which an operation is in progress that later ones must not overtake.

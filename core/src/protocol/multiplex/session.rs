@@ -113,7 +113,7 @@ impl Client {
         Key::of(self.info.sender.client)
     }
 
-    /// Its active subscriptions, including wildcards.
+    /// The client's active subscriptions, including wildcards.
     pub(super) fn subscription_count(&self) -> usize {
         self.subscriptions.len() + self.wildcards.iter().filter(|wildcard| wildcard.is_open()).count()
     }
@@ -146,7 +146,7 @@ impl Client {
 /// What an operation waits for.
 #[derive(Debug)]
 pub(super) enum Stage {
-    /// Its turn among the subscriptions that are starting on this shard.
+    /// The operation's turn among the subscriptions that are starting on this shard.
     Queued(ChannelOperation),
     /// The backend's answer about its channel, after which it starts again.
     Asking(ChannelOperation, Attempt),
@@ -174,7 +174,7 @@ pub(super) enum Stage {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Attempt {
     First,
-    /// It has waited for its turn.
+    /// The operation has waited for its turn.
     InTurn,
     AfterCreation,
 }

@@ -7,7 +7,7 @@ use crate::settings::DefaultNamespaces;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Handshake {
     Missing,
-    /// Its token is being verified.
+    /// The client's token is being verified.
     Started,
     Complete,
 }

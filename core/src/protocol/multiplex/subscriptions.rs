@@ -16,11 +16,11 @@ const GROWTH: usize = 4;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Progress {
     Live,
-    /// It waits for its turn to catch up.
+    /// The subscription waits for its turn to catch up.
     Behind,
-    /// It has its turn, which ends with the next page.
+    /// The subscription has its turn, which ends with the next page.
     Reading,
-    /// It has reached the end of the history, and the broker sends another page before it is live.
+    /// The subscription has reached the end of the history, and the broker sends another page before it is live.
     Joining,
 }
 
@@ -42,7 +42,7 @@ pub(super) struct Subscription {
 }
 
 impl Subscription {
-    /// Its handle at the broker, given that of its connection.
+    /// The subscription's handle at the broker, given that of its connection.
     pub(super) fn sender(&self, connection: &Sender) -> Sender {
         let client = ClientId { serial: self.key.0, ..connection.client };
         Sender { client, channel: self.channel, slot: self.slot, ..*connection }

@@ -27,7 +27,7 @@ use crate::transport::http1::StreamId;
 
 /// A shard that sends nothing for this long is given up.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
-/// The same for a request with a JWT, which may wait five seconds for a key, or eight for the backend.
+/// Replaces `SILENCE_MAX` for a request with a JWT, which may wait five seconds for a key, or eight for the backend.
 const REFRESH_SILENCE_MAX: Duration = Duration::from_secs(10);
 /// The longest wait, even for shards that report progress.
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -47,7 +47,7 @@ pub(super) enum Reply {
     },
     /// The result of an operation on one client.
     Confirmation,
-    /// The same for a client of another relay. The engine's link has the timeout.
+    /// The result of an operation on a client of another relay. The engine's link has the timeout.
     OfRelay(ClientId),
 }
 

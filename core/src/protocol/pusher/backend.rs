@@ -51,7 +51,7 @@ pub(super) enum Shape {
     Users,
     /// The channels of an event, and the attributes that are wanted.
     Triggered(Vec<String>, String),
-    /// The same for each of several events.
+    /// The channel and the wanted attributes for each of several events.
     Batch(Vec<(String, String)>),
     /// An empty object. The responses only confirm that each shard has processed an earlier message.
     Empty,

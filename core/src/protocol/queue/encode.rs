@@ -104,7 +104,7 @@ pub(super) fn dead_letters(letters: &[DeadLetter], more: bool) -> Response {
     Response::json(StatusCode::OK, out)
 }
 
-/// It repeats the `group`, by which a client sees that this version applies that filter.
+/// Encodes a list of tasks. The list repeats the `group`, by which a client sees that this version applies that filter.
 pub(super) fn task_list(
     state: TaskList,
     group: Option<&str>,

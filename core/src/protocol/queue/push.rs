@@ -52,7 +52,7 @@ struct Webhook {
     version: u64,
     pause: Pause,
     not_before: Time,
-    /// Its request for tasks.
+    /// The webhook's request for tasks.
     take: Option<Key>,
     in_flight: u32,
     /// Whether the cluster is being asked to delete or disable it.

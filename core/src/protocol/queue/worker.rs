@@ -215,7 +215,7 @@ impl Worker {
         }
     }
 
-    /// Its commands are still applied. Unless it `keeps_leases`, its other leases fail after them.
+    /// Ends the worker. Its commands are still applied. Unless it `keeps_leases`, its other leases fail after them.
     pub(super) fn end(mut self, io: &mut Io, index: &mut RequestIndex, keeps_leases: bool) {
         io.set_timer(&mut self.timer, ID, AdapterTimer::Client(self.key), None);
         // First, or the tasks that it gives up could be leased to it again.

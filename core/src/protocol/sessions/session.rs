@@ -24,7 +24,7 @@ use crate::transport::ClientInfo;
 
 /// How long a session waits for the next request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same after pusher-js has aborted a request. No further one is expected, unless it has been overtaken.
+/// How long a session waits after pusher-js has aborted a request. No further one is expected, unless it has been overtaken.
 const ABORTED_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest time in which a request receives nothing.
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(25);

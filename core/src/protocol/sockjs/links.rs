@@ -58,7 +58,7 @@ impl Link {
 struct Translated {
     frames: Bytes,
     line: Option<Result<Bytes, Exhausted>>,
-    /// The same in a WebSocket frame.
+    /// The translated output in a WebSocket frame.
     framed: Option<Bytes>,
 }
 

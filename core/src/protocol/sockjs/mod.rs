@@ -35,7 +35,7 @@ pub(super) struct SockJs {
     sessions: Sessions,
     /// By the key of their session or WebSocket.
     links: BTreeMap<Key, Link>,
-    /// The same by their emulated connection.
+    /// The keys of the links, by their emulated connection.
     by_conn: BTreeMap<ConnId, Key>,
     /// The timers of deliveries that wait for room at a peer.
     retries: BTreeMap<Key, Option<Time>>,

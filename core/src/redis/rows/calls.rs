@@ -47,7 +47,7 @@ static ADD_OCCUPANTS: Script = occupancy!("#!lua\n");
 static REMOVE_OCCUPANTS: Script = occupancy!("#!lua flags=allow-oom\n");
 static ADD_MEMBERS: Script = members!("#!lua\n");
 static REMOVE_MEMBERS: Script = members!("#!lua flags=allow-oom\n");
-/// It declares no flags, so that it also runs on a primary that refuses writes.
+/// The script that reads a page of rows. It declares no flags, so that it also runs on a primary that refuses writes.
 static PAGE: Script =
     Script::new(concat!(include_str!("../replication.lua"), include_str!("stamp.lua"), include_str!("page.lua")));
 

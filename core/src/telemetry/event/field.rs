@@ -15,7 +15,7 @@ pub(super) enum Field<'a> {
     Flag(bool),
     /// Letters, digits and punctuation that need no quotes.
     Plain(&'a dyn Display),
-    /// The same, for a constant.
+    /// A constant that needs no quotes.
     Word(&'static str),
     /// Any text.
     Text(&'a str),

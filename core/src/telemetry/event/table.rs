@@ -117,7 +117,7 @@ events! {
     Info "cluster-entered" ClusterEntered { cluster: Plain, node: NodeId }
     /// This node waits for its cluster, and takes no traffic until then.
     Warn "not-ready" NotReady { why: String }
-    /// That wait has ended.
+    /// The wait that `not-ready` reported has ended.
     Info "ready" Ready
     /// This node was evicted. It closes its clients and starts a new node session.
     Warn "life-ended" LifeEnded { life: NodeSession }
@@ -127,7 +127,7 @@ events! {
     Info "cluster-yields" ClusterYields { address: String }
     /// `times` messages from other nodes were dropped because they are malformed. The other fields describe the last one.
     Warn "message-undecodable" MessageUndecodable { life: NodeSession, kind: String, bytes: u64, times: u64 }
-    /// The same for messages that this version does not know.
+    /// `times` messages from other nodes were dropped because this version does not know them.
     Warn "message-unknown" MessageUnknown { life: NodeSession, kind: String, bytes: u64, times: u64 }
     /// Messages for a node were dropped because they exceed its frame size or list limit. `WRS_MAX_MESSAGE_SIZE` must be the same on all nodes.
     Warn "message-unsendable" Unmailed { life: NodeSession }
@@ -167,7 +167,7 @@ events! {
     Warn "jwt-keys-failed" KeysFailed { reason: String }
     /// A request to the `authorize` URL of a namespace has failed. Further failures are not logged until it has recovered.
     Warn "authorize-failed" AuthorizeFailed { host: String, reason: String }
-    /// That backend answers again.
+    /// The authorization backend answers again.
     Info "authorize-recovered" AuthorizeRecovered { host: String }
     /// `WRS_NAMESPACES` was reloaded.
     Info "namespaces-reloaded" NamespacesReloaded { namespaces: u64 }
@@ -177,27 +177,27 @@ events! {
     Warn "namespace-channels-differ" NamespaceChannelsDiffer { namespace: String, channels: u64, settings: String, remedy: String }
     /// Another node has other namespaces or JWT settings than this one.
     Warn "node-settings-differ" NodeSettingsDiffer { node: NodeId, settings: String }
-    /// It has the same ones again.
+    /// Another node has the same namespaces and JWT settings as this one again.
     Info "node-settings-agree" NodeSettingsAgree { node: NodeId }
     /// The store for durable channels has opened, or its leader or replicas have changed.
     Info "storage" StorageInfo { message: String }
-    /// That store has a problem.
+    /// The store for durable channels has a problem.
     Warn "storage-warning" StorageWarning { message: String }
-    /// That store has data of this many channels that the catalogue does not list. The data is kept.
+    /// The durable store has data of this many channels that the catalogue does not list. The data is kept.
     Warn "storage-orphans" StorageOrphans { channels: u64 }
     /// `times` messages of that store were dropped because they could not be decoded, the last for this reason.
     Warn "storage-undecodable" StorageUndecodable { reason: String, times: u64 }
     /// The node has begun to send a backup to this address.
     Info "backup-started" BackupStarted { from: IpAddr }
-    /// It has sent the whole backup.
+    /// The node has sent the whole backup.
     Info "backup-finished" BackupFinished { from: IpAddr, bytes: u64 }
-    /// It has abandoned the backup.
+    /// The node has abandoned the backup.
     Warn "backup-failed" BackupFailed { from: IpAddr, reason: String }
     /// The bridge has connected to this server.
     Info "bridge-connected" BridgeConnected { url: String }
-    /// It has lost that connection.
+    /// The bridge has lost its connection to this server.
     Warn "bridge-disconnected" BridgeDisconnected { url: String, reason: String }
-    /// It could not connect, for another reason than the last time.
+    /// The bridge could not connect, for another reason than the last time.
     Warn "bridge-connect-failed" BridgeConnectFailed { url: String, reason: String }
     /// The server has reported `times` errors, of which this is the last.
     Warn "bridge-error" BridgeError { reason: String, times: u64 }
@@ -205,9 +205,9 @@ events! {
     Warn "bridge-dropped" BridgeDropped { reason: &'static str, count: u64, channel: String }
     /// The node has connected to this primary of `WRS_ENGINE`.
     Info "engine-connected" EngineConnected { url: String }
-    /// It has lost that connection.
+    /// The engine's link has lost its connection to this server.
     Warn "engine-disconnected" EngineDisconnected { url: String, reason: String }
-    /// It could not connect, for another reason than the last time.
+    /// The engine's link could not connect, for another reason than the last time.
     Warn "engine-connect-failed" EngineConnectFailed { url: String, reason: String }
     /// The engine has refused `times` calls, and the last one for this reason.
     Warn "engine-error" EngineError { reason: String, times: u64 }

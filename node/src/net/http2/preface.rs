@@ -5,9 +5,9 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// What a socket speaks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Protocol {
-    /// Its bytes go to the shard.
+    /// The socket's bytes go to the shard.
     Other,
-    /// It has sent this many bytes, which all match the preface and are withheld.
+    /// The peer has sent this many bytes, which all match the preface and are withheld.
     Undecided(u8),
     Http2,
 }

@@ -17,15 +17,15 @@ use wrs_core::wire::line::Line;
 const QUANTUM_BYTES: usize = 16 << 10;
 /// The most header fields of a response.
 const FIELDS_MAX: usize = 64;
-/// These are forbidden in HTTP/2 (RFC 9113 section 8.2.2).
+/// The header fields that are forbidden in HTTP/2 (RFC 9113 section 8.2.2).
 const CONNECTION_FIELDS: [&str; 4] = ["connection", "keep-alive", "transfer-encoding", "upgrade"];
 
 /// The state of a stream after its turn to write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Progress {
-    /// It has nothing to send, or waits for a window update.
+    /// The stream has nothing to send, or waits for a window update.
     Waiting,
-    /// It needs another turn.
+    /// The stream needs another turn.
     HasMore,
     /// The response is complete, or the stream was reset.
     Ended,

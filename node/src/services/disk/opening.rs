@@ -33,7 +33,7 @@ const SYSTEM_NAMES: [&str; 3] = ["lost+found", "System Volume Information", "$RE
 pub struct Opened {
     /// The directory.
     pub directory: Directory,
-    /// Its files, sorted by name.
+    /// The directory's files, sorted by name.
     pub stored: Vec<(FileName, Bytes)>,
     /// Warnings for the operator.
     pub warnings: Vec<String>,

@@ -22,14 +22,14 @@ pub enum Step {
     Replace {
         /// The file.
         file: FileName,
-        /// Its new contents.
+        /// The file's new contents.
         bytes: Bytes,
     },
     /// Truncates a file durably.
     Truncate {
         /// The file.
         file: FileName,
-        /// Its new length in bytes.
+        /// The file's new length in bytes.
         length: u64,
     },
     /// Deletes a file.

@@ -66,7 +66,7 @@ impl Client {
 
 /// The connections to one server.
 struct Session<'a> {
-    /// It is never borrowed across an `await`.
+    /// The link is never borrowed across an `await`.
     link: &'a RefCell<Link>,
     /// Woken after an input that may give another connection something to send.
     waker: &'a AtomicWaker,

@@ -13,7 +13,7 @@ use crate::net::watch::Watcher;
 const SLICE_BYTES: usize = 1 << 10;
 /// Streams fill a socket's empty queue up to this many bytes.
 const FILL_BYTES: usize = 64 << 10;
-/// The same while the node has a large backlog. A stalled connection keeps its last fill, which it shares with no other.
+/// Replaces `FILL_BYTES` while the node has a large backlog. A stalled connection keeps its last fill, which it shares with no other.
 const SMALL_FILL_BYTES: usize = 8 << 10;
 /// How often one write refills the queue before other sockets get their turn.
 const FILLS_MAX: usize = 16;

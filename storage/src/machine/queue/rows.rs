@@ -76,7 +76,7 @@ pub(super) struct TaskState {
     /// How many of the leases were issued before the partition had a lease key. `None` stands for all, and takes no bytes.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "rows::trailing")]
     pub(super) plain_leases: Option<u64>,
-    /// It is stored only if it differs from its default, by [`TaskState::put`].
+    /// Further state of the task. It is stored only if it differs from its default, by [`TaskState::put`].
     #[serde(skip_serializing, deserialize_with = "trailing_or_default")]
     pub(super) extra: TaskExtra,
 }
@@ -227,7 +227,7 @@ fn complete_body(key: &[u8], body: Body, raw: Bytes) -> Result<(Body, Blob)> {
 #[derive(Default)]
 struct BodyPage {
     bodies: Vec<(Body, Blob)>,
-    /// It includes the frame that did not fit.
+    /// The size of the bodies, including the frame that did not fit.
     bytes: usize,
 }
 

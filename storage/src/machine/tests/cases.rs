@@ -20,7 +20,7 @@ const SHARD: ShardAddr = ShardAddr { session: 3, shard: 4 };
 pub(super) struct Counted {
     pub(super) rows: Rows,
     reads: Cell<usize>,
-    /// Those of them that were no part of a scan.
+    /// The number of rows that were read outside a scan.
     gets: Cell<usize>,
     inserts: usize,
     removals: usize,

@@ -8,9 +8,9 @@ use crate::machine::{Command, Machine, expiry};
 use crate::protocol::{ChannelKey, Operation};
 
 pub(super) struct Replicas {
-    /// It keeps everything in memory, and never drops a row.
+    /// A replica that keeps everything in memory, and never drops a row.
     pub(super) steady: Store,
-    /// It has small caches, and restarts.
+    /// A replica that has small caches, and restarts.
     restless: Store,
 }
 

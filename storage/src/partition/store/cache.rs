@@ -53,7 +53,7 @@ impl BlockCache {
     }
 }
 
-/// It belongs to one thread. Data has a part of its own, so that a long scan does not evict the indexes and filters.
+/// One thread's cache. Data has a part of its own, so that a long scan does not evict the indexes and filters.
 pub(super) struct Cache {
     pub(super) metadata: BlockCache,
     pub(super) data: BlockCache,

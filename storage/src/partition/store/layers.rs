@@ -85,7 +85,7 @@ pub(super) struct Layers<'a> {
     direction: Direction,
     /// Where the last span has ended, in the direction of the scan.
     position: KeyBytes,
-    /// Its other bound.
+    /// Where the last span has started, in the direction of the scan.
     previous: KeyBytes,
     limit: &'a [u8],
 }

@@ -45,7 +45,7 @@ enum Task {
 }
 
 pub(super) struct Merger {
-    /// It returns the result of a survey.
+    /// The background task in progress, which returns a result if it is a survey.
     running: Option<Background<Option<Vec<Garbage>>>>,
     poll_at: u64,
     /// When to look for a task, unless a task or a checkpoint ends before.

@@ -10,7 +10,7 @@ pub(in crate::partition) const MANIFEST_FILE: &str = "store.manifest";
 pub(super) const NEXT_MANIFEST_FILE: &str = "store.manifest.new";
 /// The store of version 0.4 and earlier.
 pub(in crate::partition) const LEGACY_FILE: &str = "store.redb";
-/// That file once a manifest lists it. Earlier versions do not find it, and so refuse the directory.
+/// The legacy file's name once a manifest lists it. Earlier versions do not find it, and so refuse the directory.
 pub(super) const ADOPTED_LEGACY_FILE: &str = "store.redb.old";
 /// A copy that an earlier version has left unfinished.
 pub(super) const NEW_LEGACY_FILE: &str = "store.redb.new";

@@ -10,7 +10,7 @@ use crate::machine::{Direction, KeyBytes, StoreError};
 
 #[derive(Clone)]
 pub(super) struct Run {
-    /// It identifies the run while the store is open.
+    /// Identifies the run while the store is open.
     pub(super) id: u64,
     /// The keys before this one are not part of the run. An unfinished merge has moved them to an older run.
     pub(super) start: KeyBytes,

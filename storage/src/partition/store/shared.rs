@@ -33,9 +33,9 @@ pub(super) struct Shared {
     store: u64,
     /// For the next table or run.
     next_number: AtomicU64,
-    /// It is locked while the manifest is written, so the partition's thread must not take it beside background work.
+    /// The root is locked while the manifest is written, so the partition's thread must not take it beside background work.
     root: Mutex<Root>,
-    /// These two are only locked for a moment.
+    /// The newest version. This and `retired` are only locked for a moment.
     latest: Mutex<Arc<Version>>,
     retired: Mutex<Vec<Arc<StoreFile>>>,
 }

@@ -46,7 +46,7 @@ struct Output<'a> {
     keeps_removals: bool,
     /// The log time by which rows count as expired.
     time: u64,
-    /// It is created for the first span.
+    /// The writer is created for the first span.
     writer: Option<TableWriter<'a>>,
 }
 

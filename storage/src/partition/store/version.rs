@@ -19,12 +19,12 @@ use crate::partition::disk::{Directory, File, classify};
 use crate::partition::{Sizes, checkpoint};
 use crate::protocol::{self, Blob};
 
-/// It covers the manifest and the tables.
+/// The format version of the manifest and the tables.
 const FORMAT: u8 = 1;
 /// Tables grow with the store, so that it has a few hundred files at most.
 const TABLES_PER_STORE: u64 = 128;
 
-/// It never changes. Its files stay on the disk for as long as it is held.
+/// A version of the store never changes. Its files stay on the disk for as long as it is held.
 #[derive(Clone, Default)]
 pub(super) struct Version {
     /// Newest first. None is empty.

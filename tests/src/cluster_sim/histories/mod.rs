@@ -59,9 +59,9 @@ enum Transport {
 /// A subscriber that must receive every message, across reconnects.
 #[derive(Debug, Default)]
 pub(super) struct Reader {
-    /// Its current cursor.
+    /// The subscriber's current cursor.
     pub(super) cursor: Option<Cursor>,
-    /// Its current connection.
+    /// The subscriber's current connection.
     conn: Option<usize>,
     /// The gap reported before the next message, with the number of lost messages if that is known.
     gap: Option<Option<u64>>,
@@ -80,7 +80,7 @@ impl Reader {
         self.conn.is_none() && !self.is_webhook
     }
 
-    /// Its cursor after skipping any reported gap, or `None` if that is unknown.
+    /// The subscriber's cursor after skipping any reported gap, or `None` if that is unknown.
     fn cursor_after_gap(&self) -> Option<Cursor> {
         let lost = self.gap.map_or(Some(0), |lost| lost)?;
         self.cursor.clone().map(|(log_id, offset)| (log_id, offset + lost))

@@ -26,9 +26,9 @@ const PROPAGATION_TIMEOUT: u64 = 1_500 * MILLI;
 /// The states that one client has set and received. A state names its connection in `by`, and has a rising number `n`.
 #[derive(Debug, Default)]
 pub(super) struct ClientStates {
-    /// Its last state on each channel.
+    /// The client's last state on each channel.
     own: BTreeMap<&'static str, Value>,
-    /// Its `member` on each channel.
+    /// The client's `member` on each channel.
     members: BTreeMap<String, String>,
     /// By channel and member: the user and the state.
     known: BTreeMap<String, BTreeMap<String, (String, Value)>>,

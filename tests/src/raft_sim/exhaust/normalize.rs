@@ -21,7 +21,7 @@ pub(super) struct View {
     role: Role,
     /// The lowest commit index that it can have after a crash.
     commit: Index,
-    /// Its vote in the current term, if that is durable.
+    /// The node's vote in the current term, if that is durable.
     vote: Option<usize>,
     /// On a leader, the match index of each node.
     matched: [Index; NODES],

@@ -21,9 +21,9 @@ struct Scene {
 
 struct Listener {
     token: String,
-    /// They stay open through a failure, and each gets the secret.
+    /// The streams stay open through a failure, and each gets the secret.
     streams: Vec<Client>,
-    /// They may get an error instead.
+    /// Reads, which may get an error instead of the secret.
     reads: Vec<Client>,
 }
 

@@ -36,7 +36,7 @@ pub struct World {
     pub random: Random,
     pub fleet: Fleet<Engine>,
     pub counts: Report,
-    /// Those of the current round.
+    /// The clients of the current round.
     clients: Vec<Client>,
     last_number: u64,
 }
@@ -88,7 +88,7 @@ impl World {
         format!("{prefix}{:04}", self.last_number)
     }
 
-    /// Those of the users' relay.
+    /// The faults of the users' relay.
     pub fn faults(&mut self) -> &mut Faults {
         self.fleet.relays[USERS].faults()
     }

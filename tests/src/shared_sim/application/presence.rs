@@ -40,7 +40,7 @@ pub struct Visit {
     pub is_known: bool,
     /// Once it has ended: until when its state may be shown, and until when its user.
     pub ends: Option<(u64, u64)>,
-    /// Its latest state, and when that was set.
+    /// The visit's latest state, and when that was set.
     pub state: Option<(u64, u64)>,
 }
 
@@ -57,7 +57,7 @@ impl Visit {
 struct Record {
     /// When the user last had a subscription for certain.
     present: u64,
-    /// The same for a subscription that has lasted [`VISIT_MIN`].
+    /// When the user last had a subscription that had lasted [`VISIT_MIN`].
     seen: u64,
     /// When the user last had one that had just ended.
     lingering: Option<u64>,

@@ -14,7 +14,7 @@ enum Effect {
     Reads,
     Publishes,
     Writes,
-    /// It writes, and a full server refuses it.
+    /// The command writes, and a full server refuses it.
     Allocates,
 }
 

@@ -21,7 +21,7 @@ use super::app::{API_TOKEN, STEP, body, request_text, settings_with, sign};
 
 pub struct Relays {
     fleet: Fleet<Engine>,
-    /// Those of the first relays.
+    /// The settings of the first relays.
     settings: Vec<String>,
 }
 

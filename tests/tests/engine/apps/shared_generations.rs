@@ -33,7 +33,7 @@ fn publish(relays: &mut Relays, text: &str) -> String {
     relays.manage(0, "POST", &format!("{ROOM}/messages"), text)["cursor"].as_str().unwrap().to_owned()
 }
 
-/// Also waits for the longest pause before a link reconnects.
+/// Fails over, and waits for the longest pause before a link reconnects.
 fn fail_over(relays: &mut Relays) {
     relays.fail_over(KEY);
     relays.wait(6 * SECOND);

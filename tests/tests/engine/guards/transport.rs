@@ -64,7 +64,7 @@ impl Transport {
         matches!(self, PusherSocket | PusherStreaming | PusherPolling | PusherBackend)
     }
 
-    /// Its route. Listeners have none, and Pusher's are in no table.
+    /// The transport's route. Listeners have none, and Pusher's are in no table.
     fn route(self) -> Option<&'static str> {
         match self {
             WebSocket | Worker => Some("GET /channels/{id}/connect"),

@@ -50,7 +50,7 @@ struct State {
     conn: Conn,
     /// The connection that it opened first.
     socket: Conn,
-    /// Its connections of `xhr_send`, and its earlier streams.
+    /// The client's connections of `xhr_send`, and its earlier streams.
     senders: Vec<Conn>,
     /// The number of long polls that it has sent.
     polls: usize,

@@ -26,9 +26,9 @@ pub enum Namespace {
     Plain,
     /// Has presence with states.
     Room,
-    /// Its messages go to a feed.
+    /// The namespace's messages go to a feed.
     Copied,
-    /// Its occupancy goes to a feed.
+    /// The namespace's occupancy goes to a feed.
     Watched,
     /// Has presence. Its occupancy and presence go to a feed.
     Team,

@@ -35,7 +35,7 @@ pub(crate) struct Hold {
     pub(crate) channel: ChannelName,
     /// `None` if a rule has admitted the holder and was removed since. The next recheck asks for an answer.
     pub(crate) response: Option<Permissions>,
-    /// Its holder ends when it loses one of these rights.
+    /// The holder ends when it loses one of these rights.
     pub(crate) needs: Permissions,
 }
 
@@ -58,7 +58,8 @@ impl Hold {
     }
 }
 
-/// It has no index by channel, which every subscription would pay for. A recheck of a channel passes over all of it in steps.
+/// The holds of one shard. They have no index by channel, which every subscription would pay for.
+/// A recheck of a channel passes over all of them in steps.
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Holds(BTreeMap<(ConnId, Key), (Option<AdapterId>, Hold)>);
 

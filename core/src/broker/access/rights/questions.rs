@@ -41,7 +41,7 @@ pub(super) struct Question {
     /// The number of channels without an answer.
     missing: usize,
     deadline: Option<Time>,
-    /// Its memory, which counts towards the namespace of this channel.
+    /// The question's memory, which counts towards the namespace of this channel.
     charge: Option<(ChannelName, Charge)>,
 }
 

@@ -12,7 +12,7 @@ use crate::base::time::Time;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::Description;
 
-/// The same as the default timeout in a namespace.
+/// How long a channel must be idle before it is deleted. This equals the default timeout in a namespace.
 const IDLE_MIN: Duration = Duration::from_secs(600);
 /// The time between two passes.
 const INTERVAL: Duration = Duration::from_secs(60);

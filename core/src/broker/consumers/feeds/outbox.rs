@@ -113,7 +113,7 @@ impl Outbox {
         self.bytes() < CAPACITY_MIN || self.bytes() < capacity(bus)
     }
 
-    /// The same for messages that cannot wait in their source.
+    /// Whether the outbox has room for messages that cannot wait in their source.
     pub(super) fn has_reserve(&self, bus: &Bus) -> bool {
         self.bytes() < RESERVE_FACTOR * capacity(bus)
     }

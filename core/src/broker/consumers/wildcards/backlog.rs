@@ -16,7 +16,7 @@ use crate::peer_message::PeerId;
 const ENTRY_BYTES: usize = 192;
 /// The backlog overflows at this many times the size of a window. Durable messages and removals have no backpressure.
 const WINDOWS_MAX: usize = 4;
-/// It takes this many bytes whatever the limits are.
+/// The backlog takes this many bytes whatever the limits are.
 const BYTES_MIN: usize = 256 << 10;
 
 #[derive(Debug)]

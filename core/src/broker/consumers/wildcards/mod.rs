@@ -58,7 +58,7 @@ const SNAPSHOT_SPREAD_MS: u64 = 5_000;
 enum Status {
     Pending,
     Connected,
-    /// It may be missing messages.
+    /// The subscription may be missing messages.
     Interrupted,
 }
 

@@ -37,7 +37,7 @@ struct Snapshot {
     window: usize,
     /// No step starts before this time.
     not_before: Time,
-    /// Its entry in `turns`.
+    /// The snapshot's entry in `turns`.
     turn: Option<Time>,
 }
 
@@ -69,7 +69,7 @@ fn page_size(bus: &Bus) -> usize {
 #[derive(Debug, Default)]
 pub(super) struct Snapshots {
     running: BTreeMap<Key, Snapshot>,
-    /// Those whose connection has room, by the time from which they may continue.
+    /// The snapshots whose connection has room, by the time from which they may continue.
     turns: BTreeSet<(Time, Key)>,
     /// By ticket.
     steps: BTreeMap<u64, Step>,

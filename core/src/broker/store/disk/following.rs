@@ -10,7 +10,7 @@ use crate::base::id::ChannelId;
 pub(super) struct Following {
     /// With the ticket of the latest read that has asked for them.
     channels: BTreeMap<ChannelKey, (ChannelId, u64)>,
-    /// Those that an earlier leader sent here, and whose readers have yet to ask again.
+    /// The channels whose messages an earlier leader sent here, and whose readers have yet to ask again.
     interrupted: BTreeSet<ChannelId>,
 }
 

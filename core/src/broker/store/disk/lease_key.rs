@@ -18,7 +18,7 @@ enum Record {
     #[default]
     Unneeded,
     Needed,
-    /// It is proposed, or in the control log.
+    /// The record is proposed, or in the control log.
     Proposed,
 }
 
@@ -27,7 +27,7 @@ enum Record {
 pub(super) struct KeyOffers {
     /// Whether the current leader has had one.
     is_offered: bool,
-    /// The same for format 3.
+    /// Whether the current leader has been asked to switch to storage format 3.
     is_format_requested: bool,
     record: Record,
     /// The record must also keep out the nodes that cannot apply the operations of this protocol version.

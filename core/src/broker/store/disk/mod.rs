@@ -105,7 +105,7 @@ enum Query {
     Backlog(FeedKey),
     /// Whether messages of a channel that was unused at this time wait for a feed.
     Awaited(ChannelId, Time),
-    /// The same for the deleted channel with this storage key.
+    /// Whether messages of the deleted channel with this storage key wait for a feed.
     Tombstone(u64),
     Watch,
     Latest(u64, ChannelId),

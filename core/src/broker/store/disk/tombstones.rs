@@ -36,7 +36,7 @@ struct Awaited {
 pub(super) struct Tombstones {
     /// The keys that are being processed.
     batch: BTreeSet<u64>,
-    /// Those of them that are checked once the change with the number `expiry` is confirmed.
+    /// The keys of `batch` that are checked once the change with the number `expiry` is confirmed.
     unchecked: Vec<u64>,
     expiry: u64,
     /// The keys whose data is gone, until that is proposed to the control plane.

@@ -33,7 +33,7 @@ const QUERIES_MAX: usize = 1_024;
 /// A webhook's status in Redis. This is a stored format.
 #[derive(Serialize, Deserialize)]
 struct StoredStatus {
-    /// That of the webhook.
+    /// The webhook's version.
     version: u64,
     status: Option<u16>,
     error: Option<String>,

@@ -36,7 +36,7 @@ enum Next {
     Propose(Command),
     /// Another node has created it, and not all have applied that.
     Wait,
-    /// It cannot be applied, for this reason.
+    /// The definition cannot be applied, for this reason.
     Blocked(&'static str),
 }
 

@@ -37,7 +37,7 @@ pub(super) fn translated_cursor(since: Since, page: &SharedPage) -> Option<Curso
 #[derive(Debug)]
 pub(super) enum Next {
     Page(Page),
-    /// It needs this read. If there is a log id, the result is to be [renamed](rename) to it.
+    /// The webhook needs this read. If there is a log id, the result is to be [renamed](rename) to it.
     Read(Wanted, Option<u64>),
 }
 
@@ -95,7 +95,7 @@ impl Ancestry {
         }
     }
 
-    /// The same position in the newest ancestor of the cursor's generation that the engine still lists.
+    /// Translates a cursor to the newest ancestor of its generation that the engine still lists.
     fn surviving(&self, channel: ChannelId, mut cursor: Cursor, generations: &Generations) -> Option<Cursor> {
         for _ in 0..=PARENTS_MAX {
             if generations.translate(cursor).is_some() {

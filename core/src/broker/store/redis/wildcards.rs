@@ -20,7 +20,7 @@ enum Watch {
     /// With the id of the request to the link.
     Requested(u64),
     Started(u64),
-    /// It has been stopped, because the node may have missed a recheck.
+    /// The watch has been stopped, because the node may have missed a recheck.
     Withheld,
 }
 

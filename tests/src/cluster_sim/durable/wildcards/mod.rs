@@ -51,7 +51,7 @@ pub struct Report {
     pub messages: usize,
     /// The gaps of all subscribers.
     pub gaps: u64,
-    /// Their `removed` events.
+    /// The `removed` events of all subscribers.
     pub removals: u64,
 }
 
