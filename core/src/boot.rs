@@ -81,7 +81,7 @@ impl Boot {
     /// Like [`Boot::greeting`], but suggests a named channel if the options let a user join one. `command` is the start of a
     /// command line that runs this program with the same configuration.
     pub fn greeting_with_options(&self, runtime: &str, port: u16, options: &Options, command: &str) -> String {
-        let config = options.to_engine(&self.config);
+        let config = options.to_internal(&self.config);
         let channel = config.jwt.secret.as_ref().and_then(|_| Namespaces::of(&config).example_channel(EXAMPLE_USER));
         let Some(channel) = channel else { return self.greeting(runtime, port) };
         let base = self.local_url(port);
@@ -139,7 +139,7 @@ impl Boot {
 /// # Errors
 /// The variable that has an invalid URL, and why.
 pub fn check_urls(config: &Config) -> Result<(), String> {
-    pusher_urls(&config.to_engine()).map(drop).map_err(|why| format!("WRS_PUSHER_HOOK {why}"))
+    pusher_urls(&config.to_internal()).map(drop).map_err(|why| format!("WRS_PUSHER_HOOK {why}"))
 }
 
 /// Returns a warning for each rule of `WRS_AUTH_RESOURCES` that matches no route.
@@ -148,7 +148,7 @@ pub fn check_urls(config: &Config) -> Result<(), String> {
 /// No rule matches a route. The node must not start, because it would be unprotected.
 pub fn check_rules(config: &Config) -> Result<Vec<String>, String> {
     let Some(auth) = &config.auth else { return Ok(Vec::new()) };
-    let examples = Routes::of(&config.to_engine()).examples();
+    let examples = Routes::of(&config.to_internal()).examples();
     let routes: Vec<(&str, &str)> = examples.iter().map(|(method, path)| (*method, path.as_str())).collect();
     let idle: Vec<&str> = auth.rules.idle(&routes).map(Rule::text).filter(|rule| !mentions_name(rule)).collect();
     if idle.len() == auth.rules.count() {

@@ -1,4 +1,4 @@
-//! The public modules that select items of the engine for hosts. Each also keeps its other released items, hidden.
+//! The public modules that select internal items for hosts. Each also keeps its other released items, hidden.
 
 pub mod access {
     //! Loads the keys and namespaces for users and JWTs.

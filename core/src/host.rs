@@ -168,14 +168,14 @@ pub trait Machine {
 impl Shard {
     /// Creates shard `here` of the node that `boot` describes. Shards are numbered from 0 to `boot.config.shards - 1`.
     pub fn new(here: ShardId, boot: Boot) -> Self {
-        Shard::with_config(here, Arc::new(boot.config.to_engine()), boot)
+        Shard::with_config(here, Arc::new(boot.config.to_internal()), boot)
     }
 
     /// Applies the settings that are not fields of [`Config`]. Call it before the first input, and after
     /// [`access::prepare`](crate::access::prepare). The host reports the connections of [`Options::listeners`] with
     /// [`Machine::accepted`].
     pub fn with_options(mut self, options: &Options) -> Self {
-        self.configure(Arc::new(options.to_engine(&Config::from_engine(self.config().clone()))));
+        self.configure(Arc::new(options.to_internal(&Config::from_internal(self.config().clone()))));
         self
     }
 }
@@ -271,7 +271,7 @@ fn perform_each(actions: &mut Actions, host: &mut impl Host) {
             Effect::Engine(request) => host.engine(request),
             Effect::LoadKeys => host.load_keys(),
             Effect::Measure { ticket } => host.measure(ticket),
-            Effect::Log(event) => match Event::from_engine(event) {
+            Effect::Log(event) => match Event::from_internal(event) {
                 #[expect(deprecated, reason = "released hosts expect these events there")]
                 Ok(event) => host.report(event),
                 Err(event) => host.log(event),

@@ -116,7 +116,7 @@ pub mod unstable;
 pub use compat::paths::*;
 pub use front_page::{access, action, config, event, id, shared, time, wire};
 
-// The engine.
+// The internal modules.
 mod api;
 mod auth;
 mod backup;

@@ -1,4 +1,4 @@
-//! The parts of the engine that this project's own crates and tests need. They are exempt from the compatibility promise, and may
+//! The internal items that this project's own crates and tests need. They are exempt from the compatibility promise, and may
 //! change in any release.
 
 macro_rules! export {
@@ -38,7 +38,7 @@ pub mod catalogue {
     pub use crate::compat::catalogue::{Command, Outcome, Removal, Retention, applied_commands};
     use crate::model::{catalogue, channel::Channel, pattern::Pattern};
 
-    /// The engine's catalogue, for benchmarks.
+    /// The internal catalogue, for benchmarks.
     #[derive(Debug, Default)]
     pub struct Catalogue(catalogue::Catalogue);
 

@@ -77,7 +77,7 @@ BREAKS = {
     "private_field": ("pub struct S { pub a: u8 }", "pub struct S { pub a: u8, b: u8 }", "S: is no longer exhaustive"),
     "same_name": (
         "pub struct S; pub fn f(_: S) {}",
-        "mod engine { pub struct S; } pub struct S; pub fn f(_: engine::S) {}",
+        "mod internal { pub struct S; } pub struct S; pub fn f(_: internal::S) {}",
         "f: changed type",
     ),
     "same_defining_path": (
@@ -106,8 +106,8 @@ BREAKS = {
 MOVES = {
     "renamed": (
         "#[derive(Clone)] pub enum Old { A(u8) } impl Old { pub fn f(self) -> Old { self } } pub fn g(_: &Old) {}",
-        """mod engine { #[derive(Clone)] pub enum New { A(u8) } impl New { pub fn f(self) -> Self { self } } pub fn h(_: &New) {} }
-        pub use engine::{New as Old, h as g};""",
+        """mod internal { #[derive(Clone)] pub enum New { A(u8) } impl New { pub fn f(self) -> Self { self } } pub fn h(_: &New) {} }
+        pub use internal::{New as Old, h as g};""",
     ),
     "swapped_names": (
         "pub struct A; pub struct B; pub fn f(_: A, _: B) {}",
@@ -120,11 +120,11 @@ MOVES = {
     ),
     "hidden_module": (
         "pub mod a { pub struct S { pub a: u8 } pub trait T { fn f(&self, s: S); } }",
-        """mod engine { pub struct New { pub a: u8 } pub trait U { fn f(&self, new: New); } }
-        mod compat { #[deprecated] #[doc(hidden)] pub mod a { pub use super::super::engine::{New as S, U as T}; } }
+        """mod internal { pub struct New { pub a: u8 } pub trait U { fn f(&self, new: New); } }
+        mod compat { #[deprecated] #[doc(hidden)] pub mod a { pub use super::super::internal::{New as S, U as T}; } }
         pub use compat::*;""",
     ),
-    "renamed_module": ("pub mod a { pub fn f() {} }", "mod engine { pub mod b { pub fn f() {} } } pub use engine::b as a;"),
+    "renamed_module": ("pub mod a { pub fn f() {} }", "mod internal { pub mod b { pub fn f() {} } } pub use internal::b as a;"),
     "impl_elsewhere": (
         "pub struct S<'a, A>(&'a A); impl<'a, A: Copy> S<'a, A> { pub fn f(&self) -> &A { self.0 } }",
         """pub struct S<'b, B>(&'b B);
@@ -132,8 +132,8 @@ MOVES = {
     ),
     "type_alias": (
         "pub struct Old<A> { pub a: A } impl<A> Old<A> { pub fn f(&self) {} } pub fn f(_: Old<u8>) {}",
-        """mod engine { pub struct New<A> { pub a: A } impl<A> New<A> { pub fn f(&self) {} } }
-        #[deprecated] pub type Old<A> = engine::New<A>; pub fn f(_: engine::New<u8>) {}""",
+        """mod internal { pub struct New<A> { pub a: A } impl<A> New<A> { pub fn f(&self) {} } }
+        #[deprecated] pub type Old<A> = internal::New<A>; pub fn f(_: internal::New<u8>) {}""",
     ),
     "alias_in_signature": (
         "pub fn f(_: Vec<(u8, &str)>) -> Result<(), std::io::Error> { Ok(()) }",
@@ -157,8 +157,8 @@ MOVES = {
 CORE = (
     """pub mod id { pub struct Id; pub struct Other; }
     #[macro_export] macro_rules! exported { () => {} }
-    mod engine { pub struct Effect(pub u8); impl From<Effect> for crate::id::Id { fn from(_: Effect) -> Self { Self } } }
-    #[doc(hidden)] pub mod unstable { pub use crate::{engine::Effect, id::Id}; pub fn f() {} }""",
+    mod internal { pub struct Effect(pub u8); impl From<Effect> for crate::id::Id { fn from(_: Effect) -> Self { Self } } }
+    #[doc(hidden)] pub mod unstable { pub use crate::{internal::Effect, id::Id}; pub fn f() {} }""",
     """mod base { pub struct ShardId; pub struct Id; } pub mod id { pub use crate::base::{Id as Other, ShardId as Id}; }
     #[macro_export] macro_rules! exported { () => {} }
     #[doc(hidden)] pub mod unstable { pub struct Effect(pub i8); }""",

@@ -14,16 +14,16 @@ pub mod mutants;
 #[doc(hidden)]
 pub mod protocol;
 
-#[cfg(feature = "engine")]
+#[cfg(feature = "partition")]
 mod leader;
-#[cfg(feature = "engine")]
+#[cfg(feature = "partition")]
 mod machine;
-#[cfg(feature = "engine")]
+#[cfg(feature = "partition")]
 #[doc(hidden)]
 pub mod partition;
-#[cfg(feature = "engine")]
+#[cfg(feature = "partition")]
 #[cfg(test)]
 mod simulation;
-#[cfg(feature = "engine")]
+#[cfg(feature = "partition")]
 #[doc(hidden)]
 pub mod steps;

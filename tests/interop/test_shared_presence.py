@@ -1,4 +1,4 @@
-"""Presence and occupancy on a real redis-server. `tests/tests/engine/apps/shared_{presence,occupancy}.rs` have the other failures."""
+"""Presence and occupancy on a real redis-server. `tests/tests/in_memory/apps/shared_{presence,occupancy}.rs` have the other failures."""
 
 import json
 import time

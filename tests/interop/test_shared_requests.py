@@ -1,4 +1,4 @@
-"""Leases and requests between relays on a real server. `tests/tests/engine/apps/shared_requests.rs` has the failures that take time."""
+"""Leases and requests between relays on a real server. `tests/tests/in_memory/apps/shared_requests.rs` has the failures that take time."""
 
 import json
 import subprocess

@@ -53,7 +53,7 @@ macro_rules! conversions {
             fn from_effect(effect: Effect) -> Option<Self> {
                 match effect {
                     $(Effect::$variant $fields => Some(Action::$variant $fields),)*
-                    Effect::Log(event) => Event::from_engine(event).ok().map(Action::Report),
+                    Effect::Log(event) => Event::from_internal(event).ok().map(Action::Report),
                     _ => None,
                 }
             }
@@ -155,12 +155,12 @@ impl Actions {
 #[allow(deprecated)]
 mod tests {
     use super::*;
-    use crate::telemetry::event::Event as Engine;
+    use crate::telemetry::event::Event as Internal;
 
     fn mixed() -> Actions {
         let mut actions = Actions::new();
-        actions.log(Engine::NodeStalled { ms: 1 });
-        actions.log(Engine::Draining);
+        actions.log(Internal::NodeStalled { ms: 1 });
+        actions.log(Internal::Draining);
         actions.emit(Effect::Storage(Bytes::from_static(b"x")));
         actions.push(Action::Stop);
         actions

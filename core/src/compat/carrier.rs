@@ -1,4 +1,4 @@
-//! Converts between the engine's [`Message`] and the released [`PeerMessage`], in which hosts move it between shards.
+//! Converts between the internal [`Message`] and the released [`PeerMessage`], in which hosts move it between shards.
 //!
 //! The released enums cannot get variants. A message that has none travels by pointer in a *carrier*: an otherwise empty
 //! `LinkMessage::Turns`, whose payload [`Taken`] has private fields. No other file builds or recognizes a carrier. Released variants,
@@ -71,7 +71,7 @@ impl From<PeerMessage> for Message {
                 Arc::unwrap_or_clone(carried.0)
             }
             PeerMessage::Mail(link_message) => Message::Link(link_message),
-            PeerMessage::Order(command) => Message::Command(command.into_engine()),
+            PeerMessage::Order(command) => Message::Command(command.into_internal()),
         }
     }
 }

@@ -39,7 +39,7 @@ impl Channel {
         channel.is_basic().then_some(Channel { pattern: pattern.routing(), client_limit, timeout_ms, token, history })
     }
 
-    pub(super) fn to_engine(&self) -> channel::Channel {
+    pub(super) fn to_internal(&self) -> channel::Channel {
         let Channel { pattern, client_limit, timeout_ms, token, history } = *self;
         channel::Properties { client_limit, timeout_ms, token, history, ..channel::Properties::new(pattern.pattern()) }
             .into()
@@ -47,7 +47,7 @@ impl Channel {
 
     /// Returns the lowest cluster protocol version that can represent this channel.
     pub fn since(&self) -> u8 {
-        self.to_engine().since()
+        self.to_internal().since()
     }
 }
 
@@ -67,29 +67,31 @@ pub enum Command {
 impl Command {
     /// Returns `None` if this type cannot represent the command.
     pub(super) fn of(command: &catalogue::Command) -> Option<Self> {
-        use catalogue::Command as Engine;
+        use catalogue::Command as Internal;
         Some(match *command {
-            Engine::Create { id, ref channel, .. } => Command::Create { id, channel: Channel::of(channel)? },
-            Engine::Delete { id, why } => Command::Delete { id, why },
-            Engine::Reset => Command::Reset,
-            Engine::Hook { channel, id, ref change } => Command::Hook { channel, id, change: HookChange::of(change)? },
-            Engine::Admit { channel, scoped_token: token, at } => Command::Admit { channel, pass: token, at },
-            Engine::Revoke { channel, scoped_token: token } => Command::Revoke { channel, pass: token },
-            Engine::Node(ref change) => Command::Node(change.clone()),
+            Internal::Create { id, ref channel, .. } => Command::Create { id, channel: Channel::of(channel)? },
+            Internal::Delete { id, why } => Command::Delete { id, why },
+            Internal::Reset => Command::Reset,
+            Internal::Hook { channel, id, ref change } => {
+                Command::Hook { channel, id, change: HookChange::of(change)? }
+            }
+            Internal::Admit { channel, scoped_token: token, at } => Command::Admit { channel, pass: token, at },
+            Internal::Revoke { channel, scoped_token: token } => Command::Revoke { channel, pass: token },
+            Internal::Node(ref change) => Command::Node(change.clone()),
             _ => return None,
         })
     }
 
-    pub(super) fn to_engine(&self) -> catalogue::Command {
-        use catalogue::Command as Engine;
+    pub(super) fn to_internal(&self) -> catalogue::Command {
+        use catalogue::Command as Internal;
         match *self {
-            Command::Create { id, ref channel } => Engine::create(id, channel.to_engine()),
-            Command::Delete { id, why } => Engine::Delete { id, why },
-            Command::Reset => Engine::Reset,
-            Command::Hook { channel, id, ref change } => Engine::Hook { channel, id, change: change.to_engine() },
-            Command::Admit { channel, pass: token, at } => Engine::Admit { channel, scoped_token: token, at },
-            Command::Revoke { channel, pass: token } => Engine::Revoke { channel, scoped_token: token },
-            Command::Node(ref change) => Engine::Node(change.clone()),
+            Command::Create { id, ref channel } => Internal::create(id, channel.to_internal()),
+            Command::Delete { id, why } => Internal::Delete { id, why },
+            Command::Reset => Internal::Reset,
+            Command::Hook { channel, id, ref change } => Internal::Hook { channel, id, change: change.to_internal() },
+            Command::Admit { channel, pass: token, at } => Internal::Admit { channel, scoped_token: token, at },
+            Command::Revoke { channel, pass: token } => Internal::Revoke { channel, scoped_token: token },
+            Command::Node(ref change) => Internal::Node(change.clone()),
         }
     }
 }
@@ -117,8 +119,8 @@ pub struct Entry {
 /// All channels, by id.
 #[derive(Clone, Debug, Default)]
 pub struct Catalogue {
-    pub(super) engine: catalogue::Catalogue,
-    /// Copies of the engine's records, because the methods return references.
+    pub(super) internal: catalogue::Catalogue,
+    /// Copies of the internal records, because the methods return references.
     entries: BTreeMap<ChannelId, Entry>,
     hooks: Hooks,
 }
@@ -131,14 +133,14 @@ impl Catalogue {
 
     /// Applies a command and calls `removed` for each channel that it deletes.
     pub fn apply(&mut self, now: Time, command: &Command, mut removed: impl FnMut(ChannelId, Removal)) -> Outcome {
-        let (outcome, _) = self.engine.apply(now, 0, &command.to_engine());
+        let (outcome, _) = self.internal.apply(now, 0, &command.to_internal());
         match (command, outcome) {
             (Command::Create { id, channel }, Outcome::Created) => {
                 self.entries.insert(*id, Entry { channel: channel.clone(), since: now });
             }
             (Command::Delete { id, why }, Outcome::Deleted) => {
                 self.entries.remove(id);
-                self.hooks.copy_channel(*id, self.engine.hooks());
+                self.hooks.copy_channel(*id, self.internal.hooks());
                 removed(*id, *why);
             }
             (Command::Reset, _) => {
@@ -147,7 +149,7 @@ impl Catalogue {
                     removed(id, Removal::Deleted);
                 }
             }
-            (Command::Hook { channel, .. }, _) => self.hooks.copy_channel(*channel, self.engine.hooks()),
+            (Command::Hook { channel, .. }, _) => self.hooks.copy_channel(*channel, self.internal.hooks()),
             _ => {}
         }
         outcome
@@ -163,7 +165,7 @@ impl Catalogue {
     }
 
     pub fn passes(&self) -> &ScopedTokens {
-        self.engine.passes()
+        self.internal.passes()
     }
 
     pub fn hooks(&self) -> &Hooks {
@@ -181,27 +183,27 @@ impl Catalogue {
 
 /// Returns whether a subscription needs the owner's approval.
 pub fn is_asked_for_seats(channel: &Channel, pull: bool) -> bool {
-    owner::needs_approval(&channel.to_engine(), pull)
+    owner::needs_approval(&channel.to_internal(), pull)
 }
 
 impl OwnerState {
     /// Admits a client and, if it pulls, returns its position in the queue. Fails at the client limit.
     pub fn seat(&mut self, channel: &Channel, client: ClientId, pull: bool) -> Result<Option<u64>, Full> {
-        self.admit(&channel.to_engine(), client, pull)
+        self.admit(&channel.to_internal(), client, pull)
     }
 }
 
 impl FirstHop {
     /// Returns the routing of a channel.
     pub fn of(channel: &Channel) -> Self {
-        FirstHop::for_channel(&channel.to_engine())
+        FirstHop::for_channel(&channel.to_internal())
     }
 }
 
 impl SubscriptionTable {
     /// Returns a channel's slot, allocating one if necessary.
     pub fn place(&mut self, id: ChannelId, channel: &Channel, since: Time) -> SlotIndex {
-        self.find_or_insert(id, &channel.to_engine(), since)
+        self.find_or_insert(id, &channel.to_internal(), since)
     }
 }
 
@@ -211,7 +213,7 @@ mod tests {
     use crate::compat::webhook::Hook;
 
     #[test]
-    fn the_copies_follow_the_engine_and_removals_are_reported_once() {
+    fn the_copies_follow_the_internal_catalogue_and_removals_are_reported_once() {
         let id = |bits| ChannelId::from_bits(bits, 4);
         let channel = Channel::of(&channel::Channel::new(Routing::Echo.pattern())).unwrap();
         let hook = Hook::of(&crate::webhook::Hook::for_tests()).unwrap();

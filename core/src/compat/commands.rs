@@ -16,12 +16,12 @@ pub enum Command {
 }
 
 impl Command {
-    pub(super) fn from_engine(mode: &Mode) -> Self {
+    pub(super) fn from_internal(mode: &Mode) -> Self {
         match mode {
             Mode::Serve => Command::Serve,
             Mode::Help => Command::Help,
             Mode::Version => Command::Version,
-            Mode::Run(command, arguments) => ClientCommand::from_engine(*command)
+            Mode::Run(command, arguments) => ClientCommand::from_internal(*command)
                 .map_or(Command::Help, |command| Command::Client(command, arguments.clone())),
         }
     }
@@ -39,7 +39,7 @@ macro_rules! client_commands {
             /// Each command with its name and description.
             pub const ALL: [(ClientCommand, &'static str, &'static str); 18] = [$(ClientCommand::$variant.row(),)*];
 
-            const fn to_engine(self) -> Subcommand {
+            const fn to_internal(self) -> Subcommand {
                 match self { $(ClientCommand::$variant => Subcommand::$variant,)* }
             }
         }
@@ -61,28 +61,28 @@ const fn row(command: Subcommand) -> (Subcommand, &'static str, &'static str) {
 
 impl ClientCommand {
     const fn row(self) -> (Self, &'static str, &'static str) {
-        let (_, name, description) = row(self.to_engine());
+        let (_, name, description) = row(self.to_internal());
         (self, name, description)
     }
 
-    pub(super) fn from_engine(command: Subcommand) -> Option<Self> {
-        Self::ALL.into_iter().map(|(released, ..)| released).find(|released| released.to_engine() == command)
+    pub(super) fn from_internal(command: Subcommand) -> Option<Self> {
+        Self::ALL.into_iter().map(|(released, ..)| released).find(|released| released.to_internal() == command)
     }
 
     /// A second name that runs the same command.
     pub const fn alias(self) -> Option<&'static str> {
-        self.to_engine().alias()
+        self.to_internal().alias()
     }
 
     /// Whether it talks to a node.
     pub const fn needs_node(self) -> bool {
-        self.to_engine().uses_settings()
+        self.to_internal().uses_settings()
     }
 }
 
 impl From<ClientCommand> for Subcommand {
     fn from(command: ClientCommand) -> Self {
-        command.to_engine()
+        command.to_internal()
     }
 }
 

@@ -1,4 +1,4 @@
-//! A host holds the engine's configuration in two parts. [`Config`] has the settings of the first releases as public fields, and
+//! A host holds the internal configuration in two parts. [`Config`] has the settings of the first releases as public fields, and
 //! [`Options`] has the rest.
 
 use std::ffi::OsString;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::commands::{ClientCommand, Command};
 use crate::settings::{
-    self as engine, AddressBlock, Auth, BridgeSettings, ConfigError, HostFacts, Invocation, KeySource, Listener,
+    self as internal, AddressBlock, Auth, BridgeSettings, ConfigError, HostFacts, Invocation, KeySource, Listener,
     LogFormat, Mode, NodeAddress, Origins, Proxy, PusherApp, Secret, Sources, Subcommand, TlsPaths,
 };
 
@@ -25,13 +25,13 @@ macro_rules! config {
         }
 
         impl Config {
-            pub(crate) fn from_engine(config: engine::Config) -> Self {
+            pub(crate) fn from_internal(config: internal::Config) -> Self {
                 Config { $($field: config.$field,)* }
             }
 
             /// Returns these settings, with all others from `rest`.
-            fn merge(&self, rest: engine::Config) -> engine::Config {
-                engine::Config { $($field: Clone::clone(&self.$field),)* ..rest }
+            fn merge(&self, rest: internal::Config) -> internal::Config {
+                internal::Config { $($field: Clone::clone(&self.$field),)* ..rest }
             }
         }
     };
@@ -175,14 +175,14 @@ config! {
 impl Default for Config {
     /// The defaults on a machine with [`HostFacts::default`].
     fn default() -> Self {
-        Config::from_engine(engine::Config::default())
+        Config::from_internal(internal::Config::default())
     }
 }
 
 impl Config {
     /// Returns these settings, with defaults for all others.
-    pub(crate) fn to_engine(&self) -> engine::Config {
-        self.merge(engine::Config::default())
+    pub(crate) fn to_internal(&self) -> internal::Config {
+        self.merge(internal::Config::default())
     }
 
     /// Like [`Config::parse_os`], for text.
@@ -212,22 +212,22 @@ impl Config {
 
     /// The bytes of a response that a client must read within `keepalive_timeout`.
     pub fn answer_bytes_min(&self) -> usize {
-        self.to_engine().answer_bytes_min()
+        self.to_internal().answer_bytes_min()
     }
 
     /// How long after its lease has ended a node closes its clients.
     pub fn out_after(&self) -> Duration {
-        self.to_engine().out_after()
+        self.to_internal().out_after()
     }
 
     /// Whether anyone who can reach this machine may use the API.
     pub fn is_open(&self) -> bool {
-        self.to_engine().is_open()
+        self.to_internal().is_open()
     }
 
     /// The address of the cluster port.
     pub fn node_bind(&self) -> IpAddr {
-        self.to_engine().node_bind()
+        self.to_internal().node_bind()
     }
 }
 
@@ -246,7 +246,7 @@ pub struct Parsed {
 #[derive(Clone, Default, Debug)]
 pub struct Options {
     /// The host's [`Config`] overrides its fields.
-    config: Box<engine::Config>,
+    config: Box<internal::Config>,
     command: Option<(Subcommand, Vec<String>)>,
     sources: Arc<Sources>,
 }
@@ -263,7 +263,7 @@ impl Options {
         env: impl IntoIterator<Item = (OsString, OsString)>,
         host: &HostFacts,
     ) -> Result<(Parsed, Options), ConfigError> {
-        engine::parse(args, env, host).map(Options::split)
+        internal::parse(args, env, host).map(Options::split)
     }
 
     /// Like [`Options::parse_os`], and also uses the configuration file and the secret files that the settings name.
@@ -278,12 +278,12 @@ impl Options {
         host: &HostFacts,
         read: impl Fn(&Path, usize) -> Result<Vec<u8>, String>,
     ) -> Result<(Parsed, Options), ConfigError> {
-        engine::load(args, env, host, &read).map(Options::split)
+        internal::load(args, env, host, &read).map(Options::split)
     }
 
     pub(super) fn split(Invocation { mode, config, sources, warnings }: Invocation) -> (Parsed, Options) {
         let parsed =
-            Parsed { command: Command::from_engine(&mode), config: Config::from_engine(config.clone()), warnings };
+            Parsed { command: Command::from_internal(&mode), config: Config::from_internal(config.clone()), warnings };
         let command = if let Mode::Run(command, arguments) = mode { Some((command, arguments)) } else { None };
         (parsed, Options { config: Box::new(config), command, sources: Arc::new(sources) })
     }
@@ -292,12 +292,12 @@ impl Options {
         &self.sources
     }
 
-    pub(super) fn engine_config(&self) -> &engine::Config {
+    pub(super) fn internal_config(&self) -> &internal::Config {
         &self.config
     }
 
     /// Returns the whole configuration.
-    pub(crate) fn to_engine(&self, config: &Config) -> engine::Config {
+    pub(crate) fn to_internal(&self, config: &Config) -> internal::Config {
         config.merge((*self.config).clone())
     }
 
@@ -310,12 +310,12 @@ impl Options {
     #[doc(hidden)]
     #[deprecated = "use `subcommand`"]
     pub fn command(&self) -> Option<(Subcommand, &[String])> {
-        self.subcommand().filter(|(command, _)| ClientCommand::from_engine(*command).is_none())
+        self.subcommand().filter(|(command, _)| ClientCommand::from_internal(*command).is_none())
     }
 
     /// Returns `WRS_CLIENT_MEMORY` in bytes, or its default for this configuration.
     pub fn client_memory(&self, config: &Config) -> usize {
-        self.to_engine(config).client_memory()
+        self.to_internal(config).client_memory()
     }
 
     /// Returns `WRS_MAX_STORAGE` in bytes.
@@ -372,7 +372,7 @@ pub fn prepare(
     config: &Config,
     read: impl Fn(&Path, usize) -> Result<Vec<u8>, String>,
 ) -> Result<Vec<String>, String> {
-    *options.config = options.to_engine(config);
+    *options.config = options.to_internal(config);
     let explain = |message: String| options.sources.explain(&message);
     crate::users::prepare(&mut options.config, read)
         .map(|warnings| warnings.into_iter().map(explain).collect())

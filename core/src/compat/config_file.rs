@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use super::config::{Config, Options, Parsed};
-use crate::settings::{self as engine, BridgeSettings, ConfigError, HostFacts};
+use crate::settings::{self as internal, BridgeSettings, ConfigError, HostFacts};
 use crate::telemetry::event::{Event, LogEvent};
 use crate::users::{self, Reload};
 
@@ -15,7 +15,7 @@ pub fn config_file(options: &Options) -> Option<&Path> {
 
 /// Returns a table of the effective settings and their sources, without secrets.
 pub fn describe(options: &Options, config: &Config) -> String {
-    engine::describe(options.sources(), &options.to_engine(config))
+    internal::describe(options.sources(), &options.to_internal(config))
 }
 
 /// Adds the line of the configuration file to a message about a setting, and replaces the names of variables with keys.
@@ -33,12 +33,12 @@ pub fn load_test_server(
     host: &HostFacts,
     read: impl Fn(&Path, usize) -> Result<Vec<u8>, String>,
 ) -> Result<(Parsed, Options), ConfigError> {
-    engine::load_test_server(flags, env, host, &read).map(Options::split)
+    internal::load_test_server(flags, env, host, &read).map(Options::split)
 }
 
 /// Returns whether the options came from [`load_test_server`].
 pub fn is_test_server(options: &Options) -> bool {
-    options.engine_config().is_test_server
+    options.internal_config().is_test_server
 }
 
 /// Returns the size limits that are set, as lines of a configuration file.
@@ -48,12 +48,12 @@ pub fn size_limits_toml(options: &Options) -> String {
 
 /// Returns the namespaces as JSON, once [`prepare`](crate::access::prepare) has loaded them.
 pub fn namespaces_json(options: &Options) -> Option<&str> {
-    options.engine_config().namespaces.json.as_deref()
+    options.internal_config().namespaces.json.as_deref()
 }
 
 /// Returns the warnings about the file of `WRS_NAMESPACES`, when a node without a configuration file loads it again.
 pub fn namespace_warnings(options: &Options, config: &Config, content: &[u8]) -> Vec<LogEvent> {
-    let warnings = users::file_warnings(content, &options.to_engine(config));
+    let warnings = users::file_warnings(content, &options.to_internal(config));
     warnings.into_iter().map(|why| LogEvent(Event::ConfigDoubtful { why })).collect()
 }
 
@@ -72,7 +72,7 @@ pub fn reload(options: &Options, config: &Config, read: impl Fn(&Path, usize) ->
     if !options.sources().has_files() {
         return Reloaded::default();
     }
-    try_reload(options, options.to_engine(config), &read).unwrap_or_else(|reason| Reloaded {
+    try_reload(options, options.to_internal(config), &read).unwrap_or_else(|reason| Reloaded {
         namespaces: None,
         events: vec![LogEvent(Event::ConfigReloadFailed { reason })],
     })
@@ -80,7 +80,7 @@ pub fn reload(options: &Options, config: &Config, read: impl Fn(&Path, usize) ->
 
 fn try_reload(
     options: &Options,
-    running: engine::Config,
+    running: internal::Config,
     read: &impl Fn(&Path, usize) -> Result<Vec<u8>, String>,
 ) -> Result<Reloaded, String> {
     let mut warnings = Vec::new();
@@ -91,7 +91,7 @@ fn try_reload(
         let more = users::prepare(&mut new, read).map_err(|why| sources.explain(&why))?;
         warnings.extend(more.iter().map(|warning| sources.explain(warning)));
         // The other settings stay as they are, so the namespaces must be valid and safe with those too.
-        let mut next = engine::Config { namespaces: new.namespaces, ..running };
+        let mut next = internal::Config { namespaces: new.namespaces, ..running };
         users::prepare(&mut next, read).map_err(|why| {
             format!("the namespaces need a restart, because the running settings differ: {}", sources.explain(&why))
         })?;

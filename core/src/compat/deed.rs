@@ -68,12 +68,12 @@ impl State {
 impl Cluster {
     /// Proposes a change on behalf of a shard. Exactly one [`Deed::Settle`] reports the outcome.
     pub fn propose(&mut self, now: Time, from: ShardId, ticket: Ticket, command: Command) {
-        self.submit(now, from, ticket, command.to_engine());
+        self.submit(now, from, ticket, command.to_internal());
     }
 
     /// Completes a [`Deed::Slice`]: writes the next slice of the snapshot from the current catalogue.
     pub fn slice(&mut self, catalogue: &Catalogue) {
-        self.write_slice(&catalogue.engine);
+        self.write_slice(&catalogue.internal);
     }
 
     fn fail_as_unsupported(&mut self) {
@@ -118,7 +118,7 @@ impl Cluster {
                         continue;
                     }
                 },
-                Directive::Log(event) => match Event::from_engine(LogEvent(event)) {
+                Directive::Log(event) => match Event::from_internal(LogEvent(event)) {
                     Ok(event) => Deed::Report(event),
                     Err(_) => continue,
                 },

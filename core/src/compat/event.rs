@@ -1,4 +1,4 @@
-//! The released log events, which are a subset of the engine's.
+//! The released log events, which are a subset of the internal ones.
 
 use std::fmt::{self, Display};
 use std::net::{IpAddr, SocketAddr};
@@ -9,7 +9,7 @@ use super::metrics::Limit;
 use crate::base::id::{ChannelId, ClientId, NodeId, NodeSession};
 use crate::base::time::Time;
 use crate::model::pattern::Routing as Pattern;
-use crate::telemetry::event::{Event as Engine, Level, LimitLog, LogEvent, Plain};
+use crate::telemetry::event::{Event as Internal, Level, LimitLog, LogEvent, Plain};
 
 /// A log event with public fields, as [`Host::report`](crate::host::Host::report) receives it. Later events exist only as
 /// a [`LogEvent`], into which this converts. The manual's page on monitoring describes each event.
@@ -53,21 +53,21 @@ pub enum Event {
     ClusterRecovered { cluster: String },
 }
 
-/// Defines both conversions. It takes the variants that are the same in the engine.
+/// Defines both conversions. It takes the variants that are the same in the internal enum.
 macro_rules! conversions {
     ($($variant:ident $({ $($field:ident),* })?)*) => {
         impl From<Event> for LogEvent {
             fn from(event: Event) -> Self {
                 LogEvent(match event {
-                    $(Event::$variant $({ $($field),* })? => Engine::$variant $({ $($field),* })?,)*
-                    Event::LimitReached { limit, times } => Engine::LimitReached { limit: limit.to_engine(), times },
+                    $(Event::$variant $({ $($field),* })? => Internal::$variant $({ $($field),* })?,)*
+                    Event::LimitReached { limit, times } => Internal::LimitReached { limit: limit.to_internal(), times },
                     Event::ChannelCreated { channel, pattern } => {
-                        Engine::ChannelCreated { channel, pattern: pattern.pattern() }
+                        Internal::ChannelCreated { channel, pattern: pattern.pattern() }
                     }
-                    Event::LeaderChanged { leader: Some(leader), term } => Engine::LeaderChanged { leader, term },
-                    Event::LeaderChanged { leader: None, term } => Engine::leader_lost(term),
-                    Event::ClusterEntered { cluster, node } => Engine::ClusterEntered { cluster: Plain(cluster), node },
-                    Event::ClusterRecovered { cluster } => Engine::ClusterRecovered { cluster: Plain(cluster) },
+                    Event::LeaderChanged { leader: Some(leader), term } => Internal::LeaderChanged { leader, term },
+                    Event::LeaderChanged { leader: None, term } => Internal::leader_lost(term),
+                    Event::ClusterEntered { cluster, node } => Internal::ClusterEntered { cluster: Plain(cluster), node },
+                    Event::ClusterRecovered { cluster } => Internal::ClusterRecovered { cluster: Plain(cluster) },
                 })
             }
         }
@@ -75,33 +75,33 @@ macro_rules! conversions {
         impl Event {
             /// Returns the event unchanged if it has no released variant.
             #[expect(clippy::result_large_err, reason = "it hands the event back")]
-            pub(crate) fn from_engine(event: LogEvent) -> Result<Self, LogEvent> {
+            pub(crate) fn from_internal(event: LogEvent) -> Result<Self, LogEvent> {
                 Ok(match event.0 {
-                    $(Engine::$variant $({ $($field),* })? => Event::$variant $({ $($field),* })?,)*
-                    Engine::LimitReached { limit, times } => {
-                        Event::LimitReached { limit: Limit::from_engine(limit).ok_or(event)?, times }
+                    $(Internal::$variant $({ $($field),* })? => Event::$variant $({ $($field),* })?,)*
+                    Internal::LimitReached { limit, times } => {
+                        Event::LimitReached { limit: Limit::from_internal(limit).ok_or(event)?, times }
                     }
-                    Engine::ChannelCreated { channel, pattern } => {
+                    Internal::ChannelCreated { channel, pattern } => {
                         Event::ChannelCreated { channel, pattern: pattern.routing() }
                     }
-                    Engine::LeaderChanged { leader, term } => Event::LeaderChanged { leader: Some(leader), term },
-                    Engine::LeaderLost { term, .. } => Event::LeaderChanged { leader: None, term },
-                    Engine::ClusterEntered { cluster, node } => Event::ClusterEntered { cluster: cluster.0, node },
-                    Engine::ClusterRecovered { cluster } => Event::ClusterRecovered { cluster: cluster.0 },
+                    Internal::LeaderChanged { leader, term } => Event::LeaderChanged { leader: Some(leader), term },
+                    Internal::LeaderLost { term, .. } => Event::LeaderChanged { leader: None, term },
+                    Internal::ClusterEntered { cluster, node } => Event::ClusterEntered { cluster: cluster.0, node },
+                    Internal::ClusterRecovered { cluster } => Event::ClusterRecovered { cluster: cluster.0 },
                     _ => return Err(event),
                 })
             }
 
-            /// Whether [`Event::from_engine`] succeeds.
+            /// Whether [`Event::from_internal`] succeeds.
             pub(super) fn exists_for(event: &LogEvent) -> bool {
                 match event.0 {
-                    Engine::LimitReached { limit, .. } => Limit::from_engine(limit).is_some(),
-                    $(Engine::$variant { .. })|*
-                    | Engine::ChannelCreated { .. }
-                    | Engine::LeaderChanged { .. }
-                    | Engine::LeaderLost { .. }
-                    | Engine::ClusterEntered { .. }
-                    | Engine::ClusterRecovered { .. } => true,
+                    Internal::LimitReached { limit, .. } => Limit::from_internal(limit).is_some(),
+                    $(Internal::$variant { .. })|*
+                    | Internal::ChannelCreated { .. }
+                    | Internal::LeaderChanged { .. }
+                    | Internal::LeaderLost { .. }
+                    | Internal::ClusterEntered { .. }
+                    | Internal::ClusterRecovered { .. } => true,
                     _ => false,
                 }
             }
@@ -143,28 +143,28 @@ conversions! {
 }
 
 impl Event {
-    fn to_engine(&self) -> LogEvent {
+    fn to_internal(&self) -> LogEvent {
         self.clone().into()
     }
 
     /// The event's severity.
     pub fn level(&self) -> Level {
-        self.to_engine().level()
+        self.to_internal().level()
     }
 
     /// The event's stable name, such as `link-up`.
     pub fn name(&self) -> &'static str {
-        self.to_engine().name()
+        self.to_internal().name()
     }
 
     /// The event as text, without a timestamp or a newline. `id_length` is `WRS_ID_LENGTH`.
     pub fn text(&self, id_length: usize) -> impl Display + '_ {
-        fmt::from_fn(move |f| self.to_engine().text(id_length).fmt(f))
+        fmt::from_fn(move |f| self.to_internal().text(id_length).fmt(f))
     }
 
     /// The event as a JSON object, without a newline. `time` is in the format of RFC 3339.
     pub fn json<'a>(&'a self, time: &'a str, id_length: usize) -> impl Display + 'a {
-        fmt::from_fn(move |f| self.to_engine().json(time, id_length).fmt(f))
+        fmt::from_fn(move |f| self.to_internal().json(time, id_length).fmt(f))
     }
 
     /// Whether the event's level is logged.
@@ -174,7 +174,7 @@ impl Event {
 
     /// See [`LogEvent::line`].
     pub fn line(&self, config: &Config, since_epoch: Duration) -> Option<String> {
-        self.to_engine().line(config, since_epoch)
+        self.to_internal().line(config, since_epoch)
     }
 }
 
@@ -193,7 +193,7 @@ impl LogEvent {
 impl LimitLog {
     /// Counts a hit. Returns the event to log, if one is due.
     pub fn hit(&mut self, now: Time, limit: Limit) -> Option<Event> {
-        Event::from_engine(LogEvent(self.record(now, limit.to_engine())?)).ok()
+        Event::from_internal(LogEvent(self.record(now, limit.to_internal())?)).ok()
     }
 }
 
@@ -271,13 +271,13 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_the_same_after_a_conversion_to_the_engine_and_back() {
+    fn an_event_is_the_same_after_a_conversion_to_the_internal_type_and_back() {
         for event in all().into_iter().chain([Event::LeaderChanged { leader: None, term: 3 }]) {
-            assert_eq!(Event::from_engine(event.clone().into()), Ok(event));
+            assert_eq!(Event::from_internal(event.clone().into()), Ok(event));
         }
         let unreleased =
-            LogEvent(Engine::LimitReached { limit: crate::telemetry::metrics::Limit::ClientMemory, times: 1 });
-        assert_eq!(Event::from_engine(unreleased.clone()), Err(unreleased));
+            LogEvent(Internal::LimitReached { limit: crate::telemetry::metrics::Limit::ClientMemory, times: 1 });
+        assert_eq!(Event::from_internal(unreleased.clone()), Err(unreleased));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Released items of a history's log that the engine no longer uses.
+//! Released items of a history's log that the core no longer uses.
 
 use std::collections::BTreeMap;
 

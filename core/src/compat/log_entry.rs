@@ -20,7 +20,7 @@ pub struct Logged {
 /// # Errors
 /// The change requires a newer version.
 pub fn encode(logged: &Logged, version: u8) -> Result<Bytes, UnsupportedChange> {
-    codec::encode(&codec::Logged { from: logged.from, command: logged.command.to_engine() }, version)
+    codec::encode(&codec::Logged { from: logged.from, command: logged.command.to_internal() }, version)
 }
 
 /// Decodes a log entry. Returns `None` if the bytes are invalid, or if [`Command`] cannot represent them.

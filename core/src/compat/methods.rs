@@ -1,4 +1,4 @@
-//! Released methods of engine types that the engine no longer has.
+//! Released methods of internal types that the core no longer has.
 
 use crate::base::time::Time;
 use crate::broker::router::table::{Receiver, SubscriptionTable};

@@ -1,8 +1,8 @@
-//! The released counters, gauges and limits, which are a subset of the engine's.
+//! The released counters, gauges and limits, which are a subset of the internal ones.
 
-use crate::telemetry::metrics::{self as engine, Metrics};
+use crate::telemetry::metrics::{self as internal, Metrics};
 
-/// Defines a released enum whose variants all exist in the engine's enum of the same name.
+/// Defines a released enum whose variants all exist in the internal enum of the same name.
 macro_rules! subset {
     ($(#[$doc:meta])* $name:ident { $($variant:ident)* }) => {
         $(#[$doc])*
@@ -11,8 +11,8 @@ macro_rules! subset {
         pub enum $name { $($variant,)* }
 
         impl $name {
-            pub(super) const fn to_engine(self) -> engine::$name {
-                match self { $($name::$variant => engine::$name::$variant,)* }
+            pub(super) const fn to_internal(self) -> internal::$name {
+                match self { $($name::$variant => internal::$name::$variant,)* }
             }
         }
     };
@@ -63,37 +63,37 @@ impl Limit {
 
     /// The setting that changes it.
     pub const fn as_str(self) -> &'static str {
-        self.to_engine().setting()
+        self.to_internal().setting()
     }
 
-    pub(super) fn from_engine(limit: engine::Limit) -> Option<Self> {
-        Limit::ALL.into_iter().find(|released| released.to_engine() == limit)
+    pub(super) fn from_internal(limit: internal::Limit) -> Option<Self> {
+        Limit::ALL.into_iter().find(|released| released.to_internal() == limit)
     }
 }
 
 impl Metrics {
     /// Increases a counter.
     pub fn add(&mut self, counter: Counter, by: u64) {
-        self.increase(counter.to_engine(), by);
+        self.increase(counter.to_internal(), by);
     }
 
     /// Sets a gauge.
     pub fn set(&mut self, gauge: Gauge, value: u64) {
-        self.set_gauge(gauge.to_engine(), value);
+        self.set_gauge(gauge.to_internal(), value);
     }
 
     /// Returns the value of a counter.
     pub fn counter(&self, counter: Counter) -> u64 {
-        self.counter_value(counter.to_engine())
+        self.counter_value(counter.to_internal())
     }
 
     /// Returns the value of a gauge.
     pub fn gauge(&self, gauge: Gauge) -> u64 {
-        self.gauge_value(gauge.to_engine())
+        self.gauge_value(gauge.to_internal())
     }
 
     /// Counts a rejection by a limit.
     pub fn limited(&mut self, limit: Limit) {
-        self.count_limit(limit.to_engine());
+        self.count_limit(limit.to_internal());
     }
 }

@@ -1,6 +1,6 @@
-//! Converts between the engine's types and the released ones, so that programs written against a release keep working.
+//! Converts between the internal types and the released ones, so that programs written against a release keep working.
 //!
-//! Only the host boundary imports this module. To change an engine type that is released, leave its released shape here with a
+//! Only the host boundary imports this module. To change an internal type that is released, leave its released shape here with a
 //! conversion. `scripts/check-api` reports what is missing.
 //!
 //! # Renamed items
@@ -10,7 +10,7 @@
 //!
 //! # Released names that remain
 //!
-//! A field, method or variant cannot have two names, so the engine still uses these:
+//! A field, method or variant cannot have two names, so the core still uses these:
 //!
 //! | Name | Meaning | Name | Meaning |
 //! |---|---|---|---|

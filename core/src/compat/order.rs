@@ -13,7 +13,7 @@ use crate::model::operator::{DiskTrouble, Operation, Refused, Standing};
 use crate::peer_message::{self, Ledger, Step, Ticket};
 use crate::telemetry::metrics::Metrics;
 
-/// Defines the enum and both conversions, given the variants that are the same in the engine's enum.
+/// Defines the enum and both conversions, given the variants that are the same in the internal enum.
 macro_rules! orders {
     ($($name:ident $(($($value:ident: $type:ty),*))? $({ $($field:ident: $field_type:ty),* })?,)*) => {
         /// A command within one node.
@@ -52,10 +52,10 @@ macro_rules! orders {
             }
 
             #[inline]
-            pub(super) fn into_engine(self) -> peer_message::NodeCommand {
+            pub(super) fn into_internal(self) -> peer_message::NodeCommand {
                 match self {
                     Order::Propose(ticket, command, from) => {
-                        peer_message::NodeCommand::Propose(ticket, Box::new(command.to_engine()), from)
+                        peer_message::NodeCommand::Propose(ticket, Box::new(command.to_internal()), from)
                     }
                     Order::Apply(number, Command::Node(change)) => peer_message::NodeCommand::Apply(number, change),
                     Order::Abroad(channel, is_interested) => {
@@ -99,6 +99,6 @@ orders! {
 impl Order {
     /// Returns whether the command is void once the node's session ends.
     pub fn is_of_a_life(&self) -> bool {
-        self.clone().into_engine().ends_with_session()
+        self.clone().into_internal().ends_with_session()
     }
 }

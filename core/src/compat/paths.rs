@@ -1,6 +1,6 @@
 //! The released modules that are not on the front page. The crate root re-exports them.
 
-/// Defines a deprecated, hidden module for each name. It has the public items of an engine module, and those in braces.
+/// Defines a deprecated, hidden module for each name. It has the public items of an internal module, and those in braces.
 macro_rules! released {
     ($($name:ident = $($module:ident)::+ $({ $($extra:item)* })?;)*) => {
         $(#[doc(hidden)]

@@ -1,4 +1,4 @@
-//! The methods of the released `Pattern`, which has no work queue and is the engine's [`Routing`].
+//! The methods of the released `Pattern`, which has no work queue and is the internal [`Routing`].
 
 use crate::model::pattern::{Pattern, Routing, Rules};
 

@@ -140,7 +140,7 @@ impl Problem {
 
     /// The error for a message that could not be delivered.
     pub fn refused(refusal: Refusal) -> Self {
-        problem::Problem::from(refusal.to_engine()).into()
+        problem::Problem::from(refusal.to_internal()).into()
     }
 
     /// The error for an unreadable request. It names the limit that was exceeded, if any.

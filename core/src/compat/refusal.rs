@@ -24,7 +24,7 @@ impl Refusal {
         }
     }
 
-    pub(super) fn to_engine(self) -> PublishError {
+    pub(super) fn to_internal(self) -> PublishError {
         match self {
             Refusal::Malformed(malformed) => PublishError::Malformed(malformed),
             Refusal::NoRecipient => PublishError::NoRecipient,
@@ -35,11 +35,11 @@ impl Refusal {
 
     /// Returns the machine-readable error code.
     pub fn code(self) -> &'static str {
-        self.to_engine().code().as_str()
+        self.to_internal().code().as_str()
     }
 
     /// Returns the human-readable error message.
     pub fn reason(self) -> &'static str {
-        self.to_engine().reason()
+        self.to_internal().reason()
     }
 }

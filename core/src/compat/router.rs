@@ -1,4 +1,4 @@
-//! The released [`Router`], whose state is in public fields. Each call lends that state to the engine's router.
+//! The released [`Router`], whose state is in public fields. Each call lends that state to the internal router.
 
 use std::collections::VecDeque;
 use std::mem::{swap, take};
@@ -48,12 +48,12 @@ pub struct Router {
     pub scribe: Encoder,
     pub refused: Vec<(ClientId, Refusal)>,
     /// Between calls, it has only placeholders for the state above.
-    engine: Box<router::Router>,
+    internal: Box<router::Router>,
 }
 
 impl std::fmt::Debug for Router {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let here = self.engine.membership.shard();
+        let here = self.internal.membership.shard();
         f.debug_struct("Router").field("here", &here).field("table", &self.roster).finish_non_exhaustive()
     }
 }
@@ -62,11 +62,11 @@ fn with_key(idempotency_key: Option<u128>) -> router::BatchOptions<'static> {
     router::BatchOptions { idempotency_key, ..Default::default() }
 }
 
-/// Defines methods that call the engine's method of the same name.
+/// Defines methods that call the internal method of the same name.
 macro_rules! forward {
     ($(fn $name:ident($($argument:ident: $type:ty),*) $(-> $result:ty)?;)*) => {
         $(pub fn $name(&mut self, $($argument: $type),*) $(-> $result)? {
-            self.lend(|engine| engine.$name($($argument),*))
+            self.lend(|internal| internal.$name($($argument),*))
         })*
     };
 }
@@ -74,7 +74,7 @@ macro_rules! forward {
 #[allow(missing_docs, clippy::missing_errors_doc)]
 impl Router {
     pub fn new(here: ShardId, node_session: NodeSession, config: &Config) -> Self {
-        let config = config.to_engine();
+        let config = config.to_internal();
         let new = || router::Router::new(Membership::new(here, config.shards, node_session, Members::new()), &config);
         let router::Router {
             table: roster,
@@ -104,12 +104,12 @@ impl Router {
             metrics,
             scribe,
             refused: Vec::new(),
-            engine: Box::new(new()),
+            internal: Box::new(new()),
         }
     }
 
     fn membership(&self) -> Membership {
-        let own = &self.engine.membership;
+        let own = &self.internal.membership;
         Membership::new(own.shard(), own.shards(), self.life, self.members.clone())
     }
 
@@ -123,26 +123,26 @@ impl Router {
     }
 
     fn swap_state(&mut self) {
-        let engine = &mut *self.engine;
-        self.members = engine.membership.replace_members(take(&mut self.members));
-        swap(&mut self.roster, &mut engine.table);
-        swap(&mut self.homes, &mut engine.owners);
-        swap(&mut self.windows, &mut engine.windows);
-        swap(&mut self.asks, &mut engine.asks);
-        swap(&mut self.outgoing, &mut engine.outgoing);
-        swap(&mut self.outbox, &mut engine.outbox);
-        swap(&mut self.metrics, &mut engine.metrics);
-        swap(&mut self.scribe, &mut engine.encoder);
+        let internal = &mut *self.internal;
+        self.members = internal.membership.replace_members(take(&mut self.members));
+        swap(&mut self.roster, &mut internal.table);
+        swap(&mut self.homes, &mut internal.owners);
+        swap(&mut self.windows, &mut internal.windows);
+        swap(&mut self.asks, &mut internal.asks);
+        swap(&mut self.outgoing, &mut internal.outgoing);
+        swap(&mut self.outbox, &mut internal.outbox);
+        swap(&mut self.metrics, &mut internal.metrics);
+        swap(&mut self.scribe, &mut internal.encoder);
     }
 
     fn lend<R>(&mut self, call: impl FnOnce(&mut router::Router) -> R) -> R {
-        self.engine.membership.start_session(self.life);
-        self.engine.authority = self.authority();
+        self.internal.membership.start_session(self.life);
+        self.internal.authority = self.authority();
         self.swap_state();
-        let result = call(&mut self.engine);
+        let result = call(&mut self.internal);
         self.swap_state();
-        self.inbox.extend(self.engine.inbox.drain(..).map(PeerMessage::from));
-        self.refused.extend(self.engine.refused.drain(..).map(|(client, error)| (client, Refusal::of(error))));
+        self.inbox.extend(self.internal.inbox.drain(..).map(PeerMessage::from));
+        self.refused.extend(self.internal.refused.drain(..).map(|(client, error)| (client, Refusal::of(error))));
         result
     }
 
@@ -153,11 +153,11 @@ impl Router {
         message: impl Fn() -> LinkMessage,
         out: &mut Actions,
     ) -> Option<PeerId> {
-        self.lend(|engine| engine.relay_to_peers(slot, from, message, out))
+        self.lend(|internal| internal.relay_to_peers(slot, from, message, out))
     }
 
     pub fn put_out_again(&mut self, out: &mut Actions) {
-        self.lend(|engine| engine.resend(out));
+        self.lend(|internal| internal.resend(out));
     }
 
     forward! {
@@ -187,15 +187,15 @@ impl Router {
         payload: &[u8],
         out: &mut Actions,
     ) -> Result<(), Refusal> {
-        self.lend(|engine| engine.publish_borrowed(now, sender, kind, payload, out)).map_err(Refusal::of)
+        self.lend(|internal| internal.publish_borrowed(now, sender, kind, payload, out)).map_err(Refusal::of)
     }
 
     pub fn extend_run<'m>(&mut self, next: impl FnMut() -> Option<(Kind, &'m [u8])>, out: &mut Actions) {
-        self.lend(|engine| engine.extend_run(next, out));
+        self.lend(|internal| internal.extend_run(next, out));
     }
 
     pub fn keep(&mut self, sender: Sender, key: Option<u128>, frames: Bytes, out: &mut Actions) {
-        self.lend(|engine| engine.store(sender, with_key(key), frames, out));
+        self.lend(|internal| internal.store(sender, with_key(key), frames, out));
     }
 
     pub fn post<'m>(
@@ -208,7 +208,7 @@ impl Router {
         out: &mut Actions,
     ) {
         let messages = messages.map(|(kind, payload)| NewMessage { kind, payload, meta: MetaRef::default() });
-        self.lend(|engine| engine.post_messages(now, sender, way, with_key(key), messages, out));
+        self.lend(|internal| internal.post_messages(now, sender, way, with_key(key), messages, out));
     }
 
     pub fn spread(
@@ -219,13 +219,13 @@ impl Router {
         frames: &Bytes,
         out: &mut Actions,
     ) {
-        for serial in self.lend(|engine| engine.deliver_committed(slot, position, from, frames, out)) {
+        for serial in self.lend(|internal| internal.deliver_committed(slot, position, from, frames, out)) {
             self.inbox.push_back(peer_message::NodeCommand::Caught(serial, frames.clone()).into());
         }
     }
 
     pub fn order(&mut self, shard: ShardId, command: Order, out: &mut Actions) {
-        if shard == self.engine.membership.shard() {
+        if shard == self.internal.membership.shard() {
             return self.inbox.push_back(command.into());
         }
         self.metrics.increase(Counter::PeerMessages, 1);
@@ -238,11 +238,11 @@ impl Router {
     }
 
     pub fn is_gate(&self) -> bool {
-        self.engine.membership.is_first_shard()
+        self.internal.membership.is_first_shard()
     }
 
     pub fn others(&self) -> impl Iterator<Item = ShardId> + use<> {
-        self.engine.membership.siblings()
+        self.internal.membership.siblings()
     }
 
     pub fn may_decide(&self, now: Time) -> bool {

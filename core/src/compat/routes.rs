@@ -1,4 +1,4 @@
-//! The released route types, converted from the engine's route table. They know neither channel names nor later routes.
+//! The released route types, converted from the internal route table. They know neither channel names nor later routes.
 
 use std::borrow::Cow;
 
@@ -108,7 +108,7 @@ pub struct Resources {
 impl Resources {
     /// Reads them from a node's configuration.
     pub fn of(config: &Config) -> Self {
-        let Routes { id_length, browser_only, hooks, pusher } = Routes::of(&config.to_engine());
+        let Routes { id_length, browser_only, hooks, pusher } = Routes::of(&config.to_internal());
         Resources { id_length, browser_only, hooks, pusher }
     }
 

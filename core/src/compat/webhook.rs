@@ -29,7 +29,7 @@ impl Hook {
         options.is_default().then_some(Hook { url, key, old_key, batch, start, version, turn, is_disabled })
     }
 
-    fn to_engine(&self) -> webhook::Hook {
+    fn to_internal(&self) -> webhook::Hook {
         let (Hook { url, key, old_key, batch, start, version, turn, is_disabled }, options) =
             (self.clone(), RequestOptions::default());
         webhook::Hook { url, key, old_key, batch, start, version, turn, is_disabled, options }
@@ -59,11 +59,11 @@ impl HookChange {
         })
     }
 
-    pub(super) fn to_engine(&self) -> webhook::HookChange {
+    pub(super) fn to_internal(&self) -> webhook::HookChange {
         match self {
-            HookChange::Create(hook) => webhook::HookChange::Create(Box::new(hook.to_engine())),
+            HookChange::Create(hook) => webhook::HookChange::Create(Box::new(hook.to_internal())),
             HookChange::Replace(hook) => {
-                webhook::HookChange::Replace { hook: Box::new(hook.to_engine()), sets_options: false }
+                webhook::HookChange::Replace { hook: Box::new(hook.to_internal()), sets_options: false }
             }
             HookChange::Delete => webhook::HookChange::Delete,
             HookChange::Gone(version) => webhook::HookChange::Gone(*version),
@@ -78,13 +78,13 @@ pub struct Hooks(BTreeMap<(ChannelId, HookId), Hook>);
 
 #[allow(missing_docs)]
 impl Hooks {
-    /// Replaces a channel's webhooks with the engine's.
-    pub(super) fn copy_channel(&mut self, channel: ChannelId, engine: &webhook::Hooks) {
+    /// Replaces a channel's webhooks with the internal ones.
+    pub(super) fn copy_channel(&mut self, channel: ChannelId, internal: &webhook::Hooks) {
         let old: Vec<HookId> = self.of(channel).map(|(id, _)| id).collect();
         for id in old {
             self.0.remove(&(channel, id));
         }
-        self.0.extend(engine.of(channel).filter_map(|(id, hook)| Some(((channel, id), Hook::of(hook)?))));
+        self.0.extend(internal.of(channel).filter_map(|(id, hook)| Some(((channel, id), Hook::of(hook)?))));
     }
 
     pub fn get(&self, channel: ChannelId, id: HookId) -> Option<&Hook> {
@@ -110,27 +110,27 @@ impl Hooks {
 
 /// Builds the webhook object.
 pub fn show_hook(id: HookId, hook: &Hook, progress: &Progress) -> HookView {
-    HookView::new(id, &hook.to_engine(), progress)
+    HookView::new(id, &hook.to_internal(), progress)
 }
 
 #[allow(missing_docs)]
 impl ConsumerOffset {
     pub fn start(hook: &Hook) -> Self {
-        ConsumerOffset::initial(&hook.to_engine())
+        ConsumerOffset::initial(&hook.to_internal())
     }
 }
 
 #[allow(missing_docs)]
 impl Delivery {
     pub fn new(hook: &Hook, offset: Option<ConsumerOffset>) -> Self {
-        Delivery::resume(&hook.to_engine(), offset)
+        Delivery::resume(&hook.to_internal(), offset)
     }
 
     pub fn reach(&self, hook: &Hook) -> u64 {
-        self.lookahead(&hook.to_engine())
+        self.lookahead(&hook.to_internal())
     }
 
     pub fn look(&mut self, now: Time, hook: &Hook, ahead: &Ahead) -> Step {
-        self.next_step(now, &hook.to_engine(), ahead)
+        self.next_step(now, &hook.to_internal(), ahead)
     }
 }

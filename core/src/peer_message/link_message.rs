@@ -366,7 +366,7 @@ pub enum LinkMessage {
         states: Vec<HookState>,
     },
 
-    /// An encoded broadcast to every shard with subscribers on a channel. The engine uses it only on links.
+    /// An encoded broadcast to every shard with subscribers on a channel. The core uses it only on links.
     Whisper {
         /// The channel.
         channel: ChannelId,
@@ -375,7 +375,7 @@ pub enum LinkMessage {
         /// The payload.
         note: Bytes,
     },
-    /// An encoded unicast to one shard. The engine uses it only on links.
+    /// An encoded unicast to one shard. The core uses it only on links.
     Word {
         /// The destination shard.
         to: (NodeSession, ShardId),

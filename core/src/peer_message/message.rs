@@ -1,4 +1,4 @@
-//! The one type in which the engine sends and receives peer messages.
+//! The one type in which the core sends and receives peer messages.
 
 use super::bridge::BridgeMessage;
 use super::directory::DirectoryMessage;

@@ -1,6 +1,6 @@
 //! Messages between shards, on one node or across nodes.
 //!
-//! The engine sends and receives one type, `Message`. Within a node it is a value, which a host moves in an opaque
+//! The core sends and receives one type, `Message`. Within a node it is a value, which a host moves in an opaque
 //! `PeerMessage`. It is encoded only for a link, with the tags in `table`. [`LinkMessage`], which can cross nodes, and `NodeCommand`, which
 //! cannot, are two of its variants.
 //!

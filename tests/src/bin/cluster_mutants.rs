@@ -30,7 +30,7 @@ fn mutants() -> Vec<Mutant> {
         mutation::OF_SHARED_WILDCARDS,
     ]
     .concat();
-    // Many of these need a staged test, which `tests/engine/apps/shared_*.rs` has. So they run here only when they are named.
+    // Many of these need a staged test, which `tests/in_memory/apps/shared_*.rs` has. So they run here only when they are named.
     let is_named = |mutation: &Mutation| std::env::args().any(|argument| argument == format!("{mutation:?}"));
     application_mutants.retain(|(mutation, _)| is_named(mutation));
     // So do these two.

@@ -105,7 +105,7 @@ fn no_layer_of_the_broker_imports_a_higher_one() {
     }
 }
 
-/// The modules that convert between released types and the engine's.
+/// The modules that convert between released types and the internal ones.
 const BOUNDARY: [&str; 7] = ["boot.rs", "compat", "front_page.rs", "host.rs", "input.rs", "lib.rs", "unstable.rs"];
 
 /// The first segment of each path that starts with `crate::`.
@@ -117,7 +117,7 @@ fn crate_modules(code: &str) -> impl Iterator<Item = &str> {
 #[test]
 fn only_the_host_boundary_imports_compat() {
     let core = sources(".");
-    // The crate root also re-exports the released paths, so the engine may use only the modules that it declares.
+    // The crate root also re-exports the released paths, so internal code may use only the modules that it declares.
     let declared =
         core.get("./lib.rs").unwrap().lines().filter_map(|line| line.split_once("mod ")?.1.strip_suffix(';'));
     let allowed: Vec<&str> = declared.filter(|name| !["compat", "front_page", "unstable"].contains(name)).collect();

@@ -1,4 +1,4 @@
-//! `lines://` listeners over real sockets. `engine/guards` covers each access check and limit in memory.
+//! `lines://` listeners over real sockets. `in_memory/guards` covers each access check and limit in memory.
 
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};

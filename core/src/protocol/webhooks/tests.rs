@@ -1,4 +1,4 @@
-//! Webhook tests that need the private state of a shard. The others are in `tests/tests/engine/webhooks.rs`.
+//! Webhook tests that need the private state of a shard. The others are in `tests/tests/in_memory/webhooks.rs`.
 
 use std::net::IpAddr;
 use std::sync::Arc;
