@@ -1,6 +1,6 @@
 //! The generations of a shared history, and the translation of cursors between them.
 //!
-//! A failover can lose the newest messages, so the history continues under a new log id (`redis/header.lua`). Offsets continue too:
+//! A failover can lose the newest messages, so the history continues under a new log id (`redis/lua/header.lua`). Offsets continue too:
 //! up to the end of an earlier generation, an offset names the same message in all later ones.
 
 use wrs_storage::protocol::Cursor;

@@ -5,10 +5,10 @@ use std::time::Duration;
 use bytes::BytesMut;
 use wrs_storage::protocol::{Publisher, ShardAddr, Start, Wanted};
 
+use super::connections::primary::Primary;
+use super::feeds::oversized_feeds::OversizedFeed;
 use super::link::Link;
-use super::oversized_feeds::OversizedFeed;
-use super::primary::Primary;
-use super::request::{Append, Content, History, Read, Request, Revoke};
+use super::shard_request::{Append, Content, History, Read, Request, Revoke};
 use crate::base::id::{ChannelId, FIRST_SHARD};
 use crate::base::name::ChannelName;
 use crate::base::time::Time;

@@ -2,9 +2,11 @@
 
 use wrs_storage::protocol::{Batch, Start, Wanted};
 
-use super::scripts::{self, Reply};
-use super::slots::{Redirect, SLOTS, SlotMap};
-use super::{definition_list, revocation_list, wildcard_calls};
+use super::connections::slots::{Redirect, SLOTS, SlotMap};
+use super::coordination::revocation_list;
+use super::histories::wildcard_calls;
+use super::state::definition_list;
+use super::wire::scripts::{self, Reply};
 use crate::base::name::ChannelName;
 use crate::codec::frame;
 

@@ -1,6 +1,6 @@
 //! Removes what the engine stores beyond the limits, without depending on appends, which a full engine refuses.
 //!
-//! Reads, refused appends and changed feeds add tasks to the [queue](super::cleanup_queue), and scans find the keys that nobody uses.
+//! Reads, refused appends and changed feeds add tasks to the [queue](super::state::cleanup_queue), and scans find the keys that nobody uses.
 //! Every task is safe to repeat, on any number of relays at once.
 //!
 //! | Module | Contents |

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::model::engine_memory::EngineMemory;
-use crate::redis::context::Context;
+use crate::redis::state::context::Context;
 
 /// The speed of a scan, which takes up to four steps a second.
 #[derive(Clone, Copy, Debug)]

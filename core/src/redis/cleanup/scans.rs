@@ -7,13 +7,13 @@ use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::model::engine_memory::EngineMemory;
 use crate::model::feed::FeedKey;
-use crate::redis::cleanup_queue::Task;
-use crate::redis::context::Context;
-use crate::redis::marks;
-use crate::redis::part::Part;
-use crate::redis::port::{Failure, Port};
-use crate::redis::scripts::{Call, REVOCATIONS_TAG, Reply, Script};
-use crate::redis::slots::Address;
+use crate::redis::connections::slots::Address;
+use crate::redis::feeds::marks;
+use crate::redis::scheduling::part::Part;
+use crate::redis::scheduling::port::{Failure, Port};
+use crate::redis::state::cleanup_queue::Task;
+use crate::redis::state::context::Context;
+use crate::redis::wire::scripts::{Call, REVOCATIONS_TAG, Reply, Script};
 
 static SCAN: Script = Script::new(concat!("#!lua flags=no-writes\n", include_str!("scan.lua")));
 /// The first and the last cursor of `SCAN`.

@@ -4,23 +4,26 @@ use super::policy::{is_any_primary, limits, may_trim};
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::model::engine_memory::EngineMemory;
-use crate::redis::cleanup_queue::{Attempt, Task};
-use crate::redis::context::Context;
-use crate::redis::marks;
-use crate::redis::part::Part;
-use crate::redis::port::{Failure, Port};
-use crate::redis::scripts::{Call, Reply, Script};
+use crate::redis::feeds::marks;
+use crate::redis::scheduling::part::Part;
+use crate::redis::scheduling::port::{Failure, Port};
+use crate::redis::state::cleanup_queue::{Attempt, Task};
+use crate::redis::state::context::Context;
+use crate::redis::wire::scripts::{Call, Reply, Script};
 
 static TRIM: Script = Script::new(concat!(
     "#!lua flags=allow-oom\n",
-    include_str!("../replication.lua"),
-    include_str!("../header.lua"),
-    include_str!("../history.lua"),
-    include_str!("../marks.lua"),
+    include_str!("../lua/replication.lua"),
+    include_str!("../lua/header.lua"),
+    include_str!("../lua/history.lua"),
+    include_str!("../lua/marks.lua"),
     include_str!("trim.lua")
 ));
-static REMOVE_DELETED: Script =
-    Script::new(concat!("#!lua flags=allow-oom\n", include_str!("../marks/mark.lua"), include_str!("deleted.lua")));
+static REMOVE_DELETED: Script = Script::new(concat!(
+    "#!lua flags=allow-oom\n",
+    include_str!("../feeds/marks/mark.lua"),
+    include_str!("deleted.lua")
+));
 
 #[derive(Debug, Default)]
 pub(in crate::redis) struct Cleanup {

@@ -6,15 +6,15 @@ use bytes::{Buf, Bytes};
 
 use crate::base::id::NodeSession;
 use crate::model::row_set::{RowSet, StoredRow};
-use crate::redis::context::Context;
-use crate::redis::request::FeedHistory;
-use crate::redis::scripts::{Call, Reply, Script};
+use crate::redis::shard_request::FeedHistory;
+use crate::redis::state::context::Context;
+use crate::redis::wire::scripts::{Call, Reply, Script};
 
 macro_rules! members {
     ($first_line:literal) => {
         Script::new(concat!(
             $first_line,
-            include_str!("../replication.lua"),
+            include_str!("../lua/replication.lua"),
             include_str!("stamp.lua"),
             include_str!("change.lua"),
             include_str!("members.lua")
@@ -27,16 +27,16 @@ macro_rules! occupancy {
     ($first_line:literal) => {
         Script::new(concat!(
             $first_line,
-            include_str!("../replication.lua"),
-            include_str!("../header.lua"),
+            include_str!("../lua/replication.lua"),
+            include_str!("../lua/header.lua"),
             include_str!("stamp.lua"),
             include_str!("change.lua"),
             "local function append(ARGV)\n",
-            include_str!("../watch.lua"),
-            include_str!("../history.lua"),
-            include_str!("../marks.lua"),
-            include_str!("../keys.lua"),
-            include_str!("../append.lua"),
+            include_str!("../lua/watch.lua"),
+            include_str!("../lua/history.lua"),
+            include_str!("../lua/marks.lua"),
+            include_str!("../lua/keys.lua"),
+            include_str!("../lua/append.lua"),
             "end\n",
             include_str!("occupancy.lua")
         ))
@@ -49,7 +49,7 @@ static ADD_MEMBERS: Script = members!("#!lua\n");
 static REMOVE_MEMBERS: Script = members!("#!lua flags=allow-oom\n");
 /// The script that reads a page of rows. It declares no flags, so that it also runs on a primary that refuses writes.
 static PAGE: Script =
-    Script::new(concat!(include_str!("../replication.lua"), include_str!("stamp.lua"), include_str!("page.lua")));
+    Script::new(concat!(include_str!("../lua/replication.lua"), include_str!("stamp.lua"), include_str!("page.lua")));
 
 /// The position before all rows, and after the stamp.
 pub(super) const START: Bytes = Bytes::from_static(&[1]);

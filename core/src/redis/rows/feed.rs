@@ -9,8 +9,8 @@ use super::suspects::Suspects;
 use crate::base::time::Time;
 use crate::model::leases::Leases;
 use crate::model::row_set::StoredRow;
-use crate::redis::context::Context;
-use crate::redis::request::FeedHistory;
+use crate::redis::shard_request::FeedHistory;
+use crate::redis::state::context::Context;
 
 /// How long the rows of an ended node stay, so that its subscribers can reconnect without a record.
 pub(super) const LINGER: Duration = Duration::from_secs(3);

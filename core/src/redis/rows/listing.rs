@@ -12,8 +12,8 @@ use crate::base::time::Time;
 use crate::model::row_set::{RowPage, RowSet};
 use crate::peer_message::engine::EngineMessage;
 use crate::peer_message::rows::RowsMessage;
-use crate::redis::context::Context;
-use crate::redis::queue::REQUEST_WAIT;
+use crate::redis::scheduling::queue::REQUEST_WAIT;
+use crate::redis::state::context::Context;
 
 /// The pause before a missing set is read again, in which the nodes can write their rows.
 pub(super) const REPEAT_DELAY: Duration = Duration::from_millis(250);

@@ -25,12 +25,12 @@ mod suspects;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};
 
-use super::context::Context;
-use super::listeners::TopicEvent;
-use super::part::Part;
-use super::port::{Failure, Port};
-use super::request::RowsRequest;
-use super::scripts::{Call, Reply};
+use super::scheduling::listeners::TopicEvent;
+use super::scheduling::part::Part;
+use super::scheduling::port::{Failure, Port};
+use super::shard_request::RowsRequest;
+use super::state::context::Context;
+use super::wire::scripts::{Call, Reply};
 use crate::base::id::{NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::model::leases::Leases;

@@ -22,11 +22,11 @@ use crate::model::members::mix;
 use crate::model::row_set::{RowPage, RowSet, StoredRow};
 use crate::peer_message::engine::EngineMessage;
 use crate::peer_message::rows::RowsMessage;
-use crate::redis::context::Context;
-use crate::redis::listeners::TopicEvent;
-use crate::redis::port::{Failure, RETRY_DELAY};
-use crate::redis::request::{FeedHistory, RowChange};
-use crate::redis::scripts::{Call, Reply};
+use crate::redis::scheduling::listeners::TopicEvent;
+use crate::redis::scheduling::port::{Failure, RETRY_DELAY};
+use crate::redis::shard_request::{FeedHistory, RowChange};
+use crate::redis::state::context::Context;
+use crate::redis::wire::scripts::{Call, Reply};
 
 /// How often a node with rows renews the set's expiry of 10 minutes.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(200);

@@ -1,0 +1,98 @@
+//! Tries a list of servers in turn, with growing delays, until one is usable.
+
+use std::collections::BTreeMap;
+
+use crate::base::time::Time;
+use crate::bridge::{RECONNECT, redact};
+use crate::redis::reports::Reports;
+use crate::settings::BridgeServer;
+use crate::telemetry::event::Event;
+
+#[derive(Debug)]
+pub(in crate::redis) struct Dialer {
+    servers: Vec<BridgeServer>,
+    /// The index of the current or next server.
+    index: usize,
+    /// How often all servers have failed in a row.
+    rounds: u32,
+    /// The number of the attempt that is in progress or has succeeded.
+    attempt: Option<u64>,
+    /// When that has started, or when the next one starts.
+    start: Time,
+    /// The last logged failure of each URL since it was last usable.
+    failures: BTreeMap<String, String>,
+}
+
+impl Dialer {
+    pub(in crate::redis) fn new(servers: Vec<BridgeServer>, start: Time) -> Self {
+        Dialer { servers, index: 0, rounds: 0, attempt: None, start, failures: BTreeMap::new() }
+    }
+
+    /// Starts an attempt if one is due.
+    pub(in crate::redis) fn tick(&mut self, now: Time, last_attempt: &mut u64) {
+        if self.attempt.is_none() && now >= self.start {
+            *last_attempt += 1;
+            self.attempt = Some(*last_attempt);
+            self.start = now;
+        }
+    }
+
+    pub(in crate::redis) fn attempt(&self) -> Option<u64> {
+        self.attempt
+    }
+
+    pub(in crate::redis) fn server(&self) -> Option<&BridgeServer> {
+        self.servers.get(self.index)
+    }
+
+    pub(in crate::redis) fn host(&self) -> &str {
+        self.server().map_or("", BridgeServer::host)
+    }
+
+    pub(in crate::redis) fn url(&self) -> String {
+        self.server().map(|server| server.url().to_owned()).unwrap_or_default()
+    }
+
+    /// Replaces the other servers. The current one stays, as the first if the list lacks it.
+    pub(in crate::redis) fn set_servers(&mut self, mut servers: Vec<BridgeServer>) {
+        let index = servers.iter().position(|server| server.url() == self.url());
+        if index.is_none()
+            && let Some(current) = self.server()
+        {
+            servers.insert(0, current.clone());
+        }
+        self.failures.retain(|url, _| servers.iter().any(|server| server.url() == url));
+        self.servers = servers;
+        self.index = index.unwrap_or(0);
+    }
+
+    pub(in crate::redis) fn on_usable(&mut self) {
+        self.failures.remove(&self.url());
+    }
+
+    /// Ends the attempt, and logs why.
+    pub(in crate::redis) fn fail(&mut self, now: Time, reason: &str, was_connected: bool, reports: &mut Reports) {
+        let (url, reason) = (self.url(), self.server().map(|server| redact(server, reason)).unwrap_or_default());
+        if was_connected {
+            reports.add(Event::EngineDisconnected { url, reason });
+        } else if self.failures.insert(url.clone(), reason.clone()).as_ref() != Some(&reason) {
+            reports.add(Event::EngineConnectFailed { url, reason });
+        }
+        if now.since(self.start) >= RECONNECT.max {
+            self.rounds = 0;
+        }
+        self.try_next(now);
+        // Each server gets a quick attempt before the delay grows.
+        self.start = now + RECONNECT.delay(self.rounds) / u32::try_from(self.servers.len().max(1)).unwrap_or(1);
+        if self.index == 0 {
+            self.rounds = self.rounds.saturating_add(1);
+        }
+    }
+
+    /// Ends the attempt, and continues with the next server at `start`.
+    pub(in crate::redis) fn try_next(&mut self, start: Time) {
+        self.attempt = None;
+        self.start = start;
+        self.index = (self.index + 1) % self.servers.len().max(1);
+    }
+}

@@ -1,0 +1,108 @@
+//! Asks Sentinels, or the nodes of a Redis Cluster, where the primaries are. It also finds out that an engine has neither.
+
+use std::time::Duration;
+
+use super::dialer::Dialer;
+use super::slots::{Address, SlotMap};
+use crate::base::time::Time;
+use crate::redis::reports::Reports;
+use crate::redis::wire::scripts::{Call, Reply};
+use crate::settings::{BridgeServer, BridgeSettings};
+
+const QUERY_INTERVAL: Duration = Duration::from_secs(1);
+/// A server that takes longer to reply is given up for the next.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, Debug)]
+enum State {
+    Disconnected,
+    Connected,
+    /// The next query is due at this time.
+    Idle(Time),
+    /// A query was sent at this time.
+    Waiting(Time),
+}
+
+#[derive(Debug)]
+pub(in crate::redis) struct Locator {
+    /// The name under which Sentinels know the primary.
+    sentinel: Option<String>,
+    dialer: Dialer,
+    state: State,
+    /// A cluster's node that is replaced by a plain server must not be taken for the only primary.
+    is_cluster: bool,
+}
+
+impl Locator {
+    pub(in crate::redis) fn new(settings: &BridgeSettings, start: Time) -> Self {
+        let (sentinel, dialer) = (settings.sentinel().map(String::from), Dialer::new(settings.locators(), start));
+        Locator { sentinel, dialer, state: State::Disconnected, is_cluster: false }
+    }
+
+    pub(in crate::redis) fn dialer(&self) -> &Dialer {
+        &self.dialer
+    }
+
+    pub(in crate::redis) fn is_cluster(&self) -> bool {
+        self.is_cluster
+    }
+
+    /// The primaries of a cluster are asked too, because the configured nodes may have left it.
+    pub(in crate::redis) fn set_servers(&mut self, servers: Vec<BridgeServer>) {
+        self.dialer.set_servers(servers);
+    }
+
+    /// While `is_outage`, each query goes to the next server, because the current one may be cut off and know nothing.
+    pub(in crate::redis) fn tick(&mut self, now: Time, is_outage: bool, last_attempt: &mut u64, reports: &mut Reports) {
+        match self.state {
+            State::Waiting(since) if now.since(since) >= SILENCE_MAX => {
+                self.fail(now, &format!("no reply within {} s", SILENCE_MAX.as_secs()), reports)
+            }
+            State::Idle(due) if is_outage && now >= due => {
+                self.state = State::Disconnected;
+                self.dialer.try_next(now);
+            }
+            _ => {}
+        }
+        self.dialer.tick(now, last_attempt);
+    }
+
+    pub(in crate::redis) fn on_connected(&mut self) {
+        self.state = State::Connected;
+    }
+
+    pub(in crate::redis) fn fail(&mut self, now: Time, reason: &str, reports: &mut Reports) {
+        self.state = State::Disconnected;
+        self.dialer.fail(now, reason, false, reports);
+    }
+
+    pub(in crate::redis) fn take_call(&mut self, now: Time) -> Option<Call> {
+        match self.state {
+            State::Connected => {}
+            State::Idle(due) if now >= due => {}
+            _ => return None,
+        }
+        self.state = State::Waiting(now);
+        Some(match &self.sentinel {
+            Some(name) => Call::of(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", name]),
+            None => Call::of(&["CLUSTER", "SLOTS"]),
+        })
+    }
+
+    pub(in crate::redis) fn on_reply(&mut self, now: Time, reply: &Reply, reports: &mut Reports) -> Option<SlotMap> {
+        let is_plain = !self.is_cluster && (reply.has_code("ERR") || reply.has_code("NOPERM"));
+        let found = match (&self.sentinel, reply) {
+            (None, _) if is_plain => Ok(SlotMap::single(Address::Configured)),
+            (_, Reply::Error(error)) => Err(error.clone()),
+            (None, _) => SlotMap::decode(reply, self.dialer.host()).ok_or("the cluster has no slots".to_owned()),
+            (Some(name), _) => Address::decode(reply, self.dialer.host())
+                .map(SlotMap::single)
+                .ok_or_else(|| format!("the Sentinel knows no primary named {name}")),
+        };
+        let map = found.map_err(|reason| self.fail(now, &reason, reports)).ok()?;
+        self.dialer.on_usable();
+        self.state = State::Idle(now + QUERY_INTERVAL);
+        self.is_cluster = self.sentinel.is_none() && !is_plain;
+        Some(map)
+    }
+}

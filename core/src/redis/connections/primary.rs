@@ -1,0 +1,279 @@
+//! The connections to one primary: whether it is usable, and which calls are in flight.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::dialer::Dialer;
+use super::topics::{PING_INTERVAL, Topics};
+use crate::auth::account::Account;
+use crate::auth::account_counts::AccountCounts;
+use crate::base::time::Time;
+use crate::model::engine_memory::EngineMemory;
+use crate::redis::reports::Reports;
+use crate::redis::wire::scripts::{Call, Reply, Scripts};
+use crate::settings::BridgeServer;
+use crate::telemetry::event::Event;
+
+/// A primary that takes longer for a pipeline is given up.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+
+/// What a call in flight is for.
+#[derive(Debug)]
+enum Sent {
+    Probe,
+    BufferLimits,
+    /// Loads a script, or allows the next call on a slot that is being imported.
+    Preparation,
+    Request,
+}
+
+/// The next calls for a primary.
+#[derive(Debug, Default)]
+pub(in crate::redis) struct Pipeline {
+    calls: Vec<(Call, Sent)>,
+    by_account: AccountCounts,
+}
+
+impl Pipeline {
+    /// `asks` says that the call follows an `ASK`.
+    pub(in crate::redis) fn add(&mut self, call: Call, asks: bool) {
+        self.calls.extend(asks.then(|| (Call::of(&["ASKING"]), Sent::Preparation)));
+        self.calls.push((call, Sent::Request));
+    }
+
+    /// Asks for `client-output-buffer-limit` if the pipeline has a probe. A script cannot read that.
+    pub(in crate::redis) fn add_buffer_query(&mut self) {
+        if matches!(self.calls.first(), Some((_, Sent::Probe))) {
+            self.calls.push((Call::of(&["CONFIG", "GET", "client-output-buffer-limit"]), Sent::BufferLimits));
+        }
+    }
+
+    /// Like [`Pipeline::add`], and counts the call for an account.
+    pub(in crate::redis) fn add_for(&mut self, account: Option<&Account>, call: Call, asks: bool) {
+        self.by_account.add(account);
+        self.add(call, asks);
+    }
+
+    pub(in crate::redis) fn calls_by_account(&self) -> &AccountCounts {
+        &self.by_account
+    }
+}
+
+#[derive(Debug, Default)]
+struct Connections {
+    /// Known once the server has proved to be a usable primary.
+    replication_id: Option<Bytes>,
+    /// Identifies the server's process while that stays a primary (`replication.lua`).
+    process: String,
+    has_scripts: bool,
+    /// The hashes of the other scripts that have been loaded.
+    loaded: BTreeSet<&'static str>,
+    /// Some services refuse a script without a key. They present one primary with all slots, so any key will do.
+    probe_needs_key: bool,
+    /// The calls in flight, and when the last pipeline was sent.
+    calls: Vec<Sent>,
+    called: Time,
+    next_probe: Time,
+    topics: Topics,
+    failure: Option<String>,
+}
+
+impl Connections {
+    fn may_probe_with_key(&self) -> bool {
+        !self.probe_needs_key && self.replication_id.is_none()
+    }
+}
+
+#[derive(Debug)]
+pub(in crate::redis) struct Primary {
+    dialer: Dialer,
+    connections: Option<Connections>,
+    /// `None` while it is usable.
+    unavailable_since: Option<Time>,
+    /// From the last probe. `None` before the first, and without `maxmemory`.
+    memory: Option<EngineMemory>,
+    /// The primary's `client-output-buffer-limit`, if the link has asked for that and may read it.
+    buffer_limits: Option<String>,
+    /// The primary's `maxmemory-policy`, if that is in effect and removes keys.
+    eviction: Option<String>,
+    /// Names the necessary commands that the user may not run.
+    denial: Option<String>,
+    /// Names the denied commands that only presence, feeds, webhooks, wildcards and the cleanup need.
+    further_denial: Option<String>,
+}
+
+impl Primary {
+    pub(in crate::redis) fn new(servers: Vec<BridgeServer>, now: Time) -> Self {
+        let dialer = Dialer::new(servers, now);
+        Primary {
+            dialer,
+            connections: None,
+            unavailable_since: Some(now),
+            memory: None,
+            buffer_limits: None,
+            eviction: None,
+            denial: None,
+            further_denial: None,
+        }
+    }
+
+    pub(in crate::redis) fn dialer(&self) -> &Dialer {
+        &self.dialer
+    }
+
+    pub(in crate::redis) fn unavailable_since(&self) -> Option<Time> {
+        self.unavailable_since
+    }
+
+    pub(in crate::redis) fn memory(&self) -> Option<EngineMemory> {
+        self.memory
+    }
+
+    pub(in crate::redis) fn buffer_limits(&self) -> Option<&str> {
+        self.buffer_limits.as_deref()
+    }
+
+    /// From the last probe of the current connections.
+    pub(in crate::redis) fn process(&self) -> &str {
+        self.connections.as_ref().map_or("", |connections| &connections.process)
+    }
+
+    pub(in crate::redis) fn eviction(&self) -> Option<&str> {
+        self.eviction.as_deref()
+    }
+
+    pub(in crate::redis) fn denial(&self) -> Option<&str> {
+        self.denial.as_deref()
+    }
+
+    pub(in crate::redis) fn further_denial(&self) -> Option<&str> {
+        self.further_denial.as_deref()
+    }
+
+    pub(in crate::redis) fn has_calls(&self) -> bool {
+        self.connections.as_ref().is_some_and(|connections| !connections.calls.is_empty())
+    }
+
+    /// Whether it is not connected, or replies are late on both connections.
+    pub(in crate::redis) fn is_silent(&self, now: Time) -> bool {
+        self.connections.as_ref().is_none_or(|Connections { calls, called, topics, .. }| {
+            !calls.is_empty() && now.since(*called) >= PING_INTERVAL && topics.is_late(now)
+        })
+    }
+
+    pub(in crate::redis) fn topics(&mut self) -> Option<&mut Topics> {
+        self.connections.as_mut().map(|connections| &mut connections.topics)
+    }
+
+    /// Returns why the connections must be closed.
+    pub(in crate::redis) fn tick(&mut self, now: Time, last_attempt: &mut u64) -> Option<String> {
+        self.dialer.tick(now, last_attempt);
+        let connections = self.connections.as_ref()?;
+        let called = (!connections.calls.is_empty()).then_some(connections.called);
+        let is_silent = called.into_iter().chain(connections.topics.sent()).any(|at| now.since(at) >= SILENCE_MAX);
+        let silence = || is_silent.then(|| format!("no reply within {} s", SILENCE_MAX.as_secs()));
+        connections.failure.clone().or_else(silence)
+    }
+
+    pub(in crate::redis) fn on_connected(&mut self) {
+        self.connections = Some(Connections::default());
+    }
+
+    pub(in crate::redis) fn fail(&mut self, now: Time, reason: &str, reports: &mut Reports) {
+        self.dialer.fail(now, reason, self.unavailable_since.is_none(), reports);
+        self.unavailable_since.get_or_insert(now);
+        self.connections = None;
+    }
+
+    /// Starts the next pipeline unless one is in flight. Also returns whether requests may be added to it.
+    pub(in crate::redis) fn start_pipeline(
+        &mut self,
+        now: Time,
+        scripts: &Scripts,
+        is_cluster: bool,
+    ) -> Option<(Pipeline, bool)> {
+        let connections = self
+            .connections
+            .as_mut()
+            .filter(|connections| connections.calls.is_empty() && connections.failure.is_none())?;
+        let mut pipeline = Pipeline::default();
+        if now >= connections.next_probe {
+            connections.next_probe = now + PING_INTERVAL;
+            let probe = scripts.probe(is_cluster, connections.replication_id.is_none(), connections.probe_needs_key);
+            pipeline.calls.push((probe, Sent::Probe));
+        }
+        if !std::mem::replace(&mut connections.has_scripts, true) {
+            connections.loaded.clear();
+            pipeline.calls.extend(Scripts::load().map(|call| (call, Sent::Preparation)));
+        }
+        Some((pipeline, self.unavailable_since.is_none()))
+    }
+
+    pub(in crate::redis) fn send(&mut self, now: Time, pipeline: Pipeline) -> Option<Vec<Call>> {
+        let connections = self.connections.as_mut()?;
+        let scripts = pipeline.calls.iter().filter_map(|(call, _)| call.script());
+        let missing = scripts.filter(|script| connections.loaded.insert(script.hash()));
+        let loads: Vec<_> = missing.map(|script| (script.load(), Sent::Preparation)).collect();
+        let (calls, sent): (Vec<_>, _) = loads.into_iter().chain(pipeline.calls).unzip();
+        connections.calls = sent;
+        connections.called = now;
+        (!calls.is_empty()).then_some(calls)
+    }
+
+    /// Returns the replies to the requests in the pipeline.
+    pub(in crate::redis) fn on_replies(&mut self, replies: Vec<Reply>, reports: &mut Reports) -> Vec<Reply> {
+        let Some(connections) = &mut self.connections else { return Vec::new() };
+        let mut requests = Vec::new();
+        let replies = replies.into_iter().chain(std::iter::repeat_with(|| Reply::Other));
+        for (sent, reply) in std::mem::take(&mut connections.calls).into_iter().zip(replies) {
+            connections.has_scripts &= !reply.has_code("NOSCRIPT");
+            let failure = match (sent, reply.items()) {
+                (Sent::Probe, Some([Reply::Bytes(id), process, is_trusted, used, max, findings @ ..])) => {
+                    self.memory = used.number().zip(max.number()).and_then(|(used, max)| EngineMemory::new(used, max));
+                    if connections.replication_id.is_none() {
+                        let finding =
+                            |index: usize| findings.get(index).and_then(Reply::text).filter(|text| !text.is_empty());
+                        self.eviction = finding(0).map(String::from);
+                        self.denial = finding(1).map(|commands| format!("the user may not run {commands}"));
+                        self.further_denial = finding(2).map(String::from);
+                        if let Some(denial) = &self.denial {
+                            reports.add_error(denial);
+                        }
+                    }
+                    let process = process.text().filter(|_| !mutant!(IgnoresSameProcess)).unwrap_or("0");
+                    let has_new_id = connections.replication_id.replace(id.clone()).is_some_and(|old| old != id);
+                    // A backup changes the id too. Reconnecting then would give wildcards a gap.
+                    let is_same_primary = is_trusted.number() == Some(1) && connections.process == process;
+                    process.clone_into(&mut connections.process);
+                    let has_failed_over = has_new_id && (!is_same_primary || mutant!(IgnoresSameProcess));
+                    has_failed_over.then_some("the replication id has changed")
+                }
+                (Sent::Probe, _) if reply.has_code("READONLY") => Some("the server is a replica"),
+                (Sent::Probe, _) if reply.has_code("ERR") && connections.may_probe_with_key() => {
+                    connections.probe_needs_key = true;
+                    connections.next_probe = Time::ZERO;
+                    None
+                }
+                (Sent::Probe, _) => Some(reply.complaint()),
+                (Sent::BufferLimits, items) => {
+                    self.buffer_limits = items.and_then(|items| items.get(1)?.text()).map(String::from);
+                    None
+                }
+                (Sent::Preparation, _) => matches!(reply, Reply::Error(_)).then(|| reply.complaint()),
+                (Sent::Request, _) => {
+                    requests.push(reply);
+                    None
+                }
+            };
+            connections.failure = connections.failure.take().or(failure.map(String::from));
+        }
+        let is_usable = connections.failure.is_none() && connections.replication_id.is_some();
+        if self.unavailable_since.take_if(|_| is_usable).is_some() {
+            self.dialer.on_usable();
+            reports.add(Event::EngineConnected { url: self.dialer.url() });
+        }
+        requests
+    }
+}

@@ -1,0 +1,236 @@
+//! Renews this node's lease, and passes the list of all leases to the other parts and the shards.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::old_relays::OldRelays;
+use crate::base::id::{NodeSession, ShardId};
+use crate::base::time::Time;
+use crate::model::leases::{LEASE, Reading};
+use crate::peer_message::engine::EngineMessage;
+use crate::redis::connections::slots::slot_of;
+use crate::redis::scheduling::part::Part;
+use crate::redis::scheduling::port::{Failure, Port};
+use crate::redis::state::context::Context;
+use crate::redis::wire::scripts::{Call, REVOCATIONS_TAG as TAG, Reply, Script};
+use crate::settings::PROTOCOL;
+use crate::telemetry::event::Event;
+
+static LEASES: Script = Script::new(concat!(
+    "#!lua flags=allow-oom\n",
+    include_str!("../lua/replication.lua"),
+    include_str!("../lua/leases.lua")
+));
+
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+/// The hexadecimal digits of a session.
+const SESSION_DIGITS: usize = 16;
+
+/// The topic to which every node with a lease subscribes.
+pub(in crate::redis) fn topic_for_all(cx: &Context) -> String {
+    cx.scripts.key(TAG) + ":all"
+}
+
+/// When a renewal was sent.
+#[derive(Clone, Copy, Default, Debug)]
+pub(in crate::redis) struct Sent {
+    at: Time,
+    serial: u64,
+    /// The digest of the retention limits at that time.
+    digest: u64,
+}
+
+#[derive(Debug)]
+pub(in crate::redis) enum Job {
+    Renew(NodeSession, Sent),
+    Remove(NodeSession),
+}
+
+#[derive(Debug, Default)]
+pub(in crate::redis) struct Renewal {
+    port: Port<Job>,
+    /// `None` until shard 0 has named it, and after the stop.
+    session: Option<NodeSession>,
+    /// One job at a time, so that no renewal follows a removal.
+    has_job: bool,
+    ended: Vec<NodeSession>,
+    due: Time,
+    /// When the lease was created, and under which replication id it was last renewed.
+    joined: u64,
+    replication_id: Bytes,
+    /// The arrival of the last renewal's reply, and the engine's time in it.
+    clock: Option<(Time, u64)>,
+    is_new: bool,
+    delivers_webhooks: bool,
+    old_relays: OldRelays,
+}
+
+fn decode_sessions(reply: &Reply) -> Option<Vec<NodeSession>> {
+    let session = |digits| u64::from_str_radix(str::from_utf8(digits).ok()?, 16).ok().map(NodeSession);
+    reply.bytes()?.chunks(SESSION_DIGITS).map(session).collect()
+}
+
+impl Renewal {
+    /// Replaces the session that holds the lease. `None` only removes the lease.
+    pub(in crate::redis) fn set_session(&mut self, cx: &mut Context, session: Option<NodeSession>) {
+        let session = session.filter(|_| !cx.is_stopping);
+        if self.session != session {
+            self.ended.extend(std::mem::replace(&mut self.session, session));
+            self.renew_now(cx);
+        }
+    }
+
+    /// Call it before the first session, because the other nodes choose the owners of webhooks by it.
+    pub(in crate::redis) fn set_delivers_webhooks(&mut self, delivers_webhooks: bool) {
+        self.delivers_webhooks = delivers_webhooks;
+    }
+
+    /// Reads the list again, with a call that has not been sent yet.
+    pub(in crate::redis) fn renew_now(&mut self, cx: &mut Context) {
+        self.due = cx.now;
+        self.tick(cx);
+    }
+
+    /// A lower bound for the engine's Unix time. It is unknown before the first renewal.
+    pub(in crate::redis) fn engine_millis(&self, now: Time) -> Option<u64> {
+        self.clock.map(|(arrival, millis)| millis.saturating_add(now.since(arrival).as_millis() as u64))
+    }
+
+    /// Whether the node has no lease, or its removal has ended.
+    pub(in crate::redis) fn is_released(&self) -> bool {
+        self.session.is_none() && !self.has_job
+    }
+
+    /// Returns whether the list has been read since the last call.
+    pub(in crate::redis) fn take_is_new(&mut self) -> bool {
+        std::mem::take(&mut self.is_new)
+    }
+
+    /// The shards have rechecked all subscriptions, after this term had begun.
+    pub(in crate::redis) fn on_rechecked(&mut self, cx: &mut Context, term: u64) {
+        if cx.leases.set_rechecked(term) {
+            announce(cx);
+        }
+    }
+
+    fn on_renewed(&mut self, cx: &mut Context, own: NodeSession, sent: Sent, reply: &Reply) -> Option<()> {
+        let [
+            joined,
+            counts_absence,
+            old_nodes,
+            replication_id,
+            live,
+            stopped,
+            version,
+            without_webhooks,
+            agree,
+            millis,
+        ] = reply.items()?
+        else {
+            return None;
+        };
+        let (joined, replication_id) = (joined.number()?, replication_id.bytes()?);
+        // A failover can undo an eviction, which is possible only after the lease has run out.
+        let may_be_undone = *replication_id != self.replication_id && !cx.leases.is_held(cx.now);
+        let has_rejoined = joined != self.joined || may_be_undone && !mutant!(TrustsLeaseAfterFailover);
+        let reading = Reading {
+            own,
+            sent: sent.at,
+            serial: sent.serial,
+            live: decode_sessions(live)?,
+            stopped: decode_sessions(stopped)?,
+            without_webhooks: decode_sessions(without_webhooks)?,
+            was_evicted: cx.leases.own() == Some(own) && has_rejoined,
+            counts_absence: counts_absence.number()? == 1,
+            has_old_nodes: old_nodes.number()? > 0,
+            lowest_version: version.number()?.try_into().ok()?,
+        };
+        if reading.was_evicted {
+            cx.reports.add(Event::EngineLeaseLost);
+        }
+        self.clock = Some((cx.now, millis.number()?));
+        let (listed, do_listed_agree) = (reading.live.len(), agree.number()? == 1);
+        cx.leases = cx.leases.next(reading);
+        let are_all_listed = cx.leases.nodes().len() == listed && !cx.leases.has_old_nodes();
+        cx.scripts.retentions_mut().set_agreed((are_all_listed && do_listed_agree).then_some(sent.digest));
+        cx.late_feeds.on_joined(joined);
+        self.old_relays.review(cx);
+        self.joined = joined;
+        self.replication_id = replication_id.clone();
+        self.is_new = true;
+        announce(cx);
+        Some(())
+    }
+}
+
+fn announce(cx: &mut Context) {
+    for shard in (0..cx.shards).map(ShardId) {
+        cx.outbox.send(shard, EngineMessage::Leases(cx.leases.clone()));
+    }
+}
+
+impl Part for Renewal {
+    type Job = Job;
+
+    fn port(&mut self) -> &mut Port<Job> {
+        &mut self.port
+    }
+
+    fn build(&mut self, cx: &mut Context, job: &mut Job) -> Option<Call> {
+        let digest = cx.scripts.retentions().digest();
+        let (session, operation) = match job {
+            Job::Renew(session, sent) => {
+                *sent = Sent { at: cx.now, serial: cx.next_serial(), digest };
+                self.due = cx.now + RENEWAL_INTERVAL;
+                (session, "renew")
+            }
+            Job::Remove(session) => (session, "stop"),
+        };
+        let revocations = cx.scripts.key(TAG);
+        let mut call = LEASES.call(&[&format!("{revocations}:nodes"), &revocations, &topic_for_all(cx)]);
+        call.add([session.to_string(), LEASE.as_millis().to_string(), operation.to_owned(), PROTOCOL.to_string()]);
+        call.add([u8::from(self.delivers_webhooks)]);
+        call.add([format!("{digest:x}")]);
+        Some(call)
+    }
+
+    /// A lease whose removal fails runs out.
+    fn on_reply(&mut self, cx: &mut Context, job: Job, reply: Result<&Reply, Failure>) {
+        self.has_job = false;
+        if matches!(job, Job::Renew(..)) && reply.is_err() {
+            let has_other_primary = cx.topology.has_usable_beside(slot_of(TAG));
+            if cx.leases.on_renewal_failed(cx.now, has_other_primary) {
+                announce(cx);
+            }
+        }
+        match (job, &reply) {
+            (Job::Renew(session, sent), Ok(reply)) if self.session == Some(session) => {
+                let renewed = self.on_renewed(cx, session, sent, reply);
+                if renewed.is_none() {
+                    cx.reports.add_error("the list of leases is malformed");
+                }
+            }
+            (Job::Renew(..), Err(Failure::Refused(_))) => {
+                let has_changed = cx.leases.set_refused();
+                if has_changed {
+                    announce(cx);
+                }
+            }
+            (Job::Renew(..), Err(Failure::Unavailable | Failure::Unconfirmed)) => self.due = cx.now,
+            _ => {}
+        }
+        self.tick(cx);
+    }
+
+    fn tick(&mut self, cx: &mut Context) {
+        if self.has_job {
+            return;
+        }
+        let renewal = self.session.filter(|_| cx.now >= self.due).map(|session| Job::Renew(session, Sent::default()));
+        if let Some(job) = self.ended.pop().map(Job::Remove).or(renewal) {
+            self.has_job = true;
+            self.port.call(cx, TAG, job);
+        }
+    }
+}

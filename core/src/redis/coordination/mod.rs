@@ -1,0 +1,16 @@
+//! What relays must agree on: leases, requests between relays, and revocations.
+//!
+//! | Modules | Contents |
+//! |---|---|
+//! | `leases`, `old_relays` | which nodes are alive, and warnings about older ones |
+//! | `relay_requests`, `deletion_fences` | requests between relays, and their order relative to messages |
+//! | `revocations`, `revocation_list` | the engine's revocations, and this node's copy |
+//! | `withholding` | what waits while this node may have missed a ban |
+
+pub(super) mod deletion_fences;
+pub(super) mod leases;
+pub(super) mod old_relays;
+pub(super) mod relay_requests;
+pub(super) mod revocation_list;
+pub(super) mod revocations;
+pub(super) mod withholding;

@@ -1,0 +1,176 @@
+//! The shards that follow one channel, and the order in which they get its pages and live messages.
+//!
+//! Pages and notifications arrive on different connections. The readers rely on getting a page that follows after every live message
+//! up to its end, and before any later one. Notifications are therefore held while such a read is in flight, and a page waits for the
+//! notifications before its end.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use wrs_storage::protocol::{Cursor, Page, Resume};
+
+use crate::base::id::{ChannelId, ShardId};
+use crate::base::time::Time;
+use crate::codec::end::has_end;
+use crate::codec::frame;
+use crate::model::generations::Generations;
+use crate::peer_message::engine::{FollowId, HistoryMessage, SharedPage};
+use crate::redis::state::outbox::Outbox;
+use crate::redis::wire::scripts::Notification;
+
+/// How long a page waits for the notifications before its end.
+const NOTIFICATION_WAIT: Duration = Duration::from_secs(1);
+
+/// Whom a page is for.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::redis) struct Reader {
+    pub(in crate::redis) shard: ShardId,
+    pub(in crate::redis) channel: ChannelId,
+    pub(in crate::redis) ticket: u64,
+    pub(in crate::redis) follow: FollowId,
+}
+
+#[derive(Debug, Default)]
+pub(in crate::redis) struct Followers {
+    shards: BTreeMap<ShardId, (ChannelId, FollowId)>,
+    /// The cursor after the last message that the shards were sent. It has no meaning without them.
+    position: Option<Cursor>,
+    /// Whether the stream ends there.
+    is_closed: bool,
+    /// The cursor after the last message that this node has appended.
+    appended: Option<Cursor>,
+    /// The reads in flight whose page may follow.
+    reads: usize,
+    notifications: VecDeque<Notification>,
+    /// Each with its time of arrival. One without a reader only checks the end of the history.
+    pages: VecDeque<(Time, Option<Reader>, SharedPage)>,
+}
+
+impl Followers {
+    pub(in crate::redis) fn is_followed(&self) -> bool {
+        !self.shards.is_empty()
+    }
+
+    pub(in crate::redis) fn is_idle(&self) -> bool {
+        self.shards.is_empty() && self.reads == 0 && self.pages.is_empty()
+    }
+
+    pub(in crate::redis) fn has_pages(&self) -> bool {
+        !self.pages.is_empty()
+    }
+
+    pub(in crate::redis) fn on_appended(&mut self, end: Cursor) {
+        self.appended = Some(end);
+    }
+
+    /// Lets a reader start at the followed position, without a read. Returns false unless that is the end as far as this node knows.
+    pub(in crate::redis) fn start_at_end(&mut self, outbox: &mut Outbox, reader: Reader) -> bool {
+        let has_own = |at: &Cursor| self.appended.is_none_or(|end| end.log == at.log && end.offset <= at.offset);
+        let is_settled = self.is_followed() && !self.is_closed && self.reads == 0 && self.pages.is_empty();
+        let Some(end) = self.position.filter(|at| is_settled && has_own(at)) else { return false };
+        let (resume, first, batches) = (Resume::New, end.offset + 1, Vec::new());
+        let contents = Page { resume, before: end, end, first, is_closed: false, more: false, follows: true, batches };
+        // The reader has no cursor to translate.
+        let generations = Generations::new(Vec::new(), end);
+        self.start_following(outbox, Some(reader), SharedPage { contents, generations });
+        true
+    }
+
+    pub(in crate::redis) fn start_read(&mut self) {
+        self.reads += 1;
+    }
+
+    /// Ends a read, with its page if that follows. Call [`Followers::deliver`] next.
+    pub(in crate::redis) fn end_read(&mut self, now: Time, page: Option<(Option<Reader>, SharedPage)>) {
+        self.reads = self.reads.saturating_sub(1);
+        self.pages.extend(page.map(|(reader, page)| (now, reader, page)));
+    }
+
+    /// Call [`Followers::deliver`] next.
+    pub(in crate::redis) fn add(&mut self, notification: Notification) {
+        self.notifications.push_back(notification);
+    }
+
+    pub(in crate::redis) fn unfollow(&mut self, shard: ShardId, id: FollowId) {
+        if self.shards.get(&shard).is_some_and(|(_, latest)| *latest == id) {
+            self.shards.remove(&shard);
+        }
+    }
+
+    /// Makes all shards read again.
+    fn interrupt(&mut self, outbox: &mut Outbox) {
+        for (shard, (channel, _)) in std::mem::take(&mut self.shards) {
+            outbox.send(shard, HistoryMessage::Behind { channel });
+        }
+    }
+
+    /// The subscription has ended. Waiting pages are still valid, but nothing follows them. Returns the bytes that were held.
+    pub(in crate::redis) fn close(mut self, outbox: &mut Outbox) -> usize {
+        self.interrupt(outbox);
+        for (_, reader, page) in std::mem::take(&mut self.pages) {
+            self.start_following(outbox, reader, page);
+            self.interrupt(outbox);
+        }
+        self.notifications.iter().map(|notification| notification.bytes).sum()
+    }
+
+    /// Sends what is in order. Returns the bytes of the notifications that are no longer held.
+    pub(in crate::redis) fn deliver(&mut self, now: Time, outbox: &mut Outbox) -> usize {
+        let mut freed = 0;
+        loop {
+            let end = self.pages.front().map(|(arrived, _, page)| (*arrived, page.contents.end));
+            let position = self.position.filter(|_| self.is_followed());
+            let is_early = |end: Cursor| position.is_some_and(|at| at.log == end.log && at.offset < end.offset);
+            let takes_notification =
+                end.map_or(self.reads == 0 || mutant!(HoldsNoNotifications), |(_, end)| is_early(end));
+            if let Some(notification) = self.notifications.pop_front_if(|_| takes_notification) {
+                freed += notification.bytes;
+                self.send_live(outbox, notification);
+                continue;
+            }
+            let is_due = |(arrived, end): &(Time, Cursor)| !is_early(*end) || now.since(*arrived) >= NOTIFICATION_WAIT;
+            let Some((_, reader, page)) = end.filter(is_due).and_then(|_| self.pages.pop_front()) else {
+                return freed;
+            };
+            if position != Some(page.contents.end) {
+                self.interrupt(outbox);
+            }
+            self.start_following(outbox, reader, page);
+        }
+    }
+
+    fn start_following(&mut self, outbox: &mut Outbox, reader: Option<Reader>, page: SharedPage) {
+        self.position = Some(page.contents.end);
+        self.is_closed = page.contents.is_closed;
+        if let Some(Reader { shard, channel, ticket, follow }) = reader {
+            // The entry of a name can be replaced, and a late page of the old one must not silence the new one.
+            if let Some((other, _)) =
+                self.shards.insert(shard, (channel, follow)).filter(|(other, _)| *other != channel)
+            {
+                outbox.send(shard, HistoryMessage::Behind { channel: other });
+            }
+            outbox.send(shard, HistoryMessage::Page { ticket, page, follow: Some(follow) });
+        }
+    }
+
+    fn send_live(&mut self, outbox: &mut Outbox, Notification { mut before, end, batches, .. }: Notification) {
+        let Some(position) = self.position else { return };
+        if before.log == position.log && end <= position.offset {
+            return;
+        }
+        if before != position {
+            return self.interrupt(outbox);
+        }
+        for (shard, (channel, _)) in self.shards.extract_if(.., |shard, _| outbox.is_full(*shard)).collect::<Vec<_>>() {
+            outbox.send(shard, HistoryMessage::Behind { channel });
+        }
+        for batch in batches {
+            for (&shard, &(channel, _)) in &self.shards {
+                outbox.send(shard, HistoryMessage::Live { channel, before, batch: batch.clone() });
+            }
+            before.offset += frame::count(&batch.frames.0) as u64;
+            self.is_closed = has_end(&batch.frames.0);
+        }
+        self.position = Some(before);
+    }
+}

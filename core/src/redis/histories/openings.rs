@@ -1,0 +1,124 @@
+//! Finds out whether a shared channel exists, and creates it on request.
+//!
+//! A channel exists if the engine has its history or its definition. The two can be on different primaries, so the script looks for
+//! the history, and the node's copy of the definitions is consulted here.
+
+use wrs_storage::protocol::{Cursor, Size};
+
+use crate::auth::account_counts::AccountCounts;
+use crate::base::name::ChannelName;
+use crate::peer_message::engine::{Existence, HistoryMessage, HistoryState};
+use crate::redis::scheduling::part::Part;
+use crate::redis::scheduling::port::{Failure, Port};
+use crate::redis::scheduling::queue::{Queued, REQUEST_WAIT};
+use crate::redis::shard_request::Open;
+use crate::redis::state::context::Context;
+use crate::redis::wire::scripts::{Call, Reply, Script};
+
+static OPEN: Script = Script::new(concat!(
+    include_str!("../lua/replication.lua"),
+    include_str!("../lua/header.lua"),
+    include_str!("../lua/history.lua"),
+    include_str!("../lua/empty.lua"),
+    include_str!("../lua/open.lua")
+));
+// The results of `open.lua`.
+const ABSENT: u64 = 0;
+const EXISTS: u64 = 1;
+const CREATED: u64 = 2;
+/// The most requests that may wait or be in flight. Further ones fail at once.
+const PENDING_MAX: usize = 1 << 17;
+/// One account may have one of so many parts of them.
+const ACCOUNT_SHARES: usize = 8;
+
+#[derive(Debug, Default)]
+pub(in crate::redis) struct Openings {
+    port: Port<Queued<Open>>,
+    pending: usize,
+    pending_by_account: AccountCounts,
+}
+
+fn is_defined(cx: &Context, name: &ChannelName) -> bool {
+    cx.definitions.entries().get(name).is_some_and(|definition| !definition.is_empty())
+}
+
+fn decode(reply: &Reply) -> Option<(Existence, Option<HistoryState>)> {
+    let numbers: Vec<u64> = reply.items()?.iter().map(Reply::number).collect::<Option<_>>()?;
+    match numbers[..] {
+        [ABSENT] => Some((Existence::Absent, None)),
+        [result @ (EXISTS | CREATED), log, offset, closed, messages, bytes] => {
+            let existence = if result == CREATED { Existence::Created } else { Existence::Exists };
+            let state =
+                HistoryState { end: Cursor { log, offset }, is_closed: closed == 1, size: Size { messages, bytes } };
+            Some((existence, Some(state)))
+        }
+        _ => None,
+    }
+}
+
+fn respond(cx: &mut Context, job: &Queued<Open>, existence: Option<Existence>, history: Option<HistoryState>) {
+    cx.outbox.send(job.shard, HistoryMessage::Opened { caller: job.request.caller, existence, history });
+}
+
+impl Openings {
+    pub(in crate::redis) fn push(&mut self, cx: &mut Context, job: Queued<Open>) {
+        let pending_max = if cx.has_small_limits { 256 } else { PENDING_MAX };
+        let account = job.request.account.as_ref();
+        if self.pending_by_account.of(account) >= pending_max / ACCOUNT_SHARES {
+            cx.reports.add_error("too many channels of one user or address wait to be opened");
+            return respond(cx, &job, None, None);
+        }
+        if self.pending >= pending_max {
+            cx.reports.add_error("too many channels wait to be opened");
+            return respond(cx, &job, None, None);
+        }
+        self.pending += 1;
+        self.pending_by_account.add(account);
+        self.send(cx, job);
+    }
+
+    fn send(&mut self, cx: &Context, job: Queued<Open>) {
+        let name = job.request.name.clone();
+        self.port.call_for(cx, job.request.account.clone(), cx.scripts.history_tag(&name), job);
+    }
+
+    fn finish(&mut self, cx: &mut Context, job: &Queued<Open>, found: Option<(Existence, Option<HistoryState>)>) {
+        self.pending -= 1;
+        self.pending_by_account.remove(job.request.account.as_ref());
+        let Some((existence, history)) = found else { return respond(cx, job, None, None) };
+        let existence = if is_defined(cx, &job.request.name) { Existence::Exists } else { existence };
+        respond(cx, job, Some(existence), history);
+    }
+}
+
+impl Part for Openings {
+    type Job = Queued<Open>;
+
+    fn port(&mut self) -> &mut Port<Self::Job> {
+        &mut self.port
+    }
+
+    fn build(&mut self, cx: &mut Context, job: &mut Self::Job) -> Option<Call> {
+        let Open { name, limits, creates, .. } = &job.request;
+        let mut call = OPEN.call(&[&cx.scripts.history_key(name)]);
+        cx.scripts.add_limits(&mut call, name, *limits);
+        // A channel with a definition needs a history to have a cursor.
+        call.add([u8::from(*creates || is_defined(cx, name))]);
+        Some(call)
+    }
+
+    fn on_reply(&mut self, cx: &mut Context, job: Self::Job, reply: Result<&Reply, Failure>) {
+        match reply {
+            Ok(reply) => {
+                let found = decode(reply);
+                if found.is_none() {
+                    cx.reports.add_error(reply.complaint());
+                }
+                self.finish(cx, &job, found);
+            }
+            // The call is safe to repeat.
+            Err(Failure::Unconfirmed) if cx.now.since(job.since) < REQUEST_WAIT => self.send(cx, job),
+            Err(_) => self.finish(cx, &job, None),
+        }
+    }
+}

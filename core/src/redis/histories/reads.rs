@@ -1,0 +1,253 @@
+//! The reads that wait or are in flight. The shards limit their number.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use wrs_storage::protocol::{Start, Wanted};
+
+use super::channel::Reader;
+use super::subscriptions::{Subscriptions, WaitingRead};
+use crate::base::id::ShardId;
+use crate::base::name::ChannelName;
+use crate::peer_message::engine::{FollowId, HistoryMessage, SharedPage};
+use crate::redis::connections::primary::Pipeline;
+use crate::redis::connections::slots::{Address, Redirect};
+use crate::redis::scheduling::queue::{Queue, Queued, REDIRECT_DELAY, REQUEST_WAIT, Route};
+use crate::redis::shard_request::{History, Read};
+use crate::redis::state::cleanup_queue::Task;
+use crate::redis::state::context::Context;
+use crate::redis::wire::held_rows::{HeldRows, RowCache};
+use crate::redis::wire::scripts::{Call, Reply, decode_page, needs_trim};
+
+/// The most reads in a pipeline, and likewise the most checks. A page has up to 256 KiB.
+const PIPELINE_READS: usize = 64;
+/// The most reads of a shard that one pipeline looks at, including those that then wait for their subscription.
+const PIPELINE_SUBSCRIPTIONS: usize = 1_024;
+/// The pause before a refused read for established subscribers is repeated.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Renews a history, and returns its end.
+const CHECK: Wanted = Wanted { start: Start::Now, before: None, limit: 0, newest: false, follow: true };
+
+#[derive(Debug)]
+pub(in crate::redis) enum SentRead {
+    /// Equal reads share a call. One that follows has the serial of its subscription, unless it goes to a primary that imports the
+    /// slot.
+    Page(Vec<(WaitingRead, Option<u64>)>, Option<Arc<HeldRows>>),
+    Check(ChannelName, u64),
+}
+
+#[derive(Debug, Default)]
+pub(in crate::redis) struct Reads {
+    /// By shard, and by [`Read::is_for_clients`].
+    queues: BTreeMap<(ShardId, bool), Queue<Queued<Read>>>,
+    cache: RowCache,
+}
+
+pub(in crate::redis) fn route_of(cx: &Context, read: &Read) -> Route {
+    Route::to(cx.scripts.history_tag(&read.history.name)).in_turn_of(read.account.clone())
+}
+
+/// Whether one call serves both reads.
+fn is_same((route, read): &WaitingRead, (other_route, other): &WaitingRead) -> bool {
+    let (read, other) = (&read.request, &other.request);
+    (&read.history.name, read.wanted, read.history.limits, route.asks())
+        == (&other.history.name, other.wanted, other.history.limits, other_route.asks())
+}
+
+/// The call that renews a history. Its reply is a page for [`CHECK`].
+pub(in crate::redis) fn renewal(cx: &mut Context, history: &History) -> Call {
+    cx.scripts.read(history, &CHECK, None)
+}
+
+/// Queues a trim if a read has found rows beyond the retention.
+pub(in crate::redis) fn trim_after_read(cx: &mut Context, name: &ChannelName, reply: Option<&Reply>) {
+    if reply.is_some_and(needs_trim) && !mutant!(TrimsNothingAfterRead) {
+        cx.cleanup.add(Task::Trim(name.clone()));
+    }
+}
+
+impl Reads {
+    pub(in crate::redis) fn queues(&mut self) -> impl Iterator<Item = &mut Queue<Queued<Read>>> {
+        self.queues.values_mut()
+    }
+
+    pub(in crate::redis) fn push(&mut self, cx: &Context, (route, read): WaitingRead) {
+        self.queues.entry((read.shard, read.request.is_for_clients)).or_default().push(cx, route, read);
+    }
+
+    /// Refuses the reads that have waited for too long.
+    pub(in crate::redis) fn expire(&mut self, cx: &mut Context) {
+        self.cache.expire(cx.now);
+        for queue in self.queues.values_mut() {
+            queue.retain(cx, |cx, Queued { shard, since, request }, is_down| {
+                let stays = request.persists || !is_down && cx.now.since(*since) < REQUEST_WAIT;
+                if !stays {
+                    cx.outbox.send(*shard, HistoryMessage::ReadFailed { ticket: request.ticket });
+                }
+                stays
+            });
+        }
+    }
+
+    /// Repeats a read after a redirect. Otherwise, it is refused unless it is for established subscribers.
+    pub(in crate::redis) fn retry(
+        &mut self,
+        cx: &mut Context,
+        (mut route, read): WaitingRead,
+        redirect: Option<Redirect>,
+    ) {
+        let queue = self.queues.entry((read.shard, read.request.is_for_clients)).or_default();
+        match redirect.and_then(|redirect| route.redirect(cx.now, redirect)) {
+            // The shard reads again after each page of an importing primary.
+            Some(_) if route.asks() && read.request.wanted.follow => queue.push_after(cx, REDIRECT_DELAY, route, read),
+            Some(delay) => queue.push_after(cx, delay, route, read),
+            None if read.request.persists => queue.push_after(cx, RETRY_DELAY, route_of(cx, &read.request), read),
+            None => cx.outbox.send(read.shard, HistoryMessage::ReadFailed { ticket: read.request.ticket }),
+        }
+    }
+
+    /// Each shard gets an even part of the pipeline. A read that follows is sent only after its subscription is confirmed.
+    pub(in crate::redis) fn add_calls(
+        &mut self,
+        cx: &mut Context,
+        subscriptions: &mut Subscriptions,
+        address: &Address,
+        pipeline: &mut Pipeline,
+        serves_clients: bool,
+    ) -> Vec<SentRead> {
+        let mut sent = Vec::new();
+        let is_ready = |((shard, is_for_clients), queue): &(&(ShardId, bool), &mut Queue<_>)| {
+            (serves_clients || !is_for_clients) && queue.has_any_for(address) && cx.outbox.has_room_for_pages(*shard)
+        };
+        let queues: Vec<_> = self.queues.iter_mut().filter(is_ready).map(|(_, queue)| queue).collect();
+        let share = PIPELINE_READS.div_ceil(queues.len().max(1));
+        for queue in queues {
+            let mut taken = 0;
+            let mut popped = 0;
+            while taken < share
+                && popped < PIPELINE_SUBSCRIPTIONS
+                && let Some((route, read)) = queue.pop_in_turn(cx, address, pipeline.calls_by_account())
+            {
+                popped += 1;
+                let asks = route.asks();
+                let ready = match read.request.wanted.follow && !asks {
+                    true => subscriptions
+                        .start_read(cx, address, (route, read))
+                        .map(|(ready, serial)| (ready, Some(serial))),
+                    false => Some(((route, read), None)),
+                };
+                let Some((waiting, serial)) = ready else { continue };
+                taken += 1;
+                let same = sent.iter_mut().find_map(|sent| match sent {
+                    SentRead::Page(reads, _) if reads.first().is_some_and(|(first, _)| is_same(first, &waiting)) => {
+                        Some(reads)
+                    }
+                    _ => None,
+                });
+                if let Some(reads) = same {
+                    reads.push((waiting, serial));
+                    continue;
+                }
+                let Read { history, wanted, .. } = &waiting.1.request;
+                let cached = self.cache.get(&history.name);
+                let held = if wanted.newest { None } else { cached };
+                let call = cx.scripts.read(history, wanted, held.as_deref());
+                pipeline.add_for(waiting.0.account(), call, waiting.0.asks());
+                sent.push(SentRead::Page(vec![(waiting, serial)], held));
+            }
+        }
+        for (history, serial) in std::iter::from_fn(|| subscriptions.start_check(address)).take(PIPELINE_READS) {
+            pipeline.add(renewal(cx, &history), false);
+            sent.push(SentRead::Check(history.name, serial));
+        }
+        sent
+    }
+
+    /// `reply` is `None` if the connection has ended, and with it the subscriptions.
+    pub(in crate::redis) fn on_reply(
+        &mut self,
+        cx: &mut Context,
+        subscriptions: &mut Subscriptions,
+        from: &Address,
+        sent: SentRead,
+        reply: Option<&Reply>,
+    ) {
+        let (reads, held, reply) = match (sent, reply) {
+            (SentRead::Check(name, serial), _) => {
+                trim_after_read(cx, &name, reply);
+                return match reply.and_then(|reply| decode_page(reply, &CHECK, None)) {
+                    Some((page, ..)) => subscriptions.end_read(cx, &name, serial, Some((None, page))),
+                    None if subscriptions.is_current(&name, serial) => {
+                        // The readers' next read gets an error too, and follows it if it is a redirect.
+                        if let Some(reply) = reply.filter(|reply| !matches!(reply, Reply::Error(_))) {
+                            cx.reports.add_error(reply.complaint());
+                        }
+                        subscriptions.end(cx, &name)
+                    }
+                    None => {}
+                };
+            }
+            (SentRead::Page(reads, held), Some(reply)) => (reads, held, reply),
+            (SentRead::Page(reads, _), None) => {
+                for (read, _) in reads {
+                    self.push(cx, read);
+                }
+                return;
+            }
+        };
+        let Some(((_, first), _)) = reads.first() else { return };
+        trim_after_read(cx, &first.request.history.name, Some(reply));
+        let decoded = decode_page(reply, &first.request.wanted, held.as_deref());
+        // The cache would have to copy the rows that a read still refers to.
+        drop(held);
+        let page = decoded.map(|(page, before, rows)| {
+            self.cache.add(cx.now, &first.request.history.name, (before, rows), page.contents.first);
+            page
+        });
+        let result = page.ok_or_else(|| cx.topology.follow_redirect(cx.now, from, reply));
+        if matches!(result, Err(None)) {
+            cx.reports.add_error(reply.complaint());
+        }
+        for (read, serial) in reads {
+            self.finish(cx, subscriptions, read, serial, result.clone());
+        }
+    }
+
+    /// A read without a page may have a redirect.
+    fn finish(
+        &mut self,
+        cx: &mut Context,
+        subscriptions: &mut Subscriptions,
+        (route, read): WaitingRead,
+        serial: Option<u64>,
+        result: Result<SharedPage, Option<Redirect>>,
+    ) {
+        let (shard, Read { history, ticket, .. }) = (read.shard, &read.request);
+        let (name, channel, ticket) = (history.name.clone(), history.channel, *ticket);
+        let reader = Reader { shard, channel, ticket, follow: FollowId(cx.next_serial()) };
+        let mut following = None;
+        match (result, serial) {
+            (Ok(page), _) if !page.contents.follows => {
+                cx.outbox.send(shard, HistoryMessage::Page { ticket, page, follow: None })
+            }
+            (Ok(page), Some(serial)) if subscriptions.is_current(&name, serial) => {
+                following = Some((Some(reader), page))
+            }
+            // Nothing would follow the page, and newer ones may have been sent.
+            (Ok(_), Some(_)) => self.push(cx, (route, read)),
+            // An importing primary sends its notifications to nobody, so the shard polls until the slot has moved.
+            (Ok(page), None) => {
+                subscriptions.end(cx, &name);
+                cx.outbox.send(shard, HistoryMessage::Page { ticket, page, follow: Some(reader.follow) });
+                if !mutant!(FollowsImportingPrimary) {
+                    cx.outbox.send(shard, HistoryMessage::Behind { channel });
+                }
+            }
+            (Err(redirect), _) => self.retry(cx, (route, read), redirect),
+        }
+        if let Some(serial) = serial {
+            subscriptions.end_read(cx, &name, serial, following);
+        }
+    }
+}

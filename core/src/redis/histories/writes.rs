@@ -1,0 +1,239 @@
+//! The appends that wait or are in flight. The shards limit their number and size.
+//!
+//! A channel has at most one call in flight, on whichever primary, so a redirect cannot change the order of its messages.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use wrs_storage::protocol::Cursor;
+
+use super::memory_shares::{self, MemoryShares};
+use super::subscriptions::Subscriptions;
+use crate::base::name::ChannelName;
+use crate::codec::batch_keys::BatchKeys;
+use crate::codec::frame;
+use crate::model::channel::RECORDS_SINCE;
+use crate::model::storage::StorageError;
+use crate::peer_message::engine::HistoryMessage;
+use crate::redis::connections::primary::Pipeline;
+use crate::redis::connections::slots::{Address, Redirect, slot_of};
+use crate::redis::feeds::marks;
+use crate::redis::scheduling::queue::{Queue, Queued, REQUEST_WAIT, Route};
+use crate::redis::shard_request::Append;
+use crate::redis::state::cleanup_queue::Task;
+use crate::redis::state::context::Context;
+use crate::redis::wire::scripts::{AppendCall, Reply, decode_results, results_of};
+use crate::telemetry::event::Event;
+
+/// A pipeline takes no further append once it has this many bytes or appends.
+const PIPELINE_BYTES: usize = 1 << 20;
+const PIPELINE_APPENDS: usize = 1_024;
+/// The most histories in one call, which blocks the engine for about a millisecond. Redis Cluster gets a call for each.
+const CALL_HISTORIES: usize = 64;
+
+/// What a call has for one history.
+#[derive(Debug)]
+pub(in crate::redis) struct SentAppends {
+    name: ChannelName,
+    route: Route,
+    appends: Vec<Queued<Append>>,
+}
+
+#[derive(Debug, Default)]
+pub(in crate::redis) struct Writes {
+    /// The appends that are not in flight. Each of these channels has either a call in flight or one place in `queue`.
+    waiting: BTreeMap<ChannelName, VecDeque<Queued<Append>>>,
+    queue: Queue<ChannelName>,
+    /// Whether the engine has refused a call for several histories, because of their slots or the user's rights to one of them.
+    needs_single_calls: bool,
+    shares: MemoryShares,
+}
+
+fn respond(cx: &mut Context, Queued { shard, request, .. }: Queued<Append>, result: Result<Cursor, StorageError>) {
+    cx.outbox.send(shard, HistoryMessage::Written { number: request.number, result });
+}
+
+impl Writes {
+    pub(in crate::redis) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    pub(in crate::redis) fn has(&self, name: &ChannelName) -> bool {
+        self.waiting.contains_key(name)
+    }
+
+    pub(in crate::redis) fn queue(&mut self) -> &mut Queue<ChannelName> {
+        &mut self.queue
+    }
+
+    /// Counts an append towards its account's share of the engine's memory. Returns false if it does not fit.
+    fn take_share(&mut self, cx: &Context, Append { history, frames, account, .. }: &Append) -> bool {
+        let Some(account) = account else { return true };
+        let primary = cx.topology.owner(slot_of(cx.scripts.history_tag(&history.name)));
+        // An append that is refused for an outage costs nothing.
+        let primary = primary.filter(|address| !cx.topology.is_down(cx.now, Some(address)));
+        let Some(memory) = primary.and_then(|address| cx.topology.memory(address)) else { return true };
+        let cost = memory_shares::cost(frames.len(), frame::count(BatchKeys::split(frames).1));
+        self.shares.take(cx.now, account, cost, memory, cx.leases.nodes().len())
+    }
+
+    pub(in crate::redis) fn push(&mut self, cx: &mut Context, append: Queued<Append>) {
+        if !self.take_share(cx, &append.request) {
+            return respond(cx, append, Err(StorageError::EngineShareUsed));
+        }
+        let name = &append.request.history.name;
+        if let Some(waiting) = self.waiting.get_mut(name) {
+            waiting.push_back(append);
+        } else if cx.topology.is_down(cx.now, cx.topology.owner(slot_of(cx.scripts.history_tag(name)))) {
+            respond(cx, append, Err(StorageError::EngineUnavailable));
+        } else {
+            self.queue.push(cx, Route::to(cx.scripts.history_tag(name)), name.clone());
+            self.waiting.insert(name.clone(), [append].into());
+        }
+    }
+
+    /// Refuses the appends that have waited for too long.
+    pub(in crate::redis) fn expire(&mut self, cx: &mut Context) {
+        self.shares.expire(cx.now);
+        self.queue.retain(cx, |cx, name, is_down| {
+            let (Some(waiting), now) = (self.waiting.get_mut(name), cx.now) else { return false };
+            while let Some(append) = waiting.pop_front_if(|append| is_down || now.since(append.since) >= REQUEST_WAIT) {
+                respond(cx, append, Err(StorageError::EngineUnavailable));
+            }
+            !waiting.is_empty() || self.waiting.remove(name).is_none()
+        });
+    }
+
+    pub(in crate::redis) fn add_calls(
+        &mut self,
+        cx: &mut Context,
+        address: &Address,
+        pipeline: &mut Pipeline,
+    ) -> Vec<Vec<SentAppends>> {
+        let mut bytes = 0;
+        let mut count = 0;
+        let mut sent = Vec::new();
+        let mut call = AppendCall::default();
+        let mut histories = Vec::new();
+        let is_single = self.needs_single_calls || cx.topology.is_cluster();
+        let histories_max = if is_single {
+            1
+        } else if cx.has_small_limits {
+            2
+        } else {
+            CALL_HISTORIES
+        };
+        let has_room = |bytes, count| bytes < PIPELINE_BYTES && count < PIPELINE_APPENDS;
+        // Until then, this node does not know which feeds need marks.
+        let may_write = cx.definitions.is_loaded() || mutant!(PublishesBeforeDefinitions);
+        while may_write
+            && has_room(bytes, count)
+            && let Some((route, name)) = self.queue.pop(cx, address)
+            && let Some(waiting) = self.waiting.get_mut(&name)
+        {
+            let mut appends = Vec::new();
+            while let Some(append) = waiting.pop_front_if(|_| has_room(bytes, count)) {
+                bytes += append.request.frames.len();
+                count += 1;
+                appends.push(append);
+            }
+            let Some(newest) = appends.last() else { continue };
+            cx.late_feeds.on_append(cx.now, &name, cx.has_small_limits);
+            let mut keys = marks::hashes_of_source(cx, &name);
+            // Wildcards do not match feeds.
+            if !cx.definitions.is_feed(&name) {
+                keys.extend(cx.scripts.wildcard_keys(&name));
+            }
+            cx.scripts.add_appends(
+                &mut call,
+                &newest.request.history,
+                keys,
+                !cx.leases.all_support(RECORDS_SINCE),
+                appends.iter().map(|append| &append.request),
+            );
+            let asks = route.asks();
+            histories.push(SentAppends { name, route, appends });
+            if histories.len() == histories_max {
+                pipeline.add(cx.scripts.append(std::mem::take(&mut call)), asks);
+                sent.push(std::mem::take(&mut histories));
+            }
+        }
+        if !histories.is_empty() {
+            pipeline.add(cx.scripts.append(call), false);
+            sent.push(histories);
+        }
+        sent
+    }
+
+    /// `reply` is `None` if the connection has ended.
+    pub(in crate::redis) fn on_reply(
+        &mut self,
+        cx: &mut Context,
+        subscriptions: &mut Subscriptions,
+        from: &Address,
+        histories: Vec<SentAppends>,
+        reply: Option<&Reply>,
+    ) {
+        let must_split =
+            histories.len() > 1 && reply.is_some_and(|reply| reply.has_code("CROSSSLOT") || reply.has_code("NOPERM"));
+        if let Some(reply) = reply.filter(|_| must_split && !self.needs_single_calls) {
+            self.needs_single_calls = true;
+            cx.reports.add(Event::EngineCallsSplit { reason: cx.reports.redact(reply.complaint()) });
+        }
+        for (index, sent) in histories.into_iter().enumerate() {
+            let own = reply.map(|reply| results_of(reply, index));
+            let reply = own.as_ref().map(|own| own.as_ref().map_or_else(|error| error, |results| *results));
+            let redirect = match reply {
+                _ if must_split => Some(Redirect::Again),
+                None if mutant!(RepeatsUnconfirmedWrite) => Some(Redirect::Again),
+                _ => reply.and_then(|reply| cx.topology.follow_redirect(cx.now, from, reply)),
+            };
+            self.finish(cx, subscriptions, sent, reply, redirect);
+        }
+    }
+
+    fn finish(
+        &mut self,
+        cx: &mut Context,
+        subscriptions: &mut Subscriptions,
+        sent: SentAppends,
+        reply: Option<&Reply>,
+        redirect: Option<Redirect>,
+    ) {
+        let SentAppends { name, mut route, appends } = sent;
+        let Some(waiting) = self.waiting.get_mut(&name) else { return debug_assert!(false, "{name} has no call") };
+        let was_redirected = redirect.is_some();
+        if let Some(delay) = redirect.and_then(|redirect| route.redirect(cx.now, redirect)) {
+            match mutant!(RedirectReordersWrites) {
+                true => waiting.extend(appends),
+                false => {
+                    for append in appends.into_iter().rev() {
+                        waiting.push_front(append);
+                    }
+                }
+            }
+            return self.queue.push_after(cx, delay, route, name);
+        }
+        let results = reply.and_then(|reply| decode_results(reply, appends.len())).unwrap_or_else(|| {
+            if let Some(reply) = reply {
+                cx.reports.add_error(reply.complaint());
+            }
+            let error = reply.map_or(StorageError::Unconfirmed, Reply::write_error);
+            if error == StorageError::EngineFull {
+                // The append would have trimmed the history.
+                cx.cleanup.add(Task::Trim(name.clone()));
+            }
+            vec![Err(if was_redirected { StorageError::EngineUnavailable } else { error }); appends.len()]
+        });
+        if let Some(end) = results.iter().flatten().max() {
+            subscriptions.on_appended(&name, *end);
+        }
+        for (append, result) in appends.into_iter().zip(results) {
+            respond(cx, append, result);
+        }
+        if waiting.is_empty() {
+            self.waiting.remove(&name);
+        } else {
+            self.queue.push(cx, Route::to(cx.scripts.history_tag(&name)), name);
+        }
+    }
+}

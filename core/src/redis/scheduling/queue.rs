@@ -1,0 +1,164 @@
+//! Requests that wait for their primary, or for their next attempt.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::turns::Turns;
+use crate::auth::account::Account;
+use crate::auth::account_counts::AccountCounts;
+use crate::base::id::ShardId;
+use crate::base::time::Time;
+use crate::redis::connections::slots::{Address, Redirect, slot_of};
+use crate::redis::state::context::Context;
+
+/// The longest wait of a request that is not for established subscribers.
+pub(in crate::redis) const REQUEST_WAIT: Duration = Duration::from_secs(10);
+/// How long a call that has not run is repeated.
+pub(in crate::redis) const REDIRECT_WAIT: Duration = Duration::from_secs(5);
+/// The pause before each repeat but the first.
+pub(in crate::redis) const REDIRECT_DELAY: Duration = Duration::from_millis(100);
+
+/// A request, its shard, and when it arrived.
+#[derive(Debug)]
+pub(in crate::redis) struct Queued<T> {
+    pub(in crate::redis) shard: ShardId,
+    pub(in crate::redis) since: Time,
+    pub(in crate::redis) request: T,
+}
+
+/// Where a call goes, and in whose turn.
+#[derive(Debug)]
+pub(in crate::redis) struct Route {
+    slot: u16,
+    /// The primary that an `ASK` has named.
+    importer: Option<Address>,
+    first_redirect: Option<Time>,
+    account: Option<Account>,
+}
+
+impl Route {
+    pub(in crate::redis) fn to(tag: &str) -> Self {
+        Route { slot: slot_of(tag), importer: None, first_redirect: None, account: None }
+    }
+
+    /// Makes the call wait for an account's [turn](super::turns).
+    pub(in crate::redis) fn in_turn_of(self, account: Option<Account>) -> Self {
+        Route { account, ..self }
+    }
+
+    pub(in crate::redis) fn account(&self) -> Option<&Account> {
+        self.account.as_ref()
+    }
+
+    pub(in crate::redis) fn asks(&self) -> bool {
+        self.importer.is_some()
+    }
+
+    fn target<'a>(&'a self, cx: &'a Context) -> Option<&'a Address> {
+        self.importer.as_ref().or_else(|| cx.topology.owner(self.slot))
+    }
+
+    /// Returns the pause before the next attempt, or `None` if there have been enough.
+    pub(in crate::redis) fn redirect(&mut self, now: Time, redirect: Redirect) -> Option<Duration> {
+        self.importer = if let Redirect::Ask(address) = redirect { Some(address) } else { None };
+        let delay = if self.first_redirect.is_some() { REDIRECT_DELAY } else { Duration::ZERO };
+        (now.since(*self.first_redirect.get_or_insert(now)) < REDIRECT_WAIT).then_some(delay)
+    }
+}
+
+#[derive(Debug)]
+pub(in crate::redis) struct Queue<T> {
+    /// By primary. `None` holds the requests whose slot has none.
+    ready: BTreeMap<Option<Address>, Turns<(Route, T)>>,
+    delayed: BTreeMap<Time, Vec<(Route, T)>>,
+}
+
+impl<T> Default for Queue<T> {
+    fn default() -> Self {
+        Queue { ready: BTreeMap::new(), delayed: BTreeMap::new() }
+    }
+}
+
+impl<T> Queue<T> {
+    pub(in crate::redis) fn push(&mut self, cx: &Context, route: Route, item: T) {
+        self.ready.entry(route.target(cx).cloned()).or_default().push(route.account.clone(), (route, item));
+    }
+
+    pub(in crate::redis) fn push_after(&mut self, cx: &Context, delay: Duration, route: Route, item: T) {
+        match delay {
+            Duration::ZERO => self.push(cx, route, item),
+            _ => self.delayed.entry(cx.now + delay).or_default().push((route, item)),
+        }
+    }
+
+    /// Whether it is empty. After its last request has been taken, this is true only from the next expiry check.
+    pub(in crate::redis) fn is_idle(&self) -> bool {
+        self.ready.is_empty() && self.delayed.is_empty()
+    }
+
+    pub(in crate::redis) fn has_any_for(&self, address: &Address) -> bool {
+        self.ready.get(&Some(address.clone())).is_some_and(|items| !items.is_empty())
+    }
+
+    /// Like [`Queue::pop_in_turn`], for requests without accounts. It takes the oldest.
+    pub(in crate::redis) fn pop(&mut self, cx: &Context, address: &Address) -> Option<(Route, T)> {
+        self.pop_in_turn(cx, address, &AccountCounts::default())
+    }
+
+    /// Takes the next request for a primary whose pipeline has these `calls`. Those whose slot has moved meanwhile go to its new one.
+    pub(in crate::redis) fn pop_in_turn(
+        &mut self,
+        cx: &Context,
+        address: &Address,
+        calls: &AccountCounts,
+    ) -> Option<(Route, T)> {
+        loop {
+            let (route, item) = self.ready.get_mut(&Some(address.clone()))?.pop(calls)?;
+            if route.target(cx) == Some(address) {
+                return Some((route, item));
+            }
+            self.push(cx, route, item);
+        }
+    }
+
+    pub(in crate::redis) fn release_due(&mut self, cx: &Context) {
+        while let Some(due) = self.delayed.first_entry().filter(|entry| *entry.key() <= cx.now) {
+            for (route, item) in due.remove() {
+                self.push(cx, route, item);
+            }
+        }
+    }
+
+    /// The slots or the primaries have changed.
+    pub(in crate::redis) fn reroute(&mut self, cx: &Context) {
+        for (route, item) in std::mem::take(&mut self.ready).into_values().flat_map(Turns::into_items) {
+            self.push(cx, Route { importer: None, ..route }, item);
+        }
+    }
+
+    /// Removes the requests that match and are not delayed. `matches` also gets whether their primary is down.
+    pub(in crate::redis) fn extract(&mut self, cx: &Context, mut matches: impl FnMut(&T, bool) -> bool) -> Vec<T> {
+        let mut extracted = Vec::new();
+        self.ready.retain(|address, items| {
+            let is_down = cx.topology.is_down(cx.now, address.as_ref());
+            for (route, item) in std::mem::take(items).into_items() {
+                if matches(&item, is_down) {
+                    extracted.push(item)
+                } else {
+                    items.push(route.account.clone(), (route, item))
+                }
+            }
+            !items.is_empty()
+        });
+        extracted
+    }
+
+    /// Visits the requests that are not delayed. `keeps` also gets whether their primary is down.
+    pub(in crate::redis) fn retain(&mut self, cx: &mut Context, mut keeps: impl FnMut(&mut Context, &T, bool) -> bool) {
+        self.ready.retain(|address, items| {
+            let is_down = cx.topology.is_down(cx.now, address.as_ref());
+            items.retain(|(_, item)| keeps(cx, item, is_down));
+            !items.is_empty()
+        });
+    }
+}
