@@ -24,6 +24,7 @@ use crate::broker::directory::forwarding::Recipients;
 use crate::broker::directory::{counts, forwarding};
 use crate::broker::history::NumberedBatch;
 use crate::broker::history::stream_end::{REFUSED_OFFSET, outcome_unknown};
+use crate::broker::router::membership::ShardAddr;
 use crate::broker::router::table::FirstHop;
 use crate::broker::router::{BatchOptions, NewMessage, Sender};
 use crate::codec::batch_keys::BatchKeys;
@@ -83,6 +84,26 @@ enum Stage {
     Count(Option<Cursor>),
 }
 
+impl Stage {
+    /// Chooses what the receipt of a routed batch waits for. A receipt must not overtake an error about its batch, so it waits
+    /// for whichever part can still refuse a message.
+    #[inline]
+    fn first(bus: &Bus, client: ClientId, is_subscriber: bool, first_hop: FirstHop, awaited_shards: usize) -> Self {
+        if first_hop == FirstHop::Kept {
+            // A subscriber can have several batches in flight, which only their numbers tell apart.
+            if is_subscriber { Stage::SubscriberStorage(bus.router.outgoing.last_number()) } else { Stage::Storage }
+        } else if bus.router.asks.has_of(client) {
+            // The channel's owner may find no recipient.
+            Stage::Assignment(Key::of(client))
+        } else if awaited_shards > 0 {
+            // Messages between two shards stay in order, so a round trip returns after any refusal.
+            Stage::RoundTrips(awaited_shards)
+        } else {
+            Stage::Count(None)
+        }
+    }
+}
+
 /// The subscriber count of a receipt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Count {
@@ -140,6 +161,41 @@ fn open(bus: &mut Bus, publisher: &Publisher) -> Option<(Sender, FirstHop)> {
             .insert(tag.key, Recipient { adapter: tag.adapter, sink: Sink::Adapter(None), added_to: None });
     }
     Some((Sender { client: bus.client(tag.key), conn, channel, slot, form: Encoding::Frames }, first_hop))
+}
+
+/// Passes a batch to the router. Returns the other shards that must have handled it before its receipt: those that get one of its
+/// replies, and the one that passes it on to wildcards.
+#[inline]
+fn route<'m>(
+    bus: &mut Bus,
+    sender: Sender,
+    is_subscriber: bool,
+    first_hop: FirstHop,
+    options: BatchOptions,
+    messages: impl Iterator<Item = NewMessage<'m>> + Clone,
+) -> BTreeSet<ShardAddr> {
+    let mut shards = BTreeSet::new();
+    let has_envelopes = matches!(first_hop, FirstHop::Envelopes(_));
+    // Each envelope has its own recipient. Without a store, a subscriber's messages take the same path as those without a receipt.
+    if has_envelopes || is_subscriber && first_hop != FirstHop::Kept {
+        for message in messages {
+            let result = bus.router.publish_message(bus.now, &sender, message, bus.out);
+            bus.report_in_order(sender.client, result);
+            if has_envelopes && let Ok(Envelope::Reply(reply)) = envelope::parse(message.payload) {
+                shards.extend(ClientId::parse(reply.origin()).map(|origin| (origin.life, origin.shard)));
+            }
+        }
+        shards.remove(&bus.addr());
+    } else {
+        let frames_len = messages.clone().map(|message| message.meta.encoded_len(message.payload.len())).sum();
+        let options = BatchOptions { frames_len, ..options };
+        bus.router.post_messages(bus.now, sender, first_hop, options, messages, bus.out);
+    }
+    bus.flush();
+    if !bus.router.published.is_empty() {
+        shards.extend(forwarding::publish_pending(bus));
+    }
+    shards
 }
 
 /// Publishes a request. Its replies arrive as [`Notification::Messages`].
@@ -271,6 +327,7 @@ impl Publishes {
         )
     }
 
+    /// Routes a batch. Returns it if its receipt is due at once, and otherwise records what the receipt waits for.
     fn send<'m>(
         &mut self,
         bus: &mut Bus,
@@ -280,58 +337,30 @@ impl Publishes {
         options: BatchOptions,
         messages: impl Iterator<Item = NewMessage<'m>> + Clone,
     ) -> Option<Sent> {
-        let (mut origins, is_subscriber) = (BTreeSet::new(), Key::of(sender.client) != tag.key);
-        let (channel, has_envelopes) = (sender.channel, matches!(first_hop, FirstHop::Envelopes(_)));
+        let channel = sender.channel;
+        // A subscriber has one key for its subscription, and another for each receipt.
+        let is_subscriber = Key::of(sender.client) != tag.key;
+
         // The directory needs the previous use, which publishing replaces.
         let count = bus.membership().is_directory(channel).then(|| Count::request(bus, channel, tag.key));
-        if has_envelopes || is_subscriber && first_hop != FirstHop::Kept {
-            for message in messages {
-                let result = bus.router.publish_message(bus.now, &sender, message, bus.out);
-                bus.report_in_order(sender.client, result);
-                if has_envelopes && let Ok(Envelope::Reply(reply)) = envelope::parse(message.payload) {
-                    origins.extend(ClientId::parse(reply.origin()).map(|origin| (origin.life, origin.shard)));
-                }
-            }
-            origins.remove(&bus.addr());
-        } else {
-            let frames_len = messages.clone().map(|message| message.meta.encoded_len(message.payload.len())).sum();
-            bus.router.post_messages(
-                bus.now,
-                sender,
-                first_hop,
-                BatchOptions { frames_len, ..options },
-                messages,
-                bus.out,
-            );
-        }
-        bus.flush();
-        if !bus.router.published.is_empty() {
-            origins.extend(forwarding::publish_pending(bus));
-        }
+        let awaited_shards = route(bus, sender, is_subscriber, first_hop, options, messages);
         // A request to another shard follows the batch, so its response shows that the directory has passed the batch on.
         let count = count.unwrap_or_else(|| Count::request(bus, channel, tag.key));
-        let stage = match first_hop {
-            FirstHop::Kept if is_subscriber => {
-                let number = bus.router.outgoing.last_number();
-                self.by_batch.insert(number, tag.key);
-                Stage::SubscriberStorage(number)
-            }
-            FirstHop::Kept => Stage::Storage,
-            _ if bus.router.asks.has_of(sender.client) => {
-                self.by_client.insert((Key::of(sender.client), tag.key));
-                Stage::Assignment(Key::of(sender.client))
-            }
-            _ if origins.is_empty() && count == Count::Here => {
-                return Some(Sent { tag, channel, cursor: None, clients: None });
-            }
-            _ if origins.is_empty() => Stage::Count(None),
-            _ => {
-                for to in &origins {
+
+        let stage = Stage::first(bus, sender.client, is_subscriber, first_hop, awaited_shards.len());
+        match stage {
+            Stage::Count(_) if count == Count::Here => return Some(Sent { tag, channel, cursor: None, clients: None }),
+            // These responses carry the key of the receipt.
+            Stage::Count(_) | Stage::Storage => {}
+            // These responses name only the batch or the client, so the receipt needs an index.
+            Stage::SubscriberStorage(number) => _ = self.by_batch.insert(number, tag.key),
+            Stage::Assignment(client) => _ = self.by_client.insert((client, tag.key)),
+            Stage::RoundTrips(_) => {
+                for to in &awaited_shards {
                     bus.send(LinkMessage::Trip { to: *to, home: bus.addr(), ticket: Ticket(tag.key.0) });
                 }
-                Stage::RoundTrips(origins.len())
             }
-        };
+        }
         self.pending.insert(tag.key, Pending { adapter: tag.adapter, channel, stage, count });
         None
     }
