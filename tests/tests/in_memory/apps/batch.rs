@@ -230,7 +230,7 @@ fn an_oversized_body_counts_towards_the_limit_that_refused_it() {
         ("/sockjs/000/session/xhr_send", "WRS_MAX_MESSAGE_SIZE", 3),
         ("/channels", "WRS_MAX_BODY_SIZE", 1),
     ] {
-        app.request("POST", target, API_TOKEN, "", &"x".repeat(5 << 20));
+        app.request("POST", target, API_TOKEN, "", &"x".repeat(9 << 20));
         assert_eq!(app.metric(&format!("wrs_limits_reached_total{{limit=\"{limit}\"}}")), count, "{target}");
     }
 }

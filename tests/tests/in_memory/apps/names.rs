@@ -385,7 +385,7 @@ fn one_request_creates_no_more_channels_than_the_limit() {
     let conn = app.send("POST", "/messages", API_TOKEN, "", &batch);
     app.wait(5 * SECOND);
     assert_eq!(channel_count(&mut app), 20);
-    assert_eq!(app.node.text(conn).matches("WRS_MAX_CHANNELS").count(), 280);
+    assert_eq!(app.node.text(conn).matches("too-many-channels").count(), 280);
 }
 
 #[test]
