@@ -11,6 +11,7 @@ from contextlib import ExitStack
 from functools import partial
 
 import httpx
+import pytest
 from feed_readers import Endpoint, Reader, start_programs
 from processes import PATIENCE, Broker, eventually, released
 from shared_relays import API_TOKEN, Relay, cli
@@ -179,12 +180,15 @@ def test_a_failover_and_a_moved_slot_of_a_cluster_repeat_only_what_was_in_flight
     check_only_messages_in_flight_repeat(application, binary, [first, second, replica], [promote_replica, move_slots])
 
 
-def test_released_relays_run_beside_new_ones_through_a_failover(stack: ExitStack, binary: str, tmp_path: pathlib.Path) -> None:
+@pytest.mark.parametrize("release", ["6f57215", "12afee6"])
+def test_released_relays_run_beside_new_ones_through_a_failover(stack: ExitStack, binary: str, tmp_path: pathlib.Path, release: str) -> None:
+    has_generations = release != "12afee6"
     primary, replica = start_with_replica(stack, tmp_path)
-    programs = [binary, os.environ.get("WRS_BIN_RELEASED") or released("build-released")]
+    programs = [binary, released("build-released", release)]
     new, old = (Relay(stack, program, f"{primary.url} {replica.url}", **SETTINGS) for program in programs)
     application = Application([new, old], "feed:app", ["room:1", "room:2"])
-    new.logged("engine-old-relay")
+    if not has_generations:
+        new.logged("engine-old-relay")
     on_new, on_old = (start_programs(relay, binary, "follow", "feed:app", "all") for relay in (new, old))
     readers = [application.endpoint, *on_new, *on_old]
     application.fill(100)
@@ -197,7 +201,8 @@ def test_released_relays_run_beside_new_ones_through_a_failover(stack: ExitStack
         for source in application.sources:
             first_copies = dict.fromkeys(record.data for record in reader.records if record.source == source)
             assert list(first_copies) == new.stored(source) == old.stored(source), reader.name
-    # A released relay translates no cursor, so its readers start again.
+    # A relay without generations translates no cursor, so its readers start again.
     for follower in on_old:
-        assert [record.data for record in follower.records].count(application.confirmed[0]) >= 2, follower.name
+        copies = [record.data for record in follower.records].count(application.confirmed[0])
+        assert copies == 1 if has_generations else copies >= 2, follower.name
     assert not [line for line in new.lines + old.lines if "malformed" in line or "feed-bypassed" in line]
