@@ -50,7 +50,10 @@ pub(crate) use jwt::{JWT_SECRET_BYTES_MIN, JwtSettings, NamespaceSource};
 pub use listener::Listener;
 pub(crate) use listener::{AxonSocket, Protocol};
 pub use listing::{Setting, settings};
-pub use open_files::{OPEN_FILES_FOR_VISITORS, ReservedFiles, clients_max_by_open_files};
+pub use open_files::{
+    CLIENTS_MAX_UNLIMITED, OPEN_FILES_FOR_VISITORS, OPEN_FILES_OF_NODE, OPEN_FILES_OF_SHARD, OPEN_FILES_SHARE_OF_REST,
+    ReservedFiles, clients_max_by_open_files,
+};
 pub(crate) use parse::{Invocation, Mode, load, load_test_server, parse};
 pub use proxy::Proxy;
 pub use pusher_app::PusherApp;
