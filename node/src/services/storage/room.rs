@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use wrs_storage::partition::{MigrationRoom, Partition};
+use wrs_storage::partition::{Disk, MigrationRoom, Partition};
 
 use super::files::PartitionDirectory;
 
@@ -19,13 +19,30 @@ pub(crate) fn capacity_warning(data_directory: &Path, bytes_max: u64) -> Option<
     })
 }
 
+/// The warning for an old store that cannot be read. That need not be damage, because version 0.4 may be writing to it.
+fn unmeasured_warning(data_directory: &Path) -> String {
+    let directory = PartitionDirectory::read_only(data_directory);
+    match directory.capacity().and_then(|capacity| Ok((capacity, directory.free_bytes()?))) {
+        Ok((capacity, free)) => {
+            let files = capacity.saturating_sub(free);
+            format!(
+                "WRS_DATA_DIR: the store of version 0.4 is in use or unreadable; by the size of its files, converting it needs up \
+                 to {} MiB of free space, and the disk has {} MiB",
+                (files + files / 8 + Partition::DISK_RESERVE).div_ceil(1 << 20),
+                free >> 20
+            )
+        }
+        Err(why) => format!("WRS_DATA_DIR: cannot check the disk space for an upgrade: {why}"),
+    }
+}
+
 /// Checks the room for converting a store of version 0.4. Returns a warning, or as an error why the node must not start.
 pub(crate) fn check_migration(data_directory: &Path) -> Result<Option<String>, String> {
     let room = match MigrationRoom::measure(PartitionDirectory::read_only(data_directory)) {
         Ok(Some(room)) => room,
         Ok(None) => return Ok(None),
         // A node with a damaged store must start, so that its cluster can rebuild the replica.
-        Err(why) => return Ok(Some(format!("WRS_DATA_DIR: cannot check the disk space for an upgrade: {why}"))),
+        Err(_) => return Ok(Some(unmeasured_warning(data_directory))),
     };
     let [required, recommended] =
         [room.required, room.recommended].map(|bytes| bytes.saturating_sub(room.free).div_ceil(1 << 20));

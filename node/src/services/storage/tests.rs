@@ -105,3 +105,14 @@ fn the_lowest_documented_file_limit_reserves_enough_for_the_data_directory() {
     const OTHER_FILES: u64 = 4;
     assert!(wrs_core::unstable::settings::ReservedFiles::for_limit(256).own > Partition::OPEN_FILES_MAX + OTHER_FILES);
 }
+
+#[cfg(unix)]
+#[test]
+fn the_room_for_an_unreadable_old_store_is_estimated() {
+    let scratch = Scratch::new();
+    let partition = scratch.path().join(PARTITION_DIRECTORY);
+    std::fs::create_dir_all(&partition).unwrap();
+    std::fs::write(partition.join("store.redb"), [1; 8192]).unwrap();
+    let warning = check_migration(scratch.path()).unwrap().unwrap();
+    assert!(warning.contains("needs up to") && !warning.contains("damaged"), "{warning}");
+}
