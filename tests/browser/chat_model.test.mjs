@@ -11,8 +11,10 @@ const RUN_MS_MAX = 15 * 60_000;
 // The first seed that notices each mutant. The server's timing can change a run, so later seeds are tried if that one does not.
 const MUTANTS = { 'released-route': 0, 'no-version-check': 0, 'no-claim': 2, 'no-seen-check': 1, 'no-user-check': 19, 'no-deadline': 13, 'no-rebuild': 1 };
 const SEEDS_PER_MUTANT = 200;
+// A chat never loaded again if its user changed before the view of the previous user's channel had lost its data.
+const REGRESSION_SEEDS = ['713', '971'];
 
 test('conversations keep their invariants under faults, and each mutant breaks one', async () => {
   const mutants = Object.entries(MUTANTS).map(([name, seed]) => `${name}=${seed}..${seed + SEEDS_PER_MUTANT}`);
-  await promisify(execFile)(process.execPath, [MAIN, '0..12', ...mutants], { timeout: RUN_MS_MAX }).catch(({ stdout, message }) => assert.fail(stdout + message));
+  await promisify(execFile)(process.execPath, [MAIN, '0..12', ...REGRESSION_SEEDS, ...mutants], { timeout: RUN_MS_MAX }).catch(({ stdout, message }) => assert.fail(stdout + message));
 });

@@ -140,6 +140,8 @@ export class ChatSync {
     this.#isSuspended = false;
     if (user === this.#contents.user) return;
     this.#setUser(user);
+    // The route's channel is the previous user's. Its view can report the loss of its data only now, which would suspend the chat for good.
+    if (!this.#options.channel) this.#unwatch();
     // A load that is in flight may have the previous user's credentials.
     this.reload();
   }
@@ -153,8 +155,8 @@ export class ChatSync {
   /** A live view knows when a change may have been missed, and loses its data with its user or its right. @param {string} channel */
   #watch(channel) {
     if (channel === this.#channel) return;
+    this.#unwatch();
     this.#channel = channel;
-    this.#unwatchChannel();
     const load = () => {
       this.#isSuspended = false;
       this.#loader.request();
@@ -167,6 +169,12 @@ export class ChatSync {
       if (before.data && !view.data) this.#suspend();
       before = view;
     });
+  }
+
+  #unwatch() {
+    this.#unwatchChannel();
+    this.#unwatchChannel = () => {};
+    this.#channel = undefined;
   }
 
   /** @param {AbortSignal} signal */
