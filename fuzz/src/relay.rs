@@ -1,5 +1,5 @@
 //! Relays on the model of Redis, with some of its replies and notifications changed. The link must become idle, every request must
-//! get a response, and the relays must stop when they are told to.
+//! get a response, and the relays must shut down on request.
 
 use serde_json::{Value, json};
 use wrs_core::shared::{Call, Reply};

@@ -17,7 +17,7 @@ impl EngineMemory {
         self.max
     }
 
-    /// Whether the last quarter is in use, which operators are told to keep free.
+    /// Whether the last quarter is in use. The manual recommends keeping it free.
     pub(crate) fn is_short(self) -> bool {
         self.is_above(3, 4)
     }

@@ -9,7 +9,7 @@ use crate::api::message_key::{KeyName, MessageKey, NumberedKey, scope_key};
 use crate::auth::grant::Grant;
 use crate::broker::router::BatchOptions;
 
-/// Whether a client that may have asked for `keys=strict` is told that all nodes and relays use records.
+/// Whether the response confirms `keys=strict`: the client has requested it, and all nodes and relays use records.
 #[inline]
 pub(super) fn applies_strict_keys(io: &Io, is_requested: bool) -> bool {
     is_requested && io.broker.supports_strict_keys(&io.cx)
