@@ -9,7 +9,8 @@ import { eventually, startBrowser, withoutChromium } from './browser.mjs';
 import { openGate } from './gate.mjs';
 import { startNode } from './node_of_wrs.mjs';
 
-const RELEASES = ['6f57215', '12afee6', '09994aa', 'c2d0500', '81942de'];
+// The first release had no client.
+const RELEASES = readFileSync(new URL('../released/RELEASES', import.meta.url), 'utf8').trim().split('\n').slice(1);
 const TRANSPORTS = ['socket', 'events', 'polls'];
 // Covers the client's reconnect backoff on a busy machine.
 const RECONNECT_MS_MAX = 30000;

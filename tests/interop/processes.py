@@ -27,6 +27,12 @@ def installed(program: str) -> str:
     return path
 
 
+def recent_releases() -> list[str]:
+    """The last two releases, whose servers CI builds. With WRS_TEST_ALL_RELEASES, all that have the packages' streams."""
+    commits = (ROOT / "tests/released/RELEASES").read_text().split()
+    return commits[commits.index("12afee6") if os.environ.get("WRS_TEST_ALL_RELEASES") else -2 :]
+
+
 def released(script: str, commit: str = "") -> str:
     """Runs `build-released` or `extract-released`, and returns the path of a release's server or source (default: the last)."""
     done = subprocess.run([ROOT / "scripts" / script, commit], stdout=subprocess.PIPE, text=True, check=False)

@@ -13,7 +13,7 @@ from functools import partial
 import httpx
 import pytest
 from feed_readers import Endpoint, Reader, start_programs
-from processes import PATIENCE, Broker, eventually, released
+from processes import PATIENCE, Broker, eventually, recent_releases, released
 from shared_relays import API_TOKEN, Relay, cli
 from test_shared_failover import Cluster, await_reply, start_server
 
@@ -180,7 +180,7 @@ def test_a_failover_and_a_moved_slot_of_a_cluster_repeat_only_what_was_in_flight
     check_only_messages_in_flight_repeat(application, binary, [first, second, replica], [promote_replica, move_slots])
 
 
-@pytest.mark.parametrize("release", ["6f57215", "12afee6"])
+@pytest.mark.parametrize("release", recent_releases())
 def test_released_relays_run_beside_new_ones_through_a_failover(stack: ExitStack, binary: str, tmp_path: pathlib.Path, release: str) -> None:
     has_generations = release != "12afee6"
     primary, replica = start_with_replica(stack, tmp_path)

@@ -1,4 +1,4 @@
-"""Every stream writer with every reader, from this checkout and from the last two releases, on their servers."""
+"""Every stream writer with every reader, from this checkout and from recent releases, on their servers."""
 
 import contextlib
 import json
@@ -7,10 +7,10 @@ import sys
 
 import pytest
 from durable_node import API_TOKEN, DurableNode
-from processes import PATIENCE, Process, released
+from processes import PATIENCE, Process, recent_releases, released
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-RELEASES = ["6f57215", "12afee6"]
+RELEASES = recent_releases()
 STREAMS = {"stream": {"pattern": "pub-sub", "durable": True, "closable": True}}
 
 # Both writers fail in their first run, and finish in a second one that has the same attempt, as after a `Release`.

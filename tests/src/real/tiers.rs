@@ -13,7 +13,7 @@
 /// | `quick` | `cargo test`, if the server's tier is `quick` too |
 /// | `long` | `scripts/test-long` |
 /// | `needs_cc`, `needs_io_uring`, `needs_namespaces`, `needs_released` | `scripts/test-long`, if the prerequisite is present |
-/// | `needs_released_before_0_4`, `needs_released_09994aa`, `needs_released_6f57215` | Like `needs_released`, but only with the releases that lack the scenario's feature |
+/// | `needs_released_before_0_4`, `needs_released_09994aa`, `needs_released_6f57215`, `needs_released_4a74399` | Like `needs_released`, but only with the releases that lack the scenario's feature |
 /// | `load` | `scripts/test-long load` |
 ///
 /// The tags of the last three rows become the last part of the test's name, so that the script can select them.
@@ -42,6 +42,9 @@ macro_rules! scenario_test {
     };
     ([$tier:ident] [needs_released_6f57215 $default:ident] $($test:tt)*) => {
         $crate::scenario_test! { @tagged needs_released_6f57215 "needs a released server: scripts/test-long" $($test)* }
+    };
+    ([$tier:ident] [needs_released_4a74399 $default:ident] $($test:tt)*) => {
+        $crate::scenario_test! { @tagged needs_released_4a74399 "needs a released server: scripts/test-long" $($test)* }
     };
     ([$tier:ident] [load $default:ident] $($test:tt)*) => {
         $crate::scenario_test! { @tagged load_test "needs an idle machine: scripts/test-long load" $($test)* }

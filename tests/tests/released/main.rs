@@ -3,7 +3,8 @@
 //!
 //! `tests/released` has a folder for each supported release. In it, `data/` holds directories that its servers wrote,
 //! `channels.json` describes their contents, and `embed.rs` is a program that embeds the core. These files never change, except
-//! for lints. A new format gets its own folder, which a run with `WRS_WRITE_RELEASED=COMMIT` creates.
+//! for lints. A new format gets its own folder, which a run with `WRS_WRITE_RELEASED=COMMIT` creates. `RELEASES` lists the
+//! released commits in order.
 #![cfg(unix)]
 #![allow(
     clippy::unwrap_used,
@@ -27,6 +28,9 @@ mod embed_09994aa;
 #[path = "../../released/12afee6/embed.rs"]
 #[rustfmt::skip]
 mod embed_12afee6;
+#[path = "../../released/4a74399/embed.rs"]
+#[rustfmt::skip]
+mod embed_4a74399;
 #[path = "../../released/6f57215/embed.rs"]
 #[rustfmt::skip]
 mod embed_6f57215;
@@ -41,6 +45,7 @@ mod embed_c2d0500;
 #[path = "../../released/d8e5f08/embed.rs"]
 #[expect(deprecated, reason = "a released program may get deprecation warnings")]
 mod embed_d8e5f08;
+mod format_10;
 mod format_9;
 mod multiplexed;
 mod release;
@@ -59,6 +64,8 @@ release::release_tests!(data_09994aa, folder: "09994aa", namespaces: "jobs, room
 release::release_tests!(data_12afee6, folder: "12afee6", namespaces: "jobs, room, stream, user");
 // Tables and their manifest, an interrupted merge and migration, numbered keys, and generations in Redis.
 release::release_tests!(data_6f57215, folder: "6f57215", namespaces: "jobs, room, stream, user");
+// The pauses, limits and totals of queues, replacements, schedules, and a store that was killed just after its upgrade.
+release::release_tests!(data_4a74399, folder: "4a74399", namespaces: "jobs, room, stream, user");
 
 #[test]
 fn a_program_written_against_d8e5f08_builds_and_runs() {
@@ -91,6 +98,11 @@ fn a_program_written_against_6f57215_builds_and_runs() {
 }
 
 #[test]
+fn a_program_written_against_4a74399_builds_and_runs() {
+    embed_4a74399::main();
+}
+
+#[test]
 fn released_data_directories_open_with_smol() {
     every_folder_opens(Kind::Smol);
 }
@@ -109,6 +121,7 @@ fn every_folder_opens(kind: Kind) {
             backup::FOLDER,
             data_09994aa::FOLDER,
             data_12afee6::FOLDER,
+            data_4a74399::FOLDER,
             data_6f57215::FOLDER,
             data_81942de::FOLDER,
             data_c2d0500::FOLDER,
@@ -116,7 +129,7 @@ fn every_folder_opens(kind: Kind) {
             data_durable::FOLDER,
             data_tasks::FOLDER,
         ];
-        if !checked_elsewhere.iter().any(|own| folder.ends_with(own)) {
+        if folder.is_dir() && !checked_elsewhere.iter().any(|own| folder.ends_with(own)) {
             stores += folder_opens(kind, &folder, &SETTINGS, holds);
         }
     }

@@ -1,4 +1,4 @@
-//! The checks that the releases since `09994aa` share. Each has recorded data directories, a backup of the same contents, the keys of
+//! The checks that the releases since `09994aa` share. Each has recorded data directories, backups of the same contents, the keys of
 //! shared channels in Redis, and the file of `wrs init`. Its `channels.json` says what they hold, and so selects the checks.
 //!
 //! The stored webhooks and cluster members have the same fixed ports as those of `81942de`.
@@ -16,6 +16,7 @@ use crate::data_c2d0500::{Node, check_messages, check_position, check_retry, now
 use crate::data_durable::{assert_contains, contains};
 use crate::duplicates::Duplicates;
 use crate::format_9::{check_bulk, check_generations, check_numbered_keys};
+use crate::format_10::Queue;
 use crate::multiplexed::{check_batch_keys, check_presence, check_wildcard};
 use crate::{released, start_copy, text};
 
@@ -48,8 +49,8 @@ macro_rules! release_tests {
 
             #[test]
             #[ignore = "long: scripts/test-long"]
-            fn its_backup_is_restored() {
-                Release(FOLDER).check_backup();
+            fn its_backups_are_restored() {
+                Release(FOLDER).check_backups();
             }
 
             #[test]
@@ -86,7 +87,11 @@ impl Release {
 
     /// The names of the stores that consist of data directories.
     pub fn data_directories(&self) -> Vec<String> {
-        self.stores().into_keys().filter(|name| name != "backup" && name != "redis").collect()
+        let stores = self.stores().into_iter();
+        stores
+            .filter(|(_, store)| store["backup"].is_null() && store["redis"].is_null())
+            .map(|(name, _)| name)
+            .collect()
     }
 
     /// Returns the folder with a store's directories. An archive is unpacked into `scratch`.
@@ -125,14 +130,19 @@ impl Release {
         }
     }
 
-    pub fn check_backup(&self) {
+    pub fn check_backups(&self) {
         let _receiver = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
-        let (store, target, backup) = (self.recorded("backup"), Scratch::new(), self.file("wrs.backup"));
-        reset_calls(Duplicates::of(&store));
-        let [backup, path] = [&backup, target.path()].map(|path| path.to_str().unwrap());
-        let (code, _, error) = exit_of(SMOL, &["restore", backup, "--data-dir", path]);
-        assert_eq!(code, Some(0), "{error}");
-        check_store(&[&start(&[settings_of(&store), vec![format!("WRS_DATA_DIR={path}")]].concat())], &store);
+        let stores: Vec<Value> = self.stores().into_values().filter(|store| store["backup"].is_string()).collect();
+        assert!(!stores.is_empty());
+        for store in stores {
+            let (target, backup) = (Scratch::new(), self.file(&text(&store["backup"])));
+            reset_calls(Duplicates::of(&store));
+            let [backup, path] = [&backup, target.path()].map(|path| path.to_str().unwrap());
+            println!("{backup}");
+            let (code, _, error) = exit_of(SMOL, &["restore", backup, "--data-dir", path]);
+            assert_eq!(code, Some(0), "{error}");
+            check_store(&[&start(&[settings_of(&store), vec![format!("WRS_DATA_DIR={path}")]].concat())], &store);
+        }
     }
 
     /// `wrs check` must accept the file without a warning about it, and list these `namespaces`.
@@ -214,7 +224,9 @@ fn check_store(servers: &[&Server], store: &Value) {
         check_retry(server, &channel, wanted);
         check_batch_keys(&node(number), wanted);
         check_presence(&node(number), wanted);
-        if wanted.get("queue").is_some() {
+        if wanted.get("schedules").is_some() {
+            stored.queue(store).check_schedules();
+        } else if wanted.get("queue").is_some() {
             stored.check_queue(store);
         } else if let Some(bulk) = wanted.get("bulk") {
             check_bulk(server, &channel, bulk);
@@ -270,8 +282,9 @@ fn with_new_cursors(server: &Server, channel: &Channel, wanted: &Value) -> Value
     let first_task = |lists: &Value| STATES.iter().find_map(|state| lists[state][0].get("cursor").cloned());
     let (old, new) = if let Some(push) = wanted.get("push") {
         (text(&push["held"]), calls_to(&push["hook"], 1)[0].id.replacen("task_", "", 1))
-    } else if let Some(lists) = wanted.get("lists") {
-        (text(&first_task(lists).unwrap()), text(&first_task(&tasks_by_state(server, channel)).unwrap()))
+    } else if wanted.get("queue").is_some() {
+        let Some(old) = first_task(&wanted["lists"]) else { return wanted.clone() };
+        (text(&old), text(&first_task(&tasks_by_state(server, channel)).unwrap()))
     } else {
         let old =
             text(wanted.get("cursor").unwrap_or(&items(&wanted["records"]).last().unwrap_or(&Value::Null)["cursor"]));
@@ -418,6 +431,12 @@ impl Stored<'_> {
         if is_queue { assert_eq!([add(), add()], [200, 503]) } else { assert_size(change) }
     }
 
+    fn queue<'a>(&'a self, store: &'a Value) -> Queue<'a> {
+        let ended_leases = if self.is_restored { items(&self.wanted["lists"]["leased"]).len() as u64 } else { 0 };
+        let node = Node { server: self.server, env: &store["env"] };
+        Queue { node, channel: self.channel, wanted: self.wanted, ended_leases }
+    }
+
     fn check_queue(&self, store: &Value) {
         if let Some(push) = self.wanted.get("push") {
             return self.check_push(push);
@@ -436,6 +455,7 @@ impl Stored<'_> {
                 assert_eq!(self.post(&format!("leases/{}/extend", text(lease))), status, "{lease}");
             }
         }
+        self.queue(store).check_controls();
         if let Some(order) = self.wanted.get("order") {
             self.check_order(order);
         }

@@ -47,13 +47,11 @@ fn every_link_and_every_released_anchor_has_exactly_one_target() {
     let html = String::from_utf8(Pages::new(&context).get(web::Page::Readme).body.to_vec()).unwrap();
     let values = |opening| html.split(opening).skip(1).map(|rest| rest.split('"').next().unwrap());
     let ids: Vec<&str> = values(" id=\"").collect();
-    let released = [
-        include_str!("../../released/c2d0500/anchors.txt"),
-        include_str!("../../released/09994aa/anchors.txt"),
-        include_str!("../../released/12afee6/anchors.txt"),
-        include_str!("../../released/6f57215/anchors.txt"),
-    ];
-    let released = released.into_iter().flat_map(str::lines);
+    // The first two releases had no recorded anchors.
+    let commits = include_str!("../../released/RELEASES").lines().skip(2);
+    let files = commits.map(|commit| format!("{}/released/{commit}/anchors.txt", env!("CARGO_MANIFEST_DIR")));
+    let released: Vec<String> = files.map(|path| std::fs::read_to_string(path).unwrap()).collect();
+    let released = released.iter().flat_map(|file| file.lines());
     let moved = include_str!("../../../docs/moved.txt").lines().filter(|line| !line.starts_with('#'));
     let anchors = values("href=\"#").chain(released).chain(moved.flat_map(str::split_whitespace));
     let broken: BTreeSet<&str> = anchors.filter(|anchor| ids.iter().filter(|id| *id == anchor).count() != 1).collect();
