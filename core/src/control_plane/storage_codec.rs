@@ -12,7 +12,8 @@ pub(super) const REPLACE: u8 = 0x72;
 const LEASE_KEY_OFFERED: u8 = 0x73;
 const VERSION_8_USED: u8 = 0x74;
 const VERSION_9_USED: u8 = 0x75;
-pub(super) const VERSION_10_USED: u8 = 0x76;
+const VERSION_10_USED: u8 = 0x76;
+pub(super) const VERSION_11_USED: u8 = 0x77;
 
 pub(super) fn put_command(out: &mut BytesMut, command: &StorageCommand) {
     match command {
@@ -28,6 +29,7 @@ pub(super) fn put_command(out: &mut BytesMut, command: &StorageCommand) {
         StorageCommand::Version8Used => out.put_u8(VERSION_8_USED),
         StorageCommand::Version9Used => out.put_u8(VERSION_9_USED),
         StorageCommand::Version10Used => out.put_u8(VERSION_10_USED),
+        StorageCommand::Version11Used => out.put_u8(VERSION_11_USED),
         StorageCommand::Replace(state) => {
             out.put_u8(REPLACE);
             put_state(out, state);
@@ -43,6 +45,7 @@ pub(super) fn read_command(kind: u8, reader: &mut Reader) -> Option<StorageComma
         VERSION_8_USED => StorageCommand::Version8Used,
         VERSION_9_USED => StorageCommand::Version9Used,
         VERSION_10_USED => StorageCommand::Version10Used,
+        VERSION_11_USED => StorageCommand::Version11Used,
         REPLACE => StorageCommand::Replace(read_state(reader)?),
         _ => return None,
     })

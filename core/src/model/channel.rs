@@ -37,6 +37,8 @@ pub(crate) const APPEND_OPTIONS_SINCE: u8 = 8;
 pub(crate) const RECORDS_SINCE: u8 = 9;
 /// The version that introduced pauses, limits on leases, replacements, schedules and totals.
 pub(crate) const CONTROLS_SINCE: u8 = 10;
+/// The version that introduced storage format 5, which reports lost leases and stores schedules by their names.
+pub(crate) const FORMAT_5_SINCE: u8 = 11;
 /// The `ttl` of a history whose messages never expire.
 pub(crate) const TTL_NEVER: u64 = u64::MAX;
 /// In place of a token's hash. No token has this hash.

@@ -30,6 +30,8 @@ pub(crate) enum StorageCommand {
     Version9Used,
     /// The partition may have storage format 4, which needs protocol version 10. Like `LeaseKeyOffered`, this changes no state.
     Version10Used,
+    /// The partition may have storage format 5, which needs protocol version 11. Like `LeaseKeyOffered`, this changes no state.
+    Version11Used,
     /// Replaces the state with a snapshot's. It is never in the log.
     Replace(StorageState),
 }
@@ -62,7 +64,8 @@ impl StorageState {
             | StorageCommand::LeaseKeyOffered
             | StorageCommand::Version8Used
             | StorageCommand::Version9Used
-            | StorageCommand::Version10Used => {}
+            | StorageCommand::Version10Used
+            | StorageCommand::Version11Used => {}
             StorageCommand::Purged(keys) => {
                 for key in keys {
                     self.tombstones.remove(key);

@@ -36,6 +36,8 @@ pub(crate) struct Leader {
     has_format_3: bool,
     /// Whether the machine uses storage format 4, or will before any later command. All nodes then know its responses.
     has_format_4: bool,
+    /// Whether the machine uses storage format 5, or will before any later command.
+    has_format_5: bool,
     is_overloaded: bool,
 }
 
@@ -56,6 +58,7 @@ impl Leader {
             has_lease_key: machine.has_lease_key(),
             has_format_3: machine.has_format_3(),
             has_format_4: machine.has_format_4(),
+            has_format_5: machine.has_format_5(),
             is_overloaded: false,
         }
     }
@@ -155,6 +158,12 @@ impl Leader {
             Request::UseFormat4 => {
                 if !std::mem::replace(&mut self.has_format_4, true) {
                     self.proposals.push(Command::UseFormat4);
+                }
+            }
+            Request::UseFormat5 => {
+                if !std::mem::replace(&mut self.has_format_5, true) {
+                    self.has_format_4 = true;
+                    self.proposals.push(Command::UseFormat5);
                 }
             }
             Request::OfferLeaseKey(key) => {

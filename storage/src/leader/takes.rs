@@ -256,11 +256,7 @@ impl Takes {
 
     fn finish(&mut self, id: u64, tasks: Vec<Task>, outbox: &mut Outbox) {
         let Some(Pending { take: Take { shard, ticket, .. }, acked, .. }) = self.remove(id) else { return };
-        let response = match acked {
-            Some(acks) => Response::Acked { ticket, acks, tasks: Task::split_groups(tasks) },
-            None => Response::tasks(ticket, tasks),
-        };
-        outbox.send(shard, response);
+        outbox.send(shard, Response::leased(ticket, acked, tasks));
     }
 
     fn remove(&mut self, id: u64) -> Option<Pending> {

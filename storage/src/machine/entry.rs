@@ -50,6 +50,8 @@ pub(crate) enum Command {
         limit: u32,
         lease_ms: Option<u64>,
     },
+    /// Switches the store to format 5, which includes the earlier formats.
+    UseFormat5,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -37,7 +37,7 @@ impl Export {
         let mut converted = Vec::with_capacity(rows.len());
         for (key, value) in rows {
             if Space::Summary.contains(&key.0) {
-                let summary = Summary::decode(&key.0, &value.0)?;
+                let summary = Summary::decode(&key.0, &value.0)?.for_backup();
                 self.time = summary.now.time;
                 self.summary = Some((key.clone(), Blob(rows::encode(&key.0, &summary, &[])?.into())));
                 let value = summary.exported(&key.0)?;

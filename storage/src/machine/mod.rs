@@ -18,6 +18,8 @@
 //! Format 4 starts with `Command::UseFormat4`, or with the first operation that needs it. It adds the rows of schedules, and optional
 //! last fields to a queue's header, a group's row, the ready index, a task's state and its error.
 //!
+//! Format 5 starts with `Command::UseFormat5`. Leases then say whether the previous one was lost.
+//!
 //! A **log entry** is an `entry::Entry` in postcard.
 //!
 //! A **key** is a sequence of big-endian integers. Keys that start with 0 are reserved for the replica's own state.

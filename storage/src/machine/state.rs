@@ -11,7 +11,7 @@ use super::publishers::{PUBLISHER_BYTES_MAX, Publishers};
 use super::removals::MergedRemovals;
 use super::serials::Serials;
 use super::sessions::{Admission, Outcome, Sessions};
-use super::summary::{FORMAT_3, FORMAT_4, FORMAT_WITH_KEY, Summary, Totals};
+use super::summary::{FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_WITH_KEY, Summary, Totals};
 use super::timers::Timers;
 use super::update::{Update, step_rows};
 use super::{earlier_logs, feeds, groups, inventory, offsets, queue};
@@ -143,7 +143,8 @@ impl Machine {
                 self.format = self.format.max(FORMAT_WITH_KEY);
             }
             Command::UseFormat3 => self.format = self.format.max(FORMAT_3),
-            Command::UseFormat4 => self.format = FORMAT_4,
+            Command::UseFormat4 => self.format = self.format.max(FORMAT_4),
+            Command::UseFormat5 => self.format = FORMAT_5,
         }
         Ok(())
     }
@@ -287,6 +288,7 @@ impl Machine {
                 serials: self.serials.as_ref(),
                 has_format_3: self.format >= FORMAT_3,
                 has_format_4: self.format >= FORMAT_4,
+                has_format_5: self.format >= FORMAT_5,
                 publishers: &mut self.publishers,
                 key_log,
                 spans,
@@ -344,6 +346,10 @@ impl Machine {
 
     pub(crate) fn has_format_4(&self) -> bool {
         self.format >= FORMAT_4
+    }
+
+    pub(crate) fn has_format_5(&self) -> bool {
+        self.format >= FORMAT_5
     }
 
     pub(crate) fn generation(&self) -> u64 {

@@ -14,6 +14,7 @@ pub(super) const FORMAT_WITHOUT_KEY: u32 = 1;
 pub(super) const FORMAT_WITH_KEY: u32 = 2;
 pub(super) const FORMAT_3: u32 = 3;
 pub(super) const FORMAT_4: u32 = 4;
+pub(super) const FORMAT_5: u32 = 5;
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct Totals {
@@ -65,9 +66,9 @@ impl Summary {
     pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<Self> {
         let (Stored { summary, newer_format }, _) = rows::decode(key, value)?;
         let format = newer_format.unwrap_or(summary.format);
-        if !(FORMAT_WITHOUT_KEY..=FORMAT_4).contains(&format) {
+        if !(FORMAT_WITHOUT_KEY..=FORMAT_5).contains(&format) {
             return Err(StoreError::Damaged(format!(
-                "it has format {format}, and this version reads format {FORMAT_4}"
+                "it has format {format}, and this version reads format {FORMAT_5}"
             )));
         }
         Ok(Summary { format, ..summary })
@@ -75,6 +76,11 @@ impl Summary {
 
     pub(super) fn write(&self, map: &mut dyn Map) -> Result<()> {
         rows::put(map, &Key::new(Space::Summary), self, &[])
+    }
+
+    /// Returns the summary that a backup stands for. The rows of format 5 are safe to ignore, so it claims at most format 4.
+    pub(super) fn for_backup(self) -> Self {
+        Summary { format: self.format.min(FORMAT_4), ..self }
     }
 
     /// Returns the row's value for a backup, which has nothing of format 3. Older versions ignore the fields of format 4.

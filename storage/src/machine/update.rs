@@ -29,6 +29,7 @@ pub(super) struct Update<'a> {
     pub(super) serials: Option<&'a Serials>,
     pub(super) has_format_3: bool,
     pub(super) has_format_4: bool,
+    pub(super) has_format_5: bool,
     pub(super) publishers: &'a mut Publishers,
     pub(super) key_log: &'a mut KeyLog,
     pub(super) spans: &'a mut Spans,

@@ -29,7 +29,9 @@ pub use request::{
     Append, AppendOptions, Feeds, Message, Messages, Operation, Quota, Record, Records, Replacement, Request, Start,
     Target, Wanted, Write,
 };
-pub use response::{Batch, DeadLetter, Description, Page, Refusal, Response, Resume, Size, Task, Waiting, Written};
+pub use response::{
+    Batch, DeadLetter, Description, Page, Refusal, Response, Resume, Size, Task, TaskDetails, Waiting, Written,
+};
 pub use strict_keys::{KEY_AGE_MS, KEYS_MAX, NumberedKeys, PublisherRecord, SEQUENCE_LEAD_MAX, StrictKeys, Verdict};
 pub use tasks::{
     Cancellation, DeadReason, GroupRun, ListPosition, QueueCounts, QueueOptions, QueueStats, TaskInfo, TaskList,

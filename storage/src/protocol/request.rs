@@ -142,6 +142,8 @@ pub enum Request {
         ticket: u64,
         schedules: Vec<(ChannelKey, String)>,
     },
+    /// The partition switches to storage format 5, unless it has it. It needs protocol version 11 on every node.
+    UseFormat5,
 }
 
 /// A change. It takes effect once, however often it is sent, and every repetition gets the first result.

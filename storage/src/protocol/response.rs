@@ -49,7 +49,7 @@ pub enum Response {
         ticket: u64,
         sizes: Vec<Size>,
     },
-    /// The encoding of `Tasks` if any has a group. See [`Response::tasks`] and [`Response::normalize`].
+    /// The encoding of `Tasks` if any has a group. See [`Response::leased`] and [`Response::normalize`].
     GroupedTasks {
         ticket: u64,
         tasks: Vec<(Task, Option<String>)>,
@@ -113,6 +113,12 @@ pub enum Response {
         ticket: u64,
         runs: Vec<Option<u64>>,
     },
+    /// The encoding of `Tasks`, or with `acks` of `Acked`, if any task has a field of storage format 5. See [`Response::leased`].
+    DetailedTasks {
+        ticket: u64,
+        acks: Option<Vec<Result<(), Refusal>>>,
+        tasks: Vec<(Task, TaskDetails)>,
+    },
 }
 
 /// The oldest messages of one source that wait for a feed.
@@ -147,12 +153,16 @@ impl Response {
     /// See `Request::Credit`.
     pub const CREDIT_STEP: u64 = 256 << 10;
 
-    /// The response to a take, in a form that keeps the groups when it is encoded.
-    pub fn tasks(ticket: u64, tasks: Vec<Task>) -> Self {
-        if tasks.iter().all(|task| task.group.is_none()) {
-            return Response::Tasks { ticket, tasks };
+    /// The response to a take, in the oldest form that keeps all fields of the tasks when it is encoded.
+    pub fn leased(ticket: u64, acks: Option<Vec<Result<(), Refusal>>>, tasks: Vec<Task>) -> Self {
+        if tasks.iter().any(|task| task.was_lease_lost) {
+            return Response::DetailedTasks { ticket, acks, tasks: tasks.into_iter().map(Task::split).collect() };
         }
-        Response::GroupedTasks { ticket, tasks: Task::split_groups(tasks) }
+        match acks {
+            Some(acks) => Response::Acked { ticket, acks, tasks: Task::split_groups(tasks) },
+            None if tasks.iter().all(|task| task.group.is_none()) => Response::Tasks { ticket, tasks },
+            None => Response::GroupedTasks { ticket, tasks: Task::split_groups(tasks) },
+        }
     }
 
     /// A page of tasks, in a form that keeps their failures when it is encoded.
@@ -169,6 +179,13 @@ impl Response {
     pub fn normalize(self) -> Self {
         match self {
             Response::GroupedTasks { ticket, tasks } => Response::Tasks { ticket, tasks: Task::with_groups(tasks) },
+            Response::DetailedTasks { ticket, acks, tasks } => {
+                let tasks = tasks.into_iter().map(Task::join).collect();
+                match acks {
+                    Some(acks) => Response::Acked { ticket, acks, tasks: Task::split_groups(tasks) },
+                    None => Response::Tasks { ticket, tasks },
+                }
+            }
             Response::ListedWithFailures { ticket, tasks, next } => {
                 let tasks = tasks.into_iter().map(|(task, failure)| TaskInfo { failure, ..task }).collect();
                 Response::Listed { ticket, tasks, next }
@@ -194,6 +211,7 @@ impl Response {
             Response::GroupedTasks { tasks, .. } | Response::Acked { tasks, .. } => {
                 tasks.iter().map(|(task, _)| task.frame.0.len()).sum()
             }
+            Response::DetailedTasks { tasks, .. } => tasks.iter().map(|(task, _)| task.frame.0.len()).sum(),
             Response::Listed { tasks, .. } => tasks.iter().map(TaskInfo::bytes).sum(),
             Response::ListedWithFailures { tasks, .. } => {
                 tasks.iter().map(|(task, failure)| task.bytes() + failure.stack.as_ref().map_or(0, String::len)).sum()
@@ -306,15 +324,35 @@ pub struct Task {
     /// Older versions do not know it, so it is encoded by [`Response::GroupedTasks`].
     #[serde(skip)]
     pub group: Option<String>,
+    /// Whether its last attempt ended because the lease expired or the worker disconnected. It is set from storage format 5 on, and
+    /// encoded by [`Response::DetailedTasks`].
+    #[serde(skip)]
+    pub was_lease_lost: bool,
+}
+
+/// The fields that the encoding of a [`Task`] lacks.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TaskDetails {
+    group: Option<String>,
+    was_lease_lost: bool,
 }
 
 impl Task {
+    fn split(self) -> (Task, TaskDetails) {
+        let details = TaskDetails { group: self.group, was_lease_lost: self.was_lease_lost };
+        (Task { group: None, was_lease_lost: false, ..self }, details)
+    }
+
+    fn join((task, TaskDetails { group, was_lease_lost }): (Task, TaskDetails)) -> Task {
+        Task { group, was_lease_lost, ..task }
+    }
+
     /// Moves each task's group beside it, where it is encoded.
-    pub fn split_groups(tasks: Vec<Task>) -> Vec<(Task, Option<String>)> {
+    fn split_groups(tasks: Vec<Task>) -> Vec<(Task, Option<String>)> {
         tasks.into_iter().map(|task| (Task { group: None, ..task }, task.group)).collect()
     }
 
-    /// Reverses [`Task::split_groups`].
+    /// Reverses `split_groups`.
     pub fn with_groups(tasks: Vec<(Task, Option<String>)>) -> Vec<Task> {
         tasks.into_iter().map(|(task, group)| Task { group, ..task }).collect()
     }

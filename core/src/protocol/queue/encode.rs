@@ -41,6 +41,9 @@ pub(super) fn put_message(out: &mut BytesMut, cursor: Cursor, time: u64, frame: 
 
 pub(super) fn put_task(out: &mut BytesMut, task: &Task) {
     put(out, format_args!(r#"{{"lease":"{}","attempt":{},"#, LeaseText(task.lease), task.attempt));
+    if task.was_lease_lost {
+        out.put_slice(br#""leaseLost":true,"#);
+    }
     put_text(out, "group", task.group.as_deref());
     put_message(out, task.lease.task, task.time, &task.frame);
 }

@@ -46,6 +46,12 @@ impl Lookup {
 }
 
 impl TaskState {
+    /// Whether the last attempt has failed without a nack. Every failure clears `failed_at`, and only a nack sets it again. A lease that
+    /// was given back is no attempt, and changes neither field.
+    fn was_lease_lost(&self) -> bool {
+        self.attempts > 0 && self.failed_at.is_none()
+    }
+
     /// Returns the number of a lease, if it was issued for this task.
     fn number_of(&self, serials: Option<&Serials>, channel: ChannelKey, lease: Lease) -> Option<u64> {
         let plain = self.plain_leases.unwrap_or(self.leases);
@@ -133,7 +139,10 @@ impl Queue {
             let serial =
                 update.serials.map_or(state.leases, |serials| serials.serial(update.channel, task, state.leases));
             let lease = Lease { task, serial };
-            tasks.push(Task { lease, attempt: state.attempts, time: body.time, frame, group: body.into_group() });
+            // Only format 5 shows that every node can decode the field.
+            let was_lease_lost = update.has_format_5 && earlier.was_lease_lost();
+            let (attempt, time) = (state.attempts, body.time);
+            tasks.push(Task { lease, attempt, time, frame, group: body.into_group(), was_lease_lost });
         }
         let retries =
             if mutant!(ExemptsRetriesFromRate) { tasks.iter().filter(|task| task.attempt > 1).count() } else { 0 };

@@ -11,7 +11,7 @@ fn runs(count: usize) -> Vec<GroupRun> {
     vec![GroupRun { group: Some("g".to_owned()), count: count as u32 }]
 }
 
-fn replacement(offer: Option<Offer>) -> Operation {
+pub(super) fn replacement(offer: Option<Offer>) -> Operation {
     let options = AppendOptions { groups: runs(1), ..AppendOptions::default() };
     Operation::Replace(messages(QUEUE, 1, 1), Box::new(Replacement { options, strict: None, identity: 5, offer }))
 }
@@ -24,12 +24,12 @@ fn hourly_limit() -> Operation {
 }
 
 impl Store {
-    fn backup(&mut self) -> Rows {
+    pub(super) fn backup(&mut self) -> Rows {
         self.reopen();
         back_up(&self.map.rows)
     }
 
-    fn restored(rows: Rows) -> Store {
+    pub(super) fn restored(rows: Rows) -> Store {
         let mut store = Store::new();
         store.machine = Machine::open(&rows).unwrap();
         store.map.rows = rows;
@@ -37,7 +37,7 @@ impl Store {
     }
 
     /// Acknowledges one task after the other, and returns their offsets.
-    fn work(&mut self, count: usize) -> Vec<u64> {
+    pub(super) fn work(&mut self, count: usize) -> Vec<u64> {
         let ack_next = || {
             let lease = self.lease(1).pop()?.lease;
             self.write(Operation::Ack(lease)).unwrap();

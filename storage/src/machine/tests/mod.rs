@@ -5,6 +5,7 @@ mod costs;
 mod earlier_logs;
 mod format_3;
 mod format_4;
+mod format_5;
 mod model;
 mod publishers;
 mod random;

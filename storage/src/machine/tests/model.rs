@@ -421,6 +421,7 @@ impl Channel {
                 time: item.time,
                 frame: item.message.frame.clone(),
                 group: item.group.clone(),
+                was_lease_lost: false,
             }
         };
         ready.into_values().take(limit as usize).map(lease).collect()

@@ -262,3 +262,26 @@ fn access_rules_cover_the_operations_that_have_the_same_effect() {
         }
     }
 }
+
+#[test]
+fn every_kind_of_lease_says_whether_the_last_one_was_lost() {
+    let mut jobs = Jobs::new(json!({"lease": "2s", "attempts": 9, "backoff": 0}));
+    jobs.add(&["x"]);
+    assert_eq!(jobs.lease("")[0].get("leaseLost"), None);
+    jobs.app.wait(3 * SECOND);
+    let task = jobs.lease("").remove(0);
+    assert_eq!(task["leaseLost"], true);
+    jobs.settle(&task, "release");
+    let task = jobs.ok("POST", "/leases", r#"{"acks":["0a1B2c3D-1_1"]}"#)["data"][0].take();
+    assert_eq!(task["leaseLost"], true);
+    jobs.settle(&task, "nack");
+
+    let mut worker = jobs.socket("");
+    jobs.app.wait(SECOND);
+    assert_eq!(jobs.app.frames(&mut worker)[0].get("leaseLost"), None);
+    jobs.app.node.disconnect(worker.conn);
+    let mut worker = jobs.socket("");
+    jobs.app.wait(SECOND);
+    let task = jobs.app.frames(&mut worker).remove(0);
+    assert_eq!(json!([task["attempt"], task["leaseLost"]]), json!([4, true]));
+}

@@ -2,7 +2,7 @@
 //!
 //! Older replicas cannot apply it, so it is offered only once every member supports it. The leader keeps the first offer of any
 //! shard. The control log then records that the key exists, which keeps older nodes out of the cluster. The switches to storage
-//! formats 3 and 4 work in the same way.
+//! formats 3 to 5 work in the same way.
 
 use wrs_storage::protocol::{LeaseKey, Operation, Request};
 
@@ -10,8 +10,12 @@ use crate::broker::bus::Bus;
 use crate::broker::bus::control::{ControlRequests, Proposer};
 use crate::control_plane::LEASE_KEY_SINCE;
 use crate::model::catalogue::Command;
-use crate::model::channel::{APPEND_OPTIONS_SINCE, CONTROLS_SINCE, RECORDS_SINCE};
+use crate::model::channel::{APPEND_OPTIONS_SINCE, CONTROLS_SINCE, FORMAT_5_SINCE, RECORDS_SINCE};
 use crate::model::storage::StorageCommand;
+
+/// The requests for the formats that only work queues need, each with its protocol version. The newest is first.
+static QUEUE_FORMATS: [(u8, Request); 2] =
+    [(FORMAT_5_SINCE, Request::UseFormat5), (CONTROLS_SINCE, Request::UseFormat4)];
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 enum Record {
@@ -72,11 +76,12 @@ impl KeyOffers {
         Some(Request::UseFormat3)
     }
 
-    /// Returns the request for format 4 at the first use of a work queue after all nodes support it.
+    /// Returns the request for a newer format at the first use of a work queue after all nodes support it.
     pub(super) fn on_queue_used(&mut self, bus: &Bus) -> Option<Request> {
-        let is_first =
-            self.version_used < CONTROLS_SINCE && bus.all_support(CONTROLS_SINCE) && self.use_version(CONTROLS_SINCE);
-        is_first.then_some(Request::UseFormat4)
+        let (version, request) =
+            QUEUE_FORMATS.iter().find(|(version, _)| self.version_used < *version && bus.all_support(*version))?;
+        self.use_version(*version);
+        Some(request.clone())
     }
 
     fn use_version(&mut self, version: u8) -> bool {
@@ -92,13 +97,14 @@ impl KeyOffers {
     pub(super) fn on_new_leader(&mut self) -> Option<Request> {
         self.is_offered = false;
         self.is_format_requested = false;
-        (self.version_used >= CONTROLS_SINCE).then_some(Request::UseFormat4)
+        QUEUE_FORMATS.iter().find(|(version, _)| self.version_used >= *version).map(|(_, request)| request.clone())
     }
 
     pub(super) fn propose_record(&mut self, bus: &mut Bus, control: &mut ControlRequests) {
         if self.record == Record::Needed {
             self.record = Record::Proposed;
             let record = match self.version_used {
+                FORMAT_5_SINCE => StorageCommand::Version11Used,
                 CONTROLS_SINCE => StorageCommand::Version10Used,
                 RECORDS_SINCE => StorageCommand::Version9Used,
                 APPEND_OPTIONS_SINCE => StorageCommand::Version8Used,

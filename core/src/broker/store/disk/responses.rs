@@ -123,6 +123,7 @@ impl Disk {
             | Response::Described { ticket, .. }
             | Response::Tasks { ticket, .. }
             | Response::GroupedTasks { ticket, .. }
+            | Response::DetailedTasks { ticket, .. }
             | Response::Acked { ticket, .. }
             | Response::ListedWithFailures { ticket, .. }
             | Response::QueuesWithActivity { ticket, .. }
