@@ -21,7 +21,7 @@ const DAYS_AND_MONTHS: &str = "SUNDAY MONDAY TUESDAY WEDNESDAY THURSDAY FRIDAY S
 
 #[derive(Clone, Debug)]
 pub(crate) struct Timetable {
-    /// The expression in upper case and without extra spaces.
+    /// The expression in upper case and without extra spaces. It still has its steps.
     expression: String,
     cron: Cron,
     zone: TimeZone,
@@ -46,6 +46,29 @@ fn parse_cron(expression: &str) -> Option<Cron> {
     // By default, a list of hours counts as an interval, and loses a run when the clocks go forward.
     let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).sloppy_ranges(true);
     parser.seconds(Seconds::Disallowed).year(Year::Disallowed).build().parse(expression).ok()
+}
+
+/// Reads a step of one over all values as `*`, which has a special meaning in the hour and in both day fields.
+fn without_unit_steps(expression: &str) -> Vec<String> {
+    let is_all = |part: &str| {
+        part.split_once('/').is_some_and(|(range, step)| matches!(range, "*" | "") && step.parse() == Ok(1))
+    };
+    let simplify =
+        |field: &str| field.split(',').map(|part| if is_all(part) { "*" } else { part }).collect::<Vec<_>>().join(",");
+    expression.split(' ').map(simplify).collect()
+}
+
+/// Parses an expression with lists in place of the steps in its times. `croner` takes any step for an interval, which loses or repeats
+/// a run when the clocks change.
+fn parse_with_lists(expression: &str) -> Option<Cron> {
+    let mut fields = without_unit_steps(expression);
+    let pattern = parse_cron(&fields.join(" "))?.pattern;
+    for (field, component) in fields.iter_mut().zip([pattern.minutes, pattern.hours]) {
+        if field.contains('/') && !field.split(',').any(|part| part == "*") {
+            *field = component.values().iter().map(u16::to_string).collect::<Vec<_>>().join(",");
+        }
+    }
+    parse_cron(&fields.join(" "))
 }
 
 /// Parses each field on its own, so that an error can name it.
@@ -81,7 +104,8 @@ impl Timetable {
             expression = abbreviate(&expression)?;
             check_fields(&expression)?;
         }
-        let cron = parse_cron(&expression).ok_or("the nicknames are @hourly, @daily, @weekly, @monthly and @yearly")?;
+        let cron =
+            parse_with_lists(&expression).ok_or("the nicknames are @hourly, @daily, @weekly, @monthly and @yearly")?;
         let timetable = Timetable { expression, cron, zone: TimeZone::UTC };
         timetable.next(0).map(|_| timetable).ok_or_else(|| "it never fires".to_owned())
     }
@@ -94,6 +118,13 @@ impl Timetable {
 
     pub(crate) fn expression(&self) -> &str {
         &self.expression
+    }
+
+    /// Whether a day field starts with `*` and a step, and the other is restricted too. Either may then match, but crontab requires both.
+    pub(crate) fn differs_from_crontab(&self) -> bool {
+        let [_, _, day, _, weekday] = &without_unit_steps(&self.expression)[..] else { return false };
+        let is_restricted = |field: &&String| field.split(',').next() != Some("*");
+        [day, weekday].iter().all(is_restricted) && [day, weekday].iter().any(|field| field.starts_with("*/"))
     }
 
     pub(crate) fn zone(&self) -> &str {
@@ -187,6 +218,35 @@ mod tests {
         assert_eq!(runs("30 2,14 * * *", zone, autumn), ["10-31 02:30 +02:00", "10-31 14:30 +01:00"]);
         assert_eq!(runs("30 * * * *", zone, spring), ["03-28 01:30 +01:00", "03-28 03:30 +02:00"]);
         assert_eq!(runs("30 * * * *", zone, autumn), ["10-31 02:30 +02:00", "10-31 02:30 +01:00"]);
+    }
+
+    #[test]
+    fn a_step_runs_at_the_same_times_as_its_values() {
+        for (step, plain) in [
+            ("30 2-14/12 * * *", "30 2,14 * * *"),
+            ("0-45/15 2 * * *", "0,15,30,45 2 * * *"),
+            ("*/30 2 * * *", "0,30 2 * * *"),
+            ("30 1,2/10 * * *", "30 1,2,12,22 * * *"),
+            ("0 */2 * * *", "0 0,2,4,6,8,10,12,14,16,18,20,22 * * *"),
+            ("*/30 * * * *", "0,30 * * * *"),
+            ("30 */1 * * *", "30 * * * *"),
+            ("0 9 */1 * mon-fri", "0 9 * * mon-fri"),
+            ("0 0 1 * */01", "0 0 1 * *"),
+            ("0 0 */10 * mon", "0 0 1,11,21,31 * mon"),
+        ] {
+            for day in ["2027-03-28", "2027-10-31"] {
+                assert_eq!(runs::<6>(step, "Europe/Berlin", day), runs(plain, "Europe/Berlin", day), "{step} on {day}");
+            }
+            // A stored digest covers this text, and an upgrade must not look like an edit.
+            assert_eq!(Timetable::parse(step).unwrap().expression(), step.to_ascii_uppercase());
+        }
+    }
+
+    #[test]
+    fn only_a_wildcard_with_a_step_beside_another_restricted_day_differs_from_crontab() {
+        let differs = |days: &str| Timetable::parse(&format!("0 0 {days}")).unwrap().differs_from_crontab();
+        assert_eq!(["*/2 * mon", "1 * */2", "*/2 * */3"].map(differs), [true; 3]);
+        assert_eq!(["*/2 * *", "*/1 * mon", "*/2 * */1", "1-31/2 * mon", "1 */2 mon"].map(differs), [false; 5]);
     }
 
     #[test]
