@@ -248,6 +248,14 @@ mod switch {
         KeepsFutureRuns,
         /// A schedule's stored time is reset however little it is ahead.
         ResetsAfterAnyStep,
+        /// Only a schedule's current queue knows its last run, as in format 4.
+        KeepsSchedulesInQueues,
+        /// An edit passes over a run that was due before it, as in format 4.
+        IgnoresOverdueRuns,
+        /// An overdue run is added although the edited schedule does not have it.
+        KeepsEveryOverdueRun,
+        /// In format 5, a schedule starts without the state that its queues have.
+        SkipsScheduleImport,
     }
 
     impl Mutant {

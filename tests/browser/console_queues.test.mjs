@@ -160,13 +160,14 @@ describe('work queues in the console', { skip: withoutChromium }, () => {
     assert.equal(await fact('Workers'), 'busy with 1 task');
   });
 
-  test('schedules are listed with their next and last runs', async (t) => {
+  test('schedules are listed with their next runs and their last tasks', async (t) => {
     const { cells, pretend, showsOnlyText } = await openConsole(t, 'queues');
     const row = async (...titles) => (await Promise.all(titles.map((title) => cells('Schedules', title)))).flat();
-    await soon(() => row('Schedule', 'Queue', 'Cron', 'Last run'), [`leap${JSON.stringify(SCHEDULES.leap.data)}`, 'jobs:reports', '0 3 29 2 *Europe/Berlin', '–']);
+    await soon(() => row('Schedule', 'Queue', 'Cron', 'Last task due', 'Last task'), [`leap${JSON.stringify(SCHEDULES.leap.data)}`, 'jobs:reports', '0 3 29 2 *Europe/Berlin', '–', '–']);
     assert.match((await row('Next run'))[0], /^Feb 29, \d{4}, 02:00in \d/);
-    await pretend('/schedules', () => ({ last: Date.UTC(2024, 1, 29, 2) }));
-    await soon(async () => /^Feb 29, 2024, 02:00\d+ d ago$/.test((await row('Last run'))[0]), true);
+    await pretend('/schedules', () => ({ last: Date.UTC(2024, 1, 29, 2), lastState: 'dead' }));
+    await soon(async () => /^Feb 29, 2024, 02:00\d+ d ago$/.test((await row('Last task due'))[0]), true);
+    assert.deepEqual(await row('Last task'), ['dead']);
     await showsOnlyText();
   });
 

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use wrs_storage::protocol::{
-    Cursor, DeadLetter, Founding, Health, Leadership, Lease, ListPosition, Offer, Operation, QueueStats, Refusal, Size,
-    Status, Task, TaskInfo, TaskList, Written,
+    Cursor, DeadLetter, Founding, Health, LastRun, Leadership, Lease, ListPosition, Operation, QueueStats, Refusal,
+    RunOffer, Size, Status, Task, TaskInfo, TaskList, Written,
 };
 
 use super::members::Members;
@@ -142,12 +142,10 @@ pub(crate) enum StorageRequest {
     Pause,
     /// Offers a run of the schedule that has this group. `frame` is its task.
     Offer {
-        offer: Offer,
+        offer: RunOffer,
         group: String,
         frame: Bytes,
     },
-    /// Asks for the last runs of the schedules that have these queues and groups.
-    LastRuns(Vec<(ChannelId, String)>),
     ListDead {
         after: Option<Cursor>,
         limit: u32,
@@ -171,7 +169,7 @@ pub(crate) enum StorageRequest {
 pub(crate) enum StorageResponse {
     Tasks(Vec<Task>),
     Acked { acks: Vec<Result<(), Refusal>>, tasks: Vec<Task> },
-    LastRuns(Vec<Option<u64>>),
+    LastRuns(Vec<LastRun>),
     Written(Written),
     DeadLetters { letters: Vec<DeadLetter>, more: bool },
     Listed { tasks: Vec<TaskInfo>, next: Option<ListPosition> },

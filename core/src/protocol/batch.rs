@@ -19,7 +19,7 @@ use super::io::Io;
 use super::keys::{StoredKeys, applies_strict_keys};
 use super::refusal_state::Caller;
 use super::request::{
-    HttpRequest, authenticate, channel, check_delay, message_meta, not_serving, task_group, wall_clock,
+    HttpRequest, authenticate, channel, check_delay, check_task_name, message_meta, not_serving, task_group, wall_clock,
 };
 use super::tasks::Task;
 use crate::api::batch::{BatchEntry, BatchPair, BatchRequest, Receipt, put_results, read_batch};
@@ -172,6 +172,7 @@ impl Batch {
         };
         let BatchEntry { kind, ref payload, key, delay_ms, replaces, .. } = *entry;
         check_delay(io.broker, grant.channel(), delay_ms)?;
+        check_task_name(io.broker, &grant, meta.name.as_deref())?;
         let group = task_group(io, &grant, (entry.group.as_ref(), replaces), || principal.has_api_token())?;
         match FirstHop::for_channel(channel(io.broker, grant.channel())?) {
             FirstHop::Plain(To::Sender) => {

@@ -10,7 +10,7 @@ use super::adapter::{Adapter, NodeEvent};
 use super::io::Io;
 use super::keys::{StoredKeys, applies_strict_keys};
 use super::request::{
-    HttpRequest, authorize, channel, is_queue, refuse_queue, task_group, verify_api_token, wall_clock,
+    HttpRequest, authorize, channel, check_task_name, is_queue, refuse_queue, task_group, verify_api_token, wall_clock,
 };
 use crate::api::message_key::{KeyParameters, MessageKey};
 use crate::api::parameters::switch;
@@ -120,6 +120,7 @@ impl Publishers {
     ) -> Result<Option<Response>, Problem> {
         let grant = authorize(io.broker, request.head, id, Intent::Publish)?;
         let meta = request.message_meta(io, grant.identity())?;
+        check_task_name(io.broker, &grant, meta.name.as_deref())?;
         if io.broker.catalogue().feeds().is_feed(id) {
             return Err(PublishError::Feed.into());
         }

@@ -218,6 +218,21 @@ pub(super) fn check_delay(broker: &Broker, id: ChannelId, delay_ms: u64) -> Resu
     if delay_ms == 0 || is_queue(broker, id) { Ok(()) } else { Err(Problem::needs_queue()) }
 }
 
+/// Checks the name of a message. A handler takes a task with a schedule's name for one of its runs.
+#[inline]
+pub(super) fn check_task_name(broker: &Broker, grant: &Grant, name: Option<&str>) -> Result<(), Problem> {
+    let (schedules, queue) = (broker.schedules(), || broker.catalogue().name_of(grant.channel()));
+    if name.is_some_and(|name| !schedules.is_empty() && schedules.owns_name(queue(), name)) {
+        return require_manager(grant, "The name of a schedule");
+    }
+    Ok(())
+}
+
+fn require_manager(grant: &Grant, what: &str) -> Result<(), Problem> {
+    let detail = || format!("{what} requires the API token, or the queue's own token.").into();
+    grant.check_manager().map_err(|denied| Problem { detail: detail(), ..denied.into() })
+}
+
 /// Checks the options `group` and `replace` of a message, and returns the group. Channels other than work queues ignore that.
 #[inline]
 pub(super) fn task_group(
@@ -246,16 +261,12 @@ fn check_task_group(
         return if replaces { Err(Problem::needs_queue()) } else { Ok(None) };
     }
     api::queue::check_group(group)?;
-    let check_manager = |what: &str| {
-        let detail = || format!("{what} requires the API token, or the queue's own token.").into();
-        grant.check_manager().map_err(|denied| Problem { detail: detail(), ..denied.into() })
-    };
     // A delayed task in a schedule's group would block its runs.
     if broker.schedules().owns_group(broker.catalogue().name_of(id), group) {
-        check_manager("The group of a schedule")?;
+        require_manager(grant, "The group of a schedule")?;
     }
     if replaces {
-        check_manager("The option \"replace\" deletes a task, so it")?;
+        require_manager(grant, "The option \"replace\" deletes a task, so it")?;
         let cancel = "/tasks/0a1B2c3D-1/cancel";
         if !has_api_token()
             && api::is_guarded(io.cx.config, broker.catalogue(), &Method::POST, &ChannelRef::Id(id), cancel)

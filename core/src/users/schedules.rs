@@ -29,6 +29,8 @@ pub(crate) struct Schedule {
     pub(crate) cron: String,
     pub(crate) timetable: Timetable,
     pub(crate) data: Option<Value>,
+    /// Why the expression may not mean what its author expects. It starts with its path.
+    warning: Option<String>,
 }
 
 impl Schedule {
@@ -57,7 +59,14 @@ impl Schedule {
             })?;
         }
         let data = data.map(|data| data.value()).transpose()?;
-        let schedule = Schedule { name, queue, cron: expression, timetable, data };
+        let warning = timetable.differs_from_crontab().then(|| {
+            cron.error(format_args!(
+                "{:?} runs on the days that match either day field, but crontab requires both if one starts with \"*\". \
+                 To confirm, write the step with a range, such as 1-31/2",
+                shorten(&expression)
+            ))
+        });
+        let schedule = Schedule { name, queue, cron: expression, timetable, data, warning };
         let own_max = namespaces.get(schedule.queue.namespace()).and_then(|namespace| namespace.limits.message_size);
         let bytes_max = own_max.unwrap_or(u64::MAX).min(config.message_bytes_max as u64);
         if schedule.payload(u64::MAX).len() as u64 > bytes_max {
@@ -66,7 +75,7 @@ impl Schedule {
         Ok(schedule)
     }
 
-    /// A digest of the expression and the zone. The queue stores it, so it must not change between releases.
+    /// A digest of the expression and the zone. The storage keeps it, so it must not change between releases.
     pub(crate) fn definition(&self) -> u64 {
         digest::digest(json!([self.timetable.expression(), self.timetable.zone()]))
     }
@@ -135,12 +144,18 @@ impl Schedules {
         self.0.values()
     }
 
+    pub(super) fn warnings(&self) -> impl Iterator<Item = &str> {
+        self.iter().filter_map(|schedule| schedule.warning.as_deref())
+    }
+
+    /// Whether the runs of a schedule have this name in this queue.
+    pub(crate) fn owns_name(&self, queue: Option<&ChannelName>, name: &str) -> bool {
+        self.0.get(name).is_some_and(|schedule| Some(&schedule.queue) == queue)
+    }
+
     /// Whether the runs of a schedule have this group in this queue.
     pub(crate) fn owns_group(&self, queue: Option<&ChannelName>, group: &str) -> bool {
-        group
-            .strip_prefix(GROUP_PREFIX)
-            .and_then(|name| self.0.get(name))
-            .is_some_and(|schedule| Some(&schedule.queue) == queue)
+        group.strip_prefix(GROUP_PREFIX).is_some_and(|name| self.owns_name(queue, name))
     }
 
     /// The digest by which nodes compare their schedules. It is 0 without any.

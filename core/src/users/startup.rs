@@ -40,6 +40,7 @@ pub(crate) fn prepare(
 ) -> Result<Vec<String>, String> {
     let mut warnings = prepare_users(config, read)?;
     let schedules = Schedules::parse(config).map_err(|why| config.schedules.locate(&why))?;
+    warnings.extend(schedules.warnings().map(|warning| config.schedules.locate(warning)));
     if !schedules.is_empty() && config.data_dir.is_none() {
         warnings.push("WRS_SCHEDULES cannot run without WRS_DATA_DIR, which work queues need".into());
     }

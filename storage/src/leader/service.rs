@@ -272,8 +272,8 @@ impl Leader {
                 Response::listed(ticket, Vec::from_iter(machine.task(map, channel, task, time)?), None)
             }
             Query::LastRuns(schedules) => {
-                let runs = schedules.iter().map(|(channel, group)| Machine::last_run(map, *channel, group));
-                Response::LastRuns { ticket, runs: runs.collect::<Result<_, _>>()? }
+                let runs = schedules.iter().map(|(channel, group)| machine.last_run(map, *channel, group, time));
+                Response::last_runs(ticket, runs.collect::<Result<_, _>>()?)
             }
             Query::Queues(channels) if self.has_format_4 => {
                 let describe = |channel| {

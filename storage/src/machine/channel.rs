@@ -50,6 +50,7 @@ impl Header {
                 self.append_with(update, append, &options.0, Some(&options.1), origin)
             }
             Operation::Replace(append, replacement) => self.replace(update, append, &replacement, origin),
+            Operation::OfferRun(append, offer) => self.offer_run(update, append, &offer, origin),
             Operation::Copied(copied) => feeds::advance(update, &copied).map(done),
             Operation::Configure { revision, settings } => {
                 if revision >= self.revision() {

@@ -61,6 +61,7 @@ impl Export {
         // A restored cluster has other shards, and older versions cannot read every result that a session holds.
         !Space::Sessions.contains(key)
             && !Space::KeyPages.contains(key)
+            && !Space::ScheduleImport.contains(key)
             && expiry(key, value).is_none_or(|expires| self.time < expires)
     }
 

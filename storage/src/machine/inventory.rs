@@ -1,4 +1,4 @@
-//! Walks over all channels, for a restore or a recovery. This reads a few rows of each, so no log entry may do it.
+//! Walks over all channels. This reads a few rows of each, so a log entry may only do a part of it.
 
 use std::collections::BTreeSet;
 
@@ -10,20 +10,23 @@ use crate::protocol::ChannelKey;
 pub(super) fn channels(map: &dyn Map) -> Result<BTreeSet<ChannelKey>> {
     let mut found = BTreeSet::new();
     for space in [Space::Headers, Space::Data] {
-        let mut rest = Key::new(space).all();
-        loop {
-            let mut next = None;
-            map.scan(&rest.start, &rest.end, Direction::Forward, &mut |key, _| {
-                next = key.get(1..).and_then(<[u8]>::first_chunk).copied().map(u64::from_be_bytes);
-                false
-            })?;
-            let Some(channel) = next else { break };
-            found.insert(ChannelKey(channel));
-            let Some(following) = channel.checked_add(1) else { break };
-            rest.start = Key::new(space).with(following);
+        let mut first = Some(0);
+        while let Some(channel) = first.map_or(Ok(None), |first| next_channel(map, space, ChannelKey(first)))? {
+            found.insert(channel);
+            first = channel.0.checked_add(1);
         }
     }
     Ok(found)
+}
+
+/// Returns the lowest channel from `first` on that has a row in a space.
+pub(super) fn next_channel(map: &dyn Map, space: Space, first: ChannelKey) -> Result<Option<ChannelKey>> {
+    let mut next = None;
+    map.scan(&Key::new(space).with(first.0), &Key::new(space).all().end, Direction::Forward, &mut |key, _| {
+        next = key.get(1..).and_then(<[u8]>::first_chunk).copied().map(u64::from_be_bytes);
+        false
+    })?;
+    Ok(next.map(ChannelKey))
 }
 
 /// Returns the sources whose messages wait for a feed.

@@ -26,6 +26,8 @@ pub(super) enum Space {
     Publishers = 9,
     KeyBlocks = 10,
     KeyPages = 11,
+    Schedules = 12,
+    ScheduleImport = 13,
 }
 
 impl Space {

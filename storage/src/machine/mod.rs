@@ -18,7 +18,8 @@
 //! Format 4 starts with `Command::UseFormat4`, or with the first operation that needs it. It adds the rows of schedules, and optional
 //! last fields to a queue's header, a group's row, the ready index, a task's state and its error.
 //!
-//! Format 5 starts with `Command::UseFormat5`. Leases then say whether the previous one was lost.
+//! Format 5 starts with `Command::UseFormat5`, or with the first operation that needs it. It adds the rows of schedules outside their
+//! queues, and leases say whether the previous one was lost. A backup has these rows, and claims format 4.
 //!
 //! A **log entry** is an `entry::Entry` in postcard.
 //!
@@ -56,6 +57,8 @@
 //! | 9, publisher | `publishers::PublisherRow`, which expires | |
 //! | 10, channel, block | `key_log::LoggedKey`s | |
 //! | 11, channel, page | none | the fingerprints of logged keys |
+//! | 12, digest | `queue::schedules::NamedRow` | |
+//! | 13 | `queue::schedules::ScheduleImport` | |
 //!
 //! The rows that start with 1, 2, 3 and 9 change with almost every write, so they are kept in memory and written by `flush`.
 //!

@@ -8,6 +8,7 @@ use super::header::{Content, Header, History};
 use super::map::{Map, Result, StoreError};
 use super::page::{Reader, page_bytes};
 use super::publishers::{PUBLISHER_BYTES_MAX, Publishers};
+use super::queue::ScheduleImport;
 use super::removals::MergedRemovals;
 use super::serials::Serials;
 use super::sessions::{Admission, Outcome, Sessions};
@@ -22,6 +23,7 @@ use crate::protocol::{
 
 mod queues;
 mod records;
+mod schedules;
 mod trims;
 
 pub(crate) use queues::Backlog;
@@ -63,6 +65,7 @@ pub(crate) struct Machine {
     publishers: Publishers,
     sessions: Sessions,
     timers: Timers,
+    schedule_import: ScheduleImport,
 }
 
 impl Machine {
@@ -83,6 +86,7 @@ impl Machine {
             publishers: Publishers::new(sizes.publisher_bytes),
             sessions,
             timers,
+            schedule_import: ScheduleImport::open(map)?,
         })
     }
 
@@ -155,6 +159,9 @@ impl Machine {
             self.sessions.drop_idle(map, time)?;
         }
         self.now.time = self.now.time.max(time);
+        if self.schedule_import.is_running() {
+            self.schedule_import.step(map)?;
+        }
         let mut budget = step_rows();
         while let Some((due, channel)) = self.timers.next().filter(|(due, _)| *due <= self.now && budget > 0) {
             budget = self.update(map, channel, effects, |header, update, _| {
@@ -182,6 +189,9 @@ impl Machine {
         if self.format < FORMAT_4 && operation.needs_version_10() {
             self.format = FORMAT_4;
         }
+        if self.format < FORMAT_5 && operation.needs_version_11() {
+            self.format = FORMAT_5;
+        }
         let is_from_earlier_log =
             operation.lease().is_some_and(|lease| self.now.may_have_replaced(channel, lease.task));
         let task = if let Operation::Cancel(task) | Operation::Run(task) = operation { Some(task) } else { None };
@@ -199,6 +209,8 @@ impl Machine {
                 let writer = Writer { shard: from, bytes_max };
                 let result = if operation.append_options().is_some_and(|options| options.records.is_some()) {
                     self.append_with_records(map, (writer, channel), operation, effects)?
+                } else if self.postpones_offer(map, &operation)? {
+                    Ok(Written::OfferAgain)
                 } else {
                     self.run(map, (writer, channel), operation, effects)?
                 };
@@ -363,6 +375,9 @@ impl Machine {
 
     /// Returns the log time from which an entry has work to do. It is [`Machine::time`] while work is unfinished.
     pub(crate) fn next_due(&self) -> Option<u64> {
+        if self.schedule_import.is_running() {
+            return Some(self.now.time);
+        }
         self.timers.next().map(|(due, _)| due.max(self.now).time)
     }
 

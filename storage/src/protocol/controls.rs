@@ -1,8 +1,11 @@
-//! What operators control and observe in a queue: limits, totals, failures and schedules. All of it needs protocol version 10.
+//! What operators control and observe in a queue: limits, totals, failures and schedules. All of it needs protocol version 10 or
+//! later.
 
 use std::num::NonZeroU32;
 
 use serde::{Deserialize, Serialize};
+
+use super::TaskStatus;
 
 /// The limits on the start of new leases.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
@@ -70,4 +73,47 @@ pub struct Offered {
     pub after: u64,
     /// Whether the run has replaced an earlier one that never started.
     pub has_replaced: bool,
+}
+
+/// An [`Offer`] in storage format 5. This and the types below need protocol version 11.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RunOffer {
+    pub run: Offer,
+    /// The definition's next two runs. By these, a later edit finds out whether it has passed over one run, or several.
+    pub upcoming: [u64; 2],
+    /// The response to an [`Overdue`] result.
+    pub settlement: Option<Settlement>,
+}
+
+/// The result of an offer with a new definition, if a run of the stored one was due before that edit. Nothing has changed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Overdue {
+    pub due: u64,
+    /// Whether no further run was due before the edit.
+    pub is_latest: bool,
+}
+
+/// What becomes of an overdue run. Only the offering node can decide that, because the partition does not know the expression.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Settlement {
+    pub due: u64,
+    /// Whether the new definition has this run too. The offer's run is then added if it is that one or a later one.
+    pub is_kept: bool,
+}
+
+/// The last run that a schedule has added.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct LastRun {
+    pub due: Option<u64>,
+    pub state: RunState,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub enum RunState {
+    /// No run was added in storage format 5, or its queue has been deleted.
+    #[default]
+    Unknown,
+    Stored(TaskStatus),
+    /// The task has left its queue.
+    Finished,
 }

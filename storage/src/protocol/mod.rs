@@ -20,7 +20,10 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub use blob::Blob;
-pub use controls::{Failure, LeaseLimits, Offer, Offered, QueueActivity, QueueTotals, Rate};
+pub use controls::{
+    Failure, LastRun, LeaseLimits, Offer, Offered, Overdue, QueueActivity, QueueTotals, Rate, RunOffer, RunState,
+    Settlement,
+};
 pub use node::{
     BackupCommand, BackupError, BackupEvent, DiskStatus, Founding, Health, Input, Member, Output, Replica, Status, View,
 };

@@ -1,33 +1,62 @@
 //! Decides when a node offers a schedule's run to its queue. All times are in milliseconds since 1970, on that node's clock.
 
-use super::{Offer, Offered};
+use super::{Offer, Offered, Overdue, RunOffer, Settlement};
 
 /// A clock that steps back by up to this much repeats no run. A stored time that is further ahead is reset.
 const CLOCK_STEP_MAX_MS: u64 = 3_600_000;
 
 /// One definition of a schedule, for as long as the node leads the partition.
+///
+/// Each `next_run` returns the definition's first run after a time.
 #[derive(Debug)]
 pub struct Offerer {
     definition: u64,
     since: u64,
     /// The queue adds no run up to this time. It is unknown until an offer has its result.
     covered: Option<u64>,
+    /// A run of the previous definition, and whether this one has it too.
+    overdue: Option<(Overdue, bool)>,
 }
 
 impl Offerer {
     pub fn new(definition: u64, now: u64) -> Self {
-        Offerer { definition, since: now, covered: None }
+        Offerer { definition, since: now, covered: None, overdue: None }
     }
 
     /// Returns the offer to make, if any, while `due` is the latest past run. An offer without a result is returned again.
-    pub fn next(&self, due: u64, now: u64) -> Option<Offer> {
+    pub fn next(&self, due: u64, now: u64, next_run: impl Fn(u64) -> Option<u64>) -> Option<RunOffer> {
         let step_max = if mutant!(ResetsAfterAnyStep) { 0 } else { CLOCK_STEP_MAX_MS };
         let resets = self.covered.filter(|covered| covered.saturating_sub(now) > step_max);
-        let is_needed = resets.is_some() || self.covered.is_none_or(|covered| due > covered);
-        is_needed.then_some(Offer { due, definition: self.definition, since: self.since, resets })
+        if resets.is_none() && self.covered.is_some_and(|covered| due <= covered) {
+            return None;
+        }
+        let due = match self.overdue {
+            // The later runs before the edit belong to neither definition. A run after the edit supersedes the overdue one.
+            Some((overdue, true)) if overdue.is_latest && due <= self.since => overdue.due,
+            _ => due,
+        };
+        let next = next_run(now).unwrap_or(u64::MAX);
+        Some(RunOffer {
+            run: Offer { due, definition: self.definition, since: self.since, resets },
+            upcoming: [next, next_run(next).unwrap_or(u64::MAX)],
+            settlement: self.overdue.map(|(overdue, is_kept)| Settlement { due: overdue.due, is_kept }),
+        })
     }
 
     pub fn on_offered(&mut self, offer: Offer, result: Offered) {
         self.covered = Some(result.after.max(offer.due));
+        self.overdue = None;
+    }
+
+    /// Returns whether the overdue run is missed, because this definition does not have it.
+    pub fn on_overdue(&mut self, overdue: Overdue, next_run: impl Fn(u64) -> Option<u64>) -> bool {
+        let is_kept = next_run(overdue.due.saturating_sub(1)) == Some(overdue.due) || mutant!(KeepsEveryOverdueRun);
+        self.overdue = Some((overdue, is_kept));
+        !is_kept
+    }
+
+    /// Makes an offer even if no run is due, so that the partition stores the upcoming runs.
+    pub fn offer_again(&mut self) {
+        self.covered = None;
     }
 }

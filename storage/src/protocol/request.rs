@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
 use super::{
-    Blob, Cancellation, ChannelKey, Cursor, Failure, GroupRun, Kind, Lease, LeaseKey, ListPosition, Offer, Settings,
-    StrictKeys, TaskList,
+    Blob, Cancellation, ChannelKey, Cursor, Failure, GroupRun, Kind, Lease, LeaseKey, ListPosition, Offer, RunOffer,
+    Settings, StrictKeys, TaskList,
 };
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -137,7 +137,7 @@ pub enum Request {
         limit: u32,
         lease_ms: Option<u64>,
     },
-    /// `Response::LastRuns` follows, in the same order. A schedule is given by its queue and its group.
+    /// `Response::LastRuns` or `Response::LastRunStates` follows, in the same order. A schedule is given by its queue and its group.
     LastRuns {
         ticket: u64,
         schedules: Vec<(ChannelKey, String)>,
@@ -243,6 +243,9 @@ pub enum Operation {
     Resume,
     /// Ends a task's delay or backoff.
     Run(Cursor),
+    /// Like `Replace` with an offer, which it supersedes in storage format 5. This and the operations below need protocol version 11 on
+    /// every replica.
+    OfferRun(Append, Box<(RunOffer, Replacement)>),
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
@@ -263,7 +266,7 @@ pub struct Replacement {
     pub strict: Option<StrictKeys>,
     /// A digest of the tasks' name and user. A task replaces only one with the same identity.
     pub identity: u128,
-    /// Present if the task is a run of the schedule that owns the group.
+    /// Before storage format 5, present if the task is a run of the schedule that owns the group.
     pub offer: Option<Offer>,
 }
 
@@ -321,7 +324,8 @@ impl Operation {
             | Operation::AppendForFeeds(append, ..)
             | Operation::AppendWith(append, _)
             | Operation::AppendStrict(append, _)
-            | Operation::Replace(append, _) => Some(append),
+            | Operation::Replace(append, _)
+            | Operation::OfferRun(append, _) => Some(append),
             _ => None,
         }
     }
@@ -392,6 +396,11 @@ impl Operation {
             Operation::Configure { settings, .. } => has_limits(settings),
             _ => self.append().is_some_and(|append| has_limits(&append.settings)),
         }
+    }
+
+    /// Whether versions before protocol version 11 cannot apply it.
+    pub fn needs_version_11(&self) -> bool {
+        matches!(self, Operation::OfferRun(..))
     }
 
     /// Turns an operation that works in steps into the step after the one that has returned `next`.

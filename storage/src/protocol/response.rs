@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Blob, Cancellation, ChannelKey, Cursor, DeadReason, Failure, Lease, ListPosition, Offered, Publisher,
-    QueueActivity, QueueCounts, QueueStats, TaskInfo,
+    Blob, Cancellation, ChannelKey, Cursor, DeadReason, Failure, LastRun, Lease, ListPosition, Offered, Overdue,
+    Publisher, QueueActivity, QueueCounts, QueueStats, RunState, TaskInfo,
 };
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -108,7 +108,7 @@ pub enum Response {
         ticket: u64,
         queues: Vec<(Cursor, QueueStats, QueueActivity)>,
     },
-    /// The due time of each schedule's last run, in milliseconds since 1970.
+    /// The encoding of `LastRunStates` if no state is known. See [`Response::last_runs`].
     LastRuns {
         ticket: u64,
         runs: Vec<Option<u64>>,
@@ -118,6 +118,10 @@ pub enum Response {
         ticket: u64,
         acks: Option<Vec<Result<(), Refusal>>>,
         tasks: Vec<(Task, TaskDetails)>,
+    },
+    LastRunStates {
+        ticket: u64,
+        runs: Vec<LastRun>,
     },
 }
 
@@ -174,6 +178,14 @@ impl Response {
         Response::ListedWithFailures { ticket, tasks: tasks.into_iter().map(split).collect(), next }
     }
 
+    /// The last runs of schedules, in the oldest form that keeps their states when it is encoded.
+    pub fn last_runs(ticket: u64, runs: Vec<LastRun>) -> Self {
+        if runs.iter().all(|run| run.state == RunState::Unknown) {
+            return Response::LastRuns { ticket, runs: runs.into_iter().map(|run| run.due).collect() };
+        }
+        Response::LastRunStates { ticket, runs }
+    }
+
     /// Turns a variant that only exists for the encoding into the one that it stands for, which has the same cost.
     #[inline]
     pub fn normalize(self) -> Self {
@@ -193,6 +205,10 @@ impl Response {
             Response::QueuesWithActivity { ticket, queues } => {
                 let join = |(end, stats, activity)| (end, QueueStats { activity: Some(activity), ..stats });
                 Response::QueuesDescribed { ticket, queues: queues.into_iter().map(join).collect() }
+            }
+            Response::LastRuns { ticket, runs } => {
+                let runs = runs.into_iter().map(|due| LastRun { due, state: RunState::Unknown }).collect();
+                Response::LastRunStates { ticket, runs }
             }
             response => response,
         }
@@ -228,6 +244,7 @@ impl Response {
             | Response::Described { .. }
             | Response::Unreported { .. }
             | Response::LastRuns { .. }
+            | Response::LastRunStates { .. }
             | Response::Offsets { .. } => 0,
         };
         (OVERHEAD + frames) as u64
@@ -246,6 +263,9 @@ pub enum Written {
     /// Like `Appended`. Each bit stands for one of `Records::targets`, and is set if that feed has the records.
     Recorded(Cursor, u64),
     Offered(Offered),
+    Overdue(Overdue),
+    /// The partition is switching to storage format 5, and has not looked at the offer.
+    OfferAgain,
 }
 
 /// Why a write changed nothing.

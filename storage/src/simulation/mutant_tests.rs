@@ -88,6 +88,10 @@ caught! {
     restarting_schedules: RestartsSchedules by scheduled_runs;
     keeping_future_runs: KeepsFutureRuns by scheduled_runs;
     resetting_after_any_step: ResetsAfterAnyStep by scheduled_runs;
+    keeping_schedules_in_queues: KeepsSchedulesInQueues by scheduled_runs;
+    ignoring_overdue_runs: IgnoresOverdueRuns by scheduled_runs;
+    keeping_every_overdue_run: KeepsEveryOverdueRun by scheduled_runs;
+    skipping_schedule_import: SkipsScheduleImport by scheduled_runs;
     log_time_from_the_clock: StampsOwnClock by random_faults;
     applying_a_repeated_write: ReappliesRepeats by group_tests::a_write_whose_result_is_lost_is_applied_once;
     ignoring_idempotency_keys: IgnoresKeys by random_faults;

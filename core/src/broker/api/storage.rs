@@ -8,7 +8,7 @@ use crate::broker::bus::calls::Caller;
 use crate::broker::bus::interface::{ShardAddr, Tag};
 use crate::broker::consumers::webhooks::log::DeliveryEvent;
 use crate::context::Cx;
-use crate::model::channel::{CONTROLS_SINCE, GROUP_FILTERS_SINCE, TASKS_SINCE};
+use crate::model::channel::{CONTROLS_SINCE, FORMAT_5_SINCE, GROUP_FILTERS_SINCE, TASKS_SINCE};
 use crate::model::storage::{Overview, StorageRequest};
 use crate::peer_message::{HookState, LinkMessage, Ticket};
 use crate::users::schedules::Schedules;
@@ -30,6 +30,11 @@ impl Broker {
         self.members().all_support(CONTROLS_SINCE)
     }
 
+    /// Whether every node supports storage format 5.
+    pub(crate) fn supports_format_5(&self) -> bool {
+        self.members().all_support(FORMAT_5_SINCE)
+    }
+
     pub(crate) fn schedules(&self) -> &Arc<Schedules> {
         &self.schedules
     }
@@ -38,6 +43,11 @@ impl Broker {
     /// a leader has no timeout.
     pub(crate) fn storage_request(&mut self, cx: &mut Cx, tag: Tag, channel: ChannelId, request: StorageRequest) {
         self.store.partition_mut().request(&mut self.shared.bus(cx), tag, channel, request);
+    }
+
+    /// Like [`Broker::storage_request`], for the last runs of the schedules that have these queues and groups.
+    pub(crate) fn request_last_runs(&mut self, cx: &mut Cx, tag: Tag, schedules: Vec<(ChannelId, String)>) {
+        self.store.partition_mut().query_last_runs(&mut self.shared.bus(cx), tag, schedules);
     }
 
     /// Whether this shard owns a channel in the current epoch.

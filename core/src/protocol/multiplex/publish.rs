@@ -23,7 +23,7 @@ use crate::model::pattern::Pattern;
 use crate::model::refusal::PublishError;
 use crate::protocol::io::Io;
 use crate::protocol::keys::StoredKeys;
-use crate::protocol::request::{check_delay, message_meta, task_group};
+use crate::protocol::request::{check_delay, check_task_name, message_meta, task_group};
 use crate::users::Access;
 
 impl Session<'_, '_> {
@@ -70,6 +70,7 @@ impl Session<'_, '_> {
         let payload = &message.payload[..];
         // A work queue has no subscriptions, so its tasks are always published as a batch.
         check_delay(self.io.broker, grant.channel(), message.delay_ms)?;
+        check_task_name(self.io.broker, &grant, meta.name)?;
         let has_api_token = || self.client.principal.has_api_token();
         let group = task_group(self.io, &grant, (message.group.as_ref(), message.replaces), has_api_token)?;
         let subscription = self.client.subscriptions.get(grant.channel());

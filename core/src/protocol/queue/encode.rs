@@ -5,7 +5,9 @@ use std::fmt::{self, Write};
 use ::http::StatusCode;
 use bytes::{BufMut, BytesMut};
 use serde_json::{Value, json};
-use wrs_storage::protocol::{Blob, Cursor, DeadLetter, DeadReason, ListPosition, Task, TaskInfo, TaskList, TaskStatus};
+use wrs_storage::protocol::{
+    Blob, Cursor, DeadLetter, DeadReason, LastRun, ListPosition, RunState, Task, TaskInfo, TaskList, TaskStatus,
+};
 
 use crate::api::Response;
 use crate::api::problem::{Problem, default_code};
@@ -56,18 +58,28 @@ pub(super) fn reason_text(reason: DeadReason) -> &'static str {
     }
 }
 
+fn state_text(status: TaskStatus) -> &'static str {
+    match status {
+        TaskStatus::Ready => "ready",
+        TaskStatus::Blocked => "blocked",
+        TaskStatus::Delayed { .. } => "delayed",
+        TaskStatus::Leased { .. } => "leased",
+        TaskStatus::Dead(_) => "dead",
+    }
+}
+
 /// `now` is in milliseconds since 1970.
 fn put_info(out: &mut BytesMut, task: &TaskInfo, now: u64) {
+    put(out, format_args!(r#"{{"state":"{}","#, state_text(task.status)));
     match task.status {
-        TaskStatus::Ready => out.put_slice(br#"{"state":"ready","#),
-        TaskStatus::Blocked => out.put_slice(br#"{"state":"blocked","#),
+        TaskStatus::Ready | TaskStatus::Blocked => {}
         TaskStatus::Delayed { remaining_ms } => {
-            put(out, format_args!(r#"{{"state":"delayed","due":{},"#, now.saturating_add(remaining_ms)))
+            put(out, format_args!(r#""due":{},"#, now.saturating_add(remaining_ms)))
         }
         TaskStatus::Leased { remaining_ms } => {
-            put(out, format_args!(r#"{{"state":"leased","deadline":{},"#, now.saturating_add(remaining_ms)))
+            put(out, format_args!(r#""deadline":{},"#, now.saturating_add(remaining_ms)))
         }
-        TaskStatus::Dead(reason) => put(out, format_args!(r#"{{"state":"dead","reason":"{}","#, reason_text(reason))),
+        TaskStatus::Dead(reason) => put(out, format_args!(r#""reason":"{}","#, reason_text(reason))),
     }
     put(out, format_args!(r#""attempts":{},"#, task.attempts));
     put_text(out, "group", task.group.as_deref());
@@ -122,13 +134,18 @@ pub(super) fn tasks_after_acks(tasks: &[Task], results: impl Iterator<Item = Res
 }
 
 /// `last_runs` is in the order of the schedules, or empty if none has run.
-pub(super) fn schedules(schedules: &Schedules, last_runs: &[Option<u64>], now: u64) -> Response {
+pub(super) fn schedules(schedules: &Schedules, last_runs: &[LastRun], now: u64) -> Response {
     let rows = schedules.iter().enumerate().map(|(index, schedule)| {
-        let Schedule { name, queue, cron, timetable, data } = &**schedule;
-        let last = last_runs.get(index).copied().flatten();
+        let Schedule { name, queue, cron, timetable, data, .. } = &**schedule;
+        let LastRun { due: last, state } = last_runs.get(index).copied().unwrap_or_default();
+        let state = match state {
+            RunState::Unknown => None,
+            RunState::Stored(status) => Some(state_text(status)),
+            RunState::Finished => Some("finished"),
+        };
         let mut row = json!({
             "name": name, "queue": queue.as_str(), "cron": cron, "timezone": timetable.zone(),
-            "next": timetable.next(now.max(last.unwrap_or(0))), "last": last,
+            "next": timetable.next(now.max(last.unwrap_or(0))), "last": last, "lastState": state,
         });
         if let Some((row, data)) = row.as_object_mut().zip(data.clone()) {
             row.insert("data".to_owned(), data);

@@ -267,22 +267,22 @@ impl Requests {
         key
     }
 
-    /// Serves `GET /schedules`. Only the queues know the last runs.
+    /// Serves `GET /schedules`. Only the storage knows the last runs.
     pub(super) fn list_schedules(&mut self, io: &mut Io, request: &HttpRequest) -> Result<Option<Response>, Problem> {
         let schedules = io.broker.schedules().clone();
         if !schedules.is_empty() {
             require_controls(io.broker, "schedules")?;
         }
         let find = |name| io.broker.catalogue().find(name).filter(|queue| is_queue(io.broker, *queue));
-        let Some(any_queue) = schedules.iter().find_map(|schedule| find(schedule.queue.as_str())) else {
+        if schedules.is_empty() || !io.broker.has_storage() {
             return Ok(Some(encode::schedules(&schedules, &[], io.broker.millis())));
-        };
+        }
         let rows = schedules
             .iter()
-            .map(|schedule| (find(schedule.queue.as_str()).unwrap_or(ChannelId::NONE), schedule.group()));
-        let query = StorageRequest::LastRuns(rows.collect());
-        let key = self.defer(io, request, any_queue, Purpose::Schedules(schedules), Duration::ZERO);
-        io.broker.storage_request(&mut io.cx, tag(key), any_queue, query);
+            .map(|schedule| (find(schedule.queue.as_str()).unwrap_or(ChannelId::NONE), schedule.group()))
+            .collect();
+        let key = self.defer(io, request, ChannelId::NONE, Purpose::Schedules(schedules), Duration::ZERO);
+        io.broker.request_last_runs(&mut io.cx, tag(key), rows);
         Ok(None)
     }
 

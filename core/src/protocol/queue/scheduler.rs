@@ -1,13 +1,13 @@
 //! On shard 0 of the node that leads the storage: offers each schedule's latest past run to its queue.
 //!
-//! The queue decides whether a run is new, so any node may repeat an offer. Nothing here has to survive a change of the leader.
+//! The storage decides whether a run is new, so any node may repeat an offer. Nothing here has to survive a change of the leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use wrs_storage::protocol::{Offer, Offered, Offerer, Written};
+use wrs_storage::protocol::{Offer, Offered, Offerer, Overdue, RunOffer, Written};
 
 use super::{ID, record_use, tag};
 use crate::api::problem::Problem;
@@ -49,12 +49,23 @@ struct Progress {
     refused: Option<Offer>,
     /// The missed runs up to this time have been reported.
     reported: u64,
+    /// Whether the offers have storage format 5. The earlier format does not store the next due time.
+    has_format_5: bool,
 }
 
 impl Progress {
     fn new(schedule: Arc<Schedule>, now: u64) -> Self {
         let offerer = Offerer::new(schedule.definition(), now);
-        Progress { schedule, offerer, period: 0..0, request: None, retry_at: Time::ZERO, refused: None, reported: 0 }
+        Progress {
+            schedule,
+            offerer,
+            period: 0..0,
+            request: None,
+            retry_at: Time::ZERO,
+            refused: None,
+            reported: 0,
+            has_format_5: false,
+        }
     }
 
     fn abandon(&mut self, io: &mut Io, requests: &mut BTreeMap<Key, String>) {
@@ -70,11 +81,16 @@ impl Progress {
             return;
         }
         self.abandon(io, requests);
+        if !self.has_format_5 && io.broker.supports_format_5() {
+            self.has_format_5 = true;
+            self.offerer.offer_again();
+        }
         let (now, timetable) = (io.broker.millis(), &self.schedule.timetable);
         if !self.period.contains(&now) {
             self.period = timetable.latest(now).unwrap_or(0)..timetable.next(now).unwrap_or(u64::MAX);
         }
-        let Some(offer) = self.offerer.next(self.period.start, now) else { return };
+        let Some(full_offer) = self.offerer.next(self.period.start, now, |time| timetable.next(time)) else { return };
+        let offer = full_offer.run;
         // An offer from before `since` may only have served to store the definition.
         if let Some(refused) = self.refused.take_if(|refused| refused.due != offer.due)
             && refused.since < refused.due
@@ -83,7 +99,7 @@ impl Progress {
             self.reported = refused.due;
             self.report_missed(io, 1, "the run was refused until the next one was due");
         }
-        match self.send(io, offer) {
+        match self.send(io, full_offer) {
             Ok(key) => {
                 requests.insert(key, self.schedule.name.clone());
                 self.request = Some((key, offer));
@@ -93,7 +109,7 @@ impl Progress {
         }
     }
 
-    fn send(&self, io: &mut Io, offer: Offer) -> Result<Key, Problem> {
+    fn send(&self, io: &mut Io, offer: RunOffer) -> Result<Key, Problem> {
         require_controls(io.broker, "schedules")?;
         let (key, schedule) = (io.broker.next_key(&mut io.cx), &self.schedule);
         let Some(queue) = io.broker.catalogue().find(schedule.queue.as_str()) else {
@@ -107,7 +123,7 @@ impl Progress {
             return Err(PublishError::Feed.into());
         }
         let (mut frame, meta) = (BytesMut::new(), MetaRef { user: None, name: Some(&schedule.name) });
-        meta.encode(&mut frame, OpCode::Text, schedule.payload(offer.due).as_bytes());
+        meta.encode(&mut frame, OpCode::Text, schedule.payload(offer.run.due).as_bytes());
         record_use(io, &Grant::by_api_token(queue));
         let request = StorageRequest::Offer { offer, group: schedule.group(), frame: frame.freeze() };
         io.broker.storage_request(&mut io.cx, tag(key), queue, request);
@@ -121,12 +137,13 @@ impl Progress {
             Notification::Storage(StorageResponse::Written(Written::Offered(result))) => {
                 self.on_offered(io, offer, result)
             }
+            Notification::Storage(StorageResponse::Written(Written::Overdue(overdue))) => self.on_overdue(io, overdue),
             Notification::Storage(StorageResponse::Failed(error)) => {
                 self.on_refused(io, offer, &Problem::storage(error))
             }
             Notification::Opened(Err(error)) => self.on_refused(io, offer, &error.into()),
-            // The next check offers the run to the new queue.
-            Notification::Opened(Ok(_)) => {}
+            // The next check repeats the offer.
+            Notification::Opened(Ok(_)) | Notification::Storage(StorageResponse::Written(Written::OfferAgain)) => {}
             other => debug_assert!(false, "{other:?} is not the result of an offer"),
         }
     }
@@ -136,6 +153,13 @@ impl Progress {
         if self.refused.replace(offer).is_none() {
             let (schedule, channel) = (self.schedule.name.clone(), self.schedule.queue.to_string());
             io.cx.report(Event::ScheduleRefused { schedule, channel, reason: problem.detail.to_string() });
+        }
+    }
+
+    /// The next check makes the offer that settles the run.
+    fn on_overdue(&mut self, io: &mut Io, overdue: Overdue) {
+        if self.offerer.on_overdue(overdue, |time| self.schedule.timetable.next(time)) {
+            self.report_missed(io, 1, "the run was overdue when the schedule was edited, and no longer matches it");
         }
     }
 

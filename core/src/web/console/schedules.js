@@ -1,4 +1,4 @@
-// The schedules in the node's configuration, with their next and last runs.
+// The schedules in the node's configuration, with their next runs and their last tasks.
 
 import { request } from './api.js';
 import { html } from './dom.js';
@@ -7,7 +7,7 @@ import { liveList } from './list.js';
 import { Table } from './table.js';
 import { card, channelLink, code } from './widgets.js';
 
-/** @typedef {{ name: string, queue: string, cron: string, timezone: string, data?: unknown, next: number | null, last: number | null }} Schedule */
+/** @typedef {{ name: string, queue: string, cron: string, timezone: string, data?: unknown, next: number | null, last: number | null, lastState?: string | null }} Schedule */
 
 const REFRESH_MS = 5000;
 /** Longer data is truncated. */
@@ -33,7 +33,8 @@ export function scheduleCard(signal) {
     { title: 'Queue', cell: ({ queue }) => channelLink(queue) },
     { title: 'Cron', cell: ({ cron, timezone }) => html('span', {}, code(cron), html('small', {}, timezone)) },
     { title: 'Next run', cell: ({ next }) => runTime(next) },
-    { title: 'Last run', cell: ({ last }) => runTime(last) },
+    { title: 'Last task due', cell: ({ last }) => runTime(last) },
+    { title: 'Last task', cell: ({ lastState }) => lastState ?? NONE },
   ]);
   const list = liveList(table, signal, {
     size: Infinity,
@@ -41,5 +42,5 @@ export function scheduleCard(signal) {
     load: (_page, signal) => request('schedules', { signal }),
     empty: () => html('span', {}, 'This node has no schedules. ', html('a', { href: 'readme#schedules' }, 'Read how to add one'), '.'),
   });
-  return card('Schedules', html('p', { class: 'hint' }, "Each run adds a task. Runs are shown in your browser's time zone."), list.element);
+  return card('Schedules', html('p', { class: 'hint' }, "Each due time adds a task. A finished task was acknowledged or cancelled. Times are in your browser's time zone."), list.element);
 }

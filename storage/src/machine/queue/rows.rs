@@ -139,6 +139,10 @@ impl GroupId {
         GroupId([high, low])
     }
 
+    pub(super) fn at_end_of(key: &[u8]) -> Self {
+        GroupId(keys::suffix(key))
+    }
+
     pub(super) fn key(self, update: &Update, table: Table) -> Key {
         self.key_in(update.key(table))
     }

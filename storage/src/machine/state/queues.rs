@@ -80,11 +80,6 @@ impl Machine {
         Ok(QueueActivity { is_paused: controls.throttle.is_paused(), waiting_workers, totals: controls.totals })
     }
 
-    /// Returns the due time of the last run of the schedule that has this group.
-    pub(crate) fn last_run(map: &dyn Map, channel: ChannelKey, group: &str) -> Result<Option<u64>> {
-        queue::last_run(map, channel, group)
-    }
-
     /// Returns dead letters, and whether there are more. After a cursor of another log, the list starts over.
     pub(crate) fn dead_letters(
         &self,

@@ -320,6 +320,7 @@ impl Channel {
             | Operation::Pause(_)
             | Operation::Resume
             | Operation::Run(_)
+            | Operation::OfferRun(..)
             | Operation::Copied(_) => {
                 unreachable!("the cases test these")
             }

@@ -2,8 +2,8 @@
 
 use sha2::{Digest, Sha256};
 use wrs_storage::protocol::{
-    self as stored, Append, AppendOptions, Blob, ChannelKey, GroupRun, Kind, LeaseLimits, Message, Offer, Operation,
-    QueueOptions, Quota, Replacement, Settings,
+    self as stored, Append, AppendOptions, Blob, ChannelKey, GroupRun, Kind, LeaseLimits, Message, Operation,
+    QueueOptions, Quota, Replacement, RunOffer, Settings,
 };
 
 use crate::auth::account::digest;
@@ -14,7 +14,7 @@ use crate::codec::end::has_end;
 use crate::codec::frame;
 use crate::codec::source::Source;
 use crate::model::catalogue::Catalogue;
-use crate::model::channel::{QueueSettings, UPDATES_SINCE};
+use crate::model::channel::{FORMAT_5_SINCE, QueueSettings, UPDATES_SINCE};
 
 /// The largest closing message that a namespace accepts beyond its `maxStorage`.
 const EXEMPT_CLOSE_BYTES_MAX: usize = 1024;
@@ -107,14 +107,19 @@ pub(super) fn offer(
     bus: &Bus,
     id: ChannelId,
     settings: Settings,
-    offer: Offer,
+    offer: RunOffer,
     group: String,
     batch: &Batch,
 ) -> Operation {
     let groups = vec![GroupRun { group: Some(group), count: 1 }];
     let options = AppendOptions { quota: quota(bus, id), groups, ..AppendOptions::default() };
-    let replacement = Replacement { options, strict: None, identity: identity(&batch.frames), offer: Some(offer) };
-    Operation::Replace(append(batch, &batch.frames, settings, bus.millis(), 0), Box::new(replacement))
+    let replacement = Replacement { options, strict: None, identity: identity(&batch.frames), offer: None };
+    let append = append(batch, &batch.frames, settings, bus.millis(), 0);
+    if bus.all_support(FORMAT_5_SINCE) {
+        Operation::OfferRun(append, Box::new((offer, replacement)))
+    } else {
+        Operation::Replace(append, Box::new(Replacement { offer: Some(offer.run), ..replacement }))
+    }
 }
 
 /// `frames` are the batch's messages, without its keys.

@@ -199,10 +199,6 @@ impl Disk {
                 let operation = operations::offer(bus, id, settings, offer, group, &batch);
                 return self.write_newer(bus, channel, operation, Write::Client(tag));
             }
-            StorageRequest::LastRuns(schedules) => {
-                let schedules = schedules.into_iter().map(|(queue, group)| (key_of(bus, queue), group)).collect();
-                Request::LastRuns { ticket, schedules }
-            }
             StorageRequest::AckAndTake { acks, limit, lease_ms } => {
                 self.session.offer_lease_key(bus);
                 Request::AckAndTake { ticket, channel, acks, limit, lease_ms }
@@ -230,6 +226,14 @@ impl Disk {
             StorageRequest::ListDead { after, limit } => Request::ListDead { ticket, channel, after, limit },
         };
         self.try_query(bus, ticket, request, Query::Client(tag, channel));
+    }
+
+    /// It needs no channel, because a schedule's state outlives its queue.
+    pub(in crate::broker) fn query_last_runs(&mut self, bus: &mut Bus, tag: Tag, schedules: Vec<(ChannelId, String)>) {
+        *self.requests.entry(tag).or_default() += 1;
+        let ticket = bus.next_ticket().0;
+        let schedules = schedules.into_iter().map(|(queue, group)| (key_of(bus, queue), group)).collect();
+        self.try_query(bus, ticket, Request::LastRuns { ticket, schedules }, Query::Client(tag, ChannelKey(0)));
     }
 
     pub(in crate::broker) fn cancel_takes(&mut self, bus: &mut Bus, tag: Tag) {

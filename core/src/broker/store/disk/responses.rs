@@ -35,9 +35,12 @@ impl Disk {
                 }
                 let result = result.and_then(|written| match written {
                     Written::Appended(end) | Written::Recorded(end, _) => Ok(convert::cursor(end)),
-                    Written::Count(_) | Written::Cancelled(..) | Written::Offered(_) | Written::Done => {
-                        Err(StorageError::Unavailable)
-                    }
+                    Written::Count(_)
+                    | Written::Cancelled(..)
+                    | Written::Offered(_)
+                    | Written::Overdue(_)
+                    | Written::OfferAgain
+                    | Written::Done => Err(StorageError::Unavailable),
                 });
                 finish_append(bus, batch, result);
             }
@@ -128,6 +131,7 @@ impl Disk {
             | Response::ListedWithFailures { ticket, .. }
             | Response::QueuesWithActivity { ticket, .. }
             | Response::LastRuns { ticket, .. }
+            | Response::LastRunStates { ticket, .. }
             | Response::Listed { ticket, .. }
             | Response::QueuesDescribed { ticket, .. }
             | Response::Unreported { ticket, .. }
@@ -226,7 +230,7 @@ impl Disk {
                 self.release_if_gone(bus, tag, key, &tasks);
                 return self.respond(bus, tag, StorageResponse::Acked { acks, tasks });
             }
-            (Query::Client(tag, _), Response::LastRuns { runs, .. }) => {
+            (Query::Client(tag, _), Response::LastRunStates { runs, .. }) => {
                 return self.respond(bus, tag, StorageResponse::LastRuns(runs));
             }
             (Query::Client(tag, _), Response::DeadLetters { letters, more, .. }) => {

@@ -1,17 +1,25 @@
-//! The record by which a queue adds each run of a schedule at most once. All times are in milliseconds since 1970.
+//! The records by which each run of a schedule is added at most once. All times are in milliseconds since 1970.
+//!
+//! In format 4, only the queue has a row for the schedule. From format 5 on, that is a copy of a part of the row in `named`.
+
+mod import;
+mod named;
 
 use serde::{Deserialize, Serialize};
 
 use super::rows::GroupId;
 use crate::machine::keys::{Key, Table};
-use crate::machine::map::{Map, Result};
+use crate::machine::map::Result;
 use crate::machine::rows;
 use crate::machine::update::Update;
 use crate::protocol::{ChannelKey, Offer};
 
+pub(in crate::machine) use import::ScheduleImport;
+pub(in crate::machine) use named::NamedRow;
+
 const SCHEDULE_CHARGE: u64 = 64;
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 pub(in crate::machine) struct ScheduleRow {
     /// The due time of the last run that was added.
     last: Option<u64>,
@@ -24,28 +32,28 @@ fn key(channel: ChannelKey, group: &str) -> Key {
     GroupId::of(group).key_in(Key::table(channel, Table::Schedules))
 }
 
-pub(in crate::machine) fn last_run(map: &dyn Map, channel: ChannelKey, group: &str) -> Result<Option<u64>> {
-    Ok(rows::get::<ScheduleRow>(map, &key(channel, group))?.and_then(|row| row.last))
-}
-
 impl ScheduleRow {
     /// Returns the row of a schedule with the definition of an offer that was made at `now`. The caller must store it.
     pub(in crate::machine) fn for_offer(update: &mut Update, group: &str, offer: Offer, now: u64) -> Result<Self> {
+        let stored = rows::get(update.map, &key(update.channel, group))?;
+        if stored.is_none() {
+            update.charged += SCHEDULE_CHARGE;
+        }
+        Ok(ScheduleRow::with_offer(stored, offer, now))
+    }
+
+    fn with_offer(stored: Option<Self>, offer: Offer, now: u64) -> Self {
         let Offer { definition, since, resets, .. } = offer;
         let since = if mutant!(CatchesUpNewSchedules) { 0 } else { since };
-        let mut row = match rows::get::<ScheduleRow>(update.map, &key(update.channel, group))? {
+        let mut row = match stored {
             Some(row) if row.definition == definition && !mutant!(RestartsSchedules) => row,
-            Some(row) => ScheduleRow { definition, since, ..row },
-            None => {
-                update.charged += SCHEDULE_CHARGE;
-                ScheduleRow { last: None, definition, since }
-            }
+            _ => ScheduleRow { last: stored.and_then(|row| row.last), definition, since },
         };
         if resets == Some(row.after()) && !mutant!(KeepsFutureRuns) {
             row.last = row.last.map(|last| last.min(now));
             row.since = now;
         }
-        Ok(row)
+        row
     }
 
     /// Only a run that is due after this time is added.

@@ -1,0 +1,126 @@
+//! From format 5 on, a schedule's state is stored by its name. It thus survives a move to another queue, and the deletion of its queue.
+
+use serde::{Deserialize, Serialize};
+
+use super::{SCHEDULE_CHARGE, ScheduleRow};
+use crate::machine::append::Origin;
+use crate::machine::header::Header;
+use crate::machine::keys::{Key, Space};
+use crate::machine::map::{Map, Result};
+use crate::machine::queue::rows::GroupId;
+use crate::machine::rows;
+use crate::machine::sessions::Outcome;
+use crate::machine::update::Update;
+use crate::protocol::{Append, ChannelKey, GroupRun, Offered, Overdue, Replacement, RunOffer, Settlement, Written};
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(in crate::machine) struct NamedRow {
+    times: ScheduleRow,
+    /// The next two due times of the definition. An imported row has none until its first offer.
+    upcoming: Option<[u64; 2]>,
+    /// The queue and the offset of the last run's task. An imported row has none.
+    pub(in crate::machine) task: Option<(ChannelKey, u64)>,
+}
+
+fn key(group: GroupId) -> Key {
+    group.key_in(Key::new(Space::Schedules))
+}
+
+impl NamedRow {
+    /// Returns the state of a schedule whose queue is `channel`. That queue's row counts too, because it may not be imported yet.
+    pub(in crate::machine) fn read(map: &dyn Map, channel: ChannelKey, group: &str) -> Result<Option<Self>> {
+        let named = rows::get::<NamedRow>(map, &key(GroupId::of(group)))?;
+        let in_queue = rows::get(map, &super::key(channel, group))?;
+        Ok(in_queue.map(|in_queue| NamedRow::merge(named, in_queue)).or(named))
+    }
+
+    /// Adds what a queue's row knows about a schedule.
+    pub(super) fn import(map: &mut dyn Map, group: GroupId, in_queue: ScheduleRow) -> Result<()> {
+        let merged = NamedRow::merge(rows::get(map, &key(group))?, in_queue);
+        rows::put(map, &key(group), &merged, &[])
+    }
+
+    /// The result has the greatest `last`, and the definition of the row that was in use more recently.
+    fn merge(named: Option<NamedRow>, in_queue: ScheduleRow) -> NamedRow {
+        let imported = NamedRow { times: in_queue, upcoming: None, task: None };
+        let Some(named) = named else { return imported };
+        let recent = if in_queue.after() > named.times.after() { imported } else { named };
+        let NamedRow { times: ScheduleRow { last, .. }, task, .. } =
+            if in_queue.last > named.times.last { imported } else { named };
+        NamedRow { times: ScheduleRow { last, ..recent.times }, task, ..recent }
+    }
+
+    pub(in crate::machine) fn last(&self) -> Option<u64> {
+        self.times.last
+    }
+
+    /// Returns the first run that was due but not added before an offer's definition replaced this one.
+    fn overdue(&self, offer: &RunOffer) -> Option<Overdue> {
+        let is_edit = self.times.definition != offer.run.definition && !mutant!(IgnoresOverdueRuns);
+        let [due, following] = self.upcoming.filter(|_| is_edit)?;
+        let edited = offer.run.since;
+        (self.times.after() < due && due <= edited).then_some(Overdue { due, is_latest: edited < following })
+    }
+
+    fn put(&self, update: &mut Update, group: &str) -> Result<()> {
+        update.put(&key(GroupId::of(group)), self)?;
+        // An older version that restores a backup continues from the queue's row.
+        if update.map.get(&super::key(update.channel, group))?.is_none() {
+            update.charged += SCHEDULE_CHARGE;
+        }
+        self.times.put(update, group)
+    }
+}
+
+impl Header {
+    /// Adds the task of an offer if its run is new, and records that in the same step. The queues' rows must have been imported.
+    pub(in crate::machine) fn offer_run(
+        &mut self,
+        update: &mut Update,
+        append: Append,
+        (offer, replacement): &(RunOffer, Replacement),
+        origin: Origin,
+    ) -> Result<Outcome> {
+        let group = GroupRun::expand(&replacement.options.groups).next().flatten().unwrap_or_default();
+        let stored = if mutant!(KeepsSchedulesInQueues) {
+            rows::get(update.map, &super::key(update.channel, group))?.map(|row| NamedRow::merge(None, row))
+        } else {
+            rows::get::<NamedRow>(update.map, &key(GroupId::of(group)))?
+        };
+        let catch_up = match (stored.and_then(|row| row.overdue(offer)), offer.settlement) {
+            (None, _) => None,
+            (Some(overdue), Some(Settlement { due, is_kept })) if due == overdue.due => is_kept.then_some(due),
+            (Some(overdue), _) => return Ok(Ok(Written::Overdue(overdue))),
+        };
+        let is_edit = stored.is_none_or(|row| row.times.definition != offer.run.definition);
+        let mut row = NamedRow {
+            times: ScheduleRow::with_offer(stored.map(|row| row.times), offer.run, append.time),
+            upcoming: stored.filter(|_| !is_edit).and_then(|row| row.upcoming),
+            task: stored.and_then(|row| row.task),
+        };
+        let (due, after) = (offer.run.due, catch_up.map_or(row.times.after(), |due| due - 1));
+        // A node whose clock is behind offers times that are already covered.
+        let [next, _] = offer.upcoming;
+        if next > after {
+            row.upcoming = Some(offer.upcoming);
+        }
+        self.content.initialize(append.settings);
+        let (size, mut outcome) = (self.size().messages, Ok(Offered { after, has_replaced: false }));
+        if due > after {
+            outcome = self
+                .replace(update, append, replacement, origin)?
+                .map(|_| Offered { after, has_replaced: self.size().messages == size });
+            match outcome {
+                Ok(_) => {
+                    row.times.on_added(due);
+                    row.task = Some((update.channel, self.last()));
+                }
+                // The earlier definition stays, so that the next leader finds the overdue run too.
+                Err(refusal) if catch_up.is_some() => return Ok(Err(refusal)),
+                Err(_) => row.upcoming = Some([due, next]),
+            }
+        }
+        row.put(update, group)?;
+        Ok(outcome.map(Written::Offered))
+    }
+}
