@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use wrs_storage::protocol::{
-    Cursor, DeadLetter, Founding, Health, Leadership, Lease, ListPosition, Offer, Operation, QueueStats, Refusal, Size,
-    Status, Task, TaskInfo, TaskList, Written,
+    Cursor, DeadLetter, Founding, Health, LastRun, Leadership, Lease, ListPosition, Operation, QueueStats, Refusal,
+    RunOffer, Size, Status, Task, TaskInfo, TaskList, Written,
 };
 
 use super::members::Members;
@@ -30,6 +30,8 @@ pub(crate) enum StorageCommand {
     Version9Used,
     /// The partition may have storage format 4, which needs protocol version 10. Like `LeaseKeyOffered`, this changes no state.
     Version10Used,
+    /// The partition may have storage format 5, which needs protocol version 11. Like `LeaseKeyOffered`, this changes no state.
+    Version11Used,
     /// Replaces the state with a snapshot's. It is never in the log.
     Replace(StorageState),
 }
@@ -62,7 +64,8 @@ impl StorageState {
             | StorageCommand::LeaseKeyOffered
             | StorageCommand::Version8Used
             | StorageCommand::Version9Used
-            | StorageCommand::Version10Used => {}
+            | StorageCommand::Version10Used
+            | StorageCommand::Version11Used => {}
             StorageCommand::Purged(keys) => {
                 for key in keys {
                     self.tombstones.remove(key);
@@ -139,12 +142,10 @@ pub(crate) enum StorageRequest {
     Pause,
     /// Offers a run of the schedule that has this group. `frame` is its task.
     Offer {
-        offer: Offer,
+        offer: RunOffer,
         group: String,
         frame: Bytes,
     },
-    /// Asks for the last runs of the schedules that have these queues and groups.
-    LastRuns(Vec<(ChannelId, String)>),
     ListDead {
         after: Option<Cursor>,
         limit: u32,
@@ -168,7 +169,7 @@ pub(crate) enum StorageRequest {
 pub(crate) enum StorageResponse {
     Tasks(Vec<Task>),
     Acked { acks: Vec<Result<(), Refusal>>, tasks: Vec<Task> },
-    LastRuns(Vec<Option<u64>>),
+    LastRuns(Vec<LastRun>),
     Written(Written),
     DeadLetters { letters: Vec<DeadLetter>, more: bool },
     Listed { tasks: Vec<TaskInfo>, next: Option<ListPosition> },

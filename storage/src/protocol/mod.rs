@@ -20,7 +20,10 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub use blob::Blob;
-pub use controls::{Failure, LeaseLimits, Offer, Offered, QueueActivity, QueueTotals, Rate};
+pub use controls::{
+    Failure, LastRun, LeaseLimits, Offer, Offered, Overdue, QueueActivity, QueueTotals, Rate, RunOffer, RunState,
+    Settlement,
+};
 pub use node::{
     BackupCommand, BackupError, BackupEvent, DiskStatus, Founding, Health, Input, Member, Output, Replica, Status, View,
 };
@@ -29,7 +32,9 @@ pub use request::{
     Append, AppendOptions, Feeds, Message, Messages, Operation, Quota, Record, Records, Replacement, Request, Start,
     Target, Wanted, Write,
 };
-pub use response::{Batch, DeadLetter, Description, Page, Refusal, Response, Resume, Size, Task, Waiting, Written};
+pub use response::{
+    Batch, DeadLetter, Description, Page, Refusal, Response, Resume, Size, Task, TaskDetails, Waiting, Written,
+};
 pub use strict_keys::{KEY_AGE_MS, KEYS_MAX, NumberedKeys, PublisherRecord, SEQUENCE_LEAD_MAX, StrictKeys, Verdict};
 pub use tasks::{
     Cancellation, DeadReason, GroupRun, ListPosition, QueueCounts, QueueOptions, QueueStats, TaskInfo, TaskList,

@@ -320,6 +320,7 @@ impl Channel {
             | Operation::Pause(_)
             | Operation::Resume
             | Operation::Run(_)
+            | Operation::OfferRun(..)
             | Operation::Copied(_) => {
                 unreachable!("the cases test these")
             }
@@ -421,6 +422,7 @@ impl Channel {
                 time: item.time,
                 frame: item.message.frame.clone(),
                 group: item.group.clone(),
+                was_lease_lost: false,
             }
         };
         ready.into_values().take(limit as usize).map(lease).collect()
