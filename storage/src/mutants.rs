@@ -208,6 +208,8 @@ mod switch {
         OpensDirectoryInSync,
         /// A history's limits are raised before the messages that they hide are deleted.
         RaisesLimitsAtOnce,
+        /// The stored header of a history omits which messages its earlier limits have removed.
+        ForgetsRemovedMessages,
         /// A paused queue starts leases.
         IgnoresPause,
         /// A pause before the first task has no effect.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Serialize, Serializer};
 
 use crate::machine::{Command, Entry};
-use crate::protocol::{self, Append, AppendOptions, GroupRun, Kind, Lease, Operation, Settings, Write};
+use crate::protocol::{self, Append, AppendOptions, GroupRun, Lease, Operation, Write};
 
 /// The most bytes in an entry, unless its first command alone is larger.
 const ENTRY_BYTES: usize = 256 << 10;
@@ -50,8 +50,7 @@ fn bytes(command: &Command) -> usize {
 }
 
 fn configures_history(command: &Command) -> bool {
-    let Command::Write { write, .. } = command else { return false };
-    matches!(write.operation, Operation::Configure { settings: Settings { kind: Kind::History { .. }, .. }, .. })
+    matches!(command, Command::Write { write, .. } if write.operation.configures_history())
 }
 
 pub(super) fn write_bytes(write: &Write) -> usize {
@@ -76,7 +75,9 @@ pub(super) fn write_bytes(write: &Write) -> usize {
         }
         Operation::OfferRun(append, offer) => frames(append) + protocol::encoded_len(offer),
         Operation::Replace(append, replacement) => frames(append) + protocol::encoded_len(replacement),
-        Operation::NackWithFailure { error, failure, .. } => protocol::encoded_len(&(error, failure)),
+        Operation::NackWithFailure { error, failure, .. } | Operation::NackWithin { error, failure, .. } => {
+            protocol::encoded_len(&(error, failure))
+        }
         Operation::NackWithError { error, .. } => error.len(),
         Operation::CancelGroup(_, group, _) | Operation::RetryGroup(group, _) => group.len(),
         Operation::Reported(tasks) => tasks.len() * MESSAGE_BYTES,

@@ -1,8 +1,7 @@
-//! Keeps a raised limit from bringing a history's removed messages back.
+//! Keeps a raised limit from bringing a history's removed messages back, while older nodes prevent storage format 5.
 //!
 //! A limit hides messages at once, but their rows are deleted later and in steps. The leader therefore proposes a raise only after
-//! those rows are gone, and the commands behind it wait meanwhile. The state machine cannot do this itself, because replicas of
-//! every version must get the same result from a log entry.
+//! those rows are gone, and the commands behind it wait meanwhile. In format 5, the history records what it has removed, and nothing waits.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,6 +38,10 @@ impl Raises {
         proposals: &mut Proposals,
     ) -> Result<(), StoreError> {
         let arrivals = std::mem::take(&mut self.arrivals);
+        if machine.has_format_5() {
+            proposals.hold_from(None);
+            return Ok(());
+        }
         let mut changing: BTreeSet<ChannelKey> = proposals.in_flight().flat_map(channels_of).collect();
         let (mut held, mut trims, mut steps) = (None, Vec::new(), 0);
         for (index, command) in proposals.queued().enumerate() {

@@ -425,8 +425,11 @@ const LOW_LIMITS: [Settings; 3] = [
 fn a_limit_that_is_lowered_and_raised_at_once_brings_no_message_back() {
     // The deletion takes more than one round.
     const COUNT: u64 = 20_000;
-    for low in LOW_LIMITS {
+    for (low, has_format_5) in LOW_LIMITS.into_iter().flat_map(|low| [(low, false), (low, true)]) {
         let mut node = Node::new();
+        if has_format_5 {
+            node.leader.on_request(WRITER, Request::UseFormat5);
+        }
         node.append(messages(HISTORY, COUNT as usize, 10));
         node.settle();
         node.now += 100;
@@ -437,6 +440,44 @@ fn a_limit_that_is_lowered_and_raised_at_once_brings_no_message_back() {
         assert_eq!(node.settle().len(), 4, "each write has one result");
         assert_eq!(node.first(), COUNT + 1, "{low:?}");
     }
+}
+
+/// Lowers and raises the limits of a long history, and restarts before its rows are deleted.
+fn raise_in_format_5(low: Settings) {
+    const COUNT: u64 = 20_000;
+    let mut node = Node::new();
+    node.leader.on_request(WRITER, Request::UseFormat5);
+    node.append(messages(HISTORY, COUNT as usize, 10));
+    node.settle();
+    node.now += 100;
+    node.append(messages(HISTORY, 3, 10));
+    node.configure(low);
+    node.configure(HISTORY);
+    node.append(messages(HISTORY, 5, 10));
+    let entries = node.propose();
+    node.apply(&entries);
+    assert_eq!(node.leader.take_responses().len(), 4, "no write waits for the deletion");
+
+    node.machine.flush(&mut node.rows).unwrap();
+    node.machine = Machine::open(&node.rows).unwrap();
+    assert!(node.machine.size(&node.rows, CHANNEL).unwrap().messages > COUNT / 2, "the rows are gone already");
+    assert_eq!(node.first(), COUNT + 1, "{low:?}");
+
+    let rows = node.rows.iter().map(|(key, value)| (Blob(key.clone().into()), Blob(value.clone().into())));
+    let backup = crate::machine::Export::default().convert(rows.collect()).unwrap();
+    let restored: Rows = backup.into_iter().map(|(key, value)| (key.0.to_vec(), value.0.to_vec())).collect();
+    let machine = Machine::open(&restored).unwrap();
+    assert!(machine.has_format_5(), "an older version must refuse the backup");
+    assert_eq!(machine.page(&restored, CHANNEL, &wanted(Start::Now), 0).unwrap().first, COUNT + 1);
+
+    node.settle();
+    assert_eq!((node.first(), node.machine.size(&node.rows, CHANNEL).unwrap().messages), (COUNT + 1, 8));
+}
+
+#[test]
+fn in_format_5_a_raised_limit_delays_no_write() {
+    LOW_LIMITS.into_iter().for_each(raise_in_format_5);
+    assert!(fails_with(Mutant::ForgetsRemovedMessages, || raise_in_format_5(LOW_LIMITS[0])));
 }
 
 #[test]

@@ -19,6 +19,8 @@ pub(super) struct Origin<'a> {
     pub(super) shard: ShardAddr,
     /// How many more bytes may be charged.
     pub(super) room: u64,
+    /// The limit for the bytes of the whole store.
+    pub(super) bytes_max: u64,
     pub(super) effects: &'a mut Vec<Effect>,
 }
 
@@ -48,9 +50,10 @@ impl Header {
         strict: Option<&StrictKeys>,
         origin: Origin,
     ) -> Result<Outcome> {
-        let (before, Origin { shard, room, effects }) = (self.last(), origin);
+        let (before, Origin { shard, room, bytes_max, effects }) = (self.last(), origin);
         let parts = Parts { runs: &options.groups, keys: &options.keys, strict, identity: None };
-        let outcome = self.append_within(update, append, parts, options.quota, Origin { shard, room, effects })?;
+        let outcome =
+            self.append_within(update, append, parts, options.quota, Origin { shard, room, bytes_max, effects })?;
         if let Some(Feeds { name, keys }) = &options.feeds {
             feeds::add(update, name, keys, before..self.last(), effects)?;
         }

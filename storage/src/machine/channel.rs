@@ -5,7 +5,7 @@ use super::clock::after;
 use super::header::{Content, Header, Queue};
 use super::keys::{Key, Space};
 use super::map::{Direction, Result};
-use super::queue::{Nack, Selection, Sweep};
+use super::queue::{ErrorRoom, Nack, Selection, Sweep};
 use super::sessions::Outcome;
 use super::spans::Spans;
 use super::update::{Update, effort};
@@ -55,6 +55,9 @@ impl Header {
             Operation::Configure { revision, settings } => {
                 if revision >= self.revision() {
                     self.extension.get_or_insert_default().revision = revision;
+                    if let (Content::History(history), true) = (&mut self.content, update.has_format_5) {
+                        history.keep_removed(update)?;
+                    }
                     self.content.configure(settings);
                     // The timer trims a history in steps.
                     update.wake_at(update.now.time);
@@ -66,18 +69,21 @@ impl Header {
                 Ok(Ok(Written::Done))
             }
             Operation::Ack(lease) => queue.ack(update, lease),
-            Operation::Nack { lease, delay_ms, is_dead } => queue.nack(
-                update,
-                lease,
-                Nack { delay_ms, is_dead, error: None, failure: Failure::default() },
-                origin.room,
-            ),
+            Operation::Nack { lease, delay_ms, is_dead } => {
+                let nack = Nack { delay_ms, is_dead, error: None, failure: Failure::default() };
+                queue.nack(update, lease, nack, ErrorRoom::new(update, &origin, None)?)
+            }
             Operation::NackWithError { lease, delay_ms, is_dead, error } => {
                 let nack = Nack { delay_ms, is_dead, error: Some(error), failure: Failure::default() };
-                queue.nack(update, lease, nack, origin.room)
+                queue.nack(update, lease, nack, ErrorRoom::new(update, &origin, None)?)
             }
             Operation::NackWithFailure { lease, delay_ms, is_dead, error, failure } => {
-                queue.nack(update, lease, Nack { delay_ms, is_dead, error, failure }, origin.room)
+                let nack = Nack { delay_ms, is_dead, error, failure };
+                queue.nack(update, lease, nack, ErrorRoom::new(update, &origin, None)?)
+            }
+            Operation::NackWithin { lease, delay_ms, is_dead, error, failure, quota } => {
+                let nack = Nack { delay_ms, is_dead, error, failure };
+                queue.nack(update, lease, nack, ErrorRoom::new(update, &origin, Some(quota))?)
             }
             Operation::Pause(settings) => {
                 if !mutant!(ForgetsEarlyPause) {

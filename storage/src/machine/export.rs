@@ -1,5 +1,5 @@
 //! Turns the rows of a checkpoint into those of a backup, which every version since format 2 can restore unless a queue has a pause or
-//! a limit.
+//! a limit, or the rows of a history that was just shortened are still being deleted.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use super::header::KeyWindow;
 use super::key_log::{self, KeyLog, LoggedKey};
 use super::keys::{self, Space, Table};
 use super::map::{Result, StoreError};
-use super::summary::Summary;
+use super::summary::{FORMAT_4, FORMAT_5, Summary};
 use super::{expiry, header_row, idempotency, queue, rows};
 use crate::protocol::{Blob, ChannelKey};
 
@@ -25,8 +25,10 @@ struct Renumbering {
 pub(crate) struct Export {
     /// The log time of the checkpoint, which is in the first row.
     time: u64,
-    /// The first row with the store's real format, until it has been exported.
-    summary: Option<(Blob, Blob)>,
+    /// The key and the content of the first row.
+    summary: Option<(Blob, Summary)>,
+    /// The format that a restore needs for the rows so far.
+    format: u32,
     /// One for each channel with a key log. The headers precede the blocks.
     renumberings: BTreeMap<ChannelKey, Renumbering>,
 }
@@ -39,7 +41,7 @@ impl Export {
             if Space::Summary.contains(&key.0) {
                 let summary = Summary::decode(&key.0, &value.0)?.for_backup();
                 self.time = summary.now.time;
-                self.summary = Some((key.clone(), Blob(rows::encode(&key.0, &summary, &[])?.into())));
+                self.summary = Some((key.clone(), summary));
                 let value = summary.exported(&key.0)?;
                 converted.push((key, Blob(value.into())));
             } else if Table::Active.contains(&key.0) {
@@ -67,9 +69,11 @@ impl Export {
 
     fn convert_header(&mut self, key: Blob, value: &Blob, converted: &mut Vec<(Blob, Blob)>) -> Result<()> {
         let (mut header, key_log) = header_row::decode(&key.0, &value.0)?;
-        // An older version would ignore the pause or the limit. This row replaces the first one, and makes it refuse the backup.
+        // An older version would ignore a pause or a limit, and show removed messages again.
         if header.queue_controls().throttle.is_in_use() {
-            converted.extend(self.summary.take());
+            self.require_format(FORMAT_4, converted)?;
+        } else if header.removed() > 0 {
+            self.require_format(FORMAT_5, converted)?;
         }
         if key_log.len() > 0 {
             let [channel] = keys::suffix(&key.0).map(ChannelKey);
@@ -85,6 +89,15 @@ impl Export {
         }
         let value = header_row::encode(&key.0, &header, &KeyLog::default())?;
         converted.push((key, Blob(value.into())));
+        Ok(())
+    }
+
+    /// Adds a row that replaces the first one, and makes the versions before `format` refuse the backup.
+    fn require_format(&mut self, format: u32, converted: &mut Vec<(Blob, Blob)>) -> Result<()> {
+        if let Some((key, summary)) = self.summary.as_ref().filter(|_| format > self.format) {
+            converted.push((key.clone(), Blob(rows::encode(&key.0, &Summary { format, ..*summary }, &[])?.into())));
+            self.format = format;
+        }
         Ok(())
     }
 

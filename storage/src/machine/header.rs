@@ -66,6 +66,10 @@ pub(super) struct History {
     pub(super) bytes_trimmed: u64,
     /// Whether the row at `last` is the end of the stream.
     pub(super) is_closed: bool,
+    /// Earlier settings have removed the messages up to this offset, and some of their rows remain. Otherwise it is 0. Format 5 stores
+    /// it after the header.
+    #[serde(skip)]
+    pub(super) removed: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
@@ -218,6 +222,11 @@ impl Header {
 
     pub(super) fn queue_controls(&self) -> QueueControls {
         if let Content::Queue(queue) = &self.content { queue.controls } else { QueueControls::default() }
+    }
+
+    /// See [`History::removed`].
+    pub(super) fn removed(&self) -> u64 {
+        if let Content::History(history) = &self.content { history.removed } else { 0 }
     }
 
     /// The label under which its dead letters wait to be reported, if any do.

@@ -18,6 +18,8 @@ struct Stored {
     key_log: Option<KeyLog>,
     #[serde(deserialize_with = "rows::trailing_or_default")]
     controls: QueueControls,
+    #[serde(deserialize_with = "rows::trailing_or_default")]
+    removed: u64,
 }
 
 fn key(channel: ChannelKey) -> Key {
@@ -29,7 +31,9 @@ pub(super) fn encode(key: &[u8], header: &Header, key_log: &KeyLog) -> Result<Bo
     // An optional field can be omitted only if nothing follows it.
     let start = (Header { extension: None, ..*header }, header.extension, extra);
     let key_log = Some(key_log).filter(|key_log| key_log.len() > 0);
-    if header.queue_controls() != QueueControls::default() && !mutant!(ForgetsControls) {
+    if header.removed() > 0 && !mutant!(ForgetsRemovedMessages) {
+        rows::encode(key, &(start, key_log, None::<QueueControls>, Some(header.removed())), &[])
+    } else if header.queue_controls() != QueueControls::default() && !mutant!(ForgetsControls) {
         rows::encode(key, &(start, key_log, Some(header.queue_controls())), &[])
     } else if key_log.is_some() {
         rows::encode(key, &(start, key_log), &[])
@@ -41,10 +45,11 @@ pub(super) fn encode(key: &[u8], header: &Header, key_log: &KeyLog) -> Result<Bo
 }
 
 pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<(Header, KeyLog)> {
-    let (Stored { mut header, extra, key_log, controls }, _) = rows::decode(key, value)?;
-    if let Content::Queue(queue) = &mut header.content {
-        queue.extra = extra.unwrap_or_default();
-        queue.controls = controls;
+    let (Stored { mut header, extra, key_log, controls, removed }, _) = rows::decode(key, value)?;
+    match &mut header.content {
+        Content::Queue(queue) => (queue.extra, queue.controls) = (extra.unwrap_or_default(), controls),
+        Content::History(history) => history.removed = removed,
+        Content::Empty | Content::Deleted { .. } => {}
     }
     Ok((header, key_log.unwrap_or_default()))
 }

@@ -240,7 +240,7 @@ impl Machine {
     ) -> Result<Outcome> {
         let (shard, room) = (writer.shard, writer.bytes_max.saturating_sub(self.totals.bytes));
         self.update(map, channel, effects, |header, update, effects| {
-            header.write(update, operation, Origin { shard, room, effects })
+            header.write(update, operation, Origin { shard, room, bytes_max: writer.bytes_max, effects })
         })
     }
 

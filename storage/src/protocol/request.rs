@@ -246,6 +246,15 @@ pub enum Operation {
     /// Like `Replace` with an offer, which it supersedes in storage format 5. This and the operations below need protocol version 11 on
     /// every replica.
     OfferRun(Append, Box<(RunOffer, Replacement)>),
+    /// Like `NackWithFailure`. The error and the stack are dropped if the queue's group has no room for them.
+    NackWithin {
+        lease: Lease,
+        delay_ms: Option<u64>,
+        is_dead: bool,
+        error: Option<String>,
+        failure: Failure,
+        quota: Quota,
+    },
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
@@ -400,7 +409,12 @@ impl Operation {
 
     /// Whether versions before protocol version 11 cannot apply it.
     pub fn needs_version_11(&self) -> bool {
-        matches!(self, Operation::OfferRun(..))
+        matches!(self, Operation::OfferRun(..) | Operation::NackWithin { .. })
+    }
+
+    /// Whether it changes the limits of a history.
+    pub fn configures_history(&self) -> bool {
+        matches!(self, Operation::Configure { settings: Settings { kind: Kind::History { .. }, .. }, .. })
     }
 
     /// Turns an operation that works in steps into the step after the one that has returned `next`.
@@ -421,6 +435,7 @@ impl Operation {
             | Operation::Extend { lease, .. }
             | Operation::NackWithError { lease, .. }
             | Operation::NackWithFailure { lease, .. }
+            | Operation::NackWithin { lease, .. }
             | Operation::GiveBack { lease, .. } => Some(*lease),
             _ => None,
         }

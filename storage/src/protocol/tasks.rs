@@ -41,6 +41,14 @@ pub struct GroupRun {
 }
 
 impl GroupRun {
+    /// Adds one task to `runs`.
+    pub fn push(runs: &mut Vec<GroupRun>, group: Option<&str>) {
+        match runs.last_mut().filter(|run| run.group.as_deref() == group) {
+            Some(run) => run.count += 1,
+            None => runs.push(GroupRun { group: group.map(str::to_owned), count: 1 }),
+        }
+    }
+
     /// Iterates over the group of each task, without end.
     pub fn expand(runs: &[GroupRun]) -> impl Iterator<Item = Option<&str>> {
         let groups = runs.iter().flat_map(|run| std::iter::repeat_n(run.group.as_deref(), run.count as usize));

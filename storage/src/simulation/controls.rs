@@ -74,7 +74,7 @@ impl Checker {
                 self.tasks.insert(task, Added { group, identity: Some(new.identity), was_leased: false });
             }
             (Operation::NackWithFailure { .. }, Ok(_)) => self.confirmed_nacks += 1,
-            (Operation::AppendGrouped(..) | Operation::Replace(..), Err(Refusal::StorageFull))
+            (Operation::AppendGrouped(..) | Operation::Replace(..), Err(Refusal::StorageFull | Refusal::QueueFull))
             | (Operation::NackWithFailure { .. }, Err(Refusal::LeaseLost))
             | (Operation::Run(_), Ok(_) | Err(Refusal::NoTask | Refusal::NotWaiting))
             | (Operation::Ack(_), Ok(_)) => {}
@@ -119,12 +119,15 @@ struct Run {
     client: Client,
     checker: Checker,
     revision: u32,
+    /// The limit for the queue's bytes.
+    bytes: u64,
 }
 
 impl Run {
     fn configure(&mut self, limits: LeaseLimits) {
         self.revision += 1;
-        self.client.write(QUEUE, Operation::Configure { revision: self.revision, settings: settings(limits) });
+        let settings = Settings { bytes: self.bytes, ..settings(limits) };
+        self.client.write(QUEUE, Operation::Configure { revision: self.revision, settings });
     }
 
     fn add(&mut self, group: Option<&str>, identity: Option<u128>, delay_ms: u64) {
@@ -295,8 +298,10 @@ impl Run {
 }
 
 pub(super) fn run(seed: u64) {
-    let mut run =
-        Run { world: random::world(seed), client: Client::default(), checker: Checker::default(), revision: 0 };
+    // In some runs, ten tasks fill the queue.
+    let bytes = if seed % 5 == 4 { 80 } else { settings(LeaseLimits::NONE).bytes };
+    let (world, client, checker) = (random::world(seed), Client::default(), Checker::default());
+    let mut run = Run { world, client, checker, revision: 0, bytes };
     run.world.clients.load = Load::Idle;
     run.world.start_together([3, 1, 3, 3][seed as usize % 4]);
     run.client.write(QUEUE, Operation::Pause(settings(LeaseLimits::NONE)));
@@ -316,6 +321,7 @@ pub(super) fn run(seed: u64) {
     }
     random::calm(&mut run.world);
     run.client.write(QUEUE, Operation::Resume);
+    run.bytes = settings(LeaseLimits::NONE).bytes;
     run.configure(LeaseLimits::NONE);
     run.drain("every task ends", 60_000);
     run.check_limits_are_used();

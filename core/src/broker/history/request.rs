@@ -1,5 +1,7 @@
 //! What a shard asks of its history store, if no primary on another shard has to respond.
 
+use wrs_storage::protocol::GroupRun;
+
 use super::NumberedBatch;
 use crate::auth::account::Account;
 use crate::base::cursor::Since;
@@ -10,7 +12,7 @@ use crate::peer_message::{Ticket, Wanted};
 #[derive(Debug, Default)]
 pub(in crate::broker) struct TaskOptions {
     pub(in crate::broker) delay_ms: u64,
-    pub(in crate::broker) group: Option<String>,
+    pub(in crate::broker) groups: Vec<GroupRun>,
     pub(in crate::broker) replaces: bool,
 }
 

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
-use wrs_storage::protocol::StrictKeys;
+use wrs_storage::protocol::{GroupRun, StrictKeys};
 
 use super::{Router, Sender};
 use crate::base::cursor::Cursor;
@@ -34,6 +34,8 @@ pub(crate) struct BatchOptions<'a> {
     /// In a work queue: how long the tasks wait before a worker can take them, and their group.
     pub(crate) delay_ms: u64,
     pub(crate) group: Option<&'a str>,
+    /// Unless it is empty, it applies in place of `group`, for tasks of several groups.
+    pub(crate) groups: &'a [GroupRun],
     /// Whether each task takes the place of its group's last one.
     pub(crate) replaces: bool,
     /// Whether the receipt may be written before the deliveries. The caller must publish nothing else until it has the receipt.
@@ -71,12 +73,13 @@ impl Router {
         if self.table.at(slot).is_none_or(|entry| entry.has_primary) {
             self.append_at_primary(channel, batch, Some(conn), out);
         } else {
-            let group = options.group.map(str::to_owned);
-            self.append_here(
-                channel,
-                batch,
-                TaskOptions { delay_ms: options.delay_ms, group, replaces: options.replaces },
-            );
+            let count = || u32::try_from(frame::count(BatchKeys::split(&batch.frames).1)).unwrap_or(u32::MAX);
+            let groups = match options.group.filter(|_| options.groups.is_empty()) {
+                Some(group) => vec![GroupRun { group: Some(group.to_owned()), count: count() }],
+                None => options.groups.to_vec(),
+            };
+            let options = TaskOptions { delay_ms: options.delay_ms, groups, replaces: options.replaces };
+            self.append_here(channel, batch, options);
         }
         if self.outgoing.is_full(channel) && self.outgoing.pause(conn, channel) {
             self.metrics.increase(Counter::Paused, 1);

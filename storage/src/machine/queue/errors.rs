@@ -3,12 +3,13 @@
 use serde::{Deserialize, Serialize};
 
 use super::rows::TaskState;
+use crate::machine::append::Origin;
 use crate::machine::header::Queue;
 use crate::machine::keys::{Key, Table};
 use crate::machine::map::Result;
-use crate::machine::rows;
 use crate::machine::update::Update;
-use crate::protocol::ChannelKey;
+use crate::machine::{groups, rows};
+use crate::protocol::{ChannelKey, Quota};
 
 /// What an error is charged in addition to its text.
 const ERROR_CHARGE: u64 = 48;
@@ -27,29 +28,48 @@ impl ErrorRow {
     }
 }
 
+/// How many more bytes the store and the queue's namespace have for a task's error, without and with its stack.
+#[derive(Clone, Copy)]
+pub(in crate::machine) struct ErrorRoom {
+    error: u64,
+    with_stack: u64,
+}
+
+impl ErrorRoom {
+    /// Stacks are often larger than their tasks. In an outage, they must not take the room of new ones, so they get half of each limit.
+    pub(in crate::machine) fn new(update: &Update, origin: &Origin, quota: Option<Quota>) -> Result<Self> {
+        let reserved = if update.has_format_5 { origin.bytes_max / 2 } else { 0 };
+        let mut room = ErrorRoom { error: origin.room, with_stack: origin.room.saturating_sub(reserved) };
+        if let Some(Quota { group, bytes_max }) = quota {
+            let left = bytes_max.saturating_sub(groups::charge(update.map, group)?);
+            room.error = room.error.min(left);
+            room.with_stack = room.with_stack.min(left.saturating_sub(bytes_max / 2));
+        }
+        Ok(room)
+    }
+}
+
 pub(super) fn error_key(channel: ChannelKey, offset: u64) -> Key {
     Key::table(channel, Table::Errors).with(offset)
 }
 
 impl Queue {
-    /// Replaces a task's error. The new one is dropped if it exceeds the queue's `bytes`, or `room` in the store. The caller stores
-    /// the state.
+    /// Replaces a task's error. The new one is dropped if it exceeds the queue's `bytes`, or `room`. The caller stores the state.
     pub(super) fn set_error(
         &mut self,
         update: &mut Update,
         offset: u64,
         state: &mut TaskState,
         mut row: ErrorRow,
-        room: u64,
+        room: ErrorRoom,
     ) -> Result<()> {
         self.remove_error(update, offset, state)?;
-        // Stacks are often larger than their tasks. In an outage, they must not take the room of new ones.
-        if self.bytes + row.bytes() > self.bytes_max / 2 || ERROR_CHARGE + row.bytes() > room {
+        if self.bytes + row.bytes() > self.bytes_max / 2 || ERROR_CHARGE + row.bytes() > room.with_stack {
             row.stack = None;
         }
         let Ok(length @ 1..) = u32::try_from(row.bytes()) else { return Ok(()) };
         let bytes = u64::from(length);
-        if self.bytes + bytes > self.bytes_max || ERROR_CHARGE + bytes > room {
+        if self.bytes + bytes > self.bytes_max || ERROR_CHARGE + bytes > room.error {
             return Ok(());
         }
         state.extra.error_bytes = length;

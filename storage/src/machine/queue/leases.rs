@@ -1,6 +1,6 @@
 //! Leases: how they start, and each way in which they end.
 
-use super::errors::ErrorRow;
+use super::errors::{ErrorRoom, ErrorRow};
 use super::groups::group_charge;
 use super::rows::{GroupId, IndexRow, Position, TaskState, body_key, read_bodies, state_key};
 use crate::machine::clock::{Moment, after};
@@ -195,7 +195,7 @@ impl Queue {
         update: &mut Update,
         lease: Lease,
         nack: Nack,
-        room: u64,
+        room: ErrorRoom,
     ) -> Result<Outcome> {
         let Nack { delay_ms, is_dead, error, failure: Failure { time, stack } } = nack;
         self.change_valid(update, lease, |queue, update, state| {

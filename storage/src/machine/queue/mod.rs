@@ -16,6 +16,7 @@ mod schedules;
 mod waiting;
 
 pub(super) use dead::{Sweep, list_dead};
+pub(super) use errors::ErrorRoom;
 pub(super) use groups::exported_group;
 pub(super) use leases::Nack;
 pub(crate) use listing::Selection;

@@ -317,6 +317,7 @@ impl Channel {
             | Operation::AppendStrict(..)
             | Operation::Replace(..)
             | Operation::NackWithFailure { .. }
+            | Operation::NackWithin { .. }
             | Operation::Pause(_)
             | Operation::Resume
             | Operation::Run(_)

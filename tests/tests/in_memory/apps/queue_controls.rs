@@ -285,3 +285,21 @@ fn every_kind_of_lease_says_whether_the_last_one_was_lost() {
     let task = jobs.app.frames(&mut worker).remove(0);
     assert_eq!(json!([task["attempt"], task["leaseLost"]]), json!([4, true]));
 }
+
+#[test]
+fn stacks_leave_room_for_the_tasks_of_other_queues() {
+    let limited = [(json!({"maxStorage": "256KiB"}), "WRS_MAX_STORAGE=1GiB"), (json!({}), "WRS_MAX_STORAGE=1MiB")];
+    for (mut namespace, setting) in limited {
+        namespace["pattern"] = "work-queue".into();
+        let app = App::start(&json!({"jobs": namespace}), &["WRS_DATA_DIR=data", setting]);
+        let mut jobs = Jobs { app, path: "/channels/jobs:failing".to_owned(), token: API_TOKEN.to_owned() };
+        jobs.add_lines("", 300);
+        let nack = json!({"dead": true, "error": "no database", "stack": "x".repeat(4_000)}).to_string();
+        for task in jobs.lease("limit=300") {
+            jobs.ok("POST", &of(&task, "nack"), &nack);
+        }
+        let dead = jobs.ok("GET", "/tasks?state=dead&limit=300", "")["data"].take();
+        assert!(dead[0]["stack"].is_string() && dead[0]["error"] == "no database", "{setting}");
+        jobs.app.manage("POST", "/channels/jobs:other/messages", &"x".repeat(50_000));
+    }
+}

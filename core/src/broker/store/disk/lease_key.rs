@@ -13,8 +13,8 @@ use crate::model::catalogue::Command;
 use crate::model::channel::{APPEND_OPTIONS_SINCE, CONTROLS_SINCE, FORMAT_5_SINCE, RECORDS_SINCE};
 use crate::model::storage::StorageCommand;
 
-/// The requests for the formats that only work queues need, each with its protocol version. The newest is first.
-static QUEUE_FORMATS: [(u8, Request); 2] =
+/// The requests for the formats that only work queues and changed histories need, each with its protocol version. The newest is first.
+static OPTIONAL_FORMATS: [(u8, Request); 2] =
     [(FORMAT_5_SINCE, Request::UseFormat5), (CONTROLS_SINCE, Request::UseFormat4)];
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -76,10 +76,10 @@ impl KeyOffers {
         Some(Request::UseFormat3)
     }
 
-    /// Returns the request for a newer format at the first use of a work queue after all nodes support it.
-    pub(super) fn on_queue_used(&mut self, bus: &Bus) -> Option<Request> {
+    /// Returns the request for a newer format, the first time after all nodes support it.
+    pub(super) fn newest_format_request(&mut self, bus: &Bus) -> Option<Request> {
         let (version, request) =
-            QUEUE_FORMATS.iter().find(|(version, _)| self.version_used < *version && bus.all_support(*version))?;
+            OPTIONAL_FORMATS.iter().find(|(version, _)| self.version_used < *version && bus.all_support(*version))?;
         self.use_version(*version);
         Some(request.clone())
     }
@@ -97,7 +97,7 @@ impl KeyOffers {
     pub(super) fn on_new_leader(&mut self) -> Option<Request> {
         self.is_offered = false;
         self.is_format_requested = false;
-        QUEUE_FORMATS.iter().find(|(version, _)| self.version_used >= *version).map(|(_, request)| request.clone())
+        OPTIONAL_FORMATS.iter().find(|(version, _)| self.version_used >= *version).map(|(_, request)| request.clone())
     }
 
     pub(super) fn propose_record(&mut self, bus: &mut Bus, control: &mut ControlRequests) {

@@ -63,6 +63,18 @@ pub(super) fn append_quota(bus: &Bus, id: ChannelId, frames: &[u8]) -> Option<Qu
     Some(if is_small_close(frames) { Quota { bytes_max: u64::MAX, ..quota } } else { quota })
 }
 
+/// Makes the error and the stack of a nack count towards the namespace's quota. Any other operation stays as it is.
+pub(super) fn with_quota(bus: &Bus, id: ChannelId, operation: Operation) -> Operation {
+    match operation {
+        Operation::NackWithFailure { lease, delay_ms, is_dead, error, failure }
+            if let Some(quota) = quota(bus, id).filter(|_| bus.all_support(FORMAT_5_SINCE)) =>
+        {
+            Operation::NackWithin { lease, delay_ms, is_dead, error, failure, quota }
+        }
+        other => other,
+    }
+}
+
 fn is_small_close(frames: &[u8]) -> bool {
     // The end is a frame too, and has no payload.
     has_end(frames)
@@ -78,18 +90,13 @@ pub(super) fn feeds(catalogue: &Catalogue, id: ChannelId) -> Option<stored::Feed
 }
 
 /// The groups of a batch of tasks. A feed's record belongs to the group of its source.
-pub(super) fn groups(bus: &Bus, id: ChannelId, frames: &[u8], group: Option<String>) -> Option<Vec<GroupRun>> {
+pub(super) fn groups(bus: &Bus, id: ChannelId, frames: &[u8], given: Vec<GroupRun>) -> Option<Vec<GroupRun>> {
     if !bus.catalogue.is(id, |channel| channel.feed.is_some() && channel.queue_features().is_some()) {
-        let count = || u32::try_from(frame::count(frames)).unwrap_or(u32::MAX);
-        return group.map(|group| vec![GroupRun { group: Some(group), count: count() }]);
+        return Some(given).filter(|runs| !runs.is_empty());
     }
-    let mut runs: Vec<GroupRun> = Vec::new();
+    let mut runs = Vec::new();
     for ([_, _, source], ..) in frame::annotated(frames) {
-        let group = Source::decode(source).map(|source| source.channel);
-        match runs.last_mut().filter(|run| run.group.as_deref() == group) {
-            Some(run) => run.count += 1,
-            None => runs.push(GroupRun { group: group.map(str::to_owned), count: 1 }),
-        }
+        GroupRun::push(&mut runs, Source::decode(source).map(|source| source.channel));
     }
     Some(runs)
 }

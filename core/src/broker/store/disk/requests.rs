@@ -10,12 +10,13 @@ use super::{CHECK_INTERVAL, Disk, Query, Write, coordinator, key_of, messages, o
 use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::Tag;
+use crate::broker::history::event::StoreEvent;
 use crate::broker::history::request::{Read, TaskOptions};
 use crate::broker::history::stream_end::refusal;
 use crate::broker::history::{Batch, NumberedBatch};
 use crate::broker::store::{convert, finish_append};
 use crate::codec::batch_keys::BatchKeys;
-use crate::model::channel::{APPEND_OPTIONS_SINCE, CONTROLS_SINCE, RECORDS_SINCE, TASKS_SINCE};
+use crate::model::channel::{APPEND_OPTIONS_SINCE, CONTROLS_SINCE, FORMAT_5_SINCE, RECORDS_SINCE, TASKS_SINCE};
 use crate::model::storage::{StorageError, StorageRequest, StorageResponse};
 use crate::peer_message::Ticket;
 
@@ -28,6 +29,10 @@ impl Disk {
     pub(super) fn write(&mut self, bus: &mut Bus, channel: ChannelKey, operation: Operation, purpose: Write) {
         if matches!(purpose, Write::Append(_) | Write::Client(_)) && !self.session.has_room_for_write() {
             return self.finish_write(bus, purpose, Err(StorageError::Unavailable));
+        }
+        if operation.configures_history() && bus.all_support(FORMAT_5_SINCE) {
+            // In earlier formats, a raised limit can delay all writes.
+            self.use_newest_format(bus);
         }
         if let Some(request) = self.session.key_offers().format_request(bus, &operation) {
             self.session.notify(bus, request);
@@ -48,9 +53,9 @@ impl Disk {
         self.write(bus, channel, operation, purpose);
     }
 
-    /// Precedes each request about a work queue. A cluster without queues keeps its storage format, and can be rolled back.
-    pub(super) fn use_queue(&mut self, bus: &mut Bus) {
-        if let Some(request) = self.session.key_offers().on_queue_used(bus) {
+    /// Precedes each request about a work queue. A cluster that needs no newer storage format keeps its own, and can be rolled back.
+    pub(super) fn use_newest_format(&mut self, bus: &mut Bus) {
+        if let Some(request) = self.session.key_offers().newest_format_request(bus) {
             self.session.notify(bus, request);
             // The control log must record it.
             self.wake_at(bus, bus.now);
@@ -93,7 +98,7 @@ impl Disk {
             return self.finish_write(bus, Write::Append(pending), Err(StorageError::TooLargeToReplicate));
         }
         let (groups, quota) =
-            (operations::groups(bus, channel, frames, options.group), operations::append_quota(bus, channel, frames));
+            (operations::groups(bus, channel, frames, options.groups), operations::append_quota(bus, channel, frames));
         let feeds = operations::feeds(bus.catalogue, channel);
         let strict = keys.strict();
         // An older node may have joined since the batch was made.
@@ -101,7 +106,7 @@ impl Disk {
             return finish_append(bus, pending, Err(StorageError::Unavailable));
         }
         if settings.is_queue() {
-            self.use_queue(bus);
+            self.use_newest_format(bus);
         }
         if options.replaces {
             let groups = groups.unwrap_or_default();
@@ -143,6 +148,16 @@ impl Disk {
         self.write_newer(bus, key, operation, purpose);
     }
 
+    pub(in crate::broker::store) fn query_held(&mut self, bus: &mut Bus, queue: ChannelId) {
+        // Older nodes have neither pauses nor webhooks on queues.
+        if !bus.all_support(TASKS_SINCE) {
+            return bus.report_store(StoreEvent::Awaited(queue, bus.now, false));
+        }
+        let ticket = bus.next_ticket().0;
+        let request = Request::DescribeQueues { ticket, channels: vec![key_of(bus, queue)] };
+        self.query(bus, ticket, request, Query::Awaited(queue, bus.now));
+    }
+
     /// Makes a channel refuse messages if it has never had one.
     pub(in crate::broker::store) fn close_if_empty(&mut self, bus: &mut Bus, ticket: Ticket, channel: ChannelId) {
         self.write_newer(bus, key_of(bus, channel), Operation::CloseIfEmpty, Write::Close(ticket, channel));
@@ -153,7 +168,7 @@ impl Disk {
         let Some((channel, settings)) = operations::channel(bus.catalogue, read.channel) else { return };
         let (ticket, purpose) = (read.ticket.0, Query::Page(read, channel, false));
         if settings.is_queue() {
-            self.use_queue(bus);
+            self.use_newest_format(bus);
         }
         let request = match settings.kind {
             Kind::History { .. } => Request::Read { ticket, channel, wanted: convert::wanted(read.wanted) },
@@ -184,11 +199,11 @@ impl Disk {
         };
         let ticket = bus.next_ticket().0;
         if settings.is_queue() {
-            self.use_queue(bus);
+            self.use_newest_format(bus);
         }
         let request = match request {
             StorageRequest::Write(operation) if operation.needs_lease_key() => {
-                return self.write_newer(bus, channel, operation, Write::Client(tag));
+                return self.write_newer(bus, channel, operations::with_quota(bus, id, operation), Write::Client(tag));
             }
             StorageRequest::Write(operation) => return self.write(bus, channel, operation, Write::Client(tag)),
             StorageRequest::Pause => {
