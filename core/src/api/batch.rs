@@ -53,6 +53,10 @@ const QUERY: Schema = Schema {
     )],
     ..Schema::of(&["delay", "keys", "resent"])
 };
+const HEADERS: Schema = Schema {
+    hints: &[("delay group replace key", Hint::Sentence("Set it as a field of each message."))],
+    ..Schema::of(&[])
+};
 
 /// A message of a batch.
 #[derive(Debug)]
@@ -89,6 +93,18 @@ pub(crate) struct BatchRequest {
     pub(crate) wants_strict_keys: bool,
 }
 
+impl BatchRequest {
+    /// A pair's channel as it was written, and its message.
+    pub(crate) fn pair(&self, index: usize) -> Option<(&Arc<str>, &BatchEntry)> {
+        let BatchPair { channel, entry } = self.pairs.get(index)?;
+        Some((channel, self.entries.get(*entry)?))
+    }
+
+    pub(crate) fn group(&self, index: usize) -> Option<&Arc<str>> {
+        self.pair(index)?.1.group.as_ref()
+    }
+}
+
 /// The outcome of a pair that was published.
 #[derive(Clone, Debug)]
 pub(crate) struct Receipt {
@@ -110,6 +126,7 @@ pub(crate) fn read_batch(
     let delay_ms = DELAY.in_query(head.target.query(), now)?.unwrap_or(0);
     let KeyParameters { is_strict, resent_ms } = KeyParameters::read(head.target.query())?;
     warnings.check_query(head.target.query(), &QUERY);
+    warnings.check_headers(&head.headers, &HEADERS);
     let body = text::decode(body).map_err(|why| malformed(BodyFault::NotText(why).to_string()))?;
     let body = text::trim(&body);
     let mut request = BatchRequest { entries: SmallVec::new(), pairs: SmallVec::new(), wants_strict_keys: is_strict };

@@ -50,6 +50,11 @@ pub(crate) struct Problem {
 }
 
 impl Problem {
+    /// Whether a client may retry a request with this status, if need be with a new token.
+    pub(crate) fn is_retried(status: StatusCode) -> bool {
+        matches!(status.as_u16(), 401 | 429 | 500..)
+    }
+
     /// A problem without headers or a code, and with the most general reason for its status.
     pub(crate) fn new(status: StatusCode, detail: impl Into<Cow<'static, str>>) -> Self {
         let reason = Reason::of_status(status);

@@ -13,7 +13,7 @@ use super::stream_timing::{HEARTBEAT_RANGE, RETRY_RANGE};
 use super::warnings::{Hint, Schema, Warnings};
 use super::{HookCall, create, hooks, post, read, scoped_tokens};
 use crate::base::duration_scale::Scale;
-use crate::codec::http::Query;
+use crate::codec::http::{FieldBlock, Query};
 use crate::model::feed::FEED_FIELDS;
 use crate::model::settings::{HISTORY_FIELDS, QUEUE_FIELDS};
 
@@ -133,7 +133,14 @@ const ONLY_EXTEND: (&str, Hint) = ("for", Hint::Sentence("It applies only to POS
 
 const LEASE: Schema = Schema {
     durations: &[("wait", Scale::Medium), ("for", Scale::Long)],
-    hints: &[("timeout", Hint::Use("wait")), ("count max prefetch", Hint::Use("limit")), LEASE_FOR, ONLY_NACK],
+    hints: &[
+        ("timeout", Hint::Use("wait")),
+        ("count max prefetch", Hint::Use("limit")),
+        // These are spelled almost like `acks`, which would delete the failed tasks.
+        ("nack nacks", Hint::Sentence("Send each nack to POST /channels/{id}/leases/{lease}/nack.")),
+        LEASE_FOR,
+        ONLY_NACK,
+    ],
     ..Schema::of(&["limit", "wait", "for", "acks", "auth"])
 };
 
@@ -152,8 +159,20 @@ const EXTEND: Schema = Schema {
 /// An ack, a pause, a resume, or the run, cancel, retry or discard of one task.
 const NO_OPTIONS: Schema = Schema { hints: &[ONLY_NACK, ONLY_LEASE, ONLY_EXTEND], ..Schema::of(&["auth"]) };
 
-const TASKS: Schema =
-    Schema { durations: NACK.durations, ..Schema::of(&["delay", "group", "replace", "keys", "resent"]) };
+const META_HINTS: [(&str, Hint); 3] = [
+    ("name event", Hint::Sentence("Send the header WRS-Name.")),
+    ("user sender", Hint::Sentence("Send the header WRS-User.")),
+    ("key idempotencyKey jobId", Hint::Sentence("Send the header Idempotency-Key.")),
+];
+const TASKS: Schema = Schema {
+    durations: NACK.durations,
+    hints: &META_HINTS,
+    ..Schema::of(&["delay", "group", "replace", "keys", "resent"])
+};
+const TASK_HEADERS: Schema = Schema {
+    hints: &[("delay group replace", Hint::Sentence("Set it as a query parameter.")), META_HINTS[2]],
+    ..Schema::of(&[])
+};
 const RELEASE: Schema = Schema { durations: NACK.durations, ..Schema::of(&["delay", "auth"]) };
 const TASK_LIST: Schema =
     Schema { hints: &[("status", Hint::Use("state"))], ..Schema::of(&["state", "group", "after", "limit"]) };
@@ -237,9 +256,10 @@ impl Warnings {
     }
 
     /// For a request that adds tasks to one queue.
-    pub(crate) fn of_tasks(query: Query<'_>) -> Self {
+    pub(crate) fn of_tasks(query: Query<'_>, headers: &FieldBlock) -> Self {
         let mut warnings = Warnings::default();
         warnings.check_query(query, &TASKS);
+        warnings.check_headers(headers, &TASK_HEADERS);
         warnings
     }
 

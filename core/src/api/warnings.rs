@@ -12,8 +12,9 @@ use super::response::put_json_text;
 use crate::base::duration_scale::Scale;
 use crate::base::spelling::nearest;
 use crate::base::text::{self, is_same_name, shorten};
-use crate::codec::http::Query;
+use crate::codec::http::{FieldBlock, Query};
 use crate::codec::members;
+use crate::model::rate;
 
 /// The response header for warnings that the body cannot carry.
 pub(crate) const WARNING_HEADER: &str = "WRS-Warning";
@@ -113,6 +114,11 @@ impl Warnings {
         }
     }
 
+    pub(crate) fn merge(&mut self, other: Warnings) {
+        self.needs_headers |= other.needs_headers;
+        other.sentences.into_iter().for_each(|sentence| self.push(sentence));
+    }
+
     /// Checks a JSON object or a form. A malformed body is left to its parser.
     pub(super) fn check_body(&mut self, body: &[u8], schema: &Schema) {
         let Ok(body) = text::decode(body) else { return };
@@ -151,6 +157,11 @@ impl Warnings {
             return;
         };
         self.check_unit(format_args!("field \"{parent}{dot}{name}\""), name, value, schema);
+        if name == "rate"
+            && let Some(warning) = rate::warning(value)
+        {
+            self.push(format!("The field \"{parent}{dot}{name}\" {warning}."));
+        }
         if let Some((_, inner)) = schema.objects.iter().find(|(known, _)| *known == name) {
             self.check_object(name, value, inner);
         }
@@ -178,6 +189,16 @@ impl Warnings {
                 }
             }
         }
+    }
+
+    /// Reports the headers such as `WRS-Group` that the hints of `schema` list without the prefix.
+    #[inline]
+    pub(super) fn check_headers(&mut self, headers: &FieldBlock, schema: &Schema) {
+        headers.for_each_own_name(&mut |name| {
+            if let Some(advice) = schema.advice(name) {
+                self.push(format!("The header \"WRS-{}\" is unknown and was ignored. {advice}", shorten(name)));
+            }
+        });
     }
 
     /// Returns whether another unknown name may be examined.

@@ -393,6 +393,11 @@ faults! {
         TransfersNoRecords, "a log transfer omits the records of publishers, and the times of evictions";
     }
 
+    /// Faults of the order in a group of tasks, with their descriptions.
+    OF_GROUP_ORDER {
+        OvertakesRefusedTasks, "a batch publishes a task although an earlier one of its group will be retried";
+    }
+
     /// Faults of presence channels, with their descriptions.
     OF_PRESENCE {
         RemembersTheDead, "users of a failed node remain present";

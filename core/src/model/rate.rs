@@ -14,13 +14,37 @@ pub(super) const ALLOWED: &str =
 /// Parses `COUNT/DURATION`. The duration needs a unit, which can be a word, and is 1 of that unit unless it has a number.
 pub(super) fn parse(text: &str) -> Option<Rate> {
     let text = text::value(text).to_ascii_lowercase();
-    let (count, period) = text.split_once('/').or_else(|| text.split_once(" per "))?;
-    let count = u32::try_from(text::whole(count.trim())?).ok().filter(|count| *count <= COUNT_MAX)?;
-    let period = period.trim();
+    let (count, period) = split(&text)?;
+    let count = u32::try_from(text::whole(count)?).ok().filter(|count| *count <= COUNT_MAX)?;
     let number = if period.starts_with(char::is_alphabetic) { "1" } else { "" };
     let period = humantime::parse_duration(&format!("{number}{period}")).ok();
     let period = period.filter(|period| *period <= PERIOD_MAX && period.subsec_nanos().is_multiple_of(1_000_000))?;
     Some(Rate { count: count.try_into().ok()?, period_ms: u32::try_from(period.as_millis()).ok()?.try_into().ok()? })
+}
+
+fn split(text: &str) -> Option<(&str, &str)> {
+    let at = text.find('/').map(|at| (at, 1)).or_else(|| Some((text.to_ascii_lowercase().find(" per ")?, 5)));
+    let (at, length) = at?;
+    Some((text.get(..at)?.trim(), text.get(at + length..)?.trim()))
+}
+
+/// If a valid rate can mean something else, the words that follow the name of its field in a warning.
+pub(crate) fn warning(text: &str) -> Option<String> {
+    let shown = display(parse(text)?);
+    let (count, period) = split(text::value(text))?;
+    // Many locales write a thousand as 1.000.
+    let has_thousands = |number: &str| {
+        let digits = |rest: &str| rest.bytes().take_while(u8::is_ascii_digit).count();
+        number.split_once('.').is_some_and(|(whole, rest)| whole != "0" && digits(rest) == 3)
+    };
+    let advice = if has_thousands(count) || has_thousands(period) {
+        "A dot starts a fraction, so write thousands without one"
+    } else if period.trim_start_matches(|c: char| !c.is_alphabetic()) == "M" {
+        "\"M\" means minutes, so write \"30d\" for a month, or \"m\" to confirm"
+    } else {
+        return None;
+    };
+    Some(format!("was read as \"{shown}\". {advice}"))
 }
 
 /// Formats a rate with the largest unit that is exact.
@@ -52,6 +76,18 @@ mod tests {
             ["", "10", "10/", "/s", "10/60", "0/s", "-1/s", "1.5/s", "1/0s", "1/1500us", "1/31d", "1000001/s"]
         {
             assert_eq!(parse(invalid), None, "{invalid}");
+        }
+    }
+
+    #[test]
+    fn only_ambiguous_rates_get_a_warning() {
+        for (written, shown) in
+            [("1000/M", "1000/1m"), ("\"9 PER 2 M\"", "9/2m"), ("1.000/h", "1/1h"), ("5/1.500s", "5/1500ms")]
+        {
+            assert!(warning(written).unwrap().contains(&format!("\"{shown}\"")), "{written}");
+        }
+        for clear in ["1000/m", "1000/MIN", "10/MS", "10.0/s", "1/0.250s", "1/1.5h", "false", "1/Mx"] {
+            assert_eq!(warning(clear), None, "{clear}");
         }
     }
 }

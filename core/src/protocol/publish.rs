@@ -102,7 +102,7 @@ pub(super) struct Publishers {
 #[inline(never)]
 fn task_options(io: &mut Io, request: &HttpRequest, grant: &Grant) -> Result<Box<TaskOptions>, Problem> {
     let query = request.query();
-    io.transport.response_options().set_warnings(request.conn(), Warnings::of_tasks(query));
+    io.transport.response_options().set_warnings(request.conn(), Warnings::of_tasks(query, &request.head.headers));
     let (group, replaces) = (query.first("group").map(Arc::from), switch(query, "replace")?.unwrap_or(false));
     let has_api_token =
         || io.cx.config.auth.as_ref().is_some_and(|auth| verify_api_token(&auth.token, request.head, &[]).is_ok());

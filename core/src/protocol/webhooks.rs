@@ -152,9 +152,10 @@ impl WebhookApi {
                     ));
                 }
                 if !is_queue && wanted_options.has_push_fields() {
-                    io.transport
-                        .response_options()
-                        .set_warnings(request.conn(), Warnings::of_history_webhook(request.body));
+                    // These replace the route's warnings, which list the fields of a queue's webhook as known.
+                    let options = io.transport.response_options();
+                    options.take_warnings(request.conn());
+                    options.set_warnings(request.conn(), Warnings::of_history_webhook(request.body));
                 }
                 since = wanted.since.or((call == HookCall::Create && !is_queue).then_some(Since::Now));
                 is_secret_new = hook.is_none() || wanted.rotates;

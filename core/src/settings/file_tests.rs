@@ -342,6 +342,11 @@ fn a_value_that_is_probably_misread_gets_a_warning() {
         (&[("WRS_DRAIN_DELAY", "5")], "", "WRS_DRAIN_DELAY has no unit"),
         (&[], "[namespaces.r]\npattern = 'echo'\ntimeout = 600", "a:6: namespaces.r.timeout: the value has no unit"),
         (&[], "[namespaces.r.history]\nsize = 5\nttl = 3600", "a:6: namespaces.r.history.ttl: the value has no unit"),
+        (
+            &[],
+            "[namespaces.j]\npattern = 'work-queue'\nqueue.rate = '9/M'",
+            "a:6: namespaces.j.queue.rate: the value was read as \"9/1m\"",
+        ),
         (&[], "[namespaces.r]\n\nmax-channels = 5", "a:6: max-channels applies only to the namespace \"r\""),
         (&[], "[namespaces.r]\nmax_message_size = '1KiB'", "or write maxMessageSize to confirm"),
     ] {

@@ -30,10 +30,11 @@ pub(crate) struct ResponseOptions {
 }
 
 impl ResponseOptions {
+    /// The warnings of a parked request's earlier passes stay.
     #[inline]
     pub(crate) fn set_warnings(&mut self, conn: ConnId, warnings: Warnings) {
         if !warnings.is_empty() {
-            self.entries.entry(conn).or_default().warnings = warnings;
+            self.entries.entry(conn).or_default().warnings.merge(warnings);
         }
     }
 

@@ -5,6 +5,7 @@ use super::namespaces::{Namespace, Namespaces};
 use crate::base::duration_scale::Scale;
 use crate::base::text::{self, is_same_name};
 use crate::model::channel::Channel;
+use crate::model::rate;
 use crate::settings::{Config, NamespaceSource};
 
 /// The paths of the fields that are durations in milliseconds.
@@ -69,7 +70,8 @@ fn short_history(name: &str, namespace: &Namespace, channel: &Channel) -> Option
     ))
 }
 
-/// Warns about the durations in valid namespaces that have no unit and look like seconds. Each warning starts with a path.
+/// Warns about the durations in valid namespaces that have no unit and look like seconds, and about ambiguous rates. Each
+/// warning starts with a path.
 fn unit_warnings(json: &str) -> Vec<String> {
     fn field<'j>(node: &Node<'j>, path: &[&str]) -> Option<Node<'j>> {
         let (name, rest) = path.split_first()?;
@@ -82,6 +84,10 @@ fn unit_warnings(json: &str) -> Vec<String> {
             let node = field(&namespace, path)?;
             Some(node.error(format_args!("the value {}", scale.warning(text::whole(&node.text())?)?)))
         }));
+        let queue_rate = field(&namespace, &["queue", "rate"]);
+        warnings.extend(
+            queue_rate.and_then(|node| Some(node.error(format_args!("the value {}", rate::warning(&node.text())?)))),
+        );
     }
     warnings
 }

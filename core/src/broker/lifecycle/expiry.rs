@@ -1,4 +1,4 @@
-//! Deletes a channel that has timed out, unless its messages wait for a feed.
+//! Deletes a channel that has timed out, unless its messages wait for a feed, or it is a queue that is held back.
 
 use std::time::Duration;
 
@@ -25,6 +25,7 @@ impl Broker {
             return self.expiries.finish(bus, channel);
         }
         match waiting_feeds(bus, channel, active).as_slice() {
+            _ if bus.catalogue.is(channel, |channel| channel.queue().is_some()) => self.store.query_held(bus, channel),
             [] => self.finish_expiry(cx, channel, cx.now, false),
             feeds => self.store.query_awaited(bus, channel, feeds),
         }

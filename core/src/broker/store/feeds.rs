@@ -157,6 +157,11 @@ impl HistoryStore {
         bus.report_store(StoreEvent::Awaited(channel, bus.now, is_awaited));
     }
 
+    /// On a queue's owner: asks whether it is paused, or has tasks that wait for a webhook. [`StoreEvent::Awaited`] follows.
+    pub(in crate::broker) fn query_held(&mut self, bus: &mut Bus, queue: ChannelId) {
+        self.disk.query_held(bus, queue);
+    }
+
     /// A history that this shard has started to serve may have messages that wait.
     pub(super) fn check_backlogs(&mut self, source: ChannelId) {
         for backlog in self.backlogs.values_mut().filter(|_| !mutant!(ForgetsWaitingSources)) {

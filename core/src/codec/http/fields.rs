@@ -70,8 +70,8 @@ field_names! {
 
 /// The bit of `Content-Encoding` in `FieldBlock::present`. [`FieldName`] is public and exhaustive, so it cannot get a variant for it.
 const CONTENT_ENCODING: u32 = 1 << (u32::BITS - 1);
-/// The bit that `WRS-User` and `WRS-Name` share.
-const MESSAGE_META: u32 = 1 << (u32::BITS - 2);
+/// The bit that all headers with the prefix `WRS-` share.
+const OWN_HEADERS: u32 = 1 << (u32::BITS - 2);
 /// The bit that [`FieldBlock::keep_spaces`] sets.
 const KEEPS_SPACES: u32 = 1 << (u32::BITS - 3);
 
@@ -81,6 +81,11 @@ const _: () = assert!(FieldName::ALL.len() < u32::BITS as usize - 2, "each name 
 #[inline(always)]
 fn is_spelling_of(token: &[u8], name: &str) -> bool {
     token.len() == name.len() && token.iter().zip(name.bytes()).fold(0, |odd, (a, b)| odd | ((a | 0x20) ^ b)) == 0
+}
+
+/// The rest of a header name that starts with `WRS-`.
+fn own_suffix(name: &str) -> Option<&str> {
+    name.split_at_checked(4).filter(|(prefix, _)| is_spelling_of(prefix.as_bytes(), "wrs-")).map(|(_, rest)| rest)
 }
 
 /// Returns a header value as text, or `None` if it is not ASCII.
@@ -148,10 +153,8 @@ impl FieldBlock {
                 parsed.note(name, start..start + field.value.len());
             } else if is_spelling_of(field.name.as_bytes(), "content-encoding") {
                 parsed.present |= CONTENT_ENCODING;
-            } else if is_spelling_of(field.name.as_bytes(), "wrs-user")
-                || is_spelling_of(field.name.as_bytes(), "wrs-name")
-            {
-                parsed.present |= MESSAGE_META;
+            } else if own_suffix(field.name).is_some() {
+                parsed.present |= OWN_HEADERS;
             }
         }
         Ok(parsed)
@@ -173,9 +176,19 @@ impl FieldBlock {
         Some(values.filter_map(|value| value.to_str().ok()).collect::<Vec<_>>().join(","))
     }
 
+    /// Calls `visit` with the rest of each header name that starts with `WRS-`.
+    #[inline]
+    pub(crate) fn for_each_own_name(&self, visit: &mut dyn FnMut(&str)) {
+        if self.present & OWN_HEADERS != 0 {
+            let names =
+                self.bytes.split(|byte| *byte == b'\n').filter_map(|line| line.split(|byte| *byte == b':').next());
+            names.filter_map(|name| own_suffix(ascii(name)?)).for_each(visit);
+        }
+    }
+
     /// All values of `WRS-User` or of `WRS-Name`.
     pub(crate) fn meta_values(&self, name: &str) -> Vec<&[u8]> {
-        if self.present & MESSAGE_META == 0 {
+        if self.present & OWN_HEADERS == 0 {
             return Vec::new();
         }
         if self.present & KEEPS_SPACES != 0 {

@@ -15,10 +15,8 @@ use crate::api::message_key::KeyName;
 use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
 use crate::codec::message::Kind;
-use crate::protocol::keys::JoinedKeys;
+use crate::protocol::keys::{JOINED_BYTES_MAX, JoinedKeys};
 
-/// The most payload of a batch with more than one message.
-const BATCH_BYTES_MAX: usize = 64 << 10;
 /// The usual size of an encoded receipt.
 const RECEIPT_BYTES: usize = 80;
 
@@ -125,7 +123,7 @@ impl Session<'_, '_> {
                 (next.pipeline, &next.token, &other.name) == (first.pipeline, &first.token, &message.name)
                     && (other.delay_ms, &other.group, other.replaces)
                         == (message.delay_ms, &message.group, message.replaces)
-                    && bytes <= BATCH_BYTES_MAX
+                    && bytes <= JOINED_BYTES_MAX
                     && keys.add(other.key)
             })
         };

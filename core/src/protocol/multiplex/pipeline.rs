@@ -27,7 +27,7 @@ impl Pipelines {
 
     /// An operation of the connection has failed with this status.
     pub(super) fn on_failure(&mut self, status: StatusCode) {
-        if matches!(status.as_u16(), 401 | 429 | 500..) {
+        if Problem::is_retried(status) {
             self.failed = self.latest;
         }
     }

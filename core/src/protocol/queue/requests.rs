@@ -218,6 +218,12 @@ impl Requests {
             Access::Create(name) => {
                 let creates = matches!(action, QueueAction::Lease | QueueAction::Pause)
                     && first_use::creates_queue(io.broker, &name);
+                if creates && action == QueueAction::Pause && io.broker.catalogue().find(name.as_str()).is_none() {
+                    // With a misspelled name, the intended queue would keep running.
+                    let warning =
+                        format!("The queue \"{name}\" did not exist, so this pause has created it. Check its name.");
+                    io.transport.response_options().add_warning(request.conn(), warning);
+                }
                 return first_use::wait(io, parked, request, &name, creates);
             }
         };

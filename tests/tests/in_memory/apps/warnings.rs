@@ -229,3 +229,35 @@ fn an_operation_with_an_unknown_field_runs_and_gets_a_limited_number_of_warnings
         (0..20).flat_map(|id| app.call(&mut socket, &json!({"op": "ping", "id": id, "x": 1}))).collect();
     assert_eq!(["ok", "warning"].map(|event| frames.iter().filter(|frame| frame["event"] == event).count()), [20, 7]);
 }
+
+#[test]
+fn misplaced_and_ambiguous_options_of_queues_get_a_warning() {
+    let mut app = super::queues::start(&[]);
+    let mut warnings = |request: &str, header: &str, text: &str| {
+        let (method, target) = request.split_once(' ').unwrap();
+        let headers = if header.is_empty() { String::new() } else { format!("{header}\r\n") };
+        let response = app.request(method, target, API_TOKEN, &headers, text);
+        assert!(response.status < 300, "{request}: {}", body(&response));
+        serde_json::from_value::<Option<Vec<String>>>(body(&response)["warnings"].take()).unwrap().unwrap_or_default()
+    };
+    let (add, batch) = ("POST /channels/jobs:a/messages", r#"{"messages":[{"channels":["jobs:a"],"data":"x"}]}"#);
+    for (request, header, text, advice) in [
+        ("POST /channels/jobs:a/pause", "", "", "this pause has created it"),
+        (&format!("{add}?name=resize"), "", "x", "Send the header WRS-Name."),
+        (&format!("{add}?user=ada"), "", "x", "Send the header WRS-User."),
+        (&format!("{add}?key=1"), "", "x", "Send the header Idempotency-Key."),
+        (add, "WRS-Group: 7", "x", "\"WRS-Group\" is unknown and was ignored. Set it as a query parameter."),
+        (add, "wrs-delay: 1h", "x", "Set it as a query parameter."),
+        (add, "WRS-Replace: true", "x", "Set it as a query parameter."),
+        ("POST /channels/jobs:new/messages", "WRS-Group: 7", "x", "Set it as a query parameter."),
+        ("POST /messages", "WRS-Group: 7", batch, "Set it as a field of each message."),
+        ("POST /channels/jobs:a/leases", "", r#"{"nacks":["x"]}"#, "/leases/{lease}/nack."),
+        ("PATCH /channels/jobs:a", "", r#"{"queue":{"rate":"1000/M"}}"#, "was read as \"1000/1m\""),
+        ("PUT /channels/jobs:b", "", r#"{"queue":{"rate":"1.000/h"}}"#, "was read as \"1/1h\""),
+    ] {
+        let found = warnings(request, header, text);
+        assert!(matches!(&found[..], [warning] if warning.contains(advice)), "{request} {header}: {found:?}");
+    }
+    assert_eq!(warnings("POST /channels/jobs:a/pause", "", ""), [""; 0]);
+    assert_eq!(warnings(&format!("{add}?group=7&delay=1h&replace=true"), "WRS-Name: resize", "x"), [""; 0]);
+}

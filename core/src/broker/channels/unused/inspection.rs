@@ -14,8 +14,9 @@ use crate::broker::bus::interface::Description;
 use crate::broker::channels::statistics::{Purpose, local_count};
 use crate::broker::store;
 use crate::model::catalogue::{Command, Removal};
+use crate::model::inheritance::Comparison;
 use crate::peer_message::Ticket;
-use crate::users::namespaces::Namespaces;
+use crate::users::namespaces::{Namespace, Namespaces};
 
 /// The most channels of one inspection.
 pub(super) const CHANNELS_MAX: usize = 256;
@@ -45,12 +46,19 @@ pub(super) struct Inspection {
 /// Whether a channel may be deleted, as far as shard 0 knows by itself.
 pub(super) fn is_candidate(bus: &Bus, namespaces: &Namespaces, channel: ChannelId, idle_min: Duration) -> bool {
     let catalogue = bus.catalogue;
+    let Some(settings) = catalogue.channel(channel).filter(|settings| settings.is_created_on_use()) else {
+        return false;
+    };
     let namespace = || namespaces.get(catalogue.name_of(channel)?.namespace());
-    catalogue.get(channel).is_some_and(|entry| entry.channel.is_created_on_use())
-        && !bus.router.table.get(channel).is_some_and(|table_entry| table_entry.is_wanted_here() || table_entry.abroad)
+    // The next use would not restore settings that someone has changed.
+    let has_own_settings = |namespace: &Namespace| {
+        let comparison = || Comparison::new(&namespace.settings, bus.config.send_buffer_bytes_max);
+        settings.revision > 0 && !comparison().difference(settings).fields.is_empty()
+    };
+    !bus.router.table.get(channel).is_some_and(|table_entry| table_entry.is_wanted_here() || table_entry.abroad)
         && bus.now.since(local_count(bus, channel).active) >= idle_min
         && catalogue.is_confirmed(channel)
-        && namespace().is_some_and(|namespace| namespace.settings.pattern.is_some())
+        && namespace().is_some_and(|namespace| namespace.settings.pattern.is_some() && !has_own_settings(namespace))
         && catalogue.hooks().of(channel).next().is_none()
         && catalogue.passes().of(channel).next().is_none()
         && store::can_close(bus, channel)

@@ -265,7 +265,7 @@ impl Disk {
                 self.write_newer(bus, key, operation, Write::Configure(id));
             }
             for (ticket, request, channels) in self.survey.step(bus, &self.coordinator.overview().local) {
-                self.use_queue(bus);
+                self.use_newest_format(bus);
                 self.query(bus, ticket, request, Query::Survey(channels));
             }
         }

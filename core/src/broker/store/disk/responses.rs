@@ -17,6 +17,13 @@ use crate::model::storage::{StorageError, StorageResponse};
 use crate::peer_message::{Page, Ticket};
 use crate::telemetry::metrics::Limit;
 
+/// Whether a queue must not expire although no client uses it. Unlike other workers, a webhook makes no requests while it waits.
+fn is_held(bus: &Bus, queue: ChannelId, stats: &QueueStats) -> bool {
+    let has_backlog = stats.counts.ready + stats.counts.delayed + stats.counts.leased > 0;
+    stats.activity.is_some_and(|activity| activity.is_paused)
+        || has_backlog && bus.catalogue.hooks().of(queue).any(|(_, webhook)| !webhook.is_disabled)
+}
+
 impl Disk {
     pub(super) fn respond(&mut self, bus: &mut Bus, tag: Tag, response: StorageResponse) {
         let Some(pending) = self.requests.get_mut(&tag) else { return };
@@ -247,6 +254,9 @@ impl Disk {
             }
             (Query::Awaited(channel, asked), Response::IsAwaited { is_awaited, .. }) => {
                 StoreEvent::Awaited(channel, asked, is_awaited)
+            }
+            (Query::Awaited(queue, asked), Response::QueuesDescribed { queues, .. }) => {
+                StoreEvent::Awaited(queue, asked, queues.first().is_none_or(|(_, stats)| is_held(bus, queue, stats)))
             }
             (Query::Tombstone(key), Response::IsAwaited { is_awaited, .. }) => {
                 return self.on_tombstone_checked(bus, key, is_awaited);

@@ -1,0 +1,153 @@
+//! Keeps the order of a group's tasks in one request, even if the client retries those that have failed.
+//!
+//! A retried task would otherwise join its group after the later ones, and with `replace` delete the newest. So a task waits for
+//! the result of the previous one in its group, and is not published if that can be retried. All later pairs of the channel wait
+//! too, because a channel gets its messages in order. Waiting tasks are then stored together where possible, so a request costs few
+//! syncs however its groups alternate.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use ::http::StatusCode;
+
+use crate::api::RETRY_AFTER;
+use crate::api::problem::Problem;
+use crate::model::name::ChannelRef;
+
+type Group = Arc<str>;
+
+/// The pairs of one channel.
+#[derive(Debug, Default)]
+struct Line {
+    /// The indices of the pairs that wait, in order.
+    waiting: VecDeque<usize>,
+    /// The number of appends with a group that have no result yet.
+    in_flight: usize,
+    /// The groups of the appends since `in_flight` was 0.
+    busy: BTreeSet<Group>,
+    /// Whether one of those appends has several tasks. They return to `waiting` if it is refused, so nothing may pass it.
+    is_joined: bool,
+    /// The result of a group's remaining tasks.
+    failed: BTreeMap<Group, Problem>,
+    /// The pairs before this index were refused together, and are published one by one.
+    split_end: usize,
+}
+
+impl Line {
+    fn is_free(&self, group: Option<&Group>) -> bool {
+        !self.is_joined && group.is_none_or(|group| !self.busy.contains(group))
+    }
+}
+
+/// The state of one request. It is empty unless that has several pairs and a group.
+#[derive(Debug, Default)]
+pub(super) struct GroupOrder {
+    lines: Vec<Line>,
+    by_channel: BTreeMap<ChannelRef, usize>,
+    by_pair: BTreeMap<usize, usize>,
+    /// The lines whose waiting pairs may be able to start.
+    released: VecDeque<usize>,
+}
+
+impl GroupOrder {
+    fn line(&mut self, pair: usize) -> Option<&mut Line> {
+        self.lines.get_mut(*self.by_pair.get(&pair)?)
+    }
+
+    /// Returns whether a pair can start now. Otherwise [`GroupOrder::next_released`] returns it later.
+    pub(super) fn admit(&mut self, pair: usize, channel: ChannelRef, group: Option<&Group>) -> bool {
+        let number = *self.by_channel.entry(channel).or_insert(self.lines.len());
+        self.lines.resize_with(self.by_channel.len(), Line::default);
+        self.by_pair.insert(pair, number);
+        let Some(line) = self.line(pair).filter(|line| !line.waiting.is_empty() || !line.is_free(group)) else {
+            return true;
+        };
+        line.waiting.push_back(pair);
+        false
+    }
+
+    pub(super) fn has_released(&self) -> bool {
+        !self.released.is_empty()
+    }
+
+    /// Returns a pair that has waited, and can start now.
+    pub(super) fn next_released<'g>(&mut self, group_of: impl Fn(usize) -> Option<&'g Group>) -> Option<usize> {
+        loop {
+            let line = self.lines.get_mut(*self.released.front()?)?;
+            if line.waiting.front().is_some_and(|pair| line.is_free(group_of(*pair))) {
+                return line.waiting.pop_front();
+            }
+            self.released.pop_front();
+        }
+    }
+
+    /// Removes the waiting pairs that directly follow `first`, as long as `fits` accepts them for the same append.
+    pub(super) fn take_followers<'g>(
+        &mut self,
+        first: usize,
+        group_of: impl Fn(usize) -> Option<&'g Group>,
+        mut fits: impl FnMut(usize) -> bool,
+    ) -> Vec<usize> {
+        let Some(line) = self.line(first).filter(|line| first >= line.split_end) else { return Vec::new() };
+        let is_held = |group: &Group| line.busy.contains(group) || line.failed.contains_key(group);
+        let count =
+            line.waiting.iter().take_while(|pair| !group_of(**pair).is_some_and(is_held) && fits(**pair)).count();
+        line.waiting.drain(..count).collect()
+    }
+
+    /// The result of a task that must not be published.
+    pub(super) fn failure(&mut self, pair: usize, group: Option<&Group>) -> Option<Problem> {
+        self.line(pair)?.failed.get(group?).cloned()
+    }
+
+    /// Whether the pair was part of a refused append.
+    pub(super) fn is_repeated(&mut self, pair: usize) -> bool {
+        self.line(pair).is_some_and(|line| pair < line.split_end)
+    }
+
+    /// An append with `first` and these groups has started. [`GroupOrder::on_result`] must follow.
+    pub(super) fn on_sent(&mut self, first: usize, groups: impl Iterator<Item = Group>, is_joined: bool) {
+        if let Some(line) = self.line(first) {
+            line.in_flight += 1;
+            line.busy.extend(groups);
+            line.is_joined |= is_joined;
+        }
+    }
+
+    /// Returns whether pairs that have waited can start now.
+    pub(super) fn on_result(&mut self, first: usize) -> bool {
+        let Some(line) = self.line(first) else { return false };
+        line.in_flight -= 1;
+        if line.in_flight > 0 {
+            return false;
+        }
+        line.busy.clear();
+        line.is_joined = false;
+        let has_waiting = !line.waiting.is_empty();
+        self.released.extend(self.by_pair.get(&first).filter(|_| has_waiting));
+        has_waiting
+    }
+
+    /// Makes the pairs of a refused append wait again, because some of them may be accepted on their own.
+    pub(super) fn split(&mut self, pairs: &[usize]) {
+        let Some((last, line)) = pairs.last().and_then(|last| Some((last, self.line(*last)?))) else { return };
+        line.split_end = last + 1;
+        for pair in pairs.iter().rev() {
+            line.waiting.push_front(*pair);
+        }
+    }
+
+    pub(super) fn on_failed(&mut self, pair: usize, group: &Group, problem: &Problem) {
+        const DETAIL: &str =
+            "The task was not published, because an earlier one of its group has failed. Retry them in order.";
+        let Some(line) = self.line(pair).filter(|_| Problem::is_retried(problem.status)) else { return };
+        line.failed.entry(group.clone()).or_insert_with(|| match problem.status {
+            // With the same status, a client retries both in the same way.
+            StatusCode::UNAUTHORIZED | StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => {
+                Problem { detail: DETAIL.into(), ..problem.clone() }
+            }
+            // Only the earlier task has an unknown outcome.
+            _ => Problem::unavailable(DETAIL, RETRY_AFTER),
+        });
+    }
+}

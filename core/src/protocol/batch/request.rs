@@ -1,0 +1,464 @@
+//! One `POST /messages`: which of its pairs starts next, the checks of a pair, and the results so far.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::IpAddr;
+use std::ops::Range;
+use std::sync::Arc;
+
+use ::http::{Method, StatusCode};
+use smallvec::SmallVec;
+use wrs_storage::protocol::GroupRun;
+
+use super::order::GroupOrder;
+use super::{ID, new_tag};
+use crate::api::batch::{BatchEntry, BatchRequest, Receipt};
+use crate::api::problem::Problem;
+use crate::api::reason::Reason;
+use crate::api::{RETRY_AFTER, check_reply, is_guarded};
+use crate::auth::backend_response::BackendResponses;
+use crate::auth::grant::{Denied, Grant, Intent};
+use crate::base::cursor::Cursor;
+use crate::base::id::ConnId;
+use crate::broker::bus::interface::{Notification, Tag};
+use crate::broker::channels::open::Opener;
+use crate::broker::clients::publishes::Publisher;
+use crate::broker::router::BatchOptions;
+use crate::broker::router::table::FirstHop;
+use crate::client_memory::Charge;
+use crate::model::name::{ChannelName, ChannelRef};
+use crate::model::pattern::To;
+use crate::model::refusal::PublishError;
+use crate::model::storage::StorageError;
+use crate::protocol::io::Io;
+use crate::protocol::keys::{JOINED_BYTES_MAX, JoinedKeys, StoredKeys};
+use crate::protocol::refusal_state::Caller;
+use crate::protocol::request::{channel, check_delay, check_task_name, message_meta, not_serving, task_group};
+use crate::users::{Access, NOTHING, Principal};
+
+/// The work of a delivery to one subscriber, in bytes copied.
+const DELIVERY_WORK: usize = 512;
+
+const NOBODY: Receipt = Receipt { cursor: None, clients: 0, group: None };
+
+#[derive(Debug)]
+enum State {
+    Unsent,
+    /// The publish waits for its receipt.
+    Sent(Publisher),
+    /// It was sent in one append with an earlier pair.
+    Joined,
+    Done(Result<Receipt, Problem>),
+}
+
+/// The pairs that one receipt of the broker is for.
+#[derive(Debug)]
+pub(super) struct Append {
+    first: usize,
+    followers: Vec<usize>,
+    /// Whether the channel is a work queue, and one of the pairs has a group.
+    has_group: bool,
+}
+
+/// What a pair that has had its turn waits for. The broker's notification has the tag.
+pub(super) enum Awaited {
+    Receipt(Tag, Append),
+    Creation(Tag, ChannelName),
+}
+
+/// What became of a pair that did not fail.
+enum Started {
+    Sent(Publisher, Append),
+    Done(Receipt),
+    /// The pair's channel does not exist yet.
+    Absent(ChannelName),
+}
+
+/// The sender of a batch.
+#[derive(Debug)]
+pub(super) struct Client {
+    pub(super) conn: ConnId,
+    pub(super) from: IpAddr,
+    pub(super) principal: Principal,
+}
+
+impl Client {
+    fn record_refusal(&self, io: &mut Io, channel: &str, problem: &Problem) {
+        let user = self.principal.identity().map(|identity| identity.user().clone());
+        io.services.refusals.set_caller(self.conn, Caller { from: Some(self.from), user, channel: None });
+        io.record_refusal(self.conn, Some(channel), problem);
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Batch {
+    client: Client,
+    request: BatchRequest,
+    /// One for each pair.
+    states: SmallVec<[State; 1]>,
+    /// The indices of the pairs that have not had a turn.
+    unstarted: Range<usize>,
+    /// The indices of the pairs that start before `unstarted`, because they have waited for their channel.
+    resumed: VecDeque<usize>,
+    /// The pairs that wait for each channel that is being created, or the failure to create it.
+    absent: BTreeMap<ChannelName, Result<Vec<usize>, Problem>>,
+    /// `None` unless there are several pairs, and a group.
+    order: Option<Box<GroupOrder>>,
+    /// The number of pairs without a result.
+    open: usize,
+    /// Whether the rate limit delays it.
+    is_delayed: bool,
+    backend_responses: Option<Arc<BackendResponses>>,
+    _charge: Charge,
+}
+
+impl Batch {
+    pub(super) fn new(client: Client, request: BatchRequest, is_delayed: bool, charge: Charge) -> Self {
+        let pairs = request.pairs.len();
+        let has_groups = pairs > 1 && request.entries.iter().any(|entry| entry.group.is_some());
+        Batch {
+            client,
+            request,
+            states: (0..pairs).map(|_| State::Unsent).collect(),
+            unstarted: 0..pairs,
+            resumed: VecDeque::new(),
+            absent: BTreeMap::new(),
+            order: (has_groups && !mutant!(OvertakesRefusedTasks)).then(Box::default),
+            open: pairs,
+            is_delayed,
+            backend_responses: None,
+            _charge: charge,
+        }
+    }
+
+    pub(super) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    pub(super) fn wants_strict_keys(&self) -> bool {
+        self.request.wants_strict_keys
+    }
+
+    pub(super) fn has_pairs_to_start(&self) -> bool {
+        !self.resumed.is_empty()
+            || !self.unstarted.is_empty()
+            || self.order.as_ref().is_some_and(|order| order.has_released())
+    }
+
+    pub(super) fn is_single(&self) -> bool {
+        self.states.len() == 1
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.open == 0
+    }
+
+    /// Returns whether the rate limit has delayed the request until now.
+    pub(super) fn end_delay(&mut self) -> bool {
+        std::mem::take(&mut self.is_delayed)
+    }
+
+    pub(super) fn set_backend_responses(&mut self, responses: Arc<BackendResponses>) {
+        self.backend_responses = Some(responses);
+    }
+
+    /// The channels on which the backend decides whether the user may publish.
+    pub(super) fn channels_for_backend(&self, io: &mut Io) -> Vec<ChannelName> {
+        let principal = &self.client.principal;
+        let needs_backend = |index| {
+            let (channel, entry) = self.request.pair(index)?;
+            let own = entry.token.as_ref().map(|token| principal.clone().with_channel_token(token));
+            let target = target(io, channel).ok()?;
+            let refused =
+                io.broker.authorize_held(own.as_ref().unwrap_or(principal), &target, Intent::Publish, NOTHING);
+            match (refused, target) {
+                (Err(Denied::BackendRefusesPublish), ChannelRef::Name(name)) => Some(name),
+                _ => None,
+            }
+        };
+        self.unstarted.clone().filter_map(needs_backend).collect()
+    }
+
+    /// Gives the next pair its turn. Returns the work that this took, and what the pair now waits for.
+    pub(super) fn start_next(&mut self, io: &mut Io) -> Option<(usize, Option<Awaited>)> {
+        let released = self.order.as_mut().and_then(|order| order.next_released(|pair| self.request.group(pair)));
+        let index = released.or_else(|| self.resumed.pop_front()).or_else(|| self.unstarted.next())?;
+        let (channel, entry) = self.request.pair(index)?;
+        let (target, mut work) = (target(io, channel), entry.payload.len());
+        let mut failure = None;
+        if let (Some(order), Ok(target)) = (&mut self.order, &target) {
+            if released.is_none() && !order.admit(index, target.clone(), entry.group.as_ref()) {
+                return Some((0, None));
+            }
+            failure = order.failure(index, entry.group.as_ref());
+        }
+        io.broker.use_responses(self.backend_responses.clone());
+        let started = failure.map_or(target, Err).and_then(|target| self.start(io, index, target));
+        io.broker.use_responses(None);
+        let result = match started {
+            Ok(Started::Sent(publisher, append)) => {
+                let receivers = io.broker.entry(publisher.grant.channel()).map_or(0, |entry| entry.receivers.len());
+                work += DELIVERY_WORK * receivers;
+                for follower in &append.followers {
+                    work += self.request.pair(*follower)?.1.payload.len();
+                    *self.states.get_mut(*follower)? = State::Joined;
+                }
+                let tag = publisher.tag;
+                *self.states.get_mut(index)? = State::Sent(publisher);
+                return Some((work, Some(Awaited::Receipt(tag, append))));
+            }
+            // The queue was deleted while this pair waited for an earlier one.
+            Ok(Started::Absent(_)) if released.is_some() => Err(Problem::no_channel()),
+            Ok(Started::Absent(name)) => return Some((work, self.wait_for_channel(io, index, name))),
+            Ok(Started::Done(receipt)) => Ok(receipt),
+            Err(problem) => Err(problem),
+        };
+        self.settle(io, index, result);
+        Some((work, None))
+    }
+
+    /// The first pair of an absent channel creates it.
+    fn wait_for_channel(&mut self, io: &mut Io, index: usize, name: ChannelName) -> Option<Awaited> {
+        match self.absent.get_mut(&name) {
+            Some(Ok(waiting)) => waiting.push(index),
+            Some(Err(problem)) => {
+                let problem = problem.clone();
+                self.settle(io, index, Err(problem));
+            }
+            None => {
+                let tag = new_tag(io);
+                let Client { principal, from, .. } = &self.client;
+                let opener = Opener::client(io.broker.namespaces(), principal, &name, *from);
+                io.broker.open(&mut io.cx, tag, &name, opener);
+                self.absent.insert(name.clone(), Ok(vec![index]));
+                return Some(Awaited::Creation(tag, name));
+            }
+        }
+        None
+    }
+
+    /// Checks a pair like a single POST, and publishes it.
+    fn start(&mut self, io: &mut Io, index: usize, target: ChannelRef) -> Result<Started, Problem> {
+        let (_, entry) = self.request.pair(index).ok_or_else(Problem::no_channel)?;
+        let (Client { conn, from, principal }, catalogue) = (&self.client, io.broker.catalogue());
+        if !principal.has_api_token() && is_guarded(io.cx.config, catalogue, &Method::POST, &target, "/messages") {
+            return Err(Problem::guarded_channel(principal.has_other_token()));
+        }
+        if !io.broker.is_serving(io.cx.now) {
+            return Err(not_serving(io.broker));
+        }
+        let own = entry.token.as_ref().map(|token| principal.clone().with_channel_token(token));
+        let access = io.broker.authorize_as(own.as_ref().unwrap_or(principal), &target, Intent::Publish)?;
+        let identity = if let Access::Granted(grant) = &access { grant.identity() } else { principal.identity() };
+        let meta = message_meta(io.broker, entry.meta.clone(), identity, || principal.has_api_token())?;
+        let mut append = Append { first: index, followers: Vec::new(), has_group: false };
+        let grant = match (access, target) {
+            // The channel can appear before its creation is confirmed. Earlier pairs must not be overtaken.
+            (_, ChannelRef::Name(name)) if self.absent.contains_key(&name) => return Ok(Started::Absent(name)),
+            (Access::Create(name), _) if io.broker.is_publish_dropped(&name) => {
+                let message = std::iter::once((entry.kind, &entry.payload[..]));
+                let pending =
+                    io.broker.publish_absent(&mut io.cx, (ID, *conn, *from), &name, meta.borrowed(), message)?;
+                return Ok(pending.map_or(Started::Done(NOBODY), |publisher| Started::Sent(publisher, append)));
+            }
+            (Access::Create(name), _) => return Ok(Started::Absent(name)),
+            (Access::Granted(grant), _) => grant,
+        };
+        let BatchEntry { ref payload, key, delay_ms, replaces, .. } = *entry;
+        check_delay(io.broker, grant.channel(), delay_ms)?;
+        check_task_name(io.broker, &grant, meta.name.as_deref())?;
+        let group = task_group(io, &grant, (entry.group.as_ref(), replaces), || principal.has_api_token())?;
+        match FirstHop::for_channel(channel(io.broker, grant.channel())?) {
+            FirstHop::Plain(To::Sender) => {
+                io.broker.record_use(&mut io.cx, &grant);
+                return Ok(Started::Done(NOBODY));
+            }
+            FirstHop::Envelopes(_) => check_reply(payload)?,
+            FirstHop::Plain(_) | FirstHop::Kept => {}
+        }
+
+        append.has_group = group.is_some();
+        let (mut groups, mut is_counted) = (Vec::new(), false);
+        if let Some(order) = self.order.as_mut() {
+            is_counted = order.is_repeated(index);
+            if append.has_group {
+                let fits = fits_append(io, &grant, principal, &self.request, entry);
+                append.followers = order.take_followers(index, |pair| self.request.group(pair), fits);
+                let pairs = append.pairs().map(|pair| self.request.group(pair));
+                order.on_sent(index, pairs.clone().flatten().cloned(), !append.followers.is_empty());
+                groups = group_runs(pairs);
+            }
+        }
+        let followers = append.followers.iter().filter_map(|pair| Some(self.request.pair(*pair)?.1));
+        let later_keys = followers.clone().filter_map(|entry| Some(entry.key?.name));
+        let keys = StoredKeys::of_batch(io, &grant, key, later_keys, self.request.wants_strict_keys);
+        let publisher = Publisher { tag: new_tag(io), grant, conn: *conn, from: *from };
+        let options = BatchOptions {
+            delay_ms,
+            group: group.as_deref(),
+            groups: &groups,
+            replaces,
+            is_receipt_first: self.is_single(),
+            is_counted,
+            ..keys.options()
+        };
+        let messages = std::iter::once(entry).chain(followers).map(|entry| (entry.kind, &entry.payload[..]));
+        io.broker.publish_batch(&mut io.cx, &publisher, options, meta.borrowed(), messages);
+        Ok(Started::Sent(publisher, append))
+    }
+
+    /// Handles the broker's result for an append. Returns whether pairs that have waited for it can start.
+    pub(super) fn on_result(&mut self, io: &mut Io, append: &Append, result: Notification) -> bool {
+        match result {
+            Notification::Published { cursor: end, clients } => {
+                for (pair, later) in append.pairs().zip((0..=append.followers.len() as u64).rev()) {
+                    let cursor = end.map(|end| Cursor { offset: end.offset.saturating_sub(later), ..end });
+                    let group = self.request.group(pair).filter(|_| append.has_group).cloned();
+                    self.settle(io, pair, Ok(Receipt { cursor, clients, group }));
+                }
+            }
+            // A known key or a lack of room refuses the whole append.
+            Notification::BatchRefused | Notification::Refused(PublishError::Storage(StorageError::Refused(_)))
+                if !append.followers.is_empty() =>
+            {
+                self.split(io, append)
+            }
+            Notification::Refused(refusal) => {
+                append.pairs().for_each(|pair| self.settle(io, pair, Err(refusal.into())))
+            }
+            // A job returns to a publisher only if it is in the queue, and a batch sends no requests that could get replies.
+            other => debug_assert!(false, "{other:?} is not the result of {append:?}"),
+        }
+        append.has_group && self.order.as_mut().is_some_and(|order| order.on_result(append.first))
+    }
+
+    fn split(&mut self, io: &mut Io, append: &Append) {
+        let pairs: Vec<usize> = append.pairs().collect();
+        for pair in &pairs {
+            if let Some(State::Sent(publisher)) =
+                self.states.get_mut(*pair).map(|state| std::mem::replace(state, State::Unsent))
+            {
+                io.broker.end_publish(&mut io.cx, &publisher);
+            }
+        }
+        if let Some(order) = &mut self.order {
+            order.split(&pairs);
+        }
+    }
+
+    /// Puts the pairs that waited for a channel at the front of the queue. They fail there if it was not created.
+    pub(super) fn on_created(&mut self, io: &Io, name: ChannelName, result: Result<(), Problem>) {
+        let Some(Ok(waiting)) = self.absent.remove(&name) else { return };
+        for index in waiting.into_iter().rev() {
+            self.resumed.push_front(index);
+        }
+        let exists = || io.broker.catalogue().find(name.as_str()).map(|_| ()).ok_or_else(Problem::no_channel);
+        if let Err(problem) = result.and_then(|()| exists()) {
+            self.absent.insert(name, Err(problem));
+        }
+    }
+
+    /// Records the result of a pair.
+    fn settle(&mut self, io: &mut Io, index: usize, result: Result<Receipt, Problem>) {
+        let Some(((channel, entry), state)) = self.request.pair(index).zip(self.states.get_mut(index)) else { return };
+        if let Err(problem) = &result {
+            self.client.record_refusal(io, channel, problem);
+            if let Some((order, group)) = self.order.as_mut().zip(entry.group.as_ref()) {
+                order.on_failed(index, group, problem);
+            }
+        }
+        match std::mem::replace(state, State::Done(result)) {
+            State::Sent(publisher) => io.broker.end_publish(&mut io.cx, &publisher),
+            State::Unsent | State::Joined => {}
+            State::Done(_) => debug_assert!(false, "pair {index} has two results"),
+        }
+        self.open -= 1;
+    }
+
+    /// Stops waiting for receipts.
+    pub(super) fn end_publishes(&self, io: &mut Io) {
+        for state in &self.states {
+            if let State::Sent(publisher) = state {
+                io.broker.end_publish(&mut io.cx, publisher);
+            }
+        }
+    }
+
+    /// Fails the pairs without a result. `why` says why they have none, and `reason` is recorded for those that were not sent.
+    pub(super) fn fail_open_pairs(&mut self, io: &mut Io, why: &str, reason: Reason) {
+        for (pair, state) in self.request.pairs.iter().zip(&mut self.states) {
+            let problem = match state {
+                State::Done(_) => continue,
+                State::Unsent => {
+                    Problem::unavailable(format!("{why} The message was not published; retry."), RETRY_AFTER)
+                        .because(reason)
+                }
+                State::Sent(publisher) if io.broker.catalogue().get(publisher.grant.channel()).is_none() => {
+                    Problem::no_channel()
+                }
+                State::Sent(_) | State::Joined => Problem::new(
+                    StatusCode::GATEWAY_TIMEOUT,
+                    format!("{why} The message may or may not have been published."),
+                ),
+            };
+            self.client.record_refusal(io, &pair.channel, &problem);
+            *state = State::Done(Err(problem));
+        }
+    }
+
+    /// Each pair's channel as it was written, and its result.
+    pub(super) fn results(&self) -> impl Iterator<Item = (&str, &Result<Receipt, Problem>)> + Clone {
+        self.request.pairs.iter().zip(&self.states).filter_map(|(pair, state)| match state {
+            State::Done(result) => Some((&*pair.channel, result)),
+            State::Unsent | State::Sent(_) | State::Joined => None,
+        })
+    }
+}
+
+impl Append {
+    fn pairs(&self) -> impl Iterator<Item = usize> + Clone {
+        std::iter::once(self.first).chain(self.followers.iter().copied())
+    }
+}
+
+/// Pairs by name and by id must keep their order, so a channel with a name is always addressed by that.
+fn target(io: &Io, channel: &Arc<str>) -> Result<ChannelRef, Problem> {
+    Ok(match ChannelRef::parse_shared(channel, io.cx.config.id_length)? {
+        ChannelRef::Id(id) => io.broker.catalogue().name_of(id).cloned().map_or(ChannelRef::Id(id), ChannelRef::Name),
+        name @ ChannelRef::Name(_) => name,
+    })
+}
+
+/// Returns the test for each further pair of an append that starts with the task `first`.
+fn fits_append(
+    io: &Io,
+    grant: &Grant,
+    principal: &Principal,
+    request: &BatchRequest,
+    first: &BatchEntry,
+) -> impl FnMut(usize) -> bool {
+    // The key of a retry is likely to be known, which would refuse the whole append.
+    let is_retry = |entry: &BatchEntry| entry.key.is_some_and(|key| key.resent_ms.is_some());
+    let (mut bytes, mut keys) = (first.payload.len(), JoinedKeys::new(first.key.map(|key| key.name)));
+    move |pair| {
+        let Some((_, next)) = request.pair(pair) else { return false };
+        bytes += next.payload.len();
+        // An append without keys is split like one with keys, so the queue's answer for the latter applies.
+        io.broker.prefers_batches(grant.channel(), true, true)
+            && (&next.meta, &next.token, next.delay_ms, next.replaces)
+                == (&first.meta, &first.token, first.delay_ms, first.replaces)
+            && (!first.replaces || next.group == first.group)
+            && !is_retry(first)
+            && !is_retry(next)
+            && bytes <= JOINED_BYTES_MAX
+            && task_group(io, grant, (next.group.as_ref(), next.replaces), || principal.has_api_token()).is_ok()
+            && keys.add(next.key.map(|key| key.name))
+    }
+}
+
+fn group_runs<'g>(groups: impl Iterator<Item = Option<&'g Arc<str>>>) -> Vec<GroupRun> {
+    let mut runs: Vec<GroupRun> = Vec::new();
+    for group in groups {
+        GroupRun::push(&mut runs, group.map(|group| &**group));
+    }
+    runs
+}

@@ -1,0 +1,216 @@
+//! A group's tasks keep their order when a client sends several at once, and retries those that a full queue has refused.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use wrs_core::unstable::mutation::{self, Mutation};
+use wrs_tests::cluster_sim::replay::{run_in_parallel, seeds};
+use wrs_tests::kit::client::frame;
+use wrs_tests::sim::random::Random;
+
+use super::app::{API_TOKEN, Socket, body};
+use super::queues::{Jobs, start, texts};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn named_queue(queue: &Value) -> Jobs {
+    let mut app = start(&[]);
+    app.manage("PUT", "/channels/jobs:a", &json!({"queue": queue}).to_string());
+    Jobs { app, path: "/channels/jobs:a".to_owned(), token: API_TOKEN.to_owned() }
+}
+
+fn task(group: Option<&str>, data: &str) -> Value {
+    let mut task = json!({"channels": ["jobs:a"], "data": data});
+    if let Some(group) = group {
+        task["group"] = group.into();
+    }
+    task
+}
+
+fn post(jobs: &mut Jobs, messages: &[Value]) -> Vec<Value> {
+    let results = jobs.app.manage("POST", "/messages?keys=strict", &json!({"messages": messages}).to_string());
+    results.as_array().unwrap().clone()
+}
+
+fn statuses(results: &[Value]) -> Vec<u64> {
+    results.iter().map(|result| result["status"].as_u64().unwrap()).collect()
+}
+
+#[test]
+fn a_temporary_refusal_fails_only_the_later_tasks_of_its_group() {
+    let mut jobs = named_queue(&json!({"bytes": 1_000}));
+    let large = "x".repeat(900);
+    let tasks = [(Some("a"), &*large), (Some("a"), &large), (Some("b"), "b1"), (Some("a"), "a3"), (None, "plain")];
+    let results = post(&mut jobs, &tasks.map(|(group, data)| task(group, data)));
+    assert_eq!(statuses(&results), [200, 503, 200, 503, 200]);
+    assert_eq!((&results[3]["code"], &results[3]["retryAfter"]), (&json!("queue-full"), &results[1]["retryAfter"]));
+    assert_eq!(jobs.work_off(), [&*large, "b1", "plain"]);
+}
+
+#[test]
+fn a_permanent_refusal_holds_nothing_back() {
+    let mut jobs = named_queue(&json!({"bytes": 1_000}));
+    let tasks =
+        [task(Some("a"), "1"), task(Some("a"), &"x".repeat(2_000)), task(Some("a b"), "2"), task(Some("a"), "3")];
+    assert_eq!(statuses(&post(&mut jobs, &tasks)), [200, 413, 400, 200]);
+}
+
+#[test]
+fn a_task_is_not_sent_while_the_outcome_of_the_previous_one_is_unknown() {
+    let mut jobs = named_queue(&json!({}));
+    jobs.add(&["first"]);
+    jobs.app.node.holds_storage = true;
+    assert_eq!(statuses(&post(&mut jobs, &[task(Some("a"), "1"), task(Some("a"), "2")])), [504, 503]);
+    jobs.app.node.holds_storage = false;
+    jobs.app.wait(2 * SECOND);
+    assert_eq!(jobs.work_off(), ["first", "1"]);
+}
+
+#[test]
+fn alternating_groups_keep_the_order_of_the_request_and_share_their_syncs() {
+    for has_keys in [false, true] {
+        let mut jobs = named_queue(&json!({"groupLimit": 1_000}));
+        jobs.add(&["first"]);
+        jobs.work_off();
+        // Together they exceed the bytes of one append.
+        let data = |number: usize| format!("{number:0100}");
+        let tasks: Vec<Value> = (0..1_000)
+            .map(|number| {
+                let mut task = task([Some("a"), Some("b"), None][number % 3], &data(number));
+                if has_keys {
+                    task["key"] = format!("key-{number}").into();
+                }
+                task
+            })
+            .collect();
+        jobs.app.wait(2 * SECOND);
+        let syncs = jobs.app.metric("wrs_storage_syncs_total");
+        let results = post(&mut jobs, &tasks);
+        jobs.app.wait(2 * SECOND);
+        assert!(jobs.app.metric("wrs_storage_syncs_total") - syncs <= 10);
+
+        let leased = jobs.lease("limit=1000");
+        assert_eq!(texts(&leased, "data"), Vec::from_iter((0..1_000).map(data)));
+        for ((leased, result), task) in leased.iter().zip(&results).zip(&tasks) {
+            assert_eq!((&leased["cursor"], &leased["group"]), (&result["cursor"], &result["group"]));
+            assert_eq!(leased["group"], task["group"]);
+        }
+        if has_keys {
+            assert_eq!(post(&mut jobs, &tasks), results, "a retry gets the same receipts");
+        }
+    }
+}
+
+/// A backend that saves edits of documents, and retries the refused ones first.
+struct Editor {
+    /// Without it, the backend uses `POST /messages`.
+    socket: Option<Socket>,
+    pipeline: u64,
+    unconfirmed: Vec<Value>,
+    refusals: usize,
+}
+
+impl Editor {
+    fn send(&mut self, jobs: &mut Jobs) {
+        if self.unconfirmed.is_empty() {
+            return;
+        }
+        let statuses = match &mut self.socket {
+            None => statuses(&post(jobs, &self.unconfirmed)),
+            Some(socket) => {
+                self.pipeline += 1;
+                publish_pipelined(jobs, socket, self.pipeline, &self.unconfirmed)
+            }
+        };
+        assert!(statuses.iter().all(|status| [200, 424, 503].contains(status)), "{statuses:?}");
+        let mut statuses = statuses.into_iter();
+        self.unconfirmed.retain(|_| statuses.next().unwrap() != 200);
+        self.refusals += self.unconfirmed.len();
+    }
+}
+
+fn publish_pipelined(jobs: &mut Jobs, socket: &mut Socket, pipeline: u64, tasks: &[Value]) -> Vec<u64> {
+    let mut bytes = Vec::new();
+    for (id, task) in tasks.iter().enumerate() {
+        let mut operation = json!({"op": "publish", "id": id, "channel": "jobs:a", "pipeline": pipeline});
+        for field in ["data", "group", "replace", "key"].into_iter().filter(|field| task.get(field).is_some()) {
+            operation[field] = task[field].clone();
+        }
+        frame(&mut bytes, 0x81, operation.to_string().as_bytes(), [1, 2, 3, 4]);
+    }
+    jobs.app.node.write(socket.conn, &bytes);
+    jobs.app.wait(SECOND / 5);
+    let mut responses = jobs.app.frames(socket);
+    responses.retain(|response| response["id"].is_u64());
+    responses.sort_by_key(|response| response["id"].as_u64());
+    assert_eq!(responses.len(), tasks.len());
+    responses.iter().map(|response| response["status"].as_u64().unwrap_or(200)).collect()
+}
+
+/// Returns the number of refusals.
+fn edit_documents(seed: u64) -> Result<usize, String> {
+    let mut random = Random::new(seed);
+    let mut jobs = named_queue(&json!({"bytes": 1_500}));
+    let socket = seed.is_multiple_of(3).then(|| jobs.app.socket("/connect?keys=strict", API_TOKEN));
+    let mut editor = Editor { socket, pipeline: 0, unconfirmed: Vec::new(), refusals: 0 };
+    let (key_prefix, replaces) =
+        ([None, Some("key-"), Some("~0123456789abcdefghijkl.")][random.below(3) as usize], seed % 4 > 0);
+    let (mut saved, mut runs) = (BTreeMap::<String, Vec<u64>>::new(), BTreeMap::<String, Vec<u64>>::new());
+    let mut version = 0;
+    for round in 0..100 {
+        for _ in 0..if round < 4 { random.between(1, 8) } else { 0 } {
+            version += 1;
+            let document = format!("document-{}", random.below(3));
+            let mut edit = task(Some(&document), &format!("{version} {}", "x".repeat(random.below(3) as usize * 400)));
+            edit["replace"] = replaces.into();
+            if let Some(prefix) = key_prefix {
+                edit["key"] = format!("{prefix}{version}{}", if prefix.starts_with('~') { ".0" } else { "" }).into();
+            }
+            editor.unconfirmed.push(edit);
+            saved.entry(document).or_default().push(version);
+        }
+        editor.send(&mut jobs);
+        let leased = jobs.lease(&format!("limit={}", random.between(1, 3)));
+        for task in &leased {
+            let version = task["data"].as_str().unwrap().split(' ').next().unwrap().parse().unwrap();
+            runs.entry(task["group"].as_str().unwrap().to_owned()).or_default().push(version);
+            jobs.settle(task, "ack");
+        }
+        if round >= 4 && leased.is_empty() {
+            break;
+        }
+    }
+    let is_right = |(document, saved): (&String, &Vec<u64>)| {
+        runs.get(document).is_some_and(|runs| match replaces {
+            true => runs.is_sorted_by(|earlier, later| earlier < later) && runs.last() == saved.last(),
+            false => runs == saved,
+        })
+    };
+    if saved.iter().all(is_right) {
+        Ok(editor.refusals)
+    } else {
+        Err(format!("seed {seed}: {runs:?} of {saved:?} ran"))
+    }
+}
+
+#[test]
+fn each_document_ends_on_its_last_edit_in_a_full_queue() {
+    let refusals = run_in_parallel(&seeds(0..24, 0..500), edit_documents);
+    assert!(refusals.len() == 1 || refusals.iter().sum::<usize>() > refusals.len(), "the queue is hardly ever full");
+}
+
+#[test]
+fn overtaking_is_noticed() {
+    mutation::switch_on(Some(Mutation::OvertakesRefusedTasks));
+    assert!((0..24).any(|seed| edit_documents(seed).is_err()));
+}
+
+#[test]
+fn a_batch_for_a_channel_that_is_no_queue_ignores_its_groups() {
+    let mut app = start(&[]);
+    let message = json!({"channels": ["room:a"], "data": "x", "group": "a"});
+    let text = json!({"messages": [message, message]}).to_string();
+    let response = body(&app.request("POST", "/messages", API_TOKEN, "", &text));
+    assert_eq!((&response["failed"], response["data"][1].get("group")), (&json!(0), None));
+}
