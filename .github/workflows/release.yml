@@ -65,6 +65,8 @@ jobs:
           - { runner: macos-15, target: aarch64-apple-darwin, rustflags: "" }
           - { runner: windows-2025, target: x86_64-pc-windows-msvc, rustflags: -C target-feature=+crt-static }
     runs-on: ${{ matrix.runner }}
+    # Only Linux is tested, so a failure elsewhere leaves that platform's files out of the release.
+    continue-on-error: ${{ !contains(matrix.target, 'linux') }}
     timeout-minutes: 45
     env:
       TARGET: ${{ matrix.target }}
@@ -207,3 +209,13 @@ jobs:
           npm config set "${registry#https:}:_authToken" "$NPM_TOKEN"
           if [ "$PRERELEASE" = true ]; then tag=next; else tag=latest; fi
           npm publish ./dist/wrs-client-*.tgz --access public --tag "$tag"
+      - name: Publish the wheels, if the repository has the secret PYPI_TOKEN
+        env:
+          TWINE_USERNAME: __token__
+          TWINE_PASSWORD: ${{ secrets.PYPI_TOKEN }}
+        run: |
+          if [ -z "$TWINE_PASSWORD" ]; then
+            echo "::notice::PYPI_TOKEN is not set. The wheels are only attached to the release."
+            exit
+          fi
+          pipx run twine upload --non-interactive dist/*.whl
