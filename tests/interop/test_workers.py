@@ -1,88 +1,25 @@
-"""One list of scenarios for every worker: the Python package with asyncio and with threads, the Node.js package, and `wrs work`.
+"""One list of scenarios for every kind of worker. worker_trials.py describes the workers and their handler."""
 
-The programs in workers/ have the same handler. It prints `start DATA ATTEMPT`. If the data is `fail`, it fails with `no such user`. If it
-starts with `wait`, it waits for the file $GO. Then it prints `end DATA`, or `interrupted DATA` if it has lost its task, and succeeds.
-"""
-
-import contextlib
 import os
-import pathlib
 import signal
 import socket
-import sys
 import time
-import uuid
-from collections.abc import Callable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
-from typing import Any
+from collections.abc import Iterator
 
 import pytest
-from durable_node import API_TOKEN, DurableNode
-from processes import PATIENCE, Process, eventually
+from durable_node import DurableNode
+from processes import PATIENCE, eventually
 from test_docs import Line
+from worker_trials import (
+    NAMESPACES,
+    WORKERS,
+    Scenario,
+    Trial,
+    Trials,
+    run_trials,
+    takes_steps,
+)
 
-HERE = pathlib.Path(__file__).resolve().parent
-WORKERS = ["asyncio", "blocking", "node", "command"]
-NAMESPACES = {"jobs": {"pattern": "work-queue", "queue": {"backoff": "10ms", "attempts": 2}}, "room": {"pattern": "pub-sub"}}
-# A lease that outlasts every scenario, so that nothing happens only because it has expired.
-HOUR = 3600
-# The scenarios mostly wait.
-PARALLEL_TRIALS = 4
-
-
-class Trial:
-    """One scenario with one kind of worker, on a queue of its own."""
-
-    def __init__(self, stack: contextlib.ExitStack, kind: str, binary: str, node: DurableNode, folder: pathlib.Path) -> None:
-        self.stack, self.kind, self.binary, self.node, self.folder = stack, kind, binary, node, folder
-        self.queue = f"jobs:{uuid.uuid4().hex}"
-
-    def add(self, *tasks: str, **parameters: str) -> list[str]:
-        return [self.call("POST", "/messages", data=task, params=parameters)["cursor"] for task in tasks]
-
-    def call(self, method: str, path: str = "", **options: Any) -> Any:
-        return self.node.call(method, f"/channels/{self.queue}{path}", **options)
-
-    def counts(self) -> dict[str, int]:
-        channel = self.call("GET")
-        return {state: channel[state] for state in ("ready", "delayed", "blocked", "leased", "dead") if channel[state] != 0}
-
-    def reaches(self, **counts: int) -> None:
-        eventually(lambda: self.counts() == counts, self.counts)
-
-    def work(self, *, lease: int = HOUR, concurrency: int = 1, handler: str = "usable", port: int = 0, **variables: str) -> Process:
-        """`handler` can also be `missing`, or `hidden`, which looks like a handler and cannot run."""
-        url = f"http://127.0.0.1:{port or self.node.port}"
-        settings = {"RELAY_URL": url, "RELAY_TOKEN": API_TOKEN, "QUEUE": self.queue, "CONCURRENCY": str(concurrency), "LEASE": str(lease)}
-        settings |= {"HANDLER": handler, "GO": str(self.folder / "go"), "PYTHONPATH": str(HERE / "../../clients/python"), **variables}
-        if self.kind == "command":
-            program = {"usable": HERE / "workers/command", "missing": self.folder / "missing", "hidden": self.folder}[handler]
-            flags = ["--url", url, "--auth", API_TOKEN, "--lease", f"{lease}s", "--concurrency", str(concurrency), "--send-stderr"]
-            command = [self.binary, "work", self.queue, *flags, "--", str(program)]
-        elif self.kind == "node":
-            command = ["node", str(HERE / "workers/node_worker.mjs")]
-        else:
-            command = [sys.executable, "-B", str(HERE / "workers/python_worker.py"), self.kind]
-        return Process(self.stack, command, settings)
-
-    def busy_worker(self, **options: Any) -> Process:
-        worker = self.work(**options)
-        worker.logged("start wait 1\n")
-        return worker
-
-    def go(self) -> None:
-        (self.folder / "go").touch()
-
-
-def steps(worker: Process) -> list[str]:
-    return [line.strip() for line in worker.lines if line.startswith(("start ", "end ", "interrupted "))]
-
-
-def takes_steps(worker: Process, *wanted: str) -> None:
-    eventually(lambda: steps(worker) == list(wanted), lambda: worker.lines)
-
-
-Scenario = Callable[[Trial], None]
 SCENARIOS: list[Scenario] = []
 
 
@@ -239,7 +176,7 @@ def a_handler_that_cannot_run_ends_the_worker_and_uses_no_attempt(trial: Trial) 
 
 @scenario
 def a_worker_that_is_refused_ends_with_an_error(trial: Trial) -> None:
-    trial.queue = trial.queue.replace("jobs", "room")
+    trial.use("room")
     trial.call("PUT", json={})
     worker = trial.work()
     assert worker.process.wait(PATIENCE) == 1
@@ -258,24 +195,9 @@ def a_proxy_gets_no_request_for_this_machine(trial: Trial) -> None:
         proxy.accept()
 
 
-Trials = dict[tuple[Scenario, str], Future[None]]
-
-
 @pytest.fixture(scope="module")
 def trials(request: pytest.FixtureRequest, binary: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Trials]:
-    """Starts the selected trials, several at a time."""
-
-    def run(play: Scenario, kind: str, folder: pathlib.Path) -> None:
-        with contextlib.ExitStack() as stack:
-            play(Trial(stack, kind, binary, node, folder))
-
-    selected = [item.callspec.params for item in request.session.items if isinstance(item, pytest.Function) and item.function is test_worker]
-    pairs: list[tuple[Any, Any]] = [(each["play"], each["kind"]) for each in selected]
-    with contextlib.ExitStack() as stack:
-        node = DurableNode(stack, binary, tmp_path_factory.mktemp("node"), NAMESPACES)
-        threads = ThreadPoolExecutor(PARALLEL_TRIALS)
-        stack.callback(threads.shutdown, cancel_futures=True)
-        yield {pair: threads.submit(run, pair[0], pair[1], tmp_path_factory.mktemp("trial")) for pair in pairs}
+    yield from run_trials(request, binary, tmp_path_factory, at_once=6)
 
 
 @pytest.mark.parametrize("kind", WORKERS)
