@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use serde_json::Value;
 use smol::Timer;
-use smol::lock::Mutex;
+use smol::lock::{Mutex, RwLock, RwLockWriteGuard};
 
 use crate::credentials::Credentials;
 use crate::failure::Failure;
@@ -28,6 +28,10 @@ const RETRY_PAUSE: [Duration; 2] = [Duration::from_millis(100), Duration::from_s
 const LEASE_FALLBACK: Duration = Duration::from_secs(30);
 /// The longest pause between two extensions of a lease. Only an extension reveals that the task was cancelled.
 const EXTENSION_INTERVAL_MAX: Duration = Duration::from_secs(2);
+/// From this attempt on, a task whose last lease was lost is suspected of killing its workers. One crash is no evidence.
+const SUSPECT_ATTEMPT_MIN: u64 = 3;
+/// How long a suspect is postponed while this worker has another one.
+const SUSPECT_DELAY: Duration = Duration::from_secs(2);
 
 /// A leased task.
 #[derive(Debug, Deserialize)]
@@ -38,6 +42,8 @@ pub struct Task {
     pub name: Option<String>,
     pub group: Option<String>,
     lease: String,
+    #[serde(default, rename = "leaseLost")]
+    lease_lost: bool,
     #[serde(rename = "type")]
     kind: String,
     data: String,
@@ -50,6 +56,11 @@ impl Task {
     /// Names this attempt in messages.
     pub fn label(&self) -> String {
         format!("task {} (attempt {})", self.cursor, self.attempt)
+    }
+
+    /// Whether this task may be what kills its workers, for example by exceeding the memory limit of their containers.
+    pub fn is_suspect(&self) -> bool {
+        self.lease_lost && self.attempt >= SUSPECT_ATTEMPT_MIN
     }
 
     pub fn payload(&self) -> Result<Vec<u8>, Failure> {
@@ -72,8 +83,8 @@ pub enum Outcome {
     Failed(String),
     /// The worker has terminated the command, so another one may have the task at once.
     Abandoned,
-    /// The worker could not run the command, which must not use up an attempt.
-    NotRun,
+    /// The worker could not run the command, or is stopping. This must not use up an attempt.
+    Released,
 }
 
 /// Why a worker no longer has a task.
@@ -108,13 +119,17 @@ pub struct Queue<'a> {
     /// Whether the last request for a task got none. Only the holder of `poller` then asks.
     is_empty: Cell<bool>,
     poller: Mutex<()>,
+    /// Held for reading from the request for a task until that task is returned or postponed.
+    leasing: RwLock<()>,
+    /// Whether `lease` has returned a suspect that is not finished yet.
+    has_suspect: Cell<bool>,
 }
 
 impl<'a> Queue<'a> {
     /// `period` replaces the queue's `lease`.
     pub fn new(credentials: Credentials<'a>, period: Option<Duration>) -> Self {
-        let (is_unavailable, is_empty, poller) = Default::default();
-        Queue { credentials, period: Cell::new(period), is_unavailable, is_empty, poller }
+        let (is_unavailable, is_empty, poller, leasing, has_suspect) = Default::default();
+        Queue { credentials, period: Cell::new(period), is_unavailable, is_empty, poller, leasing, has_suspect }
     }
 
     /// Sends a request once. Returns `None` if it should be repeated.
@@ -166,6 +181,8 @@ impl<'a> Queue<'a> {
     }
 
     /// Waits for a task. After `stop` it sends no further request, but still returns the task of one that is under way.
+    ///
+    /// It returns one suspect at a time, so pass each task to `finish`.
     pub async fn lease(&self, stop: &Interrupt) -> Result<Task, Failure> {
         #[derive(Deserialize)]
         struct Tasks {
@@ -175,6 +192,7 @@ impl<'a> Queue<'a> {
         loop {
             let _turn = Some(self.poller.lock().await).filter(|_| self.is_empty.get());
             let period = stop.unless(async { Ok(self.period().await) }).await?;
+            let _leasing = stop.unless(async { Ok(self.leasing.read().await) }).await?;
             if stop.is_raised() {
                 return Err(Failure::Interrupted);
             }
@@ -187,12 +205,31 @@ impl<'a> Queue<'a> {
             let tasks: Tasks = serde_json::from_value(response.success()?).map_err(|_| invalid_response())?;
             self.is_empty.set(tasks.data.is_empty());
             match tasks.data.into_iter().next() {
-                Some(task) if task.lease.bytes().all(|byte| byte.is_ascii_graphic()) => {
-                    return Ok(Task { period, ..task });
-                }
-                Some(_) => return Err(invalid_response()),
+                Some(task) if !task.lease.bytes().all(|byte| byte.is_ascii_graphic()) => return Err(invalid_response()),
+                Some(task) if task.is_suspect() && self.has_suspect.replace(true) => self.postpone(&task).await,
+                Some(task) => return Ok(Task { period, ..task }),
                 None => {}
             }
+        }
+    }
+
+    /// Ends the turn of a task from `lease`.
+    pub fn finish(&self, task: &Task) {
+        if task.is_suspect() {
+            self.has_suspect.set(false);
+        }
+    }
+
+    /// Waits for the requests for tasks that are under way, and holds back new ones until the result is dropped.
+    pub async fn pause_leasing(&self) -> RwLockWriteGuard<'_, ()> {
+        self.leasing.write().await
+    }
+
+    async fn postpone(&self, task: &Task) {
+        let path = format!("/{}/release?delay={}ms", task.lease, SUSPECT_DELAY.as_millis());
+        let release = async { self.post(&path, "").await.success() };
+        if let Err(Failure::Refused(why)) = within(RESPONSE_TIMEOUT, "the release", release).await {
+            remark(&format!("cannot postpone {}, so it loses this attempt: {why}", task.label()));
         }
     }
 
@@ -230,7 +267,7 @@ impl<'a> Queue<'a> {
 
     /// Acks, nacks or releases a task.
     pub async fn settle(&self, task: &Task, outcome: Outcome) -> Result<(), Failure> {
-        if outcome == Outcome::NotRun {
+        if outcome == Outcome::Released {
             // One try only: nodes before 0.4.0 have no releases, and get a nack instead.
             let response = self.try_post(&format!("/{}/release", task.lease), "", RESPONSE_TIMEOUT).await;
             if response.is_some_and(|response| response.status == 200) {
@@ -240,7 +277,7 @@ impl<'a> Queue<'a> {
         let (action, body) = match &outcome {
             Outcome::Done => ("ack", String::new()),
             Outcome::Failed(error) => ("nack", serde_json::json!({ "error": error }).to_string()),
-            Outcome::Abandoned | Outcome::NotRun => ("nack?delay=0", String::new()),
+            Outcome::Abandoned | Outcome::Released => ("nack?delay=0", String::new()),
         };
         let response = self.post(&format!("/{}/{action}", task.lease), &body).await;
         // The attempt has already failed, because its lease has expired or because this is a repeated nack.

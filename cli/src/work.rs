@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use smol::future::{or, pending};
 use smol::io::{AsyncReadExt, AsyncWriteExt};
+use smol::lock::OnceCell;
 use smol::process::{ChildStderr, Command};
 use smol::{LocalExecutor, Timer};
 use wrs_core::config::Config;
@@ -32,6 +33,8 @@ pub const GRAMMAR: Grammar = Grammar {
         flag("--concurrency", "N", "run up to N commands at once (default: 1)").or("-c"),
         flag("--count", "N", "exit after N tasks"),
         flag("--lease", "MS", "length of each lease, such as 2m (default: the queue's)"),
+        flag("--time-limit", "T", "terminate a command after T seconds, and nack its task"),
+        flag("--stop-timeout", "T", "T seconds into a stop, terminate commands and release tasks"),
         flag("--send-stderr", "", "store the end of standard error with a failure"),
     ],
     positionals: 1..=usize::MAX,
@@ -41,19 +44,35 @@ pub const GRAMMAR: Grammar = Grammar {
 /// Each command has a connection of its own.
 const CONCURRENCY_MAX: usize = 256;
 /// How long a worker that is stopping tries to report the result of a task.
-const STOP_TIMEOUT: Duration = Duration::from_secs(15);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long the nack of a terminated command may take.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How much of a command's standard error is kept. With the exit status, it fits into a task's error.
 const STDERR_TAIL_BYTES: usize = 960;
 /// How long standard error is read after a command has ended, in case another process keeps it open.
 const STDERR_TIMEOUT: Duration = Duration::from_millis(200);
+/// The maximum of `--time-limit` and `--stop-timeout`: 30 days.
+const LIMIT_SECONDS_MAX: u64 = 30 * 24 * 3_600;
+/// How long no task is leased after a suspect has started. The bound keeps a long task from idling the other slots.
+const SUSPECT_PAUSE: Duration = Duration::from_secs(10);
+
+/// Why a command has ended. Once it has been sent a signal, its exit status no longer says whether it has finished.
+#[derive(Clone, Copy)]
+enum End {
+    Exited(ExitStatus),
+    LeaseLost,
+    TimeLimit(Duration),
+    /// The worker is stopping. The command was not started, or has outlasted `--stop-timeout`.
+    Stopped,
+}
 
 struct Worker<'a> {
     queue: Queue<'a>,
     program: String,
     arguments: Vec<String>,
     sends_stderr: bool,
+    time_limit: Option<Duration>,
+    stop_timeout: Option<Duration>,
     /// How many more tasks it may start.
     remaining: Cell<u64>,
     /// The first signal, or a failure: no further tasks are leased.
@@ -71,6 +90,8 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     let concurrency = arguments.number("--concurrency", 1..=CONCURRENCY_MAX)?.unwrap_or(1);
     let count = arguments.number("--count", 1..=u64::MAX)?.unwrap_or(u64::MAX);
     let period = arguments.millis("--lease", 1_000..=12 * 3_600_000)?;
+    let time_limit = arguments.seconds("--time-limit", 1..=LIMIT_SECONDS_MAX)?;
+    let stop_timeout = arguments.seconds("--stop-timeout", 0..=LIMIT_SECONDS_MAX)?;
     let mut command = arguments.take_literal().into_iter();
     let program = command.next().ok_or_else(|| Failure::usage("COMMAND is missing: put it after --"))?;
     let [stop, abort, kill] = Interrupt::install_each();
@@ -89,6 +110,8 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
         program,
         arguments: command.collect(),
         sends_stderr: arguments.has("--send-stderr"),
+        time_limit,
+        stop_timeout,
         remaining: Cell::new(count),
         stop,
         abort,
@@ -135,7 +158,11 @@ impl Worker<'_> {
         while let Some(remaining) = self.remaining.get().checked_sub(1).filter(|_| !self.stop.is_raised()) {
             self.remaining.set(remaining);
             let result = match self.abort.unless(self.queue.lease(&self.stop)).await {
-                Ok(task) => self.process(&task).await,
+                Ok(task) => {
+                    let result = self.process(&task).await;
+                    self.queue.finish(&task);
+                    result
+                }
                 Err(Failure::Interrupted) => return,
                 Err(failure) => Err(failure),
             };
@@ -148,26 +175,30 @@ impl Worker<'_> {
 
     async fn process(&self, task: &Task) -> Result<(), Failure> {
         let label = task.label();
-        let keep_lease = async {
-            let why = match self.queue.keep(task).await {
-                Loss::Reported => "was cancelled or its lease has ended",
-                Loss::Expired => "has lost its lease, which could not be extended in time",
-            };
-            remark(&format!("{label} {why}; stopping its command"));
-        };
         let mut tail = Vec::new();
-        let Some(status) = self.execute(task, keep_lease, &mut tail).await.transpose() else { return Ok(()) };
-        let outcome = match status {
-            Ok(status) if status.success() => Outcome::Done,
-            Ok(status) => {
+        let end = self.attempt(task, &mut tail).await;
+        let failed =
+            |why: String| Outcome::Failed(format!("{why}\n{}", String::from_utf8_lossy(&tail)).trim_end().to_owned());
+        let outcome = match end {
+            Ok(End::Exited(status)) if status.success() => Outcome::Done,
+            Ok(End::Exited(status)) => {
                 remark(&format!("{label} failed with {status}"));
-                Outcome::Failed(format!("{status}\n{}", String::from_utf8_lossy(&tail)).trim_end().to_owned())
+                failed(status.to_string())
+            }
+            Ok(End::LeaseLost) => return Ok(()),
+            Ok(End::TimeLimit(limit)) => {
+                remark(&format!("{label} exceeded its time limit, so its command was terminated"));
+                failed(format!("The handler exceeded its time limit of {} seconds", limit.as_secs_f64()))
+            }
+            Ok(End::Stopped) => {
+                remark(&format!("releasing {label}, because the worker is stopping"));
+                Outcome::Released
             }
             Err(Failure::Interrupted) => Outcome::Abandoned,
-            Err(_) => Outcome::NotRun,
+            Err(_) => Outcome::Released,
         };
         let give_up = async {
-            or(after(&self.stop, STOP_TIMEOUT), after(&self.abort, ABORT_TIMEOUT)).await;
+            or(after(&self.stop, REPORT_TIMEOUT), after(&self.abort, ABORT_TIMEOUT)).await;
             Err(Failure::refused(format!("cannot report the result of {label}; it runs again when its lease ends")))
         };
         let settle = async {
@@ -178,16 +209,69 @@ impl Worker<'_> {
             Ok(())
         };
         let settled = or(settle, give_up).await;
-        status.and(settled)
+        end.and(settled)
     }
 
-    /// Returns `None` if `lease_lost` has ended first. `tail` gets the end of standard error, if that is wanted.
+    /// Keeps the task's lease until its command and that command's children have ended.
+    async fn attempt(&self, task: &Task, tail: &mut Vec<u8>) -> Result<End, Failure> {
+        let lease_lost = OnceCell::new();
+        let keep_lease = async {
+            let why = match self.queue.keep(task).await {
+                Loss::Reported => "was cancelled or its lease has ended",
+                Loss::Expired => "has lost its lease, which could not be extended in time",
+            };
+            remark(&format!("{} {why}; stopping its command", task.label()));
+            let _ = lease_lost.set(()).await;
+            pending().await
+        };
+        let run = async {
+            let execute = self.execute(task, self.interruption(&lease_lost), tail);
+            if task.is_suspect() { self.isolate(task, execute).await } else { execute.await }
+        };
+        or(run, keep_lease).await
+    }
+
+    /// Completes when the command must be terminated. The time limit counts from the first poll.
+    async fn interruption(&self, lease_lost: &OnceCell<()>) -> End {
+        let lost = async {
+            lease_lost.wait().await;
+            End::LeaseLost
+        };
+        let timed_out = async {
+            let Some(limit) = self.time_limit else { return pending().await };
+            Timer::after(limit).await;
+            End::TimeLimit(limit)
+        };
+        let stopped = async {
+            let Some(timeout) = self.stop_timeout else { return pending().await };
+            after(&self.stop, timeout).await;
+            End::Stopped
+        };
+        or(lost, or(timed_out, stopped)).await
+    }
+
+    /// Leases nothing while a suspect starts. If it killed the worker, a task that was about to be postponed would lose an attempt.
+    async fn isolate<T>(&self, suspect: &Task, execute: impl Future<Output = T>) -> T {
+        remark(&format!("{} has lost its previous lease; other such tasks wait until it has ended", suspect.label()));
+        let pause = self.stop.unless(async { Ok(self.queue.pause_leasing().await) }).await;
+        let resume = async {
+            Timer::after(SUSPECT_PAUSE).await;
+            drop(pause);
+            pending().await
+        };
+        or(execute, resume).await
+    }
+
+    /// Runs the command until it exits or is interrupted. `tail` gets the end of standard error, if that is wanted.
     async fn execute(
         &self,
         task: &Task,
-        lease_lost: impl Future<Output = ()>,
+        interruption: impl Future<Output = End>,
         tail: &mut Vec<u8>,
-    ) -> Result<Option<ExitStatus>, Failure> {
+    ) -> Result<End, Failure> {
+        if self.stop.is_raised() {
+            return Ok(End::Stopped);
+        }
         let cannot_run = |error| Failure::refused(format!("cannot run {}: {error}", self.program));
         let payload = task.payload()?;
         let mut child = self.command(task).spawn().map_err(cannot_run)?;
@@ -202,25 +286,23 @@ impl Worker<'_> {
         };
         let mut stderr = child.stderr.take();
         let run = async {
-            let lost = async {
-                lease_lost.await;
-                Ok(None)
-            };
-            let exited = async { child.status().await.map(Some).map_err(cannot_run) };
-            let status = self.abort.unless(or(exited, or(lost, feed))).await;
+            let exited = async { child.status().await.map(End::Exited).map_err(cannot_run) };
+            let end = self.abort.unless(or(exited, or(async { Ok(interruption.await) }, feed))).await;
+            // A command that has exited before it got a signal keeps its result, even if this process learns of that late.
+            let end = child.try_status().ok().flatten().map_or(end, |status| Ok(End::Exited(status)));
             // The task may run again, so nothing of this attempt may be left running.
-            if !matches!(status, Ok(Some(status)) if status.success()) {
+            if !matches!(end, Ok(End::Exited(status)) if status.success()) {
                 terminate(&mut child, &self.kill).await;
             }
-            status
+            end
         };
         let copy = async {
             copy_stderr(&mut stderr, tail).await;
             pending().await
         };
-        let status = or(run, copy).await;
+        let end = or(run, copy).await;
         or(copy_stderr(&mut stderr, tail), async { _ = Timer::after(STDERR_TIMEOUT).await }).await;
-        status
+        end
     }
 
     fn command(&self, task: &Task) -> Command {

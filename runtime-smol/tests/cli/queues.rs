@@ -205,6 +205,17 @@ fn the_second_signal_terminates_the_command_and_returns_its_task() {
 }
 
 #[test]
+fn a_time_limit_is_reported_with_standard_error_and_keeps_the_lease_while_the_command_ends() {
+    let jobs = Jobs::start("limit", "attempts=1,lease=2s");
+    jobs.run(&["pub"], &["a"]).done();
+    assert!(jobs.run(&["work"], &["--time-limit", "0", "--", "cat"]).failed(2).contains("--time-limit"));
+    let script = format!("trap '' TERM; echo why >&2; {WAITS}");
+    jobs.work(&["--count", "1", "--send-stderr", "--time-limit", "1500ms"], &script).finish().done();
+    let letter: Value = serde_json::from_str(&jobs.run(&["dead", "list"], &["--json"]).done()).unwrap();
+    assert_eq!(letter["error"], "The handler exceeded its time limit of 1.5 seconds\nwhy");
+}
+
+#[test]
 fn input_in_utf_16_is_converted_or_refused() {
     let jobs = Jobs::start("utf16", "lease=1m");
     let publish = |text: &str, encode: fn(u16) -> [u8; 2]| {
@@ -220,7 +231,7 @@ fn input_in_utf_16_is_converted_or_refused() {
 }
 
 #[test]
-fn a_task_that_is_leased_as_the_worker_stops_is_still_run() {
+fn a_task_that_is_leased_as_the_worker_stops_is_released() {
     let jobs = Jobs::start("stop", "attempts=1");
     jobs.run(&["pub"], &["a", "b"]).done();
     // A proxy that holds back the response with the first task.
@@ -245,8 +256,8 @@ fn a_task_that_is_leased_as_the_worker_stops_is_still_run() {
     worker.signal(Signal::TERM);
     assert!(next_remark(&mut worker).contains("stopping"));
     drop(release);
-    assert_eq!(worker.finish().done(), "a");
-    assert_eq!(jobs.counts(), [1, 0, 0, 0].map(Some));
+    assert_eq!(worker.finish().done(), "");
+    assert_eq!(jobs.counts(), [2, 0, 0, 0].map(Some));
 }
 
 #[test]
