@@ -6,6 +6,8 @@ import { pathToFileURL } from 'node:url';
 const NOTE = 'x'.repeat(160);
 const PICKUP_INTERVAL_MS = 10;
 const WORKER_START_MS = 100;
+// The fractions of its multiples are spread evenly, and never repeat.
+const GOLDEN_RATIO = (1 + Math.sqrt(5)) / 2;
 
 async function openWrs(urls) {
   const { Relay } = await import(pathToFileURL(`${process.env.WRS_CLIENTS}/js/backend/index.js`));
@@ -61,14 +63,14 @@ async function add({ queue, count, concurrency }) {
   return { seconds: seconds() - start };
 }
 
-function work({ queue, count, concurrency, handlerMs }, onStart) {
+function work({ queue, count, concurrency, handlerMsMin, handlerMsMax }, onStart) {
   const start = seconds();
   const ids = new Set();
   let runs = 0;
   return new Promise((resolve) => {
     const stop = library.startWorker(queue, concurrency, async (job) => {
       onStart?.(job);
-      if (handlerMs) await sleep(handlerMs);
+      if (handlerMsMax) await sleep(handlerMsMin + (handlerMsMax - handlerMsMin) * (job.id * GOLDEN_RATIO % 1));
       runs += 1;
       if (ids.add(job.id).size < count) return;
       const elapsed = seconds() - start;

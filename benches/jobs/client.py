@@ -1,4 +1,4 @@
-"""Runs the commands of run.py with a Python library. Usage: client.py wrs|wrs-async|celery|dramatiq URLS
+"""Runs the commands of run.py with a Python library. Usage: client.py wrs|wrs-async|wrs-processes|celery|dramatiq URLS
 
 Every worker is a program of its own. Its CPU time covers all of its processes, from when each slot has its first job until the last ack.
 """
@@ -52,7 +52,7 @@ class Worker:
     def __init__(self, arguments: list[str], command: Fields, folder: pathlib.Path) -> None:
         self._folder = folder
         (folder / "runs").touch()
-        settings = {"BENCH_FOLDER": str(folder), "BENCH_QUEUE": command["queue"], "BENCH_HANDLER_SECONDS": str(command.get("handlerMs", 0) / 1000)}
+        settings = {"BENCH_FOLDER": str(folder), "BENCH_QUEUE": command["queue"], "BENCH_HANDLER_MS": "{handlerMsMin} {handlerMsMax}".format(**command)}
         with (folder / "log").open("w") as log:
             self._process = subprocess.Popen([sys.executable, *arguments], cwd=HERE, env=os.environ | settings, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
@@ -90,7 +90,7 @@ class Worker:
 class Commands:
     def __init__(self, name: str) -> None:
         self._is_async = name == "wrs-async"
-        self._library = importlib.import_module(f"python_{name.removesuffix('-async')}")
+        self._library = importlib.import_module(f"python_{name.partition('-')[0]}")
 
     def left(self, command: Fields) -> Fields:
         return {"left": self._library.left(command["queue"])}

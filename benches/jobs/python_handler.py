@@ -13,6 +13,8 @@ Job = dict[str, Any]
 RUN = struct.Struct("qdd")
 """A job's id, the time from its add to the start of its handler, and the end of that handler."""
 POLL_SECONDS = 0.01
+# The fractions of its multiples are spread evenly, and never repeat.
+GOLDEN_RATIO = (1 + 5**0.5) / 2
 
 
 class Handler:
@@ -20,7 +22,7 @@ class Handler:
 
     def __init__(self) -> None:
         self._folder = pathlib.Path(os.environ["BENCH_FOLDER"])
-        self._seconds = float(os.environ["BENCH_HANDLER_SECONDS"])
+        self._ms_min, self._ms_max = map(int, os.environ["BENCH_HANDLER_MS"].split())
         self._runs = os.open(self._folder / "runs", os.O_WRONLY | os.O_APPEND)
         self._may_run = False
 
@@ -28,17 +30,20 @@ class Handler:
         while self._must_wait(job):
             time.sleep(POLL_SECONDS)
         started_at = time.monotonic()
-        if self._seconds:
-            time.sleep(self._seconds)
+        if self._ms_max:
+            time.sleep(self._seconds(job))
         self._record(job, started_at)
 
     async def run_async(self, job: Job) -> None:
         while self._must_wait(job):
             await asyncio.sleep(POLL_SECONDS)
         started_at = time.monotonic()
-        if self._seconds:
-            await asyncio.sleep(self._seconds)
+        if self._ms_max:
+            await asyncio.sleep(self._seconds(job))
         self._record(job, started_at)
+
+    def _seconds(self, job: Job) -> float:
+        return float(self._ms_min + (self._ms_max - self._ms_min) * (job["id"] * GOLDEN_RATIO % 1)) / 1000
 
     def _must_wait(self, job: Job) -> bool:
         if self._may_run or (self._folder / "go").exists():

@@ -5,7 +5,7 @@ import os
 import sys
 
 from python_handler import Job, handler
-from wrs_client import AsyncRelay, Relay
+from wrs_client import AsyncRelay, Relay, Task
 
 URLS, TOKEN = os.environ["BENCH_URLS"].split(","), os.environ["WRS_API_TOKEN"]
 relay = Relay(URLS, TOKEN)
@@ -30,8 +30,14 @@ def worker_arguments(queue: str, concurrency: int) -> list[str]:
     return [__file__, f"jobs:{queue}", str(concurrency)]
 
 
+def run(task: Task) -> None:
+    handler().run(task.json())
+
+
 if __name__ == "__main__":
     if os.environ["BENCH_LIBRARY"] == "wrs-async":
         asyncio.run(async_relay.work(sys.argv[1], lambda task: handler().run_async(task.json()), concurrency=int(sys.argv[2])))
+    elif os.environ["BENCH_LIBRARY"] == "wrs-processes":
+        relay.work(sys.argv[1], run, processes=int(sys.argv[2]))
     else:
-        relay.work(sys.argv[1], lambda task: handler().run(task.json()), concurrency=int(sys.argv[2]))
+        relay.work(sys.argv[1], run, concurrency=int(sys.argv[2]))

@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
 """Compares the packages with BullMQ, or with Celery and Dramatiq, and prints a Markdown table.
 
-A cell is KIND:CONCURRENCY:JOBS[:HANDLER_MS], where KIND is add, work or pickup, or one of these lists:
-  main    work 1, 16 and 100 at a time, add with 1 and 64 callers, and pickup (the default)
+A cell is KIND:CONCURRENCY:JOBS[:HANDLER_MS], where KIND is add, work or pickup, and HANDLER_MS can be a range such as 0-100. These are lists of cells:
+  main    work 1, 16 and 100 at a time, add with 1, 16 and 64 callers, and pickup (the default)
   large   work on a backlog of 100,000 jobs
   slow    handlers that wait for 50 ms
+  uneven  handlers that wait for 0 to 100 ms, so that jobs do not end together
 
 The stacks take turns in each round, after one round for warming up. CPU time counts the servers and the client. A figure is the median of
 the rounds, with their range. A ratio compares with the best peer in the same round. The run fails unless each job has run exactly once.
@@ -28,12 +29,15 @@ from stacks import Stack, start_valkey, start_wrs
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 LISTS = {
-    "main": "work:1:1000 work:16:4000 work:100:4000 add:1:1000 add:64:4000 pickup:1:100",
+    "main": "work:1:1000 work:16:4000 work:100:4000 add:1:1000 add:16:4000 add:64:4000 pickup:1:100",
     "large": "work:100:100000",
     "slow": "work:100:2000:50",
+    "uneven": "work:16:2000:0-100",
 }
 CLIENTS = {"node": ["node", str(HERE / "client.mjs")], "python": [os.environ.get("PYTHON", sys.executable), str(HERE / "client.py")]}
 LIBRARIES = {"node": "bullmq,wrs", "python": "celery,dramatiq,wrs,wrs-async"}
+# This one starts a fresh interpreter for each slot, so it runs only on request.
+OPTIONAL_LIBRARIES = {"node": [], "python": ["wrs-processes"]}
 FILL_CONCURRENCY = 64
 WARM_UP_JOBS_MAX = 4000
 
@@ -45,10 +49,12 @@ class Cell:
     kind: str
     concurrency: int
     jobs: int
-    handler_ms: int
+    handler_ms_min: int
+    handler_ms_max: int
 
     def __str__(self) -> str:
-        handlers = f" of {self.handler_ms} ms" if self.handler_ms else ""
+        start = f"{self.handler_ms_min} to " if self.handler_ms_min < self.handler_ms_max else ""
+        handlers = f" of {start}{self.handler_ms_max} ms" if self.handler_ms_max else ""
         return f"{self.kind.capitalize()}, {self.concurrency} at a time, {self.jobs:,} jobs{handlers}"
 
 
@@ -68,10 +74,10 @@ Samples = dict[str, list[Sample]]
 def parse_cells(text: str) -> list[Cell]:
     cells = []
     for word in LISTS.get(text, text).split():
-        match = re.fullmatch(r"(add|work|pickup):([1-9]\d*):([1-9]\d*)(?::(\d+))?", word)
-        if not match or (match[4] and match[1] != "work"):
+        match = re.fullmatch(r"(add|work|pickup):([1-9]\d*):([1-9]\d*)(?::(\d+)(?:-(\d+))?)?", word)
+        if not match or (match[4] and match[1] != "work") or (match[5] and int(match[5]) < int(match[4])):
             raise argparse.ArgumentTypeError(f"expected a cell such as work:16:4000, or one of {', '.join(LISTS)}, but got {word}")
-        cells.append(Cell(match[1], int(match[2]), int(match[3]), int(match[4] or 0)))
+        cells.append(Cell(match[1], int(match[2]), int(match[3]), int(match[4] or 0), int(match[5] or match[4] or 0)))
     return cells
 
 
@@ -85,7 +91,7 @@ def measure(stack: Stack, cell: Cell) -> Sample:
     filled = {"work": cell.jobs, "add": 1, "pickup": 0}[cell.kind]
     if filled:
         stack.run("add", queue, count=filled, concurrency=min(filled, FILL_CONCURRENCY))
-    reply = stack.run(cell.kind, queue, count=cell.jobs, concurrency=cell.concurrency, handlerMs=cell.handler_ms)
+    reply = stack.run(cell.kind, queue, count=cell.jobs, concurrency=cell.concurrency, handlerMsMin=cell.handler_ms_min, handlerMsMax=cell.handler_ms_max)
     reply["left"] = stack.run("left", queue)["left"]
     wanted = {"left": filled + cell.jobs} if cell.kind == "add" else {"left": 0, "runs": cell.jobs, "distinct": cell.jobs}
     if (found := {name: reply[name] for name in wanted}) != wanted:
@@ -159,7 +165,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("cells", nargs="*", type=parse_cells, metavar="CELL", default=[parse_cells("main")])
     parser.add_argument("--language", choices=list(CLIENTS), default="node", help="default: node. PYTHON names the interpreter for python.")
-    parser.add_argument("--libraries", help=f"a part of {' or of '.join(LIBRARIES.values())}")
+    parser.add_argument("--libraries", help=f"a part of {' or of '.join(LIBRARIES.values())}. Python also has wrs-processes.")
     parser.add_argument("--rounds", type=int, default=5, help="default: 5")
     parser.add_argument("--nodes", type=int, default=1, help="the nodes of wrs, which share one core. Valkey never has replicas.")
     parser.add_argument("--server", default=str(ROOT / "target/release/wrs"), help="default: target/release/wrs")
@@ -170,8 +176,9 @@ def main() -> None:
     options = parser.parse_args()
     if min(options.rounds, options.nodes) < 1:
         parser.error("--rounds and --nodes must be at least 1")
-    if options.libraries and not set(options.libraries.split(",")) <= set(LIBRARIES[options.language].split(",")):
-        parser.error(f"--libraries must be a part of {LIBRARIES[options.language]}")
+    known = [*LIBRARIES[options.language].split(","), *OPTIONAL_LIBRARIES[options.language]]
+    if options.libraries and not set(options.libraries.split(",")) <= set(known):
+        parser.error(f"--libraries must be a part of {','.join(known)}")
     cells = list(itertools.chain(*options.cells))
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     with contextlib.ExitStack() as cleanup:

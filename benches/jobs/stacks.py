@@ -3,11 +3,13 @@
 A client is started with its library's name and its servers' URLs. It gets one JSON command per line, and replies with one line.
 Each command has `do` and `queue`. `cpu` is the client's CPU time in seconds, including its child processes.
 
-    do      fields                          reply
-    add     count, concurrency              seconds, cpu
-    work    count, concurrency, handlerMs   seconds, cpu, runs (handler calls), distinct (job ids)
-    pickup  count, concurrency              as for work, and waits (seconds from each add to its handler)
-    left                                    left (jobs on the server)
+    do      fields                                           reply
+    add     count, concurrency                               seconds, cpu
+    work    count, concurrency, handlerMsMin, handlerMsMax   seconds, cpu, runs (handler calls), distinct (job ids)
+    pickup  as for work                                      as for work, and waits (seconds from each add to its handler)
+    left                                                     left (jobs on the server)
+
+A job's id determines how long its handler waits within that range, so that every library gets the same work.
 """
 
 import contextlib
