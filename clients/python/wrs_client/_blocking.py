@@ -1,8 +1,6 @@
 """The blocking client. Its requests run in the calling thread."""
 
-import contextlib
 import functools
-import inspect
 from collections.abc import Callable, Coroutine, Generator, Iterator, Sequence
 from typing import Any, Concatenate, ParamSpec, TypeVar, overload
 
@@ -11,11 +9,12 @@ from ._connections import Connections
 from ._events import Event, Occupancy, Task
 from ._follow import FeedFollower, Follower
 from ._http import Http, node_urls
-from ._io_blocking import BlockingIo, ThreadHandlers, run
+from ._io_blocking import BlockingIo, run
 from ._publish import Receipt
-from ._signals import Stop, signals
+from ._signals import Stop
 from ._stream import Writer
-from ._worker import Worker, check_handler
+from ._work.blocking import work
+from ._work.options import Options
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -161,10 +160,22 @@ class Relay:
         """Like `follow`, and keeps the `occupancy` of the result current."""
         return Feed(FeedFollower(self._http, name, since))
 
-    def work(self, queue: str, handler: Callable[[Task], object], *, concurrency: int = 1, lease: float = 30, stop: Stop | None = None) -> None:
-        """Like `AsyncRelay.work`. Handlers run in a pool of `concurrency` threads."""
-        if inspect.iscoroutinefunction(handler):
-            raise TypeError("An async handler needs AsyncRelay.")
-        check_handler(handler)
-        with signals.unless(stop) as stopping, contextlib.closing(ThreadHandlers(handler)) as handlers:
-            run(Worker(self._http, queue, handlers, concurrency, lease).run(stopping))
+    def work(
+        self,
+        queue: str,
+        handler: Callable[[Task], object],
+        *,
+        concurrency: int = 1,
+        lease: float | None = None,
+        stop: Stop | None = None,
+        time_limit: float | None = None,
+        stop_timeout: float | None = None,
+        processes: int | None = None,
+        max_tasks_per_process: int | None = None,
+    ) -> None:
+        """Like `AsyncRelay.work`. Handlers run in a pool of `concurrency` threads, or else in that many `processes`.
+
+        A process runs one task at a time, and is replaced after `max_tasks_per_process`. It must be able to import the handler.
+        """
+        options = Options(queue, concurrency, lease, time_limit, stop_timeout, processes, max_tasks_per_process)
+        work(self._http, self._connections, handler, options, stop)

@@ -6,9 +6,11 @@ import threading
 from dataclasses import dataclass, field
 from typing import Any
 
-from ._observed_event import ObservedEvent
+from ._cancellation import Cancellation
 
 FEED_PREFIX = "wrs.feed."
+# Tasks that were pickled by earlier versions refer to this name.
+_Cancelled = Cancellation
 
 Occupancy = dict[str, dict[str, Any]]
 """The channels that have subscribers. With presence, each maps its users to their info."""
@@ -51,17 +53,6 @@ class Event:
         return json.loads(self.data)
 
 
-class _Cancelled(ObservedEvent):
-    """An event that can be pickled. The copy keeps the current state, and does not follow the original."""
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return _Cancelled, (), {"is_set": self.is_set()}
-
-    def __setstate__(self, state: dict[str, bool]) -> None:
-        if state["is_set"]:
-            self.set()
-
-
 @dataclass(frozen=True, kw_only=True)
 class Task(Event):
     """One attempt at a task of a work queue. `cursor` is the same in every attempt."""
@@ -70,8 +61,8 @@ class Task(Event):
     group: str | None = None
     queue: str | None = field(default=None, compare=False)
     """The queue that `work` has leased it from. A task from a webhook has none."""
-    cancelled: threading.Event = field(default_factory=_Cancelled, repr=False, compare=False)
-    """Set when the worker has lost the task. The handler should return, and its result is ignored."""
+    cancelled: threading.Event = field(default_factory=Cancellation, repr=False, compare=False)
+    """Set when the worker has lost the task, or at a limit. The handler should return. Once it has used this, its result is then ignored."""
 
 
 class History(list[Event]):
@@ -87,8 +78,8 @@ def parse_event(message: dict[str, Any]) -> Event:
     return Event(**_fields(message))
 
 
-def parse_task(message: dict[str, Any], queue: str | None = None) -> Task:
-    return Task(**_fields(message), attempt=message["attempt"], group=message.get("group"), queue=queue)
+def parse_task(message: dict[str, Any], **more: Any) -> Task:
+    return Task(**_fields(message), attempt=message["attempt"], group=message.get("group"), **more)
 
 
 def _fields(message: dict[str, Any]) -> dict[str, Any]:

@@ -1,6 +1,7 @@
 """Requests to the nodes of a cluster, and the rules for retrying them."""
 
 import contextlib
+import copy
 import json
 import logging
 import random
@@ -11,14 +12,13 @@ from urllib.parse import quote
 
 import httpx
 
-from ._connections import from_httpx
 from ._errors import RelayError
-from ._io import Io, Lane, Lines
+from ._io import Io, Lines
 from ._keys import PublisherPool
-from ._wire import NoResponse, Request, Response, Unreachable
 
 # The server gives up on its storage and on other nodes after 10 seconds.
 RESPONSE_SECONDS = 15
+CONNECT_SECONDS = 5
 BACKOFF_SECONDS_MIN = 0.1
 BACKOFF_SECONDS_MAX = 5.0
 # An older server warns about the parameters and fields that this client adds, which the application cannot change.
@@ -76,6 +76,12 @@ class Http:
         self._current = 0
         self._headers = {"User-Agent": "wrs-client-python", **({"Authorization": f"Bearer {token.strip()}"} if token else {})}
 
+    def with_io(self, io: Io) -> "Http":
+        """A client for the same nodes and token that uses other connections."""
+        other = copy.copy(self)
+        other.io = io
+        return other
+
     async def send(
         self,
         method: str,
@@ -83,7 +89,6 @@ class Http:
         body: Any = None,
         *,
         key: str | None = None,
-        lane: Lane = "normal",
         timeout: float = RESPONSE_SECONDS,
         query: Callable[[], str] = lambda: "",
     ) -> Any:
@@ -91,27 +96,27 @@ class Http:
         index = self._current
         url = self._urls[index]
         try:
-            response = await self.io.send(lambda: self._request(method, url, path + query(), body, key, timeout), lane)
+            response = await self.io.send(lambda: self._request(method, url, path + query(), body, key, timeout))
             _check(response)
         except Exception:
             # Entering the context only now keeps its cost out of successful requests.
             with self._node(index):
                 raise
         try:
-            result = json.loads(response.body.decode()) if response.body else {}
+            result = json.loads(response.content.decode()) if response.content else {}
         except ValueError:
-            raise RelayError(f"The response to {method} {url}{path} is not JSON.", response.status, is_uncertain=True) from None
+            raise RelayError(f"The response to {method} {url}{path} is not JSON.", response.status_code, is_uncertain=True) from None
         for warning in result.get("warnings", []) if isinstance(result, dict) else []:
             if not warning.startswith(OWN_WARNINGS):
                 log.warning("%s %s: %s", method, path, warning)
         return result
 
-    async def request(self, method: str, path: str, body: Any = None, *, lane: Lane = "normal", repeatable: bool = True) -> Any:
-        return await self.retry(lambda: self.send(method, path, body, lane=lane), repeatable=repeatable)
+    async def request(self, method: str, path: str, body: Any = None, *, repeatable: bool = True) -> Any:
+        return await self.retry(lambda: self.send(method, path, body), repeatable=repeatable)
 
-    async def retry(self, attempt: Callable[[], Awaitable[T]], *, repeatable: bool = True) -> T:
-        """Repeats `attempt` after temporary failures. After an unknown outcome, it must be `repeatable`."""
-        deadline = time.monotonic() + self.retry_for
+    async def retry(self, attempt: Callable[[], Awaitable[T]], *, repeatable: bool = True, since: float | None = None) -> T:
+        """Repeats `attempt` after temporary failures, until `retry_for` after `since`. After an unknown outcome, it must be `repeatable`."""
+        deadline = (time.monotonic() if since is None else since) + self.retry_for
         backoff = Backoff()
         uncertain = None
         while True:
@@ -132,15 +137,16 @@ class Http:
         index = self._current
         with self._node(index) as url:
             lines = await self.io.open(self._request("GET", url, path, None, None, RESPONSE_SECONDS))
-            if not lines.response.is_success:
-                _check(from_httpx(lines.response))
+            _check(lines.response)
         return Frames(lines, lambda: self._node(index))
 
-    def _request(self, method: str, url: str, path: str, body: Any, key: str | None, timeout: float) -> Request:
+    def _request(self, method: str, url: str, path: str, body: Any, key: str | None, timeout: float) -> httpx.Request:
         headers = self._headers if key is None else self._headers | {"Idempotency-Key": key}
-        if body is None:
-            return Request(method, url, path, headers, b"", timeout)
-        return Request(method, url, path, headers | {"Content-Type": "application/json"}, to_json(body).encode(), timeout)
+        content = None
+        if body is not None:
+            headers, content = headers | {"Content-Type": "application/json"}, to_json(body).encode()
+        limits = {"connect": min(timeout, CONNECT_SECONDS), "read": timeout, "write": timeout, "pool": timeout}
+        return httpx.Request(method, url + path, headers=headers, content=content, extensions={"timeout": limits})
 
     @contextlib.contextmanager
     def _node(self, index: int) -> Iterator[str]:
@@ -149,9 +155,9 @@ class Http:
         try:
             try:
                 yield url
-            except (Unreachable, httpx.ConnectError, httpx.ConnectTimeout) as error:
+            except (httpx.ConnectError, httpx.ConnectTimeout) as error:
                 raise RelayError(f"Cannot connect to {url}: {error!r}", code="unreachable") from error
-            except (NoResponse, httpx.RequestError) as error:
+            except httpx.RequestError as error:
                 raise RelayError(f"No response from {url}: {error!r}", code="no-response") from error
         except RelayError as error:
             if error.is_temporary:
@@ -180,16 +186,16 @@ class Frames:
         await self._lines.close()
 
 
-def _check(response: Response) -> None:
-    if 200 <= response.status < 300:
+def _check(response: httpx.Response) -> None:
+    if response.is_success:
         return
     try:
-        problem = dict(json.loads(response.body))
+        problem = dict(json.loads(response.content))
     except (ValueError, TypeError):
         problem = {}
     retry_after = response.headers.get("retry-after", "")
-    message = problem.get("message", f"The server responded with {response.status}.")
+    message = problem.get("message", f"The server responded with {response.status_code}.")
     # Only wrs can promise that nothing was changed. A proxy also sends 500 or 503 when wrs has received the request and not responded.
     is_from_wrs = response.headers.get("content-type", "").startswith("application/problem+json") and "message" in problem
-    is_uncertain = response.status >= 500 and not is_from_wrs
-    raise RelayError(message, response.status, problem.get("code"), int(retry_after) if retry_after.isdecimal() else 0, is_uncertain=is_uncertain)
+    is_uncertain = response.status_code >= 500 and not is_from_wrs
+    raise RelayError(message, response.status_code, problem.get("code"), int(retry_after) if retry_after.isdecimal() else 0, is_uncertain=is_uncertain)

@@ -1,36 +1,20 @@
 """I/O on the caller's event loop."""
 
 import asyncio
-import concurrent.futures
 import contextlib
-import inspect
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from typing import Any
 
 import httpx
 
-from ._connections import Connections, from_httpx, to_httpx
-from ._direct_asyncio import AsyncDirect
-from ._events import Task
-from ._io import LIMITED_LANES, REQUESTS_MAX, Handler, Lane, OnEnd, check_not_generator
-from ._wire import Request, Response
+from ._connections import Clients, Connections
+from ._io import REQUESTS_MAX, OnEnd
 
 # An event loop keeps only weak references to its tasks.
 _jobs: set["asyncio.Task[Any]"] = set()
 
 
-def _start(job: Coroutine[Any, Any, BaseException | None], on_end: OnEnd) -> "asyncio.Task[BaseException | None]":
-    def end(ended: "asyncio.Task[BaseException | None]") -> None:
-        _jobs.discard(ended)
-        on_end(asyncio.CancelledError() if ended.cancelled() else ended.exception() or ended.result())
-
-    running = asyncio.create_task(job)
-    _jobs.add(running)
-    running.add_done_callback(end)
-    return running
-
-
-class _LocalFlag:
+class _Flag:
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._event = asyncio.Event()
@@ -38,7 +22,7 @@ class _LocalFlag:
     def set(self) -> None:
         # If the loop is closed, nobody waits.
         with contextlib.suppress(RuntimeError):
-            self._event.set()
+            self._loop.call_soon_threadsafe(self._event.set)
 
     async def wait(self, seconds: float | None = None) -> None:
         timer = None if seconds is None else self._loop.call_later(seconds, self._event.set)
@@ -48,12 +32,6 @@ class _LocalFlag:
         finally:
             if timer:
                 timer.cancel()
-
-
-class _Flag(_LocalFlag):
-    def set(self) -> None:
-        with contextlib.suppress(RuntimeError):
-            self._loop.call_soon_threadsafe(self._event.set)
 
 
 class _Lines:
@@ -73,25 +51,40 @@ class _Lines:
 
 class _Pool:
     def __init__(self, connections: Connections) -> None:
-        self._connections = connections
-        self._client: httpx.AsyncClient | None = None
-        self._resources = contextlib.AsyncExitStack()
-        self.direct = AsyncDirect(connections)
-        self._resources.push_async_callback(self.direct.close)
-        self.slots = {lane: asyncio.Semaphore(REQUESTS_MAX) for lane in LIMITED_LANES}
-        self.lifetime = _close_with_loop(self._resources)
+        self._clients = Clients(lambda: httpx.AsyncClient(**connections.httpx_options))
+        # Closing the pool must end the streaming responses, so they have a client that is never lent.
+        self._streaming: httpx.AsyncClient | None = None
+        self.slots = asyncio.Semaphore(REQUESTS_MAX)
+        self.lifetime = self._close_with_loop()
 
-    def client(self) -> httpx.AsyncClient:
-        if self._client is None:
-            self._client = httpx.AsyncClient(**self._connections.httpx_options())
-            self._resources.push_async_callback(self._client.aclose)
-        return self._client
+    async def send(self, request: httpx.Request) -> httpx.Response:
+        # A cancellation here is harmless. After the request, it would lose the response.
+        await self._close_expired()
+        client = self._clients.take()
+        try:
+            return await client.send(request)
+        finally:
+            self._clients.put(client)
+            if self._clients.is_closed:
+                await self._close_expired()
 
+    async def open(self, request: httpx.Request) -> httpx.Response:
+        self._streaming = self._streaming or self._clients.take()
+        return await self._streaming.send(request, stream=True)
 
-async def _close_with_loop(resources: contextlib.AsyncExitStack) -> AsyncGenerator[None, None]:
-    """A loop closes its unfinished generators when it shuts down. asyncio has no other hook for that."""
-    async with resources:
-        yield
+    async def _close_expired(self) -> None:
+        for client in self._clients.take_expired():
+            await client.aclose()
+
+    async def _close_with_loop(self) -> AsyncGenerator[None, None]:
+        """A loop closes its unfinished generators when it shuts down. asyncio has no other hook for that."""
+        try:
+            yield
+        finally:
+            self._clients.is_closed = True
+            if self._streaming:
+                self._clients.put(self._streaming)
+            await self._close_expired()
 
 
 class AsyncIo:
@@ -115,17 +108,14 @@ class AsyncIo:
         if pool := self._pools.pop(asyncio.get_running_loop(), None):
             await pool.lifetime.aclose()
 
-    async def send(self, build: Callable[[], Request], lane: Lane) -> Response:
+    async def send(self, build: Callable[[], httpx.Request]) -> httpx.Response:
         pool = await self._pool()
-        async with pool.slots.get(lane) or contextlib.nullcontext():
+        async with pool.slots:
             self._connections.check_open()
-            request = build()
-            if origin := self._connections.direct_origin(request):
-                return await pool.direct.send(origin, request)
-            return from_httpx(await pool.client().send(to_httpx(request)))
+            return await pool.send(build())
 
-    async def open(self, request: Request) -> _Lines:
-        response = await (await self._pool()).client().send(to_httpx(request), stream=True)
+    async def open(self, request: httpx.Request) -> _Lines:
+        response = await (await self._pool()).open(request)
         if not response.is_success:
             try:
                 await response.aread()
@@ -139,30 +129,11 @@ class AsyncIo:
     def flag(self) -> _Flag:
         return _Flag()
 
-    def local_flag(self) -> _LocalFlag:
-        return _LocalFlag()
+    def spawn(self, job: Coroutine[Any, Any, None], on_end: OnEnd) -> None:
+        def end(ended: "asyncio.Task[None]") -> None:
+            _jobs.discard(ended)
+            on_end(asyncio.CancelledError() if ended.cancelled() else ended.exception())
 
-    def spawn(self, job: Coroutine[Any, Any, None], on_end: OnEnd) -> Callable[[], object]:
-        return _start(job, on_end).cancel
-
-
-class TaskHandlers:
-    """Calls a handler in asyncio tasks."""
-
-    def __init__(self, handler: Handler) -> None:
-        self._handler = handler
-
-    def start(self, task: Task, on_end: OnEnd) -> Callable[[], object]:
-        return _start(self._call(task), on_end).cancel
-
-    async def _call(self, task: Task) -> SystemExit | None:
-        try:
-            result = self._handler(task)
-            # A decorator may return the handler's coroutine without awaiting it.
-            while result is not None and (inspect.isawaitable(result) or isinstance(result, concurrent.futures.Future)):
-                result = await (result if inspect.isawaitable(result) else asyncio.wrap_future(result))
-        except SystemExit as error:
-            # If a task raises it, it stops the loop.
-            return error
-        check_not_generator(result)
-        return None
+        running = asyncio.create_task(job)
+        _jobs.add(running)
+        running.add_done_callback(end)

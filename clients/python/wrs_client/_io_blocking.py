@@ -1,9 +1,6 @@
 """I/O with blocking sockets and threads. It uses no event loop, so it also works under gevent."""
 
-import concurrent.futures
 import contextlib
-import functools
-import inspect
 import os
 import queue
 import socket
@@ -14,19 +11,8 @@ from typing import Any, TypeVar
 
 import httpx
 
-from ._connections import Connections, from_httpx, to_httpx
-from ._direct_blocking import BlockingDirect
-from ._events import Task
-from ._io import (
-    LIMITED_LANES,
-    REQUESTS_MAX,
-    Handler,
-    HandlerNotRun,
-    Lane,
-    OnEnd,
-    check_not_generator,
-)
-from ._wire import Request, Response
+from ._connections import Clients, Connections
+from ._io import REQUESTS_MAX, OnEnd
 
 T = TypeVar("T")
 
@@ -48,10 +34,6 @@ def _report(call: Callable[[], object]) -> BaseException | None:
     except BaseException as error:  # noqa: BLE001
         return error
     return None
-
-
-def _cannot_interrupt() -> None:
-    """A thread cannot be interrupted."""
 
 
 class _Flag:
@@ -101,49 +83,63 @@ class _Slots:
 
 
 class _Pool:
-    def __init__(self, connections: Connections) -> None:
-        self._connections = connections
-        self._client: httpx.Client | None = None
+    def __init__(self, connections: Connections, is_limited: bool) -> None:
+        self._clients = Clients(lambda: httpx.Client(**connections.httpx_options))
+        # Closing the pool must end the streaming responses, so they have a client that is never lent.
+        self._streaming: httpx.Client | None = None
         self._creating = threading.Lock()
-        self.direct = BlockingDirect(connections)
-        self.slots = {lane: _Slots(REQUESTS_MAX) for lane in LIMITED_LANES}
+        self.slots = _Slots(REQUESTS_MAX) if is_limited else contextlib.nullcontext()
 
-    def client(self) -> httpx.Client:
+    def send(self, request: httpx.Request) -> httpx.Response:
+        client = self._clients.take()
+        try:
+            return client.send(request)
+        finally:
+            self._clients.put(client)
+            self._close_expired()
+
+    def open(self, request: httpx.Request) -> httpx.Response:
         with self._creating:
-            self._client = self._client or httpx.Client(**self._connections.httpx_options())
-            return self._client
+            self._streaming = self._streaming or self._clients.take()
+        return self._streaming.send(request, stream=True)
 
     def close(self) -> None:
-        self.direct.close()
-        if self._client:
-            self._client.close()
+        """A client that is in use is closed when it returns."""
+        self._clients.is_closed = True
+        if self._streaming:
+            self._clients.put(self._streaming)
+        self._close_expired()
+
+    def _close_expired(self) -> None:
+        for client in self._clients.take_expired():
+            client.close()
 
 
 class BlockingIo:
-    def __init__(self, connections: Connections) -> None:
+    """Unless it `is_limited`, no request waits for another, so the caller must limit their number."""
+
+    def __init__(self, connections: Connections, *, is_limited: bool = True) -> None:
         self._connections = connections
+        self._is_limited = is_limited
         # By process id, because a forked child must use neither its parent's sockets nor its locks.
         self._pools: dict[int, _Pool] = {}
 
     def _pool(self) -> _Pool:
         self._connections.check_open()
-        return self._pools.get(os.getpid()) or self._pools.setdefault(os.getpid(), _Pool(self._connections))
+        return self._pools.get(os.getpid()) or self._pools.setdefault(os.getpid(), _Pool(self._connections, self._is_limited))
 
     def close(self) -> None:
         if pool := self._pools.pop(os.getpid(), None):
             pool.close()
 
-    async def send(self, build: Callable[[], Request], lane: Lane) -> Response:
+    async def send(self, build: Callable[[], httpx.Request]) -> httpx.Response:
         pool = self._pool()
-        with pool.slots.get(lane) or contextlib.nullcontext():
+        with pool.slots:
             self._connections.check_open()
-            request = build()
-            if origin := self._connections.direct_origin(request):
-                return pool.direct.send(origin, request)
-            return from_httpx(pool.client().send(to_httpx(request)))
+            return pool.send(build())
 
-    async def open(self, request: Request) -> _Lines:
-        response = self._pool().client().send(to_httpx(request), stream=True)
+    async def open(self, request: httpx.Request) -> _Lines:
+        response = self._pool().open(request)
         if not response.is_success:
             try:
                 response.read()
@@ -157,58 +153,9 @@ class BlockingIo:
     def flag(self) -> _Flag:
         return _Flag()
 
-    local_flag = flag
-
-    def spawn(self, job: Coroutine[Any, Any, None], on_end: OnEnd) -> Callable[[], object]:
+    def spawn(self, job: Coroutine[Any, Any, None], on_end: OnEnd) -> None:
         try:
             threading.Thread(target=lambda: on_end(_report(lambda: run(job))), name="wrs_client", daemon=True).start()
         except RuntimeError:
             job.close()
             raise
-        return _cannot_interrupt
-
-
-class ThreadHandlers:
-    """Calls a handler in threads that are reused, so that it can keep a database connection in each.
-
-    `ThreadPoolExecutor` does not fit, because it refuses work once the main thread has ended.
-    """
-
-    def __init__(self, handler: Handler) -> None:
-        self._handler = handler
-        self._is_daemon = threading.current_thread().daemon
-        self._waiting: queue.SimpleQueue[tuple[Task, OnEnd] | None] = queue.SimpleQueue()
-        # One item per idle thread. A semaphore would cost more than the rest of a handover, and only one thread calls `start`.
-        self._idle: list[None] = []
-        self._threads: list[threading.Thread] = []
-
-    def start(self, task: Task, on_end: OnEnd) -> Callable[[], object]:
-        if self._idle:
-            self._idle.pop()
-        else:
-            thread = threading.Thread(target=self._serve, name="wrs_client-task", daemon=self._is_daemon)
-            thread.start()
-            self._threads.append(thread)
-        self._waiting.put((task, on_end))
-        return _cannot_interrupt
-
-    def close(self) -> None:
-        for _ in self._threads:
-            self._waiting.put(None)
-
-    def _serve(self) -> None:
-        for task, on_end in iter(self._waiting.get, None):
-            error = _report(functools.partial(self._call, task))
-            self._idle.append(None)
-            on_end(error)
-
-    def _call(self, task: Task) -> None:
-        if (result := self._handler(task)) is None:
-            return
-        if isinstance(result, concurrent.futures.Future):
-            result = result.result()
-        if inspect.iscoroutine(result):
-            result.close()
-        if inspect.isawaitable(result):
-            raise HandlerNotRun("The handler has returned an awaitable. An async handler needs AsyncRelay.")
-        check_not_generator(result)

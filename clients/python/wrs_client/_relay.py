@@ -8,10 +8,11 @@ from ._connections import Connections
 from ._events import Event, Occupancy, Task
 from ._follow import FeedFollower, Follower
 from ._http import Http, node_urls
-from ._io_asyncio import AsyncIo, TaskHandlers
-from ._signals import Stop, signals
+from ._io_asyncio import AsyncIo
+from ._signals import Stop
 from ._stream_asyncio import AsyncStream
-from ._worker import Worker, check_handler
+from ._work.event_loop import work
+from ._work.options import Options
 
 
 async def _events(follower: Follower) -> AsyncGenerator[Event, None]:
@@ -117,14 +118,17 @@ class AsyncRelay(Client):
         handler: Callable[[Task], Awaitable[object]],
         *,
         concurrency: int = 1,
-        lease: float = 30,
+        lease: float | None = None,
         stop: Stop | None = None,
+        time_limit: float | None = None,
+        stop_timeout: float | None = None,
     ) -> None:
         """Calls `handler` for each task. The task is acknowledged if it returns, and the attempt fails if it raises.
 
         Once the event `stop` is set, or without one at SIGINT or SIGTERM, this lets running handlers finish and returns. If it is
-        cancelled, it cancels them and gives their tasks back.
+        cancelled, it cancels them and gives their tasks back. `lease` replaces the queue's setting.
+
+        A handler is cancelled `time_limit` seconds after its start, which fails the attempt, or `stop_timeout` seconds after a stop, which
+        gives the task back. If it still runs 10 seconds later, the other handlers finish, and this raises `RuntimeError`.
         """
-        check_handler(handler)
-        with signals.unless(stop) as stopping:
-            await Worker(self._http, queue, TaskHandlers(handler), concurrency, lease).run(stopping)
+        await work(self._http, self._connections, handler, Options(queue, concurrency, lease, time_limit, stop_timeout), stop)

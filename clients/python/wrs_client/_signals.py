@@ -35,6 +35,7 @@ class Signals:
         self._workers = 0
         self._previous: dict[int, Any] = {}
         self._received_at: float | None = None
+        self._is_ignoring = False
         self._forking = threading.local()
         if hasattr(os, "register_at_fork"):
             os.register_at_fork(before=self._block, after_in_parent=self._unblock, after_in_child=self._forget)
@@ -62,6 +63,16 @@ class Signals:
             if self._workers == 0:
                 self._restore()
 
+    @contextlib.contextmanager
+    def ignored(self) -> Iterator[None]:
+        """Unlike `SIG_IGN`, this does not apply to the processes that are started meanwhile."""
+        self._is_ignoring = True
+        try:
+            with self.unless(None):
+                yield
+        finally:
+            self._is_ignoring = False
+
     def _restore(self) -> None:
         for number, handler in self._previous.items():
             # The program may have installed another handler since.
@@ -70,7 +81,7 @@ class Signals:
 
     def _receive(self, number: int, frame: FrameType | None) -> None:
         now = time.monotonic()
-        if self._received_at is not None and now < self._received_at + REPEAT_SECONDS:
+        if self._is_ignoring or (self._received_at is not None and now < self._received_at + REPEAT_SECONDS):
             return
         is_first, self._received_at = self._received_at is None, now
         if _belongs_to_program(previous := self._previous[number]):
@@ -89,6 +100,7 @@ class Signals:
 
     def _forget(self) -> None:
         """A forked child has no workers, so `terminate` must end it."""
+        self._is_ignoring = False
         if self._workers:
             self._workers = 0
             self._restore()

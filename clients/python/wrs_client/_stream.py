@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Literal
 
+from ._cancellation import Cancellation
 from ._errors import Nack, RelayError, Release, StreamClosed
 from ._events import Task
 from ._http import Http, channel_path, log, to_json
@@ -38,6 +39,9 @@ class _Options:
     def has_lost_task(self) -> bool:
         return self.task is not None and self.task.cancelled.is_set()
 
+    def has_timed_out(self) -> bool:
+        return self.task is not None and isinstance(self.task.cancelled, Cancellation) and self.task.cancelled.is_time_limit
+
 
 def _is_caused_by_stop(error: BaseException | None, depth: int = 0) -> bool:
     if error is None or depth > CAUSES_MAX:
@@ -56,10 +60,13 @@ async def _fate_of(http: Http, options: _Options, exception: BaseException | Non
     if task is None:
         return "retried" if options.last_attempt is False else "failed"
     if options.has_lost_task():
-        return await _fate_of_lost_task(http, task)
-    if isinstance(exception, Nack) and exception.dead:
+        fate = await _fate_of_lost_task(http, task)
+        # After its time limit, the worker still has the task, and fails the attempt whatever the handler raises.
+        if fate != "retried" or not options.has_timed_out():
+            return fate
+    elif isinstance(exception, Nack) and exception.dead:
         return "failed"
-    if isinstance(exception, Release):
+    elif isinstance(exception, Release):
         return "retried"
     if options.last_attempt is not None:
         return "failed" if options.last_attempt else "retried"
@@ -147,7 +154,8 @@ class _Block:
             await self._finished.wait()
 
     def _on_task_lost(self) -> None:
-        self._sender.interrupt(RelayError(f"The task that writes {self._options.channel} is lost.", 409, "lease-lost"))
+        cause = "has exceeded its time limit" if self._options.has_timed_out() else "is lost"
+        self._sender.interrupt(RelayError(f"The task that writes {self._options.channel} {cause}.", 409, "lease-lost"))
 
     def _on_end(self, error: BaseException | None) -> None:
         if error:

@@ -2,7 +2,7 @@
 
 import traceback
 
-from ._errors import Nack
+from .._errors import Nack
 
 ERROR_BYTES_MAX = 1024
 STACK_BYTES_MAX = 4096

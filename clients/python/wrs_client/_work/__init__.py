@@ -1,0 +1,1 @@
+"""Queue workers. `worker.py` describes how the parts fit together."""

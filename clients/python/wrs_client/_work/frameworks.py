@@ -1,0 +1,70 @@
+"""Gives a task what Django and Sentry give a web request. This imports neither, and does nothing unless the application has loaded them."""
+
+import contextlib
+import sys
+from collections.abc import Iterator
+
+from .._events import Task
+from .._http import log
+
+
+@contextlib.contextmanager
+def error_scope(task: Task) -> Iterator[None]:
+    """Keeps the user, tags and breadcrumbs of one task out of the reports of the others."""
+    # Version 1 of the SDK has no isolation scopes.
+    isolation_scope = getattr(sys.modules.get("sentry_sdk"), "isolation_scope", None)
+    if isolation_scope is None:
+        yield
+        return
+    with isolation_scope() as scope:
+        scope.clear_breadcrumbs()
+        scope.set_context("wrs", {"queue": task.queue, "cursor": task.cursor, "attempt": task.attempt})
+        yield
+
+
+def report_exception(error: BaseException) -> None:
+    if capture := getattr(sys.modules.get("sentry_sdk"), "capture_exception", None):
+        capture(error)
+
+
+def _uses_django() -> bool:
+    # Another thread may still be importing the module.
+    return hasattr(sys.modules.get("django.db"), "close_old_connections") and sys.modules["django.conf"].settings.configured
+
+
+def close_stale_connections(*, is_shared: bool = False) -> None:
+    """Closes this thread's database connections that are broken or older than `CONN_MAX_AGE`.
+
+    If the thread `is_shared` with other running handlers, only the broken ones are closed, because a handler may be reading from a cursor.
+    """
+    if not _uses_django():
+        return
+    try:
+        for connection in sys.modules["django.db"].connections.all(initialized_only=True):
+            # Closing would abort the transaction, such as that of a test.
+            if connection.in_atomic_block:
+                continue
+            if is_shared and not (connection.errors_occurred and connection.connection is not None and not connection.is_usable()):
+                connection.health_check_done = False
+            else:
+                connection.close_if_unusable_or_obsolete()
+    except Exception:  # noqa: BLE001
+        log.warning("Cannot close Django's stale database connections.", exc_info=True)
+
+
+# The asyncio handlers of all workers, whose queries run in the same thread.
+_async_handlers: set[object] = set()
+
+
+@contextlib.contextmanager
+def sharing_orm_thread() -> Iterator[None]:
+    _async_handlers.add(key := object())
+    try:
+        yield
+    finally:
+        _async_handlers.discard(key)
+
+
+async def close_stale_connections_in_orm_thread() -> None:
+    if _uses_django():
+        await sys.modules["asgiref.sync"].sync_to_async(lambda: close_stale_connections(is_shared=len(_async_handlers) > 1))()

@@ -1,0 +1,56 @@
+"""The arguments of `work`, and their checks."""
+
+import inspect
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from .._events import Task
+
+Handler = Callable[[Task], object]
+
+
+@dataclass(frozen=True)
+class Options:
+    queue: str
+    concurrency: int
+    lease: float | None
+    time_limit: float | None
+    stop_timeout: float | None
+    processes: int | None = None
+    max_tasks_per_process: int | None = None
+
+    def __post_init__(self) -> None:
+        if self.concurrency < 1:
+            raise ValueError("concurrency must be at least 1.")
+        # These comparisons also refuse NaN.
+        if self.time_limit is not None and not self.time_limit > 0:
+            raise ValueError("time_limit must be more than 0 seconds.")
+        if self.stop_timeout is not None and not self.stop_timeout >= 0:
+            raise ValueError("stop_timeout must be at least 0 seconds.")
+        for name, count in ("processes", self.processes), ("max_tasks_per_process", self.max_tasks_per_process):
+            if count is not None and (not isinstance(count, int) or count < 1):
+                raise ValueError(f"{name} must be a whole number of at least 1.")
+        if self.processes is None and self.max_tasks_per_process is not None:
+            raise ValueError("max_tasks_per_process needs processes.")
+        if self.processes is not None and self.concurrency not in (1, self.processes):
+            raise ValueError("Each process runs one task at a time. Pass either processes or concurrency.")
+
+    @property
+    def has_limit(self) -> bool:
+        """Whether the worker may end while a handler still runs."""
+        return self.time_limit is not None or self.stop_timeout is not None
+
+
+def check_handler(handler: Handler) -> None:
+    """Refuses a handler that would fail every task."""
+    if not callable(handler):
+        raise TypeError(f"The handler must be a function, not {type(handler).__name__}.")
+    try:
+        signature = inspect.signature(handler, follow_wrapped=False)
+    except ValueError:
+        # Some built-in functions have no signature.
+        return
+    try:
+        signature.bind(None)
+    except TypeError as error:
+        raise TypeError(f"The handler must take the task as its only argument: {error}") from None

@@ -1,0 +1,65 @@
+"""Records how a handler has ended. This runs in the handler's own thread, task or process, so a later cancellation cannot change it."""
+
+import inspect
+from typing import Literal, NamedTuple
+
+from .._cancellation import Cancellation
+from .._errors import Nack, Release
+from .._events import Task
+from .._http import duration, log
+from . import frameworks
+from .failure import error_text, stack_text
+
+
+class Outcome(NamedTuple):
+    """It has only plain values, so that a child process can send it."""
+
+    kind: Literal["ack", "nack", "release", "interrupted", "unusable"]
+    """After `interrupted`, the cause of the cancellation decides. `unusable` means that the handler cannot run any task."""
+    error: str | None = None
+    stack: str | None = None
+    delay: str | None = None
+    dead: bool = False
+
+
+ACK = Outcome("ack")
+RELEASE = Outcome("release")
+INTERRUPTED = Outcome("interrupted")
+
+
+class HandlerNotRun(TypeError):
+    """Calling the handler has only created a coroutine or a generator."""
+
+
+def check_not_generator(result: object) -> None:
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise HandlerNotRun("The handler has returned a generator, so its code has not run. Remove its `yield`.")
+
+
+def record(task: Task, cancellation: Cancellation, error: BaseException | None, *, was_interrupted: bool = False) -> Outcome:
+    """`error` is what the handler has raised. `was_interrupted` says that it has received asyncio's cancellation."""
+    if error is None:
+        return INTERRUPTED if was_interrupted or (cancellation.was_used and cancellation.peek()) else ACK
+    if isinstance(error, HandlerNotRun):
+        return Outcome("unusable", str(error))
+    is_cancelled = was_interrupted or cancellation.peek()
+    # A handler that knows of its cancellation may raise anything because of it.
+    is_expected = was_interrupted or (is_cancelled and cancellation.was_used) or isinstance(error, Nack | Release)
+    if not is_expected:
+        frameworks.report_exception(error)
+        log.error("Task %s failed in attempt %d.", task.cursor, task.attempt, exc_info=error)
+    if is_cancelled:
+        return Outcome("interrupted", stack=stack_text(error))
+    if isinstance(error, Release):
+        return Outcome("release", delay=_delay(task, error.delay))
+    if isinstance(error, Nack):
+        return Outcome("nack", error_text(error), stack_text(error), _delay(task, error.delay), bool(error.dead))
+    return Outcome("nack", error_text(error), stack_text(error))
+
+
+def _delay(task: Task, seconds: float | None) -> str | None:
+    try:
+        return duration(seconds)
+    except (TypeError, ValueError, OverflowError) as error:
+        log.error("The delay %r of task %s is invalid, and is ignored: %s", seconds, task.cursor, error)
+        return None

@@ -1,0 +1,71 @@
+"""Runs a blocking handler in threads."""
+
+import concurrent.futures
+import contextvars
+import functools
+import inspect
+import threading
+from collections.abc import Callable
+
+from .._cancellation import Cancellation
+from .._events import Task
+from . import frameworks
+from .handlers import Call
+from .options import Handler, Options
+from .outcome import HandlerNotRun, Outcome, check_not_generator, record
+from .thread_pool import ThreadPool
+
+
+def call_handler(handler: Handler, task: Task, cancellation: Cancellation) -> Outcome:
+    with frameworks.error_scope(task):
+        try:
+            frameworks.close_stale_connections()
+            if (result := handler(task)) is not None:
+                _check_result(result)
+        except BaseException as error:  # noqa: BLE001
+            outcome = record(task, cancellation, error)
+        else:
+            outcome = record(task, cancellation, None)
+        frameworks.close_stale_connections()
+    return outcome
+
+
+def _check_result(result: object) -> None:
+    if isinstance(result, concurrent.futures.Future):
+        result = result.result()
+    if inspect.iscoroutine(result):
+        result.close()
+    if inspect.isawaitable(result):
+        raise HandlerNotRun("The handler has returned an awaitable. An async handler needs AsyncRelay.")
+    check_not_generator(result)
+
+
+class ThreadHandlers:
+    """The threads are reused, so that a handler can keep a database connection in each."""
+
+    can_kill = False
+
+    def __init__(self, handler: Handler, options: Options) -> None:
+        self._handler = handler
+        self._concurrency = options.concurrency
+        self._context = contextvars.copy_context()
+        # A stuck handler must not prevent the exit. Without a limit none counts as stuck, and the threads that it starts inherit this.
+        is_daemon = options.has_limit or threading.current_thread().daemon
+        self._pool = ThreadPool("wrs_client-task", options.concurrency, is_daemon=is_daemon)
+
+    def capacity(self) -> int:
+        return self._concurrency
+
+    def start(self, call: Call) -> None:
+        self._pool.submit(functools.partial(self._run, call))
+
+    def cancel(self, call: Call) -> None:
+        call.cancellation.set()
+
+    def close(self) -> None:
+        self._pool.close()
+
+    def _run(self, call: Call) -> Callable[[], None] | None:
+        if not call.begin():
+            return None
+        return functools.partial(call.end, self._context.copy().run(call_handler, self._handler, call.task, call.cancellation))
