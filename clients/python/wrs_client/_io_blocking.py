@@ -91,12 +91,14 @@ class _Pool:
         self.slots = _Slots(REQUESTS_MAX) if is_limited else contextlib.nullcontext()
 
     def send(self, request: httpx.Request) -> httpx.Response:
+        self._close_expired()
         client = self._clients.take()
         try:
             return client.send(request)
         finally:
             self._clients.put(client)
-            self._close_expired()
+            if self._clients.is_closed:
+                self._close_expired()
 
     def open(self, request: httpx.Request) -> httpx.Response:
         with self._creating:

@@ -8,21 +8,24 @@ import threading
 import time
 
 import pytest
-from processes import PATIENCE, eventually
-from python_package import (  # noqa: F401
+from support import (
+    PATIENCE,
+    LossyLine,
+    both_clients,
+    eventually,
     script,
     tasks,
     unique,
     until,
-    workers_stop_quickly,
     working,
-    wrs_fixture,
 )
-from test_packages import LossyLine
 from wrs_client import AsyncRelay, Nack, Relay, RelayError, Release, StreamClosed, Task
 from wrs_client._delivery import publish_once
 from wrs_client._http import Http
 from wrs_client._stream_outbox import StreamOutbox
+
+if sys.version_info < (3, 11):
+    from exceptiongroup import ExceptionGroup
 
 
 def stored(wrs, channel):
@@ -48,7 +51,6 @@ def write(kind, wrs, channel, block, url=None, token=None, **options):
     asyncio.run(main())
 
 
-both_clients = pytest.mark.parametrize("kind", [Relay, AsyncRelay])
 
 
 @both_clients

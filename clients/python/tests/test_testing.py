@@ -6,10 +6,13 @@ import sys
 from pathlib import Path
 
 import pytest
-from processes import PATIENCE, eventually
+from support import (
+    PACKAGE,
+    PATIENCE,
+    eventually,
+)
 from wrs_client.testing import Server, ServerError
 
-PACKAGE = Path(__file__).resolve().parents[2] / "clients/python"
 # The forked child lives until the test closes its input. Nothing refers to the server, so it must also survive a collection.
 KILLED_WITH_A_CHILD = """
 import gc, os, signal, sys

@@ -1,63 +1,30 @@
-"""The Python package's own HTTP client, against servers that behave as load balancers may."""
+"""The package's connections, against servers that behave as load balancers may."""
 
 import asyncio
 import contextlib
 import socket
-import ssl
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+import httpx
 import pytest
-from processes import PATIENCE
+import trustme
+from support import (
+    PATIENCE,
+    Process,
+    set_timeout,
+)
 from wrs_client import AsyncRelay, Relay, RelayError
-from wrs_client._wire import HEAD_BYTES_MAX, READ_BYTES, NoResponse, ResponseParser
 
 OK = b"HTTP/1.1 200 OK\r\n"
-CHUNKED = OK + b"Transfer-Encoding: Chunked\r\n\r\n"
+READ_BYTES = 64 * 1024
 Connect = Callable[..., Callable[..., Any]]
 
 
 def sized(body: bytes, head: bytes = OK) -> bytes:
     return head + b"Content-Length: %d\r\n\r\n" % len(body) + body
-
-
-def parse(data: bytes, step: int) -> tuple[bytes, bool]:
-    parser = ResponseParser()
-    for start in range(0, len(data) + step, step):
-        if response := parser.feed(data[start : start + step]):
-            return response.body, parser.is_reusable
-    raise AssertionError("The parser waits after the end of the connection.")
-
-
-@pytest.mark.parametrize(
-    ("data", "body", "is_reusable"),
-    [
-        (sized(b"A\r\n\r\nb"), b"A\r\n\r\nb", True),
-        (sized(b"ab", OK + b"X-Content-Length: 1\r\ncontent-length:2 \r\n"), b"ab", True),
-        (b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n" + sized(b""), b"", True),
-        (b"HTTP/1.1 204\r\n\r\n", b"", True),
-        (CHUNKED + b"A;x=y\r\n0123456789\r\n2\r\n\r\n\r\n0\r\nTrailer: 1\r\n\r\n", b"0123456789\r\n", True),
-        (sized(b"ab", OK + b"Connection: Close\r\n"), b"ab", False),
-        (sized(b"ab", b"HTTP/1.0 200 OK\r\n"), b"ab", False),
-        (OK + b"\r\nab", b"ab", False),
-    ],
-)
-def test_a_response_can_be_split_anywhere_and_is_never_accepted_in_part(data: bytes, body: bytes, is_reusable: bool) -> None:
-    for size in range(1, len(data) + 1):
-        assert parse(data, size) == (body, is_reusable)
-        if is_reusable:
-            with pytest.raises(NoResponse):
-                parse(data[: size - 1], size)
-    assert not parse(data + b"surplus", READ_BYTES)[1]
-
-
-def test_a_malformed_response_is_refused_without_waiting_for_more() -> None:
-    heads = [b"SSH-2.0\r\n", OK + b"Content-Length: 1\r\n", OK + b"Transfer-Encoding: gzip\r\n", OK + b"a" * HEAD_BYTES_MAX]
-    for data in [*(sized(b"ab", head) for head in heads), OK + b"Content-Length: -1\r\n\r\n", CHUNKED + b"-1\r\n", CHUNKED + b"1\r\nabc"]:
-        with pytest.raises(NoResponse):
-            ResponseParser().feed(data)
 
 
 class Peer:
@@ -126,9 +93,8 @@ def test_a_connection_is_reused_until_it_is_stale(peer: Peer, connect: Connect, 
 
 
 def test_a_silent_server_gives_an_uncertain_error_and_loses_its_connection(peer: Peer, connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("wrs_client._wire.Request.timeout", 0.05)
-    monkeypatch.setattr("wrs_client._wire.Request.connect_timeout", PATIENCE)
-    with pytest.raises(RelayError, match="timed out") as raised:
+    set_timeout(monkeypatch, 0.05)
+    with pytest.raises(RelayError, match="ReadTimeout") as raised:
         connect(peer.url)("POST", "/")
     assert raised.value.is_uncertain
     with peer.accept().makefile("rb") as received:
@@ -167,17 +133,41 @@ def test_a_token_with_a_line_break_is_not_sent(peer: Peer, connect: Connect) -> 
         connect(peer.url, "first line\r\nsecond line")("GET", "/")
 
 
-def test_a_body_that_is_too_large_gets_the_error_of_the_server(server: Any, connect: Connect) -> None:
-    request = connect(server.http)
+def test_a_body_that_is_too_large_gets_the_error_of_the_server(wrs: Any, connect: Connect) -> None:
+    request = connect(wrs.url, wrs.api_token)
     with pytest.raises(RelayError) as raised:
         request("POST", "/channels", "x" * 8_000_000)
     assert (raised.value.status, request("GET", "/channels")["data"]) == (413, [])
 
 
-def test_tls_needs_a_trusted_certificate(tls_server: Any, connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
-    with pytest.raises(RelayError, match=ssl.SSLCertVerificationError.__name__) as raised:
-        connect(tls_server.http)("GET", "/channels")
+@pytest.fixture
+def tls_url(binary, stack, tmp_path):
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    issued = authority.issue_cert("127.0.0.1")
+    issued.private_key_pem.write_to_path(tmp_path / "key.pem")
+    issued.cert_chain_pems[0].write_to_path(tmp_path / "cert.pem")
+    settings = {"WRS_SSL": "true", "WRS_SSL_CERT_PATH": str(tmp_path / "cert.pem"), "WRS_SSL_KEY_PATH": str(tmp_path / "key.pem")}
+    return Process(stack, [binary, "--port-api", "0", "--port-node", "0"], settings).logged(r"listening on (https://127\.0\.0\.1:\d+)")[1]
+
+
+def test_tls_needs_a_trusted_certificate(tls_url, connect, monkeypatch, tmp_path):
+    with pytest.raises(RelayError, match="CERTIFICATE_VERIFY_FAILED") as raised:
+        connect(tls_url)("GET", "/channels")
     assert raised.value.code == "unreachable"
-    monkeypatch.setenv("SSL_CERT_FILE", tls_server.ca)
-    request = connect(tls_server.http)
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
+    request = connect(tls_url)
     assert ("paths" in request("GET", "/openapi.json"), request("GET", "/channels")["data"]) == (True, [])
+
+
+def test_the_connections_of_a_burst_are_closed_when_they_stay_idle(peer, monkeypatch):
+    with Relay(peer.url, retry_for=0) as relay:
+        calls = [peer.threads.submit(relay.request, "GET", "/") for _ in range(2)]
+        connections = [peer.accept() for _ in calls]
+        for connection in connections:
+            respond(connection, sized(b"1"))
+        assert [call.result(PATIENCE) for call in calls] == [1, 1]
+        monkeypatch.setattr("wrs_client._connections.IDLE_SECONDS_MAX", -1)
+        monkeypatch.setattr("httpx.Client.send", lambda *_: httpx.Response(200))
+        relay.request("GET", "/")
+        assert [connection.recv(1) for connection in connections] == [b"", b""]

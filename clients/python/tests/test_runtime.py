@@ -15,21 +15,18 @@ from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
-from processes import PATIENCE
-from python_package import (  # noqa: F401
+from support import (
+    PATIENCE,
+    both_clients,
     script,
     tasks,
     unique,
     until,
     work,
-    workers_stop_quickly,
     working,
-    wrs_fixture,
 )
 from wrs_client import AsyncRelay, Nack, Relay, RelayError, Task
 from wrs_client.testing import Server, ServerError
-
-both_clients = pytest.mark.parametrize("kind", [Relay, AsyncRelay])
 
 
 async def coroutine(task):

@@ -1,11 +1,10 @@
-"""The keys and retries of the Python package, against a server that follows a script. package_retries.test.mjs has the same cases for Node.js."""
+"""The keys and retries of the Python package, against a server that follows a script. clients/js/test/retries.test.mjs has the same cases for Node.js."""
 
 import asyncio
 import contextlib
 import json
 import os
 import re
-import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -14,8 +13,6 @@ from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
 import pytest
-from gateways import HERE
-from processes import PATIENCE
 from wrs_client import AsyncRelay, Relay, RelayError
 
 NUMBERED = re.compile(r"~([\w-]{22})\.(0|[1-9]\d*)\.\2")
@@ -211,7 +208,3 @@ def test_resending_to_a_server_without_strict_keys_warns_once(server: Scripted, 
         publish("a", text)
         counts.append(len(caplog.messages))
     assert counts == [0, 1, 1]
-
-
-def test_the_package_for_node() -> None:
-    subprocess.run(["node", "--test", "package_retries.test.mjs"], cwd=HERE, timeout=3 * PATIENCE, check=True)

@@ -5,27 +5,24 @@ import contextlib
 import http.client
 import json
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
 import pytest
-from processes import PATIENCE, released
-from python_package import (  # noqa: F401
+from support import (
+    PATIENCE,
+    both_clients,
+    set_timeout,
     tasks,
     unique,
     until,
     work,
-    workers_stop_quickly,
     working,
-    wrs_fixture,
 )
 from wrs_client import AsyncRelay, Nack, Relay, RelayError, Task
-from wrs_client._acks import ACKS_MAX
-from wrs_client._failure import STACK_BYTES_MAX, stack_text
+from wrs_client._work.failure import STACK_BYTES_MAX, stack_text
 from wrs_client.testing import Server
-
-both_clients = pytest.mark.parametrize("kind", [Relay, AsyncRelay])
 
 Body = dict[str, Any]
 Reply = tuple[int, Body] | None
@@ -93,20 +90,10 @@ def gate(stack: contextlib.ExitStack, wrs: Server) -> Gate:
     return Gate(stack, wrs)
 
 
-@pytest.fixture(scope="module")
-def old_wrs() -> Iterator[Server]:
-    """The last release without `acks`, `replace` and `stack`."""
-    with contextlib.ExitStack() as stack:
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setenv("WRS_BIN", released("build-released", "6f57215"))
-            server = stack.enter_context(Server())
-        yield server
-
-
 @pytest.fixture
 def never_overdue(monkeypatch: pytest.MonkeyPatch) -> None:
     """On a busy machine, overdue acks would change the requests. They would also hide an ack that nothing else sends."""
-    monkeypatch.setattr("wrs_client._acks.Acks.send_overdue", lambda _: None)
+    monkeypatch.setattr("wrs_client._work.fetcher.ACK_WAIT_SECONDS_MAX", 2 * PATIENCE)
 
 
 def filled(wrs: Server, count: int) -> str:
@@ -130,12 +117,24 @@ def test_a_job_takes_one_request_and_the_last_one_before_a_stop_leases_nothing(w
 
 @pytest.mark.usefixtures("never_overdue")
 def test_acks_beyond_the_limit_of_a_request_go_into_the_next(wrs: Server, gate: Gate, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("wrs_client._worker.EXTENSION_SECONDS", PATIENCE)
-    count = ACKS_MAX + 5
-    jobs, everyone = filled(wrs, count), asyncio.Barrier(count)
-    with working(AsyncRelay, gate, jobs, lambda _: asyncio.wait_for(everyone.wait(), PATIENCE), concurrency=count, lease=3600):
+    monkeypatch.setattr("wrs_client._work.worker.EXTENSION_SECONDS", PATIENCE)
+    monkeypatch.setattr("wrs_client._work.fetcher.ACKS_MAX", 5)
+    count = 16
+    jobs, started, finish = filled(wrs, count), [], threading.Event()
+    gate.on_acks = gate.hold
+
+    def handle(task: Task) -> None:
+        started.append(task)
+        assert finish.wait(PATIENCE)
+        started.remove(task)
+
+    with working(Relay, gate, jobs, handle, concurrency=count, lease=3600):
+        until(lambda: len(started), count)
+        finish.set()
+        until(lambda: started, [])
+        gate.opened.set()
         until(lambda: sum(size for size, _ in gate.batches()), count)
-    assert (max(gate.batches())[0], gate.count("ack"), tasks(wrs, jobs)) == (ACKS_MAX, 0, [])
+    assert (max(gate.batches())[0], gate.count("ack"), tasks(wrs, jobs)) == (5, 0, [])
 
 
 FAULTS: dict[str, Callable[[Forward], Reply]] = {
@@ -161,11 +160,21 @@ def test_an_ack_without_a_result_is_sent_singly_even_after_a_batch_has_worked(wr
 
 @both_clients
 @pytest.mark.usefixtures("never_overdue")
+def test_after_a_server_has_ignored_a_batch_the_next_acks_are_sent_singly(wrs: Server, gate: Gate, kind: type, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("wrs_client._work.fetcher.UNBATCHED_SECONDS", PATIENCE)
+    jobs, gate.on_acks = filled(wrs, 4), FAULTS["no results"]
+    with working(kind, gate, jobs, lambda _: None, lease=3600):
+        until(lambda: tasks(wrs, jobs), [])
+    assert (len(gate.batches()), gate.count("ack")) == (1, 4)
+
+
+@both_clients
+@pytest.mark.usefixtures("never_overdue")
 def test_an_ack_does_not_wait_for_a_long_poll(wrs: Server, gate: Gate, kind: type, monkeypatch: pytest.MonkeyPatch) -> None:
-    # One poll must not fill a lane, or else the idle workers of a client would delay its busy ones.
+    # A poll must not count towards this limit, or else the idle workers of a client would delay its busy ones.
     monkeypatch.setattr("wrs_client._io_blocking.REQUESTS_MAX", 1)
     monkeypatch.setattr("wrs_client._io_asyncio.REQUESTS_MAX", 1)
-    monkeypatch.setattr("wrs_client._wire.Request.timeout", 2 * PATIENCE)
+    set_timeout(monkeypatch, 2 * PATIENCE)
     jobs, finish = filled(wrs, 1), threading.Event()
     gate.on_poll = lambda forward: forward() if gate.count("leases") == 1 else gate.hold(forward)
     with working(kind, gate, jobs, waiting(kind, lambda _: finish), concurrency=2):
@@ -177,12 +186,12 @@ def test_an_ack_does_not_wait_for_a_long_poll(wrs: Server, gate: Gate, kind: typ
 
 @both_clients
 def test_an_ack_does_not_wait_for_a_silent_connection(wrs: Server, gate: Gate, kind: type, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("wrs_client._wire.Request.timeout", 2 * PATIENCE)
+    set_timeout(monkeypatch, 2 * PATIENCE)
     jobs, finish = filled(wrs, 2), [threading.Event(), threading.Event()]
     gate.on_acks = gate.hold
     with working(kind, gate, jobs, waiting(kind, lambda task: finish[int(task.data)]), concurrency=2, lease=3600):
         with monkeypatch.context() as patch:
-            patch.setattr("wrs_client._acks.Acks.send_overdue", lambda _: None)
+            patch.setattr("wrs_client._work.fetcher.ACK_WAIT_SECONDS_MAX", 2 * PATIENCE)
             finish[0].set()
             until(gate.batches, [(1, 1)])
         finish[1].set()
@@ -199,6 +208,7 @@ def test_a_worker_that_is_cancelled_during_a_batch_gives_its_new_tasks_back(wrs:
         worker = asyncio.create_task(AsyncRelay(gate.url, gate.api_token).work(jobs, lambda _: asyncio.sleep(0), stop=asyncio.Event()))
         await asyncio.to_thread(until, gate.batches, [(1, 1)])
         worker.cancel()
+        await asyncio.sleep(0)
         gate.opened.set()
         with pytest.raises(asyncio.CancelledError):
             await worker
@@ -222,25 +232,6 @@ def test_a_worker_that_runs_out_of_threads_gives_its_tasks_back(wrs: Server, thr
     assert tasks(wrs, jobs) == [("ready", 0)] * 2
 
 
-@both_clients
-@pytest.mark.parametrize("concurrency", [1, 20])
-def test_each_job_runs_once_on_a_server_that_ignores_acks(
-    old_wrs: Server, stack: contextlib.ExitStack, kind: type, concurrency: int, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("wrs_client._acks.UNBATCHED_SECONDS", PATIENCE)
-    jobs, gate, ran = filled(old_wrs, 6), Gate(stack, old_wrs), []
-
-    def handle(task: Task) -> None:
-        ran.append(task.json())
-        if task.json() == 5:
-            raise Nack("no such user", dead=True)
-
-    with working(kind, gate, jobs, handle, concurrency=concurrency, lease=3600):
-        until(lambda: tasks(old_wrs, jobs), [("dead", 1)])
-    assert (sorted(ran), gate.count("ack"), caplog.messages) == (list(range(6)), 5, [])
-    assert len(gate.batches()) <= concurrency
-
-
 def call(kind: type, wrs: Server, method: str, *arguments: Any, **options: Any) -> Any:
     if kind is Relay:
         return getattr(wrs.relay, method)(*arguments, **options)
@@ -262,13 +253,8 @@ def test_a_paused_queue_leases_only_the_replacement_after_a_resume(wrs: Server, 
 
 
 @both_clients
-def test_a_replace_or_pause_without_effect_is_an_error(wrs: Server, old_wrs: Server, kind: type) -> None:
+def test_a_replace_without_effect_is_an_error(wrs: Server, kind: type) -> None:
     jobs = unique("jobs")
-    with pytest.raises(RelayError, match="ignored `replace`") as raised:
-        call(kind, old_wrs, "publish", jobs, "a", group=7, replace=True)
-    assert (raised.value.status, raised.value.is_uncertain, tasks(old_wrs, jobs)) == (501, True, [("ready", 0)])
-    with pytest.raises(RelayError, match="not found"):
-        call(kind, old_wrs, "pause", jobs)
     with pytest.raises(RelayError, match="group"):
         call(kind, wrs, "publish", jobs, "a", replace=True)
     with pytest.raises(RelayError, match="queue"):

@@ -1,4 +1,4 @@
-"""The Python package against a real server. package.test.mjs has the same cases for Node.js, and the last test here runs them."""
+"""The Python package against a real server. clients/js/test/relay.test.mjs has the same cases for Node.js."""
 
 import asyncio
 import base64
@@ -9,21 +9,26 @@ import os
 import queue
 import signal
 import socket
-import subprocess
 import sys
 import threading
 import time
-import uuid
 from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import jwt
 import pytest
 import wrs_client
-from gateways import API_TOKEN, HERE, SECRET
-from processes import PATIENCE, Process, eventually
 from standardwebhooks import Webhook
-from test_docs import Line
+from support import (
+    PACKAGE,
+    PATIENCE,
+    Line,
+    LossyLine,
+    Process,
+    eventually,
+    unique,
+    until,
+)
 from websockets.sync.client import connect
 from wrs_client import (
     AsyncRelay,
@@ -35,6 +40,8 @@ from wrs_client import (
     sign_token,
 )
 
+API_TOKEN = "0123456789abcdef0123456789abcdef"
+SECRET = "a secret of at least thirty-two bytes"
 NAMESPACES = {
     "room": {"pattern": "pub-sub", "history": True, "closable": True},
     "short": {"pattern": "pub-sub", "history": {"size": 2}},
@@ -73,14 +80,6 @@ def relay(port):
         yield relay
 
 
-def unique(namespace):
-    return f"{namespace}:{uuid.uuid4().hex}"
-
-
-def until(read, wanted):
-    eventually(lambda: read() == wanted, read)
-
-
 def state(relay, channel, *fields):
     data = relay.request("GET", f"/channels/{channel}")["data"]
     return [data[field] for field in fields]
@@ -95,20 +94,6 @@ def closed_port():
     with socket.socket() as reserved:
         reserved.bind(("127.0.0.1", 0))
         yield reserved.getsockname()[1]
-
-
-class LossyLine(Line):
-    """Drops the first response, and its connection."""
-
-    has_dropped = False
-
-    def carry(self, one, other):
-        if one.getpeername()[1] == self.target and not self.has_dropped:
-            self.has_dropped = True
-            one.recv(1)
-            other.shutdown(socket.SHUT_RDWR)
-        else:
-            super().carry(one, other)
 
 
 @pytest.fixture
@@ -141,8 +126,8 @@ def working(relay, jobs, handler, **options):
 
 
 def test_the_package_has_the_version_of_the_npm_package():
-    version = json.loads((HERE / "../../clients/js/package.json").read_text())["version"]
-    assert f'\nversion = "{version}"\n' in (HERE / "../../clients/python/pyproject.toml").read_text()
+    version = json.loads((PACKAGE / "../js/package.json").read_text())["version"]
+    assert f'\nversion = "{version}"\n' in (PACKAGE / "pyproject.toml").read_text()
 
 
 def test_a_token_has_only_the_given_rights(port):
@@ -339,7 +324,7 @@ def handle(task):
         time.sleep(0.02)
 wrs_client.Relay("{url(port)}", "{API_TOKEN}").work("{jobs}", handle, lease=3)
 """
-    worker = Process(stack, [sys.executable, "-c", script], {"PYTHONPATH": str(HERE / "../../clients/python")})
+    worker = Process(stack, [sys.executable, "-c", script], {"PYTHONPATH": str(PACKAGE)})
     worker.logged("started first")
     worker.process.terminate()
     time.sleep(3.5)
@@ -397,7 +382,7 @@ def test_only_a_current_request_with_the_right_signature_and_type_is_accepted():
     body = json.dumps({"type": "authorize", "data": {"user": "ada", "claims": {}, "channels": ["room:1", "room:2"]}})
 
     def headers(age=0):
-        at = datetime.datetime.now(datetime.UTC) - datetime.timedelta(seconds=age)
+        at = datetime.datetime.now(datetime.timezone.utc) - datetime.timedelta(seconds=age)
         return {"Webhook-Id": "1", "Webhook-Timestamp": str(int(at.timestamp())), "Webhook-Signature": f"v1,old {Webhook(HOOK_SECRET).sign('1', at, body)}"}
 
     asked = wrs_client.verify_authorize(HOOK_SECRET, headers(), body.encode())
@@ -455,8 +440,3 @@ def test_a_feed_of_messages_has_no_resync(relay):
     relay.publish(room, "hello", user="ada")
     event = next(iter(relay.follow_feed(name)))
     assert (event.kind, event.source.channel, event.user, event.data) == ("message", room, "ada", "hello")
-
-
-def test_the_package_for_node(port):
-    settings = {"RELAY_PORT": str(port), "RELAY_TOKEN": API_TOKEN, "RELAY_SECRET": SECRET}
-    subprocess.run(["node", "--test", "package.test.mjs"], cwd=HERE, env=os.environ | settings, timeout=3 * PATIENCE, check=True)

@@ -1,0 +1,131 @@
+"""Django and Sentry around a task. Each case is a program of its own, because both are configured for a whole process."""
+
+import json
+
+import pytest
+from support import script, tasks, unique
+
+# SQLite stands in for a database whose connection has ended: any use of a closed handle raises.
+DJANGO = """
+import django
+from asgiref.sync import sync_to_async
+from django.conf import settings
+settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": os.environ["DATABASE"], "CONN_MAX_AGE": %s}})
+django.setup()
+from django.db import connection, transaction
+from django.db.backends.sqlite3.base import DatabaseWrapper
+import sqlite3
+
+def is_usable(self):
+    try:
+        return bool(self.connection.execute("select 1"))
+    except sqlite3.Error:
+        return False
+
+DatabaseWrapper.is_usable = is_usable
+stop, handles = threading.Event(), []
+
+def query():
+    connection.cursor().execute("select 1")
+    handles.append(connection.connection)
+
+def work(handle, **options):
+    if os.environ["KIND"] == "threads":
+        Relay(URL, API).work(os.environ["QUEUE"], handle, stop=stop, **options)
+    else:
+        asyncio.run(AsyncRelay(URL, API).work(os.environ["QUEUE"], sync_to_async(handle), stop=stop, **options))
+"""
+
+both_kinds = pytest.mark.parametrize("kind", ["threads", "asyncio"])
+
+
+@pytest.fixture
+def run(wrs, stack, tmp_path):
+    """Runs a program on a queue with one attempt. Returns its last line, and the remaining tasks."""
+
+    def run(kind, data, code):
+        jobs = unique("once")
+        for each in data:
+            wrs.relay.publish(jobs, each)
+        program = script(stack, wrs, code, KIND=kind, QUEUE=jobs, DATABASE=str(tmp_path / "db"))
+        assert program.ended() == 0, "".join(program.lines)
+        return program.lines[-1].strip(), tasks(wrs, jobs)
+
+    return run
+
+
+@both_kinds
+@pytest.mark.parametrize(("max_age", "handles", "left"), [(0, 4, []), (None, 2, [("dead", 1)])])
+def test_a_broken_connection_fails_at_most_one_task_and_a_healthy_one_lasts_as_django_says(run, kind, max_age, handles, left):
+    assert run(kind, "abcd", DJANGO % max_age + """
+def handle(task):
+    if task.data == "d":
+        stop.set()
+    query()
+    if task.data == "a":
+        connection.connection.close()
+work(handle)
+print(len(set(handles)))
+""") == (str(handles), left)
+
+
+@both_kinds
+def test_a_connection_is_not_closed_inside_atomic(run, kind):
+    assert run(kind, "ab", DJANGO % 0 + """
+def handle(task):
+    if task.data == "a":
+        transaction.atomic().__enter__()
+    else:
+        stop.set()
+    query()
+work(handle)
+print(len(set(handles)))
+""") == ("1", [])
+
+
+def test_an_asyncio_task_does_not_close_the_cursor_of_another(run):
+    assert run("asyncio", "abc", DJANGO % 0 + """
+async def main():
+    opened, other_has_ended = asyncio.Event(), asyncio.Event()
+    async def handle(task):
+        if task.data == "a":
+            cursor = await sync_to_async(lambda: connection.cursor().execute("select 7"))()
+            opened.set()
+            await other_has_ended.wait()
+            stop.set()
+            print(await sync_to_async(cursor.fetchone)())
+        else:
+            await opened.wait()
+            if task.data == "c":
+                other_has_ended.set()
+    await AsyncRelay(URL, API).work(os.environ["QUEUE"], handle, concurrency=2, stop=stop)
+asyncio.run(main())
+""") == ("(7,)", [])
+
+
+@both_kinds
+@pytest.mark.parametrize("has_default_integrations", [True, False])
+def test_sentry_gets_each_exception_once_with_the_scope_of_its_own_task(run, kind, has_default_integrations):
+    events, _ = run(kind, ["a", "nack", "b"], f"""
+import json, sentry_sdk
+events, stop = [], threading.Event()
+
+class Transport(sentry_sdk.transport.Transport):
+    def capture_envelope(self, envelope):
+        if event := envelope.get_event():
+            events.append([event["exception"]["values"][0]["value"], sorted(event["tags"]), event["contexts"]["wrs"]["attempt"]])
+
+sentry_sdk.init("http://key@127.0.0.1/1", transport=Transport, default_integrations={has_default_integrations}, auto_enabling_integrations=False)
+sentry_sdk.set_tag("service", "mail")
+
+def handle(task):
+    sentry_sdk.set_tag(task.data, "yes")
+    if task.data == "b":
+        stop.set()
+    raise Nack() if task.data == "nack" else ValueError(task.data)
+
+running = (Relay if os.environ["KIND"] == "threads" else AsyncRelay)(URL, API).work(os.environ["QUEUE"], handle, stop=stop)
+running and asyncio.run(running)
+print(json.dumps(events))
+""")
+    assert json.loads(events) == [["a", ["a", "service"], 1], ["b", ["b", "service"], 1]]
