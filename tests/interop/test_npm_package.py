@@ -16,6 +16,7 @@ from test_docs import examples
 
 HERE = pathlib.Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
+TESTS = ROOT / "clients/js/test"
 # Neither WRS_BIN nor the PATH may supply a server, and no proxy may take requests away from `fetch`.
 WITHOUT_SERVER = {name: value for name, value in os.environ.items() if not name.startswith("WRS_") and not name.lower().endswith("_proxy")}
 WITHOUT_SERVER["PATH"] = os.pathsep.join(folder for folder in os.get_exec_path() if not shutil.which("wrs", path=folder))
@@ -71,13 +72,18 @@ def project(built: pathlib.Path, tmp_path_factory: pytest.TempPathFactory) -> pa
     return folder
 
 
-@pytest.mark.parametrize("file", ["package_http.test.mjs", "package_stream.test.mjs", "package_testing.test.mjs"])
+@pytest.mark.parametrize("file", sorted(path.name for path in TESTS.glob("*.test.mjs") if path.name != "jobs.test.mjs"))
 def test_the_sources(binary: str, file: str) -> None:
-    run(HERE, "node", "--test", file, WRS_BIN=binary)
+    run(TESTS, "node", "--test", file, WRS_BIN=os.path.abspath(binary))
 
 
 def test_jobs_on_this_server_and_on_one_without_acks(binary: str) -> None:
-    run(HERE, "node", "--test", "package_jobs.test.mjs", WRS_BIN=binary, WRS_RELEASED_BIN=released("build-released", "6f57215"))
+    run(TESTS, "node", "--test", "jobs.test.mjs", WRS_BIN=os.path.abspath(binary), WRS_RELEASED_BIN=released("build-released", "6f57215"))
+
+
+def test_the_tests_are_not_packed(project: pathlib.Path) -> None:
+    assert list((project / "node_modules/wrs-client").rglob("backend/worker.js"))
+    assert not list((project / "node_modules/wrs-client").rglob("*.mjs"))
 
 
 def test_the_npm_package_of_the_server_has_the_command(binary: str, project: pathlib.Path) -> None:

@@ -46,6 +46,12 @@ class ChannelDelivery extends Delivery {
     this.message = message;
     this.channel = channel;
   }
+
+  /** Deliveries with the same value must be stored in order. A message without a group has none. */
+  get lane() {
+    const { group } = this.message;
+    return group || group === 0 ? `${this.channel} ${group}` : undefined;
+  }
 }
 
 export class Batcher {
@@ -128,6 +134,7 @@ export class Batcher {
         // A retry goes alone, because its `resent` would apply to the whole request.
         if (size <= BATCH_BYTES_MAX && pending[0].outcome === undefined) await this.#share(pending, size);
         else for (const part of split(pending)) await this.#send([part]);
+        abandonOvertaken(pending);
       }, { since });
     } finally {
       this.#http.publishers.giveBack(publisher);
@@ -176,8 +183,37 @@ export class Batcher {
       // Nothing was published, and one bad message must not fail those of other callers.
       if (isOneMessage || ![400, 413].includes(error.status)) for (const delivery of deliveries) delivery.record(error);
       else if (batches.length > 1) await Promise.all(batches.map((batch) => this.#send([batch])));
-      else for (const delivery of deliveries) await this.#send([[delivery]]);
+      else await this.#sendOneByOne(deliveries);
     }
+  }
+
+  /** A message stays pending while an earlier one of its group does. @param {ChannelDelivery[]} deliveries */
+  async #sendOneByOne(deliveries) {
+    /** @type {Map<string | undefined, RelayError>} */
+    const blocked = new Map();
+    for (const delivery of deliveries) {
+      const cause = blocked.get(delivery.lane);
+      if (cause) {
+        const error = new RelayError(`An earlier message of the group has failed: ${cause.message}`, cause.status, cause.code, cause.retryAfter);
+        delivery.record(Object.assign(error, { isUncertain: false }));
+        continue;
+      }
+      await this.#send([[delivery]]);
+      if (delivery.lane && delivery.isPending) blocked.set(delivery.lane, relayError(delivery.outcome));
+    }
+  }
+}
+
+/**
+ * A server before 0.7 publishes the later messages of a group after a temporary failure. A retry would then reverse their order, or
+ * replace a newer task. @param {ChannelDelivery[]} deliveries
+ */
+function abandonOvertaken(deliveries) {
+  if (!deliveries.some(({ isPending }) => isPending)) return;
+  const published = new Set();
+  for (const delivery of [...deliveries].reverse()) {
+    if (!(delivery.outcome instanceof RelayError)) published.add(delivery.lane);
+    else if (delivery.lane && published.has(delivery.lane)) delivery.abandon();
   }
 }
 

@@ -7,12 +7,14 @@ import { scheduler } from 'node:timers/promises';
 
 // The real timer of a `TimerGroup` outlives its last timer by at most twice this time.
 const LINGER_SECONDS = 0.015;
+// Node.js fires a timer of more than 24 days at once.
+const ALARM_SECONDS_MAX = 86_400;
 
 /** The methods of the scheduler's class are never replaced. In other runtimes, the scheduler can be a plain object. @type {typeof scheduler} */
 const original = 'wait' in Object.getPrototypeOf(scheduler) ? Object.getPrototypeOf(scheduler) : scheduler;
 
-/** @param {number} seconds @param {AbortSignal} [signal] */
-const wait = (seconds, signal) => original.wait.call(scheduler, Math.ceil(seconds * 1000), { signal });
+/** @param {number} seconds @param {AbortSignal} [signal] @param {boolean} [ref] Whether it keeps the process alive. */
+const wait = (seconds, signal, ref = true) => original.wait.call(scheduler, Math.ceil(seconds * 1000), /** @type {object} */ ({ signal, ref }));
 
 /** Monotonic milliseconds. */
 export const now = () => performance.now();
@@ -24,16 +26,16 @@ export const endOfIteration = () => original.yield.call(scheduler);
 export const sleep = (seconds, signal) => wait(seconds, signal).catch(() => {});
 
 /** Calls `callback` after `seconds`. Returns a function that cancels the call. @param {number} seconds @param {() => void} callback */
-export function startTimer(seconds, callback) {
+export function startTimer(seconds, callback, { ref = true } = {}) {
   const controller = new AbortController();
-  wait(seconds, controller.signal).then(callback, () => {});
+  wait(seconds, controller.signal, ref).then(callback, () => {});
   // The default reason is an exception, whose stack trace is slow to build.
   return () => controller.abort(null);
 }
 
 /**
  * Timers that are nearly always cancelled, such as timeouts. They share one real timer, because cancelling that creates an exception.
- * A pending timer keeps the process alive.
+ * A pending timer keeps the process alive, until `unref`.
  */
 export class TimerGroup {
   /** @type {Set<{ due: number, callback: () => void }>} */
@@ -43,6 +45,7 @@ export class TimerGroup {
   #cancelAlarm = () => {};
   #isLingering = false;
   #wasUsed = false;
+  #ref = true;
 
   /** Calls `callback` after `seconds`. Returns a function that cancels the call. @param {number} seconds @param {() => void} callback */
   start(seconds, callback) {
@@ -55,12 +58,21 @@ export class TimerGroup {
     };
   }
 
+  /** Lets the process exit although timers are pending. */
+  unref() {
+    const due = this.#alarmDue;
+    this.#ref = false;
+    this.#alarmDue = Infinity;
+    this.#ringBy(due);
+  }
+
   /** @param {number} due */
   #ringBy(due) {
     if (due >= this.#alarmDue) return;
     this.#cancelAlarm();
     this.#alarmDue = due;
-    this.#cancelAlarm = startTimer(Math.max(0, due - now()) / 1000, () => this.#ring());
+    const seconds = Math.min(Math.max(0, due - now()) / 1000, ALARM_SECONDS_MAX);
+    this.#cancelAlarm = startTimer(seconds, () => this.#ring(), { ref: this.#ref });
   }
 
   #ring() {

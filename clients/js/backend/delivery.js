@@ -27,6 +27,7 @@ export class Delivery {
   #attemptedAt;
   /** The start of the first attempt that may have stored the message. @type {Instant | undefined} */
   #uncertainSince;
+  #isAbandoned = false;
 
   /** The result or the error so far. */
   get outcome() {
@@ -40,7 +41,12 @@ export class Delivery {
   /** Whether the message needs another attempt, and may have one. */
   get isPending() {
     if (!(this.#outcome instanceof RelayError)) return this.#outcome === undefined;
-    return this.#outcome.isTemporary && !(this.#uncertainSince && millisecondsSince(this.#uncertainSince) > RESEND_MS_MAX);
+    return !this.#isAbandoned && this.#outcome.isTemporary && !(this.#uncertainSince && millisecondsSince(this.#uncertainSince) > RESEND_MS_MAX);
+  }
+
+  /** Makes the error so far final. */
+  abandon() {
+    this.#isAbandoned = true;
   }
 
   /** Starts an attempt, and returns its `resent`, or -1 if it has none. */

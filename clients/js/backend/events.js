@@ -4,7 +4,7 @@
 
 const FEED_PREFIX = 'wrs.feed.';
 const CANCELLATION = Symbol('cancellation');
-/** An `AbortSignal` is slow to create, and most handlers never read theirs. An own property survives `{ ...task }`. @type {PropertyDescriptor & ThisType<any>} */
+/** The worker needs to know whether a handler has read its signal. An own property survives `{ ...task }`. @type {PropertyDescriptor & ThisType<any>} */
 const LAZY_SIGNAL = {
   enumerable: true,
   configurable: true,

@@ -2,11 +2,13 @@
 import { startTimer } from './clock.js';
 
 /** @import { Exchange, HttpRequest } from './internal.js' */
+/** @import { Fetch } from './types.js' */
 
 const NOT_SENT = ['ECONNREFUSED', 'ENOTFOUND', 'EAI_AGAIN', 'UND_ERR_CONNECT_TIMEOUT'];
 
 /** @implements {Exchange} */
 export class FetchExchange {
+  #fetch;
   #request;
   #controller = new AbortController();
   #decoder = new TextDecoder();
@@ -17,11 +19,9 @@ export class FetchExchange {
   #isDone = false;
   #isUnsent = false;
 
-  /** @param {string} url @param {HttpRequest} request */
-  constructor(url, { method, authorization, key, body }) {
-    const headers = new Headers({ 'Content-Type': 'application/json' });
-    if (authorization) headers.set('Authorization', authorization);
-    if (key) headers.set('Idempotency-Key', key);
+  /** @param {Fetch} fetch @param {string} url @param {HttpRequest} request */
+  constructor(fetch, url, { method, headers, body }) {
+    this.#fetch = fetch;
     this.#request = new Request(url, { method, headers, body, redirect: 'manual' });
   }
 
@@ -51,7 +51,7 @@ export class FetchExchange {
         this.#isDone = done;
         return this.#decoder.decode(value, { stream: !done });
       }
-      this.#response = await fetch(this.#request, { signal: this.#controller.signal });
+      this.#response = await this.#fetch.call(undefined, this.#request, { signal: this.#controller.signal });
       this.#reader = this.#response.body?.getReader();
       this.#isDone = !this.#reader;
       return '';

@@ -4,6 +4,7 @@ import { Endpoint } from './endpoint.js';
 import { PublisherPool } from './keys.js';
 
 /** @import { Exchange } from './internal.js' */
+/** @import { Fetch } from './types.js' */
 
 // The server gives up on its storage and on other nodes after 10 seconds.
 const RESPONSE_SECONDS = 15;
@@ -100,20 +101,26 @@ export class Http {
   /** @readonly */
   publishers = new PublisherPool();
   #endpoints;
-  #authorization;
+  /** @type {Record<string, string>} */
+  #headers = { 'content-type': 'application/json' };
   #retryFor;
   #current = 0;
 
-  /** @param {string | string[]} url @param {string | undefined} token @param {number} retryFor */
-  constructor(url, token, retryFor) {
+  /** @param {string | string[]} url @param {string | undefined} token @param {number} retryFor @param {Fetch} [fetch] */
+  constructor(url, token, retryFor, fetch) {
     const urls = [url].flat().map((each) => String(each).replace(/\/+$/, ''));
     if (!urls.length || !urls.every((each) => /^https?:\/\//.test(each) && URL.canParse(each))) {
       throw new TypeError('Expected one or more URLs that start with http:// or https://.');
     }
     if (token && /[^\t -~]/.test(token.trim())) throw new TypeError('The token can have only printable ASCII characters.');
-    this.#endpoints = urls.map((each) => new Endpoint(each));
-    this.#authorization = token && `Bearer ${token.trim()}`;
+    if (fetch !== undefined && typeof fetch !== 'function') throw new TypeError('fetch must be a function.');
+    this.#endpoints = urls.map((each) => new Endpoint(each, fetch));
+    if (token) this.#headers.authorization = `Bearer ${token.trim()}`;
     this.#retryFor = retryFor;
+  }
+
+  get nodeCount() {
+    return this.#endpoints.length;
   }
 
   get retryFor() {
@@ -127,7 +134,8 @@ export class Http {
   async send(method, path, body, { key, stop, timeout = RESPONSE_SECONDS } = {}) {
     const index = this.#current;
     const json = body instanceof JsonText ? body.text : JSON.stringify(body);
-    const exchange = this.#endpoints[index].open({ method, path, authorization: this.#authorization, key, body: json });
+    const headers = key ? { ...this.#headers, 'idempotency-key': key } : this.#headers;
+    const exchange = this.#endpoints[index].open({ method, path, headers, body: json });
     const close = closerOf(exchange, stop);
     let text = '';
     try {
@@ -179,7 +187,7 @@ export class Http {
   /** The lines of a streaming response. @param {string} path @param {AbortSignal} [stop] */
   async* stream(path, stop) {
     const index = this.#current;
-    const exchange = this.#endpoints[index].open({ method: 'GET', path, authorization: this.#authorization });
+    const exchange = this.#endpoints[index].open({ method: 'GET', path, headers: this.#headers });
     const close = closerOf(exchange, stop);
     let partial = '';
     try {

@@ -4,12 +4,15 @@ export interface HttpRequest {
   method: string;
   /** The path and query below the node's URL. */
   path: string;
-  /** The value of the header `Authorization`. */
-  authorization?: string;
-  /** The value of the header `Idempotency-Key`. */
-  key?: string;
+  /** The names are in lower case. */
+  headers: Record<string, string>;
   /** JSON text. */
   body?: string;
+}
+
+/** What `fetch` passes its requests to. The methods of `handler` depend on the version of undici. */
+export interface Dispatcher {
+  dispatch(options: object, handler: object): unknown;
 }
 
 /** One request that has been started, and its response. The status and the headers are known after the first `read`. */
@@ -19,7 +22,7 @@ export interface Exchange {
   readonly isDone: boolean;
   /** Whether a failed request has certainly not reached the server. */
   readonly isUnsent: boolean;
-  /** `name` is in lower case. */
+  /** A header of a response whose status is 300 or above. `name` is in lower case. */
   header(name: string): string | null;
   /** Waits up to `seconds` for the next text of the body, which can be empty. */
   read(seconds: number): Promise<string>;

@@ -2,13 +2,14 @@
 import { Batcher, encodeMessage } from './batcher.js';
 import { Feed, follow, loadHistory, loadOccupancy } from './follow.js';
 import { Http, RelayError, channelPath, duration } from './http.js';
+import { checkOptions } from './options.js';
 import { payload } from './payload.js';
 import { untilSignal } from './signals.js';
 import { closeStream } from './stream-channel.js';
 import { writeStream } from './stream.js';
 import { Worker } from './worker.js';
 
-/** @import { FollowOptions, PublishOptions, StreamOptions, StreamWriter, Task, WorkOptions } from './types.js' */
+/** @import { FollowOptions, PublishOptions, RelayOptions, StreamOptions, StreamWriter, Task, WorkOptions } from './types.js' */
 
 /** @param {Map<string, RelayError>} failed @param {number} total */
 function summarize(failed, total) {
@@ -18,18 +19,26 @@ function summarize(failed, total) {
   return Object.assign(error, { failed, isUncertain: errors.some(({ isUncertain }) => isUncertain) });
 }
 
+/** Ignoring `group` would affect the tasks of all groups. @param {'pause' | 'resume'} method @param {object} options */
+function refuseGroup(method, options) {
+  if ('group' in Object(options)) throw new TypeError(`${method} applies to the whole queue, and cannot be limited to a group.`);
+  checkOptions(method, options);
+}
+
 export class Relay {
   #http;
   #publisher;
 
-  /** @param {string | string[]} url @param {string} [token] */
-  constructor(url, token, { retryFor = 30 } = {}) {
-    this.#http = new Http(url, token, retryFor);
+  /** @param {string | string[]} url @param {string} [token] @param {RelayOptions} options */
+  constructor(url, token, options = {}) {
+    const { retryFor = 30, fetch } = checkOptions('new Relay', options);
+    this.#http = new Http(url, token, retryFor, fetch);
     this.#publisher = new Batcher(this.#http);
   }
 
   /** @param {string | readonly string[]} channel @param {unknown} data @param {PublishOptions} options @returns {Promise<any>} */
-  async publish(channel, data, { name, user, key, delay, group, replace } = {}) {
+  async publish(channel, data, options = {}) {
+    const { name, user, key, delay, group, replace } = checkOptions('publish', options);
     const wait = duration(delay);
     /** @param {{ type?: string, data: string }} content */
     const toMessage = (content) => encodeMessage({ type: content.type, data: content.data, name, user, key: key ?? undefined, delay: wait, group, replace: replace || undefined });
@@ -50,22 +59,24 @@ export class Relay {
   /** @template T @param {string} channel @param {(out: StreamWriter) => T | Promise<T>} block @param {StreamOptions} options */
   async stream(channel, block, options = {}) {
     await this.#publisher.flush(channel);
-    return writeStream(this.#http, channel, block, options);
+    return writeStream(this.#http, channel, block, checkOptions('stream', options));
   }
 
   /** @param {string} channel @param {{ error?: unknown }} options */
   async closeStream(channel, options = {}) {
     await this.#publisher.flush(channel);
-    await closeStream(this.#http, channel, options);
+    await closeStream(this.#http, channel, checkOptions('closeStream', options));
   }
 
-  /** @param {string} channel */
-  history(channel, { since = 'all' } = {}) {
+  /** @param {string} channel @param {{ since?: string }} options */
+  history(channel, options = {}) {
+    const { since = 'all' } = checkOptions('history', options);
     return loadHistory(this.#http, channel, since);
   }
 
   /** @param {string} channel @param {FollowOptions} options */
-  follow(channel, { since = 'now', stop } = {}) {
+  follow(channel, options = {}) {
+    const { since = 'now', stop } = checkOptions('follow', options);
     return follow(this.#http, channel, { since, stop });
   }
 
@@ -76,7 +87,8 @@ export class Relay {
   }
 
   /** @param {string} name @param {FollowOptions} options */
-  followFeed(name, { since = 'all', stop } = {}) {
+  followFeed(name, options = {}) {
+    const { since = 'all', stop } = checkOptions('followFeed', options);
     return new Feed(this.#http, name, { since, stop });
   }
 
@@ -86,24 +98,28 @@ export class Relay {
   }
 
   /** @param {{ user?: string, channel?: string }} filter */
-  async recheck({ user, channel }) {
+  async recheck(filter) {
+    const { user, channel } = checkOptions('recheck', filter);
     return (await this.#http.request('POST', '/rechecks', { user, channel })).data;
   }
 
   /** @param {string} queue @param {(task: Task) => unknown} handler @param {WorkOptions} options */
-  async work(queue, handler, { concurrency = 1, lease = 30, stop } = {}) {
+  async work(queue, handler, options = {}) {
+    const { concurrency = 1, lease, timeLimit, stopTimeout, stop } = checkOptions('work', options);
     if (stop && typeof stop.aborted !== 'boolean') throw new TypeError('stop must be an AbortSignal, such as controller.signal.');
-    const run = (/** @type {AbortSignal} */ signal) => new Worker(this.#http, queue, handler, { concurrency, lease, stop: signal }).run();
+    const run = (/** @type {AbortSignal} */ signal) => new Worker(this.#http, queue, handler, { concurrency, lease, timeLimit, stopTimeout, stop: signal }).run();
     await (stop ? run(stop) : untilSignal(run));
   }
 
   /** @param {string} queue */
-  async pause(queue) {
+  async pause(queue, options = {}) {
+    refuseGroup('pause', options);
     await this.#http.request('POST', channelPath(queue, 'pause'));
   }
 
   /** @param {string} queue */
-  async resume(queue) {
+  async resume(queue, options = {}) {
+    refuseGroup('resume', options);
     await this.#http.request('POST', channelPath(queue, 'resume'));
   }
 

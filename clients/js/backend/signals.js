@@ -1,11 +1,12 @@
 // Turns SIGINT and SIGTERM into a request to stop a worker.
+import { constants } from 'node:os';
 
 /** @type {NodeJS.Signals[]} */
 const SIGNALS = ['SIGINT', 'SIGTERM'];
 // Under npm or timeout, one Ctrl-C arrives twice: through the process group, and forwarded by the parent.
 const REPEAT_WINDOW_MS = 500;
-// How long the code after `work` has to close the process's servers.
-const SERVER_CLOSE_MS = 2000;
+// How long the code after `work` has to clean up.
+const CLEANUP_MS = 2000;
 
 /** How many workers of this process stop at a signal. */
 let workers = 0;
@@ -38,11 +39,14 @@ export async function untilSignal(run) {
   } finally {
     workers -= 1;
     if (!controller.signal.aborted) stopListening();
-    if (taken && workers === 0) setTimeout(endServer, SERVER_CLOSE_MS, taken).unref();
+    if (taken && workers === 0) setTimeout(endProcess, CLEANUP_MS, taken).unref();
   }
 }
 
-/** Without a worker, the signal would have ended a process that also runs a server. @param {NodeJS.Signals} signal */
-function endServer(signal) {
-  if (workers === 0 && process.getActiveResourcesInfo().includes('TCPServerWrap')) process.kill(process.pid, signal);
+/** Without a worker, the signal would have ended the process despite its servers, connections and timers. @param {NodeJS.Signals} signal */
+function endProcess(signal) {
+  if (workers > 0) return;
+  process.kill(process.pid, signal);
+  // The first process of a container ignores a signal that it does not handle.
+  if (!process.listenerCount(signal)) process.exit(128 + constants.signals[signal]);
 }

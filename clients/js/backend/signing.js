@@ -1,6 +1,7 @@
 // Signs tokens for users, and verifies the requests that wrs sends to a backend.
 import { createHmac, timingSafeEqual } from 'node:crypto';
 import { createEvent, parseEvent, parseTask } from './events.js';
+import { checkOptions } from './options.js';
 
 /** @import { AuthorizeRequest, SignedRequest, TokenOptions } from './types.js' */
 
@@ -11,7 +12,8 @@ export class SignatureError extends Error {
 }
 
 /** @param {string} secret @param {string} user @param {TokenOptions} options */
-export function signToken(secret, user, { ttl = 300, receive, send, info, claims } = {}) {
+export function signToken(secret, user, options = {}) {
+  const { ttl = 300, receive, send, info, claims } = checkOptions('signToken', options);
   if (!secret) throw new TypeError('The secret is empty.');
   const now = Math.floor(Date.now() / 1000);
   const wrs = receive || send || info !== undefined ? { receive, send, info } : undefined;

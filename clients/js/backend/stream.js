@@ -1,6 +1,8 @@
 // Runs the block of a stream, and decides how the stream ends and what the caller sees.
 //
 // A worker acknowledges a task when this returns. So it returns only if the block has returned, or a user has stopped the stream.
+import { hasTimedOut } from './cancellation.js';
+import { relayError } from './delivery.js';
 import { RelayError, channelPath, warn } from './http.js';
 import { toJson } from './payload.js';
 import { StreamChannel, StreamClosed } from './stream-channel.js';
@@ -49,9 +51,9 @@ export async function writeStream(http, name, block, { task, interval, lastAttem
     }
   }
 
-  const onLeaseLost = () => sender.interrupt(task?.cancelled.reason);
-  task?.cancelled.addEventListener('abort', onLeaseLost);
-  if (task?.cancelled.aborted) onLeaseLost();
+  const onCancelled = () => sender.interrupt(task?.cancelled.reason);
+  task?.cancelled.addEventListener('abort', onCancelled);
+  if (task?.cancelled.aborted) onCancelled();
   let hasStarted = false;
   try {
     await sender.start();
@@ -59,7 +61,7 @@ export async function writeStream(http, name, block, { task, interval, lastAttem
     const returned = await block(out);
     const result = /** @type {T} */ (returned === undefined ? out.result : returned);
     await sender.drain();
-    // A handler that returns because it has lost its task has not finished the stream.
+    // A handler that returns because it was cancelled has not finished the stream.
     if (task?.cancelled.aborted) await endUnfinished();
     else await sender.finish(snapshot(result));
     return result;
@@ -71,7 +73,7 @@ export async function writeStream(http, name, block, { task, interval, lastAttem
     else if (!isCausedByStop(error)) warn(`The block of the stream ${name} has thrown after Stop.`, error);
     return undefined;
   } finally {
-    task?.cancelled.removeEventListener('abort', onLeaseLost);
+    task?.cancelled.removeEventListener('abort', onCancelled);
     channel.release();
   }
 }
@@ -98,15 +100,21 @@ function isCausedByStop(error, depth = 0) {
 }
 
 /**
- * What becomes of the work after its block has thrown `error`, or has lost its task.
+ * What becomes of the work after its block has thrown `error`, or was cancelled.
  * @param {Http} http @param {Task | undefined} task @param {boolean | undefined} lastAttempt @param {unknown} error
  * @returns {Promise<'retried' | 'failed' | 'cancelled'>}
  */
 async function fateOf(http, task, lastAttempt, error) {
   if (!task) return lastAttempt === false ? 'retried' : 'failed';
-  if (task.cancelled.aborted) return fateOfLostTask(http, task);
-  if (isNack(error) && error.dead) return 'failed';
-  if (isRelease(error)) return 'retried';
+  if (task.cancelled.aborted) {
+    if (!hasTimedOut(task.cancelled)) return fateOfLostTask(http, task);
+    // The worker fails this attempt whatever the block has thrown, unless someone has cancelled the task meanwhile.
+    if (await fateOfLostTask(http, task).catch(relayError) === 'cancelled') return 'cancelled';
+  } else if (isNack(error) && error.dead) {
+    return 'failed';
+  } else if (isRelease(error)) {
+    return 'retried';
+  }
   if (lastAttempt !== undefined) return lastAttempt ? 'failed' : 'retried';
   // The request of a webhook does not name its queue.
   if (!task.queue) return 'retried';

@@ -37,7 +37,10 @@ export interface Task extends Event {
   group: string | null;
   /** The name of the queue. A task from a webhook has none. */
   queue: string | null;
-  /** Aborted when the worker has lost the task. The handler should return, and its result is ignored. */
+  /**
+   * Aborted when the worker has lost the task, at `timeLimit`, and at `stopTimeout`. The handler should then end.
+   * A handler that has read this field, or has passed the task to `stream`, is not acknowledged after that.
+   */
   cancelled: AbortSignal;
 }
 
@@ -124,16 +127,28 @@ export interface FollowOptions {
 export interface WorkOptions {
   /** How many tasks run at once. The default is 1. */
   concurrency?: number;
-  /** How soon the tasks of a crashed worker run again. The default is 30. */
+  /** How soon the tasks of a crashed worker run again. The default is the queue's `lease`, or 30 if the token cannot read that. */
   lease?: number;
+  /** Cancels a handler that has run for this long, and fails its attempt. If it still runs 10 seconds later, `work` rejects. */
+  timeLimit?: number;
+  /** Cancels the handlers that still run this long after a stop, and releases their tasks. If one still runs 10 seconds later, `work` rejects. */
+  stopTimeout?: number;
   /** Stops the worker, instead of SIGINT and SIGTERM. */
   stop?: AbortSignal;
 }
 
+export type Fetch = (request: Request, options: { signal: AbortSignal }) => Promise<Response>;
+
+export interface RelayOptions {
+  /** How long a request is retried. The default is 30. */
+  retryFor?: number;
+  /** Sends all requests of this client, instead of the global `fetch` and its dispatcher. */
+  fetch?: Fetch;
+}
+
 /** A client for one node, or for a list of nodes. */
 export class Relay {
-  /** Requests are retried for up to `retryFor` seconds, 30 by default. */
-  constructor(url: string | string[], token?: string, options?: { retryFor?: number });
+  constructor(url: string | string[], token?: string, options?: RelayOptions);
   /** Publishes a message or adds a task: a string as text, bytes as binary, and anything else as JSON. A channel gets its messages in the order of the calls. */
   publish(channel: string, data: {} | null, options?: PublishOptions): Promise<Receipt>;
   /** Publishes to each channel. If some still fail after the retries, the error lists them in `failed`, and the others have the message. */

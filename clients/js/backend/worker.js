@@ -1,15 +1,22 @@
 // Runs the handler of each leased task, and turns its outcome into an ack, a nack or a release.
+import { AsyncResource } from 'node:async_hooks';
 import { types } from 'node:util';
+import { Cancellation, timeLimitText } from './cancellation.js';
 import { TimerGroup } from './clock.js';
 import { parseTask } from './events.js';
 import { describe, errorText, stackText } from './failure.js';
 import { duration, warn } from './http.js';
+import { LeaseLength } from './lease-length.js';
 import { Lease } from './lease.js';
+import { checkOptions } from './options.js';
+import { Pacer } from './pacer.js';
+import { isSuspect, quarantine } from './quarantine.js';
 import { ACK, Slots } from './slots.js';
 
 /** @import { Http } from './http.js' */
 /** @import { Leased, Result } from './slots.js' */
 /** @import { Task } from './types.js' */
+/** @typedef {{ concurrency: number, lease?: number, timeLimit?: number, stopTimeout?: number, stop: AbortSignal }} Options */
 
 const EXTENSIONS_PER_LEASE = 3;
 // Only an extension tells a worker that its task was cancelled. They are sent this often, within a limit for the whole worker.
@@ -17,14 +24,17 @@ const EXTENSION_SECONDS = 2;
 const EXTENSIONS_PER_SECOND = 50;
 // A program can load this package twice, with `import` and with `require`. `instanceof` would tell the copies apart.
 const ACTION = Symbol.for('wrs-client.action');
+/** @type {Result} */
+const RELEASE = { action: 'release', options: {} };
 
 export class Nack extends Error {
   name = 'Nack';
   [ACTION] = 'nack';
 
   /** @param {string} error @param {{ delay?: number, dead?: boolean }} options */
-  constructor(error = '', { delay, dead = false } = {}) {
+  constructor(error = '', options = {}) {
     super(error);
+    const { delay, dead = false } = checkOptions('new Nack', options);
     this.delay = delay;
     this.dead = dead;
   }
@@ -35,9 +45,9 @@ export class Release extends Error {
   [ACTION] = 'release';
 
   /** @param {{ delay?: number }} options */
-  constructor({ delay } = {}) {
+  constructor(options = {}) {
     super();
-    this.delay = delay;
+    this.delay = checkOptions('new Release', options).delay;
   }
 }
 
@@ -67,41 +77,105 @@ function resultOf(task, error) {
 
 const generatorError = () => new TypeError('The handler is a generator, which a call does not run. Pass a function, or an async function.');
 
+/** @param {unknown} handler @param {Options} options */
+function validate(handler, { concurrency, timeLimit, stopTimeout }) {
+  if (typeof handler !== 'function' || /^class[\s{]/.test(Function.prototype.toString.call(handler))) {
+    throw new TypeError('Expected work(queue, handler, options), where handler is a function.');
+  }
+  if (types.isGeneratorFunction(handler)) throw generatorError();
+  if (!(concurrency >= 1)) throw new RangeError('concurrency must be at least 1.');
+  if (timeLimit !== undefined && !(typeof timeLimit === 'number' && timeLimit > 0)) throw new RangeError('timeLimit must be a number of seconds above 0.');
+  if (stopTimeout !== undefined && !(typeof stopTimeout === 'number' && stopTimeout >= 0)) throw new RangeError('stopTimeout must be a number of seconds, at least 0.');
+}
+
 export class Worker {
   #handler;
+  #options;
   #slots;
   #terms;
+  #timers = new TimerGroup();
+  #pacer = new Pacer();
+  /** Holds the `AsyncLocalStorage` values of the caller of `work`. */
+  #context = new AsyncResource('wrs-client.work');
+  /** The cancellations of the handlers that run. @type {Set<Cancellation>} */
+  #running = new Set();
 
-  /** @param {Http} http @param {string} queue @param {(task: Task) => unknown} handler @param {{ concurrency: number, lease: number, stop: AbortSignal }} options */
+  /** @param {Http} http @param {string} queue @param {(task: Task) => unknown} handler @param {Options} options */
   constructor(http, queue, handler, options) {
-    if (typeof handler !== 'function' || /^class[\s{]/.test(Function.prototype.toString.call(handler))) {
-      throw new TypeError('Expected work(queue, handler, options), where handler is a function.');
-    }
-    if (types.isGeneratorFunction(handler)) throw generatorError();
-    if (!(options.concurrency >= 1)) throw new RangeError('concurrency must be at least 1.');
+    validate(handler, options);
+    const { concurrency, lease, stop } = options;
     this.#handler = handler;
-    this.#slots = new Slots(http, queue, options, (message) => this.#attempt(message));
-    const interval = () => Math.min(options.lease / EXTENSIONS_PER_LEASE, Math.max(EXTENSION_SECONDS, this.#slots.running / EXTENSIONS_PER_SECOND));
-    this.#terms = { http, queue, seconds: options.lease, interval, timers: new TimerGroup() };
+    this.#options = options;
+    this.#slots = new Slots(http, queue, { concurrency, leaseLength: new LeaseLength(http, queue, lease), stop }, (message, seconds) => this.#attempt(message, seconds));
+    /** @param {number} seconds */
+    const interval = (seconds) => Math.min(seconds / EXTENSIONS_PER_LEASE, Math.max(EXTENSION_SECONDS, this.#slots.running / EXTENSIONS_PER_SECOND));
+    this.#terms = { http, queue, interval, timers: this.#timers, pacer: this.#pacer };
   }
 
-  run() {
-    return this.#slots.run();
+  async run() {
+    const { stop, stopTimeout } = this.#options;
+    if (stopTimeout === undefined) return this.#runSlots();
+    let cancelTimer = () => {};
+    const onStop = () => {
+      cancelTimer = this.#timers.start(stopTimeout, () => {
+        for (const cancellation of this.#running) cancellation.reachStopTimeout();
+      });
+    };
+    stop.addEventListener('abort', onStop);
+    return this.#runSlots().finally(() => {
+      stop.removeEventListener('abort', onStop);
+      cancelTimer();
+    });
   }
 
-  /** @param {Leased} message @returns {Promise<Result | null>} */
-  async #attempt(message) {
-    const lease = new Lease(this.#terms, message);
-    const task = parseTask(message, lease, this.#terms.queue);
+  #runSlots() {
+    // A stuck handler keeps its lease for as long as the process lives, but that must not keep the process alive.
+    return this.#slots.run().finally(() => this.#timers.unref());
+  }
+
+  /** Keeps the lease of a task that has just arrived, and runs it in its turn. @param {Leased} message @param {number} seconds @returns {Promise<Result | null>} */
+  async #attempt(message, seconds) {
+    const cancellation = new Cancellation(message.cursor, this.#timers, (error) => this.#slots.markStuck(message, error));
+    const lease = new Lease(this.#terms, message, seconds, () => cancellation.loseLease());
     try {
-      // An arrow function can hide a generator.
-      if (!types.isGeneratorObject(await this.#handler(task))) return lease.isLost ? null : ACK;
-      this.#slots.fail(generatorError());
-      throw new Release();
-    } catch (error) {
-      return lease.isLost ? null : resultOf(task, error);
+      if (isSuspect(message)) await quarantine.enter();
+      await this.#pacer.turn();
+      if (lease.isLost) return null;
+      if (this.#slots.isStopping) return RELEASE;
+      return await this.#runHandler(parseTask(message, cancellation, this.#terms.queue), lease, cancellation);
     } finally {
+      if (isSuspect(message)) quarantine.leave();
+      this.#running.delete(cancellation);
+      cancellation.end();
       lease.end();
     }
+  }
+
+  /** @param {Task} task @param {Lease} lease @param {Cancellation} cancellation @returns {Promise<Result | null>} */
+  async #runHandler(task, lease, cancellation) {
+    const { timeLimit } = this.#options;
+    this.#running.add(cancellation);
+    if (timeLimit !== undefined) cancellation.startTimeLimit(timeLimit);
+    let thrown;
+    try {
+      // An arrow function can hide a generator.
+      if (types.isGeneratorObject(await this.#callInOwnContext(task))) {
+        this.#slots.fail(generatorError());
+        return RELEASE;
+      }
+      // Finished work is acknowledged even after a limit or without its lease. The server accepts a late ack.
+      if (!cancellation.isSeen) return ACK;
+    } catch (error) {
+      thrown = error;
+    }
+    if (lease.isLost) return null;
+    if (cancellation.limit === 'stop-timeout') return RELEASE;
+    if (cancellation.limit === 'time-limit') return { action: 'nack', options: { error: timeLimitText(timeLimit), stack: stackText(thrown) } };
+    return resultOf(task, thrown);
+  }
+
+  /** `enterWith` changes the current resource, so each task needs its own. @param {Task} task */
+  #callInOwnContext(task) {
+    return this.#context.runInAsyncScope(() => new AsyncResource('wrs-client.task').runInAsyncScope(this.#handler, undefined, task));
   }
 }

@@ -1,4 +1,4 @@
-// The keys and retries of `wrs-client/backend`, against a server that follows a script. test_package_retries.py has the same cases for Python.
+// The keys and retries of `wrs-client/backend`, against a server that follows a script. The Python package has the same cases.
 
 import assert from 'node:assert/strict';
 import crypto from 'node:crypto';
@@ -9,8 +9,8 @@ import { syncBuiltinESMExports } from 'node:module';
 import { json } from 'node:stream/consumers';
 import { test } from 'node:test';
 import { setImmediate } from 'node:timers/promises';
-import { Relay } from '../../clients/js/backend/index.js';
-import { PATIENCE_MS } from './package_helpers.mjs';
+import { Relay } from '../backend/index.js';
+import { PATIENCE_MS } from './helpers.mjs';
 
 const NUMBERED = /^~([\w-]{22})\.(0|[1-9]\d*)\.(0|[1-9]\d*)$/;
 
@@ -163,6 +163,31 @@ test('a channel that is retried holds up no other channel of its request, and ke
   await Promise.all([first, second]);
   assert.deepEqual([requests[0].keys.length, stored], [2, ['a', 'b', 'first', 'second']]);
 });
+
+test('a message that a later one of its group has overtaken is not retried', async (t) => {
+  const full = { status: 429, code: 'queue-full' };
+  const overtake = (response) => response.end(JSON.stringify({ data: [full, full, full, { status: 200, group: '7' }, { status: 200 }, full] }));
+  const { relay, requests } = await scripted(t, [overtake]);
+  t.mock.method(console, 'warn', () => {});
+  const settled = await Promise.allSettled([7, 'other', undefined, '7', undefined, 7].map((group) => relay.publish('jobs:a', '', { group })));
+  assert.deepEqual(settled.map(({ reason }) => reason?.code), ['queue-full', ...Array(5).fill(undefined)]);
+  assert.deepEqual(requests[1].keys, [1, 2, 5].map((index) => requests[0].keys[index]));
+});
+
+for (const [retryFor, wanted] of [[30, ['other', 'first', 'second']], [0, ['other']]]) {
+  test(`messages that are sent one by one keep the order of their group, with retryFor ${retryFor}`, async (t) => {
+    const stored = [];
+    const accept = (response, messages) => {
+      stored.push(...messages.map(({ data }) => data));
+      response.end(JSON.stringify({ keys: 'strict', data: messages.map(({ group }) => ({ status: 200, group })) }));
+    };
+    const { relay } = await scripted(t, [refuse(400), refuse(400), refuse(504), accept, accept], { retryFor });
+    const calls = [['bad'], ['first', 'a'], ['second', 'a'], ['other', 'b']];
+    const settled = await Promise.allSettled(calls.map(([data, group]) => relay.publish('jobs:a', data, { group })));
+    assert.deepEqual(stored, wanted);
+    assert.deepEqual(settled.map(({ reason }) => reason?.isUncertain), retryFor ? [false, undefined, undefined, undefined] : [false, true, false, undefined]);
+  });
+}
 
 test('after a shared request is lost, each channel resends its own key, apart from new messages', async (t) => {
   let hasRetried = false;

@@ -1,21 +1,57 @@
-// `wrs-client/backend` against a real server. test_packages.py starts the server, and has the same cases for Python.
-// test_workers.py has the scenarios that all workers share.
+// `wrs-client/backend` against a real server. The Python package has the same cases.
+// tests/interop/test_workers.py has the scenarios that all workers share.
 
 import assert from 'node:assert/strict';
 import { File } from 'node:buffer';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
+import { mkdtempSync, rmSync } from 'node:fs';
 import http from 'node:http';
 import net from 'node:net';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
 import { buffer } from 'node:stream/consumers';
-import { describe, test } from 'node:test';
+import { after, describe, test } from 'node:test';
 import { isDeepStrictEqual } from 'node:util';
 import { jwtVerify } from 'jose';
 import { Webhook } from 'standardwebhooks';
-import { Nack, Relay, Release, SignatureError, signToken, verifyAuthorize, verifyTask, verifyWebhook } from '../../clients/js/backend/index.js';
-import { PATIENCE_MS, unique, until, working } from './package_helpers.mjs';
+import { Nack, Relay, Release, SignatureError, signToken, verifyAuthorize, verifyTask, verifyWebhook } from '../backend/index.js';
+import { PATIENCE_MS, unique, until, working } from './helpers.mjs';
 
-const { RELAY_PORT, RELAY_TOKEN, RELAY_SECRET } = process.env;
+const RELAY_TOKEN = 'the-api-token-of-the-package-tests';
+const RELAY_SECRET = 'the-jwt-secret-of-the-package-tests';
+const NAMESPACES = {
+  room: { pattern: 'pub-sub', history: true, closable: true },
+  short: { pattern: 'pub-sub', history: { size: 2 } },
+  live: { pattern: 'pub-sub' },
+  device: { pattern: 'pub-sub', history: { size: 1 }, wildcards: true },
+  hall: { pattern: 'pub-sub', history: true, presence: true },
+  jobs: { pattern: 'work-queue', queue: { backoff: '10ms', attempts: 2 } },
+};
+
+/** Starts a server with webhooks, which `startServer` does not offer. */
+async function startWithHooks() {
+  const folder = mkdtempSync(join(tmpdir(), 'wrs-test-'));
+  const env = {
+    WRS_AUTH: 'true', WRS_AUTH_RESOURCES: 'manage', WRS_AUTH_TOKEN: RELAY_TOKEN, WRS_JWT_SECRET: RELAY_SECRET,
+    WRS_NAMESPACES: JSON.stringify(NAMESPACES), WRS_DATA_DIR: join(folder, 'data'), WRS_HOOKS: 'true', WRS_HOOKS_ALLOW: '127.0.0.1/32',
+  };
+  const child = spawn(process.env.WRS_BIN, ['--port-api', '0', '--port-node', '0'], { env, cwd: folder });
+  const closed = once(child, 'close');
+  let log = '';
+  for (const output of [child.stdout, child.stderr]) output.on('data', (text) => { log += text; });
+  const port = () => /listening on http:\/\/127\.0\.0\.1:(\d+)/.exec(log)?.[1];
+  await until(() => Boolean(port()) || child.exitCode !== null, true);
+  assert.ok(port(), log);
+  const stop = async () => {
+    child.kill('SIGKILL');
+    await closed;
+    rmSync(folder, { recursive: true });
+  };
+  return [Number(port()), stop];
+}
+
+const [RELAY_PORT, stopServer] = await startWithHooks();
 const ORIGIN = `http://127.0.0.1:${RELAY_PORT}`;
 const relay = new Relay(ORIGIN, RELAY_TOKEN);
 
@@ -65,6 +101,8 @@ async function endpoint(t) {
 }
 
 describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => {
+  after(stopServer);
+
   test('a token has only the given rights', async () => {
     const room = unique('room');
     const token = signToken(RELAY_SECRET, 'ada', { ttl: 60, send: [room], info: { a: 1 }, claims: { org: 'acme' } });
@@ -352,23 +390,25 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
     for (const rest of [[], [class {}], [function* handle() {}], [() => {}, { lease: '30s' }], [() => {}, { stop: new AbortController() }]]) {
       await assert.rejects(relay.work(jobs, ...rest), TypeError);
     }
+    for (const options of [{ timeLimit: 0 }, { timeLimit: '5m' }, { stopTimeout: -1 }, { stopTimeout: NaN }]) await assert.rejects(relay.work(jobs, () => {}, options), RangeError);
     await working(relay, jobs, ({ attempt }) => {
       if (attempts.push(attempt) === 1) throw new Release({ delay: '5s' });
     }, {}, () => until(() => attempts, [1, 1]));
   });
 
-  for (const [title, ownHandler, wanted] of [
+  for (const [title, setup, wanted] of [
     ['a server in the same process still ends at SIGTERM', '', [null, 'SIGTERM']],
+    ['so does a process that has only a timer', 'server.unref(); setInterval(() => {}, 1000);', [null, 'SIGTERM']],
     ['a program with its own signal handler decides when it ends', 'process.once("SIGTERM", () => setTimeout(() => server.close(), 5000));', [0, null]],
   ]) {
     test(title, async (t) => {
       const jobs = unique('jobs');
       await relay.publish(jobs, 'task');
-      const worker = spawn('node', ['--input-type=module', '-e', `
+      const worker = spawn(process.execPath, ['--input-type=module', '-e', `
         import { createServer } from 'node:http';
-        import { Relay } from '../../clients/js/backend/index.js';
+        import { Relay } from '${new URL('../backend/index.js', import.meta.url)}';
         const server = createServer().listen(0, '127.0.0.1');
-        ${ownHandler}
+        ${setup}
         new Relay('${ORIGIN}', '${RELAY_TOKEN}').work('${jobs}', () => {
           process.kill(process.pid, 'SIGTERM');
           return new Promise((resolve) => setTimeout(resolve, 200));

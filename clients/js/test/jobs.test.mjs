@@ -3,12 +3,12 @@
 import assert from 'node:assert/strict';
 import { after, before, describe, mock, test } from 'node:test';
 import { WebSocket } from 'ws';
-import { Nack, Relay } from '../../clients/js/backend/index.js';
-import { connect } from '../../clients/js/src/index.js';
-import { preferTransport } from '../../clients/js/src/preferred-transport.js';
-import { startServer } from '../../clients/js/testing/index.js';
-import { openGate } from '../browser/gate.mjs';
-import { PATIENCE_MS, unique, until, working } from './package_helpers.mjs';
+import { Nack, Relay } from '../backend/index.js';
+import { connect } from '../src/index.js';
+import { preferTransport } from '../src/preferred-transport.js';
+import { startServer } from '../testing/index.js';
+import { openGate } from '../../../tests/browser/gate.mjs';
+import { PATIENCE_MS, unique, until, working } from './helpers.mjs';
 
 globalThis.WebSocket = class extends WebSocket {
   constructor(url, protocols) {
@@ -60,7 +60,7 @@ describe('with the current server', { timeout: 2 * PATIENCE_MS }, () => {
 
   test('one request acknowledges a task and leases the next, and after a stop it only acknowledges', async (t) => {
     const [{ name, relay, requests, get }, stop] = [await openQueue(t, server, 4), new AbortController()];
-    await relay.work(name, ({ data }) => data === '2' && stop.abort(), { stop: stop.signal });
+    await relay.work(name, ({ data }) => data === '2' && stop.abort(), { lease: 30, stop: stop.signal });
     assert.deepEqual(requests.map(({ acks, limit }) => [acks?.length, limit]), [[undefined, 1], [1, 1], [1, 1], [1, 0]]);
     assert.deepEqual(await get().then(({ ready, leased }) => [ready, leased]), [1, 0]);
   });
@@ -148,7 +148,7 @@ describe('with the current server', { timeout: 2 * PATIENCE_MS }, () => {
   });
 });
 
-describe('with a server of version 0.5', { timeout: 2 * PATIENCE_MS }, () => {
+describe('with a server of version 0.5', { timeout: 2 * PATIENCE_MS, skip: !process.env.WRS_RELEASED_BIN && 'WRS_RELEASED_BIN is not set' }, () => {
   let server;
   before(async () => {
     process.env.WRS_BIN = process.env.WRS_RELEASED_BIN;

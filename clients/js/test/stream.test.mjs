@@ -7,10 +7,10 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, describe, mock, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { Nack, Relay, Release, StreamClosed } from '../../clients/js/backend/index.js';
-import { StreamReader } from '../../clients/js/stream/reader.js';
-import { startServer } from '../../clients/js/testing/index.js';
-import { PATIENCE_MS, unique, until, working } from './package_helpers.mjs';
+import { Nack, Relay, Release, StreamClosed } from '../backend/index.js';
+import { StreamReader } from '../stream/reader.js';
+import { startServer } from '../testing/index.js';
+import { PATIENCE_MS, unique, until, working } from './helpers.mjs';
 
 describe('relay.stream', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => {
   let server;

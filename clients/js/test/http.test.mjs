@@ -1,4 +1,4 @@
-// The HTTP client and the timers of `wrs-client/backend`, against servers that follow a script.
+// The HTTP clients and the timers of `wrs-client/backend`, against servers that follow a script.
 
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
@@ -10,34 +10,22 @@ import net from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { describe, test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
-import { TimerGroup } from '../../clients/js/backend/clock.js';
-import { Endpoint } from '../../clients/js/backend/endpoint.js';
-import { Http } from '../../clients/js/backend/http.js';
-import { Relay } from '../../clients/js/backend/index.js';
-import { ResponseParser } from '../../clients/js/backend/response-parser.js';
-import { PATIENCE_MS, until } from './package_helpers.mjs';
+import { TimerGroup } from '../backend/clock.js';
+import { findDispatcher } from '../backend/dispatcher.js';
+import { Http } from '../backend/http.js';
+import { Relay } from '../backend/index.js';
+import { PATIENCE_MS, runScript } from './helpers.mjs';
 
 const run = promisify(execFile);
 const OK = 'HTTP/1.1 200 OK\r\n';
 const BODY = '{"a":"é€"}';
 const SIZED = `${OK}Content-Length: 13\r\n\r\n${BODY}`;
 const CHUNKED = `${OK}Transfer-Encoding: chunked\r\n\r\n`;
-/** Responses with `BODY`, and whether their connection can be reused. */
-const VALID = [
-  [SIZED, true],
-  [`${OK}X-Content-Length: 1\r\nX: ${'x'.repeat(600)}\r\nCONTENT-LENGTH:13\r\n\r\n${BODY}`, true],
-  [`HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n${SIZED}`, true],
-  [`${CHUNKED}2;name=value\r\n{"\r\nB\r\na":"é€"}\r\n0\r\nX-Trailer: 1\r\n\r\n`, true],
-  [SIZED.replace(OK, `${OK}Connection: Close\r\n`), false],
-  [SIZED.replace('1.1', '1.0'), false],
-  [`${OK}\r\n${BODY}`, false],
-];
-const INVALID = [
-  '', OK, 'SSH-2.0\r\n\r\n', SIZED.slice(0, -1), SIZED.replace('13', '-13'), SIZED.replace(OK, `${OK}Content-Length: 2\r\n`),
-  SIZED.replace(OK, `${OK}X: ${'x'.repeat(70_000)}\r\n`), `${CHUNKED}2\r\n{}\r\n`, `${CHUNKED}2x\r\n{}\r\n0\r\n\r\n`, `${CHUNKED}2\r\n{}x\r\n0\r\n\r\n`,
-  `${CHUNKED.replace(OK, `${OK}Content-Length: 2\r\n`)}2\r\n{}\r\n0\r\n\r\n`,
-];
+/** Responses with `BODY`. */
+const VALID = [SIZED, `HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n${SIZED}`, `${CHUNKED}2\r\n{"\r\nB\r\na":"é€"}\r\n0\r\n\r\n`, `${OK}\r\n${BODY}`];
+const INVALID = ['', OK, 'SSH-2.0\r\n\r\n', SIZED.slice(0, -1), `${CHUNKED}2\r\n{}\r\n`];
 
 async function listen(t, server) {
   const sockets = [];
@@ -53,31 +41,29 @@ async function listen(t, server) {
 
 const scripted = (t, respond) => listen(t, net.createServer((socket) => socket.on('data', () => respond(socket))));
 
-test('a response can be split anywhere', () => {
-  for (const [response, isReusable] of VALID) {
-    const bytes = Buffer.from(response);
-    for (let size = 1; size <= bytes.length; size += 1) {
-      const parser = new ResponseParser('GET');
-      const buffer = Buffer.alloc(size);
-      let text = '';
-      for (let start = 0; start < bytes.length; start += size) text += parser.push(buffer, bytes.copy(buffer, 0, start));
-      parser.end();
-      assert.deepEqual([parser.status, text, parser.isDone, parser.isReusable], [200, BODY, true, isReusable]);
-    }
-  }
-});
+/** Each function makes the package use one HTTP client, and returns a spy on that. */
+const CLIENTS = {
+  'the dispatcher': (t) => t.mock.method(findDispatcher(), 'dispatch'),
+  fetch: (t) => t.mock.method(globalThis, 'fetch'),
+  'node:http': (t) => {
+    t.mock.method(globalThis, 'fetch');
+    process.env.HTTP_PROXY = 'http://proxy.invalid';
+    t.after(() => { delete process.env.HTTP_PROXY; });
+    return t.mock.method(http, 'request');
+  },
+};
 
-for (const transport of ['socket', 'fetch']) {
-  describe(`requests with ${transport}`, { timeout: PATIENCE_MS }, () => {
+for (const [name, choose] of Object.entries(CLIENTS)) {
+  describe(`requests with ${name}`, { timeout: PATIENCE_MS }, () => {
     const check = (title, body) => test(title, async (t) => {
-      const spy = transport === 'fetch' && t.mock.method(globalThis, 'fetch');
+      const spy = choose(t);
       await body(t);
-      if (spy) assert.ok(spy.mock.callCount());
+      assert.ok(spy.mock.callCount());
     });
 
     check('each framing is read, and a broken response is uncertain', async (t) => {
       const send = async (response, method = 'POST') => (await scripted(t, (socket) => socket.end(response))).client.send(method, '/');
-      for (const [response] of VALID) assert.deepEqual(await send(response), JSON.parse(BODY));
+      for (const response of VALID) assert.deepEqual(await send(response), JSON.parse(BODY));
       assert.deepEqual(await send(`${OK}Content-Length: 13\r\n\r\n`, 'HEAD'), {});
       for (const response of INVALID) await assert.rejects(send(response), { code: 'no-response', isUncertain: true }, response.slice(0, 100));
       await assert.rejects(send('HTTP/1.1 429 No\r\nRetry-After: 7\r\nContent-Length: 9\r\n\r\ncut'), { status: 429, retryAfter: 7, isUncertain: false });
@@ -111,35 +97,47 @@ for (const transport of ['socket', 'fetch']) {
       await assert.rejects(new Http(`http://127.0.0.1:${holder.localPort}`, '', 0).send('POST', '/'), { code: 'unreachable', isUncertain: false });
       holder.destroy();
     });
+
+    check('a slow consumer pauses its stream, and loses nothing', async (t) => {
+      const [line, linesPerWrite, bytesMax] = ['€'.repeat(333), 100, 256 * 1024 * 1024];
+      let [written, isReading] = [0, false];
+      const { client } = await listen(t, http.createServer(async (_, response) => {
+        while (!isReading && written * 1000 < bytesMax) {
+          written += linesPerWrite;
+          if (!response.write(`${line}\n`.repeat(linesPerWrite))) await once(response, 'drain');
+        }
+        response.end();
+      }));
+      let count = 0;
+      for await (const received of client.stream('/')) {
+        for (let before; !isReading; isReading = written === before) {
+          before = written;
+          await sleep(200);
+        }
+        count += Number(received === line);
+      }
+      assert.deepEqual([count, written * 1000 < bytesMax], [written, true]);
+    });
   });
 }
 
-test('a slow consumer pauses its stream, and loses nothing', async (t) => {
-  const line = 'é'.repeat(500);
-  const { client } = await scripted(t, (socket) => socket.end(`${OK}\r\n${`${line}\n`.repeat(2000)}`));
-  const pause = t.mock.method(net.Socket.prototype, 'pause');
-  let count = 0;
-  for await (const received of client.stream('/')) {
-    if (!count++) await until(() => pause.mock.callCount() > 0, true);
-    assert.equal(received, line);
-  }
-  assert.equal(count, 2000);
+test('a request that is abandoned before it has a connection is never sent', async (t) => {
+  const paths = [];
+  const { client } = await listen(t, http.createServer(({ url }, response) => response.end(String(paths.push(url)))));
+  const stop = new AbortController();
+  const abandoned = client.send('POST', '/abandoned', {}, { stop: stop.signal });
+  stop.abort();
+  await assert.rejects(abandoned, { code: 'unreachable', isUncertain: false });
+  for (const path of ['/one', '/two']) await client.send('POST', path);
+  assert.deepEqual(paths, ['/one', '/two']);
 });
 
-test('a connection is reused unless it is closed, stale or has surplus bytes', async (t) => {
-  let [time, response] = [Date.now(), SIZED];
-  t.mock.method(Date, 'now', () => time);
-  const { client, sockets } = await scripted(t, (socket) => socket.write(response));
-  const connections = () => client.send('GET', '/').then(() => sockets.length);
-  assert.deepEqual([await connections(), await connections()], [1, 1]);
-  await once(sockets[0].end(), 'close');
-  assert.equal(await connections(), 2);
-  sockets[1].write('HTTP/1.1 408 Timeout\r\n\r\n');
-  await once(sockets[1], 'close');
-  assert.equal(await connections(), 3);
-  time += 5000;
-  response = SIZED + SIZED;
-  assert.deepEqual([await connections(), await connections()], [4, 5]);
+test('a response that arrives while the event loop is blocked is no timeout', async (t) => {
+  const { client } = await scripted(t, (socket) => {
+    socket.write(SIZED);
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1100);
+  });
+  assert.deepEqual(await client.send('POST', '/', {}, { timeout: 1 }), JSON.parse(BODY));
 });
 
 test('TLS checks the certificate and its name, and an idle client lets the process exit', async (t) => {
@@ -153,9 +151,9 @@ test('TLS checks the certificate and its name, and an idle client lets the proce
     request.pipe(response);
   }));
   await assert.rejects(new Http(`https://localhost:${port}`, 'token', 0).send('POST', '/'), { code: 'unreachable', isUncertain: false, message: /SELF_SIGNED/ });
-  const { stdout } = await run(process.execPath, ['--input-type=module', '-e', `
+  const { stdout } = await runScript(`
     import { setTimeout as sleep } from 'node:timers/promises';
-    import { Relay } from '${new URL('../../clients/js/backend/index.js', import.meta.url)}';
+    import { Relay } from 'wrs-client/backend';
     const text = 'é'.repeat(200000);
     const post = (host) => new Relay('https://' + host + ':${port}', 'token', { retryFor: 0 }).request('POST', '/', text);
     const results = [await post('127.0.0.1').catch(({ code }) => code), await post('localhost') === text, await post('localhost') === text];
@@ -163,31 +161,29 @@ test('TLS checks the certificate and its name, and an idle client lets the proce
     for (let count = 0; count < 4; count += 1) await sleep(20);
     await new Promise(setImmediate);
     console.log(JSON.stringify([results, process.getActiveResourcesInfo().filter((name) => /TCP|Timeout/.test(name))]));
-  `], { env: { ...process.env, NODE_EXTRA_CA_CERTS: cert } });
+  `, { NODE_EXTRA_CA_CERTS: cert });
   assert.deepEqual([JSON.parse(stdout), names], [[['unreachable', true, true], []], ['localhost', 'localhost']]);
 });
 
-test('fetch is used only if the application has configured it, or a proxy may apply', async (t) => {
-  const { port } = await listen(t, http.createServer((_, response) => response.end()));
-  // The package does not take the mapped form for a loopback address.
-  const [local, remote] = [`http://127.0.0.1:${port}`, `http://[::ffff:127.0.0.1]:${port}`];
-  const usesFetch = (url) => {
-    const exchange = new Endpoint(url).open({ method: 'GET', path: '/' });
-    exchange.close();
-    return exchange.constructor.name === 'FetchExchange';
-  };
-  await fetch(local);
-  assert.deepEqual([local, remote].map(usesFetch), [false, false]);
-  process.env.HTTPS_PROXY = local;
-  assert.deepEqual([local, remote].map(usesFetch), [false, true]);
-  delete process.env.HTTPS_PROXY;
-  const slot = [2, 1].map((version) => Symbol.for(`undici.globalDispatcher.${version}`)).find((symbol) => globalThis[symbol]);
-  const agent = globalThis[slot];
-  t.after(() => { globalThis[slot] = agent; });
-  for (const dispatcher of [new agent.constructor({ connect: { ca: [] } }), { dispatch() {} }]) {
-    globalThis[slot] = dispatcher;
-    assert.ok(usesFetch(local));
-  }
+test('the option fetch gets every request', async (t) => {
+  const requests = [];
+  const fetch = async (request) => Response.json({ count: requests.push([request.url, request.headers.get('authorization'), await request.json()]) });
+  process.env.HTTP_PROXY = 'http://proxy.invalid';
+  t.after(() => { delete process.env.HTTP_PROXY; });
+  const { port, sockets } = await scripted(t, (socket) => socket.end(SIZED));
+  const url = `http://127.0.0.1:${port}`;
+  assert.deepEqual(await new Relay(url, 'token', { fetch }).request('POST', '/a', [1]), { count: 1 });
+  assert.deepEqual([requests, sockets], [[[`${url}/a`, 'Bearer token', [1]]], []]);
+  assert.throws(() => new Relay(url, 'token', { fetch: true }), TypeError);
+});
+
+test('an unfamiliar undici gets fetch', async (t) => {
+  const { port } = await listen(t, http.createServer(({ headers }, response) => response.end(JSON.stringify(headers))));
+  const script = (setup) => runScript(`${setup}
+    const { Relay } = await import('wrs-client/backend');
+    console.log((await new Relay('http://127.0.0.1:${port}').request('GET', '/'))['user-agent']);`).then(({ stdout }) => stdout.trim());
+  assert.equal(await script(''), 'wrs-client');
+  assert.match(await script("Object.defineProperty(process.versions, 'undici', { value: '99.0.0' });"), /^(node|undici)$/);
 });
 
 test('timers of a group fire unless they are cancelled, and never early', { timeout: PATIENCE_MS }, async () => {

@@ -1,17 +1,15 @@
 // `wrs-client/testing`, with the server in WRS_BIN.
 
 import assert from 'node:assert/strict';
-import { execFile } from 'node:child_process';
 import { existsSync } from 'node:fs';
 import { chmod, mkdtemp, readdir, rm, writeFile } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { describe, test } from 'node:test';
 import { pathToFileURL } from 'node:url';
-import { promisify } from 'node:util';
-import { Relay } from '../../clients/js/backend/index.js';
-import { startServer } from '../../clients/js/testing/index.js';
-import { PATIENCE_MS, until } from './package_helpers.mjs';
+import { Relay } from '../backend/index.js';
+import { startServer } from '../testing/index.js';
+import { PATIENCE_MS, runScript, until } from './helpers.mjs';
 
 const PRODUCTION = `seeds = ["127.0.0.1:1"]
 engine-file = "missing"
@@ -44,9 +42,7 @@ async function namespacesOf(config) {
 }
 
 const isGone = (url) => new Relay(url, undefined, { retryFor: 0 }).request('GET', '/healthz').then(() => false, () => true);
-const runScript = (script, env) => promisify(execFile)(process.execPath, ['--input-type=module', '-e', `
-  import { startServer } from '../../clients/js/testing/index.js';
-  ${script}`], { env: { ...process.env, ...env }, timeout: PATIENCE_MS });
+const runWithServer = (script, env) => runScript(`import { startServer } from 'wrs-client/testing'; ${script}`, env);
 
 describe('wrs-client/testing', { concurrency: 2, timeout: 2 * PATIENCE_MS }, () => {
   test('the default server has the namespaces of wrs init, and leaves nothing behind', async (t) => {
@@ -88,15 +84,15 @@ describe('wrs-client/testing', { concurrency: 2, timeout: 2 * PATIENCE_MS }, () 
     await assert.rejects(startServer({ config: join(folder, 'field.toml') }), /exited with code 2.*field\.toml:4.*histroy/s);
     await assert.rejects(startServer({ config: join(folder, 'missing.toml') }), /missing\.toml: cannot read/);
     await assert.rejects(startServer('wrs.toml'), TypeError);
-    await assert.rejects(runScript('await startServer();', { WRS_BIN: join(folder, 'wrs') }), /Cannot run .*Install the package wrs-server-/);
+    await assert.rejects(runWithServer('await startServer();', { WRS_BIN: join(folder, 'wrs') }), /Cannot run .*Install the package wrs-server-/);
     await chmod(join(folder, 'old'), 0o700);
-    await assert.rejects(runScript('await startServer();', { WRS_BIN: join(folder, 'old') }), /requires wrs 0\.5\.0 or later, but .* is 0\.4\.0/);
+    await assert.rejects(runWithServer('await startServer();', { WRS_BIN: join(folder, 'old') }), /requires wrs 0\.5\.0 or later, but .* is 0\.4\.0/);
   });
 
   test('settings in variables do not reach the server, which ends with a killed process', async (t) => {
     const folder = await folderWith(t, {});
     const script = "console.log((await startServer()).url); process.kill(process.pid, 'SIGKILL');";
-    const { signal, stdout } = await runScript(script, { WRS_SSL: 'true', WRS_CONFIG: 'missing', TMPDIR: folder }).catch((error) => error);
+    const { signal, stdout } = await runWithServer(script, { WRS_SSL: 'true', WRS_CONFIG: 'missing', TMPDIR: folder }).catch((error) => error);
     assert.equal(signal, 'SIGKILL');
     await until(() => isGone(stdout.trim()), true);
     await until(() => readdir(folder), []);

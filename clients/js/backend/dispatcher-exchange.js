@@ -1,0 +1,200 @@
+// One request through a dispatcher of undici.
+import { StringDecoder } from 'node:string_decoder';
+import { TimerGroup, endOfIteration } from './clock.js';
+import { dispatcherInterface } from './dispatcher.js';
+
+/** @import { Dispatcher, Exchange, HttpRequest } from './internal.js' */
+/** @typedef {{ abort(reason: Error): void, pause(): void, resume(): void }} Controller */
+
+/** Beyond this much unread text, a slow consumer pauses the connection. */
+const UNREAD_CHARS_MAX = 64 * 1024;
+
+const timeouts = new TimerGroup();
+
+/** Receives a response through the second version of undici's interface. @implements {Exchange} */
+class ResponseReader {
+  /** Present once the request has a connection. @type {Controller | undefined} */
+  #controller;
+  #status = 0;
+  /** @type {Record<string, string | string[] | undefined>} */
+  #headers = {};
+  #decoder = new StringDecoder();
+  #unread = '';
+  #isPaused = false;
+  #hasEnded = false;
+  /** @type {Error | undefined} */
+  #error;
+  /** @type {{ resolve: (text: string) => void, reject: (error: Error) => void, cancelTimeout: () => void } | undefined} */
+  #reader;
+
+  get status() {
+    return this.#status;
+  }
+
+  get isDone() {
+    return this.#hasEnded && !this.#error && !this.#unread;
+  }
+
+  get isUnsent() {
+    return !this.#controller && !this.#status;
+  }
+
+  /** @param {string} name */
+  header(name) {
+    return this.#headers[name]?.toString() ?? null;
+  }
+
+  /** @param {number} seconds @returns {Promise<string>} */
+  read(seconds) {
+    return new Promise((resolve, reject) => {
+      this.#reader = { resolve, reject, cancelTimeout: timeouts.start(seconds, () => this.#timeOut()) };
+      if (this.#unread || this.#hasEnded) this.#wakeReader();
+      if (!this.#isPaused || this.#hasEnded) return;
+      this.#isPaused = false;
+      this.#controller?.resume();
+    });
+  }
+
+  close() {
+    if (!this.#hasEnded) this.#abort(new Error('the request was abandoned'));
+  }
+
+  /** @param {Controller} controller */
+  onRequestStart(controller) {
+    // The caller has been told that this request was not sent.
+    if (this.#error) controller.abort(this.#error);
+    else this.#controller = controller;
+  }
+
+  /** @param {unknown} _ @param {number} status @param {Record<string, string | string[] | undefined>} headers */
+  onResponseStart(_, status, headers) {
+    if (status < 200) return;
+    this.#status = status;
+    this.#headers = headers;
+  }
+
+  /** @param {unknown} _ @param {Buffer} bytes */
+  onResponseData(_, bytes) {
+    if (this.#hasEnded) return;
+    this.#unread += this.#decoder.write(bytes);
+    this.#wakeReader();
+    if (this.#unread.length <= UNREAD_CHARS_MAX) return;
+    this.#isPaused = true;
+    this.#controller?.pause();
+  }
+
+  onResponseEnd() {
+    this.#end();
+  }
+
+  /** @param {unknown} _ @param {Error} error */
+  onResponseError(_, error) {
+    this.#end(error);
+  }
+
+  /** If the event loop was blocked, the response may have arrived without being read. */
+  async #timeOut() {
+    const reader = this.#reader;
+    await endOfIteration();
+    if (this.#reader === reader) this.#abort(new Error('timed out'));
+  }
+
+  /** @param {Error} error */
+  #abort(error) {
+    this.#end(error);
+    this.#controller?.abort(error);
+  }
+
+  /** @param {Error} [error] */
+  #end(error) {
+    if (this.#hasEnded) return;
+    this.#hasEnded = true;
+    this.#error = error;
+    this.#wakeReader();
+  }
+
+  #wakeReader() {
+    const reader = this.#reader;
+    if (!reader) return;
+    this.#reader = undefined;
+    reader.cancelTimeout();
+    if (this.#error && !this.#unread) reader.reject(this.#error);
+    else reader.resolve(this.#unread);
+    this.#unread = '';
+  }
+}
+
+/** Adapts a reader to the first version of undici's interface. @implements {Controller} */
+class LegacyHandler {
+  #reader;
+  /** @type {(reason: Error) => void} */
+  #abort = () => {};
+  #resume = () => {};
+  #isPaused = false;
+
+  /** @param {ResponseReader} reader */
+  constructor(reader) {
+    this.#reader = reader;
+  }
+
+  /** @param {Error} reason */
+  abort(reason) {
+    this.#abort(reason);
+  }
+
+  pause() {
+    this.#isPaused = true;
+  }
+
+  resume() {
+    this.#isPaused = false;
+    this.#resume();
+  }
+
+  /** @param {(reason: Error) => void} abort */
+  onConnect(abort) {
+    this.#abort = abort;
+    this.#reader.onRequestStart(this);
+  }
+
+  /** @param {number} status @param {Buffer[]} namesAndValues @param {() => void} resume */
+  onHeaders(status, namesAndValues, resume) {
+    /** @type {Record<string, string>} */
+    const headers = {};
+    // Only the headers of a refusal are ever read.
+    for (let index = 0; status >= 300 && index < namesAndValues.length; index += 2) {
+      headers[String(namesAndValues[index]).toLowerCase()] = String(namesAndValues[index + 1]);
+    }
+    this.#resume = resume;
+    this.#reader.onResponseStart(this, status, headers);
+    return true;
+  }
+
+  /** @param {Buffer} bytes */
+  onData(bytes) {
+    this.#reader.onResponseData(this, bytes);
+    return !this.#isPaused;
+  }
+
+  onComplete() {
+    this.#reader.onResponseEnd();
+  }
+
+  /** @param {Error} error */
+  onError(error) {
+    this.#reader.onResponseError(this, error);
+  }
+}
+
+/** Starts a request. @param {Dispatcher} dispatcher @param {string} origin @param {string} path The encoded path and query. @param {HttpRequest} request @returns {Exchange} */
+export function dispatch(dispatcher, origin, path, { method, headers, body }) {
+  const reader = new ResponseReader();
+  // Unlike `fetch`, a dispatcher does not decompress. An interceptor may change the headers.
+  const options = { origin, path, method, headers: { 'user-agent': 'wrs-client', 'accept-encoding': 'identity', ...headers }, body: body ?? null, maxRedirections: 0 };
+  try {
+    dispatcher.dispatch(options, dispatcherInterface === 1 ? new LegacyHandler(reader) : reader);
+  } catch (error) {
+    reader.onResponseError(null, /** @type {Error} */ (error));
+  }
+  return reader;
+}
