@@ -4,7 +4,7 @@ const EVERYWHERE = ['AbortController', 'AbortSignal', 'Blob', 'Event', 'EventTar
 const IN_PAGES = ['EventSource', 'dispatchEvent', 'document', 'getComputedStyle', 'history', 'innerHeight', 'localStorage', 'location', 'navigator',
   'performance', 'sessionStorage', 'window'];
 const IN_CONSOLE = ['Element', 'HTMLElement', 'addEventListener', 'scrollTo'];
-const IN_NODE = ['Buffer', 'process', 'setImmediate'];
+const IN_NODE = ['Buffer', 'clearImmediate', 'process', 'setImmediate'];
 
 const globals = (...lists) => Object.fromEntries(lists.flat().map((name) => [name, 'readonly']));
 const rules = {

@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from processes import Process, installed, released
+from processes import Process, installed, recent_releases, released
 
 DRIVER = str(Path(__file__).parent / "model/main.mjs")
 # A seed that does not settle takes two minutes to fail, and one more to shrink.
@@ -66,8 +66,9 @@ def test_each_side_keeps_the_released_guarantees_with_the_released_other_side(st
         ["--server", released("build-released"), *BACKLOG_SEEDS],
         # This release promises less than the later ones.
         ["--released", "clients", "--clients", f"{released('extract-released', '12afee6')}/clients", "--server", binary],
-        ["--released", "server", "--server", released("build-released", "12afee6")],
     ]
+    if "12afee6" in recent_releases():
+        pairs.append(["--released", "server", "--server", released("build-released", "12afee6")])
     require_passed(run_drivers(stack, [pair + RELEASED_SEEDS for pair in pairs]))
 
 

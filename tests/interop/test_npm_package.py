@@ -115,10 +115,10 @@ def test_jest_requires_the_package_and_finds_the_installed_server(project: pathl
     assert "5 passed, 5 total" in output and "did not exit" not in output
 
 
-@pytest.mark.parametrize(("loader", "mocked"), [("require", "before"), ("require", "after"), ("import", "before")])
-def test_the_package_works_under_the_mock_timers_of_node(project: pathlib.Path, loader: str, mocked: str) -> None:
-    shutil.copy(HERE / "mock_timers.mjs", project)
-    assert "finished" in run(project, "node", "mock_timers.mjs", loader, mocked)
+@pytest.mark.parametrize("mocked", ["before", "after"])
+def test_the_commonjs_copy_works_under_the_mock_timers_of_node(project: pathlib.Path, mocked: str) -> None:
+    shutil.copy(TESTS / "mock-timers.mjs", project)
+    assert "finished" in run(project, "node", "mock-timers.mjs", "require", mocked)
 
 
 @pytest.mark.parametrize("crashes", [False, True])

@@ -22,6 +22,19 @@ export const now = () => performance.now();
 /** Resolves after the I/O callbacks of this iteration of the event loop. */
 export const endOfIteration = () => original.yield.call(scheduler);
 
+/** The `setImmediate` that was last checked. @type {{ setImmediate?: unknown, isFake: boolean }} */
+let checked = { isFake: false };
+
+/** Whether a test runner has replaced `setImmediate`. A wrapper, as of a tracer, still returns the handle of Node.js. */
+export function isImmediateFake() {
+  if (setImmediate !== checked.setImmediate) {
+    const handle = setImmediate(() => {});
+    checked = { setImmediate, isFake: !('_onImmediate' in Object(handle)) };
+    clearImmediate(handle);
+  }
+  return checked.isFake;
+}
+
 /** Ends early if `signal` is aborted. @param {number} seconds @param {AbortSignal} [signal] */
 export const sleep = (seconds, signal) => wait(seconds, signal).catch(() => {});
 

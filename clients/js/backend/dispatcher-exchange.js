@@ -1,6 +1,6 @@
 // One request through a dispatcher of undici.
 import { StringDecoder } from 'node:string_decoder';
-import { TimerGroup, endOfIteration } from './clock.js';
+import { TimerGroup, endOfIteration, isImmediateFake } from './clock.js';
 import { dispatcherInterface } from './dispatcher.js';
 
 /** @import { Dispatcher, Exchange, HttpRequest } from './internal.js' */
@@ -186,11 +186,19 @@ class LegacyHandler {
   }
 }
 
+/**
+ * Newer versions of undici call `setImmediate` before they reuse a connection, so a fake one would block the request. These options
+ * close each connection after its request. An agent keeps a pool for each spelling of an origin, so the slash avoids older connections.
+ * @param {Dispatcher} dispatcher @param {string} origin
+ */
+const optionsForFakeTimers = (dispatcher, origin) => ({ origin: dispatcher.isMockActive ? origin : `${origin}/`, reset: true, headersTimeout: 0, bodyTimeout: 0 });
+
 /** Starts a request. @param {Dispatcher} dispatcher @param {string} origin @param {string} path The encoded path and query. @param {HttpRequest} request @returns {Exchange} */
 export function dispatch(dispatcher, origin, path, { method, headers, body }) {
   const reader = new ResponseReader();
   // Unlike `fetch`, a dispatcher does not decompress. An interceptor may change the headers.
   const options = { origin, path, method, headers: { 'user-agent': 'wrs-client', 'accept-encoding': 'identity', ...headers }, body: body ?? null, maxRedirections: 0 };
+  if (isImmediateFake()) Object.assign(options, optionsForFakeTimers(dispatcher, origin));
   try {
     dispatcher.dispatch(options, dispatcherInterface === 1 ? new LegacyHandler(reader) : reader);
   } catch (error) {

@@ -12,6 +12,7 @@ export interface HttpRequest {
 
 /** What `fetch` passes its requests to. The methods of `handler` depend on the version of undici. */
 export interface Dispatcher {
+  readonly isMockActive?: boolean;
   dispatch(options: object, handler: object): unknown;
 }
 

@@ -104,7 +104,7 @@ for (const [name, choose] of Object.entries(CLIENTS)) {
       const { client } = await listen(t, http.createServer(async (_, response) => {
         while (!isReading && written * 1000 < bytesMax) {
           written += linesPerWrite;
-          if (!response.write(`${line}\n`.repeat(linesPerWrite))) await once(response, 'drain');
+          if (!response.write(Buffer.from(`${line}\n`.repeat(linesPerWrite)))) await once(response, 'drain');
         }
         response.end();
       }));

@@ -64,6 +64,26 @@ describe('wrs-client/testing', { concurrency: 2, timeout: 2 * PATIENCE_MS }, () 
     assert.deepEqual([existsSync(data), await isGone(server.url)], [false, true]);
   });
 
+  test('the package works under the mock timers of node:test', async () => {
+    const { stdout } = await runScript("process.argv = ['', '', 'import', 'before']; await import('./mock-timers.mjs');");
+    assert.equal(stdout, 'finished\n');
+  });
+
+  test('fake timers do not block a request while the dispatcher has an idle connection', async () => {
+    await runWithServer(`
+      import { mock } from 'node:test';
+      import { Agent, setGlobalDispatcher } from 'undici';
+      import { Relay } from 'wrs-client/backend';
+      setGlobalDispatcher(new Agent());
+      const { url, apiToken, stop } = await startServer();
+      const publish = () => new Relay(url, apiToken, { retryFor: 0 }).publish('room:1', 'hello');
+      await publish();
+      await new Promise(setImmediate);
+      mock.timers.enable();
+      for (let count = 0; count < 3; count += 1) await publish();
+      await stop();`);
+  });
+
   test('only the namespaces of a file are used', async (t) => {
     const folder = await folderWith(t, {
       'wrs.toml': PRODUCTION,

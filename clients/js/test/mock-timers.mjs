@@ -1,4 +1,4 @@
-// Uses each kind of wait in the installed package under the mock timers of node:test. See test_npm_package.py.
+// Uses each kind of wait in the package under the mock timers of node:test. testing.test.mjs runs it, and test_npm_package.py in an installed copy.
 // The arguments are `require` or `import`, and whether the timers are mocked `before` or `after` the package loads.
 
 import assert from 'node:assert/strict';
