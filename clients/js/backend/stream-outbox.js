@@ -5,25 +5,42 @@ const CHARACTERS_PER_MESSAGE = 8000;
 const UNSENT_BYTES_MAX = 8 * 1024 * 1024;
 
 /** @typedef {{ text?: string, events?: unknown[], progress?: unknown }} Content */
+/** @typedef {{ text: string, events: string[], eventsLength: number }} Part Events are JSON. Their length includes a comma for each. */
+
+/** @returns {Part} */
+const newPart = (text = '') => ({ text, events: [], eventsLength: 0 });
 
 export class StreamOutbox {
-  /** A message's events follow its text, so text after an event starts a new part. Events are JSON. @type {{ text: string, events: string[] }[]} */
+  /** A message's events follow its text, so text after an event starts a new part. @type {Part[]} */
   #parts = [];
   #bytes = 0;
   /** @type {unknown} */
   #progress;
+  #eventBytesMax = 0;
 
   /** Whether text or events are waiting. */
   get hasOutput() {
     return this.#parts.length > 0;
   }
 
-  get hasTextAfterEvent() {
-    return this.#parts.length > 1;
+  /** Whether the next message can take no more output, because it is full or text follows its events. */
+  get hasBacklog() {
+    const [first, second] = this.#parts;
+    if (!first || second) return Boolean(second);
+    return first.text.length + first.eventsLength >= Math.max(CHARACTERS_PER_MESSAGE, first.text ? 0 : this.#eventBytesMax);
+  }
+
+  get isHalfFull() {
+    return this.#bytes > UNSENT_BYTES_MAX / 2;
   }
 
   get hasProgress() {
     return this.#progress !== undefined;
+  }
+
+  /** Lets a message without text carry this many bytes of events, for a caller that knows that the server accepts them. @param {number} bytes */
+  allowEventBytes(bytes) {
+    this.#eventBytesMax = bytes;
   }
 
   /** @param {string} text */
@@ -33,16 +50,17 @@ export class StreamOutbox {
     this.#reserve(text);
     const last = this.#parts.at(-1);
     if (last && !last.events.length) last.text += text;
-    else this.#parts.push({ text, events: [] });
+    else this.#parts.push(newPart(text));
   }
 
   /** @param {unknown} value */
   addEvent(value) {
     const json = toJson(value);
     this.#reserve(json);
-    const last = this.#parts.at(-1);
-    if (last) last.events.push(json);
-    else this.#parts.push({ text: '', events: [json] });
+    if (!this.hasOutput) this.#parts.push(newPart());
+    const last = this.#parts[this.#parts.length - 1];
+    last.events.push(json);
+    last.eventsLength += json.length + 1;
   }
 
   /** @param {unknown} value */
@@ -52,11 +70,12 @@ export class StreamOutbox {
 
   /** Removes the content of the next message. @returns {Content} */
   take() {
-    const part = this.#parts[0] ?? { text: '', events: [] };
+    const part = this.#parts[0] ?? newPart();
     const splitsPair = (part.text.codePointAt(CHARACTERS_PER_MESSAGE - 1) ?? 0) > 0xffff;
     const text = part.text.slice(0, CHARACTERS_PER_MESSAGE - Number(splitsPair));
     part.text = part.text.slice(text.length);
-    const events = part.text ? [] : part.events.splice(0, countFitting(part.events, text.length));
+    const events = part.text ? [] : part.events.splice(0, countFitting(part.events, text.length, text ? 0 : this.#eventBytesMax));
+    for (const json of events) part.eventsLength -= json.length + 1;
     if (!part.text && !part.events.length) this.#parts.shift();
     // A surrogate pair that was written in halves has been counted too high, so an empty outbox starts again at 0.
     this.#bytes = this.hasOutput ? this.#bytes - Buffer.byteLength(text + events.join('')) : 0;
@@ -76,13 +95,17 @@ export class StreamOutbox {
   }
 }
 
-/** How many of the events fit into a message that has `used` characters. An empty message takes one of any size. @param {string[]} events @param {number} used */
-function countFitting(events, used) {
+/**
+ * How many of the events fit into a message that has `used` characters, or else into `bytesMax`. An empty message takes one of any size.
+ * @param {string[]} events @param {number} used @param {number} bytesMax
+ */
+function countFitting(events, used, bytesMax) {
   let count = 0;
-  for (let total = used; count < events.length; count += 1) {
+  for (let total = used, bytes = 0; count < events.length; count += 1) {
     const isEmpty = total === 0;
     total += events[count].length + 1;
-    if (total > CHARACTERS_PER_MESSAGE && !isEmpty) break;
+    bytes += Buffer.byteLength(events[count]) + 1;
+    if (total > CHARACTERS_PER_MESSAGE && bytes > bytesMax && !isEmpty) break;
   }
   return count;
 }

@@ -14,6 +14,12 @@ export const HEARTBEAT_SECONDS = 10;
 // A writer that has made no request for this long checks whether it was stopped.
 const CHECK_SECONDS = 1;
 
+/** The key under which a block's `out` has its sender, for `chatRoute`. It is registered, because an application can load both builds of this package. */
+export const SENDER = Symbol.for('wrs-client.stream-sender');
+
+/** Both clocks, because the monotonic one stops while a machine is suspended, and the other can be set back. */
+const readClocks = () => ({ monotonic: now(), wall: Date.now() });
+
 export class StreamSender {
   #channel;
   #options;
@@ -24,8 +30,11 @@ export class StreamSender {
   #isDraining = false;
   #sentAt = 0;
   #requestedAt = 0;
+  /** When the last message that the server has confirmed was sent. */
+  #confirmedAt = readClocks();
   #sending = Promise.resolve();
   #wake = () => {};
+  #onRoom = () => {};
 
   /** @param {StreamChannel} channel @param {StreamOptions} options */
   constructor(channel, options) {
@@ -38,10 +47,16 @@ export class StreamSender {
     return this.#interruption.signal;
   }
 
+  /** For how many milliseconds readers may have seen no message. */
+  get silenceMs() {
+    return Math.max(now() - this.#confirmedAt.monotonic, Date.now() - this.#confirmedAt.wall);
+  }
+
   /** Only the first interruption counts. @param {unknown} error */
   interrupt(error) {
     this.#interruption.abort(error);
     this.#wake();
+    this.#onRoom();
   }
 
   /** Publishes the first message. Throws if the block must not run. */
@@ -59,6 +74,11 @@ export class StreamSender {
     const interval = this.#interval;
     change(this.#isMuted ? new StreamOutbox() : this.#outbox);
     if (this.#interval < interval) this.#wake();
+  }
+
+  /** Resolves when at least half of the outbox is free, or nothing more will be sent. Only one caller may wait at a time. */
+  async waitForRoom() {
+    while (this.#isActive && this.#outbox.isHalfFull) await new Promise((resolve) => { this.#onRoom = () => resolve(undefined); });
   }
 
   /** Accepts nothing more, and resolves when the rest is sent or cannot be sent. */
@@ -81,8 +101,8 @@ export class StreamSender {
   /** The seconds from the last message to the next. */
   get #interval() {
     const { interval } = this.#options;
-    // Text after an event needs a message of its own, so waiting would merge nothing and let the stream fall behind.
-    if (this.#outbox.hasTextAfterEvent) return interval ?? 0;
+    // Waiting would merge nothing more into the next message, and let the stream fall behind.
+    if (this.#outbox.hasBacklog) return interval ?? 0;
     if (this.#outbox.hasOutput || this.#isDraining) return interval ?? TEXT_INTERVAL_SECONDS;
     return this.#outbox.hasProgress ? interval ?? PROGRESS_INTERVAL_SECONDS : HEARTBEAT_SECONDS;
   }
@@ -105,9 +125,14 @@ export class StreamSender {
   }
 
   /** @param {object} content */
-  #send(content) {
-    this.#sentAt = now();
-    return this.#request(() => this.#channel.append(content));
+  async #send(content) {
+    const sentAt = readClocks();
+    this.#sentAt = sentAt.monotonic;
+    await this.#request(async () => {
+      await this.#channel.append(content);
+      this.#confirmedAt = sentAt;
+    });
+    this.#onRoom();
   }
 
   /** Turns an error of `request` into an interruption, unless a job can continue without its stream. @param {() => Promise<void>} request */

@@ -4,7 +4,7 @@
 import { RelayError, channelPath, warn } from './http.js';
 import { toJson } from './payload.js';
 import { StreamChannel, StreamClosed } from './stream-channel.js';
-import { HEARTBEAT_SECONDS, StreamSender } from './stream-sender.js';
+import { HEARTBEAT_SECONDS, SENDER, StreamSender } from './stream-sender.js';
 import { isNack, isRelease } from './worker.js';
 
 /** @import { Http } from './http.js' */
@@ -36,6 +36,7 @@ export async function writeStream(http, name, block, { task, interval, lastAttem
     result: null,
     error: null,
   };
+  Object.defineProperty(out, SENDER, { value: sender });
 
   /** Ends the stream, unless it has ended or another attempt will continue it. @param {unknown} [error] */
   async function endUnfinished(error) {

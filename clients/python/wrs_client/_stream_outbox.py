@@ -22,6 +22,8 @@ class _Part:
 
     chunks: collections.deque[str] = field(default_factory=collections.deque)
     events: collections.deque[str] = field(default_factory=collections.deque)
+    characters: int = 0
+    """The length of the text and the events, with a comma for each event."""
 
     def take_text(self) -> str:
         taken, room = [], CHARACTERS_PER_MESSAGE
@@ -31,6 +33,7 @@ class _Part:
                 self.chunks.appendleft(chunk[room:])
             taken.append(chunk[:room])
             room -= len(taken[-1])
+        self.characters -= CHARACTERS_PER_MESSAGE - room
         return "".join(taken)
 
     def take_events(self, used: int) -> list[str]:
@@ -39,6 +42,7 @@ class _Part:
         while self.events and (not used or used + len(self.events[0]) < CHARACTERS_PER_MESSAGE):
             taken.append(self.events.popleft())
             used += len(taken[-1]) + 1
+            self.characters -= len(taken[-1]) + 1
         return taken
 
 
@@ -57,8 +61,10 @@ class StreamOutbox:
         return bool(self._parts)
 
     @property
-    def has_text_after_event(self) -> bool:
-        return len(self._parts) > 1
+    def has_backlog(self) -> bool:
+        """Whether the next message can take no more output, because it is full or text follows its events."""
+        with self._lock:
+            return self._has_backlog()
 
     @property
     def has_progress(self) -> bool:
@@ -68,20 +74,24 @@ class StreamOutbox:
         if not text:
             return False
         with self._lock:
+            had_backlog = self._has_backlog()
             was_empty = self._reserve(text)
             if was_empty or self._parts[-1].events:
                 self._parts.append(_Part())
             self._parts[-1].chunks.extend(text[start : start + CHARACTERS_PER_MESSAGE] for start in range(0, len(text), CHARACTERS_PER_MESSAGE))
-            return was_empty
+            self._parts[-1].characters += len(text)
+            return was_empty or self._has_backlog() != had_backlog
 
     def add_event(self, value: Any) -> bool:
         encoded = to_json(value)
         with self._lock:
+            had_backlog = self._has_backlog()
             was_empty = self._reserve(encoded)
             if was_empty:
                 self._parts.append(_Part())
             self._parts[-1].events.append(encoded)
-            return was_empty
+            self._parts[-1].characters += len(encoded) + 1
+            return was_empty or self._has_backlog() != had_backlog
 
     def set_progress(self, value: Any) -> bool:
         # The copy fails here if the value is not JSON, and does not change with the caller's object.
@@ -111,6 +121,9 @@ class StreamOutbox:
             content |= self._progress
             self._progress = {}
         return content
+
+    def _has_backlog(self) -> bool:
+        return len(self._parts) > 1 or (bool(self._parts) and self._parts[0].characters >= CHARACTERS_PER_MESSAGE)
 
     def _reserve(self, text: str) -> bool:
         """Returns whether no text or event was waiting."""

@@ -91,8 +91,8 @@ class StreamSender:
         return not (self._interruption or self._is_muted)
 
     def _seconds_between_messages(self) -> float:
-        if self._outbox.has_text_after_event:
-            # That text needs a message of its own, so waiting would merge nothing and let the stream fall behind.
+        if self._outbox.has_backlog:
+            # Waiting would merge nothing more into the next message, and let the stream fall behind.
             default = 0.0
         elif self._outbox.has_output or self._is_draining:
             default = TEXT_SECONDS
