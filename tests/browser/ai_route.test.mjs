@@ -167,7 +167,7 @@ for (const version of Object.keys(PACKAGES)) {
       });
       const tabs = [await app.openTab({ onToolCall: assert.fail }), await app.openTab({ createTransport: releasedTransport, sync: `conversations:${app.user}` })];
       tabs[0].chat.sendMessage({ text: 'draw' });
-      await show(tabs, 'streaming', ['draw', '[output-available] …']);
+      await show(tabs, 'streaming', ['draw', '[input-streaming] …']);
       app.tool.resolve();
       const isWhole = ([file, call, text]) => file.url?.endsWith(large) && call.input.large === large && call.output === large && text.text === large;
       await soon(() => tabs.map(({ chat }) => [chat.status, isWhole(chat.lastMessage.parts)]), [['ready', true], ['ready', true]]);

@@ -1,13 +1,15 @@
 // Turns the events of an answer's stream into the chunk streams that the SDK reads. A chunk stream carries one attempt, from its start.
 import { joinDeltas } from './chunks.js';
+import { OmittedOutputs } from './omitted-outputs.js';
 
-/** @import { UIMessageChunk } from 'ai' */
+/** @import { UIMessage, UIMessageChunk } from 'ai' */
 /** @import { Client } from '../store/types.js' */
 /** @import { StreamView } from '../stream/types.js' */
 
 /**
  * @typedef {object} ReadListener
  * @property {(toolCallId: string) => void} onToolCall The SDK is about to pass this call to the page.
+ * @property {(signal: AbortSignal) => Promise<UIMessage[]>} loadMessages Returns the saved conversation.
  * @property {(hasReachedEnd: boolean) => void} onEnd Called once, however the chunk stream ends.
  */
 
@@ -123,7 +125,7 @@ export class Answer {
   }
 
   /** `signal` stops the reading, and not the answer. @param {AbortSignal | undefined} signal @param {ReadListener} listener @returns {ReadableStream<UIMessageChunk>} */
-  read(signal, { onToolCall, onEnd }) {
+  read(signal, { onToolCall, loadMessages, onEnd }) {
     let attempt = 0;
     let delivered = 0;
     let hasEnded = false;
@@ -131,6 +133,7 @@ export class Answer {
     const notify = () => wake();
     const unsubscribe = this.#view.subscribe(notify);
     const burst = new Burst();
+    const omitted = new OmittedOutputs(loadMessages, notify);
     signal?.addEventListener('abort', notify);
     this.#readers.add(notify);
 
@@ -141,13 +144,14 @@ export class Answer {
       signal?.removeEventListener('abort', notify);
       this.#readers.delete(notify);
       unsubscribe();
+      omitted.cancel();
       wake();
       onEnd(hasReachedEnd);
     };
 
     /** Resolves to an error if the wait has reached its limit. @returns {Promise<Error | void>} */
     const nextChange = () => new Promise((resolve) => {
-      const limit = this.#waitLimit;
+      const limit = omitted.isLoading ? null : this.#waitLimit;
       const timer = limit ? setTimeout(() => resolve(limit.error), limit.ms) : undefined;
       wake = () => resolve(clearTimeout(timer));
     });
@@ -165,11 +169,17 @@ export class Answer {
           const { chunk, next } = chunkAt(view.events, delivered);
           delivered = next;
           if (chunk.type === 'tool-input-available') onToolCall(chunk.toolCallId);
+          omitted.note(chunk);
           controller.enqueue(chunk);
           return;
         }
         const outcome = isInterrupted ? interruption('The answer is no longer read.') : outcomeOf(view);
-        const error = outcome === undefined ? await nextChange() : outcome;
+        const output = outcome === null && omitted.take();
+        if (output) {
+          controller.enqueue(output);
+          return;
+        }
+        const error = outcome === undefined || (outcome === null && omitted.isLoading) ? await nextChange() : outcome;
         burst.reset();
         if (error === undefined) continue;
         this.#error = error;

@@ -1,4 +1,4 @@
-// Joins the deltas of an answer. The SDK copies and renders the whole message for each chunk, so fewer chunks are much cheaper.
+// Joins the deltas and the preliminary outputs of an answer. The SDK copies and renders the whole message for each chunk, so fewer chunks are much cheaper.
 
 /** @import { UIMessageChunk } from 'ai' */
 
@@ -9,6 +9,9 @@ export function joinDeltas(first, second) {
   }
   if (first.type === 'tool-input-delta' && second.type === first.type && second.toolCallId === first.toolCallId) {
     return { ...first, inputTextDelta: first.inputTextDelta + second.inputTextDelta };
+  }
+  if (first.type === 'tool-output-available' && first.preliminary && second.type === first.type && second.toolCallId === first.toolCallId) {
+    return { ...first, ...second, output: second.output, preliminary: second.preliminary };
   }
   return null;
 }

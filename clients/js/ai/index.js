@@ -75,10 +75,11 @@ export function chatTransport(client, options = {}) {
     return answer;
   }
 
-  /** @param {Answer} answer @param {{ chatId: string, abortSignal?: AbortSignal }} request */
-  function read(answer, { chatId, abortSignal }) {
+  /** @param {Answer} answer @param {Pick<SendRequest, 'chatId' | 'headers'> & { abortSignal?: AbortSignal }} request */
+  function read(answer, { chatId, headers, abortSignal }) {
     return answer.read(abortSignal, {
       onToolCall: (toolCallId) => syncsOf(chatId).forEach((sync) => sync.onToolCall(toolCallId)),
+      loadMessages: async (signal) => (await route.load(chatId, { headers, signal })).messages,
       onEnd: (hasReachedEnd) => syncsOf(chatId).forEach((sync) => sync.onReadEnd(answer, hasReachedEnd)),
     });
   }

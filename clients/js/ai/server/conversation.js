@@ -7,6 +7,7 @@ import { randomId } from '../../backend/random-id.js';
 import { closeAs, healthOf, rebuild } from './inspect.js';
 import { Refusal } from './refusal.js';
 import { Row } from './row.js';
+import { saveAnswer } from './save-answer.js';
 import { INTERRUPTED, STOPPED, accept, endTurn, mayRetry, saveRebuilt, startTurn } from './state.js';
 import { Writer } from './writer.js';
 
@@ -43,7 +44,7 @@ export class Conversation {
   async load() {
     const { state: { messages, stream, revision, ending }, isChecked } = await this.#loadChecked(OPTIONAL_MS_MAX);
     /** @type {LoadDetails} */
-    const wrs = { user: this.#user, channel: this.#channel, revision, error: ending?.error ?? null, isRelayDown: !isChecked };
+    const wrs = { user: this.#user, channel: this.#channel, revision, error: ending?.error ?? null, isRelayDown: !isChecked && !this.#row.hasStartedUpdate };
     return { messages, stream, wrs };
   }
 
@@ -163,7 +164,7 @@ export class Conversation {
     if (turn.isClaimed) {
       await closeAs(relay, stream, wanted);
       const { answer, ending } = await rebuild(relay, stream, messages);
-      await this.#row.update((state) => saveRebuilt(state, stream, answer, ending));
+      await saveAnswer(this.#row, saveRebuilt, { stream, answer, ending });
     } else if (await this.#updateUnclaimed(turn.id, (state) => endTurn(state, undefined, wanted))) {
       this.#background.add(`close ${stream}`, closeAs(relay, stream, wanted));
     }

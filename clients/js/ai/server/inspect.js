@@ -9,7 +9,7 @@ import { COMPLETE, STOPPED, failure } from './state.js';
 /** @import { Ending, Turn } from '../internal.js' */
 
 // A writer publishes at least every 10 seconds, even while a tool runs.
-const SILENCE_MS_MAX = 30_000;
+export const SILENCE_MS_MAX = 30_000;
 // A node can lag behind the one that has closed the stream.
 const READS_MAX = 5;
 const READ_PAUSE_MS = 200;

@@ -5,6 +5,7 @@ import { isOpen, isToolCall } from '../tool-calls.js';
 
 /** @import { UIMessage, UIMessageChunk } from 'ai' */
 /** @import { ToolCall } from '../tool-calls.js' */
+/** @typedef {Extract<UIMessageChunk, { data: unknown }>} DataChunk */
 
 const NO_RESULT = 'The tool call was interrupted and has no result. The tool may have run.';
 const NOT_APPROVED = 'The user has not approved this call.';
@@ -12,6 +13,8 @@ const NOT_APPROVED = 'The user has not approved this call.';
 export class Draft {
   /** @type {UIMessageChunk[]} */
   #chunks = [];
+  /** The first chunk of each data part that has an id. @type {Map<string, DataChunk>} */
+  #dataChunks = new Map();
   #continued;
 
   /** @param {UIMessage[]} messages The turn's input. */
@@ -27,6 +30,10 @@ export class Draft {
 
   /** @param {UIMessageChunk} chunk */
   add(chunk) {
+    // A route of version 0.5 can start another message instead of continuing the last one.
+    if (chunk.type === 'start' && chunk.messageId && chunk.messageId !== this.continuedId) this.#continued = undefined;
+    if (/** @type {string} */ (chunk.type) === 'reset-step') this.#dataChunks.clear();
+    if ('data' in chunk && (chunk.transient || this.#replaceData(chunk))) return;
     const last = this.#chunks.at(-1);
     const joined = last && joinDeltas(last, chunk);
     if (joined) this.#chunks.pop();
@@ -35,20 +42,51 @@ export class Draft {
 
   /** Returns `undefined` for an answer without content, which providers refuse as input. */
   async toMessage() {
-    // `require` cannot load version 7 of the SDK on every version of Node.js.
-    const { readUIMessageStream } = await import('ai');
-    const stream = new ReadableStream({
-      start: (controller) => {
-        for (const chunk of this.#chunks) controller.enqueue(chunk);
-        controller.close();
-      },
-    });
-    const onError = (/** @type {unknown} */ error) => warn('A chunk does not fit its answer, which is saved up to that chunk.', error);
-    let message = this.#continued;
-    for await (message of readUIMessageStream({ message: structuredClone(message), stream, onError }));
+    const message = await build(this.#continued, this.#chunks);
     if (!message?.parts.some((part) => part.type !== 'step-start' && !isEmptyText(part))) return undefined;
     // The SDK leaves undefined fields, which some databases refuse.
     return /** @type {UIMessage} */ (JSON.parse(JSON.stringify(message)));
+  }
+
+  /** Returns whether `chunk` has updated an earlier one. A document that is sent with each token is thus kept once. @param {DataChunk} chunk */
+  #replaceData(chunk) {
+    if (typeof chunk.id !== 'string') return false;
+    const key = JSON.stringify([chunk.type, chunk.id]);
+    const earlier = this.#dataChunks.get(key);
+    if (earlier) earlier.data = chunk.data;
+    else this.#dataChunks.set(key, chunk);
+    return Boolean(earlier);
+  }
+}
+
+/** Whether a tab renders after this chunk. It does not show a step that has no content. @param {UIMessageChunk} chunk */
+function isRendered(chunk) {
+  return chunk.type === 'finish' ? chunk.messageMetadata !== undefined : chunk.type !== 'start-step' && chunk.type !== 'finish-step';
+}
+
+/**
+ * The SDK's `readUIMessageStream` would copy the whole message for each chunk, so this uses the code behind its `onFinish`.
+ * @param {UIMessage | undefined} continued @param {UIMessageChunk[]} chunks @returns {Promise<UIMessage | undefined>}
+ */
+async function build(continued, chunks) {
+  const rendered = chunks.slice(0, chunks.findLastIndex(isRendered) + 1);
+  if (!rendered.length) return continued;
+  // `require` cannot load version 7 of the SDK on every version of Node.js.
+  const { createUIMessageStream } = await import('ai');
+  let message;
+  const reader = createUIMessageStream({
+    originalMessages: continued ? [continued] : [],
+    execute: ({ writer }) => rendered.forEach((chunk) => writer.write(chunk)),
+    onFinish: ({ responseMessage }) => { message = responseMessage; },
+  }).getReader();
+  let applied = 0;
+  try {
+    while (!(await reader.read()).done) applied++;
+    return message;
+  } catch (error) {
+    if (applied === rendered.length) throw error;
+    warn('A chunk does not fit its answer, which is saved up to that chunk.', error);
+    return build(continued, rendered.slice(0, applied));
   }
 }
 

@@ -1,4 +1,5 @@
 // One conversation in the application's store. Every change is a compare-and-set, so backends need no lock.
+import { warn } from '../../backend/http.js';
 import { Refusal } from './refusal.js';
 import { toState } from './state.js';
 
@@ -7,12 +8,22 @@ import { toState } from './state.js';
 
 // Each conflict means that another save has succeeded, and a turn has only a few.
 const CONFLICTS_MAX = 20;
+// `JSON.stringify` escapes a surrogate only if it has no partner. An escaped backslash is matched so that it cannot start an escape.
+const NUL_OR_LONE_SURROGATE = /(\\\\)|\\u(?:0000|d[89a-f][\da-f]{2})/g;
+
+/** Replaces the characters that a column such as PostgreSQL's `jsonb` refuses. Returns `null` if there are none. @param {State} state @returns {State | null} */
+function withStorableText(state) {
+  const json = JSON.stringify(state);
+  const replaced = json.replace(NUL_OR_LONE_SURROGATE, (match, backslash) => backslash ?? '\ufffd');
+  return replaced === json ? null : JSON.parse(replaced);
+}
 
 export class Row {
   #store;
   #user;
   #id;
   #onChange;
+  #hasStartedUpdate = false;
 
   /** @param {ChatStore<unknown>} store @param {string} user @param {string} id @param {() => void} onChange Called after a change that tabs can see. */
   constructor(store, user, id, onChange) {
@@ -22,23 +33,44 @@ export class Row {
     this.#onChange = onChange;
   }
 
+  /** Work that has failed or stalled after this point was held up by the store, and not by wrs. */
+  get hasStartedUpdate() {
+    return this.#hasStartedUpdate;
+  }
+
   async load() {
     return (await this.#read()).state;
   }
 
   /** Saves and returns the result of `change`, unless that is `null`. @param {(state: State) => State | null} change */
   async update(change) {
+    this.#hasStartedUpdate = true;
     for (let conflicts = 0; conflicts < CONFLICTS_MAX; conflicts++) {
       const { state, version } = await this.#read();
       const next = change(state);
       if (!next) return null;
-      const isSaved = await this.#store.save(this.#user, this.#id, next, version);
-      if (typeof isSaved !== 'boolean') throw new TypeError('store.save must return true or false.');
-      if (!isSaved) continue;
+      const saved = await this.#write(next, version);
+      if (!saved) continue;
       if (next.messages !== state.messages || next.stream !== state.stream) this.#onChange();
-      return next;
+      return saved;
     }
     throw new Refusal('unavailable', `The store has refused ${CONFLICTS_MAX} saves in a row.`);
+  }
+
+  /** Returns what was saved, or `null` after a conflict. @param {State} state @param {unknown} version @returns {Promise<State | null>} */
+  async #write(state, version) {
+    let isSaved;
+    try {
+      isSaved = await this.#store.save(this.#user, this.#id, state, version);
+    } catch (error) {
+      const storable = withStorableText(state);
+      if (!storable) throw error;
+      const saved = await this.#write(storable, version);
+      if (saved) warn(`The store has refused the chat ${this.#id} of ${this.#user}, so NUL characters and lone surrogates were replaced.`, error);
+      return saved;
+    }
+    if (typeof isSaved !== 'boolean') throw new TypeError('store.save must return true or false.');
+    return isSaved ? state : null;
   }
 
   async #read() {

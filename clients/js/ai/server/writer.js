@@ -1,16 +1,24 @@
 // Runs a claimed turn: passes the model's chunks to the stream, and saves the answer before the stream ends.
 import { warn } from '../../backend/http.js';
 import { randomId } from '../../backend/random-id.js';
+import { SENDER } from '../../backend/stream-sender.js';
 import { Draft } from './message.js';
 import { placeholderOf } from './placeholder.js';
+import { saveAnswer } from './save-answer.js';
 import { COMPLETE, INTERRUPTED, STOPPED, failure, saveWritten } from './state.js';
+import { Watchdog } from './watchdog.js';
 
 /** @import { UIMessageChunk } from 'ai' */
+/** @import { StreamSender } from '../../backend/stream-sender.js' */
 /** @import { StreamWriter } from '../../backend/types.js' */
 /** @import { Ending } from '../internal.js' */
 /** @import { Settings } from './settings.js' */
 /** @import { Row } from './row.js' */
 /** @import { ChatTurn } from './types.js' */
+
+// Long enough for the failover of a managed database. The stream's heartbeats keep the turn alive meanwhile.
+const STORE_OUTAGE_SECONDS_MAX = 120;
+const NOT_SAVED = failure('The answer could not be saved.');
 
 export class Writer {
   #settings;
@@ -19,10 +27,7 @@ export class Writer {
   #input;
   #draft;
   #messageId;
-  #controller = new AbortController();
-  /** @type {Ending | null} */
-  #ending = null;
-  #isSaved = false;
+  #hasStarted = false;
 
   /** @param {Settings} settings @param {Row} row @param {string} stream @param {Omit<ChatTurn, 'signal'>} input @param {string} messageId The id of a new answer. */
   constructor(settings, row, stream, input, messageId = randomId(16)) {
@@ -35,43 +40,52 @@ export class Writer {
   }
 
   async write() {
+    let ending = STOPPED;
     try {
       // The stream gets no `task`, because a job's block runs even if its stream has already failed.
       await this.#settings.relay.stream(this.#stream, (out) => this.#block(out));
     } catch (error) {
       warn(`The answer in ${this.#stream} has failed.`, error);
-      this.#ending ??= INTERRUPTED;
+      ending = INTERRUPTED;
     }
-    // The block has not started, or its save has failed.
-    if (!this.#isSaved) await this.#save(this.#ending ?? STOPPED);
+    if (!this.#hasStarted) await this.#save(ending);
   }
 
   /** @param {StreamWriter} out */
   async #block(out) {
+    this.#hasStarted = true;
+    /** @type {StreamSender} */
+    const sender = Reflect.get(out, SENDER);
     /** A tool can ignore its signal, so the writer does not wait for it. @type {Promise<Ending>} */
     const interrupted = new Promise((resolve) => {
       out.signal.addEventListener('abort', () => resolve(out.signal.reason?.reason === 'stopped' ? STOPPED : INTERRUPTED));
     });
+    const watchdog = new Watchdog(sender);
     let cause;
-    const ending = this.#ending = await Promise.race([interrupted, this.#copyChunks(out)]).catch((error) => {
+    const wanted = await Promise.race([interrupted, this.#copyChunks(out, sender, watchdog.signal)]).catch((error) => {
       cause = error;
       return failure();
     });
-    if (!ending.isComplete) this.#controller.abort();
+    watchdog.end(wanted.isComplete);
+    const ending = await this.#save(wanted);
     out.error = ending.error;
-    await this.#save(ending);
     out.signal.throwIfAborted();
     if (ending.error !== null) throw cause ?? new Error(ending.error);
   }
 
-  /** @param {StreamWriter} out @returns {Promise<Ending>} */
-  async #copyChunks(out) {
+  /** @param {StreamWriter} out @param {StreamSender} sender @param {AbortSignal} signal @returns {Promise<Ending>} */
+  async #copyChunks(out, sender, signal) {
+    if (signal.aborted) return INTERRUPTED;
+    // A stream sends one message per round trip, so their size limits its speed.
+    sender.add((outbox) => outbox.allowEventBytes(this.#settings.maxChunkBytes));
     this.#add(out, { type: 'start' });
-    const result = await this.#settings.run({ ...structuredClone(this.#input), signal: this.#controller.signal });
+    const result = await this.#settings.run({ ...structuredClone(this.#input), signal });
     /** @type {Ending} */
     let ending = COMPLETE;
     for await (const chunk of 'toUIMessageStream' in result ? result.toUIMessageStream() : result) {
-      if (out.signal.aborted) break;
+      // A model that is faster than the connection to wrs has to wait, or the outbox would overflow.
+      await sender.waitForRoom();
+      if (signal.aborted) break;
       // A tab can send again as soon as it sees an error, so errors wait for the save.
       if (chunk.type === 'error') ending = failure(chunk.errorText);
       else if (chunk.type === 'abort') ending = INTERRUPTED;
@@ -89,10 +103,14 @@ export class Writer {
     out.event(Buffer.byteLength(json) > this.#settings.maxChunkBytes ? placeholderOf(copy) : copy);
   }
 
-  /** @param {Ending} ending */
+  /** Returns how the turn has ended. If nothing was saved, the next request takes the answer from the stream. @param {Ending} ending */
   async #save(ending) {
-    const answer = await this.#draft.toMessage();
-    await this.#row.update((state) => saveWritten(state, this.#stream, answer, ending));
-    this.#isSaved = true;
+    try {
+      const answer = await this.#draft.toMessage();
+      return await saveAnswer(this.#row, saveWritten, { stream: this.#stream, answer, ending }, STORE_OUTAGE_SECONDS_MAX);
+    } catch (error) {
+      warn(`Cannot save the answer in ${this.#stream}.`, error);
+      return NOT_SAVED;
+    }
   }
 }
