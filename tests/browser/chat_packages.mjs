@@ -33,6 +33,9 @@ export function importServer(version, edits = []) {
   return import(pathToFileURL(join(folder, 'ai/server/index.js')));
 }
 
+/** For programs outside this folder, which cannot resolve its packages. */
+export const importSdk = (version) => import(PACKAGES[version].ai);
+
 export async function importReleasedTransport() {
   const folder = mkdtempSync(join(parent, 'released-'));
   execFileSync('tar', ['-x', '-C', folder], { input: git('archive', `${RELEASE}:clients/js`, 'ai', 'package.json') });

@@ -3,6 +3,7 @@
 import { Relay } from '../../../clients/js/backend/index.js';
 import { SETTINGS } from '../users.mjs';
 import { sleep } from './clock.mjs';
+import { DatabaseError } from './database.mjs';
 import { Line } from './line.mjs';
 
 // The slow tool takes longer than a writer may be silent.
@@ -58,11 +59,14 @@ export class Backend {
   handle(url, method, cause) {
     const request = { url: `http://localhost${url}`, body: [Buffer.from(JSON.stringify(cause.post ?? ''))], json: async () => cause.post };
     const respond = async () => {
-      const response = await this.#route(cause)[method](request);
-      return { status: response.status, text: await response.text() };
+      if (method === 'DELETE') this.#world.checks.onStop(cause.user, 1);
+      const response = await this.#route(cause)[method](request).finally(() => method === 'DELETE' && this.#world.checks.onStop(cause.user, -1));
+      const text = await response.text();
+      this.#world.checks.onResponse(text);
+      return { status: response.status, text };
     };
     return Promise.race([this.#crashed, this.#io(respond).catch((error) => {
-      if (!this.#world.product.releasedRoute) this.#world.checks.fail('no-exception', error.stack);
+      if (!this.#world.product.releasedRoute && !(error instanceof DatabaseError)) this.#world.checks.fail('no-exception', error.stack);
       return { status: 500, text: '' };
     })]);
   }
@@ -81,19 +85,16 @@ export class Backend {
 
   /** A route has no state, so each request gets its own, whose store knows the cause of each save. */
   #route(cause) {
-    const { product, store, checks, options, random } = this.#world;
-    const save = (user, id, value, version) => {
-      const isSaved = store.save(user, id, value, version);
-      if (isSaved) checks.onSave(user, store.load(user, id).value, cause);
-      return isSaved;
-    };
+    const { product, database, options, random } = this.#world;
+    const load = (user, id) => database.load(user, id);
+    const save = (user, id, value, version) => database.save(user, id, value, version, cause);
     if (product.releasedRoute) return this.#releasedRoute(cause, save);
     const slowly = (operation) => (...args) => this.#io(async () => {
       await sleep(random.pick([0.002, 0.002, 0.02, 0.1]));
       return operation(...args);
     });
     const run = (turn) => this.#answer(turn);
-    return product.chatRoute({ ...options, relay: this.#relay, user: () => cause.user, store: { load: slowly(store.load), save: slowly(save) }, run });
+    return product.chatRoute({ ...options, relay: this.#relay, user: () => cause.user, store: { load: slowly(load), save: slowly(save) }, run });
   }
 
   #releasedRoute({ user, post }, save) {
@@ -107,9 +108,10 @@ export class Backend {
     return releasedRoute({ relay: this.#relay, currentUser: () => user, runAgent, table });
   }
 
-  /** Yields the chunks of `streamText`, which is too slow for this test. A prompt names its tool, and the tools ignore their signal. */
+  /** Yields the chunks of `streamText`, which is too slow for this test. A prompt names its tool, and a tool that has started ignores its signal. */
   async* #answer({ messages, signal, user, body }) {
-    const { checks } = this.#world;
+    const { checks, database } = this.#world;
+    const { stream } = checks.savedOf(user);
     const pause = (seconds) => sleep(seconds).then(() => this.#step());
     const { role, parts } = messages.at(-1);
     checks.onRun(body.request, messages);
@@ -122,6 +124,7 @@ export class Backend {
     yield* [{ type: 'start-step' }, { type: 'text-start', id: 'text' }, { type: 'text-delta', id: 'text', delta: `${user} ` }];
     await pause(0.5);
     if (signal.aborted) return;
+    checks.onNextStep(user, stream);
     yield* [{ type: 'text-delta', id: 'text', delta: `answer${body.request}.` }, { type: 'text-end', id: 'text' }];
     const toolName = role === 'user' ? parts[0].text.split(' ')[1] : 'talk';
     const toolCallId = crypto.randomUUID();
@@ -130,7 +133,9 @@ export class Backend {
     if (toolName === 'book') yield { type: 'tool-approval-request', toolCallId, approvalId: `for-${toolCallId}` };
     if (toolName in TOOL_SECONDS) {
       await pause(TOOL_SECONDS[toolName]);
-      yield { type: 'tool-output-available', toolCallId, output: toolName === 'draw' ? IMAGE : 'done' };
+      const output = toolName === 'draw' ? IMAGE : database.pickOutput('done');
+      checks.onOutput(toolCallId, output);
+      yield { type: 'tool-output-available', toolCallId, output };
     }
     yield { type: 'finish' };
   }

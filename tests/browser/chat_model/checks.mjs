@@ -1,8 +1,10 @@
-// The invariants that must hold at every save, run and render. They know only the messages and the stream of a saved value.
+// The invariants that must hold at every save, run and render. They know only the messages, the stream and the error of a saved value.
 
 import { isDeepStrictEqual } from 'node:util';
+import { REFUSED_OUTPUTS } from './database.mjs';
 
 const RETRIED_RUNS_MAX = 3;
+const SILENCE_MS_MAX = 30_000;
 
 const textOf = (message) => message?.parts.map(({ text }) => text ?? '').join('') ?? '';
 const callsOf = (message) => message?.parts.filter(({ toolCallId }) => toolCallId) ?? [];
@@ -15,8 +17,10 @@ export const describe = (messages) => messages.map((message) => `${textOf(messag
 
 export class Checks {
   violations = [];
-  /** Whether a fault may have interrupted a writer. */
+  /** Whether a fault may have interrupted a turn. */
   mayInterrupt = false;
+  /** Whether a fault may have kept a running writer from wrs or from saving. A short outage of the database does not. */
+  mayLoseWriter = false;
   #log;
   #retries;
   #runs = new Map();
@@ -24,7 +28,13 @@ export class Checks {
   #everSaved = new Set();
   /** The chunks that the server has confirmed, by stream. */
   #streamed = new Map();
+  #appendedAt = new Map();
   #expired = new Set();
+  /** The number of Stop requests in flight, by user, and the streams that they may have reached. */
+  #stops = new Map();
+  #stopped = new Set();
+  /** What each call of a server's tool has returned. */
+  #outputs = new Map();
   #values = new Map();
 
   constructor(log, retries) {
@@ -43,6 +53,27 @@ export class Checks {
 
   onAppend(stream, chunks) {
     this.#streamed.set(stream, [...this.#streamed.get(stream) ?? [], ...chunks]);
+    this.#appendedAt.set(stream, performance.now());
+  }
+
+  /** `change` is 1 at the start of the request, and -1 at its end. */
+  onStop(user, change) {
+    this.#stops.set(user, (this.#stops.get(user) ?? 0) + change);
+    this.#stopped.add(this.savedOf(user).stream);
+  }
+
+  onOutput(toolCallId, output) {
+    this.#outputs.set(toolCallId, output);
+  }
+
+  /** The agent has found its signal not aborted. A Stop can take a moment to arrive, but a writer can know that it has been silent. */
+  onNextStep(user, stream) {
+    const wasSilent = performance.now() - this.#appendedAt.get(stream) > SILENCE_MS_MAX;
+    this.#expect(!wasSilent || this.savedOf(user).stream === stream, 'no-step-after-end', 'an agent has continued after its turn was found dead');
+  }
+
+  onResponse(text) {
+    this.#expect(this.mayLoseWriter || !text.includes('"isRelayDown":true'), 'wrs-is-not-blamed', 'a load has reported that wrs is down');
   }
 
   onExpiry(stream) {
@@ -76,6 +107,7 @@ export class Checks {
   onSave(user, after, cause) {
     const before = this.savedOf(user);
     this.#values.set(user, after);
+    if (this.#stops.get(user)) this.#stopped.add(after.stream);
     this.#log(`saved ${user} ${after.stream?.slice(-4) ?? 'idle'}: ${describe(after.messages)}`);
     this.#expect(ownersOf(after.messages).every((owner) => owner === user), 'same-user', `a message of another user was saved for ${user}`);
     this.#expect(new Set(after.messages.map(({ id }) => id)).size === after.messages.length, 'prompt-once', 'a message is saved twice');
@@ -89,7 +121,7 @@ export class Checks {
     }
     if (post && !isEdit) this.#checkStart(before.messages.at(-1), post.messages.at(-1));
     for (const { id } of after.messages) this.#everSaved.add(id);
-    if (before.stream && !after.stream && !this.#expired.has(before.stream)) this.#checkEnd(before.stream, after.messages.at(-1));
+    if (before.stream && !after.stream && !this.#expired.has(before.stream)) this.#checkEnd(before.stream, after);
   }
 
   #checkCalls(old, kept) {
@@ -106,12 +138,27 @@ export class Checks {
     else this.#expect(last.id === posted.id && textOf(last) === textOf(posted), 'response-once', 'an outdated response has started a turn');
   }
 
-  #checkEnd(stream, last) {
+  #checkEnd(stream, { messages, ending }) {
+    const last = messages.at(-1);
     const chunks = this.#streamed.get(stream) ?? [];
     const hasCall = ({ toolCallId }) => !toolCallId || callsOf(last).some((call) => call.toolCallId === toolCallId);
     const text = chunks.map(({ delta }) => delta ?? '').join('');
     this.#expect(!text || (last.role === 'assistant' && textOf(last).includes(text) && chunks.every(hasCall)), 'partial-is-kept', `"${text}" was not saved`);
     const waitsForPage = ({ type, state }) => type === 'tool-locate' || state === 'approval-requested';
     this.#expect(callsOf(last).filter(isOpen).every(waitsForPage), 'calls-are-closed', "a server's tool is open after its turn");
+    if (this.mayLoseWriter || this.#stopped.has(stream)) return;
+    for (const call of callsOf(last).filter(({ toolCallId }) => chunks.some((chunk) => chunk.toolCallId === toolCallId))) this.#checkWhole(call, ending?.error);
+  }
+
+  /** A writer that nothing has interrupted saves all that the database takes, and reports the rest. */
+  #checkWhole(call, error) {
+    const output = this.#outputs.get(call.toolCallId);
+    if (output === REFUSED_OUTPUTS.large || output === REFUSED_OUTPUTS.nested) {
+      this.#expect(/not be saved/.test(call.errorText) && /not be saved/.test(error), 'whole-is-saved', 'a reduced answer does not say so');
+    } else if (output) {
+      this.#expect(call.output === output.toWellFormed().replace('\0', '\ufffd'), 'whole-is-saved', `the output of ${call.type} is lost`);
+    } else if (call.approval?.approved === false) {
+      this.#expect(!error, 'whole-is-saved', 'a failed save has denied an approval');
+    }
   }
 }

@@ -21,6 +21,10 @@ const MUTANTS = {
   'no-user-check': { rule: 'same-user', edits: [['index.js', 'expectedUser !== user', 'false']] },
   'no-deadline': { rule: 'wait-ends', edits: [['inspect.js', 'Date.now() - SILENCE_MS_MAX', '0']] },
   'no-rebuild': { rule: 'partial-is-kept', edits: [['inspect.js', 'draft.add(chunk)', '']] },
+  'no-save-retry': { rule: 'whole-is-saved', edits: [['writer.js', 'STORE_OUTAGE_SECONDS_MAX = 120', 'STORE_OUTAGE_SECONDS_MAX = 0']] },
+  'no-replacement': { rule: 'whole-is-saved', edits: [['row.js', 'if (!storable) throw', 'throw']] },
+  'no-reduction': { rule: 'wait-ends', edits: [['save-answer.js', 'if (isRefusal) refusals++', 'if (isRefusal && now() >= deadline) throw error']] },
+  'no-watchdog': { rule: 'no-step-after-end', edits: [['watchdog.js', 'this.#sender.silenceMs < SILENCE_MS_MAX', 'true']] },
 };
 
 const { values: { trace }, positionals } = parseArgs({ options: { trace: { type: 'boolean' } }, allowPositionals: true });

@@ -1,4 +1,4 @@
-// One seed: three tabs of two users, two backends and one store. Random steps are followed by healing, after which all tabs must agree.
+// One seed: three tabs of two users, two backends and one database. Random steps are followed by healing, after which all tabs must agree.
 
 import { isDeepStrictEqual } from 'node:util';
 import { Random } from '../../interop/model/random.mjs';
@@ -6,6 +6,7 @@ import { sign } from '../users.mjs';
 import { Backend } from './backend.mjs';
 import { Checks, describe, ownersOf } from './checks.mjs';
 import { sleep, within } from './clock.mjs';
+import { Database } from './database.mjs';
 import { ServerTime } from './server_time.mjs';
 import { Tab } from './tab.mjs';
 
@@ -40,6 +41,8 @@ export class World {
     Object.assign(this, { origin, product, random: new Random(-seed - 2), store: product.memoryStore() });
     this.options = { queue: plan.chance(0.5) && !product.releasedRoute ? `jobs:answers${this.#name}` : undefined, retry: plan.chance(0.25), maxChunkBytes: 1000 };
     this.checks = new Checks((text) => this.log(text), this.options.retry);
+    // The database has a generator of its own too, and is faulty in two of five seeds.
+    this.database = new Database(this, [0, 2].includes(seed % 5) && !product.releasedRoute ? new Random(seed + 1e9) : null);
     this.server = new ServerTime(origin, (stream, chunks) => {
       this.#excusedAt.set(stream.split(':')[1], performance.now());
       this.checks.onAppend(stream, chunks);
@@ -71,7 +74,9 @@ export class World {
     for (let step = 0; step < STEPS; step++) {
       const [kind, index] = [step ? this.#plan.pick(kinds) : 'ask', this.#plan.integer(0, 2)];
       this.log(`STEP ${kind} ${index}`);
+      this.checks.mayLoseWriter ||= FAULTS.includes(kind);
       this.checks.mayInterrupt ||= FAULTS.includes(kind);
+      this.database.maybeFail();
       this.#steps[kind](this.#tabs[index], new Random(this.#plan.integer(0, 1e9)));
       await sleep(this.#plan.chance(0.04) ? WAIT_SECONDS_MAX + 5 : this.#plan.pick(PAUSES));
     }
@@ -147,6 +152,7 @@ export class World {
   /** Among the random steps, a Stop or a second delivery usually ends a dead turn before its deadline can. */
   async #abandonTurn() {
     this.log('STEP abandon');
+    this.checks.mayLoseWriter = true;
     this.#steps.race(null, this.random);
     await sleep(this.#plan.pick([0.03, 0.12, 0.3, 0.5]));
     for (const backend of this.#backends) backend.crash();
@@ -182,7 +188,7 @@ export class World {
       const now = performance.now();
       for (const tab of this.#tabs.filter(({ isReleased }) => !isReleased)) {
         const { stream } = this.checks.savedOf(tab.user);
-        const isExcused = !tab.isBusy || !tab.reachesBackend || tab.isPosting || this.#backends.every(({ isFrozen }) => isFrozen);
+        const isExcused = !tab.isBusy || !tab.reachesBackend || tab.isPosting || this.database.isFailing || this.#backends.every(({ isFrozen }) => isFrozen);
         if (isExcused || !waits.has(tab) || (stream && stream !== waits.get(tab).stream)) waits.set(tab, { since: now, stream });
         const since = Math.max(waits.get(tab).since, this.#excusedAt.get(tab.user) ?? 0);
         if (now - since > WAIT_SECONDS_MAX * 1000) return this.checks.fail('wait-ends', `${tab.name} is still ${tab.chat.status}`);
@@ -195,6 +201,7 @@ export class World {
     this.log('HEAL');
     for (const backend of this.#backends) backend.heal();
     this.#restartBackends();
+    this.database.heal();
     for (const tab of this.#tabs) {
       Object.assign(tab, { reachesBackend: true, lagSeconds: 0, mishap: null });
       tab.refreshToken();
