@@ -197,7 +197,11 @@ for (const version of Object.keys(PACKAGES)) {
       ];
       const misfit = { type: 'text-delta', id: 'unknown', delta: 'x' };
       for (const script of [chunks, [...chunks.slice(0, 6), misfit, ...chunks.slice(6)]]) {
-        const answer = await scripted(t, script, version).turn(prompt('hello'));
+        const app = scripted(t, script, version);
+        let answer;
+        // The store would hide undefined fields.
+        app.fails = ({ messages }) => { answer = messages[1]; };
+        await app.turn(prompt('hello'));
         let wanted;
         for await (wanted of ai.readUIMessageStream({ stream: ReadableStream.from(asJson(script)) }));
         assert.deepEqual(answer, { ...asJson(wanted), id: answer.id });

@@ -1,4 +1,5 @@
 // Builds the message of an answer from its chunks, and closes what an unfinished answer has left open.
+import { endOfIteration } from '../../backend/clock.js';
 import { warn } from '../../backend/http.js';
 import { joinDeltas } from '../chunks.js';
 import { isOpen, isToolCall } from '../tool-calls.js';
@@ -7,6 +8,8 @@ import { isOpen, isToolCall } from '../tool-calls.js';
 /** @import { ToolCall } from '../tool-calls.js' */
 /** @typedef {Extract<UIMessageChunk, { data: unknown }>} DataChunk */
 
+// The process serves its other requests after this many chunks of an answer that it builds.
+const CHUNKS_PER_STEP = 32;
 const NO_RESULT = 'The tool call was interrupted and has no result. The tool may have run.';
 const NOT_APPROVED = 'The user has not approved this call.';
 
@@ -44,8 +47,8 @@ export class Draft {
   async toMessage() {
     const message = await build(this.#continued, this.#chunks);
     if (!message?.parts.some((part) => part.type !== 'step-start' && !isEmptyText(part))) return undefined;
-    // The SDK leaves undefined fields, which some databases refuse.
-    return /** @type {UIMessage} */ (JSON.parse(JSON.stringify(message)));
+    removeUndefined(message);
+    return message;
   }
 
   /** Returns whether `chunk` has updated an earlier one. A document that is sent with each token is thus kept once. @param {DataChunk} chunk */
@@ -56,6 +59,14 @@ export class Draft {
     if (earlier) earlier.data = chunk.data;
     else this.#dataChunks.set(key, chunk);
     return Boolean(earlier);
+  }
+}
+
+/** The SDK leaves undefined fields, which some databases refuse. @param {any} value */
+function removeUndefined(value) {
+  for (const name of Object.keys(value)) {
+    if (value[name] === undefined) delete value[name];
+    else if (typeof value[name] === 'object' && value[name] !== null) removeUndefined(value[name]);
   }
 }
 
@@ -81,7 +92,9 @@ async function build(continued, chunks) {
   }).getReader();
   let applied = 0;
   try {
-    while (!(await reader.read()).done) applied++;
+    while (!(await reader.read()).done) {
+      if (++applied % CHUNKS_PER_STEP === 0) await endOfIteration();
+    }
     return message;
   } catch (error) {
     if (applied === rendered.length) throw error;
