@@ -25,10 +25,9 @@ use crate::stderr::remark;
 pub const GRAMMAR: Grammar = Grammar {
     usage: "work CHANNEL [--concurrency N] [--count N] -- COMMAND [ARGUMENT…]",
     about: "Runs COMMAND for each task of a work queue, with the task on standard input and TASK_ID, TASK_ATTEMPT, \
-            TASK_NAME, TASK_USER and TASK_GROUP in its environment. Extends the lease while it runs, and \
-            terminates it if the task is cancelled or the lease is lost. Exit code 0 acks the task, \
-            and any other nacks it. Retries while the node is unavailable. Reads a token's @FILE again when the token is \
-            refused. The first Ctrl-C or SIGTERM, or SIGHUP, lets running commands finish, and the second terminates them.",
+            TASK_NAME, TASK_USER and TASK_GROUP in its environment. Exit code 0 acks the task, and any other nacks \
+            it. A cancel or a lost lease terminates it. Ctrl-C or SIGTERM lets it finish, and a second one \
+            terminates it.",
     flags: &[
         flag("--concurrency", "N", "run up to N commands at once (default: 1)").or("-c"),
         flag("--count", "N", "exit after N tasks"),
