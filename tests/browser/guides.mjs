@@ -52,7 +52,7 @@ export function writeFiles(folder, adapt) {
 export function editConfiguration(folder) {
   const path = join(folder, 'wrs.toml');
   edit(path, (text) => text.replace('[namespaces.room]\n', `$&${blocks('guide-chat', /toml/)[0]}`));
-  edit(path, (text) => text.replace('[namespaces.jobs]\n', `$&${blocks('guide-job', /toml/)[0]}`));
+  edit(path, (text) => text.replace(/^queue = .*\n/m, blocks('guide-job', /toml/)[0]));
   edit(path, (text) => text.replace(/^\[namespaces\.user\]\n(.+\n)+/m, blocks('guide-notify', /toml/)[0]));
   appendFileSync(path, `\n${blocks('guide-stream', /toml/)[0]}`);
 }
