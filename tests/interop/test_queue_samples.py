@@ -4,12 +4,14 @@ import json
 import os
 import pathlib
 import subprocess
+import sys
+import tomllib
 from collections.abc import Iterator
 from contextlib import ExitStack
 from typing import Any
 
 import pytest
-from processes import PATIENCE, Process, reserve_port
+from processes import PATIENCE, ROOT, Process, reserve_port
 from test_docs import examples
 from wrs_client import Relay
 
@@ -21,12 +23,12 @@ class Project:
         self.folder, self.port = folder, reserve_port(stack)
         (folder / "wrs").symlink_to(pathlib.Path(binary).resolve())
         subprocess.run([binary, "init", folder], check=True, timeout=PATIENCE)
-        token = (folder / "secrets/api-token").read_text().strip()
+        self.token = (folder / "secrets/api-token").read_text().strip()
         config = folder / "wrs.toml"
         [limits], [schedule] = examples("queue-operations.md", "toml"), examples("schedules.md", "toml")
-        config.write_text(config.read_text().replace('[namespaces.jobs]\npattern = "work-queue"\n', limits) + schedule)
+        config.write_text(config.read_text().partition("[namespaces.jobs]")[0] + limits + schedule)
         Process(stack, [binary, "--config", str(config), "--port-api", self.port, "--port-node", "0", "--shards", "1"]).logged("listening on")
-        self.relay = stack.enter_context(Relay(f"http://127.0.0.1:{self.port}", token))
+        self.relay = stack.enter_context(Relay(f"http://127.0.0.1:{self.port}", self.token))
         self.relay.request("GET", "/readyz")
 
     def shell(self, *scripts: str) -> str:
@@ -63,6 +65,11 @@ def test_a_task_is_added_once_run_early_and_acknowledged(project: Project) -> No
     assert project.inspect()["totals"] == {"added": 4, "succeeded": 4, "failed": 0, "dead": 0}
 
 
+def test_init_writes_the_attempts_that_the_manual_names(binary: str, tmp_path: pathlib.Path) -> None:
+    subprocess.run([binary, "init", tmp_path], check=True, timeout=PATIENCE)
+    assert tomllib.loads((tmp_path / "wrs.toml").read_text())["namespaces"]["jobs"]["queue"] == {"attempts": 25}
+
+
 def test_a_queue_is_paused_and_limited(project: Project) -> None:
     pause, resume = examples("queue-operations.md", "sh", "Pause a queue")[0].splitlines()
     change, remove = examples("queue-operations.md", "sh", "Limit concurrency and rate")[0].splitlines()
@@ -71,6 +78,17 @@ def test_a_queue_is_paused_and_limited(project: Project) -> None:
         project.shell(command)
         channel = project.inspect()
         assert (channel["paused"], channel["queue"].get("concurrency"), channel["queue"].get("rate")) == expected, command
+
+
+def test_a_worker_runs_a_task_in_a_process_and_stops(project: Project, stack: ExitStack) -> None:
+    [program] = examples("workers.md", "python", "Choose threads, asyncio or processes")
+    (project.folder / "worker.py").write_text(program.replace("8080", project.port))
+    settings = {"WRS_AUTH_TOKEN": project.token, "PYTHONPATH": str(ROOT / "clients/python")}
+    worker = Process(stack, [sys.executable, str(project.folder / "worker.py")], settings)
+    project.relay.publish("jobs:keys", {"rounds": 1})
+    worker.logged("^[0-9a-f]{64}\n")
+    worker.process.terminate()
+    assert (worker.process.wait(PATIENCE), project.tasks("jobs:keys", "ready", "leased", "delayed")) == (0, [])
 
 
 def test_a_debounced_task_is_replaced(project: Project) -> None:
