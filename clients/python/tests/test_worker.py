@@ -147,7 +147,7 @@ def test_the_lease_of_a_stuck_handler_is_kept_after_work_has_raised_and_its_late
 
 
 def test_a_handler_that_cancels_its_worker_and_returns_is_acknowledged(wrs):
-    jobs, ran = filled(wrs, "jobs", "a", "b"), []
+    jobs, ran = filled(wrs, "jobs", "a", "b", "c"), []
 
     async def main():
         async def handle(task):
@@ -158,7 +158,8 @@ def test_a_handler_that_cancels_its_worker_and_returns_is_acknowledged(wrs):
         await asyncio.wait([worker])
 
     asyncio.run(main())
-    assert (ran, tasks(wrs, jobs)) == (["a"], [("ready", 0)])
+    # A task that was leased and given back would be behind the last one.
+    assert (ran, [task["data"] for task in wrs.relay.request("POST", f"/channels/{jobs}/leases?limit=5")["data"]]) == (["a"], ["b", "c"])
 
 
 @pytest.mark.parametrize("how", ["repeated", "anyio", "shutdown"])

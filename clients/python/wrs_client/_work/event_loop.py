@@ -9,7 +9,7 @@ import functools
 import inspect
 import sys
 import types
-from collections.abc import Awaitable, Callable, Generator, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Generator
 from typing import Any
 
 from .._connections import Connections
@@ -24,75 +24,102 @@ from .worker import Worker
 
 async def work(http: Http, connections: Connections, handler: Handler, options: Options, stop: Stop | None) -> None:
     check_handler(handler)
-    with signals.unless(stop) as stopping, _task_handlers(handler, options) as (loop, handlers):
-        worker = Worker(http, connections, handlers, options, stopping)
-        ended = asyncio.get_running_loop().create_future()
-        worker.start(lambda: loop.call(ended.set_result, None))
+    with signals.unless(stop) as stopping, contextlib.closing(_Loop()) as loop:
+        worker = Worker(http, connections, TaskHandlers(handler, options, loop), options, stopping)
+        worker.start(lambda: loop.call(loop.on_worker_end))
         try:
-            await asyncio.wait([ended, loop.canary], return_when=asyncio.FIRST_COMPLETED)
-            if not ended.done():
-                raise asyncio.CancelledError
-        except BaseException as interruption:
-            handlers.refuse_calls()
+            await loop.wait()
+        except GeneratorExit:
             worker.abort()
-            if not isinstance(interruption, GeneratorExit):
-                await _wait_shielded(ended)
+            raise
+        except BaseException:
+            worker.abort()
+            await loop.wait_shielded()
             raise
         worker.raise_error()
 
 
-@contextlib.contextmanager
-def _task_handlers(handler: Handler, options: Options) -> Iterator[tuple["_Loop", "TaskHandlers"]]:
-    loop = _Loop()
-    handlers = TaskHandlers(handler, options, loop)
-    try:
-        yield loop, handlers
-    finally:
-        handlers.on_work_end()
-
-
-async def _wait_shielded(ended: "asyncio.Future[None]") -> None:
-    """Raises a further cancellation only when `ended` is done."""
-    cancellation = None
-    # anyio repeats its cancellation in every iteration of the loop, unless its own shield stops it.
-    anyio = sys.modules.get("anyio")
-    with anyio.CancelScope(shield=True) if anyio else contextlib.nullcontext():
-        while not ended.done():
-            try:
-                await asyncio.wait([ended])
-            except asyncio.CancelledError as repeated:
-                cancellation = repeated
-    if cancellation:
-        raise cancellation
-
-
 class _Loop:
-    """The caller's event loop."""
+    """The caller's side of a worker. Cancelling a task cancels the future that it awaits at once, so a handler cannot overtake that news."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._never = self._loop.create_future()
-        self.canary = self._loop.create_task(self._wait_forever())
-        """A task that nobody else knows. It is cancelled only when a shutdown, such as that of `asyncio.run`, cancels all tasks."""
         self.is_running = self._loop.is_running
         self.is_closed = self._loop.is_closed
+        self._caller_waits = self._loop.create_future()
+        self._ended = self._loop.create_future()
+        # Nobody else knows this task, so only a shutdown, such as that of `asyncio.run`, cancels it together with all others.
+        self._canary_waits = self._loop.create_future()
+        self._canary = self._loop.create_task(self._wait_as_canary())
+        self._canary.add_done_callback(lambda _: self._caller_waits.cancel())
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._has_caller_left = False
 
     @property
     def is_shutting_down(self) -> bool:
-        """This is true before any task receives the shutdown's cancellation."""
-        return self._never.cancelled()
+        return self._canary_waits.cancelled()
+
+    @property
+    def is_cancelled(self) -> bool:
+        return self._caller_waits.cancelled() or self.is_shutting_down
+
+    @property
+    def has_abandoned_handlers(self) -> bool:
+        """A stuck handler continues after `work` has raised, until the loop shuts down."""
+        return self._has_caller_left and self.is_shutting_down
 
     def call(self, function: Callable[..., object], *arguments: object) -> None:
         """Any thread can call this. A closed loop runs nothing."""
         with contextlib.suppress(RuntimeError):
             self._loop.call_soon_threadsafe(function, *arguments)
 
-    def close(self) -> None:
-        if not (self._never.done() or self.is_closed()):
-            self._never.set_result(None)
+    def create_task(self, coroutine: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+        task = self._loop.create_task(coroutine)
+        self._tasks.add(task)
+        task.add_done_callback(self._on_task_done)
+        return task
 
-    async def _wait_forever(self) -> None:
-        await self._never
+    def on_worker_end(self) -> None:
+        self._ended.set_result(None)
+        if not self._caller_waits.done():
+            self._caller_waits.set_result(None)
+
+    async def wait(self) -> None:
+        await self._caller_waits
+
+    async def wait_shielded(self) -> None:
+        """Raises a further cancellation only when the worker has ended."""
+        cancellation = None
+        # anyio repeats its cancellation in every iteration of the loop, unless its own shield stops it.
+        anyio = sys.modules.get("anyio")
+        with anyio.CancelScope(shield=True) if anyio else contextlib.nullcontext():
+            while not self._ended.done():
+                try:
+                    await asyncio.wait([self._ended])
+                except asyncio.CancelledError as repeated:
+                    cancellation = repeated
+        if cancellation:
+            raise cancellation
+
+    def close(self) -> None:
+        self._has_caller_left = True
+        if self.is_closed():
+            return
+        if self.is_shutting_down:
+            for task in self._tasks:
+                task.cancel()
+        self._end_canary_if_idle()
+
+    def _on_task_done(self, task: "asyncio.Task[None]") -> None:
+        self._tasks.discard(task)
+        self._end_canary_if_idle()
+
+    def _end_canary_if_idle(self) -> None:
+        if self._has_caller_left and not (self._tasks or self._canary_waits.done()):
+            self._canary_waits.set_result(None)
+
+    async def _wait_as_canary(self) -> None:
+        await self._canary_waits
 
 
 class _Running:
@@ -136,8 +163,6 @@ class TaskHandlers:
         self._waiting: collections.deque[Call] = collections.deque()
         self._is_waking = False
         self._running: dict[Call, _Running] = {}
-        self._is_refusing = False
-        self._has_work_ended = False
 
     def capacity(self) -> int:
         if self._loop.is_closed():
@@ -145,7 +170,7 @@ class TaskHandlers:
                 self._end(next(iter(self._running.values())))
             raise RuntimeError("The event loop is closed.")
         # A stopped loop may never run again.
-        return self._options.concurrency if self._loop.is_running() else 0
+        return self._options.concurrency if self._loop.is_running() and not self._loop.is_cancelled else 0
 
     def start(self, call: Call) -> None:
         self._waiting.append(call)
@@ -162,26 +187,11 @@ class TaskHandlers:
     def close(self) -> None:
         """The tasks belong to the event loop, and end with it."""
 
-    def on_work_end(self) -> None:
-        """Only stuck handlers can remain. They continue until the loop shuts down."""
-        self._has_work_ended = True
-        if not self._running:
-            self._loop.close()
-        elif self._loop.is_shutting_down and not self._loop.is_closed():
-            for running in self._running.values():
-                if running.task:
-                    running.task.cancel()
-
-    def refuse_calls(self) -> None:
-        """Starts no further handler. The worker withdraws those calls when it learns of the stop."""
-        self._is_refusing = True
-
     def _create_tasks(self) -> None:
         self._is_waking = False
         while self._waiting:
             running = _Running(self._waiting.popleft())
-            running.task = self._context.copy().run(asyncio.create_task, self._run(running))
-            # This also keeps the task alive, because the loop has only a weak reference to it.
+            running.task = self._context.copy().run(self._loop.create_task, self._run(running))
             running.task.add_done_callback(functools.partial(self._on_done, running))
             self._running[running.call] = running
 
@@ -192,9 +202,6 @@ class TaskHandlers:
         if running and running.task and not self._loop.is_shutting_down:
             running.was_interrupted = running.task.cancel()
 
-    def _is_abandoned(self) -> bool:
-        return self._has_work_ended and self._loop.is_shutting_down
-
     def _on_done(self, running: _Running, task: "asyncio.Task[None]") -> None:
         # The task may have been cancelled before its first step, or have raised `KeyboardInterrupt`.
         if not task.cancelled():
@@ -202,15 +209,14 @@ class TaskHandlers:
         self._end(running)
 
     def _end(self, running: _Running) -> None:
-        if self._running.pop(running.call, None) and running.call.began_at is not None and not self._is_abandoned():
+        if self._running.pop(running.call, None) and running.call.began_at is not None and not self._loop.has_abandoned_handlers:
             running.call.end(running.outcome or INTERRUPTED)
-        if self._has_work_ended and not self._running:
-            self._loop.close()
 
     async def _run(self, running: _Running) -> None:
-        if self._is_refusing or self._loop.is_shutting_down or not running.call.begin():
+        # After a cancellation, the worker withdraws this call.
+        if self._loop.is_cancelled or not running.call.begin():
             return
-        await (_until_abandoned(self._call(running), self._is_abandoned) if self._options.has_limit else self._call(running))
+        await (_until_abandoned(self._call(running), lambda: self._loop.has_abandoned_handlers) if self._options.has_limit else self._call(running))
         # The callback would wait for the other tasks of this iteration, which may block the loop.
         self._end(running)
 

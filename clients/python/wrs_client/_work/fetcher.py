@@ -67,6 +67,10 @@ class Fetcher:
         """Whether a response with tasks can still arrive."""
         return self._is_polling or self._is_exchanging
 
+    @property
+    def has_acks(self) -> bool:
+        return bool(self._acks)
+
     def add_ack(self, attempt: Attempt) -> None:
         self._acks.append((attempt, time.monotonic()))
 

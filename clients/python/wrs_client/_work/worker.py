@@ -31,6 +31,8 @@ EXTENSIONS_PER_LEASE = 3
 # Only an extension tells a worker that its task was cancelled. They are sent this often, within a limit for the whole worker.
 EXTENSION_SECONDS = 2
 EXTENSIONS_PER_SECOND = 50
+# Short handlers of one response end at almost the same time. Their acks wait up to this long after their start, to share one request.
+GATHER_SECONDS = 0.005
 # How long a worker that must end now waits for responses after its last handler has ended. This is longer than a request for tasks waits.
 HURRIED_SECONDS = 5
 
@@ -58,6 +60,9 @@ class Worker:
         # Those whose handlers have ignored a limit. Their leases are extended even after `work` has raised, because giving them back would break a group's order.
         self._stuck: set[Attempt] = set()
         self._waiting_suspect: Attempt | None = None
+        # Those of the latest response whose handlers have yet to end.
+        self._newest: set[Attempt] = set()
+        self._gather_until = math.inf
         self._checked_at = -math.inf
         self._is_stopping = False
         self._is_aborted = False
@@ -102,8 +107,10 @@ class Worker:
 
     def _step(self) -> None:
         try:
-            self._inbox.handle(max(self._checked_at + ROUND_SECONDS - time.monotonic(), 0))
+            self._inbox.handle(max(min(self._checked_at + ROUND_SECONDS, self._gather_until) - time.monotonic(), 0))
             now = time.monotonic()
+            if now >= self._gather_until or not self._newest:
+                self._gather_until = math.inf
             if now >= self._checked_at + ROUND_SECONDS:
                 self._checked_at = now
                 self._check_attempts(now)
@@ -140,7 +147,8 @@ class Worker:
         if self._waiting_suspect and suspects.begin_run(now):
             suspect, self._waiting_suspect = self._waiting_suspect, None
             self._start(suspect)
-        self._fetcher.advance(now, capacity - len(self._held))
+        if not (self._fetcher.has_acks and self._gather_until < math.inf):
+            self._fetcher.advance(now, capacity - len(self._held))
 
     def _capacity(self) -> int:
         try:
@@ -200,6 +208,8 @@ class Worker:
             else:
                 log.info("Task %s has lost its previous lease, and must wait for another such task.", attempt.cursor)
                 self._report(attempt, postponement())
+        self._newest = self._running.intersection(attempts)
+        self._gather_until = time.monotonic() + GATHER_SECONDS
 
     def _start(self, attempt: Attempt) -> None:
         if self._error:
@@ -240,6 +250,7 @@ class Worker:
     def _on_handler_end(self, attempt: Attempt, outcome: Outcome) -> None:
         self._running.remove(attempt)
         self._stuck.discard(attempt)
+        self._newest.discard(attempt)
         if attempt is self._waiting_suspect:
             self._waiting_suspect = None
         if attempt.is_suspect:
