@@ -29,6 +29,11 @@ from wrs_client import AsyncRelay, Nack, Relay, RelayError, Task
 from wrs_client.testing import Server, ServerError
 
 
+class Incomplete(Nack):
+    def __init__(self):
+        """It does not call `super`, so it has no `delay`."""
+
+
 async def coroutine(task):
     raise AssertionError("must not run")
 
@@ -82,7 +87,7 @@ def test_a_task_whose_handler_returns_a_future_waits_for_it(wrs, kind):
 
 
 @both_clients
-@pytest.mark.parametrize("error", [SystemExit(2), StopIteration(), asyncio.CancelledError(), Nack("invalid", delay="soon"), Nack("negative", delay=-1)], ids=repr)
+@pytest.mark.parametrize("error", [SystemExit(2), StopIteration(), asyncio.CancelledError(), Nack("invalid", delay="soon"), Nack("negative", delay=-1), Incomplete()], ids=repr)
 def test_any_exception_fails_only_its_attempt(wrs, kind, error):
     jobs, ran = unique("jobs"), []
 

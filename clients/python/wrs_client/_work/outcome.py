@@ -42,6 +42,14 @@ def record(task: Task, cancellation: Cancellation, error: BaseException | None, 
         return INTERRUPTED if was_interrupted or (cancellation.was_used and cancellation.peek()) else ACK
     if isinstance(error, HandlerNotRun):
         return Outcome("unusable", str(error))
+    try:
+        return _record_failure(task, cancellation, error, was_interrupted)
+    except Exception:  # noqa: BLE001
+        # This runs the application's code too: attributes of its exception, and filters of its log.
+        return Outcome("nack", error_text(error), stack_text(error))
+
+
+def _record_failure(task: Task, cancellation: Cancellation, error: BaseException, was_interrupted: bool) -> Outcome:
     is_cancelled = was_interrupted or cancellation.peek()
     # A handler that knows of its cancellation may raise anything because of it.
     is_expected = was_interrupted or (is_cancelled and cancellation.was_used) or isinstance(error, Nack | Release)

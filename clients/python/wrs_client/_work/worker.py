@@ -253,8 +253,6 @@ class Worker:
         self._newest.discard(attempt)
         if attempt is self._waiting_suspect:
             self._waiting_suspect = None
-        if attempt.is_suspect:
-            suspects.remove(attempt)
         if outcome.kind == "unusable":
             self.fail(HandlerNotRun(outcome.error))
         if outcome.kind == "ack":
@@ -287,5 +285,6 @@ class Worker:
 
     def _free(self, attempt: Attempt) -> None:
         self._held.discard(attempt)
+        # Only now may the next suspect start, because its crash would lose this one's result.
         if attempt.is_suspect:
             suspects.remove(attempt)
