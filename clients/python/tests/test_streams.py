@@ -316,17 +316,23 @@ def test_stop_cancels_an_asyncio_block_and_nothing_after_it(wrs, caplog, waits):
                 if waits:
                     await asyncio.Event().wait()
             await asyncio.sleep(0.01)
-        return asyncio.current_task().cancelling()
+        return asyncio.current_task().cancelling() if sys.version_info >= (3, 11) else 0
 
     assert asyncio.run(asyncio.wait_for(main(), PATIENCE)) == 0
     assert caplog.text.count("stopped before its block started") == 1
 
 
-def test_stop_swallows_neither_an_exit_nor_a_cancellation_from_outside(wrs):
+def test_stop_does_not_swallow_an_exit(wrs):
     channel = unique("stream")
     wrs.relay.close_stream(channel)
     with pytest.raises(SystemExit), wrs.relay.stream(channel):
         sys.exit()
+
+
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="Python 3.10 does not count the cancellations of a task.")
+def test_stop_does_not_swallow_a_cancellation_from_outside(wrs):
+    channel = unique("stream")
+    wrs.relay.close_stream(channel)
 
     async def main():
         async with AsyncRelay(wrs.url, wrs.api_token).stream(channel):
