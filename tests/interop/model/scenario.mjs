@@ -12,6 +12,7 @@ import { API_TOKEN } from './servers.mjs';
 import { Table } from './table.mjs';
 
 const STEP_MS_MAX = 3000;
+const AWAIT_JOBS_ROUNDS_MAX = 10;
 const TEARDOWN_MS_MAX = 30_000;
 const QUEUE_POLL_MS = 50;
 const CHECK_POLL_MS = 25;
@@ -185,10 +186,14 @@ export class Scenario {
       this.#track(by, backend.publish({ channel: this.#names.queue, data: JSON.stringify(task) }).then((result) => { added.result = result; }));
     },
     work: ({ by, worker }) => this.#startWorker(worker, by),
-    'await-jobs': () => waitUntil(async () => {
-      const hasWorker = this.#workers.some(({ line }) => !line.isKilled);
-      return !hasWorker || (this.#isQuiet() && !(await this.#countTasks()).active);
-    }, STEP_MS_MAX, QUEUE_POLL_MS),
+    'await-jobs': async () => {
+      const isOver = async () => !this.#workers.some(({ line }) => !line.isKilled) || (this.#isQuiet() && !(await this.#countTasks()).active);
+      // On a busy machine, the faults of a backlog would be healed before the worker has met them. So the step lasts while jobs end.
+      for (let round = 0, runs = -1; round < AWAIT_JOBS_ROUNDS_MAX && this.#record.jobRuns.length > runs; round += 1) {
+        runs = this.#record.jobRuns.length;
+        if (await waitUntil(isOver, STEP_MS_MAX, QUEUE_POLL_MS)) return;
+      }
+    },
     'await-run': ({ job }) => waitUntil(() => this.#record.jobRuns.some((run) => run.job === job), STEP_MS_MAX),
     'retry-dead-letters': () => this.#retryDeadLetters(),
 
