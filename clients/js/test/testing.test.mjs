@@ -74,11 +74,11 @@ describe('wrs-client/testing', { concurrency: 2, timeout: 2 * PATIENCE_MS }, () 
       import { mock } from 'node:test';
       import { Agent, setGlobalDispatcher } from 'undici';
       import { Relay } from 'wrs-client/backend';
-      setGlobalDispatcher(new Agent());
+      setGlobalDispatcher(new Agent({ keepAliveTimeout: 600_000 }));
       const { url, apiToken, stop } = await startServer();
       const publish = () => new Relay(url, apiToken, { retryFor: 0 }).publish('room:1', 'hello');
       await publish();
-      await new Promise(setImmediate);
+      for (let count = 0; count < 5; count += 1) await new Promise(setImmediate);
       mock.timers.enable();
       for (let count = 0; count < 3; count += 1) await publish();
       await stop();`);
