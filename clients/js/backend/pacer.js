@@ -8,18 +8,19 @@ const PAUSE_MS_MAX = 500;
 const CHECK_SECONDS = 0.001;
 
 export class Pacer {
-  #sliceStart = 0;
+  /** When the first handler since the last pause or response has started. That one never waits, however busy the process is. @type {number | undefined} */
+  #sliceStart;
   #urgentRequests = 0;
   /** @type {Promise<void> | undefined} */
   #pause;
 
   /** Resolves when the handler of a task that has just arrived may start. */
   async turn() {
-    this.#sliceStart = now();
+    this.#sliceStart = undefined;
     for (;;) {
       // Each waiter resumes in a callback of its own, so the time includes what the previous handler has done in microtasks.
       await endOfIteration();
-      if (!this.#pause && now() - this.#sliceStart < SLICE_MS) return;
+      if (!this.#pause && now() - (this.#sliceStart ??= now()) < SLICE_MS) return;
       await (this.#pause ??= this.#runEventLoop());
     }
   }
@@ -36,7 +37,7 @@ export class Pacer {
     const deadline = now() + PAUSE_MS_MAX;
     do await sleep(CHECK_SECONDS);
     while (this.#urgentRequests && now() < deadline);
-    this.#sliceStart = now();
+    this.#sliceStart = undefined;
     this.#pause = undefined;
   }
 }

@@ -119,6 +119,19 @@ function scripted(respond, urls = 'http://wrs.invalid') {
 
 const leased = (cursor, fields) => ({ cursor, lease: cursor, attempt: 1, type: 'text', data: '', ...fields });
 
+test('tasks start although other code keeps the event loop busy', { timeout: 2 * PATIENCE_MS }, async (t) => {
+  let immediate;
+  const compute = () => {
+    immediate = setImmediate(compute);
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 60);
+  };
+  compute();
+  t.after(() => clearImmediate(immediate));
+  const [batches, started] = [[[leased('a'), leased('b')]], []];
+  const { relay } = scripted(() => ({ data: batches.shift() ?? [] }));
+  await working(relay, 'jobs:a', ({ cursor }) => started.push(cursor), { concurrency: 2, lease: 3600 }, () => until(() => started, ['a', 'b']));
+});
+
 describe('the length of leases', { timeout: PATIENCE_MS }, () => {
   const settings = { data: { queue: { lease: 600_000 } } };
   for (const [title, options, responses, wanted] of [
