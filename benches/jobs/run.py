@@ -32,7 +32,7 @@ LISTS = {
     "main": "work:1:1000 work:16:4000 work:100:4000 add:1:1000 add:16:4000 add:64:4000 pickup:1:100",
     "large": "work:100:100000",
     "slow": "work:100:2000:50",
-    "uneven": "work:16:2000:0-100",
+    "uneven": "work:16:1000:0-100",
 }
 CLIENTS = {"node": ["node", str(HERE / "client.mjs")], "python": [os.environ.get("PYTHON", sys.executable), str(HERE / "client.py")]}
 LIBRARIES = {"node": "bullmq,wrs", "python": "celery,dramatiq,wrs,wrs-async"}
