@@ -43,7 +43,8 @@ export class RelayError extends Error {
     this.status = status;
     this.code = code;
     this.retryAfter = retryAfter;
-    this.isTemporary = [0, 429, 502, 503, 504].includes(status);
+    // A request gets 408 if the event loop was blocked between its connect and its write.
+    this.isTemporary = [0, 408, 429, 502, 503, 504].includes(status);
     this.isUncertain = [502, 504].includes(status) || code === 'no-response' || code === 'outcome-unknown';
   }
 }

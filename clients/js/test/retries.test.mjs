@@ -231,6 +231,7 @@ for (const key of [undefined, 'own']) {
 for (const [name, script, expected] of [
   ['a refusal', [refuse(403, 'may-not-send')], { status: 403, isUncertain: false }],
   ['a refusal after a 503', [refuse(503), refuse(403, 'may-not-send')], { status: 403, isUncertain: false }],
+  ['a refusal after a 408', [refuse(408), refuse(403, 'may-not-send')], { status: 403, isUncertain: false }],
   ['a refusal after a lost response', [lose, refuse(401, 'token-expired')], { code: 'token-expired', isUncertain: true }],
   ['a refused message after a 504', [refuse(504), results({ status: 409, code: 'closed' })], { code: 'closed', isUncertain: true }],
   ['a forgotten key', [lose, results({ status: 409, code: 'outcome-unknown' })], { code: 'outcome-unknown', isUncertain: true, isTemporary: false }],
