@@ -294,4 +294,4 @@ def trials(request: pytest.FixtureRequest, binary: str, tmp_path_factory: pytest
 
 @pytest.mark.parametrize(("play", "kind"), CASES)
 def test_handler(trials: Trials, play: Scenario, kind: str) -> None:
-    trials[play, kind].result(10 * PATIENCE)
+    trials[play, kind].result(0)

@@ -203,4 +203,4 @@ def trials(request: pytest.FixtureRequest, binary: str, tmp_path_factory: pytest
 @pytest.mark.parametrize("kind", WORKERS)
 @pytest.mark.parametrize("play", SCENARIOS)
 def test_worker(trials: Trials, play: Scenario, kind: str) -> None:
-    trials[play, kind].result(10 * PATIENCE)
+    trials[play, kind].result(0)

@@ -27,7 +27,7 @@ import sys
 import time
 import uuid
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from typing import Any
 
 import pytest
@@ -142,7 +142,7 @@ Trials = dict[tuple[Scenario, str], Future[None]]
 
 
 def run_trials(request: pytest.FixtureRequest, binary: str, folders: pytest.TempPathFactory, at_once: int) -> Iterator[Trials]:
-    """A fixture that starts the module's selected tests, which have the parameters `play` and `kind`. They mostly wait, so they overlap."""
+    """A fixture that runs the module's selected tests, which have the parameters `play` and `kind`. They mostly wait, so they overlap."""
 
     def run(play: Scenario, kind: str, folder: pathlib.Path) -> None:
         with contextlib.ExitStack() as stack:
@@ -159,4 +159,7 @@ def run_trials(request: pytest.FixtureRequest, binary: str, folders: pytest.Temp
         node = DurableNode(stack, binary, folders.mktemp("node"), NAMESPACES)
         threads = ThreadPoolExecutor(at_once)
         stack.callback(threads.shutdown, cancel_futures=True)
-        yield {pair: threads.submit(run, pair[0], pair[1], folders.mktemp("trial")) for pair in pairs}
+        trials = {pair: threads.submit(run, pair[0], pair[1], folders.mktemp("trial")) for pair in pairs}
+        # Between two tests, pytest removes a variable from the environment. That would break a trial that is iterating over it.
+        wait(trials.values(), 20 * PATIENCE)
+        yield trials
