@@ -1,0 +1,173 @@
+"""The package's connections, against servers that behave as load balancers may."""
+
+import asyncio
+import contextlib
+import socket
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import httpx
+import pytest
+import trustme
+from support import (
+    PATIENCE,
+    Process,
+    set_timeout,
+)
+from wrs_client import AsyncRelay, Relay, RelayError
+
+OK = b"HTTP/1.1 200 OK\r\n"
+READ_BYTES = 64 * 1024
+Connect = Callable[..., Callable[..., Any]]
+
+
+def sized(body: bytes, head: bytes = OK) -> bytes:
+    return head + b"Content-Length: %d\r\n\r\n" % len(body) + body
+
+
+class Peer:
+    """A server that the test operates by hand, while the client runs in `threads`."""
+
+    def __init__(self, stack: contextlib.ExitStack) -> None:
+        self._stack = stack
+        self.threads = stack.enter_context(ThreadPoolExecutor())
+        self._listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        self._listener.settimeout(PATIENCE)
+        self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
+        self.url = f"http://{self.address}"
+
+    def accept(self) -> socket.socket:
+        connection = self._stack.enter_context(self._listener.accept()[0])
+        connection.settimeout(PATIENCE)
+        return connection
+
+
+def respond(connection: socket.socket, response: bytes) -> bytes:
+    """Returns the start of the request."""
+    request = connection.recv(READ_BYTES)
+    connection.sendall(response)
+    return request
+
+
+@pytest.fixture
+def peer(stack: contextlib.ExitStack) -> Peer:
+    return Peer(stack)
+
+
+@pytest.fixture(params=["blocking", "asyncio"])
+def connect(request: pytest.FixtureRequest) -> Iterator[Connect]:
+    """Returns the `request` of a new client that does not retry. Its event loop stands still between calls."""
+
+    def create(*arguments: str) -> Callable[..., Any]:
+        if request.param == "blocking":
+            return stack.enter_context(Relay(*arguments, retry_for=0)).request
+        relay, loop = AsyncRelay(*arguments, retry_for=0), stack.enter_context(contextlib.closing(asyncio.new_event_loop()))
+        stack.callback(lambda: loop.run_until_complete(relay.close()))
+        return lambda *call: loop.run_until_complete(relay.request(*call))
+
+    with contextlib.ExitStack() as stack:
+        yield create
+
+
+@pytest.mark.parametrize("end", ["closed", "unrequested response", "expired"])
+def test_a_connection_is_reused_until_it_is_stale(peer: Peer, connect: Connect, end: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("wrs_client._connections.IDLE_SECONDS_MAX", PATIENCE)
+    request, text = connect(peer.url), "x" * 3 * READ_BYTES
+    calls = peer.threads.submit(lambda: [request("POST", "/"), request("POST", "/")])
+    connection = peer.accept()
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    respond(connection, sized(f'"{text}"'.encode()))
+    respond(connection, sized(b"2"))
+    assert calls.result(PATIENCE) == [text, 2]
+    if end == "closed":
+        connection.close()
+    elif end == "expired":
+        monkeypatch.setattr("wrs_client._connections.IDLE_SECONDS_MAX", -1)
+    else:
+        connection.sendall(sized(b"", b"HTTP/1.1 408 Request Timeout\r\n"))
+    call = peer.threads.submit(request, "POST", "/")
+    respond(peer.accept(), sized(b"3"))
+    assert call.result(PATIENCE) == 3
+
+
+def test_a_silent_server_gives_an_uncertain_error_and_loses_its_connection(peer: Peer, connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
+    set_timeout(monkeypatch, 0.05)
+    with pytest.raises(RelayError, match="ReadTimeout") as raised:
+        connect(peer.url)("POST", "/")
+    assert raised.value.is_uncertain
+    with peer.accept().makefile("rb") as received:
+        assert received.read().startswith(b"POST / ")
+
+
+def test_a_cancelled_request_leaves_no_response_for_the_next_one(peer: Peer) -> None:
+    async def main() -> None:
+        async with AsyncRelay(peer.url, retry_for=0) as relay:
+            first = asyncio.create_task(relay.request("GET", "/"))
+            await asyncio.to_thread(lambda: respond(peer.accept(), b""))
+            first.cancel()
+            await asyncio.wait([first])
+            threading.Thread(target=lambda: respond(peer.accept(), sized(b"2"))).start()
+            assert await relay.request("GET", "/") == 2
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    ("url", "path", "wanted"),
+    [
+        ("http://{}/wrs/", "/a?b=c", "GET /wrs/a?b=c HTTP/1.1\r\nHost: {}\r\n"),
+        ("http://{}", "/zoë b", "GET /zo%C3%AB%20b HTTP/1.1\r\n"),
+        ("http://ada:secret@{}", "/", "Authorization: Basic YWRhOnNlY3JldA==\r\n"),
+    ],
+)
+def test_all_parts_of_a_url_reach_the_server(peer: Peer, connect: Connect, url: str, path: str, wanted: str) -> None:
+    call = peer.threads.submit(connect(url.format(peer.address)), "GET", path)
+    request = respond(peer.accept(), sized(b"1")).decode()
+    assert (call.result(PATIENCE), wanted.format(peer.address) in request) == (1, True), request
+
+
+def test_a_token_with_a_line_break_is_not_sent(peer: Peer, connect: Connect) -> None:
+    with pytest.raises(RelayError, match="Illegal header"):
+        connect(peer.url, "first line\r\nsecond line")("GET", "/")
+
+
+def test_a_body_that_is_too_large_gets_the_error_of_the_server(wrs: Any, connect: Connect) -> None:
+    request = connect(wrs.url, wrs.api_token)
+    with pytest.raises(RelayError) as raised:
+        request("POST", "/channels", "x" * 8_000_000)
+    assert (raised.value.status, request("GET", "/channels")["data"]) == (413, [])
+
+
+@pytest.fixture
+def tls_url(binary, stack, tmp_path):
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    issued = authority.issue_cert("127.0.0.1")
+    issued.private_key_pem.write_to_path(tmp_path / "key.pem")
+    issued.cert_chain_pems[0].write_to_path(tmp_path / "cert.pem")
+    settings = {"WRS_SSL": "true", "WRS_SSL_CERT_PATH": str(tmp_path / "cert.pem"), "WRS_SSL_KEY_PATH": str(tmp_path / "key.pem")}
+    return Process(stack, [binary, "--port-api", "0", "--port-node", "0"], settings).logged(r"listening on (https://127\.0\.0\.1:\d+)")[1]
+
+
+def test_tls_needs_a_trusted_certificate(tls_url, connect, monkeypatch, tmp_path):
+    with pytest.raises(RelayError, match="CERTIFICATE_VERIFY_FAILED") as raised:
+        connect(tls_url)("GET", "/channels")
+    assert raised.value.code == "unreachable"
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
+    request = connect(tls_url)
+    assert ("paths" in request("GET", "/openapi.json"), request("GET", "/channels")["data"]) == (True, [])
+
+
+def test_the_connections_of_a_burst_are_closed_when_they_stay_idle(peer, monkeypatch):
+    with Relay(peer.url, retry_for=0) as relay:
+        calls = [peer.threads.submit(relay.request, "GET", "/") for _ in range(2)]
+        connections = [peer.accept() for _ in calls]
+        for connection in connections:
+            respond(connection, sized(b"1"))
+        assert [call.result(PATIENCE) for call in calls] == [1, 1]
+        monkeypatch.setattr("wrs_client._connections.IDLE_SECONDS_MAX", -1)
+        monkeypatch.setattr("httpx.Client.send", lambda *_: httpx.Response(200))
+        relay.request("GET", "/")
+        assert [connection.recv(1) for connection in connections] == [b"", b""]
