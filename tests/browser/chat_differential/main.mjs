@@ -1,0 +1,61 @@
+// The differential test of conversations. tests/README.md describes it.
+// Usage: node main.mjs [--trace] [--sdk VERSION] SEEDS...   SEEDS is a number, or a range such as 0..1000.
+
+import { setMaxListeners } from 'node:events';
+import { isDeepStrictEqual, parseArgs } from 'node:util';
+import { NAMESPACES, PACKAGES } from '../agent.mjs';
+import { importServer } from '../chat_packages.mjs';
+import { startNode } from '../node_of_wrs.mjs';
+import { SETTINGS } from '../users.mjs';
+
+const options = { trace: { type: 'boolean' }, sdk: { type: 'string', multiple: true, default: Object.keys(PACKAGES) } };
+const { values: { trace, sdk: versions }, positionals } = parseArgs({ options, allowPositionals: true });
+const seeds = positionals.flatMap((argument) => {
+  const [, first, end = Number(first) + 1] = /^(\d+)(?:\.\.(\d+))?$/.exec(argument) ?? [];
+  if (!first) throw new Error('Expected a seed, or a range such as 0..1000.');
+  return Array.from({ length: end - first }, (unused, index) => Number(first) + index);
+});
+
+const { conversations, stream } = NAMESPACES;
+const node = await startNode({ ...SETTINGS, WRS_SHARDS: '1', WRS_NAMESPACES: JSON.stringify({ conversations, stream }) });
+process.on('exit', () => node.kill());
+for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => process.exit(1));
+// These modules replace the timers, which the server's start still needs.
+const { simulate } = await import('../chat_model/clock.mjs');
+const { Page } = await import('./page.mjs');
+const { PlainSite } = await import('./plain_site.mjs');
+const { RelayedSite } = await import('./relayed_site.mjs');
+setMaxListeners(0);
+globalThis.AI_SDK_LOG_WARNINGS = false;
+if (!trace) {
+  // Every request creates an `AbortError`, whose stack trace is slow to build.
+  Error.stackTraceLimit = 0;
+  console.warn = console.error = () => {};
+}
+
+function logOf(product, seed, Site) {
+  return simulate(() => new Page(product, seed, (run) => new Site(product, run, node.origin)).run());
+}
+
+/** Returns whether both sites have the same log. */
+async function compare(version, product, seed) {
+  const expected = await logOf(product, seed, PlainSite);
+  const actual = await logOf(product, seed, RelayedSite);
+  const index = [...expected, undefined].findIndex((entry, position) => !isDeepStrictEqual(entry, actual[position]));
+  const agreed = index < 0 ? expected : expected.slice(0, index);
+  if (trace) for (const entry of agreed) console.log(JSON.stringify(entry));
+  if (index < 0) return true;
+  console.log(`FAILED: seed ${seed} on ai ${version}, after the steps ${agreed.flatMap(({ step }) => step ?? []).join(', ')}`);
+  console.log(`  the SDK: ${JSON.stringify(expected[index])}\n  wrs:     ${JSON.stringify(actual[index])}`);
+  return false;
+}
+
+let hasPassed = seeds.length > 0;
+for (const version of versions) {
+  const product = { ...await importServer(version), ai: await import(PACKAGES[version].ai), Chat: (await import(PACKAGES[version].react)).Chat };
+  let failures = 0;
+  for (const seed of seeds) if (!await compare(version, product, seed)) failures++;
+  console.log(`ai ${version}: ${seeds.length - failures} passed, ${failures} failed`);
+  hasPassed &&= failures === 0;
+}
+process.stdout.write('', () => process.exit(hasPassed ? 0 : 1));
