@@ -24,14 +24,14 @@ export class Writer {
   #ending = null;
   #isSaved = false;
 
-  /** @param {Settings} settings @param {Row} row @param {string} stream @param {Omit<ChatTurn, 'signal'>} input */
-  constructor(settings, row, stream, input) {
+  /** @param {Settings} settings @param {Row} row @param {string} stream @param {Omit<ChatTurn, 'signal'>} input @param {string} messageId The id of a new answer. */
+  constructor(settings, row, stream, input, messageId = randomId(16)) {
     this.#settings = settings;
     this.#row = row;
     this.#stream = stream;
     this.#input = input;
     this.#draft = new Draft(input.messages);
-    this.#messageId = this.#draft.continuedId ?? randomId(16);
+    this.#messageId = this.#draft.continuedId ?? messageId;
   }
 
   async write() {
