@@ -39,7 +39,8 @@ export function chatTransport(client, options = {}) {
   async function post(request, wrs) {
     const { chatId, messages, trigger, messageId, body, headers } = request;
     if (isResponse(request) && !route.checksRequests) await assertResponseIsCurrent(request);
-    return route.start({ ...body, id: chatId, messages: route.checksRequests ? messages.slice(-1) : messages, trigger, messageId, wrs }, headers);
+    const defaults = await (typeof options.body === 'function' ? options.body() : options.body);
+    return route.start({ ...defaults, ...body, id: chatId, messages: route.checksRequests ? messages.slice(-1) : messages, trigger, messageId, wrs }, headers);
   }
 
   /** @param {SendRequest} request */
@@ -57,7 +58,8 @@ export function chatTransport(client, options = {}) {
       return answer;
     } catch (error) {
       const { status, code } = Object(error);
-      const hasLostRace = code === 'superseded' || (status === 409 && isResponse(request));
+      // `chatRoute` names a lost race, so its other responses with 409 are refusals of the application.
+      const hasLostRace = code === 'superseded' || (status === 409 && isResponse(request) && !route.checksRequests);
       sender()?.onRefusal(hasLostRace ? 'superseded' : code);
       for (const sync of syncsOf(chatId)) sync.reload();
       throw hasLostRace ? interruption(SUPERSEDED) : error;

@@ -19,6 +19,10 @@ export interface LoadDetails {
   error: string | null;
   /** Whether the running turn could not be checked. */
   isRelayDown: boolean;
+  /** How many leading messages the response leaves out, because the tab has them from the load whose digest it has sent. */
+  kept: number;
+  /** Describes all the messages. The tab sends it with its next load, as the parameter `wrs-digest`. */
+  digest: string;
 }
 
 export interface Post {
@@ -37,6 +41,10 @@ export interface Turn {
   firstId: string;
   attempt: number;
   body: Record<string, unknown>;
+  /** The result of `beforeTurn`. A turn that an older route has saved lacks this field and the next. */
+  context?: object;
+  /** The id of the answer, unless the turn continues a saved one. */
+  messageId?: string;
   /** When the turn was created or, later, claimed, in Unix milliseconds. */
   since: number;
   isClaimed: boolean;

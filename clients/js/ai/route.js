@@ -11,11 +11,13 @@ const REQUEST_MS_MAX = 60_000;
 export class Route {
   #api;
   #fetch;
+  #stopRequest;
   #checksRequests = false;
 
   /** @param {ChatTransportOptions} options */
-  constructor({ api = '/api/chat', fetch: send = (url, init) => fetch(url, init) }) {
+  constructor({ api = '/api/chat', fetch: send = (url, init) => fetch(url, init), stopRequest = {} }) {
     this.#api = api;
+    this.#stopRequest = toStopRequest(stopRequest, api);
     // Browsers refuse to run `fetch` as a method of another object.
     this.#fetch = (/** @type {string} */ url, /** @type {RequestInit} */ init) => send(url, init);
   }
@@ -37,32 +39,34 @@ export class Route {
     return { stream, revision: wrs?.revision };
   }
 
-  /** @param {string} chatId @param {RequestInit} init @param {number} [headersMs] @returns {Promise<Conversation>} */
-  async load(chatId, init, headersMs) {
-    const { messages, stream = null, wrs } = parse(await this.#request(this.#urlOf(chatId), { ...init, method: 'GET', cache: 'no-store' }, headersMs));
+  /**
+   * With `previous`, `chatRoute` leaves out the leading messages that have not changed since that load. The result shares those with `previous`.
+   * @param {string} chatId @param {RequestInit} init @param {{ headersMs?: number, previous?: Conversation | null }} [options]
+   * @returns {Promise<Conversation>}
+   */
+  async load(chatId, init, { headersMs, previous } = {}) {
+    const url = withQuery(this.#api, { id: chatId, 'wrs-digest': previous?.digest });
+    const { messages, stream = null, wrs } = parse(await this.#request(url, { ...init, method: 'GET', cache: 'no-store' }, headersMs));
     if (!Array.isArray(messages) || (stream !== null && typeof stream !== 'string')) {
       throw new Error(`GET ${this.#api} must respond with the JSON object { messages, stream }.`);
     }
     this.#checksRequests = Boolean(wrs);
-    return { ...wrs, messages, stream };
+    return { ...wrs, messages: [...previous?.messages.slice(0, wrs?.kept ?? 0) ?? [], ...messages], stream };
   }
 
   /** @param {string} chatId @param {string | null} user */
   async stop(chatId, user) {
-    await this.#request(this.#urlOf(chatId) + (user ? `&wrs-user=${encodeURIComponent(user)}` : ''), { method: 'DELETE' });
-  }
-
-  /** @param {string} chatId */
-  #urlOf(chatId) {
-    return `${this.#api}${this.#api.includes('?') ? '&' : '?'}id=${encodeURIComponent(chatId)}`;
+    const { api, method } = this.#stopRequest;
+    await this.#request(withQuery(api, { id: chatId, 'wrs-user': user || undefined }), { method });
   }
 
   /** Returns the body of a successful response, which must start within `headersMs`. @param {string} url @param {RequestInit} init */
   async #request(url, { signal, headers, ...init }, headersMs = REQUEST_MS_MAX) {
     signal?.throwIfAborted();
+    const name = `${init.method} ${url.split('?')[0]}`;
     const controller = new AbortController();
     const abort = () => controller.abort(signal?.reason);
-    const expire = () => controller.abort(new Error(`${init.method} ${this.#api} has timed out.`));
+    const expire = () => controller.abort(new Error(`${name} has timed out.`));
     const timer = setTimeout(expire, REQUEST_MS_MAX);
     const headersTimer = setTimeout(expire, headersMs);
     signal?.addEventListener('abort', abort);
@@ -74,13 +78,29 @@ export class Route {
       if (response.ok) return text;
       const { status } = response;
       const { message = text, code } = parse(text).wrs ?? {};
-      throw Object.assign(new Error(message || `${init.method} ${this.#api} responded with ${status}.`), { status, code });
+      throw Object.assign(new Error(message || `${name} responded with ${status}.`), { status, code });
     } finally {
       clearTimeout(timer);
       clearTimeout(headersTimer);
       signal?.removeEventListener('abort', abort);
     }
   }
+}
+
+/**
+ * A mistake must not fall back to the default request, with which the application may delete the chat.
+ * @param {NonNullable<ChatTransportOptions['stopRequest']>} option @param {string} defaultApi
+ */
+function toStopRequest(option, defaultApi) {
+  const { api = defaultApi, method = 'DELETE', ...rest } = option;
+  if (typeof option !== 'object' || Object.keys(rest).length) throw new TypeError('stopRequest must be an object with the field api, method, or both.');
+  return { api, method };
+}
+
+/** @param {string} api @param {Record<string, string | undefined>} parameters */
+function withQuery(api, parameters) {
+  const pairs = Object.entries(parameters).flatMap(([name, value]) => (value === undefined ? [] : `${name}=${encodeURIComponent(value)}`));
+  return `${api}${api.includes('?') ? '&' : '?'}${pairs.join('&')}`;
 }
 
 /** The callers say what is wrong with a body that is not a JSON object. @param {string} text @returns {Record<string, any>} */

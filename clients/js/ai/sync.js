@@ -1,6 +1,7 @@
 // Keeps one of the SDK's chats in step with the saved conversation and its running answer.
 import { Answer, interruption } from './answer.js';
 import { Loader } from './loader.js';
+import { mayConcern } from './notification.js';
 import { isToolCall, withResponses } from './tool-calls.js';
 
 /** @import { Client } from '../store/types.js' */
@@ -12,6 +13,7 @@ import { isToolCall, withResponses } from './tool-calls.js';
  * @property {string | null} user
  * @property {string} seen The latest revision up to which the chat has shown everything.
  * @property {{ answer: Answer, revision?: string } | null} reading The answer that the chat reads or has read last, and what it has seen at its end.
+ * @property {Conversation | null} loaded The result of the last load. The next one transfers only what has changed since.
  * @property {Set<string>} toolCallIds The calls that the page has received.
  */
 
@@ -26,7 +28,7 @@ const RELAY_DOWN = new Error('The answer cannot be reached at the moment.');
 /** A chat outlives its sync, as when a component mounts again. @type {WeakMap<SyncedChat, Contents>} */
 const contentsOf = new WeakMap();
 /** @returns {Contents} */
-const noContents = () => ({ user: null, seen: '', reading: null, toolCallIds: new Set() });
+const noContents = () => ({ user: null, seen: '', reading: null, loaded: null, toolCallIds: new Set() });
 
 export class ChatSync {
   #client;
@@ -162,7 +164,7 @@ export class ChatSync {
       this.#loader.request();
       return true;
     };
-    const live = this.#client.live(channel, { load });
+    const live = this.#client.live(channel, { load, apply: (data, message) => (mayConcern(message, this.#chat.id) ? load() : data) });
     let before = live.get();
     this.#unwatchChannel = live.subscribe((view) => {
       if (view.error && view.error !== before.error) this.#warn(`${channel}: ${view.error.message}`);
@@ -180,8 +182,12 @@ export class ChatSync {
   /** @param {AbortSignal} signal */
   async #load(signal) {
     try {
-      const conversation = await this.#route.load(this.#chat.id, { signal }, this.#isBusy ? BUSY_LOAD_MS_MAX : undefined);
-      if (!signal.aborted) this.#onLoad(conversation);
+      const options = { headersMs: this.#isBusy ? BUSY_LOAD_MS_MAX : undefined, previous: this.#contents.loaded };
+      const conversation = await this.#route.load(this.#chat.id, { signal }, options);
+      if (signal.aborted) return false;
+      // The chat gets a copy, because the SDK and the page can change messages in place.
+      this.#onLoad(structuredClone(conversation));
+      this.#contents.loaded = conversation;
       return true;
     } catch (error) {
       if (signal.aborted) return false;

@@ -7,6 +7,10 @@ export interface ChatTransportOptions {
   api?: string;
   /** Sends the requests to that route. Wrap the global `fetch` to add headers or credentials. */
   fetch?: (url: string, init: RequestInit) => Promise<Response>;
+  /** Extra fields for every POST. A function is called for each one. The `body` of a call such as `sendMessage` overrides fields of the same name. */
+  body?: object | PromiseLike<object> | (() => object | PromiseLike<object>);
+  /** The request of `stop`, which must reach the route's handler `DELETE`. The defaults are the option `api` and `DELETE`. */
+  stopRequest?: { api?: string; method?: string };
 }
 
 /** The members of the SDK's `Chat` that `sync` uses. */

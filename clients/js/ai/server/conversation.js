@@ -4,6 +4,9 @@
 // first, which stops the writer, and then saves what the stream holds. A later request completes what a crash has left half done.
 import { warn } from '../../backend/http.js';
 import { randomId } from '../../backend/random-id.js';
+import { CHANGE_NAME } from '../notification.js';
+import { compareDigest } from './digest.js';
+import { askBeforeTurn, newMessageId } from './hooks.js';
 import { closeAs, healthOf, rebuild } from './inspect.js';
 import { Refusal } from './refusal.js';
 import { Row } from './row.js';
@@ -37,25 +40,28 @@ export class Conversation {
     this.#user = user;
     this.#id = id;
     this.#channel = `${settings.namespaces.conversations}:${user}`;
-    this.#row = new Row(settings.store, user, id, () => background.add(`notify ${this.#channel}`, settings.relay.publish(this.#channel, id)));
+    this.#row = new Row(settings.store, user, id, () => background.add(`notify ${this.#channel}`, settings.relay.publish(this.#channel, id, { name: CHANGE_NAME })));
   }
 
-  async load() {
+  /** @param {string | null} tabDigest Describes the messages that the tab has from its last load. */
+  async load(tabDigest) {
     const { state: { messages, stream, revision, ending }, isChecked } = await this.#loadChecked(OPTIONAL_MS_MAX);
+    const { kept, digest } = compareDigest(messages, tabDigest);
     /** @type {LoadDetails} */
-    const wrs = { user: this.#user, channel: this.#channel, revision, error: ending?.error ?? null, isRelayDown: !isChecked };
-    return { messages, stream, wrs };
+    const wrs = { user: this.#user, channel: this.#channel, revision, error: ending?.error ?? null, isRelayDown: !isChecked, kept, digest };
+    return { messages: messages.slice(kept), stream, wrs };
   }
 
-  /** Saves a tab's message, and starts its turn. @param {Post} post */
-  async start(post) {
-    if (!(await this.#loadChecked(REQUIRED_MS_MAX)).isChecked) throw new Refusal('unavailable');
+  /** Saves a tab's message, and starts its turn. Returns a `Response` if the application refuses that. @param {Post} post @param {Request} request */
+  async start(post, request) {
+    const { state: loaded, isChecked } = await this.#loadChecked(REQUIRED_MS_MAX);
+    if (!isChecked) throw new Refusal('unavailable');
+    const context = await this.#askApplication(loaded, post, request);
+    if (context instanceof Response) return context;
     let isTabCurrent = false;
     const started = /** @type {Running} */ (await this.#row.update((state) => {
       isTabCurrent = post.tab?.seen === state.revision;
-      const next = this.#withTurn(accept(state, post), { body: post.body });
-      if (Buffer.byteLength(JSON.stringify(next)) > this.#settings.maxBytes) throw new Refusal('too-large');
-      return next;
+      return this.#checkSize(this.#withTurn(accept(state, post), { body: post.body, context }));
     }));
     await this.#dispatch(started);
     return { stream: started.stream, wrs: { revision: isTabCurrent ? started.revision : undefined } };
@@ -82,11 +88,27 @@ export class Conversation {
   async run(turnId) {
     const claimed = await this.#updateUnclaimed(turnId, (state) => ({ ...state, turn: { ...state.turn, isClaimed: true, since: Date.now() } }));
     if (isRunning(claimed)) {
-      const input = { messages: claimed.messages, user: this.#user, id: this.#id, body: claimed.turn.body };
-      return new Writer(this.#settings, this.#row, claimed.stream, input).write();
+      const { body, context = {}, messageId } = claimed.turn;
+      const input = { messages: claimed.messages, user: this.#user, id: this.#id, body, context };
+      return new Writer(this.#settings, this.#row, claimed.stream, input, messageId).write();
     }
     const state = await this.#row.load();
     if (isRunning(state) && state.turn.id === turnId) await this.#check(state, { hasLostLease: true });
+  }
+
+  /** Returns the turn's context, or the application's refusal. @param {State} state @param {Post} post @param {Request} request */
+  async #askApplication(state, post, request) {
+    const { beforeTurn } = this.#settings;
+    if (!beforeTurn) return {};
+    // The route's own refusals come first, so that a repeated or outdated request does not count towards the application's quota.
+    const { messages } = this.#checkSize(accept(state, post));
+    return askBeforeTurn(beforeTurn, { request, user: this.#user, id: this.#id, messages, body: post.body });
+  }
+
+  /** @param {State} state */
+  #checkSize(state) {
+    if (Buffer.byteLength(JSON.stringify(state)) > this.#settings.maxBytes) throw new Refusal('too-large');
+    return state;
   }
 
   /** @param {string} turnId */
@@ -94,10 +116,12 @@ export class Conversation {
     return `${this.#settings.namespaces.stream}:${this.#user}:${turnId}`;
   }
 
-  /** @param {State} state @param {Pick<Turn, 'body'> & Partial<Turn>} previous The turn to retry, or only the body of a new one. */
-  #withTurn(state, { body, firstId, attempt = 0 }) {
+  /** @param {State} state @param {Pick<Turn, 'body'> & Partial<Turn>} previous The turn to retry, or the body and context of a new one. */
+  #withTurn(state, { body, context, firstId, attempt = 0 }) {
     const id = randomId(16);
-    return startTurn(state, this.#streamOf(id), { id, firstId: firstId ?? id, attempt: attempt + 1, body, since: Date.now(), isClaimed: false });
+    const messageId = newMessageId(this.#settings.generateMessageId, state.messages);
+    const turn = { id, firstId: firstId ?? id, attempt: attempt + 1, body, context: context ?? {}, messageId, since: Date.now(), isClaimed: false };
+    return startTurn(state, this.#streamOf(id), turn);
   }
 
   /** @param {string} turnId @param {(state: Running) => State} change */

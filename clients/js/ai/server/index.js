@@ -44,14 +44,17 @@ export function chatRoute(options) {
   };
 
   return {
-    GET: handler(async ({ url }, open) => (
-      Response.json(await open(new URL(url).searchParams.get('id')).load(), { headers: { 'Cache-Control': 'no-store' } }))),
+    GET: handler(async ({ url }, open) => {
+      const { searchParams } = new URL(url);
+      return Response.json(await open(searchParams.get('id')).load(searchParams.get('wrs-digest')), { headers: { 'Cache-Control': 'no-store' } });
+    }),
 
     POST: handler(async (request, open) => {
       const post = await readPost(request, REQUEST_SIZE_FACTOR * settings.maxBytes);
       const conversation = open(post.id, post.tab?.user);
       try {
-        return Response.json(await conversation.start(post));
+        const started = await conversation.start(post, request);
+        return started instanceof Response ? started : Response.json(started);
       } catch (error) {
         if (post.tab || !(error instanceof Refusal)) throw error;
         return error.code === 'superseded' ? Response.json(await conversation.dismiss()) : error.toResponse(true);

@@ -3,13 +3,16 @@ import { Refusal } from './refusal.js';
 
 /** @import { Post } from '../internal.js' */
 
-const ID_LENGTH_MAX = 200;
+export const ID_LENGTH_MAX = 200;
 
 const isObject = (/** @type {unknown} */ value) => typeof value === 'object' && value !== null && !Array.isArray(value);
 
+/** @param {unknown} id @returns {id is string} */
+export const isId = (id) => typeof id === 'string' && id !== '' && id.length <= ID_LENGTH_MAX;
+
 /** @param {unknown} id */
 export function checkId(id) {
-  if (typeof id === 'string' && id && id.length <= ID_LENGTH_MAX) return id;
+  if (isId(id)) return id;
   throw new Refusal('invalid', `An id must have 1 to ${ID_LENGTH_MAX} characters.`);
 }
 

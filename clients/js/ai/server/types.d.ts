@@ -18,7 +18,7 @@ export interface ChatStore<Version = number> {
   save(user: string, id: string, value: SavedConversation, version: Version | null): Awaitable<boolean>;
 }
 
-export interface ChatTurn<Message extends UIMessage = UIMessage> {
+export interface ChatTurn<Message extends UIMessage = UIMessage, Context extends object = object> {
   /** The saved conversation. It ends with a prompt, or with the answer to continue. */
   messages: Message[];
   /** Aborted when the turn is stopped or interrupted. */
@@ -28,18 +28,31 @@ export interface ChatTurn<Message extends UIMessage = UIMessage> {
   id: string;
   /** The extra fields that the page has posted. They are not validated. */
   body: Record<string, unknown>;
+  /** What `beforeTurn` has returned, after a conversion to JSON and back. The route always sets it, by default to an empty object. */
+  context?: Context;
+}
+
+export interface ChatTurnRequest<Message extends UIMessage = UIMessage> extends Pick<ChatTurn<Message>, 'user' | 'id' | 'body'> {
+  /** The page's POST. Its body has been read. */
+  request: Request;
+  /** The conversation with the page's message, which is not saved yet. */
+  messages: Message[];
 }
 
 export type ChatChunks = ReadableStream<UIMessageChunk> | AsyncIterable<UIMessageChunk>;
 
-export interface ChatRouteOptions<Message extends UIMessage = UIMessage> {
+export interface ChatRouteOptions<Message extends UIMessage = UIMessage, Context extends object = object> {
   /** A client with the API token. */
   relay: Relay;
   store: ChatStore<any>;
   /** Returns the user of the page's wrs token, or `null` for a 401. */
   user(request: Request): Awaitable<string | null | undefined>;
   /** Returns the result of `streamText`, or a stream of UI message chunks. It is called at most once per turn. */
-  run(turn: ChatTurn<Message>): Awaitable<{ toUIMessageStream(): ChatChunks } | ChatChunks>;
+  run(turn: ChatTurn<Message, Context> & { context: Context }): Awaitable<{ toUIMessageStream(): ChatChunks } | ChatChunks>;
+  /** Called before a page's request is saved. A `Response` refuses the turn. A JSON object is saved with the turn, and `run` gets it as `context`. */
+  beforeTurn?(turn: ChatTurnRequest<Message>): Awaitable<Response | Context | void>;
+  /** Returns a new id for an answer. The default is a random string. */
+  generateMessageId?: () => string;
   /** Gets the work that continues after a response. Serverless hosts need it. */
   waitUntil?: (work: Promise<void>) => void;
   /** A work queue. Turns then run in the processes that call `work`. */
@@ -63,7 +76,7 @@ export interface ChatRoute {
 }
 
 /** Creates the handlers that load conversations, and start and stop their answers. Any number of processes can share a store. */
-export function chatRoute<Message extends UIMessage = UIMessage>(options: ChatRouteOptions<Message>): ChatRoute;
+export function chatRoute<Message extends UIMessage = UIMessage, Context extends object = object>(options: ChatRouteOptions<Message, Context>): ChatRoute;
 
 /** A store for tests and experiments. It belongs to one process, and never deletes anything. */
 export function memoryStore(): ChatStore;
