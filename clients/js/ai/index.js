@@ -2,7 +2,8 @@
 import { Answer, interruption } from './answer.js';
 import { Route } from './route.js';
 import { ChatSync } from './sync.js';
-import { hasSameProgress, withResponses } from './tool-calls.js';
+import { hasSameProgress, isToolCall, mayHaveResponses, withResponses } from './tool-calls.js';
+import { UnsentPrompts } from './unsent.js';
 
 /** @import { Client } from '../store/types.js' */
 /** @import { TabState } from './internal.js' */
@@ -10,6 +11,7 @@ import { hasSameProgress, withResponses } from './tool-calls.js';
 /** @typedef {Parameters<RelayChatTransport['sendMessages']>[0]} SendRequest */
 
 const SUPERSEDED = 'The conversation has continued without this request.';
+const superseded = () => Object.assign(new Error(SUPERSEDED), { code: 'superseded' });
 
 /** @param {Client} client @param {ChatTransportOptions} [options] @returns {RelayChatTransport} */
 export function chatTransport(client, options = {}) {
@@ -18,6 +20,9 @@ export function chatTransport(client, options = {}) {
   const syncs = new Set();
   /** The prompts whose requests are in flight. @type {Set<{ chatId: string, request: Promise<unknown> }>} */
   const prompts = new Set();
+  /** The calls of `stop` that have not settled. @type {Set<{ chatId: string }>} */
+  const stops = new Set();
+  const unsent = new UnsentPrompts();
 
   const syncsOf = (/** @type {string} */ chatId) => [...syncs].filter((sync) => sync.chatId === chatId);
 
@@ -32,34 +37,67 @@ export function chatTransport(client, options = {}) {
     const saved = conversation.messages.at(-1);
     const copy = messages[messages.length - 1];
     if (route.checksRequests || hasSameProgress(withResponses(saved, copy) ?? saved, copy)) return;
-    throw Object.assign(new Error(SUPERSEDED), { code: 'superseded' });
+    throw superseded();
   }
 
-  /** The POST ignores the SDK's abort signal, so that a prompt is not lost at an unmount. @param {SendRequest} request @param {TabState} wrs */
-  async function post(request, wrs) {
-    const { chatId, messages, trigger, messageId, body, headers } = request;
+  /** @param {SendRequest} request */
+  function repeatedPromptsOf({ messages }) {
+    return messages.at(-1)?.role === 'user' ? unsent.repeatableAmong(messages.slice(0, -1)) : [];
+  }
+
+  /** @param {SendRequest} request @param {ChatSync | undefined} sync @returns {TabState} */
+  function tabStateOf(request, sync) {
+    const unsentIds = repeatedPromptsOf(request).map(({ id }) => id);
+    return { ...sync?.tabState ?? { user: client.user }, ...(unsentIds.length > 0 && { unsentIds }) };
+  }
+
+  /** `chatRoute` has the conversation, so it gets only the messages that it may lack. @param {SendRequest} request @param {ChatSync | undefined} sync */
+  function changesOf(request, sync) {
+    const { messages } = request;
+    const answer = messages.at(-1)?.role === 'user' ? messages.findLast(({ role }) => role === 'assistant') : undefined;
+    const responses = answer && mayHaveResponses(answer, sync?.loadedMessages ?? []) ? [{ ...answer, parts: answer.parts.filter(isToolCall) }] : [];
+    return {
+      messages: [...responses, ...repeatedPromptsOf(request), ...messages.slice(-1)],
+      wrs: { ...tabStateOf(request, sync), ...(sync && { heldIds: messages.map(({ id }) => id) }) },
+    };
+  }
+
+  /** The POST ignores the SDK's abort signal, so that a prompt is not lost at an unmount. @param {SendRequest} request @param {ChatSync | undefined} sync */
+  async function post(request, sync) {
+    const { chatId, trigger, messageId, body, headers } = request;
+    // A page's tool that ends during Stop must not start the next step.
+    if (isResponse(request) && [...stops].some((stop) => stop.chatId === chatId)) throw superseded();
+    const { messages, wrs } = route.checksRequests ? changesOf(request, sync) : { messages: request.messages, wrs: tabStateOf(request, sync) };
     if (isResponse(request) && !route.checksRequests) await assertResponseIsCurrent(request);
     const defaults = await (typeof options.body === 'function' ? options.body() : options.body);
-    return route.start({ ...defaults, ...body, id: chatId, messages: route.checksRequests ? messages.slice(-1) : messages, trigger, messageId, wrs }, headers);
+    return route.start({ ...defaults, ...body, id: chatId, messages, trigger, messageId, wrs }, headers);
   }
 
   /** @param {SendRequest} request */
   async function start(request) {
-    const { chatId, abortSignal } = request;
+    const { chatId, abortSignal, trigger, messageId } = request;
+    const messages = [...request.messages];
+    const last = messages.at(-1);
+    if (last?.role === 'user' && trigger === 'submit-message' && !messageId) unsent.add(last.id);
     // Several chats can have the same id. A sync can also be replaced during the request.
     const chat = syncsOf(chatId).find((sync) => sync.chat.messages === request.messages)?.chat;
     const sender = () => syncsOf(chatId).find((sync) => (chat ? sync.chat === chat : sync.chat.status === 'submitted'));
-    const prompt = { chatId, request: post(request, sender()?.tabState ?? { user: client.user }) };
+    const prompt = { chatId, request: post(request, sender()) };
     prompts.add(prompt);
     try {
       const { stream, revision } = await prompt.request;
       const answer = new Answer(client, stream);
-      if (!abortSignal?.aborted) sender()?.onAnswerStart(answer, revision);
+      if (last?.role === 'user') unsent.forget(messages);
+      if (abortSignal?.aborted) sender()?.onAbandon(answer);
+      else sender()?.onAnswerStart(answer, revision);
       return answer;
     } catch (error) {
       const { status, code } = Object(error);
       // `chatRoute` names a lost race, so its other responses with 409 are refusals of the application.
       const hasLostRace = code === 'superseded' || (status === 409 && isResponse(request) && !route.checksRequests);
+      // A prompt without a user must not be sent for whoever logs in next.
+      if (hasLostRace || status === 401) unsent.forget(messages.slice(-1));
+      else if (last) unsent.onFailure(last.id, status);
       sender()?.onRefusal(hasLostRace ? 'superseded' : code);
       for (const sync of syncsOf(chatId)) sync.reload();
       throw hasLostRace ? interruption(SUPERSEDED) : error;
@@ -79,6 +117,7 @@ export function chatTransport(client, options = {}) {
 
   /** @param {Answer} answer @param {{ chatId: string, abortSignal?: AbortSignal }} request */
   function read(answer, { chatId, abortSignal }) {
+    abortSignal?.addEventListener('abort', () => syncsOf(chatId).filter((sync) => sync.reads(answer)).forEach((sync) => sync.onAbandon(answer)));
     return answer.read(abortSignal, {
       onToolCall: (toolCallId) => syncsOf(chatId).forEach((sync) => sync.onToolCall(toolCallId)),
       onEnd: (hasReachedEnd) => syncsOf(chatId).forEach((sync) => sync.onReadEnd(answer, hasReachedEnd)),
@@ -93,12 +132,13 @@ export function chatTransport(client, options = {}) {
     },
 
     async reconnectToStream(request) {
+      for (const sync of syncsOf(request.chatId)) sync.throwReportedError();
       const answer = takeHandover(request.chatId) ?? await findRunning(request);
       return answer && read(answer, request);
     },
 
     sync(chat, syncOptions = {}) {
-      const sync = new ChatSync(client, route, chat, typeof syncOptions === 'string' ? { channel: syncOptions } : syncOptions);
+      const sync = new ChatSync({ client, route, unsent }, chat, typeof syncOptions === 'string' ? { channel: syncOptions } : syncOptions);
       syncs.add(sync);
       return () => {
         syncs.delete(sync);
@@ -108,9 +148,18 @@ export function chatTransport(client, options = {}) {
 
     async stop(chatId) {
       const user = syncsOf(chatId)[0]?.tabState.user ?? client.user;
-      // A Stop that overtook its prompt would find nothing to end.
-      await Promise.allSettled([...prompts].filter((prompt) => prompt.chatId === chatId).map(({ request }) => request));
-      await route.stop(chatId, user).finally(() => syncsOf(chatId).forEach((sync) => sync.reload()));
+      const stop = { chatId };
+      stops.add(stop);
+      try {
+        // A Stop that overtook its prompt would find nothing to end.
+        await Promise.allSettled([...prompts].filter((prompt) => prompt.chatId === chatId).map(({ request }) => request));
+        const answers = syncsOf(chatId).flatMap((sync) => sync.runningAnswer ?? []);
+        await route.stop(chatId, user, answers.length > 0);
+        for (const sync of syncsOf(chatId)) sync.onStop(answers);
+      } finally {
+        stops.delete(stop);
+        for (const sync of syncsOf(chatId)) sync.reload();
+      }
     },
   };
 }

@@ -7,6 +7,12 @@ export interface TabState {
   user?: string | null;
   /** The latest revision up to which the tab has shown everything. A chat without `sync` does not know it. */
   seen?: string;
+  /** The messages that the chat holds. They show which failed turns the page has removed. */
+  heldIds?: string[];
+  /** The posted messages before the last one that are prompts whose own requests have failed. */
+  unsentIds?: string[];
+  /** The stream of an answer that the SDK has stopped reading, and that this request replaces. */
+  abandoned?: string;
 }
 
 /** What a GET returns beside the messages and the stream. */
@@ -17,6 +23,8 @@ export interface LoadDetails {
   revision: string;
   /** Why the last turn has failed. */
   error: string | null;
+  /** The prompts whose last turn has failed. */
+  failedIds: string[];
   /** Whether the running turn could not be checked. */
   isRelayDown: boolean;
   /** How many leading messages the response leaves out, because the tab has them from the load whose digest it has sent. */
@@ -27,8 +35,12 @@ export interface LoadDetails {
 
 export interface Post {
   id: string;
-  /** The tab's last message. The others may be outdated. */
+  /** The tab's last message. */
   message: UIMessage;
+  /** The tab's copy of the answer before that message. It may be outdated, or have responses that the tab has not sent. */
+  previousAnswer: UIMessage | undefined;
+  /** The earlier prompts that the tab could not send. */
+  unsent: UIMessage[];
   isRegeneration: boolean;
   messageId: unknown;
   tab: TabState | undefined;
@@ -62,13 +74,17 @@ export interface State {
   /** The stream of the running turn. */
   stream: string | null;
   turn: Turn | null;
-  /** Changes when a turn starts, and when a late writer adds its message. Unlike the store's version, it stays when a turn ends. */
+  /** Changes when a turn starts, when a late writer adds its message, and at a Stop between turns. Unlike the store's version, it stays when a turn ends. */
   revision: string;
   ending: Ending | null;
   /** The turns that were ended without their writers, which may still complete them. `lastId` is the last message of a turn's input. */
   rebuilt: { stream: string; lastId: string | undefined }[];
   /** The prompts that edits have removed, so that a repeated request does not bring one back. */
   removedIds: string[];
+  /** The prompts whose last turn has failed, or that could not be sent. For the last prompt, `ending` counts instead. */
+  failedIds: string[];
+  /** The body of the turn that has ended last. A continuation inherits it. */
+  lastBody: Record<string, unknown>;
   /** Only the route of version 0.5 sets this. */
   isStopped?: boolean;
 }

@@ -54,10 +54,10 @@ export class Route {
     return { ...wrs, messages: [...previous?.messages.slice(0, wrs?.kept ?? 0) ?? [], ...messages], stream };
   }
 
-  /** @param {string} chatId @param {string | null} user */
-  async stop(chatId, user) {
+  /** @param {string} chatId @param {string | null} user @param {boolean} isBusy Whether a chat still shows its answer as running. */
+  async stop(chatId, user, isBusy) {
     const { api, method } = this.#stopRequest;
-    await this.#request(withQuery(api, { id: chatId, 'wrs-user': user || undefined }), { method });
+    await this.#request(withQuery(api, { id: chatId, 'wrs-user': user || undefined, 'wrs-busy': isBusy ? '1' : undefined }), { method });
   }
 
   /** Returns the body of a successful response, which must start within `headersMs`. @param {string} url @param {RequestInit} init */

@@ -1,18 +1,23 @@
 // Keeps one of the SDK's chats in step with the saved conversation and its running answer.
 import { Answer, interruption } from './answer.js';
+import { removedByPage } from './failed-turns.js';
 import { Loader } from './loader.js';
 import { mayConcern } from './notification.js';
 import { isToolCall, withResponses } from './tool-calls.js';
 
+/** @import { UIMessage } from 'ai' */
 /** @import { Client } from '../store/types.js' */
 /** @import { Conversation, Route } from './route.js' */
 /** @import { SyncOptions, SyncedChat } from './types.js' */
+/** @import { UnsentPrompts } from './unsent.js' */
 
 /**
  * @typedef {object} Contents What a chat holds.
  * @property {string | null} user
  * @property {string} seen The latest revision up to which the chat has shown everything.
- * @property {{ answer: Answer, revision?: string } | null} reading The answer that the chat reads or has read last, and what it has seen at its end.
+ * @property {{ answer: Answer, revision?: string, isStopped?: boolean } | null} reading The answer that the chat reads or has read last, and what it has seen at its end.
+ * @property {{ stream: string, seen?: string } | null} abandoned The answer that the SDK's `stop` has left, until the chat shows something else.
+ * @property {{ error: Error, revision: string | null } | null} reported The error that the sync has given the chat, for a failed turn or, with `null`, a load.
  * @property {Conversation | null} loaded The result of the last load. The next one transfers only what has changed since.
  * @property {Set<string>} toolCallIds The calls that the page has received.
  */
@@ -24,20 +29,23 @@ const RELAY_DOWN_WAIT_MS = 7_000;
 // A frozen backend must not keep a busy chat from asking another one.
 const BUSY_LOAD_MS_MAX = 10_000;
 const RELAY_DOWN = new Error('The answer cannot be reached at the moment.');
+const OTHER_USER = new Error("The route's user is not the user of the client's token.");
 
 /** A chat outlives its sync, as when a component mounts again. @type {WeakMap<SyncedChat, Contents>} */
 const contentsOf = new WeakMap();
 /** @returns {Contents} */
-const noContents = () => ({ user: null, seen: '', reading: null, loaded: null, toolCallIds: new Set() });
+const noContents = () => ({ user: null, seen: '', reading: null, abandoned: null, reported: null, loaded: null, toolCallIds: new Set() });
 
 export class ChatSync {
   #client;
   #route;
+  #unsent;
   #chat;
   #options;
   #contents;
   #loader = new Loader((signal) => this.#load(signal), () => this.#isBusy || this.#isTurnRunning);
   #isTurnRunning = false;
+  #isClosed = false;
   /** Whether the client has lost its user or its right. The backend's session can outlast that, so loads wait for the next user or subscription. */
   #isSuspended = false;
   /** @type {Pick<Client, 'user' | 'relay'>} */
@@ -48,14 +56,17 @@ export class ChatSync {
   #shown = null;
   /** The answer for the call that the chat is about to make to its transport. @type {Answer | null} */
   #handover = null;
+  /** The error with which that call is to fail. @type {Error | null} */
+  #handoverError = null;
   #stopWaiting = () => {};
   #unwatchChannel = () => {};
   #unwatchClient;
 
-  /** @param {Client} client @param {Route} route @param {SyncedChat} chat @param {SyncOptions} options */
-  constructor(client, route, chat, options) {
+  /** @param {{ client: Client, route: Route, unsent: UnsentPrompts }} transport @param {SyncedChat} chat @param {SyncOptions} options */
+  constructor({ client, route, unsent }, chat, options) {
     this.#client = client;
     this.#route = route;
+    this.#unsent = unsent;
     this.#chat = chat;
     this.#options = options;
     this.#contents = contentsOf.get(chat) ?? noContents();
@@ -74,7 +85,17 @@ export class ChatSync {
   }
 
   get tabState() {
-    return { user: this.#contents.user ?? this.#client.user, seen: this.#contents.seen };
+    const { user, seen, abandoned } = this.#contents;
+    return { user: user ?? this.#client.user, seen: abandoned?.seen ?? seen, abandoned: abandoned?.stream };
+  }
+
+  get loadedMessages() {
+    return this.#contents.loaded?.messages ?? [];
+  }
+
+  /** The answer that the chat shows as running. Its turn may have ended. */
+  get runningAnswer() {
+    return this.#isBusy ? this.#contents.reading?.answer : undefined;
   }
 
   get #isBusy() {
@@ -82,6 +103,7 @@ export class ChatSync {
   }
 
   close() {
+    this.#isClosed = true;
     this.#unwatchClient();
     this.#unwatchChannel();
     this.#stopWaiting();
@@ -98,6 +120,37 @@ export class ChatSync {
     const answer = this.#handover;
     this.#handover = null;
     return answer;
+  }
+
+  /** Throws if the transport is being called because this sync reports an error. */
+  throwReportedError() {
+    const error = this.#handoverError;
+    this.#handoverError = null;
+    if (error) throw error;
+  }
+
+  /** @param {Answer} answer */
+  reads(answer) {
+    return this.#contents.reading?.answer === answer;
+  }
+
+  /** The SDK calls its own `stop` before it sends a queued prompt or an edit in place of a running answer. @param {Answer} answer */
+  onAbandon(answer) {
+    const hasShownAnswer = this.reads(answer) && this.#chat.status === 'streaming';
+    this.#contents.abandoned = { stream: answer.channel, seen: hasShownAnswer ? this.#contents.reading?.revision : undefined };
+  }
+
+  /** A chat that waits for a tool in `onToolCall` reads nothing, so it would not notice the end of its answer. @param {Answer[]} stopped */
+  onStop(stopped) {
+    const { reading } = this.#contents;
+    if (!reading || !stopped.includes(reading.answer) || this.#chat.status !== 'streaming') return;
+    reading.isStopped = true;
+    // This resolves when the tool has ended. Its result then replaces the saved error in the chat, which the load corrects.
+    this.#chat.stop().then(() => {
+      if (this.#isClosed) return;
+      this.#shown = null;
+      this.reload();
+    });
   }
 
   /** @param {Answer} answer @param {string | undefined} revision */
@@ -192,6 +245,8 @@ export class ChatSync {
     } catch (error) {
       if (signal.aborted) return false;
       if (Object(error).code === 'no-user') this.#setUser(null);
+      // Without an error, a chat that has never loaded would look like an empty conversation.
+      if (error !== OTHER_USER && !this.#contents.loaded && !this.#contents.reported) this.#report(error instanceof Error ? error : new Error(String(error)), null);
       this.#warn(error);
       return false;
     }
@@ -204,17 +259,38 @@ export class ChatSync {
       // A login in another tab has changed the cookie, and the client still has the previous token.
       this.#setUser(null);
       this.#client.refresh().catch((error) => this.#warn(error));
-      throw new Error("The route's user is not the user of the client's token.");
+      throw OTHER_USER;
     }
     this.#setUser(user ?? this.#client.user);
     const channel = this.#options.channel ?? conversation.channel;
     if (channel) this.#watch(channel);
     else this.#warn('The route names no channel, so pass one to sync.');
     this.#isTurnRunning = stream !== null && this.#route.checksRequests;
+    this.#unsent.forget(conversation.messages);
     if (this.#isBusy) return this.#limitWait(conversation);
     this.#recover(conversation);
-    if (stream) this.#resume(conversation, stream);
-    else this.#show(conversation);
+    this.#withdrawReport(conversation);
+    if (!stream) this.#showEnded(conversation);
+    else if (!this.#unsent.among(this.#chat.messages).length) this.#resume(conversation, stream);
+    // The SDK would clear the error of an unsent prompt, and put the answer after it. The chat therefore waits until that answer is saved.
+    else if (this.#contents.reading?.answer.channel === stream) this.#limitWait(conversation);
+    else this.#show(conversation.messages);
+  }
+
+  /** A chat has no setter for its error, so it gets one from a resumption that fails. @param {Error} error @param {string | null} revision */
+  #report(error, revision) {
+    if (this.#chat.status !== 'ready') return;
+    this.#contents.reported = { error, revision };
+    this.#handoverError = error;
+    this.#chat.resumeStream();
+  }
+
+  /** @param {Conversation} conversation */
+  #withdrawReport({ revision }) {
+    const { reported } = this.#contents;
+    if (!reported || reported.revision === revision) return;
+    if (this.#chat.error === reported.error) this.#chat.clearError?.();
+    this.#contents.reported = null;
   }
 
   /** Clears an error that concerned only the reading of an answer, once that answer is saved or can be read again. @param {Conversation} conversation */
@@ -234,18 +310,29 @@ export class ChatSync {
   }
 
   /** @param {Conversation} conversation */
-  #show({ messages, revision = '' }) {
+  #showEnded({ messages, revision = '', error, failedIds = [] }) {
+    const hasShownAll = revision === this.#contents.seen;
     this.#contents.seen = revision;
-    // An unchanged conversation must not remove a prompt that could not be sent, because `regenerate` retries it.
-    const json = JSON.stringify(messages);
-    if (json === this.#shown) return;
+    this.#contents.abandoned = null;
+    // The route removes these with the next request. They must not come back before it.
+    const removed = hasShownAll ? removedByPage(messages, failedIds, this.#chat.messages.map(({ id }) => id)) : [];
+    if (this.#show(messages, removed)) this.#offerPendingToolCalls();
+    if (error && !hasShownAll) this.#report(new Error(error), revision);
+  }
+
+  /** Returns whether the conversation has changed. @param {UIMessage[]} saved @param {UIMessage[]} removed */
+  #show(saved, removed = []) {
+    // An unchanged conversation must not undo an edit that could not be sent, because `regenerate` retries it.
+    const json = JSON.stringify(saved);
+    if (json === this.#shown) return false;
     this.#follow(null);
     this.#shown = json;
     // The page may have added responses that it has not sent yet.
+    const messages = saved.filter((message) => !removed.includes(message));
     const last = messages.at(-1);
     const responded = withResponses(last, this.#chat.messages.find(({ id }) => id === last?.id));
-    this.#chat.messages = responded ? [...messages.slice(0, -1), responded] : messages;
-    this.#offerPendingToolCalls();
+    this.#chat.messages = [...(responded ? [...messages.slice(0, -1), responded] : messages), ...this.#unsent.among(this.#chat.messages)];
+    return true;
   }
 
   #offerPendingToolCalls() {
@@ -265,6 +352,7 @@ export class ChatSync {
     const { messages, revision } = conversation;
     const { reading } = this.#contents;
     const answer = reading?.answer.channel === stream ? reading.answer : new Answer(this.#client, stream);
+    if (this.reads(answer) && reading?.isStopped) return;
     if (answer.isFinished) {
       // The answer is not saved yet, so the chat keeps what it has read. If its job is retried, only the stream says so.
       this.#stopWaiting();
@@ -288,6 +376,7 @@ export class ChatSync {
     this.#stopWaiting();
     if (this.#contents.reading?.answer !== reading?.answer) this.#contents.reading?.answer.close();
     this.#contents.reading = reading;
+    this.#contents.abandoned = null;
     this.#shown = null;
   }
 
@@ -309,7 +398,7 @@ export class ChatSync {
     chat.messages = [];
   }
 
-  /** The SDK's chat has no place for these errors. @param {unknown} error */
+  /** @param {unknown} error */
   #warn(error) {
     console.warn(`wrs: cannot sync the chat ${this.#chat.id}:`, error);
   }

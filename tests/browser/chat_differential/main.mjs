@@ -8,6 +8,9 @@ import { importServer } from '../chat_packages.mjs';
 import { startNode } from '../node_of_wrs.mjs';
 import { SETTINGS } from '../users.mjs';
 
+// Seeds share the clock and nothing else. Together, they wait less often for the server.
+const SEEDS_AT_ONCE = 50;
+
 const options = { trace: { type: 'boolean' }, sdk: { type: 'string', multiple: true, default: Object.keys(PACKAGES) } };
 const { values: { trace, sdk: versions }, positionals } = parseArgs({ options, allowPositionals: true });
 const seeds = positionals.flatMap((argument) => {
@@ -33,14 +36,10 @@ if (!trace) {
   console.warn = console.error = () => {};
 }
 
-function logOf(product, seed, Site) {
-  return simulate(() => new Page(product, seed, (run) => new Site(product, run, node.origin)).run());
-}
-
 /** Returns whether both sites have the same log. */
 async function compare(version, product, seed) {
-  const expected = await logOf(product, seed, PlainSite);
-  const actual = await logOf(product, seed, RelayedSite);
+  const logOf = (Site) => new Page(product, seed, (run) => new Site(product, run, node.origin)).run();
+  const [expected, actual] = await Promise.all([PlainSite, RelayedSite].map(logOf));
   const index = [...expected, undefined].findIndex((entry, position) => !isDeepStrictEqual(entry, actual[position]));
   const agreed = index < 0 ? expected : expected.slice(0, index);
   if (trace) for (const entry of agreed) console.log(JSON.stringify(entry));
@@ -54,7 +53,10 @@ let hasPassed = seeds.length > 0;
 for (const version of versions) {
   const product = { ...await importServer(version), ai: await import(PACKAGES[version].ai), Chat: (await import(PACKAGES[version].react)).Chat };
   let failures = 0;
-  for (const seed of seeds) if (!await compare(version, product, seed)) failures++;
+  for (let start = 0; start < seeds.length; start += SEEDS_AT_ONCE) {
+    const results = await simulate(() => Promise.all(seeds.slice(start, start + SEEDS_AT_ONCE).map((seed) => compare(version, product, seed))));
+    failures += results.filter((hasAgreed) => !hasAgreed).length;
+  }
   console.log(`ai ${version}: ${seeds.length - failures} passed, ${failures} failed`);
   hasPassed &&= failures === 0;
 }

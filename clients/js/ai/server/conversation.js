@@ -10,7 +10,9 @@ import { askBeforeTurn, newMessageId } from './hooks.js';
 import { closeAs, healthOf, rebuild } from './inspect.js';
 import { Refusal } from './refusal.js';
 import { Row } from './row.js';
-import { INTERRUPTED, STOPPED, accept, endTurn, mayRetry, saveRebuilt, startTurn } from './state.js';
+import {
+  INTERRUPTED, STOPPED, accept, bodyOf, endTurn, failedIdsOf, hasShownAll, isContinuation, mayRetry, saveRebuilt, startTurn, stopBetweenTurns, visibleMessagesOf,
+} from './state.js';
 import { Writer } from './writer.js';
 
 /** @import { Ending, LoadDetails, Post, State, Turn } from '../internal.js' */
@@ -45,23 +47,28 @@ export class Conversation {
 
   /** @param {string | null} tabDigest Describes the messages that the tab has from its last load. */
   async load(tabDigest) {
-    const { state: { messages, stream, revision, ending }, isChecked } = await this.#loadChecked(OPTIONAL_MS_MAX);
+    const { state, isChecked } = await this.#loadChecked(OPTIONAL_MS_MAX);
+    const { stream, revision, ending } = state;
+    const messages = visibleMessagesOf(state);
     const { kept, digest } = compareDigest(messages, tabDigest);
     /** @type {LoadDetails} */
-    const wrs = { user: this.#user, channel: this.#channel, revision, error: ending?.error ?? null, isRelayDown: !isChecked, kept, digest };
+    const wrs = { user: this.#user, channel: this.#channel, revision, error: ending?.error ?? null, failedIds: failedIdsOf(state), isRelayDown: !isChecked, kept, digest };
     return { messages: messages.slice(kept), stream, wrs };
   }
 
   /** Saves a tab's message, and starts its turn. Returns a `Response` if the application refuses that. @param {Post} post @param {Request} request */
   async start(post, request) {
-    const { state: loaded, isChecked } = await this.#loadChecked(REQUIRED_MS_MAX);
+    const { state: checked, isChecked } = await this.#loadChecked(REQUIRED_MS_MAX);
     if (!isChecked) throw new Refusal('unavailable');
-    const context = await this.#askApplication(loaded, post, request);
+    const replacesTurn = isRunning(checked) && checked.stream === post.tab?.abandoned && !isContinuation(post);
+    const loaded = replacesTurn ? await this.#stopTurn(checked) : checked;
+    const body = bodyOf(loaded, post);
+    const context = await this.#askApplication(loaded, { ...post, body }, request);
     if (context instanceof Response) return context;
     let isTabCurrent = false;
     const started = /** @type {Running} */ (await this.#row.update((state) => {
-      isTabCurrent = post.tab?.seen === state.revision;
-      return this.#checkSize(this.#withTurn(accept(state, post), { body: post.body, context }));
+      isTabCurrent = hasShownAll(state, post);
+      return this.#checkSize(this.#withTurn(accept(state, post), { body, context }));
     }));
     await this.#dispatch(started);
     return { stream: started.stream, wrs: { revision: isTabCurrent ? started.revision : undefined } };
@@ -74,14 +81,13 @@ export class Conversation {
     return { stream };
   }
 
-  async stop() {
-    let state = await this.#row.load();
-    const firstId = state.turn?.firstId;
-    // The turn can be claimed or retried meanwhile. Both happen a limited number of times.
-    while (isRunning(state) && state.turn.firstId === firstId) {
-      await this.#require(`stop ${state.stream}`, this.#end(state, STOPPED));
-      state = await this.#row.load();
-    }
+  /** @param {boolean} isTabBusy A tab stays busy after a turn while one of its tools runs, and may then start the next turn. */
+  async stop(isTabBusy) {
+    const { ending } = await this.#stopTurn(await this.#row.load());
+    if (!isTabBusy || ending?.isComplete === false || await this.#row.update(stopBetweenTurns)) return;
+    // Another tab may have been faster with the next turn.
+    const state = await this.#row.load();
+    if (state.messages.at(-1)?.role === 'assistant') await this.#stopTurn(state);
   }
 
   /** Runs a turn, unless it has ended or has had a writer. @param {string} turnId */
@@ -94,6 +100,17 @@ export class Conversation {
     }
     const state = await this.#row.load();
     if (isRunning(state) && state.turn.id === turnId) await this.#check(state, { hasLostLease: true });
+  }
+
+  /** Ends the turn of `loaded`, if it has one, and returns the state after that. @param {State} loaded */
+  async #stopTurn(loaded) {
+    let state = loaded;
+    // The turn can be claimed or retried meanwhile. Both happen a limited number of times.
+    while (isRunning(state) && state.turn.firstId === loaded.turn?.firstId) {
+      await this.#require(`stop ${state.stream}`, this.#end(state, STOPPED));
+      state = await this.#row.load();
+    }
+    return state;
   }
 
   /** Returns the turn's context, or the application's refusal. @param {State} state @param {Post} post @param {Request} request */

@@ -63,7 +63,7 @@ export function chatRoute(options) {
 
     DELETE: handler(async ({ url }, open) => {
       const { searchParams } = new URL(url);
-      await open(searchParams.get('id'), searchParams.get('wrs-user')).stop();
+      await open(searchParams.get('id'), searchParams.get('wrs-user')).stop(searchParams.has('wrs-busy'));
       return new Response();
     }),
 

@@ -1,5 +1,6 @@
 // The rules for changing a saved conversation. These functions do no I/O, so they can run again after a conflicting save.
 import { isDeepStrictEqual } from 'node:util';
+import { removedByPage } from '../failed-turns.js';
 import { hasSameProgress, isOpen, isToolCall, withResponses } from '../tool-calls.js';
 import { closeParts } from './message.js';
 import { Refusal } from './refusal.js';
@@ -10,6 +11,7 @@ import { Refusal } from './refusal.js';
 const ATTEMPTS_MAX = 3;
 const REBUILT_MAX = 8;
 const REMOVED_IDS_MAX = 100;
+const FAILED_IDS_MAX = 100;
 
 export const COMPLETE = { isComplete: true, error: null };
 export const STOPPED = { isComplete: false, error: null };
@@ -21,13 +23,72 @@ export function toState(value = {}) {
   const { messages = [], stream = null } = value;
   const last = messages.at(-1);
   const turn = stream ? { id: stream, firstId: stream, attempt: ATTEMPTS_MAX, body: {}, since: 0, isClaimed: true } : null;
-  return { revision: last ? `${last.id}/${last.parts.length}` : '', turn, ending: null, rebuilt: [], removedIds: [], ...value, messages, stream };
+  return { revision: last ? `${last.id}/${last.parts.length}` : '', turn, ending: null, rebuilt: [], removedIds: [], failedIds: [], lastBody: {}, ...value, messages, stream };
+}
+
+/** A system message in the row is for `run` alone. @param {State} state */
+export const visibleMessagesOf = ({ messages }) => messages.filter(({ role }) => role !== 'system');
+
+/** The prompts whose last turn has failed. @param {State} state */
+export function failedIdsOf({ messages, failedIds, ending }) {
+  const lastId = messages.findLast(({ role }) => role === 'user')?.id;
+  const earlier = failedIds.filter((id) => id !== lastId && messages.some((message) => message.id === id));
+  return lastId && ending?.error ? [...earlier, lastId] : earlier;
+}
+
+/** Whether the request continues an answer. @param {Post} post */
+export const isContinuation = ({ message, isRegeneration }) => message.role === 'assistant' && !isRegeneration;
+
+/** Only the tab that has started an answer knows its body, and any tab can continue it. @param {State} state @param {Post} post */
+export function bodyOf({ turn, lastBody }, post) {
+  return isContinuation(post) ? { ...turn?.body ?? lastBody, ...post.body } : post.body;
+}
+
+/** @param {string} revision */
+const afterStop = (revision) => `${revision}/stopped`;
+
+/** A Stop between turns adds no message, so a tab need not have seen it. @param {State} state @param {Post} post */
+export function hasShownAll({ revision }, { tab }) {
+  return tab?.seen !== undefined && (tab.seen === revision || afterStop(tab.seen) === revision);
 }
 
 /** Returns the conversation with a tab's message, ready for a turn. Throws a `Refusal` otherwise. @param {State} state @param {Post} post @returns {State} */
 export function accept(state, post) {
+  const remaining = withoutRemovedTurns(state, post);
+  const next = isContinuation(post) ? acceptResponse(remaining, post) : acceptPrompt(remaining, post);
+  const unsentIds = newUnsentOf(state, post).map(({ id }) => id);
+  return { ...next, failedIds: [...failedIdsOf(state), ...unsentIds].slice(-FAILED_IDS_MAX), lastBody: {} };
+}
+
+/** @param {State} state @param {Post} post @returns {State} */
+function withoutRemovedTurns(state, post) {
+  const heldIds = post.tab?.heldIds;
+  const removed = heldIds && hasShownAll(state, post) ? removedByPage(visibleMessagesOf(state), failedIdsOf(state), heldIds) : [];
+  if (!removed.length) return state;
+  // A late writer must not bring a removed answer back.
+  const affectedIds = state.messages.slice(Math.max(0, state.messages.indexOf(removed[0]) - 1)).map(({ id }) => id);
+  return {
+    ...state,
+    messages: state.messages.filter((message) => !removed.includes(message)),
+    rebuilt: state.rebuilt.filter(({ lastId }) => !affectedIds.some((id) => id === lastId)),
+    removedIds: [...state.removedIds, ...removed.filter(({ role }) => role === 'user').map(({ id }) => id)].slice(-REMOVED_IDS_MAX),
+  };
+}
+
+/** A request can fail after its prompt was saved. @param {State} state @param {Post} post */
+function newUnsentOf({ messages, removedIds }, { unsent }) {
+  return unsent.filter(({ id }) => !removedIds.includes(id) && !messages.some((message) => message.id === id));
+}
+
+/** Adds the results and denials that the page has not sent. An approved tool would not run before a prompt. @param {UIMessage[]} messages @param {Post} post */
+function withUnsentResponses(messages, { previousAnswer }) {
+  const responded = withResponses(messages.at(-1), previousAnswer, { mayApprove: false });
+  return responded ? [...messages.slice(0, -1), responded] : messages;
+}
+
+/** @param {State} state @param {Post} post @returns {State} */
+function acceptPrompt(state, post) {
   const { message, messageId, isRegeneration } = post;
-  if (message.role === 'assistant' && !isRegeneration) return acceptResponse(state, post);
   const editedId = !isRegeneration && state.messages.some(({ id, role }) => id === messageId && role === 'user') ? messageId : message.id;
   const index = state.messages.findIndex(({ id }) => id === editedId);
   const wasRemoved = state.removedIds.includes(message.id);
@@ -36,12 +97,12 @@ export function accept(state, post) {
   if (state.turn) throw new Refusal('running');
   if (index >= 0) return acceptEdit(state, post, index);
   if (message.role !== 'user' || (wasRemoved && isOutdated(state, post))) throw new Refusal('outdated');
-  return { ...state, messages: [...state.messages.map(closeParts), message] };
+  return { ...state, messages: [...withUnsentResponses(state.messages, post).map(closeParts), ...newUnsentOf(state, post), message] };
 }
 
 /** A tab that does not say what it has seen is trusted, as in version 0.5. @param {State} state @param {Post} post */
-function isOutdated({ revision }, { tab }) {
-  return tab?.seen !== undefined && tab.seen !== revision;
+function isOutdated(state, post) {
+  return post.tab?.seen !== undefined && !hasShownAll(state, post);
 }
 
 /** @param {State} state @param {Post} post @param {number} index @returns {State} */
@@ -92,7 +153,15 @@ export function mayRetry({ turn, messages }) {
 /** @param {State} state @param {UIMessage | undefined} answer @param {Ending} ending @returns {State} */
 export function endTurn(state, answer, ending) {
   const messages = answer ? [...state.messages.filter(({ id }) => id !== answer.id), answer] : state.messages;
-  return { ...state, messages: ending.isComplete ? messages : messages.map(closeParts), stream: null, turn: null, ending };
+  return { ...state, messages: ending.isComplete ? messages : messages.map(closeParts), stream: null, turn: null, ending, lastBody: state.turn?.body ?? {} };
+}
+
+/** Stops an agent whose turn has ended with tool calls, so that no tab continues it by itself. @param {State} state @returns {State | null} */
+export function stopBetweenTurns(state) {
+  const parts = state.messages.at(-1)?.parts ?? [];
+  const lastStep = parts.slice(parts.findLastIndex(({ type }) => type === 'step-start') + 1);
+  if (state.turn || state.ending?.isComplete === false || !lastStep.some(isToolCall)) return null;
+  return { ...state, messages: state.messages.map(closeParts), ending: STOPPED, revision: afterStop(state.revision) };
 }
 
 /** Ends a turn with the answer from its stream. @param {State} state @param {string} stream @param {UIMessage | undefined} answer @param {Ending} ending */
