@@ -10,6 +10,7 @@ import { askBeforeTurn, newMessageId } from './hooks.js';
 import { closeAs, healthOf, rebuild } from './inspect.js';
 import { Refusal } from './refusal.js';
 import { Row } from './row.js';
+import { saveAnswer } from './save-answer.js';
 import {
   INTERRUPTED, STOPPED, accept, bodyOf, endTurn, failedIdsOf, hasShownAll, isContinuation, mayRetry, saveRebuilt, startTurn, stopBetweenTurns, visibleMessagesOf,
 } from './state.js';
@@ -51,8 +52,9 @@ export class Conversation {
     const { stream, revision, ending } = state;
     const messages = visibleMessagesOf(state);
     const { kept, digest } = compareDigest(messages, tabDigest);
+    const isRelayDown = !isChecked && !this.#row.hasStartedUpdate;
     /** @type {LoadDetails} */
-    const wrs = { user: this.#user, channel: this.#channel, revision, error: ending?.error ?? null, failedIds: failedIdsOf(state), isRelayDown: !isChecked, kept, digest };
+    const wrs = { user: this.#user, channel: this.#channel, revision, error: ending?.error ?? null, failedIds: failedIdsOf(state), isRelayDown, kept, digest };
     return { messages: messages.slice(kept), stream, wrs };
   }
 
@@ -204,7 +206,7 @@ export class Conversation {
     if (turn.isClaimed) {
       await closeAs(relay, stream, wanted);
       const { answer, ending } = await rebuild(relay, stream, messages);
-      await this.#row.update((state) => saveRebuilt(state, stream, answer, ending));
+      await saveAnswer(this.#row, saveRebuilt, { stream, answer, ending });
     } else if (await this.#updateUnclaimed(turn.id, (state) => endTurn(state, undefined, wanted))) {
       this.#background.add(`close ${stream}`, closeAs(relay, stream, wanted));
     }
