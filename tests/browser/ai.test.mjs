@@ -169,16 +169,23 @@ for (const version of Object.keys(PACKAGES)) {
       assert.deepEqual([app.count('POST 200'), app.count('POST 409'), tabs.flatMap(({ errors }) => errors)], [2, 0, []]);
     });
 
-    test('a prompt during an answer is refused, and its tab follows that answer', async (t) => {
+    test('a prompt during an answer is refused, and stays with its error until it is sent again', async (t) => {
       const app = new Application(t, version);
       const tabs = await app.openTabs(2);
-      for (const { chat } of tabs) chat.sendMessage({ text: 'weather Oslo' });
-      await show(tabs, 'streaming', DURING_TOOL);
-      assert.deepEqual(tabs.flatMap(({ errors }) => errors), ['An answer is running.']);
-      await Promise.all(tabs.map(({ chat }) => chat.sendMessage({ text: 'weather Rome' })));
-      await show(tabs, 'streaming', DURING_TOOL);
+      const [first, second] = tabs;
+      first.chat.sendMessage({ text: 'weather Oslo' });
+      await second.chat.sendMessage({ text: 'weather Rome' });
+      await show([first], 'streaming', DURING_TOOL);
+      await show([second], 'error', ['weather Oslo', 'weather Rome']);
+      await first.chat.sendMessage({ text: 'weather Bern' });
+      await app.reloaded();
+      assert.deepEqual(lines(first.chat.messages), [...DURING_TOOL, 'weather Bern']);
+      first.chat.messages = first.chat.messages.slice(0, -1);
       app.tool.resolve('sunny');
-      await app.agree(tabs, ANSWERED);
+      await show([second], 'error', [...ANSWERED, 'weather Rome']);
+      await second.chat.regenerate();
+      await app.agree(tabs, [...ANSWERED, 'weather Rome', ANSWERED[1]]);
+      assert.deepEqual(tabs.map(({ errors }) => errors), [['An answer is running.'], ['An answer is running.']]);
     });
 
     test('a prompt that could not be sent stays for a retry', async (t) => {

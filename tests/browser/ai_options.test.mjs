@@ -1,36 +1,19 @@
 // What an existing application needs from `chatRoute` and the transport: its own ids, checks and requests, and loads that stay small.
 
 import assert from 'node:assert/strict';
-import { execFileSync } from 'node:child_process';
-import { mkdirSync, mkdtempSync, rmSync, symlinkSync } from 'node:fs';
-import { tmpdir } from 'node:os';
-import { join } from 'node:path';
-import { after, describe, test } from 'node:test';
-import { pathToFileURL } from 'node:url';
+import { describe, test } from 'node:test';
 import { chatTransport } from '../../clients/js/ai/index.js';
 import { PACKAGES, runAgent } from './agent.mjs';
 import { ANSWERED, Application, DURING_TOOL, deferred, lines, relay, show, soon } from './ai_application.mjs';
-import { importServer } from './chat_packages.mjs';
-import { ROOT } from './installed.mjs';
+import { importFirstChatRoute, importServer } from './chat_packages.mjs';
 import { describeOnTransports } from './transports.mjs';
 
 const { Request, Response } = globalThis;
-// Version 0.6, whose loads always transfer the whole conversation.
-const RELEASE = '4a74399';
 const PHOTO_BYTES = 1_000_000;
 const PHOTO = { type: 'file', mediaType: 'image/jpeg', url: `data:image/jpeg;base64,${'x'.repeat(PHOTO_BYTES)}` };
 
-async function importRelease() {
-  const folder = mkdtempSync(join(tmpdir(), 'wrs-chat-'));
-  after(() => rmSync(folder, { recursive: true }));
-  execFileSync('tar', ['-x', '-C', folder], { input: execFileSync('git', ['archive', `${RELEASE}:clients/js`, 'ai', 'backend', 'package.json'], { cwd: ROOT }) });
-  mkdirSync(join(folder, 'node_modules'));
-  symlinkSync(join(ROOT, 'tests/browser/node_modules/ai'), join(folder, 'node_modules/ai'));
-  return { ...await import(pathToFileURL(join(folder, 'ai/index.js'))), ...await import(pathToFileURL(join(folder, 'ai/server/index.js'))) };
-}
-
 const servers = { 6: await importServer(6), 7: await importServer(7) };
-const released = await importRelease();
+const released = await importFirstChatRoute();
 
 const prompt = (text) => ({ id: text, role: 'user', parts: [{ type: 'text', text }] });
 const withOptions = (more) => ({ createTransport: (client, options) => chatTransport(client, { ...options, ...more }) });

@@ -4,14 +4,13 @@ import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
 import { Relay } from '../../clients/js/backend/index.js';
 import { PACKAGES, runAgent } from './agent.mjs';
-import { ANSWERED, Application, DURING_TOOL, deferred, lines, relay, show, soon } from './ai_application.mjs';
-import { importReleasedRoute, importReleasedTransport, importServer } from './chat_packages.mjs';
+import { ANSWERED, DURING_TOOL, deferred, lines, relay, show, soon } from './ai_application.mjs';
+import { RouteApplication } from './ai_route_application.mjs';
+import { importReleasedRoute, importReleasedTransport } from './chat_packages.mjs';
 import { freePort } from './ports.mjs';
 import { describeOnTransports } from './transports.mjs';
 import { sign } from './users.mjs';
 
-const { Request } = globalThis;
-const servers = { 6: await importServer(6), 7: await importServer(7) };
 const releasedTransport = await importReleasedTransport();
 const releasedRoute = await importReleasedRoute();
 
@@ -19,47 +18,6 @@ const STOPPED = 'Let me check. [output-error]';
 const prompt = (text) => ({ id: text.slice(0, 20), role: 'user', parts: [{ type: 'text', text }] });
 const callOf = (message) => message.parts.find(({ toolCallId }) => toolCallId);
 const errorsOf = (tabs) => tabs.flatMap(({ errors }) => errors);
-
-class RouteApplication extends Application {
-  syncOptions = {};
-  /** The argument of each call of `run`. */
-  turns = [];
-  background = [];
-  #t;
-
-  constructor(t, version, { run = (turn) => runAgent(version, turn, { toolResult: this.tool.promise }), hasQueue, ...options } = {}) {
-    super(t, version);
-    this.#t = t;
-    const { chatRoute, memoryStore } = servers[version];
-    const store = this.store = memoryStore();
-    Object.defineProperty(this, 'conversation', { get: () => store.load(this.user, 'a chat')?.value ?? { messages: [], stream: null } });
-    this.queue = hasQueue ? `jobs:${this.user}` : undefined;
-    const record = (turn) => this.turns.push(turn) && run(turn);
-    this.route = chatRoute({ relay, store, queue: this.queue, user: () => this.user, run: record, waitUntil: (work) => this.background.push(work), ...options });
-    t.after(() => Promise.all(this.background));
-  }
-
-  handle(init, path = '/?id=a chat') {
-    return this.route[init.method](new Request(`http://localhost${path}`, init));
-  }
-
-  post(message, fields) {
-    return this.handle({ method: 'POST', body: JSON.stringify({ id: 'a chat', messages: [message], trigger: 'submit-message', wrs: {}, ...fields }) });
-  }
-
-  async load() {
-    return (await this.handle({ method: 'GET' })).json();
-  }
-
-  /** Returns a function that stops the worker. */
-  work() {
-    const controller = new AbortController();
-    const working = this.route.work({ stop: controller.signal });
-    const stop = () => controller.abort() ?? working;
-    this.#t.after(stop);
-    return stop;
-  }
-}
 
 // A tab that has missed two turns approves a call that has already run.
 async function approveTwice(app, staleOptions) {

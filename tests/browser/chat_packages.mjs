@@ -12,6 +12,8 @@ import { ROOT } from './installed.mjs';
 
 // The release whose guide had a route to copy.
 const RELEASE = '6f57215';
+// The first release with `chatRoute`, version 0.6.
+const ROUTE_RELEASE = '4a74399';
 
 const parent = mkdtempSync(join(tmpdir(), 'wrs-chat-'));
 process.on('exit', () => rmSync(parent, { recursive: true }));
@@ -40,6 +42,15 @@ export async function importReleasedTransport() {
   const folder = mkdtempSync(join(parent, 'released-'));
   execFileSync('tar', ['-x', '-C', folder], { input: git('archive', `${RELEASE}:clients/js`, 'ai', 'package.json') });
   return (await import(pathToFileURL(join(folder, 'ai/index.js')))).chatTransport;
+}
+
+/** Imports the transport and the route of version 0.6. */
+export async function importFirstChatRoute() {
+  const folder = mkdtempSync(join(parent, 'released-'));
+  execFileSync('tar', ['-x', '-C', folder], { input: git('archive', `${ROUTE_RELEASE}:clients/js`, 'ai', 'backend', 'package.json') });
+  mkdirSync(join(folder, 'node_modules'));
+  symlinkSync(join(ROOT, 'tests/browser/node_modules/ai'), join(folder, 'node_modules/ai'));
+  return { ...await import(pathToFileURL(join(folder, 'ai/index.js'))), ...await import(pathToFileURL(join(folder, 'ai/server/index.js'))) };
 }
 
 /** Returns a function that creates the route of the released guide from `{ relay, currentUser, runAgent, table }`. */

@@ -3,7 +3,7 @@ import { Answer, interruption } from './answer.js';
 import { Route } from './route.js';
 import { ChatSync } from './sync.js';
 import { hasSameProgress, isToolCall, mayHaveResponses, withResponses } from './tool-calls.js';
-import { UnsentPrompts } from './unsent.js';
+import { Unsent } from './unsent.js';
 
 /** @import { Client } from '../store/types.js' */
 /** @import { TabState } from './internal.js' */
@@ -22,7 +22,7 @@ export function chatTransport(client, options = {}) {
   const prompts = new Set();
   /** The calls of `stop` that have not settled. @type {Set<{ chatId: string }>} */
   const stops = new Set();
-  const unsent = new UnsentPrompts();
+  const unsent = new Unsent();
 
   const syncsOf = (/** @type {string} */ chatId) => [...syncs].filter((sync) => sync.chatId === chatId);
 
@@ -42,7 +42,7 @@ export function chatTransport(client, options = {}) {
 
   /** @param {SendRequest} request */
   function repeatedPromptsOf({ messages }) {
-    return messages.at(-1)?.role === 'user' ? unsent.repeatableAmong(messages.slice(0, -1)) : [];
+    return messages.at(-1)?.role === 'user' ? unsent.promptsAmong(messages.slice(0, -1)).filter((prompt) => unsent.mayRepeat(prompt)) : [];
   }
 
   /** @param {SendRequest} request @param {ChatSync | undefined} sync @returns {TabState} */
@@ -55,7 +55,8 @@ export function chatTransport(client, options = {}) {
   function changesOf(request, sync) {
     const { messages } = request;
     const answer = messages.at(-1)?.role === 'user' ? messages.findLast(({ role }) => role === 'assistant') : undefined;
-    const responses = answer && mayHaveResponses(answer, sync?.loadedMessages ?? []) ? [{ ...answer, parts: answer.parts.filter(isToolCall) }] : [];
+    const hasResponses = answer && unsent.mayRepeat(answer) && mayHaveResponses(answer, sync?.loadedMessages ?? []);
+    const responses = hasResponses ? [{ ...answer, parts: answer.parts.filter(isToolCall) }] : [];
     return {
       messages: [...responses, ...repeatedPromptsOf(request), ...messages.slice(-1)],
       wrs: { ...tabStateOf(request, sync), ...(sync && { heldIds: messages.map(({ id }) => id) }) },
@@ -78,7 +79,7 @@ export function chatTransport(client, options = {}) {
     const { chatId, abortSignal, trigger, messageId } = request;
     const messages = [...request.messages];
     const last = messages.at(-1);
-    if (last?.role === 'user' && trigger === 'submit-message' && !messageId) unsent.add(last.id);
+    if (last?.role === 'user' && trigger === 'submit-message' && !messageId) unsent.add(last);
     // Several chats can have the same id. A sync can also be replaced during the request.
     const chat = syncsOf(chatId).find((sync) => sync.chat.messages === request.messages)?.chat;
     const sender = () => syncsOf(chatId).find((sync) => (chat ? sync.chat === chat : sync.chat.status === 'submitted'));
@@ -87,7 +88,7 @@ export function chatTransport(client, options = {}) {
     try {
       const { stream, revision } = await prompt.request;
       const answer = new Answer(client, stream);
-      if (last?.role === 'user') unsent.forget(messages);
+      unsent.onSuccess(messages);
       if (abortSignal?.aborted) sender()?.onAbandon(answer);
       else sender()?.onAnswerStart(answer, revision);
       return answer;
@@ -95,9 +96,8 @@ export function chatTransport(client, options = {}) {
       const { status, code } = Object(error);
       // `chatRoute` names a lost race, so its other responses with 409 are refusals of the application.
       const hasLostRace = code === 'superseded' || (status === 409 && isResponse(request) && !route.checksRequests);
-      // A prompt without a user must not be sent for whoever logs in next.
-      if (hasLostRace || status === 401) unsent.forget(messages.slice(-1));
-      else if (last) unsent.onFailure(last.id, status);
+      if (hasLostRace) unsent.forget(messages.slice(-1));
+      else unsent.onFailure(messages, status);
       sender()?.onRefusal(hasLostRace ? 'superseded' : code);
       for (const sync of syncsOf(chatId)) sync.reload();
       throw hasLostRace ? interruption(SUPERSEDED) : error;

@@ -9,7 +9,7 @@ import { isToolCall, withResponses } from './tool-calls.js';
 /** @import { Client } from '../store/types.js' */
 /** @import { Conversation, Route } from './route.js' */
 /** @import { SyncOptions, SyncedChat } from './types.js' */
-/** @import { UnsentPrompts } from './unsent.js' */
+/** @import { Unsent } from './unsent.js' */
 
 /**
  * @typedef {object} Contents What a chat holds.
@@ -62,7 +62,7 @@ export class ChatSync {
   #unwatchChannel = () => {};
   #unwatchClient;
 
-  /** @param {{ client: Client, route: Route, unsent: UnsentPrompts }} transport @param {SyncedChat} chat @param {SyncOptions} options */
+  /** @param {{ client: Client, route: Route, unsent: Unsent }} transport @param {SyncedChat} chat @param {SyncOptions} options */
   constructor({ client, route, unsent }, chat, options) {
     this.#client = client;
     this.#route = route;
@@ -271,7 +271,7 @@ export class ChatSync {
     this.#recover(conversation);
     this.#withdrawReport(conversation);
     if (!stream) this.#showEnded(conversation);
-    else if (!this.#unsent.among(this.#chat.messages).length) this.#resume(conversation, stream);
+    else if (!this.#unsent.promptsAmong(this.#chat.messages).length) this.#resume(conversation, stream);
     // The SDK would clear the error of an unsent prompt, and put the answer after it. The chat therefore waits until that answer is saved.
     else if (this.#contents.reading?.answer.channel === stream) this.#limitWait(conversation);
     else this.#show(conversation.messages);
@@ -331,7 +331,7 @@ export class ChatSync {
     const messages = saved.filter((message) => !removed.includes(message));
     const last = messages.at(-1);
     const responded = withResponses(last, this.#chat.messages.find(({ id }) => id === last?.id));
-    this.#chat.messages = [...(responded ? [...messages.slice(0, -1), responded] : messages), ...this.#unsent.among(this.#chat.messages)];
+    this.#chat.messages = [...(responded ? [...messages.slice(0, -1), responded] : messages), ...this.#unsent.promptsAmong(this.#chat.messages)];
     return true;
   }
 

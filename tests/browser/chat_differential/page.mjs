@@ -102,7 +102,8 @@ export class Page {
     switch (kind) {
       case 'ask': return true;
       case 'respond': return this.#waitingCalls.length > 0;
-      case 'continue': return messages.length > 0 && this.#waitingCalls.length === 0;
+      // After an approval that a prompt has overtaken, the SDK itself would copy that earlier message into the answer.
+      case 'continue': return messages.length > 0 && this.#waitingCalls.length === 0 && [undefined, lastMessage.id].includes(this.#chat.pendingApprovalMessageId);
       case 'edit': case 'regenerate': return messages.length > 0;
       case 'recover': return this.#isFree && this.#failedPrompts.length > 0;
       case 'hide': return this.#isFree && lastMessage?.role === 'assistant' && this.#failedPrompts.length < this.#userMessages.length && !lastMessage.parts.some(({ toolCallId }) => toolCallId);

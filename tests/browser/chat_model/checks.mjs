@@ -26,6 +26,8 @@ export class Checks {
   #runs = new Map();
   #approvedRuns = new Map();
   #everSaved = new Set();
+  /** The prompts whose last turn has failed, or that were saved without a turn of their own. */
+  #failed = new Set();
   /** The chunks that the server has confirmed, by stream. */
   #streamed = new Map();
   #appendedAt = new Map();
@@ -100,6 +102,10 @@ export class Checks {
     this.#expect(this.mayInterrupt || !/interrupted|reached/.test(message), 'alive-is-not-dead', `${name}: ${message}`);
   }
 
+  wasSaved(id) {
+    return this.#everSaved.has(id);
+  }
+
   savedOf(user) {
     return this.#values.get(user) ?? { messages: [], stream: null };
   }
@@ -117,11 +123,28 @@ export class Checks {
     for (const old of before.messages) {
       const kept = after.messages.find(({ id }) => id === old.id);
       if (kept && textOf(kept).startsWith(textOf(old))) this.#checkCalls(old, kept);
-      else this.#expect(isEdit && (cause.isReleased || cause.shown.has(old.id)), 'nothing-lost', `"${textOf(old)}" was removed`);
+      else this.#expect((isEdit || this.#isRecovery(before, old, cause)) && (cause.isReleased || cause.shown.has(old.id)), 'nothing-lost', `"${textOf(old)}" was removed`);
     }
     if (post && !isEdit) this.#checkStart(before.messages.at(-1), post.messages.at(-1));
-    for (const { id } of after.messages) this.#everSaved.add(id);
+    this.#trackPrompts(before, after);
     if (before.stream && !after.stream && !this.#expired.has(before.stream)) this.#checkEnd(before.stream, after);
+  }
+
+  /** Whether the page has removed `old`, which belongs to the failed turns at the end. */
+  #isRecovery({ messages }, old, { held }) {
+    const start = messages.slice(0, messages.indexOf(old) + 1).findLastIndex(({ role }) => role === 'user');
+    return held && !held.has(old.id) && messages.slice(start).every(({ id, role }) => role !== 'user' || this.#failed.has(id));
+  }
+
+  #trackPrompts(before, after) {
+    const prompts = after.messages.filter(({ role }) => role === 'user');
+    for (const prompt of prompts.slice(0, -1).filter(({ id }) => !before.messages.some((old) => old.id === id))) {
+      this.#expect(!this.#everSaved.has(prompt.id), 'prompt-once', `"${textOf(prompt)}" has come back`);
+      this.#failed.add(prompt.id);
+    }
+    if (after.ending?.error) this.#failed.add(prompts.at(-1)?.id);
+    else this.#failed.delete(prompts.at(-1)?.id);
+    for (const { id } of after.messages) this.#everSaved.add(id);
   }
 
   #checkCalls(old, kept) {

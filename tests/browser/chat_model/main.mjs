@@ -17,7 +17,7 @@ const MUTANTS = {
   'released-route': { rule: 'nothing-lost' },
   'no-version-check': { rule: 'nothing-lost', edits: [['memory-store.js', '(rows.get(key)?.version ?? null) !== version', 'false']] },
   'no-claim': { rule: 'run-once', edits: [['conversation.js', 'isClaimed: true', 'isClaimed: false']] },
-  'no-seen-check': { rule: 'nothing-lost', edits: [['state.js', 'tab.seen !== revision', 'false']] },
+  'no-seen-check': { rule: 'nothing-lost', edits: [['state.js', 'tab.seen === revision', 'true']] },
   'no-user-check': { rule: 'same-user', edits: [['index.js', 'expectedUser !== user', 'false']] },
   'no-deadline': { rule: 'wait-ends', edits: [['inspect.js', 'Date.now() - SILENCE_MS_MAX', '0']] },
   'no-rebuild': { rule: 'partial-is-kept', edits: [['inspect.js', 'draft.add(chunk)', '']] },

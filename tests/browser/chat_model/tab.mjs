@@ -14,8 +14,11 @@ export class Tab {
   /** The ids of the messages that this page has ever shown. */
   #shown = new Set();
   #posts = 0;
+  /** The new prompts that this page has posted, unless its user may have removed them since. */
+  postedIds = new Set();
   /** The user of the page's cookie. */
   user;
+  hasChangedUser = false;
   reachesBackend = true;
   lagSeconds = 0;
   /** What happens to the next POST: `repeat` or `lose-response`. */
@@ -58,8 +61,21 @@ export class Tab {
   ask(tool, messageId) {
     const [author = 'anyone'] = ownersOf(this.chat.messages);
     const text = `${author} ${tool} ${this.#world.nextNumber()}`;
+    if (messageId) this.postedIds.clear();
     this.chat.sendMessage({ text, messageId });
     return text;
+  }
+
+  regenerate(messageId) {
+    this.postedIds.clear();
+    this.chat.regenerate({ messageId });
+  }
+
+  /** The SDK's recovery from an error. After an error that is not the turn's, this only hides messages. */
+  removeLastTurn() {
+    const index = this.chat.messages.findLastIndex(({ role }) => role === 'user');
+    this.postedIds.delete(this.chat.messages[index]?.id);
+    this.chat.messages = this.chat.messages.slice(0, index);
   }
 
   approve(approved) {
@@ -84,6 +100,8 @@ export class Tab {
   }
 
   async #fetch(url, { method, body, signal }) {
+    const { messages, messageId, trigger } = JSON.parse(body ?? '{}');
+    if (trigger === 'submit-message' && !messageId && messages.at(-1)?.role === 'user') this.postedIds.add(messages.at(-1).id);
     if (!this.reachesBackend) throw new TypeError('Failed to fetch');
     const aborted = new Promise((resolve, reject) => { signal.addEventListener('abort', () => reject(signal.reason)); });
     const weight = Number(method === 'POST');
@@ -93,7 +111,7 @@ export class Tab {
 
   async #exchange(url, method, body) {
     const world = this.#world;
-    const cause = { user: this.user, isReleased: this.isReleased, shown: new Set(this.#shown) };
+    const cause = { user: this.user, isReleased: this.isReleased, shown: new Set(this.#shown), held: body && new Set(this.chat.messages.map(({ id }) => id)) };
     const lag = () => sleep(0.005 + this.lagSeconds * world.random.fraction());
     const deliver = () => world.pickBackend().handle(url, method, { ...cause, post: body && { ...JSON.parse(body), request: world.nextNumber() } });
     const mishap = body && this.mishap;

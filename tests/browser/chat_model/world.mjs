@@ -92,14 +92,19 @@ export class World {
   }
 
   #steps = {
-    ask: (tab, random) => (!tab.isBusy || tab.chat.queueEnabled) && tab.ask(random.chance(0.04) ? 'slow' : random.pick(TOOLS)),
+    ask: (tab, random) => {
+      if (tab.isBusy && !tab.chat.queueEnabled) return;
+      const tool = random.chance(0.04) ? 'slow' : random.pick(TOOLS);
+      if (tab.chat.status === 'error' && !tab.isReleased && random.chance(0.4)) tab.removeLastTurn();
+      tab.ask(tool);
+    },
     race: (tab, random) => this.#tabs.forEach((each) => this.#steps.ask(each, random)),
     approve: (tab, random) => (random.chance(0.5) ? this.#tabs : [tab]).forEach((each) => each.approve(random.chance(0.8))),
     edit: (tab, random) => {
       const message = random.pick(tab.chat.messages);
       if (tab.isBusy || !message) return;
       if (message.role === 'user') tab.ask(random.pick(TOOLS), message.id);
-      else tab.chat.regenerate({ messageId: message.id });
+      else tab.regenerate(message.id);
     },
     stop: async (tab, random) => {
       if (await tab.stop() && random.chance(0.6)) this.#steps.ask(tab, random);
@@ -122,6 +127,7 @@ export class World {
     // A login in another tab changes only the cookie.
     login: async (tab, random) => {
       if (tab.isReleased) return;
+      tab.hasChangedUser = true;
       const user = tab.user = this.#users.find((each) => each !== tab.user);
       if (random.chance(0.5)) return;
       await tab.refreshToken();
@@ -235,6 +241,13 @@ export class World {
     tabs[0].chat.queueEnabled = false;
     const text = tabs[0].ask('talk');
     await expect('can-send', () => isIdle() && this.checks.savedOf(user).messages.at(-2)?.parts[0].text === text);
-    await expect('tabs-agree', () => tabs.every(({ chat }) => isDeepStrictEqual(JSON.parse(JSON.stringify(chat.messages)), this.checks.savedOf(user).messages)));
+    // A tab keeps the prompts that it could not send.
+    const agrees = ({ chat }) => {
+      const unsent = chat.messages.filter(({ id, role }) => role === 'user' && !this.checks.wasSaved(id));
+      return isDeepStrictEqual(JSON.parse(JSON.stringify(chat.messages)), JSON.parse(JSON.stringify([...this.checks.savedOf(user).messages, ...unsent])));
+    };
+    await expect('tabs-agree', () => tabs.every(agrees));
+    const keepsPrompts = ({ chat, postedIds }) => [...postedIds].every((id) => this.checks.wasSaved(id) || chat.messages.some((message) => message.id === id));
+    await expect('prompt-is-kept', () => tabs.filter(({ hasChangedUser }) => !hasChangedUser).every(keepsPrompts));
   }
 }

@@ -1,0 +1,221 @@
+// The SDK's ordinary features with several tabs, reloads and refusals. chat_differential.test.mjs covers them for one page.
+
+import assert from 'node:assert/strict';
+import { describe, test } from 'node:test';
+import { UNSENT_PROMPTS_MAX } from '../../clients/js/ai/unsent.js';
+import { PACKAGES, runAgent } from './agent.mjs';
+import { ANSWERED, DURING_TOOL, deferred, lines, show, soon } from './ai_application.mjs';
+import { RouteApplication } from './ai_route_application.mjs';
+import { importFirstChatRoute, importReleasedTransport } from './chat_packages.mjs';
+
+const { Response } = globalThis;
+const released = await importFirstChatRoute();
+const transportOf05 = await importReleasedTransport();
+
+const prompt = (text) => ({ id: text, role: 'user', parts: [{ type: 'text', text }] });
+const callOf = (message) => message.parts.find(({ toolCallId }) => toolCallId);
+const isAnswered = ({ messages }) => messages.at(-1).parts.at(-1).state === 'output-available';
+const refusePosts = (status) => ({ method }) => (method === 'POST' ? new Response('Refused.', { status }) : undefined);
+
+// Says "Fine.", and then fails if the prompt starts with "bad".
+async function* answerOrFail({ messages }) {
+  yield* [{ type: 'text-start', id: 'a' }, { type: 'text-delta', id: 'a', delta: 'Fine.' }, { type: 'text-end', id: 'a' }];
+  if (messages.at(-1).parts[0].text.startsWith('bad')) yield { type: 'error', errorText: 'Rejected.' };
+}
+
+for (const version of Object.keys(PACKAGES)) {
+  describe(`a page with ai ${version}`, { concurrency: 4 }, () => {
+    test("Stop during a page's tool keeps every tab from continuing", async (t) => {
+      const app = new RouteApplication(t, version);
+      const pageTool = deferred();
+      const tabs = [];
+      for (const index of [0, 1]) {
+        const onToolCall = ({ toolCall: { toolCallId } }) => pageTool.promise.then(() => { tabs[index].chat.addToolOutput({ toolCallId, output: 'Oslo' }); });
+        tabs.push(...await app.openTabs(1, { sendAutomaticallyWhen: isAnswered, onToolCall, sync: { onPendingToolCall: onToolCall } }));
+      }
+      t.after(pageTool.resolve);
+      tabs[0].chat.sendMessage({ text: 'locate me' });
+      await soon(() => [app.conversation.stream, ...tabs.map(({ chat }) => lines(chat.messages)[1])], [null, DURING_TOOL[1], DURING_TOOL[1]]);
+      await tabs[0].transport.stop('a chat');
+      await show([tabs[0]], 'ready', ['locate me', 'Let me check. [output-error]']);
+      pageTool.resolve();
+      await soon(() => app.count('POST 409'), 1);
+      await app.agree(tabs, ['locate me', 'Let me check. [output-error]']);
+      assert.deepEqual([app.turns.length, tabs.flatMap(({ errors }) => errors)], [1, []]);
+    });
+
+    test('a continuation from another tab has the body of the answer, also in beforeTurn', async (t) => {
+      const checked = [];
+      const app = new RouteApplication(t, version, { beforeTurn: ({ body }) => { checked.push(body); } });
+      const tabs = await app.openTabs(2);
+      await tabs[0].chat.sendMessage({ text: 'locate me' }, { body: { model: 'large', effort: 1 } });
+      await app.agree(tabs, ['locate me', DURING_TOOL[1]]);
+      await tabs[1].chat.addToolOutput({ toolCallId: callOf(tabs[1].chat.lastMessage).toolCallId, output: 'Oslo' });
+      await tabs[1].chat.sendMessage(undefined, { body: { effort: 2 } });
+      await tabs[1].chat.sendMessage({ text: 'locate me' });
+      const bodies = [{ model: 'large', effort: 1 }, { model: 'large', effort: 2 }, {}];
+      assert.deepEqual([app.turns.map(({ body }) => body), checked], [bodies, bodies]);
+    });
+
+    test('a failed answer is an error after a reload, once, until another turn replaces it', async (t) => {
+      const app = new RouteApplication(t, version, { run: answerOrFail });
+      const [sender] = await app.openTabs(1);
+      await sender.chat.sendMessage({ text: 'bad' });
+      const [dismissing, waiting] = [await app.openTab(), await app.openTab()];
+      await show([dismissing, waiting], 'error', ['bad', 'Fine.']);
+      dismissing.chat.clearError();
+      await app.reloaded();
+      await show([dismissing], 'ready', ['bad', 'Fine.']);
+      waiting.unsync();
+      await sender.chat.sendMessage({ text: 'good' });
+      waiting.sync();
+      const tabs = [sender, dismissing, waiting];
+      await app.agree(tabs, ['bad', 'Fine.', 'good', 'Fine.']);
+      assert.deepEqual(tabs.map(({ errors }) => errors), tabs.map(() => ['Rejected.']));
+    });
+
+    test('a chat that has never loaded has an error, until it has', async (t) => {
+      const app = new RouteApplication(t, version);
+      app.store.save(app.user, 'a chat', { messages: [prompt('hello')], stream: null }, null);
+      app.intercept = () => (app.requests.length < 2 ? new Response('No database.', { status: 500 }) : undefined);
+      const tab = await app.openTab();
+      await show([tab], 'error', []);
+      await app.agree([tab], ['hello']);
+      assert.deepEqual(tab.errors, ['No database.']);
+    });
+
+    test('a page removes a failed turn in onError, but not one that it has not shown', async (t) => {
+      const app = new RouteApplication(t, version, { run: answerOrFail });
+      const [stale] = await app.openTabs(1);
+      const [tab] = await app.openTabs(1, { onError: () => { tab.chat.messages = tab.chat.messages.slice(0, -2); } });
+      await tab.chat.sendMessage({ text: 'good 1' });
+      await app.agree([tab, stale], ['good 1', 'Fine.']);
+      stale.unsync();
+      await tab.chat.sendMessage({ text: 'bad 1' });
+      await app.reloaded();
+      await show([tab], 'error', ['good 1', 'Fine.']);
+      await tab.chat.sendMessage({ text: 'bad 2' });
+      stale.sync();
+      await stale.chat.sendMessage({ text: 'good 2' });
+      assert.deepEqual(lines(app.conversation.messages), ['good 1', 'Fine.', 'bad 2', 'Fine.', 'good 2', 'Fine.']);
+    });
+
+    test('a regeneration replaces the answer that the SDK has just stopped reading', async (t) => {
+      const app = new RouteApplication(t, version);
+      const tabs = await app.openTabs(2);
+      tabs[0].chat.sendMessage({ text: 'weather Oslo' });
+      await show(tabs, 'streaming', DURING_TOOL);
+      await tabs[0].chat.stop();
+      tabs[0].chat.regenerate();
+      await soon(() => app.turns.map(({ signal }) => signal.aborted), [true, false]);
+      app.tool.resolve('sunny');
+      await app.agree(tabs, ANSWERED);
+    });
+  });
+}
+
+describe('a page', { concurrency: 4 }, () => {
+  test("sends a prompt that has met another tab's turn with its next one", async (t) => {
+    const app = new RouteApplication(t, 7);
+    const [first, second] = await app.openTabs(2);
+    second.unsync();
+    first.chat.sendMessage({ text: 'weather Oslo' });
+    await show([first], 'streaming', DURING_TOOL);
+    second.sync();
+    await second.chat.sendMessage({ text: 'IMPORTANT' });
+    await show([second], 'error', ['weather Oslo', 'IMPORTANT']);
+    app.tool.resolve('sunny');
+    await show([second], 'error', [...ANSWERED, 'IMPORTANT']);
+    assert.equal(second.chat.error.code, 'running');
+    await second.chat.sendMessage({ text: 'weather Oslo' });
+    await app.agree([first, second], [...ANSWERED, 'IMPORTANT', ...ANSWERED]);
+  });
+
+  for (const [status, kept] of [[429, ['first']], [503, ['first']], [400, []], [401, []], [403, []]]) {
+    test(`${kept.length ? 'repeats' : 'does not repeat'} a prompt after the status ${status}`, async (t) => {
+      const app = new RouteApplication(t, 7, { run: answerOrFail });
+      const [tab] = await app.openTabs(1);
+      app.intercept = refusePosts(status);
+      await tab.chat.sendMessage({ text: 'first' });
+      await show([tab], 'error', ['first']);
+      app.intercept = () => {};
+      await tab.chat.sendMessage({ text: 'second' });
+      await app.agree([tab], [...kept, 'second', 'Fine.']);
+    });
+  }
+
+  test('repeats a limited number of prompts', async (t) => {
+    const app = new RouteApplication(t, 7, { run: answerOrFail });
+    const [tab] = await app.openTabs(1);
+    const texts = Array.from({ length: UNSENT_PROMPTS_MAX + 1 }, (unused, index) => String(index));
+    app.intercept = refusePosts(503);
+    for (const text of texts) await tab.chat.sendMessage({ text });
+    app.intercept = () => {};
+    await tab.chat.sendMessage({ text: 'last' });
+    await app.agree([tab], [...texts.slice(2), 'last', 'Fine.']);
+  });
+
+  test("can type on after a tool's result that is too large", async (t) => {
+    const app = new RouteApplication(t, 7, { maxBytes: 5000 });
+    app.tool.resolve('sunny');
+    const [tab] = await app.openTabs(1);
+    await tab.chat.sendMessage({ text: 'locate me' });
+    await tab.chat.addToolOutput({ toolCallId: callOf(tab.chat.lastMessage).toolCallId, output: 'x'.repeat(5000) });
+    await tab.chat.sendMessage();
+    assert.equal(tab.chat.error.code, 'too-large');
+    await tab.chat.sendMessage({ text: 'weather Oslo' });
+    await app.agree([tab], ['locate me', 'Let me check. [output-error]', ...ANSWERED]);
+  });
+
+  test('cannot add anything but valid new prompts before its last message', async (t) => {
+    const app = new RouteApplication(t, 7, { run: answerOrFail });
+    const post = async (earlier, wrs) => (await app.post(null, { messages: [...earlier, prompt('last')], wrs })).status;
+    const unsentIds = ['a'];
+    const statuses = [
+      await post([{ ...prompt('a'), role: 'system' }], { unsentIds }), await post([{ ...prompt('a'), role: 'assistant' }], { unsentIds }),
+      await post([{ ...prompt('a'), parts: [{}] }], { unsentIds }), await post([], { unsentIds: ['last'] }), await post([], { heldIds: 'a' }),
+      await post([prompt('a')], { unsentIds: Array(UNSENT_PROMPTS_MAX + 1).fill('a') }),
+      await post([prompt('a'), prompt('b'), prompt('a')], { unsentIds: ['a', 'a'] }),
+    ];
+    await Promise.all(app.background);
+    assert.deepEqual([statuses, lines(app.conversation.messages)], [[400, 400, 400, 400, 400, 400, 200], ['a', 'last', 'Fine.']]);
+  });
+
+  test('does not get a saved system message, and cannot remove it', async (t) => {
+    const app = new RouteApplication(t, 6, { run: answerOrFail });
+    app.store.save(app.user, 'a chat', { messages: [{ ...prompt('Be brief.'), role: 'system' }], stream: null }, null);
+    const tab = await app.openTab({ messages: [prompt('old')] });
+    await show([tab], 'ready', []);
+    await tab.chat.sendMessage({ text: 'bad' });
+    tab.chat.messages = [];
+    await tab.chat.sendMessage({ text: 'good' });
+    await app.reloaded();
+    await show([tab], 'ready', ['good', 'Fine.']);
+    assert.deepEqual(lines(app.turns[1].messages), ['Be brief.', 'good']);
+  });
+
+  const PAIRS = {
+    'of version 0.5 works with the route': [{}, (app) => ({ createTransport: transportOf05, sync: `conversations:${app.user}` }), 'output-available'],
+    'of version 0.6 works with the route': [{}, () => ({ createTransport: released.chatTransport }), 'output-error'],
+    'works with the route of version 0.6': [{ server: released }, () => ({}), 'output-error'],
+  };
+  for (const [name, [routeOptions, tabOptionsOf, unsentResult]] of Object.entries(PAIRS)) {
+    test(name, async (t) => {
+      const run = (turn) => (lines(turn.messages).at(-1) === 'bad' ? answerOrFail(turn) : runAgent(7, turn, { toolResult: app.tool.promise }));
+      const app = new RouteApplication(t, 7, { ...routeOptions, run });
+      const tabs = await app.openTabs(1, tabOptionsOf(app));
+      const [{ chat, transport }] = tabs;
+      await chat.sendMessage({ text: 'locate me' });
+      await chat.addToolOutput({ toolCallId: callOf(chat.lastMessage).toolCallId, output: 'Oslo' });
+      await chat.sendMessage({ text: 'bad' });
+      chat.sendMessage({ text: 'weather Oslo' });
+      await soon(() => lines(chat.messages).slice(-2), DURING_TOOL);
+      await transport.stop('a chat');
+      const before = ['locate me', `Let me check. [${unsentResult}]`, 'bad', 'Fine.'];
+      await app.agree(tabs, [...before, 'weather Oslo', 'Let me check. [output-error]']);
+      app.tool.resolve('sunny');
+      await chat.regenerate();
+      await app.agree(tabs, [...before, ...ANSWERED]);
+    });
+  }
+});
