@@ -156,7 +156,7 @@ export function chatTransport(client, options = {}) {
         await Promise.allSettled([...prompts].filter((prompt) => prompt.chatId === chatId).map(({ request }) => request));
         const answers = syncsOf(chatId).flatMap((sync) => sync.runningAnswer ?? []);
         await route.stop(chatId, user, answers.length > 0);
-        for (const sync of syncsOf(chatId)) sync.onStop(answers);
+        await Promise.all(syncsOf(chatId).map((sync) => sync.onStop(answers)));
       } finally {
         stops.delete(stop);
         for (const sync of syncsOf(chatId)) sync.reload();

@@ -141,16 +141,18 @@ export class ChatSync {
   }
 
   /** A chat that waits for a tool in `onToolCall` reads nothing, so it would not notice the end of its answer. @param {Answer[]} stopped */
-  onStop(stopped) {
+  async onStop(stopped) {
     const { reading } = this.#contents;
     if (!reading || !stopped.includes(reading.answer) || this.#chat.status !== 'streaming') return;
     reading.isStopped = true;
     // This resolves when the tool has ended. Its result then replaces the saved error in the chat, which the load corrects.
-    this.#chat.stop().then(() => {
+    const stopping = this.#chat.stop().then(() => {
       if (this.#isClosed) return;
       this.#shown = null;
       this.reload();
     });
+    // The chat becomes `ready` within this task. That must not happen after the caller has sent its next prompt.
+    await Promise.race([stopping, new Promise((resolve) => { setTimeout(resolve); })]);
   }
 
   /** @param {Answer} answer @param {string | undefined} revision */

@@ -137,9 +137,11 @@ export class Page {
     edit: () => this.#ask(PROMPTS, this.#random.pick(this.#userMessages).id),
     regenerate: () => this.#chat.regenerate({ messageId: this.#random.pick([undefined, this.#random.pick(this.#chat.messages).id]) }),
     stop: async () => {
-      this.#ask(['slow', 'wait', 'locate']);
+      const isSlowOnServer = this.#random.chance(0.6);
+      this.#ask(isSlowOnServer ? ['slow', 'wait'] : ['locate']);
       await sleep(MIDWAY_SECONDS);
       await this.#site.stop();
+      if (isSlowOnServer && this.#random.chance(0.5)) await this.#ask();
     },
     // The user does not wait for the answer: the prompt is queued, sent now, or sent after the SDK's own `stop`.
     interject: async () => {
