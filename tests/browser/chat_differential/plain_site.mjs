@@ -58,7 +58,7 @@ export class PlainSite {
     const { messages: posted, number } = JSON.parse(json);
     const isContinuation = posted.at(-1).role === 'assistant';
     const messages = isContinuation ? posted : posted.map((message) => close(message, false));
-    this.#chat.messages = structuredClone(messages);
+    this.#chat.messages = globalThis.structuredClone(messages);
     // Difference: the body of a continuation.
     this.#lastBody = { number: number ?? (isContinuation ? this.#lastBody.number : undefined) };
     const result = await this.#run({ messages, signal, body: this.#lastBody });
