@@ -120,7 +120,7 @@ export function chatTransport(client, options = {}) {
     abortSignal?.addEventListener('abort', () => syncsOf(chatId).filter((sync) => sync.reads(answer)).forEach((sync) => sync.onAbandon(answer)));
     return answer.read(abortSignal, {
       onToolCall: (toolCallId) => syncsOf(chatId).forEach((sync) => sync.onToolCall(toolCallId)),
-      loadMessages: async (signal) => (await route.load(chatId, { headers, signal })).messages,
+      loadMessages: async (signal) => (await route.load(chatId, { headers, signal }, syncsOf(chatId)[0]?.loadOptions)).messages,
       onEnd: (hasReachedEnd) => syncsOf(chatId).forEach((sync) => sync.onReadEnd(answer, hasReachedEnd)),
     });
   }

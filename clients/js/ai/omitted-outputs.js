@@ -57,7 +57,7 @@ export class OmittedOutputs {
     for (const toolCallId of this.#toolCallIds) {
       // Some providers use the same ids in every step, and the SDK gives an output to the last call with its id.
       const call = calls.findLast((each) => each.toolCallId === toolCallId);
-      if (call?.state === 'output-available') this.#loaded.push({ type: 'tool-output-available', toolCallId, output: call.output, preliminary: call.preliminary });
+      if (call?.state === 'output-available') this.#loaded.push({ type: 'tool-output-available', toolCallId, output: structuredClone(call.output), preliminary: call.preliminary });
     }
     this.#toolCallIds.clear();
     this.#isLoading = false;

@@ -89,6 +89,10 @@ export class ChatSync {
     return { user: user ?? this.#client.user, seen: abandoned?.seen ?? seen, abandoned: abandoned?.stream };
   }
 
+  get loadOptions() {
+    return { headersMs: this.#isBusy ? BUSY_LOAD_MS_MAX : undefined, previous: this.#contents.loaded };
+  }
+
   get loadedMessages() {
     return this.#contents.loaded?.messages ?? [];
   }
@@ -235,8 +239,7 @@ export class ChatSync {
   /** @param {AbortSignal} signal */
   async #load(signal) {
     try {
-      const options = { headersMs: this.#isBusy ? BUSY_LOAD_MS_MAX : undefined, previous: this.#contents.loaded };
-      const conversation = await this.#route.load(this.#chat.id, { signal }, options);
+      const conversation = await this.#route.load(this.#chat.id, { signal }, this.loadOptions);
       if (signal.aborted) return false;
       // The chat gets a copy, because the SDK and the page can change messages in place.
       this.#onLoad(structuredClone(conversation));
