@@ -59,8 +59,9 @@ export class Backend {
   handle(url, method, cause) {
     const request = { url: `http://localhost${url}`, body: [Buffer.from(JSON.stringify(cause.post ?? ''))], json: async () => cause.post };
     const respond = async () => {
-      if (method === 'DELETE') this.#world.checks.onStop(cause.user, 1);
-      const response = await this.#route(cause)[method](request).finally(() => method === 'DELETE' && this.#world.checks.onStop(cause.user, -1));
+      const isStop = method === 'DELETE' || cause.post?.wrs?.abandoned;
+      if (isStop) this.#world.checks.onStop(cause.user, 1);
+      const response = await this.#route(cause)[method](request).finally(() => isStop && this.#world.checks.onStop(cause.user, -1));
       const text = await response.text();
       this.#world.checks.onResponse(text);
       return { status: response.status, text };
@@ -109,12 +110,13 @@ export class Backend {
   }
 
   /** Yields the chunks of `streamText`, which is too slow for this test. A prompt names its tool, and a tool that has started ignores its signal. */
-  async* #answer({ messages, signal, user, body }) {
-    const { checks, database } = this.#world;
+  async* #answer({ messages, signal, user, body, context }) {
+    const { checks, database, options } = this.#world;
     const { stream } = checks.savedOf(user);
     const pause = (seconds) => sleep(seconds).then(() => this.#step());
     const { role, parts } = messages.at(-1);
     checks.onRun(body.request, messages);
+    if (options.beforeTurn && context.request !== body.request) checks.fail('own-context', `request ${body.request} has the context of ${context.request}`);
     yield { type: 'start' };
     for (const { toolCallId, approval } of parts.filter(({ state }) => state === 'approval-responded')) {
       if (approval.approved) checks.onApprovedTool(toolCallId);

@@ -38,6 +38,11 @@ export class Database {
     return this.#condition !== null;
   }
 
+  /** Half of the prompts ask for a tool whose output this database may refuse. */
+  pickTool(tool) {
+    return this.#random?.chance(0.5) ? 'mail' : tool;
+  }
+
   /** What a tool returns instead of `output`. */
   pickOutput(output) {
     return this.#random?.chance(0.8) ? this.#random.pick(Object.values(REFUSED_OUTPUTS)) : output;

@@ -8,7 +8,7 @@ import { join } from 'node:path';
 import { parseArgs } from 'node:util';
 import { Random } from '../../interop/model/random.mjs';
 import { NAMESPACES, PACKAGES } from '../agent.mjs';
-import { importReleasedRoute, importReleasedTransport, importServer } from '../chat_packages.mjs';
+import { importFirstChatRoute, importReleasedRoute, importReleasedTransport, importServer } from '../chat_packages.mjs';
 import { startNode } from '../node_of_wrs.mjs';
 import { SETTINGS } from '../users.mjs';
 
@@ -35,7 +35,7 @@ process.on('exit', () => {
   rmSync(dataDir, { recursive: true, maxRetries: 5 });
 });
 for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => process.exit(1));
-const releasedTransport = await importReleasedTransport();
+const releasedTransports = { 0.5: await importReleasedTransport(), 0.6: (await importFirstChatRoute()).chatTransport };
 const releasedRoute = await importReleasedRoute();
 // These modules replace the timers, which the server's start still needs.
 const { simulate } = await import('./clock.mjs');
@@ -48,7 +48,7 @@ const loadProducts = (mutant) => Promise.all(Object.entries(PACKAGES).map(async 
   ...await importServer(version, MUTANTS[mutant]?.edits),
   ai: await import(names.ai),
   Chat: (await import(names.react)).Chat,
-  releasedTransport,
+  releasedTransports,
   releasedRoute: mutant === 'released-route' && releasedRoute,
 })));
 

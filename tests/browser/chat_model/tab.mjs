@@ -25,7 +25,7 @@ export class Tab {
   mishap = null;
 
   constructor(world, name, user, isReleased) {
-    const { origin, random, product: { Chat, ai, releasedTransport }, checks, tokens } = world;
+    const { origin, random, product: { Chat, ai }, releasedTransport, checks, tokens } = world;
     this.#world = world;
     Object.assign(this, { name, user, isReleased });
     this.line = new Line(origin, { transport: random.pick(['websocket', 'sse']) });

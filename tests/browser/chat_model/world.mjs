@@ -40,6 +40,9 @@ export class World {
     const plan = this.#plan = new Random(seed);
     Object.assign(this, { origin, product, random: new Random(-seed - 2), store: product.memoryStore() });
     this.options = { queue: plan.chance(0.5) && !product.releasedRoute ? `jobs:answers${this.#name}` : undefined, retry: plan.chance(0.25), maxChunkBytes: 1000 };
+    // An application's hook widens the gap between a request's load and its save.
+    if (seed % 3 === 1) this.options.beforeTurn = ({ body }) => sleep(this.random.pick([0.002, 0.3])).then(() => ({ request: body.request }));
+    this.releasedTransport = product.releasedTransports[seed % 3 === 2 && !product.releasedRoute ? '0.6' : '0.5'];
     this.checks = new Checks((text) => this.log(text), this.options.retry);
     // The database has a generator of its own too, and is faulty in two of five seeds.
     this.database = new Database(this, [0, 2].includes(seed % 5) && !product.releasedRoute ? new Random(seed + 1e9) : null);
@@ -96,7 +99,7 @@ export class World {
       if (tab.isBusy && !tab.chat.queueEnabled) return;
       const tool = random.chance(0.04) ? 'slow' : random.pick(TOOLS);
       if (tab.chat.status === 'error' && !tab.isReleased && random.chance(0.4)) tab.removeLastTurn();
-      tab.ask(tool);
+      tab.ask(this.database.pickTool(tool));
     },
     race: (tab, random) => this.#tabs.forEach((each) => this.#steps.ask(each, random)),
     approve: (tab, random) => (random.chance(0.5) ? this.#tabs : [tab]).forEach((each) => each.approve(random.chance(0.8))),
@@ -107,7 +110,9 @@ export class World {
       else tab.regenerate(message.id);
     },
     stop: async (tab, random) => {
-      if (await tab.stop() && random.chance(0.6)) this.#steps.ask(tab, random);
+      // After the SDK's own `stop`, a prompt replaces the running turn.
+      const hasStopped = tab.isBusy && random.chance(0.25) ? await tab.chat.stop().then(() => sleep(0.001)).then(() => true) : await tab.stop();
+      if (hasStopped && random.chance(0.6)) this.#steps.ask(tab, random);
     },
     reload: (tab) => {
       tab.close();
