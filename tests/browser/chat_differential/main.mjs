@@ -13,10 +13,10 @@ const SEEDS_AT_ONCE = 50;
 
 const options = { trace: { type: 'boolean' }, sdk: { type: 'string', multiple: true, default: Object.keys(PACKAGES) } };
 const { values: { trace, sdk: versions }, positionals } = parseArgs({ options, allowPositionals: true });
-const seeds = positionals.flatMap((argument) => {
+const ranges = positionals.map((argument) => {
   const [, first, end = Number(first) + 1] = /^(\d+)(?:\.\.(\d+))?$/.exec(argument) ?? [];
   if (!first) throw new Error('Expected a seed, or a range such as 0..1000.');
-  return Array.from({ length: end - first }, (unused, index) => Number(first) + index);
+  return { argument, seeds: Array.from({ length: end - first }, (unused, index) => Number(first) + index) };
 });
 
 const { conversations, stream } = NAMESPACES;
@@ -37,27 +37,30 @@ if (!trace) {
 }
 
 /** Returns whether both sites have the same log. */
-async function compare(version, product, seed) {
+async function compare(product, seed) {
   const logOf = (Site) => new Page(product, seed, (run) => new Site(product, run, node.origin)).run();
   const [expected, actual] = await Promise.all([PlainSite, RelayedSite].map(logOf));
   const index = [...expected, undefined].findIndex((entry, position) => !isDeepStrictEqual(entry, actual[position]));
   const agreed = index < 0 ? expected : expected.slice(0, index);
   if (trace) for (const entry of agreed) console.log(JSON.stringify(entry));
   if (index < 0) return true;
-  console.log(`FAILED: seed ${seed} on ai ${version}, after the steps ${agreed.flatMap(({ step }) => step ?? []).join(', ')}`);
+  console.log(`FAILED: seed ${seed} on ai ${product.version}, after the steps ${agreed.flatMap(({ step }) => step ?? []).join(', ')}`);
   console.log(`  the SDK: ${JSON.stringify(expected[index])}\n  wrs:     ${JSON.stringify(actual[index])}`);
   return false;
 }
 
-let hasPassed = seeds.length > 0;
-for (const version of versions) {
-  const product = { ...await importServer(version), ai: await import(PACKAGES[version].ai), Chat: (await import(PACKAGES[version].react)).Chat };
-  let failures = 0;
-  for (let start = 0; start < seeds.length; start += SEEDS_AT_ONCE) {
-    const results = await simulate(() => Promise.all(seeds.slice(start, start + SEEDS_AT_ONCE).map((seed) => compare(version, product, seed))));
-    failures += results.filter((hasAgreed) => !hasAgreed).length;
+const products = await Promise.all(versions.map(async (version) => (
+  { version, ...await importServer(version), ai: await import(PACKAGES[version].ai), Chat: (await import(PACKAGES[version].react)).Chat })));
+let hasPassed = ranges.length > 0;
+for (const { argument, seeds } of ranges) {
+  for (const product of products) {
+    let failures = 0;
+    for (let start = 0; start < seeds.length; start += SEEDS_AT_ONCE) {
+      const results = await simulate(() => Promise.all(seeds.slice(start, start + SEEDS_AT_ONCE).map((seed) => compare(product, seed))));
+      failures += results.filter((hasAgreed) => !hasAgreed).length;
+    }
+    console.log(`${argument} on ai ${product.version}: ${seeds.length - failures} passed, ${failures} failed`);
+    hasPassed &&= failures === 0;
   }
-  console.log(`ai ${version}: ${seeds.length - failures} passed, ${failures} failed`);
-  hasPassed &&= failures === 0;
 }
 process.stdout.write('', () => process.exit(hasPassed ? 0 : 1));
