@@ -27,6 +27,7 @@ export class World {
   #users = [`ada${this.#name}`, `bob${this.#name}`];
   #number = 0;
   #startedAt = performance.now();
+  #seed;
   #plan;
   #tabs;
   #backends;
@@ -38,6 +39,7 @@ export class World {
   constructor(origin, product, seed) {
     // The steps have a generator of their own, so that the timing of the server does not change them.
     const plan = this.#plan = new Random(seed);
+    this.#seed = seed;
     Object.assign(this, { origin, product, random: new Random(-seed - 2), store: product.memoryStore() });
     this.options = { queue: plan.chance(0.5) && !product.releasedRoute ? `jobs:answers${this.#name}` : undefined, retry: plan.chance(0.25), maxChunkBytes: 1000 };
     // An application's hook widens the gap between a request's load and its save.
@@ -71,7 +73,8 @@ export class World {
   }
 
   async run() {
-    const kinds = this.#plan.chance(0.3) ? TAB_STEPS : [...TAB_STEPS, ...FAULTS];
+    // In every fifth seed, only the database fails, so that each loss is the route's fault.
+    const kinds = this.#plan.chance(0.3) || this.#seed % 5 === 0 ? TAB_STEPS : [...TAB_STEPS, ...FAULTS];
     this.#watchWaits();
     await sleep(this.#plan.pick([0, 0.5, 0.5]));
     for (let step = 0; step < STEPS; step++) {
@@ -84,6 +87,7 @@ export class World {
       await sleep(this.#plan.chance(0.04) ? WAIT_SECONDS_MAX + 5 : this.#plan.pick(PAUSES));
     }
     if (this.checks.mayInterrupt && this.#plan.chance(0.4)) await this.#abandonTurn();
+    else if (this.checks.mayLoseWriter && this.#plan.chance(0.3)) await this.#thawAfterTurn();
     if (!this.checks.violations.length) await this.#heal();
     this.#hasEnded = true;
     for (const tab of this.#tabs) tab.close();
@@ -167,6 +171,15 @@ export class World {
     this.#steps.race(null, this.random);
     await sleep(this.#plan.pick([0.03, 0.12, 0.3, 0.5]));
     for (const backend of this.#backends) backend.crash();
+  }
+
+  /** A random freeze rarely falls into the short time before a model's next step. */
+  async #thawAfterTurn() {
+    this.log('STEP thaw');
+    this.#steps.race(null, this.random);
+    await sleep(0.4);
+    this.#backends[0].freeze(42);
+    await sleep(WAIT_SECONDS_MAX);
   }
 
   #setTrap(tab, random, fault) {
