@@ -9,7 +9,7 @@ import { startNode } from '../node_of_wrs.mjs';
 import { SETTINGS } from '../users.mjs';
 
 // Seeds share the clock and nothing else. Together, they wait less often for the server.
-const SEEDS_AT_ONCE = 50;
+const SEEDS_AT_ONCE = 100;
 
 const options = { trace: { type: 'boolean' }, sdk: { type: 'string', multiple: true, default: Object.keys(PACKAGES) } };
 const { values: { trace, sdk: versions }, positionals } = parseArgs({ options, allowPositionals: true });
@@ -56,7 +56,7 @@ for (const { argument, seeds } of ranges) {
   for (const product of products) {
     let failures = 0;
     for (let start = 0; start < seeds.length; start += SEEDS_AT_ONCE) {
-      const results = await simulate(() => Promise.all(seeds.slice(start, start + SEEDS_AT_ONCE).map((seed) => compare(product, seed))));
+      const results = await simulate(() => Promise.all(seeds.slice(start, start + SEEDS_AT_ONCE).map((seed) => compare(product, seed))), { overlaps: true });
       failures += results.filter((hasAgreed) => !hasAgreed).length;
     }
     console.log(`${argument} on ai ${product.version}: ${seeds.length - failures} passed, ${failures} failed`);

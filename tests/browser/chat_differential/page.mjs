@@ -10,8 +10,10 @@ const PHOTO = { type: 'file', mediaType: 'image/png', url: 'data:image/png;base6
 // Everything that is slow takes longer than this, and everything else takes less.
 const MIDWAY_SECONDS = 1;
 const PAGE_TOOL_SECONDS = 3;
-const SETTLE_SECONDS = 20;
+const SETTLE_MS = 20_000;
 
+/** All pages start their steps at the same instants, so that their requests overlap. */
+const settle = () => new Promise((resolve) => { setTimeout(resolve, 2 * SETTLE_MS - performance.now() % SETTLE_MS); });
 const isWaiting = ({ state }) => state === 'input-available' || state === 'approval-requested';
 /** The ids of messages and approvals are random. */
 const withoutIds = (name, value) => (name === 'id' || name === 'approvalId' ? undefined : value);
@@ -45,13 +47,14 @@ export class Page {
 
   /** Returns what both sites must agree on. */
   async run() {
-    await this.#site.open(this.#chat);
+    this.#site.open(this.#chat);
+    await settle();
     for (let step = 0; step < STEPS_PER_SEED;) {
       const kind = this.#random.pick(STEPS);
       if (!this.#isPossible(kind)) continue;
       this.#record({ step: kind });
       await this.#steps[kind]();
-      await sleep(SETTLE_SECONDS);
+      await settle();
       const { status, messages, experimental_queuedMessages: queued } = this.#chat;
       this.#record({ status, messages, queued });
       step++;
@@ -119,7 +122,7 @@ export class Page {
 
   /** A load follows each request. A program that acts at once is faster than that load. */
   async #pauseOrNot() {
-    if (this.#random.chance(0.5)) await sleep(SETTLE_SECONDS);
+    if (this.#random.chance(0.5)) await settle();
   }
 
   #steps = {
@@ -130,7 +133,7 @@ export class Page {
       this.#site.isOffline = this.#random.chance(0.15);
       if (approval) await this.#chat.addToolApprovalResponse({ id: approval.id, approved: isPositive, reason: 'I say so.' });
       else await this.#chat.addToolOutput({ toolCallId, ...(isPositive ? { output: '14C' } : { state: 'output-error', errorText: 'No seat.' }) });
-      await sleep(SETTLE_SECONDS);
+      await settle();
       this.#site.isOffline = false;
     },
     continue: () => this.#chat.sendMessage(),

@@ -1,6 +1,7 @@
 // The site under test: `chatTransport` and `chatRoute` on a real server.
 
 import { once } from 'node:events';
+import { setImmediate } from 'node:timers/promises';
 import { chatTransport } from '../../../clients/js/ai/index.js';
 import { Relay } from '../../../clients/js/backend/index.js';
 import { createClient } from '../../../clients/js/store/index.js';
@@ -11,6 +12,7 @@ import { SETTINGS, sign } from '../users.mjs';
 const LATENCY_SECONDS = 0.01;
 
 let users = 0;
+let isPingDue = false;
 
 class PageLine extends Line {
   #socket;
@@ -19,10 +21,13 @@ class PageLine extends Line {
     return this.#socket = super.openSocket(...address);
   }
 
-  /** Stops the time until the page has what the server has sent it, so that a busy machine cannot change a run. */
+  /** Stops the time until the pages have what the server has sent them. The server has one thread, so one ping serves all pages. */
   async drain() {
-    if (this.#socket?.readyState !== 1) return;
+    if (isPingDue || this.#socket?.readyState !== 1) return;
     const release = holdTime();
+    isPingDue = true;
+    await setImmediate();
+    isPingDue = false;
     this.#socket.ping();
     await once(this.#socket, 'pong').finally(release);
   }
@@ -46,10 +51,9 @@ export class RelayedSite {
     this.transport = chatTransport(this.#client, { fetch: (url, init) => this.#fetch(url, init) });
   }
 
-  async open(chat) {
+  open(chat) {
     this.#chat = chat;
     this.#unsync = this.transport.sync(chat);
-    await sleep(2);
   }
 
   close() {

@@ -26,8 +26,11 @@ export function holdTime() {
   };
 }
 
-/** Runs the timers until `work` has settled, and discards the remaining ones. */
-export async function simulate(work) {
+/**
+ * Runs the timers until `work` has settled, and discards the remaining ones.
+ * With `overlaps`, timers of the same instant do not wait for each other's requests. That is faster, but their order is no longer fixed.
+ */
+export async function simulate(work, { overlaps = false } = {}) {
   dateOffset = real.now() - now;
   let hasSettled = false;
   const result = work().finally(() => { hasSettled = true; });
@@ -36,10 +39,20 @@ export async function simulate(work) {
     await timerPromises.setImmediate();
     await timerPromises.setImmediate();
     if (requests.size) await Promise.all(requests);
+    else if (timers.size && overlaps) await fireInstant();
     else if (timers.size) fireNext();
   }
   timers.clear();
   return result;
+}
+
+async function fireInstant() {
+  now = Math.min(...[...timers].map(({ at }) => at));
+  for (const timer of [...timers].filter(({ at }) => at === now)) {
+    if (timers.delete(timer)) timer.run();
+    // As in Node.js, all microtasks run between two timers.
+    await new Promise((resolve) => { globalThis.queueMicrotask(() => process.nextTick(resolve)); });
+  }
 }
 
 function fireNext() {
