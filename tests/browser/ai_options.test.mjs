@@ -184,6 +184,18 @@ describe('the options for an application', { concurrency: true }, () => {
     assert.deepEqual([codes, seen], [['too-large', 'too-large', undefined, 'superseded', 'running'], ['padded', 'weather Oslo']]);
   });
 
+  test('beforeTurn is told every prompt that a request would save', async (t) => {
+    const calls = [];
+    const beforeTurn = ({ prompts }) => (calls.push(lines(prompts)) === 2 ? new Response('Later.', { status: 429 }) : undefined);
+    const app = new RecordingApplication(t, 7, { beforeTurn });
+    app.tool.resolve('done');
+    const [tab] = await app.openTabs(1);
+    for (const text of ['weather Oslo', 'weather Rome', 'book Oslo']) await tab.chat.sendMessage({ text });
+    await approve(tab);
+    await tab.chat.sendMessage({ text: 'weather Bern', messageId: tab.chat.messages[0].id });
+    assert.deepEqual(calls, [['weather Oslo'], ['weather Rome'], ['weather Rome', 'book Oslo'], [], ['weather Bern']]);
+  });
+
   test('a worker gets the context, also for a retry', async (t) => {
     let calls = 0;
     const contexts = [];

@@ -121,7 +121,9 @@ export class Conversation {
     if (!beforeTurn) return {};
     // The route's own refusals come first, so that a repeated or outdated request does not count towards the application's quota.
     const { messages } = this.#checkSize(accept(state, post));
-    return askBeforeTurn(beforeTurn, { request, user: this.#user, id: this.#id, messages, body: post.body });
+    const saved = new Set(state.messages);
+    const prompts = messages.filter((message) => message.role === 'user' && !saved.has(message));
+    return askBeforeTurn(beforeTurn, { request, user: this.#user, id: this.#id, messages, prompts, body: post.body });
   }
 
   /** @param {State} state */

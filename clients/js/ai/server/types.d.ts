@@ -37,6 +37,8 @@ export interface ChatTurnRequest<Message extends UIMessage = UIMessage> extends 
   request: Request;
   /** The conversation with the page's message, which is not saved yet. */
   messages: Message[];
+  /** The user's messages among them that come from this request. There can be several, or none. */
+  prompts: Message[];
 }
 
 export type ChatChunks = ReadableStream<UIMessageChunk> | AsyncIterable<UIMessageChunk>;
