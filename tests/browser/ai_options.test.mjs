@@ -139,7 +139,7 @@ for (const version of Object.keys(PACKAGES)) {
       await show([tab], 'streaming', DURING_TOOL);
       await tab.transport.stop('a chat');
       await app.agree([tab], ['weather Oslo', 'Let me check. [output-error]']);
-      assert.deepEqual(others, [`POST /stop?v=1&id=a%20chat&wrs-user=${app.user}`]);
+      assert.deepEqual(others, [`POST /stop?v=1&id=a%20chat&wrs-user=${app.user}&wrs-busy=1`]);
     });
 
     test('answers do not transfer an earlier photo again', async (t) => {
