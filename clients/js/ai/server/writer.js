@@ -40,6 +40,7 @@ export class Writer {
   }
 
   async write() {
+    /** @type {Ending} */
     let ending = STOPPED;
     try {
       // The stream gets no `task`, because a job's block runs even if its stream has already failed.
