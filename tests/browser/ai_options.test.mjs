@@ -139,7 +139,7 @@ for (const version of Object.keys(PACKAGES)) {
       await show([tab], 'streaming', DURING_TOOL);
       await tab.transport.stop('a chat');
       await app.agree([tab], ['weather Oslo', 'Let me check. [output-error]']);
-      assert.deepEqual(others, [`POST /stop?v=1&id=a%20chat&wrs-user=${app.user}`]);
+      assert.deepEqual(others, [`POST /stop?v=1&id=a%20chat&wrs-user=${app.user}&wrs-busy=1`]);
     });
 
     test('answers do not transfer an earlier photo again', async (t) => {
@@ -182,6 +182,18 @@ describe('the options for an application', { concurrency: true }, () => {
     const codes = [];
     for (const request of requests) codes.push((await (await app.post(...request)).json()).wrs.code);
     assert.deepEqual([codes, seen], [['too-large', 'too-large', undefined, 'superseded', 'running'], ['padded', 'weather Oslo']]);
+  });
+
+  test('beforeTurn is told every prompt that a request would save', async (t) => {
+    const calls = [];
+    const beforeTurn = ({ prompts }) => (calls.push(lines(prompts)) === 2 ? new Response('Later.', { status: 429 }) : undefined);
+    const app = new RecordingApplication(t, 7, { beforeTurn });
+    app.tool.resolve('done');
+    const [tab] = await app.openTabs(1);
+    for (const text of ['weather Oslo', 'weather Rome', 'book Oslo']) await tab.chat.sendMessage({ text });
+    await approve(tab);
+    await tab.chat.sendMessage({ text: 'weather Bern', messageId: tab.chat.messages[0].id });
+    assert.deepEqual(calls, [['weather Oslo'], ['weather Rome'], ['weather Rome', 'book Oslo'], [], ['weather Bern']]);
   });
 
   test('a worker gets the context, also for a retry', async (t) => {
