@@ -207,6 +207,14 @@ faults! {
         KeepsMarksOfDeletedFeed, "the marks of a deleted feed stay until a scan finds them";
     }
 
+    /// Faults that let one relay's limits remove messages which another relay keeps, with their descriptions.
+    OF_RELAY_LIMITS {
+        RemembersOwnLowering, "a limit that only one relay has lowered still applies after that was undone";
+        TrimsCopiedRowsByOwnLimits, "a feed's owner trims the sources by its own limits";
+        TrimsByOwnLimitsWhenShort, "a relay trims by its own limits while memory is short";
+        IgnoresUnknownLimits, "a relay trims although it does not know the limits of a released relay";
+    }
+
     /// Faults of the relays' leases and of their requests to each other, with their descriptions.
     OF_RELAYS {
         TrustsLeaseAfterFailover, "a relay does not notice an eviction that a failover has undone";

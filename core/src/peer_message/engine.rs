@@ -63,6 +63,15 @@ pub(crate) enum EngineMessage {
     },
     /// To shard 0.
     Connected(bool),
+    /// To shard 0, for its metrics.
+    Cleanup(CleanupCounts),
+}
+
+/// What the link's cleanup has done since its last report.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub(crate) struct CleanupCounts {
+    pub(crate) removed_messages: u64,
+    pub(crate) deferred_tasks: u64,
 }
 
 #[derive(Clone, Debug)]

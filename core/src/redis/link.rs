@@ -212,11 +212,7 @@ impl Link {
                 self.parts.leases.set_delivers_webhooks(delivers_webhooks);
                 self.parts.leases.set_session(cx, Some(session));
             }
-            Content::Retentions(limits) => {
-                if cx.scripts.retentions_mut().set_namespaces(limits, self.parts.leases.engine_millis(now)) {
-                    self.parts.leases.renew_now(cx);
-                }
-            }
+            Content::Retentions(limits) => self.parts.leases.set_limits(cx, limits),
             Content::Rechecked(term) => self.parts.leases.on_rechecked(cx, term),
             Content::Ask(ask) => {
                 // Users can cause requests for one node, so those wait for the regular renewal.

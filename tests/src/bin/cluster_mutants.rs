@@ -19,7 +19,7 @@ fn mutants() -> Vec<Mutant> {
     use wrs_tests::cluster_sim::{
         self, closing, durable, names, presence, pusher_presence, races, rechecks, retention, version_race,
     };
-    use wrs_tests::shared_sim::{accounts, application, capacity, histories};
+    use wrs_tests::shared_sim::{accounts, application, capacity, histories, limits};
     let mut application_mutants = [
         mutation::OF_GENERATIONS,
         mutation::OF_OPENING,
@@ -51,6 +51,7 @@ fn mutants() -> Vec<Mutant> {
         (mutation::OF_LISTS, |seed| durable::crowd::run(seed).err()),
         (mutation::OF_SHARED, |seed| histories::run(seed).err()),
         (mutation::OF_CAPACITY, |seed| capacity::run(seed).err()),
+        (mutation::OF_RELAY_LIMITS, |seed| limits::run(seed).err()),
         (mutation::OF_ACCOUNTS, |seed| accounts::run(seed).err()),
         (&application_mutants, |seed| application::run(seed).err()),
         (mutation::OF_CLOSING, |seed| closing::run(seed).err()),

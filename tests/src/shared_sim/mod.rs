@@ -6,6 +6,7 @@
 //! | `application` | The simulation of presence, rechecks, feeds, webhooks and wildcards |
 //! | `accounts` | The simulation of missed bans and greedy users |
 //! | `capacity` | The simulation of an engine that reaches `maxmemory` |
+//! | `limits` | The simulation of relays with different files |
 //! | `differential` | The comparison of relays with one node |
 //! | `redis`, `server`, `stored` | The model, its interface, and what the scripts store in it |
 //! | `relay`, `uplink`, `connection` | A relay's process, its network to the engine, and a client's connection to it |
@@ -16,6 +17,7 @@ pub mod capacity;
 pub mod connection;
 pub mod differential;
 pub mod histories;
+pub mod limits;
 pub mod redis;
 pub mod relay;
 pub mod server;

@@ -9,6 +9,7 @@ mod differential_simulation;
 mod durable_simulation;
 mod feed_simulation;
 mod history_simulation;
+mod limits_simulation;
 mod names_simulation;
 mod node_simulation;
 mod presence_simulation;

@@ -15,7 +15,7 @@ use crate::peer_message::Ticket;
 use crate::peer_message::engine::EngineMessage;
 use crate::peer_message::storage::StorageMessage;
 use crate::redis::Content;
-use crate::telemetry::metrics::Gauge;
+use crate::telemetry::metrics::{Counter, Gauge};
 use crate::webhook::{CallId, UrlResponse};
 
 impl Broker {
@@ -73,6 +73,10 @@ impl Broker {
             EngineMessage::Connected(is_connected) => {
                 bus.metrics().set_gauge(Gauge::EngineConnected, is_connected.into());
                 self.definitions.on_connected(is_connected);
+            }
+            EngineMessage::Cleanup(counts) => {
+                bus.metrics().increase(Counter::EngineCleanupRemoved, counts.removed_messages);
+                bus.metrics().increase(Counter::EngineCleanupDeferred, counts.deferred_tasks);
             }
             EngineMessage::Rows(message) => self.on_rows(cx, message),
             EngineMessage::History(message) => {

@@ -3,42 +3,57 @@
 use std::time::Duration;
 
 use crate::model::engine_memory::EngineMemory;
+use crate::redis::connections::slots::Address;
 use crate::redis::state::context::Context;
 
 /// The speed of a scan, which takes up to four steps a second.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pace {
     pub(super) step_keys: usize,
-    /// The time from the end of one scan to the start of the next.
-    pub(super) pause: Duration,
+    /// The time from the end of one scan to the start of the next. Each fruitless scan in a row doubles it, up to `pause_max`.
+    pause: Duration,
+    pause_max: Duration,
+}
+
+impl Pace {
+    const fn new(step_keys: usize, pause_seconds: u64, pause_seconds_max: u64) -> Self {
+        Pace { step_keys, pause: Duration::from_secs(pause_seconds), pause_max: Duration::from_secs(pause_seconds_max) }
+    }
+
+    pub(super) fn pause_after(self, fruitless_scans: u32) -> Duration {
+        self.pause.saturating_mul(2u32.saturating_pow(fruitless_scans)).min(self.pause_max)
+    }
 }
 
 #[derive(Debug)]
 pub(super) struct Limits {
-    pub(super) usual_pace: Pace,
-    /// The pace on a primary that is short of memory.
-    pub(super) urgent_pace: Pace,
+    usual_pace: Pace,
+    short_pace: Pace,
+    /// Publishes may be waiting for messages to expire, so the pause stays short.
+    nearly_full_pace: Pace,
     /// The most tasks in flight.
     pub(super) tasks: usize,
     /// The most marks that one call removes. Each can have 100 deleted histories.
     pub(super) step_marks: usize,
-    /// How long the engine must be nearly full before the backlogs of feeds are given up. Ordinary trims may free enough meanwhile.
-    pub(super) backlog_grace: Duration,
+    /// How long a primary must be nearly full before the backlogs of feeds are given up. Ordinary trims may free enough meanwhile.
+    backlog_grace: Duration,
     /// How long marks must lack their feed before they are removed. Relays write a lost definition back within seconds.
     pub(super) orphan_grace: Duration,
 }
 
 const LIMITS: Limits = Limits {
-    usual_pace: Pace { step_keys: 256, pause: Duration::from_secs(60) },
-    urgent_pace: Pace { step_keys: 1_024, pause: Duration::from_secs(5) },
+    usual_pace: Pace::new(256, 60, 3_600),
+    short_pace: Pace::new(1_024, 5, 600),
+    nearly_full_pace: Pace::new(1_024, 5, 60),
     tasks: 256,
     step_marks: 32,
     backlog_grace: Duration::from_secs(30),
     orphan_grace: Duration::from_secs(60),
 };
 const SMALL_LIMITS: Limits = Limits {
-    usual_pace: Pace { step_keys: 4, pause: Duration::from_secs(5) },
-    urgent_pace: Pace { step_keys: 6, pause: Duration::from_secs(1) },
+    usual_pace: Pace::new(4, 5, 15),
+    short_pace: Pace::new(6, 1, 8),
+    nearly_full_pace: Pace::new(6, 1, 4),
     tasks: 3,
     step_marks: 2,
     backlog_grace: Duration::from_secs(15),
@@ -49,15 +64,37 @@ pub(super) fn limits(cx: &Context) -> &'static Limits {
     if cx.has_small_limits { &SMALL_LIMITS } else { &LIMITS }
 }
 
-pub(super) fn is_any_primary(cx: &Context, holds: fn(EngineMemory) -> bool) -> bool {
-    cx.topology.owners().any(|primary| primary.memory().is_some_and(holds))
+/// How urgently a primary needs memory.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Pressure {
+    Low,
+    Short,
+    NearlyFull,
+    /// It has been nearly full for so long that the backlogs of feeds are given up.
+    Overdue,
 }
 
-/// Whether this relay may trim histories that it does not write.
-///
-/// It must know all feeds, or it would ignore their marks. It must also have the same limits as the other relays, or it would undo
-/// a reload that raises them. A shortage of memory overrides the latter, because relays can differ for a long time.
-pub(super) fn may_trim(cx: &Context) -> bool {
-    let knows_feeds = cx.definitions.is_current() && cx.leases.is_held(cx.now);
-    knows_feeds && (cx.scripts.retentions().are_agreed() || is_any_primary(cx, EngineMemory::is_short))
+impl Pressure {
+    pub(super) fn on(cx: &Context, address: &Address) -> Self {
+        let Some(primary) = cx.topology.get(address) else { return Pressure::Low };
+        match primary.nearly_full_since() {
+            Some(since) if cx.now.since(since) >= limits(cx).backlog_grace => Pressure::Overdue,
+            Some(_) => Pressure::NearlyFull,
+            None if primary.memory().is_some_and(EngineMemory::is_short) => Pressure::Short,
+            None => Pressure::Low,
+        }
+    }
+
+    pub(super) fn pace(self, cx: &Context) -> Pace {
+        match self {
+            Pressure::Low => limits(cx).usual_pace,
+            Pressure::Short => limits(cx).short_pace,
+            Pressure::NearlyFull | Pressure::Overdue => limits(cx).nearly_full_pace,
+        }
+    }
+}
+
+/// Whether this relay knows all feeds. Otherwise it must remove no rows, because it would ignore their marks.
+pub(super) fn knows_feeds(cx: &Context) -> bool {
+    cx.definitions.is_current() && cx.leases.is_held(cx.now)
 }

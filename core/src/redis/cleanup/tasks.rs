@@ -1,9 +1,10 @@
 //! Runs the tasks of the cleanup. Their scripts only free memory, so a full engine accepts them.
 
-use super::policy::{is_any_primary, limits, may_trim};
+use super::policy::{Pressure, knows_feeds, limits};
+use crate::base::id::FIRST_SHARD;
 use crate::base::name::ChannelName;
-use crate::base::time::Time;
-use crate::model::engine_memory::EngineMemory;
+use crate::peer_message::engine::EngineMessage;
+use crate::redis::connections::slots::{Address, slot_of};
 use crate::redis::feeds::marks;
 use crate::redis::scheduling::part::Part;
 use crate::redis::scheduling::port::{Failure, Port};
@@ -29,14 +30,21 @@ static REMOVE_DELETED: Script = Script::new(concat!(
 pub(in crate::redis) struct Cleanup {
     port: Port<Attempt>,
     in_flight: usize,
-    nearly_full_since: Option<Time>,
+}
+
+fn primary_of<'c>(cx: &'c Context, name: &ChannelName) -> Option<&'c Address> {
+    cx.topology.owner(slot_of(cx.scripts.history_tag(name)))
+}
+
+fn pressure_on(cx: &Context, name: &ChannelName) -> Pressure {
+    primary_of(cx, name).map_or(Pressure::Low, |primary| Pressure::on(cx, primary))
 }
 
 impl Cleanup {
     fn start_tasks(&mut self, cx: &mut Context) {
-        let may_trim = may_trim(cx);
+        let knows_feeds = knows_feeds(cx);
         while self.in_flight < limits(cx).tasks
-            && let Some(attempt) = cx.cleanup.pop(cx.now, may_trim)
+            && let Some(attempt) = cx.cleanup.pop(cx.now, knows_feeds)
         {
             let tag = match &attempt.task {
                 Task::Trim(name) | Task::RemoveDeleted(name, _) => cx.scripts.history_tag(name).to_owned(),
@@ -52,7 +60,7 @@ impl Cleanup {
     /// A backlog that has filled the engine would stay forever, because its feed has no room for the records. So the marks are
     /// eventually ignored, and the feed gets a gap.
     fn start_call(&self, cx: &Context, script: &'static Script, key: &str, name: &ChannelName) -> Call {
-        let is_overdue = self.nearly_full_since.is_some_and(|since| cx.now.since(since) >= limits(cx).backlog_grace);
+        let is_overdue = pressure_on(cx, name) == Pressure::Overdue;
         let keeps_backlog = !is_overdue || cx.scripts.has_room_for_backlog() || mutant!(KeepsBacklogWhenFull);
         let hashes = if keeps_backlog { marks::hashes_of_source(cx, name) } else { Vec::new() };
         script.call(&[key].into_iter().chain(hashes.iter().map(String::as_str)).collect::<Vec<_>>())
@@ -60,13 +68,16 @@ impl Cleanup {
 
     fn call_for(&self, cx: &mut Context, task: &Task) -> Option<Call> {
         match task {
-            // The call may have waited for a connection, and missed a reload or a feed meanwhile.
-            Task::Trim(_) | Task::RemoveDeleted(..) if !may_trim(cx) => {
+            // The call may have waited for a connection, and missed a feed meanwhile.
+            Task::Trim(_) | Task::RemoveDeleted(..) if !knows_feeds(cx) => {
                 cx.cleanup.add(task.clone());
                 None
             }
             Task::Trim(name) => {
-                let retention = cx.scripts.retentions().of(name)?;
+                let retention = match cx.scripts.retentions().of(name)? {
+                    own if mutant!(TrimsByOwnLimitsWhenShort) && pressure_on(cx, name) >= Pressure::Short => own,
+                    _ => cx.trim_limits_or_defer(name)?,
+                };
                 let mut call = self.start_call(cx, &TRIM, &cx.scripts.history_key(name), name);
                 cx.scripts.add_trim_limits(&mut call, name, retention, true);
                 Some(call)
@@ -102,6 +113,10 @@ impl Part for Cleanup {
         self.in_flight -= 1;
         match (&attempt.task, reply) {
             (_, Err(_)) => cx.cleanup.retry(cx.now, attempt),
+            (Task::Trim(name) | Task::RemoveDeleted(name, _), Ok(reply)) => {
+                let scanned = primary_of(cx, name).filter(|_| attempt.is_from_scan()).cloned();
+                cx.cleanup.on_removed(reply.number().unwrap_or(0), scanned);
+            }
             (&Task::CountMarks(feed, tag), Ok(Reply::Integer(1..))) => cx.cleanup.add(Task::RemoveMarks(feed, tag)),
             (&Task::RemoveMarks(feed, tag), Ok(Reply::Array(sources))) => {
                 for name in sources.iter().filter_map(|source| marks::name_of(source.text()?)) {
@@ -115,8 +130,12 @@ impl Part for Cleanup {
     }
 
     fn tick(&mut self, cx: &mut Context) {
-        let is_nearly_full = is_any_primary(cx, EngineMemory::is_nearly_full);
-        self.nearly_full_since = is_nearly_full.then(|| self.nearly_full_since.unwrap_or(cx.now));
+        if cx.knows_highest_limits() {
+            cx.cleanup.resume_deferred();
+        }
+        if let Some(counts) = cx.cleanup.take_counts() {
+            cx.outbox.send(FIRST_SHARD, EngineMessage::Cleanup(counts));
+        }
         self.start_tasks(cx);
     }
 }

@@ -1,6 +1,6 @@
--- Trims a history without renewing its expiry.
-if stored_header then
-  locate()
-  trim()
+-- Trims a history without renewing its expiry. Returns how many messages it has removed.
+if not stored_header then
+  return 0
 end
-return 1
+locate()
+return trim()

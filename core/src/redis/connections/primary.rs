@@ -94,6 +94,7 @@ pub(in crate::redis) struct Primary {
     unavailable_since: Option<Time>,
     /// From the last probe. `None` before the first, and without `maxmemory`.
     memory: Option<EngineMemory>,
+    nearly_full_since: Option<Time>,
     /// The primary's `client-output-buffer-limit`, if the link has asked for that and may read it.
     buffer_limits: Option<String>,
     /// The primary's `maxmemory-policy`, if that is in effect and removes keys.
@@ -112,6 +113,7 @@ impl Primary {
             connections: None,
             unavailable_since: Some(now),
             memory: None,
+            nearly_full_since: None,
             buffer_limits: None,
             eviction: None,
             denial: None,
@@ -129,6 +131,10 @@ impl Primary {
 
     pub(in crate::redis) fn memory(&self) -> Option<EngineMemory> {
         self.memory
+    }
+
+    pub(in crate::redis) fn nearly_full_since(&self) -> Option<Time> {
+        self.nearly_full_since
     }
 
     pub(in crate::redis) fn buffer_limits(&self) -> Option<&str> {
@@ -232,6 +238,8 @@ impl Primary {
             let failure = match (sent, reply.items()) {
                 (Sent::Probe, Some([Reply::Bytes(id), process, is_trusted, used, max, findings @ ..])) => {
                     self.memory = used.number().zip(max.number()).and_then(|(used, max)| EngineMemory::new(used, max));
+                    let since = self.nearly_full_since.unwrap_or(connections.called);
+                    self.nearly_full_since = self.memory.is_some_and(EngineMemory::is_nearly_full).then_some(since);
                     if connections.replication_id.is_none() {
                         let finding =
                             |index: usize| findings.get(index).and_then(Reply::text).filter(|text| !text.is_empty());

@@ -114,6 +114,10 @@ impl Topology {
         self.primaries.get(address)?.memory()
     }
 
+    pub(in crate::redis) fn get(&self, address: &Address) -> Option<&Primary> {
+        self.primaries.get(address)
+    }
+
     pub(in crate::redis) fn primary(&mut self, address: &Address) -> Option<&mut Primary> {
         self.primaries.get_mut(address)
     }

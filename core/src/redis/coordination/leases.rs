@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::old_relays::OldRelays;
+use super::relay_limits::RelayLimits;
 use crate::base::id::{NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::model::leases::{LEASE, Reading};
@@ -13,6 +14,7 @@ use crate::redis::connections::slots::slot_of;
 use crate::redis::scheduling::part::Part;
 use crate::redis::scheduling::port::{Failure, Port};
 use crate::redis::state::context::Context;
+use crate::redis::wire::retentions::NamespaceLimits;
 use crate::redis::wire::scripts::{Call, REVOCATIONS_TAG as TAG, Reply, Script};
 use crate::settings::PROTOCOL;
 use crate::telemetry::event::Event;
@@ -64,6 +66,7 @@ pub(in crate::redis) struct Renewal {
     is_new: bool,
     delivers_webhooks: bool,
     old_relays: OldRelays,
+    limits: RelayLimits,
 }
 
 fn decode_sessions(reply: &Reply) -> Option<Vec<NodeSession>> {
@@ -92,9 +95,18 @@ impl Renewal {
         self.tick(cx);
     }
 
-    /// A lower bound for the engine's Unix time. It is unknown before the first renewal.
-    pub(in crate::redis) fn engine_millis(&self, now: Time) -> Option<u64> {
-        self.clock.map(|(arrival, millis)| millis.saturating_add(now.since(arrival).as_millis() as u64))
+    /// Sets this relay's limits, and tells the other relays if they have changed.
+    pub(in crate::redis) fn set_limits(&mut self, cx: &mut Context, limits: NamespaceLimits) {
+        let is_alone = cx.knows_highest_limits() && cx.leases.nodes().len() == 1;
+        if !cx.scripts.retentions_mut().set_own(limits) {
+            return;
+        }
+        // A single relay behaves like a node, on which lower limits are final at once.
+        if let Some((arrival, millis)) = self.clock.filter(|_| is_alone) {
+            let engine_millis = millis.saturating_add(cx.now.since(arrival).as_millis() as u64);
+            cx.scripts.retentions_mut().set_others(&[], engine_millis);
+        }
+        self.renew_now(cx);
     }
 
     /// Whether the node has no lease, or its removal has ended.
@@ -124,7 +136,7 @@ impl Renewal {
             stopped,
             version,
             without_webhooks,
-            agree,
+            limits,
             millis,
         ] = reply.items()?
         else {
@@ -149,11 +161,11 @@ impl Renewal {
         if reading.was_evicted {
             cx.reports.add(Event::EngineLeaseLost);
         }
-        self.clock = Some((cx.now, millis.number()?));
-        let (listed, do_listed_agree) = (reading.live.len(), agree.number()? == 1);
+        let (listed, limits, millis) = (reading.live.len(), limits.items()?, millis.number()?);
+        self.clock = Some((cx.now, millis));
         cx.leases = cx.leases.next(reading);
-        let are_all_listed = cx.leases.nodes().len() == listed && !cx.leases.has_old_nodes();
-        cx.scripts.retentions_mut().set_agreed((are_all_listed && do_listed_agree).then_some(sent.digest));
+        let are_all_listed = cx.leases.nodes().len() == listed;
+        self.limits.on_renewed(cx, limits, sent.digest, are_all_listed, millis);
         cx.late_feeds.on_joined(joined);
         self.old_relays.review(cx);
         self.joined = joined;
@@ -191,7 +203,7 @@ impl Part for Renewal {
         let mut call = LEASES.call(&[&format!("{revocations}:nodes"), &revocations, &topic_for_all(cx)]);
         call.add([session.to_string(), LEASE.as_millis().to_string(), operation.to_owned(), PROTOCOL.to_string()]);
         call.add([u8::from(self.delivers_webhooks)]);
-        call.add([format!("{digest:x}")]);
+        call.add([format!("{digest:x}"), self.limits.for_lease(cx)]);
         Some(call)
     }
 

@@ -3,6 +3,7 @@
 //! | Modules | Contents |
 //! |---|---|
 //! | `leases`, `old_relays` | which nodes are alive, and warnings about older ones |
+//! | `relay_limits` | the history limits of the other relays |
 //! | `relay_requests`, `deletion_fences` | requests between relays, and their order relative to messages |
 //! | `revocations`, `revocation_list` | the engine's revocations, and this node's copy |
 //! | `withholding` | what waits while this node may have missed a ban |
@@ -10,6 +11,7 @@
 pub(super) mod deletion_fences;
 pub(super) mod leases;
 pub(super) mod old_relays;
+pub(super) mod relay_limits;
 pub(super) mod relay_requests;
 pub(super) mod revocation_list;
 pub(super) mod revocations;

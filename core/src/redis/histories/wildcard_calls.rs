@@ -33,19 +33,20 @@ pub(in crate::redis) fn decode_names(reply: &Reply) -> Option<Vec<ChannelName>> 
     reply.items()?.iter().map(|name| ChannelName::parse(name.text()?).ok()).collect()
 }
 
-/// The result arrives on `topic`.
+/// The result arrives on `topic`. A name stays in the namespace's sets until its message is older than `highest_ttl_ms`.
 pub(in crate::redis) fn latest(
     scripts: &Scripts,
     namespace: &str,
     names: &[ChannelName],
     (topic, serial): (&str, u64),
     (ttl_ms, bytes_max): (u64, usize),
+    highest_ttl_ms: u64,
 ) -> Call {
     let histories = names.iter().map(|name| scripts.history_key(name));
     let keys: Vec<_> = histories.chain(scripts.sets_of(&wildcard_tag(namespace))).collect();
     let mut call = LATEST.call(&keys.iter().map(String::as_str).collect::<Vec<_>>());
     call.add([topic]);
-    call.add([serial, ttl_ms.min(NUMBER_MAX), bytes_max as u64]);
+    call.add([serial, ttl_ms.min(NUMBER_MAX), bytes_max as u64, highest_ttl_ms.min(NUMBER_MAX)]);
     call
 }
 

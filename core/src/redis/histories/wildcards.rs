@@ -195,7 +195,8 @@ impl Part for Wildcards {
             }
             SnapshotRead::Latest { names, ttl_ms, bytes_max } => {
                 let result = (namespace.values_topic.as_str(), *serial);
-                wildcard_calls::latest(&cx.scripts, name, names, result, (*ttl_ms, *bytes_max))
+                let highest_ttl_ms = cx.highest_limits(name).map_or(u64::MAX, |limits| limits.ttl_ms);
+                wildcard_calls::latest(&cx.scripts, name, names, result, (*ttl_ms, *bytes_max), highest_ttl_ms)
             }
         })
     }

@@ -5,10 +5,13 @@
 -- request's serial, the number of histories that were examined, and for each message its history's index, its cursor and its row.
 local ROW = '>dd'
 local topic, serial, ttl, bytes_max = ARGV[1], tonumber(ARGV[2]), tonumber(ARGV[3]), tonumber(ARGV[4])
+-- Another relay may still serve a message that has expired for this one.
+local highest_ttl = tonumber(ARGV[5])
 local clock = redis.call('TIME')
 local now = clock[1] * 1000 + math.floor(clock[2] / 1000)
 
--- Returns the latest message of a history with the cursor before it, in the format of history.lua.
+-- Returns the latest message of a history with the cursor before it, in the format of history.lua. Without one, the second result
+-- says whether another relay has one.
 local function latest(key)
   local tail = redis.call('LRANGE', key, '-2', '-1')
   if #tail < 2 then
@@ -16,8 +19,9 @@ local function latest(key)
   end
   local _, log, last, _, _, closed = decode_header(tail[2])
   local row = closed == 0 and tail[1] or redis.call('LINDEX', key, -3)
-  if not row or now >= struct.unpack(ROW, row) + ttl then
-    return nil
+  local age = row and now - struct.unpack(ROW, row)
+  if not row or age >= ttl then
+    return nil, row and age < highest_ttl
   end
   return struct.pack('>ddI4', log, last - closed - 1, #row) .. row
 end
@@ -25,10 +29,10 @@ end
 local values, empty, bytes, examined = {}, {}, 0, 0
 while examined < #KEYS - 2 and bytes < bytes_max do
   examined = examined + 1
-  local value = latest(KEYS[examined])
+  local value, is_served_elsewhere = latest(KEYS[examined])
   if value then
     values[#values + 1], bytes = struct.pack('>I4I4', examined - 1, #value) .. value, bytes + #value
-  else
+  elseif not is_served_elsewhere then
     empty[#empty + 1] = string.match(KEYS[examined], '{([^{]*)}$')
   end
 end

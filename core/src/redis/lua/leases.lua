@@ -1,14 +1,15 @@
 -- Renews or removes a node's lease, and evicts the nodes that have not renewed theirs.
--- A node's field is "RENEWED vVERSION [nohooks] [rDIGEST] JOINED", or the negative time of its stop. Version 8 has only the two times, and
--- ignores what is between them. Times are the engine's, in milliseconds. The digest is that of the node's retention limits.
+-- A node's field is "RENEWED vVERSION [nohooks] [rDIGEST [lLIMITS]] JOINED", or the negative time of its stop. Version 8 has only the two
+-- times, and ignores what is between them. Times are the engine's, in milliseconds. The digest is that of the node's retention limits.
+-- The limits are stored only while digests differ, and by one node for each digest (`relay_limits.rs`).
 -- The empty field is "SINCE REPLICATION_ID": absence counts once a whole lease has passed since then.
 -- Returns when the node has joined, whether absence counts, the number of connected nodes without leases (0.4.0), the replication
 -- id, and the live and the stopped nodes, each as one string, the lowest protocol version of the live nodes, and those of
--- them that deliver no webhooks. Then follow whether all live nodes have the same digest, and the time.
+-- them that deliver no webhooks. Then follow the digests of the other live nodes, each with its limits, and the time. Both can be ''.
 local key, revocations, all_nodes = KEYS[1], KEYS[2], KEYS[3]
 local node, lease, stops, version = ARGV[1], tonumber(ARGV[2]), ARGV[3] == 'stop', ARGV[4]
 local own_flags = ARGV[5] == '1' and '' or ' nohooks'
-local digest = ' r' .. ARGV[6] .. ' '
+local digest, own_limits = ARGV[6], ARGV[7]
 local clock = redis.call('TIME')
 local now = clock[1] * 1000 + math.floor(clock[2] / 1000)
 if stops then
@@ -17,7 +18,7 @@ end
 
 local nodes, times, joined, since, last, cursor = {}, {}, now, now, 0, '0'
 local versions, lowest_version, lacks_hooks = {}, tonumber(version), {}
-local has_digest, have_same_digest = {}, true
+local values, digests, limits = {}, {}, {}
 repeat
   local page = redis.call('HSCAN', key, cursor, 'COUNT', 1000)
   local fields = page[2]
@@ -33,7 +34,7 @@ repeat
       last = math.max(last, times[name])
       versions[name] = tonumber(string.match(value, ' v(%d+) ') or 8)
       lacks_hooks[name] = string.find(value, ' nohooks ', 1, true)
-      has_digest[name] = string.find(value, digest, 1, true)
+      values[name] = value
     end
   end
 until cursor == '0'
@@ -52,13 +53,20 @@ for _, name in ipairs(nodes) do
     local list = time < 0 and stopped or live
     list[#list + 1] = name
     lowest_version = time < 0 and lowest_version or math.min(lowest_version, versions[name])
-    have_same_digest = have_same_digest and (time < 0 or has_digest[name])
+    if time >= 0 then
+      local other_digest = string.match(values[name], ' r(%x+) ') or ''
+      if not limits[other_digest] then
+        digests[#digests + 1] = other_digest
+      end
+      limits[other_digest] = string.match(values[name], ' l(%S+) ') or limits[other_digest] or ''
+    end
     if lacks_hooks[name] then
       without_hooks[#without_hooks + 1] = name
     end
   end
 end
-local own_field = string.format('%.0f v%s%s%s%.0f', now, version, own_flags, digest, joined)
+local stored_limits = own_limits ~= '' and (limits[digest] or '') == '' and ' l' .. own_limits or ''
+local own_field = string.format('%.0f v%s%s r%s%s %.0f', now, version, own_flags, digest, stored_limits, joined)
 redis.call('HSET', key, node, own_field, '', string.format('%.0f %s', since, replication_id))
 
 local old_nodes = 0
@@ -67,7 +75,11 @@ if is_known and is_allowed then
   local counts = redis.pcall('PUBSUB', 'SHARDNUMSUB', revocations, all_nodes)
   old_nodes = counts.err and 0 or math.max(0, counts[2] - counts[4])
 end
+local other_limits = {}
+for index, other_digest in ipairs(digests) do
+  other_limits[2 * index - 1], other_limits[2 * index] = other_digest, limits[other_digest]
+end
 return {
   joined, counts_absence and 1 or 0, old_nodes, replication_id, table.concat(live), table.concat(stopped), lowest_version,
-  table.concat(without_hooks), have_same_digest and 1 or 0, now,
+  table.concat(without_hooks), other_limits, now,
 }

@@ -35,11 +35,12 @@ local function first_held(kept, kept_bytes)
   return first, held_bytes
 end
 
--- Removes the rows beyond the retention that no mark holds. Call `locate` first.
+-- Removes the rows beyond the retention that no mark holds, and returns their number. Call `locate` first.
 local function trim()
   local kept, kept_bytes = first_kept()
   kept = kept > list_start and first_held(kept, kept_bytes) or list_start
   if kept > list_start then
     redis.call('LTRIM', key, kept - list_start, '-1')
   end
+  return kept - list_start
 end

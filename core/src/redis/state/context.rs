@@ -1,16 +1,23 @@
 //! What all parts of the link share.
 
+use std::time::Duration;
+
 use super::cleanup_queue::CleanupQueue;
 use super::definition_list::DefinitionList;
 use super::late_feeds::LateFeeds;
 use super::outbox::Outbox;
+use crate::base::name::ChannelName;
 use crate::base::time::Time;
+use crate::model::channel::Retention;
 use crate::model::leases::Leases;
 use crate::redis::connections::slots::{Address, slot_of};
 use crate::redis::connections::topics::Topic;
 use crate::redis::connections::topology::Topology;
 use crate::redis::reports::Reports;
 use crate::redis::wire::scripts::Scripts;
+
+/// How long the limits in the leases count as current. They are read every second.
+const LIMITS_AGE_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 pub(in crate::redis) struct Context {
@@ -62,6 +69,26 @@ impl Context {
     /// Whether the primary of a hash tag has been unavailable for so long that requests are refused.
     pub(in crate::redis) fn is_down(&self, tag: &str) -> bool {
         self.topology.is_down(self.now, self.topology.owner(slot_of(tag)))
+    }
+
+    /// Whether the limits of every live relay are known.
+    pub(in crate::redis) fn knows_highest_limits(&self) -> bool {
+        self.scripts.retentions().knows_all_relays() && self.now.since(self.leases.read_at()) < LIMITS_AGE_MAX
+    }
+
+    /// The highest limits of the live relays for a namespace, if they are known and this relay shares it.
+    pub(in crate::redis) fn highest_limits(&self, namespace: &str) -> Option<Retention> {
+        self.scripts.retentions().highest(namespace).filter(|_| self.knows_highest_limits())
+    }
+
+    /// The limits by which a call other than an append may trim a history. If they are unknown, the cleanup trims it later.
+    pub(in crate::redis) fn trim_limits_or_defer(&mut self, name: &ChannelName) -> Option<Retention> {
+        let retentions = self.scripts.retentions();
+        let limits = retentions.of_feed(name).or_else(|| self.highest_limits(name.namespace()));
+        if limits.is_none() && retentions.of(name).is_some() {
+            self.cleanup.defer(name);
+        }
+        limits
     }
 
     pub(in crate::redis) fn next_serial(&mut self) -> u64 {

@@ -1,7 +1,11 @@
 //! The limits of all shared histories, by namespace and by feed.
 //!
+//! A namespace has two sets of limits. Reads and appends apply this relay's own. All other removals apply the highest limits of the
+//! live relays, so that one relay's file cannot delete what the others keep. A feed's limits are in its definition, which all share.
+//!
 //! Lower limits remove messages at once for readers, but the rows stay in the engine until their history is trimmed. So a relay
-//! remembers when limits were lowered. If they are raised again, each call also applies the low limits to the messages up to that time.
+//! remembers when its lower limits became the highest. If they are raised again, each call also applies the low limits to the
+//! messages up to that time.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,33 +16,65 @@ use crate::model::members::mix;
 /// How many lowered limits of a namespace or feed are remembered. Further ones replace the oldest.
 const LOWERED_MAX: usize = 8;
 
-#[derive(Debug)]
-struct Limits {
-    current: Retention,
-    /// Each with the engine's time in milliseconds at which it was set, oldest first.
-    lowered: VecDeque<(u64, Retention)>,
+/// The limits of one relay's shared namespaces.
+pub(in crate::redis) type NamespaceLimits = BTreeMap<String, Retention>;
+
+/// Identifies a relay's limits. Relays compare it through their leases, so its algorithm must not change.
+pub(in crate::redis) fn digest_of(namespaces: &NamespaceLimits) -> u64 {
+    let numbers = namespaces
+        .iter()
+        .flat_map(|(name, limits)| name.bytes().map(u64::from).chain([limits.size, limits.bytes, limits.ttl_ms]));
+    numbers.fold(0, |digest, number| mix(digest ^ number))
 }
 
 fn has_lower_limit(one: Retention, other: Retention) -> bool {
     one.size < other.size || one.bytes < other.bytes || one.ttl_ms < other.ttl_ms
 }
 
+fn higher(one: Retention, other: Retention) -> Retention {
+    Retention {
+        size: one.size.max(other.size),
+        bytes: one.bytes.max(other.bytes),
+        ttl_ms: one.ttl_ms.max(other.ttl_ms),
+    }
+}
+
+#[derive(Debug)]
+struct Limits {
+    own: Retention,
+    /// Never lower than `own`.
+    highest: Retention,
+    /// The last own limits that no other relay exceeded.
+    confirmed: Retention,
+    /// Each with the engine's time in milliseconds at which it was confirmed, oldest first.
+    lowered: VecDeque<(u64, Retention)>,
+}
+
 impl Limits {
-    fn new(current: Retention) -> Self {
-        Limits { current, lowered: VecDeque::new() }
+    fn new(own: Retention) -> Self {
+        Limits { own, highest: own, confirmed: own, lowered: VecDeque::new() }
     }
 
-    /// Returns whether a limit is lower than before.
-    fn set(&mut self, new: Retention, engine_millis: Option<u64>) -> bool {
-        let is_lower = has_lower_limit(new, std::mem::replace(&mut self.current, new));
-        if let Some(at) = engine_millis.filter(|_| is_lower && !mutant!(ForgetsLoweredLimits)) {
-            self.lowered.retain(|(_, earlier)| has_lower_limit(*earlier, new));
+    fn set_own(&mut self, own: Retention) {
+        self.own = own;
+        self.highest = higher(self.highest, own);
+    }
+
+    /// Returns whether one of the highest limits is lower than before.
+    fn set_others(&mut self, others: impl Iterator<Item = Retention>, engine_millis: u64) -> bool {
+        let (own, highest) = (self.own, others.fold(self.own, higher));
+        let is_confirmed = highest == own || mutant!(RemembersOwnLowering);
+        if is_confirmed
+            && has_lower_limit(own, std::mem::replace(&mut self.confirmed, own))
+            && !mutant!(ForgetsLoweredLimits)
+        {
+            self.lowered.retain(|(_, earlier)| has_lower_limit(*earlier, own));
             if self.lowered.len() == LOWERED_MAX {
                 self.lowered.pop_front();
             }
-            self.lowered.push_back((at, new));
+            self.lowered.push_back((engine_millis, own));
         }
-        is_lower
+        has_lower_limit(highest, std::mem::replace(&mut self.highest, highest))
     }
 }
 
@@ -47,34 +83,42 @@ pub(in crate::redis) struct Retentions {
     namespaces: BTreeMap<String, Limits>,
     feeds: BTreeMap<ChannelName, Limits>,
     digest: u64,
-    /// The digest that all relays had at the last renewal of the lease, unless they differed.
-    agreed: Option<u64>,
-    changes: u64,
+    knows_all_relays: bool,
+    lowerings: u64,
 }
 
 impl Retentions {
-    /// Returns whether anything has changed.
-    pub(in crate::redis) fn set_namespaces(
-        &mut self,
-        new: BTreeMap<String, Retention>,
-        engine_millis: Option<u64>,
-    ) -> bool {
-        let numbers = new
-            .iter()
-            .flat_map(|(name, limits)| name.bytes().map(u64::from).chain([limits.size, limits.bytes, limits.ttl_ms]));
-        let digest = numbers.fold(0, |digest, number| mix(digest ^ number));
-        let has_changed = std::mem::replace(&mut self.digest, digest) != digest;
-        self.changes += u64::from(has_changed && !self.namespaces.is_empty());
+    /// Sets this relay's limits, and returns whether they have changed. No trim applies lower ones before [`Retentions::set_others`].
+    pub(in crate::redis) fn set_own(&mut self, new: NamespaceLimits) -> bool {
+        let old_digest = std::mem::replace(&mut self.digest, digest_of(&new));
+        // The other relays may already share a new namespace, with higher limits.
+        self.knows_all_relays &= new.keys().all(|name| self.namespaces.contains_key(name));
         self.namespaces.retain(|name, _| new.contains_key(name));
         for (name, limits) in new {
-            self.namespaces.entry(name).or_insert_with(|| Limits::new(limits)).set(limits, engine_millis);
+            self.namespaces.entry(name).or_insert_with(|| Limits::new(limits)).set_own(limits);
         }
-        has_changed
+        self.digest != old_digest
+    }
+
+    /// Sets the limits of all other live relays, as they were at this time of the engine.
+    pub(in crate::redis) fn set_others(&mut self, others: &[&NamespaceLimits], engine_millis: u64) {
+        self.knows_all_relays = true;
+        for (name, limits) in &mut self.namespaces {
+            let others = others.iter().filter_map(|other| other.get(name).copied());
+            self.lowerings += u64::from(limits.set_others(others, engine_millis));
+        }
+    }
+
+    /// A relay may be running whose limits are not known.
+    pub(in crate::redis) fn forget_others(&mut self) {
+        self.knows_all_relays = false;
     }
 
     /// Returns whether a limit is lower than before.
-    pub(in crate::redis) fn set_feed(&mut self, name: &ChannelName, limits: Retention, engine_millis: u64) -> bool {
-        self.feeds.entry(name.clone()).or_insert_with(|| Limits::new(limits)).set(limits, Some(engine_millis))
+    pub(in crate::redis) fn set_feed(&mut self, name: &ChannelName, new: Retention, engine_millis: u64) -> bool {
+        let limits = self.feeds.entry(name.clone()).or_insert_with(|| Limits::new(new));
+        limits.set_own(new);
+        limits.set_others(std::iter::empty(), engine_millis)
     }
 
     pub(in crate::redis) fn remove_feed(&mut self, name: &ChannelName) {
@@ -85,9 +129,26 @@ impl Retentions {
         self.feeds.get(name).or_else(|| self.namespaces.get(name.namespace()))
     }
 
-    /// The limits of a channel, if this relay shares it.
+    /// This relay's limits for a channel, if it shares that.
     pub(in crate::redis) fn of(&self, name: &ChannelName) -> Option<Retention> {
-        self.find(name).map(|limits| limits.current)
+        self.find(name).map(|limits| limits.own)
+    }
+
+    pub(in crate::redis) fn of_feed(&self, name: &ChannelName) -> Option<Retention> {
+        self.feeds.get(name).map(|limits| limits.own)
+    }
+
+    pub(in crate::redis) fn own(&self) -> NamespaceLimits {
+        self.namespaces.iter().map(|(name, limits)| (name.clone(), limits.own)).collect()
+    }
+
+    pub(in crate::redis) fn knows_all_relays(&self) -> bool {
+        self.knows_all_relays
+    }
+
+    /// The highest limits for a namespace that this relay shares, among the relays that were last known.
+    pub(in crate::redis) fn highest(&self, namespace: &str) -> Option<Retention> {
+        self.namespaces.get(namespace).map(|limits| limits.highest)
     }
 
     /// Iterates over a channel's lowered limits that can remove more than `current` does, each after its time.
@@ -100,22 +161,13 @@ impl Retentions {
         all.filter(move |(_, low)| has_lower_limit(*low, current))
     }
 
-    /// Identifies the limits of all namespaces. Relays compare it through their leases, so its algorithm must not change.
+    /// The [digest](digest_of) of this relay's limits.
     pub(in crate::redis) fn digest(&self) -> u64 {
         self.digest
     }
 
-    pub(in crate::redis) fn set_agreed(&mut self, digest: Option<u64>) {
-        self.agreed = digest;
-    }
-
-    /// Whether all relays are known to have these limits.
-    pub(in crate::redis) fn are_agreed(&self) -> bool {
-        self.agreed == Some(self.digest)
-    }
-
-    /// Counts the reloads that have changed the limits of the namespaces.
-    pub(in crate::redis) fn changes(&self) -> u64 {
-        self.changes
+    /// Increases whenever the highest limits of a namespace are lowered.
+    pub(in crate::redis) fn lowerings(&self) -> u64 {
+        self.lowerings
     }
 }

@@ -223,6 +223,10 @@ events! {
     Warn "engine-calls-split" EngineCallsSplit { reason: String }
     /// A relay of an older version uses the same engine.
     Warn "engine-old-relay" EngineOldRelay
+    /// The history limits of another relay differ from this relay's, or are unknown.
+    Warn "engine-limits-differ" EngineLimitsDiffer { differences: String }
+    /// All relays have the same history limits again.
+    Info "engine-limits-agree" EngineLimitsAgree
     /// Messages of its sources may not have reached this shared feed.
     Warn "feed-bypassed" FeedBypassed { channel: String, reason: &'static str }
     /// This shared feed may retain more `bytes` than its primary's `maxmemory`, so it can fill the engine.

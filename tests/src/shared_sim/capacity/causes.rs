@@ -70,6 +70,10 @@ fn lower_and_raise(world: &mut World) -> Check {
     let limits = low_limits(world);
     world.await_expiry(limits);
     world.reload(limits);
+    // Lower limits are final once each relay has read that the other one has them too.
+    for _ in 0..3 {
+        world.step();
+    }
     world.reload(Limits::HIGH);
     retains_exactly(world)?;
     // The low limits must not apply to later messages.

@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 
 use causes::CAUSES;
 use world::World;
+pub(super) use world::{Check, Limits, ROOMS, Row};
 
 /// The things of interest that have happened.
 pub type Report = BTreeSet<&'static str>;

@@ -239,9 +239,9 @@ impl Engine {
             "SERVER" => format!("# Server\r\nrun_id:{run_id:040x}\r\n"),
             "STATS" => format!("# Stats\r\ntotal_net_repl_input_bytes:{replicated_bytes}\r\n"),
             "MEMORY" => {
-                let max = self.max_memory;
+                let (max, policy) = (self.max_memory, self.memory_policy);
                 let used = self.memory_of(primary);
-                format!("# Memory\r\nused_memory:{used}\r\nmaxmemory:{max}\r\nmaxmemory_policy:noeviction\r\n")
+                format!("# Memory\r\nused_memory:{used}\r\nmaxmemory:{max}\r\nmaxmemory_policy:{policy}\r\n")
             }
             "CLUSTER" => format!("# Cluster\r\ncluster_enabled:{}\r\n", u8::from(self.kind == Kind::Cluster)),
             _ => unknown("INFO", &[section.into()]),

@@ -74,6 +74,8 @@ pub struct Engine {
     pub max_memory: u64,
     /// Whether a primary reports the size of its keys instead of `used_memory`, and is full while that exceeds `max_memory`.
     pub counts_memory: bool,
+    /// The `maxmemory-policy` that each primary reports. The model evicts nothing.
+    pub memory_policy: &'static str,
     /// As with `min-replicas-to-write`.
     pub refuses_writes: bool,
     /// The commands that the user may not run, as an ACL names them: `zadd`, `pubsub|shardnumsub`.
@@ -119,6 +121,7 @@ impl Engine {
             used_memory: 1 << 20,
             max_memory: 1 << 30,
             counts_memory: false,
+            memory_policy: "noeviction",
             refuses_writes: false,
             denied: BTreeSet::new(),
             denied_keys: BTreeSet::new(),

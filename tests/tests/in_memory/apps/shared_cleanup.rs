@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use wrs_core::access::Reload;
 use wrs_core::config::Config;
+use wrs_core::shared::Reply;
 use wrs_tests::kit::node::START;
 use wrs_tests::shared_sim::stored::{self, key_of};
 
@@ -12,6 +13,8 @@ use super::app::API_TOKEN;
 use super::relays::{Kind, Relays, on_each_engine};
 
 const SECOND: Duration = Duration::from_secs(1);
+const LEASES: &str = "wrs:{revocations}:nodes";
+const IDLE_ROOMS: usize = 12;
 
 fn namespaces(size: u64) -> Value {
     let history = json!({"size": size, "ttl": "1h"});
@@ -51,6 +54,51 @@ fn stored_rows(relays: &mut Relays, channel: &str) -> usize {
 
 fn keys_with(relays: &Relays, part: &str) -> Vec<String> {
     relays.keys().into_iter().filter(|key| key.contains(part)).collect()
+}
+
+/// The messages that a relay's cleanup has removed, and the tasks that it has deferred.
+fn cleanup_counts(relays: &mut Relays, relay: usize) -> [u64; 2] {
+    let text = String::from_utf8(relays.request(relay, "GET", "/metrics", API_TOKEN, "", "").body).unwrap();
+    ["removed", "deferred"].map(|kind| {
+        let name = format!("wrs_engine_cleanup_{kind}_total ");
+        text.lines().find_map(|line| line.strip_prefix(&name)?.parse().ok()).unwrap()
+    })
+}
+
+fn limit_events(relays: &mut Relays, relay: usize) -> Vec<String> {
+    relays.node(relay).lines.iter().filter(|line| line.contains("engine-limits-")).cloned().collect()
+}
+
+fn leases(relays: &mut Relays) -> Vec<String> {
+    let reply = relays.command(&["HVALS", LEASES]);
+    let Reply::Array(values) = reply else { panic!("{reply:?}") };
+    let text = |value| if let Reply::Bytes(bytes) = value { String::from_utf8(bytes.into()).ok() } else { None };
+    values.into_iter().filter_map(text).filter(|value| value.contains(" v")).collect()
+}
+
+/// Lets seconds pass while a released relay renews its lease, which has `middle` between its two times.
+fn wait_beside_released(relays: &mut Relays, middle: &str, seconds: u64) {
+    for _ in 0..seconds {
+        let now = (START + relays.now().as_secs()) * 1_000;
+        relays.command(&["HSET", LEASES, "00000000000000aa", &format!("{now} {middle} {now}")]);
+        relays.wait(SECOND);
+    }
+}
+
+/// Lets seconds pass, and returns those in which a scan has read the histories. Only that takes so many scripts.
+fn seconds_with_scans(relays: &mut Relays, seconds: u64) -> Vec<u64> {
+    let has_scan = |_: &u64| {
+        let before = relays.engine().script_calls;
+        relays.wait(SECOND);
+        relays.engine().script_calls - before >= IDLE_ROOMS
+    };
+    (1..=seconds).filter(has_scan).collect()
+}
+
+fn fill_idle_rooms(relays: &mut Relays) {
+    for number in 0..IDLE_ROOMS {
+        publish(relays, &format!("room:{number}"), 3);
+    }
 }
 
 fn create_feed(relays: &mut Relays, name: &str) {
@@ -122,16 +170,115 @@ fn a_relay_that_awaits_its_reload_does_not_trim_by_the_old_limits() {
 }
 
 #[test]
-fn beside_a_relay_with_unknown_limits_only_a_shortage_causes_a_trim() {
-    let relays = &mut start(Kind::Single, 1, 10);
-    publish(relays, "room:1", 5);
-    // This is a lease of 0.5.0.
-    let now = (START + relays.now().as_secs()) * 1_000;
-    relays.command(&["HSET", "wrs:{revocations}:nodes", "00000000000000aa", &format!("{now} v9 {now}")]);
+fn an_undone_reload_on_one_relay_removes_nothing_and_is_logged() {
+    on_each_engine(|kind| {
+        let relays = &mut start(kind, 2, 10);
+        publish(relays, "room:1", 5);
+        relays.engine().used_memory = relays.engine().max_memory / 5 * 4;
+        reload(relays, 0, 2);
+        relays.wait(5 * SECOND);
+        assert_eq!([0, 1].map(|relay| readable(relays, relay, "room:1")), [2, 5]);
+        for (relay, here, there) in [(0, 2, 10), (1, 10, 2)] {
+            let events = limit_events(relays, relay);
+            let expected = format!("room has size {here} here and {there} on another relay");
+            assert!(matches!(&events[..], [only] if only.contains(&expected)), "{events:?}");
+        }
+
+        reload(relays, 0, 10);
+        relays.wait(3 * SECOND);
+        publish(relays, "room:1", 1);
+        assert_eq!([0, 1].map(|relay| readable(relays, relay, "room:1")), [6, 6]);
+        assert!((0..2).all(|relay| limit_events(relays, relay)[1].contains("engine-limits-agree")));
+        assert!(leases(relays).iter().all(|lease| !lease.contains("room")), "equal limits need only their digest");
+    });
+}
+
+#[test]
+fn relays_with_different_limits_trim_to_the_highest() {
+    let relays = &mut start(Kind::Single, 2, 10);
+    publish(relays, "room:1", 8);
     reload(relays, 0, 2);
-    relays.wait(2 * SECOND);
+    reload(relays, 1, 5);
+    relays.wait(3 * SECOND);
     assert_eq!(stored_rows(relays, "room:1"), 5);
-    relays.engine().used_memory = relays.engine().max_memory / 4 * 3 + 1;
+    relays.stop(1);
+    relays.wait(3 * SECOND);
+    assert_eq!(stored_rows(relays, "room:1"), 2);
+}
+
+#[test]
+fn a_reload_of_all_relays_is_not_logged_as_a_difference() {
+    let relays = &mut start(Kind::Single, 3, 10);
+    for relay in 0..3 {
+        reload(relays, relay, 2);
+        relays.wait(SECOND / 4);
+    }
+    relays.wait(5 * SECOND);
+    assert!((0..3).all(|relay| limit_events(relays, relay).is_empty()));
+}
+
+#[test]
+fn beside_a_released_relay_with_unknown_limits_even_a_full_engine_is_not_trimmed() {
+    // These are the leases of 0.5.0, and of 0.6.0 with another file.
+    for middle in ["v9", "v10 r1"] {
+        let relays = &mut start(Kind::Single, 1, 10);
+        // Only the deferred task can find the room again.
+        relays.engine().denied.insert("scan".to_owned());
+        publish(relays, "room:1", 5);
+        wait_beside_released(relays, middle, 2);
+        relays.fill(true);
+        reload(relays, 0, 2);
+        wait_beside_released(relays, middle, 1);
+        assert_eq!(readable(relays, 0, "room:1"), 2);
+        wait_beside_released(relays, middle, 2);
+        assert_eq!((stored_rows(relays, "room:1"), cleanup_counts(relays, 0)), (5, [0, 1]));
+        assert!(limit_events(relays, 0)[0].contains("an older relay has unknown limits"));
+        relays.wait_until(15 * SECOND, |relays| cleanup_counts(relays, 0) == [3, 1]);
+        assert_eq!(stored_rows(relays, "room:1"), 2);
+    }
+}
+
+#[test]
+fn the_limits_of_a_released_relay_are_known_by_their_digest() {
+    let relays = &mut start(Kind::Single, 1, 10);
+    publish(relays, "room:1", 8);
+    relays.engine().denied.insert("scan".to_owned());
+    reload(relays, 0, 5);
+    relays.wait(SECOND / 2);
+    let own = leases(relays).remove(0);
+    let middle = format!("v10 {}", own.split(' ').find(|part| part.starts_with('r')).unwrap());
+    wait_beside_released(relays, &middle, 2);
+    reload(relays, 0, 2);
+    wait_beside_released(relays, &middle, 1);
+    assert_eq!(readable(relays, 0, "room:1"), 2);
+    wait_beside_released(relays, &middle, 1);
+    assert_eq!(stored_rows(relays, "room:1"), 5);
+}
+
+#[test]
+fn scans_back_off_until_one_removes_messages_or_memory_gets_shorter() {
+    let pauses = |scans: Vec<u64>| scans.windows(2).map(|pair| (pair[1] - pair[0]) / 5 * 5).collect::<Vec<_>>();
+    let relays = &mut start(Kind::Single, 1, 10);
+    fill_idle_rooms(relays);
+    relays.engine().used_memory = relays.engine().max_memory / 5 * 4;
+    assert_eq!(pauses(seconds_with_scans(relays, 100)), [10, 20, 40]);
+    reload(relays, 0, 2);
+    assert_eq!(pauses(seconds_with_scans(relays, 30)), [5, 10]);
+    assert_eq!(cleanup_counts(relays, 0), [IDLE_ROOMS as u64, 0]);
+    relays.engine().used_memory = relays.engine().max_memory / 10 * 9;
+    assert_eq!(pauses(seconds_with_scans(relays, 25)), [10]);
+}
+
+#[test]
+fn an_engine_that_evicts_keys_has_its_histories_read_only_for_lower_limits() {
+    let relays = &mut Relays::start(Kind::Single, 0, &namespaces(10), &[]);
+    relays.engine().memory_policy = "allkeys-lru";
+    relays.engine().used_memory = relays.engine().max_memory;
+    relays.add_relay();
+    relays.wait(2 * SECOND);
+    fill_idle_rooms(relays);
+    assert_eq!(seconds_with_scans(relays, 70), [0; 0]);
+    reload(relays, 0, 2);
     relays.wait(2 * SECOND);
     assert_eq!(stored_rows(relays, "room:1"), 2);
 }

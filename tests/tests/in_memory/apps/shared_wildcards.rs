@@ -376,3 +376,17 @@ fn these_tests_notice_each_mutant() {
         assert!(result.is_err(), "{mutant:?} was not noticed");
     }
 }
+
+#[test]
+fn a_snapshot_on_a_relay_with_a_shorter_ttl_keeps_the_names_for_the_others() {
+    let relays = &mut start(Kind::Single);
+    let mut shorter = namespaces();
+    shorter["device"]["history"]["ttl"] = json!("1s");
+    let short = relays.add_relay_with(&shorter, &[]);
+    post(relays, 0, "device:1", "on");
+    relays.wait(3 * SECOND);
+    let mut socket = mirror(relays, short, "device:*");
+    assert_eq!(lines_until_synced(relays, &mut socket).len(), 2, "the value has expired on this relay");
+    assert_eq!(count(relays, NAMES), 1);
+    assert_eq!(snapshot(relays, "device:*").1.len(), 2);
+}

@@ -97,6 +97,23 @@ fn all_tasks_of_one_state_are_cancelled() {
 }
 
 #[test]
+fn cancelled_and_discarded_tasks_are_counted() {
+    let mut jobs = Jobs::new(json!({}));
+    jobs.kill("retried");
+    jobs.ok("POST", "/dead/all/retry", "");
+    // They take several steps.
+    jobs.add_lines("", 2_500);
+    jobs.ok("POST", "/tasks/all/cancel?state=ready", "");
+    let task = jobs.add_with("", "single");
+    jobs.ok("POST", &format!("{task}/cancel"), "");
+    jobs.kill("first");
+    jobs.kill("second");
+    jobs.ok("POST", "/dead/all/discard", "");
+    let count = |reason| jobs.app.metric(&format!("wrs_tasks_deleted_total{{reason=\"{reason}\"}}"));
+    assert_eq!(["cancelled", "discarded"].map(count), [2_502, 2]);
+}
+
+#[test]
 fn tasks_and_dead_letters_are_selected_by_group() {
     let mut jobs = Jobs::new(json!({}));
     // More tasks than the store examines at once precede those of the groups.

@@ -1,7 +1,8 @@
 //! Turns the leader's responses into events, and into notifications for the clients of work queues.
 
 use wrs_storage::protocol::{
-    ChannelKey, Leadership, Operation, Page as StoredPage, QueueStats, Refusal, Request, Response, Task, Written,
+    ChannelKey, Leadership, Operation, Page as StoredPage, QueueStats, Refusal, Request, Response, Task, TaskList,
+    Written,
 };
 
 use super::wildcards::FollowsAll;
@@ -15,7 +16,7 @@ use crate::broker::store::{convert, finish_append};
 use crate::model::feed::FeedKey;
 use crate::model::storage::{StorageError, StorageResponse};
 use crate::peer_message::{Page, Ticket};
-use crate::telemetry::metrics::Limit;
+use crate::telemetry::metrics::{Counter, Limit};
 
 impl Disk {
     pub(super) fn respond(&mut self, bus: &mut Bus, tag: Tag, response: StorageResponse) {
@@ -97,6 +98,9 @@ impl Disk {
                 if let Ok(Written::Recorded(_, feeds)) = result {
                     self.report_records(bus, number, feeds);
                 }
+                if let Ok(Written::Count(tasks) | Written::Cancelled(tasks, _)) = result {
+                    self.count_deleted_tasks(bus, number, tasks);
+                }
                 if let Some(purpose) = self.session.finish_write(bus, number) {
                     self.finish_write(bus, purpose, result.map_err(StorageError::Refused));
                 }
@@ -140,6 +144,18 @@ impl Disk {
                 }
             }
         }
+    }
+
+    /// Counts the tasks that a write has affected, if it deletes them.
+    fn count_deleted_tasks(&self, bus: &mut Bus, number: u64, tasks: u64) {
+        let counter = match self.session.operation(number) {
+            Some(Operation::Discard(_) | Operation::CancelGroup(TaskList::Dead, ..)) => Counter::TasksDiscarded,
+            Some(Operation::Cancel(_) | Operation::CancelAll(..) | Operation::CancelGroup(..)) => {
+                Counter::TasksCancelled
+            }
+            _ => return,
+        };
+        bus.metrics().increase(counter, tasks);
     }
 
     /// `feeds` has a bit for each target of the write that has stored its records.

@@ -38,7 +38,7 @@ macro_rules! script {
 static WAITING: Script = script!("no-writes", "waiting.lua");
 static COPIED: Script = script!("allow-oom", "copied.lua");
 static REMOVE: Script = script!("allow-oom", "remove.lua");
-/// The limits of a source whose namespace this relay does not share.
+/// The limits of a source whose namespace this relay does not share, or whose highest limits are unknown.
 const UNLIMITED: Retention = Retention { size: u64::MAX, bytes: u64::MAX, ttl_ms: u64::MAX };
 
 /// The key of a source's history, which is the field of its mark.
@@ -135,7 +135,10 @@ pub(super) fn advance(cx: &mut Context, feed: FeedKey, tag: &str, positions: &[P
     for (Position { read_log, end, .. }, name) in positions.iter().zip(&names) {
         call.add([read_log.map_or("-1".to_owned(), |log| log.to_string())]);
         call.add([end.log, end.offset]);
-        let limits = cx.scripts.retentions().of(name).filter(|_| !mutant!(KeepsCopiedRows));
+        let limits = match mutant!(TrimsCopiedRowsByOwnLimits) {
+            true => cx.scripts.retentions().of(name),
+            false => cx.trim_limits_or_defer(name).filter(|_| !mutant!(KeepsCopiedRows)),
+        };
         // A feed that makes progress keeps the rest of its backlog, however full the engine is.
         cx.scripts.add_trim_limits(&mut call, name, limits.unwrap_or(UNLIMITED), true);
     }
