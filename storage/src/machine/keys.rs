@@ -105,6 +105,22 @@ impl Deref for Key {
     }
 }
 
+/// Checks a key that comes from outside the store. It accepts unknown kinds of rows, which a later version may have added.
+pub(crate) fn check_key(key: &[u8]) -> Result<(), &'static str> {
+    let channel_end = 1 + size_of::<ChannelKey>();
+    match key.first() {
+        None => Err("is empty"),
+        // The first is for the replica's own state, and the second sorts at or after the end of every scan.
+        Some(&(u8::MIN | u8::MAX)) => Err("starts with a reserved byte"),
+        // It could outlast the deletion of its channel, whose range is made for the longest key.
+        _ if key.len() > KEY_BYTES_MAX => Err("is too long"),
+        // It would end the list of the stored channels.
+        _ if Space::Headers.contains(key) && key.len() != channel_end => Err("names no channel"),
+        _ if Space::Data.contains(key) && key.len() <= channel_end => Err("names no table of a channel"),
+        _ => Ok(()),
+    }
+}
+
 /// Returns the last `N` numbers of a key.
 pub(super) fn suffix<const N: usize>(key: &[u8]) -> [u64; N] {
     let mut numbers = [0; N];

@@ -96,7 +96,7 @@ mod update;
 
 pub(crate) use entry::{Command, Effect, Entry, generation_entry};
 pub(crate) use export::Export;
-pub(crate) use keys::KeyBytes;
+pub(crate) use keys::{KeyBytes, check_key};
 pub(crate) use map::{Direction, Map, StoreError};
 pub(crate) use page::page_bytes;
 pub(crate) use publishers::expiry;

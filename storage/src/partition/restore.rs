@@ -55,6 +55,8 @@ impl Restore {
                 if !machine::is_intact(&key.0, &value.0) {
                     return Err(damaged());
                 }
+                machine::check_key(&key.0)
+                    .map_err(|problem| StoreError::Damaged(format!("the backup has a row whose key {problem}")))?;
                 store.rows().insert(&key.0, &value.0)?;
             }
             store.spill()

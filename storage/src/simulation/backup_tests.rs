@@ -287,3 +287,28 @@ fn a_backup_starts_the_checkpoint_that_it_needs() {
         assert_holds(&restore_rows(&mut world, &parts).0, &confirmed);
     }
 }
+
+#[test]
+fn a_restore_refuses_keys_that_no_version_writes() {
+    let add = |key: &[u8]| {
+        // An empty record, and its checksum.
+        let row = (Blob(key.to_vec().into()), Blob(crc32fast::hash(key).to_le_bytes().to_vec().into()));
+        Restore::new(SimulatedDisk::new(), 1).add_rows(&encode(&vec![row]))
+    };
+    for (key, problem) in [
+        (&[][..], "is empty"),
+        (&[0, 1], "starts with a reserved byte"),
+        (&[255], "starts with a reserved byte"),
+        (&[255, 0, 7], "starts with a reserved byte"),
+        (&[5; 35], "is too long"),
+        (&[3; 8], "names no channel"),
+        (&[3; 10], "names no channel"),
+        (&[5; 9], "names no table of a channel"),
+    ] {
+        let error = add(key).unwrap_err();
+        assert!(error.ends_with(&format!("the backup has a row whose key {problem}")), "{key:?}: {error}");
+    }
+    for key in [&[3; 9][..], &[5; 10], &[5; 34], &[254]] {
+        assert_eq!(add(key), Ok(()), "{key:?}");
+    }
+}
