@@ -180,7 +180,9 @@ fn subscribe(fleet: &mut Relays<'_>, relay: usize, operation: &Value) {
 
 fn wait_for<T>(fleet: &mut Relays<'_>, mut poll: impl FnMut(&mut Relays<'_>) -> Option<T>) -> Option<T> {
     (0..WAIT_SECONDS_MAX / 2).find_map(|round| {
-        fleet.advance(if round == 0 { 0 } else { 2_000 });
+        if round > 0 {
+            fleet.advance(2_000);
+        }
         fleet.settle();
         poll(fleet)
     })

@@ -21,9 +21,11 @@ impl File for MemoryFile {
     }
 
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let range = offset as usize..offset as usize + bytes.len();
-        self.set_size(self.size()?.max(range.end as u64))?;
-        self.0.lock().unwrap()[range].copy_from_slice(bytes);
+        self.set_size(self.size()?.max(offset))?;
+        let (mut contents, start) = (self.0.lock().unwrap(), offset as usize);
+        let (inside, beyond) = bytes.split_at(bytes.len().min(contents.len() - start));
+        contents[start..start + inside.len()].copy_from_slice(inside);
+        contents.extend_from_slice(beyond);
         Ok(())
     }
 

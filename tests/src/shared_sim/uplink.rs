@@ -99,8 +99,9 @@ pub struct Uplink {
 impl Uplink {
     /// The settings must include `WRS_ENGINE`.
     pub fn new(settings: &[&str], shards: u16, mut random: Random) -> Self {
-        let variables =
-            settings.iter().map(|setting| setting.split_once('=').unwrap()).map(|(a, b)| (a.into(), b.into()));
+        // The link needs no other setting, and access rules are expensive to parse.
+        let urls = settings.iter().filter_map(|setting| setting.strip_prefix("WRS_ENGINE="));
+        let variables = urls.map(|urls| ("WRS_ENGINE".into(), urls.into()));
         let (_, options) = Options::parse_os([], variables, &HostFacts::default()).unwrap();
         let link = Link::new(options.engine().unwrap(), shards, [0; 32].map(|_| random.bits() as u8), Time::ZERO);
         let network = Network { faults: Faults::default(), random, now: 0 };
