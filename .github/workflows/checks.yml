@@ -24,7 +24,7 @@ jobs:
           - integration
           - upgrades
           - servers browser browser_deployments
-          - servers interop
+          - servers interop python_package
           - instructions installation
     runs-on: ubuntu-24.04
     timeout-minutes: 60
