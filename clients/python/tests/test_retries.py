@@ -174,6 +174,7 @@ def test_channels_that_were_never_sent_are_not_resent(server: Scripted, publish:
     [
         ([refuse(403, "may-not-send")], 403, False),
         ([refuse(503), refuse(403, "may-not-send")], 403, False),
+        ([refuse(408), refuse(403, "may-not-send")], 403, False),
         ([lose, refuse(401, "token-expired")], 401, True),
         ([refuse(504), results(status=409, code="closed")], 409, True),
         ([lose, results(status=409, code="outcome-unknown")], 409, True),

@@ -20,7 +20,8 @@ class RelayError(Exception):
     @property
     def is_temporary(self) -> bool:
         """Whether the same request can succeed later."""
-        return self.status in (0, 429, 502, 503, 504)
+        # A request gets 408 if the event loop was blocked between its connect and its write.
+        return self.status in (0, 408, 429, 502, 503, 504)
 
     @property
     def is_uncertain(self) -> bool:
