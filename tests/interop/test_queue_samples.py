@@ -104,6 +104,6 @@ def test_a_schedule_is_checked_listed_and_tried(project: Project) -> None:
     run, response = map(json.loads, examples("schedules.md", "json"))
     assert project.shell(check).count("03:00") == 3
     [schedule] = json.loads(project.shell(listing))["data"]
-    assert [schedule | {"next": run["due"], "last": None}] == response["data"]
+    assert [schedule | {"next": run["due"], "last": None, "lastState": None}] == response["data"]
     project.python("schedules.md", "Handle a run")
     assert run in [json.loads(task["data"]) for task in project.tasks("jobs:reports", "ready", "blocked")]

@@ -229,6 +229,14 @@ mod tests {
     fn a_setting_that_cannot_work_as_intended_gets_a_warning() {
         for (env, expected) in [
             (&[("WRS_JWT_ISSUER", "i")][..], "WRS_JWT_ISSUER is ignored"),
+            (
+                &[
+                    ("WRS_DATA_DIR", "data"),
+                    ("WRS_NAMESPACES", r#"{"a": {"pattern": "work-queue"}}"#),
+                    ("WRS_SCHEDULES", r#"{"n": {"queue": "a:b", "cron": "0 0 */2 * mon"}}"#),
+                ],
+                "n.cron: \"0 0 */2 * mon\" runs on the days that match either",
+            ),
             (&[JWT, ("WRS_JWT_AUDIENCE", "{azp:web}")], "check its quotes"),
             (&[("WRS_JWT_SECRET", "base64:this is not Base64, but it is long enough!")], "only the text itself"),
             (&[("WRS_NAMESPACES", r#"{"a": {"allow": {"channels": "a:*", "may": "send"}}}"#)], "has rules for users"),

@@ -5,12 +5,12 @@ use super::clock::after;
 use super::header::{Content, Header, Queue};
 use super::keys::{Key, Space};
 use super::map::{Direction, Result};
-use super::queue::{ErrorRoom, Nack, Selection, Sweep};
+use super::queue::{AddedRun, ErrorRoom, Nack, NamedRow, Selection, Sweep};
 use super::sessions::Outcome;
 use super::spans::Spans;
 use super::update::{Update, effort};
 use super::{feeds, offsets};
-use crate::protocol::{AppendOptions, Failure, Operation, Refusal, Written};
+use crate::protocol::{Append, AppendOptions, Failure, GroupRun, Operation, Refusal, Replacement, RunOffer, Written};
 
 /// How long writes to a deleted channel are refused. By then, no shard has any left.
 pub(super) const DELETED_MS: u64 = 3_600_000;
@@ -124,6 +124,22 @@ impl Header {
                 Ok(Ok(Written::Done))
             }
         }
+    }
+
+    fn offer_run(
+        &mut self,
+        update: &mut Update,
+        append: Append,
+        (offer, replacement): &(RunOffer, Replacement),
+        origin: Origin,
+    ) -> Result<Outcome> {
+        let group = GroupRun::expand(&replacement.options.groups).next().flatten().unwrap_or_default();
+        self.content.initialize(append.settings);
+        NamedRow::offer(update, group, offer, append.time, |update| {
+            let size = self.size().messages;
+            let outcome = self.replace(update, append, replacement, origin)?;
+            Ok(outcome.map(|_| AddedRun { offset: self.last(), has_replaced: self.size().messages == size }))
+        })
     }
 
     /// Does a step of the work that is due, and sets the timer for the rest.

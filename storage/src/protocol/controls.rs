@@ -5,8 +5,6 @@ use std::num::NonZeroU32;
 
 use serde::{Deserialize, Serialize};
 
-use super::TaskStatus;
-
 /// The limits on the start of new leases.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct LeaseLimits {
@@ -85,7 +83,7 @@ pub struct RunOffer {
     pub settlement: Option<Settlement>,
 }
 
-/// The result of an offer with a new definition, if a run of the stored one was due before that edit. Nothing has changed.
+/// The result of an offer with a new definition, if a run of the stored one was due before that edit. The schedule is unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Overdue {
     pub due: u64,
@@ -99,21 +97,4 @@ pub struct Settlement {
     pub due: u64,
     /// Whether the new definition has this run too. The offer's run is then added if it is that one or a later one.
     pub is_kept: bool,
-}
-
-/// The last run that a schedule has added.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
-pub struct LastRun {
-    pub due: Option<u64>,
-    pub state: RunState,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
-pub enum RunState {
-    /// No run was added in storage format 5, or its queue has been deleted.
-    #[default]
-    Unknown,
-    Stored(TaskStatus),
-    /// The task has left its queue.
-    Finished,
 }

@@ -21,8 +21,7 @@ use serde::{Deserialize, Serialize};
 
 pub use blob::Blob;
 pub use controls::{
-    Failure, LastRun, LeaseLimits, Offer, Offered, Overdue, QueueActivity, QueueTotals, Rate, RunOffer, RunState,
-    Settlement,
+    Failure, LeaseLimits, Offer, Offered, Overdue, QueueActivity, QueueTotals, Rate, RunOffer, Settlement,
 };
 pub use node::{
     BackupCommand, BackupError, BackupEvent, DiskStatus, Founding, Health, Input, Member, Output, Replica, Status, View,
@@ -37,8 +36,8 @@ pub use response::{
 };
 pub use strict_keys::{KEY_AGE_MS, KEYS_MAX, NumberedKeys, PublisherRecord, SEQUENCE_LEAD_MAX, StrictKeys, Verdict};
 pub use tasks::{
-    Cancellation, DeadReason, GroupRun, ListPosition, QueueCounts, QueueOptions, QueueStats, TaskInfo, TaskList,
-    TaskStatus,
+    Cancellation, DeadReason, GroupRun, LastRun, ListPosition, QueueCounts, QueueOptions, QueueStats, RunState,
+    TaskInfo, TaskList, TaskStatus,
 };
 
 /// A shard in one node session.

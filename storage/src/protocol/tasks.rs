@@ -127,3 +127,20 @@ pub struct QueueStats {
     #[serde(skip)]
     pub activity: Option<QueueActivity>,
 }
+
+/// The last run that a schedule has added.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct LastRun {
+    pub due: Option<u64>,
+    pub state: RunState,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub enum RunState {
+    /// No run was added in storage format 5, or its queue has been deleted.
+    #[default]
+    Unknown,
+    Stored(TaskStatus),
+    /// The task has left its queue.
+    Finished,
+}

@@ -187,6 +187,10 @@ scenarios! {
         the_controls_wait_for_released_nodes_and_then_keep_them_out [needs_released_6f57215]
         workers_get_the_whole_rate [load]
     }
+    schedules {
+        #[cfg(target_os = "linux")] a_move_or_an_edit_during_a_restart_neither_repeats_nor_loses_a_run [needs_cc]
+        #[cfg(target_os = "linux")] a_rolling_upgrade_adds_each_run_once_and_then_reports_lost_leases [needs_released_4a74399]
+    }
     backup {
         a_backup_through_a_symbolic_link_replaces_its_target [quick]
         a_restore_keeps_the_cursors_of_tasks_and_feeds [quick]

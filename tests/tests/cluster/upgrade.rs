@@ -152,7 +152,7 @@ fn released_nodes_are_replaced(runtime: &Runtime, own: &[String]) {
         traffic.finish(&cluster);
         let scratch = Scratch::new();
         let directory = format!("WRS_DATA_DIR={}", scratch.path().display());
-        // The queues now have store format 4, which no released version can read.
+        // The queues now have the newest store format, which no released version can read.
         older_node_is_refused(&mut cluster, runtime, &[&directory]);
     } else if has_histories {
         released_node_joins(&mut cluster, runtime, &[]);

@@ -22,7 +22,7 @@ pub(super) use leases::Nack;
 pub(crate) use listing::Selection;
 pub(super) use listing::TaskReader;
 pub(super) use reports::{find_unreported, index_unreported};
-pub(super) use schedules::{NamedRow, ScheduleImport, ScheduleRow};
+pub(super) use schedules::{AddedRun, NamedRow, ScheduleImport, ScheduleRow};
 
 use super::header::Queue;
 use super::map::Result;

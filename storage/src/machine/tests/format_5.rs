@@ -1,8 +1,10 @@
 //! What format 5 adds, and what a backup keeps of it.
 
-use super::cases::Store;
+use super::cases::{CHANNEL, Store};
+use super::format_4::replacement;
 use super::{QUEUE, messages};
 use crate::machine::Command;
+use crate::machine::update::STEP_ROWS;
 use crate::protocol::*;
 
 impl Store {
@@ -14,6 +16,27 @@ impl Store {
         }
         self.lease(1).remove(0)
     }
+
+    fn last_run(&self) -> LastRun {
+        self.machine.last_run(&self.map, CHANNEL, "g", self.time).unwrap()
+    }
+}
+
+/// An offer in format 4, by a node that has had the definition since `since`.
+fn old_offer(due: u64, since: u64) -> Operation {
+    replacement(Some(Offer { due, definition: 1, since, resets: None }))
+}
+
+/// An offer of a schedule that has a run every 10 ms, by a node that has just started.
+fn offer(due: u64, definition: u64, settlement: Option<Settlement>) -> Operation {
+    let Operation::Replace(append, replacement) = replacement(None) else { panic!() };
+    let run = Offer { due, definition, since: due + 1, resets: None };
+    let offer = RunOffer { run, upcoming: [due + 10, due + 20], settlement };
+    Operation::OfferRun(append, Box::new((offer, *replacement)))
+}
+
+fn offered(after: u64, has_replaced: bool) -> Result<Written, Refusal> {
+    Ok(Written::Offered(Offered { after, has_replaced }))
 }
 
 #[test]
@@ -75,4 +98,83 @@ fn a_response_keeps_the_fields_of_its_tasks_and_its_cost() {
         };
         assert_eq!(received, (acks, tasks.clone()));
     }
+}
+
+#[test]
+fn the_greatest_last_run_of_all_queues_is_imported_in_steps() {
+    let mut store = Store::new();
+    for channel in 0..STEP_ROWS as u64 / 2 {
+        store.write_to(ChannelKey(1_000 + channel), Operation::Append(messages(QUEUE, 1, 1))).unwrap();
+    }
+    for (queue, due) in [(CHANNEL, 20), (ChannelKey(1_300), 40), (ChannelKey(u64::MAX), 30)] {
+        store.write_to(queue, old_offer(due, 0)).unwrap();
+    }
+    let reads = store.map.reads.get();
+    assert_eq!(store.write(offer(40, 1, None)), Ok(Written::OfferAgain));
+    assert!(store.map.reads.get() - reads < STEP_ROWS / 2);
+    assert_eq!(store.last_run().due, Some(20));
+    store.reopen();
+    assert_eq!(store.settle(), 4);
+    assert_eq!(store.write(old_offer(40, 0)), Ok(Written::OfferAgain));
+    assert_eq!(store.write(offer(40, 1, None)), offered(40, false));
+    assert_eq!(store.last_run(), LastRun { due: Some(40), state: RunState::Unknown });
+    assert_eq!(store.write(offer(50, 1, None)), offered(40, true));
+}
+
+#[test]
+fn an_import_keeps_the_definition_of_a_queue_that_has_had_no_run_yet() {
+    let mut store = Store::new();
+    let earlier = Offer { due: 20, definition: 7, since: 0, resets: None };
+    store.write_to(ChannelKey(u64::MAX), replacement(Some(earlier))).unwrap();
+    store.write(old_offer(20, 25)).unwrap();
+    assert_eq!(store.write(offer(30, 1, None)), offered(25, false));
+}
+
+#[test]
+fn an_overdue_run_stays_overdue_until_its_queue_accepts_it() {
+    let mut store = Store::new();
+    store.append(messages(Settings { size: 1, ..QUEUE }, 1, 1)).unwrap();
+    store.write(offer(10, 1, None)).unwrap();
+    assert_eq!(store.write(offer(20, 1, None)), Err(Refusal::QueueFull));
+    let settlement = Some(Settlement { due: 20, is_kept: true });
+    for result in [Err(Refusal::QueueFull), offered(19, false)] {
+        assert_eq!(store.write(offer(20, 2, None)), Ok(Written::Overdue(Overdue { due: 20, is_latest: true })));
+        assert_eq!(store.write(offer(20, 2, settlement)), result);
+        assert_eq!(store.work(9).len(), 1);
+    }
+    assert_eq!(store.write(offer(20, 2, settlement)), offered(21, false));
+}
+
+#[test]
+fn a_backup_has_format_4_and_the_runs_for_every_version() {
+    let mut store = Store::new();
+    store.write(offer(10, 1, None)).unwrap();
+    store.write(offer(20, 1, None)).unwrap();
+    let mut store = Store::restored(store.backup());
+    assert!(store.machine.has_format_4() && !store.machine.has_format_5());
+    assert_eq!(store.last_run(), LastRun { due: Some(20), state: RunState::Stored(TaskStatus::Ready) });
+    // An older version continues from the queue's row, and moves the schedule before the next upgrade.
+    assert_eq!(store.write(old_offer(20, 21)), offered(20, false));
+    store.write_to(ChannelKey(1), old_offer(30, 21)).unwrap();
+    assert_eq!(store.write(offer(30, 1, None)), offered(30, false));
+    assert_eq!(store.last_run(), LastRun { due: Some(30), state: RunState::Unknown });
+}
+
+/// Data directories hold these bytes. Once they are released, a change needs a new format version.
+#[test]
+fn the_storage_format_is_stable() {
+    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let (mut store, mut text) = (Store::new(), String::new());
+    store.apply(Some(Command::UseFormat5));
+    text += &format!("entry {}\n", hex(&store.last_entry));
+    for operation in [offer(10, 1, None), offer(20, 2, Some(Settlement { due: 20, is_kept: true })), offer(30, 3, None)]
+    {
+        store.write(operation).unwrap();
+        text += &format!("entry {}\n", hex(&store.last_entry));
+    }
+    store.reopen();
+    for (key, value) in &store.map.rows {
+        text += &format!("{} {}\n", hex(key), hex(value));
+    }
+    assert!(text == include_str!("format-5.txt"), "\n{text}");
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use wrs_tests::kit::node::START;
 
-use super::app::App;
+use super::app::{API_TOKEN, App, body};
 use super::queues::{Jobs, start};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -18,7 +18,7 @@ fn due(minute: u64) -> u64 {
 fn every_minute() -> Jobs {
     let mut app = start(&[r#"WRS_SCHEDULES={"tick":{"queue":"jobs:a","cron":"* * * * *","data":{"n":1}}}"#]);
     app.wait(5 * SECOND);
-    Jobs { app, path: "/channels/jobs:a".to_owned(), token: super::app::API_TOKEN.to_owned() }
+    Jobs { app, path: "/channels/jobs:a".to_owned(), token: API_TOKEN.to_owned() }
 }
 
 /// Sets the clock to just before a due time, and runs until two seconds after it.
@@ -40,7 +40,7 @@ fn runs(jobs: &mut Jobs) -> Vec<u64> {
 #[test]
 fn a_schedule_starts_with_its_next_run_and_its_runs_neither_overlap_nor_pile_up() {
     let mut jobs = every_minute();
-    let listed = json!({"name": "tick", "queue": "jobs:a", "cron": "* * * * *", "timezone": "UTC", "data": {"n": 1}, "next": due(0), "last": null});
+    let listed = json!({"name": "tick", "queue": "jobs:a", "cron": "* * * * *", "timezone": "UTC", "data": {"n": 1}, "next": due(0), "last": null, "lastState": null});
     assert_eq!((jobs.app.manage("GET", "/schedules", ""), jobs.counts()), (json!([listed]), [0; 4]));
     pass(&mut jobs.app, 0);
     let task = jobs.lease("for=1h").remove(0);
@@ -56,6 +56,56 @@ fn a_schedule_starts_with_its_next_run_and_its_runs_neither_overlap_nor_pile_up(
         (logged(&jobs.app, "schedule-missed"), jobs.app.manage("GET", "/schedules", "")[0]["last"].as_u64()),
         (1, Some(due(2)))
     );
+}
+
+#[test]
+fn the_list_shows_the_state_of_the_last_task_and_a_deleted_queue_loses_no_run() {
+    let mut jobs = every_minute();
+    let last = |jobs: &mut Jobs| {
+        let listed = jobs.app.manage("GET", "/schedules", "");
+        json!([listed[0]["last"], listed[0]["lastState"]])
+    };
+    pass(&mut jobs.app, 0);
+    assert_eq!(last(&mut jobs), json!([due(0), "ready"]));
+    let task = jobs.lease("for=1h").remove(0);
+    assert_eq!(last(&mut jobs), json!([due(0), "leased"]));
+    jobs.settle(&task, "nack?dead=true");
+    assert_eq!(last(&mut jobs), json!([due(0), "dead"]));
+    pass(&mut jobs.app, 1);
+    assert_eq!((runs(&mut jobs), last(&mut jobs)), (vec![due(1)], json!([due(1), "finished"])));
+
+    jobs.ok("DELETE", "", "");
+    jobs.app.wait(5 * SECOND);
+    assert_eq!(last(&mut jobs), json!([due(1), null]));
+    pass(&mut jobs.app, 4);
+    assert_eq!((runs(&mut jobs), jobs.app.metric("wrs_schedule_missed_total")), (vec![due(4)], 2));
+}
+
+#[test]
+fn only_a_manager_publishes_with_the_name_of_a_schedule_to_its_queue() {
+    let allow = json!([{"channels": "jobs:*", "may": ["send"]}]);
+    let schedules = r#"WRS_SCHEDULES={"n":{"queue":"jobs:a","cron":"@yearly"}}"#;
+    let mut app =
+        App::start(&json!({"jobs": {"pattern": "work-queue", "allow": allow}}), &["WRS_DATA_DIR=data", schedules]);
+    app.wait(5 * SECOND);
+    let user = app.jwt("ada", &json!({}));
+    for (token, queue, name, is_allowed) in [
+        (&*user, "jobs:a", "n", false),
+        (&user, "jobs:a", "m", true),
+        (&user, "jobs:b", "n", true),
+        (API_TOKEN, "jobs:a", "n", true),
+    ] {
+        let header = format!("WRS-Name: {name}\r\n");
+        let posted = app.request("POST", &format!("/channels/{queue}/messages"), token, &header, "x").status;
+        let batch = json!({"messages": [{"channels": [queue], "data": "x", "name": name}]});
+        let batched = body(&app.request("POST", "/messages", token, "", &batch.to_string()))["data"][0].take();
+        let mut socket = app.socket("/connect", token);
+        let publish = json!({"op": "publish", "id": 1, "channel": queue, "data": "x", "name": name});
+        let sent = app.call(&mut socket, &publish).pop().unwrap();
+        let refusals = [posted == 403, batched["status"] == 403, sent["code"] == "forbidden"];
+        assert_eq!(refusals, [!is_allowed; 3], "{name} in {queue}");
+    }
+    assert_eq!(app.manage("GET", "/channels/jobs:a", "")["ready"], 6);
 }
 
 #[test]

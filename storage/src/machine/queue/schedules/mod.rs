@@ -15,7 +15,7 @@ use crate::machine::update::Update;
 use crate::protocol::{ChannelKey, Offer};
 
 pub(in crate::machine) use import::ScheduleImport;
-pub(in crate::machine) use named::NamedRow;
+pub(in crate::machine) use named::{AddedRun, NamedRow};
 
 const SCHEDULE_CHARGE: u64 = 64;
 

@@ -3,15 +3,13 @@
 use serde::{Deserialize, Serialize};
 
 use super::{SCHEDULE_CHARGE, ScheduleRow};
-use crate::machine::append::Origin;
-use crate::machine::header::Header;
 use crate::machine::keys::{Key, Space};
 use crate::machine::map::{Map, Result};
 use crate::machine::queue::rows::GroupId;
 use crate::machine::rows;
 use crate::machine::sessions::Outcome;
 use crate::machine::update::Update;
-use crate::protocol::{Append, ChannelKey, GroupRun, Offered, Overdue, Replacement, RunOffer, Settlement, Written};
+use crate::protocol::{ChannelKey, Offered, Overdue, Refusal, RunOffer, Settlement, Written};
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(in crate::machine) struct NamedRow {
@@ -20,6 +18,12 @@ pub(in crate::machine) struct NamedRow {
     upcoming: Option<[u64; 2]>,
     /// The queue and the offset of the last run's task. An imported row has none.
     pub(in crate::machine) task: Option<(ChannelKey, u64)>,
+}
+
+/// The task of a run that was added.
+pub(in crate::machine) struct AddedRun {
+    pub(in crate::machine) offset: u64,
+    pub(in crate::machine) has_replaced: bool,
 }
 
 fn key(group: GroupId) -> Key {
@@ -70,18 +74,16 @@ impl NamedRow {
         }
         self.times.put(update, group)
     }
-}
 
-impl Header {
-    /// Adds the task of an offer if its run is new, and records that in the same step. The queues' rows must have been imported.
-    pub(in crate::machine) fn offer_run(
-        &mut self,
+    /// Calls `add_task` if the run of an offer that was made at `now` is new, and records that in the same step. The queues' rows must have
+    /// been imported.
+    pub(in crate::machine) fn offer(
         update: &mut Update,
-        append: Append,
-        (offer, replacement): &(RunOffer, Replacement),
-        origin: Origin,
+        group: &str,
+        offer: &RunOffer,
+        now: u64,
+        add_task: impl FnOnce(&mut Update) -> Result<std::result::Result<AddedRun, Refusal>>,
     ) -> Result<Outcome> {
-        let group = GroupRun::expand(&replacement.options.groups).next().flatten().unwrap_or_default();
         let stored = if mutant!(KeepsSchedulesInQueues) {
             rows::get(update.map, &super::key(update.channel, group))?.map(|row| NamedRow::merge(None, row))
         } else {
@@ -94,7 +96,7 @@ impl Header {
         };
         let is_edit = stored.is_none_or(|row| row.times.definition != offer.run.definition);
         let mut row = NamedRow {
-            times: ScheduleRow::with_offer(stored.map(|row| row.times), offer.run, append.time),
+            times: ScheduleRow::with_offer(stored.map(|row| row.times), offer.run, now),
             upcoming: stored.filter(|_| !is_edit).and_then(|row| row.upcoming),
             task: stored.and_then(|row| row.task),
         };
@@ -104,20 +106,20 @@ impl Header {
         if next > after {
             row.upcoming = Some(offer.upcoming);
         }
-        self.content.initialize(append.settings);
-        let (size, mut outcome) = (self.size().messages, Ok(Offered { after, has_replaced: false }));
+        let mut outcome = Ok(Offered { after, has_replaced: false });
         if due > after {
-            outcome = self
-                .replace(update, append, replacement, origin)?
-                .map(|_| Offered { after, has_replaced: self.size().messages == size });
-            match outcome {
-                Ok(_) => {
+            match add_task(update)? {
+                Ok(AddedRun { offset, has_replaced }) => {
                     row.times.on_added(due);
-                    row.task = Some((update.channel, self.last()));
+                    row.task = Some((update.channel, offset));
+                    outcome = Ok(Offered { after, has_replaced });
                 }
                 // The earlier definition stays, so that the next leader finds the overdue run too.
                 Err(refusal) if catch_up.is_some() => return Ok(Err(refusal)),
-                Err(_) => row.upcoming = Some([due, next]),
+                Err(refusal) => {
+                    row.upcoming = Some([due, next]);
+                    outcome = Err(refusal);
+                }
             }
         }
         row.put(update, group)?;
