@@ -8,7 +8,7 @@ import { join } from 'node:path';
 import { parseArgs } from 'node:util';
 import { Random } from '../../interop/model/random.mjs';
 import { NAMESPACES, PACKAGES } from '../agent.mjs';
-import { importReleasedRoute, importReleasedTransport, importServer } from '../chat_packages.mjs';
+import { importFirstChatRoute, importReleasedRoute, importReleasedTransport, importServer } from '../chat_packages.mjs';
 import { startNode } from '../node_of_wrs.mjs';
 import { SETTINGS } from '../users.mjs';
 
@@ -17,7 +17,7 @@ const MUTANTS = {
   'released-route': { rule: 'nothing-lost' },
   'no-version-check': { rule: 'nothing-lost', edits: [['memory-store.js', '(rows.get(key)?.version ?? null) !== version', 'false']] },
   'no-claim': { rule: 'run-once', edits: [['conversation.js', 'isClaimed: true', 'isClaimed: false']] },
-  'no-seen-check': { rule: 'nothing-lost', edits: [['state.js', 'tab.seen !== revision', 'false']] },
+  'no-seen-check': { rule: 'nothing-lost', edits: [['state.js', 'tab.seen === revision', 'true']] },
   'no-user-check': { rule: 'same-user', edits: [['index.js', 'expectedUser !== user', 'false']] },
   'no-deadline': { rule: 'wait-ends', edits: [['inspect.js', 'Date.now() - SILENCE_MS_MAX', '0']] },
   'no-rebuild': { rule: 'partial-is-kept', edits: [['inspect.js', 'draft.add(chunk)', '']] },
@@ -35,7 +35,7 @@ process.on('exit', () => {
   rmSync(dataDir, { recursive: true, maxRetries: 5 });
 });
 for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => process.exit(1));
-const releasedTransport = await importReleasedTransport();
+const releasedTransports = { 0.5: await importReleasedTransport(), 0.6: (await importFirstChatRoute()).chatTransport };
 const releasedRoute = await importReleasedRoute();
 // These modules replace the timers, which the server's start still needs.
 const { simulate } = await import('./clock.mjs');
@@ -48,7 +48,7 @@ const loadProducts = (mutant) => Promise.all(Object.entries(PACKAGES).map(async 
   ...await importServer(version, MUTANTS[mutant]?.edits),
   ai: await import(names.ai),
   Chat: (await import(names.react)).Chat,
-  releasedTransport,
+  releasedTransports,
   releasedRoute: mutant === 'released-route' && releasedRoute,
 })));
 

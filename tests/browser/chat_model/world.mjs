@@ -27,6 +27,7 @@ export class World {
   #users = [`ada${this.#name}`, `bob${this.#name}`];
   #number = 0;
   #startedAt = performance.now();
+  #seed;
   #plan;
   #tabs;
   #backends;
@@ -38,8 +39,12 @@ export class World {
   constructor(origin, product, seed) {
     // The steps have a generator of their own, so that the timing of the server does not change them.
     const plan = this.#plan = new Random(seed);
+    this.#seed = seed;
     Object.assign(this, { origin, product, random: new Random(-seed - 2), store: product.memoryStore() });
     this.options = { queue: plan.chance(0.5) && !product.releasedRoute ? `jobs:answers${this.#name}` : undefined, retry: plan.chance(0.25), maxChunkBytes: 1000 };
+    // An application's hook widens the gap between a request's load and its save.
+    if (seed % 3 === 1) this.options.beforeTurn = ({ body }) => sleep(this.random.pick([0.002, 0.3])).then(() => ({ request: body.request }));
+    this.releasedTransport = product.releasedTransports[seed % 3 === 2 && !product.releasedRoute ? '0.6' : '0.5'];
     this.checks = new Checks((text) => this.log(text), this.options.retry);
     // The database has a generator of its own too, and is faulty in two of five seeds.
     this.database = new Database(this, [0, 2].includes(seed % 5) && !product.releasedRoute ? new Random(seed + 1e9) : null);
@@ -68,7 +73,8 @@ export class World {
   }
 
   async run() {
-    const kinds = this.#plan.chance(0.3) ? TAB_STEPS : [...TAB_STEPS, ...FAULTS];
+    // In every fifth seed, only the database fails, so that each loss is the route's fault.
+    const kinds = this.#plan.chance(0.3) || this.#seed % 5 === 0 ? TAB_STEPS : [...TAB_STEPS, ...FAULTS];
     this.#watchWaits();
     await sleep(this.#plan.pick([0, 0.5, 0.5]));
     for (let step = 0; step < STEPS; step++) {
@@ -81,6 +87,7 @@ export class World {
       await sleep(this.#plan.chance(0.04) ? WAIT_SECONDS_MAX + 5 : this.#plan.pick(PAUSES));
     }
     if (this.checks.mayInterrupt && this.#plan.chance(0.4)) await this.#abandonTurn();
+    else if (this.checks.mayLoseWriter && this.#plan.chance(0.3)) await this.#thawAfterTurn();
     if (!this.checks.violations.length) await this.#heal();
     this.#hasEnded = true;
     for (const tab of this.#tabs) tab.close();
@@ -92,17 +99,24 @@ export class World {
   }
 
   #steps = {
-    ask: (tab, random) => (!tab.isBusy || tab.chat.queueEnabled) && tab.ask(random.chance(0.04) ? 'slow' : random.pick(TOOLS)),
+    ask: (tab, random) => {
+      if (tab.isBusy && !tab.chat.queueEnabled) return;
+      const tool = random.chance(0.04) ? 'slow' : random.pick(TOOLS);
+      if (tab.chat.status === 'error' && !tab.isReleased && random.chance(0.4)) tab.removeLastTurn();
+      tab.ask(this.database.pickTool(tool));
+    },
     race: (tab, random) => this.#tabs.forEach((each) => this.#steps.ask(each, random)),
     approve: (tab, random) => (random.chance(0.5) ? this.#tabs : [tab]).forEach((each) => each.approve(random.chance(0.8))),
     edit: (tab, random) => {
       const message = random.pick(tab.chat.messages);
       if (tab.isBusy || !message) return;
       if (message.role === 'user') tab.ask(random.pick(TOOLS), message.id);
-      else tab.chat.regenerate({ messageId: message.id });
+      else tab.regenerate(message.id);
     },
     stop: async (tab, random) => {
-      if (await tab.stop() && random.chance(0.6)) this.#steps.ask(tab, random);
+      // After the SDK's own `stop`, a prompt replaces the running turn.
+      const hasStopped = tab.isBusy && random.chance(0.25) ? await tab.chat.stop().then(() => sleep(0.001)).then(() => true) : await tab.stop();
+      if (hasStopped && random.chance(0.6)) this.#steps.ask(tab, random);
     },
     reload: (tab) => {
       tab.close();
@@ -122,6 +136,7 @@ export class World {
     // A login in another tab changes only the cookie.
     login: async (tab, random) => {
       if (tab.isReleased) return;
+      tab.hasChangedUser = true;
       const user = tab.user = this.#users.find((each) => each !== tab.user);
       if (random.chance(0.5)) return;
       await tab.refreshToken();
@@ -156,6 +171,15 @@ export class World {
     this.#steps.race(null, this.random);
     await sleep(this.#plan.pick([0.03, 0.12, 0.3, 0.5]));
     for (const backend of this.#backends) backend.crash();
+  }
+
+  /** A random freeze rarely falls into the short time before a model's next step. */
+  async #thawAfterTurn() {
+    this.log('STEP thaw');
+    this.#steps.race(null, this.random);
+    await sleep(0.4);
+    this.#backends[0].freeze(42);
+    await sleep(WAIT_SECONDS_MAX);
   }
 
   #setTrap(tab, random, fault) {
@@ -235,6 +259,13 @@ export class World {
     tabs[0].chat.queueEnabled = false;
     const text = tabs[0].ask('talk');
     await expect('can-send', () => isIdle() && this.checks.savedOf(user).messages.at(-2)?.parts[0].text === text);
-    await expect('tabs-agree', () => tabs.every(({ chat }) => isDeepStrictEqual(JSON.parse(JSON.stringify(chat.messages)), this.checks.savedOf(user).messages)));
+    // A tab keeps the prompts that it could not send.
+    const agrees = ({ chat }) => {
+      const unsent = chat.messages.filter(({ id, role }) => role === 'user' && !this.checks.wasSaved(id));
+      return isDeepStrictEqual(JSON.parse(JSON.stringify(chat.messages)), JSON.parse(JSON.stringify([...this.checks.savedOf(user).messages, ...unsent])));
+    };
+    await expect('tabs-agree', () => tabs.every(agrees));
+    const keepsPrompts = ({ chat, postedIds }) => [...postedIds].every((id) => this.checks.wasSaved(id) || chat.messages.some((message) => message.id === id));
+    await expect('prompt-is-kept', () => tabs.filter(({ hasChangedUser }) => !hasChangedUser).every(keepsPrompts));
   }
 }

@@ -4,11 +4,16 @@
 // first, which stops the writer, and then saves what the stream holds. A later request completes what a crash has left half done.
 import { warn } from '../../backend/http.js';
 import { randomId } from '../../backend/random-id.js';
+import { CHANGE_NAME } from '../notification.js';
+import { compareDigest } from './digest.js';
+import { askBeforeTurn, newMessageId } from './hooks.js';
 import { closeAs, healthOf, rebuild } from './inspect.js';
 import { Refusal } from './refusal.js';
 import { Row } from './row.js';
 import { saveAnswer } from './save-answer.js';
-import { INTERRUPTED, STOPPED, accept, endTurn, mayRetry, saveRebuilt, startTurn } from './state.js';
+import {
+  INTERRUPTED, STOPPED, accept, bodyOf, endTurn, failedIdsOf, hasShownAll, isContinuation, mayRetry, saveRebuilt, startTurn, stopBetweenTurns, visibleMessagesOf,
+} from './state.js';
 import { Writer } from './writer.js';
 
 /** @import { Ending, LoadDetails, Post, State, Turn } from '../internal.js' */
@@ -38,25 +43,34 @@ export class Conversation {
     this.#user = user;
     this.#id = id;
     this.#channel = `${settings.namespaces.conversations}:${user}`;
-    this.#row = new Row(settings.store, user, id, () => background.add(`notify ${this.#channel}`, settings.relay.publish(this.#channel, id)));
+    this.#row = new Row(settings.store, user, id, () => background.add(`notify ${this.#channel}`, settings.relay.publish(this.#channel, id, { name: CHANGE_NAME })));
   }
 
-  async load() {
-    const { state: { messages, stream, revision, ending }, isChecked } = await this.#loadChecked(OPTIONAL_MS_MAX);
+  /** @param {string | null} tabDigest Describes the messages that the tab has from its last load. */
+  async load(tabDigest) {
+    const { state, isChecked } = await this.#loadChecked(OPTIONAL_MS_MAX);
+    const { stream, revision, ending } = state;
+    const messages = visibleMessagesOf(state);
+    const { kept, digest } = compareDigest(messages, tabDigest);
+    const isRelayDown = !isChecked && !this.#row.hasStartedUpdate;
     /** @type {LoadDetails} */
-    const wrs = { user: this.#user, channel: this.#channel, revision, error: ending?.error ?? null, isRelayDown: !isChecked && !this.#row.hasStartedUpdate };
-    return { messages, stream, wrs };
+    const wrs = { user: this.#user, channel: this.#channel, revision, error: ending?.error ?? null, failedIds: failedIdsOf(state), isRelayDown, kept, digest };
+    return { messages: messages.slice(kept), stream, wrs };
   }
 
-  /** Saves a tab's message, and starts its turn. @param {Post} post */
-  async start(post) {
-    if (!(await this.#loadChecked(REQUIRED_MS_MAX)).isChecked) throw new Refusal('unavailable');
+  /** Saves a tab's message, and starts its turn. Returns a `Response` if the application refuses that. @param {Post} post @param {Request} request */
+  async start(post, request) {
+    const { state: checked, isChecked } = await this.#loadChecked(REQUIRED_MS_MAX);
+    if (!isChecked) throw new Refusal('unavailable');
+    const replacesTurn = isRunning(checked) && checked.stream === post.tab?.abandoned && !isContinuation(post);
+    const loaded = replacesTurn ? await this.#stopTurn(checked) : checked;
+    const body = bodyOf(loaded, post);
+    const context = await this.#askApplication(loaded, { ...post, body }, request);
+    if (context instanceof Response) return context;
     let isTabCurrent = false;
     const started = /** @type {Running} */ (await this.#row.update((state) => {
-      isTabCurrent = post.tab?.seen === state.revision;
-      const next = this.#withTurn(accept(state, post), { body: post.body });
-      if (Buffer.byteLength(JSON.stringify(next)) > this.#settings.maxBytes) throw new Refusal('too-large');
-      return next;
+      isTabCurrent = hasShownAll(state, post);
+      return this.#checkSize(this.#withTurn(accept(state, post), { body, context }));
     }));
     await this.#dispatch(started);
     return { stream: started.stream, wrs: { revision: isTabCurrent ? started.revision : undefined } };
@@ -69,25 +83,53 @@ export class Conversation {
     return { stream };
   }
 
-  async stop() {
-    let state = await this.#row.load();
-    const firstId = state.turn?.firstId;
-    // The turn can be claimed or retried meanwhile. Both happen a limited number of times.
-    while (isRunning(state) && state.turn.firstId === firstId) {
-      await this.#require(`stop ${state.stream}`, this.#end(state, STOPPED));
-      state = await this.#row.load();
-    }
+  /** @param {boolean} isTabBusy A tab stays busy after a turn while one of its tools runs, and may then start the next turn. */
+  async stop(isTabBusy) {
+    const { ending } = await this.#stopTurn(await this.#row.load());
+    if (!isTabBusy || ending?.isComplete === false || await this.#row.update(stopBetweenTurns)) return;
+    // Another tab may have been faster with the next turn.
+    const state = await this.#row.load();
+    if (state.messages.at(-1)?.role === 'assistant') await this.#stopTurn(state);
   }
 
   /** Runs a turn, unless it has ended or has had a writer. @param {string} turnId */
   async run(turnId) {
     const claimed = await this.#updateUnclaimed(turnId, (state) => ({ ...state, turn: { ...state.turn, isClaimed: true, since: Date.now() } }));
     if (isRunning(claimed)) {
-      const input = { messages: claimed.messages, user: this.#user, id: this.#id, body: claimed.turn.body };
-      return new Writer(this.#settings, this.#row, claimed.stream, input).write();
+      const { body, context = {}, messageId } = claimed.turn;
+      const input = { messages: claimed.messages, user: this.#user, id: this.#id, body, context };
+      return new Writer(this.#settings, this.#row, claimed.stream, input, messageId).write();
     }
     const state = await this.#row.load();
     if (isRunning(state) && state.turn.id === turnId) await this.#check(state, { hasLostLease: true });
+  }
+
+  /** Ends the turn of `loaded`, if it has one, and returns the state after that. @param {State} loaded */
+  async #stopTurn(loaded) {
+    let state = loaded;
+    // The turn can be claimed or retried meanwhile. Both happen a limited number of times.
+    while (isRunning(state) && state.turn.firstId === loaded.turn?.firstId) {
+      await this.#require(`stop ${state.stream}`, this.#end(state, STOPPED));
+      state = await this.#row.load();
+    }
+    return state;
+  }
+
+  /** Returns the turn's context, or the application's refusal. @param {State} state @param {Post} post @param {Request} request */
+  async #askApplication(state, post, request) {
+    const { beforeTurn } = this.#settings;
+    if (!beforeTurn) return {};
+    // The route's own refusals come first, so that a repeated or outdated request does not count towards the application's quota.
+    const { messages } = this.#checkSize(accept(state, post));
+    const saved = new Set(state.messages);
+    const prompts = messages.filter((message) => message.role === 'user' && !saved.has(message));
+    return askBeforeTurn(beforeTurn, { request, user: this.#user, id: this.#id, messages, prompts, body: post.body });
+  }
+
+  /** @param {State} state */
+  #checkSize(state) {
+    if (Buffer.byteLength(JSON.stringify(state)) > this.#settings.maxBytes) throw new Refusal('too-large');
+    return state;
   }
 
   /** @param {string} turnId */
@@ -95,10 +137,12 @@ export class Conversation {
     return `${this.#settings.namespaces.stream}:${this.#user}:${turnId}`;
   }
 
-  /** @param {State} state @param {Pick<Turn, 'body'> & Partial<Turn>} previous The turn to retry, or only the body of a new one. */
-  #withTurn(state, { body, firstId, attempt = 0 }) {
+  /** @param {State} state @param {Pick<Turn, 'body'> & Partial<Turn>} previous The turn to retry, or the body and context of a new one. */
+  #withTurn(state, { body, context, firstId, attempt = 0 }) {
     const id = randomId(16);
-    return startTurn(state, this.#streamOf(id), { id, firstId: firstId ?? id, attempt: attempt + 1, body, since: Date.now(), isClaimed: false });
+    const messageId = newMessageId(this.#settings.generateMessageId, state.messages);
+    const turn = { id, firstId: firstId ?? id, attempt: attempt + 1, body, context: context ?? {}, messageId, since: Date.now(), isClaimed: false };
+    return startTurn(state, this.#streamOf(id), turn);
   }
 
   /** @param {string} turnId @param {(state: Running) => State} change */
