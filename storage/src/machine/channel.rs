@@ -2,9 +2,10 @@
 
 use super::append::Origin;
 use super::clock::after;
-use super::header::{Content, Header, Queue};
+use super::header::{Content, Header, History, Queue};
 use super::keys::{Key, Space};
 use super::map::{Direction, Result};
+use super::page::Reader;
 use super::queue::{AddedRun, ErrorRoom, Nack, NamedRow, Selection, Sweep};
 use super::sessions::Outcome;
 use super::spans::Spans;
@@ -31,6 +32,7 @@ impl Header {
         let mut empty = Queue::default();
         let queue = if let Content::Queue(queue) = &mut self.content { queue } else { &mut empty };
         let done = |()| Ok(Written::Done);
+        let error_room = |update: &Update, quota| ErrorRoom::new(update, origin.room, origin.bytes_max, quota);
         match operation {
             Operation::Append(append) => self.append_with(update, append, &AppendOptions::default(), None, origin),
             Operation::AppendWithin(append, quota) => {
@@ -56,7 +58,7 @@ impl Header {
                 if revision >= self.revision() {
                     self.extension.get_or_insert_default().revision = revision;
                     if let (Content::History(history), true) = (&mut self.content, update.has_format_5) {
-                        history.keep_removed(update)?;
+                        record_removed(history, update)?;
                     }
                     self.content.configure(settings);
                     // The timer trims a history in steps.
@@ -71,19 +73,19 @@ impl Header {
             Operation::Ack(lease) => queue.ack(update, lease),
             Operation::Nack { lease, delay_ms, is_dead } => {
                 let nack = Nack { delay_ms, is_dead, error: None, failure: Failure::default() };
-                queue.nack(update, lease, nack, ErrorRoom::new(update, &origin, None)?)
+                queue.nack(update, lease, nack, error_room(update, None)?)
             }
             Operation::NackWithError { lease, delay_ms, is_dead, error } => {
                 let nack = Nack { delay_ms, is_dead, error: Some(error), failure: Failure::default() };
-                queue.nack(update, lease, nack, ErrorRoom::new(update, &origin, None)?)
+                queue.nack(update, lease, nack, error_room(update, None)?)
             }
             Operation::NackWithFailure { lease, delay_ms, is_dead, error, failure } => {
                 let nack = Nack { delay_ms, is_dead, error, failure };
-                queue.nack(update, lease, nack, ErrorRoom::new(update, &origin, None)?)
+                queue.nack(update, lease, nack, error_room(update, None)?)
             }
             Operation::NackWithin { lease, delay_ms, is_dead, error, failure, quota } => {
                 let nack = Nack { delay_ms, is_dead, error, failure };
-                queue.nack(update, lease, nack, ErrorRoom::new(update, &origin, Some(quota))?)
+                queue.nack(update, lease, nack, error_room(update, Some(quota))?)
             }
             Operation::Pause(settings) => {
                 if !mutant!(ForgetsEarlyPause) {
@@ -160,6 +162,13 @@ impl Header {
         }
         self.keys.expire(update)
     }
+}
+
+/// Precedes a change of a history's limits, so that higher ones do not show the rows that still wait for their deletion.
+fn record_removed(history: &mut History, update: &Update) -> Result<()> {
+    let first = Reader { map: update.map, channel: update.channel, history: *history, now: update.now }.first()?;
+    history.removed = Some(first - 1).filter(|removed| *removed > history.trimmed).unwrap_or(0);
+    Ok(())
 }
 
 /// Deletes some rows of a deleted channel, and returns whether more remain.

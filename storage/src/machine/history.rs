@@ -11,7 +11,6 @@ use super::clock::after;
 use super::header::History;
 use super::keys::{self, Key, Table};
 use super::map::{Direction, Map, Result};
-use super::page::Reader;
 use super::rows;
 use super::spans::{Span, Spans, span_end};
 use super::update::{Update, effort};
@@ -82,13 +81,6 @@ impl History {
     /// Returns the first offset that the limit on the number of messages keeps, and that earlier settings have not removed.
     pub(super) fn first_by_size(&self) -> u64 {
         self.removable_end().saturating_sub(self.size_max).max(self.trimmed.max(self.removed) + 1)
-    }
-
-    /// Precedes a change of the limits, so that higher ones do not show the rows that still wait for their deletion.
-    pub(super) fn keep_removed(&mut self, update: &Update) -> Result<()> {
-        let first = Reader { map: update.map, channel: update.channel, history: *self, now: update.now }.first()?;
-        self.removed = Some(first - 1).filter(|removed| *removed > self.trimmed).unwrap_or(0);
-        Ok(())
     }
 
     /// Returns whether a message is within the limits on bytes and age. If it is, so are all later ones.

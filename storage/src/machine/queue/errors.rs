@@ -3,7 +3,6 @@
 use serde::{Deserialize, Serialize};
 
 use super::rows::TaskState;
-use crate::machine::append::Origin;
 use crate::machine::header::Queue;
 use crate::machine::keys::{Key, Table};
 use crate::machine::map::Result;
@@ -37,9 +36,14 @@ pub(in crate::machine) struct ErrorRoom {
 
 impl ErrorRoom {
     /// Stacks are often larger than their tasks. In an outage, they must not take the room of new ones, so they get half of each limit.
-    pub(in crate::machine) fn new(update: &Update, origin: &Origin, quota: Option<Quota>) -> Result<Self> {
-        let reserved = if update.has_format_5 { origin.bytes_max / 2 } else { 0 };
-        let mut room = ErrorRoom { error: origin.room, with_stack: origin.room.saturating_sub(reserved) };
+    pub(in crate::machine) fn new(
+        update: &Update,
+        store_room: u64,
+        store_bytes_max: u64,
+        quota: Option<Quota>,
+    ) -> Result<Self> {
+        let reserved = if update.has_format_5 { store_bytes_max / 2 } else { 0 };
+        let mut room = ErrorRoom { error: store_room, with_stack: store_room.saturating_sub(reserved) };
         if let Some(Quota { group, bytes_max }) = quota {
             let left = bytes_max.saturating_sub(groups::charge(update.map, group)?);
             room.error = room.error.min(left);
