@@ -196,6 +196,22 @@ describe('the options for an application', { concurrency: true }, () => {
     assert.deepEqual(calls, [['weather Oslo'], ['weather Rome'], ['weather Rome', 'book Oslo'], [], ['weather Bern']]);
   });
 
+  for (const limit of ['timeLimit', 'stopTimeout']) {
+    test(`a worker's ${limit} interrupts a turn that hangs`, async (t) => {
+      const signals = [];
+      const run = ({ signal }) => signals.push(signal) && deferred().promise;
+      const app = new RecordingApplication(t, 7, { queue: `jobs:${limit}:${Date.now()}`, run });
+      await app.post(prompt('hello'));
+      const controller = new AbortController();
+      const working = app.route.work({ [limit]: 3, stop: controller.signal });
+      await soon(() => signals.length, 1);
+      controller.abort();
+      await working;
+      assert.deepEqual([signals[0].aborted, app.conversation.stream], [true, null]);
+      assert.equal((await (await app.handle({ method: 'GET' }, '/?id=a chat')).json()).wrs.error, 'The answer was interrupted.');
+    });
+  }
+
   test('a worker gets the context, also for a retry', async (t) => {
     let calls = 0;
     const contexts = [];

@@ -92,13 +92,13 @@ export class Conversation {
     if (state.messages.at(-1)?.role === 'assistant') await this.#stopTurn(state);
   }
 
-  /** Runs a turn, unless it has ended or has had a writer. @param {string} turnId */
-  async run(turnId) {
+  /** Runs a turn, unless it has ended or has had a writer. @param {string} turnId @param {AbortSignal} [cancelled] */
+  async run(turnId, cancelled) {
     const claimed = await this.#updateUnclaimed(turnId, (state) => ({ ...state, turn: { ...state.turn, isClaimed: true, since: Date.now() } }));
     if (isRunning(claimed)) {
       const { body, context = {}, messageId } = claimed.turn;
       const input = { messages: claimed.messages, user: this.#user, id: this.#id, body, context };
-      return new Writer(this.#settings, this.#row, claimed.stream, input, messageId).write();
+      return new Writer(this.#settings, this.#row, claimed.stream, input, messageId).write(cancelled);
     }
     const state = await this.#row.load();
     if (isRunning(state) && state.turn.id === turnId) await this.#check(state, { hasLostLease: true });

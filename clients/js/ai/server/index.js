@@ -69,11 +69,12 @@ export function chatRoute(options) {
 
     async work({ concurrency = CONCURRENCY, ...workOptions } = {}) {
       if (!settings.queue) throw new TypeError('work needs the option queue of chatRoute.');
+      const hasLimit = workOptions.timeLimit !== undefined || workOptions.stopTimeout !== undefined;
       await settings.relay.work(settings.queue, async (task) => {
         const { user, id, turn } = task.json() ?? {};
         if (![user, id, turn].every((field) => typeof field === 'string')) throw new Nack('The task is not { user, id, turn }.', { dead: true });
         const background = new Background();
-        await new Conversation(settings, background, user, id).run(turn).finally(() => background.finished());
+        await new Conversation(settings, background, user, id).run(turn, hasLimit ? task.cancelled : undefined).finally(() => background.finished());
       }, { ...workOptions, concurrency });
     },
   };

@@ -39,12 +39,13 @@ export class Writer {
     this.#messageId = this.#draft.continuedId ?? messageId;
   }
 
-  async write() {
+  /** @param {AbortSignal} [cancelled] Interrupts the turn. */
+  async write(cancelled) {
     /** @type {Ending} */
     let ending = STOPPED;
     try {
       // The stream gets no `task`, because a job's block runs even if its stream has already failed.
-      await this.#settings.relay.stream(this.#stream, (out) => this.#block(out));
+      await this.#settings.relay.stream(this.#stream, (out) => this.#block(out, cancelled));
     } catch (error) {
       warn(`The answer in ${this.#stream} has failed.`, error);
       ending = INTERRUPTED;
@@ -52,8 +53,8 @@ export class Writer {
     if (!this.#hasStarted) await this.#save(ending);
   }
 
-  /** @param {StreamWriter} out */
-  async #block(out) {
+  /** @param {StreamWriter} out @param {AbortSignal} [cancelled] */
+  async #block(out, cancelled) {
     this.#hasStarted = true;
     /** @type {StreamSender} */
     const sender = Reflect.get(out, SENDER);
@@ -62,11 +63,15 @@ export class Writer {
       out.signal.addEventListener('abort', () => resolve(out.signal.reason?.reason === 'stopped' ? STOPPED : INTERRUPTED));
     });
     const watchdog = new Watchdog(sender);
+    const interrupt = () => sender.interrupt(cancelled?.reason);
+    if (cancelled?.aborted) interrupt();
+    else cancelled?.addEventListener('abort', interrupt);
     let cause;
     const wanted = await Promise.race([interrupted, this.#copyChunks(out, sender, watchdog.signal)]).catch((error) => {
       cause = error;
       return failure();
     });
+    cancelled?.removeEventListener('abort', interrupt);
     watchdog.end(wanted.isComplete);
     const ending = await this.#save(wanted);
     out.error = ending.error;
