@@ -33,6 +33,8 @@ impl Offerer {
         let due = match self.overdue {
             // The later runs before the edit belong to neither definition. A run after the edit supersedes the overdue one.
             Some((overdue, true)) if overdue.is_latest && due <= self.since => overdue.due,
+            // The clock may have stepped back since the edit.
+            Some((overdue, true)) => due.max(overdue.due),
             _ => due,
         };
         let next = next_run(now).unwrap_or(u64::MAX);
@@ -58,5 +60,19 @@ impl Offerer {
     /// Makes an offer even if no run is due, so that the partition stores the upcoming runs.
     pub fn offer_again(&mut self) {
         self.covered = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_overdue_run_is_offered_after_the_clock_has_stepped_back() {
+        let next_run = |time| Some((time / 1_500 + 1) * 1_500);
+        let mut offerer = Offerer::new(1, 14_900);
+        assert!(!offerer.on_overdue(Overdue { due: 12_000, is_latest: false }, next_run));
+        assert_eq!(offerer.next(13_500, 14_950, next_run).unwrap().run.due, 13_500);
+        assert_eq!(offerer.next(10_500, 11_000, next_run).unwrap().run.due, 12_000);
     }
 }

@@ -75,7 +75,7 @@ impl Model {
             // A node reports the runs between `after` and the one that it has added.
             let is_covered = is_added && result.after < next && next <= due;
             let is_reported = self.overdue.contains(&next) && !next.is_multiple_of(definition);
-            assert!(is_covered || is_reported, "the run at {next} is lost without a trace");
+            assert!(is_covered || is_reported, "the run at {next} is lost without a trace: {offer:?} has {result:?}");
         }
         if is_added {
             assert!(!has_format_5 || !self.added.contains(&due), "the run at {due} is added twice");
