@@ -82,7 +82,7 @@ pub fn a_rolling_upgrade_adds_each_run_once_and_then_reports_lost_leases(runtime
     // The first run's lease expires each time. Later runs wait behind it.
     let lose_lease = |server: &Server| {
         let task = until("a task is leased", || {
-            Some(call(server.port, "POST", "/leases?wait=1s&for=1s", "")["data"][0].take()).filter(Value::is_object)
+            call(server.port, "POST", "/leases?wait=1s&for=1s", "")["data"].get(0).cloned()
         });
         task["leaseLost"] == true
     };
