@@ -42,6 +42,8 @@ struct Checker {
     limits: LeaseLimits,
     tasks: BTreeMap<Cursor, Added>,
     acked: BTreeSet<Cursor>,
+    /// The tasks that a new leader has leased before it has repeated their receipts.
+    leased_early: BTreeSet<Cursor>,
     /// No lease that is still to arrive has started before this time.
     earliest_start: u64,
     /// The leases that no worker has ended, and until when they are certainly valid.
@@ -67,11 +69,10 @@ impl Checker {
                 }
             }
             (Operation::AppendGrouped(_, _, mut runs), Ok(Written::Appended(task))) => {
-                self.tasks.insert(task, Added { group: runs.remove(0).group, identity: None, was_leased: false });
+                self.on_added(task, runs.remove(0).group, None);
             }
             (Operation::Replace(_, mut new), Ok(Written::Appended(task))) => {
-                let group = new.options.groups.remove(0).group;
-                self.tasks.insert(task, Added { group, identity: Some(new.identity), was_leased: false });
+                self.on_added(task, new.options.groups.remove(0).group, Some(new.identity));
             }
             (Operation::NackWithFailure { .. }, Ok(_)) => self.confirmed_nacks += 1,
             (Operation::AppendGrouped(..) | Operation::Replace(..), Err(Refusal::StorageFull | Refusal::QueueFull))
@@ -79,6 +80,13 @@ impl Checker {
             | (Operation::Run(_), Ok(_) | Err(Refusal::NoTask | Refusal::NotWaiting))
             | (Operation::Ack(_), Ok(_)) => {}
             (operation, result) => panic!("{operation:?} has the result {result:?}"),
+        }
+    }
+
+    fn on_added(&mut self, task: Cursor, group: Option<String>, identity: Option<u128>) {
+        self.tasks.insert(task, Added { group, identity, was_leased: false });
+        if self.leased_early.remove(&task) {
+            self.check_order(task);
         }
     }
 
@@ -98,10 +106,18 @@ impl Checker {
                 );
             }
         }
-        self.tasks.get_mut(&lease.task).unwrap().was_leased = true;
-        let group = &self.tasks[&lease.task].group;
-        for (earlier, _) in self.tasks.range(..lease.task).filter(|(_, task)| group.is_some() && task.group == *group) {
-            assert!(self.has_ended(*earlier), "{lease:?} overtakes {earlier:?}");
+        if self.tasks.contains_key(&lease.task) {
+            self.check_order(lease.task);
+        } else {
+            self.leased_early.insert(lease.task);
+        }
+    }
+
+    fn check_order(&mut self, leased: Cursor) {
+        self.tasks.get_mut(&leased).unwrap().was_leased = true;
+        let group = &self.tasks[&leased].group;
+        for (earlier, _) in self.tasks.range(..leased).filter(|(_, task)| group.is_some() && task.group == *group) {
+            assert!(self.has_ended(*earlier), "{leased:?} overtakes {earlier:?}");
         }
     }
 
@@ -174,6 +190,8 @@ impl Run {
                 checker.on_lease(self.world.now, task.lease);
             }
         }
+        let may_lack_receipt = self.client.uncertain_writes().any(|operation| operation.append().is_some());
+        assert!(self.checker.leased_early.is_empty() || may_lack_receipt, "a leased task has no receipt");
     }
 
     /// Lets an operator, a producer or a worker do one thing.
