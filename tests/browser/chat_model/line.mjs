@@ -58,7 +58,7 @@ export class Line {
 
   async fetch(url, { method = 'GET', headers, body, signal }) {
     if (!this.#isUp || this.#transport === 'websocket') throw new TypeError('fetch failed', { cause: { code: 'ECONNREFUSED' } });
-    const response = await this.#exchange(url, { method, headers: Object.fromEntries(headers), body });
+    const response = await this.#exchange(url, { method, headers: Object.fromEntries(new Headers(headers)), body });
     if (response.stream) {
       const close = () => response.stream.destroy(new Error('The connection was cut.'));
       response.stream.on('error', () => {});
