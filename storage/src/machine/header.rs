@@ -39,7 +39,6 @@ pub(super) struct KeyWindow {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
-#[expect(clippy::large_enum_variant, reason = "each change copies the header, so a box would cost it an allocation")]
 pub(super) enum Content {
     /// Nothing has been appended, so the settings are unknown.
     #[default]

@@ -155,7 +155,7 @@ fn edit_documents(seed: u64) -> Result<usize, String> {
     let socket = seed.is_multiple_of(3).then(|| jobs.app.socket("/connect?keys=strict", API_TOKEN));
     let mut editor = Editor { socket, pipeline: 0, unconfirmed: Vec::new(), refusals: 0 };
     let (key_prefix, replaces) =
-        ([None, Some("key-"), Some("~0123456789abcdefghijkl.")][random.below(3) as usize], seed % 4 > 0);
+        ([None, Some("key-"), Some("~0123456789abcdefghijkl.")][random.below(3) as usize], !seed.is_multiple_of(4));
     let (mut saved, mut runs) = (BTreeMap::<String, Vec<u64>>::new(), BTreeMap::<String, Vec<u64>>::new());
     let mut version = 0;
     for round in 0..100 {
