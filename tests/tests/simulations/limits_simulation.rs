@@ -23,6 +23,13 @@ fn only_the_highest_limits_remove_messages() {
 }
 
 #[test]
+fn a_relay_that_started_since_the_last_renewal_keeps_its_messages() {
+    for seed in [2595, 3453, 4503] {
+        limits::run(seed).unwrap_or_else(|failure| panic!("seed {seed}: {failure}"));
+    }
+}
+
+#[test]
 #[ignore = "long: scripts/test-long"]
 fn the_simulator_notices_each_mutant() {
     for (mutant, _) in OF_RELAY_LIMITS {

@@ -61,8 +61,6 @@ pub(in crate::redis) struct Renewal {
     /// When the lease was created, and under which replication id it was last renewed.
     joined: u64,
     replication_id: Bytes,
-    /// The arrival of the last renewal's reply, and the engine's time in it.
-    clock: Option<(Time, u64)>,
     is_new: bool,
     delivers_webhooks: bool,
     old_relays: OldRelays,
@@ -95,18 +93,12 @@ impl Renewal {
         self.tick(cx);
     }
 
-    /// Sets this relay's limits, and tells the other relays if they have changed.
+    /// Sets this relay's limits, and tells the other relays if they have changed. Lower ones become final only with the reply, even
+    /// on a single relay, because another one may have started since the last renewal.
     pub(in crate::redis) fn set_limits(&mut self, cx: &mut Context, limits: NamespaceLimits) {
-        let is_alone = cx.knows_highest_limits() && cx.leases.nodes().len() == 1;
-        if !cx.scripts.retentions_mut().set_own(limits) {
-            return;
+        if cx.scripts.retentions_mut().set_own(limits) {
+            self.renew_now(cx);
         }
-        // A single relay behaves like a node, on which lower limits are final at once.
-        if let Some((arrival, millis)) = self.clock.filter(|_| is_alone) {
-            let engine_millis = millis.saturating_add(cx.now.since(arrival).as_millis() as u64);
-            cx.scripts.retentions_mut().set_others(&[], engine_millis);
-        }
-        self.renew_now(cx);
     }
 
     /// Whether the node has no lease, or its removal has ended.
@@ -162,7 +154,6 @@ impl Renewal {
             cx.reports.add(Event::EngineLeaseLost);
         }
         let (listed, limits, millis) = (reading.live.len(), limits.items()?, millis.number()?);
-        self.clock = Some((cx.now, millis));
         cx.leases = cx.leases.next(reading);
         let are_all_listed = cx.leases.nodes().len() == listed;
         self.limits.on_renewed(cx, limits, sent.digest, are_all_listed, millis);

@@ -290,6 +290,8 @@ fn lowering_a_size_and_raising_it_at_once_brings_nothing_back() {
     create_blocked_feed(relays, "feed:app");
     publish(relays, "room:1", 8);
     reload(relays, 0, 2);
+    // The engine confirms that no other relay has a higher size.
+    relays.settle();
     reload(relays, 0, 10);
     assert_eq!(readable(relays, 0, "room:1"), 2);
     relays.wait(SECOND);
