@@ -10,9 +10,9 @@ WORKDIR /src
 COPY . .
 # With an explicit target, the flag does not apply to build scripts and macros, which cannot be static.
 RUN target=$(uname -m)-unknown-linux-gnu \
-    && RUSTFLAGS='-C target-feature=+crt-static' cargo build --release --locked --bin wrs --target "$target" \
+    && RUSTFLAGS='-C target-feature=+crt-static' cargo build --profile dist --locked --bin wrs --target "$target" \
     && mkdir -p /out/data \
-    && cp "target/$target/release/wrs" /out/wrs \
+    && cp "target/$target/dist/wrs" /out/wrs \
     && rm -r target
 # Podman and older Kubernetes deny port 80 to ordinary users. The capability is permitted but not effective (`+ep`), because a
 # container that drops all capabilities could otherwise not start the program. The server raises it when it needs it.
