@@ -171,9 +171,13 @@ impl Server {
     /// # Errors
     /// Fails unless the exit code is 0.
     pub fn stop(mut self) -> io::Result<()> {
-        rustix::process::kill_process(rustix::process::Pid::from_child(&self.child), rustix::process::Signal::TERM)?;
+        self.terminate()?;
         let status = self.child.wait()?;
         if status.success() { Ok(()) } else { Err(io::Error::other(format!("the server has ended with {status}"))) }
+    }
+
+    fn terminate(&self) -> io::Result<()> {
+        Ok(rustix::process::kill_process(rustix::process::Pid::from_child(&self.child), rustix::process::Signal::TERM)?)
     }
 
     fn wait_until_it_accepts(&mut self, command: &str) -> io::Result<()> {
@@ -193,7 +197,12 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        let _ = self.child.kill();
+        // An instrumented server writes its profile when it exits, so `scripts/build-optimized` needs an orderly shutdown.
+        if std::env::var_os("LLVM_PROFILE_FILE").is_some() && matches!(self.child.try_wait(), Ok(None)) {
+            let _ = self.terminate();
+        } else {
+            let _ = self.child.kill();
+        }
         let _ = self.child.wait();
     }
 }
