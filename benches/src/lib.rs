@@ -5,12 +5,9 @@
 //! | `micro` | instructions and allocations in the core |
 //! | `socket_bench` | real servers over loopback, compared with other WebSocket servers (peers) |
 //! | `compression` | the size of compressed messages, compared with zlib level 6 |
-//! | `commits` | consensus throughput |
-//! | `crossing` | throughput and latency across the nodes of a cluster |
 //! | `durable` | durable channels and work queues, compared with Valkey and NATS JetStream |
 //! | `scale` | many small channels that a backend publishes to, on many shards and nodes, compared with Valkey |
-//! | `gateways` | fan-out over HTTP/2 and gRPC, compared with HTTP/1.1, and tunnels, compared with websockify |
-//! | `load` | one workload against a server that is already running |
+//! | `overload` | peak memory and stalls under extreme loads, and wildcards, compared with NATS |
 //!
 //! # `micro`
 //! Counts instructions and allocations per unit of work (a message read, a request, a delivery). It drives the core through its
@@ -31,12 +28,10 @@
 //! core 1. Other processes are not charged to the server, but they still disturb its caches and wake-ups, so check the spread.
 //! It needs Linux (epoll, `/proc`).
 //! ```sh
-//! cargo build --release -p wrs -p wrs-benches && npm ci --prefix benches/peers/ws \
-//!   && cargo build --release --manifest-path benches/peers/Cargo.toml
+//! cargo build --release -p wrs -p wrs-benches
 //! target/release/socket_bench                                 # fan-out and echo, five rounds
 //! target/release/socket_bench --cells fanout-100x64           # all cells with this prefix
 //! target/release/socket_bench --cells idle,handshake,rest     # memory, connections, requests
-//! target/release/socket_bench --cells latency,stalled         # p50, p99 and p99.9 at a fixed rate
 //! target/release/socket_bench --cells readers,resume          # history, SSE, long polling and Pusher
 //! target/release/socket_bench --cells list                    # all names
 //! ```
@@ -46,22 +41,11 @@
 //! | Option | Default | Meaning |
 //! |---|---|---|
 //! | `--server NAME=COMMAND` | `wrs=target/release/wrs` | a wrs server, which gets its port in `WRS_API_PORT`; repeatable |
-//! | `--peer NAME=COMMAND` | | a peer that serves `/echo` and `/pub`; `{port}` is replaced with its port |
-//! | `--peer-binary NAME=PATH` | | a peer that also supports many channels, TLS and compression; see `benches/PEERS.md` |
-//! | `--without NAME,…` | | skip peers from `benches/peers` |
+//! | `--peer NAME=COMMAND` | | a peer that serves `/echo` and `/pub`, like `benches/peers/ws`; `{port}` is replaced with its port |
 //! | `--cells NAME,…` | `fanout,echo` | name prefixes of the cells to run |
 //! | `--rounds`, `--seconds`, `--warm-up` | 5, 1, 0.3 | number of rounds, measured seconds, warm-up seconds |
 //! | `--server-core`, `--load-core` | 0, 1 | CPU affinity; `none` disables it |
 //! | `--cert`, `--key` | generated with `openssl` | PEM files for the TLS cells |
-//!
-//! ## Included peers
-//! `benches/peers` is outside the workspace and has its own lock files. A peer takes part if it has been built or installed.
-//! - `bare`: a minimal epoll loop that encodes frames once and calls `send()` once per client and iteration. It validates nothing.
-//! - `tungstenite`: tokio and tokio-tungstenite, with one flush per batch.
-//! - `ws`: npm `ws`, with one write per client and tick.
-//! - `sockudo-ws`, `wtx`, `tokio-websockets`: single-threaded echo loops on tokio that write once per read.
-//! - `nchan`: nginx with nchan in one process, for SSE and long polling. It needs Debian's `libnginx-mod-nchan`, or the module's
-//!   path in `NCHAN_MODULE`.
 //!
 //! ## Cells
 //! Messages are text frames with JSON from [`payload`]. Each receiver checks their sequence numbers. A missing, duplicated or
@@ -71,20 +55,14 @@
 //! |---|---|
 //! | `fanout-NxSIZE-single`, `-burst` | One publisher writes 1 or 32 messages, then waits until N subscribers and the publisher itself have them. |
 //! | `echo-SIZE` | 50 clients with 8 messages in flight each. The note shows how evenly they were served. |
-//! | `large-SIZE` | Echo with one message in flight for each of 10 clients (50 at 16 KB). |
-//! | `ping-pong` | One client with one message in flight. |
-//! | `busy-4000` | 4,000 channels of two clients, with 8 messages per write. |
 //! | `tls-…`, `deflate-…` | Fan-out and echo with TLS, or with compression by the server. |
-//! | `scale-…` | Ten times the subscribers, channels or bytes from one cell to the next. The note compares them. |
 //! | `readers-N-single-KIND`, `-burst-KIND` | Fan-out of 64 B to N subscribers of one kind. The note compares it with `plain`. |
 //! | `readers-objects-…-connect` | The same over `/connect`. The note compares it with raw WebSockets that get frames of equal size. |
 //! | `resume-10` | Connect with a cursor, receive ten missed messages, close. |
 //! | `handshake-clean`, `-abrupt` | Connect, upgrade and disconnect, with or without a Close frame. |
-//! | `latency-NxRATE` | A fixed message rate. Latency is measured from the scheduled send time. |
-//! | `stalled-N` | A fixed message rate, with N more clients that never read. |
 //! | `push-pull-10x64` | One producer and ten workers, which must get equal shares. |
 //! | `idle-plain`, `-tls` | Memory (`RssAnon`) per connection, with 9,000 connections. Needs `ulimit -n` above 9,100. |
-//! | `rest-…` | HTTP requests with 1 or 100,000 existing channels. |
+//! | `rest-get`, `rest-post` | HTTP requests that read or create channels. |
 //!
 //! The kinds of readers are `plain` (WebSocket), `kept` (WebSocket with history), `pusher` (Pusher protocol, also for the
 //! publisher), `events` (SSE with history) and `polls` (long polling with history).
@@ -94,57 +72,6 @@
 //! ```sh
 //! cargo run --release -p wrs-benches --bin compression -- --file messages.jsonl   # one message per line
 //! ```
-//!
-//! # `commits`
-//! Starts a cluster and creates channels through all of its nodes. It reports commits per second, per CPU-second of all nodes and,
-//! with a data directory, per disk sync of the busiest node.
-//! ```sh
-//! cargo build --release -p wrs -p wrs-benches
-//! target/release/commits                                      # three nodes in memory, 96 clients
-//! target/release/commits --nodes 1 --clients 32
-//! target/release/commits --data-dir /var/tmp/wrs-commits      # on disk; remove the directory afterwards
-//! ```
-//!
-//! # `crossing`
-//! Starts clusters of one, three and five nodes on one core, with the load generator on another, and counts every delivery. Each
-//! node adds the same number of channels, and clients connect to random nodes. Each cluster has two controls. The same number of
-//! unclustered nodes (*apart*) shows the cost of sharing a core. One node with all the clients shows the cost of the extra sockets.
-//!
-//! The window is large because more nodes have more messages in transit. In pub-sub a publisher writes its whole window at once
-//! after the previous one has been delivered, so that the batch size does not depend on the number of nodes.
-//! ```sh
-//! target/release/crossing                                     # nodes share a core: the cost of a delivery
-//! target/release/crossing --share 0.1                         # a tenth of a core per node: the gain from more nodes
-//! target/release/crossing --patterns push-pull --nodes 1,3 --window 256 --batch 64
-//! target/release/crossing --rate 1000 --nodes 2,3             # the latency that a hop adds, in microseconds
-//! target/release/crossing --bridge nats,redis                 # independent nodes with a bridge, against a cluster
-//! ```
-//! With `--share` each node runs in its own cgroup with that CPU quota per 10 ms (`cpu.max`, or `cpu.cfs_quota_us` in cgroup v1).
-//! The program fails if it may not create cgroups. It removes them on exit, unless it is killed. A result is valid only if *share
-//! used* (least and most busy node) is near 100 % and *load* (the load generator's core) is well below 100 %. Without `--share`,
-//! a low *core of the nodes* means that the load generator is the bottleneck.
-//!
-//! With `--rate` each message has one receiver, alternately on the publisher's node (*near*) and on another (*far*). *Added* is the
-//! difference between the two at the same percentile. The channel's primary may be on either node or on a third.
-//!
-//! With `--bridge` the same pub-sub clients use a cluster, and then independent nodes that share a broker. `nats-server` and
-//! `redis-server` must be in `PATH`. The broker runs on the nodes' core, and its CPU time is included. Publishers are on the first
-//! node. `--nodes` defaults to 2, and `--window` is a list that defaults to `1,16,128`: a cluster forwards a publisher's window as
-//! one batch, while a broker handles each message.
-//!
-//! | Option | Default | Meaning |
-//! |---|---|---|
-//! | `--server COMMAND` | `target/release/wrs` | the server |
-//! | `--nodes`, `--patterns` | `1,3,5`, four patterns | the first cluster size is the baseline |
-//! | `--share` | none | CPU quota per node: at least 0.1, and at most 1 in total |
-//! | `--rate` | none | messages per second over all channels; reports latency instead of throughput |
-//! | `--history` | `false` | with `--rate`, `true` also measures channels with history |
-//! | `--window` | 512, pub-sub 128 | messages in flight per publisher |
-//! | `--batch` | half the window, pub-sub all | free window slots at which a publisher writes |
-//! | `--channels` | 6, pub-sub 20, with `--rate` 5 | channels per node; with `--rate`, of each kind |
-//! | `--senders`, `--receivers`, `--size` | by pattern, 64 | clients per channel, bytes per message |
-//! | `--rounds`, `--seconds`, `--warm-up` | 3, 2, 0.5 | number of rounds, measured seconds, warm-up seconds |
-//! | `--node-core`, `--load-core` | 0, 1 | CPU affinity |
 //!
 //! # `durable`
 //! Measures acknowledged publishes and acks with 200 B of JSON. Publishers have a JWT and send what the shipped clients send (see
@@ -159,35 +86,24 @@
 //! target/release/durable --valkey valkey-server --preload $PWD/target/slow_sync.so   # every sync takes 2 ms
 //! target/release/durable --nats nats-server --cells delivery   # latency from a publish to its subscribers
 //! target/release/durable --cells steady                        # six minutes each with 10,000 and 100,000 channels
-//! target/release/durable --baseline old/wrs --cells read       # catching up on cold histories, with two builds
-//! target/release/durable --cells cost                          # bytes read at a start, a token's CPU time
 //! target/release/durable --cells memory
 //! target/release/durable --cells backup                        # 2 GiB under load, and its restore
 //! target/release/durable --cells feed
-//! target/release/durable --valkey valkey-server --rounds 5 --seconds 1 \
-//!   --cells publish-js,publish-concurrent,publish-channels,consume   # a short comparison with Valkey
 //! ```
 //!
 //! | Cell | Workload |
 //! |---|---|
-//! | `publish-js-single`, `publish-js-concurrent` | One `wrs.js` client, or 64, each with 64 messages in flight, which is its limit. |
-//! | `publish-pipelined-one`, `-eight`, `-many` | 64 `wrs.js` clients, each with 16 messages in flight, on 1, 8 or 10,000 channels. |
-//! | `publish-pipelined-trimmed` | The same on 10,000 full histories of 100 messages. Valkey trims its streams and rewrites its log. |
-//! | `publish-unkeyed-one`, `-eight` | As `publish-pipelined`, without keys. |
+//! | `publish-pipelined-one`, `-many` | 64 `wrs.js` clients, each with 16 messages in flight, on 1 or 10,000 channels. |
 //! | `publish-single`, `publish-concurrent` | One backend, or 64, send `POST /messages` like the packages and wait for each receipt. |
-//! | `publish-plain` | 64 backends send `POST /channels/ID/messages` without a key. |
 //! | `publish-channels`, `publish-replicated` | As `publish-concurrent`, on 10,000 channels or on three nodes. |
 //! | `publish-streams` | 200 backends each publish to a channel with one SSE subscriber. |
 //! | `consume-single`, `consume-batch` | 16 workers hold one task at a time, or 8 workers hold 100. |
-//! | `consume-backlog` | As `consume-batch`, with a million further tasks in the queue. |
-//! | `consume-drained` | As `consume-single`, after a million tasks have been acknowledged. |
-//! | `steady-small`, `steady-large` | As `publish-pipelined-trimmed`, from an empty directory, on 10,000 or 100,000 channels. One more client reads. |
-//! | `read-long`, `read-short` | After a restart and without the page cache, one client reads one history of 250,000 messages, or 2,000 of 100. |
+//! | `steady-small`, `steady-large` | As `publish-pipelined`, from an empty directory, on 10,000 or 100,000 histories of 100 messages. One more client reads. |
 //!
 //! | Option | Default | Meaning |
 //! |---|---|---|
 //! | `--server COMMAND` | `target/release/wrs` | the server |
-//! | `--baseline COMMAND` | none | another build of wrs, for the publish, consume, steady and read cells |
+//! | `--baseline COMMAND` | none | another build of wrs, for the publish, consume and steady cells |
 //! | `--valkey COMMAND`, `--nats COMMAND` | none | the peers; JetStream needs NATS 2.10 or later |
 //! | `--gateway COMMAND` | none | `node benches/peers/gateway/server.js`, our baseline in front of Valkey, for the publishes of the shipped clients |
 //! | `--cells NAME,…` | `publish,consume` | name prefixes of the cells to run; `list` prints all names |
@@ -241,35 +157,6 @@
 //! | `--cells NAME,…` | all | name prefixes of the cells to run |
 //! | `--rounds`, `--seconds` | 9, 0.2 | number of rounds, seconds of each measurement |
 //! | `--server-core`, `--load-core` | 0, 1 | CPU affinity; `none` disables it |
-//!
-//! # `gateways`
-//! Measures work per CPU-second of the server and its child processes. Each measurement starts a new server, and each round rotates
-//! the order of the compared variants. The program fails if a message or a byte is lost, duplicated or reordered.
-//! ```sh
-//! cargo build --release -p wrs -p wrs-benches
-//! target/release/gateways
-//! ```
-//!
-//! | Cell | Workload |
-//! |---|---|
-//! | `fanout` | One publisher writes 1 or 32 messages of 64 B, then waits until 500 subscribers have them. |
-//! | `tunnel` | One tunnel carries bytes to the client, or to the target in messages of 64 KiB or 1 KiB. |
-//!
-//! Subscribers use SSE over HTTP/1.1, SSE over HTTP/2 or gRPC. An HTTP/2 connection has 1 or 50 streams. `tunnel` needs
-//! `websockify` in `PATH`. Install it with NumPy, without which it unmasks slowly.
-//!
-//! | Option | Default | Meaning |
-//! |---|---|---|
-//! | `--server COMMAND` | `target/release/wrs` | the server |
-//! | `--cells NAME,…` | `fanout,tunnel` | the cells to run |
-//! | `--rounds`, `--seconds` | 3, 1 | number of rounds, seconds of each measurement |
-//! | `--server-core`, `--load-core` | 0, 1 | CPU affinity |
-//!
-//! # `load`
-//! Runs one workload against a running server. Every dimension is an option; run it without arguments to list them.
-//! ```sh
-//! target/release/load fanout --at http://127.0.0.1:8080 --subscribers 250 --size 512 --window 16 --seconds 10 --pid PID
-//! ```
 
 #[cfg(target_os = "linux")]
 pub mod cell;

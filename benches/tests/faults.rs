@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
-use wrs_benches::cell::{Outcome, Timing, Work, echo::Echo, fanout::Fanout, latency::Latency};
+use wrs_benches::cell::{Outcome, Timing, Work, echo::Echo, fanout::Fanout};
 use wrs_benches::load::service::Service;
 use wrs_benches::load::wire::Wire;
 use wrs_tests::real::until;
@@ -93,7 +93,6 @@ fn run_all(fault: Fault, is_expected: fn(&Outcome) -> bool) {
     let works = [
         Work::Fanout(Fanout::plain(3, SIZE, 16)),
         Work::Echo(Echo { clients: 3, size: SIZE, window: 16, wire: Wire::Plain }),
-        Work::Latency(Latency { subscribers: 3, size: SIZE, rate: 2000, stalled: 0 }),
     ];
     let start = |work: Work| {
         thread::spawn(move || {

@@ -1,4 +1,4 @@
-//! `compression`: the size of messages that wrs has compressed, compared with zlib level 6. See `docs/performance.md`.
+//! `compression`: the size of messages that wrs has compressed, compared with zlib level 6.
 #![allow(clippy::print_stdout, reason = "the table is the program's output")]
 
 use std::process::ExitCode;

@@ -27,26 +27,10 @@ mod linux {
     use wrs_benches::load::wire::Wire;
     use wrs_benches::report::{Row, Sheet, markdown, short};
 
-    const OPTIONS: &[&str] = &[
-        "server",
-        "peer",
-        "peer-binary",
-        "without",
-        "cells",
-        "rounds",
-        "seconds",
-        "warm-up",
-        "server-core",
-        "load-core",
-        "cert",
-        "key",
-    ];
-    /// The directory of the included peers.
-    const PEERS: &str = "benches/peers";
+    const OPTIONS: &[&str] =
+        &["server", "peer", "cells", "rounds", "seconds", "warm-up", "server-core", "load-core", "cert", "key"];
     /// The default path of the wrs binary.
     const RELAY: &str = "target/release/wrs";
-    /// The path of the nchan module on Debian.
-    const NCHAN: &str = "/usr/lib/nginx/modules/ngx_nchan_module.so";
 
     /// A server to measure.
     struct Entrant {
@@ -117,41 +101,8 @@ mod linux {
         if entrants.is_empty() && Path::new(RELAY).exists() {
             entrants.push(Entrant { name: "wrs".into(), command: RELAY.into(), kind: Service::Relay });
         }
-        let module = std::env::var("NCHAN_MODULE").unwrap_or_else(|_| NCHAN.into());
-        let echoes = format!("{PEERS}/target/release/peer-echoes");
-        let own: [(_, _, _, Kind); 7] = [
-            ("bare", format!("{PEERS}/target/release/peer-bare"), "{}", Service::Peer),
-            ("tungstenite", format!("{PEERS}/target/release/peer-tungstenite"), "{}", Service::Peer),
-            ("sockudo-ws", echoes.clone(), "{} sockudo-ws", Service::EchoPeer),
-            ("wtx", echoes.clone(), "{} wtx", Service::EchoPeer),
-            ("tokio-websockets", echoes, "{} tokio-websockets", Service::EchoPeer),
-            ("ws", format!("{PEERS}/ws/node_modules/ws"), "node benches/peers/ws/server.js", Service::Peer),
-            ("nchan", module, "sh benches/peers/nchan/start.sh {}", Service::Nchan),
-        ];
-        for (name, needs, command, kind) in own {
-            if arguments.all("without").flat_map(|names| names.split(',')).any(|without| without == name) {
-                continue;
-            }
-            if !Path::new(&needs).exists() {
-                eprintln!("{name}: not built ({needs}), left out");
-                continue;
-            }
-            let command = format!("{} {{port}}", command.replace("{}", &needs));
-            entrants.push(Entrant { name: name.into(), command, kind });
-        }
         entrants.extend(named(arguments, "peer", Service::Peer)?);
-        for pair in arguments.all("peer-binary") {
-            entrants.push(peer_binary(pair)?);
-        }
         if entrants.is_empty() { Err("no server to measure: build one, or name one".into()) } else { Ok(entrants) }
-    }
-
-    /// A peer that was built elsewhere, from `NAME=PATH`. `benches/PEERS.md` says what it must do.
-    fn peer_binary(pair: &str) -> Result<Entrant, String> {
-        let (name, path) = pair.split_once('=').ok_or_else(|| format!("--peer-binary {pair}: expected NAME=PATH"))?;
-        let path = std::fs::canonicalize(path).map_err(|error| format!("--peer-binary {pair}: {error}"))?;
-        let command = format!("'{}' {{port}}", path.display().to_string().replace('\'', r"'\''"));
-        Ok(Entrant { name: name.into(), command, kind: Service::FullPeer })
     }
 
     fn named(arguments: &Arguments, option: &str, kind: Kind) -> Result<Vec<Entrant>, String> {

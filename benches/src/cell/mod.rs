@@ -1,12 +1,9 @@
 //! The workloads, called cells. Each opens its own clients against a running server, and reports what it measured.
 
-pub mod crossing;
 pub mod echo;
 pub mod fanout;
 pub mod handshake;
-pub mod hop;
 pub mod idle;
-pub mod latency;
 mod ledger;
 pub mod list;
 pub mod push_pull;
@@ -33,8 +30,6 @@ pub enum Work {
     Echo(echo::Echo),
     /// One producer, whose messages are distributed among workers.
     PushPull(push_pull::PushPull),
-    /// Latency at a fixed message rate.
-    Latency(latency::Latency),
     /// The memory of idle connections.
     Idle(idle::Idle),
     /// Connections that open and close.
@@ -64,7 +59,6 @@ impl Work {
             Self::Readers(work) => work.run(service, span),
             Self::Echo(work) => work.run(service, span),
             Self::PushPull(work) => work.run(service, span),
-            Self::Latency(work) => work.run(service, span),
             Self::Idle(work) => work.run(service, process),
             Self::Handshake(work) => work.run(service, span),
             Self::Rest(work) => work.run(service, span),
@@ -74,7 +68,7 @@ impl Work {
     /// The unit of the result.
     pub fn unit(&self) -> &'static str {
         match self {
-            Self::Fanout(_) | Self::Readers(_) | Self::PushPull(_) | Self::Latency(_) => "deliveries per CPU-s",
+            Self::Fanout(_) | Self::Readers(_) | Self::PushPull(_) => "deliveries per CPU-s",
             Self::Echo(_) => "echoes per CPU-s",
             Self::Idle(_) => "bytes per connection",
             Self::Handshake(handshake::Handshake { missed: 1.., .. }) => "resumes per CPU-s",
@@ -86,14 +80,11 @@ impl Work {
     /// Whether this kind of server supports the workload. Only wrs has the HTTP API and push-pull.
     pub fn is_for(&self, service: Service) -> bool {
         let echoes = matches!(self, Self::Echo(_) | Self::Handshake(handshake::Handshake { missed: 0, .. }));
-        let publishes = matches!(self, Self::Fanout(_) | Self::Latency(_) | Self::Idle(_));
+        let publishes = matches!(self, Self::Fanout(_) | Self::Idle(_));
         let is_simple = self.wire() == Wire::Plain && !matches!(self, Self::Fanout(work) if work.channels > 1);
         match service {
             Service::Relay(_) => true,
-            Service::Nchan(_) => matches!(self, Self::Readers(work) if work.history && work.by != readers::By::Socket),
-            Service::FullPeer(_) => echoes || publishes,
             Service::Peer(_) => is_simple && (echoes || publishes),
-            Service::EchoPeer(_) => is_simple && echoes,
         }
     }
 

@@ -58,7 +58,6 @@ struct Paths {
     reader: Room,
     /// The path of a long poll, to which the cursor is appended.
     since: String,
-    nchan: bool,
 }
 
 enum Reader {
@@ -106,7 +105,6 @@ impl Readers {
             let now = Instant::now();
             for &key in &ready {
                 let Some((reader, expected)) = readers.get_mut(key) else {
-                    // nchan sends the subscriber count to the publisher. Discard it.
                     sender.receive(&mut buffer, |_| ())?;
                     sender.flush(&poll)?;
                     continue;
@@ -129,7 +127,7 @@ impl Readers {
         match service {
             Service::Relay(_) if self.by == By::Pusher => {
                 let way = || room(pusher::PATH.into());
-                Ok(Paths { sender: way(), reader: way(), since: String::new(), nchan: false })
+                Ok(Paths { sender: way(), reader: way(), since: String::new() })
             }
             Service::Relay(_) => {
                 let (id, token) = Service::make(&mut TcpStream::connect(address)?, address, "pub-sub", self.history)?;
@@ -146,17 +144,9 @@ impl Readers {
                     sender: room(format!("/channels/{id}/connect?token={token}&echo=false&pull=false")),
                     since: format!("{reader}&wait=30s&since="),
                     reader: room(reader),
-                    nchan: false,
                 })
             }
-            Service::Nchan(_) => {
-                let way = if self.by == By::Events { "/events" } else { "/poll" };
-                let (sender, reader) = (room("/publish".into()), room(way.into()));
-                Ok(Paths { sender, reader, since: way.into(), nchan: true })
-            }
-            Service::Peer(_) | Service::FullPeer(_) | Service::EchoPeer(_) => {
-                Err(io::Error::other("a peer has WebSockets only: use fanout"))
-            }
+            Service::Peer(_) => Err(io::Error::other("a peer has WebSockets only: use fanout")),
         }
     }
 
@@ -279,19 +269,12 @@ fn field<'h>(head: &'h str, name: &str) -> &'h str {
 
 fn first_poll(paths: &Paths) -> String {
     let (since, address) = (&paths.since, paths.reader.address);
-    let now = if paths.nchan { "" } else { "now" };
-    format!("GET {since}{now} HTTP/1.1\r\nHost: {address}\r\n\r\n")
+    format!("GET {since}now HTTP/1.1\r\nHost: {address}\r\n\r\n")
 }
 
 /// Returns the poll that resumes after the response with this head.
 fn next_poll(paths: &Paths, head: &str) -> String {
     let (since, address) = (&paths.since, paths.reader.address);
-    if paths.nchan {
-        let (modified, tag) = (field(head, "last-modified"), field(head, "etag"));
-        return format!(
-            "GET {since} HTTP/1.1\r\nHost: {address}\r\nIf-Modified-Since: {modified}\r\nIf-None-Match: {tag}\r\n\r\n"
-        );
-    }
     format!("GET {since}{} HTTP/1.1\r\nHost: {address}\r\n\r\n", field(head, "wrs-cursor"))
 }
 
@@ -371,7 +354,7 @@ mod tests {
         let (body, end) = find_response(input).unwrap().unwrap();
         assert_eq!(&input[body..end], b"{}");
         let room = || Room::plain("127.0.0.1:80".parse().unwrap(), String::new());
-        let paths = Paths { sender: room(), reader: room(), since: "/m?since=".into(), nchan: false };
+        let paths = Paths { sender: room(), reader: room(), since: "/m?since=".into() };
         let head = String::from_utf8_lossy(&input[..body]);
         assert!(next_poll(&paths, &head).starts_with("GET /m?since=a-7 HTTP/1.1\r\n"));
         assert!(find_response(b"HTTP/1.1 410 Gone\r\n\r\n").is_err());

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use super::driver;
-use super::quota::Quota;
 use super::server::Server;
 use super::service::call;
 use super::tokens::API_TOKEN;
@@ -22,12 +21,6 @@ const READY_INTERVAL: Duration = Duration::from_millis(20);
 pub struct Cluster {
     /// The nodes. In a cluster, the first one bootstrapped it and the others joined.
     pub nodes: Vec<Server>,
-    /// Whether the nodes form a cluster.
-    pub joined: bool,
-    /// The NATS or Redis server of their bridges.
-    broker: Option<Server>,
-    /// Declared after `nodes`, because a cgroup can only be removed once its process has exited.
-    quotas: Vec<Quota>,
 }
 
 impl Cluster {
@@ -60,39 +53,12 @@ impl Cluster {
             nodes.push(node);
         }
         nodes.iter().try_for_each(|node| wait_until_ready(node.address))?;
-        Ok(Self { nodes, joined, broker: None, quotas: Vec::new() })
-    }
-
-    /// Attaches a broker, which is killed with the nodes and counts towards their CPU time.
-    #[must_use]
-    pub fn with_broker(self, broker: Option<Server>) -> Self {
-        Self { broker, ..self }
+        Ok(Self { nodes })
     }
 
     /// The API address of each node.
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.nodes.iter().map(|node| node.address).collect()
-    }
-
-    /// Limits each node to the fraction `share` of a core.
-    ///
-    /// # Errors
-    /// Fails if the system does not allow it, or if the share is too small. See [`Quota::new`].
-    pub fn limit(&mut self, share: f64) -> io::Result<()> {
-        for node in &self.nodes {
-            let quota = Quota::new(share)?;
-            quota.limit(node.process())?;
-            self.quotas.push(quota);
-        }
-        Ok(())
-    }
-
-    /// The CPU time of each node so far, followed by that of the broker.
-    ///
-    /// # Errors
-    /// Fails if a process has exited.
-    pub fn cpu(&self) -> io::Result<Vec<Duration>> {
-        self.nodes.iter().chain(&self.broker).map(|node| node.process().cpu()).collect()
     }
 }
 

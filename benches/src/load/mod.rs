@@ -1,6 +1,5 @@
 //! The building blocks of the load generator: server processes, connections, framing, polling and histograms.
 
-pub mod bridge;
 pub mod cluster;
 pub mod conn;
 pub mod driver;
@@ -9,7 +8,6 @@ pub mod histogram;
 pub mod http;
 pub mod poll;
 pub mod pusher;
-pub mod quota;
 pub mod resp;
 pub mod server;
 pub mod service;

@@ -12,12 +12,6 @@ pub enum Service {
     Relay(SocketAddr),
     /// Another WebSocket server, with the paths `/echo` and `/pub`.
     Peer(SocketAddr),
-    /// A peer that also has a channel at each `/pub/N`, compresses if asked, and speaks TLS if it is given a certificate.
-    FullPeer(SocketAddr),
-    /// A library's echo loop.
-    EchoPeer(SocketAddr),
-    /// nginx with nchan, as `benches/peers/nchan` configures it: one channel, with a path for each transport.
-    Nchan(SocketAddr),
 }
 
 /// The endpoint of a channel.
@@ -39,31 +33,10 @@ impl Room {
 }
 
 impl Service {
-    /// Parses a URL: `http://ADDRESS` for wrs, `ws://ADDRESS` for a peer, or `nchan://ADDRESS` for nginx with nchan.
-    ///
-    /// # Errors
-    /// Fails on any other scheme, or an invalid socket address.
-    pub fn parse(url: &str) -> io::Result<Self> {
-        let parse = |address: &str| {
-            let address = address.trim_end_matches('/').parse();
-            address.map_err(|_| io::Error::other(format!("{url}: not an ADDRESS:PORT")))
-        };
-        match url.split_once("://") {
-            Some(("http", address)) => parse(address).map(Self::Relay),
-            Some(("ws", address)) => parse(address).map(Self::Peer),
-            Some(("nchan", address)) => parse(address).map(Self::Nchan),
-            _ => Err(io::Error::other(format!("{url}: neither http://… (the relay) nor ws://… (a peer)"))),
-        }
-    }
-
     /// The server's address.
     pub fn address(&self) -> SocketAddr {
         match *self {
-            Self::Relay(address)
-            | Self::Peer(address)
-            | Self::FullPeer(address)
-            | Self::EchoPeer(address)
-            | Self::Nchan(address) => address,
+            Self::Relay(address) | Self::Peer(address) => address,
         }
     }
 
@@ -87,10 +60,8 @@ impl Service {
                 let (id, token) = Self::make(&mut Stream::connect(address, wire)?, address, pattern, false)?;
                 format!("/channels/{id}/connect?token={token}")
             }
-            (Self::Nchan(_), ..) => return Err(io::Error::other("nchan serves readers only")),
             (_, "echo", _) => "/echo".into(),
             (_, "pub-sub", 0) => "/pub".into(),
-            (_, "pub-sub", _) => format!("/pub/{number}"),
             _ => return Err(io::Error::other(format!("a peer has no {pattern}"))),
         };
         Ok(Room { address, path, wire })
@@ -149,15 +120,6 @@ pub fn call(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_url_determines_the_kind_of_server() {
-        let address = "127.0.0.1:80".parse().unwrap();
-        assert_eq!(Service::parse("http://127.0.0.1:80/").unwrap(), Service::Relay(address));
-        assert_eq!(Service::parse("ws://127.0.0.1:80").unwrap(), Service::Peer(address));
-        assert!(Service::parse("127.0.0.1:80").is_err());
-        assert!(Service::parse("http://somewhere").is_err());
-    }
 
     #[test]
     fn id_and_token_are_found_in_the_response() {

@@ -8,8 +8,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::driver::{Client, Messages, unexpected};
 use super::http;
 
-/// `wrs.js` has at most this many messages of one channel in flight.
-pub const IN_FLIGHT_MAX: usize = 64;
 /// The label of a row that sends [`operation`].
 pub const JS_LABEL: &str = "`wrs.js` publish with a JWT, a key and 200 B of JSON";
 /// The label of a row that sends [`post`].

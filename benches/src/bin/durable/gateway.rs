@@ -42,9 +42,7 @@ impl System for Gateway {
     fn publisher(&self, index: usize, format: Format) -> io::Result<Connection> {
         let channels = self.channels.clone();
         match format {
-            Format::Js | Format::UnkeyedJs => {
-                app::user(self.address, index, None, JsClient::new(channels, index, format == Format::Js))
-            }
+            Format::Js => app::user(self.address, index, None, JsClient::new(channels, index)),
             Format::Package => {
                 let token = jwt(&format!("user{index}"), Value::Null);
                 Ok(Connection::new(driver::connect(self.address)?, Backend::new(&token, channels, index)))

@@ -18,7 +18,6 @@ struct Outbox {
 
 pub struct JsClient {
     channels: Arc<[String]>,
-    has_keys: bool,
     messages: Messages,
     /// By the index of their channel.
     outboxes: HashMap<usize, Outbox>,
@@ -30,10 +29,9 @@ pub struct JsClient {
 }
 
 impl JsClient {
-    pub fn new(channels: Arc<[String]>, seed: usize, has_keys: bool) -> JsClient {
+    pub fn new(channels: Arc<[String]>, seed: usize) -> JsClient {
         JsClient {
             channels,
-            has_keys,
             messages: Messages::new(seed),
             outboxes: HashMap::new(),
             idle_keys: Vec::new(),
@@ -68,10 +66,10 @@ impl Client for JsClient {
             let keys = self.idle_keys.pop().unwrap_or_else(|| Keys::new(1));
             Outbox { keys, pipeline: id, in_flight: 0 }
         });
-        let key = self.has_keys.then(|| outbox.keys.next_key_after(outbox.in_flight));
+        let key = outbox.keys.next_key_after(outbox.in_flight);
         outbox.in_flight += 1;
         let name = self.channels.get(channel).map_or("", String::as_str);
-        frame::text(&shipped::operation(name, self.messages.payload(), key.as_deref(), outbox.pipeline, id), out);
+        frame::text(&shipped::operation(name, self.messages.payload(), Some(&key), outbox.pipeline, id), out);
     }
 
     fn parse(&mut self, input: &[u8], _: &mut Vec<u8>) -> io::Result<(usize, u64)> {

@@ -9,8 +9,6 @@ mod backup;
 #[cfg(target_os = "linux")]
 mod contender;
 #[cfg(target_os = "linux")]
-mod costs;
-#[cfg(target_os = "linux")]
 mod delivery;
 #[cfg(target_os = "linux")]
 mod feeds;
@@ -22,8 +20,6 @@ mod jetstream;
 mod js_client;
 #[cfg(target_os = "linux")]
 mod memory;
-#[cfg(target_os = "linux")]
-mod reads;
 #[cfg(target_os = "linux")]
 mod relay;
 #[cfg(target_os = "linux")]
@@ -60,11 +56,9 @@ fn run() -> Result<bool, String> {
         .iter()
         .map(|cell| cell.name)
         .chain(steady::CELLS.map(|cell| cell.0))
-        .chain(reads::CELLS.map(|cell| cell.name))
         .chain(memory::CELLS.map(|cell| cell.0))
         .chain(feeds::CELLS.map(|cell| cell.0))
         .chain(delivery::CELLS.map(|cell| cell.0))
-        .chain(costs::CELLS.map(|cell| cell.0))
         .chain([backup::CELL])
         .collect();
     if !names.iter().any(|name| setup.wants(name)) {
@@ -74,9 +68,7 @@ fn run() -> Result<bool, String> {
         wrs_benches::load::server::pin(setup.load_core)?;
         throughput::run(&setup)?;
         steady::run(&setup)?;
-        reads::run(&setup)?;
         delivery::run(&setup)?;
-        costs::run(&setup)?;
         feeds::run(&setup)?;
         std::io::Result::Ok(memory::run(&setup)? & backup::run(&setup)?)
     };

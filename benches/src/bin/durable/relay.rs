@@ -71,9 +71,7 @@ impl System for Relay {
     fn publisher(&self, index: usize, format: Format) -> io::Result<Connection> {
         let (address, token) = (self.address(index)?, token(index));
         match format {
-            Format::Js | Format::UnkeyedJs => {
-                app::user(address, index, None, JsClient::new(self.channels.clone(), index, format == Format::Js))
-            }
+            Format::Js => app::user(address, index, None, JsClient::new(self.channels.clone(), index)),
             Format::Package => {
                 Ok(Connection::new(driver::connect(address)?, Backend::new(&token, self.channels.clone(), index)))
             }

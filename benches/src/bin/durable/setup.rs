@@ -153,8 +153,6 @@ pub trait System: Sync {
 pub enum Format {
     /// A publish of `wrs.js`.
     Js,
-    /// A publish of `wrs.js` without an idempotency key.
-    UnkeyedJs,
     /// A publish of the Node or Python package.
     Package,
     /// `batch` messages without idempotency keys.
@@ -170,7 +168,7 @@ impl Format {
     pub fn new_key(self) -> Option<String> {
         match self {
             Format::Js | Format::Package => Some(shipped::uuid_key()),
-            Format::UnkeyedJs | Format::Plain { .. } => None,
+            Format::Plain { .. } => None,
         }
     }
 }

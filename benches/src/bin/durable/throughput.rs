@@ -7,77 +7,48 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use wrs_benches::load::histogram::Histogram;
-use wrs_benches::load::shipped::IN_FLIGHT_MAX;
 
 use crate::contender::{self, Contender, Kind};
 use crate::driver::{Limits, Outcome};
-use crate::setup::{Layout, Retention, Setup, TRIMMED_SIZE};
+use crate::setup::{Layout, Retention, Setup};
 use crate::workload::{self, Publishers, Work};
 
 /// The tasks that the workers acknowledge in one round, unless its time ends first.
 const TASKS_PER_ROUND: u64 = 100_000;
-const MILLION: u64 = 1_000_000;
-
-/// What happens before the first round.
-#[derive(Clone, Copy)]
-enum Preparation {
-    None,
-    /// The cell's publishers send at least this many messages.
-    Publish(u64),
-    /// This many tasks are added, and stay in the queue.
-    Backlog(u64),
-    /// This many tasks are added and acknowledged.
-    Drained(u64),
-}
 
 pub struct Cell {
     pub name: &'static str,
     layout: Layout,
     clients: usize,
     work: Work,
-    preparation: Preparation,
+    /// The publishers send at least this many messages before the first round.
+    warm_up: u64,
 }
 
 const fn histories(name: &'static str, channels: usize, clients: usize, work: Work) -> Cell {
     // Enough for several checkpoints, and at least ten messages for each channel.
-    let preparation = Preparation::Publish(if clients > 1 { 100_000 } else { 1_000 });
-    Cell { name, layout: Layout { nodes: 1, channels, retention: Retention::Keep }, clients, work, preparation }
+    let warm_up = if clients > 1 { 100_000 } else { 1_000 };
+    Cell { name, layout: Layout { nodes: 1, channels, retention: Retention::Keep }, clients, work, warm_up }
 }
 
-const fn queue(name: &'static str, clients: usize, batch: usize, preparation: Preparation) -> Cell {
+const fn queue(name: &'static str, clients: usize, batch: usize) -> Cell {
     let layout = Layout { nodes: 1, channels: 1, retention: Retention::Queue };
-    Cell { name, layout, clients, work: Work::Consume(batch), preparation }
+    Cell { name, layout, clients, work: Work::Consume(batch), warm_up: 0 }
 }
 
-pub const CELLS: [Cell; 18] = [
-    histories("publish-js-single", 1, 1, Work::Js(IN_FLIGHT_MAX)),
-    histories("publish-js-concurrent", 1, 64, Work::Js(IN_FLIGHT_MAX)),
+pub const CELLS: [Cell; 9] = [
     histories("publish-single", 1, 1, Work::Post),
     histories("publish-concurrent", 1, 64, Work::Post),
     histories("publish-pipelined-one", 1, 64, Work::Js(16)),
-    histories("publish-pipelined-eight", 8, 64, Work::Js(16)),
     histories("publish-pipelined-many", 10_000, 64, Work::Js(16)),
-    Cell {
-        name: "publish-pipelined-trimmed",
-        layout: Layout { nodes: 1, channels: 10_000, retention: Retention::Trim },
-        clients: 64,
-        work: Work::Js(16),
-        // Nearly every history is full after this.
-        preparation: Preparation::Publish(12_000 * TRIMMED_SIZE as u64),
-    },
-    histories("publish-unkeyed-one", 1, 64, Work::UnkeyedJs(16)),
-    histories("publish-unkeyed-eight", 8, 64, Work::UnkeyedJs(16)),
-    histories("publish-plain", 1, 64, Work::PlainPost),
     histories("publish-channels", 10_000, 64, Work::Post),
     histories("publish-streams", 200, 200, Work::Streams),
     Cell {
         layout: Layout { nodes: 3, channels: 1, retention: Retention::Keep },
         ..histories("publish-replicated", 1, 64, Work::Post)
     },
-    queue("consume-single", 16, 1, Preparation::None),
-    queue("consume-batch", 8, 100, Preparation::None),
-    queue("consume-backlog", 8, 100, Preparation::Backlog(MILLION)),
-    queue("consume-drained", 16, 1, Preparation::Drained(MILLION)),
+    queue("consume-single", 16, 1),
+    queue("consume-batch", 8, 100),
 ];
 
 /// The sums of one or more rounds.
@@ -114,7 +85,7 @@ struct Row<'a> {
     kind: Kind<'a>,
     cell: &'a Cell,
     contender: Contender,
-    /// The tasks in the queue, apart from the backlog.
+    /// The tasks in the queue.
     queued: u64,
     samples: Vec<Sample>,
 }
@@ -125,20 +96,11 @@ impl Row<'_> {
     }
 
     fn prepare(&mut self) -> io::Result<()> {
-        let system = self.contender.system();
-        match self.cell.preparation {
-            Preparation::None => {}
-            Preparation::Publish(messages) => {
-                let mut publishers = self.publishers()?;
-                let mut confirmed = 0;
-                while confirmed < messages {
-                    confirmed += publishers.run(None, Duration::from_millis(500))?.confirmed;
-                }
-            }
-            Preparation::Backlog(tasks) => workload::fill(system, tasks)?,
-            Preparation::Drained(tasks) => {
-                workload::fill(system, tasks)?;
-                workload::consume(system, 8, 100, Limits { duration: Duration::MAX, messages: tasks })?;
+        if self.cell.warm_up > 0 {
+            let mut publishers = self.publishers()?;
+            let mut confirmed = 0;
+            while confirmed < self.cell.warm_up {
+                confirmed += publishers.run(None, Duration::from_millis(500))?.confirmed;
             }
         }
         self.contender.settle()?;
@@ -198,7 +160,7 @@ impl Row<'_> {
 /// The gateway, if it can run a cell. It has one node, and neither subscribers nor workers.
 fn gateway<'a>(setup: &'a Setup, cell: &Cell) -> Option<(&'static str, Kind<'a>)> {
     let kind = Kind::Gateway { program: setup.gateway.as_deref()?, valkey: setup.valkey.as_deref()? };
-    let is_supported = cell.layout.nodes == 1 && matches!(cell.work, Work::Post | Work::Js(_) | Work::UnkeyedJs(_));
+    let is_supported = cell.layout.nodes == 1 && matches!(cell.work, Work::Post | Work::Js(_));
     is_supported.then_some(("Gateway and Valkey", kind))
 }
 

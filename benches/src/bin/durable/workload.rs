@@ -17,12 +17,8 @@ const FILL_BATCH: usize = 100;
 pub enum Work {
     /// Each client has one publish of the packages in flight.
     Post,
-    /// Each client has one publish without a key in flight, to the route of the channel.
-    PlainPost,
     /// Each `wrs.js` client keeps this many messages in flight.
     Js(usize),
-    /// Like `Js`, but without keys, which shows what they cost.
-    UnkeyedJs(usize),
     /// Each client has a channel with one subscriber.
     Streams,
     /// Each worker holds this many tasks at a time.
@@ -33,9 +29,7 @@ impl Work {
     pub fn format(self) -> Format {
         match self {
             Work::Post | Work::Streams => Format::Package,
-            Work::PlainPost => Format::Plain { batch: 1 },
             Work::Js(_) => Format::Js,
-            Work::UnkeyedJs(_) => Format::UnkeyedJs,
             Work::Consume(_) => Format::Plain { batch: FILL_BATCH },
         }
     }
@@ -44,21 +38,16 @@ impl Work {
     pub fn label(self, kind: Kind<'_>) -> String {
         let message = match (kind, self) {
             (Kind::Wrs { .. }, Work::Post | Work::Streams) => POST_LABEL,
-            (Kind::Wrs { .. }, Work::PlainPost) => "`POST /channels/ID/messages` with a JWT and 200 B of JSON",
             (Kind::Wrs { .. }, Work::Js(_)) => JS_LABEL,
-            (Kind::Wrs { .. }, Work::UnkeyedJs(_)) => "`wrs.js` publish with a JWT and 200 B of JSON, without its key",
             (Kind::Wrs { .. }, Work::Consume(_)) => "confirmed `ack` on a WebSocket with a JWT",
             (Kind::Gateway { .. }, _) => "the same request as to wrs",
             (Kind::Valkey { .. }, Work::Post | Work::Js(_)) => "`SET NX EX` and `XADD`",
             (Kind::Valkey { .. }, Work::Streams) => "`SET NX EX`, `XADD` and `PUBLISH`",
-            (Kind::Valkey { .. }, Work::PlainPost | Work::UnkeyedJs(_)) => "`XADD`",
             (Kind::Valkey { .. }, Work::Consume(_)) => "`XREADGROUP` and `XACK`",
             (Kind::JetStream { .. }, Work::Post | Work::Streams | Work::Js(_)) => "`HPUB` with `Nats-Msg-Id`",
-            (Kind::JetStream { .. }, Work::PlainPost | Work::UnkeyedJs(_)) => "`PUB`",
             (Kind::JetStream { .. }, Work::Consume(_)) => "pull and confirmed ack",
         };
-        let in_flight =
-            if let Work::Js(count) | Work::UnkeyedJs(count) | Work::Consume(count) = self { count } else { 1 };
+        let in_flight = if let Work::Js(count) | Work::Consume(count) = self { count } else { 1 };
         format!("{message}, {in_flight} in flight")
     }
 }
@@ -87,7 +76,7 @@ impl Publishers {
 
     /// Publishes `rate` messages per second, or as many as possible.
     pub fn run(&mut self, rate: Option<f64>, duration: Duration) -> io::Result<Outcome> {
-        if let Work::Js(window) | Work::UnkeyedJs(window) = self.work {
+        if let Work::Js(window) = self.work {
             return driver::publish_ahead(&mut self.publishers, window, rate, duration);
         }
         let copies = u64::from(self.work == Work::Streams);

@@ -9,7 +9,7 @@ use crate::client::{Channel, Client, connect_narrow, discard, request, upgrade};
 use crate::probe::measure;
 use crate::setup::{FAILOVER, Outcome, SECOND, Setup};
 use crate::transport::{self, Transport};
-use crate::wildcard_fanout::{KEYED, KEYED_LATEST, LATEST, PLAIN, fanout};
+use crate::wildcard_fanout::{KEYED, KEYED_LATEST, PLAIN, fanout};
 use crate::{memory, pusher, storms, users};
 
 type Load = fn(&Setup) -> Outcome;
@@ -38,12 +38,10 @@ const SINGLE: &[(&str, Load)] = &[
     ("memory-history-presence", |setup| memory::own_channels(setup, r#""history":true,"presence":true,"#)),
     ("memory-latest-values", memory::latest_values),
     ("join-pusher", pusher::join),
-    ("wildcard-fanout-plain", |setup| fanout(setup, 100, PLAIN, PLAIN)),
-    ("wildcard-fanout-single", |setup| fanout(setup, 1, KEYED, PLAIN)),
-    ("wildcard-fanout-burst", |setup| fanout(setup, 100, KEYED, PLAIN)),
-    ("wildcard-fanout-history", |setup| fanout(setup, 100, KEYED_LATEST, PLAIN)),
-    ("wildcard-fanout-jetstream-plain", |setup| fanout(setup, 100, KEYED_LATEST, LATEST)),
-    ("wildcard-fanout-jetstream-keyed", |setup| fanout(setup, 100, KEYED_LATEST, KEYED_LATEST)),
+    ("wildcard-fanout-plain", |setup| fanout(setup, PLAIN, PLAIN)),
+    ("wildcard-fanout-keyed", |setup| fanout(setup, KEYED, PLAIN)),
+    ("wildcard-fanout-history", |setup| fanout(setup, KEYED_LATEST, PLAIN)),
+    ("wildcard-fanout-jetstream", |setup| fanout(setup, KEYED_LATEST, KEYED_LATEST)),
     ("wildcard-snapshot", crate::wildcards::snapshot),
     ("wildcard-slow", crate::wildcards::slow),
     ("wildcard-reset", crate::wildcard_storms::reset),

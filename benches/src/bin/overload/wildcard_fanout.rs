@@ -20,7 +20,9 @@ use crate::setup::{Outcome, SECOND, Setup};
 use crate::wildcards::{CHANNELS, channel_of, index_of, namespaces, publish_to_all, wildcard_path};
 
 const SUBSCRIBERS: usize = 10;
-const ROUNDS: usize = 7;
+/// The messages in each write of the publisher.
+const BURST: usize = 100;
+const ROUNDS: usize = 5;
 const SERVER_CORE: Option<usize> = Some(0);
 const LOAD_CORE: Option<usize> = Some(1);
 
@@ -35,7 +37,6 @@ pub struct Work {
 
 pub const PLAIN: Work = Work { has_keys: false, has_history: false };
 pub const KEYED: Work = Work { has_keys: true, has_history: false };
-pub const LATEST: Work = Work { has_keys: false, has_history: true };
 pub const KEYED_LATEST: Work = Work { has_keys: true, has_history: true };
 
 /// A client of wrs or of NATS.
@@ -141,11 +142,11 @@ impl<E: Endpoint> Fanout<E> {
         self.publisher.send(&bytes)
     }
 
-    /// Writes `burst` messages and waits until all subscribers have them, for a second. Returns deliveries per CPU-second.
-    fn measure(&mut self, server: &Server, burst: usize) -> io::Result<f64> {
+    /// Writes [`BURST`] messages and waits until all subscribers have them, for a second. Returns deliveries per CPU-second.
+    fn measure(&mut self, server: &Server) -> io::Result<f64> {
         let (start, cpu, mut delivered) = (Instant::now(), server.process().cpu()?, 0);
         while start.elapsed() < SECOND {
-            let sent = self.next..self.channels.min(self.next + burst);
+            let sent = self.next..self.channels.min(self.next + BURST);
             self.publish(sent.clone())?;
             for subscriber in &mut self.subscribers {
                 let mut received = sent.clone().map(|_| subscriber.receive()).collect::<io::Result<Vec<_>>>()?;
@@ -203,7 +204,7 @@ fn nats_fanout(scratch: &Scratch, channels: usize, work: Work) -> io::Result<(Se
 
 /// 10 wildcard subscribers receive 10,000 channels, from one shard of wrs and from NATS. Both servers run on the same core, and
 /// alternate in each round.
-pub fn fanout(setup: &Setup, burst: usize, in_wrs: Work, in_nats: Work) -> Outcome {
+pub fn fanout(setup: &Setup, in_wrs: Work, in_nats: Work) -> Outcome {
     let channels = setup.scaled(CHANNELS);
     let compare = || {
         let scratch = Scratch::new()?;
@@ -211,11 +212,11 @@ pub fn fanout(setup: &Setup, burst: usize, in_wrs: Work, in_nats: Work) -> Outco
         let (nats, mut theirs) = nats_fanout(&scratch, channels, in_nats)?;
         pin(LOAD_CORE)?;
         // The echo clients cost CPU time, so they run only during the warm-up.
-        let (measurement, _) = measure_with_token(&wrs, 1, API_TOKEN, || ours.measure(&wrs, burst))?;
-        theirs.measure(&nats, burst)?;
+        let (measurement, _) = measure_with_token(&wrs, 1, API_TOKEN, || ours.measure(&wrs))?;
+        theirs.measure(&nats)?;
         let mut rounds = Vec::new();
         for _ in 0..ROUNDS {
-            rounds.push((ours.measure(&wrs, burst)?, theirs.measure(&nats, burst)?));
+            rounds.push((ours.measure(&wrs)?, theirs.measure(&nats)?));
         }
         let column = |value: fn(&(f64, f64)) -> f64, show: fn(f64) -> String| {
             summary(&rounds.iter().map(value).collect::<Vec<_>>(), show).unwrap_or_default()
@@ -225,7 +226,7 @@ pub fn fanout(setup: &Setup, burst: usize, in_wrs: Work, in_nats: Work) -> Outco
         let peer = if in_nats.has_history { "JetStream" } else { "NATS" };
         let to_wrs = if in_wrs.has_keys { JS_LABEL } else { "publish without a key or a receipt" };
         let to_nats = if in_nats.has_keys { "`HPUB` with `Nats-Msg-Id` and an ack" } else { "`PUB`" };
-        let sent = format!("{to_wrs} against {to_nats}, {burst} in flight");
+        let sent = format!("{to_wrs} against {to_nats}, {BURST} in flight");
         Ok((measurement, format!("{ratio} times {peer}: {ours} and {theirs} deliveries per CPU-second ({sent})")))
     };
     // Use a separate thread, so that later loads do not inherit its CPU affinity.

@@ -115,7 +115,7 @@ impl Relay {
     }
 
     pub fn cpu(&self) -> io::Result<Duration> {
-        Ok(self.cluster.cpu()?.into_iter().sum())
+        self.cluster.nodes.iter().map(|node| node.process().cpu()).sum()
     }
 
     /// The bytes of anonymous memory of all nodes, after a pause.
