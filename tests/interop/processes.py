@@ -27,6 +27,15 @@ def installed(program: str) -> str:
     return path
 
 
+def unshared(*options: str) -> list[str]:
+    """The command that runs a program with its own users, mounts and network. It needs no root, and root takes the same path."""
+    command = [installed("unshare"), "--user", "--mount", "--net", *options]
+    done = subprocess.run([*command, "mount", "-t", "tmpfs", "none", "/run"], capture_output=True, text=True, check=False)
+    if done.returncode:
+        pytest.skip(f"This system restricts user namespaces (see tests/README.md): {done.stderr}")
+    return command
+
+
 def recent_releases() -> list[str]:
     """The last two releases, whose servers CI builds. With WRS_TEST_ALL_RELEASES, all that have the packages' streams."""
     commits = (ROOT / "tests/released/RELEASES").read_text().split()

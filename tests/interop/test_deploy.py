@@ -2,8 +2,6 @@
 a network of its own."""
 
 import json
-import os
-import pathlib
 import re
 import shutil
 import socket
@@ -17,7 +15,7 @@ import pytest
 import websockets.sync.client
 import yaml
 from conftest import ROOT
-from processes import Broker, eventually, reserve_port
+from processes import Broker, Process, eventually, reserve_port, unshared
 
 PATIENCE = 20
 
@@ -271,34 +269,23 @@ def test_the_dockerfile_compiles_with_the_required_version_of_rust():
     assert f"/rust:{required}-" in (ROOT / "Dockerfile").read_text()
 
 
-@needs("unshare", "setpriv", "setcap")
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root makes a network and another user")
-def test_an_ordinary_user_listens_on_port_80(binary):
+@needs("setpriv", "setcap")
+@pytest.mark.parametrize(
+    ("bounds", "port", "expected"),
+    [("-all,+net_bind_service", 80, "listening on"), ("-all", 80, "choose a higher port"), ("-all", 8080, "listening on")],
+)
+def test_an_ordinary_user_listens_on_port_80(binary, stack, tmp_path, bounds, port, expected):
     """As in scripts/build-image's image under Podman, where port 80 asks for a capability; and where there is none to be had."""
-    # Not below tmp_path, where others may not look.
-    program = pathlib.Path(f"/tmp/wrs-port-80-{os.getpid()}")
-    shutil.copy(binary, program)
-    try:
-        subprocess.run(["setcap", "cap_net_bind_service=+p", program], check=True)
-        user = ["--reuid", "65532", "--regid", "65532", "--clear-groups", "--inh-caps", "-all", "--bounding-set"]
-        for bounds, port, expected in [("-all,+net_bind_service", 80, True), ("-all", 80, False), ("-all", 8080, True)]:
-            command = ["unshare", "--net", "setpriv", *user, bounds, program]
-            environment = {"WRS_API_PORT": str(port), "WRS_BIND": "0.0.0.0"}
-            process = subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
-            try:
-                said = ""
-                for line in process.stdout:
-                    said += line
-                    if "listening on" in line:
-                        break
-                assert ("listening on" in said) == expected, said
-                assert expected or "choose a higher port" in said, said
-            finally:
-                process.kill()
-                process.wait()
-                process.stdout.close()
-    finally:
-        program.unlink()
+    # The temporary directory may be mounted with `nosuid`, which disables file capabilities. With `noroot`, the kernel treats the
+    # namespace's only user id, 0, like any other.
+    script = f"""
+        mount -t tmpfs none "$1"
+        cp "$0" "$1/wrs"
+        setcap cap_net_bind_service=+p "$1/wrs"
+        exec setpriv --securebits +noroot --inh-caps -all --bounding-set {bounds} "$1/wrs"
+    """
+    command = [*unshared("--map-root-user"), "sh", "-ec", script, binary, tmp_path]
+    Process(stack, command, {"WRS_API_PORT": str(port), "WRS_BIND": "0.0.0.0"}).logged(expected)
 
 
 @needs("promtool")

@@ -17,7 +17,7 @@ import pytest
 import requests
 import trustme
 from gateways import API_TOKEN, BEARER, SECRET, user_token
-from processes import reserve_port
+from processes import installed, reserve_port, unshared
 from tls_client import sync_client_context
 from websockets.sync.client import connect
 
@@ -258,11 +258,14 @@ def test_behind_a_proxy(start, run, site, proxy, below):
         assert ask("/readyz")[0] == 502
 
 
-# Root in a room of its own: what is written to /etc is a copy, and no port is taken. `sudo` is nobody there.
-ROOM = ["unshare", "--mount", "--net", "--pid", "--fork", "--mount-proc"]
+# Mounts private files over those that nginx and the page's commands write to, so `sudo` is not needed.
 FURNISH = """
 set -e
-mount --make-rprivate / && cp -a /etc etc && mount --bind etc /etc && mount -t tmpfs none /run && ip link set lo up
+cp /etc/hosts /etc/ssl/openssl.cnf .
+mount --bind hosts /etc/hosts
+for folder in /etc/ssl /etc/nginx/conf.d /run /var/lib/nginx /var/log/nginx; do mount -t tmpfs none $folder; done
+mv openssl.cnf /etc/ssl
+ip link set lo up
 sudo() { "$@"; }
 mkdir bin && ln -s "$PROGRAM" bin/wrs && PATH=$PWD/bin:$PATH
 nginx && mv relay.conf /etc/nginx/conf.d
@@ -270,8 +273,9 @@ nginx && mv relay.conf /etc/nginx/conf.d
 
 
 def test_the_way_to_a_guarded_relay_behind_nginx(binary, run, tmp_path):
-    if not shutil.which("nginx") or subprocess.run([*ROOM, "true"], capture_output=True, check=False).returncode:
-        pytest.skip("no nginx here, or no rights to try it")
+    installed("nginx")
+    # With the user id 0, nginx would switch to a user that the namespace does not have.
+    isolated = unshared("--map-user=1000", "--map-group=1000", "--keep-caps", "--pid", "--kill-child")
     text = (DOCS / "proxies.md").read_text(encoding="utf-8")
     prepare, serve, talk = re.findall(r"^```sh\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
     (tmp_path / "relay.conf").write_text(examples("proxies.md", "nginx")[0])
@@ -281,7 +285,7 @@ def test_the_way_to_a_guarded_relay_behind_nginx(binary, run, tmp_path):
     typed = f"{FURNISH}{prepare}{configure}{serve}until wrs health; do sleep 0.1; done\n{talk}{refused}\nwait\n"
     clean = {name: value for name, value in os.environ.items() if not name.startswith("WRS_")}
     with (tmp_path / "said").open("w") as said:
-        run(*ROOM, "bash", "-c", typed, env=clean | {"PROGRAM": binary}, stdout=said, stderr=said)
+        run(*isolated, "bash", "-c", typed, env=clean | {"PROGRAM": binary}, stdout=said, stderr=said)
     end = time.monotonic() + SOON
     wanted = ["\nhello, world\n", '"status":401']
     while not all(part in (tmp_path / "said").read_text() for part in wanted):
