@@ -16,7 +16,7 @@ test('Chromium gets a post-quantum key exchange', { skip: withoutChromium }, asy
   const { key, certificate } = createCertificate(folder);
   const browser = await startBrowser();
   t.after(() => browser.close());
-  const node = await startNode({ WRS_SSL: 'true', WRS_SSL_CERT_PATH: certificate, WRS_SSL_KEY_PATH: key });
+  const node = await startNode({ WRS_SHARDS: '2', WRS_SSL: 'true', WRS_SSL_CERT_PATH: certificate, WRS_SSL_KEY_PATH: key });
   t.after(() => node.stop());
 
   const page = await browser.newPage({ ignoreHTTPSErrors: true });

@@ -64,7 +64,7 @@ def publish(server, user, channel):
 
 def test_the_official_library_verifies_requests_with_either_secret(each_binary, stack, backend):
     secrets = {"WRS_AUTHORIZE_SECRET": NEW, "WRS_AUTHORIZE_SECRET_OLD": OLD}
-    server = Server(each_binary, WRS_NAMESPACES=backend.namespaces, **AUTH, **secrets)
+    server = Server(each_binary, WRS_SHARDS="2", WRS_NAMESPACES=backend.namespaces, **AUTH, **secrets)
     stack.callback(server.stop)
     backend.members.add(("ada", "room:1"))
     given = token("ada")
