@@ -207,6 +207,44 @@ def test_kubernetes_manifests_require_the_api_token(binary, start, tmp_path, ove
 
 
 @kustomize()
+@pytest.mark.parametrize("overlay", ["", "base", "shared"])
+def test_kubernetes_pods_limit_their_threads_and_request_their_memory(overlay):
+    (pod,) = (each["spec"]["template"] for each in manifests(overlay).values() if "template" in each["spec"])
+    (container,) = pod["spec"]["containers"]
+    assert "WRS_SHARDS" in {each["name"] for each in container["env"]}
+    assert container["resources"]["requests"]["memory"] == container["resources"]["limits"]["memory"]
+
+
+@kustomize()
+def test_the_kubernetes_restore_fills_the_volume_of_the_first_node(binary, start, stack, tmp_path):
+    objects, nodes = manifests("restore"), manifests("")["StatefulSet", "wrs"]["spec"]
+    (template,) = nodes["volumeClaimTemplates"]
+    claim, pod = objects.pop(("PersistentVolumeClaim", f"{template['metadata']['name']}-wrs-0")), objects.pop(("Pod", "wrs-restore"))
+    assert not objects, "applying the StatefulSet would start the nodes"
+    (container,), (volume,) = pod["spec"]["containers"], pod["spec"]["volumes"]
+    assert (claim["spec"], claim["metadata"]["name"]) == (template["spec"], volume["persistentVolumeClaim"]["claimName"])
+    assert container["image"] == nodes["template"]["spec"]["containers"][0]["image"]
+    assert pod["spec"]["securityContext"] == nodes["template"]["spec"]["securityContext"]
+    assert container["stdin"] and container["stdinOnce"]
+    selector = nodes["selector"]["matchLabels"].items()
+    assert [selector <= each["metadata"]["labels"].items() for each in (claim, pod)] == [True, False]
+
+    token = "api-token" * 8
+    common = {"WRS_AUTH_TOKEN": token, "WRS_AUTH": "true", "WRS_NAMESPACES": '{"log":{"pattern":"pub-sub","durable":true}}'}
+    old = start(WRS_DATA_DIR=str(tmp_path / "old"), **common)
+    eventually(lambda: call(old, "/channels/log:a/messages", token, b"saved")[0] == 200, lambda: "not stored")
+    (tmp_path / "new/lost+found").mkdir(parents=True)
+    mounts = {each["mountPath"]: str(tmp_path / "new") for each in container["volumeMounts"]}
+    settings = {each["name"]: mounts[each["value"]] for each in container["env"]}
+    backup = subprocess.check_output([binary, "backup", "-", "--url", old.http], env=common)
+    subprocess.run([binary, *container["args"]], env=settings, input=backup, check=True)
+    # The first node must become ready while its seeds are absent, because the others start only then.
+    new = start(WRS_SEEDS=f"localhost:{reserve_port(stack)}", WRS_CLUSTER_SIZE="3", **settings, **common)
+    eventually(lambda: call(new, "/readyz")[0] == 200, lambda: call(new, "/readyz"))
+    eventually(lambda: b'"saved"' in call(new, "/channels/log:a/messages?since=all&wait=0", token)[1], lambda: "not restored")
+
+
+@kustomize()
 def test_kubernetes_relays_require_the_api_token_and_share_channels(binary, start, stack):
     objects = manifests("shared")
     assert set(objects) == {(kind, "wrs-shared") for kind in ("Service", "Deployment", "PodDisruptionBudget")}

@@ -5,7 +5,7 @@ metadata:
   labels:
     app.kubernetes.io/name: wrs
 spec:
-  # Keep equal to WRS_CLUSTER_SIZE below.
+  # To scale, change only this number. Any change to the template below restarts all pods.
   replicas: 3
   serviceName: wrs-nodes
   # Start all pods together. A single pod never becomes ready, because bootstrapping needs a majority.
@@ -72,7 +72,7 @@ spec:
               value: "80"
             - name: WRS_DOMAIN
               value: wrs
-            # One DNS name for all nodes, and their number. A majority of them bootstraps the cluster.
+            # One DNS name for all nodes, and their minimum number. Only a bootstrap uses the number, so keep it when you scale.
             - name: WRS_SEEDS
               value: wrs-nodes:4000
             - name: WRS_CLUSTER_SIZE
@@ -104,6 +104,9 @@ spec:
               value: "5000"
             - name: WRS_DRAIN_TIMEOUT
               value: "15000"
+            # Without a CPU limit, the default is one thread for each core of the machine, whatever the pod requests.
+            - name: WRS_SHARDS
+              value: "2"
             - name: WRS_LOG_FORMAT
               value: json
           # Liveness only. A node that has lost its majority recovers without a restart.
@@ -124,7 +127,8 @@ spec:
           resources:
             requests:
               cpu: 250m
-              memory: 128Mi
+              # The default buffers alone can take 576 MiB. A pod that exceeds its request is among the first to be evicted.
+              memory: 1Gi
             limits:
               memory: 1Gi
           securityContext:

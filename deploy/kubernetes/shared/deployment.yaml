@@ -81,6 +81,9 @@ spec:
               value: "5000"
             - name: WRS_DRAIN_TIMEOUT
               value: "15000"
+            # Without a CPU limit, the default is one thread for each core of the machine, whatever the pod requests.
+            - name: WRS_SHARDS
+              value: "2"
             - name: WRS_LOG_FORMAT
               value: json
           # Liveness only. A relay that has lost the engine reconnects without a restart.
@@ -102,7 +105,8 @@ spec:
           resources:
             requests:
               cpu: 250m
-              memory: 128Mi
+              # The default buffers alone can take 576 MiB. A pod that exceeds its request is among the first to be evicted.
+              memory: 1Gi
             limits:
               memory: 1Gi
           securityContext:
