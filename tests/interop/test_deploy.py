@@ -2,8 +2,6 @@
 a network of its own."""
 
 import json
-import os
-import pathlib
 import re
 import shutil
 import socket
@@ -17,7 +15,7 @@ import pytest
 import websockets.sync.client
 import yaml
 from conftest import ROOT
-from processes import Broker, eventually, reserve_port
+from processes import Broker, Process, eventually, reserve_port, unshared
 
 PATIENCE = 20
 
@@ -209,6 +207,44 @@ def test_kubernetes_manifests_require_the_api_token(binary, start, tmp_path, ove
 
 
 @kustomize()
+@pytest.mark.parametrize("overlay", ["", "base", "shared"])
+def test_kubernetes_pods_limit_their_threads_and_request_their_memory(overlay):
+    (pod,) = (each["spec"]["template"] for each in manifests(overlay).values() if "template" in each["spec"])
+    (container,) = pod["spec"]["containers"]
+    assert "WRS_SHARDS" in {each["name"] for each in container["env"]}
+    assert container["resources"]["requests"]["memory"] == container["resources"]["limits"]["memory"]
+
+
+@kustomize()
+def test_the_kubernetes_restore_fills_the_volume_of_the_first_node(binary, start, stack, tmp_path):
+    objects, nodes = manifests("restore"), manifests("")["StatefulSet", "wrs"]["spec"]
+    (template,) = nodes["volumeClaimTemplates"]
+    claim, pod = objects.pop(("PersistentVolumeClaim", f"{template['metadata']['name']}-wrs-0")), objects.pop(("Pod", "wrs-restore"))
+    assert not objects, "applying the StatefulSet would start the nodes"
+    (container,), (volume,) = pod["spec"]["containers"], pod["spec"]["volumes"]
+    assert (claim["spec"], claim["metadata"]["name"]) == (template["spec"], volume["persistentVolumeClaim"]["claimName"])
+    assert container["image"] == nodes["template"]["spec"]["containers"][0]["image"]
+    assert pod["spec"]["securityContext"] == nodes["template"]["spec"]["securityContext"]
+    assert container["stdin"] and container["stdinOnce"]
+    selector = nodes["selector"]["matchLabels"].items()
+    assert [selector <= each["metadata"]["labels"].items() for each in (claim, pod)] == [True, False]
+
+    token = "api-token" * 8
+    common = {"WRS_AUTH_TOKEN": token, "WRS_AUTH": "true", "WRS_NAMESPACES": '{"log":{"pattern":"pub-sub","durable":true}}'}
+    old = start(WRS_DATA_DIR=str(tmp_path / "old"), **common)
+    eventually(lambda: call(old, "/channels/log:a/messages", token, b"saved")[0] == 200, lambda: "not stored")
+    (tmp_path / "new/lost+found").mkdir(parents=True)
+    mounts = {each["mountPath"]: str(tmp_path / "new") for each in container["volumeMounts"]}
+    settings = {each["name"]: mounts[each["value"]] for each in container["env"]}
+    backup = subprocess.check_output([binary, "backup", "-", "--url", old.http], env=common)
+    subprocess.run([binary, *container["args"]], env=settings, input=backup, check=True)
+    # The first node must become ready while its seeds are absent, because the others start only then.
+    new = start(WRS_SEEDS=f"localhost:{reserve_port(stack)}", WRS_CLUSTER_SIZE="3", **settings, **common)
+    eventually(lambda: call(new, "/readyz")[0] == 200, lambda: call(new, "/readyz"))
+    eventually(lambda: b'"saved"' in call(new, "/channels/log:a/messages?since=all&wait=0", token)[1], lambda: "not restored")
+
+
+@kustomize()
 def test_kubernetes_relays_require_the_api_token_and_share_channels(binary, start, stack):
     objects = manifests("shared")
     assert set(objects) == {(kind, "wrs-shared") for kind in ("Service", "Deployment", "PodDisruptionBudget")}
@@ -271,34 +307,23 @@ def test_the_dockerfile_compiles_with_the_required_version_of_rust():
     assert f"/rust:{required}-" in (ROOT / "Dockerfile").read_text()
 
 
-@needs("unshare", "setpriv", "setcap")
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root makes a network and another user")
-def test_an_ordinary_user_listens_on_port_80(binary):
+@needs("setpriv", "setcap")
+@pytest.mark.parametrize(
+    ("bounds", "port", "expected"),
+    [("-all,+net_bind_service", 80, "listening on"), ("-all", 80, "choose a higher port"), ("-all", 8080, "listening on")],
+)
+def test_an_ordinary_user_listens_on_port_80(binary, stack, tmp_path, bounds, port, expected):
     """As in scripts/build-image's image under Podman, where port 80 asks for a capability; and where there is none to be had."""
-    # Not below tmp_path, where others may not look.
-    program = pathlib.Path(f"/tmp/wrs-port-80-{os.getpid()}")
-    shutil.copy(binary, program)
-    try:
-        subprocess.run(["setcap", "cap_net_bind_service=+p", program], check=True)
-        user = ["--reuid", "65532", "--regid", "65532", "--clear-groups", "--inh-caps", "-all", "--bounding-set"]
-        for bounds, port, expected in [("-all,+net_bind_service", 80, True), ("-all", 80, False), ("-all", 8080, True)]:
-            command = ["unshare", "--net", "setpriv", *user, bounds, program]
-            environment = {"WRS_API_PORT": str(port), "WRS_BIND": "0.0.0.0"}
-            process = subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
-            try:
-                said = ""
-                for line in process.stdout:
-                    said += line
-                    if "listening on" in line:
-                        break
-                assert ("listening on" in said) == expected, said
-                assert expected or "choose a higher port" in said, said
-            finally:
-                process.kill()
-                process.wait()
-                process.stdout.close()
-    finally:
-        program.unlink()
+    # The temporary directory may be mounted with `nosuid`, which disables file capabilities. With `noroot`, the kernel treats the
+    # namespace's only user id, 0, like any other.
+    script = f"""
+        mount -t tmpfs none "$1"
+        cp "$0" "$1/wrs"
+        setcap cap_net_bind_service=+p "$1/wrs"
+        exec setpriv --securebits +noroot --inh-caps -all --bounding-set {bounds} "$1/wrs"
+    """
+    command = [*unshared("--map-root-user"), "sh", "-ec", script, binary, tmp_path]
+    Process(stack, command, {"WRS_API_PORT": str(port), "WRS_BIND": "0.0.0.0"}).logged(expected)
 
 
 @needs("promtool")
