@@ -148,6 +148,15 @@ groups:
         annotations:
           summary: "Tasks are waiting in {{ $labels.queue }}, which has no workers"
           action: "Start the workers, or check their logs and tokens. If they are stopped on purpose, pause the queue."
+      # A hung handler keeps its lease, so its queue still has a worker. The metric is 0 during a pause, and while `rate` holds tasks back.
+      - alert: WrsQueueStalled
+        expr: |
+          max by (job, queue) (wrs_queue_stalled_seconds) > 300
+          unless on (job, queue) ALERTS{alertname="WrsQueueWithoutWorkers", alertstate="firing"}
+        for: 1m
+        annotations:
+          summary: "Tasks are ready in {{ $labels.queue }}, but none has started or succeeded for {{ $value | humanizeDuration }}"
+          action: "A task may have hung. The console lists the leased tasks with their workers and running times. Restart that worker, or add workers if the tasks are just slow."
       # A node counts the runs of an outage before its first scrape, where `increase` cannot see them.
       # So any count alerts on a node that has just restarted or appeared.
       - alert: WrsScheduleMissed

@@ -52,6 +52,43 @@ tests:
     alert_rule_test:
       - {eval_time: 4m, alertname: WrsQueueWithoutWorkers, exp_alerts: *without-workers}
 
+  - name: a hung queue alerts until it moves, but neither a slow one nor one that already alerts for its lack of workers
+    interval: 1m
+    input_series:
+      - {series: 'wrs_queue_stalled_seconds{instance="a",queue="jobs:hung"}', values: 0+60x8 0 0}
+      - {series: 'wrs_queue_oldest_ready_seconds{instance="a",queue="jobs:hung"}', values: 0+60x10}
+      - {series: 'wrs_queue_paused{instance="a",queue="jobs:hung"}', values: 0x10}
+      - {series: 'wrs_queue_waiting_workers{instance="a",queue="jobs:hung"}', values: 0x10}
+      - {series: 'wrs_queue_tasks{instance="a",queue="jobs:hung",state="leased"}', values: 1x10}
+      - {series: 'wrs_queue_stalled_seconds{instance="a",queue="jobs:slow"}', values: 0+60x4 0+60x5}
+      - {series: 'wrs_queue_oldest_ready_seconds{instance="a",queue="jobs:slow"}', values: 0+60x10}
+      - {series: 'wrs_queue_paused{instance="a",queue="jobs:slow"}', values: 0x10}
+      - {series: 'wrs_queue_waiting_workers{instance="a",queue="jobs:slow"}', values: 0x10}
+      - {series: 'wrs_queue_tasks{instance="a",queue="jobs:slow",state="leased"}', values: 1x10}
+      - {series: 'wrs_queue_stalled_seconds{instance="a",queue="jobs:unattended"}', values: 0+60x10}
+      - {series: 'wrs_queue_oldest_ready_seconds{instance="a",queue="jobs:unattended"}', values: 0+60x10}
+      - {series: 'wrs_queue_paused{instance="a",queue="jobs:unattended"}', values: 0x10}
+      - {series: 'wrs_queue_waiting_workers{instance="a",queue="jobs:unattended"}', values: 0x10}
+      - {series: 'wrs_queue_tasks{instance="a",queue="jobs:unattended",state="leased"}', values: 0x10}
+    alert_rule_test:
+      - {eval_time: 6m, alertname: WrsQueueStalled, exp_alerts: []}
+      - eval_time: 7m
+        alertname: WrsQueueStalled
+        exp_alerts: &stalled
+          - exp_labels: {queue: "jobs:hung"}
+            exp_annotations:
+              summary: "Tasks are ready in jobs:hung, but none has started or succeeded for 7m 0s"
+              action: "A task may have hung. The console lists the leased tasks with their workers and running times. Restart that worker, or add workers if the tasks are just slow."
+      - {eval_time: 9m, alertname: WrsQueueStalled, exp_alerts: []}
+
+  - name: the alert for a hung queue continues on a new storage leader
+    interval: 1m
+    input_series:
+      - {series: 'wrs_queue_stalled_seconds{instance="a",queue="jobs:hung"}', values: 0+60x6 stale}
+      - {series: 'wrs_queue_stalled_seconds{instance="b",queue="jobs:hung"}', values: _x7 420}
+    alert_rule_test:
+      - {eval_time: 7m, alertname: WrsQueueStalled, exp_alerts: *stalled}
+
   - name: a missed run alerts for ten minutes
     interval: 1m
     input_series:
