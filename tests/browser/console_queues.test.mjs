@@ -1,4 +1,4 @@
-// Operating work queues with only the console: finding problems, pausing, running tasks early, and schedules.
+// Operating work queues with only the console: finding problems, tasks and results, pausing, running tasks early, and schedules.
 
 import assert from 'node:assert/strict';
 import { mkdtempSync, rmSync } from 'node:fs';
@@ -12,7 +12,10 @@ import { PATIENCE_MS, SETTINGS, call, manage, sign } from './users.mjs';
 
 const MARKUP = '<img src=x onerror="document.title=1"><b>&amp;</b>';
 const ATTENTION = 'Queues that need attention';
-const NAMESPACES = { jobs: { pattern: 'work-queue', queue: { attempts: 1, concurrency: 20, rate: '600/1m' } } };
+const NAMESPACES = {
+  jobs: { pattern: 'work-queue', queue: { attempts: 1, concurrency: 20, rate: '600/1m' } },
+  kept: { pattern: 'work-queue', queue: { keep: '2d' } },
+};
 const SCHEDULES = { leap: { queue: 'jobs:reports', cron: '0 3 29 2 *', timezone: 'Europe/Berlin', data: { report: MARKUP } } };
 
 const soon = (read, wanted) => eventually(read, wanted, PATIENCE_MS);
@@ -31,8 +34,8 @@ describe('work queues in the console', { skip: withoutChromium }, () => {
   });
   after(async () => { await browser?.close(); await node?.stop(); rmSync(folder, { recursive: true }); });
 
-  async function openConsole(t, view, allowed) {
-    const { page, leave } = await visit(browser, node.origin, `/?auth=${SETTINGS.WRS_AUTH_TOKEN}`, { allowed, timezoneId: 'UTC' });
+  async function openConsole(t, view, allowed, width = 1280) {
+    const { page, leave } = await visit(browser, node.origin, `/?auth=${SETTINGS.WRS_AUTH_TOKEN}`, { allowed, width, timezoneId: 'UTC' });
     t.after(async () => { await page.unrouteAll({ behavior: 'ignoreErrors' }); await leave(); });
     page.setDefaultTimeout(PATIENCE_MS);
     // Views refresh every few seconds, and the tests would spend most of their time waiting for that.
@@ -50,6 +53,11 @@ describe('work queues in the console', { skip: withoutChromium }, () => {
       totals: () => page.locator('[aria-label=Totals] strong').allTextContents(),
       counts: () => page.locator('.states .count').allTextContents(),
       legend: (chart) => page.locator(`.chart[aria-label="${chart}"] dd`).allTextContents(),
+      text: (title) => page.getByRole('region', { name: title }).locator('.task-text').textContent(),
+      async find(id) {
+        await page.getByLabel('Task id').fill(id);
+        await page.getByRole('button', { name: 'Find' }).click();
+      },
       async change(button, action = button) {
         await page.getByRole('button', { name: button }).click();
         await page.getByRole('dialog').getByRole('button', { name: action }).click();
@@ -65,7 +73,7 @@ describe('work queues in the console', { skip: withoutChromium }, () => {
         assert.equal(await page.locator('#view img, #view b').count(), 0);
         await page.setViewportSize({ width: 360, height: 740 });
         assert.ok(await noSidewaysScroll(page), `${page.url()} is wider than a phone`);
-        await page.setViewportSize({ width: 1280, height: 900 });
+        await page.setViewportSize({ width, height: 900 });
       },
     };
   }
@@ -78,6 +86,94 @@ describe('work queues in the console', { skip: withoutChromium }, () => {
     t.after(stop);
     return stop;
   }
+
+  // Adds a task to a queue without ready ones, and leases it.
+  async function start(queue, data, worker) {
+    await relay.publish(queue, data);
+    return (await manage(node, 'POST', `/channels/${queue}/leases?for=1h&worker=${encodeURIComponent(worker)}`))[0];
+  }
+
+  async function finish(queue, data, ack) {
+    const { cursor, lease } = await start(queue, data, MARKUP);
+    await manage(node, 'POST', `/channels/${queue}/leases/${lease}/ack`, ack);
+    return cursor;
+  }
+
+  for (const width of [1280, 360]) {
+    test(`at ${width} pixels, an operator follows the overview to a hung task and cancels it`, async (t) => {
+      const queue = `kept:ocr-${width}`;
+      const hung = await start(queue, 'huge.pdf', MARKUP);
+      await start(queue, 'small.pdf', 'w'.repeat(64));
+      // The extension makes it the last in the server's list.
+      await manage(node, 'POST', `/channels/${queue}/leases/${hung.lease}/extend?for=2h`);
+      await relay.publish(queue, 'waiting.pdf');
+      const { page, cells, fact, change, pretend, showsOnlyText } = await openConsole(t, 'overview', undefined, width);
+      t.after(() => manage(node, 'DELETE', `/channels/${queue}`));
+      const { startedAt } = await manage(node, 'GET', `/channels/${queue}/tasks/${hung.cursor}`);
+      await page.evaluate((now) => { Date.now = () => now; }, startedAt + 600000);
+      for (const path of ['/channels', `/channels/${queue}`]) await pretend(path, ({ stalledFor }) => ({ stalledFor: stalledFor > 0 ? 301000 : 299000 }));
+      await soon(() => cells(ATTENTION, 'Queue'), [queue]);
+      await page.getByRole('link', { name: 'no progress for 5 min' }).click();
+      await page.getByText('A leased task may have hung.').waitFor();
+      await soon(() => cells('Leased tasks', 'Worker'), [MARKUP, 'w'.repeat(64)]);
+      assert.match((await cells('Leased tasks', 'Running for'))[0], /^10 min/);
+      await showsOnlyText();
+
+      await page.getByRole('button', { name: 'Cancel all leased tasks' }).click();
+      assert.deepEqual(await page.getByRole('dialog').getByRole('button').allTextContents(), ['Go back', 'Cancel these tasks']);
+      await page.getByRole('button', { name: 'Go back' }).click();
+      await page.getByRole('link', { name: hung.cursor }).click();
+      assert.deepEqual(await Promise.all(['State', 'Worker', 'Running for'].map(fact)), ['leased', MARKUP, '10 min']);
+      await showsOnlyText();
+      await change('Cancel');
+      await soon(() => fact('State'), 'cancelled');
+      assert.equal(await page.locator('#view button').count(), 0);
+    });
+
+    test(`at ${width} pixels, an operator finds a result and shares its address`, async (t) => {
+      const queue = `kept:reports-${width}`;
+      const result = JSON.stringify({ title: MARKUP, rows: 'x'.repeat(400) });
+      const cursor = await finish(queue, 'sales', `{"result":${result}}`);
+      await Promise.all(Array.from({ length: 25 }, () => relay.publish(queue, 'later')));
+      await manage(node, 'POST', `/channels/${queue}/tasks/all/cancel?state=ready`);
+      const { page, cells, text, find, showsOnlyText } = await openConsole(t, 'queues', /status of 404/, width);
+      await page.getByRole('link', { name: queue }).click();
+      await page.getByRole('button', { name: 'Finished last 2 d' }).click();
+      await soon(() => page.locator('td[data-title=Finished] .badge').allTextContents(), Array(25).fill('cancelled'));
+      assert.equal(await page.getByRole('button', { name: 'Cancel' }).count(), 0);
+      await page.getByRole('button', { name: 'Next' }).click();
+      await soon(() => cells('Finished tasks', 'Result'), [`${result.slice(0, 300)}…`]);
+      await showsOnlyText();
+
+      await find(MARKUP);
+      await page.getByText("That is not a task's id.").waitFor();
+      await showsOnlyText();
+      await find('q8Zt1LmC-7');
+      await page.getByText('it was never in this queue. This queue keeps finished tasks for up to 2 d.').waitFor();
+      await find(` "${cursor}" `);
+      assert.deepEqual([await text('Result'), await text('Data')], [result, 'sales']);
+      await showsOnlyText();
+
+      const colleague = await visit(browser, node.origin, `/${new URL(page.url()).hash}`, { width, allowed: /status of 401/ });
+      t.after(colleague.leave);
+      await colleague.page.getByLabel('API token').fill(SETTINGS.WRS_AUTH_TOKEN);
+      await colleague.page.keyboard.press('Enter');
+      await colleague.page.getByText(result).waitFor();
+    });
+  }
+
+  test('results are shown as they were sent, and differ from missing and omitted ones', async (t) => {
+    const results = ['null', '0', 'false', '""', '12345678901234567891', '{"result":[1.0,{"result":"},\\"\\\\"}],"2":[]}'];
+    for (const result of results) await finish('kept:values', '{"result":1}', `{"result":${result}}`);
+    const none = await finish('kept:values', 'result');
+    const omitted = await finish('kept:values', 'large', JSON.stringify({ result: 'x'.repeat(16384) }));
+    const { open, cells, text } = await openConsole(t, 'channel?id=kept:values&state=finished');
+    await soon(() => cells('Finished tasks', 'Result'), [...results, '–', 'omitted'].reverse());
+    for (const [id, explanation] of [[none, 'sent no result'], [omitted, 'was omitted']]) {
+      await open(`task?queue=kept:values&id=${id}`);
+      await soon(async () => (await text('Result')).includes(explanation), true);
+    }
+  });
 
   test('an operator finds a failing queue, reads the stack, pauses, retries the dead letters after a fix, and resumes', async (t) => {
     // The worker logs each failure.
@@ -158,6 +254,17 @@ describe('work queues in the console', { skip: withoutChromium }, () => {
     await change('Pause');
     await page.getByRole('button', { name: 'Resume' }).waitFor();
     assert.equal(await fact('Workers'), 'busy with 1 task');
+
+    // The address of a task does not carry the queue's token.
+    await page.getByRole('button', { name: /^Leased/ }).click();
+    await page.getByRole('table', { name: 'Leased tasks' }).getByRole('link').click();
+    assert.equal(await fact('State'), 'leased');
+    await page.reload();
+    await paste(sign('ada'));
+    await page.getByRole('region', { name: 'Channel token required' }).locator('.notice:not(:empty)').waitFor();
+    await paste(token);
+    await change('Cancel');
+    await page.getByRole('region', { name: 'Task not found' }).getByText('This queue does not keep finished tasks.').waitFor();
   });
 
   test('schedules are listed with their next runs and their last tasks', async (t) => {

@@ -1,6 +1,7 @@
 // One channel, with its messages, presence and webhooks, or with its tasks.
 
-import { describe, hasStatus, path, request } from './api.js';
+import { describe, path, request } from './api.js';
+import { lacksToken, tokenForm } from './channel_token.js';
 import { clientCount, expiry } from './channels.js';
 import { html, update } from './dom.js';
 import { NONE, counted, duration, exact } from './format.js';
@@ -12,9 +13,9 @@ import { queueActivity } from './queue_activity.js';
 import { pauseButton } from './queue_pause.js';
 import { oldestReady, workers } from './queue_state.js';
 import { address } from './route.js';
-import { canRead, channelTokens, requiresToken } from './session.js';
+import { canRead, channelTokens } from './session.js';
 import { channelWebhooks } from './webhooks.js';
-import { card, channelLink, code, field, heading, notice } from './widgets.js';
+import { card, channelLink, code, definitions, heading, notice } from './widgets.js';
 
 /** @import { Channel } from './channels.js' */
 
@@ -56,26 +57,7 @@ function facts(channel) {
   // Only the workers on a WebSocket are clients, so a queue's count matters only for its limit.
   const clients = (!queue || clientLimit >= 0) && { Clients: clientCount(channel) };
   const entries = { Id: code(id), Pattern: pattern, ...collects, ...clients, ...storage(channel), 'Expires in': expiry(channel) };
-  return Object.entries(entries).map(([term, value]) => html('div', {}, html('dt', {}, term), html('dd', {}, value)));
-}
-
-/**
- * @param {string} problem Why the last token was refused.
- * @param {(token: string) => void} onToken
- */
-function tokenForm(problem, onToken) {
-  const input = html('input', { type: 'password', required: true, autocomplete: 'off' });
-  const status = notice();
-  status.show(problem);
-  /** @param {Event} event */
-  const submit = (event) => {
-    event.preventDefault();
-    onToken(input.value.trim());
-  };
-  const why = requiresToken() ? 'The API token has no rights on a channel without a name.' : 'Only those who have a token of this channel can read it.';
-  return card('Channel token required',
-    html('p', { class: 'hint' }, `${why} Paste its token to see its contents. The token is forgotten when you reload the page.`),
-    status.element, html('form', { class: 'inline', submit }, field('Channel token', input), html('button', { class: 'primary' }, 'Open')));
+  return definitions(entries);
 }
 
 /**
@@ -153,13 +135,13 @@ export function showChannel(root, params, signal) {
     else if (!canRead(channel)) askForToken();
     else if (!channel.queue) body.replaceChildren(...contents(channel, own, onError));
     else {
-      tasks = taskCard(own, channel.id, channelTokens.get(label), params, { onChange: refresh, onError });
+      tasks = taskCard(own, channel, channelTokens.get(label), params, { onChange: refresh, onError });
       body.replaceChildren(tasks.element, channelWebhooks(own, channel));
     }
   }
 
   /** @param {unknown} error */
-  const needsToken = (error) => hasStatus(error, 401, 403) && (channelTokens.has(label) || !requiresToken());
+  const needsToken = (error) => lacksToken(label, error);
 
   const refresh = poll(signal, async (signal) => {
     /** @type {{ data: Channel }} */

@@ -26,7 +26,8 @@ export function toast(text) {
 export function confirmChange({ title, content, action, isHarmless = false, run }) {
   const failure = html('p', { class: 'notice', role: 'alert' });
   const confirm = html('button', { class: isHarmless ? 'primary' : 'danger' }, action);
-  const cancel = html('button', { type: 'button', autofocus: !isHarmless, click: () => dialog.close() }, 'Cancel');
+  // "Cancel" and "Close" are also changes that a dialog can ask about.
+  const back = html('button', { type: 'button', autofocus: !isHarmless, click: () => dialog.close() }, 'Go back');
   /** @param {Event} event */
   const submit = async (event) => {
     event.preventDefault();
@@ -40,7 +41,7 @@ export function confirmChange({ title, content, action, isHarmless = false, run 
       confirm.ariaDisabled = null;
     }
   };
-  const form = html('form', { submit }, html('h2', { id: 'dialog-title' }, title), ...content, failure, html('div', { class: 'buttons' }, cancel, confirm));
+  const form = html('form', { submit }, html('h2', { id: 'dialog-title' }, title), ...content, failure, html('div', { class: 'buttons' }, back, confirm));
   const dialog = html('dialog', { class: 'panel', 'aria-labelledby': 'dialog-title', close: () => dialog.remove() }, form);
   byId('view').append(dialog);
   dialog.showModal();

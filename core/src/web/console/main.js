@@ -17,6 +17,7 @@ import { showRefusals } from './refusals.js';
 import { address, currentRoute } from './route.js';
 import { apiToken, isSignedOut, onSessionChange, requiresToken } from './session.js';
 import { setUpSignIn, signOut } from './sign_in.js';
+import { showTask } from './task.js';
 import { showWebhooks } from './webhooks.js';
 import { heading } from './widgets.js';
 import { showWildcard } from './wildcard.js';
@@ -29,6 +30,7 @@ const VIEWS = [
   { name: 'wildcard', title: 'Watch a pattern', show: showWildcard, tab: 'channels', needsToken: true },
   { name: 'pusher-channel', title: 'Pusher channel', show: showPusherChannel, tab: 'channels', needsToken: true },
   { name: 'queues', title: 'Queues', show: showQueues },
+  { name: 'task', title: 'Task', show: showTask, tab: 'queues' },
   { name: 'namespaces', title: 'Namespaces', show: showNamespaces, needsToken: true },
   { name: 'connections', title: 'Connections', show: showConnections, needsToken: true },
   { name: 'refusals', title: 'Refusals', show: showRefusals, needsToken: true },

@@ -3,64 +3,32 @@
 import { path, request } from './api.js';
 import { confirmChange } from './dialog.js';
 import { html, update } from './dom.js';
-import { NONE, counted, date, duration, exact, timestamp, truncated } from './format.js';
+import { NONE, date, duration, exact, truncated } from './format.js';
 import { filters, liveList, searchInput } from './list.js';
-import { saveParams } from './route.js';
+import { address, saveParams } from './route.js';
 import { Table } from './table.js';
-import { badge, card, code, field, rowButton } from './widgets.js';
+import { plural, stateButtons, taskButtons } from './task_actions.js';
+import { requestTasks } from './task_requests.js';
+import { taskSearch } from './task_search.js';
+import { failure, fromNow, retention, runningTime, stateBadge, taskResult } from './task_state.js';
+import { badge, card, code, field } from './widgets.js';
 
-/**
- * @typedef {object} Task
- * @property {string} cursor
- * @property {number} attempts
- * @property {number} time
- * @property {string} type
- * @property {string} data
- * @property {string} [reason]
- * @property {number} [due]
- * @property {number} [deadline]
- * @property {string} [error]
- * @property {number | null} [failedAt] Null after an expired lease or a disconnect.
- * @property {string} [stack]
- * @property {string} [group]
- * @property {string} [user]
- * @property {string} [name]
- */
+/** @import { Task } from './task_requests.js' */
 /** @typedef {keyof typeof STATES} State */
-/** @typedef {keyof typeof ACTIONS} Action */
 
 const PAGE_SIZE = 25;
-/** Longer tasks are truncated. */
+/** The server orders leases by their end, so a hung task can be on any page. Most queues fit on one of this size. */
+const LEASED_PAGE_SIZE = 250;
+/** Longer tasks and results are truncated. */
 const CHARACTERS_MAX = 300;
-/** A million tasks are cancelled in many steps. */
-const CHANGE_TIMEOUT_MS = 600000;
 const STATES = {
   ready: { label: 'Ready', hint: 'These wait for a worker, and run in this order.' },
   delayed: { label: 'Delayed', hint: 'These wait for their delay or backoff.' },
   blocked: { label: 'Blocked', hint: 'These wait for earlier tasks of their group.' },
-  leased: { label: 'Leased', hint: 'Workers have these now.' },
+  leased: { label: 'Leased', hint: 'Workers have these now. Each page starts with the task that has run longest.' },
   dead: { label: 'Dead', hint: 'These have failed for good, and stay until you retry or discard them.' },
+  finished: { label: 'Finished', hint: 'These have succeeded, or were cancelled or replaced. The newest is first.' },
 };
-const ACTIONS = {
-  retry: { label: 'Retry', confirm: 'Retry', effect: 'Workers will get each task again, with no attempts used.', result: 'Retried' },
-  discard: { label: 'Discard', confirm: 'Discard', effect: 'A discarded task is deleted and cannot be restored.', result: 'Discarded' },
-  cancel: { label: 'Cancel', confirm: 'Delete', effect: 'A cancelled task is deleted and cannot be restored. A worker that has it loses its lease.', result: 'Cancelled' },
-};
-
-/**
- * @param {State} state
- * @param {string} [group]
- */
-const plural = (state, group) => `${state === 'dead' ? 'dead letters' : `${state} tasks`}${group ? ` of group ${group}` : ''}`;
-
-/** @param {Task} task */
-function failure({ error, failedAt, stack }) {
-  return [
-    error && html('bdi', { class: 'task-error' }, error),
-    typeof failedAt === 'number' && html('small', {}, `Failed ${timestamp(failedAt)}`),
-    stack && html('details', { class: 'task-stack' }, html('summary', {}, 'Stack trace'), html('pre', { tabindex: '0' }, stack)),
-  ];
-}
 
 /** @param {Task} task */
 function content(task) {
@@ -69,39 +37,44 @@ function content(task) {
   return html('div', {}, code(truncated(data, CHARACTERS_MAX)), ...notes.map((note) => note && html('small', {}, note)), ...failure(task));
 }
 
-/** @param {number} [time] */
-const fromNow = (time = 0) => `in ${duration(time - Date.now())}`;
-
-/** @type {Partial<Record<State, import('./table.js').Column<Task>>>} */
+/** @type {Partial<Record<State, import('./table.js').Column<Task>[]>>} */
 const DETAILS = {
-  delayed: { title: 'Due', cell: ({ due }) => fromNow(due) },
-  leased: { title: 'Lease ends', cell: ({ deadline }) => fromNow(deadline) },
-  dead: { title: 'Reason', cell: ({ reason = '' }) => badge(reason, 'bad') },
+  delayed: [{ title: 'Due', cell: ({ due }) => fromNow(due) }],
+  leased: [
+    { title: 'Worker', cell: ({ worker }) => code(worker) },
+    { title: 'Running for', cell: (task) => html('span', {}, runningTime(task), html('small', {}, `Lease ends ${fromNow(task.deadline)}`)) },
+  ],
+  dead: [{ title: 'Reason', cell: ({ reason = '' }) => badge(reason, 'bad') }],
+  finished: [{ title: 'Finished', cell: (task) => html('span', {}, task.finishedAt ? date(task.finishedAt) : NONE, html('small', {}, stateBadge(task))) }],
 };
+
+/** @param {Task[]} tasks A lease without a start is from before the server recorded starts, and so is the oldest. */
+const longestRunningFirst = (tasks) => tasks.sort((a, b) => (a.startedAt ?? 0) - (b.startedAt ?? 0));
 
 /**
  * @param {AbortSignal} signal
- * @param {string} id The channel's id.
+ * @param {import('./channels.js').Channel} channel
  * @param {string | undefined} token The channel's token.
  * @param {URLSearchParams} params The view's parameters, of which `state` and `group` select the list.
  * @param {object} callbacks
  * @param {() => void} callbacks.onChange
  * @param {(error: unknown) => void} callbacks.onError
  */
-export function taskCard(signal, id, token, params, { onChange, onError }) {
+export function taskCard(signal, channel, token, params, { onChange, onError }) {
+  const { id } = channel;
+  const label = channel.name ?? id;
   const states = /** @type {State[]} */ (Object.keys(STATES));
-  const counts = states.map(() => html('span', { class: 'count' }, NONE));
+  const counts = states.map((state) => html('span', { class: state === 'finished' ? 'kept' : 'count' }, NONE));
   const tabs = states.map((state, index) => html('button', { type: 'button', class: state, click: () => select(state) }, STATES[state].label, ' ', counts[index]));
   const body = html('div');
+  const kept = html('span');
   let shown = new AbortController();
   let refresh = () => {};
 
-  /** @param {string} result */
-  function changed(result) {
-    refresh();
-    onChange();
-    return result;
-  }
+  const queue = { id, token, onChange() { refresh(); onChange(); } };
+
+  /** @param {string} cursor */
+  const taskLink = (cursor) => html('a', { class: 'nowrap', href: address('task', { queue: label, id: cursor }) }, cursor);
 
   function add() {
     const data = html('textarea', { rows: '4', required: true, autofocus: true, spellcheck: 'false' });
@@ -118,49 +91,9 @@ export function taskCard(signal, id, token, params, { onChange, onError }) {
         const query = { token, group: group.value.trim(), delay: delay.value.trim(), replace: replace.checked ? 'true' : undefined };
         /** @type {{ data: { cursor: string } }} */
         const receipt = await request(path('channels', id, 'messages'), { method: 'POST', query, text: data.value });
-        return changed(`Added task ${receipt.data.cursor}.`);
+        queue.onChange();
+        return `Added task ${receipt.data.cursor}.`;
       },
-    });
-  }
-
-  /** @param {string} cursor A task that waits for its delay or backoff. */
-  function runButton(cursor) {
-    return rowButton('Run now', `task ${cursor}`, () => confirmChange({
-      title: `Run task ${cursor} now?`,
-      content: [html('p', {}, "Its delay or backoff ends. The order of its group, a pause and the queue's limits still apply.")],
-      action: 'Run now',
-      isHarmless: true,
-      async run() {
-        await request(path('channels', id, 'tasks', cursor, 'run'), { method: 'POST', query: { token } });
-        return changed(`Task ${cursor} is no longer delayed.`);
-      },
-    }));
-  }
-
-  /**
-   * @param {State} state
-   * @param {string} cursor A task, or `all`.
-   * @param {string} [group] Limits `all`.
-   */
-  function buttons(state, cursor, group) {
-    const isAll = cursor === 'all';
-    /** @type {Action[]} */
-    const actions = state === 'dead' ? ['retry', 'discard'] : ['cancel'];
-    return actions.map((action) => {
-      const { confirm, effect, result } = ACTIONS[action];
-      const [label, subject] = isAll ? [`${ACTIONS[action].label} all`, plural(state, group)] : [ACTIONS[action].label, `task ${cursor}`];
-      const resource = path('channels', id, action === 'cancel' ? 'tasks' : 'dead', cursor, action);
-      const query = { token, group, state: isAll && action === 'cancel' ? state : undefined };
-      return rowButton(label, subject, () => confirmChange({
-        title: `${label} ${subject}?`,
-        content: [html('p', {}, effect)],
-        action: confirm,
-        async run() {
-          /** @type {{ data: { count: number } }} */
-          const { data } = await request(resource, { method: 'POST', query, timeout: CHANGE_TIMEOUT_MS });
-          return changed(`${result} ${counted(data.count, 'task')}.`);
-        },
-      }));
     });
   }
 
@@ -169,29 +102,35 @@ export function taskCard(signal, id, token, params, { onChange, onError }) {
     shown.abort();
     shown = new AbortController();
     for (const [index, tab] of tabs.entries()) tab.ariaPressed = String(states[index] === state);
-    const details = DETAILS[state];
+    const isFinished = state === 'finished';
+    const size = state === 'leased' ? LEASED_PAGE_SIZE : PAGE_SIZE;
     const group = params.get('group') || undefined;
     /** @type {Table<Task>} */
     const table = new Table(`${STATES[state].label} tasks`, ({ cursor }) => cursor, [
       { title: 'Task', kind: 'wide', cell: content },
       { title: 'Group', cell: ({ group }) => code(group) },
-      { title: 'Added', cell: ({ time, cursor }) => html('span', {}, date(time), html('small', {}, cursor)) },
-      ...(details ? [details] : []),
+      { title: 'Added', cell: ({ time, cursor }) => html('span', {}, date(time), html('small', {}, taskLink(cursor))) },
+      ...DETAILS[state] ?? [],
       { title: 'Attempts', kind: 'number', cell: ({ attempts }) => exact(attempts) },
-      { title: 'Actions', kind: 'actions', cell: ({ cursor, due }) => html('div', { class: 'buttons' }, Boolean(due) && runButton(cursor), ...buttons(state, cursor)) },
+      isFinished
+        ? { title: 'Result', kind: 'wide', cell: (task) => taskResult(task, CHARACTERS_MAX) }
+        : { title: 'Actions', kind: 'actions', cell: (task) => taskButtons(queue, { ...task, state }) },
     ]);
-    const all = html('div', { class: 'buttons', hidden: true }, ...buttons(state, 'all', group));
+    const all = html('div', { class: 'buttons', hidden: true }, ...isFinished ? [] : stateButtons(queue, state, 'all', group));
     // Dead letters have a route of their own, which also works while a node runs an older version.
     const [resource, filter] = state === 'dead' ? ['dead', {}] : ['tasks', { state }];
     /** @type {string | undefined} */
     let next;
     const list = liveList(table, AbortSignal.any([signal, shown.signal]), {
-      size: PAGE_SIZE,
+      size,
+      arrange: state === 'leased' ? longestRunningFirst : undefined,
       after: () => next,
-      empty: () => `There are no ${plural(state, group)}.`,
+      // The server examines a limited number of tasks for each page of a group.
+      empty: () => next ? `This page has no ${plural(state, group)}, but the next ones may.` : `There are no ${plural(state, group)}.`,
       async load({ after }, signal) {
-        /** @type {{ data: Task[], group?: string, next?: string | null }} */
-        const response = await request(path('channels', id, resource), { query: { ...filter, group, after, limit: PAGE_SIZE, token }, signal }).catch((error) => {
+        /** @type {Promise<{ data: Task[], group?: string, next?: string | null }>} */
+        const page = requestTasks(path('channels', id, resource), { query: { ...filter, group, after, limit: size, token }, signal });
+        const response = await page.catch((error) => {
           onError(error);
           throw error;
         });
@@ -202,7 +141,8 @@ export function taskCard(signal, id, token, params, { onChange, onError }) {
       },
     });
     refresh = list.refresh;
-    body.replaceChildren(html('div', { class: 'state-head' }, html('p', { class: 'hint' }, STATES[state].hint), all), list.element);
+    const hint = html('p', { class: 'hint' }, STATES[state].hint, ' ', isFinished && kept);
+    body.replaceChildren(html('div', { class: `state-head ${state}` }, hint, all), list.element);
   }
 
   /** @param {State} state */
@@ -217,10 +157,17 @@ export function taskCard(signal, id, token, params, { onChange, onError }) {
   const form = filters(params, signal, showSelected, { 'Only this group': searchInput('group', 'Exact name', '[\\w\\-.@\\|=+~:]+') });
   const tools = html('div', { class: 'tools' }, html('button', { type: 'button', class: 'small', click: add }, 'Add a task'));
   return {
-    element: card('Tasks', tools, html('div', { class: 'states', role: 'group', 'aria-label': 'State' }, ...tabs), form, body),
+    element: card('Tasks', tools, html('div', { class: 'states', role: 'group', 'aria-label': 'State' }, ...tabs),
+      html('div', { class: 'task-filters' }, form, taskSearch(label)), body),
     /** @param {import('./channels.js').Channel} channel */
     showCounts(channel) {
+      update(kept, retention(channel));
       for (const [index, state] of states.entries()) {
+        // The server does not count the records of a queue.
+        if (state === 'finished') {
+          update(counts[index], channel.queue?.keep ? `last ${duration(channel.queue.keep)}` : 'not kept');
+          continue;
+        }
         const count = channel[state];
         update(counts[index], exact(count));
         tabs[index].classList.toggle('any', Boolean(count));

@@ -2,8 +2,8 @@
 
 import { chart } from './chart.js';
 import { html, update } from './dom.js';
-import { exact } from './format.js';
-import { isUnattended } from './queue_state.js';
+import { duration, exact } from './format.js';
+import { isStalled, isUnattended } from './queue_state.js';
 import { Samples } from './samples.js';
 import { notice } from './widgets.js';
 
@@ -22,7 +22,8 @@ function warning(queue) {
   if (typeof queue.ready !== 'number') return 'The storage is unavailable, so the state of this queue is unknown.';
   if (!queue.totals) return 'Workers, totals and Pause are available once all nodes are upgraded.';
   if (queue.paused) return 'This queue is paused. It accepts tasks, but workers get none until you resume it.';
-  return isUnattended(queue) ? 'Tasks are ready, but this queue has no workers.' : '';
+  if (isUnattended(queue)) return 'Tasks are ready, but this queue has no workers.';
+  return isStalled(queue) ? `Tasks are ready, but none has started or succeeded for ${duration(queue.stalledFor ?? 0)}. A leased task may have hung.` : '';
 }
 
 /**

@@ -1,12 +1,16 @@
 // Describes the state of a work queue, for every view that shows one.
 
+import { html } from './dom.js';
 import { NONE, counted, duration, exact } from './format.js';
+import { address } from './route.js';
 import { badge } from './widgets.js';
 
 /** @import { Channel } from './channels.js' */
 
 /** Workers may be absent this long, as during a deployment. The alert `WrsQueueWithoutWorkers` uses the same age. */
 const UNATTENDED_MS = 60000;
+/** All workers may be busy this long. The alert `WrsQueueStalled` uses the same time. */
+const STALLED_MS = 300000;
 
 /** @param {Channel} queue A busy worker does not wait, but holds a lease. */
 const hasNoWorkers = ({ waitingWorkers, leased }) => waitingWorkers === 0 && leased === 0;
@@ -18,10 +22,21 @@ const hasNoWorkers = ({ waitingWorkers, leased }) => waitingWorkers === 0 && lea
 export const isUnattended = (queue) => !queue.paused && hasNoWorkers(queue) && (queue.oldestReadyAge ?? 0) > UNATTENDED_MS;
 
 /**
+ * Whether tasks have been ready for long while none has started or succeeded. The server does not count a pause or a rate limit.
+ * @param {Channel} queue
+ */
+export const isStalled = (queue) => (queue.stalledFor ?? 0) > STALLED_MS;
+
+/**
  * A badge with the reason why no task starts, if there is one.
  * @param {Channel} queue
  */
-export const stoppedBadge = (queue) => queue.paused ? badge('paused', 'warn') : isUnattended(queue) && badge('no workers', 'bad');
+export function stoppedBadge(queue) {
+  if (queue.paused) return badge('paused', 'warn');
+  if (isUnattended(queue)) return badge('no workers', 'bad');
+  const href = address('channel', { id: queue.name ?? queue.id, state: 'leased' });
+  return isStalled(queue) && html('a', { href }, badge(`no progress for ${duration(queue.stalledFor ?? 0)}`, 'bad'));
+}
 
 /** @param {Channel} queue */
 export function workers(queue) {

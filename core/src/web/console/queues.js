@@ -56,6 +56,7 @@ export function showQueues(root, params, signal) {
     empty: () => search() ? 'No queue matches this search.' : html('span', {}, 'There are no work queues yet. ', html('a', { href: 'readme#queues' }, 'Read how to create one'), '.'),
   });
   const form = filters(params, signal, list.restart, { Search: searchInput('search', 'Part of a name or id') });
-  root.append(heading('Queues', 'Select a count to see those tasks, or to retry dead letters.'), form, html('div', { class: 'panel card' }, list.element));
+  const description = 'Select a count to see those tasks. Open a queue to find a task by its id, or to see finished ones.';
+  root.append(heading('Queues', description), form, html('div', { class: 'panel card' }, list.element));
   if (requiresToken()) root.append(scheduleCard(signal));
 }

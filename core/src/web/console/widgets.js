@@ -41,6 +41,9 @@ export const userLink = (user) => user ? html('a', { href: address('connections'
 /** @param {string | null | undefined} id A channel's name or id. */
 export const channelLink = (id) => id ? html('a', { href: address('channel', { id }) }, code(id)) : NONE;
 
+/** @param {Record<string, Child>} entries The contents of a `dl` element. Terms without a value are omitted. */
+export const definitions = (entries) => Object.entries(entries).map(([term, value]) => value && html('div', {}, html('dt', {}, term), html('dd', {}, value)));
+
 /**
  * @param {string} label
  * @param {HTMLElement} control

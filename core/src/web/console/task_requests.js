@@ -1,0 +1,67 @@
+// Reads tasks and their records from the API.
+
+import { requestText } from './api.js';
+
+/**
+ * @typedef {object} Task
+ * @property {string} cursor
+ * @property {string} state
+ * @property {number} attempts
+ * @property {number} time
+ * @property {string} type
+ * @property {string} data
+ * @property {string} [reason]
+ * @property {number} [due]
+ * @property {number} [deadline]
+ * @property {string} [error]
+ * @property {number | null} [failedAt] Null after an expired lease or a disconnect.
+ * @property {string} [stack]
+ * @property {string} [group]
+ * @property {string} [user]
+ * @property {string} [name]
+ * @property {number} [startedAt] Like `worker`, only on a task that is leased, or that ended during a lease.
+ * @property {string} [worker]
+ * @property {number} [finishedAt] Only on the record of a finished task.
+ * @property {string} [result] JSON text, as the worker has sent it.
+ * @property {boolean} [resultOmitted]
+ * @property {string} [traceparent]
+ */
+
+/** A JSON string, with its colon if it is a key, or a character that delimits values. */
+const TOKENS = /"[^"\\]*(?:\\.[^"\\]*)*":?|[{}[\],]/g;
+
+/**
+ * Turns the value of each field `result` into a string with its JSON text. Parsing it would round large numbers, such as 64-bit ids.
+ * @param {string} json
+ */
+function quoteResults(json) {
+  let output = '';
+  let copied = 0;
+  /** Where the current result starts. @type {number | null} */
+  let start = null;
+  let depth = 0;
+  for (const { 0: token, index } of json.matchAll(TOKENS)) {
+    if (start === null) {
+      if (token === '"result":') start = index + token.length;
+    } else if (depth === 0 && (token === ',' || token === '}')) {
+      output += json.slice(copied, start) + JSON.stringify(json.slice(start, index));
+      copied = index;
+      start = null;
+    } else if (token === '{' || token === '[') {
+      depth++;
+    } else if (token === '}' || token === ']') {
+      depth--;
+    }
+  }
+  return output + json.slice(copied);
+}
+
+/**
+ * @template {Task | Task[]} T
+ * @param {string} resource
+ * @param {import('./api.js').RequestOptions} options
+ * @returns {Promise<{ data: T, group?: string, next?: string | null }>}
+ */
+export async function requestTasks(resource, options) {
+  return JSON.parse(quoteResults(await requestText(resource, options)));
+}
