@@ -65,9 +65,9 @@ def test_a_task_is_added_once_run_early_and_acknowledged(project: Project) -> No
     assert project.inspect()["totals"] == {"added": 4, "succeeded": 4, "failed": 0, "dead": 0}
 
 
-def test_init_writes_the_attempts_that_the_manual_names(binary: str, tmp_path: pathlib.Path) -> None:
+def test_init_writes_the_settings_that_the_manual_names(binary: str, tmp_path: pathlib.Path) -> None:
     subprocess.run([binary, "init", tmp_path], check=True, timeout=PATIENCE)
-    assert tomllib.loads((tmp_path / "wrs.toml").read_text())["namespaces"]["jobs"]["queue"] == {"attempts": 25}
+    assert tomllib.loads((tmp_path / "wrs.toml").read_text())["namespaces"]["jobs"]["queue"] == {"attempts": 25, "keep": "1d"}
 
 
 def test_a_queue_is_paused_and_limited(project: Project) -> None:
@@ -89,6 +89,17 @@ def test_a_worker_runs_a_task_in_a_process_and_stops(project: Project, stack: Ex
     worker.logged("^[0-9a-f]{64}\n")
     worker.process.terminate()
     assert (worker.process.wait(PATIENCE), project.tasks("jobs:keys", "ready", "leased", "delayed")) == (0, [])
+
+
+def test_a_result_is_kept_and_found(project: Project, stack: ExitStack, capsys: pytest.CaptureFixture[str]) -> None:
+    worker, producer = examples("workers.md", "python", "Return a result")
+    setup = f"from wrs_client import Relay\nrelay = Relay('http://127.0.0.1:{project.port}', {project.token!r})\n"
+    Process(stack, [sys.executable, "-c", setup + worker], {"PYTHONPATH": str(ROOT / "clients/python")})
+    exec(producer, {"relay": project.relay})  # noqa: S102
+    assert capsys.readouterr().out == "{'words': 3}\n"
+    [record] = project.tasks("jobs:count", "finished")
+    for command in examples("queue-operations.md", "sh", "Find a task")[0].splitlines():
+        assert record["worker"] in project.shell(command.replace("jobs:mail", "jobs:count").replace("q8Zt1LmC-7", record["cursor"]))
 
 
 def test_a_debounced_task_is_replaced(project: Project) -> None:
