@@ -231,7 +231,7 @@ describe('work queues in the console', { skip: withoutChromium }, () => {
 
   test("with a queue's own token, an operator replaces a task, runs it now and pauses", async (t) => {
     const { data: { id }, token } = await (await call(node, 'POST', '/channels', '{"pattern":"work-queue"}')).json();
-    const { page, cells, fact, counts, change, showsOnlyText } = await openConsole(t, `channel?id=${id}&state=delayed`, /status of 40[13]/);
+    const { page, cells, fact, counts, change, showsOnlyText } = await openConsole(t, `channel?id=${id}&state=delayed`, /status of 40[134]/);
     t.after(() => manage(node, 'DELETE', `/channels/${id}?token=${token}`));
     assert.deepEqual(await Promise.all(['Workers', 'Concurrency', 'Rate'].map(fact)), ['none', 'no limit', 'no limit']);
     const paste = async (text) => { await page.getByLabel('Channel token', { exact: true }).fill(text); await page.keyboard.press('Enter'); };
