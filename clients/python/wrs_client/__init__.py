@@ -1,8 +1,8 @@
 """A client for backends of the wrs message relay. All durations are in seconds."""
 
 from ._blocking import Feed, Relay, Stream, Subscription
-from ._errors import Nack, RelayError, Release, StreamClosed
-from ._events import Event, History, Occupancy, Source, Task
+from ._errors import Nack, NoResult, RelayError, Release, StreamClosed
+from ._events import Event, History, Occupancy, Source, Task, TaskInfo
 from ._publish import Receipt
 from ._relay import AsyncFeed, AsyncRelay, AsyncSubscription
 from ._signing import (
@@ -26,6 +26,7 @@ __all__ = [
     "Feed",
     "History",
     "Nack",
+    "NoResult",
     "Occupancy",
     "Receipt",
     "Relay",
@@ -37,6 +38,7 @@ __all__ = [
     "StreamClosed",
     "Subscription",
     "Task",
+    "TaskInfo",
     "sign_token",
     "verify_authorize",
     "verify_signature",

@@ -121,13 +121,13 @@ class Relay:
     @overload
     def publish(
         self, channel: str, data: Any, *, name: str | None = ..., user: str | None = ..., key: str | None = ...,
-        delay: float | None = ..., group: str | int | None = ..., replace: bool = ...,
+        delay: float | None = ..., group: str | int | None = ..., replace: bool = ..., traceparent: str | None = ..., tracestate: str | None = ...,
     ) -> Receipt: ...
 
     @overload
     def publish(
         self, channel: list[str] | tuple[str, ...], data: Any, *, name: str | None = ..., user: str | None = ..., key: str | None = ...,
-        delay: float | None = ..., group: str | int | None = ..., replace: bool = ...,
+        delay: float | None = ..., group: str | int | None = ..., replace: bool = ..., traceparent: str | None = ..., tracestate: str | None = ...,
     ) -> list[Receipt]: ...
 
     def publish(self, channel: Any, data: Any, **options: Any) -> Any:
@@ -139,6 +139,8 @@ class Relay:
     create_feed = _blocking(Client.create_feed)
     occupancy = _blocking(Client.occupancy)
     recheck = _blocking(Client.recheck)
+    task = _blocking(Client.task)
+    result = _blocking(Client.result)
     cancel = _blocking(Client.cancel)
     pause = _blocking(Client.pause)
     resume = _blocking(Client.resume)
@@ -170,6 +172,7 @@ class Relay:
         stop: Stop | None = None,
         time_limit: float | None = None,
         stop_timeout: float | None = None,
+        results: bool = False,
         processes: int | None = None,
         max_tasks_per_process: int | None = None,
     ) -> None:
@@ -177,5 +180,5 @@ class Relay:
 
         A process runs one task at a time, and is replaced after `max_tasks_per_process`. It must be able to import the handler.
         """
-        options = Options(queue, concurrency, lease, time_limit, stop_timeout, processes, max_tasks_per_process)
+        options = Options(queue, concurrency, lease, time_limit, stop_timeout, results, processes, max_tasks_per_process)
         work(self._http, self._connections, handler, options, stop)

@@ -5,10 +5,12 @@ from typing import Any, overload
 from urllib.parse import urlencode
 
 from ._errors import RelayError
-from ._events import History, Occupancy, parse_event
+from ._events import History, Occupancy, TaskInfo, parse_event
 from ._follow import load_occupancy
 from ._http import Http, channel_path, present
 from ._publish import Receipt, encode, publish_many, publish_one
+from ._tasks import load_task, wait_for_result
+from ._tracing import tracer
 
 HISTORY_PAGE = 1000
 # An error of `None` must not turn a failure into a Stop, which would acknowledge the stream's job.
@@ -23,13 +25,13 @@ class Client:
     @overload
     async def publish(
         self, channel: str, data: Any, *, name: str | None = ..., user: str | None = ..., key: str | None = ...,
-        delay: float | None = ..., group: str | int | None = ..., replace: bool = ...,
+        delay: float | None = ..., group: str | int | None = ..., replace: bool = ..., traceparent: str | None = ..., tracestate: str | None = ...,
     ) -> Receipt: ...
 
     @overload
     async def publish(
         self, channel: list[str] | tuple[str, ...], data: Any, *, name: str | None = ..., user: str | None = ..., key: str | None = ...,
-        delay: float | None = ..., group: str | int | None = ..., replace: bool = ...,
+        delay: float | None = ..., group: str | int | None = ..., replace: bool = ..., traceparent: str | None = ..., tracestate: str | None = ...,
     ) -> list[Receipt]: ...
 
     async def publish(
@@ -43,6 +45,8 @@ class Client:
         delay: float | None = None,
         group: str | int | None = None,
         replace: bool = False,
+        traceparent: str | None = None,
+        tracestate: str | None = None,
     ) -> Receipt | list[Receipt]:
         """Publishes a message or adds a task: `str` as text, `bytes` as binary, and anything else as JSON.
 
@@ -52,9 +56,18 @@ class Client:
 
         With `replace`, the task takes the place of the last one of its `group`, if that was also added with `replace`, has the same `name`
         and `user`, and has never been leased. If the server has ignored `replace` and added the task anyway, the error has the status 501.
+
+        `traceparent` and `tracestate` reach the worker of a task. They replace the trace context that `instrument` adds.
         """
         message = encode(data, name, user, key, delay, group, replace)
-        return await (publish_one(self._http, channel, message) if isinstance(channel, str) else publish_many(self._http, list(channel), message))
+        destination = channel if isinstance(channel, str) else list(channel)
+        with tracer().send(destination) as span:
+            message |= present({"traceparent": traceparent, "tracestate": tracestate}) if traceparent else span.trace_context()
+            if not isinstance(destination, str):
+                return await publish_many(self._http, destination, message)
+            receipt = await publish_one(self._http, destination, message)
+            span.set_cursor(receipt.cursor)
+            return receipt
 
     async def history(self, channel: str, since: str = "all") -> History:
         """Returns the stored messages from a position, without waiting for new ones."""
@@ -102,6 +115,18 @@ class Client:
         """Makes wrs ask the backend for these rights again. Returns how many subscriptions were `checked` and `ended`."""
         response = await self._http.request("POST", "/rechecks", present({"user": user, "channel": channel}))
         return dict(response["data"])
+
+    async def task(self, queue: str, cursor: str) -> TaskInfo | None:
+        """Returns a task, or its record if it has finished in a queue with `keep`. Returns `None` if there is neither."""
+        return await load_task(self._http, queue, cursor)
+
+    async def result(self, queue: str, cursor: str, timeout: float | None = None) -> Any:
+        """Waits until a task has succeeded, and returns its result. The queue needs `keep`, and its worker `results=True`.
+
+        Raises `NoResult` as soon as the task is dead, cancelled, replaced or missing, or if its result was omitted. After `timeout` seconds,
+        this raises `TimeoutError`, and the task continues.
+        """
+        return await wait_for_result(self._http, queue, cursor, timeout)
 
     async def cancel(self, queue: str, cursor: str) -> bool:
         """Deletes a task, and cancels its handler at the next extension of its lease. Returns false if the task was already gone."""

@@ -2,6 +2,9 @@
 
 from typing import Literal
 
+from ._events import TaskInfo
+
+NoResultReason = Literal["dead", "cancelled", "replaced", "missing", "omitted"]
 StreamClosedReason = Literal["stopped", "done", "failed", "unknown", "expired"]
 
 
@@ -37,6 +40,16 @@ class StreamClosed(Exception):
         self.reason = reason
         """`stopped` if it was closed without an end, `done` or `failed` if it has that end, `unknown` if its end cannot be read, and
         `expired` if it has lost messages of this writer."""
+
+
+class NoResult(Exception):
+    """`result` cannot return the result of a task."""
+
+    def __init__(self, *args: object, reason: NoResultReason = "missing", task: TaskInfo | None = None) -> None:
+        super().__init__(*args)
+        self.reason = reason
+        """The task's state, `missing` if it has no record, or `omitted` if it has succeeded with a result that could not be stored."""
+        self.task = task
 
 
 class Nack(Exception):

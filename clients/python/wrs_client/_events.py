@@ -4,7 +4,7 @@ import base64
 import json
 import threading
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Literal
 
 from ._cancellation import Cancellation
 
@@ -61,8 +61,37 @@ class Task(Event):
     group: str | None = None
     queue: str | None = field(default=None, compare=False)
     """The queue that `work` has leased it from. A task from a webhook has none."""
+    worker: str | None = field(default=None, compare=False)
+    """The name under which `work` has leased it: the host and the process id."""
+    traceparent: str | None = field(default=None, compare=False)
+    """With `tracestate`, the W3C trace context of its publish."""
+    tracestate: str | None = field(default=None, compare=False)
     cancelled: threading.Event = field(default_factory=Cancellation, repr=False, compare=False)
     """Set when the worker has lost the task, or at a limit. The handler should return. Once it has used this, its result is then ignored."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class TaskInfo(Event):
+    """The state of a task, or the record of a finished one. Times are Unix milliseconds, and a field that does not apply is `None`."""
+
+    state: Literal["ready", "delayed", "blocked", "leased", "dead", "succeeded", "cancelled", "replaced"]
+    attempts: int
+    group: str | None = None
+    due: int | None = None
+    """When a delayed task becomes ready."""
+    deadline: int | None = None
+    """When the lease ends, unless it is extended."""
+    worker: str | None = None
+    started_at: int | None = None
+    finished_at: int | None = None
+    failed_at: int | None = None
+    error: str | None = None
+    stack: str | None = None
+    reason: str | None = None
+    """Why a dead letter's last attempt has failed: `nack`, `expired` or `disconnected`."""
+    result: Any = None
+    is_result_omitted: bool = False
+    """Whether the handler has returned a result that could not be stored."""
 
 
 class History(list[Event]):
@@ -79,7 +108,22 @@ def parse_event(message: dict[str, Any]) -> Event:
 
 
 def parse_task(message: dict[str, Any], **more: Any) -> Task:
-    return Task(**_fields(message), attempt=message["attempt"], group=message.get("group"), **more)
+    optional = {key: message.get(key) for key in ("group", "traceparent", "tracestate")}
+    return Task(**_fields(message), attempt=message["attempt"], **optional, **more)
+
+
+def parse_task_info(message: dict[str, Any]) -> TaskInfo:
+    optional = {key: message.get(key) for key in ("group", "due", "deadline", "worker", "error", "stack", "reason", "result")}
+    return TaskInfo(
+        **_fields(message),
+        **optional,
+        state=message["state"],
+        attempts=message["attempts"],
+        started_at=message.get("startedAt"),
+        finished_at=message.get("finishedAt"),
+        failed_at=message.get("failedAt"),
+        is_result_omitted=bool(message.get("resultOmitted")),
+    )
 
 
 def _fields(message: dict[str, Any]) -> dict[str, Any]:

@@ -4,6 +4,7 @@ import contextlib
 import copy
 import json
 import logging
+import math
 import random
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
@@ -22,7 +23,10 @@ CONNECT_SECONDS = 5
 BACKOFF_SECONDS_MIN = 0.1
 BACKOFF_SECONDS_MAX = 5.0
 # An older server warns about the parameters and fields that this client adds, which the application cannot change.
-OWN_WARNINGS = ('The parameter "keys" is unknown', 'The parameter "resent" is unknown', 'The field "acks" is unknown', 'The field "stack" is unknown')
+OWN_WARNINGS = (
+    *(f'The parameter "{name}" is unknown' for name in ("keys", "resent")),
+    *(f'The field "{name}" is unknown' for name in ("acks", "stack", "messages[].traceparent", "messages[].tracestate")),
+)
 
 log = logging.getLogger("wrs_client")
 T = TypeVar("T")
@@ -58,6 +62,10 @@ def to_json(value: Any) -> str:
     return _encoder.encode(value).encode(errors="backslashreplace").decode()
 
 
+class Encoded(bytes):
+    """A request body that is JSON already."""
+
+
 def node_urls(url: str | Sequence[str]) -> list[str]:
     urls = [each.rstrip("/") for each in ([url] if isinstance(url, str) else url)]
     if not urls or not all(each.startswith(("http://", "https://")) for each in urls):
@@ -74,12 +82,19 @@ class Http:
         self.publishers = PublisherPool()
         self._urls = urls
         self._current = 0
+        self._own_warnings: tuple[str, ...] = OWN_WARNINGS
         self._headers = {"User-Agent": "wrs-client-python", **({"Authorization": f"Bearer {token.strip()}"} if token else {})}
 
     def with_io(self, io: Io) -> "Http":
         """A client for the same nodes and token that uses other connections."""
         other = copy.copy(self)
         other.io = io
+        return other
+
+    def ignoring(self, warnings: tuple[str, ...]) -> "Http":
+        """A copy that does not log the warnings with these beginnings either."""
+        other = copy.copy(self)
+        other._own_warnings += warnings
         return other
 
     async def send(
@@ -107,16 +122,19 @@ class Http:
         except ValueError:
             raise RelayError(f"The response to {method} {url}{path} is not JSON.", response.status_code, is_uncertain=True) from None
         for warning in result.get("warnings", []) if isinstance(result, dict) else []:
-            if not warning.startswith(OWN_WARNINGS):
+            if not warning.startswith(self._own_warnings):
                 log.warning("%s %s: %s", method, path, warning)
         return result
 
     async def request(self, method: str, path: str, body: Any = None, *, repeatable: bool = True) -> Any:
         return await self.retry(lambda: self.send(method, path, body), repeatable=repeatable)
 
-    async def retry(self, attempt: Callable[[], Awaitable[T]], *, repeatable: bool = True, since: float | None = None) -> T:
-        """Repeats `attempt` after temporary failures, until `retry_for` after `since`. After an unknown outcome, it must be `repeatable`."""
-        deadline = (time.monotonic() if since is None else since) + self.retry_for
+    async def retry(self, attempt: Callable[[], Awaitable[T]], *, repeatable: bool = True, since: float | None = None, until: float = math.inf) -> T:
+        """Repeats `attempt` after temporary failures, until `retry_for` after `since`, and not beyond `until`.
+
+        After an unknown outcome, it must be `repeatable`.
+        """
+        deadline = min((time.monotonic() if since is None else since) + self.retry_for, until)
         backoff = Backoff()
         uncertain = None
         while True:
@@ -144,7 +162,7 @@ class Http:
         headers = self._headers if key is None else self._headers | {"Idempotency-Key": key}
         content = None
         if body is not None:
-            headers, content = headers | {"Content-Type": "application/json"}, to_json(body).encode()
+            headers, content = headers | {"Content-Type": "application/json"}, body if isinstance(body, Encoded) else to_json(body).encode()
         limits = {"connect": min(timeout, CONNECT_SECONDS), "read": timeout, "write": timeout, "pool": timeout}
         return httpx.Request(method, url + path, headers=headers, content=content, extensions={"timeout": limits})
 

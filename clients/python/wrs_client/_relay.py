@@ -122,6 +122,7 @@ class AsyncRelay(Client):
         stop: Stop | None = None,
         time_limit: float | None = None,
         stop_timeout: float | None = None,
+        results: bool = False,
     ) -> None:
         """Calls `handler` for each task. The task is acknowledged if it returns, and the attempt fails if it raises.
 
@@ -130,5 +131,7 @@ class AsyncRelay(Client):
 
         A handler is cancelled `time_limit` seconds after its start, which fails the attempt, or `stop_timeout` seconds after a stop, which
         gives the task back. If it still runs 10 seconds later, the other handlers finish, and this raises `RuntimeError`.
+
+        With `results`, a queue with `keep` stores what the handler returns. A value that is not JSON or exceeds 16 KiB is logged and omitted.
         """
-        await work(self._http, self._connections, handler, Options(queue, concurrency, lease, time_limit, stop_timeout), stop)
+        await work(self._http, self._connections, handler, Options(queue, concurrency, lease, time_limit, stop_timeout, results), stop)

@@ -24,7 +24,7 @@ class Attempt:
         self, message: dict[str, Any], options: Options, handlers: Handlers, received_at: float, seconds: float, on_end: Callable[["Attempt", Outcome], None]
     ) -> None:
         cancellation = Cancellation()
-        self.call = Call(parse_task(message, queue=options.queue, cancelled=cancellation), cancellation, functools.partial(on_end, self))
+        self.call = Call(parse_task(message, queue=options.queue, worker=options.worker, cancelled=cancellation), cancellation, functools.partial(on_end, self))
         self.lease: str = message["lease"]
         self.cursor = self.call.task.cursor
         self.is_suspect = is_suspect(message)

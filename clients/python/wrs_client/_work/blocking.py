@@ -48,4 +48,4 @@ def _handlers(handler: Handler, options: Options) -> Handlers:
     # Most programs do not need `multiprocessing`, which takes time to import.
     from .processes import ProcessHandlers
 
-    return ProcessHandlers(handler, options.processes, options.max_tasks_per_process)
+    return ProcessHandlers(handler, options.processes, options.max_tasks_per_process, options.results)

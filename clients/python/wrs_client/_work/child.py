@@ -25,7 +25,7 @@ class Cancel(NamedTuple):
     is_time_limit: bool
 
 
-def main(connection: Any, pickled_handler: bytes) -> None:
+def main(connection: Any, pickled_handler: bytes, stores_results: bool) -> None:
     """The first message is `None` if the handler has loaded, or else the traceback."""
     _end_with_parent()
     try:
@@ -42,7 +42,7 @@ def main(connection: Any, pickled_handler: bytes) -> None:
         connection.send(None)
         process = os.getpid()
         for task, cancellation in iter(tasks.get, None):
-            outcome = contextvars.copy_context().run(call_handler, handler, task, cancellation)
+            outcome = contextvars.copy_context().run(call_handler, handler, task, cancellation, stores_results)
             if os.getpid() != process:
                 # The handler has forked, and the copy has returned or raised `SystemExit`.
                 os._exit(0)

@@ -15,10 +15,11 @@ from typing import Any
 from .._connections import Connections
 from .._http import Http
 from .._signals import Stop, signals
+from .._tracing import tracer
 from . import frameworks
 from .handlers import Call
 from .options import Handler, Options, check_handler
-from .outcome import INTERRUPTED, Outcome, check_not_generator, record
+from .outcome import INTERRUPTED, Outcome, check_not_generator, record_exception, record_return
 from .worker import Worker
 
 
@@ -221,8 +222,8 @@ class TaskHandlers:
         self._end(running)
 
     async def _call(self, running: _Running) -> None:
-        task = running.call.task
-        with frameworks.error_scope(task), frameworks.sharing_orm_thread():
+        task, cancellation = running.call.task, running.call.cancellation
+        with frameworks.error_scope(task), frameworks.sharing_orm_thread(), tracer().process(task) as span:
             try:
                 await frameworks.close_stale_connections_in_orm_thread()
                 result = self._handler(task)
@@ -233,11 +234,11 @@ class TaskHandlers:
             except (KeyboardInterrupt, GeneratorExit):
                 raise
             except BaseException as error:  # noqa: BLE001
-                self._record(running, error)
+                running.outcome = record_exception(task, cancellation, span, error, was_interrupted=self._was_interrupted(running))
             else:
-                self._record(running, None)
+                stored = result if self._options.results else None
+                running.outcome = record_return(task, cancellation, span, stored, was_interrupted=self._was_interrupted(running))
             await frameworks.close_stale_connections_in_orm_thread()
 
-    def _record(self, running: _Running, error: BaseException | None) -> None:
-        was_interrupted = running.was_interrupted or self._loop.is_shutting_down
-        running.outcome = record(running.call.task, running.call.cancellation, error, was_interrupted=was_interrupted)
+    def _was_interrupted(self, running: _Running) -> bool:
+        return running.was_interrupted or self._loop.is_shutting_down

@@ -11,12 +11,15 @@ from .._http import Backoff, log
 from .attempt import Attempt
 from .inbox import Inbox, Sender
 from .options import Options
+from .outcome import Outcome
 from .requests import Leased, Requests
 from .suspects import suspects
 
 LEASES_MAX = 1000
 # This many fit into 16 KiB, which a server accepts even with the lowest `max-message-size`.
 ACKS_MAX = 250
+# The results of one request, with their leases. Together with the acks, they stay below the default `max-body-size` of 64 KiB.
+RESULTS_BYTES_MAX = 40 * 1024
 # An ack that has waited this long for a batch is sent singly, so that no lease expires behind a silent connection.
 ACK_WAIT_SECONDS_MAX = 0.5
 # After a node has ignored or refused a batch, further batches would only add requests. It may be upgraded or replaced later.
@@ -24,6 +27,8 @@ UNBATCHED_SECONDS = 10
 FALLBACK_LEASE_SECONDS = 30
 # The time between requests for tasks while they may not wait.
 RECHECK_SECONDS = 0.5
+
+Batch = dict[Attempt, Outcome]
 
 
 class Listener(Protocol):
@@ -33,7 +38,7 @@ class Listener(Protocol):
 
     def on_confirmed(self, attempt: Attempt) -> None: ...
 
-    def ack_singly(self, attempt: Attempt) -> None: ...
+    def ack_singly(self, attempt: Attempt, ack: Outcome) -> None: ...
 
     def fail(self, error: BaseException) -> None: ...
 
@@ -47,10 +52,11 @@ class Fetcher:
         self._queue = options.queue
         self._listener = listener
         self._lease_seconds = options.lease
+        self._expects_records = options.results
         self._has_asked_for_setting = False
         self._is_reading_setting = False
         # Each has the time when it was added. The worker's slots limit this queue, because each attempt in it still has its slot.
-        self._acks: collections.deque[tuple[Attempt, float]] = collections.deque()
+        self._acks: collections.deque[tuple[Attempt, Outcome, float]] = collections.deque()
         self._is_polling = False
         self._is_exchanging = False
         self._is_acking = False
@@ -71,17 +77,18 @@ class Fetcher:
     def has_acks(self) -> bool:
         return bool(self._acks)
 
-    def add_ack(self, attempt: Attempt) -> None:
-        self._acks.append((attempt, time.monotonic()))
+    def add_ack(self, attempt: Attempt, ack: Outcome) -> None:
+        self._acks.append((attempt, ack, time.monotonic()))
 
     def flush(self) -> None:
         """Sends the waiting acks singly."""
         while self._acks:
-            self._listener.ack_singly(self._acks.popleft()[0])
+            attempt, ack, _ = self._acks.popleft()
+            self._listener.ack_singly(attempt, ack)
 
     def advance(self, now: float, free_slots: int) -> None:
         """Sends the requests that are due. `free_slots` can be negative."""
-        if self._acks and (now < self._unbatched_until or now - self._acks[0][1] > ACK_WAIT_SECONDS_MAX):
+        if self._acks and (now < self._unbatched_until or now - self._acks[0][2] > ACK_WAIT_SECONDS_MAX):
             self.flush()
         if not (self.is_leasing or self._is_reading_setting) and now >= self._paused_until:
             self._fetch(now, free_slots)
@@ -100,13 +107,23 @@ class Fetcher:
             if batch := self._take_acks():
                 self._is_exchanging = self._send(max(free_slots + len(batch), 0), batch, self._on_fetched)
             else:
-                self._is_polling = self._send(free_slots, [], self._on_fetched)
+                self._is_polling = self._send(free_slots, {}, self._on_fetched)
 
-    def _take_acks(self) -> list[Attempt]:
-        return [self._acks.popleft()[0] for _ in range(min(len(self._acks), ACKS_MAX))]
+    def _take_acks(self) -> Batch:
+        batch: Batch = {}
+        room = RESULTS_BYTES_MAX
+        while self._acks and len(batch) < ACKS_MAX:
+            attempt, ack, _ = self._acks[0]
+            if ack.result or ack.is_result_omitted:
+                room -= len(f'"{attempt.lease}":,') + len(ack.result or b"")
+            if room < 0 and batch:
+                break
+            self._acks.popleft()
+            batch[attempt] = ack
+        return batch
 
-    def _send(self, limit: int, batch: list[Attempt], on_result: Callable[[list[Attempt], Leased | Exception], None]) -> bool:
-        acks = [attempt.lease for attempt in batch]
+    def _send(self, limit: int, batch: Batch, on_result: Callable[[Batch, Leased | Exception], None]) -> bool:
+        acks = {attempt.lease: ack for attempt, ack in batch.items()}
         request = functools.partial(self._requests.lease, min(limit, LEASES_MAX), self.lease_seconds, acks, not suspects.has_chosen)
         try:
             self._sender.send(request, functools.partial(on_result, batch))
@@ -125,7 +142,7 @@ class Fetcher:
             log.info("Cannot read the lease of %s, so it is %d seconds: %r", self._queue, FALLBACK_LEASE_SECONDS, result)
             self._lease_seconds = FALLBACK_LEASE_SECONDS
 
-    def _on_fetched(self, batch: list[Attempt], result: Leased | Exception) -> None:
+    def _on_fetched(self, batch: Batch, result: Leased | Exception) -> None:
         self._is_polling = self._is_exchanging = self._has_asked_for_setting = False
         self._settle_batch(batch, result)
         try:
@@ -133,6 +150,9 @@ class Fetcher:
                 self._backoff = Backoff()
                 if suspects.has_chosen and not (batch or result.messages):
                     self._paused_until = time.monotonic() + RECHECK_SECONDS
+                if self._expects_records and result.messages and not result.keeps_records:
+                    self._expects_records = False
+                    log.warning('%s stores no results. Set "queue.keep" in its settings, and upgrade all nodes.', self._queue)
                 self._listener.on_leased(result, self.lease_seconds)
             elif isinstance(result, RelayError) and result.is_temporary:
                 log.warning("Cannot lease from %s: %s", self._queue, result)
@@ -143,17 +163,17 @@ class Fetcher:
             # The response's suspects must be known first, or another worker could start its own beside them.
             suspects.end_request(self)
 
-    def _on_acked(self, batch: list[Attempt], result: Leased | Exception) -> None:
+    def _on_acked(self, batch: Batch, result: Leased | Exception) -> None:
         """The single acks that follow an error retry, and log their failures."""
         self._is_acking = False
         self._settle_batch(batch, result)
 
-    def _settle_batch(self, batch: list[Attempt], result: Leased | Exception) -> None:
+    def _settle_batch(self, batch: Batch, result: Leased | Exception) -> None:
         confirmed = result.confirmed if isinstance(result, Leased) else None
         if batch and isinstance(result, Leased) and confirmed is None:
             self._unbatched_until = time.monotonic() + UNBATCHED_SECONDS
-        for index, attempt in enumerate(batch):
+        for index, (attempt, ack) in enumerate(batch.items()):
             if confirmed and confirmed[index]:
                 self._listener.on_confirmed(attempt)
             else:
-                self._listener.ack_singly(attempt)
+                self._listener.ack_singly(attempt, ack)

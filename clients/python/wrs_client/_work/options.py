@@ -1,12 +1,22 @@
 """The arguments of `work`, and their checks."""
 
 import inspect
+import os
+import socket
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from .._events import Task
 
 Handler = Callable[[Task], object]
+
+WORKER_NAME_BYTES_MAX = 64
+
+
+def _worker_name() -> str:
+    """The host and the process id. A long host name is truncated."""
+    suffix = f":{os.getpid()}"
+    return socket.gethostname().encode(errors="replace")[: WORKER_NAME_BYTES_MAX - len(suffix)].decode(errors="ignore") + suffix
 
 
 @dataclass(frozen=True)
@@ -16,8 +26,10 @@ class Options:
     lease: float | None
     time_limit: float | None
     stop_timeout: float | None
+    results: bool
     processes: int | None = None
     max_tasks_per_process: int | None = None
+    worker: str = field(default_factory=_worker_name)
 
     def __post_init__(self) -> None:
         if self.concurrency < 1:

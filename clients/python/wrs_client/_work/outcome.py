@@ -7,8 +7,10 @@ from .._cancellation import Cancellation
 from .._errors import Nack, Release
 from .._events import Task
 from .._http import duration, log
+from .._tracing import Span
 from . import frameworks
 from .failure import error_text, stack_text
+from .results import encode_result
 
 
 class Outcome(NamedTuple):
@@ -20,9 +22,13 @@ class Outcome(NamedTuple):
     stack: str | None = None
     delay: str | None = None
     dead: bool = False
+    result: bytes | None = None
+    """The result of an ack as JSON. It is encoded at once, because the application can still change the value."""
+    is_result_omitted: bool = False
 
 
 ACK = Outcome("ack")
+ACK_WITHOUT_RESULT = Outcome("ack", is_result_omitted=True)
 RELEASE = Outcome("release")
 INTERRUPTED = Outcome("interrupted")
 
@@ -36,10 +42,19 @@ def check_not_generator(result: object) -> None:
         raise HandlerNotRun("The handler has returned a generator, so its code has not run. Remove its `yield`.")
 
 
-def record(task: Task, cancellation: Cancellation, error: BaseException | None, *, was_interrupted: bool = False) -> Outcome:
-    """`error` is what the handler has raised. `was_interrupted` says that it has received asyncio's cancellation."""
-    if error is None:
-        return INTERRUPTED if was_interrupted or (cancellation.was_used and cancellation.peek()) else ACK
+def record_return(task: Task, cancellation: Cancellation, span: Span, result: object, *, was_interrupted: bool = False) -> Outcome:
+    """`result` is the value to store, or `None`. `was_interrupted` says that the handler has received asyncio's cancellation."""
+    if was_interrupted or (cancellation.was_used and cancellation.peek()):
+        span.fail(None)
+        return INTERRUPTED
+    if result is None:
+        return ACK
+    return Outcome("ack", result=encoded) if (encoded := encode_result(task, result)) else ACK_WITHOUT_RESULT
+
+
+def record_exception(task: Task, cancellation: Cancellation, span: Span, error: BaseException, *, was_interrupted: bool = False) -> Outcome:
+    if not isinstance(error, Release):
+        span.fail(error)
     if isinstance(error, HandlerNotRun):
         return Outcome("unusable", str(error))
     try:

@@ -25,11 +25,11 @@ CHECK_SECONDS = 0.1
 
 
 class _Child:
-    def __init__(self, pickled_handler: bytes) -> None:
+    def __init__(self, pickled_handler: bytes, stores_results: bool) -> None:
         # A fork would copy the locks of the other threads, and the application's connections.
         context = multiprocessing.get_context("spawn")
         self._connection, other_end = context.Pipe()
-        self._process = context.Process(target=child.main, args=[other_end, pickled_handler], name="wrs_client-task")
+        self._process = context.Process(target=child.main, args=[other_end, pickled_handler, stores_results], name="wrs_client-task")
         self._has_ended = False
         with other_end:
             if sys.platform != "win32":
@@ -139,12 +139,13 @@ def _descendants(root: int) -> list[int]:
 class ProcessHandlers:
     can_kill = True
 
-    def __init__(self, handler: Handler, count: int, tasks_max: int | None) -> None:
+    def __init__(self, handler: Handler, count: int, tasks_max: int | None, stores_results: bool) -> None:
         try:
             self._pickled_handler = pickle.dumps(handler)
         except Exception as error:
             raise TypeError(f"With processes, the handler must be importable, such as a function at the top level of a module: {error}") from error
         self._tasks_max = tasks_max or math.inf
+        self._stores_results = stores_results
         self._unstarted = count
         self._threads: list[threading.Thread] = []
         # The worker's slots limit this queue.
@@ -181,7 +182,7 @@ class ProcessHandlers:
     def _serve(self) -> None:
         try:
             while not self._closing.is_set():
-                process = _Child(self._pickled_handler)
+                process = _Child(self._pickled_handler, self._stores_results)
                 try:
                     if process.wait_until_ready(self._closing):
                         self._use(process)

@@ -4,14 +4,19 @@ import time
 from typing import Any, NamedTuple
 
 from .._errors import RelayError
-from .._http import Http, channel_path, duration, log, present
+from .._http import Encoded, Http, channel_path, duration, log, present, to_json
 from .._io_blocking import run
-from .outcome import Outcome
+from .outcome import ACK_WITHOUT_RESULT, Outcome
 
 # A request for tasks is not abandoned, because a lost response costs an attempt. So this is how long an idle worker takes to stop.
 WAIT = "2s"
 # The worker can do without the queue's setting, so it does not wait for it as long as for other responses.
 SETTING_SECONDS = 5
+# An older server, or a queue without `keep`, would repeat these in every response. The fetcher warns once if results are not stored.
+EXPECTED_WARNINGS = (
+    *(f'The field "{name}" is unknown' for name in ("worker", "result", "results", "resultOmitted", "resultsOmitted")),
+    "A result was not stored",
+)
 
 
 class Leased(NamedTuple):
@@ -21,27 +26,40 @@ class Leased(NamedTuple):
     received_at: float
     confirmed: list[bool] | None
     """Whether each ack was confirmed, or `None` if the server has ignored or refused them all."""
+    keeps_records: bool = False
+
+
+def _with_encoded_field(body: dict[str, Any], name: str, value: bytes) -> Encoded:
+    return Encoded(b'{"%s":%s%s%s' % (name.encode(), value, b"," if body else b"", to_json(body)[1:].encode()))
+
+
+def _with_acks(body: dict[str, Any], acks: dict[str, Outcome]) -> dict[str, Any] | Encoded:
+    body = body | {"acks": list(acks)}
+    if omitted := [lease for lease, ack in acks.items() if ack.is_result_omitted]:
+        body["resultsOmitted"] = omitted
+    results = b",".join(to_json(lease).encode() + b":" + ack.result for lease, ack in acks.items() if ack.result)
+    return _with_encoded_field(body, "results", b"{%s}" % results) if results else body
 
 
 class Requests:
-    def __init__(self, http: Http, queue: str) -> None:
-        self._http = http
+    def __init__(self, http: Http, queue: str, worker: str) -> None:
+        self._http = http.ignoring(EXPECTED_WARNINGS)
         self._queue = queue
+        self._worker = worker
 
     def read_lease(self) -> float:
         """The queue's `lease` in seconds."""
         response = run(self._http.send("GET", channel_path(self._queue), timeout=SETTING_SECONDS))
         return float(response["data"]["queue"]["lease"] / 1000)
 
-    def lease(self, limit: int, seconds: float, acks: list[str], may_wait: bool) -> Leased:
+    def lease(self, limit: int, seconds: float, acks: dict[str, Outcome], may_wait: bool) -> Leased:
         """A request with acks has no `wait`, because a server that ignores the acks would obey it."""
-        body: dict[str, Any] = {"limit": limit, "for": duration(seconds)} if limit else {"limit": 0}
-        if acks:
-            body["acks"] = acks
-        elif may_wait:
+        # The name is not in the query, which would no longer match an application's mock of this route.
+        body: dict[str, Any] = {"limit": limit, "for": duration(seconds), "worker": self._worker} if limit else {"limit": 0}
+        if may_wait and not acks:
             body["wait"] = WAIT
         try:
-            response = run(self._http.send("POST", channel_path(self._queue, "leases"), body))
+            response = run(self._http.send("POST", channel_path(self._queue, "leases"), _with_acks(body, acks) if acks else body))
         except RelayError as error:
             if error.is_temporary or not acks:
                 raise
@@ -49,7 +67,7 @@ class Requests:
             return Leased([], time.monotonic(), None)
         results = response.get("acks") or ()
         confirmed = [result.get("type") == "ok" for result in results] if len(results) == len(acks) else None
-        return Leased(list(response["data"]), time.monotonic(), confirmed)
+        return Leased(list(response["data"]), time.monotonic(), confirmed, "keep" in response)
 
     def extend(self, lease: str, seconds: float, timeout: float) -> float:
         """Returns the earliest time at which the lease can now expire."""
@@ -59,11 +77,17 @@ class Requests:
 
     def settle(self, lease: str, cursor: str | None, outcome: Outcome, retry_since: float) -> None:
         """Sends an ack, a nack or a release on the lease's own route, and logs a failure."""
-        body = present({"error": outcome.error, "stack": outcome.stack, "delay": outcome.delay, "dead": outcome.dead or None})
+        flags = {"dead": outcome.dead or None, "resultOmitted": outcome.is_result_omitted or None}
+        fields = present({"error": outcome.error, "stack": outcome.stack, "delay": outcome.delay, **flags})
+        body = _with_encoded_field(fields, "result", outcome.result) if outcome.result else fields
         try:
             run(self._http.retry(lambda: self._http.send("POST", self._path(lease, outcome.kind), body), since=retry_since))
         except RelayError as error:
-            if outcome.delay is not None and error.status == 400:
+            if outcome.result:
+                # Any error counts, because a proxy can refuse a body with any status, or by closing the connection.
+                log.warning("The result of task %s is omitted, because its ack has failed: %s", cursor, error)
+                self.settle(lease, cursor, ACK_WITHOUT_RESULT, retry_since)
+            elif outcome.delay is not None and error.status == 400:
                 log.error("The delay %r of task %s is invalid, and is ignored: %s", outcome.delay, cursor, error)
                 self.settle(lease, cursor, outcome._replace(delay=None), retry_since)
             elif outcome.stack and error.status == 413:

@@ -9,28 +9,29 @@ from collections.abc import Callable
 
 from .._cancellation import Cancellation
 from .._events import Task
+from .._tracing import tracer
 from . import frameworks
 from .handlers import Call
 from .options import Handler, Options
-from .outcome import HandlerNotRun, Outcome, check_not_generator, record
+from .outcome import HandlerNotRun, Outcome, check_not_generator, record_exception, record_return
 from .thread_pool import ThreadPool
 
 
-def call_handler(handler: Handler, task: Task, cancellation: Cancellation) -> Outcome:
-    with frameworks.error_scope(task):
+def call_handler(handler: Handler, task: Task, cancellation: Cancellation, stores_result: bool) -> Outcome:
+    with frameworks.error_scope(task), tracer().process(task) as span:
         try:
             frameworks.close_stale_connections()
             if (result := handler(task)) is not None:
-                _check_result(result)
+                result = _resolve(result)
         except BaseException as error:  # noqa: BLE001
-            outcome = record(task, cancellation, error)
+            outcome = record_exception(task, cancellation, span, error)
         else:
-            outcome = record(task, cancellation, None)
+            outcome = record_return(task, cancellation, span, result if stores_result else None)
         frameworks.close_stale_connections()
     return outcome
 
 
-def _check_result(result: object) -> None:
+def _resolve(result: object) -> object:
     if isinstance(result, concurrent.futures.Future):
         result = result.result()
     if inspect.iscoroutine(result):
@@ -38,6 +39,7 @@ def _check_result(result: object) -> None:
     if inspect.isawaitable(result):
         raise HandlerNotRun("The handler has returned an awaitable. An async handler needs AsyncRelay.")
     check_not_generator(result)
+    return result
 
 
 class ThreadHandlers:
@@ -48,6 +50,7 @@ class ThreadHandlers:
     def __init__(self, handler: Handler, options: Options) -> None:
         self._handler = handler
         self._concurrency = options.concurrency
+        self._stores_results = options.results
         self._context = contextvars.copy_context()
         # A stuck handler must not prevent the exit. Without a limit none counts as stuck, and the threads that it starts inherit this.
         is_daemon = options.has_limit or threading.current_thread().daemon
@@ -68,4 +71,4 @@ class ThreadHandlers:
     def _run(self, call: Call) -> Callable[[], None] | None:
         if not call.begin():
             return None
-        return functools.partial(call.end, self._context.copy().run(call_handler, self._handler, call.task, call.cancellation))
+        return functools.partial(call.end, self._context.copy().run(call_handler, self._handler, call.task, call.cancellation, self._stores_results))

@@ -21,7 +21,7 @@ from .fetcher import Fetcher
 from .handlers import GRACE_SECONDS, Handlers
 from .inbox import Inbox, Sender
 from .options import Options
-from .outcome import ACK, RELEASE, HandlerNotRun, Outcome
+from .outcome import RELEASE, HandlerNotRun, Outcome
 from .requests import Leased, Requests
 from .suspects import postponement, suspects
 
@@ -47,7 +47,7 @@ class Worker:
         self._connections = connections
         # The worker has its own connections, so that the application's requests cannot delay it. Its senders limit their number.
         self._io = BlockingIo(connections, is_limited=False)
-        self._requests = Requests(http.with_io(self._io), options.queue)
+        self._requests = Requests(http.with_io(self._io), options.queue, options.worker)
         self._inbox = Inbox()
         self._fetcher = Fetcher(self._requests, self._inbox, options, self)
         # A report can retry for a long time, which must not delay an extension.
@@ -256,7 +256,7 @@ class Worker:
         if outcome.kind == "unusable":
             self.fail(HandlerNotRun(outcome.error))
         if outcome.kind == "ack":
-            self._fetcher.add_ack(attempt)
+            self._fetcher.add_ack(attempt, outcome)
         elif report := attempt.report_for(outcome):
             self._report(attempt, report)
         else:
@@ -265,8 +265,8 @@ class Worker:
     def on_confirmed(self, attempt: Attempt) -> None:
         self._free(attempt)
 
-    def ack_singly(self, attempt: Attempt) -> None:
-        self._report(attempt, ACK)
+    def ack_singly(self, attempt: Attempt, ack: Outcome) -> None:
+        self._report(attempt, ack)
 
     def _report(self, attempt: Attempt, outcome: Outcome) -> None:
         request = functools.partial(self._requests.settle, attempt.lease, attempt.cursor, outcome, time.monotonic())
