@@ -1,8 +1,9 @@
 // The values that a backend receives from streams, webhooks and queues.
 
-/** @import { Event, Task } from './types.js' */
+/** @import { Event, Task, TaskInfo } from './types.js' */
 
 const FEED_PREFIX = 'wrs.feed.';
+const INFO_FIELDS = ['state', 'attempts', 'group', 'due', 'deadline', 'worker', 'startedAt', 'finishedAt', 'failedAt', 'error', 'stack', 'reason', 'result'];
 const CANCELLATION = Symbol('cancellation');
 /** The worker needs to know whether a handler has read its signal. An own property survives `{ ...task }`. @type {PropertyDescriptor & ThisType<any>} */
 const LAZY_SIGNAL = {
@@ -27,12 +28,21 @@ export function parseEvent({ type, data, channel = null, cursor, time, user = nu
   return createEvent(name.slice(FEED_PREFIX.length), { ...fields, lost, info });
 }
 
-/** @param {any} message @param {{ signal: AbortSignal }} cancellation @param {string | null} queue */
-export function parseTask(message, cancellation, queue = null) {
+/** @param {any} message @param {{ signal: AbortSignal }} cancellation @param {string | null} queue @param {string | null} worker */
+export function parseTask(message, cancellation, queue = null, worker = null) {
   const task = /** @type {Task} */ (parseEvent(message));
   task.attempt = message.attempt;
   task.group = message.group ?? null;
   task.queue = queue;
+  task.worker = worker;
+  task.traceparent = message.traceparent ?? null;
+  task.tracestate = message.tracestate ?? null;
   Object.defineProperty(task, CANCELLATION, { value: cancellation, writable: true });
   return Object.defineProperty(task, 'cancelled', LAZY_SIGNAL);
+}
+
+/** @param {any} message */
+export function parseTaskInfo(message) {
+  const fields = Object.fromEntries(INFO_FIELDS.map((name) => [name, message[name] ?? null]));
+  return /** @type {TaskInfo} */ ({ ...parseEvent(message), ...fields, isResultOmitted: Boolean(message.resultOmitted) });
 }

@@ -10,7 +10,7 @@ const CAUSE_PREFIX = '\nCaused by: ';
 const isError = (value) => value instanceof Error || types.isNativeError(value);
 
 /** Leaves out a character that the limit would cut. @param {string} text @param {number} bytesMax */
-const truncate = (text, bytesMax) => new TextDecoder().decode(Buffer.from(text.slice(0, bytesMax)).subarray(0, bytesMax), { stream: true });
+export const truncate = (text, bytesMax) => new TextDecoder().decode(Buffer.from(text.slice(0, bytesMax)).subarray(0, bytesMax), { stream: true });
 
 /** @param {unknown} thrown */
 export const describe = (thrown) => (isError(thrown) ? String(thrown) : inspect(thrown));

@@ -11,7 +11,7 @@ const RESPONSE_SECONDS = 15;
 const BACKOFF_SECONDS_MIN = 0.1;
 const BACKOFF_SECONDS_MAX = 5;
 // An older server warns about the options that this client adds, which the application cannot change.
-const OWN_OPTION_WARNING = /^The (parameter "(keys|resent)"|field "(acks|stack)") is unknown/;
+const OWN_OPTION_WARNING = /^The (parameter "(keys|resent)"|field "(acks|stack|messages\[\]\.trace(parent|state))") is unknown/;
 
 export const warn = (/** @type {unknown[]} */ ...parts) => console.warn('wrs-client:', ...parts);
 export const channelPath = (/** @type {string[]} */ ...segments) => (
@@ -129,10 +129,10 @@ export class Http {
   }
 
   /**
-   * Makes one attempt, and returns the body of the response. `stop` abandons it.
-   * @param {string} method @param {string} path @param {unknown} [body] @param {{ key?: string, stop?: AbortSignal, timeout?: number }} [options]
+   * Makes one attempt, and returns the body of the response. `stop` abandons it. Warnings that match `expected` are not logged.
+   * @param {string} method @param {string} path @param {unknown} [body] @param {{ key?: string, stop?: AbortSignal, timeout?: number, expected?: RegExp }} [options]
    */
-  async send(method, path, body, { key, stop, timeout = RESPONSE_SECONDS } = {}) {
+  async send(method, path, body, { key, stop, timeout = RESPONSE_SECONDS, expected } = {}) {
     const index = this.#current;
     const json = body instanceof JsonText ? body.text : JSON.stringify(body);
     const headers = key ? { ...this.#headers, 'idempotency-key': key } : this.#headers;
@@ -153,7 +153,7 @@ export class Http {
     } catch {
       throw Object.assign(new RelayError(`The response to ${method} ${path} is not JSON.`, 200), { isUncertain: true });
     }
-    for (const warning of result.warnings ?? []) if (!OWN_OPTION_WARNING.test(warning)) warn(`${method} ${path}: ${warning}`);
+    for (const warning of result.warnings ?? []) if (!OWN_OPTION_WARNING.test(warning) && !expected?.test(warning)) warn(`${method} ${path}: ${warning}`);
     return result;
   }
 
@@ -163,11 +163,11 @@ export class Http {
   }
 
   /**
-   * Repeats `attempt` after temporary failures. After an unknown outcome, it must be `repeatable`. The time limit counts from `since`.
-   * @template T @param {() => Promise<T>} attempt @param {{ repeatable?: boolean, since?: number, stop?: AbortSignal }} [options]
+   * Repeats `attempt` after temporary failures. After an unknown outcome, it must be `repeatable`. The time limit counts from `since`, and ends by `until`.
+   * @template T @param {() => Promise<T>} attempt @param {{ repeatable?: boolean, since?: number, until?: number, stop?: AbortSignal }} [options]
    */
-  async retry(attempt, { repeatable = true, since = now(), stop } = {}) {
-    const deadline = since + this.#retryFor * 1000;
+  async retry(attempt, { repeatable = true, since = now(), until = Infinity, stop } = {}) {
+    const deadline = Math.min(since + this.#retryFor * 1000, until);
     const backoff = new Backoff();
     let uncertain;
     for (;;) {

@@ -3,4 +3,6 @@ export { RelayError } from './http.js';
 export { Relay } from './relay.js';
 export { SignatureError, signToken, verifyAuthorize, verifySignature, verifyTask, verifyWebhook } from './signing.js';
 export { StreamClosed } from './stream-channel.js';
+export { NoResult } from './tasks.js';
+export { instrument } from './tracing.js';
 export { Nack, Release } from './worker.js';

@@ -5,14 +5,15 @@ const KNOWN = {
   'new Relay': ['retryFor', 'fetch'],
   'new Nack': ['delay', 'dead'],
   'new Release': ['delay'],
-  publish: ['name', 'user', 'key', 'delay', 'group', 'replace'],
+  publish: ['name', 'user', 'key', 'delay', 'group', 'replace', 'traceparent', 'tracestate'],
   stream: ['task', 'interval', 'lastAttempt'],
   closeStream: ['error'],
   history: ['since'],
   follow: ['since', 'stop'],
   followFeed: ['since', 'stop'],
   recheck: ['user', 'channel'],
-  work: ['concurrency', 'lease', 'timeLimit', 'stopTimeout', 'stop'],
+  work: ['concurrency', 'lease', 'timeLimit', 'stopTimeout', 'results', 'stop'],
+  result: ['timeout'],
   pause: [],
   resume: [],
   signToken: ['ttl', 'receive', 'send', 'info', 'claims'],
@@ -25,6 +26,7 @@ const ADVICE = new Map(Object.entries({
   backoff: 'Set "queue.backoff" in the settings of the queue.',
   limiter: 'Set "queue.rate" in the settings of the queue.',
   rate: 'Set "queue.rate" in the settings of the queue.',
+  removeOnComplete: 'Set "queue.keep" in the settings of the queue.',
   repeat: 'Add a schedule to the configuration of the server.',
   lockDuration: 'Pass "lease" to work, in seconds.',
   timeout: 'To limit an attempt, pass "timeLimit" to work, in seconds.',
@@ -48,7 +50,7 @@ function warnOnce(text) {
 /** @param {string} name @param {string[]} known */
 function adviceOn(name, known) {
   const owners = Object.entries(KNOWN).filter(([, names]) => /** @type {string[]} */ (names).includes(name)).map(([method]) => method);
-  if (owners.length) return `It is an option of ${owners.join(', ')}.`;
+  if (owners.length && !ADVICE.has(name)) return `It is an option of ${owners.join(', ')}.`;
   return ADVICE.get(name) ?? (known.length ? `Its options are ${known.join(', ')}.` : 'It has no options.');
 }
 

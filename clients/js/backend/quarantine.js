@@ -4,7 +4,7 @@
 // third attempt on, and a process runs one suspect at a time. Earlier attempts run as usual, so one crash does not slow down the work.
 import { now, sleep } from './clock.js';
 
-/** @import { Leased, Result } from './slots.js' */
+/** @import { Leased, Outcome } from './slots.js' */
 
 const SUSPECT_ATTEMPT_MIN = 3;
 // A crash would also cost the last attempt of a suspect that is leased only to be released. So nothing is leased at first, when most
@@ -17,7 +17,7 @@ const CHECK_SECONDS = 0.02;
 /** @param {Leased} task */
 export const isSuspect = ({ leaseLost, attempt }) => leaseLost === true && attempt >= SUSPECT_ATTEMPT_MIN;
 
-/** Gives back a suspect that cannot run now. Random delays let suspects return one by one. @returns {Result} */
+/** Gives back a suspect that cannot run now. Random delays let suspects return one by one. @returns {Outcome} */
 export function postponement() {
   const delay = RELEASE_DELAY_MS_MIN + Math.random() * (RELEASE_DELAY_MS_MAX - RELEASE_DELAY_MS_MIN);
   return { action: 'release', options: { delay: `${Math.round(delay)}ms` } };

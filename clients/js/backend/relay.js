@@ -7,8 +7,11 @@ import { payload } from './payload.js';
 import { untilSignal } from './signals.js';
 import { closeStream } from './stream-channel.js';
 import { writeStream } from './stream.js';
+import { loadTask, waitForResult } from './tasks.js';
+import { tracer } from './tracing.js';
 import { Worker } from './worker.js';
 
+/** @import { Span } from './tracing.js' */
 /** @import { FollowOptions, PublishOptions, RelayOptions, StreamOptions, StreamWriter, Task, WorkOptions } from './types.js' */
 
 /** @param {Map<string, RelayError>} failed @param {number} total */
@@ -38,10 +41,27 @@ export class Relay {
 
   /** @param {string | readonly string[]} channel @param {unknown} data @param {PublishOptions} options @returns {Promise<any>} */
   async publish(channel, data, options = {}) {
-    const { name, user, key, delay, group, replace } = checkOptions('publish', options);
+    const span = tracer()?.startSend(channel);
+    if (!span) return this.#publish(channel, data, options);
+    try {
+      const receipt = await span.run(() => this.#publish(channel, data, options, span));
+      span.setCursor(receipt.cursor);
+      return receipt;
+    } catch (error) {
+      span.fail(error);
+      throw error;
+    } finally {
+      span.end();
+    }
+  }
+
+  /** @param {string | readonly string[]} channel @param {unknown} data @param {PublishOptions} options @param {Span} [span] @returns {Promise<any>} */
+  async #publish(channel, data, options, span) {
+    const { name, user, key, delay, group, replace, traceparent, tracestate } = checkOptions('publish', options);
+    const trace = traceparent ? { traceparent, tracestate: tracestate ?? undefined } : span?.traceContext();
     const wait = duration(delay);
     /** @param {{ type?: string, data: string }} content */
-    const toMessage = (content) => encodeMessage({ type: content.type, data: content.data, name, user, key: key ?? undefined, delay: wait, group, replace: replace || undefined });
+    const toMessage = (content) => encodeMessage({ type: content.type, data: content.data, name, user, key: key ?? undefined, delay: wait, group, replace: replace || undefined, ...trace });
     const content = payload(data);
     const message = 'then' in content ? content.then(toMessage) : toMessage(content);
     if (!Array.isArray(channel)) {
@@ -105,9 +125,9 @@ export class Relay {
 
   /** @param {string} queue @param {(task: Task) => unknown} handler @param {WorkOptions} options */
   async work(queue, handler, options = {}) {
-    const { concurrency = 1, lease, timeLimit, stopTimeout, stop } = checkOptions('work', options);
+    const { concurrency = 1, lease, timeLimit, stopTimeout, results = false, stop } = checkOptions('work', options);
     if (stop && typeof stop.aborted !== 'boolean') throw new TypeError('stop must be an AbortSignal, such as controller.signal.');
-    const run = (/** @type {AbortSignal} */ signal) => new Worker(this.#http, queue, handler, { concurrency, lease, timeLimit, stopTimeout, stop: signal }).run();
+    const run = (/** @type {AbortSignal} */ signal) => new Worker(this.#http, queue, handler, { concurrency, lease, timeLimit, stopTimeout, results, stop: signal }).run();
     await (stop ? run(stop) : untilSignal(run));
   }
 
@@ -121,6 +141,18 @@ export class Relay {
   async resume(queue, options = {}) {
     refuseGroup('resume', options);
     await this.#http.request('POST', channelPath(queue, 'resume'));
+  }
+
+  /** @param {string} queue @param {string} cursor */
+  task(queue, cursor) {
+    return loadTask(this.#http, queue, cursor);
+  }
+
+  /** @param {string} queue @param {string} cursor @param {{ timeout?: number }} options */
+  async result(queue, cursor, options = {}) {
+    // Ignoring a number here would wait forever.
+    if (typeof options !== 'object') throw new TypeError('Expected result(queue, cursor, { timeout }).');
+    return waitForResult(this.#http, queue, cursor, checkOptions('result', options).timeout);
   }
 
   /** @param {string} queue @param {string} cursor */

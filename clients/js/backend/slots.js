@@ -2,27 +2,26 @@
 //
 // While the queue has a backlog, one request acknowledges the finished tasks and leases their successors. Such a request never waits, so
 // a long poll asks for the slots that stay free. Each request reserves the slots that it asks for, so acks need not wait for the poll.
+import { ACK_WITHOUT_RESULT, batchBody, takeBatch } from './acks.js';
 import { endOfIteration, now, sleep } from './clock.js';
-import { Backoff, RelayError, channelPath, duration, temporary, warn } from './http.js';
+import { Backoff, JsonText, RelayError, channelPath, duration, temporary, warn } from './http.js';
 import { isSuspect, postponement, quarantine } from './quarantine.js';
 
+/** @import { Finished } from './acks.js' */
 /** @import { Http } from './http.js' */
 /** @import { LeaseLength } from './lease-length.js' */
 /** @typedef {{ lease: string, cursor: string, attempt: number, leaseLost?: boolean }} Leased */
-/** @typedef {{ action: 'ack' | 'nack' | 'release', options: Record<string, unknown> }} Result */
+/** @typedef {{ action: 'ack' | 'nack' | 'release', options: Record<string, unknown>, result?: string }} Outcome `result` is JSON. */
 
 // A request for tasks is never abandoned, because a lost response costs an attempt. So this is how long an idle worker takes to stop.
 const WAIT = '2s';
 // The time between two polls that must not wait at the server.
 const SHORT_POLL_SECONDS = 0.25;
 const LEASES_MAX = 1000;
-// This many take less than 16 KiB, a quarter of the server's default `max-body-size`.
-const ACKS_MAX = 250;
 // How long acks use their own route after a node has ignored or refused `acks`. By then it may have been upgraded.
 const SEPARATE_ACKS_MS = 10_000;
-
-/** @type {Result} */
-export const ACK = { action: 'ack', options: {} };
+// An older server, or a queue without `keep`, would repeat these in every response. The worker warns once if results are not stored.
+const EXPECTED_WARNING = /^(The field "(worker|results?(Omitted)?)" is unknown|A result was not stored)/;
 
 export class Slots {
   #http;
@@ -32,11 +31,13 @@ export class Slots {
   #concurrency;
   #stop;
   #attempt;
+  #name;
+  #expectsRecords;
   /** The tasks whose handlers run, or are about to. */
   #running = 0;
   /** The running tasks that `run` does not wait for. @type {Set<Leased>} */
   #stuck = new Set();
-  /** The successful tasks whose acks have not been sent. @type {Leased[]} */
+  /** The successful tasks whose acks have not been sent. @type {Finished[]} */
   #finished = [];
   /** The tasks whose results are being sent on their own routes. */
   #reporting = 0;
@@ -54,10 +55,10 @@ export class Slots {
   #onStopped = () => {};
 
   /**
-   * @param {Http} http @param {string} queue @param {{ concurrency: number, leaseLength: LeaseLength, stop: AbortSignal }} options
-   * @param {(task: Leased, leaseSeconds: number) => Promise<Result | null>} attempt Runs a task. The result is `null` if there is nothing to report.
+   * @param {Http} http @param {string} queue @param {{ concurrency: number, leaseLength: LeaseLength, name: string, results: boolean, stop: AbortSignal }} options
+   * @param {(task: Leased, leaseSeconds: number) => Promise<Outcome | null>} attempt Runs a task. The result is `null` if there is nothing to report.
    */
-  constructor(http, queue, { concurrency, leaseLength, stop }, attempt) {
+  constructor(http, queue, { concurrency, leaseLength, name, results, stop }, attempt) {
     this.#http = http;
     this.#queue = queue;
     this.#path = channelPath(queue, 'leases');
@@ -65,6 +66,8 @@ export class Slots {
     this.#concurrency = concurrency;
     this.#stop = stop;
     this.#attempt = attempt;
+    this.#name = name;
+    this.#expectsRecords = results;
   }
 
   get running() {
@@ -107,9 +110,9 @@ export class Slots {
   /** Starts the requests that are due. */
   #advance() {
     while (this.#finished.length) {
-      const tasks = this.#finished.splice(0, ACKS_MAX);
-      if (this.#backoff || now() < this.#separateAcksUntil) for (const task of tasks) this.#report(task, ACK);
-      else this.#ackAndLease(tasks);
+      const batch = takeBatch(this.#finished);
+      if (this.#backoff || now() < this.#separateAcksUntil) for (const { task, ack } of batch) this.#report(task, ack);
+      else this.#ackAndLease(batch);
     }
     if (this.#isPolling) return;
     if (this.#limit()) this.#poll();
@@ -151,8 +154,9 @@ export class Slots {
     this.#reserved += limit;
     quarantine.beginRequest();
     try {
-      const { data } = await this.#http.send('POST', this.#path, { limit, wait, for: duration(seconds) });
-      for (const task of data) this.#start(task, seconds);
+      // The name is not in the query, which would no longer match an application's mock of this route.
+      const { data, keep } = await this.#post(this.#path, { limit, wait, for: duration(seconds), worker: this.#name });
+      this.#startAll(data, seconds, keep);
       return data.length;
     } finally {
       this.#reserved -= limit;
@@ -167,31 +171,45 @@ export class Slots {
     await sleep((this.#backoff ??= new Backoff()).after(error), this.#stop);
   }
 
-  /** @param {Leased[]} tasks */
-  async #ackAndLease(tasks) {
+  /** @param {Finished[]} batch */
+  async #ackAndLease(batch) {
     // Only a poll can read the length of leases, or wait for the end of a pause.
     const limit = this.#leaseLength.isKnown && !quarantine.pausesLeasing ? this.#limit() : 0;
     const { seconds } = this.#leaseLength;
     this.#reserved += limit;
     this.#ackRequests += 1;
     quarantine.beginRequest();
-    let unconfirmed = tasks;
+    let unconfirmed = batch;
     try {
-      const { data, acks } = await this.#http.send('POST', this.#path, { acks: tasks.map(({ lease }) => lease), limit, for: duration(seconds) });
+      const { data, acks, keep } = await this.#post(this.#path, batchBody(batch, { limit, for: duration(seconds), worker: this.#name }));
       // An older node ignores `acks`, and still responds with 200 and new tasks.
-      if (acks?.length === tasks.length) unconfirmed = tasks.filter((_, index) => acks[index].type !== 'ok');
+      if (acks?.length === batch.length) unconfirmed = batch.filter((_, index) => acks[index].type !== 'ok');
       else this.#separateAcksUntil = now() + SEPARATE_ACKS_MS;
-      for (const task of data) this.#start(task, seconds);
+      this.#startAll(data, seconds, keep);
     } catch (error) {
       // A refusal that does not concern `acks` ends the worker at its next poll.
       if (error instanceof RelayError && error.isTemporary) warn(`Cannot lease from ${this.#queue}: ${error.message}`);
       else this.#separateAcksUntil = now() + SEPARATE_ACKS_MS;
     }
-    for (const task of unconfirmed) this.#report(task, ACK);
+    for (const { task, ack } of unconfirmed) this.#report(task, ack);
     this.#reserved -= limit;
     this.#ackRequests -= 1;
     quarantine.endRequest();
     this.#advance();
+  }
+
+  /** @param {string} path @param {unknown} body */
+  #post(path, body) {
+    return this.#http.send('POST', path, body, { expected: EXPECTED_WARNING });
+  }
+
+  /** @param {Leased[]} tasks @param {number} leaseSeconds @param {number} [keep] The queue's setting, if it keeps records. */
+  #startAll(tasks, leaseSeconds, keep) {
+    if (this.#expectsRecords && tasks.length && !keep) {
+      this.#expectsRecords = false;
+      warn(`${this.#queue} stores no results. Set "queue.keep" in its settings, and upgrade all nodes.`);
+    }
+    for (const task of tasks) this.#start(task, leaseSeconds);
   }
 
   /** @param {Leased} task @param {number} leaseSeconds */
@@ -202,9 +220,9 @@ export class Slots {
     }
     this.#running += 1;
     try {
-      const result = await this.#attempt(task, leaseSeconds);
-      if (result === ACK) this.#finished.push(task);
-      else if (result) this.#report(task, result);
+      const outcome = await this.#attempt(task, leaseSeconds);
+      if (outcome?.action === 'ack') this.#finished.push({ task, ack: outcome });
+      else if (outcome) this.#report(task, outcome);
     } catch (error) {
       this.fail(error);
     }
@@ -214,17 +232,25 @@ export class Slots {
     else if (!this.#isScheduled) this.#advanceSoon();
   }
 
-  /** Sends one result on its own route, with retries. @param {Pick<Leased, 'lease' | 'cursor'>} task @param {Result} result */
-  async #report({ lease, cursor }, { action, options }) {
+  /** Sends one outcome on its own route, with retries. @param {Pick<Leased, 'lease' | 'cursor'>} task @param {Outcome} outcome */
+  async #report({ lease, cursor }, { action, options, result }, since = now()) {
     this.#reporting += 1;
     quarantine.beginRequest();
     try {
-      await this.#http.request('POST', channelPath(this.#queue, 'leases', lease, action), options);
+      const body = result ? new JsonText(`{"result":${result}}`) : options;
+      await this.#http.retry(() => this.#post(channelPath(this.#queue, 'leases', lease, action), body), { since });
     } catch (error) {
       const { status, message } = /** @type {RelayError} */ (error);
-      // A stack can exceed a low `max-body-size`. The nack matters more.
-      if (status === 413 && options.stack) await this.#report({ lease, cursor }, { action, options: { ...options, stack: undefined } });
-      else warn(`Cannot ${action} task ${cursor}: ${message}`);
+      if (result) {
+        // Any error counts, because a proxy can refuse a body with any status, or by closing the connection.
+        warn(`The result of task ${cursor} is omitted, because its ack has failed: ${message}`);
+        await this.#report({ lease, cursor }, ACK_WITHOUT_RESULT, since);
+      } else if (status === 413 && options.stack) {
+        // A stack can exceed a low `max-body-size`. The nack matters more.
+        await this.#report({ lease, cursor }, { action, options: { ...options, stack: undefined } });
+      } else {
+        warn(`Cannot ${action} task ${cursor}: ${message}`);
+      }
     }
     this.#reporting -= 1;
     quarantine.endRequest();

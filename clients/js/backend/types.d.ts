@@ -37,11 +37,38 @@ export interface Task extends Event {
   group: string | null;
   /** The name of the queue. A task from a webhook has none. */
   queue: string | null;
+  /** The name under which `work` has leased it: the host and the process id. */
+  worker?: string | null;
+  /** With `tracestate`, the W3C trace context of its publish. */
+  traceparent?: string | null;
+  tracestate?: string | null;
   /**
    * Aborted when the worker has lost the task, at `timeLimit`, and at `stopTimeout`. The handler should then end.
    * A handler that has read this field, or has passed the task to `stream`, is not acknowledged after that.
    */
   cancelled: AbortSignal;
+}
+
+/** The state of a task, or the record of a finished one. Times are Unix milliseconds, and a field that does not apply is null. */
+export interface TaskInfo extends Event {
+  state: 'ready' | 'delayed' | 'blocked' | 'leased' | 'dead' | 'succeeded' | 'cancelled' | 'replaced';
+  attempts: number;
+  group: string | null;
+  /** When a delayed task becomes ready. */
+  due: number | null;
+  /** When the lease ends, unless it is extended. */
+  deadline: number | null;
+  worker: string | null;
+  startedAt: number | null;
+  finishedAt: number | null;
+  failedAt: number | null;
+  error: string | null;
+  stack: string | null;
+  /** Why a dead letter's last attempt has failed. */
+  reason: 'nack' | 'expired' | 'disconnected' | null;
+  result: any;
+  /** Whether the handler has returned a result that could not be stored. */
+  isResultOmitted: boolean;
 }
 
 /** The channels that have subscribers. With presence, each maps its users to their info. */
@@ -90,6 +117,9 @@ export interface PublishOptions {
    * If an older server adds the task without replacing, the call rejects with the status 501.
    */
   replace?: boolean;
+  /** With `tracestate`, a W3C trace context for the worker of a task. It replaces the one that `instrument` adds. */
+  traceparent?: string | null;
+  tracestate?: string | null;
 }
 
 /** No method waits. Once `signal` is aborted, each throws its `reason`. */
@@ -133,6 +163,8 @@ export interface WorkOptions {
   timeLimit?: number;
   /** Cancels the handlers that still run this long after a stop, and releases their tasks. If one still runs 10 seconds later, `work` rejects. */
   stopTimeout?: number;
+  /** Stores what the handler returns, if the queue has `keep`. A value that is not JSON or exceeds 16 KiB is logged and omitted. */
+  results?: boolean;
   /** Stops the worker, instead of SIGINT and SIGTERM. */
   stop?: AbortSignal;
 }
@@ -175,6 +207,13 @@ export class Relay {
   pause(queue: string): Promise<void>;
   /** Ends a pause. Both calls are safe to repeat. */
   resume(queue: string): Promise<void>;
+  /** Returns a task, or its record if it has finished in a queue with `keep`. Null if there is neither. */
+  task(queue: string, cursor: string): Promise<TaskInfo | null>;
+  /**
+   * Waits until a task has succeeded, and returns its result, or null if it has none. The queue needs `keep`, and its worker `results`.
+   * Rejects with `NoResult` as soon as there can be none. After `timeout`, it rejects with an error named `TimeoutError`, and the task continues.
+   */
+  result(queue: string, cursor: string, options?: { timeout?: number }): Promise<any>;
   /** Deletes a task, and cancels its handler within about two seconds. False if the task was already gone. */
   cancel(queue: string, cursor: string): Promise<boolean>;
   /** Deletes a channel with its history, on all relays if it is shared. False if it was already gone. */
@@ -210,6 +249,26 @@ export class StreamClosed extends Error {
   constructor(message?: string, options?: { reason?: StreamClosedReason; cause?: unknown });
   readonly reason: StreamClosedReason;
 }
+
+/** The task's state, `missing` if it has no record, or `omitted` if it has succeeded with a result that could not be stored. */
+export type NoResultReason = 'dead' | 'cancelled' | 'replaced' | 'missing' | 'omitted';
+
+/** `result` cannot return the result of a task. */
+export class NoResult extends Error {
+  constructor(message?: string, options?: { reason?: NoResultReason; task?: TaskInfo | null });
+  readonly reason: NoResultReason;
+  readonly task: TaskInfo | null;
+}
+
+/** The module `@opentelemetry/api`, version 1.1 or later. These types do not import it, because it is optional. */
+export interface OpenTelemetryApi {
+  trace: object;
+  context: object;
+  SpanKind: object;
+}
+
+/** Makes a span for each `publish` and each attempt at a task, in all clients of this process. */
+export function instrument(api: OpenTelemetryApi): void;
 
 /** Throw it in a handler to fail the attempt. `delay` replaces the backoff, and `dead` makes the task a dead letter. */
 export class Nack extends Error {

@@ -1,30 +1,35 @@
 // Runs the handler of each leased task, and turns its outcome into an ack, a nack or a release.
 import { AsyncResource } from 'node:async_hooks';
+import { hostname } from 'node:os';
 import { types } from 'node:util';
+import { ACK, ackWith } from './acks.js';
 import { Cancellation, timeLimitText } from './cancellation.js';
 import { TimerGroup } from './clock.js';
 import { parseTask } from './events.js';
-import { describe, errorText, stackText } from './failure.js';
+import { describe, errorText, stackText, truncate } from './failure.js';
 import { duration, warn } from './http.js';
 import { LeaseLength } from './lease-length.js';
 import { Lease } from './lease.js';
 import { checkOptions } from './options.js';
 import { Pacer } from './pacer.js';
 import { isSuspect, quarantine } from './quarantine.js';
-import { ACK, Slots } from './slots.js';
+import { Slots } from './slots.js';
+import { tracer } from './tracing.js';
 
 /** @import { Http } from './http.js' */
-/** @import { Leased, Result } from './slots.js' */
+/** @import { Leased, Outcome } from './slots.js' */
+/** @import { Span } from './tracing.js' */
 /** @import { Task } from './types.js' */
-/** @typedef {{ concurrency: number, lease?: number, timeLimit?: number, stopTimeout?: number, stop: AbortSignal }} Options */
+/** @typedef {{ concurrency: number, lease?: number, timeLimit?: number, stopTimeout?: number, results: boolean, stop: AbortSignal }} Options */
 
+const NAME_BYTES_MAX = 64;
 const EXTENSIONS_PER_LEASE = 3;
 // Only an extension tells a worker that its task was cancelled. They are sent this often, within a limit for the whole worker.
 const EXTENSION_SECONDS = 2;
 const EXTENSIONS_PER_SECOND = 50;
 // A program can load this package twice, with `import` and with `require`. `instanceof` would tell the copies apart.
 const ACTION = Symbol.for('wrs-client.action');
-/** @type {Result} */
+/** @type {Outcome} */
 const RELEASE = { action: 'release', options: {} };
 
 export class Nack extends Error {
@@ -66,13 +71,19 @@ function delayOf(task, delay) {
   }
 }
 
-/** @param {Task} task @param {unknown} error What the handler has thrown. @returns {Result} */
-function resultOf(task, error) {
+/** @param {Task} task @param {unknown} error What the handler has thrown. @returns {Outcome} */
+function outcomeOf(task, error) {
   if (isRelease(error)) return { action: 'release', options: { delay: delayOf(task, error.delay) } };
   const stack = stackText(error);
   if (isNack(error)) return { action: 'nack', options: { delay: delayOf(task, error.delay), dead: error.dead, error: errorText(error.message), stack } };
   warn(`Task ${task.cursor} failed in attempt ${task.attempt}.`, error);
   return { action: 'nack', options: { error: errorText(describe(error)), stack } };
+}
+
+/** The host and the process id. A long host name is truncated. */
+function workerName() {
+  const suffix = `:${process.pid}`;
+  return truncate(hostname(), NAME_BYTES_MAX - suffix.length) + suffix;
 }
 
 const generatorError = () => new TypeError('The handler is a generator, which a call does not run. Pass a function, or an async function.');
@@ -93,6 +104,7 @@ export class Worker {
   #options;
   #slots;
   #terms;
+  #name = workerName();
   #timers = new TimerGroup();
   #pacer = new Pacer();
   /** Holds the `AsyncLocalStorage` values of the caller of `work`. */
@@ -103,10 +115,11 @@ export class Worker {
   /** @param {Http} http @param {string} queue @param {(task: Task) => unknown} handler @param {Options} options */
   constructor(http, queue, handler, options) {
     validate(handler, options);
-    const { concurrency, lease, stop } = options;
+    const { concurrency, lease, results, stop } = options;
     this.#handler = handler;
     this.#options = options;
-    this.#slots = new Slots(http, queue, { concurrency, leaseLength: new LeaseLength(http, queue, lease), stop }, (message, seconds) => this.#attempt(message, seconds));
+    const leaseLength = new LeaseLength(http, queue, lease);
+    this.#slots = new Slots(http, queue, { concurrency, leaseLength, name: this.#name, results, stop }, (message, seconds) => this.#attempt(message, seconds));
     /** @param {number} seconds */
     const interval = (seconds) => Math.min(seconds / EXTENSIONS_PER_LEASE, Math.max(EXTENSION_SECONDS, this.#slots.running / EXTENSIONS_PER_SECOND));
     this.#terms = { http, queue, interval, timers: this.#timers, pacer: this.#pacer };
@@ -133,7 +146,7 @@ export class Worker {
     return this.#slots.run().finally(() => this.#timers.unref());
   }
 
-  /** Keeps the lease of a task that has just arrived, and runs it in its turn. @param {Leased} message @param {number} seconds @returns {Promise<Result | null>} */
+  /** Keeps the lease of a task that has just arrived, and runs it in its turn. @param {Leased} message @param {number} seconds @returns {Promise<Outcome | null>} */
   async #attempt(message, seconds) {
     const cancellation = new Cancellation(message.cursor, this.#timers, (error) => this.#slots.markStuck(message, error));
     const lease = new Lease(this.#terms, message, seconds, () => cancellation.loseLease());
@@ -142,7 +155,7 @@ export class Worker {
       await this.#pacer.turn();
       if (lease.isLost) return null;
       if (this.#slots.isStopping) return RELEASE;
-      return await this.#runHandler(parseTask(message, cancellation, this.#terms.queue), lease, cancellation);
+      return await this.#runHandler(parseTask(message, cancellation, this.#terms.queue, this.#name), lease, cancellation);
     } finally {
       if (isSuspect(message)) quarantine.leave();
       this.#running.delete(cancellation);
@@ -151,31 +164,39 @@ export class Worker {
     }
   }
 
-  /** @param {Task} task @param {Lease} lease @param {Cancellation} cancellation @returns {Promise<Result | null>} */
+  /** @param {Task} task @param {Lease} lease @param {Cancellation} cancellation @returns {Promise<Outcome | null>} */
   async #runHandler(task, lease, cancellation) {
-    const { timeLimit } = this.#options;
+    const { timeLimit, results } = this.#options;
     this.#running.add(cancellation);
     if (timeLimit !== undefined) cancellation.startTimeLimit(timeLimit);
+    const span = tracer()?.startProcess(task);
     let thrown;
     try {
+      const returned = await this.#callInOwnContext(task, span);
       // An arrow function can hide a generator.
-      if (types.isGeneratorObject(await this.#callInOwnContext(task))) {
+      if (types.isGeneratorObject(returned)) {
         this.#slots.fail(generatorError());
         return RELEASE;
       }
       // Finished work is acknowledged even after a limit or without its lease. The server accepts a late ack.
-      if (!cancellation.isSeen) return ACK;
+      if (!cancellation.isSeen) return results ? ackWith(task.cursor, returned) : ACK;
+      span?.failAs('cancelled');
     } catch (error) {
       thrown = error;
+      if (!isRelease(error)) span?.fail(error);
+    } finally {
+      span?.end();
     }
     if (lease.isLost) return null;
     if (cancellation.limit === 'stop-timeout') return RELEASE;
     if (cancellation.limit === 'time-limit') return { action: 'nack', options: { error: timeLimitText(timeLimit), stack: stackText(thrown) } };
-    return resultOf(task, thrown);
+    return outcomeOf(task, thrown);
   }
 
-  /** `enterWith` changes the current resource, so each task needs its own. @param {Task} task */
-  #callInOwnContext(task) {
-    return this.#context.runInAsyncScope(() => new AsyncResource('wrs-client.task').runInAsyncScope(this.#handler, undefined, task));
+  /** `enterWith` changes the current resource, so each task needs its own. @param {Task} task @param {Span} [span] */
+  #callInOwnContext(task, span) {
+    const handler = this.#handler;
+    const call = span ? () => span.run(() => handler(task)) : handler;
+    return this.#context.runInAsyncScope(() => new AsyncResource('wrs-client.task').runInAsyncScope(call, undefined, task));
   }
 }
