@@ -9,15 +9,6 @@ import { warn } from './http.js';
 const TRACER = Symbol.for('wrs-client.tracer');
 const shared = /** @type {{ [TRACER]?: Tracer }} */ (globalThis);
 
-/** Returns nothing until `instrument` is called. */
-export const tracer = () => shared[TRACER];
-
-/** @param {OpenTelemetryApi} api */
-export function instrument(api) {
-  if (!api?.trace || !api.context || !api.SpanKind) throw new TypeError("Pass the whole API, from: import * as api from '@opentelemetry/api'.");
-  shared[TRACER] = new Tracer(/** @type {typeof Api} */ (api));
-}
-
 /**
  * Samplers and span processors are the application's code. Their errors must not change the outcome of a publish or a task.
  * @template T @param {() => T} action
@@ -118,4 +109,13 @@ class Tracer {
     };
     return loggingErrors(() => new Span(this.#api, this.#tracer.startSpan(channel ? `${operation} ${channel}` : operation, { ...options, attributes }, parent)));
   }
+}
+
+/** Returns nothing until `instrument` is called. */
+export const tracer = () => shared[TRACER];
+
+/** @param {OpenTelemetryApi} api */
+export function instrument(api) {
+  if (!api?.trace || !api.context || !api.SpanKind) throw new TypeError("Pass the whole API, from: import * as api from '@opentelemetry/api'.");
+  shared[TRACER] = new Tracer(/** @type {typeof Api} */ (api));
 }

@@ -108,12 +108,12 @@ def parse_event(message: dict[str, Any]) -> Event:
 
 
 def parse_task(message: dict[str, Any], **more: Any) -> Task:
-    optional = {key: message.get(key) for key in ("group", "traceparent", "tracestate")}
+    optional: dict[str, Any] = {key: message.get(key) for key in ("group", "traceparent", "tracestate")}
     return Task(**_fields(message), attempt=message["attempt"], **optional, **more)
 
 
 def parse_task_info(message: dict[str, Any]) -> TaskInfo:
-    optional = {key: message.get(key) for key in ("group", "due", "deadline", "worker", "error", "stack", "reason", "result")}
+    optional: dict[str, Any] = {key: message.get(key) for key in ("group", "due", "deadline", "worker", "error", "stack", "reason", "result")}
     return TaskInfo(
         **_fields(message),
         **optional,

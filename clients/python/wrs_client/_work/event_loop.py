@@ -19,7 +19,13 @@ from .._tracing import tracer
 from . import frameworks
 from .handlers import Call
 from .options import Handler, Options, check_handler
-from .outcome import INTERRUPTED, Outcome, check_not_generator, record_exception, record_return
+from .outcome import (
+    INTERRUPTED,
+    Outcome,
+    check_not_generator,
+    record_exception,
+    record_return,
+)
 from .worker import Worker
 
 

@@ -13,7 +13,13 @@ from .._tracing import tracer
 from . import frameworks
 from .handlers import Call
 from .options import Handler, Options
-from .outcome import HandlerNotRun, Outcome, check_not_generator, record_exception, record_return
+from .outcome import (
+    HandlerNotRun,
+    Outcome,
+    check_not_generator,
+    record_exception,
+    record_return,
+)
 from .thread_pool import ThreadPool
 
 
