@@ -21,7 +21,7 @@ const LEASES_MAX = 1000;
 // How long acks use their own route after a node has ignored or refused `acks`. By then it may have been upgraded.
 const SEPARATE_ACKS_MS = 10_000;
 // An older server, or a queue without `keep`, would repeat these in every response. The worker warns once if results are not stored.
-const EXPECTED_WARNING = /^(The field "(worker|results?(Omitted)?)" is unknown|A result was not stored)/;
+const EXPECTED_WARNING = /^(The field "(worker|results?(Omitted)?)" is unknown|A result was not stored, because the queue)/;
 
 export class Slots {
   #http;

@@ -25,7 +25,8 @@ export class NoResult extends Error {
 
 /** Retries end at `deadline`, if that comes before `retryFor` has passed. @param {Http} http @param {string} queue @param {string} cursor */
 export async function loadTask(http, queue, cursor, deadline = Infinity) {
-  if (!cursor || typeof cursor !== 'string') throw new TypeError('Expected the cursor of a task.');
+  // A URL with these dots would address another route.
+  if (typeof cursor !== 'string' || ['', '.', '..'].includes(cursor)) throw new TypeError('Expected the cursor of a task.');
   const path = `${channelPath(queue, 'tasks', cursor)}?finished=true`;
   const attempt = () => http.send('GET', path, undefined, { timeout: Math.max((deadline - now()) / 1000, RESPONSE_SECONDS_MIN) });
   try {

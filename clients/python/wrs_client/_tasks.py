@@ -17,7 +17,8 @@ RESPONSE_SECONDS_MIN = 5
 
 async def load_task(http: Http, queue: str, cursor: str, deadline: float = math.inf) -> TaskInfo | None:
     """Retries end at `deadline`, if that comes before `retry_for` has passed."""
-    if not cursor:
+    # A URL with these dots would address another route.
+    if not cursor or cursor in (".", ".."):
         raise ValueError("Expected the cursor of a task.")
     path = f"{channel_path(queue, 'tasks', cursor)}?finished=true"
 

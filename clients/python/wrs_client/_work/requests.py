@@ -15,7 +15,7 @@ SETTING_SECONDS = 5
 # An older server, or a queue without `keep`, would repeat these in every response. The fetcher warns once if results are not stored.
 EXPECTED_WARNINGS = (
     *(f'The field "{name}" is unknown' for name in ("worker", "result", "results", "resultOmitted", "resultsOmitted")),
-    "A result was not stored",
+    "A result was not stored, because the queue",
 )
 
 
