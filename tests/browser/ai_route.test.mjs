@@ -6,7 +6,7 @@ import { Relay } from '../../clients/js/backend/index.js';
 import { PACKAGES, runAgent } from './agent.mjs';
 import { ANSWERED, DURING_TOOL, deferred, lines, relay, show, soon } from './ai_application.mjs';
 import { RouteApplication } from './ai_route_application.mjs';
-import { importReleasedRoute, importReleasedTransport } from './chat_packages.mjs';
+import { importFirstChatRoute, importReleasedRoute, importReleasedTransport } from './chat_packages.mjs';
 import { freePort } from './ports.mjs';
 import { describeOnTransports } from './transports.mjs';
 import { sign } from './users.mjs';
@@ -266,6 +266,20 @@ describe('chatRoute', { concurrency: true }, () => {
     const pages = await Promise.all(['ready', 'leased', 'delayed'].map((state) => relay.request('GET', `/channels/${app.queue}/tasks?state=${state}`)));
     assert.deepEqual([lines(app.conversation.messages), pages.flatMap(({ data }) => data)], [['cancelled', 'dead', 'stopped', ...ANSWERED], []]);
   });
+
+  for (const name of ['current', 'released']) {
+    test(`the ${name} route ends a turn whose cancelled task has a record`, async (t) => {
+      const app = new RouteApplication(t, 7, { hasQueue: true, server: name === 'released' ? await importFirstChatRoute() : undefined });
+      await relay.request('PUT', `/channels/${app.queue}`, { queue: { keep: '1h' } });
+      await app.post(prompt('weather Oslo'));
+      await Promise.all(app.background);
+      const { stream, turn: { task: { cursor } } } = app.conversation;
+      assert.equal((await app.load()).stream, stream);
+      await relay.cancel(app.queue, cursor);
+      await soon(async () => (await app.load()).wrs.error, 'The answer was interrupted.');
+      assert.deepEqual([(await relay.task(app.queue, cursor)).state, (await relay.history(stream)).isClosed], ['cancelled', true]);
+    });
+  }
 
   for (const [retry, isApproved, runs] of [[false, false, 1], [true, false, 3], [true, true, 1]]) {
     test(`a turn whose task is delivered again and again runs ${runs} times with ${JSON.stringify({ retry, isApproved })}`, async (t) => {

@@ -14,7 +14,7 @@ API_TOKEN = "the-api-token-of-a-durable-node"
 
 
 class DurableNode:
-    def __init__(self, stack: contextlib.ExitStack, binary: str, folder: pathlib.Path, namespaces: Mapping[str, object]) -> None:
+    def __init__(self, stack: contextlib.ExitStack, binary: str, folder: pathlib.Path, namespaces: Mapping[str, object], **settings: str) -> None:
         # While it is bound, no outgoing connection takes the port. It does not listen, so the server can bind it too.
         reservation = stack.enter_context(socket.socket())
         reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -24,6 +24,7 @@ class DurableNode:
         self._stack = stack
         self._command = [binary, "--port-api", str(self.port), "--port-node", "0", "--shards", "1", "--data-dir", str(folder / "data")]
         self._settings = {"WRS_AUTH": "true", "WRS_AUTH_RESOURCES": "manage", "WRS_AUTH_TOKEN": API_TOKEN, "WRS_NAMESPACES": json.dumps(namespaces)}
+        self._settings |= settings
         self.start()
 
     def start(self) -> None:

@@ -7,7 +7,8 @@ import sys
 
 import pytest
 from durable_node import API_TOKEN, DurableNode
-from processes import PATIENCE, Process, recent_releases, released
+from processes import PATIENCE, Process, eventually, recent_releases, released
+from wrs_client import Relay
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 RELEASES = recent_releases()
@@ -39,6 +40,30 @@ for (const fails of [true, false]) {
     return 1;
   }, { task: { attempt: 1, cancelled: new AbortController().signal } }).catch((error) => { if (!fails) throw error; });
 }
+"""
+
+# Both workers write until their task is cancelled. They close the stream only if the server then says that the task is gone.
+PYTHON_WORKER = """
+import sys
+from wrs_client import Relay
+relay = Relay(*sys.argv[1:])
+def write(task):
+    with relay.stream(task.data, task=task) as out:
+        out.write("Hello")
+        print("writing", flush=True)
+        task.cancelled.wait()
+relay.work("jobs:kept", write)
+"""
+
+NODE_WORKER = """
+const [clients, url, token] = process.argv.slice(1);
+const { Relay } = await import(`${clients}/js/backend/index.js`);
+const relay = new Relay(url, token);
+await relay.work('jobs:kept', (task) => relay.stream(task.data, (out) => new Promise((resolve) => {
+  out.signal.addEventListener('abort', resolve);
+  out.write('Hello');
+  console.log('writing');
+}), { task }));
 """
 
 READER = """
@@ -81,3 +106,22 @@ def test_released_and_current_packages_read_each_others_streams(stack: contextli
             # That release has no events.
             if version != "12afee6":
                 assert view["events"] == ([{"position": 6, "data": {"tool": "search"}}] if "12afee6" not in channel else [])
+
+
+@pytest.mark.parametrize("language", ["python", "node"])
+@pytest.mark.parametrize("commit", ["6f57215", "4a74399"])
+def test_a_released_worker_ends_the_stream_of_a_cancelled_task_that_has_a_record(
+    stack: contextlib.ExitStack, binary: str, tmp_path: pathlib.Path, commit: str, language: str
+) -> None:
+    clients = f"{released('extract-released', commit)}/clients"
+    node = DurableNode(stack, binary, tmp_path, STREAMS | {"jobs": {"pattern": "work-queue", "queue": {"keep": "1h"}}})
+    cursor = node.call("POST", "/channels/jobs:kept/messages", data="stream:kept")["cursor"]
+    command = [sys.executable, "-Bc", PYTHON_WORKER] if language == "python" else ["node", "--input-type=module", "-e", NODE_WORKER, clients]
+    worker = Process(stack, [*command, node.url, API_TOKEN], {"PYTHONPATH": f"{clients}/python"})
+    worker.logged("writing")
+    node.call("POST", f"/channels/jobs:kept/tasks/{cursor}/cancel")
+    relay = stack.enter_context(Relay(node.url, API_TOKEN))
+    eventually(lambda: relay.history("stream:kept").is_closed, lambda: worker.lines)
+    # Readers show a stream that is closed without an end as stopped.
+    assert not any("end" in event.json() for event in relay.history("stream:kept"))
+    assert node.call("GET", f"/channels/jobs:kept/tasks/{cursor}?finished=true")["state"] == "cancelled"

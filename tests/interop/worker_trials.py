@@ -13,6 +13,7 @@ The programs in workers/ have the same handler. It prints `start DATA ATTEMPT`, 
 | `block` | Holds the GIL or the event loop while the file $GATE is locked. A command stops its own process. |
 | `spin` | Blocks for half a second. |
 | `poison` | Kills the whole worker, as a container's memory limit does. |
+| `return VALUE` | Returns that JSON value, or a `set`, a `cycle` or `bytes`. With $RESULTS, a package stores it. |
 
 Then it succeeds, and prints `end DATA`. If it has seen a cancellation, it prints `interrupted DATA` instead.
 

@@ -72,6 +72,16 @@ describe('with the current server', { timeout: 2 * PATIENCE_MS }, () => {
     assert.equal(Math.max(...requests.map(({ acks = [] }) => acks.length)), 250);
   });
 
+  test('results beyond the bytes of a request go into the next', async (t) => {
+    const [{ name, relay, requests, get, emptied, separateAcks }, padding, waiting] = [await openQueue(t, server, 9), 'é'.repeat(6000), []];
+    const endTogether = ({ cursor }) => new Promise((resolve) => {
+      if (waiting.push(() => resolve(cursor + padding)) === 9) for (const end of waiting) end();
+    });
+    await working(relay, name, endTogether, { concurrency: 9, lease: 3600, results: true }, emptied);
+    assert.deepEqual([requests.flatMap(({ acks }) => acks?.length ?? []), separateAcks()], [[3, 3, 3], 0]);
+    assert.equal((await get('/tasks?state=finished')).filter(({ cursor, result }) => result === cursor + padding).length, 9);
+  });
+
   test('a group advances while a poll is open', async (t) => {
     const polls = [];
     const { name, relay, emptied } = await openQueue(t, server, 0, (request, { wait }) => wait && polls.push(request) > 1);

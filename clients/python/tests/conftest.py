@@ -16,6 +16,7 @@ live = { pattern = "pub-sub" }
 stream = { pattern = "pub-sub", durable = true, closable = true, maxMessageSize = "64KiB" }
 full = { pattern = "pub-sub", durable = true, closable = true, maxStorage = "16KiB" }
 jobs = { pattern = "work-queue", queue = { backoff = "10ms", attempts = 2 } }
+kept = { pattern = "work-queue", queue = { keep = "1h" } }
 once = { pattern = "work-queue", queue = { attempts = 1 } }
 slow = { pattern = "work-queue", queue = { lease = "10m" } }
 tiny = { pattern = "work-queue", queue = { size = 1 } }

@@ -137,6 +137,16 @@ def test_acks_beyond_the_limit_of_a_request_go_into_the_next(wrs: Server, gate: 
     assert (max(gate.batches())[0], gate.count("ack"), tasks(wrs, jobs)) == (5, 0, [])
 
 
+@pytest.mark.usefixtures("never_overdue")
+def test_results_beyond_the_bytes_of_a_request_go_into_the_next(wrs: Server, gate: Gate, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("wrs_client._work.worker.GATHER_SECONDS", PATIENCE)
+    jobs, padding = unique("kept"), "é" * 6000
+    cursors = [wrs.relay.publish(jobs, number).cursor for number in range(9)]
+    with working(Relay, gate, jobs, lambda task: [task.cursor, padding], concurrency=9, lease=3600, results=True):
+        assert all(wrs.relay.result(jobs, cursor, PATIENCE) == [cursor, padding] for cursor in cursors)
+    assert ([size for size, _ in gate.batches()], gate.count("ack")) == ([3, 3, 3], 0)
+
+
 FAULTS: dict[str, Callable[[Forward], Reply]] = {
     "lost request": lambda _: None,
     "lost response": lambda forward: forward() and None,

@@ -4,16 +4,24 @@ import { existsSync, writeSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Relay } from '../../../clients/js/backend/index.js';
 
-const { RELAY_URL, RELAY_TOKEN, QUEUE, CONCURRENCY, LEASE, TIME_LIMIT, STOP_TIMEOUT, HANDLER, GO } = process.env;
+const { RELAY_URL, RELAY_TOKEN, QUEUE, CONCURRENCY, LEASE, TIME_LIMIT, STOP_TIMEOUT, HANDLER, RESULTS, GO } = process.env;
 const given = Object.entries({ concurrency: CONCURRENCY, lease: LEASE, timeLimit: TIME_LIMIT, stopTimeout: STOP_TIMEOUT });
 const options = Object.fromEntries(given.filter(([, value]) => value).map(([name, value]) => [name, Number(value)]));
+if (RESULTS) options.results = true;
 const context = new AsyncLocalStorage();
 
-const say = (line) => writeSync(1, `${line}\n`);
+// A pipe can take a long line only in part.
+const say = (line) => writeSync(1, `${line.slice(0, 200)}\n`);
 const block = (milliseconds) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, milliseconds);
 
 async function waitFor(path, signal) {
   while (!existsSync(path) && !signal?.aborted) await sleep(100);
+}
+
+function valueOf(text) {
+  const cycle = [];
+  cycle.push(cycle);
+  return { set: new Set([1]), cycle, bytes: Buffer.from('1') }[text] ?? JSON.parse(text);
 }
 
 async function handle(task) {
@@ -37,6 +45,7 @@ async function handle(task) {
   if (cancelled || data === 'hang') await waitFor(GO, cancelled);
   if (data === 'crash') throw new Error('the handler has crashed');
   say(`${cancelled?.aborted ? 'interrupted' : 'end'} ${data}`);
+  return data.startsWith('return ') ? valueOf(data.slice('return '.length)) : undefined;
 }
 
 async function* generator(task) {

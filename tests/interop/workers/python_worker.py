@@ -4,6 +4,7 @@ import asyncio
 import contextvars
 import ctypes
 import fcntl
+import json
 import os
 import signal
 import sys
@@ -18,6 +19,8 @@ KIND = sys.argv[1]
 URL, TOKEN, QUEUE, GO = (os.environ[name] for name in ("RELAY_URL", "RELAY_TOKEN", "QUEUE", "GO"))
 OPTIONS: dict[str, Any] = {name: int(os.environ[name.upper()]) for name in ("lease", "time_limit", "stop_timeout") if name.upper() in os.environ}
 OPTIONS["processes" if KIND == "processes" else "concurrency"] = int(os.environ["CONCURRENCY"])
+if "RESULTS" in os.environ:
+    OPTIONS["results"] = True
 # Only these handlers look at `task.cancelled`, because that changes what a return means.
 WATCHING = ("wait", "leak", "crash")
 POLL_SECONDS = 0.1
@@ -26,7 +29,7 @@ context = contextvars.ContextVar("context", default="unset")
 
 
 def say(line: str) -> None:
-    os.write(1, f"{line}\n".encode())
+    os.write(1, f"{line[:200]}\n".encode())
 
 
 def hold_gil() -> None:
@@ -73,7 +76,16 @@ def end(task: Task, data: str) -> None:
     say(f"{'interrupted' if is_interrupted(task, data) else 'end'} {data}")
 
 
-def handle(task: Task) -> None:
+def value_of(data: str) -> object:
+    action, _, text = data.partition(" ")
+    if action != "return":
+        return None
+    cycle: list[object] = []
+    cycle.append(cycle)
+    return {"set": {1}, "cycle": cycle, "bytes": b"1"}.get(text) or json.loads(text)
+
+
+def handle(task: Task) -> object:
     data = start(task)
     if data == "block":
         # The worker now notices what has happened meanwhile.
@@ -81,9 +93,10 @@ def handle(task: Task) -> None:
     while must_wait(task, data):
         time.sleep(POLL_SECONDS)
     end(task, data)
+    return value_of(data)
 
 
-async def handle_async(task: Task) -> None:
+async def handle_async(task: Task) -> object:
     data = start(task)
     try:
         while must_wait(task, data):
@@ -98,6 +111,7 @@ async def handle_async(task: Task) -> None:
             # A second cancellation would interrupt this cleanup.
             await asyncio.sleep(0.3)
         end(task, data)
+    return value_of(data)
 
 
 def generator(task: Task) -> Iterator[None]:
