@@ -1,4 +1,4 @@
-// The Node.js side of run.py: `node client.mjs wrs|bullmq URL,...`. stacks.py describes the commands.
+// The Node.js side of run.py: `node client.mjs wrs|bullmq[-keep] URL,...`. stacks.py describes the commands.
 import { createInterface } from 'node:readline';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { pathToFileURL } from 'node:url';
@@ -9,15 +9,18 @@ const WORKER_START_MS = 100;
 // The fractions of its multiples are spread evenly, and never repeat.
 const GOLDEN_RATIO = (1 + Math.sqrt(5)) / 2;
 
+const [libraryName, variant] = process.argv[2].split('-');
+const keepsJobs = variant === 'keep';
+
 async function openWrs(urls) {
   const { Relay } = await import(pathToFileURL(`${process.env.WRS_CLIENTS}/js/backend/index.js`));
   const relay = new Relay(urls, process.env.WRS_API_TOKEN);
   return {
-    prepare: (queue) => relay.request('PUT', `/channels/jobs:${queue}`, {}),
+    prepare: (queue) => relay.request('PUT', `/channels/jobs:${queue}`, keepsJobs ? { queue: { keep: '1d' } } : {}),
     add: (queue, job) => relay.publish(`jobs:${queue}`, job),
     startWorker(queue, concurrency, handler) {
       const stop = new AbortController();
-      const stopped = relay.work(`jobs:${queue}`, (task) => handler(task.json()), { concurrency, stop: stop.signal });
+      const stopped = relay.work(`jobs:${queue}`, (task) => handler(task.json()), { concurrency, results: keepsJobs || undefined, stop: stop.signal });
       return () => {
         stop.abort();
         return stopped;
@@ -27,6 +30,7 @@ async function openWrs(urls) {
       const { data } = await relay.request('GET', `/channels/jobs:${queue}`);
       return ['ready', 'delayed', 'blocked', 'leased', 'dead'].reduce((sum, state) => sum + (data[state] ?? NaN), 0);
     },
+    newestResult: async (queue) => (await relay.request('GET', `/channels/jobs:${queue}/tasks?state=finished&limit=1`)).data[0]?.result,
   };
 }
 
@@ -37,8 +41,8 @@ async function openBullMq([url]) {
   return {
     async prepare(queue) {
       await producer?.close();
-      // wrs keeps no finished jobs either.
-      producer = new Queue(queue, { connection, defaultJobOptions: { removeOnComplete: true } });
+      // Unlike wrs, BullMQ keeps jobs without a limit, so it spends nothing on expiring them.
+      producer = new Queue(queue, { connection, defaultJobOptions: { removeOnComplete: !keepsJobs } });
       await producer.waitUntilReady();
     },
     add: (_, job) => producer.add('job', job),
@@ -47,10 +51,11 @@ async function openBullMq([url]) {
       return () => worker.close();
     },
     count: () => producer.getJobCountByTypes('waiting', 'delayed', 'active', 'failed'),
+    newestResult: async () => (await producer.getCompleted(0, 0))[0]?.returnvalue,
   };
 }
 
-const library = await { wrs: openWrs, bullmq: openBullMq }[process.argv[2]](process.argv[3].split(','));
+const library = await { wrs: openWrs, bullmq: openBullMq }[libraryName](process.argv[3].split(','));
 const seconds = () => performance.now() / 1000;
 
 async function add({ queue, count, concurrency }) {
@@ -72,9 +77,11 @@ function work({ queue, count, concurrency, handlerMsMin, handlerMsMax }, onStart
       onStart?.(job);
       if (handlerMsMax) await sleep(handlerMsMin + (handlerMsMax - handlerMsMin) * (job.id * GOLDEN_RATIO % 1));
       runs += 1;
-      if (ids.add(job.id).size < count) return;
-      const elapsed = seconds() - start;
-      resolve(stop().then(() => ({ seconds: elapsed, runs, distinct: ids.size })));
+      if (ids.add(job.id).size === count) {
+        const elapsed = seconds() - start;
+        resolve(stop().then(() => ({ seconds: elapsed, runs, distinct: ids.size })));
+      }
+      return keepsJobs ? { id: job.id, status: 'sent' } : undefined;
     });
   });
 }
@@ -89,7 +96,10 @@ async function pickup(command) {
   return { ...await worked, waits };
 }
 
-const left = async ({ queue }) => ({ left: await library.count(queue) });
+const left = async ({ queue }) => ({
+  left: await library.count(queue),
+  hasResult: keepsJobs ? (await library.newestResult(queue))?.status === 'sent' : undefined,
+});
 
 let prepared;
 for await (const line of createInterface({ input: process.stdin })) {

@@ -7,6 +7,8 @@ A cell is KIND:CONCURRENCY:JOBS[:HANDLER_MS], where KIND is add, work or pickup,
   slow    handlers that wait for 50 ms
   uneven  handlers that wait for 0 to 100 ms, so that jobs do not end together
 
+With `--libraries bullmq-keep,wrs-keep`, both keep every finished job with its result. Otherwise no stack does.
+
 The stacks take turns in each round, after one round for warming up. CPU time counts the servers and the client. A figure is the median of
 the rounds, with their range. A ratio compares with the best peer in the same round. The run fails unless each job has run exactly once.
 Data is stored in TMPDIR, which must be on a disk.
@@ -36,8 +38,8 @@ LISTS = {
 }
 CLIENTS = {"node": ["node", str(HERE / "client.mjs")], "python": [os.environ.get("PYTHON", sys.executable), str(HERE / "client.py")]}
 LIBRARIES = {"node": "bullmq,wrs", "python": "celery,dramatiq,wrs,wrs-async"}
-# This one starts a fresh interpreter for each slot, so it runs only on request.
-OPTIONAL_LIBRARIES = {"node": [], "python": ["wrs-processes"]}
+# These run only on request. wrs-processes starts a fresh interpreter for each slot.
+OPTIONAL_LIBRARIES = {"node": ["bullmq-keep", "wrs-keep"], "python": ["wrs-processes"]}
 FILL_CONCURRENCY = 64
 WARM_UP_JOBS_MAX = 4000
 
@@ -92,8 +94,10 @@ def measure(stack: Stack, cell: Cell) -> Sample:
     if filled:
         stack.run("add", queue, count=filled, concurrency=min(filled, FILL_CONCURRENCY))
     reply = stack.run(cell.kind, queue, count=cell.jobs, concurrency=cell.concurrency, handlerMsMin=cell.handler_ms_min, handlerMsMax=cell.handler_ms_max)
-    reply["left"] = stack.run("left", queue)["left"]
+    reply = stack.run("left", queue) | reply
     wanted = {"left": filled + cell.jobs} if cell.kind == "add" else {"left": 0, "runs": cell.jobs, "distinct": cell.jobs}
+    if "hasResult" in reply:
+        wanted["hasResult"] = cell.kind != "add"
     if (found := {name: reply[name] for name in wanted}) != wanted:
         raise SystemExit(f"{stack.name}, {cell}: expected {wanted}, but got {found}.")
     return Sample(cell.jobs / reply["seconds"], reply["serverCpu"] / cell.jobs, reply["cpu"] / cell.jobs, sorted(reply.get("waits", [])))

@@ -7,9 +7,10 @@ Each command has `do` and `queue`. `cpu` is the client's CPU time in seconds, in
     add     count, concurrency                               seconds, cpu
     work    count, concurrency, handlerMsMin, handlerMsMax   seconds, cpu, runs (handler calls), distinct (job ids)
     pickup  as for work                                      as for work, and waits (seconds from each add to its handler)
-    left                                                     left (jobs on the server)
+    left                                                     left (unfinished jobs on the server), hasResult
 
 A job's id determines how long its handler waits within that range, so that every library gets the same work.
+Only the libraries that keep finished jobs reply with `hasResult`, which says whether the newest one has its handler's result.
 """
 
 import contextlib
@@ -61,6 +62,29 @@ def free_ports(count: int) -> list[int]:
 class Servers:
     urls: list[str]
     processes: "list[subprocess.Popen[str]]"
+    folder: Path
+
+    def file_bytes(self) -> int:
+        """The disk space in use. A file that the server deletes meanwhile does not count."""
+        total = 0
+        for path in self.folder.rglob("*"):
+            with contextlib.suppress(FileNotFoundError):
+                total += path.stat().st_blocks * 512
+        return total
+
+    def request(self, method: str, path: str, body: str | None = None) -> str:
+        """Calls the first node of wrs."""
+        with contextlib.closing(http.client.HTTPConnection(self.urls[0].removeprefix("http://"), timeout=START_SECONDS_MAX)) as connection:
+            connection.request(method, path, body, {"Content-Type": "application/json", "Authorization": f"Bearer {API_TOKEN}"})
+            response = connection.getresponse()
+            text = response.read().decode()
+        if response.status != 200:
+            raise SystemExit(f"{method} {path} has failed with {response.status}: {text[:500]}")
+        return text
+
+    def metrics(self) -> dict[str, float]:
+        lines = self.request("GET", "/metrics").splitlines()
+        return {name: float(value) for name, value in (line.rsplit(" ", 1) for line in lines if line.startswith("wrs_"))}
 
     def cpu(self) -> float:
         """The CPU time so far, from the clocks that clock_getcpuclockid(3) would return. /proc counts only in steps of 10 ms."""
@@ -76,7 +100,7 @@ class Servers:
         raise SystemExit(f"A server has not started:\n{log.read_text()}")
 
 
-def start_wrs(cleanup: contextlib.ExitStack, binary: str, nodes: int) -> Servers:
+def start_wrs(cleanup: contextlib.ExitStack, binary: str, nodes: int, **more_settings: str) -> Servers:
     folder = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="wrs-jobs-")))
     ports = free_ports(2 * nodes)
     apis, links = ports[:nodes], ports[nodes:]
@@ -89,8 +113,9 @@ def start_wrs(cleanup: contextlib.ExitStack, binary: str, nodes: int) -> Servers
         "WRS_NAMESPACES": json.dumps({"jobs": {"pattern": "work-queue"}}),
         "WRS_SEEDS": " ".join(f"{HOST}:{link}" for link in links) if nodes > 1 else "",
         "WRS_SHARDS": "1",
+        **more_settings,
     }
-    servers = Servers([f"http://{HOST}:{api}" for api in apis], [])
+    servers = Servers([f"http://{HOST}:{api}" for api in apis], [], folder)
     with open(folder / "log", "a") as log:
         for api, link in zip(apis, links, strict=True):
             own = {"WRS_API_PORT": str(api), "WRS_NODE_PORT": str(link), "WRS_DATA_DIR": str(folder / str(api))}
@@ -112,7 +137,7 @@ def start_valkey(cleanup: contextlib.ExitStack, binary: str, sync: str) -> Serve
     # A rewrite of the log would run in a child process, at a random moment. Leaving it out favours Valkey.
     command += ["--appendonly", "yes", "--appendfsync", sync, "--auto-aof-rewrite-percentage", "0"]
     with open(folder / "log", "a") as log:
-        servers = Servers([f"redis://{HOST}:{port}"], [spawn(cleanup, SERVER_CORE, command, stdout=log, stderr=log)])
+        servers = Servers([f"redis://{HOST}:{port}"], [spawn(cleanup, SERVER_CORE, command, stdout=log, stderr=log)], folder)
     servers.wait_until(lambda: "Ready to accept connections" in (folder / "log").read_text(), folder / "log")
     return servers
 
