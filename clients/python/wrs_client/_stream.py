@@ -9,12 +9,12 @@ import os
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Literal
+from typing import Any
 
-from ._cancellation import Cancellation
-from ._errors import Nack, RelayError, Release, StreamClosed
+from ._errors import RelayError, StreamClosed
 from ._events import Task
-from ._http import Http, channel_path, log, to_json
+from ._fate import Fate, fate_of_task, has_timed_out
+from ._http import Http, log, to_json
 from ._observed_event import ObservedEvent
 from ._stream_channel import StreamChannel
 from ._stream_outbox import StreamOutbox
@@ -25,8 +25,6 @@ CAUSES_MAX = 8
 # If the first message fails in one of these ways, so would an end: no response, no right to send, or no such channel.
 HOPELESS_STATUSES = (0, 401, 403, 404)
 NOT_JSON = (TypeError, ValueError, RecursionError)
-
-Fate = Literal["retried", "failed", "cancelled"]
 
 
 @dataclass(frozen=True)
@@ -40,7 +38,7 @@ class _Options:
         return self.task is not None and self.task.cancelled.is_set()
 
     def has_timed_out(self) -> bool:
-        return self.task is not None and isinstance(self.task.cancelled, Cancellation) and self.task.cancelled.is_time_limit
+        return self.task is not None and has_timed_out(self.task)
 
 
 def _is_caused_by_stop(error: BaseException | None, depth: int = 0) -> bool:
@@ -59,34 +57,7 @@ async def _fate_of(http: Http, options: _Options, exception: BaseException | Non
     task = options.task
     if task is None:
         return "retried" if options.last_attempt is False else "failed"
-    if options.has_lost_task():
-        fate = await _fate_of_lost_task(http, task)
-        # After its time limit, the worker still has the task, and fails the attempt whatever the handler raises.
-        if fate != "retried" or not options.has_timed_out():
-            return fate
-    elif isinstance(exception, Nack) and exception.dead:
-        return "failed"
-    elif isinstance(exception, Release):
-        return "retried"
-    if options.last_attempt is not None:
-        return "failed" if options.last_attempt else "retried"
-    if task.queue is None:
-        # The request of a webhook does not name its queue.
-        return "retried"
-    attempts = (await http.request("GET", channel_path(task.queue)))["data"]["queue"]["attempts"]
-    return "failed" if 0 < attempts <= task.attempt else "retried"
-
-
-async def _fate_of_lost_task(http: Http, task: Task) -> Fate:
-    if task.queue is None or task.cursor is None:
-        return "retried"
-    try:
-        state = (await http.send("GET", channel_path(task.queue, "tasks", task.cursor)))["data"]["state"]
-    except RelayError as error:
-        if error.code != "no-task":
-            raise
-        return "cancelled"
-    return "failed" if state == "dead" else "retried"
+    return await fate_of_task(http, task, exception, options.last_attempt)
 
 
 class _Block:

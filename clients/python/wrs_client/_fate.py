@@ -1,0 +1,46 @@
+"""Predicts what becomes of a task whose attempt has not succeeded, before its worker reports that."""
+
+from typing import Literal
+
+from ._cancellation import Cancellation
+from ._errors import Nack, RelayError, Release
+from ._events import Task
+from ._http import Http, channel_path
+
+Fate = Literal["retried", "failed", "cancelled"]
+
+
+def has_timed_out(task: Task) -> bool:
+    return isinstance(task.cancelled, Cancellation) and task.cancelled.is_time_limit
+
+
+async def fate_of_task(http: Http, task: Task, exception: BaseException | None, last_attempt: bool | None = None) -> Fate:
+    """The handler has raised `exception`, or has lost its task. `last_attempt` replaces the queue's `attempts`."""
+    if task.cancelled.is_set():
+        fate = await _fate_of_lost_task(http, task)
+        # After its time limit, the worker still has the task, and fails the attempt whatever the handler raises.
+        if fate != "retried" or not has_timed_out(task):
+            return fate
+    elif isinstance(exception, Nack) and exception.dead:
+        return "failed"
+    elif isinstance(exception, Release):
+        return "retried"
+    if last_attempt is not None:
+        return "failed" if last_attempt else "retried"
+    if task.queue is None:
+        # The request of a webhook does not name its queue.
+        return "retried"
+    attempts = (await http.request("GET", channel_path(task.queue)))["data"]["queue"]["attempts"]
+    return "failed" if 0 < attempts <= task.attempt else "retried"
+
+
+async def _fate_of_lost_task(http: Http, task: Task) -> Fate:
+    if task.queue is None or task.cursor is None:
+        return "retried"
+    try:
+        state = (await http.send("GET", channel_path(task.queue, "tasks", task.cursor)))["data"]["state"]
+    except RelayError as error:
+        if error.code != "no-task":
+            raise
+        return "cancelled"
+    return "failed" if state == "dead" else "retried"
