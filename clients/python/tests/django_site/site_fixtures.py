@@ -1,0 +1,45 @@
+"""A pytest plugin that starts Django and its task server."""
+
+import django
+import pytest
+from wrs_client.django._api import signals
+from wrs_client.django.testing import task_server
+
+django.setup()
+
+CONFIG = """
+[namespaces]
+jobs = { pattern = "work-queue", queue = { attempts = 2, backoff = "10ms", keep = "1h" } }
+stream = { pattern = "pub-sub", durable = true, closable = true }
+"""
+
+
+@pytest.fixture(scope="session")
+def shared_server(tmp_path_factory):
+    config = tmp_path_factory.mktemp("config") / "wrs.toml"
+    config.write_text(CONFIG)
+    with task_server(config) as server:
+        yield server
+
+
+@pytest.fixture(autouse=True)
+def server(shared_server):
+    shared_server.reset()
+    return shared_server
+
+
+@pytest.fixture
+def signalled():
+    """The name of each signal, with its result's status and attempts. The receiver then raises, which must change nothing."""
+    names = {signals.task_enqueued: "enqueued", signals.task_started: "started", signals.task_finished: "finished"}
+    received = []
+
+    def receive(signal, task_result, **_):
+        received.append((names[signal], task_result.status, task_result.attempts))
+        raise OSError("The receiver has failed.")
+
+    for signal in names:
+        signal.connect(receive)
+    yield received
+    for signal in names:
+        signal.disconnect(receive)

@@ -1,0 +1,67 @@
+"""The tasks of the cases."""
+
+import asyncio
+import os
+
+import django
+from django.apps import apps
+from wrs_client import Nack, Release
+
+if django.VERSION >= (6, 0):
+    from django.tasks import task
+else:
+    from django_tasks import task
+
+
+class Refused(Exception):
+    pass
+
+
+@task
+def echo(*args, **kwargs):
+    return [args, kwargs]
+
+
+@task
+async def sleep(seconds):
+    await asyncio.sleep(seconds)
+    return seconds
+
+
+@task(takes_context=True)
+def describe(context):
+    result = context.task_result
+    due = result.task.run_after and result.task.run_after.timestamp()
+    return {"id": result.id, "attempt": context.attempt, "due": due, "pid": os.getpid(), "is_ready": apps.ready}
+
+
+@task
+def fail(kind):
+    raise {"builtin": KeyError("x"), "own": Refused("no\nValueError: a line"), "dead": Nack("hopeless", dead=True), "release": Release()}[kind]
+
+
+@task
+def return_a_set():
+    return {1}
+
+
+@task
+def count_down(number):
+    if number:
+        count_down.using(queue_name=["default", "ocr"][number % 2]).enqueue(number - 1)
+
+
+@task(takes_context=True)
+def fail_in_stream(context):
+    with context.stream("stream:job"):
+        raise Refused
+
+
+@task(takes_context=True)
+def wait_for_cancellation(context):
+    print("waiting", flush=True)
+    context.wrs_task.cancelled.wait()
+
+
+def undecorated():
+    pass

@@ -1,0 +1,164 @@
+"""Enqueues Django's tasks, and looks up their results."""
+
+# mypy: disable-error-code="import-untyped"
+
+import functools
+import math
+import time
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
+from django.utils.crypto import constant_time_compare, get_random_string
+
+from .._blocking import Relay
+from .._errors import RelayError
+from .._events import TaskInfo
+from .._http import node_urls
+from ._api import (
+    BaseTaskBackend,
+    InvalidTask,
+    Task,
+    TaskResultDoesNotExist,
+    normalize_json,
+    signals,
+    task_backends,
+)
+from ._checks import check_backend, connection_problems, queue_name_problem
+from ._invocation import (
+    CHANNEL_PREFIX,
+    Invocation,
+    UntrustedMessage,
+    import_task,
+    read_invocation,
+)
+from ._result import (
+    RESULT_ID,
+    Result,
+    new_result,
+    result_id_of,
+    set_stored_state,
+    to_datetime,
+)
+
+# The server's limit for a delay.
+DEFER_DAYS_MAX = 30
+NONCE_LENGTH = 16
+RELAYS_MAX = 16
+
+
+@functools.lru_cache(RELAYS_MAX)
+def _shared_relay(urls: tuple[str, ...], token: str) -> Relay:
+    """Django creates a backend for each thread or asynchronous request, and they share their connections."""
+    return Relay(urls, token)
+
+
+class Backend(BaseTaskBackend):
+    """Stores the tasks of Django's queue `NAME` in the work queue `jobs:NAME`."""
+
+    supports_defer = True
+    supports_async_task = True
+    supports_get_result = True
+
+    def __init__(self, alias: str, params: dict[str, Any]) -> None:
+        # Wrong options must not raise here, or `manage.py check` could not list them.
+        super().__init__(alias, params)
+        self._params = params
+
+    @functools.cached_property
+    def relay(self) -> Relay:
+        """A client with the backend's URL and token. It is shared, so do not close it."""
+        if problems := " ".join(connection_problems(self.options)):
+            raise ImproperlyConfigured(f"TASKS[{self.alias!r}]: {problems}")
+        return _shared_relay(tuple(node_urls(self.options["URL"])), self.options["TOKEN"])
+
+    @property
+    def schedules(self) -> Mapping[str, str]:
+        """The path of each schedule's task."""
+        return dict(self.options.get("SCHEDULES", {}))
+
+    def check(self, **kwargs: Any) -> Iterable[checks.CheckMessage]:
+        return list(check_backend(self.alias, self._params))
+
+    def enqueue(self, task: "Task[..., Any]", args: Any, kwargs: Any) -> Result:
+        """Returns once the task is on disk, or raises `RelayError`."""
+        self.validate_task(task)
+        _check_runnable(task)
+        now = math.floor(time.time() * 1000)
+        run_after = None if task.run_after is None else math.ceil(task.run_after.timestamp() * 1000)
+        invocation = Invocation(
+            path=task.module_path,
+            args=normalize_json(args),
+            kwargs=normalize_json(kwargs),
+            queue=task.queue_name,
+            enqueued_at=now,
+            run_after=run_after,
+            nonce=get_random_string(NONCE_LENGTH),
+        )
+        receipt = self.relay.publish(CHANNEL_PREFIX + task.queue_name, invocation.sign(), delay=_delay(task))
+        result = new_result(task, self.alias, invocation, receipt.cursor)
+        # The task will run, so a receiver's exception must not tell the caller otherwise. Django logs it.
+        signals.task_enqueued.send_robust(type(self), task_result=result)
+        return result
+
+    def get_result(self, result_id: str) -> Result:
+        """A task that has succeeded or was cancelled can be found for as long as its queue's `keep`."""
+        missing = TaskResultDoesNotExist(f"There is no task {result_id!r}. wrs remembers a finished task only for its queue's `keep`.")
+        parts = RESULT_ID.fullmatch(str(result_id))
+        if not parts or not (stored := self._find(parts["queue"], parts["cursor"])):
+            raise missing
+        try:
+            invocation = read_invocation(stored, parts["queue"], self.schedules)
+        except UntrustedMessage as error:
+            raise missing from error
+        if not constant_time_compare(result_id, result_id_of(invocation, stored.cursor)):
+            raise missing
+        result = load_result(self.alias, invocation, stored.cursor)
+        set_stored_state(result, stored)
+        return result
+
+    def _find(self, queue: str, cursor: str) -> TaskInfo | None:
+        if self.queues and queue not in self.queues:
+            return None
+        try:
+            return self.relay.task(CHANNEL_PREFIX + queue, cursor)
+        except RelayError as error:
+            # The cursor is malformed.
+            if error.status != 400:
+                raise
+            return None
+
+
+def get_backend(alias: str) -> Backend:
+    backend = task_backends[alias]
+    if not isinstance(backend, Backend):
+        raise ImproperlyConfigured(f"The BACKEND of TASKS[{alias!r}] is not wrs_client.django.Backend.")
+    return backend
+
+
+def load_result(alias: str, invocation: Invocation, cursor: str | None) -> Result:
+    """Imports the task, and gives it the options with which it was enqueued."""
+    task = import_task(invocation.path).using(backend=alias, queue_name=invocation.queue, run_after=to_datetime(invocation.run_after))
+    return new_result(task, alias, invocation, cursor)
+
+
+def _check_runnable(task: "Task[..., Any]") -> None:
+    """Refuses a task that no worker could run. `validate_task` cannot do that, because it runs before the module has the task."""
+    if problem := queue_name_problem(task.queue_name):
+        raise InvalidTask(problem)
+    if task.func.__module__ == "__main__":
+        raise InvalidTask("A worker cannot import a task of the main script. Move it to a module.")
+    try:
+        import_task(task.module_path)
+    except ImportError as error:
+        raise InvalidTask(f"A worker cannot import the task: {error}") from error
+
+
+def _delay(task: "Task[..., Any]") -> float | None:
+    if task.run_after is None:
+        return None
+    seconds = math.ceil((task.run_after.timestamp() - time.time()) * 1000) / 1000
+    if seconds > DEFER_DAYS_MAX * 86400:
+        raise InvalidTask(f"run_after can be at most {DEFER_DAYS_MAX} days in the future.")
+    return seconds if seconds > 0 else None

@@ -1,0 +1,115 @@
+"""Runs Django's tasks in a test, against a private wrs."""
+
+# mypy: disable-error-code="import-untyped"
+
+import contextlib
+import contextvars
+import os
+import time
+from collections.abc import Iterator
+from typing import Any
+
+from django.conf import settings
+from django.test import override_settings
+
+from .._cancellation import Cancellation
+from .._errors import Release
+from .._events import Task, parse_task
+from .._http import channel_path
+from .._work.requests import Requests
+from .._work.threads import call_handler
+from ..testing import Server
+from ._api import task_backends
+from ._backend import Backend, get_backend
+from ._handler import Handler
+from ._invocation import CHANNEL_PREFIX
+
+__all__ = ["run_tasks", "task_server"]
+
+# A task that always enqueues another must not hang the test.
+ATTEMPTS_MAX = 1000
+# Nothing extends a lease here, and a task can wait in a debugger.
+LEASE = "12h"
+# How long a ready task may be held back, for example by its queue's `rate`.
+WAIT = "10s"
+# It replaces the backoff, so that the speed of a test does not decide whether a retry runs.
+RETRY_DELAY = "1d"
+WORKER = "run_tasks"
+
+_server_urls: list[str] = []
+
+
+@contextlib.contextmanager
+def task_server(config: str | os.PathLike[str] | None = None) -> Iterator[Server]:
+    """Starts a `Server`, and makes every wrs backend in TASKS use it. This is also a decorator for a synchronous test."""
+    with Server(config) as server:
+        address = {"URL": server.url, "TOKEN": server.api_token}
+        redirected = {
+            alias: {**params, "OPTIONS": {**params.get("OPTIONS", {}), **address}} if isinstance(task_backends[alias], Backend) else params
+            for alias, params in settings.TASKS.items()
+        }
+        _server_urls.append(server.url)
+        try:
+            with override_settings(TASKS=redirected):
+                yield server
+        finally:
+            _server_urls.remove(server.url)
+
+
+def run_tasks(*, deferred: bool = False, backend: str = "default") -> int:
+    """Runs all ready tasks and those that they enqueue, and returns their number. They run in this thread, so they see the test's transaction.
+
+    If a task raises, its attempt fails as in a worker, and this raises the same exception. With `deferred`, the tasks that wait for their
+    `run_after` or for a retry become ready first.
+    """
+    chosen = get_backend(backend)
+    if chosen.options.get("URL") not in _server_urls:
+        raise RuntimeError("Call run_tasks inside task_server(). Otherwise it would take the tasks of a real server.")
+    if deferred:
+        for channel in _channels_with(chosen, "delayed"):
+            _end_delays(chosen, channel)
+    count = 0
+    while channels := _channels_with(chosen, "ready"):
+        if count == ATTEMPTS_MAX:
+            raise RuntimeError(f"Tasks are still ready after {ATTEMPTS_MAX} have run. Does one enqueue itself?")
+        _run_next(chosen, channels[0])
+        count += 1
+    return count
+
+
+def _channels_with(backend: Backend, state: str) -> list[str]:
+    """The backend's queues that are not paused, and have tasks in this state."""
+    queues = backend.relay.request("GET", "/channels?queues=true")["data"]
+    # A count of `None` is unknown, not 0.
+    names = (queue.get("name") or "" for queue in queues if queue[state] != 0 and not queue["paused"])
+    own = {CHANNEL_PREFIX + queue for queue in backend.queues}
+    return sorted(name for name in names if (name in own if own else name.startswith(CHANNEL_PREFIX)))
+
+
+def _end_delays(backend: Backend, channel: str) -> None:
+    while page := backend.relay.request("GET", f"{channel_path(channel, 'tasks')}?state=delayed")["data"]:
+        for task in page:
+            backend.relay.request("POST", channel_path(channel, "tasks", task["cursor"], "run"))
+
+
+def _run_next(backend: Backend, channel: str) -> None:
+    leased = backend.relay.request("POST", f"{channel_path(channel, 'leases')}?worker={WORKER}", {"for": LEASE, "wait": WAIT})["data"]
+    if not leased:
+        raise RuntimeError(f"{channel} has a ready task, but has not leased it within {WAIT}. Check the queue's rate and concurrency.")
+    cancellation = Cancellation()
+    task = parse_task(leased[0], queue=channel, worker=WORKER, cancelled=cancellation)
+    raised: list[BaseException] = []
+
+    def handle(task: Task) -> Any:
+        try:
+            return Handler(backend.alias, channel.removeprefix(CHANNEL_PREFIX))(task)
+        except BaseException as error:
+            raised.append(error)
+            raise
+
+    outcome = contextvars.copy_context().run(call_handler, handle, task, cancellation, stores_result=True)
+    if outcome.kind != "ack" and not outcome.dead:
+        outcome = outcome._replace(delay=RETRY_DELAY)
+    Requests(backend.relay._http, channel, WORKER).settle(leased[0]["lease"], task.cursor, outcome, time.monotonic())
+    if raised and not isinstance(raised[0], Release):
+        raise raised[0]
