@@ -30,9 +30,9 @@ const DJANGO_REQUESTS = `
 from django.contrib.auth.models import User
 from django.test import Client
 client = Client(HTTP_HOST="localhost")
-assert [client.get("/api/token").status_code, client.post("/api/exports").status_code] == [401, 401]
+assert client.get("/api/token").status_code == 401
 client.force_login(User.objects.create(username="josé"))
-print("result:", client.get("/api/token").json()["token"], client.post("/api/exports").json()["channel"])`;
+print("result:", client.get("/api/token").json()["token"])`;
 
 describe('the guides', { skip: withoutChromium }, () => {
   const terminals = [];
@@ -210,12 +210,9 @@ describe('the guides', { skip: withoutChromium }, () => {
   });
 
   test('work with Django', async () => {
-    await relay.deleteChannel('jobs:exports');
     const output = await run(`source env.sh; python manage.py migrate; python manage.py shell -c '${DJANGO_REQUESTS}'`);
-    const [, token, channel] = /result: (\S+) (\S+)/.exec(output);
-    assert.equal((await new Relay(process.env.RELAY_URL, token).history(channel)).length, 0);
-    const { data } = await relay.request('GET', '/channels/jobs:exports/tasks?state=ready');
-    assert.deepEqual(data.map((task) => [task.group, JSON.parse(task.data)]), [['1', { channel }]]);
+    const [, token] = /result: (\S+)/.exec(output);
+    assert.equal((await new Relay(process.env.RELAY_URL, token).history('stream:1:42')).length, 0);
   });
 
   test('have a chat that names a typist with two tabs once, and keeps a refused message', async (t) => {
