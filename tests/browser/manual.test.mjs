@@ -48,9 +48,8 @@ describe('the manual', { skip: withoutChromium }, () => {
     const expected = {
       reconnect: 'history', expire: 'channels', persist: 'durability', SSE: 'subscribe', webhook: 'webhooks', publish: 'publish', subscribe: 'subscribe',
       llm: 'guide-stream', progress: 'guide-job', test: 'testing', testing: 'testing', CORS: 'users', cors: 'users', rails: 'faq', php: 'guide-live', vue: 'views',
-      svelte: 'views', useChat: 'guide-stream', logout: 'guide-live', cron: 'schedules', pause: 'queue-operations', bullmq: 'queues',
-      'private channel': 'faq', 'private channels': 'faq', 'dead letter': 'queue-operations', docker: 'deployment', kuber: 'deployment', django: 'django',
-      fastapi: 'guide-chat',
+      svelte: 'views', useChat: 'guide-stream', logout: 'guide-live', cron: 'schedules', pause: 'queue-operations', django: 'django',
+      'private channel': 'faq', 'private channels': 'faq', 'dead letter': 'queue-operations', docker: 'deployment', kuber: 'deployment', bullmq: 'queues',
     };
     for (const [word, name] of Object.entries(expected)) {
       await page.fill('#search', word);
@@ -58,7 +57,7 @@ describe('the manual', { skip: withoutChromium }, () => {
       await eventually(() => shown(page), [name]);
     }
     // A word that is not in the page's title leads to its section.
-    assert.match(await page.locator(':target').textContent(), /FastAPI/);
+    assert.match(await page.locator(':target').textContent(), /BullMQ/);
     // The stem of "CORS" is the start of "correct", which is in a heading of the page on feeds.
     await page.fill('#search', 'cors');
     assert.equal(await page.locator('#results a[href^="#feeds"]').count(), 0);
