@@ -20,7 +20,7 @@
 //!
 //! **Certificates.** A certificate is verified against the system's roots, or against `--ca FILE`, which may contain a
 //! self-signed certificate. `--insecure` disables verification. The default node's certificate is not verified, because it names
-//! the public domain and the connection stays on this machine.
+//! the public domain and the connection stays on this machine. A system without roots uses Mozilla's, which are built in.
 //!
 //! **Transports.** Commands normally use a WebSocket. If WebSockets are blocked, `sub`, `pub` and `req` fall back to plain HTTP.
 //! A history is always read over HTTP.
@@ -78,6 +78,7 @@ mod recheck;
 mod reply;
 mod request;
 mod restore;
+mod roots;
 mod rpc;
 mod settings;
 mod socket;
@@ -109,6 +110,8 @@ pub use crate::framing::{Body, take_head};
 pub use crate::program::{command_line, name_program, program};
 #[doc(hidden)]
 pub use crate::restore::{RestoreRequest, run_restore};
+#[doc(hidden)]
+pub use crate::roots::{trust_warnings, trusted_roots};
 pub use crate::stream::Stream;
 #[doc(hidden)]
 pub use crate::test_server::TestServerRequest;

@@ -12,11 +12,13 @@ use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme
 use wrs_core::unstable::codec::pem;
 
 use crate::failure::Failure;
+use crate::roots::{trust_warnings, trusted_roots};
+use crate::stderr::remark;
 
 /// Which certificates to trust.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Trust<'a> {
-    /// The system's root certificates.
+    /// The system's root certificates, or Mozilla's if it has none.
     Machine,
     /// Only the certificates in this file, either as authorities or as the node's own certificate.
     File(&'a str),
@@ -56,9 +58,10 @@ impl Trust<'_> {
         match self {
             Trust::Anyone => Ok((roots, Vec::new())),
             Trust::Machine => {
-                // Unreadable roots are skipped. If one was needed, the handshake fails with an unknown issuer.
-                roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-                Ok((roots, Vec::new()))
+                for warning in trust_warnings() {
+                    remark(&format!("warning: {warning}"));
+                }
+                Ok((trusted_roots(), Vec::new()))
             }
             Trust::File(path) => {
                 let cannot = |why: &dyn std::fmt::Display| Failure::usage(format!("--ca {path}: {why}"));

@@ -2,13 +2,12 @@
 
 use std::cell::{Cell, RefCell};
 use std::io::Write;
-use std::process::{ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use smol::future::{or, pending};
 use smol::io::{AsyncReadExt, AsyncWriteExt};
 use smol::lock::OnceCell;
-use smol::process::{ChildStderr, Command};
 use smol::{LocalExecutor, Timer};
 use wrs_core::config::Config;
 
@@ -18,7 +17,7 @@ use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
 use crate::interrupt::Interrupt;
 use crate::leases::{Loss, Outcome, Queue, Task};
-use crate::process_group::terminate;
+use crate::process_group::{ProcessGroup, Stderr};
 use crate::stderr::remark;
 
 /// The grammar of `work`.
@@ -138,7 +137,7 @@ async fn after(signal: &Interrupt, timeout: Duration) {
 }
 
 /// Copies a command's standard error to this process's, and keeps its end.
-async fn copy_stderr(stderr: &mut Option<ChildStderr>, tail: &mut Vec<u8>) {
+async fn copy_stderr(stderr: &mut Option<Stderr>, tail: &mut Vec<u8>) {
     let mut buffer = [0; 4_096];
     while let Some(stderr) = stderr
         && let Ok(count @ 1..) = stderr.read(&mut buffer).await
@@ -273,8 +272,9 @@ impl Worker<'_> {
         }
         let cannot_run = |error| Failure::refused(format!("cannot run {}: {error}", self.program));
         let payload = task.payload()?;
-        let mut child = self.command(task).spawn().map_err(cannot_run)?;
-        let input = child.stdin.take();
+        let stderr = if self.sends_stderr { Stdio::piped() } else { Stdio::inherit() };
+        let mut group = ProcessGroup::spawn(self.command(task), stderr).map_err(cannot_run)?;
+        let (input, mut stderr) = group.take_pipes();
         let feed = async {
             if let Some(mut input) = input {
                 // A command need not read its input.
@@ -283,15 +283,14 @@ impl Worker<'_> {
             }
             pending().await
         };
-        let mut stderr = child.stderr.take();
         let run = async {
-            let exited = async { child.status().await.map(End::Exited).map_err(cannot_run) };
+            let exited = async { group.status().await.map(End::Exited).map_err(cannot_run) };
             let end = self.abort.unless(or(exited, or(async { Ok(interruption.await) }, feed))).await;
             // A command that has exited before it got a signal keeps its result, even if this process learns of that late.
-            let end = child.try_status().ok().flatten().map_or(end, |status| Ok(End::Exited(status)));
+            let end = group.try_status().ok().flatten().map_or(end, |status| Ok(End::Exited(status)));
             // The task may run again, so nothing of this attempt may be left running.
             if !matches!(end, Ok(End::Exited(status)) if status.success()) {
-                terminate(&mut child, &self.kill).await;
+                group.terminate(&self.kill).await;
             }
             end
         };
@@ -305,18 +304,10 @@ impl Worker<'_> {
     }
 
     fn command(&self, task: &Task) -> Command {
-        let mut command = std::process::Command::new(&self.program);
+        let mut command = Command::new(&self.program);
         command.args(&self.arguments).env("TASK_ID", &task.cursor).env("TASK_ATTEMPT", task.attempt.to_string());
         for (variable, value) in [("TASK_NAME", &task.name), ("TASK_USER", &task.user), ("TASK_GROUP", &task.group)] {
             command.env(variable, value.as_deref().filter(|value| !value.contains('\0')).unwrap_or_default());
-        }
-        // A terminal sends Ctrl-C to its whole foreground process group.
-        #[cfg(unix)]
-        std::os::unix::process::CommandExt::process_group(&mut command, 0);
-        let mut command = Command::from(command);
-        command.stdin(Stdio::piped());
-        if self.sends_stderr {
-            command.stderr(Stdio::piped());
         }
         command
     }

@@ -30,7 +30,7 @@ use crate::services::engine;
 use crate::services::reload::read_file;
 use crate::services::storage::{capacity_warning, check_migration};
 use crate::services::usage::Meter;
-use crate::services::webhooks::{WebhookSender, trust_warnings};
+use crate::services::webhooks::WebhookSender;
 
 /// Runs the command line. `program` is the binary's name. To start a server, it calls `serve` with the configuration,
 /// its warnings and the log. `serve` returns when the server has stopped.
@@ -219,7 +219,7 @@ impl Node {
             startup_warnings.extend(opened.warnings);
         }
         if calls.is_some() {
-            startup_warnings.extend(trust_warnings());
+            startup_warnings.extend(wrs_client::trust_warnings());
         }
         for why in warnings.iter().cloned().chain(startup_warnings) {
             log.write(&Event::ConfigDoubtful { why });

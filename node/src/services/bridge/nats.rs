@@ -59,7 +59,7 @@ async fn connect(server: &BridgeServer) -> Result<(Client, UnboundedReceiver<Eve
         .subscription_capacity(UNREAD_MESSAGES_MAX)
         .event_callback(move |event| std::future::ready(_ = sender.send(event)));
     if server.is_tls() {
-        options = options.require_tls(true).tls_client_config(tls::client_config(tls::trusted())?);
+        options = options.require_tls(true).tls_client_config(tls::client_config(wrs_client::trusted_roots())?);
     }
     let password = server.password().map(|password| String::from_utf8_lossy(password.expose()).into_owned());
     options = match (server.user(), password) {

@@ -79,7 +79,7 @@ async fn open(server: &BridgeServer) -> Result<Box<dyn Stream>, String> {
     if !server.is_tls() {
         return Ok(Box::new(open_tcp(server).await?));
     }
-    let connector = TlsConnector::from(Arc::new(tls::client_config(tls::trusted())?));
+    let connector = TlsConnector::from(Arc::new(tls::client_config(wrs_client::trusted_roots())?));
     let mut failure = String::new();
     for name in server.certificate_names() {
         let name = ServerName::try_from(name.to_owned()).map_err(|error| error.to_string())?;

@@ -144,17 +144,9 @@ impl Disk for PartitionDirectory {
         self.sync_time.0.load(Ordering::Relaxed)
     }
 
-    #[cfg(unix)]
     fn free_bytes(&self) -> io::Result<u64> {
         // The directory may be a mount point, or may not exist yet.
-        let statistics = self.path.ancestors().find_map(|path| rustix::fs::statvfs(path).ok());
-        let statistics = statistics.ok_or(ErrorKind::NotFound)?;
-        Ok(statistics.f_bavail.saturating_mul(statistics.f_frsize))
-    }
-
-    #[cfg(not(unix))]
-    fn free_bytes(&self) -> io::Result<u64> {
-        Err(ErrorKind::Unsupported.into())
+        self.path.ancestors().find_map(|path| fs4::available_space(path).ok()).ok_or(ErrorKind::NotFound.into())
     }
 
     fn spawn(&self, work: Box<dyn FnOnce() + Send>) -> io::Result<()> {

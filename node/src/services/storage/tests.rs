@@ -106,7 +106,6 @@ fn the_lowest_documented_file_limit_reserves_enough_for_the_data_directory() {
     assert!(wrs_core::unstable::settings::ReservedFiles::for_limit(256).own > Partition::OPEN_FILES_MAX + OTHER_FILES);
 }
 
-#[cfg(unix)]
 #[test]
 fn the_room_for_an_unreadable_old_store_is_estimated() {
     let scratch = Scratch::new();

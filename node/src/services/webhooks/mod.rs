@@ -24,7 +24,7 @@ use smol::future::or;
 use smol::io::{AsyncReadExt, AsyncWriteExt};
 use smol::lock::Semaphore;
 use smol::{Async, LocalExecutor, Task, Timer};
-use wrs_client::Stream;
+use wrs_client::{Stream, trusted_roots};
 use wrs_core::access::AUTHORIZE_BYTES_MAX;
 use wrs_core::config::{AddressBlock, Proxy};
 use wrs_core::host::{CallId, UrlRequest, UrlResponse};
@@ -33,8 +33,7 @@ use wrs_core::input::Input;
 use wrs_core::unstable::webhook::{Callable, RESPONSE_BYTES_MAX, Url};
 
 use self::response::Response;
-pub(crate) use self::tls::trust_warnings;
-use self::tls::{connector, trusted};
+use self::tls::connector;
 use crate::net::descriptors::{Purpose, outgoing_socket};
 use crate::services::completion::Notifier;
 
@@ -73,7 +72,7 @@ impl WebhookSender {
     /// # Errors
     /// The thread cannot be started.
     pub fn start(callable: Callable) -> io::Result<Self> {
-        WebhookSender::with(callable, trusted)
+        WebhookSender::with(callable, trusted_roots)
     }
 
     fn with(callable: Callable, roots: impl FnOnce() -> RootCertStore + Send + 'static) -> io::Result<Self> {
@@ -109,7 +108,7 @@ impl WebhookSender {
 pub(crate) fn download(url: &str, body_max: usize, timeout: Duration) -> Result<Vec<u8>, String> {
     let request = UrlRequest::get(&Url::parse(url).map_err(|why| format!("the URL {why}"))?);
     let allowed = ["0.0.0.0/0", "::/0"].into_iter().filter_map(AddressBlock::parse).collect();
-    let roots = if request.is_tls { trusted() } else { RootCertStore::empty() };
+    let roots = if request.is_tls { trusted_roots() } else { RootCertStore::empty() };
     let client = Client::new(Callable { allowed, own_ports: Vec::new() }, roots, body_max);
     let timed_out = async {
         Timer::after(timeout).await;
@@ -720,7 +719,7 @@ mod tests {
         for (roots, host, wanted) in [
             (roots.clone(), "localhost", "hi"),
             (roots, "127.0.0.1", "TLS: the certificate is not valid for the URL's host"),
-            (trusted(), "localhost", "TLS: the certificate is not from a trusted authority"),
+            (trusted_roots(), "localhost", "TLS: the certificate is not from a trusted authority"),
         ] {
             let (webhooks, notifier, completions) = start_sender(Vec::new(), "127.0.0.1", roots);
             let url = Url::parse(&format!("https://{host}:{port}/")).unwrap();
@@ -729,6 +728,6 @@ mod tests {
             let text = response.map_or_else(|why| why, |response| String::from_utf8(response.body).unwrap());
             assert!(text.starts_with(wanted), "{host}: {text}");
         }
-        assert!(!trusted().is_empty());
+        assert!(!trusted_roots().is_empty());
     }
 }

@@ -1,42 +1,10 @@
-//! TLS for webhook requests, the bridge and the engine: the trusted certificate authorities, and readable error messages.
+//! TLS for webhook requests, the bridge and the engine: the client's configuration, and readable error messages.
 
-use std::path::Path;
+use std::io;
 use std::sync::Arc;
-use std::{env, io};
 
 use futures_rustls::TlsConnector;
 use rustls::{CertificateError, ClientConfig, RootCertStore};
-use rustls_native_certs::{CertificateResult, load_certs_from_paths};
-
-/// The authorities that this machine trusts, or those in `SSL_CERT_FILE` and `SSL_CERT_DIR`. If there are none, as in a minimal
-/// container image, Mozilla's are used.
-pub(crate) fn trusted() -> RootCertStore {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    if roots.is_empty() {
-        roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
-    }
-    roots
-}
-
-/// A warning for each path in `SSL_CERT_FILE` and `SSL_CERT_DIR` that provides no certificate.
-pub(crate) fn trust_warnings() -> Vec<String> {
-    let check = |name: &str, path: &Path, loaded: CertificateResult| {
-        let (usable, _) = RootCertStore::empty().add_parsable_certificates(loaded.certs);
-        let why = loaded.errors.first().map_or("it contains no PEM certificate".to_owned(), ToString::to_string);
-        (usable == 0).then(|| format!("{name}={:?} is ignored for webhooks: {why}", path.display().to_string()))
-    };
-    let mut warnings = Vec::new();
-    if let Some(file) = env::var_os("SSL_CERT_FILE") {
-        let file = Path::new(&file);
-        warnings.extend(check("SSL_CERT_FILE", file, load_certs_from_paths(Some(file), None)));
-    }
-    let directories = env::var_os("SSL_CERT_DIR").unwrap_or_default();
-    for directory in env::split_paths(&directories).filter(|path| !path.as_os_str().is_empty()) {
-        warnings.extend(check("SSL_CERT_DIR", &directory, load_certs_from_paths(None, Some(&directory))));
-    }
-    warnings
-}
 
 pub(super) fn connector(roots: RootCertStore) -> Result<TlsConnector, String> {
     Ok(TlsConnector::from(Arc::new(client_config(roots)?)))
