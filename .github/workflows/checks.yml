@@ -35,4 +35,8 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/setup
-      - run: .ci/run tools ${{ matrix.steps }}
+      # The rings of all glommio servers count towards one limit on locked memory, from which only root is exempt.
+      - name: Run .ci/run
+        run: |
+          sudo prlimit --pid $$ --memlock=unlimited
+          .ci/run tools ${{ matrix.steps }}

@@ -15,7 +15,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [advisories, api_lints, all_integration, all_upgrades, simulations, new_seeds, fuzzing, runtimes]
+        step: [advisories, api_lints, all_integration, all_upgrades, simulations, new_seeds, fuzzing, runtimes, manifests]
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:
@@ -25,7 +25,11 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/setup
-      - run: .ci/run tools ${{ matrix.step }}
+      # The rings of all glommio servers count towards one limit on locked memory, from which only root is exempt.
+      - name: Run .ci/run
+        run: |
+          sudo prlimit --pid $$ --memlock=unlimited
+          .ci/run tools ${{ matrix.step }}
       - if: failure() && matrix.step == 'fuzzing'
         uses: actions/upload-artifact@v6
         with:

@@ -65,33 +65,45 @@ jobs:
           - { runner: macos-15, target: aarch64-apple-darwin, rustflags: "" }
           - { runner: windows-2025, target: x86_64-pc-windows-msvc, rustflags: -C target-feature=+crt-static }
     runs-on: ${{ matrix.runner }}
-    # Only Linux is tested, so a failure elsewhere leaves that platform's files out of the release.
+    # Only Linux runs all tests, so a failure elsewhere leaves that platform's files out of the release.
     continue-on-error: ${{ !contains(matrix.target, 'linux') }}
-    timeout-minutes: 45
+    # The slow steps have shorter limits, because a job that reaches its own is cancelled, which would stop the whole release.
+    timeout-minutes: 150
     env:
       TARGET: ${{ matrix.target }}
-      WRS_BIN: target/${{ matrix.target }}/release/wrs${{ contains(matrix.target, 'windows') && '.exe' || '' }}
+      WRS_BIN: target/${{ matrix.target }}/dist/wrs${{ contains(matrix.target, 'windows') && '.exe' || '' }}
     steps:
       - name: Keep line endings, because the server embeds its pages
         run: git config --global core.autocrlf false
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
       - name: Install Rust
         env:
           RUST: ${{ needs.versions.outputs.rust }}
         run: rustup toolchain install "$RUST" --profile minimal --no-self-update && rustup default "$RUST"
+      - name: Install the tools for the profile-guided build and the image
+        if: runner.os == 'Linux'
+        run: |
+          rustup component add llvm-tools
+          sudo apt-get update -qq
+          sudo apt-get install -y -qq buildah libcap2-bin nats-server redis-server
       - name: Build the server
+        timeout-minutes: 120
         env:
           RUSTFLAGS: ${{ matrix.rustflags }}
-        run: cargo build --release --locked --package wrs --target "$TARGET"
-      - name: Check that the server starts and creates a channel
-        timeout-minutes: 2
         run: |
-          "$WRS_BIN" --data-dir "$RUNNER_TEMP/data" &
-          trap 'kill $!' EXIT
-          until "$WRS_BIN" health; do sleep 1; done
-          "$WRS_BIN" create pub-sub >/dev/null
+          if [ "$RUNNER_OS" = Linux ]; then
+            scripts/build-optimized
+          else
+            cargo build --profile dist --locked --package wrs --target "$TARGET"
+          fi
+      - name: Run the smoke test
+        timeout-minutes: 10
+        run: python scripts/smoke-test "$WRS_BIN"
       - name: Build the archive, the wheel and the npm package of the server
         run: scripts/build-package dist
       - name: Check that the wheel and the npm package install from their files
@@ -110,8 +122,6 @@ jobs:
         env:
           VERSION: ${{ needs.versions.outputs.version }}
         run: |
-          sudo apt-get update -qq
-          sudo apt-get install -y -qq buildah libcap2-bin
           sudo scripts/build-image --binary "$WRS_BIN" --source "$REPOSITORY_URL" --output "dist/wrs-$VERSION-$(uname -m)-image.tar"
       - uses: actions/upload-artifact@v6
         with:

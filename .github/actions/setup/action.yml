@@ -21,3 +21,9 @@ runs:
       run: |
         echo "CHROMIUM=$(command -v google-chrome)" >>"$GITHUB_ENV"
         sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
+    # The tests start their own Caddy, HAProxy, NATS and Redis. Installing those packages would also start them on their default ports.
+    - name: Keep packages from starting services
+      shell: bash
+      run: |
+        printf '#!/bin/sh\nexit 101\n' | sudo tee /usr/sbin/policy-rc.d >/dev/null
+        sudo chmod +x /usr/sbin/policy-rc.d
