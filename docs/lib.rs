@@ -77,6 +77,8 @@ pub static SECTIONS: &[Section] = &[
             page!("workers", starts_server: true),
             page!("queue-operations", starts_server: true),
             page!("schedules", starts_server: true),
+            page!("django", starts_server: true),
+            page!("tracing", starts_server: true),
             page!("outbox", starts_server: true),
         ],
     },
