@@ -9,9 +9,17 @@ use rustls_native_certs::{CertificateResult, load_certs_from_paths};
 /// The authorities that this machine trusts, or those in `SSL_CERT_FILE` and `SSL_CERT_DIR`. If there are none, as in a minimal
 /// container image, Mozilla's are used.
 pub fn trusted_roots() -> RootCertStore {
+    or_built_in(system_roots())
+}
+
+pub(crate) fn system_roots() -> RootCertStore {
     let mut roots = RootCertStore::empty();
     // Unreadable roots are skipped. If one was needed, the handshake fails with an unknown issuer.
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    roots
+}
+
+fn or_built_in(mut roots: RootCertStore) -> RootCertStore {
     if roots.is_empty() {
         roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
     }
@@ -35,4 +43,17 @@ pub fn trust_warnings() -> Vec<String> {
         warnings.extend(check("SSL_CERT_DIR", &directory, load_certs_from_paths(None, Some(&directory))));
     }
     warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_built_in_roots_are_used_only_if_there_are_no_others() {
+        let mut store = or_built_in(RootCertStore::empty());
+        assert!(store.len() > 1);
+        store.roots.truncate(1);
+        assert_eq!(or_built_in(store).len(), 1);
+    }
 }

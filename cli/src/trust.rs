@@ -12,7 +12,7 @@ use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme
 use wrs_core::unstable::codec::pem;
 
 use crate::failure::Failure;
-use crate::roots::{trust_warnings, trusted_roots};
+use crate::roots::{system_roots, trust_warnings, trusted_roots};
 use crate::stderr::remark;
 
 /// Which certificates to trust.
@@ -58,10 +58,12 @@ impl Trust<'_> {
         match self {
             Trust::Anyone => Ok((roots, Vec::new())),
             Trust::Machine => {
-                for warning in trust_warnings() {
+                let warnings = trust_warnings();
+                for warning in &warnings {
                     remark(&format!("warning: {warning}"));
                 }
-                Ok((trusted_roots(), Vec::new()))
+                // A mistyped path to a private authority must not make a command trust all public ones.
+                Ok((if warnings.is_empty() { trusted_roots() } else { system_roots() }, Vec::new()))
             }
             Trust::File(path) => {
                 let cannot = |why: &dyn std::fmt::Display| Failure::usage(format!("--ca {path}: {why}"));

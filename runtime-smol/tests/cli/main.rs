@@ -766,11 +766,11 @@ fn a_certificate_is_verified_unless_that_is_disabled() {
         assert!(node.url.starts_with("https://127.0.0.1:"));
         node.url = format!("https://localhost:{}", node.port());
         assert!(node.run(&["health"]).failed(1).contains("certificate"));
-        // Without the system's roots, as in the image, the certificate is checked against the built-in ones.
+        // The built-in roots do not replace a file that the user has chosen.
         let mut without_roots = node.command(&["health"]);
         without_roots.env("SSL_CERT_FILE", key);
         let errors = Running::start(without_roots).finish().failed(1);
-        assert!(errors.contains("warning: SSL_CERT_FILE=") && errors.contains("invalid peer certificate"), "{errors}");
+        assert!(errors.contains("warning: SSL_CERT_FILE=") && errors.contains("no trusted certificates"), "{errors}");
         node.run(&["health", "--ca", cert]).done();
         node.run(&["health", "--insecure"]).done();
         let summary = node.run(&["echo", "--ca", cert, "--count", "3", "--interval", "1", "--size", "100000"]).done();
