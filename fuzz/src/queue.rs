@@ -1,5 +1,5 @@
 //! Work queues: whatever workers send, each holds at most `prefetch` tasks, no lease is issued twice, and a task is only deleted by an
-//! ack or a discard.
+//! ack or a discard. It then has one record, which a strict JSON parser can read.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -99,7 +99,8 @@ pub fn run(data: &[u8]) {
         clients: Vec::new(),
         inflate: Inflate::new(),
     };
-    let created = world.request("POST", "", "", r#"{"pattern":"work-queue","queue":{"lease":"2s","attempts":2}}"#);
+    let created =
+        world.request("POST", "", "", r#"{"pattern":"work-queue","queue":{"lease":"2s","attempts":2,"keep":"1h"}}"#);
     world.path = format!("/channels/{}", created["data"]["id"].as_str().unwrap());
     world.token = created["token"].as_str().unwrap().to_owned();
     let tasks: String = (0..TASKS).map(|task| task.to_string() + "\n").collect();
@@ -147,4 +148,6 @@ pub fn run(data: &[u8]) {
     let channel = world.request("GET", "", "", "")["data"].take();
     let left: u64 = ["ready", "delayed", "leased", "dead"].iter().map(|state| channel[state].as_u64().unwrap()).sum();
     assert!((TASKS.saturating_sub(may_delete)..=TASKS).contains(&left) && channel["clients"] == 0, "{channel}");
+    let records = world.request("GET", "/tasks?state=finished", "", "");
+    assert_eq!(records["data"].as_array().map(|records| records.len() as u64), Some(TASKS - left), "{records}");
 }

@@ -258,6 +258,34 @@ mod switch {
         KeepsEveryOverdueRun,
         /// In format 5, a schedule starts without the state that its queues have.
         SkipsScheduleImport,
+        /// The records of finished tasks count towards the store's limit.
+        ChargesRecords,
+        /// Records take all the room that the channels leave.
+        RecordsIgnoreBudget,
+        /// Records use their budget although the store is full.
+        RecordsIgnoreRoom,
+        /// An append evicts no record.
+        RecordsNeverYield,
+        /// The newest records are evicted first.
+        EvictsNewestRecords,
+        /// One write evicts all records that exceed a lower limit.
+        LowerLimitEvictsAll,
+        /// A skipped record is not counted.
+        HidesSkippedRecords,
+        /// A checkpoint lacks the totals of the records.
+        ForgetsRecordTotals,
+        /// All records of a queue expire with its oldest.
+        ExpiresRecordsEarly,
+        /// A queue's timer is not set again for its remaining records.
+        ForgetsRecordTimer,
+        /// Records outlast their queue.
+        KeepsRecordsOfDeletedQueues,
+        /// A backup has the records.
+        ExportsTaskRecords,
+        /// After a late ack, the record names the worker of the task's next lease.
+        CreditsLateAckToNewWorker,
+        /// An extended lease loses its start and its worker.
+        ExtensionForgetsWorker,
     }
 
     impl Mutant {

@@ -24,6 +24,7 @@ use crate::codec::http::{RequestHead, put_decimal};
 use crate::codec::members::{self, BodyFault};
 use crate::codec::message::{Kind, document_bytes_max};
 use crate::codec::meta::MessageMeta;
+use crate::codec::trace::TraceContext;
 use crate::settings::Config;
 
 pub(crate) const BATCH_PATH: &str = "/messages";
@@ -37,8 +38,21 @@ const CHANNEL_BYTES_MAX: usize = 1_024;
 const RESPONSE_BYTES: usize = 128;
 const RESULT_BYTES: usize = 96;
 
-const ENTRY_FIELDS: [&str; 11] =
-    ["channels", "data", "type", "name", "key", "resent", "token", "user", "delay", "group", "replace"];
+const ENTRY_FIELDS: [&str; 13] = [
+    "channels",
+    "data",
+    "type",
+    "name",
+    "key",
+    "resent",
+    "token",
+    "user",
+    "delay",
+    "group",
+    "replace",
+    "traceparent",
+    "tracestate",
+];
 /// The values of [`ENTRY_FIELDS`].
 type EntryFields<'b> = [Option<&'b RawValue>; ENTRY_FIELDS.len()];
 const ENTRY: Schema = Schema {
@@ -72,6 +86,8 @@ pub(crate) struct BatchEntry {
     /// The task's group, which is validated only if the channel is a work queue.
     pub(crate) group: Option<Arc<str>>,
     pub(crate) replaces: bool,
+    /// Only a work queue stores it. The request's own headers do not apply, because a client may batch unrelated callers.
+    pub(crate) trace: Option<TraceContext>,
     /// A channel token for this message only.
     pub(crate) token: Option<String>,
 }
@@ -234,7 +250,7 @@ fn read_entry(
     config: &Config,
     now: Duration,
 ) -> Result<(ChannelNames, BatchEntry), Problem> {
-    let [channels, data, optional @ ..] = *fields;
+    let [channels, data, optional @ .., traceparent, tracestate] = *fields;
     let [kind, name, key, resent, token, user, delay, group, replace] =
         optional.map(|value| value.filter(|value| value.get() != "null"));
     let channel = |value: &RawValue| {
@@ -255,9 +271,13 @@ fn read_entry(
     };
     user.as_deref().map_or(Ok(()), check_user)?;
     let meta = MessageMeta { user: user.map(Into::into), name };
+    let trace = traceparent.and_then(|parent| {
+        let state = str_field("tracestate", tracestate).ok().flatten().unwrap_or_default();
+        TraceContext::parse(&str_field("traceparent", Some(parent)).ok()??, &state)
+    });
     Ok((
         channels,
-        BatchEntry { kind, payload, delay_ms, group, replaces, meta, key, token: string_field("token", token)? },
+        BatchEntry { kind, payload, delay_ms, group, replaces, trace, meta, key, token: string_field("token", token)? },
     ))
 }
 

@@ -107,6 +107,10 @@ fn put_queue(out: &mut BytesMut, queue: QueueSettings, limits: Retention) {
         out.put_slice(b",\"rate\":");
         put_json_text(out, &rate::display(limit));
     }
+    if let Some(keep_ms) = limits.keep_ms() {
+        out.put_slice(b",\"keep\":");
+        put_decimal(out, keep_ms.into());
+    }
     out.put_u8(b'}');
 }
 
@@ -142,10 +146,15 @@ fn put_task_counts(out: &mut BytesMut, tasks: Option<QueueStats>) {
 }
 
 fn put_activity(out: &mut BytesMut, activity: Option<QueueActivity>) {
-    let Some(QueueActivity { is_paused, waiting_workers, totals }) = activity else {
-        return out.put_slice(br#","paused":null,"waitingWorkers":null,"totals":null"#);
+    let Some(QueueActivity { is_paused, waiting_workers, totals, stalled_ms }) = activity else {
+        return out.put_slice(br#","paused":null,"stalledFor":null,"waitingWorkers":null,"totals":null"#);
     };
     out.put_slice(if is_paused { b",\"paused\":true" } else { b",\"paused\":false" });
+    out.put_slice(b",\"stalledFor\":");
+    match stalled_ms {
+        Some(millis) => put_decimal(out, millis),
+        None => out.put_slice(b"null"),
+    }
     let QueueTotals { added, succeeded, failed, dead } = totals;
     for (name, count) in [
         (",\"waitingWorkers\":", waiting_workers),

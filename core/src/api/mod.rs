@@ -44,6 +44,7 @@ pub(crate) mod routes;
 mod scoped_tokens;
 pub(crate) mod sockjs;
 mod stream_timing;
+pub(crate) mod task_results;
 mod warnings;
 
 pub use allow::Allow;

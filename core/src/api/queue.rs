@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use http::StatusCode;
 use serde_json::value::RawValue;
-use wrs_storage::protocol::{self as storage, Failure, Lease, ListPosition, Operation, TaskList};
+use wrs_storage::protocol::{self as storage, Failure, Lease, ListPosition, Operation, TakeDetails, TaskList};
 
 use super::parameters::switch;
 use super::parameters::{invalid, read};
 use super::problem::Problem;
+use super::task_results;
+use super::warnings::Warnings;
 use crate::base::cursor::{Cursor, LogId};
 use crate::base::error_code::ErrorCode;
 use crate::base::name::{NAME_BYTES_MAX, is_group};
@@ -27,6 +29,8 @@ const LIST_LIMIT_DEFAULT: u32 = 100;
 /// A longer `error` or `stack` is truncated, so that its nack still counts.
 const ERROR_BYTES_MAX: usize = 1 << 10;
 const STACK_BYTES_MAX: usize = 4 << 10;
+/// A longer `worker` is truncated too.
+const WORKER_BYTES_MAX: usize = 64;
 const ACKS_ALLOWED: &str = "a list of up to 1000 leases, such as [\"q8Zt1LmC-7_9046310582736114879\"]";
 const STATES: [(&str, TaskList); 5] = [
     ("ready", TaskList::Ready),
@@ -36,6 +40,7 @@ const STATES: [(&str, TaskList); 5] = [
     ("dead", TaskList::Dead),
 ];
 const STATES_ALLOWED: &str = "ready, delayed, leased, blocked or dead";
+const LISTS_ALLOWED: &str = "ready, delayed, leased, blocked, dead or finished";
 
 /// A duration that clients give as a query parameter or as a JSON field.
 pub(crate) struct DurationField {
@@ -171,6 +176,11 @@ fn parse_state(text: &str) -> Option<TaskList> {
     STATES.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(text)).map(|(_, list)| list)
 }
 
+/// Finished tasks can be listed, but not cancelled.
+fn parse_list(text: &str) -> Option<TaskList> {
+    if text.eq_ignore_ascii_case("finished") { Some(TaskList::Finished) } else { parse_state(text) }
+}
+
 /// Reads the field `group`, which is a string or an integer. Any other value gives a text that [`check_group`] refuses.
 pub(crate) fn group_field(value: &RawValue) -> Arc<str> {
     let number = value.get().parse::<i128>().ok().map(|_| value.get().to_owned());
@@ -204,6 +214,18 @@ fn group_filter(query: Query<'_>, field: Option<String>) -> Result<Option<String
     group.as_deref().map_or(Ok(()), check_group).map(|()| group)
 }
 
+/// An empty text counts as missing.
+fn truncated(text: Option<String>, bytes_max: usize) -> Option<String> {
+    let mut text = text.filter(|text| !text.is_empty())?;
+    text.truncate(text.floor_char_boundary(bytes_max));
+    Some(text)
+}
+
+fn worker_name(query: Query<'_>, field: Option<String>) -> Result<Option<String>, Problem> {
+    let parameter = query.first("worker").map(String::from);
+    either("worker", truncated(parameter, WORKER_BYTES_MAX), truncated(field, WORKER_BYTES_MAX))
+}
+
 /// A failed attempt. An empty `error` or `stack` counts as missing.
 pub(crate) fn nack(
     lease: Lease,
@@ -212,11 +234,6 @@ pub(crate) fn nack(
     error: Option<String>,
     stack: Option<String>,
 ) -> Operation {
-    let truncated = |text: Option<String>, bytes_max| {
-        let mut text = text.filter(|text| !text.is_empty())?;
-        text.truncate(text.floor_char_boundary(bytes_max));
-        Some(text)
-    };
     let failure = Failure { time: None, stack: truncated(stack, STACK_BYTES_MAX) };
     Operation::NackWithFailure { lease, delay_ms, is_dead, error: truncated(error, ERROR_BYTES_MAX), failure }
 }
@@ -236,8 +253,14 @@ fn parse_acks(text: &str) -> Option<Vec<Option<Lease>>> {
     (leases.len() as u64 <= *COUNT.end()).then_some(leases)
 }
 
-fn read_lease_request(query: Query<'_>, body: &[u8], now: Duration) -> Result<QueueRequest, Problem> {
-    let [limit, lease_for, wait, acks] = fields(body, ["limit", "for", "wait", "acks"])?;
+fn read_lease_request(
+    query: Query<'_>,
+    body: &[u8],
+    now: Duration,
+    warnings: &mut Warnings,
+) -> Result<QueueRequest, Problem> {
+    let [limit, lease_for, wait, acks, worker, results, omitted] =
+        fields(body, ["limit", "for", "wait", "acks", "worker", "results", "resultsOmitted"])?;
     let acks = field("acks", acks, ACKS_ALLOWED, parse_acks)?;
     let acks = either("acks", optional(query, "acks", ACKS_ALLOWED, parse_acks)?, acks)?;
     let parse_limit =
@@ -247,7 +270,10 @@ fn read_lease_request(query: Query<'_>, body: &[u8], now: Duration) -> Result<Qu
     let lease_ms = LEASE_FOR.in_request(query, lease_for, now)?;
     // A worker must not wait for the results of its acks until another task arrives.
     let wait = WAIT.in_request(query, wait, now)?.filter(|_| acks.as_ref().is_none_or(Vec::is_empty));
-    Ok(QueueRequest::Lease { limit, lease_ms, wait: Duration::from_millis(wait.unwrap_or(0)), acks })
+    let results =
+        task_results::read_many(acks.as_deref().unwrap_or_default(), results.as_deref(), omitted.as_deref(), warnings)?;
+    let details = TakeDetails { worker: worker_name(query, worker)?, results };
+    Ok(QueueRequest::Lease { limit, lease_ms, wait: Duration::from_millis(wait.unwrap_or(0)), acks, details })
 }
 
 /// A lease as clients see it.
@@ -301,15 +327,24 @@ pub(crate) struct QueueCall<'p> {
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "most are writes, and a box would cost each an allocation")]
 pub(crate) enum QueueRequest {
-    Lease { limit: u32, lease_ms: Option<u64>, wait: Duration, acks: Option<Vec<Option<Lease>>> },
+    Lease { limit: u32, lease_ms: Option<u64>, wait: Duration, acks: Option<Vec<Option<Lease>>>, details: TakeDetails },
     ListDead { after: Option<storage::Cursor>, limit: u32 },
     ListTasks { list: TaskList, group: Option<String>, after: Option<ListPosition>, limit: u32 },
     GetTask(storage::Cursor),
+    GetTaskOrRecord(storage::Cursor),
     Pause,
     Write(Operation),
 }
 
 impl QueueRequest {
+    /// Whether it acknowledges a task with a result.
+    pub(crate) fn has_results(&self) -> bool {
+        match self {
+            QueueRequest::Lease { details, .. } => !details.results.is_empty(),
+            request => matches!(request, QueueRequest::Write(Operation::AckWithResult(..))),
+        }
+    }
+
     /// Whether it is limited to one group.
     pub(crate) fn selects_group(&self) -> bool {
         match self {
@@ -318,6 +353,7 @@ impl QueueRequest {
             QueueRequest::Lease { .. }
             | QueueRequest::ListDead { .. }
             | QueueRequest::GetTask(_)
+            | QueueRequest::GetTaskOrRecord(_)
             | QueueRequest::Pause => false,
         }
     }
@@ -344,7 +380,13 @@ impl QueueAction<'_> {
     }
 
     /// Options may be in the query or in the body. `now` is the time since the Unix epoch.
-    pub(crate) fn read(self, query: Query<'_>, body: &[u8], now: Duration) -> Result<QueueRequest, Problem> {
+    pub(crate) fn read(
+        self,
+        query: Query<'_>,
+        body: &[u8],
+        now: Duration,
+        warnings: &mut Warnings,
+    ) -> Result<QueueRequest, Problem> {
         let lease = |text| LeaseText::parse(text).ok_or_else(invalid_lease);
         let dead_letter = |text| {
             parse_task(text).ok_or_else(|| {
@@ -356,11 +398,11 @@ impl QueueAction<'_> {
                 .ok_or_else(|| Problem::bad_request("The cursor is invalid. Pass the field \"cursor\" of a task."))
         };
         Ok(match self {
-            QueueAction::Lease => read_lease_request(query, body, now)?,
+            QueueAction::Lease => read_lease_request(query, body, now, warnings)?,
             QueueAction::Pause => QueueRequest::Pause,
             QueueAction::Resume => QueueRequest::Write(Operation::Resume),
             QueueAction::Run(text) => QueueRequest::Write(Operation::Run(task(text)?)),
-            QueueAction::Ack(text) => QueueRequest::Write(Operation::Ack(lease(text)?)),
+            QueueAction::Ack(text) => QueueRequest::Write(task_results::read_ack(lease(text)?, body, warnings)?),
             QueueAction::Nack(text) => {
                 let [delay, dead, error, stack] = fields(body, ["delay", "dead", "error", "stack"])?;
                 let dead = field("dead", dead, "true or false", text::switch)?;
@@ -378,11 +420,14 @@ impl QueueAction<'_> {
                 QueueRequest::Write(Operation::GiveBack { lease: lease(text)?, delay_ms })
             }
             QueueAction::ListTasks => {
-                let list = optional(query, "state", STATES_ALLOWED, parse_state)?.unwrap_or(TaskList::Ready);
+                let list = optional(query, "state", LISTS_ALLOWED, parse_list)?.unwrap_or(TaskList::Ready);
                 let after =
                     optional(query, "after", "the \"next\" of the previous page", |text| parse_position(list, text))?;
                 let limit = count(query, "limit")?.unwrap_or(LIST_LIMIT_DEFAULT);
                 QueueRequest::ListTasks { list, group: group_filter(query, None)?, after, limit }
+            }
+            QueueAction::GetTask(text) if switch(query, "finished")? == Some(true) => {
+                QueueRequest::GetTaskOrRecord(task(text)?)
             }
             QueueAction::GetTask(text) => QueueRequest::GetTask(task(text)?),
             QueueAction::Cancel("all") => {
@@ -429,8 +474,9 @@ impl QueueAction<'_> {
 }
 
 /// The parameters of a WebSocket worker.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(crate) struct WorkerOptions {
+    pub(crate) name: Option<String>,
     /// The maximum number of tasks that the worker holds without having acked or nacked them.
     pub(crate) prefetch: u32,
     /// Whether each command gets a response.
@@ -440,6 +486,7 @@ pub(crate) struct WorkerOptions {
 impl WorkerOptions {
     pub(crate) fn read(query: Query<'_>) -> Result<Self, Problem> {
         Ok(WorkerOptions {
+            name: worker_name(query, None)?,
             prefetch: count(query, "prefetch")?.unwrap_or(1),
             confirm: switch(query, "confirm")?.unwrap_or(false),
         })

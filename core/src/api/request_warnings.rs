@@ -30,11 +30,12 @@ const HISTORY: Schema = Schema {
 const PAUSED: (&str, Hint) = ("paused pause", Hint::Sentence("Use POST /channels/{id}/pause and /resume."));
 
 const QUEUE: Schema = Schema {
-    durations: &[("lease", Scale::Long), ("backoff", Scale::Medium)],
+    durations: &[("lease", Scale::Long), ("backoff", Scale::Medium), ("keep", Scale::Long)],
     hints: &[
         ("visibilityTimeout timeout ackWait", Hint::Use("lease")),
         ("retries maxAttempts tries", Hint::Use("attempts")),
         ("limiter rateLimit", Hint::Use("rate")),
+        ("removeOnComplete resultExpires results retention", Hint::Use("keep")),
         PAUSED,
     ],
     ..Schema::of(&QUEUE_FIELDS)
@@ -140,9 +141,18 @@ const LEASE: Schema = Schema {
         ("nack nacks", Hint::Sentence("Send each nack to POST /channels/{id}/leases/{lease}/nack.")),
         LEASE_FOR,
         ONLY_NACK,
+        ("result results resultOmitted resultsOmitted", Hint::Sentence("Send \"results\" in the body, by lease.")),
     ],
-    ..Schema::of(&["limit", "wait", "for", "acks", "auth"])
+    ..Schema::of(&["limit", "wait", "for", "acks", "worker", "auth"])
 };
+const LEASE_BODY: Schema =
+    Schema { names: &["limit", "wait", "for", "acks", "worker", "results", "resultsOmitted", "auth"], ..LEASE };
+
+const ACK: Schema = Schema {
+    hints: &[("result resultOmitted", Hint::Sentence("Send it in a JSON body.")), ONLY_NACK, ONLY_LEASE, ONLY_EXTEND],
+    ..NO_OPTIONS
+};
+const ACK_BODY: Schema = Schema { names: &["result", "resultOmitted", "auth"], ..ACK };
 
 const NACK: Schema = Schema {
     durations: &[("delay", Scale::Medium)],
@@ -156,13 +166,14 @@ const EXTEND: Schema = Schema {
     ..Schema::of(&["for", "auth"])
 };
 
-/// An ack, a pause, a resume, or the run, cancel, retry or discard of one task.
+/// A pause, a resume, or the run, cancel, retry or discard of one task.
 const NO_OPTIONS: Schema = Schema { hints: &[ONLY_NACK, ONLY_LEASE, ONLY_EXTEND], ..Schema::of(&["auth"]) };
 
-const META_HINTS: [(&str, Hint); 3] = [
+const META_HINTS: [(&str, Hint); 4] = [
     ("name event", Hint::Sentence("Send the header WRS-Name.")),
     ("user sender", Hint::Sentence("Send the header WRS-User.")),
     ("key idempotencyKey jobId", Hint::Sentence("Send the header Idempotency-Key.")),
+    ("traceparent tracestate", Hint::Sentence("Send it as a header.")),
 ];
 const TASKS: Schema = Schema {
     durations: NACK.durations,
@@ -174,8 +185,11 @@ const TASK_HEADERS: Schema = Schema {
     ..Schema::of(&[])
 };
 const RELEASE: Schema = Schema { durations: NACK.durations, ..Schema::of(&["delay", "auth"]) };
-const TASK_LIST: Schema =
-    Schema { hints: &[("status", Hint::Use("state"))], ..Schema::of(&["state", "group", "after", "limit"]) };
+const ONE_TASK: Schema = Schema { hints: &[("state", Hint::Use("finished"))], ..Schema::of(&["finished", "auth"]) };
+const TASK_LIST: Schema = Schema {
+    hints: &[("status", Hint::Use("state")), ("finished", Hint::Sentence("Use state=finished."))],
+    ..Schema::of(&["state", "group", "after", "limit"])
+};
 
 impl Warnings {
     /// For a request other than a publish to one channel or a read from one.
@@ -226,16 +240,21 @@ impl Warnings {
                     QueueAction::Cancel("all") | QueueAction::Retry("all") | QueueAction::Discard("all") => {
                         return warnings;
                     }
-                    QueueAction::Ack(_) | QueueAction::Cancel(_) | QueueAction::Retry(_) | QueueAction::Discard(_) => {
-                        &NO_OPTIONS
-                    }
+                    QueueAction::Ack(_) => &ACK,
+                    QueueAction::Cancel(_) | QueueAction::Retry(_) | QueueAction::Discard(_) => &NO_OPTIONS,
                     QueueAction::Pause | QueueAction::Resume | QueueAction::Run(_) => &NO_OPTIONS,
                     QueueAction::Release(_) => &RELEASE,
                     QueueAction::ListTasks => &TASK_LIST,
-                    QueueAction::ListDead | QueueAction::GetTask(_) => return warnings,
+                    QueueAction::GetTask(_) => &ONE_TASK,
+                    QueueAction::ListDead => return warnings,
                 };
                 warnings.check_query(query, schema);
-                warnings.check_body(body, schema);
+                let fields = match call.action {
+                    QueueAction::Lease => &LEASE_BODY,
+                    QueueAction::Ack(_) => &ACK_BODY,
+                    _ => schema,
+                };
+                warnings.check_body(body, fields);
             }
             Route::Multiplexed(Multiplexed::Events | Multiplexed::Ndjson) => return Warnings::of_stream(query),
             _ => {}

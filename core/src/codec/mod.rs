@@ -27,6 +27,7 @@ pub(crate) mod socketcluster;
 pub(crate) mod sockjs;
 pub(crate) mod source;
 pub mod tls;
+pub(crate) mod trace;
 pub(crate) mod value;
 
 /// How much of an incomplete message or request body has arrived, in bytes.

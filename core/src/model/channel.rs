@@ -37,10 +37,12 @@ pub(crate) const APPEND_OPTIONS_SINCE: u8 = 8;
 pub(crate) const RECORDS_SINCE: u8 = 9;
 /// The version that introduced pauses, limits on leases, replacements, schedules and totals.
 pub(crate) const CONTROLS_SINCE: u8 = 10;
-/// The version that introduced storage format 5, which reports lost leases and stores schedules by their names.
+/// The version that introduced storage format 5, with lost leases, schedules by their names, and the records of tasks.
 pub(crate) const FORMAT_5_SINCE: u8 = 11;
 /// The `ttl` of a history whose messages never expire.
 pub(crate) const TTL_NEVER: u64 = u64::MAX;
+/// The longest `keep` of a work queue, in milliseconds.
+pub(crate) const KEEP_MS_MAX: u32 = 30 * 86_400_000;
 /// In place of a token's hash. No token has this hash.
 const NO_TOKEN: [u8; 32] = [0; 32];
 /// The smallest `sendBuffer` in bytes.
@@ -83,6 +85,16 @@ pub struct Retention {
     pub ttl_ms: u64,
     /// The maximum total payload size in bytes, at least 1.
     pub bytes: u64,
+}
+
+impl Retention {
+    /// For the limits of a work queue: how long it keeps the records of finished tasks.
+    ///
+    /// `keep` is stored as the age limit, which older versions preserve but do not apply to a queue. It can therefore be set during a
+    /// rolling upgrade, and does not prevent them from restoring a backup.
+    pub(crate) fn keep_ms(self) -> Option<u32> {
+        u32::try_from(self.ttl_ms).ok().filter(|keep_ms| *keep_ms <= KEEP_MS_MAX)
+    }
 }
 
 impl Default for Retention {
@@ -350,6 +362,11 @@ impl Channel {
     /// Whether the channel is a work queue with a `concurrency` or a `rate`.
     pub(crate) fn has_lease_limits(&self) -> bool {
         self.queue_features().is_some_and(|features| features.lease_limits != LeaseLimits::NONE)
+    }
+
+    /// `None` unless the channel is a work queue with `keep`. That is inactive until all nodes support [`FORMAT_5_SINCE`].
+    pub(crate) fn keep_ms(&self) -> Option<u32> {
+        self.queue_features().and(self.history)?.keep_ms()
     }
 
     /// Draws the storage key of a new durable channel.

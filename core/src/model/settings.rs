@@ -10,8 +10,8 @@ use std::time::Duration;
 use wrs_storage::protocol::{LeaseLimits, Rate};
 
 use super::channel::{
-    Channel, ChannelText, Properties, QueueFeatures, QueueSettings, Retention, SEND_BUFFER_MIN, Slow, Storage,
-    TTL_NEVER,
+    Channel, ChannelText, KEEP_MS_MAX, Properties, QueueFeatures, QueueSettings, Retention, SEND_BUFFER_MIN, Slow,
+    Storage, TTL_NEVER,
 };
 use super::pattern::Pattern;
 use super::rate;
@@ -29,8 +29,19 @@ const SHARED_TIMEOUT_MS_DEFAULT: u64 = 120_000;
 /// The fields of `history`.
 pub(crate) const HISTORY_FIELDS: [&str; 3] = ["size", "ttl", "bytes"];
 /// The fields of `queue`.
-pub(crate) const QUEUE_FIELDS: [&str; 10] =
-    ["lease", "attempts", "backoff", "size", "bytes", "groupLimit", "ownTasks", "deadLetters", "concurrency", "rate"];
+pub(crate) const QUEUE_FIELDS: [&str; 11] = [
+    "lease",
+    "attempts",
+    "backoff",
+    "size",
+    "bytes",
+    "groupLimit",
+    "ownTasks",
+    "deadLetters",
+    "concurrency",
+    "rate",
+    "keep",
+];
 /// The range of `groupLimit`.
 const GROUP_LIMIT: RangeInclusive<u32> = 1..=1_000;
 /// The shortest and the longest lease of a task, in milliseconds.
@@ -41,7 +52,7 @@ pub(crate) const BACKOFF_MS_MAX: u64 = 15 * 60_000;
 const DURABLE_RETENTION: Retention = Retention { size: 1_000_000, ttl_ms: 7 * 86_400_000, bytes: 256 << 20 };
 const QUEUE_DEFAULT: QueueSettings =
     QueueSettings { lease_ms: 30_000, attempts: Some(5), backoff_ms: 1_000, features: QueueFeatures::NONE };
-/// Tasks never expire, so the age limit is the largest possible.
+/// Tasks never expire. The largest possible age limit stands for a queue without `keep`.
 const QUEUE_RETENTION: Retention = Retention { ttl_ms: NUMBER_MAX, ..DURABLE_RETENTION };
 
 /// The limits of a history, whose defaults depend on whether it is durable.
@@ -448,7 +459,7 @@ fn parse_queue(text: &str) -> Result<PartialQueue, String> {
     if !text.starts_with('{') {
         return Err(invalid("queue", text, "an object such as {\"lease\":\"30s\",\"attempts\":5}"));
     }
-    let [lease, attempts, backoff, size, bytes, group_limit, own_tasks, dead_letters, concurrency, rate] =
+    let [lease, attempts, backoff, size, bytes, group_limit, own_tasks, dead_letters, concurrency, rate, keep] =
         members::read(text.as_bytes(), false, QUEUE_FIELDS).map_err(|fault| fault.to_string())?;
     let duration = |field, given: Option<String>, range: RangeInclusive<u64>, allowed| {
         nested("queue", field, given, allowed, |text| millis(text).filter(|ms| range.contains(ms)))
@@ -468,6 +479,10 @@ fn parse_queue(text: &str) -> Result<PartialQueue, String> {
         "false" | "-1" => Some(None),
         text => rate::parse(text).map(Some),
     };
+    let parse_keep = |text: &str| match text::value(text) {
+        "false" => Some(QUEUE_RETENTION.ttl_ms),
+        text => millis(text).filter(|ms| (1_000..=KEEP_MS_MAX.into()).contains(ms)),
+    };
     Ok(PartialQueue {
         concurrency: nested(
             "queue",
@@ -485,7 +500,7 @@ fn parse_queue(text: &str) -> Result<PartialQueue, String> {
         backoff_ms: duration("backoff", backoff, 0..=BACKOFF_MS_MAX, "a duration from 0 to \"15m\"")?,
         limits: PartialRetention {
             size: storage_limit("queue", "size", size, text::whole)?,
-            ttl_ms: None,
+            ttl_ms: nested("queue", "keep", keep, "a duration from \"1s\" to \"30d\", or false", parse_keep)?,
             bytes: storage_limit("queue", "bytes", bytes, text::size)?,
         },
     })

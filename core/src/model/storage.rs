@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use wrs_storage::protocol::{
     Cursor, DeadLetter, Founding, Health, LastRun, Leadership, Lease, ListPosition, Operation, QueueStats, Refusal,
-    RunOffer, Size, Status, Task, TaskInfo, TaskList, Written,
+    RunOffer, Size, Status, TakeDetails, Task, TaskInfo, TaskList, Written,
 };
 
 use super::members::Members;
@@ -131,12 +131,14 @@ pub(crate) enum StorageRequest {
         limit: u32,
         lease_ms: Option<u64>,
         waits: bool,
+        worker: Option<String>,
     },
     /// Acknowledges tasks and leases others with one sync. [`StorageResponse::Acked`] follows.
     AckAndTake {
         acks: Vec<Lease>,
         limit: u32,
         lease_ms: Option<u64>,
+        details: TakeDetails,
     },
     Write(Operation),
     Pause,
@@ -158,6 +160,8 @@ pub(crate) enum StorageRequest {
     },
     /// [`StorageResponse::Listed`] follows, without a task if it is gone.
     GetTask(Cursor),
+    /// Like `GetTask`, and also finds the record of a finished task.
+    GetTaskOrRecord(Cursor),
     DescribeQueue,
     /// Gives the partition the channel's current settings.
     Configure,

@@ -29,6 +29,7 @@ use crate::broker::router::BatchOptions;
 use crate::broker::router::table::FirstHop;
 use crate::client_memory::Charge;
 use crate::codec::meta::MessageMeta;
+use crate::codec::trace::TraceContext;
 use crate::model::pattern::To;
 use crate::model::refusal::PublishError;
 
@@ -84,6 +85,7 @@ struct TaskOptions {
     delay_ms: u64,
     group: Option<Arc<str>>,
     replaces: bool,
+    trace: Option<TraceContext>,
 }
 
 impl Pending {
@@ -107,7 +109,12 @@ fn task_options(io: &mut Io, request: &HttpRequest, grant: &Grant) -> Result<Box
     let has_api_token =
         || io.cx.config.auth.as_ref().is_some_and(|auth| verify_api_token(&auth.token, request.head, &[]).is_ok());
     let group = task_group(io, grant, (group.as_ref(), replaces), has_api_token)?;
-    Ok(Box::new(TaskOptions { delay_ms: DELAY.in_query(query, wall_clock(io))?.unwrap_or(0), group, replaces }))
+    Ok(Box::new(TaskOptions {
+        delay_ms: DELAY.in_query(query, wall_clock(io))?.unwrap_or(0),
+        group,
+        replaces,
+        trace: request.head.headers.trace_context(),
+    }))
 }
 
 impl Publishers {
@@ -269,7 +276,8 @@ fn send_batch(
     let (delay_ms, group, replaces) =
         task.map_or((0, None, false), |task| (task.delay_ms, task.group.as_deref(), task.replaces));
     let keys = StoredKeys::of(io, &publisher.grant, key.map(|key| key.for_close(posted.closes())), is_strict);
-    let options = BatchOptions { delay_ms, group, replaces, is_receipt_first: true, ..keys.options() };
+    let traces = task.filter(|task| task.trace.is_some()).map_or(&[][..], |task| std::slice::from_ref(&task.trace));
+    let options = BatchOptions { delay_ms, group, replaces, traces, is_receipt_first: true, ..keys.options() };
     match posted.closes() {
         true => io.broker.close_stream(&mut io.cx, publisher, options, meta.borrowed(), posted.messages()),
         false => io.broker.publish_batch(&mut io.cx, publisher, options, meta.borrowed(), posted.messages()),

@@ -9,10 +9,11 @@ use crate::model::rate;
 use crate::settings::{Config, NamespaceSource};
 
 /// The paths of the fields that are durations in milliseconds.
-const DURATIONS: [(&[&str], Scale); 5] = [
+const DURATIONS: [(&[&str], Scale); 6] = [
     (&["timeout"], Scale::Long),
     (&["history", "ttl"], Scale::Long),
     (&["queue", "backoff"], Scale::Medium),
+    (&["queue", "keep"], Scale::Long),
     (&["authorize", "cache"], Scale::Long),
     (&["authorize", "timeout"], Scale::Medium),
 ];

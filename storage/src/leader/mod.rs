@@ -3,6 +3,7 @@
 //! None of this state is stored or replicated. When the leadership changes, shards repeat their pending requests.
 
 mod admission;
+mod clock_offset;
 mod followers;
 mod log_time;
 mod outbox;

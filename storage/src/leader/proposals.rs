@@ -45,6 +45,9 @@ fn bytes(command: &Command) -> usize {
     match command {
         Command::Write { write, .. } => write_bytes(write),
         Command::AckAndLease { acks, .. } => COMMAND_BYTES + acks.len() * MESSAGE_BYTES,
+        Command::LeaseWith { acks, details, .. } => {
+            COMMAND_BYTES + acks.as_ref().map_or(0, Vec::len) * MESSAGE_BYTES + protocol::encoded_len(details)
+        }
         _ => COMMAND_BYTES,
     }
 }
@@ -78,6 +81,7 @@ pub(super) fn write_bytes(write: &Write) -> usize {
         Operation::NackWithFailure { error, failure, .. } | Operation::NackWithin { error, failure, .. } => {
             protocol::encoded_len(&(error, failure))
         }
+        Operation::AckWithResult(_, result) => result.bytes(),
         Operation::NackWithError { error, .. } => error.len(),
         Operation::CancelGroup(_, group, _) | Operation::RetryGroup(group, _) => group.len(),
         Operation::Reported(tasks) => tasks.len() * MESSAGE_BYTES,

@@ -29,6 +29,7 @@ pub(super) enum Query {
         limit: u32,
     },
     Task(Cursor),
+    TaskOrRecord(Cursor),
     /// Of these channels, in place of the read's own.
     Queues(Vec<ChannelKey>),
     LastRuns(Vec<(ChannelKey, String)>),

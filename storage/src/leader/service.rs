@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::admission::Admission;
+use super::clock_offset::ClockOffset;
 use super::followers::{Followers, join_frames};
 use super::log_time::LogTime;
 use super::outbox::Outbox;
@@ -12,7 +13,7 @@ use super::reads::{Query, Read, Reads};
 use super::sessions::Sessions;
 use super::takes::{Take, Takes};
 use crate::machine::{Command, Effect, Entry, Machine, Map, Selection, StoreError};
-use crate::protocol::{Batch, ChannelKey, Request, Response, ShardAddr, Write};
+use crate::protocol::{Batch, ChannelKey, Request, Response, ShardAddr, TakeDetails, Write};
 
 /// The most reads of one shard that a poll serves.
 const READS_PER_POLL: usize = 64;
@@ -23,6 +24,7 @@ pub(crate) struct Leader {
     bytes_max: u64,
     sessions: Sessions,
     log_time: LogTime,
+    clock_offset: ClockOffset,
     admission: Admission,
     proposals: Proposals,
     raises: Raises,
@@ -48,6 +50,7 @@ impl Leader {
             bytes_max,
             sessions: Sessions::default(),
             log_time: LogTime::new(now, machine),
+            clock_offset: ClockOffset::default(),
             admission: Admission::default(),
             proposals: Proposals::default(),
             raises: Raises::default(),
@@ -132,18 +135,19 @@ impl Leader {
             Request::DescribeQueues { ticket, channels } => read(ticket, ChannelKey(0), Query::Queues(channels)),
             Request::FindUnreported { ticket, after } => read(ticket, ChannelKey(0), Query::Unreported(after)),
             Request::ListOffsets { ticket, channel } => read(ticket, channel, Query::Offsets),
-            Request::Take { ticket, limit: 0, .. } => {
-                self.outbox.send(from, Response::Tasks { ticket, tasks: Vec::new() })
-            }
             Request::Take { ticket, channel, limit, lease_ms, waits } => {
-                self.takes.push(Take { shard: from, ticket, channel, limit, lease_ms, acks: None });
-                if !waits {
-                    read(ticket, channel, Query::EndTake);
-                }
+                let details = TakeDetails::default();
+                self.on_take(Take { shard: from, ticket, channel, limit, lease_ms, acks: None, details }, waits)
             }
             Request::AckAndTake { ticket, channel, acks, limit, lease_ms } => {
-                self.takes.push(Take { shard: from, ticket, channel, limit, lease_ms, acks: Some(acks) })
+                let details = TakeDetails::default();
+                self.on_take(Take { shard: from, ticket, channel, limit, lease_ms, acks: Some(acks), details }, false)
             }
+            Request::TakeWith { ticket, channel, limit, lease_ms, waits, acks, details } => {
+                self.on_take(Take { shard: from, ticket, channel, limit, lease_ms, acks, details }, waits)
+            }
+            Request::GetTaskOrRecord { ticket, channel, task } => read(ticket, channel, Query::TaskOrRecord(task)),
+            Request::ReportClock(millis) => self.clock_offset.on_report(millis),
             Request::LastRuns { ticket, schedules } => read(ticket, ChannelKey(0), Query::LastRuns(schedules)),
             Request::CancelTake { ticket, .. } => self.takes.cancel(from, ticket, &mut self.outbox),
             Request::Credit { bytes } => {
@@ -172,6 +176,17 @@ impl Leader {
                 }
             }
         }
+    }
+
+    fn on_take(&mut self, take: Take, waits: bool) {
+        let Take { shard, ticket, channel, .. } = take;
+        if take.acks.is_none() && take.limit == 0 {
+            return self.outbox.send(shard, Response::Tasks { ticket, tasks: Vec::new() });
+        }
+        if take.acks.is_none() && !waits {
+            self.reads.push(shard, Read { ticket, channel, query: Query::EndTake });
+        }
+        self.takes.push(take);
     }
 
     #[inline]
@@ -229,6 +244,7 @@ impl Leader {
                 self.serve(machine, map, time, shard, read)?;
             }
         }
+        self.clock_offset.poll(time, &mut self.proposals);
         if self.proposals.has_settings() && !mutant!(RaisesLimitsAtOnce) {
             self.raises.review(time, machine, map, &mut self.proposals)?;
         }
@@ -271,6 +287,9 @@ impl Leader {
             Query::Task(task) => {
                 Response::listed(ticket, Vec::from_iter(machine.task(map, channel, task, time)?), None)
             }
+            Query::TaskOrRecord(task) => {
+                Response::listed(ticket, Vec::from_iter(machine.task_or_record(map, channel, task, time)?), None)
+            }
             Query::LastRuns(schedules) => {
                 let runs = schedules.iter().map(|(channel, group)| machine.last_run(map, *channel, group, time));
                 Response::last_runs(ticket, runs.collect::<Result<_, _>>()?)
@@ -278,10 +297,13 @@ impl Leader {
             Query::Queues(channels) if self.has_format_4 => {
                 let describe = |channel| {
                     let (end, stats) = machine.describe_queue(map, channel, time)?;
-                    Ok((end, stats, machine.activity(map, channel, self.takes.count_waiting(channel))?))
+                    let mut activity =
+                        machine.activity(map, channel, &stats, self.takes.count_waiting(channel), time)?;
+                    activity.stalled_ms = activity.stalled_ms.filter(|_| self.has_format_5);
+                    Ok((end, stats, activity))
                 };
                 let queues = channels.into_iter().map(describe).collect::<Result<_, StoreError>>()?;
-                Response::QueuesWithActivity { ticket, queues }
+                Response::queues(ticket, queues)
             }
             Query::Queues(channels) => {
                 let queues = channels.into_iter().map(|channel| machine.describe_queue(map, channel, time));

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::outbox::Outbox;
 use super::proposals::Proposals;
 use crate::machine::{Backlog, Command, page_bytes};
-use crate::protocol::{Append, ChannelKey, Lease, Refusal, Response, ShardAddr, Task};
+use crate::protocol::{Append, ChannelKey, Lease, Refusal, Response, ShardAddr, TakeDetails, Task};
 
 /// The most takes of all shards.
 const TAKES_MAX: usize = 1 << 20;
@@ -25,6 +25,7 @@ pub(super) struct Take {
     pub(super) lease_ms: Option<u64>,
     /// The leases to acknowledge first, until they are proposed.
     pub(super) acks: Option<Vec<Lease>>,
+    pub(super) details: TakeDetails,
 }
 
 struct Pending {
@@ -198,7 +199,13 @@ impl Takes {
         line.remove(shard, id);
         line.claimed += claim.tasks;
         outbox.reserve(shard, bytes);
+        let details = &mut pending.take.details;
         log.push(match pending.take.acks.take() {
+            acks if !details.is_empty() => {
+                // A take without acks is proposed again if it gets no task.
+                let details = if acks.is_some() { std::mem::take(details) } else { details.clone() };
+                Command::LeaseWith { id, channel, acks, limit, lease_ms, details }
+            }
             Some(acks) => Command::AckAndLease { id, channel, acks, limit, lease_ms },
             None => Command::Lease { id, channel, limit, lease_ms },
         });

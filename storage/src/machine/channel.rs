@@ -56,11 +56,12 @@ impl Header {
             Operation::Copied(copied) => feeds::advance(update, &copied).map(done),
             Operation::Configure { revision, settings } => {
                 if revision >= self.revision() {
+                    let is_new_revision = revision > self.revision();
                     self.extension.get_or_insert_default().revision = revision;
                     if let (Content::History(history), true) = (&mut self.content, update.has_format_5) {
                         record_removed(history, update)?;
                     }
-                    self.content.configure(settings);
+                    self.content.configure(settings, is_new_revision);
                     // The timer trims a history in steps.
                     update.wake_at(update.now.time);
                 }
@@ -70,7 +71,8 @@ impl Header {
                 self.join(group);
                 Ok(Ok(Written::Done))
             }
-            Operation::Ack(lease) => queue.ack(update, lease),
+            Operation::Ack(lease) => queue.ack(update, lease, None),
+            Operation::AckWithResult(lease, result) => queue.ack(update, lease, Some(&result)),
             Operation::Nack { lease, delay_ms, is_dead } => {
                 let nack = Nack { delay_ms, is_dead, error: None, failure: Failure::default() };
                 queue.nack(update, lease, nack, error_room(update, None)?)
@@ -97,6 +99,9 @@ impl Header {
                 Ok(Ok(Written::Done))
             }
             Operation::Resume => {
+                if queue.controls.throttle.is_paused() {
+                    queue.note_progress(update);
+                }
                 queue.controls.throttle.set_paused(false);
                 Ok(Ok(Written::Done))
             }
@@ -173,6 +178,12 @@ fn record_removed(history: &mut History, update: &Update) -> Result<()> {
 
 /// Deletes some rows of a deleted channel, and returns whether more remain.
 fn purge(update: &mut Update) -> Result<bool> {
+    let may_have_records = !update.task_records.is_empty() && !mutant!(KeepsRecordsOfDeletedQueues);
+    if may_have_records
+        && update.task_records.expire(update.map, update.channel, u64::MAX, &mut update.budget)?.is_some()
+    {
+        return Ok(true);
+    }
     let rows = Key::new(Space::Data).with(update.channel.0).all();
     let (mut budget, mut rest) = (update.budget, None);
     update.map.scan(&rows.start, &rows.end, Direction::Forward, &mut |key, value| {

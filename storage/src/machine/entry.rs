@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use super::StoreError;
 use crate::protocol::{
-    self, ChannelKey, Cursor, Lease, LeaseKey, Messages, Publisher, Refusal, ShardAddr, Task, Write, Written,
+    self, ChannelKey, Cursor, Lease, LeaseKey, Messages, Publisher, Refusal, ShardAddr, TakeDetails, Task, Write,
+    Written,
 };
 
 /// `C` is a list of [`Command`]s. It is a parameter so that the leader can encode its queue in place.
@@ -52,6 +53,17 @@ pub(crate) enum Command {
     },
     /// Switches the store to format 5, which includes the earlier formats.
     UseFormat5,
+    /// Sets the milliseconds since 1970 at which log time was 0, had it never stood still. This and the next command need format 5.
+    SetClockOffset(u64),
+    /// Like `AckAndLease` if it has `acks`, and otherwise like `Lease`.
+    LeaseWith {
+        id: u64,
+        channel: ChannelKey,
+        acks: Option<Vec<Lease>>,
+        limit: u32,
+        lease_ms: Option<u64>,
+        details: TakeDetails,
+    },
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use super::header::KeyWindow;
+use super::header::{Content, KeyWindow, QueueTracking};
 use super::key_log::{self, KeyLog, LoggedKey};
 use super::keys::{self, Space, Table};
 use super::map::{Result, StoreError};
 use super::summary::{FORMAT_4, FORMAT_5, Summary};
-use super::{expiry, header_row, idempotency, queue, rows};
+use super::{expiry, header_row, idempotency, queue, rows, task_records};
 use crate::protocol::{Blob, ChannelKey};
 
 /// How the keys of a log are numbered in the backup.
@@ -47,6 +47,11 @@ impl Export {
             } else if Table::Active.contains(&key.0) {
                 let value = queue::exported_group(&key.0, &value.0)?;
                 converted.push((key, Blob(value.into())));
+            } else if Table::Leased.contains(&key.0) {
+                // Without the start and the worker, which follow the offset.
+                let (offset, _) = rows::decode::<u64>(&key.0, &value.0)?;
+                let value = rows::encode(&key.0, &offset, &[])?;
+                converted.push((key, Blob(value.into())));
             } else if Space::Headers.contains(&key.0) {
                 self.convert_header(key, &value, &mut converted)?;
             } else if Space::KeyBlocks.contains(&key.0) {
@@ -64,11 +69,17 @@ impl Export {
         !Space::Sessions.contains(key)
             && !Space::KeyPages.contains(key)
             && !Space::ScheduleImport.contains(key)
+            && !Space::WallClock.contains(key)
+            && (!task_records::owns(key) || mutant!(ExportsTaskRecords))
             && expiry(key, value).is_none_or(|expires| self.time < expires)
     }
 
     fn convert_header(&mut self, key: Blob, value: &Blob, converted: &mut Vec<(Blob, Blob)>) -> Result<()> {
         let (mut header, key_log) = header_row::decode(&key.0, &value.0)?;
+        if let Content::Queue(queue) = &mut header.content {
+            // The catalogue has `keep` too, and the restored cluster applies it once all its nodes can.
+            queue.tracking = QueueTracking::default();
+        }
         // An older version would ignore a pause or a limit, and show removed messages again.
         if header.queue_controls().throttle.is_in_use() {
             self.require_format(FORMAT_4, converted)?;

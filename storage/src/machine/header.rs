@@ -96,6 +96,26 @@ pub(super) struct Queue {
     /// Like `extra`, the controls are stored after the header.
     #[serde(skip)]
     pub(super) controls: QueueControls,
+    /// It is stored after the header too.
+    #[serde(skip)]
+    pub(super) tracking: QueueTracking,
+}
+
+impl Queue {
+    pub(super) fn keeps_records(&self) -> bool {
+        self.tracking.keep_ms > 0
+    }
+}
+
+/// The part of a queue that format 5 has added.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub(super) struct QueueTracking {
+    /// How long the records of finished tasks are kept, or 0 if there are none.
+    pub(super) keep_ms: u32,
+    /// Present while the queue may have records. None of them is from before this log time.
+    pub(super) oldest_record: Option<u64>,
+    /// The log time of the last lease, success or resume.
+    pub(super) progressed_at: u64,
 }
 
 /// The part of a queue that format 4 has added.
@@ -118,7 +138,7 @@ pub(super) struct QueueExtra {
 
 impl Content {
     /// Keeps the data. A history cannot become a queue, or the reverse.
-    pub(super) fn configure(&mut self, settings: Settings) {
+    pub(super) fn configure(&mut self, settings: Settings, is_new_revision: bool) {
         match (&mut *self, Content::new(settings)) {
             (Content::Empty, new) => *self = new,
             (Content::History(old), Content::History(History { size_max, bytes_max, ttl_ms, .. })) => {
@@ -127,12 +147,24 @@ impl Content {
             (
                 Content::Queue(old),
                 Content::Queue(Queue {
-                    size_max, bytes_max, lease_ms, attempts_max, backoff_ms, extra, controls, ..
+                    size_max,
+                    bytes_max,
+                    lease_ms,
+                    attempts_max,
+                    backoff_ms,
+                    extra,
+                    controls,
+                    tracking,
+                    ..
                 }),
             ) => {
                 *old = Queue { size_max, bytes_max, lease_ms, attempts_max, backoff_ms, ..*old };
                 old.extra.options.report_as = extra.options.report_as;
                 old.controls.throttle.set_limits(controls.throttle.limits());
+                // A node that has not seen the last upgrade yet sends the same revision without `keep`.
+                if is_new_revision || tracking.keep_ms > 0 {
+                    old.tracking.keep_ms = tracking.keep_ms;
+                }
             }
             _ => {}
         }
@@ -140,22 +172,26 @@ impl Content {
 
     pub(super) fn new(settings: Settings) -> Self {
         let Settings { size: size_max, bytes: bytes_max, kind } = settings;
-        let queue = |lease_ms, attempts_max, backoff_ms, options, limits| {
+        let queue = |lease_ms, attempts_max, backoff_ms, options, limits, keep_ms| {
             let mut queue = Queue { size_max, bytes_max, lease_ms, attempts_max, backoff_ms, ..Queue::default() };
             queue.extra.options = options;
+            queue.tracking.keep_ms = keep_ms;
             queue.controls.throttle.set_limits(limits);
             Content::Queue(queue)
         };
         match kind {
             Kind::History { ttl_ms } => Content::History(History { size_max, bytes_max, ttl_ms, ..History::default() }),
             Kind::Queue { lease_ms, attempts, backoff_ms } => {
-                queue(lease_ms, attempts, backoff_ms, QueueOptions::default(), LeaseLimits::NONE)
+                queue(lease_ms, attempts, backoff_ms, QueueOptions::default(), LeaseLimits::NONE, 0)
             }
             Kind::QueueWithOptions { lease_ms, attempts, backoff_ms, options } => {
-                queue(lease_ms, attempts, backoff_ms, options, LeaseLimits::NONE)
+                queue(lease_ms, attempts, backoff_ms, options, LeaseLimits::NONE, 0)
             }
             Kind::QueueWithLimits { lease_ms, attempts, backoff_ms, options, limits } => {
-                queue(lease_ms.into(), attempts, backoff_ms.into(), options, limits)
+                queue(lease_ms.into(), attempts, backoff_ms.into(), options, limits, 0)
+            }
+            Kind::QueueWithKeep { lease_ms, attempts, backoff_ms, options, limits, keep_ms } => {
+                queue(lease_ms.into(), attempts, backoff_ms.into(), options, limits, keep_ms)
             }
         }
     }
@@ -179,7 +215,8 @@ impl Header {
 
     /// Whether it has nothing but settings.
     pub(super) fn is_only_configured(&self) -> bool {
-        self.revision() > 0 && self.last() == 0 && self.charged == 0 && !self.queue_controls().throttle.is_paused()
+        let is_configured = self.revision() > 0 || self.queue_tracking().keep_ms > 0;
+        is_configured && self.last() == 0 && self.charged == 0 && !self.queue_controls().throttle.is_paused()
     }
 
     pub(super) fn revision(&self) -> u32 {
@@ -221,6 +258,10 @@ impl Header {
 
     pub(super) fn queue_controls(&self) -> QueueControls {
         if let Content::Queue(queue) = &self.content { queue.controls } else { QueueControls::default() }
+    }
+
+    pub(super) fn queue_tracking(&self) -> QueueTracking {
+        if let Content::Queue(queue) = &self.content { queue.tracking } else { QueueTracking::default() }
     }
 
     /// See [`History::removed`].

@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 
-use super::header::{Content, Header, QueueControls, QueueExtra};
+use super::header::{Content, Header, Queue, QueueControls, QueueExtra, QueueTracking};
 use super::key_log::KeyLog;
 use super::keys::{Key, Space};
 use super::map::{Map, Result};
@@ -20,6 +20,8 @@ struct Stored {
     controls: QueueControls,
     #[serde(deserialize_with = "rows::trailing_or_default")]
     removed: u64,
+    #[serde(deserialize_with = "rows::trailing_or_default")]
+    tracking: QueueTracking,
 }
 
 fn key(channel: ChannelKey) -> Key {
@@ -33,6 +35,9 @@ pub(super) fn encode(key: &[u8], header: &Header, key_log: &KeyLog) -> Result<Bo
     let key_log = Some(key_log).filter(|key_log| key_log.len() > 0);
     if header.removed() > 0 && !mutant!(ForgetsRemovedMessages) {
         rows::encode(key, &(start, key_log, None::<QueueControls>, Some(header.removed())), &[])
+    } else if header.queue_tracking() != QueueTracking::default() {
+        let end = (Some(header.queue_controls()), None::<u64>, Some(header.queue_tracking()));
+        rows::encode(key, &(start, key_log, end), &[])
     } else if header.queue_controls() != QueueControls::default() && !mutant!(ForgetsControls) {
         rows::encode(key, &(start, key_log, Some(header.queue_controls())), &[])
     } else if key_log.is_some() {
@@ -45,9 +50,9 @@ pub(super) fn encode(key: &[u8], header: &Header, key_log: &KeyLog) -> Result<Bo
 }
 
 pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<(Header, KeyLog)> {
-    let (Stored { mut header, extra, key_log, controls, removed }, _) = rows::decode(key, value)?;
+    let (Stored { mut header, extra, key_log, controls, removed, tracking }, _) = rows::decode(key, value)?;
     match &mut header.content {
-        Content::Queue(queue) => (queue.extra, queue.controls) = (extra.unwrap_or_default(), controls),
+        Content::Queue(queue) => *queue = Queue { extra: extra.unwrap_or_default(), controls, tracking, ..*queue },
         Content::History(history) => history.removed = removed,
         Content::Empty | Content::Deleted { .. } => {}
     }

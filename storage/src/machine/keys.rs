@@ -28,6 +28,11 @@ pub(super) enum Space {
     KeyPages = 11,
     Schedules = 12,
     ScheduleImport = 13,
+    WallClock = 14,
+    TaskRecordSummary = 15,
+    TaskRecordsByAge = 16,
+    TaskRecordsByQueue = 17,
+    TaskRecords = 18,
 }
 
 impl Space {

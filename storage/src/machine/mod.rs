@@ -20,6 +20,8 @@
 //!
 //! Format 5 starts with `Command::UseFormat5`, or with the first operation that needs it. It adds the rows of schedules outside their
 //! queues, and leases say whether the previous one was lost. A backup has these rows, and claims format 4.
+//! Format 5 also adds the records of finished tasks, the wall clock, and optional last fields to a queue's header and to the leased
+//! index. A backup has none of those.
 //!
 //! A **log entry** is an `entry::Entry` in postcard.
 //!
@@ -41,7 +43,7 @@
 //! | 5, channel, 5, offset | `queue::rows::TaskState`, from the task's first lease on, or if it has a group | |
 //! | 5, channel, 6, time, sequence | offset: ready tasks | |
 //! | 5, channel, 7, time, sequence | offset: delayed tasks | |
-//! | 5, channel, 8, generation, deadline, offset | offset: leased tasks | |
+//! | 5, channel, 8, generation, deadline, offset | `queue::rows::LeasedRow` | |
 //! | 5, channel, 9, epoch, offset | offset: dead letters | |
 //! | 5, channel, 10, epoch | `queue::dead::Sweep`: an unfinished retry or discard of all dead letters | |
 //! | 5, channel, 11, digest | `queue::groups::GroupRow` | |
@@ -59,8 +61,13 @@
 //! | 11, channel, page | none | the fingerprints of logged keys |
 //! | 12, digest | `queue::schedules::NamedRow` | |
 //! | 13 | `queue::schedules::ScheduleImport` | |
+//! | 14 | the offset of the `wall_clock` | |
+//! | 15 | `task_records::Summary` | |
+//! | 16, sequence | `task_records::IndexRow`: the records of all queues by age | |
+//! | 17, channel, sequence | `task_records::IndexRow`: the records of one queue by age | |
+//! | 18, channel, offset | `queue::finished::RecordRow` | frame |
 //!
-//! The rows that start with 1, 2, 3 and 9 change with almost every write, so they are kept in memory and written by `flush`.
+//! The rows that start with 1, 2, 3, 9 and 15 change with almost every write, so they are kept in memory and written by `flush`.
 //!
 //! Each message, task, idempotency key, webhook position and channel is *charged* its raw bytes plus a fixed amount for its
 //! keys and records. `WRS_MAX_STORAGE` limits the sum.
@@ -93,11 +100,13 @@ mod sessions;
 mod spans;
 mod state;
 mod summary;
+mod task_records;
 #[cfg(test)]
 pub(crate) mod tests;
 mod throttle;
 mod timers;
 mod update;
+mod wall_clock;
 
 pub(crate) use entry::{Command, Effect, Entry, generation_entry};
 pub(crate) use export::Export;

@@ -13,12 +13,14 @@ use super::removals::MergedRemovals;
 use super::serials::Serials;
 use super::sessions::{Admission, Outcome, Sessions};
 use super::summary::{FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_WITH_KEY, Summary, Totals};
+use super::task_records::{StoreUsage, TaskRecords};
 use super::timers::Timers;
 use super::update::{Update, step_rows};
+use super::wall_clock::WallClock;
 use super::{earlier_logs, feeds, groups, inventory, offsets, queue};
 use crate::protocol::{
-    Blob, ChannelKey, Cursor, Description, Operation, Page, Refusal, ShardAddr, Size, Start, Waiting, Wanted, Write,
-    Written,
+    Blob, ChannelKey, Cursor, Description, Operation, Page, Refusal, ShardAddr, Size, Start, TaskRecordTotals, Waiting,
+    Wanted, Write, Written,
 };
 
 mod queues;
@@ -66,6 +68,10 @@ pub(crate) struct Machine {
     sessions: Sessions,
     timers: Timers,
     schedule_import: ScheduleImport,
+    task_records: TaskRecords,
+    wall_clock: WallClock,
+    /// The limit for the stored bytes in the entry that is being applied.
+    bytes_max: u64,
 }
 
 impl Machine {
@@ -87,6 +93,9 @@ impl Machine {
             sessions,
             timers,
             schedule_import: ScheduleImport::open(map)?,
+            task_records: TaskRecords::open(map)?,
+            wall_clock: WallClock::open(map)?,
+            bytes_max: 0,
         })
     }
 
@@ -95,6 +104,7 @@ impl Machine {
         self.headers.flush(map, self.now.time)?;
         self.publishers.flush(map, self.now.time)?;
         self.sessions.flush(map)?;
+        self.task_records.flush(map)?;
         let lease_key = self.serials.as_ref().map(Serials::key);
         Summary { format: self.format, now: self.now, totals: self.totals, lease_key }.write(map)
     }
@@ -114,6 +124,7 @@ impl Machine {
         match entry {
             Entry::Generation(generation) => self.now.generation = self.now.generation.max(generation),
             Entry::Commands { time, bytes_max, commands } => {
+                self.bytes_max = bytes_max;
                 self.advance(map, time, effects)?;
                 for command in commands {
                     self.execute(map, command, bytes_max, effects)?;
@@ -134,13 +145,25 @@ impl Machine {
         match command {
             Command::Write { from, write } => self.write(map, from, write, bytes_max, effects)?,
             Command::Lease { id, channel, limit, lease_ms } => {
-                let tasks = self.lease(map, channel, limit, lease_ms, effects)?;
+                let tasks = self.lease(map, channel, limit, lease_ms, None, effects)?;
                 effects.push(Effect::Leased { id, tasks });
             }
             Command::AckAndLease { id, channel, acks, limit, lease_ms } => {
-                let results = self.ack_all(map, channel, &acks, effects)?;
-                let tasks = self.lease(map, channel, limit, lease_ms, effects)?;
+                let results = self.ack_all(map, channel, &acks, &[], effects)?;
+                let tasks = self.lease(map, channel, limit, lease_ms, None, effects)?;
                 effects.extend([Effect::Acked { id, results }, Effect::Leased { id, tasks }]);
+            }
+            Command::LeaseWith { id, channel, acks, limit, lease_ms, details } => {
+                self.format = FORMAT_5;
+                let results =
+                    acks.map(|acks| self.ack_all(map, channel, &acks, &details.results, effects)).transpose()?;
+                let tasks = self.lease(map, channel, limit, lease_ms, details.worker.as_deref(), effects)?;
+                effects.extend(results.map(|results| Effect::Acked { id, results }));
+                effects.push(Effect::Leased { id, tasks });
+            }
+            Command::SetClockOffset(offset) => {
+                self.format = FORMAT_5;
+                self.wall_clock.set_offset(map, offset)?;
             }
             Command::SetLeaseKey(key) => {
                 self.serials.get_or_insert_with(|| Serials::new(key));
@@ -206,6 +229,11 @@ impl Machine {
             }
             Admission::Repeat(result) => result,
             Admission::New => {
+                if !self.task_records.is_empty()
+                    && let Some(append) = operation.append()
+                {
+                    self.task_records.yield_to(map, append, StoreUsage { bytes: self.totals.bytes, bytes_max })?;
+                }
                 let writer = Writer { shard: from, bytes_max };
                 let result = if operation.append_options().is_some_and(|options| options.records.is_some()) {
                     self.append_with_records(map, (writer, channel), operation, effects)?
@@ -238,7 +266,8 @@ impl Machine {
         operation: Operation,
         effects: &mut Vec<Effect>,
     ) -> Result<Outcome> {
-        let (shard, room) = (writer.shard, writer.bytes_max.saturating_sub(self.totals.bytes));
+        let stored = if mutant!(ChargesRecords) { self.live_bytes() } else { self.totals.bytes };
+        let (shard, room) = (writer.shard, writer.bytes_max.saturating_sub(stored));
         self.update(map, channel, effects, |header, update, effects| {
             header.write(update, operation, Origin { shard, room, bytes_max: writer.bytes_max, effects })
         })
@@ -268,7 +297,7 @@ impl Machine {
         for channel in self.stored_channels(map)?.into_iter().filter(|_| !mutant!(ForgetsEarlierLogs)) {
             for candidate in inventory::awaited_sources(map, channel)?.into_iter().chain([channel]) {
                 let last = match self.headers.get(map, candidate)?.content {
-                    Content::Queue(queue) if queue.size > 0 => queue.last,
+                    Content::Queue(queue) if queue.size > 0 || queue.tracking.oldest_record.is_some() => queue.last,
                     Content::History(history) if candidate != channel => history.last,
                     _ => continue,
                 };
@@ -302,6 +331,9 @@ impl Machine {
                 has_format_4: self.format >= FORMAT_4,
                 has_format_5: self.format >= FORMAT_5,
                 publishers: &mut self.publishers,
+                task_records: &mut self.task_records,
+                usage: StoreUsage { bytes: self.totals.bytes, bytes_max: self.bytes_max },
+                wall_clock: &self.wall_clock,
                 key_log,
                 spans,
                 charged: old.charged,
@@ -341,6 +373,15 @@ impl Machine {
 
     pub(crate) fn totals(&self) -> Totals {
         self.totals
+    }
+
+    /// Returns what the channels and the records of finished tasks are charged together.
+    pub(crate) fn live_bytes(&self) -> u64 {
+        self.totals.bytes + self.task_records.totals().bytes
+    }
+
+    pub(crate) fn task_record_totals(&self) -> TaskRecordTotals {
+        self.task_records.totals()
     }
 
     /// Returns the number of a shard's last applied write.

@@ -10,6 +10,8 @@ use super::publishers::Publishers;
 use super::rows;
 use super::serials::Serials;
 use super::spans::Spans;
+use super::task_records::{StoreUsage, TaskRecords};
+use super::wall_clock::WallClock;
 use crate::protocol::{ChannelKey, Cursor};
 
 /// How many messages, tasks or rows one step of background work handles. This takes a few milliseconds.
@@ -31,6 +33,10 @@ pub(super) struct Update<'a> {
     pub(super) has_format_4: bool,
     pub(super) has_format_5: bool,
     pub(super) publishers: &'a mut Publishers,
+    pub(super) task_records: &'a mut TaskRecords,
+    /// As it was before this change.
+    pub(super) usage: StoreUsage,
+    pub(super) wall_clock: &'a WallClock,
     pub(super) key_log: &'a mut KeyLog,
     pub(super) spans: &'a mut Spans,
     /// The new values of the header's fields.
@@ -47,6 +53,11 @@ impl Update<'_> {
 
     pub(super) fn cursor(&self, offset: u64) -> Cursor {
         self.now.cursor(self.channel, offset)
+    }
+
+    /// Returns the milliseconds since 1970, if they are known.
+    pub(super) fn wall_time(&self) -> Option<u64> {
+        self.wall_clock.at(self.now.time)
     }
 
     /// Writes a row without raw bytes.

@@ -4,7 +4,7 @@ use super::context::{Context, Random};
 use super::disk::Directory;
 use super::store::Check;
 use super::{Disk, Partition, Sizes, files};
-use crate::protocol::{Batch, ChannelKey, Cursor, Founding, Start, View, Wanted};
+use crate::protocol::{Batch, ChannelKey, Cursor, Founding, Start, TaskRecordTotals, View, Wanted};
 
 /// So few that no page is cut short by its size.
 const PAGE_MESSAGES: u64 = 64;
@@ -22,6 +22,7 @@ pub(crate) struct Inspection {
     pub(crate) is_checked: bool,
     /// The size of the tables that the store uses.
     pub(crate) table_bytes: u64,
+    pub(crate) task_records: TaskRecordTotals,
 }
 
 impl Partition {
@@ -38,6 +39,7 @@ impl Partition {
             saved: checkpoint.position.index,
             is_checked: replica.is_checked(),
             table_bytes: replica.table_bytes(),
+            task_records: replica.task_record_totals(),
         })
     }
 

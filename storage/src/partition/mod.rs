@@ -219,7 +219,9 @@ impl Partition {
             self.disk_check_at = now + DISK_CHECK_INTERVAL_MS;
             let unused_stores = aside::count(&self.directory) + u64::from(self.lifecycle.has_foreign_files());
             let sync_micros = self.directory.sync_micros();
-            output(Output::Disk(DiskStatus { free_bytes, is_low, sync_micros, unused_stores }));
+            let task_records =
+                self.lifecycle.open_replica().map(|replica| replica.task_record_totals()).unwrap_or_default();
+            output(Output::Disk(DiskStatus { free_bytes, is_low, sync_micros, unused_stores, task_records }));
         }
         if is_low != was_low {
             let message = if is_low {

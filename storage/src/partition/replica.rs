@@ -41,6 +41,7 @@ struct PendingCheckpoint {
     checkpoint: Checkpoint,
     meta: Box<SnapshotMeta>,
     stored_bytes: u64,
+    live_bytes: u64,
     /// Whether rows that are no longer charged may still be waiting for their removal.
     is_purging: bool,
     poll_at: u64,
@@ -68,8 +69,9 @@ pub(super) struct Replica {
     unapplied: Vec<Entries>,
     applied: u64,
     is_in_use: bool,
-    /// The stored bytes at the last checkpoint, and at the last one without an unfinished deletion.
+    /// The stored bytes at the last checkpoint.
     stored_bytes: u64,
+    /// [`Machine::live_bytes`] at the last checkpoint without an unfinished deletion.
     settled_bytes: u64,
     /// The last value that was reported to the leader.
     reported_room: Option<Room>,
@@ -132,8 +134,8 @@ impl Replica {
             checkpoint.log = LogState::Started { record: wal.durable().0 };
             store.commit_checkpoint(&checkpoint)?;
         }
-        let stored_bytes = machine.totals().bytes;
-        store.set_stored_bytes(stored_bytes);
+        let (stored_bytes, settled_bytes) = (machine.totals().bytes, machine.live_bytes());
+        store.set_stored_bytes(settled_bytes);
         let mut replica = Replica {
             raft,
             wal,
@@ -153,7 +155,7 @@ impl Replica {
             held_appends: HeldAppends::default(),
             unapplied: Vec::new(),
             stored_bytes,
-            settled_bytes: stored_bytes,
+            settled_bytes,
             reported_room: None,
             actions: Vec::new(),
         };
@@ -245,6 +247,10 @@ impl Replica {
         status.bytes = totals.bytes;
         status.channels = totals.channels;
         status.tasks = totals.tasks;
+    }
+
+    pub(super) fn task_record_totals(&self) -> protocol::TaskRecordTotals {
+        self.machine.task_record_totals()
     }
 
     pub(super) fn deadline(&self) -> Option<u64> {
@@ -577,7 +583,7 @@ impl Replica {
         }
         self.backup.take_if(|backup| backup.has_ended());
         if self.next_checkpoint.is_none()
-            && self.machine.totals().bytes.saturating_add(cx.sizes.changes) <= self.settled_bytes
+            && self.machine.live_bytes().saturating_add(cx.sizes.changes) <= self.settled_bytes
         {
             self.checkpoint_at = self.checkpoint_at.map(|at| at.min(cx.now + DELETION_CHECKPOINT_MS));
         }
@@ -635,23 +641,25 @@ impl Replica {
             self.machine.flush(&mut self.store.rows())?;
         }
         self.store.start_commit(&checkpoint, self.machine.time());
-        let stored_bytes = self.machine.totals().bytes;
+        let (stored_bytes, live_bytes) = (self.machine.totals().bytes, self.machine.live_bytes());
         let has_work = self.machine.next_due().is_some_and(|due| due <= self.machine.time());
-        let is_purging = has_work && stored_bytes < self.settled_bytes;
-        self.next_checkpoint = Some(PendingCheckpoint { checkpoint, meta, stored_bytes, is_purging, poll_at: cx.now });
+        let is_purging = has_work && live_bytes < self.settled_bytes;
+        self.next_checkpoint =
+            Some(PendingCheckpoint { checkpoint, meta, stored_bytes, live_bytes, is_purging, poll_at: cx.now });
         self.checkpoint_at = None;
         Ok(())
     }
 
     /// Waits for the checkpoint in progress, and drops the log before it.
     fn finish_checkpoint(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
-        let Some(PendingCheckpoint { checkpoint, meta, stored_bytes, is_purging, .. }) = self.next_checkpoint.take()
+        let Some(PendingCheckpoint { checkpoint, meta, stored_bytes, live_bytes, is_purging, .. }) =
+            self.next_checkpoint.take()
         else {
             return Ok(());
         };
         self.stored_bytes = stored_bytes;
         if !is_purging {
-            self.settled_bytes = stored_bytes;
+            self.settled_bytes = live_bytes;
         }
         if !mutant!(DropsLogBeforeCheckpoint) {
             self.store.finish_commit(self.settled_bytes)?;

@@ -40,6 +40,10 @@ pub struct QueueActivity {
     /// The takes of all shards that wait for a task.
     pub waiting_workers: u64,
     pub totals: QueueTotals,
+    /// How long a task has waited for a worker while no lease has started and no task has succeeded. It is present from storage
+    /// format 5 on, and encoded by `Response::QueuesWithStalls`.
+    #[serde(skip)]
+    pub stalled_ms: Option<u64>,
 }
 
 /// When and where a task's attempt has failed.

@@ -13,6 +13,7 @@ mod response;
 pub(crate) mod round_trips;
 mod shared;
 mod strict_keys;
+mod task_records;
 mod tasks;
 
 use bytes::Bytes;
@@ -35,6 +36,7 @@ pub use response::{
     Batch, DeadLetter, Description, Page, Refusal, Response, Resume, Size, Task, TaskDetails, Waiting, Written,
 };
 pub use strict_keys::{KEY_AGE_MS, KEYS_MAX, NumberedKeys, PublisherRecord, SEQUENCE_LEAD_MAX, StrictKeys, Verdict};
+pub use task_records::{Ending, Execution, TakeDetails, TaskRecordTotals, TaskResult, task_record_budget};
 pub use tasks::{
     Cancellation, DeadReason, GroupRun, LastRun, ListPosition, QueueCounts, QueueOptions, QueueStats, RunState,
     TaskInfo, TaskList, TaskStatus,
@@ -132,6 +134,15 @@ pub enum Kind {
         backoff_ms: u32,
         options: QueueOptions,
         limits: LeaseLimits,
+    },
+    /// A queue that keeps a record of each finished task. Every replica must support protocol version 11.
+    QueueWithKeep {
+        lease_ms: u32,
+        attempts: Option<u32>,
+        backoff_ms: u32,
+        options: QueueOptions,
+        limits: LeaseLimits,
+        keep_ms: u32,
     },
 }
 

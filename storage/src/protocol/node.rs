@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Blob, Leadership, QueueCounts, Request, Response, ShardAddr, Write};
+use super::{Blob, Leadership, QueueCounts, Request, Response, ShardAddr, TaskRecordTotals, Write};
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[expect(clippy::large_enum_variant, reason = "most are writes, and a box would cost each an allocation")]
@@ -94,6 +94,8 @@ pub struct DiskStatus {
     pub sync_micros: u64,
     /// How many sets of files the node keeps that are not part of the current group.
     pub unused_stores: u64,
+    /// All zero unless the node has an open replica.
+    pub task_records: TaskRecordTotals,
 }
 
 /// The start of a Raft group, as recorded in the control log. The first of each generation wins.

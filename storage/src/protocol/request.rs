@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 
 use super::{
     Blob, Cancellation, ChannelKey, Cursor, Failure, GroupRun, Kind, Lease, LeaseKey, ListPosition, Offer, RunOffer,
-    Settings, StrictKeys, TaskList,
+    Settings, StrictKeys, TakeDetails, TaskList, TaskResult,
 };
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -142,8 +142,33 @@ pub enum Request {
         ticket: u64,
         schedules: Vec<(ChannelKey, String)>,
     },
-    /// The partition switches to storage format 5, unless it has it. It needs protocol version 11 on every node.
+    /// The partition switches to storage format 5, unless it has it. This and the requests below need protocol version 11 on every node.
     UseFormat5,
+    /// The shard's clock, in milliseconds since 1970. The partition dates leases and records by it.
+    ReportClock(u64),
+    /// Like `AckAndTake` if it has `acks`, and otherwise like `Take`.
+    TakeWith {
+        ticket: u64,
+        channel: ChannelKey,
+        limit: u32,
+        lease_ms: Option<u64>,
+        waits: bool,
+        acks: Option<Vec<Lease>>,
+        details: TakeDetails,
+    },
+    /// Like `GetTask`, and also finds the record of a finished task.
+    GetTaskOrRecord {
+        ticket: u64,
+        channel: ChannelKey,
+        task: Cursor,
+    },
+}
+
+impl Request {
+    /// Whether its response can have leases.
+    pub fn is_take(&self) -> bool {
+        matches!(self, Request::Take { .. } | Request::AckAndTake { .. } | Request::TakeWith { .. })
+    }
 }
 
 /// A change. It takes effect once, however often it is sent, and every repetition gets the first result.
@@ -255,6 +280,8 @@ pub enum Operation {
         failure: Failure,
         quota: Quota,
     },
+    /// Like `Ack`. The result is dropped unless this ack creates a record.
+    AckWithResult(Lease, TaskResult),
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
@@ -409,7 +436,17 @@ impl Operation {
 
     /// Whether versions before protocol version 11 cannot apply it.
     pub fn needs_version_11(&self) -> bool {
-        matches!(self, Operation::OfferRun(..) | Operation::NackWithin { .. })
+        let has_keep = |settings: &Settings| matches!(settings.kind, Kind::QueueWithKeep { .. });
+        match self {
+            Operation::OfferRun(..) | Operation::NackWithin { .. } | Operation::AckWithResult(..) => true,
+            Operation::Configure { settings, .. } | Operation::Pause(settings) => has_keep(settings),
+            _ => self.append().is_some_and(|append| has_keep(&append.settings)),
+        }
+    }
+
+    /// The length of an ack's result, and 0 for any other operation.
+    pub fn result_bytes(&self) -> usize {
+        if let Operation::AckWithResult(_, result) = self { result.bytes() } else { 0 }
     }
 
     /// Whether it changes the limits of a history.
@@ -431,6 +468,7 @@ impl Operation {
     pub fn lease(&self) -> Option<Lease> {
         match self {
             Operation::Ack(lease)
+            | Operation::AckWithResult(lease, _)
             | Operation::Nack { lease, .. }
             | Operation::Extend { lease, .. }
             | Operation::NackWithError { lease, .. }

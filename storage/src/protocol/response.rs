@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Blob, Cancellation, ChannelKey, Cursor, DeadReason, Failure, LastRun, Lease, ListPosition, Offered, Overdue,
-    Publisher, QueueActivity, QueueCounts, QueueStats, RunState, TaskInfo,
+    Blob, Cancellation, ChannelKey, Cursor, DeadReason, Execution, Failure, LastRun, Lease, ListPosition, Offered,
+    Overdue, Publisher, QueueActivity, QueueCounts, QueueStats, RunState, TaskInfo,
 };
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -123,6 +123,17 @@ pub enum Response {
         ticket: u64,
         runs: Vec<LastRun>,
     },
+    /// The encoding of `Listed` if any task has an execution. See [`Response::listed`].
+    ListedWithExecutions {
+        ticket: u64,
+        tasks: Vec<(TaskInfo, Failure, Execution)>,
+        next: Option<ListPosition>,
+    },
+    /// The encoding of `QueuesDescribed` from storage format 5 on. See [`Response::queues`].
+    QueuesWithStalls {
+        ticket: u64,
+        queues: Vec<(Cursor, QueueStats, QueueActivity, Option<u64>)>,
+    },
 }
 
 /// The oldest messages of one source that wait for a feed.
@@ -169,13 +180,29 @@ impl Response {
         }
     }
 
-    /// A page of tasks, in a form that keeps their failures when it is encoded.
+    /// A page of tasks, in the oldest form that keeps all their fields when it is encoded.
     pub fn listed(ticket: u64, tasks: Vec<TaskInfo>, next: Option<ListPosition>) -> Self {
+        if tasks.iter().any(|task| task.execution != Execution::default()) {
+            let split = |mut task: TaskInfo| {
+                let (failure, execution) = (std::mem::take(&mut task.failure), std::mem::take(&mut task.execution));
+                (task, failure, execution)
+            };
+            return Response::ListedWithExecutions { ticket, tasks: tasks.into_iter().map(split).collect(), next };
+        }
         if tasks.iter().all(|task| task.failure == Failure::default()) {
             return Response::Listed { ticket, tasks, next };
         }
         let split = |task: TaskInfo| (TaskInfo { failure: Failure::default(), ..task }, task.failure);
         Response::ListedWithFailures { ticket, tasks: tasks.into_iter().map(split).collect(), next }
+    }
+
+    /// The states of queues, in the oldest form that keeps all of their activity when it is encoded.
+    pub fn queues(ticket: u64, queues: Vec<(Cursor, QueueStats, QueueActivity)>) -> Self {
+        if queues.iter().all(|(.., activity)| activity.stalled_ms.is_none()) {
+            return Response::QueuesWithActivity { ticket, queues };
+        }
+        let queues = queues.into_iter().map(|(end, stats, activity)| (end, stats, activity, activity.stalled_ms));
+        Response::QueuesWithStalls { ticket, queues: queues.collect() }
     }
 
     /// The last runs of schedules, in the oldest form that keeps their states when it is encoded.
@@ -206,6 +233,16 @@ impl Response {
                 let join = |(end, stats, activity)| (end, QueueStats { activity: Some(activity), ..stats });
                 Response::QueuesDescribed { ticket, queues: queues.into_iter().map(join).collect() }
             }
+            Response::ListedWithExecutions { ticket, tasks, next } => {
+                let join = |(task, failure, execution)| TaskInfo { failure, execution, ..task };
+                Response::Listed { ticket, tasks: tasks.into_iter().map(join).collect(), next }
+            }
+            Response::QueuesWithStalls { ticket, queues } => {
+                let join = |(end, stats, activity, stalled_ms)| {
+                    (end, QueueStats { activity: Some(QueueActivity { stalled_ms, ..activity }), ..stats })
+                };
+                Response::QueuesDescribed { ticket, queues: queues.into_iter().map(join).collect() }
+            }
             Response::LastRuns { ticket, runs } => {
                 let runs = runs.into_iter().map(|due| LastRun { due, state: RunState::Unknown }).collect();
                 Response::LastRunStates { ticket, runs }
@@ -232,6 +269,11 @@ impl Response {
             Response::ListedWithFailures { tasks, .. } => {
                 tasks.iter().map(|(task, failure)| task.bytes() + failure.stack.as_ref().map_or(0, String::len)).sum()
             }
+            Response::ListedWithExecutions { tasks, .. } => {
+                let stack = |failure: &Failure| failure.stack.as_ref().map_or(0, String::len);
+                tasks.iter().map(|(task, failure, execution)| task.bytes() + stack(failure) + execution.bytes()).sum()
+            }
+            Response::QueuesWithStalls { queues, .. } => queues.len() * QUEUE_COST,
             Response::QueuesDescribed { queues, .. } => queues.len() * QUEUE_COST,
             Response::QueuesWithActivity { queues, .. } => queues.len() * QUEUE_COST,
             Response::Sizes { sizes, .. } => size_of_val(&sizes[..]),

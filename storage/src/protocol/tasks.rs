@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Blob, Cursor, Failure, QueueActivity};
+use super::{Blob, Cursor, Ending, Execution, Failure, QueueActivity};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum DeadReason {
@@ -67,6 +67,8 @@ pub enum TaskList {
     Unreported,
     /// The former dead letters that a retry or a discard of all has yet to reach. It needs protocol version 8, and cannot be cancelled.
     Unswept,
+    /// The records of finished tasks, newest first. It needs protocol version 11, and cannot be cancelled.
+    Finished,
 }
 
 /// A place in a [`TaskList`], which stays valid when its task leaves. For dead letters it is their cursor's log and offset, and 0.
@@ -76,10 +78,16 @@ pub struct ListPosition(pub [u64; 3]);
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum TaskStatus {
     Ready,
-    Delayed { remaining_ms: u64 },
-    Leased { remaining_ms: u64 },
+    Delayed {
+        remaining_ms: u64,
+    },
+    Leased {
+        remaining_ms: u64,
+    },
     Blocked,
     Dead(DeadReason),
+    /// Only its record is left.
+    Finished(Ending),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -98,12 +106,16 @@ pub struct TaskInfo {
     /// Older versions do not know this field, so it is encoded by `Response::ListedWithFailures`.
     #[serde(skip)]
     pub failure: Failure,
+    /// Set from storage format 5 on, and encoded by `Response::ListedWithExecutions`.
+    #[serde(skip)]
+    pub execution: Execution,
 }
 
 impl TaskInfo {
     /// The length of its variable parts.
     pub fn bytes(&self) -> usize {
         self.frame.0.len()
+            + self.execution.bytes()
             + [&self.group, &self.error, &self.failure.stack].into_iter().flatten().map(String::len).sum::<usize>()
     }
 }

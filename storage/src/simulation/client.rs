@@ -96,6 +96,7 @@ impl Client {
             }
             response @ (Response::Tasks { ticket, .. }
             | Response::Acked { ticket, .. }
+            | Response::Listed { ticket, .. }
             | Response::QueuesDescribed { ticket, .. }) => {
                 (Reply::Other(response), self.queries.remove(&ticket).unwrap().1)
             }

@@ -23,6 +23,7 @@ mod shard;
 mod space_tests;
 mod store_tests;
 mod task_groups;
+mod task_records;
 mod verify;
 mod world;
 
@@ -32,23 +33,23 @@ pub(crate) use disk::SimulatedDisk;
 
 use crate::partition::Random;
 
-struct Rng(Random);
+pub(crate) struct Rng(Random);
 
 impl Rng {
-    fn new(seed: u64) -> Rng {
+    pub(crate) fn new(seed: u64) -> Rng {
         Rng(Random::new(Random::new(seed).draw()))
     }
 
     /// Returns 0 if `end` is 0.
-    fn below(&mut self, end: u64) -> u64 {
+    pub(crate) fn below(&mut self, end: u64) -> u64 {
         self.0.draw() % end.max(1)
     }
 
-    fn chance(&mut self, percent: u64) -> bool {
+    pub(crate) fn chance(&mut self, percent: u64) -> bool {
         self.below(100) < percent
     }
 
-    fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
+    pub(crate) fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
         &items[self.below(items.len() as u64) as usize]
     }
 }
@@ -63,7 +64,7 @@ fn stride(default: u64) -> usize {
     chosen.unwrap_or(if is_long() { default.div_ceil(2) } else { default }) as usize
 }
 
-fn seeds(count: u64) -> Range<u64> {
+pub(crate) fn seeds(count: u64) -> Range<u64> {
     let Ok(range) = std::env::var("WRS_SIM_SEEDS") else { return 0..count };
     let (first, end) = range.split_once("..").expect("WRS_SIM_SEEDS is FIRST..END");
     first.parse().unwrap()..end.parse().unwrap()

@@ -4,7 +4,7 @@ use std::panic::catch_unwind;
 
 use super::{
     backup_tests, check_tests, checkpoint_tests, controls, damage_tests, exhaustion, group_tests, migration_tests,
-    operator, operator_tests, power_tests, random, schedules, space_tests, store_tests, task_groups,
+    operator, operator_tests, power_tests, random, schedules, space_tests, store_tests, task_groups, task_records,
 };
 use crate::mutants::{self, Mutant};
 
@@ -44,6 +44,12 @@ fn controlled_queues() {
 fn scheduled_runs() {
     for seed in 0..schedules::SEEDS {
         schedules::run(seed);
+    }
+}
+
+fn recorded_tasks() {
+    for seed in 0..8 * task_records::SEEDS {
+        task_records::run(seed);
     }
 }
 
@@ -92,6 +98,9 @@ caught! {
     ignoring_overdue_runs: IgnoresOverdueRuns by scheduled_runs;
     keeping_every_overdue_run: KeepsEveryOverdueRun by scheduled_runs;
     skipping_schedule_import: SkipsScheduleImport by scheduled_runs;
+    forgetting_the_totals_of_records: ForgetsRecordTotals by recorded_tasks;
+    ignoring_the_budget_of_records: RecordsIgnoreBudget by recorded_tasks;
+    hiding_skipped_records: HidesSkippedRecords by recorded_tasks;
     log_time_from_the_clock: StampsOwnClock by random_faults;
     applying_a_repeated_write: ReappliesRepeats by group_tests::a_write_whose_result_is_lost_is_applied_once;
     ignoring_idempotency_keys: IgnoresKeys by random_faults;

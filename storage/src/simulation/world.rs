@@ -72,6 +72,8 @@ pub(super) struct World {
     pub(super) network: Network,
     pub(super) clients: Clients,
     pub(super) sizes: Sizes,
+    /// Each node's `WRS_MAX_STORAGE`, by its id.
+    pub(super) bytes_max: fn(u64) -> u64,
     pub(super) founding: Option<Founding>,
     /// The longest time that the control log takes to reach a node.
     pub(super) view_delay_max: u64,
@@ -109,6 +111,7 @@ impl World {
                 retries_at: 0,
             },
             sizes: SIZES,
+            bytes_max: |_| 1 << 40,
             founding: None,
             view_delay_max: 20,
             loss_percent: 0,
@@ -322,7 +325,7 @@ impl World {
             let Some(process) = &mut node.process else { continue };
             let is_serving = node.member.session.is_some() && !node.member.is_stopping;
             let (session, members, founding) = (process.session, members.clone(), self.founding);
-            let view = View { node: *id, session, is_serving, members, founding, bytes_max: 1 << 40 };
+            let view = View { node: *id, session, is_serving, members, founding, bytes_max: (self.bytes_max)(*id) };
             process.views.push_back((self.now + self.rng.below(self.view_delay_max + 1), view));
         }
     }

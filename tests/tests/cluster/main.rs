@@ -187,6 +187,10 @@ scenarios! {
         the_controls_wait_for_released_nodes_and_then_keep_them_out [needs_released_6f57215]
         workers_get_the_whole_rate [load]
     }
+    task_records {
+        a_result_survives_a_kill_of_the_leader_but_is_in_no_backup
+        records_and_traces_wait_for_released_nodes [needs_released_4a74399]
+    }
     schedules {
         #[cfg(target_os = "linux")] a_move_or_an_edit_during_a_restart_neither_repeats_nor_loses_a_run [needs_cc]
         #[cfg(target_os = "linux")] a_rolling_upgrade_adds_each_run_once_and_then_reports_lost_leases [needs_released_4a74399]

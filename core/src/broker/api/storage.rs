@@ -35,6 +35,11 @@ impl Broker {
         self.members().all_support(FORMAT_5_SINCE)
     }
 
+    /// A queue's `keep`, if every node supports that.
+    pub(crate) fn active_keep_ms(&self, queue: ChannelId) -> Option<u32> {
+        self.catalogue().channel(queue)?.keep_ms().filter(|_| self.supports_format_5())
+    }
+
     pub(crate) fn schedules(&self) -> &Arc<Schedules> {
         &self.schedules
     }

@@ -6,6 +6,7 @@ use super::NumberedBatch;
 use crate::auth::account::Account;
 use crate::base::cursor::Since;
 use crate::base::id::ChannelId;
+use crate::codec::trace::TraceContext;
 use crate::peer_message::{Ticket, Wanted};
 
 /// The options of a batch in a work queue.
@@ -14,6 +15,8 @@ pub(in crate::broker) struct TaskOptions {
     pub(in crate::broker) delay_ms: u64,
     pub(in crate::broker) groups: Vec<GroupRun>,
     pub(in crate::broker) replaces: bool,
+    /// Empty, or one for all tasks, or one for each.
+    pub(in crate::broker) traces: Vec<Option<TraceContext>>,
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -14,6 +14,7 @@ use crate::broker::history::stream_end::outcome_unknown;
 use crate::broker::router::table::SlotIndex;
 use crate::codec::batch_keys::BatchKeys;
 use crate::codec::encoding::{Encoding, Place};
+use crate::codec::trace::TraceContext;
 use crate::codec::{frame, meta};
 use crate::effect::{Actions, Effect};
 use crate::model::channel::{APPEND_OPTIONS_SINCE, RECORDS_SINCE};
@@ -38,6 +39,8 @@ pub(crate) struct BatchOptions<'a> {
     pub(crate) groups: &'a [GroupRun],
     /// Whether each task takes the place of its group's last one.
     pub(crate) replaces: bool,
+    /// Empty, or one trace context for all tasks, or one for each.
+    pub(crate) traces: &'a [Option<TraceContext>],
     /// Whether the receipt may be written before the deliveries. The caller must publish nothing else until it has the receipt.
     pub(crate) is_receipt_first: bool,
     /// Whether the metrics have counted the messages already, in a batch that the store has refused.
@@ -78,7 +81,12 @@ impl Router {
                 Some(group) => vec![GroupRun { group: Some(group.to_owned()), count: count() }],
                 None => options.groups.to_vec(),
             };
-            let options = TaskOptions { delay_ms: options.delay_ms, groups, replaces: options.replaces };
+            let options = TaskOptions {
+                delay_ms: options.delay_ms,
+                groups,
+                replaces: options.replaces,
+                traces: options.traces.to_vec(),
+            };
             self.append_here(channel, batch, options);
         }
         if self.outgoing.is_full(channel) && self.outgoing.pause(conn, channel) {

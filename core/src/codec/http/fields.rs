@@ -9,6 +9,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use smallvec::SmallVec;
 
 use super::{HEADERS_MAX, HttpFault};
+use crate::codec::trace::TraceContext;
 
 /// Most requests have at most this many headers. The larger parse buffer is initialized only for those that have more.
 const USUAL: usize = 24;
@@ -74,8 +75,10 @@ const CONTENT_ENCODING: u32 = 1 << (u32::BITS - 1);
 const OWN_HEADERS: u32 = 1 << (u32::BITS - 2);
 /// The bit that [`FieldBlock::keep_spaces`] sets.
 const KEEPS_SPACES: u32 = 1 << (u32::BITS - 3);
+/// The bit of `traceparent`.
+const TRACEPARENT: u32 = 1 << (u32::BITS - 4);
 
-const _: () = assert!(FieldName::ALL.len() < u32::BITS as usize - 2, "each name has a bit in `FieldBlock::present`");
+const _: () = assert!(FieldName::ALL.len() < u32::BITS as usize - 3, "each name has a bit in `FieldBlock::present`");
 
 /// Compares a token with a lowercase name, ignoring case. Setting bit `0x20` turns no other token byte into a letter or a hyphen.
 #[inline(always)]
@@ -155,6 +158,8 @@ impl FieldBlock {
                 parsed.present |= CONTENT_ENCODING;
             } else if own_suffix(field.name).is_some() {
                 parsed.present |= OWN_HEADERS;
+            } else if is_spelling_of(field.name.as_bytes(), "traceparent") {
+                parsed.present |= TRACEPARENT;
             }
         }
         Ok(parsed)
@@ -174,6 +179,18 @@ impl FieldBlock {
         let map = self.to_map()?;
         let values = map.get_all(http::header::CONTENT_ENCODING).iter();
         Some(values.filter_map(|value| value.to_str().ok()).collect::<Vec<_>>().join(","))
+    }
+
+    /// The headers `traceparent` and `tracestate`, if the first is valid.
+    pub(crate) fn trace_context(&self) -> Option<TraceContext> {
+        if self.present & TRACEPARENT == 0 {
+            return None;
+        }
+        let map = self.to_map()?;
+        let [parent, state] = ["traceparent", "tracestate"].map(|name| {
+            Vec::from_iter(map.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes()))).join(",")
+        });
+        TraceContext::parse(&parent, &state)
     }
 
     /// Calls `visit` with the rest of each header name that starts with `WRS-`.

@@ -292,16 +292,22 @@ impl Batch {
         let later_keys = followers.clone().filter_map(|entry| Some(entry.key?.name));
         let keys = StoredKeys::of_batch(io, &grant, key, later_keys, self.request.wants_strict_keys);
         let publisher = Publisher { tag: new_tag(io), grant, conn: *conn, from: *from };
+        let entries = std::iter::once(entry).chain(followers);
+        let mut traces = Vec::new();
+        if entries.clone().any(|entry| entry.trace.is_some()) {
+            traces.extend(entries.clone().map(|entry| entry.trace.clone()));
+        }
         let options = BatchOptions {
             delay_ms,
             group: group.as_deref(),
             groups: &groups,
+            traces: &traces,
             replaces,
             is_receipt_first: self.is_single(),
             is_counted,
             ..keys.options()
         };
-        let messages = std::iter::once(entry).chain(followers).map(|entry| (entry.kind, &entry.payload[..]));
+        let messages = entries.map(|entry| (entry.kind, &entry.payload[..]));
         io.broker.publish_batch(&mut io.cx, &publisher, options, meta.borrowed(), messages);
         Ok(Started::Sent(publisher, append))
     }

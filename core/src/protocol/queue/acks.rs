@@ -1,7 +1,7 @@
 //! A request for tasks that first acknowledges others.
 
 use smallvec::SmallVec;
-use wrs_storage::protocol::{Lease, Operation, Task};
+use wrs_storage::protocol::{Lease, Operation, TakeDetails, Task};
 
 use super::{encode, not_confirmed};
 use crate::api::Response;
@@ -22,6 +22,8 @@ pub(super) struct Acks {
     writes: usize,
     limit: u32,
     lease_ms: Option<u64>,
+    /// The queue's `keep`, which the response shows.
+    keep_ms: Option<u32>,
 }
 
 #[expect(clippy::large_enum_variant, reason = "it is only returned")]
@@ -31,25 +33,25 @@ pub(super) enum Step {
 }
 
 impl Acks {
-    pub(super) fn new(leases: Vec<Option<Lease>>, limit: u32, lease_ms: Option<u64>) -> Self {
-        Acks { leases, results: Vec::new(), writes: 0, limit, lease_ms }
+    pub(super) fn new(leases: Vec<Option<Lease>>, limit: u32, lease_ms: Option<u64>, keep_ms: Option<u32>) -> Self {
+        Acks { leases, results: Vec::new(), writes: 0, limit, lease_ms, keep_ms }
     }
 
     /// Returns the first requests. While a node is older, each ack is a write of its own, and the take follows their results.
-    pub(super) fn start(&mut self, is_combined: bool, waits: bool) -> StorageRequests {
+    pub(super) fn start(&mut self, is_combined: bool, waits: bool, details: TakeDetails) -> StorageRequests {
         let acks: Vec<Lease> = self.leases.iter().flatten().copied().collect();
         if acks.is_empty() {
-            [self.take(waits)].into()
+            [self.take(waits, details.worker)].into()
         } else if is_combined {
-            [StorageRequest::AckAndTake { acks, limit: self.limit, lease_ms: self.lease_ms }].into()
+            [StorageRequest::AckAndTake { acks, limit: self.limit, lease_ms: self.lease_ms, details }].into()
         } else {
             self.writes = acks.len();
             acks.into_iter().map(|lease| StorageRequest::Write(Operation::Ack(lease))).collect()
         }
     }
 
-    fn take(&self, waits: bool) -> StorageRequest {
-        StorageRequest::Take { limit: self.limit, lease_ms: self.lease_ms, waits }
+    fn take(&self, waits: bool, worker: Option<String>) -> StorageRequest {
+        StorageRequest::Take { limit: self.limit, lease_ms: self.lease_ms, waits, worker }
     }
 
     pub(super) fn on_response(&mut self, response: StorageResponse) -> Step {
@@ -69,7 +71,7 @@ impl Acks {
         };
         self.results.push(result);
         self.writes = self.writes.saturating_sub(1);
-        Step::Continue((self.writes == 0).then(|| self.take(false)))
+        Step::Continue((self.writes == 0).then(|| self.take(false, None)))
     }
 
     fn response(&self, tasks: &[Task]) -> Response {
@@ -78,6 +80,6 @@ impl Acks {
             Some(_) => stored.next().ok_or_else(not_confirmed)?.map_err(Problem::storage),
             None => Err(invalid_lease()),
         });
-        encode::tasks_after_acks(tasks, results)
+        encode::tasks_after_acks(tasks, results, self.keep_ms)
     }
 }

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 use wrs_storage::protocol::Operation;
 
 use crate::api::queue::{DELAY, LEASE_FOR, LeaseText, nack};
+use crate::api::task_results;
 use crate::codec::message::Kind;
 
 const NOT_A_COMMAND: &str = r#"expected {"ack":LEASE}, {"nack":LEASE}, {"extend":LEASE} or {"release":LEASE}; to add tasks, connect with pull=false"#;
@@ -25,6 +26,14 @@ struct Fields<'a> {
     dead: Option<bool>,
     #[serde(rename = "for")]
     lease_for: Option<&'a RawValue>,
+    #[serde(default, deserialize_with = "including_null")]
+    result: Option<&'a RawValue>,
+    #[serde(rename = "resultOmitted")]
+    result_omitted: Option<bool>,
+}
+
+fn including_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<&'de RawValue>, D::Error> {
+    Deserialize::deserialize(deserializer).map(Some)
 }
 
 /// The error is the reason with which the WebSocket is closed. `now` is the time since the Unix epoch.
@@ -41,9 +50,16 @@ pub(super) fn parse(kind: Kind, payload: &[u8], now: Duration) -> Result<Operati
     if [fields.ack, fields.nack, fields.extend, fields.release].iter().flatten().count() > 1 {
         return Err(NOT_A_COMMAND);
     }
+    if fields.ack.is_none() && (fields.result.is_some() || fields.result_omitted.is_some()) {
+        return Err("only an ack can have a result");
+    }
     match fields {
         Fields { ack: Some(text), delay: None, dead: None, error: None, stack: None, lease_for: None, .. } => {
-            Ok(Operation::Ack(lease(text)?))
+            Ok(task_results::ack(
+                lease(text)?,
+                fields.result.map(task_results::checked),
+                fields.result_omitted == Some(true),
+            ))
         }
         Fields { nack: Some(text), delay, dead, error, stack, lease_for: None, .. } => {
             Ok(nack(lease(text)?, delay_ms(delay)?, dead.unwrap_or(false), error, stack))

@@ -6,14 +6,15 @@ use ::http::StatusCode;
 use bytes::{BufMut, BytesMut};
 use serde_json::{Value, json};
 use wrs_storage::protocol::{
-    Blob, Cursor, DeadLetter, DeadReason, LastRun, ListPosition, RunState, Task, TaskInfo, TaskList, TaskStatus,
+    Blob, Cursor, DeadLetter, DeadReason, Ending, Execution, LastRun, ListPosition, RunState, Task, TaskInfo, TaskList,
+    TaskResult, TaskStatus,
 };
 
 use crate::api::Response;
 use crate::api::problem::{Problem, default_code};
 use crate::api::queue::{LeaseText, position_text, task_cursor};
 use crate::codec::meta::MetaRef;
-use crate::codec::object;
+use crate::codec::{object, trace};
 use crate::users::schedules::{Schedule, Schedules};
 
 fn put(out: &mut BytesMut, text: fmt::Arguments) {
@@ -30,6 +31,9 @@ pub(super) fn put_text(out: &mut BytesMut, name: &str, value: Option<&str>) {
 
 /// Appends the fields of a message, and closes the object.
 pub(super) fn put_message(out: &mut BytesMut, cursor: Cursor, time: u64, frame: &Blob) {
+    for (name, value) in trace::headers(&frame.0) {
+        put_text(out, name, Some(value));
+    }
     let message = object::messages(&frame.0, None, time).next();
     debug_assert!(message.is_some(), "the task {cursor:?} has no frame");
     match message {
@@ -65,6 +69,23 @@ fn state_text(status: TaskStatus) -> &'static str {
         TaskStatus::Delayed { .. } => "delayed",
         TaskStatus::Leased { .. } => "leased",
         TaskStatus::Dead(_) => "dead",
+        TaskStatus::Finished(Ending::Succeeded) => "succeeded",
+        TaskStatus::Finished(Ending::Cancelled) => "cancelled",
+        TaskStatus::Finished(Ending::Replaced) => "replaced",
+    }
+}
+
+fn put_execution(out: &mut BytesMut, execution: &Execution) {
+    for (name, time) in [("startedAt", execution.started_at), ("finishedAt", execution.finished_at)] {
+        if let Some(time) = time {
+            put(out, format_args!(r#""{name}":{time},"#));
+        }
+    }
+    put_text(out, "worker", execution.worker.as_deref());
+    match &execution.result {
+        Some(TaskResult::Json(json)) => put(out, format_args!(r#""result":{json},"#)),
+        Some(TaskResult::Omitted) => out.put_slice(br#""resultOmitted":true,"#),
+        None => {}
     }
 }
 
@@ -72,7 +93,7 @@ fn state_text(status: TaskStatus) -> &'static str {
 fn put_info(out: &mut BytesMut, task: &TaskInfo, now: u64) {
     put(out, format_args!(r#"{{"state":"{}","#, state_text(task.status)));
     match task.status {
-        TaskStatus::Ready | TaskStatus::Blocked => {}
+        TaskStatus::Ready | TaskStatus::Blocked | TaskStatus::Finished(_) => {}
         TaskStatus::Delayed { remaining_ms } => {
             put(out, format_args!(r#""due":{},"#, now.saturating_add(remaining_ms)))
         }
@@ -81,6 +102,7 @@ fn put_info(out: &mut BytesMut, task: &TaskInfo, now: u64) {
         }
         TaskStatus::Dead(reason) => put(out, format_args!(r#""reason":"{}","#, reason_text(reason))),
     }
+    put_execution(out, &task.execution);
     put(out, format_args!(r#""attempts":{},"#, task.attempts));
     put_text(out, "group", task.group.as_deref());
     put_text(out, "error", task.error.as_deref());
@@ -108,15 +130,28 @@ fn list<T>(message: &str, items: &[T], put_item: impl Fn(&mut BytesMut, &T)) -> 
     out
 }
 
-pub(super) fn tasks(tasks: &[Task]) -> Response {
-    let message = if tasks.is_empty() { "Success: no task is ready." } else { "Success: the tasks are leased." };
+/// Like [`list`]. The field `keep` tells the worker that its results will be stored.
+fn leased(message: &str, tasks: &[Task], keep_ms: Option<u32>) -> BytesMut {
     let mut out = list(message, tasks, put_task);
+    if let Some(keep_ms) = keep_ms {
+        put(&mut out, format_args!(r#","keep":{keep_ms}"#));
+    }
+    out
+}
+
+pub(super) fn tasks(tasks: &[Task], keep_ms: Option<u32>) -> Response {
+    let message = if tasks.is_empty() { "Success: no task is ready." } else { "Success: the tasks are leased." };
+    let mut out = leased(message, tasks, keep_ms);
     out.put_u8(b'}');
     Response::json(StatusCode::OK, out)
 }
 
-pub(super) fn tasks_after_acks(tasks: &[Task], results: impl Iterator<Item = Result<(), Problem>>) -> Response {
-    let mut out = list("Success: the leased tasks, and the result of each ack.", tasks, put_task);
+pub(super) fn tasks_after_acks(
+    tasks: &[Task],
+    results: impl Iterator<Item = Result<(), Problem>>,
+    keep_ms: Option<u32>,
+) -> Response {
+    let mut out = leased("Success: the leased tasks, and the result of each ack.", tasks, keep_ms);
     out.put_slice(br#","acks":["#);
     for (index, result) in results.enumerate() {
         out.put_slice(if index > 0 { b"," } else { b"" });

@@ -184,6 +184,7 @@ impl Pushes {
                     limit: free.min(room),
                     lease_ms: Some(timeout_ms + LEASE_MARGIN_MS),
                     waits: true,
+                    worker: Some(format!("webhook:{}", id.1)),
                 };
                 io.broker.storage_request(&mut io.cx, tag(key), queue, take);
             }

@@ -7,13 +7,21 @@ use wrs_storage::protocol::{Lease, Operation, Task};
 
 use super::encode;
 use crate::api::queue::{nack, task_cursor};
-use crate::codec::frame;
+use crate::codec::{frame, trace};
 use crate::webhook::{
     BodyFormat, Hook, RETRY_AFTER_MAX, UrlRequest, UrlResponse, describe_status, put_head, raw_body, retry_after,
 };
 
 /// `millis` is the time since 1970.
 pub(super) fn build(hook: &Hook, task: &Task, millis: u64) -> UrlRequest {
+    let mut request = signed(hook, task, millis);
+    for (name, value) in trace::headers(&task.frame.0) {
+        request.set_header(name, value);
+    }
+    hook.options.apply_to(request)
+}
+
+fn signed(hook: &Hook, task: &Task, millis: u64) -> UrlRequest {
     let cursor = task_cursor(task.lease.task).to_string();
     let id = format!("task_{cursor}");
     let raw = frame::annotated(&task.frame.0).next().filter(|_| hook.options.format == BodyFormat::Raw);
@@ -24,7 +32,7 @@ pub(super) fn build(hook: &Hook, task: &Task, millis: u64) -> UrlRequest {
         encode::put_text(&mut body, "group", task.group.as_deref());
         encode::put_message(&mut body, task.lease.task, task.time, &task.frame);
         body.put_u8(b'}');
-        return hook.options.apply_to(hook.signed_request(id, body, millis));
+        return hook.signed_request(id, body, millis);
     };
     let mut request = hook.signed_request(id, raw_body(annotations, payload), millis);
     request.describe_raw_body(annotations, opcode, payload);
@@ -33,7 +41,7 @@ pub(super) fn build(hook: &Hook, task: &Task, millis: u64) -> UrlRequest {
     if let Some(group) = &task.group {
         request.set_header("WRS-Group", group);
     }
-    hook.options.apply_to(request)
+    request
 }
 
 /// What a response says about the endpoint.

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use ::http::Method;
 use serde_json::json;
-use wrs_storage::protocol::{Failure, Operation, Refusal, TaskInfo, TaskList, Written};
+use wrs_storage::protocol::{Execution, Failure, Operation, Refusal, TaskInfo, TaskList, Written};
 
 use super::acks::{Acks, Step, StorageRequests};
 use super::{CONFIRM_TIMEOUT, encode, not_confirmed, record_use, supported, tag};
 use crate::api::problem::Problem;
 use crate::api::queue::{QueueAction, QueueCall, QueueRequest, dead_position};
-use crate::api::{Response, is_guarded};
+use crate::api::{Response, Warnings, is_guarded, task_results};
 use crate::auth::grant::Intent;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::bus::interface::Key;
@@ -89,7 +89,8 @@ fn visible(task: TaskInfo, owner: Option<&str>) -> Option<TaskInfo> {
     match owner {
         None => Some(task),
         Some(_) if encode::meta(&task.frame).user == owner => {
-            Some(TaskInfo { error: None, failure: Failure { stack: None, ..task.failure }, ..task })
+            let execution = Execution { worker: None, result: None, ..task.execution };
+            Some(TaskInfo { execution, error: None, failure: Failure { stack: None, ..task.failure }, ..task })
         }
         Some(_) => None,
     }
@@ -103,7 +104,7 @@ pub(super) struct Requests {
 
 fn success(operation: &Operation) -> &'static str {
     match operation {
-        Operation::Ack(_) => "Success: the task is done.",
+        Operation::Ack(_) | Operation::AckWithResult(..) => "Success: the task is done.",
         Operation::GiveBack { .. } => "Success: the task is released.",
         Operation::Discard(_) | Operation::CancelGroup(TaskList::Dead, ..) => "Success: the dead letters are deleted.",
         Operation::Cancel(_) | Operation::CancelAll(..) | Operation::CancelGroup(..) => CANCELLED,
@@ -133,25 +134,34 @@ fn log_unfinished(io: &mut Io, channel: ChannelId, count: u64, why: &str) {
 }
 
 /// Returns the first requests to the store. With an `owner`, the client may only see that user's tasks.
-fn plan(io: &Io, wanted: QueueRequest, owner: Option<Arc<str>>) -> Result<(Purpose, StorageRequests), Problem> {
+fn plan(
+    io: &Io,
+    queue: ChannelId,
+    wanted: QueueRequest,
+    owner: Option<Arc<str>>,
+) -> Result<(Purpose, StorageRequests), Problem> {
     let list_tasks = |list, group: Option<String>, after, limit| {
         (Purpose::List { list, group: group.clone(), limit }, StorageRequest::ListTasks { list, group, after, limit })
     };
     let (purpose, request) = match wanted {
-        QueueRequest::Lease { limit, lease_ms, wait, acks: Some(leases) } => {
-            let mut acks = Box::new(Acks::new(leases, limit, lease_ms));
-            let requests = acks.start(io.broker.supports_controls(), !wait.is_zero());
+        QueueRequest::Lease { limit, lease_ms, wait, acks: Some(leases), details } => {
+            let mut acks = Box::new(Acks::new(leases, limit, lease_ms, io.broker.active_keep_ms(queue)));
+            let requests = acks.start(io.broker.supports_controls(), !wait.is_zero(), details);
             return Ok((Purpose::Acks(acks), requests));
         }
-        QueueRequest::Lease { limit, lease_ms, wait, acks: None } => {
-            (Purpose::Single(""), StorageRequest::Take { limit, lease_ms, waits: !wait.is_zero() })
-        }
+        QueueRequest::Lease { limit, lease_ms, wait, acks: None, details } => (
+            Purpose::Single(""),
+            StorageRequest::Take { limit, lease_ms, waits: !wait.is_zero(), worker: details.worker },
+        ),
         QueueRequest::ListDead { after, limit } if io.broker.supports_tasks() => {
             list_tasks(TaskList::Dead, None, after.map(dead_position), limit)
         }
         QueueRequest::ListDead { after, limit } => (Purpose::Single(""), StorageRequest::ListDead { after, limit }),
         QueueRequest::ListTasks { list, group, after, limit } => list_tasks(list, group, after, limit),
         QueueRequest::GetTask(task) => (Purpose::Task { owner, cancels: false }, StorageRequest::GetTask(task)),
+        QueueRequest::GetTaskOrRecord(task) => {
+            (Purpose::Task { owner, cancels: false }, StorageRequest::GetTaskOrRecord(task))
+        }
         QueueRequest::Pause => (Purpose::Single("Success: the queue is paused."), StorageRequest::Pause),
         // The user of a task never changes, so it can be checked before the write.
         QueueRequest::Write(Operation::Cancel(task)) if owner.is_some() => {
@@ -201,7 +211,8 @@ impl Requests {
                 own.map(|(access, user)| (access, Some(user))).ok_or(denied)?
             }
         };
-        let wanted = action.read(request.query(), request.body, wall_clock(io))?;
+        let mut warnings = Warnings::default();
+        let wanted = action.read(request.query(), request.body, wall_clock(io), &mut warnings)?;
         if matches!(&wanted, QueueRequest::Lease { acks: Some(acks), .. } if !acks.is_empty()) {
             check_ack_rule(io, request, &principal, &channel)?;
         }
@@ -238,6 +249,10 @@ impl Requests {
         if wanted.selects_group() && !io.broker.supports_group_filters() {
             return Err(needs_upgrade("the filter \"group\""));
         }
+        if wanted.has_results() && io.broker.active_keep_ms(channel).is_none() {
+            warnings.push(task_results::NOT_KEPT.to_owned());
+        }
+        io.transport.response_options().set_warnings(conn, warnings);
         let wait = match wanted {
             QueueRequest::Lease { wait, .. } => {
                 io.broker.watch_token(&mut io.cx, conn, &grant);
@@ -245,7 +260,7 @@ impl Requests {
             }
             _ => Duration::ZERO,
         };
-        let (purpose, requests) = plan(io, wanted, owner)?;
+        let (purpose, requests) = plan(io, channel, wanted, owner)?;
         if !action.is_management() {
             record_use(io, &grant);
         }
@@ -325,7 +340,7 @@ impl Requests {
             }
             (Purpose::Sweep(_), StorageResponse::Failed(StorageError::Unavailable)) => Err(not_confirmed()),
             (_, StorageResponse::Failed(error)) => Err(Problem::storage(error)),
-            (_, StorageResponse::Tasks(tasks)) => Ok(encode::tasks(&tasks)),
+            (_, StorageResponse::Tasks(tasks)) => Ok(encode::tasks(&tasks, io.broker.active_keep_ms(channel))),
             (_, StorageResponse::DeadLetters { letters, more }) => Ok(encode::dead_letters(&letters, more)),
             (Purpose::List { list, group, limit }, StorageResponse::Listed { tasks, next }) => {
                 // The store has examined only tasks of other groups so far.

@@ -23,6 +23,8 @@ use crate::protocol::io::{AdapterTimer, Io};
 
 /// A worker with this many unconfirmed commands is not read.
 const COMMANDS_MAX: usize = 2_048;
+/// Nor is one whose unconfirmed acks have this many bytes of results.
+const RESULT_BYTES_MAX: usize = 256 << 10;
 /// The pause before a worker asks for tasks again after the store was unavailable.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -55,6 +57,8 @@ enum Demand {
 struct Command {
     request: Key,
     deadline: Time,
+    /// The size of the task's result in an ack.
+    bytes: usize,
     result: Option<Result<(), Box<Problem>>>,
 }
 
@@ -69,6 +73,8 @@ pub(super) struct Worker {
     leases: BTreeSet<Lease>,
     /// The commands whose results have not been reported, oldest first. A refusal can arrive before earlier results.
     commands: VecDeque<Command>,
+    /// The sum of their `bytes`.
+    command_bytes: usize,
     /// The size of the last tasks that were sent. They may exceed the send buffer, because the server chose to send them.
     last_delivery: usize,
     timer: Option<Time>,
@@ -76,12 +82,23 @@ pub(super) struct Worker {
 
 impl Worker {
     pub(super) fn new(key: Key, conn: ConnId, grant: Grant, options: WorkerOptions) -> Self {
-        let (leases, commands, last_delivery, timer) = Default::default();
-        Worker { key, conn, grant, options, demand: Demand::Idle, leases, commands, last_delivery, timer }
+        let (leases, commands, command_bytes, last_delivery, timer) = Default::default();
+        Worker {
+            key,
+            conn,
+            grant,
+            options,
+            demand: Demand::Idle,
+            leases,
+            commands,
+            command_bytes,
+            last_delivery,
+            timer,
+        }
     }
 
     pub(super) fn accepts_commands(&self) -> bool {
-        self.commands.len() < COMMANDS_MAX
+        self.commands.len() < COMMANDS_MAX && self.command_bytes < RESULT_BYTES_MAX
     }
 
     /// Whether it sends commands or pings faster than it reads the responses.
@@ -109,7 +126,7 @@ impl Worker {
         let limit = self.options.prefetch.saturating_sub(self.leases.len() as u32);
         let is_closing = io.cx.is_draining() || io.services.tasks.pending_close(self.conn).is_some();
         if self.demand == Demand::Idle && limit > 0 && has_room && !is_closing {
-            let take = StorageRequest::Take { limit, lease_ms: None, waits: true };
+            let take = StorageRequest::Take { limit, lease_ms: None, waits: true, worker: self.options.name.clone() };
             self.demand = Demand::Requested(self.request(io, index, take));
         }
         let retry = if let Demand::RetryAt(at) = self.demand { Some(at) } else { None };
@@ -170,15 +187,22 @@ impl Worker {
             Ok(command) => command,
             Err(problem) => {
                 let request = io.broker.next_key(&mut io.cx);
-                return self.commands.push_back(Command { request, deadline, result: Some(Err(Box::new(problem))) });
+                return self.commands.push_back(Command {
+                    request,
+                    deadline,
+                    bytes: 0,
+                    result: Some(Err(Box::new(problem))),
+                });
             }
         };
         match command.lease() {
             Some(lease) if !matches!(command, Operation::Extend { .. }) => _ = self.leases.remove(&lease),
             _ => record_use(io, &self.grant),
         }
+        let bytes = command.result_bytes();
+        self.command_bytes += bytes;
         let request = self.request(io, index, StorageRequest::Write(command));
-        self.commands.push_back(Command { request, deadline, result: None });
+        self.commands.push_back(Command { request, deadline, bytes, result: None });
     }
 
     fn report_results(&mut self, io: &mut Io, index: &mut RequestIndex) {
@@ -186,6 +210,7 @@ impl Worker {
         while let Some(command) =
             self.commands.pop_front_if(|command| command.result.is_some() || command.deadline <= now)
         {
+            self.command_bytes -= command.bytes;
             match command.result {
                 Some(Ok(())) if self.options.confirm => io.conns().send(self.conn, text_frame(br#"{"type":"ok"}"#)),
                 Some(Ok(())) => {}

@@ -27,6 +27,7 @@ const ACTIVITY: [Family; 6] = [
 pub(super) fn write(queues: &[QueueMetrics], text: &mut Exposition) {
     const TASKS: &str = "wrs_queue_tasks";
     const AGE: &str = "wrs_queue_oldest_ready_seconds";
+    const STALL: &str = "wrs_queue_stalled_seconds";
     text.family(TASKS, "gauge", "The tasks of each of the largest named queues, by state.");
     for QueueMetrics { name, stats } in queues {
         let QueueCounts { ready, delayed, leased, dead } = stats.counts;
@@ -39,6 +40,10 @@ pub(super) fn write(queues: &[QueueMetrics], text: &mut Exposition) {
     text.family(AGE, "gauge", "How long the next task of each of these queues has waited for a worker.");
     for QueueMetrics { name, stats } in queues {
         text.sample(AGE, &format!("queue=\"{name}\""), stats.oldest_ready_ms.unwrap_or(0) as f64 / 1_000.0);
+    }
+    text.family(STALL, "gauge", "How long a task has waited while its unpaused queue has leased and finished none.");
+    for (name, millis) in queues.iter().filter_map(|queue| Some((&queue.name, queue.stats.activity?.stalled_ms?))) {
+        text.sample(STALL, &format!("queue=\"{name}\""), millis as f64 / 1_000.0);
     }
     for (family, kind, help, value) in ACTIVITY {
         text.family(family, kind, help);

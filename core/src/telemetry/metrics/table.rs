@@ -47,6 +47,8 @@ table! {
         ChannelsTimedOut => labelled("wrs_channels_deleted_total", "reason=\"timed_out\"", ""),
         TasksCancelled => labelled("wrs_tasks_deleted_total", "reason=\"cancelled\"", "Tasks and dead letters that requests to this node have deleted."),
         TasksDiscarded => labelled("wrs_tasks_deleted_total", "reason=\"discarded\"", ""),
+        TaskRecordsEvicted => series("wrs_task_records_evicted_total", "Records of finished tasks that were deleted early to make room."),
+        TaskRecordsSkipped => series("wrs_task_records_skipped_total", "Records of finished tasks that were not stored for lack of room."),
         PeerMessages => series("wrs_peer_messages_total", "Messages forwarded to other shards."),
         PeerBytes => series("wrs_peer_bytes_total", "Payload bytes forwarded to other shards."),
         HttpFaults => series("wrs_http_faults_total", "Malformed HTTP requests."),
@@ -126,6 +128,9 @@ table! {
         TasksDelayed => series("wrs_tasks_delayed", "Tasks that wait for their delay or backoff."),
         TasksLeased => series("wrs_tasks_leased", "Tasks that a worker has leased."),
         TasksDead => series("wrs_tasks_dead", "Dead letters."),
+        TaskRecords => series("wrs_task_records", "The records of finished tasks in this node's replica."),
+        TaskRecordBytes => series("wrs_task_records_bytes", "The size of the records of finished tasks in this node's replica."),
+        TaskRecordLimitBytes => series("wrs_task_records_limit_bytes", "The limit for those records: a quarter of WRS_MAX_STORAGE."),
         ClientMemoryBytes => series("wrs_client_memory_bytes", "Memory held for clients."),
     }
 }

@@ -1,6 +1,7 @@
 //! Deletes tasks that have not been acknowledged, and works through the tasks of a list or a group in bounded steps.
 
 use super::dead::Sweep;
+use super::finished::End;
 use super::listing::{Selection, TaskReader};
 use super::rows::{Position, TaskState, read_body};
 use crate::machine::header::Queue;
@@ -10,7 +11,7 @@ use crate::machine::update::{Update, effort};
 use crate::protocol::{Cancellation, Cursor, ListPosition, Refusal, TaskList, Written};
 
 impl Queue {
-    fn reader<'a>(&self, update: &'a Update) -> TaskReader<'a> {
+    pub(super) fn reader<'a>(&self, update: &'a Update) -> TaskReader<'a> {
         TaskReader { map: &*update.map, channel: update.channel, queue: *self, now: update.now }
     }
 
@@ -24,7 +25,7 @@ impl Queue {
         let Some(state) = self.find_state(update, task)? else { return Ok(Err(Refusal::NoTask)) };
         if !(mutant!(CancelSkipsLeased) && matches!(state.position, Position::Leased { .. })) {
             self.leave_sweep(update, state.position)?;
-            self.delete(update, task.offset, state)?;
+            self.delete(update, task.offset, state, End::Cancelled)?;
         }
         Ok(Ok(Written::Count(1)))
     }
@@ -38,7 +39,7 @@ impl Queue {
     ) -> Result<Outcome> {
         match (selection.list, selection.group) {
             (TaskList::Dead | TaskList::Unreported, None) => self.sweep(update, Sweep::Discard, None),
-            (TaskList::Unreported | TaskList::Unswept, _) => Ok(Ok(Written::Count(0))),
+            (TaskList::Unreported | TaskList::Unswept | TaskList::Finished, _) => Ok(Ok(Written::Count(0))),
             _ => self.step(update, selection, Sweep::Discard, progress),
         }
     }

@@ -5,6 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::finished::End;
 use super::groups::Joining;
 use super::rows::{Position, TaskState, read_body, state_key};
 use crate::machine::clock::Moment;
@@ -70,7 +71,7 @@ impl Queue {
                 let position = self.join_group(update, state.extra.group, task)?;
                 self.relink(update, offset, TaskState { attempts: 0, ..state }, position)
             }
-            Sweep::Discard => self.delete(update, offset, state),
+            Sweep::Discard => self.delete(update, offset, state, End::Cancelled),
         }
     }
 

@@ -1,8 +1,9 @@
 //! Leases: how they start, and each way in which they end.
 
 use super::errors::{ErrorRoom, ErrorRow};
+use super::finished::End;
 use super::groups::group_charge;
-use super::rows::{GroupId, IndexRow, Position, TaskState, body_key, read_bodies, state_key};
+use super::rows::{GroupId, IndexRow, LeaseStart, Position, TaskState, body_key, read_bodies, state_key};
 use crate::machine::clock::{Moment, after};
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Table};
@@ -11,7 +12,7 @@ use crate::machine::rows;
 use crate::machine::serials::{LEASES_RECOGNIZED, Serials};
 use crate::machine::sessions::Outcome;
 use crate::machine::update::{Update, step_rows};
-use crate::protocol::{ChannelKey, DeadReason, Failure, Lease, Refusal, Task, Written};
+use crate::protocol::{ChannelKey, DeadReason, Failure, Lease, Refusal, Task, TaskResult, Written};
 
 const BACKOFF_MAX_MS: u64 = 900_000;
 /// A wait for the rate that is longer than this sets the queue's timer.
@@ -93,6 +94,7 @@ impl Queue {
         update: &mut Update,
         limit: u32,
         lease_ms: Option<u64>,
+        worker: Option<&str>,
     ) -> Result<Vec<Task>> {
         if update.timer.is_some_and(|timer| timer <= update.now) {
             // The timer is behind, and tasks whose delay has ended may precede those in the ready index.
@@ -134,7 +136,10 @@ impl Queue {
                 self.sequence += 1;
                 state.extra.leased_at = self.sequence;
             }
-            self.relink(update, offset, state, leased)?;
+            // The clocks of nodes differ, but a task must not seem to start before it was added.
+            let start = LeaseStart { time: update.wall_time().map(|now| now.max(body.time)), worker };
+            self.relink_leased(update, offset, state, leased, update.has_format_5.then_some(start))?;
+            self.note_progress(update);
             let task = update.cursor(offset);
             let serial =
                 update.serials.map_or(state.leases, |serials| serials.serial(update.channel, task, state.leases));
@@ -149,6 +154,12 @@ impl Queue {
         self.controls.throttle.on_leased((tasks.len() - retries) as u64, update.now.time);
         self.keep_time_for_rate(update);
         Ok(tasks)
+    }
+
+    pub(in crate::machine) fn note_progress(&mut self, update: &Update) {
+        if update.has_format_5 {
+            self.tracking.progressed_at = update.now.time;
+        }
     }
 
     fn leased_position(&self, update: &Update, lease_ms: Option<u64>) -> Position {
@@ -175,12 +186,20 @@ impl Queue {
         })
     }
 
-    pub(in crate::machine) fn ack(&mut self, update: &mut Update, lease: Lease) -> Result<Outcome> {
-        match self.look_up(update, lease)? {
+    pub(in crate::machine) fn ack(
+        &mut self,
+        update: &mut Update,
+        lease: Lease,
+        result: Option<&TaskResult>,
+    ) -> Result<Outcome> {
+        let found = self.look_up(update, lease)?;
+        let is_late = matches!(found, Lookup::Ended(_));
+        match found {
             Lookup::Ended(_) if mutant!(IgnoresLateAck) => {}
             Lookup::Valid(state) | Lookup::Ended(state) => {
                 self.leave_sweep(update, state.position)?;
-                self.delete(update, lease.task.offset, state)?;
+                self.delete(update, lease.task.offset, state, End::Acked { result, is_late })?;
+                self.note_progress(update);
                 self.controls.totals.succeeded += u64::from(update.has_format_4);
             }
             Lookup::Deleted => self.controls.totals.succeeded += u64::from(mutant!(CountsRepeatedAcks)),
@@ -233,7 +252,14 @@ impl Queue {
         lease: Lease,
         lease_ms: Option<u64>,
     ) -> Result<Outcome> {
-        self.change_valid(update, lease, |queue, update, _| Ok(queue.leased_position(update, lease_ms)))
+        let state = match self.look_up(update, lease)?.valid() {
+            Ok(state) => state,
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+        let (offset, leased) = (lease.task.offset, self.leased_position(update, lease_ms));
+        let start = LeaseStart::read(update.map, update.channel, offset, state.position)?;
+        self.relink_leased(update, offset, state, leased, start.filter(|_| !mutant!(ExtensionForgetsWorker)))?;
+        Ok(Ok(Written::Done))
     }
 
     /// Fails those of a disconnected worker's leases that are still valid.

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::dead::Sweep;
 use super::errors::{ErrorRow, error_key};
-use super::rows::{Body, GroupId, Position, TaskState, find_body, read_body, state_key};
+use super::rows::{Body, GroupId, LeaseStart, Position, TaskState, find_body, read_body, state_key};
 use crate::machine::clock::Moment;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Key, Table};
@@ -12,7 +12,9 @@ use crate::machine::map::{Direction, Map, Result};
 use crate::machine::page::page_bytes;
 use crate::machine::rows;
 use crate::machine::update::step_rows;
-use crate::protocol::{Blob, ChannelKey, Cursor, Failure, ListPosition, QueueStats, TaskInfo, TaskList, TaskStatus};
+use crate::protocol::{
+    Blob, ChannelKey, Cursor, Execution, Failure, ListPosition, QueueStats, TaskInfo, TaskList, TaskStatus,
+};
 
 pub(in crate::machine) struct TaskReader<'a> {
     pub(in crate::machine) map: &'a dyn Map,
@@ -61,6 +63,8 @@ impl TaskReader<'_> {
             TaskList::Dead => self.key(Table::Dead).with(self.queue.dead_epoch),
             TaskList::Unreported => self.key(Table::Unreported),
             TaskList::Unswept => self.key(Table::Dead),
+            // Records are in no index of tasks.
+            TaskList::Finished => return self.key(Table::Bodies)..self.key(Table::Bodies),
         };
         let all = match (list, group) {
             (TaskList::Blocked, Some(group)) => group.key_in(index.clone()).all(),
@@ -70,7 +74,7 @@ impl TaskReader<'_> {
         let Some(ListPosition([first, second, third])) = after else { return all };
         let last = match list {
             TaskList::Ready | TaskList::Delayed | TaskList::Unswept => index.with(first).with(second),
-            TaskList::Leased | TaskList::Blocked => index.with(first).with(second).with(third),
+            TaskList::Leased | TaskList::Blocked | TaskList::Finished => index.with(first).with(second).with(third),
             // After a cursor of another log, the list starts over.
             TaskList::Dead | TaskList::Unreported if first != self.now.cursor(self.channel, second).log => return all,
             TaskList::Dead | TaskList::Unreported => index.with(second),
@@ -90,7 +94,7 @@ impl TaskReader<'_> {
             let [first, second, third] = keys::suffix(&key);
             let position = match selection.list {
                 TaskList::Ready | TaskList::Delayed | TaskList::Unswept => [second, third, 0],
-                TaskList::Leased | TaskList::Blocked => [first, second, third],
+                TaskList::Leased | TaskList::Blocked | TaskList::Finished => [first, second, third],
                 TaskList::Dead | TaskList::Unreported => [self.now.cursor(self.channel, offset).log, offset, 0],
             };
             Listed { position: ListPosition(position), offset }
@@ -165,7 +169,7 @@ impl TaskReader<'_> {
         Err(rows::damaged(&state_key(self.channel, offset), "is in no index"))
     }
 
-    fn info(&self, offset: u64, state: TaskState, body: Body, frame: Blob) -> Result<TaskInfo> {
+    pub(super) fn info(&self, offset: u64, state: TaskState, body: Body, frame: Blob) -> Result<TaskInfo> {
         let until = |time: u64| time.saturating_sub(self.now.time);
         let status = match state.position {
             Position::Ready { .. } => TaskStatus::Ready,
@@ -178,6 +182,7 @@ impl TaskReader<'_> {
         };
         let error = (state.extra.error_bytes > 0).then(|| rows::require(self.map, &error_key(self.channel, offset)));
         let ErrorRow { error, stack } = error.transpose()?.unwrap_or_default();
+        let start = LeaseStart::read(self.map, self.channel, offset, state.position)?.unwrap_or_default();
         Ok(TaskInfo {
             cursor: self.now.cursor(self.channel, offset),
             status,
@@ -188,6 +193,7 @@ impl TaskReader<'_> {
             error: Some(error).filter(|error| !error.is_empty()),
             frame,
             failure: Failure { time: state.failed_at, stack },
+            execution: Execution { started_at: start.time, worker: start.worker, ..Execution::default() },
         })
     }
 
@@ -203,6 +209,9 @@ impl TaskReader<'_> {
         limit: u32,
     ) -> Result<(Vec<TaskInfo>, Option<ListPosition>)> {
         let limit = step_rows().min(limit as usize);
+        if selection.list == TaskList::Finished {
+            return self.list_records(selection.group, after, limit);
+        }
         let examined_max = if selection.group.is_some() { step_rows() } else { limit };
         let (mut tasks, mut bytes, mut last) = (Vec::new(), 0, after);
         for (examined, row) in self.index(selection, after, examined_max + 1)?.into_iter().enumerate() {

@@ -6,6 +6,7 @@
 mod cancel;
 mod dead;
 mod errors;
+mod finished;
 mod groups;
 mod leases;
 mod listing;
@@ -34,6 +35,7 @@ impl Queue {
         self.expire_leases(update)?;
         self.promote_delayed(update)?;
         self.keep_time_for_rate(update);
-        self.continue_sweeps(update)
+        self.continue_sweeps(update)?;
+        self.expire_records(update)
     }
 }

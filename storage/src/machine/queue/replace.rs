@@ -1,5 +1,6 @@
 //! Replaces a waiting task with a newer one.
 
+use super::finished::End;
 use super::groups::Replaceable;
 use super::rows::{GroupId, Position, TaskState, state_key};
 use crate::machine::header::Queue;
@@ -37,7 +38,7 @@ impl Queue {
     /// Deletes a task, and returns the position of the one with `offset` that takes its place. That has the earlier of the two due
     /// times, so continuous replacements cannot postpone it.
     pub(super) fn replace(&mut self, update: &mut Update, old: Replaced, offset: u64, due: u64) -> Result<Position> {
-        self.remove_rows(update, old.task.offset, old.state)?;
+        self.remove_rows(update, old.task.offset, old.state, End::Replaced)?;
         old.group.on_replaced(update, old.task.offset, Replaceable { offset, ..old.task })?;
         Ok(match old.state.position {
             Position::Blocked { group, sequence, due: old_due } => {

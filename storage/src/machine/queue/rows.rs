@@ -5,6 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::finished::End;
 use crate::machine::clock::Moment;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Key, Table};
@@ -162,6 +163,32 @@ pub(super) struct IndexRow {
     pub(super) never_leased: Option<()>,
 }
 
+/// The value of a row in the leased index. It can also be read as just the offset. `S` is a string.
+#[derive(Serialize, Deserialize)]
+#[serde(bound(deserialize = "S: Deserialize<'de>"))]
+struct LeasedRow<S> {
+    offset: u64,
+    /// Present from format 5 on.
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "rows::trailing")]
+    start: Option<LeaseStart<S>>,
+}
+
+/// When a lease has started, and who has it.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct LeaseStart<S = String> {
+    /// Milliseconds since 1970.
+    pub(super) time: Option<u64>,
+    pub(super) worker: Option<S>,
+}
+
+impl LeaseStart {
+    /// Returns `None` unless the task at this position has a lease that has started in format 5.
+    pub(super) fn read(map: &dyn Map, channel: ChannelKey, offset: u64, position: Position) -> Result<Option<Self>> {
+        let Position::Leased { .. } = position else { return Ok(None) };
+        Ok(rows::require::<LeasedRow<String>>(map, &position.key(channel, offset))?.start)
+    }
+}
+
 /// A task's row in an index.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) enum Position {
@@ -204,8 +231,8 @@ impl Position {
         }
     }
 
-    fn key(self, update: &Update, offset: u64) -> Key {
-        let index = update.key(self.table());
+    fn key(self, channel: ChannelKey, offset: u64) -> Key {
+        let index = Key::table(channel, self.table());
         match self {
             Position::Ready { time, sequence } | Position::Delayed { time, sequence } => {
                 index.with(time).with(sequence)
@@ -313,18 +340,23 @@ impl Queue {
 
     /// Adds a task without a state to an index.
     pub(super) fn link(&mut self, update: &mut Update, offset: u64, position: Position) -> Result<()> {
-        self.put_index_row(update, IndexRow { offset, never_leased: None }, position)
+        self.put_index_row(update, offset, IndexRow { offset, never_leased: None }, position)
     }
 
     /// Adds a task to the index that its state names, and stores the state.
     pub(super) fn link_with_state(&mut self, update: &mut Update, offset: u64, state: TaskState) -> Result<()> {
         let is_new = update.has_format_4 && state.leases == 0 && matches!(state.position, Position::Ready { .. });
-        self.put_index_row(update, IndexRow { offset, never_leased: is_new.then_some(()) }, state.position)?;
+        self.put_index_row(update, offset, IndexRow { offset, never_leased: is_new.then_some(()) }, state.position)?;
         state.put(update, offset)
     }
 
-    fn put_index_row(&mut self, update: &mut Update, row: IndexRow, position: Position) -> Result<()> {
-        let offset = row.offset;
+    fn put_index_row(
+        &mut self,
+        update: &mut Update,
+        offset: u64,
+        row: impl Serialize,
+        position: Position,
+    ) -> Result<()> {
         if let Some(count) = self.count(position) {
             *count += 1;
         }
@@ -337,12 +369,12 @@ impl Queue {
             }
             Position::Ready { .. } | Position::Blocked { .. } => {}
         }
-        update.put(&position.key(update, offset), &row)
+        update.put(&position.key(update.channel, offset), &row)
     }
 
     /// Removes a task from an index.
     pub(super) fn unlink(&mut self, update: &mut Update, offset: u64, position: Position) -> Result<()> {
-        let key = position.key(update, offset);
+        let key = position.key(update.channel, offset);
         if let Some(count) = self.count(position) {
             *count = count.checked_sub(1).ok_or_else(|| rows::damaged(&key, "is not counted"))?;
         }
@@ -372,8 +404,31 @@ impl Queue {
         }
     }
 
+    /// Like [`Queue::relink`], for a ready or leased task that moves to a position in the leased index.
+    pub(super) fn relink_leased(
+        &mut self,
+        update: &mut Update,
+        offset: u64,
+        state: TaskState,
+        to: Position,
+        start: Option<LeaseStart<impl Serialize>>,
+    ) -> Result<()> {
+        self.unlink(update, offset, state.position)?;
+        self.put_index_row(update, offset, LeasedRow { offset, start }, to)?;
+        TaskState { position: to, ..state }.put(update, offset)
+    }
+
     /// Removes a task without freeing its place in its group.
-    pub(super) fn remove_rows(&mut self, update: &mut Update, offset: u64, mut state: TaskState) -> Result<()> {
+    pub(super) fn remove_rows(
+        &mut self,
+        update: &mut Update,
+        offset: u64,
+        mut state: TaskState,
+        end: End,
+    ) -> Result<()> {
+        if self.keeps_records() {
+            self.record(update, offset, state, end)?;
+        }
         self.unlink(update, offset, state.position)?;
         self.remove_error(update, offset, &mut state)?;
         update.map.remove(&state_key(update.channel, offset))?;
@@ -384,8 +439,8 @@ impl Queue {
         Ok(())
     }
 
-    pub(super) fn delete(&mut self, update: &mut Update, offset: u64, state: TaskState) -> Result<()> {
-        self.remove_rows(update, offset, state)?;
+    pub(super) fn delete(&mut self, update: &mut Update, offset: u64, state: TaskState, end: End) -> Result<()> {
+        self.remove_rows(update, offset, state, end)?;
         if self.size == 0 {
             self.frame_max = 0;
             self.extra.numbers_leases = false;

@@ -3,11 +3,11 @@
 use super::Machine;
 use crate::machine::earlier_logs;
 use crate::machine::entry::Effect;
-use crate::machine::header::{Content, Queue};
+use crate::machine::header::{Content, Queue, QueueControls};
 use crate::machine::map::{Map, Result};
 use crate::machine::queue::{self, Selection, TaskReader};
 use crate::protocol::{
-    ChannelKey, Cursor, DeadLetter, Lease, ListPosition, QueueActivity, QueueStats, Refusal, Task, TaskInfo,
+    ChannelKey, Cursor, DeadLetter, Lease, ListPosition, QueueActivity, QueueStats, Refusal, Task, TaskInfo, TaskResult,
 };
 
 /// What a lease on a queue could get.
@@ -31,30 +31,33 @@ impl Machine {
         channel: ChannelKey,
         limit: u32,
         lease_ms: Option<u64>,
+        worker: Option<&str>,
         effects: &mut Vec<Effect>,
     ) -> Result<Vec<Task>> {
         self.update(map, channel, effects, |header, update, _| match &mut header.content {
-            Content::Queue(queue) => queue.lease(update, limit, lease_ms),
+            Content::Queue(queue) => queue.lease(update, limit, lease_ms, worker),
             _ => Ok(Vec::new()),
         })
     }
 
-    /// Returns the results that these acks would have as writes.
+    /// Returns the results that these acks would have as writes. `task_results` is empty, or in the order of the acks.
     pub(super) fn ack_all(
         &mut self,
         map: &mut dyn Map,
         channel: ChannelKey,
         acks: &[Lease],
+        task_results: &[Option<TaskResult>],
         effects: &mut Vec<Effect>,
     ) -> Result<Vec<std::result::Result<(), Refusal>>> {
         self.update(map, channel, effects, |header, update, _| {
-            let ack = |lease: &Lease| match &mut header.content {
+            let task_result = |index: usize| task_results.get(index)?.as_ref();
+            let ack = |(index, lease): (usize, &Lease)| match &mut header.content {
                 Content::Deleted { .. } => Ok(Err(Refusal::Deleted)),
                 _ if update.now.may_have_replaced(channel, lease.task) => Ok(Err(Refusal::LeaseLost)),
-                Content::Queue(queue) => Ok(queue.ack(update, *lease)?.map(drop)),
+                Content::Queue(queue) => Ok(queue.ack(update, *lease, task_result(index))?.map(drop)),
                 Content::Empty | Content::History(_) => Ok(Err(Refusal::Foreign)),
             };
-            acks.iter().map(ack).collect()
+            acks.iter().enumerate().map(ack).collect()
         })
     }
 
@@ -75,9 +78,23 @@ impl Machine {
     }
 
     /// Only the leader knows `waiting_workers`.
-    pub(crate) fn activity(&self, map: &dyn Map, channel: ChannelKey, waiting_workers: u64) -> Result<QueueActivity> {
-        let controls = self.headers.get(map, channel)?.queue_controls();
-        Ok(QueueActivity { is_paused: controls.throttle.is_paused(), waiting_workers, totals: controls.totals })
+    pub(crate) fn activity(
+        &self,
+        map: &dyn Map,
+        channel: ChannelKey,
+        stats: &QueueStats,
+        waiting_workers: u64,
+        time: u64,
+    ) -> Result<QueueActivity> {
+        let (header, time) = (self.headers.get(map, channel)?, time.max(self.now.time));
+        let QueueControls { throttle, totals } = header.queue_controls();
+        // A queue that is at its concurrency does count, because its workers may hang.
+        let is_held_back = throttle.is_paused() || throttle.next_lease(time).is_some();
+        let waited_ms = stats.oldest_ready_ms.filter(|_| !is_held_back).unwrap_or(0);
+        let progressed_at = header.queue_tracking().progressed_at;
+        let since = throttle.next_lease(progressed_at).unwrap_or(progressed_at);
+        let stalled_ms = Some(waited_ms.min(time.saturating_sub(since)));
+        Ok(QueueActivity { is_paused: throttle.is_paused(), waiting_workers, totals, stalled_ms })
     }
 
     /// Returns dead letters, and whether there are more. After a cursor of another log, the list starts over.
@@ -115,6 +132,19 @@ impl Machine {
     pub(crate) fn task(&self, map: &dyn Map, channel: ChannelKey, task: Cursor, time: u64) -> Result<Option<TaskInfo>> {
         let task = earlier_logs::renew(map, channel, self.now, task)?;
         self.tasks(map, channel, time)?.map_or(Ok(None), |tasks| tasks.get(task))
+    }
+
+    /// Like [`Machine::task`], and also finds the record of a finished task.
+    pub(crate) fn task_or_record(
+        &self,
+        map: &dyn Map,
+        channel: ChannelKey,
+        task: Cursor,
+        time: u64,
+    ) -> Result<Option<TaskInfo>> {
+        let task = earlier_logs::renew(map, channel, self.now, task)?;
+        let Some(tasks) = self.tasks(map, channel, time)? else { return Ok(None) };
+        tasks.get(task)?.map_or_else(|| tasks.get_record(task), |task| Ok(Some(task)))
     }
 
     /// Returns a queue's newest cursor and its state.

@@ -31,7 +31,7 @@ impl Machine {
     ) -> Result<Option<Trim>> {
         let header = self.headers.get(map, channel)?;
         let mut configured = header.content;
-        configured.configure(settings);
+        configured.configure(settings, true);
         let (Content::History(old), Content::History(new)) = (header.content, configured) else { return Ok(None) };
         let first = |history| Reader { map, channel, history, now: self.now.at(time) }.first();
         let first_shown = first(old)?;

@@ -75,7 +75,7 @@ pub(super) struct Store {
     pub(super) machine: Machine,
     pub(super) map: Counted,
     pub(super) time: u64,
-    bytes_max: u64,
+    pub(super) bytes_max: u64,
     number: u64,
     pub(super) last_entry: Vec<u8>,
 }

@@ -2,7 +2,7 @@
 
 use super::cases::{CHANNEL, Store};
 use super::format_4::replacement;
-use super::{QUEUE, messages};
+use super::{QUEUE, keeping, messages};
 use crate::machine::Command;
 use crate::machine::update::STEP_ROWS;
 use crate::protocol::*;
@@ -160,6 +160,36 @@ fn a_backup_has_format_4_and_the_runs_for_every_version() {
     assert_eq!(store.last_run(), LastRun { due: Some(30), state: RunState::Unknown });
 }
 
+#[test]
+fn only_a_new_revision_turns_keep_off_and_the_records_then_go_in_steps() {
+    let mut store = Store::new();
+    store.append(messages(QUEUE, STEP_ROWS + 1, 1)).unwrap();
+    for settings in [keeping(1_000), QUEUE] {
+        store.write(Operation::Configure { revision: 1, settings }).unwrap();
+    }
+    for _ in 0..2 {
+        store.write(Operation::CancelAll(TaskList::Ready, None)).unwrap();
+    }
+    assert_eq!(store.machine.task_record_totals().count, STEP_ROWS as u64 + 1);
+    store.write(Operation::Configure { revision: 2, settings: QUEUE }).unwrap();
+    assert_eq!((store.settle(), store.machine.task_record_totals()), (2, TaskRecordTotals::default()));
+}
+
+#[test]
+fn a_record_keeps_its_cursor_through_a_recovery() {
+    let mut store = Store::new();
+    store.append(messages(keeping(1_000), 1, 1)).unwrap();
+    let lease = store.lease(1)[0].lease;
+    store.write(Operation::Ack(lease)).unwrap();
+    store.machine.preserve_cursors(&mut store.map).unwrap();
+    store.machine.apply(&mut store.map, &crate::machine::generation_entry(2)).unwrap();
+    let find = |task| store.machine.task_or_record(&store.map, CHANNEL, task, 0).unwrap().map(|record| record.status);
+    assert_eq!(
+        [lease.task, Cursor { log: 1, offset: 1 }].map(find),
+        [Some(TaskStatus::Finished(Ending::Succeeded)), None]
+    );
+}
+
 /// Data directories hold these bytes. Once they are released, a change needs a new format version.
 #[test]
 fn the_storage_format_is_stable() {
@@ -172,6 +202,20 @@ fn the_storage_format_is_stable() {
         store.write(operation).unwrap();
         text += &format!("entry {}\n", hex(&store.last_entry));
     }
+    store.apply(Some(Command::SetClockOffset(1_000)));
+    text += &format!("entry {}\n", hex(&store.last_entry));
+    let channel = ChannelKey(9);
+    let Ok(Written::Appended(task)) = store.write_to(channel, Operation::Append(messages(keeping(5_000), 2, 1))) else {
+        panic!()
+    };
+    text += &format!("entry {}\n", hex(&store.last_entry));
+    let details = TakeDetails { worker: Some("w".to_owned()), results: Vec::new() };
+    store.apply(Some(Command::LeaseWith { id: 1, channel, acks: None, limit: 2, lease_ms: None, details }));
+    text += &format!("entry {}\n", hex(&store.last_entry));
+    store
+        .write_to(channel, Operation::AckWithResult(Lease { task, serial: 1 }, TaskResult::Json("7".to_owned())))
+        .unwrap();
+    text += &format!("entry {}\n", hex(&store.last_entry));
     store.reopen();
     for (key, value) in &store.map.rows {
         text += &format!("{} {}\n", hex(key), hex(value));

@@ -12,13 +12,14 @@ mod random;
 mod records;
 mod removed_rows;
 mod replicas;
+mod task_records;
 mod tasks;
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::mutants::{self, Mutant};
-use crate::protocol::{Append, Blob, Kind, Message, Settings, Start, Wanted};
+use crate::protocol::{Append, Blob, Kind, LeaseLimits, Message, QueueOptions, Settings, Start, Wanted};
 
 pub(crate) type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -29,6 +30,15 @@ pub(crate) const QUEUE: Settings = Settings {
     bytes: u64::MAX,
     kind: Kind::Queue { lease_ms: 30_000, attempts: Some(5), backoff_ms: 1_000 },
 };
+
+/// A queue with leases of a second and two attempts. With a `keep_ms` of 0, it has no records.
+pub(crate) fn keeping(keep_ms: u32) -> Settings {
+    let (options, limits) = (QueueOptions::default(), LeaseLimits::NONE);
+    Settings {
+        kind: Kind::QueueWithKeep { lease_ms: 1_000, attempts: Some(2), backoff_ms: 0, options, limits, keep_ms },
+        ..QUEUE
+    }
+}
 
 /// Returns an append of `count` messages of `size` bytes.
 pub(crate) fn messages(settings: Settings, count: usize, size: u32) -> Append {

@@ -66,7 +66,7 @@ impl Channel {
         match self.settings?.kind {
             Kind::Queue { lease_ms, attempts, backoff_ms }
             | Kind::QueueWithOptions { lease_ms, attempts, backoff_ms, .. } => Some((lease_ms, attempts, backoff_ms)),
-            Kind::QueueWithLimits { .. } => unreachable!("the simulator tests limits"),
+            Kind::QueueWithLimits { .. } | Kind::QueueWithKeep { .. } => unreachable!("the simulator tests limits"),
             Kind::History { .. } => None,
         }
     }
@@ -117,6 +117,7 @@ impl Channel {
         let (group, error, frame) = (item.group.clone(), item.error.clone(), item.message.frame.clone());
         let (attempts, leases, time) = (item.attempts, item.serial, item.time);
         Some(TaskInfo {
+            execution: Execution::default(),
             cursor: self.cursor(offset),
             status,
             attempts,

@@ -1,7 +1,7 @@
 //! Counts the removed rows that the machine's scans pass in the real store. No count may grow with the work that was done before.
 
 use super::cases::CHANNEL;
-use super::{HISTORY, QUEUE, fails_with, messages, wanted};
+use super::{HISTORY, QUEUE, fails_with, keeping, messages, wanted};
 use crate::machine::{Command, Effect, Entry, Machine, Map};
 use crate::mutants::Mutant;
 use crate::partition::store::tests::TestStore;
@@ -17,13 +17,14 @@ struct Node {
     store: TestStore,
     time: u64,
     number: u64,
+    bytes_max: u64,
 }
 
 impl Node {
     fn new() -> Self {
         let mut store = TestStore::new();
         let machine = Machine::open(&store.rows()).unwrap();
-        Node { machine, store, time: 0, number: 0 }
+        Node { machine, store, time: 0, number: 0, bytes_max: u64::MAX }
     }
 
     #[track_caller]
@@ -36,7 +37,7 @@ impl Node {
     }
 
     fn apply(&mut self, command: Option<Command>) -> Option<Effect> {
-        let entry = Entry::Commands { time: self.time, bytes_max: u64::MAX, commands: Vec::from_iter(command) };
+        let entry = Entry::Commands { time: self.time, bytes_max: self.bytes_max, commands: Vec::from_iter(command) };
         let mut effects = Vec::new();
         self.counted(|machine, map| machine.apply_with_effects(map, entry, &mut effects).unwrap());
         effects.pop()
@@ -99,6 +100,27 @@ fn work_through_a_queue() {
 fn a_queue_does_not_scan_its_finished_tasks() {
     work_through_a_queue();
     assert!(fails_with(Mutant::NeverScansIndexHeads, work_through_a_queue));
+}
+
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn records_do_not_scan_those_that_were_evicted_or_have_expired() {
+    let mut node = Node::new();
+    // The queues take turns, and their records expire at different times.
+    let finish_task = |node: &mut Node, round: u64| {
+        let (queue, keep_ms) = [(CHANNEL, 1_000), (ChannelKey(1), 3_000)][round as usize % 2];
+        let Written::Appended(task) = node.write(queue, Operation::Append(messages(keeping(keep_ms), 1, 1))) else {
+            panic!()
+        };
+        node.write(queue, Operation::Cancel(task));
+        node.time += 20;
+    };
+    node.repeat(finish_task);
+    assert_eq!(node.machine.task_record_totals().evicted, 0);
+    node.bytes_max = 20_000;
+    node.repeat(finish_task);
+    assert!(node.machine.task_record_totals().evicted > ROUNDS);
+    node.counted(|machine, map| machine.list_tasks(map, CHANNEL, (TaskList::Finished, None), 1_000, 0).unwrap());
 }
 
 fn fire_timers() {

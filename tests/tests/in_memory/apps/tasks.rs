@@ -12,7 +12,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const OPEN: &str = "WRS_AUTH_RESOURCES=DELETE:/reset";
 
 impl Jobs {
-    fn list(&mut self, state: &str) -> Vec<Value> {
+    pub fn list(&mut self, state: &str) -> Vec<Value> {
         self.ok("GET", &format!("/tasks?state={state}"), "")["data"].as_array().unwrap().clone()
     }
 
@@ -30,7 +30,7 @@ impl Jobs {
     }
 
     /// Adds a task, and makes it a dead letter.
-    fn kill(&mut self, error: &str) -> Value {
+    pub fn kill(&mut self, error: &str) -> Value {
         self.add(&["task"]);
         let task = self.lease("").remove(0);
         self.ok("POST", &of(&task, "nack"), &json!({"dead": true, "error": error}).to_string());

@@ -84,6 +84,11 @@ impl KeyOffers {
         Some(request.clone())
     }
 
+    /// Whether this shard has asked for storage format 5.
+    pub(super) fn uses_format_5(&self) -> bool {
+        self.version_used >= FORMAT_5_SINCE
+    }
+
     fn use_version(&mut self, version: u8) -> bool {
         let is_first = version > self.version_used;
         self.version_used = self.version_used.max(version);

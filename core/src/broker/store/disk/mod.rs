@@ -262,6 +262,9 @@ impl Disk {
                 self.purge(bus, step);
             }
             for (id, key, operation) in self.settings_sync.step(bus, self.coordinator.overview().local.leadership) {
+                if operation.needs_version_11() {
+                    self.use_newest_format(bus);
+                }
                 self.write_newer(bus, key, operation, Write::Configure(id));
             }
             for (ticket, request, channels) in self.survey.step(bus, &self.coordinator.overview().local) {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use wrs_storage::protocol::{DiskStatus, Health};
+use wrs_storage::protocol::{DiskStatus, Health, task_record_budget};
 
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
@@ -15,6 +15,9 @@ pub(super) const STALL_AFTER: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub(super) struct Monitor {
     sync_micros: u64,
+    /// The highest counts of records that were reported. A replica that is being opened reports 0.
+    evicted_records: u64,
+    skipped_records: u64,
     /// How long the thread has been silent while this shard ran.
     silence: Duration,
     checked_at: Time,
@@ -29,6 +32,15 @@ impl Monitor {
         metrics.set_gauge(Gauge::StorageFreeBytes, disk.free_bytes.unwrap_or(0));
         metrics.set_gauge(Gauge::StorageDiskLow, disk.is_low.into());
         metrics.set_gauge(Gauge::StorageUnusedStores, disk.unused_stores);
+        metrics.set_gauge(Gauge::TaskRecords, disk.task_records.count);
+        metrics.set_gauge(Gauge::TaskRecordBytes, disk.task_records.bytes);
+        for (counter, counted, total) in [
+            (Counter::TaskRecordsEvicted, &mut self.evicted_records, disk.task_records.evicted),
+            (Counter::TaskRecordsSkipped, &mut self.skipped_records, disk.task_records.skipped),
+        ] {
+            metrics.increase(counter, total.saturating_sub(*counted));
+            *counted = total.max(*counted);
+        }
     }
 
     /// Returns whether the thread is stalled. A pause of the whole process counts as one `interval`.
@@ -54,6 +66,7 @@ pub(super) fn update_gauges(bus: &mut Bus, overview: &Overview, bytes_max: u64) 
         (Gauge::StorageLag, lag),
         (Gauge::StorageBytes, local.bytes),
         (Gauge::StorageLimitBytes, bytes_max),
+        (Gauge::TaskRecordLimitBytes, task_record_budget(bytes_max)),
         (Gauge::TasksReady, tasks.ready),
         (Gauge::TasksDelayed, tasks.delayed),
         (Gauge::TasksLeased, tasks.leased),

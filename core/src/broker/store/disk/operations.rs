@@ -13,6 +13,7 @@ use crate::broker::history::Batch;
 use crate::codec::end::has_end;
 use crate::codec::frame;
 use crate::codec::source::Source;
+use crate::codec::trace::TraceContext;
 use crate::model::catalogue::Catalogue;
 use crate::model::channel::{FORMAT_5_SINCE, QueueSettings, UPDATES_SINCE};
 
@@ -20,16 +21,20 @@ use crate::model::channel::{FORMAT_5_SINCE, QueueSettings, UPDATES_SINCE};
 const EXEMPT_CLOSE_BYTES_MAX: usize = 1024;
 
 /// The key and the settings of a durable channel.
-pub(super) fn channel(catalogue: &Catalogue, id: ChannelId) -> Option<(ChannelKey, Settings)> {
+pub(super) fn channel(bus: &Bus, id: ChannelId) -> Option<(ChannelKey, Settings)> {
     let (storage, limits) =
-        catalogue.channel(id).and_then(|channel| channel.storage.as_deref().zip(channel.history))?;
+        bus.catalogue.channel(id).and_then(|channel| channel.storage.as_deref().zip(channel.history))?;
     let kind = match storage.queue {
         Some(QueueSettings { lease_ms, attempts, backoff_ms, ref features }) => {
             let report_as = features.dead_letters.is_some().then(|| id.bits());
+            let narrow = || [lease_ms, backoff_ms].map(|millis| u32::try_from(millis).unwrap_or(u32::MAX));
             match (QueueOptions { group_limit: features.group_limit, report_as }) {
+                options if let Some(keep_ms) = limits.keep_ms().filter(|_| bus.all_support(FORMAT_5_SINCE)) => {
+                    let ([lease_ms, backoff_ms], limits) = (narrow(), features.lease_limits);
+                    Kind::QueueWithKeep { lease_ms, attempts, backoff_ms, options, limits, keep_ms }
+                }
                 options if features.lease_limits != LeaseLimits::NONE => {
-                    let [lease_ms, backoff_ms] =
-                        [lease_ms, backoff_ms].map(|millis| u32::try_from(millis).unwrap_or(u32::MAX));
+                    let [lease_ms, backoff_ms] = narrow();
                     Kind::QueueWithLimits { lease_ms, attempts, backoff_ms, options, limits: features.lease_limits }
                 }
                 options if options == QueueOptions::default() => Kind::Queue { lease_ms, attempts, backoff_ms },
@@ -41,10 +46,12 @@ pub(super) fn channel(catalogue: &Catalogue, id: ChannelId) -> Option<(ChannelKe
     Some((ChannelKey(storage.key), Settings { size: limits.size, bytes: limits.bytes, kind }))
 }
 
-/// The write that gives the partition a channel's settings, if they have ever changed.
-pub(super) fn configuration(catalogue: &Catalogue, id: ChannelId) -> Option<Operation> {
-    let revision = Some(catalogue.channel(id)?.revision).filter(|revision| *revision > 0)?;
-    Some(Operation::Configure { revision, settings: channel(catalogue, id)?.1 })
+/// The write that gives the partition a channel's settings, if they may differ from those of its first append. That
+/// includes `keep`, which the partition lacks after an upgrade or a restore.
+pub(super) fn configuration(bus: &Bus, id: ChannelId) -> Option<Operation> {
+    let (revision, (_, settings)) = (bus.catalogue.channel(id)?.revision, channel(bus, id)?);
+    let may_differ = revision > 0 || matches!(settings.kind, Kind::QueueWithKeep { .. });
+    may_differ.then_some(Operation::Configure { revision, settings })
 }
 
 /// The `maxStorage` of a channel's namespace, once every node can apply it.
@@ -147,5 +154,16 @@ pub(super) fn append(batch: &Batch, frames: &[u8], settings: Settings, time: u64
         delay_ms,
         closes: has_end(&batch.frames),
         messages,
+    }
+}
+
+/// Stores each task's trace context with it. A single one applies to all.
+#[cold]
+pub(super) fn attach_traces(append: &mut Append, traces: &[Option<TraceContext>]) {
+    for (task, trace) in append.messages.iter_mut().zip(traces.iter().cycle()) {
+        if let Some(trace) = trace {
+            *task =
+                Message { size: task.size.saturating_add(trace.size()), frame: Blob(trace.attach_to(&task.frame.0)) };
+        }
     }
 }

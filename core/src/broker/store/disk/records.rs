@@ -25,7 +25,7 @@ fn record(message: &Message, source: Source) -> Option<Record> {
 }
 
 fn target(bus: &Bus, (feed, key): (ChannelId, FeedKey), count: usize, bytes: u64) -> Option<Target> {
-    let (channel, settings) = operations::channel(bus.catalogue, feed)?;
+    let (channel, settings) = operations::channel(bus, feed)?;
     let is_grouped = bus.catalogue.is(feed, |channel| channel.queue_features().is_some());
     let fits = count as u64 <= settings.size && bytes <= settings.bytes && bus.catalogue.is_confirmed(feed);
     fits.then(|| Target { feed: ChannelKey(key.0), channel, settings, quota: operations::quota(bus, feed), is_grouped })

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use wrs_storage::protocol::{
-    APPEND_BYTES_MAX, AppendOptions, ChannelKey, Input, Kind, Operation, Refusal, Replacement, Request, Written,
+    APPEND_BYTES_MAX, AppendOptions, ChannelKey, Input, Kind, Operation, Refusal, Replacement, Request, TakeDetails,
+    TaskList, Written,
 };
 
 use super::{CHECK_INTERVAL, Disk, Query, Write, coordinator, key_of, messages, operations, records};
@@ -60,6 +61,7 @@ impl Disk {
             // The control log must record it.
             self.wake_at(bus, bus.now);
         }
+        self.session.report_clock(bus);
     }
 
     /// `StoreEvent::Sizes` follows, unless the partition is unavailable.
@@ -89,11 +91,14 @@ impl Disk {
 
     pub(in crate::broker::store) fn append(&mut self, bus: &mut Bus, pending: NumberedBatch, options: TaskOptions) {
         let NumberedBatch { channel, ref batch, .. } = pending;
-        let Some((key, settings)) = operations::channel(bus.catalogue, channel) else {
+        let Some((key, settings)) = operations::channel(bus, channel) else {
             return self.finish_write(bus, Write::Append(pending), Err(StorageError::Refused(Refusal::Deleted)));
         };
         let (keys, frames) = BatchKeys::split(&batch.frames);
-        let append = operations::append(batch, frames, settings, bus.millis(), options.delay_ms);
+        let mut append = operations::append(batch, frames, settings, bus.millis(), options.delay_ms);
+        if !options.traces.is_empty() && settings.is_queue() && bus.all_support(FORMAT_5_SINCE) {
+            operations::attach_traces(&mut append, &options.traces);
+        }
         if append.messages.iter().map(|message| u64::from(message.size)).sum::<u64>() > APPEND_BYTES_MAX {
             return self.finish_write(bus, Write::Append(pending), Err(StorageError::TooLargeToReplicate));
         }
@@ -122,6 +127,10 @@ impl Disk {
         let has_options = !keys.is_empty() || feeds.is_some();
         if has_options && bus.all_support(APPEND_OPTIONS_SINCE) {
             let records = feeds.as_ref().and_then(|feeds| records::prepare(bus, &append, feeds));
+            let mut targets = records.iter().flat_map(|records| &records.targets);
+            if targets.any(|target| matches!(target.settings.kind, Kind::QueueWithKeep { .. })) {
+                self.use_newest_format(bus);
+            }
             if !keys.is_empty() || records.is_some() {
                 let groups = groups.unwrap_or_default();
                 let options = AppendOptions { keys: keys.digests().collect(), quota, groups, feeds, records };
@@ -165,7 +174,7 @@ impl Disk {
 
     /// A read that persists is never refused, because nothing would repeat it.
     pub(in crate::broker::store) fn read(&mut self, bus: &mut Bus, read: Read) {
-        let Some((channel, settings)) = operations::channel(bus.catalogue, read.channel) else { return };
+        let Some((channel, settings)) = operations::channel(bus, read.channel) else { return };
         let (ticket, purpose) = (read.ticket.0, Query::Page(read, channel, false));
         if settings.is_queue() {
             self.use_newest_format(bus);
@@ -194,14 +203,22 @@ impl Disk {
 
     pub(in crate::broker) fn request(&mut self, bus: &mut Bus, tag: Tag, id: ChannelId, request: StorageRequest) {
         *self.requests.entry(tag).or_default() += 1;
-        let Some((channel, settings)) = operations::channel(bus.catalogue, id) else {
+        let Some((channel, settings)) = operations::channel(bus, id) else {
             return self.respond(bus, tag, StorageResponse::Failed(StorageError::Refused(Refusal::Deleted)));
         };
         let ticket = bus.next_ticket().0;
         if settings.is_queue() {
             self.use_newest_format(bus);
         }
+        // Without format 5, the names of workers and the results are dropped, and there are no records.
+        let has_format_5 = self.session.key_offers().uses_format_5();
         let request = match request {
+            StorageRequest::Write(Operation::AckWithResult(lease, _)) if !has_format_5 => {
+                return self.write(bus, channel, Operation::Ack(lease), Write::Client(tag));
+            }
+            StorageRequest::ListTasks { list: TaskList::Finished, .. } if !has_format_5 => {
+                return self.respond(bus, tag, StorageResponse::Listed { tasks: Vec::new(), next: None });
+            }
             StorageRequest::Write(operation) if operation.needs_lease_key() => {
                 return self.write_newer(bus, channel, operations::with_quota(bus, id, operation), Write::Client(tag));
             }
@@ -214,21 +231,30 @@ impl Disk {
                 let operation = operations::offer(bus, id, settings, offer, group, &batch);
                 return self.write_newer(bus, channel, operation, Write::Client(tag));
             }
-            StorageRequest::AckAndTake { acks, limit, lease_ms } => {
+            StorageRequest::AckAndTake { acks, limit, lease_ms, details } => {
                 self.session.offer_lease_key(bus);
-                Request::AckAndTake { ticket, channel, acks, limit, lease_ms }
+                if has_format_5 && !details.is_empty() {
+                    Request::TakeWith { ticket, channel, limit, lease_ms, waits: false, acks: Some(acks), details }
+                } else {
+                    Request::AckAndTake { ticket, channel, acks, limit, lease_ms }
+                }
             }
             StorageRequest::Configure => {
-                return match operations::configuration(bus.catalogue, id) {
+                return match operations::configuration(bus, id) {
                     Some(operation) => self.write_newer(bus, channel, operation, Write::Client(tag)),
                     None => self.respond(bus, tag, StorageResponse::Written(Written::Done)),
                 };
             }
             StorageRequest::Sizes(channels) => sizes_request(bus, ticket, &channels),
-            StorageRequest::Take { limit, lease_ms, waits } => {
+            StorageRequest::Take { limit, lease_ms, waits, worker } => {
                 self.takes.insert((tag, ticket));
                 self.session.offer_lease_key(bus);
-                Request::Take { ticket, channel, limit, lease_ms, waits }
+                if has_format_5 && worker.is_some() {
+                    let details = TakeDetails { worker, results: Vec::new() };
+                    Request::TakeWith { ticket, channel, limit, lease_ms, waits, acks: None, details }
+                } else {
+                    Request::Take { ticket, channel, limit, lease_ms, waits }
+                }
             }
             StorageRequest::ListTasks { list, group: Some(group), after, limit } => {
                 Request::ListGroup { ticket, channel, list, group, after, limit }
@@ -237,7 +263,10 @@ impl Disk {
                 Request::ListTasks { ticket, channel, list, after, limit }
             }
             StorageRequest::DescribeQueue => Request::DescribeQueues { ticket, channels: vec![channel] },
-            StorageRequest::GetTask(task) => Request::GetTask { ticket, channel, task },
+            StorageRequest::GetTaskOrRecord(task) if has_format_5 => Request::GetTaskOrRecord { ticket, channel, task },
+            StorageRequest::GetTask(task) | StorageRequest::GetTaskOrRecord(task) => {
+                Request::GetTask { ticket, channel, task }
+            }
             StorageRequest::ListDead { after, limit } => Request::ListDead { ticket, channel, after, limit },
         };
         self.try_query(bus, ticket, request, Query::Client(tag, channel));

@@ -141,6 +141,8 @@ impl Disk {
             | Response::Acked { ticket, .. }
             | Response::ListedWithFailures { ticket, .. }
             | Response::QueuesWithActivity { ticket, .. }
+            | Response::ListedWithExecutions { ticket, .. }
+            | Response::QueuesWithStalls { ticket, .. }
             | Response::LastRuns { ticket, .. }
             | Response::LastRunStates { ticket, .. }
             | Response::Listed { ticket, .. }

@@ -32,6 +32,8 @@ const WINDOW_WRITES: u64 = 8_192;
 const BATCH_WRITES_MAX: usize = 128;
 /// The most bytes in the messages of those writes, unless there is only one.
 const BATCH_BYTES_MAX: usize = 64 << 10;
+/// How often a shard that uses queues tells the leader the time of day.
+const CLOCK_REPORT_INTERVAL_MS: u64 = 1_000;
 /// The protocol version that introduced [`Input::Writes`].
 const BATCHES_SINCE: u8 = 9;
 
@@ -41,7 +43,7 @@ struct PendingWrite<W> {
     operation: Operation,
     /// When it was made, or sent to the current leader.
     since: Time,
-    /// The size of its messages.
+    /// The size of its messages, or of its result.
     bytes: usize,
     purpose: W,
 }
@@ -70,6 +72,8 @@ pub(super) struct Session<W, Q> {
     /// The cost of the responses for which the leader has no credit yet.
     uncredited: u64,
     key_offers: KeyOffers,
+    /// The last time that the current leader was told, in milliseconds since 1970, or 0.
+    reported_clock: u64,
 }
 
 impl<W, Q> Default for Session<W, Q> {
@@ -85,6 +89,7 @@ impl<W, Q> Default for Session<W, Q> {
             queries: BTreeMap::new(),
             uncredited: 0,
             key_offers: KeyOffers::default(),
+            reported_clock: 0,
         }
     }
 }
@@ -127,6 +132,8 @@ impl<W, Q> Session<W, Q> {
         if let Some(request) = self.key_offers.on_new_leader() {
             send(bus, leader, request);
         }
+        self.reported_clock = 0;
+        self.report_clock(bus);
         if mutant!(RenumbersRepeatedWrites) {
             let first = self.confirmed() + 1;
             for number in first..=self.last_write {
@@ -150,12 +157,7 @@ impl<W, Q> Session<W, Q> {
             .map(|(_, write)| write)
             .chain(self.unsent.iter())
             .any(|write| write.operation.needs_lease_key());
-        if needs_key
-            || self
-                .queries
-                .values()
-                .any(|query| matches!(query.request, Request::Take { .. } | Request::AckAndTake { .. }))
-        {
+        if needs_key || self.queries.values().any(|query| query.request.is_take()) {
             self.offer_lease_key(bus);
         }
         for query in self.queries.values_mut().filter(|_| !mutant!(SkipsRepeatingQueries)) {
@@ -167,6 +169,15 @@ impl<W, Q> Session<W, Q> {
     pub(super) fn offer_lease_key(&mut self, bus: &mut Bus) {
         if let Some(offer) = self.leader.and_then(|_| self.key_offers.next(bus)) {
             self.notify(bus, offer);
+        }
+    }
+
+    /// The partition has no clock of its own by which it could date leases and records.
+    pub(super) fn report_clock(&mut self, bus: &mut Bus) {
+        let millis = bus.millis();
+        if millis.abs_diff(self.reported_clock) >= CLOCK_REPORT_INTERVAL_MS && self.key_offers.uses_format_5() {
+            self.reported_clock = millis;
+            send(bus, self.leader, Request::ReportClock(millis));
         }
     }
 
@@ -188,8 +199,10 @@ impl<W, Q> Session<W, Q> {
 
     #[inline]
     pub(super) fn write(&mut self, bus: &mut Bus, channel: ChannelKey, operation: Operation, purpose: W) {
-        let bytes =
-            operation.append().map_or(0, |append| append.messages.iter().map(|message| message.frame.0.len()).sum());
+        let bytes = operation.append().map_or_else(
+            || operation.result_bytes(),
+            |append| append.messages.iter().map(|message| message.frame.0.len()).sum(),
+        );
         let write = Box::new(PendingWrite { channel, operation, since: bus.now, bytes, purpose });
         let size = WriteSize::of(bytes);
         if self.unsent.is_empty() && self.may_send(bus.now, size) {
@@ -295,7 +308,9 @@ impl<W, Q> Session<W, Q> {
         }
         self.flush(bus);
         let query = self.queries.get_mut(&ticket)?;
-        if let Request::Take { channel, waits: waits @ true, limit, .. } = &mut query.request {
+        if let Request::Take { channel, waits: waits @ true, limit, .. }
+        | Request::TakeWith { channel, waits: waits @ true, limit, .. } = &mut query.request
+        {
             // A later leader only confirms the cancellation.
             *waits = false;
             *limit = 0;
@@ -336,7 +351,7 @@ impl<W, Q> Session<W, Q> {
             let limit = match (leader, &query.request) {
                 (None, _) => LEADER_WAIT,
                 // Its response may have tasks, which would stay leased.
-                (Some(_), Request::Take { .. } | Request::AckAndTake { .. }) => return false,
+                (Some(_), request) if request.is_take() => return false,
                 (Some(_), _) => RESPONSE_WAIT,
             };
             now.since(query.since) >= limit && !persists(*ticket, &query.purpose)

@@ -11,6 +11,7 @@ use wrs_storage::protocol::{ChannelKey, Leadership, Operation};
 use super::operations;
 use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
+use crate::model::channel::FORMAT_5_SINCE;
 
 /// The most writes without a result, and the most channels that one step examines.
 const STEP: usize = 1_024;
@@ -23,6 +24,8 @@ pub(super) struct SettingsSync {
     /// Channels that have changed since, or whose write has failed.
     outdated: BTreeSet<ChannelId>,
     writes: usize,
+    /// Whether all nodes supported `keep` when the pass started.
+    supports_keep: bool,
 }
 
 impl SettingsSync {
@@ -52,7 +55,9 @@ impl SettingsSync {
         bus: &Bus,
         leadership: Option<Leadership>,
     ) -> Vec<(ChannelId, ChannelKey, Operation)> {
-        if leadership != self.leadership {
+        let supports_keep = bus.all_support(FORMAT_5_SINCE);
+        if leadership != self.leadership || supports_keep != self.supports_keep {
+            self.supports_keep = supports_keep;
             self.leadership = leadership;
             self.outdated = BTreeSet::new();
             self.restart();
@@ -73,7 +78,7 @@ impl SettingsSync {
         for id in channels {
             let Some(&key) = bus.catalogue.storage_keys().get(&id) else { continue };
             let join = operations::quota(bus, id).map(|quota| Operation::JoinGroup(quota.group));
-            let operations = operations::configuration(bus.catalogue, id).into_iter().chain(join);
+            let operations = operations::configuration(bus, id).into_iter().chain(join);
             writes.extend(operations.map(|operation| (id, ChannelKey(key), operation)));
         }
         self.writes += writes.len();
