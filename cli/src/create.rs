@@ -60,8 +60,19 @@ fn history(arguments: &Arguments) -> Result<Option<Value>, Failure> {
 }
 
 /// The fields of `queue`.
-const QUEUE_FIELDS: [&str; 10] =
-    ["lease", "attempts", "backoff", "size", "bytes", "groupLimit", "ownTasks", "deadLetters", "concurrency", "rate"];
+const QUEUE_FIELDS: [&str; 11] = [
+    "lease",
+    "attempts",
+    "backoff",
+    "size",
+    "bytes",
+    "groupLimit",
+    "ownTasks",
+    "deadLetters",
+    "concurrency",
+    "rate",
+    "keep",
+];
 /// The settings that an older server ignores, and their flags.
 const CONFIRMED_SETTINGS: [(&str, &str); 3] =
     [("closable", "--closable"), ("durable", "--durable"), ("presenceState", "--presence-state")];
@@ -75,7 +86,7 @@ fn queue(arguments: &Arguments) -> Result<Option<Value>, Failure> {
         Some((name.to_owned(), Value::from(value.trim())))
     };
     let allowed = "a list such as lease=1m,attempts=3, with the names lease, attempts, backoff, size, bytes, \
-                   groupLimit, ownTasks, deadLetters, concurrency and rate";
+                   groupLimit, ownTasks, deadLetters, concurrency, rate and keep";
     let fields: Option<Map<String, Value>> = text.split(',').map(field).collect();
     fields.map(|fields| Some(Value::Object(fields))).ok_or_else(|| arguments.wrong("--queue", allowed))
 }

@@ -14,11 +14,14 @@ use crate::stderr::note;
 use crate::stdio::Output;
 
 /// The template ends with the namespace `jobs`.
-pub(crate) const TEMPLATE: &str = include_str!("init.toml");
-/// Follows the template. `wrs test-server` leaves it out, because a test may wait for a dead letter.
-const JOB_ATTEMPTS: &str = "\
+const TEMPLATE: &str = include_str!("init.toml");
+/// For `wrs test-server`. It has the default `attempts`, because a test may wait for a dead letter.
+pub(crate) const TEST_TEMPLATE: &str = concat!(include_str!("init.toml"), "queue = { keep = \"1d\" }\n");
+/// Follows the template.
+const JOB_SETTINGS: &str = "\
 # The wait after a failed attempt doubles from 1 second to 15 minutes, so 25 attempts outlast an outage of almost 4 hours.
-queue = { attempts = 25 }
+# A finished task and its result can be looked up for a day.
+queue = { attempts = 25, keep = \"1d\" }
 ";
 /// The line in `.gitignore` for the template's data directory.
 const IGNORED_DATA: &str = "/data/";
@@ -52,7 +55,7 @@ pub async fn run(mut arguments: Arguments) -> Result<(), Failure> {
     }
     let (config, secrets) = (directory.join("wrs.toml"), directory.join("secrets"));
     let mut files = vec![
-        NewFile { path: config.clone(), content: [TEMPLATE, JOB_ATTEMPTS].concat(), mode: 0o644 },
+        NewFile { path: config.clone(), content: [TEMPLATE, JOB_SETTINGS].concat(), mode: 0o644 },
         NewFile { path: secrets.join("api-token"), content: random_secret()?, mode: 0o600 },
         NewFile { path: secrets.join("jwt"), content: random_secret()?, mode: 0o600 },
     ];

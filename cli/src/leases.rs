@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::Value;
 use smol::Timer;
@@ -32,6 +33,8 @@ const EXTENSION_INTERVAL_MAX: Duration = Duration::from_secs(2);
 const SUSPECT_ATTEMPT_MIN: u64 = 3;
 /// How long a suspect is postponed while this worker has another one.
 const SUSPECT_DELAY: Duration = Duration::from_secs(2);
+/// The node keeps 64 bytes of a worker's name, which must include the process id.
+const HOST_BYTES_MAX: usize = 53;
 
 /// A leased task.
 #[derive(Debug, Deserialize)]
@@ -69,6 +72,16 @@ impl Task {
             _ => Ok(self.data.clone().into_bytes()),
         }
     }
+}
+
+/// The host and the process id.
+fn worker_name() -> String {
+    #[cfg(unix)]
+    let mut host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    #[cfg(not(unix))]
+    let mut host = std::env::var("COMPUTERNAME").unwrap_or_default();
+    host.truncate(host.floor_char_boundary(HOST_BYTES_MAX));
+    format!("{host}:{}", std::process::id())
 }
 
 fn invalid_response() -> Failure {
@@ -112,6 +125,8 @@ impl Backoff {
 /// A work queue on a node.
 pub struct Queue<'a> {
     credentials: Credentials<'a>,
+    /// This worker's name, encoded for a query. Older nodes ignore it there without a warning.
+    worker: String,
     /// The length of new leases, once it is known.
     period: Cell<Option<Duration>>,
     /// Whether the last request has failed. An outage is reported once.
@@ -129,7 +144,8 @@ impl<'a> Queue<'a> {
     /// `period` replaces the queue's `lease`.
     pub fn new(credentials: Credentials<'a>, period: Option<Duration>) -> Self {
         let (is_unavailable, is_empty, poller, leasing, has_suspect) = Default::default();
-        Queue { credentials, period: Cell::new(period), is_unavailable, is_empty, poller, leasing, has_suspect }
+        let worker = utf8_percent_encode(&worker_name(), NON_ALPHANUMERIC).to_string();
+        Queue { credentials, worker, period: Cell::new(period), is_unavailable, is_empty, poller, leasing, has_suspect }
     }
 
     /// Sends a request once. Returns `None` if it should be repeated.
@@ -196,7 +212,7 @@ impl<'a> Queue<'a> {
             if stop.is_raised() {
                 return Err(Failure::Interrupted);
             }
-            let path = format!("?wait={}ms&for={}ms", WAIT.as_millis(), period.as_millis());
+            let path = format!("?wait={}ms&for={}ms&worker={}", WAIT.as_millis(), period.as_millis(), self.worker);
             let Some(response) = self.try_post(&path, "", WAIT + RESPONSE_TIMEOUT).await else {
                 smol::future::or(backoff.pause(), stop.raised()).await;
                 continue;

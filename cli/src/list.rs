@@ -15,7 +15,8 @@ use crate::stdio::Output;
 pub const GRAMMAR: Grammar = Grammar {
     usage: "list [--json]",
     about: "Lists the cluster's channels, sorted by id, with their pattern, connected clients, client limit and \
-            time left until they expire if idle. Tokens are not shown, because the node does not store them.",
+            time left until they expire if idle. A paused queue is marked. Tokens are not shown, because the node \
+            does not store them.",
     flags: &[flag("--json", "", "print one JSON object per channel, one per line")],
     ..Grammar::PLAIN
 };
@@ -80,6 +81,7 @@ fn cells(channel: &Value) -> [String; 5] {
     let has_limit = channel.get("clientLimit") != Some(&Value::from(-1));
     let limit = if has_limit { field_text(channel, "clientLimit") } else { "-".to_owned() };
     let left = channel.get("countdown").and_then(Value::as_u64).map_or_else(|| "no end".to_owned(), format_duration);
+    let left = if channel.get("paused") == Some(&Value::Bool(true)) { left + "  paused" } else { left };
     [id, pattern, clients, limit, left]
 }
 

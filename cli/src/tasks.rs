@@ -1,8 +1,11 @@
 //! `wrs tasks`: the tasks of a work queue. `wrs dead` shares its requests.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime};
 
+use serde::Deserialize;
 use serde_json::Value;
+use serde_json::value::RawValue;
 use wrs_core::config::Config;
 use wrs_core::unstable::cursor::Cursor;
 
@@ -10,20 +13,24 @@ use crate::arguments::Arguments;
 use crate::channel::Channel;
 use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
-use crate::http::{Call, field_text};
+use crate::http::{Call, Response, field_text};
+use crate::list::format_duration;
 use crate::node::{Node, within};
 use crate::post::group_parameter;
+use crate::stderr::printable;
 use crate::stdio::{Input, Output};
 
 /// The grammar of `tasks`.
 pub const GRAMMAR: Grammar = Grammar {
     usage: "tasks list|pause|resume CHANNEL | show|run|cancel CHANNEL CURSOR [--state STATE]",
     about: "Manages the tasks of a work queue. list prints the cursor, state, attempts, group, last error and data of each \
-            task in one state. show prints one task as JSON. cancel deletes a task, or with all as the CURSOR every task \
-            in --state, and prints the number of tasks. run ends a task's delay or backoff. After pause, no task starts \
-            until resume. Requires the channel's own token, or for a named queue the API token.",
+            task in one state. Leased and finished tasks also have their worker and running time, and finished ones \
+            their end and result. show prints one task as JSON. cancel deletes a task, or with all as the CURSOR every \
+            task in --state, and prints the number of tasks. run ends a task's delay or backoff. After pause, no task \
+            starts until resume. Requires the channel's own token, or for a named queue the API token.",
     flags: &[
-        flag("--state", "STATE", "ready (default), delayed, leased, blocked or dead"),
+        flag("--state", "STATE", "ready (default), delayed, leased, blocked, dead or finished"),
+        flag("--finished", "", "show also finds a finished task, if its queue has keep"),
         flag("--group", "NAME", "list, or cancel all, only in this group"),
         flag("--limit", "N", "list at most N tasks"),
         flag("--json", "", "print JSON, one object per line"),
@@ -38,21 +45,30 @@ pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Changing all tasks, or searching for those of a group, takes many such steps.
 pub const STEPS_TIMEOUT: Duration = Duration::from_secs(600);
 const PAGE_SIZE: u64 = 1_000;
-const STATES: [&str; 5] = ["ready", "delayed", "leased", "blocked", "dead"];
+const STATES: [&str; 6] = ["ready", "delayed", "leased", "blocked", "dead", "finished"];
+/// The name of the column that is computed from `startedAt`.
+const RUNNING_TIME: &str = "running time";
 
 /// Runs one of the actions.
 pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
     let action = arguments.next().unwrap_or_default().to_ascii_lowercase();
     let known = |given: &str| STATES.into_iter().find(|state| state.eq_ignore_ascii_case(given));
-    let wrong = || arguments.wrong("--state", "ready, delayed, leased, blocked or dead");
+    let wrong = || arguments.wrong("--state", "ready, delayed, leased, blocked, dead or finished");
     let state = arguments.text("--state").map(|given| known(given).ok_or_else(wrong)).transpose()?;
     let limit = arguments.number("--limit", 1..=u64::MAX)?;
     let cursor = if matches!(action.as_str(), "show" | "run" | "cancel") { arguments.take_last() } else { None };
     let is_cursor = cursor.as_deref().and_then(Cursor::parse).is_some();
     let group = group_filter(&arguments, cursor.as_deref())?;
     let (method, rest, timeout) = match (action.as_str(), cursor.as_deref().unwrap_or_default(), state) {
+        ("show", cursor, None) if is_cursor && limit.is_none() && arguments.has("--finished") => {
+            ("GET", format!("tasks/{cursor}?finished=true"), RESPONSE_TIMEOUT)
+        }
+        _ if action != "show" && arguments.has("--finished") => {
+            return Err(Failure::usage("--finished applies only to tasks show; list takes --state finished"));
+        }
         ("list", ..) => ("GET", format!("tasks?state={}&{group}", state.unwrap_or("ready")), STEPS_TIMEOUT),
         _ if limit.is_some() => return Err(Failure::usage("--limit applies only to tasks list")),
+        ("cancel", _, Some("finished")) => return Err(Failure::usage("finished tasks cannot be cancelled")),
         ("cancel", "all", Some(state)) => ("POST", format!("tasks/all/cancel?{group}state={state}"), STEPS_TIMEOUT),
         ("cancel", "all", None) => return Err(Failure::usage("cancelling all tasks requires --state")),
         ("show" | "run" | "cancel" | "pause" | "resume", _, Some(_)) => {
@@ -71,14 +87,30 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     check_group_support(&node, &channel, &group).await?;
     let as_json = arguments.has("--json");
     if action == "list" {
-        let columns = ["cursor", "state", "attempts", "group", "error", "data"];
+        let mut columns = vec!["cursor", "state", "attempts", "group", "error", "data"];
+        match state {
+            Some("leased") => columns.extend(["worker", RUNNING_TIME]),
+            Some("finished") => columns.extend(["worker", RUNNING_TIME, "finishedAt", "result"]),
+            _ => {}
+        }
         return list(&node, &channel, &rest, limit.unwrap_or(u64::MAX), (!as_json).then_some(&columns[..])).await;
     }
-    let response = request(&node, &channel, method, &rest, timeout).await?;
-    let Some(data) = response.get("data") else { return Ok(()) };
+    let response = send(&node, &channel, method, &rest, timeout).await?;
+    let may_have_record = action == "show" && response.status == 404 && !arguments.has("--finished");
+    let body = response.success().map_err(|failure| match failure {
+        Failure::Refused(why) if may_have_record => {
+            Failure::refused(format!("{why} (--finished also finds finished tasks)"))
+        }
+        failure => failure,
+    })?;
+    let Some(data) = body.get("data") else { return Ok(()) };
     let mut output = Output::new();
     output
-        .foreign_line(&if as_json || action == "show" { data.to_string() } else { field_text(data, "count") })
+        .foreign_line(&if as_json || action == "show" {
+            json_line(&verbatim_data::<Verbatim>(&response)?)
+        } else {
+            field_text(data, "count")
+        })
         .await?;
     output.flush().await
 }
@@ -117,10 +149,59 @@ pub async fn request(
     rest: &str,
     timeout: Duration,
 ) -> Result<Value, Failure> {
+    send(node, channel, method, rest, timeout).await?.success()
+}
+
+async fn send(
+    node: &Node,
+    channel: &Channel,
+    method: &str,
+    rest: &str,
+    timeout: Duration,
+) -> Result<Response, Failure> {
     let path = format!("/channels/{}/{rest}", channel.id);
     let body = (method == "POST").then_some(("text/plain", &[][..]));
     let call = Call { method, path: &path, channel: Some(channel), body, key: None };
-    within(timeout, &format!("the request to {node}"), node.call(call)).await?.success()
+    within(timeout, &format!("the request to {node}"), node.call(call)).await
+}
+
+/// An object with its values as they were sent. A [`Value`] would round the large numbers in a result.
+type Verbatim<'a> = BTreeMap<String, &'a RawValue>;
+
+fn verbatim_data<'a, T: Deserialize<'a>>(response: &'a Response) -> Result<T, Failure> {
+    let body = serde_json::from_slice::<Verbatim>(&response.body).ok();
+    let data = body.and_then(|body| serde_json::from_str(body.get("data").copied()?.get()).ok());
+    data.ok_or_else(|| Failure::refused("the response has no valid data: is this a wrs node?"))
+}
+
+/// JSON can have line breaks only between its tokens.
+fn json_line(value: &impl serde::Serialize) -> String {
+    serde_json::to_string(value).unwrap_or_default().replace(['\r', '\n'], "")
+}
+
+/// How long a task's attempt took, or has taken so far.
+fn running_time(task: &Value) -> Option<String> {
+    let time = |field| task.get(field).and_then(Value::as_u64);
+    let now = || u64::try_from(SystemTime::UNIX_EPOCH.elapsed().ok()?.as_millis()).ok();
+    Some(format_duration(time("finishedAt").or_else(now)?.saturating_sub(time("startedAt")?)))
+}
+
+fn cell(task: &Value, verbatim: &Verbatim, column: &str) -> String {
+    match column {
+        RUNNING_TIME => running_time(task).unwrap_or_else(|| "-".to_owned()),
+        "result" if task.get("resultOmitted").is_some() => "omitted".to_owned(),
+        "result" if let Some(result) = verbatim.get("result") => printable(&json_line(result)).into_owned(),
+        field => field_text(task, field),
+    }
+}
+
+/// Only the last column keeps its tabs, so that no text can shift the others.
+fn row(task: &Value, verbatim: &Verbatim, columns: &[&str]) -> String {
+    let mut cells: Vec<_> = columns.iter().map(|column| cell(task, verbatim, column)).collect();
+    for cell in cells.iter_mut().rev().skip(1) {
+        *cell = cell.replace('\t', "\\t");
+    }
+    cells.join("\t")
 }
 
 /// Prints up to `limit` entries of a list, as JSON unless there are `columns`. `rest` ends where a parameter can follow.
@@ -134,18 +215,14 @@ pub async fn list(
     let (mut output, mut after) = (Output::new(), String::new());
     loop {
         let path = format!("{rest}limit={}&after={after}", limit.min(PAGE_SIZE));
-        let page = request(
-            node,
-            channel,
-            "GET",
-            &path,
-            if rest.contains("group=") { STEPS_TIMEOUT } else { RESPONSE_TIMEOUT },
-        )
-        .await?;
-        for task in page.get("data").and_then(Value::as_array).into_iter().flatten() {
-            let line =
-                columns.map(|fields| fields.iter().map(|field| field_text(task, field)).collect::<Vec<_>>().join("\t"));
-            output.foreign_line(&line.unwrap_or_else(|| task.to_string())).await?;
+        let response =
+            send(node, channel, "GET", &path, if rest.contains("group=") { STEPS_TIMEOUT } else { RESPONSE_TIMEOUT })
+                .await?;
+        let page = response.success()?;
+        let tasks = page.get("data").and_then(Value::as_array).into_iter().flatten();
+        for (task, verbatim) in tasks.zip(verbatim_data::<Vec<Verbatim>>(&response)?) {
+            let line = columns.map(|columns| row(task, &verbatim, columns));
+            output.foreign_line(&line.unwrap_or_else(|| json_line(&verbatim))).await?;
             limit = limit.saturating_sub(1);
         }
         let is_plain = |next: &&str| next.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte));

@@ -37,7 +37,7 @@ pub struct TestServerRequest {
 
 impl TestServerRequest {
     /// The file that applies without `--config`.
-    pub const DEFAULT_CONFIG: &str = crate::init::TEMPLATE;
+    pub const DEFAULT_CONFIG: &str = crate::init::TEST_TEMPLATE;
 
     /// Parses the arguments after the command's name.
     ///

@@ -52,6 +52,15 @@ impl Jobs {
         ["ready", "delayed", "leased", "dead"].map(|state| channel["data"][state].as_u64())
     }
 
+    /// Sends a request to a path below the channel.
+    fn post(&self, rest: &str, body: &str) -> Value {
+        let mut stream = TcpStream::connect(self.node.url.strip_prefix("http://").unwrap()).unwrap();
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        let headers = format!("Authorization: Bearer {}\r\nContent-Length: {}", self.token, body.len());
+        write!(stream, "POST /channels/{}{rest} HTTP/1.0\r\n{headers}\r\n\r\n{body}", self.id).unwrap();
+        serde_json::from_str(std::io::read_to_string(stream).unwrap().split_once("\r\n\r\n").unwrap().1).unwrap()
+    }
+
     fn touch(&self, file: &str) {
         std::fs::write(self.folder.join(file), "").unwrap();
     }
@@ -355,4 +364,32 @@ fn a_lease_is_extended_and_a_worker_outlasts_a_crash_of_its_node() {
     worker.finish().done();
     assert_eq!(lines.collect::<Vec<_>>(), ["started b", "finished"]);
     assert_eq!(jobs.counts(), [0; 4].map(Some));
+}
+
+#[test]
+fn leased_and_finished_tasks_show_their_workers_as_text() {
+    let jobs = Jobs::start("records", "keep=1h");
+    jobs.run(&["pub"], &["one", "t\two"]).done();
+    let newest = |state| {
+        let line = jobs.run(&["tasks", "list"], &["--state", state, "--limit", "1"]).done();
+        Vec::from_iter(line.trim_end().split('\t').map(str::to_owned))
+    };
+    let mut worker = jobs.work(&["--count", "1"], "true");
+    let row = until("a task has finished", || Some(newest("finished")).filter(|row| row.len() == 10));
+    assert!(row[6].strip_suffix(&format!(":{}", worker.child().id())).is_some_and(|host| !host.is_empty()), "{row:?}");
+    assert_eq!(jobs.run(&["tasks", "show"], &[&row[0]]).code, Some(1));
+    assert!(jobs.run(&["tasks", "show"], &[&row[0], "--finished"]).done().contains(r#""state":"succeeded""#));
+
+    let leased = jobs.post("/leases?worker=%1B%5B2J%09%0A", "");
+    let row = newest("leased");
+    assert!(row[5..7] == [r"t\two", r"\u{1b}[2J\t\n"] && row[7].ends_with('s'), "{row:?}");
+    jobs.post(
+        &format!("/leases/{}/ack", leased["data"][0]["lease"].as_str().unwrap()),
+        "{\"result\":[\"\u{9b}\",\n18446744073709551617]}",
+    );
+    assert_eq!(newest("finished")[9], r#"["\u{9b}",18446744073709551617]"#);
+    for (action, is_paused) in [("pause", true), ("resume", false)] {
+        jobs.run(&["tasks", action], &[]).done();
+        assert_eq!(jobs.node.run(&["list"]).done().ends_with("  paused\n"), is_paused);
+    }
 }
